@@ -92,7 +92,7 @@ names_itself!(impl[S: Product] Engine<S>, "Engine");
 
 impl<S: Product> Engine<S> {
     /// That of a member of no cluster, whose tables are empty: nothing of them goes over the stack.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn unfilled(limits: &Limits) -> Self {
         Self {
             replica: Replica::unfilled(limits),

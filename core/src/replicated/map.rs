@@ -406,7 +406,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
     const LANE: Lane = Lane::Push;
     const IS_THERE: bool = S::ADJUSTABLE || S::LIMITS.keys > 0;
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn unfilled(limits: &Limits) -> Self {
         Self {
             slots: S::PerKey::with_limit(limits.keys),

@@ -105,7 +105,7 @@ impl<S: Product> Replica<S> {
     }
 
     /// An empty replica, before the store is filled.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     #[must_use]
     pub fn unfilled(limits: &Limits) -> Self {
         Self {

@@ -296,7 +296,7 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
     const LANE: Lane = Lane::Push;
     const IS_THERE: bool = S::ADJUSTABLE || S::LIMITS.values > 0;
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn unfilled(limits: &Limits) -> Self {
         Self {
             log: S::PerValue::with_limit(limits.values),

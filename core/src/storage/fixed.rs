@@ -15,11 +15,10 @@ use super::{Buf, ID_BYTES_MAX, Index, Limits, Owners, Scratch, TEXTS, Text, Text
 /// number that is not possible is a compile error, with a sentence that says why. Each capacity is named, or taken from
 /// other limits as in `..Tiny::LIMITS`. A device takes `..Limits::LEAST` for tables that it does not use.
 ///
-/// A node with such a storage is one value. An unoptimized build copies it while it is made, which takes a stack of ten
-/// times its size: 0.3 MB with [`Tiny`](crate::storage::Tiny), 2.8 MB with [`Small`](crate::storage::Small). A thread, a
-/// test and a task of Tokio have 2 MiB. So a program on a server takes `Heap`, which needs less than 0.1 MB. Others build
-/// with `opt-level = 1`, which halves the stack that is needed, or take a larger one (`std::thread::Builder::stack_size`,
-/// for tests `RUST_MIN_STACK`).
+/// A node with such a storage is one value. A debug build copies it while it is made, which takes a stack of seven times its
+/// size, and twice its size for each further node in the same function. A thread, a test and a task of Tokio have 2 MiB: that is
+/// just enough to make one node with [`Small`](crate::storage::Small). For more, take `Heap`, which needs less than 0.1 MB, build
+/// with `opt-level = 1`, or take a larger stack (`std::thread::Builder::stack_size`, for tests `RUST_MIN_STACK`).
 ///
 /// ```
 /// use rumormill_core::storage::{Limits, Storage, Tiny};
