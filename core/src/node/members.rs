@@ -1,6 +1,7 @@
 //! Members come and go, as a program asks for it.
 
 use super::{Member, UpdateError};
+use crate::engine::Engine;
 use crate::id::{NodeIndex, is_fit};
 use crate::service::Application;
 use crate::time::{Instant, Now};
@@ -94,7 +95,10 @@ impl<S: Application> Member<S> {
     /// How many changes of this node no other member is known to have.
     #[must_use]
     pub fn changes_only_here(&self) -> u64 {
-        self.engine.replica.last_seq().saturating_sub(self.engine.gossip.most_own_acked())
+        let Engine { replica, gossip, .. } = &self.engine;
+        // A member that is known to hold the same state need not have acknowledged each change.
+        let is_held = gossip.is_about(replica.sum().short()) && gossip.agreement().count() > 1;
+        if is_held { replica.staged() } else { replica.last_seq().saturating_sub(gossip.most_own_acked()) }
     }
 
     /// The number of this node's latest change, for [`Member::copies`]. One that waits for the disk counts as well.
@@ -106,7 +110,10 @@ impl<S: Application> Member<S> {
     /// How many members are known to hold this node's changes up to the one with this number, this node included. O(members).
     #[must_use]
     pub fn copies(&mut self, change: u64) -> usize {
-        1 + self.engine.gossip.holders(self.engine.replica.sum().short(), change).count()
+        let Engine { replica, gossip, .. } = &mut self.engine;
+        // A change that waits for the disk is no part of the state that others are known to hold.
+        let is_staged = change > replica.own_seq() && change <= replica.last_seq();
+        1 + if is_staged { 0 } else { gossip.holders(replica.sum().short(), change).count() }
     }
 
     /// Sends so many other members now what they lack, and asks them what they hold then. So [`Member::copies`] grows within a round trip, and

@@ -4,6 +4,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Change, Config, Instant, Member, Strategy, Value};
 use rumormill_sim::{Delay, Links};
 
+use crate::support::disk::{self, Disk, at};
 use crate::support::{CALM, Sim, for_seeds};
 
 fn cluster(nodes: usize, seed: u64, loss: f64, strategy: Strategy) -> Sim {
@@ -112,5 +113,43 @@ fn a_change_is_at_so_many_members_after_a_round_trip() {
         sim.with(1, |node, _| node.copy_now(4));
         sim.run_for_ms(2_000);
         assert_eq!(sim.with(1, |node, _| node.copies(change)), 1, "{strategy:?}");
+    }
+}
+
+#[test]
+fn a_change_that_waits_for_the_disk_has_no_copy_elsewhere() {
+    let (mut disk, mut peer) = (Disk::default(), disk::peer());
+    let mut node = disk::begun(disk::limits(), &mut disk, r#"["n1","n2"]"#);
+    for second in [0, 20] {
+        let member = node.member_mut().unwrap();
+        member.update(at(second * 1_000), Change::Add(1)).unwrap();
+        let change = member.latest_change();
+        assert_eq!((member.copies(change), member.changes_only_here()), (1, 1), "second {second}");
+        for ms in (second * 1_000..).step_by(100).take(200) {
+            disk::sync(&mut node, &mut disk, at(ms));
+            disk::talk_once(&mut node, &mut peer, ms);
+        }
+        let member = node.member_mut().unwrap();
+        assert_eq!((member.copies(change), member.changes_only_here()), (2, 0), "second {second}");
+    }
+}
+
+#[test]
+fn no_change_is_only_here_when_another_member_is_known_to_hold_the_same() {
+    for strategy in Strategy::ALL {
+        for_seeds(20, |seed| {
+            let mut sim = cluster(7, seed, 0.2, strategy);
+            for step in 0..1_000 {
+                match step % 250 {
+                    0 => drop(sim.with(3, |node, now| node.update(now, Change::Add(1))).unwrap()),
+                    // What a node has acknowledged is forgotten when it restarts.
+                    100 => sim.restart(step / 250 % 3, None),
+                    _ => sim.run_for_ms(10),
+                }
+                let (copies, only_here) =
+                    sim.with(3, |node, _| (node.copies(node.latest_change()), node.changes_only_here()));
+                assert_eq!(copies > 1, only_here == 0, "{strategy:?}, step {step}");
+            }
+        });
     }
 }

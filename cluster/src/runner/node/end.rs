@@ -63,12 +63,10 @@ impl Task {
         self.answer_made();
         tracing::info!("the node has stopped");
         tracing::debug!(stats = ?self.parts.node.stats());
-        let lost = self.parts.node.member_mut().map_or(0, |member| {
+        let lost = self.parts.node.member().map_or(0, |member| {
             // One that has left has handed over what it had, and knows nobody any more.
             let has_left = member.replica().is_retired() && member.members().count() <= 1;
-            // Who is known to hold the same has not always confirmed each change.
-            let is_held = member.copies(member.latest_change()) > 1;
-            if has_left || is_held { 0 } else { member.changes_only_here() }
+            if has_left { 0 } else { member.changes_only_here() }
         });
         Ok(if self.parts.disk.is_on() { 0 } else { lost })
     }
