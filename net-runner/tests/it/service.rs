@@ -301,7 +301,10 @@ fn a_join_that_merges_two_clusters_says_so() {
 #[test]
 fn the_older_of_two_processes_with_one_name_takes_no_changes_and_says_why() {
     let one = Node::start("n1", &[]);
-    let (older, _younger) = (Node::start("n2", &[&one.join("n1")]), Node::start("n2", &[&one.join("n1")]));
+    let older = Node::start("n2", &[&one.join("n1")]);
+    // A process that has had no link yet counts as the younger one, whatever its clock says.
+    until("the older one has joined", || older.ask("GET", "/ready", "").0 == 200);
+    let _younger = Node::start("n2", &[&one.join("n1")]);
     until("the older one knows", || older.json("/health")["status"] == "replaced");
     let (status, text) = older.ask("POST", "/set", "1");
     assert!(status == 503 && text.contains("was started later"), "{status} {text}");

@@ -161,7 +161,7 @@ fn under_load_nothing_is_answered_that_was_asked_before_the_end_of_a_long_stop()
 #[test]
 fn more_than_a_pipe_holds_is_dropped_to_its_end() {
     // A writer that a busy machine interrupts leaves the pipe empty for a moment. For the node, that is the end.
-    assert!((0..20).any(|_| is_dropped_to_its_end()));
+    assert!((0..5).any(|_| is_dropped_to_its_end()));
 }
 
 fn is_dropped_to_its_end() -> bool {
@@ -174,10 +174,11 @@ fn is_dropped_to_its_end() -> bool {
         signal(pid, "-CONT");
     });
     // A pipe holds 64 KiB. The rest waits in the writer, which is this test.
-    let lines = 5_000;
-    for value in 0..lines {
-        broadcast(&mut node, value);
-    }
+    let lines = 5_000_u32;
+    // In one write: the node drops input for a limited time, and a slow machine needs longer to make the lines.
+    let line = |value| node.request(&format!(r#""type":"broadcast","message":{value}"#)).0 + "\n";
+    let all: String = (0..lines).map(line).collect();
+    node.send_bytes(all.as_bytes());
     resume.join().unwrap();
     thread::sleep(Duration::from_millis(300));
     let (answered, dropped) = (replies_until_silence(&mut node).len(), stale(&mut node));
