@@ -5,6 +5,7 @@ use std::env;
 use std::fmt::{self, Debug, Formatter};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -241,6 +242,16 @@ impl Builder {
     /// # Errors
     /// [`Error::Options`]: which one is wrong, and what is allowed.
     pub async fn start(self) -> Result<Node, Error> {
+        self.boxed_start().await
+    }
+
+    /// The body of an `async fn` is compiled by each crate that awaits it. Behind `dyn`, the node is compiled here, once.
+    #[inline(never)]
+    fn boxed_start(self) -> Pin<Box<dyn Future<Output = Result<Node, Error>> + Send + Sync>> {
+        Box::pin(self.start_node())
+    }
+
+    async fn start_node(self) -> Result<Node, Error> {
         let runtime = Handle::try_current()
             .map_err(|_| Error::Options("a node has to be started in a runtime of tokio".into()))?;
         let name = self.name.clone().or_else(|| self.var("RUMORMILL_NAME"));
