@@ -291,11 +291,11 @@ fn a_standstill_is_no_sample_of_the_way() {
 fn who_has_no_room_is_offered_ever_more_rarely() {
     for strategy in Strategy::ALL {
         let offered = |without: &[Rule], minutes| {
-            let large = Limits { values: 11_000, dense_values: 11_000, ..limits(5) };
+            let large = Limits { values: 41_000, dense_values: 41_000, ..limits(5) };
             let mut sim = Sim::with_limits(5, 4, CALM, config(strategy), large);
             sim.switch_off(without);
             sim.replace(4, Limits { values: 1_000, dense_values: 1_000, ..large });
-            fill(&mut sim, 10_000);
+            fill(&mut sim, 40_000);
             sim.run_for_ms(30_000);
             // Under load, with ten values per second.
             let before = sim.traffic()[4].addressed_bytes;
@@ -312,7 +312,7 @@ fn who_has_no_room_is_offered_ever_more_rarely() {
                     sim.traffic()[4].addressed_bytes - before
                 })
                 .collect();
-            assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 10_300));
+            assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 40_300));
             assert_eq!(sim.node(4).store().set.len(), 1_000);
             (loaded, spans)
         };
@@ -332,19 +332,19 @@ fn who_has_no_room_is_offered_ever_more_rarely() {
 fn a_new_node_behind_a_slow_link_is_handed_no_more_than_three_times_the_state() {
     for strategy in Strategy::ALL {
         let handed = |without: &[Rule]| {
-            let large = Limits { values: 100_000, dense_values: 8, ..limits(5) };
+            let large = Limits { values: 200_000, dense_values: 8, ..limits(5) };
             let mut sim = Sim::with_limits(5, 4, CALM, config(strategy), large);
             sim.switch_off(without);
-            fill(&mut sim, 50_000);
+            fill(&mut sim, 100_000);
             sim.converge(60_000);
             sim.run_for_ms(20_000);
             sim.links_mut().bytes_per_second = Some(200_000.0);
             sim.restart(4, None);
             let before = sim.traffic()[4].addressed_bytes;
-            sim.run_for_ms(90_000);
+            sim.run_for_ms(180_000);
             (sim.traffic()[4].addressed_bytes - before, sim.is_converged())
         };
-        let state: usize = (0..50_000_i64).map(|value| (value * 1_000_003).to_string().len() + 2).sum();
+        let state: usize = (0..100_000_i64).map(|value| (value * 1_000_003).to_string().len() + 2).sum();
         let (with, without) = (handed(&[]), handed(&[Rule::Window]));
         eprintln!("{strategy:?}: {with:?} bytes of a state of {state}, {without:?} without the rule");
         assert!(with.0 <= 3 * state as u64 && with.1, "{strategy:?}: {with:?}");

@@ -173,7 +173,7 @@ fn values_are_written_over_until_the_arena_was_used_many_times() {
             Sim::with_limits(3, 3, links, Config { gossip_interval_ms: Some(20), ..config(strategy) }, limits);
         let mut rng = Rng(1);
         let mut written = 0;
-        while written < 15 * limits.store_text_bytes {
+        while written < 40 * limits.store_text_bytes {
             // Strings of very different lengths, from a few bytes to 32 KiB.
             let text = "x\"".repeat((TEXT_BYTES_MAX / 4) >> rng.below(16)) + &written.to_string();
             let key = rng.below(5) as i64;

@@ -36,12 +36,12 @@ fn five_nodes_with_messages_of_512_bytes_survive_the_same() {
 #[test]
 fn twenty_five_nodes_with_messages_of_1100_bytes_survive_the_same() {
     let config = Config { max_message_bytes: 1_100, ..Config::default() };
-    for_seeds(8, |seed| survive(25, seed, HOSTILE, config, 300));
+    for_seeds(20, |seed| survive(25, seed, HOSTILE, config, 300));
 }
 
 #[test]
 fn twenty_five_nodes_survive_the_same() {
-    for_seeds(8, |seed| survive(25, seed, HOSTILE, Config::default(), 300));
+    for_seeds(20, |seed| survive(25, seed, HOSTILE, Config::default(), 300));
 }
 
 #[test]

@@ -100,7 +100,7 @@ fn an_event_that_makes_no_sense_in_the_run_is_refused() {
 fn a_recorded_run_is_repeated_in_virtual_time_to_the_last_reply() {
     use FaultKind::{DiskFail, DiskFull, DiskSlow, DiskStall, Duplicate, Kill, KillDisk, Loss, Partition, Pause};
     for workload in Workload::value_variants() {
-        for seed in 0..4 {
+        for seed in 0..12 {
             let has_disks = seed % 3 == 0;
             let kinds = match has_disks {
                 true => vec![Partition, KillDisk, DiskFail, DiskFull, DiskSlow, DiskStall, Kill],

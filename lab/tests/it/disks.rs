@@ -38,7 +38,7 @@ fn nothing_that_was_acknowledged_dies_with_a_process_whatever_its_disk_does() {
     let mut faults = 0;
     for workload in Workload::value_variants().iter().copied().filter(|workload| workload.is_replicated()) {
         for strategy in Strategy::ALL {
-            for seed in 0..5 {
+            for seed in 0..12 {
                 // Only kills, or kills and one kind of trouble with disks.
                 let kinds = [&[FaultKind::Kill], kinds[..seed as usize % 5].last().copied().as_slice()].concat();
                 let (trace, judgement) = run(settings(workload, &kinds, seed), strategy);
@@ -49,7 +49,7 @@ fn nothing_that_was_acknowledged_dies_with_a_process_whatever_its_disk_does() {
             }
         }
     }
-    assert!(faults > 800, "{faults}");
+    assert!(faults > 2_000, "{faults}");
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn small_spaces_with_loss_are_searched_to_the_end_without_a_violation() {
     let writes = Kind::ALL.to_vec();
     let two = Options { nodes: 2, writes, losses: 1, duplicates: 1, reach: Reach::Depth(5), ..calm() };
     assert_complete(&two);
-    assert_complete(&Options { clocks: Clocks::Shared, ..two });
+    assert_complete(&Options { clocks: Clocks::Shared, reach: Reach::Depth(6), ..two });
     assert_complete(&Options { nodes: 4, fanout: 1, reach: Reach::Depth(4), ..calm() });
     assert_complete(&Options { losses: 1, duplicates: 1, reach: Reach::Detours(2), ..calm() });
 }

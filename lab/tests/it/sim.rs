@@ -59,7 +59,7 @@ fn every_workload_is_valid_without_faults_and_under_each_fault() {
     ];
     for workload in Workload::value_variants().iter().copied() {
         for plan in &plans {
-            for seed in 0..2 {
+            for seed in 0..10 {
                 // What a log has acknowledged may not be lost with a process.
                 let has_disks = workload == Workload::Kafka && plan.kinds.contains(&FaultKind::Kill);
                 assert_valid(Settings { faults: plan.clone(), has_disks, ..settings(workload, seed) });
@@ -201,7 +201,7 @@ fn started(settings: Settings, change: impl Fn(&mut Program)) -> (Simulated, Jud
 fn strategy_relay_keeps_to_its_targets_from_the_first_value_on() {
     // Interval in milliseconds; the most messages per operation; the largest stable latency in milliseconds.
     for (seed, (interval_ms, messages, stable)) in
-        (0..3).flat_map(|seed| [(seed, (460, 0.97, 600.0)), (seed, (1_730, 0.35, 1_900.0))])
+        (0..8).flat_map(|seed| [(seed, (460, 0.97, 600.0)), (seed, (1_730, 0.35, 1_900.0))])
     {
         let load = Settings {
             nodes: 25,
