@@ -1,7 +1,6 @@
 """For the checks that change the program: a copy of the tree to change, and quick builds in it."""
 
 import os
-import shutil
 import subprocess
 
 
@@ -10,9 +9,15 @@ def copy_tree(root, copy):
     listed = subprocess.run(["git", "ls-files", "-coz", "--exclude-standard"], cwd=root, check=True, capture_output=True)
     for name in listed.stdout.decode().split("\0"):
         source, target = root / name, copy / name
-        if name and source.is_file() and not (target.is_file() and source.read_bytes() == target.read_bytes()):
+        if not source.is_file():
+            continue
+        content = source.read_bytes()
+        if name == "Cargo.toml":
+            # Many small changes follow. In several units, only a part of a crate is compiled again.
+            content = content.replace(b", codegen-units = 1, incremental = false", b"")
+        if not (target.is_file() and content == target.read_bytes()):
             target.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copyfile(source, target)
+            target.write_bytes(content)
 
 
 def only(modules):

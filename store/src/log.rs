@@ -84,7 +84,9 @@ impl<'a> Reader<'a> {
         if self.segment_place != Some(begin) {
             let Some(at) = self.segments.find(begin) else { return Ok(&[]) };
             self.segment_place = None;
-            self.segment.resize(SEGMENT as usize, 0);
+            if self.segment.is_empty() {
+                self.segment = vec![0; SEGMENT as usize];
+            }
             self.disk.read(at, &mut self.segment)?;
             self.segment_place = Some(begin);
         }

@@ -9,12 +9,29 @@ use alloc::vec::Vec;
 use super::{Member, Node};
 use crate::config::Config;
 use crate::replicated::Change;
+use crate::service::Application;
 use crate::storage::{Heap, Limits};
 use crate::time::Now;
 
 /// Names what programs call. It is never called itself.
 pub fn compile(node: &mut Node<Heap>, config: Config, limits: Limits, now: Now, line: &[u8], sink: &mut Vec<u8>) {
-    let _ = Node::<Heap>::with_limits(config, limits).map(|mut node| {
+    calls(node, config, limits, now, line, sink);
+    // Many tests and examples have this storage.
+    #[cfg(feature = "ablation")]
+    if let Ok(mut node) = Node::<crate::storage::Tiny>::new(config) {
+        calls(&mut node, config, limits, now, line, sink);
+    }
+}
+
+fn calls<S: Application>(
+    node: &mut Node<S>,
+    config: Config,
+    limits: Limits,
+    now: Now,
+    line: &[u8],
+    sink: &mut Vec<u8>,
+) {
+    let _ = Node::<S>::with_limits(config, limits).map(|mut node| {
         let _ = node.join("", [""], now);
         if let Ok(mut recovery) = node.recover("", [""]) {
             let _ = recovery.read(0, line);
@@ -31,11 +48,7 @@ pub fn compile(node: &mut Node<Heap>, config: Config, limits: Limits, now: Now, 
     let _ = node.poll_event().is_some() || node.poll_refusal().is_some();
     let _ = (node.poll_timeout(), node.stats(), node.is_settled());
     let Some(member) = node.member_mut() else { return };
-    member_too(member, config, limits, now, line, sink);
-}
-
-fn member_too(member: &mut Member<Heap>, config: Config, limits: Limits, now: Now, line: &[u8], sink: &mut Vec<u8>) {
-    let _ = Member::<Heap>::join_with_limits(config, limits, "", [""], now);
+    let _ = Member::<S>::join_with_limits(config, limits, "", [""], now);
     let _ = member.handle_line(now, line);
     let _ = member.handle_gossip(now, line);
     member.handle_timeout(now);

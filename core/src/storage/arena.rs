@@ -332,7 +332,7 @@ mod tests {
     }
 
     fn text(seed: usize, len: usize) -> String {
-        (0..len).map(|at| char::from(b'a' + ((seed * 7 + at) % 26) as u8)).collect()
+        "abcdefghijklmnopqrstuvwxyz".repeat(len / 26 + 2)[seed * 7 % 26..][..len].into()
     }
 
     proptest! {

@@ -41,13 +41,9 @@ fn say_the_same<S: Application>(strategy: Strategy) {
 
 #[test]
 fn a_cloned_node_says_what_the_original_says_and_neither_touches_the_other() {
-    let all = || {
-        for strategy in Strategy::ALL {
-            say_the_same::<Tiny>(strategy);
-            say_the_same::<Small>(strategy);
-            say_the_same::<Heap>(strategy);
-        }
-    };
-    // Three nodes on fixed storage are more than the stack of a test holds.
-    std::thread::Builder::new().stack_size(8 << 20).spawn(all).unwrap().join().unwrap();
+    for strategy in Strategy::ALL {
+        say_the_same::<Tiny>(strategy);
+        say_the_same::<Small>(strategy);
+        say_the_same::<Heap>(strategy);
+    }
 }

@@ -8,7 +8,6 @@ mod clocks;
 mod clone;
 mod compact;
 mod deletion;
-mod deletion_model;
 mod disk;
 mod disk_schedules;
 mod driver;

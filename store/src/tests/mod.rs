@@ -100,7 +100,7 @@ impl Disk for MemoryDisk {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut state = self.state();
-        state.bytes.resize(len as usize, 0);
+        set_len(&mut state.bytes, len as usize);
         state.events.push(Event::SetLen(len));
         Ok(())
     }
@@ -115,10 +115,16 @@ impl Disk for MemoryDisk {
     }
 }
 
+/// As `Vec::resize`, which writes byte by byte in a debug build.
+fn set_len(file: &mut Vec<u8>, len: usize) {
+    file.truncate(len);
+    file.append(&mut vec![0; len - file.len()]);
+}
+
 fn apply_write(file: &mut Vec<u8>, at: u64, bytes: &[u8]) {
     let (at, end) = (at as usize, at as usize + bytes.len());
     if file.len() < end {
-        file.resize(end, 0);
+        set_len(file, end);
     }
     file[at..end].copy_from_slice(bytes);
 }
@@ -128,7 +134,7 @@ fn apply(file: &mut Vec<u8>, events: &[Event]) {
     for event in events {
         match event {
             Event::Write(at, bytes) => apply_write(file, *at, bytes),
-            Event::SetLen(len) => file.resize(*len as usize, 0),
+            Event::SetLen(len) => set_len(file, *len as usize),
             Event::Sync | Event::Mark(..) => {}
         }
     }
@@ -156,7 +162,7 @@ fn after_power_cut(durable: &[u8], unsynced: &[Event], rng: &mut XorShiftRng) ->
         }
     }
     let mut file = durable.to_vec();
-    file.resize(len, 0);
+    set_len(&mut file, len);
     for versions in sectors.values() {
         // A sector reaches the disk as it was at some moment: with all writes up to then.
         let count = match rng.random_range(0..100) < survive_in_100 {

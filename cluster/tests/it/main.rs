@@ -2,9 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
-#[path = "handle/forgotten.rs"]
 mod forgotten;
-#[path = "handle/turnover.rs"]
+mod service;
 mod turnover;
 
 use std::time::Duration;

@@ -1,7 +1,5 @@
 //! A test of a service with three instances: one process, no sockets, no waiting.
 
-#![allow(clippy::unwrap_used, reason = "this is a test")]
-
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::Request;

@@ -1,0 +1,24 @@
+//! The usual clusters, compiled once for all programs of a debug build that use them, as in `rumormill_core::node::once`.
+
+use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Node};
+
+use crate::{Cluster, Crowd, Machine};
+
+/// Names what programs call. It is never called itself.
+pub fn compile(
+    members: &mut Cluster<Member<Heap>>,
+    nodes: &mut Cluster<Node<Heap>>,
+    crowd: &mut Cluster<Member<Crowd>>,
+) {
+    calls(members);
+    calls(nodes);
+    calls(crowd);
+}
+
+fn calls<N: Machine>(cluster: &mut Cluster<N>) {
+    let _ = cluster.deliver(0, b"");
+    cluster.run_for_ms(0);
+    cluster.converge(0);
+    cluster.fall_silent(0);
+}
