@@ -304,7 +304,7 @@ impl<S: Storage> Shared<S> {
             return;
         }
         let has_many_past = self.has_many_past(rows);
-        let Self { peers, ranks, me, .. } = self;
+        let Self { peers, ranks, me, view, .. } = self;
         let others = || ranks.iter().filter(|peer| peer != me);
         if has_many_past {
             let version = rows.seal();
@@ -317,7 +317,7 @@ impl<S: Storage> Shared<S> {
         if rows.dormant() > 0 {
             peers.hold_dormant(rows, |_| true, others());
         }
-        if !ranks.numbers().is_empty() {
+        if view.has_changed_members() {
             // Each of them lives, also if only another member has heard it. One that seems lost would be told first that it is a member.
             others().for_each(|peer| peers.lives(peer));
         }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-fn lab(args: &[&str]) -> (Option<i32>, String, String) {
+pub(crate) fn lab(args: &[&str]) -> (Option<i32>, String, String) {
     let done = Command::new(env!("CARGO_BIN_EXE_rumormill-lab"))
         .args(args)
         .current_dir(env!("CARGO_TARGET_TMPDIR"))
