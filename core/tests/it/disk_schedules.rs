@@ -1,11 +1,11 @@
 //! A node with a disk, and orders of events that a review found: each of them broke a rule once.
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Change, Config, JoinError, Node, RecoveryError, Value};
+use rumormill_core::{Applied, Change, Config, Event, JoinError, Node, Options, RecoveryError, Value};
 
 use crate::support::disk::{
-    DURABLE, Disk, WALL_US, ask, at, begun, hear, limits, node, node_with, peer, said, shows, sync, talk_once,
-    talk_with_loss, write,
+    DURABLE, Disk, WALL_US, ask, at, begun, hear, limits, node, node_with, peer, recovered, said, shows, sync,
+    talk_once, talk_with_loss, write,
 };
 
 /// How many of the lines have this in them.
@@ -380,15 +380,21 @@ fn a_value_that_a_peer_knows_as_deleted_is_deleted_on_the_disk_too() {
     // The disk stands still while both nodes delete the key and forget that.
     peer.update(at(3_000), Change::Delete { key: Value::Int(1) }).unwrap();
     (3_000..3_200).for_each(|ms| talk_once(&mut first, &mut peer, ms));
-    let mut node = node(&disk, 900, ids, at(4_000));
+    let mut options = Options::new(Config { incarnation: 900, events: true, ..DURABLE });
+    (options.limits, options.tells_deletions) = (Some(limits()), true);
+    let mut node = recovered(Node::with_options(options).unwrap(), &disk, ids, at(4_000));
     assert_eq!(keys(&node), 1);
     for ms in 4_000..14_000 {
         // The peer never sees the value, so it cannot delete it again: it only says that there is nothing.
         talk_with_loss(&mut node, &mut peer, ms, |line| line.contains("data"));
         sync(&mut node, &mut disk, at(ms));
     }
+    let mut told = 0;
+    while let Some(event) = node.poll_event() {
+        told += usize::from(matches!(event, Event::Changed { change: Applied::Deleted { key: Value::Int(1) }, .. }));
+    }
     let again = self::node(&disk, 901, ids, at(15_000));
-    assert_eq!((keys(&node), keys(&again)), (0, 0), "at the node, and on its disk");
+    assert_eq!((keys(&node), keys(&again), told), (0, 0, 1), "at the node, on its disk, and as an event");
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod disk;
 mod disk_schedules;
 mod driver;
 mod ends;
+mod events;
 mod faults;
 mod faults_cluster;
 mod floors;

@@ -50,7 +50,11 @@ pub(crate) fn node(disk: &Disk, session: u64, ids: &str, now: Now) -> Node<Heap>
 }
 
 pub(crate) fn node_with(limits: Limits, disk: &Disk, session: u64, ids: &str, now: Now) -> Node<Heap> {
-    let mut node = Node::with_limits(Config { incarnation: session, ..DURABLE }, limits).unwrap();
+    recovered(Node::with_limits(Config { incarnation: session, ..DURABLE }, limits).unwrap(), disk, ids, now)
+}
+
+/// Makes a new node n1, and lets it read a disk.
+pub(crate) fn recovered(mut node: Node<Heap>, disk: &Disk, ids: &str, now: Now) -> Node<Heap> {
     let init =
         format!(r#"{{"src":"c0","dest":"n1","body":{{"type":"init","msg_id":1,"node_id":"n1","node_ids":{ids}}}}}"#);
     node.handle_line(now, init.as_bytes()).unwrap();

@@ -1,0 +1,64 @@
+//! A program that follows the events knows what the store holds.
+
+use std::collections::BTreeMap;
+
+use rumormill_core::storage::{Heap, Limits};
+use rumormill_core::{Applied, Change, Config, Event, Member, Options, Strategy, Value};
+use rumormill_sim::{Cluster, Delay, Links};
+
+use crate::support::disk::limits;
+use crate::support::for_seeds;
+
+type Keys = BTreeMap<i64, i64>;
+
+fn follow(member: &mut Member<Heap>, copy: &mut Keys) {
+    while let Some(event) = member.poll_event() {
+        match event {
+            Event::Changed { change: Applied::Written { key: Value::Int(key), value: Value::Int(value) }, .. } => {
+                copy.insert(key, value);
+            }
+            Event::Changed { change: Applied::Deleted { key: Value::Int(key) }, .. } => drop(copy.remove(&key)),
+            other => assert_eq!(other, Event::Settled),
+        }
+    }
+}
+
+fn stored(member: &Member<Heap>) -> Keys {
+    let int = |value| if let Value::Int(int) = value { int } else { panic!("{value:?} was never written") };
+    member.store().map.iter().map(|(key, value, _)| (int(key), int(value))).collect()
+}
+
+/// So many changes are in one message that those after a lost one are too far ahead for their dots to be marked.
+#[test]
+fn events_tell_of_each_change_also_behind_a_lost_message() {
+    for strategy in Strategy::ALL {
+        for_seeds(4, |seed| {
+            let links =
+                Links { delay: Delay::Uniform { least_us: 1_000, most_us: 60_000 }, loss: 0.2, ..Links::default() };
+            let ids = ["n0", "n1", "n2"];
+            let mut cluster = Cluster::<Member<Heap>>::vacant(ids.map(String::from), links, seed);
+            for at in 0..ids.len() {
+                cluster.start(at, |seat| {
+                    let mut options = Options::new(seat.config(Config { strategy, events: true, ..Config::default() }));
+                    options.limits = Some(Limits { keys: 4_096, events: 16_384, ..limits() });
+                    options.tells_deletions = true;
+                    Member::join_with_options(options, seat.id, ids, seat.now).unwrap()
+                });
+            }
+            let mut copies = ids.map(|_| Keys::new());
+            for step in 0..200_i64 {
+                for number in (step * 100..).take(if step < 60 { 100 } else { 0 }) {
+                    let (key, value) = (Value::Int(number * 7 % 3_001), Value::Int(number));
+                    let change = if number % 9 == 0 { Change::Delete { key } } else { Change::Write { key, value } };
+                    cluster.with(step as usize % 2, |member, now| member.update(now, change)).unwrap();
+                }
+                cluster.run_for_ms(100);
+                for (at, copy) in copies.iter_mut().enumerate() {
+                    cluster.with(at, |member, _| follow(member, copy));
+                    assert!(*copy == stored(cluster.node(at)), "{strategy:?}: n{at} in step {step}");
+                }
+            }
+            assert!(copies[2].len() > 2_000 && copies[0] == copies[2], "{strategy:?}");
+        });
+    }
+}
