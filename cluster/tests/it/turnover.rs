@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use rumormill_cluster::Node;
 use rumormill_cluster::test_util::Network;
+use rumormill_cluster::{Node, PendingWrite};
 use tokio::time::sleep;
 
 use super::MINUTE;
@@ -36,20 +36,31 @@ fn resident() -> usize {
     if let [_, resident, shared, ..] = pages[..] { (resident - shared) * 4_096 } else { 0 }
 }
 
-/// Prints what a write and the last join cost in real time, and how large the process is.
+/// The median of the real time until all nodes have a write, in milliseconds.
+async fn timed(nodes: &[Node], write: impl Fn(&Node, u64) -> PendingWrite) -> f64 {
+    let mut times = Vec::new();
+    for (number, node) in (0..WRITES).zip(nodes.iter().cycle()) {
+        let began = Instant::now();
+        // A late confirmation shows in the time.
+        let _ = write(node, number).copies(nodes.len()).await;
+        times.push(began.elapsed());
+    }
+    times.sort();
+    times[times.len() / 2].as_secs_f64() * 1e3
+}
+
+/// Prints what writes and the last join cost in real time, and how large the process is.
 async fn cost(network: &Network, nodes: &[Node], number: u64, join: Duration) -> Cost {
     network.settled().await;
-    let began = Instant::now();
-    for write in 0..WRITES {
-        let node = &nodes[write as usize % nodes.len()];
-        // A late confirmation shows in the time.
-        let _ = node.map::<u64>("state").insert("last", &write).copies(nodes.len()).await;
-    }
-    let write = began.elapsed().as_secs_f64() * 1e3 / WRITES as f64;
+    let map = timed(nodes, |node, write| node.map::<u64>("state").insert("last", &write)).await;
+    // Each node adds as much as it takes away.
+    let counter = timed(nodes, |node, write| node.counter("requests").add(if write % 2 == 0 { 1 } else { -1 })).await;
+    let set = timed(nodes, |node, _| node.set_of::<String>("states").insert("on")).await;
     let (join, bytes, members) = (join.as_secs_f64() * 1e3, resident(), nodes[0].members().len());
     println!(
-        "{number:5} instances: {write:.2} ms until all have a write, {join:.0} ms to join, {} MiB, {members} members",
-        bytes >> 20
+        "{number:5} instances: ms until all have a change of a map {map:.2}, counter {counter:.2}, set {set:.2}; to join {join:.0}; \
+         {} KiB, {members} members",
+        bytes >> 10
     );
     Cost { bytes, members }
 }
@@ -72,7 +83,7 @@ async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_clust
     let count: u64 = std::env::var("RUMORMILL_INSTANCES").map_or(40, |count| count.parse().unwrap());
     let network = Network::new();
     let mut nodes: Vec<Node> = Vec::new();
-    let (mut first, mut unconfirmed) = (None, 0);
+    let (mut halfway, mut unconfirmed) = (0, 0);
     for number in 0..count {
         let began = Instant::now();
         let node = start(&network, number).await;
@@ -90,9 +101,10 @@ async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_clust
             }
         }
         sleep(EACH).await;
-        if number == 10 || number > 0 && number % 250 == 0 {
-            let cost = cost(&network, &nodes, number, join).await;
-            first.get_or_insert(cost);
+        if number == 10 || (number + 1) % (count / 4).max(1) == 0 {
+            let cost = cost(&network, &nodes, number + 1, join).await;
+            // Until then hash tables touch the pages that they have reserved.
+            halfway = if number < count / 2 { cost.bytes } else { halfway };
         }
     }
     sleep(3 * MINUTE).await;
@@ -104,8 +116,7 @@ async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_clust
         assert!(missing.is_empty(), "{} lacks {missing:?}", node.name());
         assert_eq!(node.counter("requests").get(), count as i64, "{}", node.name());
     }
-    let first = first.unwrap();
-    let each = last.bytes.saturating_sub(first.bytes) / AT_ONCE / (count as usize - 10);
+    let each = last.bytes.saturating_sub(halfway) / AT_ONCE / (count as usize / 2);
     println!("{unconfirmed} times others took more than 4 s to confirm what they had");
-    println!("{each} bytes for each instance at each member, with one counter and one order");
+    println!("{each} bytes at each member for each instance of the second half, with one counter and one order");
 }

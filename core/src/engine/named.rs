@@ -12,27 +12,25 @@ use crate::storage::Text;
 use crate::time::Instant;
 
 impl<S: Product> Engine<S> {
-    /// Adds to this node's part of a counter. Gives the value of the counter with this change, and with those that wait for the disk.
+    /// Adds to this node's part of a counter. Gives by how much that part is ahead of the state then, because changes wait for the
+    /// disk. O(1), unless `delta` is 0.
     pub(crate) fn add_to_counter(
         &mut self,
         name: &str,
         delta: i64,
         now: Instant,
     ) -> Result<(Option<Made>, i128), Refused> {
-        let named = Named::Counter(name);
-        let key = self.own_key(&named)?;
+        let key = self.own_key(&Named::Counter(name))?;
         let key = Value::Text(&key);
-        let before = self.counter(name);
-        let part =
-            self.replica.store.map.get(key).map_or(0, |(part, _)| if let Value::Int(int) = part { int } else { 0 });
-        let counted = self.replica.counted(key);
-        let total = counted.checked_add(delta).ok_or(Refused::Overflow)?;
+        let total = self.replica.counted(key).checked_add(delta).ok_or(Refused::Overflow)?;
         let mut made = None;
-        if delta != 0 || before.is_none() {
+        if delta != 0 || self.counter(name).is_none() {
             made = self.change(&Change::Write { key, value: Value::Int(total) }, now)?;
             self.replica.note_counted(key, Some(total));
         }
-        Ok((made, before.unwrap_or(0) - i128::from(part) + i128::from(total)))
+        let part =
+            self.replica.store.map.get(key).map_or(0, |(part, _)| if let Value::Int(int) = part { int } else { 0 });
+        Ok((made, i128::from(total) - i128::from(part)))
     }
 
     /// The value of a counter; `None` if nobody has counted. O(rows).

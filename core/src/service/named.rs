@@ -30,7 +30,8 @@ pub(super) fn handle<S: Application>(
             allowed(&Named::Counter(counter))?;
             let delta = request.int("delta", i64::MIN, i64::MAX)?;
             let added = cx.engine.add_to_counter(counter, delta, cx.now.at);
-            let (_, value) = added.map_err(|refused| error(&cx, refused))?;
+            let (_, ahead) = added.map_err(|refused| error(&cx, refused))?;
+            let value = cx.engine.counter(counter).unwrap_or(0) + ahead;
             cx.reply("counter_add_ok", |fields| fields.wide("value", value))
         }
         "counter_read" => {
