@@ -162,7 +162,7 @@ impl<S: Storage> Rows<S> {
         self.reserved = members.saturating_mul(self.quota());
     }
 
-    /// More nodes are known: the pool is shared out anew among `nodes`. O(1), and O(nodes · log rows) if the share of each node changes.
+    /// More nodes are known: the pool is shared out anew among `nodes`. O(1), and O(rows) if the share of each node changes.
     pub fn add_nodes(&mut self, nodes: usize) {
         let (known, before) = (self.members, self.quota());
         self.members = nodes;
@@ -171,8 +171,10 @@ impl<S: Storage> Rows<S> {
             self.reserved += nodes.saturating_sub(known) * quota;
             return;
         }
-        let lacking = |node| quota.saturating_sub(self.count_of(NodeIndex(node)));
-        self.reserved = (0..nodes as u32).map(lacking).sum();
+        let node_of = |row: &u32| self.get(RowId(*row)).node;
+        let by_node = self.sorted.chunk_by(|one, other| node_of(one) == node_of(other));
+        let taken: usize = by_node.map(|rows| rows.len().min(quota)).sum();
+        self.reserved = nodes.saturating_mul(quota).saturating_sub(taken);
     }
 
     /// Number of rows.

@@ -66,7 +66,7 @@ impl Linked for Cell {
 /// Convergent and Commutative Replicated Data Types", 2011, section 3.1.3).
 #[derive(Clone)]
 pub struct Counter<S: Storage> {
-    /// Two per row: P, then N.
+    /// Two per row: P, then N. It ends with the last one that was counted in.
     cells: S::PerCell<Cell>,
     ends: S::PerRow<Ends>,
     /// Cells that have a number.
@@ -171,11 +171,6 @@ impl<S: Storage> Replicated<S> for Counter<S> {
         }
     }
 
-    fn fill(&mut self, limits: &Limits, _: u64) {
-        self.cells.fill_to(2 * limits.rows, Cell::NOTHING);
-        self.ends.fill_to(limits.rows, Ends::empty());
-    }
-
     fn owns(tag: Tag) -> bool {
         Sign::of(tag).is_some()
     }
@@ -199,7 +194,7 @@ impl<S: Storage> Replicated<S> for Counter<S> {
             },
         };
         let at = place(row, sign);
-        let Some(old) = self.cells.get(at).copied() else {
+        let Some(old) = self.cells.grown_to(at, Cell::NOTHING).copied() else {
             return Err(Refused::Unreadable);
         };
         let before = old.number;
@@ -214,7 +209,7 @@ impl<S: Storage> Replicated<S> for Counter<S> {
         if let Some(cell) = self.cells.get_mut(at) {
             *cell = Cell { number, link: Link::new(dot.seq, dot.row.0) };
         }
-        if let Some(ends) = self.ends.get_mut(dot.row.at()) {
+        if let Some(ends) = self.ends.grown_to(dot.row.at(), Ends::empty()) {
             ends.insert(&mut self.cells, at as u32);
         }
         self.filled += u64::from(before == 0);

@@ -312,7 +312,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Links a slot that has got another entry into the entries of its row, and a tombstone into the line of them.
     fn link(&mut self, at: u32, dot: Dot) {
-        if let Some(ends) = self.ends.get_mut(dot.row.at()) {
+        if let Some(ends) = self.ends.grown_to(dot.row.at(), Ends::empty()) {
             ends.insert(&mut self.slots, at);
         }
         if self.slots.get(at as usize).is_some_and(Slot::is_tombstone) {
@@ -424,9 +424,8 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
         }
     }
 
-    fn fill(&mut self, limits: &Limits, key: u64) {
+    fn fill(&mut self, _: &Limits, key: u64) {
         self.key = key;
-        self.ends.fill_to(limits.rows, Ends::empty());
     }
 
     fn owns(tag: Tag) -> bool {

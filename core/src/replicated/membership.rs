@@ -204,8 +204,8 @@ impl<S: Storage> Membership<S> {
             self.ends = S::Changing::with_limit(self.rows);
         }
         // There is a place for each node and for each row.
-        while self.records.len() <= node.at() && self.records.push(Record::NOTHING).is_ok() {}
-        while self.ends.len() <= row.at() && self.ends.push(Ends::empty()).is_ok() {}
+        self.records.grown_to(node.at(), Record::NOTHING);
+        self.ends.grown_to(row.at(), Ends::empty());
     }
 }
 

@@ -250,7 +250,7 @@ impl<S: Storage> BroadcastSet<S> {
         let start = Place::new(self.log.len(), is_text);
         // As many places as there are values.
         let _ = self.runs.push(Run { link: Link::new(seq, start.0) });
-        let Some(ends) = self.ends.get_mut(dot.row.at()) else { return };
+        let Some(ends) = self.ends.grown_to(dot.row.at(), Ends::empty()) else { return };
         ends.insert_after(&mut self.runs, before, slot);
         // In front of other runs of its row it stays as it is: they may have the dots that follow.
         let row = ends.is_tail(slot).then_some(dot.row);
@@ -317,7 +317,6 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
     fn fill(&mut self, limits: &Limits, key: u64) {
         self.seen.key = key;
         self.seen.dense.fill_to(limits.dense_values.div_ceil(64), 0);
-        self.ends.fill_to(limits.rows, Ends::empty());
     }
 
     fn owns(tag: Tag) -> bool {

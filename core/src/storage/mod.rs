@@ -201,6 +201,12 @@ pub trait Buf<T: Clone>: Clone + Deref<Target = [T]> + DerefMut {
     /// Fills an empty buffer with `len` copies of `item`, or as many as fit. It is called once the buffer is where it
     /// stays in memory: a value with filled buffers would be copied on its way there.
     fn fill_to(&mut self, len: usize, item: T);
+    /// The item at a place. If the buffer is shorter, it first grows by copies of `filler`. `None` beyond its limit.
+    #[inline]
+    fn grown_to(&mut self, at: usize, filler: T) -> Option<&mut T> {
+        while self.len() <= at && self.push(filler.clone()).is_ok() {}
+        self.get_mut(at)
+    }
     /// How many items fit.
     fn limit(&self) -> usize;
     /// Appends `item`, or gives it back if the buffer is full.

@@ -187,3 +187,17 @@ fn a_version_tells_which_frontiers_moved_after_it() {
     rows.mark_range(row, 1, 9);
     assert_eq!((moved(&rows, first), moved(&rows, second)), ([true, true], [true, false]));
 }
+
+#[test]
+fn when_more_nodes_are_known_each_is_guaranteed_what_it_lacks_of_the_new_quota() {
+    let mut rows = Rows::<Tiny>::new(32);
+    rows.set_nodes(3);
+    for (node, epoch) in [(2, 1), (0, 1), (0, 2), (0, 3), (0, 4), (0, 5)] {
+        rows.find_or_add(NodeIndex(node), epoch, "n").unwrap();
+    }
+    // The quotas are 4, 3, 2 and 2. The first node has its own, and the third has one row.
+    for (nodes, reserved) in [(4, 11), (5, 11), (6, 9), (8, 13)] {
+        rows.add_nodes(nodes);
+        assert_eq!(rows.reserved, reserved, "{nodes} nodes");
+    }
+}

@@ -22,11 +22,7 @@ impl<S: Storage> Known<S> {
     }
 
     pub(super) fn learn(&mut self, row: RowId, frontier: u64) {
-        let places = self.frontiers.limit();
-        while self.frontiers.len() <= row.at() && self.frontiers.len() < places {
-            let _ = self.frontiers.push(0);
-        }
-        if let Some(known) = self.frontiers.get_mut(row.at()) {
+        if let Some(known) = self.frontiers.grown_to(row.at(), 0) {
             *known = (*known).max(frontier);
         }
     }
