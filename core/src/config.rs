@@ -122,8 +122,8 @@ pub struct Options {
     pub config: Config,
     /// The capacities; `None`, the default, for those the storage comes with. Only storage on the heap takes others.
     pub limits: Option<Limits>,
-    /// Whether the time between two flushes of strategy `relay` follows the round trip of the network and the number of members, from 8
-    /// to 100 ms; false by default. [`Config::gossip_interval_ms`] and the request `configure` go before it.
+    /// Whether the time between two flushes of strategy `relay` follows the round trip of the network, the number of members and the
+    /// load, from 2.5 to 100 ms; false by default. [`Config::gossip_interval_ms`] and the request `configure` go before it.
     pub adaptive_interval: bool,
     /// Whether a deletion is remembered until its event was polled; false by default. Otherwise it has no event if all members have it before
     /// the driver asks.

@@ -164,7 +164,7 @@ enum Purpose {
     /// Strategy relay, flushes 100 ms apart, for links of a few milliseconds: a value is at all of 25 nodes on one
     /// machine after 0.07 s in the median, with 3.5 messages per write
     Lan,
-    /// Strategy relay, flushes 8 to 100 ms apart: as often as it is worth it in this network
+    /// Strategy relay, flushes 2.5 to 100 ms apart: as often as it is worth it with this network and load
     Adaptive,
 }
 

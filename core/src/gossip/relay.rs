@@ -62,6 +62,8 @@ pub(super) struct Relay<S: Storage> {
     interval_us: u64,
     /// Whether nobody has chosen the interval: it follows the network.
     is_adapted: bool,
+    /// The load as a leaky bucket: when it is empty if no change comes.
+    drained_at: Instant,
     /// How often the first rank was handed on.
     turn: u32,
     /// The first rank was handed on just now: the change of relay that follows is planned.
@@ -157,6 +159,7 @@ impl<S: Storage> Relay<S> {
             me,
             interval_us: u64::from(INTERVAL_MS) * 1_000,
             is_adapted: false,
+            drained_at: Instant::ZERO,
             turn: 0,
             handed_on: false,
             relay: NodeIndex(0),
@@ -379,7 +382,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
     }
 
     fn reconfigured(&mut self, shared: &Shared<S>, now: Instant) {
-        self.pace(shared);
+        self.pace(shared, now);
         let latest = after(now, self.interval_us);
         for timer in [&mut self.uplink.slot, &mut self.flush.at] {
             if *timer != NEVER {
@@ -390,6 +393,9 @@ impl<S: Storage> Policy<S> for Relay<S> {
 
     #[inline]
     fn news(&mut self, shared: &mut Shared<S>, _: Lane, _: DotRange, now: Instant) {
+        if self.is_adapted {
+            self.count_load(shared, now);
+        }
         // If the strategy is to look already, nothing is left to arrange.
         let arranged = !self.quiet.stable && now <= self.quiet.last_change && self.look_at != NEVER;
         if !arranged && shared.has_peers() {

@@ -192,6 +192,30 @@ fn an_interval_that_follows_the_network_adds_little_to_its_delay() {
 }
 
 #[test]
+fn a_light_load_waits_for_no_flush_and_a_heavy_one_shares_its_messages() {
+    let mut options = Options::new(Config { strategy: Strategy::Relay, ..Config::default() });
+    (options.limits, options.adaptive_interval) = (Some(Limits { values: 4_096, ..limits(NODES) }), true);
+    let mut sim = Sim::with_options(NODES, 1, Links { delay: Delay::Constant(200), ..NEAR }, options);
+    sim.run_for_ms(1_000);
+    let mut values = 0;
+    // Gives for a second of writes how many were at all nodes a millisecond later, and the messages.
+    let mut load = |rate: u64| {
+        let (mut soon, sent) = (0, sim.counts().sent);
+        for _ in 0..rate {
+            values += 1;
+            sim.with(values % NODES, |node, now| node.update(now, Change::Broadcast(Value::Int(values as i64))))
+                .unwrap();
+            sim.run_for_ms(1);
+            soon += u64::from((0..NODES).all(|at| sim.node(at).store().set.len() == values));
+            sim.run_for_ms(1_000 / rate - 1);
+        }
+        (soon, sim.counts().sent - sent)
+    };
+    let [_, light, heavy, _, light_again] = [100, 100, 1_000, 100, 100].map(&mut load);
+    assert!(light.0 >= 90 && light_again.0 >= 90 && heavy.1 <= 1_000, "{light:?}, {heavy:?}, {light_again:?}");
+}
+
+#[test]
 fn a_link_that_is_nearly_full_delays_changes_by_the_time_that_it_needs() {
     // A flush takes 80 to 95 ms of each 100, so messages cross while the first rank moves on.
     for bytes_per_second in [110_000.0, 130_000.0] {

@@ -197,7 +197,7 @@ impl<S: Storage> Relay<S> {
         }
         if let Some(sample) = sample.filter(|_| counts) {
             self.path.sample(sample, now);
-            self.pace(shared);
+            self.pace(shared, now);
         }
         self.deliveries_at = self.deliveries_at.min(self.delivery(from).next());
         if control.turn > self.turn {
