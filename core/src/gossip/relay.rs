@@ -64,6 +64,8 @@ pub(super) struct Relay<S: Storage> {
     is_adapted: bool,
     /// The load as a leaky bucket: when it is empty if no change comes.
     drained_at: Instant,
+    /// Whether the interval is adapted, and changes are too few to wait for each other.
+    is_light: bool,
     /// How often the first rank was handed on.
     turn: u32,
     /// The first rank was handed on just now: the change of relay that follows is planned.
@@ -160,6 +162,7 @@ impl<S: Storage> Relay<S> {
             interval_us: u64::from(INTERVAL_MS) * 1_000,
             is_adapted: false,
             drained_at: Instant::ZERO,
+            is_light: false,
             turn: 0,
             handed_on: false,
             relay: NodeIndex(0),

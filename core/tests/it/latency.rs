@@ -212,7 +212,9 @@ fn a_light_load_waits_for_no_flush_and_a_heavy_one_shares_its_messages() {
         (soon, sim.counts().sent - sent)
     };
     let [_, light, heavy, _, light_again] = [100, 100, 1_000, 100, 100].map(&mut load);
-    assert!(light.0 >= 90 && light_again.0 >= 90 && heavy.1 <= 1_000, "{light:?}, {heavy:?}, {light_again:?}");
+    // Four messages bring a change to four nodes, and carry all acknowledgements.
+    assert!([light, light_again].iter().all(|(soon, sent)| *soon >= 90 && *sent <= 420), "{light:?}, {light_again:?}");
+    assert!(heavy.1 <= 1_000, "{heavy:?}");
 }
 
 #[test]

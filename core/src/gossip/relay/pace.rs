@@ -35,10 +35,12 @@ impl<S: Storage> Relay<S> {
     /// Sets the time between two flushes: the chosen one, that of network and load, or the default.
     pub(super) fn pace(&mut self, shared: &Shared<S>, now: Instant) {
         self.is_adapted = shared.adaptive_interval && shared.chosen_interval().is_none();
-        self.interval_us = if self.is_adapted {
-            let adapted_us = self.adapted_us(shared);
-            let is_light = since(self.drained_at, now) <= BURST_CHANGES * light_us(adapted_us);
-            if is_light { adapted_us / SHORTER } else { adapted_us }
+        let adapted_us = self.adapted_us(shared);
+        self.is_light = self.is_adapted && since(self.drained_at, now) <= BURST_CHANGES * light_us(adapted_us);
+        self.interval_us = if self.is_light {
+            adapted_us / SHORTER
+        } else if self.is_adapted {
+            adapted_us
         } else {
             u64::from(shared.chosen_interval().unwrap_or(INTERVAL_MS)) * 1_000
         };

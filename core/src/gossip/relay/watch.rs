@@ -24,8 +24,12 @@ const DIGEST_US: u64 = 1_500_000;
 const JITTER_US: u64 = 30_000;
 /// After this many questions for a gap that stays open, the pause between two of them doubles each time.
 const GAP_TRIES: u8 = 4;
-/// The least time between two answers to one peer, in microseconds. Answers that would leave sooner become one.
+/// The least time between two answers to one peer, in microseconds, unless the interval follows the network. Answers that would leave
+/// sooner become one.
 const APART_US: u64 = 100_000;
+/// How long the acknowledgement of an uplink waits for another change under a light load, in microseconds. Its sender allows twice that
+/// beyond the round trip.
+const DELAYED_ACK_US: u64 = 50_000;
 /// How much longer than the time for an answer a node waits before it asks for a gap again, in microseconds.
 const GAP_SLACK_US: u64 = 100_000;
 
@@ -37,7 +41,12 @@ impl<S: Storage> Relay<S> {
         }
         let from = observed.from;
         if self.is_target(from) {
-            self.delivery_mut(from).unanswered = true;
+            if self.is_light && observed.want == Want::Nothing {
+                // The flush leaves at once, and has nothing new for this peer. A later one can carry the acknowledgement.
+                self.acknowledge_by(from, after(now, DELAYED_ACK_US));
+            } else {
+                self.delivery_mut(from).unanswered = true;
+            }
             self.flush.dirty = true;
             return;
         }
@@ -46,9 +55,14 @@ impl<S: Storage> Relay<S> {
         let handed_on = flushed && observed.control.is_some_and(|control| control.relay == Some(self.relay));
         let to = if handed_on { self.relay } else { from };
         let hold_us = if to == self.relay && flushed { self.acknowledged_us() } else { self.interval_us };
-        let delivery = self.delivery_mut(to);
-        delivery.ack_due = delivery.ack_due.min(after(now, hold_us));
-        self.deliveries_at = self.deliveries_at.min(self.delivery(to).ack_due);
+        self.acknowledge_by(to, after(now, hold_us));
+    }
+
+    /// A peer is written to at this time, unless a message leaves for it earlier.
+    fn acknowledge_by(&mut self, peer: NodeIndex, at: Instant) {
+        let delivery = self.delivery_mut(peer);
+        delivery.ack_due = delivery.ack_due.min(at);
+        self.deliveries_at = self.deliveries_at.min(self.delivery(peer).ack_due);
     }
 
     /// Looks for entries that are missing here, or at the peer.
@@ -119,11 +133,10 @@ impl<S: Storage> Relay<S> {
 
     /// Answers with a message that has a digest and no entries.
     fn answer(&mut self, shared: &mut Shared<S>, to: NodeIndex, now: Instant) {
-        let delivery = self.delivery_mut(to);
-        let at = after(delivery.sent_at, APART_US);
+        let delivery = self.delivery(to);
+        let at = after(delivery.sent_at, if self.is_adapted { self.interval_us } else { APART_US });
         if delivery.sent_ord > 0 && at > now {
-            delivery.ack_due = delivery.ack_due.min(at);
-            self.deliveries_at = self.deliveries_at.min(at);
+            self.acknowledge_by(to, at);
         } else {
             Self::write(shared, to, Want::Nothing);
         }
