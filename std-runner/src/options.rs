@@ -154,7 +154,7 @@ fn strategies() -> impl TypedValueParser<Value = Strategy> {
 /// The purpose that a cluster is tuned for.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Purpose {
-    /// Strategy relay, flushes 430 ms apart: a value is at all nodes after 0.43 s in the median and 0.66 s at most,
+    /// Strategy relay, flushes 428 ms apart: a value is at all nodes after 0.43 s in the median and 0.66 s at most,
     /// with 0.98 messages per operation
     LowLatency,
     /// Strategy relay, flushes 900 ms apart: 0.65 s in the median and 1.13 s at most, with 0.56 messages per operation
@@ -172,7 +172,7 @@ impl Purpose {
     /// Milliseconds between two rounds. `None`: the node finds them out, which it can only with strategy `relay`.
     const fn interval_ms(self, strategy: Strategy) -> Option<u32> {
         match (self, strategy) {
-            (Self::LowLatency, _) => Some(430),
+            (Self::LowLatency, _) => Some(428),
             (Self::Balanced, _) => Some(900),
             (Self::LowTraffic, _) => Some(1_730),
             (Self::Lan, _) | (Self::Adaptive, Strategy::Rumor) => Some(100),

@@ -25,7 +25,7 @@ use super::transport::Transport;
 /// The profiles, each with the milliseconds between two rounds of gossip; `None`: the node finds them out.
 pub const PROFILES: [(&str, Option<u32>); 5] = [
     ("adaptive", None),
-    ("low-latency", Some(430)),
+    ("low-latency", Some(428)),
     ("balanced", Some(900)),
     ("low-traffic", Some(1_730)),
     ("lan", Some(100)),

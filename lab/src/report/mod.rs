@@ -66,7 +66,7 @@ pub enum Tuning {
 
 impl Tuning {
     /// The interval of `--profile low-latency`, and that of `relay` without a profile.
-    const LOW_LATENCY_MS: u32 = 430;
+    const LOW_LATENCY_MS: u32 = 428;
     const RELAY_MS: u32 = 460;
     /// The interval of `--profile low-traffic`.
     const LOW_TRAFFIC_MS: u32 = 1_730;
