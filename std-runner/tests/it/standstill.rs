@@ -6,6 +6,8 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -218,8 +220,8 @@ fn an_init_that_waited_is_answered() {
 const REQUESTS: u64 = 3_000;
 
 /// Sends more requests than can be answered while nobody reads, for longer than requests may wait. Then reads, and
-/// sends one more. Returns the requests that were answered.
-fn answered_to_a_slow_reader(is_stopped: bool) -> Vec<u64> {
+/// sends one more. Returns the requests that were answered, and the last one that was in the pipe while it waited.
+fn answered_to_a_slow_reader(is_stopped: bool) -> (Vec<u64>, u64) {
     let mut child = command().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let (mut stdin, stdout, pid) = (child.stdin.take().unwrap(), child.stdout.take().unwrap(), child.id());
     let init = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":0,"node_id":"n1","node_ids":["n1"]}}"#;
@@ -228,8 +230,13 @@ fn answered_to_a_slow_reader(is_stopped: bool) -> Vec<u64> {
         format!(r#"{{"src":"c1","dest":"n1","body":{{"type":"echo","echo":"{payload}","msg_id":{msg_id}}}}}"#) + "\n"
     };
     writeln!(stdin, "{init}").unwrap();
+    let written = Arc::new(AtomicU64::new(0));
+    let count = Arc::clone(&written);
     let asking = thread::spawn(move || {
-        (1..=REQUESTS).for_each(|msg_id| stdin.write_all(echo(msg_id).as_bytes()).unwrap());
+        for msg_id in 1..=REQUESTS {
+            stdin.write_all(echo(msg_id).as_bytes()).unwrap();
+            count.store(msg_id, Ordering::Relaxed);
+        }
         stdin
     });
     // This is long enough for the node to block in its write.
@@ -238,6 +245,7 @@ fn answered_to_a_slow_reader(is_stopped: bool) -> Vec<u64> {
         signal(pid, "-STOP");
     }
     thread::sleep(LONG_STOP);
+    let waited = written.load(Ordering::Relaxed);
     if is_stopped {
         signal(pid, "-CONT");
         thread::sleep(Duration::from_millis(300));
@@ -256,20 +264,23 @@ fn answered_to_a_slow_reader(is_stopped: bool) -> Vec<u64> {
     drop(stdin);
     let answered = reading.join().unwrap();
     assert!(child.wait().unwrap().success());
-    answered
+    (answered, waited)
 }
 
 #[test]
 fn a_reader_that_takes_its_time_gets_all_answers() {
-    assert_eq!(answered_to_a_slow_reader(false), (0..=REQUESTS + 1).collect::<Vec<_>>());
+    assert_eq!(answered_to_a_slow_reader(false).0, (0..=REQUESTS + 1).collect::<Vec<_>>());
 }
 
 #[test]
 fn a_stop_while_nobody_reads_drops_what_is_not_written() {
-    let mut answered = answered_to_a_slow_reader(true);
+    let (mut answered, waited) = answered_to_a_slow_reader(true);
     assert_eq!(answered.pop(), Some(REQUESTS + 1), "what comes afterwards is answered");
+    // The others were written after the stop. If their writer makes a pause, the node is right to take the rest for new ones.
+    assert!(answered.is_sorted_by(|one, next| one < next), "{answered:?}");
+    answered.retain(|msg_id| *msg_id <= waited);
     // Replies that fit the pipe were written before the stop. A line that was begun is written to its end.
     let fitting = answered.len() as u64;
-    assert!(fitting < REQUESTS / 2, "{fitting} answers");
+    assert!(fitting < waited.min(REQUESTS / 2), "{fitting} answers to {waited} requests");
     assert_eq!(answered, (0..fitting).collect::<Vec<_>>());
 }
