@@ -226,6 +226,10 @@ impl Task {
     fn handle_input(&mut self, input: Input) {
         match input {
             Input::Up { peer, id, queue } => {
+                if self.kept.contains_key(&peer) {
+                    // Changes may wait for the next round. A restarted peer would take a message without them for all there is, and be ready.
+                    self.run_round(self.parts.clock.now());
+                }
                 if let Some(message) = self.kept.remove(&peer) {
                     // The queue is empty.
                     let _ = queue.try_send(message);
@@ -600,11 +604,13 @@ mod tests {
             task.run_round(clock.now());
         }
         assert_eq!(task.parts.counts.get(Count::NoLink), 2);
+        // This one waits for its round.
+        task.parts.node.member_mut().unwrap().update(clock.now(), Change::Broadcast(Value::Int(3))).unwrap();
         let (queue, mut sent) = mpsc::channel(4);
         task.handle_input(Input::Up { peer: "n2".into(), id: 1, queue });
         let message = String::from_utf8(sent.try_recv().unwrap().to_vec()).unwrap();
         assert!(
-            message.starts_with("{\"src\": \"n1\", \"dest\": \"n2\"") && message.contains("\"digest\": {\"n1\": 2}"),
+            message.starts_with("{\"src\": \"n1\", \"dest\": \"n2\"") && message.contains("\"digest\": {\"n1\": 3}"),
             "{message}"
         );
         assert!(sent.try_recv().is_err(), "the one before was superseded");
