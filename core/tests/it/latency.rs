@@ -58,6 +58,8 @@ struct Seen {
     lag_ms: u64,
     /// The bytes that nodes were sent, for each byte that they had to be sent.
     times_sent: f64,
+    /// Of all nodes, while changes were written.
+    messages: u64,
 }
 
 /// A change whose lags are measured.
@@ -87,7 +89,7 @@ impl Load {
         sim.run_for_ms(1_000);
         let (start_us, mut events) = (sim.now_us(), self.events.iter().peekable());
         let (mut marks, mut written, mut whole_since_us, mut lag_us) = (Vec::<Mark>::new(), 0, 0, 0);
-        let text = "x".repeat(self.text_bytes);
+        let (text, sent_before) = ("x".repeat(self.text_bytes), sim.counts().sent);
         for op in 0..self.seconds * RATE {
             let due_us = start_us + op * 1_000_000 / RATE;
             sim.run_until(due_us);
@@ -125,7 +127,7 @@ impl Load {
                 lag_us = lag_us.max(look(&sim, &mut marks, whole_since_us));
             }
         }
-        let end_us = sim.now_us();
+        let (end_us, messages) = (sim.now_us(), sim.counts().sent - sent_before);
         while !marks.is_empty() {
             sim.run_for_ms(5);
             lag_us = lag_us.max(look(&sim, &mut marks, whole_since_us));
@@ -133,13 +135,16 @@ impl Load {
         }
         sim.converge(5_000);
         let sent: u64 = sim.traffic().iter().map(|traffic| traffic.addressed_bytes).sum();
-        Seen { lag_ms: lag_us / 1_000, times_sent: sent as f64 / (written * (NODES - 1)) as f64 }
+        Seen { lag_ms: lag_us / 1_000, times_sent: sent as f64 / (written * (NODES - 1)) as f64, messages }
     }
 
     /// The worst of some runs.
     fn worst(&self) -> Seen {
-        let worst =
-            |a: Seen, b: Seen| Seen { lag_ms: a.lag_ms.max(b.lag_ms), times_sent: a.times_sent.max(b.times_sent) };
+        let worst = |a: Seen, b: Seen| Seen {
+            lag_ms: a.lag_ms.max(b.lag_ms),
+            times_sent: a.times_sent.max(b.times_sent),
+            messages: a.messages.max(b.messages),
+        };
         let seen = (0..2).map(|seed| self.run(seed)).reduce(worst).unwrap();
         eprintln!("{seen:?}");
         seen
@@ -178,6 +183,17 @@ fn assert_soon(load: &Load) {
 fn without_faults_a_change_takes_an_interval_and_two_delays() {
     let seen = Load::default().worst();
     assert!(seen.lag_ms <= 125 && seen.times_sent <= 1.5, "{seen:?}");
+}
+
+#[test]
+fn uplinks_are_timed_to_flushes_at_short_intervals_too() {
+    for interval_ms in [20, 50, 100] {
+        let seen = Load { interval_ms: Some(interval_ms), seconds: 3, ..Load::default() }.worst();
+        // In each interval a flush and an uplink for each other node, and a few more while the round trip is not known.
+        let intervals = 3_000 / u64::from(interval_ms);
+        assert!(seen.messages <= intervals * 8 * 5 / 4 + 50, "{interval_ms} ms: {seen:?}");
+        assert!(seen.lag_ms <= u64::from(interval_ms) * 5 / 4 + 10, "{interval_ms} ms: {seen:?}");
+    }
 }
 
 #[test]

@@ -304,9 +304,8 @@ impl<S: Storage> Relay<S> {
         let Some(down_at) = self.uplink.down_at.filter(|_| !self.uplink.urgent && self.keeps(Rule::Alignment)) else {
             return self.paced(now);
         };
-        // An adapted interval is so short that it is no loss to wait for the next flush.
-        let (guard_us, spare_us) =
-            if self.is_adapted { (self.interval_us / 8, self.interval_us / 4) } else { (GUARD_US, SPARE_US) };
+        // Both shrink with a short interval, or no uplink would be timed.
+        let (guard_us, spare_us) = (GUARD_US.min(self.interval_us / 8), SPARE_US.min(self.interval_us / 4));
         let guard_us = guard_us.max(path.var_us() * 5 / 2);
         let early_us = path.rtt_us() + guard_us;
         if guard_us > self.interval_us / 8 || self.interval_us < early_us + guard_us + spare_us {
