@@ -16,11 +16,11 @@ macro_rules! sizes {
 }
 
 sizes! {
-    Node<Tiny>: 22_584,
-    Node<Small>: 296_616,
+    Node<Tiny>: 22_576,
+    Node<Small>: 296_608,
     Replica<Tiny>: 12_184,
     Store<Tiny>: 10_152,
-    Gossip<Tiny>: 6_592,
+    Gossip<Tiny>: 6_584,
     Service<Tiny>: 912,
     Reply: 256,
     Config: 48,

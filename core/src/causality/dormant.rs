@@ -48,8 +48,7 @@ impl<S: Storage> Dormant<S> {
         if self.words.is_empty() {
             self.words = S::Changing::with_limit(self.rows.div_ceil(64));
         }
-        while self.words.len() <= row / 64 && self.words.push(0).is_ok() {}
-        if let Some(word) = self.words.get_mut(row / 64) {
+        if let Some(word) = self.words.grown_to(row / 64, 0) {
             *word |= 1 << (row % 64);
             self.count += 1;
         }

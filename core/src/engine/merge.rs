@@ -6,7 +6,7 @@ use super::receive::Reading;
 use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 use crate::gossip::{DotRange, Rule};
 use crate::rare::{Rare, reached};
-use crate::replicated::{Bound, Lane, LwwMap, Outcome, Product, Refused, Replica, Replicated as _, Store};
+use crate::replicated::{Bound, Lane, LwwMap, Outcome, Product, Refused, Replica, Store};
 use crate::storage::Scratch as _;
 use crate::time::Now;
 use crate::wire::gossip::size::can_travel;
@@ -103,17 +103,13 @@ impl<S: Product> Engine<S> {
     /// entry may lack a newer write, which was lost with its author. The disk still has the values, and the tombstones may be forgotten
     /// at once.
     fn bury<'m, L: Lists<'m>>(&mut self, reading: &Reading<'_, 'm, L>, row: RowId, from: u64, to: u64) {
-        let Some(from) = self.replica.store.map.bury(&self.replica.causality, row, from, to) else { return };
-        self.disk_lacks(DotRange { row, from, to, source: None }, reading.now.at);
-        if self.config.events {
-            // Each tombstone has the dot of the value that it replaces.
-            let map = &self.replica.store.map;
-            let entries = core::iter::successors(map.seek(row, from), |at| map.next(*at));
-            for at in entries.take_while(|at| map.seq(*at) <= to) {
-                if map.shown(at.slot).is_none() {
-                    self.events.push(Queued::Applied(Dot { row, seq: map.seq(at) }));
-                }
+        let tell = |dot| {
+            if self.config.events {
+                self.events.push(Queued::Applied(dot));
             }
+        };
+        if let Some(from) = self.replica.store.map.bury(&self.replica.causality, row, from, to, tell) {
+            self.disk_lacks(DotRange { row, from, to, source: None }, reading.now.at);
         }
     }
 

@@ -35,7 +35,10 @@ impl<S: Storage> Relay<S> {
     /// Sets the time between two flushes: the chosen one, that of network and load, or the default.
     pub(super) fn pace(&mut self, shared: &Shared<S>, now: Instant) {
         self.is_adapted = shared.adaptive_interval && shared.chosen_interval().is_none();
-        let adapted_us = self.adapted_us(shared);
+        self.pace_with(self.adapted_us(shared), shared, now);
+    }
+
+    fn pace_with(&mut self, adapted_us: u64, shared: &Shared<S>, now: Instant) {
         self.is_light = self.is_adapted && since(self.drained_at, now) <= BURST_CHANGES * light_us(adapted_us);
         self.interval_us = if self.is_light {
             adapted_us / SHORTER
@@ -49,9 +52,10 @@ impl<S: Storage> Relay<S> {
     /// Counts a change of any member as load. Each member sees all changes, so all come to the same interval.
     #[inline(never)]
     pub(super) fn count_load(&mut self, shared: &Shared<S>, now: Instant) {
-        let light_us = light_us(self.adapted_us(shared));
+        let adapted_us = self.adapted_us(shared);
+        let light_us = light_us(adapted_us);
         self.drained_at = after(self.drained_at.max(now), light_us).min(after(now, 2 * BURST_CHANGES * light_us));
-        self.pace(shared, now);
+        self.pace_with(adapted_us, shared, now);
     }
 
     fn adapted_us(&self, shared: &Shared<S>) -> u64 {

@@ -18,19 +18,12 @@ pub(super) struct Snapshots<S: Storage> {
     all: [bool; SNAPSHOTS],
     /// The number of the latest snapshot, counted from 1.
     latest: u32,
-    limit: usize,
 }
 
 impl<S: Storage> Snapshots<S> {
     #[inline(always)]
     pub(super) fn new(rows: usize) -> Self {
-        Self {
-            frontiers: S::PerRow::with_limit(rows),
-            sums: [0; SNAPSHOTS],
-            all: [true; SNAPSHOTS],
-            latest: 0,
-            limit: rows,
-        }
+        Self { frontiers: S::PerRow::with_limit(rows), sums: [0; SNAPSHOTS], all: [true; SNAPSHOTS], latest: 0 }
     }
 
     pub(super) fn frontiers(&self) -> &[[u64; SNAPSHOTS]] {
@@ -86,12 +79,7 @@ impl<S: Storage> Snapshots<S> {
     }
 
     fn put(&mut self, at: usize, row: usize, frontier: u64) {
-        while self.frontiers.len() <= row && self.frontiers.len() < self.limit {
-            if self.frontiers.push([0; SNAPSHOTS]).is_err() {
-                return;
-            }
-        }
-        if let Some(frontiers) = self.frontiers.get_mut(row) {
+        if let Some(frontiers) = self.frontiers.grown_to(row, [0; SNAPSHOTS]) {
             frontiers[at] = frontier;
         }
     }

@@ -80,10 +80,17 @@ impl<S: Storage> LwwMap<S> {
         slot.is_none_or(|slot| proves(slot) && !Self::is_superseded(causality, dot, &said, slot))
     }
 
-    #[doc(hidden)]
     /// A peer with the same version vector has no entries for the dots of `(from, to]`. So what this node holds there, at or below its
     /// floor, was deleted: a tombstone takes its place. O(log entries) for each. Gives the dot before the first of them, if there is one.
-    pub fn bury(&mut self, causality: &Causality<S>, row: RowId, from: u64, to: u64) -> Option<u64> {
+    /// `buried` is told the dot of each, which its tombstone has now.
+    pub(crate) fn bury(
+        &mut self,
+        causality: &Causality<S>,
+        row: RowId,
+        from: u64,
+        to: u64,
+        mut buried: impl FnMut(Dot),
+    ) -> Option<u64> {
         let mut before_first = None;
         let mut next = if !Self::IS_THERE || self.watermark.stamp_us == 0 { None } else { self.seek(row, from) };
         while let Some(At { slot: at, .. }) = next.filter(|at| self.seq(*at) <= to) {
@@ -91,6 +98,7 @@ impl<S: Storage> LwwMap<S> {
             let Some(slot) = self.slots.get(at as usize) else { break };
             if !slot.is_tombstone() && slot.stamp_us <= self.watermark.stamp_us {
                 before_first = before_first.or(slot.link.seq.checked_sub(1));
+                buried(Dot { row, seq: slot.link.seq });
                 self.take_value(causality, at);
                 self.tombstones.add(&mut self.slots, at, self.era);
             }
