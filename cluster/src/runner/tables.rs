@@ -3,8 +3,6 @@
 //! The task changes it one entry after the other, before it answers whoever made the change. Readers hold a lock only while one entry is copied.
 //! Entry `beta` of the map `flags` is the key `flags/beta` of the store. Keys without a slash are in no map. Counters and sets are reserved keys.
 
-mod parts;
-
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -15,7 +13,6 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{Notify, watch};
 
 use crate::Error;
-use parts::Parts;
 
 /// Bits of a version: as many as JSON and SQL keep.
 const VERSION_BITS: u32 = 53;
@@ -117,7 +114,6 @@ pub struct Tables {
     /// The elements are the keys.
     sets: Shelf,
     counts: RwLock<HashMap<Arc<str>, Arc<Count>>>,
-    parts: Mutex<Parts>,
     /// Counters with additions that are to be written.
     added: Mutex<Vec<Arc<Count>>>,
     has_added: Notify,
@@ -181,11 +177,6 @@ impl Tables {
         let (key, value) = match change {
             Applied::Written { key, value } => (*key, Some(*value)),
             Applied::Deleted { key } => (*key, None),
-            Applied::Member { .. } => {
-                // Other nodes count from now on.
-                lock(&self.parts).clear();
-                return None;
-            }
             _ => return None,
         };
         self.put(key, value)
@@ -194,28 +185,16 @@ impl Tables {
     fn put(&self, key: Value<'_>, value: Option<Value<'_>>) -> Option<Touched> {
         let Value::Text(text) = key else { return None };
         if let Some(reserved) = ReservedKey::of(key) {
-            return if self.follow(text, &reserved, value) { None } else { Touched::of(&reserved) };
+            if let (ReservedKey::Element { set, element, .. }, Some(_)) = (reserved, value) {
+                // One writer is enough. To look for the others is a search for each instance that there ever was.
+                self.sets.set(set, element, Some(Value::Int(1)));
+                return None;
+            }
+            return Touched::of(&reserved);
         }
         let (map, key) = text.split_once('/')?;
         self.maps.set(map, key, value.map(|value| Expiring::of(value).map_or(value, |expiring| expiring.value)));
         None
-    }
-
-    /// Takes the value of a reserved key in O(1). False if the keys of other writers have to be looked at: that is a search for each
-    /// instance that there ever was.
-    fn follow(&self, key: &str, reserved: &ReservedKey<'_>, value: Option<Value<'_>>) -> bool {
-        match reserved {
-            ReservedKey::Element { set, element, .. } if value.is_some() => {
-                self.sets.set(set, element, Some(Value::Int(1)));
-                true
-            }
-            ReservedKey::Counter { name, .. } => {
-                let part = if let Some(Value::Int(part)) = value { Some(part) } else { None };
-                let step = lock(&self.parts).step(key, part);
-                step.is_some_and(|step| self.count(name).move_by(step))
-            }
-            _ => false,
-        }
     }
 
     /// Takes a counter or an element from the state.
@@ -244,7 +223,6 @@ impl Tables {
     /// Makes the copy equal to the store.
     pub fn compare(&self, member: &Member<Heap>) {
         let store = &member.store().map;
-        lock(&self.parts).clear();
         let mut touched: BTreeSet<_> =
             store.stored().filter_map(|(key, value, _)| self.put(key, Some(value))).collect();
         self.maps.keep(|map, key| store.get(Value::Text(&format!("{map}/{key}"))).is_some());
@@ -331,16 +309,6 @@ struct Written {
 impl Count {
     fn new(name: Arc<str>) -> Self {
         Self { name, total: watch::Sender::new(0), sum: Mutex::default(), written: watch::Sender::default() }
-    }
-
-    /// Moves the total. False if it is at an end of the integers, or would pass one: the exact sum is not kept.
-    fn move_by(&self, step: i64) -> bool {
-        let before = *self.total.borrow();
-        let after = before.checked_add(step).filter(|_| before != i64::MIN && before != i64::MAX);
-        if let Some(after) = after.filter(|after| *after != before) {
-            self.total.send_replace(after);
-        }
-        after.is_some()
     }
 
     /// Gives what is to be written now. What is beyond the integers of a counter waits for the next time.
@@ -551,24 +519,6 @@ mod tests {
 
     fn delete(tables: &Tables, key: &str) {
         assert_eq!(tables.put(Value::Text(key), None), None);
-    }
-
-    #[test]
-    fn a_counter_is_summed_anew_only_for_a_new_writer_a_deletion_and_at_the_ends_of_the_integers() {
-        let tables = Tables::default();
-        let count = tables.count("c");
-        // Gives the total, if the state need not be looked at.
-        let write = |writer: &str, part: Option<i64>| {
-            let key = format!("\u{fdd0}cc\u{fdd0}{writer}@1");
-            tables.put(Value::Text(&key), part.map(Value::Int)).is_none().then(|| *count.total.borrow())
-        };
-        assert_eq!([write("a", Some(5)), write("b", Some(1))], [None, None]);
-        count.total.send_replace(106);
-        assert_eq!([write("a", Some(7)), write("b", Some(-1)), write("a", Some(7))], [Some(108), Some(106), Some(106)]);
-        assert_eq!([write("a", None), write("a", Some(7))], [None, None]);
-        assert_eq!(write("a", Some(i64::MAX)), None, "the total would be too large");
-        count.total.send_replace(i64::MAX);
-        assert_eq!(write("b", Some(-2)), None, "the total may be larger than it shows");
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use super::Engine;
 use crate::causality::{Row, RowId};
 use crate::id::Value;
-use crate::replicated::{Change, KeyText, LwwMap, Made, Named, Product, Refused, Replicated as _, ReservedKey};
+use crate::replicated::{Change, KeyText, Known, LwwMap, Made, Named, Product, Refused, Replicated as _, ReservedKey};
 use crate::storage::Text;
 use crate::time::Instant;
 
@@ -33,8 +33,16 @@ impl<S: Product> Engine<S> {
         Ok((made, i128::from(total) - i128::from(part)))
     }
 
-    /// The value of a counter; `None` if nobody has counted. O(rows).
+    /// The value of a counter; `None` if nobody has counted. O(rows) if the map does not keep its total.
     pub(crate) fn counter(&self, name: &str) -> Option<i128> {
+        match self.replica.store.map.total(name) {
+            Known::Sum(sum) => Some(sum),
+            Known::Absent => None,
+            Known::Unknown => self.add_up(name),
+        }
+    }
+
+    fn add_up(&self, name: &str) -> Option<i128> {
         let mut sum = None;
         self.each_key(&Named::Counter(name), |at| {
             if let Some((_, Value::Int(part), _)) = self.replica.store.map.shown(at) {

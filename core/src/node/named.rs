@@ -20,7 +20,8 @@ impl<S: Application> Member<S> {
         })
     }
 
-    /// The value of a counter, as far as this node knows; `None` if nobody has counted. O(rows).
+    /// The value of a counter, as far as this node knows; `None` if nobody has counted. O(log counters) for up to 4,096 counters on the
+    /// heap, and else O(rows).
     #[must_use]
     pub fn counter(&self, name: &str) -> Option<i128> {
         self.engine.counter(name)

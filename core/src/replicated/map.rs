@@ -20,9 +20,11 @@ use crate::storage::{Buf, Index, Limits, Part as _, Storage, Texts};
 mod reserved;
 mod slot;
 mod tombstones;
-use reserved::Reserved;
+mod totals;
+use reserved::{Before, Reserved};
 use slot::{Kept, Line, NONE, Slot, hashes, owner, text_len};
 pub use tombstones::GcWatermark;
+pub(crate) use totals::Known;
 
 /// Tag of a write.
 const WRITE: Tag = Tag(b'w');
@@ -86,7 +88,7 @@ pub struct LwwMap<S: Storage> {
     tombstones: Line,
     free: Line,
     /// `None` on fixed storage: there reserved keys are counted like others.
-    reserved: Option<S::Chosen<Reserved>>,
+    reserved: Option<S::Chosen<Reserved<S>>>,
     /// The present era: see [`LwwMap::forget`].
     era: u32,
     watermark: GcWatermark,
@@ -322,8 +324,11 @@ impl<S: Storage> LwwMap<S> {
 
     /// Makes a tombstone of a write. It stands in no line yet.
     fn take_value(&mut self, causality: &Causality<S>, at: u32) {
-        let key = self.slots.get(at as usize).and_then(|slot| slot.key.get(&self.texts));
-        self.note_reserved(key.is_some_and(is_reserved), true, None);
+        if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize))
+            && let Some(key) = slot.key.get(&self.texts)
+        {
+            reserved.note(key, self.key, Before::of(&slot.value), None);
+        }
         self.fingerprint = self.fingerprint.wrapping_sub(self.term(at, causality));
         if let Some(slot) = self.slots.get_mut(at as usize) {
             slot.value.release(&mut self.texts);
@@ -418,7 +423,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             text_bytes: limits.text_bytes,
             tombstones: Line::EMPTY,
             free: Line::EMPTY,
-            reserved: S::Chosen::new(Reserved::default()),
+            reserved: if S::ADJUSTABLE { S::Chosen::new(Reserved::new(limits.keys)) } else { None },
             era: 1,
             watermark: GcWatermark::default(),
         }
@@ -441,10 +446,10 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             return Err(Refused::ClockAhead);
         }
         let found = self.find(key);
-        let mut had = false;
+        let mut had = Before::NOTHING;
         let at = match found.and_then(|at| Some((at, self.slots.get(at as usize)?))) {
             Some((at, slot)) => {
-                had = !slot.is_tombstone();
+                had = Before::of(&slot.value);
                 if Self::is_superseded(causality, dot, &said, slot) {
                     let _ = causality.clock.observe(stamp_us);
                     return Ok(Merged::Superseded);
@@ -462,7 +467,9 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             }
         };
         self.fingerprint = self.fingerprint.wrapping_add(self.term(at, causality));
-        self.note_reserved(is_reserved(key), had, value);
+        if let Some(reserved) = self.reserved.as_deref_mut() {
+            reserved.note(key, self.key, had, value);
+        }
         // A stamp from far ahead is not followed.
         let _ = causality.clock.observe(stamp_us);
         Ok(Merged::Applied)

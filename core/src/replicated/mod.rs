@@ -23,6 +23,7 @@ use crate::storage::{Limits, Storage};
 pub use chain::{Ends, Link, Linked};
 pub use change::Change;
 pub use counter::{Counter, Sign};
+pub(crate) use map::Known;
 pub use map::{GcWatermark, LwwMap, Needs};
 pub use membership::{Membership, Status, forgotten_after, forgotten_session};
 pub use product::Product;

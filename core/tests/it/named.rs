@@ -328,3 +328,23 @@ fn a_device_deletes_keys_whose_time_is_over_when_its_driver_asks() {
     member.expire(at(3_000), &mut expiry);
     assert_eq!(keys(&member), 1);
 }
+
+#[test]
+fn more_counters_than_have_a_kept_total_are_all_right() {
+    let limits = Limits { keys: 5_000, ..roomy(1) };
+    let mut sim = Sim::with_limits(1, 1, CALM, Config::default(), limits);
+    sim.with(0, |node, now| {
+        for _ in 0..2 {
+            for at in 0..4_200 {
+                node.add_to_counter(now, &at.to_string(), at).unwrap();
+            }
+        }
+        for at in [7, 4_199] {
+            node.delete_counter(now, &at.to_string()).unwrap();
+        }
+        for at in 0..4_201 {
+            let expected = (at != 7 && at < 4_199).then_some(2 * at);
+            assert_eq!(node.counter(&at.to_string()), expected, "{at}");
+        }
+    });
+}

@@ -1,18 +1,61 @@
 //! What the map knows of reserved keys and of values that expire, and what others need to see of its slots to handle them.
 
 use super::LwwMap;
+use super::slot::Kept;
+use super::totals::{self, Known, Totals};
 use crate::causality::RowId;
 use crate::id::Value;
-use crate::replicated::reserved::{is_reserved, plain};
+use crate::replicated::reserved::{ReservedKey, is_reserved, plain};
 use crate::storage::Storage;
 
 /// What is known of the reserved keys.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Reserved {
+#[derive(Clone)]
+pub(super) struct Reserved<S: Storage> {
     /// How many there are.
     pub(super) keys: u32,
     /// Whether a value that expires was written since that was last asked.
     has_expiring_news: bool,
+    totals: Totals<S>,
+}
+
+/// What a key had before a change, as far as it matters here.
+#[derive(Clone, Copy)]
+pub(super) struct Before {
+    has_value: bool,
+    int: Option<i64>,
+}
+
+impl Before {
+    pub(super) const NOTHING: Self = Self { has_value: false, int: None };
+
+    pub(super) fn of<H>(value: &Kept<H>) -> Self {
+        match value {
+            Kept::Int(int) => Self { has_value: true, int: Some(*int) },
+            Kept::Text(_) => Self { has_value: true, int: None },
+            Kept::Nothing(_) => Self::NOTHING,
+        }
+    }
+}
+
+impl<S: Storage> Reserved<S> {
+    /// For a store with room for so many keys.
+    pub(super) fn new(keys: usize) -> Self {
+        Self { keys: 0, has_expiring_news: false, totals: Totals::new(keys) }
+    }
+
+    /// A key, reserved or not, has this value now. `secret` is the key of the map's hashes.
+    #[inline]
+    pub(super) fn note(&mut self, key: Value<'_>, secret: u64, before: Before, value: Option<Value<'_>>) {
+        self.has_expiring_news |= value.is_some_and(is_reserved);
+        if !is_reserved(key) {
+            return;
+        }
+        self.keys = (self.keys + u32::from(value.is_some())).saturating_sub(before.has_value.into());
+        let part = if let Some(Value::Int(part)) = value { Some(part) } else { None };
+        if let Some(ReservedKey::Counter { name, .. }) = ReservedKey::of(key) {
+            self.totals.note(totals::name(name, secret), before.int, part);
+        }
+    }
 }
 
 impl<S: Storage> LwwMap<S> {
@@ -51,13 +94,8 @@ impl<S: Storage> LwwMap<S> {
         key.keyed_hash(self.key)
     }
 
-    /// A key, reserved or not, has this value now, and had one before or not.
-    #[inline]
-    pub(super) fn note_reserved(&mut self, is_reserved_key: bool, had: bool, value: Option<Value<'_>>) {
-        let Some(reserved) = self.reserved.as_deref_mut() else { return };
-        reserved.has_expiring_news |= value.is_some_and(is_reserved);
-        if is_reserved_key {
-            reserved.keys = (reserved.keys + u32::from(value.is_some())).saturating_sub(had.into());
-        }
+    /// The total of a counter, if it is kept.
+    pub(crate) fn total(&self, name: &str) -> Known {
+        self.reserved.as_deref().map_or(Known::Unknown, |reserved| reserved.totals.get(totals::name(name, self.key)))
     }
 }
