@@ -107,6 +107,8 @@ struct Task {
     looks: bool,
     /// The latest change at the last look that found all earlier ones at another member.
     unshared: u64,
+    /// The node stops, and others hold all that it has.
+    is_handed_over: bool,
     limit: RateLimit,
     /// The beginning of each reply.
     head: Vec<u8>,
@@ -217,6 +219,7 @@ impl Task {
             tidied: Clock::now(),
             looks: false,
             unshared: 0,
+            is_handed_over: false,
             limit: RateLimit::default(),
             head,
             out: Vec::new(),

@@ -65,39 +65,27 @@ async fn cost(network: &Network, nodes: &[Node], number: u64, join: Duration) ->
     Cost { bytes, members }
 }
 
-/// Writes an order until another member has it, and so all that this node has written before. Gives how often that took more than 4 s.
-async fn order(node: &Node, number: u64) -> usize {
-    let orders = node.map::<u64>("orders");
-    for again in 0..5 {
-        // The first one is alone.
-        if orders.insert(&number.to_string(), &number).copies(2.min(node.members().len())).await.is_ok() {
-            return again;
-        }
-    }
-    panic!("nobody confirms order {number}");
-}
-
 /// `RUMORMILL_INSTANCES` sets how many there are.
 #[tokio::test(start_paused = true)]
 async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_cluster_stays_small() {
     let count: u64 = std::env::var("RUMORMILL_INSTANCES").map_or(40, |count| count.parse().unwrap());
     let network = Network::new();
     let mut nodes: Vec<Node> = Vec::new();
-    let (mut halfway, mut unconfirmed) = (0, 0);
+    let mut halfway = 0;
     for number in 0..count {
         let began = Instant::now();
         let node = start(&network, number).await;
         let join = began.elapsed();
         nodes.push(node.clone());
         node.counter("requests").add(1).await.unwrap();
-        unconfirmed += order(&node, number).await;
+        // Another member has the order then, and so all that this node has written before. The first one is alone.
+        node.map::<u64>("orders").insert(&number.to_string(), &number).copies(2.min(nodes.len())).await.unwrap();
         if nodes.len() > AT_ONCE {
             let oldest = nodes.remove(0);
             if number % 2 == 0 {
                 network.kill(&oldest);
             } else {
-                // What is lost would show in the end.
-                unconfirmed += usize::from(oldest.stop().await.is_err());
+                oldest.stop().await.unwrap();
             }
         }
         sleep(EACH).await;
@@ -117,6 +105,5 @@ async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_clust
         assert_eq!(node.counter("requests").get(), count as i64, "{}", node.name());
     }
     let each = last.bytes.saturating_sub(halfway) / AT_ONCE / (count as usize / 2);
-    println!("{unconfirmed} times others took more than 4 s to confirm what they had");
     println!("{each} bytes at each member for each instance of the second half, with one counter and one order");
 }

@@ -95,7 +95,10 @@ impl<S: Product> Engine<S> {
         if !S::MEMBERS_CHANGE || self.replica.staged() > 0 {
             return !S::MEMBERS_CHANGE;
         }
-        if self.departure.frontiers.is_empty() {
+        // Nobody else has what this node has changed meanwhile, as when it admits a member.
+        let noted = self.replica.own_row().and_then(|row| self.departure.frontiers.get(row.at())).copied();
+        let has_changed = !self.is_leaving() && self.replica.own_seq() > noted.unwrap_or(0);
+        if self.departure.frontiers.is_empty() || has_changed {
             self.gossip.begin_hand_over();
             self.note_held();
         }

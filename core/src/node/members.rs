@@ -85,8 +85,9 @@ impl<S: Application> Member<S> {
         self.engine.gossip.has_caught_up(member)
     }
 
-    /// Whether other members hold all that this node held when this was asked for the first time, which was at `since`: two of them, or one if
-    /// no other answers. Then the process can end, and nothing is lost with it. While this is false, it asks them. O(members · rows).
+    /// Whether other members hold all that this node held when this was asked for the first time, which was at `since`, and its own later
+    /// changes: two of them, or one if no other answers. Then the process can end, and nothing is lost with it. While this is false, it asks
+    /// them. Without other members it is true. O(members · rows).
     #[must_use]
     pub fn is_handed_over(&mut self, now: Now, since: Instant) -> bool {
         self.engine.is_handed_over(now, since)

@@ -59,6 +59,20 @@ fn a_node_is_handed_over_when_two_others_hold_what_it_held() {
     }
 }
 
+#[test]
+fn a_change_that_a_node_makes_while_it_hands_over_is_handed_over_too() {
+    for strategy in Strategy::ALL {
+        let mut sim = cluster(3, 3, 0.0, strategy);
+        let since = sim.with(0, |_, now| now.at);
+        for value in 1..3 {
+            sim.with(0, |node, now| node.update(now, Change::Broadcast(Value::Int(value)))).unwrap();
+            assert!(!is_handed_over(&mut sim, since), "{strategy:?}: only this node has {value}");
+            sim.run_for_ms(2_000);
+            assert!(is_handed_over(&mut sim, since), "{strategy:?}");
+        }
+    }
+}
+
 fn has_caught_up(node: &Member<Heap>) -> bool {
     (0..3)
         .map(rumormill_core::NodeIndex)

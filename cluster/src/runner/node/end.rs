@@ -28,6 +28,8 @@ impl Task {
             let only = only.and_then(|peer| member.replica().causality.members.find(peer));
             let is_held = only.is_some_and(|peer| member.standing(peer, now.at).agrees);
             if member.is_handed_over(now, Instant::from_micros(since_us)) || is_held {
+                // The only member has nothing to wait for, and its changes end with it.
+                self.is_handed_over = member.members().count() > 1;
                 return true;
             }
         }
@@ -68,6 +70,6 @@ impl Task {
             let has_left = member.replica().is_retired() && member.members().count() <= 1;
             if has_left { 0 } else { member.changes_only_here() }
         });
-        Ok(if self.parts.disk.is_on() { 0 } else { lost })
+        Ok(if self.parts.disk.is_on() || self.is_handed_over { 0 } else { lost })
     }
 }
