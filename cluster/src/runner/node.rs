@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rumormill_core::replicated::Status;
 use rumormill_core::storage::Heap;
-use rumormill_core::{Node, NodeIndex, Now, Rejected, Transmit};
+use rumormill_core::{Node, NodeIndex, Now, Rejected, Sum, Transmit};
 use rumormill_store::node::{Disk, Written};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -91,8 +91,8 @@ struct Task {
     /// Changes that are not in the state yet, by their numbers, and who waits for each.
     made: VecDeque<(u64, Waits)>,
     links: HashMap<Arc<str>, (u64, mpsc::Sender<Bytes>)>,
-    /// The last message for each peer without a link. It goes first when there is one, so that the two need not wait for a timer.
-    kept: HashMap<Arc<str>, Bytes>,
+    /// The last message for each peer without a link, and the digest of this node then. It leaves when there is a link, so that the two need not wait for a timer.
+    kept: HashMap<Arc<str>, (Bytes, Sum)>,
     /// Requests that wait for their replies.
     waiting: HashMap<u64, oneshot::Sender<Option<Vec<u8>>>>,
     /// Nodes that have forgotten everything, and are removed before they join again.
@@ -157,10 +157,12 @@ pub async fn run(parts: Parts, mut network: mpsc::Receiver<Input>, mut asks: mps
         }
         task.tidy();
         task.follow()?;
-        if let Some(since) = stops
-            && task.is_done(since)
-        {
-            return task.finish().await;
+        if let Some(since) = stops {
+            if task.is_done(since) {
+                return task.finish().await;
+            }
+            // The core asks others what they hold.
+            task.transmit(task.parts.clock.now(), None);
         }
     }
 }
@@ -229,15 +231,8 @@ impl Task {
     fn handle_input(&mut self, input: Input) {
         match input {
             Input::Up { peer, id, queue } => {
-                if self.kept.contains_key(&peer) {
-                    // Changes may wait for the next round. A restarted peer would take a message without them for all there is, and be ready.
-                    self.run_round(self.parts.clock.now());
-                }
-                if let Some(message) = self.kept.remove(&peer) {
-                    // The queue is empty.
-                    let _ = queue.try_send(message);
-                }
-                self.links.insert(peer, (id, queue));
+                self.links.insert(Arc::clone(&peer), (id, queue));
+                self.send_kept(&peer);
             }
             Input::Down { peer, id } => {
                 if self.links.get(&peer).is_some_and(|(present, _)| *present == id) {
@@ -513,7 +508,8 @@ impl Task {
 
     /// Gives the gossip in `out` to the link of its peer. Without one it is kept in place of an earlier one.
     fn send(&mut self, to: NodeIndex) {
-        let Some(peer) = self.parts.node.member().map(|member| member.id(to)) else { return };
+        let Some(member) = self.parts.node.member() else { return };
+        let peer = member.id(to);
         let message = Bytes::copy_from_slice(&self.out);
         match self.links.get(peer).map(|(_, queue)| queue.try_send(message.clone())) {
             Some(Ok(())) => {}
@@ -522,9 +518,25 @@ impl Task {
             Some(Err(mpsc::error::TrySendError::Closed(_))) | None => {
                 self.parts.counts.one(Count::NoLink);
                 if message.len() <= KEPT_BYTES {
-                    self.kept.insert(peer.into(), message);
+                    self.kept.insert(peer.into(), (message, member.digest()));
                 }
             }
+        }
+    }
+
+    /// Sends the message that was kept for a peer. If the state has changed since, a new one goes first: a restarted peer would take the old one
+    /// for all there is, and be ready.
+    fn send_kept(&mut self, peer: &str) {
+        let Some((message, digest)) = self.kept.remove(peer) else { return };
+        if let Some(member) = self.parts.node.member_mut().filter(|member| member.digest() != digest)
+            && let Some(to) = member.replica().causality.members.find(peer)
+        {
+            member.copy_now_to(to);
+            self.transmit(self.parts.clock.now(), None);
+        }
+        if let Some((_, queue)) = self.links.get(peer) {
+            // The core sends what was lost again.
+            let _ = queue.try_send(message);
         }
     }
 
@@ -602,20 +614,28 @@ mod tests {
             tables: None,
             counts: Arc::default(),
         });
-        for value in 1..3 {
+        let write = |task: &mut Task, value| {
             task.parts.node.member_mut().unwrap().update(clock.now(), Change::Broadcast(Value::Int(value))).unwrap();
+        };
+        // Gives how many changes each message on a new link shows.
+        let link = |task: &mut Task| {
+            let (queue, mut sent) = mpsc::channel(4);
+            task.handle_input(Input::Up { peer: "n2".into(), id: 1, queue });
+            task.handle_input(Input::Down { peer: "n2".into(), id: 1 });
+            let messages = std::iter::from_fn(|| sent.try_recv().ok());
+            let shown = messages.map(|message| serde_json::from_slice::<serde_json::Value>(&message).unwrap());
+            shown.map(|message| message["body"]["digest"]["n1"].as_u64().unwrap()).collect::<Vec<_>>()
+        };
+        for value in 1..3 {
+            write(&mut task, value);
             task.run_round(clock.now());
         }
         assert_eq!(task.parts.counts.get(Count::NoLink), 2);
-        // This one waits for its round.
-        task.parts.node.member_mut().unwrap().update(clock.now(), Change::Broadcast(Value::Int(3))).unwrap();
-        let (queue, mut sent) = mpsc::channel(4);
-        task.handle_input(Input::Up { peer: "n2".into(), id: 1, queue });
-        let message = String::from_utf8(sent.try_recv().unwrap().to_vec()).unwrap();
-        assert!(
-            message.starts_with("{\"src\": \"n1\", \"dest\": \"n2\"") && message.contains("\"digest\": {\"n1\": 3}"),
-            "{message}"
-        );
-        assert!(sent.try_recv().is_err(), "the one before was superseded");
+        assert_eq!(link(&mut task), [2], "the one before was superseded");
+        assert_eq!(link(&mut task), [0_u64; 0], "nothing was kept");
+        write(&mut task, 3);
+        task.run_round(clock.now());
+        write(&mut task, 4);
+        assert_eq!(link(&mut task), [4, 3], "the last change waited for its round");
     }
 }

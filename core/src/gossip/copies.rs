@@ -6,6 +6,11 @@ use crate::id::NodeIndex;
 use crate::replicated::Lane;
 use crate::storage::Storage;
 
+/// A message with all that its receiver lacks, which has to answer.
+fn copy() -> Reasons {
+    Reasons { lane: Some(Lane::Push), rumors: true, delta: true, want: Want::Reply, ..Reasons::default() }
+}
+
 impl<S: Storage> Gossip<S> {
     /// The peers that are known to hold this node's own changes up to the dot `seq`. `sum` is this node's digest in short. O(peers).
     pub fn holders(&mut self, sum: u64, seq: u64) -> impl Iterator<Item = NodeIndex> {
@@ -28,15 +33,15 @@ impl<S: Storage> Gossip<S> {
             let Some((_, peer)) = next else { return };
             before = next;
             if shared.lacks(peer, rows) {
-                let why = Reasons {
-                    lane: Some(Lane::Push),
-                    rumors: true,
-                    delta: true,
-                    want: Want::Reply,
-                    ..Reasons::default()
-                };
-                shared.peers.want_to_send(peer, why);
+                shared.peers.want_to_send(peer, copy());
             }
+        }
+    }
+
+    /// Queues a message with all that it lacks for one peer, also if that is suspected. Nothing happens if it is no peer.
+    pub(crate) fn copy_to_one(&mut self, peer: NodeIndex) {
+        if peer != self.shared.me() && self.shared.ranks.contains(peer) {
+            self.shared.peers.want_to_send(peer, copy());
         }
     }
 }

@@ -123,4 +123,10 @@ impl<S: Application> Member<S> {
     pub fn copy_now(&mut self, members: usize) {
         self.engine.gossip.copy_to(members, &self.engine.replica.causality.rows);
     }
+
+    /// As [`Member::copy_now`] for one member, also one that has not answered for long: call it when a link to it is back. Nothing happens for
+    /// this node, or for an index that no member has.
+    pub fn copy_now_to(&mut self, member: NodeIndex) {
+        self.engine.gossip.copy_to_one(member);
+    }
 }

@@ -131,6 +131,21 @@ fn a_change_is_at_so_many_members_after_a_round_trip() {
 }
 
 #[test]
+fn a_member_that_was_silent_for_long_is_sent_what_it_lacks_when_its_link_is_back() {
+    for strategy in Strategy::ALL {
+        let mut sim = cluster(3, 3, 0.0, strategy);
+        sim.run_for_ms(1_000);
+        sim.partition(&[2]);
+        sim.with(0, |node, now| node.update(now, Change::Broadcast(Value::Int(1)))).unwrap();
+        sim.run_for_ms(60_000);
+        sim.heal();
+        sim.with(0, |node, _| [0, 2, 99].map(|member| node.copy_now_to(rumormill_core::NodeIndex(member))));
+        sim.run_for_ms(20);
+        assert_eq!(sim.node(2).store().set.len(), 1, "{strategy:?}");
+    }
+}
+
+#[test]
 fn a_change_that_waits_for_the_disk_has_no_copy_elsewhere() {
     let (mut disk, mut peer) = (Disk::default(), disk::peer());
     let mut node = disk::begun(disk::limits(), &mut disk, r#"["n1","n2"]"#);
