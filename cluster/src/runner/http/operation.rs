@@ -18,7 +18,7 @@ use tokio::sync::broadcast::error::RecvError;
 use super::access::changed;
 use super::problem::Problem;
 use super::{Answer, App, cluster, json, request};
-use crate::runner::changes::lagged;
+use crate::runner::changes::to_json;
 use crate::runner::clients::AT_ONCE;
 use crate::runner::health::{Health, why_not_ready};
 use crate::runner::{in_force, metrics};
@@ -108,8 +108,8 @@ pub(super) async fn changes(State(app): State<App>) -> Answer {
             () = changed(&mut tokens) => return None,
         };
         let data = match change {
-            Ok(change) => change.to_string(),
-            Err(RecvError::Lagged(missed)) => lagged(missed).to_string(),
+            Ok(change) => change,
+            Err(RecvError::Lagged(missed)) => to_json(&rumormill_core::Event::Lagged { missed }).into(),
             Err(RecvError::Closed) => return None,
         };
         Some((Ok::<_, Infallible>(Event::default().data(data)), (changes, place, tokens)))
