@@ -260,7 +260,7 @@ impl<S: Storage> Relay<S> {
         self.relay == self.me
     }
 
-    /// Looks at what has happened, and decides what follows. O(1) if there is nothing to decide.
+    /// Looks at what has happened, and decides what follows. O(1) if there is nothing to decide, but O(peers) under a light load.
     fn look(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         self.look_at = NEVER;
         self.choose_relay(shared, now);
@@ -268,6 +268,10 @@ impl<S: Storage> Relay<S> {
         self.look_up(shared, rows, now);
         self.look_for_suspects(shared, now);
         self.look_for_silence(shared, now);
+        if self.is_light {
+            // Most deadlines are met. To wake for one that is gone would cost as much as a message.
+            self.deliveries_at = self.peers().map(|peer| self.delivery(peer).next()).min().unwrap_or(NEVER);
+        }
     }
 
     /// Queues a message without entries.

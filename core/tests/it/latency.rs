@@ -234,6 +234,25 @@ fn a_light_load_waits_for_no_flush_and_a_heavy_one_shares_its_messages() {
 }
 
 #[test]
+fn under_a_light_load_nodes_sleep_from_one_change_to_the_next() {
+    let mut options = Options::new(Config { strategy: Strategy::Relay, ..Config::default() });
+    (options.limits, options.adaptive_interval) = (Some(Limits { values: 4_096, ..limits(NODES) }), true);
+    let mut sim = Sim::with_options(NODES, 1, Links { delay: Delay::Constant(200), ..NEAR }, options);
+    sim.run_for_ms(1_000);
+    let mut timers = 0;
+    for value in 0..300 {
+        sim.with(value % NODES, |node, now| node.update(now, Change::Broadcast(Value::Int(value as i64)))).unwrap();
+        sim.run_for_ms(1);
+        for at in 0..NODES {
+            let sleeps_ms = sim.with(at, |node, now| node.poll_timeout().map(|wakeup| wakeup.at.ms_since(now.at)));
+            timers += usize::from(sleeps_ms.is_some_and(|ms| ms < 9));
+        }
+        sim.run_for_ms(9);
+    }
+    assert!(timers <= 30, "{timers}");
+}
+
+#[test]
 fn a_link_that_is_nearly_full_delays_changes_by_the_time_that_it_needs() {
     // A flush takes 80 to 95 ms of each 100, so messages cross while the first rank moves on.
     for bytes_per_second in [110_000.0, 130_000.0] {
