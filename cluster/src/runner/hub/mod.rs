@@ -431,9 +431,7 @@ impl<T: Transport> Hub<T> {
         let (id, link) = (self.next_id, Arc::new(link));
         let hello = (!dialled).then(|| encode(&self.hello(&name, link.address())));
         let (queue, says, writer) = wire::write(Arc::clone(&link), hello);
-        let me = Arc::clone(&self.parts.settings.name);
-        let reader = wire::Reader { me, peer: Arc::clone(&name), id, counts: Arc::clone(&self.parts.counts) };
-        tokio::spawn(reader.run(Arc::clone(&link), self.parts.node.clone(), self.events.clone()));
+        self.read(&name, id, Arc::clone(&link));
         // The node is gone when the process ends.
         let _ = self.parts.node.send(Input::Up { peer: Arc::clone(&name), id, queue }).await;
         tracing::debug!("a link to {name} is up");

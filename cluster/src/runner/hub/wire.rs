@@ -6,18 +6,16 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::Event;
+use super::{Event, Hub};
 use crate::runner::counts::{Count, Counts};
 use crate::runner::node::Input;
 use crate::runner::protocol::{decode, is_compact, is_ours};
-use crate::runner::transport::{Bytes, Link};
+use crate::runner::transport::{Bytes, Inbox, Link, Transport};
 
 /// Gossip that waits for one peer. The core makes a message when it is asked for one, and has at most 16 under way to a peer.
 const QUEUE: usize = 16;
 /// Other messages that wait for one peer.
 const SAYS: usize = 8;
-/// Messages of one peer that were read and wait for the node.
-const INBOX: usize = 8;
 
 /// A number from 0 to 1 by chance.
 pub(super) fn chance() -> f64 {
@@ -53,45 +51,47 @@ pub(super) fn write<L: Link>(
     (queue, says, writer)
 }
 
-/// The task that reads.
-pub(super) struct Reader {
-    pub(super) me: Arc<str>,
-    pub(super) peer: Arc<str>,
-    pub(super) id: u64,
-    pub(super) counts: Arc<Counts>,
+/// Gives the gossip of a peer to the node, and the rest to the hub.
+struct Reader<L> {
+    peer: Arc<str>,
+    /// How each line of the peer begins.
+    head: String,
+    node: mpsc::Sender<Input>,
+    events: mpsc::Sender<Event<L>>,
+    counts: Arc<Counts>,
 }
 
-impl Reader {
-    /// Reads until the link ends.
-    pub(super) async fn run<L: Link>(self, link: Arc<L>, node: mpsc::Sender<Input>, events: mpsc::Sender<Event<L>>) {
-        let (inbox, messages) = mpsc::channel(INBOX);
-        let (why, ()) = tokio::join!(link.receive(inbox), self.sort(messages, &node, &events));
-        // The hub is gone when the process ends.
-        let _ = events.send(Event::Ended { name: self.peer, id: self.id, why }).await;
+impl<T: Transport> Hub<T> {
+    /// Starts the task that reads until the link ends.
+    pub(super) fn read(&self, peer: &Arc<str>, id: u64, link: Arc<T::Link>) {
+        let me = &self.parts.settings.name;
+        let reader = Arc::new(Reader {
+            peer: Arc::clone(peer),
+            head: format!("{{\"src\": \"{peer}\", \"dest\": \"{me}\", \"body\": {{\"type\": \""),
+            node: self.parts.node.clone(),
+            events: self.events.clone(),
+            counts: Arc::clone(&self.parts.counts),
+        });
+        tokio::spawn(async move {
+            let why = link.receive(Arc::clone(&reader)).await;
+            // The hub is gone when the process ends.
+            let _ = reader.events.send(Event::Ended { name: Arc::clone(&reader.peer), id, why }).await;
+        });
     }
+}
 
-    /// Gives gossip to the node and the rest to the hub. A peer speaks for itself only, and asks nothing like a client.
-    async fn sort<L>(
-        &self,
-        mut messages: mpsc::Receiver<Bytes>,
-        node: &mpsc::Sender<Input>,
-        events: &mpsc::Sender<Event<L>>,
-    ) {
-        let head = format!("{{\"src\": \"{}\", \"dest\": \"{}\", \"body\": {{\"type\": \"", self.peer, self.me);
-        while let Some(message) = messages.recv().await {
-            let kind = message.strip_prefix(head.as_bytes());
-            let is_line = kind.is_some_and(|kind| kind.starts_with(b"gossip\"") || kind.starts_with(b"replicate\""));
-            let is_taken = if is_line || is_compact(&message) {
-                node.send(Input::Gossip { peer: Arc::clone(&self.peer), message }).await.is_ok()
-            } else if let Some(say) = is_ours(&message).then(|| decode(&message)).flatten() {
-                events.send(Event::Said { name: Arc::clone(&self.peer), say }).await.is_ok()
-            } else {
-                self.counts.one(Count::Foreign);
-                true
-            };
-            if !is_taken {
-                return;
-            }
+impl<L: Link> Inbox for Reader<L> {
+    /// A peer speaks for itself only, and asks nothing like a client.
+    async fn take(&self, message: Bytes) -> bool {
+        let kind = message.strip_prefix(self.head.as_bytes());
+        let is_line = kind.is_some_and(|kind| kind.starts_with(b"gossip\"") || kind.starts_with(b"replicate\""));
+        if is_line || is_compact(&message) {
+            self.node.send(Input::Gossip { peer: Arc::clone(&self.peer), message }).await.is_ok()
+        } else if let Some(say) = is_ours(&message).then(|| decode(&message)).flatten() {
+            self.events.send(Event::Said { name: Arc::clone(&self.peer), say }).await.is_ok()
+        } else {
+            self.counts.one(Count::Foreign);
+            true
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::{Mutex as AsyncMutex, mpsc, watch};
 
-use super::{Bytes, Farewell, Key, Link, Lost, Transport};
+use super::{Bytes, Farewell, Inbox, Key, Link, Lost, Transport};
 
 /// Messages under way on a link, in one direction.
 const UNDER_WAY: usize = 64;
@@ -189,11 +189,11 @@ impl Link for MemoryLink {
         })
     }
 
-    async fn receive(&self, inbox: mpsc::Sender<Bytes>) -> Lost {
+    async fn receive(&self, inbox: Arc<impl Inbox>) -> Lost {
         loop {
             match self.next().await {
                 Ok(message) => {
-                    if inbox.send(message).await.is_err() {
+                    if !inbox.take(message).await {
                         return Lost::Failed("the node does not listen any more".into());
                     }
                 }

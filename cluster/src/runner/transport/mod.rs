@@ -9,9 +9,9 @@ pub mod tls;
 use std::fmt::{self, Display, Formatter};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use quinn::VarInt;
-use tokio::sync::mpsc;
 
 /// A public key.
 pub type Key = [u8; 32];
@@ -111,6 +111,12 @@ pub trait Transport: Send + Sync + 'static {
     fn close(&self) -> impl Future<Output = ()> + Send;
 }
 
+/// Where the messages of a link go.
+pub trait Inbox: Send + Sync + 'static {
+    /// Takes a message, and waits while there is no room for it. False if nobody listens any more.
+    fn take(&self, message: Bytes) -> impl Future<Output = bool> + Send;
+}
+
 /// A link to another node.
 pub trait Link: Send + Sync + 'static {
     /// The key that the peer has proved to have.
@@ -141,8 +147,8 @@ pub trait Link: Send + Sync + 'static {
     /// The first message of the peer, of at most `most` bytes. To be called before [`Link::receive`].
     fn first(&self, most: usize) -> impl Future<Output = Result<Bytes, Lost>> + Send;
 
-    /// Gives all further messages to `inbox`, in any order, until the link ends. While the inbox is full nothing is read.
-    fn receive(&self, inbox: mpsc::Sender<Bytes>) -> impl Future<Output = Lost> + Send;
+    /// Gives all further messages to `inbox`, in any order, until the link ends. While it makes one wait, few others are read.
+    fn receive(&self, inbox: Arc<impl Inbox>) -> impl Future<Output = Lost> + Send;
 
     /// Ends the link. What was sent last may be lost.
     fn close(&self, why: Farewell);

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::tls::{Tls, shown_key};
-use super::{Bytes, Farewell, Key, Link, Lost, Transport};
+use super::{Bytes, Farewell, Inbox, Key, Link, Lost, Transport};
 use crate::runner::counts::{Count, Counts};
 
 /// The name of the protocol. Nodes with another one do not get through the handshake.
@@ -314,10 +314,10 @@ impl QuicLink {
         Ok(bytes.into())
     }
 
-    async fn read_into(self, stream: RecvStream, inbox: mpsc::Sender<Bytes>) {
+    async fn read_into(self, stream: RecvStream, inbox: Arc<impl Inbox>) {
         if let Ok(message) = self.read(stream, self.common.message_bytes).await {
-            // The receiver is gone when the link is not used any more.
-            let _ = inbox.send(message).await;
+            // Nobody listens when the link is not used any more.
+            inbox.take(message).await;
         }
     }
 }
@@ -376,7 +376,7 @@ impl Link for QuicLink {
         self.read(stream, most).await
     }
 
-    async fn receive(&self, inbox: mpsc::Sender<Bytes>) -> Lost {
+    async fn receive(&self, inbox: Arc<impl Inbox>) -> Lost {
         // The peer cannot open more streams than it may.
         let mut streams = JoinSet::new();
         loop {
@@ -385,7 +385,7 @@ impl Link for QuicLink {
                     Ok(message) => {
                         self.common.counts.one(Count::ReceivedDatagram);
                         self.common.counts.add(Count::ReceivedBytes, message.len() as u64);
-                        if inbox.send(message).await.is_err() {
+                        if !inbox.take(message).await {
                             return Lost::Failed("the node does not listen any more".into());
                         }
                     }
@@ -393,7 +393,7 @@ impl Link for QuicLink {
                 },
                 stream = self.connection.accept_uni() => match stream {
                     Ok(stream) => {
-                        streams.spawn(self.clone().read_into(stream, inbox.clone()));
+                        streams.spawn(self.clone().read_into(stream, Arc::clone(&inbox)));
                     }
                     Err(error) => return error.into(),
                 },
