@@ -230,7 +230,8 @@ fn a_light_load_waits_for_no_flush_and_a_heavy_one_shares_its_messages() {
     let [_, light, heavy, _, light_again] = [100, 100, 1_000, 100, 100].map(&mut load);
     // Four messages bring a change to four nodes, and carry all acknowledgements.
     assert!([light, light_again].iter().all(|(soon, sent)| *soon >= 90 && *sent <= 420), "{light:?}, {light_again:?}");
-    assert!(heavy.1 <= 1_000, "{heavy:?}");
+    // Four uplinks and four flushes in each 8 ms, and some more until the load counts as heavy.
+    assert!(heavy.1 <= 1_100, "{heavy:?}");
 }
 
 #[test]

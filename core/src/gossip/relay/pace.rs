@@ -11,7 +11,7 @@ use crate::time::Instant;
 const FLUSHES_PER_TRIP: u64 = 4;
 /// The shortest and the longest time between two flushes under load, in microseconds. Shorter ones cost more than they bring,
 /// because processes need some time to wake up.
-const LEAST_US: u64 = 10_000;
+const LEAST_US: u64 = 8_000;
 const MOST_US: u64 = 100_000;
 /// A flush is a message to each peer: with many peers there are fewer flushes. In microseconds.
 const PER_PEER_US: u64 = 500;
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn the_interval_follows_the_round_trip_and_the_number_of_peers() {
         for (rtt_us, peers, expected) in [
-            (200, 4, 10_000),
+            (200, 4, 8_000),
             (60_000, 4, 15_000),
             (60_000, 48, 24_000),
             (300_000, 4, 75_000),
