@@ -126,9 +126,15 @@ impl<S: Storage> BroadcastSet<S> {
 
     /// All values in the order in which they arrived.
     pub fn values(&self) -> impl Iterator<Item = Value<'_>> {
-        self.runs.iter().enumerate().flat_map(move |(slot, run)| {
+        self.values_from(0)
+    }
+
+    /// As [`BroadcastSet::values`], without the first `skipped` of them. To find the next one takes O(log values).
+    pub fn values_from(&self, skipped: usize) -> impl Iterator<Item = Value<'_>> {
+        let first = self.runs.partition_point(|run| run.start().at() <= skipped).saturating_sub(1);
+        self.runs.iter().enumerate().skip(first).flat_map(move |(slot, run)| {
             let start = run.start();
-            let words = self.log.get(start.at()..start.at() + self.run_len(slot)).unwrap_or(&[]);
+            let words = self.log.get(start.at().max(skipped)..start.at() + self.run_len(slot)).unwrap_or(&[]);
             words.iter().map(move |word| read(*word, start.is_text(), &self.text))
         })
     }
@@ -426,6 +432,10 @@ mod tests {
                         arrived.push(owned);
                     }
                 }
+            }
+            for skipped in 0..arrived.len() + 2 {
+                let rest: Vec<String> = set.values_from(skipped).map(|value| std::format!("{value:?}")).collect();
+                prop_assert_eq!(rest, arrived.get(skipped..).unwrap_or(&[]));
             }
             let values: Vec<String> = set.values().map(|value| std::format!("{value:?}")).collect();
             prop_assert_eq!(values, arrived);

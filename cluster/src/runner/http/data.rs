@@ -80,7 +80,7 @@ pub(super) async fn set(State(app): State<App>, Query(query): Query<HashMap<Stri
     let page = Page::read(&query)?;
     let answer = app.clients.look(move |member, _| {
         let set = &member.store().set;
-        let values: Vec<_> = set.values().skip(page.from).take(page.limit).map(value).collect();
+        let values: Vec<_> = set.values_from(page.from).take(page.limit).map(value).collect();
         page.answer("values", &values, set.len())
     });
     Ok(json(&answer.await?))

@@ -43,7 +43,7 @@ impl Inside for Grows {
         let was_added = |value: i64, is_text: bool| {
             settings.values.is_text(value) == is_text && (self.added.contains(&value) || settings.is_preloaded(value))
         };
-        for value in set.values().skip(held) {
+        for value in set.values_from(held) {
             let is_ours = match value {
                 Value::Int(int) => was_added(int, false),
                 Value::Text(text) => value_of(text).is_some_and(|int| was_added(int, true)),
