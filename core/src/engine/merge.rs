@@ -108,7 +108,7 @@ impl<S: Product> Engine<S> {
                 self.events.push(Queued::Applied(dot));
             }
         };
-        if let Some(from) = self.replica.store.map.bury(&self.replica.causality, row, from, to, tell) {
+        if let Some(from) = self.replica.store.map.bury_each(&self.replica.causality, row, from, to, tell) {
             self.disk_lacks(DotRange { row, from, to, source: None }, reading.now.at);
         }
     }

@@ -80,10 +80,15 @@ impl<S: Storage> LwwMap<S> {
         slot.is_none_or(|slot| proves(slot) && !Self::is_superseded(causality, dot, &said, slot))
     }
 
+    #[doc(hidden)]
     /// A peer with the same version vector has no entries for the dots of `(from, to]`. So what this node holds there, at or below its
     /// floor, was deleted: a tombstone takes its place. O(log entries) for each. Gives the dot before the first of them, if there is one.
-    /// `buried` is told the dot of each, which its tombstone has now.
-    pub(crate) fn bury(
+    pub fn bury(&mut self, causality: &Causality<S>, row: RowId, from: u64, to: u64) -> Option<u64> {
+        self.bury_each(causality, row, from, to, |_| {})
+    }
+
+    /// As [`LwwMap::bury`]. `buried` is told the dot of each value, which its tombstone has now.
+    pub(crate) fn bury_each(
         &mut self,
         causality: &Causality<S>,
         row: RowId,
