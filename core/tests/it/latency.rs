@@ -207,12 +207,18 @@ fn an_interval_that_follows_the_network_adds_little_to_its_delay() {
     }
 }
 
-#[test]
-fn a_light_load_waits_for_no_flush_and_a_heavy_one_shares_its_messages() {
+/// A silent cluster on very short links, whose interval follows the network.
+fn adaptive_cluster() -> Sim {
     let mut options = Options::new(Config { strategy: Strategy::Relay, ..Config::default() });
     (options.limits, options.adaptive_interval) = (Some(Limits { values: 4_096, ..limits(NODES) }), true);
     let mut sim = Sim::with_options(NODES, 1, Links { delay: Delay::Constant(200), ..NEAR }, options);
     sim.run_for_ms(1_000);
+    sim
+}
+
+#[test]
+fn a_light_load_waits_for_no_flush_and_a_heavy_one_shares_its_messages() {
+    let mut sim = adaptive_cluster();
     let mut values = 0;
     // Gives for a second of writes how many were at all nodes a millisecond later, and the messages.
     let mut load = |rate: u64| {
@@ -236,10 +242,7 @@ fn a_light_load_waits_for_no_flush_and_a_heavy_one_shares_its_messages() {
 
 #[test]
 fn under_a_light_load_nodes_sleep_from_one_change_to_the_next() {
-    let mut options = Options::new(Config { strategy: Strategy::Relay, ..Config::default() });
-    (options.limits, options.adaptive_interval) = (Some(Limits { values: 4_096, ..limits(NODES) }), true);
-    let mut sim = Sim::with_options(NODES, 1, Links { delay: Delay::Constant(200), ..NEAR }, options);
-    sim.run_for_ms(1_000);
+    let mut sim = adaptive_cluster();
     let mut timers = 0;
     for value in 0..300 {
         sim.with(value % NODES, |node, now| node.update(now, Change::Broadcast(Value::Int(value as i64)))).unwrap();

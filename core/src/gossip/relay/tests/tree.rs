@@ -669,7 +669,7 @@ fn a_flush_is_waited_for_until_it_is_late_and_then_one_uplink_leaves_in_an_inter
 #[test]
 fn an_uplink_is_timed_where_delays_vary_by_up_to_an_eighth_of_an_interval() {
     // The guard is 15 ms, or an eighth of the interval. The last interval is too short for a round trip, two guards and 20 ms.
-    for (interval_ms, at) in [(128, 128 - 50 - 15), (96, 96 - 50 - 12), (93, 10)] {
+    for (interval_ms, at) in [(128, 128 - 50 - 15), (120, 120 - 50 - 15), (96, 96 - 50 - 12), (93, 10)] {
         let mut bench = bench(3, 2, &[]);
         bench.shared.configure(2, Some(interval_ms));
         bench.policy.reconfigured(&bench.shared, bench.now);
