@@ -19,6 +19,7 @@ mod snapshots;
 mod tree;
 mod watch;
 
+use super::fanout::Draw;
 use super::peers::Reasons;
 use super::policy::{Assumed, Began, Counts, DotRange, Observed, Offer, Policy, Sent};
 use super::rule::{Rule, Rules};
@@ -136,6 +137,8 @@ struct Watch {
     all_wanted: bool,
     digest_at: Instant,
     digest_pause_us: u64,
+    /// The peers that have had a random digest since all of them had one.
+    digest_round: Draw,
 }
 
 /// Knowledge about the end of traffic.
@@ -186,6 +189,7 @@ impl<S: Storage> Relay<S> {
                 all_wanted: false,
                 digest_at: NEVER,
                 digest_pause_us: 0,
+                digest_round: Draw::default(),
             },
             quiet: Quiet { last_change: Instant::ZERO, stable: false, tell: false, ask_at: NEVER, ask_pause_us: 0 },
             path: Path::default(),
@@ -321,7 +325,7 @@ impl<S: Storage> Relay<S> {
             return;
         }
         if !self.is_in_touch(now) && self.watch.digest_at == NEVER && shared.source(now).is_none() {
-            let mut draw = super::fanout::Draw::default();
+            let mut draw = Draw::default();
             while let Some(peer) = shared.draw(&mut draw) {
                 if !shared.agreement.contains(peer) {
                     reached(Rare::AsksAgain, self.ask_pause_us > FIRST_ASK_US);

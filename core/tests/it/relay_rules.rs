@@ -162,6 +162,28 @@ fn without_random_digests_two_roots_that_do_not_see_each_other_drift_apart_as_lo
 }
 
 #[test]
+fn the_last_changes_cross_a_partial_cut_within_seconds() {
+    let crossed_ms = |seed| {
+        let config = Config { strategy: Strategy::Relay, gossip_interval_ms: Some(100), ..Config::default() };
+        let mut sim = Sim::new(5, seed, CALM, config);
+        sim.run_for_ms(5_000);
+        // Only n2 is in touch with both sides.
+        for (one, other) in [(0, 3), (0, 4), (1, 3), (1, 4)] {
+            sim.cuts_mut().add(one, other);
+            sim.cuts_mut().add(other, one);
+        }
+        sim.run_for_ms(15_000);
+        sim.ask(0, r#""type":"broadcast","message":1"#);
+        sim.ask(4, r#""type":"broadcast","message":2"#);
+        sim.converge(600_000)
+    };
+    let mut times: Vec<u64> = (0..200).map(crossed_ms).collect();
+    times.sort_unstable();
+    eprintln!("everywhere after {} ms in the median, {} ms at most", times[100], times[199]);
+    assert!(times[199] < 6_000);
+}
+
+#[test]
 fn without_reading_digests_against_echoes_a_value_that_was_lost_before_another_message_waits_for_the_end() {
     let caught_up_ms = |without| {
         let mut sim = sim(6, CALM, without);

@@ -369,14 +369,23 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    pub(super) fn random_digest(&mut self, shared: &mut Shared<S>, now: Instant) {
-        let mut draw = Draw::default();
-        while let Some(peer) = shared.draw(&mut draw) {
-            if !self.delivery(peer).suspected {
-                self.delivery_mut(peer).random = true;
-                Self::write(shared, peer, Want::Nothing);
-                break;
+    /// A peer that is not suspected, and has had no random digest in this round. The next round begins when all have had one.
+    fn next_for_digest(&mut self, shared: &mut Shared<S>) -> Option<NodeIndex> {
+        for _ in 0..2 {
+            while let Some(peer) = shared.draw(&mut self.watch.digest_round) {
+                if !self.delivery(peer).suspected {
+                    return Some(peer);
+                }
             }
+            self.watch.digest_round = Draw::default();
+        }
+        None
+    }
+
+    pub(super) fn random_digest(&mut self, shared: &mut Shared<S>, now: Instant) {
+        if let Some(peer) = self.next_for_digest(shared) {
+            self.delivery_mut(peer).random = true;
+            Self::write(shared, peer, Want::Nothing);
         }
         let pause = self.watch.digest_pause_us;
         self.watch.digest_pause_us = (pause * 3 / 2).min(LONGEST_US);

@@ -233,6 +233,20 @@ fn whoever_suspects_somebody_it_needs_sends_digests_to_random_peers() {
 }
 
 #[test]
+fn no_peer_gets_a_second_random_digest_before_all_have_had_one() {
+    let mut bench = bench(5, 0, &[]);
+    bench.write();
+    let written = run_with(&mut bench, &[2, 3, 4], 600_000);
+    let random = written.iter().filter(|message| message.control.unwrap().random);
+    let mut peers: Vec<_> = random.map(|message| message.to).collect();
+    assert!(peers.len() > 20, "{peers:?}");
+    for round in peers.chunks_exact_mut(3) {
+        round.sort_unstable();
+        assert_eq!(round, [2, 3, 4]);
+    }
+}
+
+#[test]
 fn a_random_digest_is_answered_with_what_the_peer_lacks() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
