@@ -135,6 +135,8 @@ impl<S: Product> Engine<S> {
         self.expire_with(&mut expiry, now.at);
         self.gossip.call_at(expiry.next());
         self.expiry = Some(expiry);
+        // A node without peers needs no tombstones.
+        self.forget_tombstones();
     }
 
     /// Looks at what was written, and deletes the keys whose time is over. O(keys).

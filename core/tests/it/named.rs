@@ -95,6 +95,17 @@ fn names_that_are_too_long_or_reserved_are_refused_and_change_nothing() {
 }
 
 #[test]
+fn a_node_without_peers_has_the_room_of_an_expired_key_back_at_once() {
+    let mut member = Member::<Heap>::join_with_options(Options::new(Config::default()), "n1", ["n1"], at(0)).unwrap();
+    let room = member.store().map.room();
+    member.write_with_ttl(at(0), Value::Text("here"), Value::Int(1), 1).unwrap();
+    member.handle_timeout(at(500));
+    assert_eq!(member.store().map.room(), room - 1);
+    member.handle_timeout(at(2_000));
+    assert_eq!(member.store().map.room(), room);
+}
+
+#[test]
 fn additions_that_wait_for_the_disk_are_all_counted() {
     let limits = Limits { staged_bytes: 4_096, ..roomy(3) };
     let mut disk = Disk::default();
