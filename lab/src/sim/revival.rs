@@ -2,6 +2,7 @@
 //! anybody else.
 
 use rumormill_core::causality::Dot;
+use rumormill_core::replicated::LwwMap;
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Node};
 
@@ -31,7 +32,12 @@ pub(super) fn broken(dead: &Node<Heap>, back: &Member<Heap>) -> Vec<String> {
     }
     let mut cursor = before.store.seek(own, 0);
     while let Some((seq, entry)) = before.store.next(&mut cursor, &before.causality) {
-        if !after.store.covers(&after.causality, Dot { row: kept, seq }, &entry) {
+        // A tombstone with the dot of a write is no change of this node: a peer has shown that the write was deleted.
+        let is_learned = || {
+            let on_disk = after.store.next(&mut after.store.seek(kept, seq - 1), &after.causality);
+            on_disk.is_some_and(|(at, write)| at == seq && LwwMap::<Heap>::deletion_of(&write) == Some(entry))
+        };
+        if !after.store.covers(&after.causality, Dot { row: kept, seq }, &entry) && !is_learned() {
             broken.push(format!("its change {seq} is not on its disk: {entry:?}"));
         }
     }

@@ -92,3 +92,12 @@ fn a_write_that_waited_for_its_disk_does_not_bring_a_deleted_key_back() {
     let done = explore::replay(&trail, false).unwrap();
     assert!(!matches!(done.violation, Some(Violation::Forgot { .. })), "{}", done.told);
 }
+
+/// The tombstone takes the dot of the write, and goes to the disk later, as all that peers bring.
+#[test]
+fn a_deletion_that_a_node_has_learned_for_its_own_write_need_not_be_on_its_disk_yet() {
+    let run = "sim -w lease --node-count 3 --nemesis clock-years,kill,loss,partition --nemesis-interval 0.5 --disk --rate 1 \
+               --latency 50 --time-limit 20 --recovery 60 --seed 195 -- --strategy relay --profile adaptive";
+    let (status, out, _) = crate::cli::lab(&run.split(' ').collect::<Vec<_>>());
+    assert_eq!(status, Some(0), "{out}");
+}
