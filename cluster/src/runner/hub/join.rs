@@ -36,6 +36,7 @@ pub struct Target {
 #[derive(Debug, Default)]
 struct Asked {
     host: Option<Arc<str>>,
+    /// Since when it has had a link without being a member.
     linked: Option<Instant>,
     last: Option<Instant>,
     refused: Option<Instant>,
@@ -121,9 +122,9 @@ impl Joins {
                 asked.linked = None;
                 continue;
             }
-            let linked = *asked.linked.get_or_insert_with(Instant::now);
+            asked.linked = (!is_member).then(|| asked.linked.unwrap_or_else(Instant::now));
             is_waiting |= is_recent(asked.last, ANSWER);
-            let is_wanted = !view.members.contains(name) && (is_alone || linked.elapsed() >= OTHERS_FIRST);
+            let is_wanted = asked.linked.is_some_and(|linked| is_alone || linked.elapsed() >= OTHERS_FIRST);
             if is_wanted
                 && !is_recent(asked.refused, REFUSAL)
                 && best.as_ref().is_none_or(|(_, best)| asked.last < best.last)
@@ -154,5 +155,29 @@ impl Joins {
         Joining::Waits(
             format!("this node has not joined its cluster yet: it asks {}{trouble}", names.join(", ")).into(),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_has_left_has_time_to_end_before_it_is_asked_to_join() {
+        let view = |names: &[&str]| View {
+            members: Arc::new(names.iter().map(|name| Arc::from(*name)).collect()),
+            ..View::default()
+        };
+        let mut joins = Joins::new(vec![Target { name: "n3".into(), host: None }], "n1");
+        let mut asked = |members: &[&str]| joins.next(&view(members), |_| true).map(|(name, _)| name);
+        for _ in 0..10 {
+            sleep(ANSWER).await;
+            assert_eq!(asked(&["n1", "n2", "n3"]), None);
+        }
+        assert_eq!(asked(&["n1", "n2"]), None);
+        sleep(OTHERS_FIRST).await;
+        assert_eq!(asked(&["n1", "n2"]), Some("n3".into()));
     }
 }
