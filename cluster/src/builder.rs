@@ -42,7 +42,11 @@ const FORGET_AFTER_MIN: Duration = Duration::from_mins(1);
 /// After [`Node::from_env`] what is not set here comes from the environment, with the names and defaults of `rumormill-net`: `RUMORMILL_NAME`, `_JOIN`,
 /// `_LISTEN`, `_ADVERTISE`, `_SECRET`, `_SECRET_FILE`, `_KEY_FILE`, `_PEER`, `_DATA_DIR`, `_LABEL`, `_EXPECT_MEMBERS`, `_FORGET_AFTER`, `_PROFILE`,
 /// `_STRATEGY`, `_FANOUT`, `_GOSSIP_INTERVAL_MS`, and all that begin with `_MAX_`, but `_MAX_LINE_BYTES`. Others belong to a process of its own:
-/// its log, its clients, and `_CAPACITY_PROFILE`, `_SEED` and `_INCARNATION`.
+/// its log, its clients, and `_CAPACITY_PROFILE`, `_SEED` and `_INCARNATION`. Lists have commas, and `_FORGET_AFTER` is in seconds:
+///
+/// ```sh
+/// RUMORMILL_JOIN=n1@10.0.0.1:7117,n2@10.0.0.2:7117 RUMORMILL_LABEL=zone=a,role=web RUMORMILL_FORGET_AFTER=600
+/// ```
 #[derive(Clone, Default)]
 #[must_use = "`start` starts the node"]
 pub struct Builder {

@@ -1,7 +1,8 @@
 //! Shared maps, counters and sets, and who is there, inside of your own async program: no server, no leader.
 //!
 //! Each instance of your service starts a [`Node`]. Every node has a copy of all data, so reads are local and do not wait, and each node takes
-//! writes by itself. What was written at one is at all others some milliseconds later.
+//! writes by itself. What was written at one is at all others some milliseconds later. Keys can [expire](Map::insert_with_ttl), and members can
+//! [share work](Member::score).
 //!
 //! ```
 //! use std::time::Duration;
@@ -75,7 +76,8 @@
 //!
 //! Every member holds everything: 65,536 keys ([`Builder::max_keys`]), values of 64 KiB as JSON, and 32 MiB of text in all. While a member takes only
 //! shorter values, as version 0.1.0 does, longer ones are refused. Entries of maps and elements of sets take a key each, and a counter one for each member
-//! that adds to it. The name of a counter has up to 160 bytes, and so have the name of a set and an element together.
+//! that adds to it, or without a disk for each start of one. These stay until the counter is [reset](Counter::reset). The name of a counter has up to 160
+//! bytes, and so have the name of a set and an element together.
 //!
 //! Values are kept as JSON, so `curl` and other languages can read them. Entry `beta` of the map `flags` is the key `flags/beta` there.
 //!

@@ -83,7 +83,10 @@ impl<V> Map<V> {
     }
 
     /// As [`insert`](Self::insert), and the key is removed after this time, in whole seconds, unless it is written again: for sessions, or to see who is
-    /// at work. No wall clock counts. If this process has ended, others remove it, one to five seconds later.
+    /// at work. If this process has ended, others remove it, one to five seconds later.
+    ///
+    /// No wall clock counts: each member counts the time from when it got the key, and from zero again after a restart. So a key stays for as long as
+    /// all members are restarted more often than `ttl`. For days or weeks, put the end into the value, and compare it when you read.
     #[must_use = "await it, or `detach` it"]
     pub fn insert_with_ttl<Q: Serialize + ?Sized>(&self, key: &str, value: &Q, ttl: Duration) -> PendingWrite
     where

@@ -40,7 +40,7 @@ impl Member {
         &self.name
     }
 
-    /// Whether this node has a link to it. A process that was killed is found out after 5 s; in a cluster of hundreds after 20 s at most.
+    /// Whether this node has a link to it. A process that was killed is found out within 5 s; in a cluster of hundreds within 20 s.
     #[must_use]
     pub fn is_reachable(&self) -> bool {
         self.is_reachable
@@ -101,6 +101,11 @@ impl Member {
         // No name has a zero byte.
         let hash = Sha256::new().chain_update(self.name.as_bytes()).chain_update([0]).chain_update(key.as_bytes());
         hash.finalize().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    }
+
+    /// As a node that has ended sees it.
+    pub(crate) fn out_of_reach(self) -> Self {
+        Self { is_reachable: false, is_ready: false, is_in_sync: false, round_trip: None, ..self }
     }
 
     /// What [`Changes`] compares.

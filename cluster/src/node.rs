@@ -52,10 +52,11 @@ impl Node {
         Set::new(&self.0, name)
     }
 
-    /// All members by name, this node included, as they are now.
+    /// All members by name, this node included, as they are now. When this node has ended, none is reachable or ready.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
-        member::all(&self.0.shared.clients)
+        let all = member::all(&self.0.shared.clients);
+        if self.0.shared.has_ended() { all.into_iter().map(Member::out_of_reach).collect() } else { all }
     }
 
     /// The members, and again whenever one comes or goes, is reached or not, says that it is ready or not, or has other labels or another address.
@@ -130,8 +131,8 @@ impl Node {
         }
     }
 
-    /// Ends the node in good order: it takes no more changes, hands over what others lack, and closes its links. That takes 10 s at most. It goes on
-    /// once it was polled, whoever waits.
+    /// Ends the node in good order: it is not ready and takes no changes any more, hands over what others lack, and closes its links. That takes 10 s at
+    /// most. It goes on once it was polled, whoever waits.
     ///
     /// # Errors
     /// [`Error::Unconfirmed`] if changes may be lost with this process: it has no disk, and no other member is known to have them. If the node has
@@ -140,7 +141,8 @@ impl Node {
         self.end(Order::Stop)
     }
 
-    /// As [`stop`](Self::stop), and this process is no member afterwards. For one that will not come back under this name.
+    /// As [`stop`](Self::stop), and this process is no member afterwards: it lists only itself, and the others do not list it. For one that will not
+    /// come back under this name. If it is started again all the same, it joins anew.
     ///
     /// # Errors
     /// See [`stop`](Self::stop).

@@ -1,6 +1,6 @@
 //! A network in memory, for tests of your service with several members in one process.
 //!
-//! With tokio's paused clock such a test takes milliseconds, whatever it waits for.
+//! With tokio's paused clock such a test takes milliseconds, whatever it waits for. That needs the feature `test-util` of tokio too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,6 +25,22 @@ const PATIENCE: Duration = Duration::from_mins(2);
 const LOOK: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 
 /// Links in memory: no ports, no secret, and no loss but where you want it. Clones are the same network.
+///
+/// ```
+/// use rumormill_cluster::test_util::Network;
+///
+/// // In a test: #[tokio::test(start_paused = true)], with the feature `test-util` of tokio.
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() {
+/// let network = Network::new();
+/// let [one, two] = network.start(["one", "two"]).await;
+/// network.cut_off(&two);
+/// one.counter("requests").add(1).await.unwrap();
+/// network.heal(&two);
+/// network.settled().await;
+/// assert_eq!(two.counter("requests").get(), 1);
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Network(Arc<Inner>);
 
@@ -147,7 +163,8 @@ impl Network {
         }
     }
 
-    /// Ends a node as `kill -9` does. A node with its name can be started again.
+    /// Ends a node without a hand-over, as `kill -9` does. The others notice at once, not [after seconds](crate::Member::is_reachable) as on a real
+    /// network. A node with its name can be started again; without a [disk](Builder::data_dir) it gets its data from the others.
     pub fn kill(&self, node: &Node) {
         self.0.links.end(key(node.name()));
         self.places().running.remove(node.name());

@@ -20,7 +20,7 @@ pub(crate) trait Source<T>: Send + 'static {
 
 /// What changes, as it changes. There is no queue that could overflow: whoever is slow sees fewer changes, and always the last one.
 ///
-/// It is a [`Stream`] too, which ends after its first error. It keeps no node running.
+/// It is a `Stream` of the crate `futures` too, which ends after its first error. It keeps no node running.
 pub struct Watch<T> {
     /// The lock is never taken. It lets threads share what only one of them uses.
     source: Mutex<Items<T>>,

@@ -408,6 +408,21 @@ async fn a_killed_process_is_unreachable_soon_after() {
     timeout(Duration::from_secs(7), is_gone).await.expect("it takes 4 s");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_ended_reaches_nobody_and_owns_no_work() {
+    let network = Network::new();
+    let [one, two, _three] = network.start(["one", "two", "three"]).await;
+    assert!(one.members().iter().all(rumormill_cluster::Member::is_ready));
+    network.kill(&one);
+    one.stopped().await;
+    two.stop().await.unwrap();
+    for node in [one, two] {
+        let members = node.members();
+        assert_eq!(members.len(), 3);
+        assert!(members.iter().all(|member| !member.is_ready() && !member.is_reachable()), "{members:?}");
+    }
+}
+
 /// A writer without a disk is killed right after each reply.
 #[tokio::test(start_paused = true)]
 async fn what_two_of_three_have_outlives_each_killed_writer() {
