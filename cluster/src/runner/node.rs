@@ -3,6 +3,7 @@
 //! It takes requests of clients and gossip of peers, hands batches to the disk, and gives gossip to the links. The core makes a message when
 //! it is asked for one, so only a few wait for each peer. This module knows links by their names only.
 
+mod admit;
 mod ask;
 mod clock;
 mod end;
@@ -14,9 +15,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill_core::replicated::Status;
 use rumormill_core::storage::Heap;
-use rumormill_core::{Node, NodeIndex, Now, Sum, Transmit};
+use rumormill_core::{Node, Now, Sum, Transmit};
 use rumormill_store::node::{Disk, Written};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -95,7 +95,7 @@ struct Task {
     /// Requests that wait for their replies.
     waiting: HashMap<u64, oneshot::Sender<Option<Vec<u8>>>>,
     /// Nodes that have forgotten everything, and are removed before they join again.
-    returning: BTreeSet<Arc<str>>,
+    returning: HashMap<Arc<str>, admit::Return>,
     writing: Option<JoinHandle<Written>>,
     /// Since when no request is taken because of the disk.
     held_up: Option<Clock>,
@@ -213,7 +213,7 @@ impl Task {
             links: HashMap::new(),
             kept: HashMap::new(),
             waiting: HashMap::new(),
-            returning: BTreeSet::new(),
+            returning: HashMap::new(),
             writing: None,
             held_up: None,
             urged: false,
@@ -282,19 +282,7 @@ impl Task {
                     let _ = refused.send(why);
                 }
             }
-            Ask::Speak { peer } => {
-                let Some(member) = self.parts.node.member_mut() else { return };
-                let is_so = member.members().any(|id| *id == *peer);
-                let status = |node| member.replica().store.members.status(node);
-                let stays = member.replica().causality.members.find(&peer).map(status) != Some(Some(Status::Leaving));
-                // One that is a member is only written to.
-                if is_so
-                    && stays
-                    && let Err(why) = member.admit(now, &peer)
-                {
-                    tracing::debug!("{peer} is not written to: {why}");
-                }
-            }
+            Ask::Speak { peer } => self.speak_to(&peer, now),
             Ask::Forget { peer } => {
                 if let Some(Err(why)) = self.parts.node.member_mut().map(|member| member.forget(now, &peer)) {
                     tracing::warn!("{peer} cannot be forgotten yet: {why}");
@@ -303,31 +291,6 @@ impl Task {
             // The loop has seen it.
             Ask::Stop => {}
         }
-    }
-
-    /// Makes a node a member that knows nobody. If it is one already, it has lost its data: then its former life ends first, because the
-    /// others think that it has what it had.
-    fn admit(&mut self, peer: &Arc<str>, session: u64, now: Now) -> Result<(), String> {
-        let Some(member) = self.parts.node.member_mut() else { return Err("this node is no member yet".into()) };
-        if member.replica().is_retired() {
-            return Err("this node is leaving, or is no member any more".into());
-        }
-        let known = (0..)
-            .map(NodeIndex)
-            .take_while(|node| !member.id(*node).is_empty())
-            .find(|node| member.id(*node) == &**peer);
-        let is_member = member.members().any(|id| id == &**peer);
-        let before = known.and_then(|node| member.standing(node, now.at).session);
-        if is_member && before.is_some_and(|before| before < session) {
-            tracing::info!("{peer} has come back without its data and joins again");
-            member.expel(now, peer).map_err(|why| why.to_string())?;
-            self.returning.insert(Arc::clone(peer));
-            return Ok(());
-        }
-        if !is_member {
-            tracing::info!("{peer} joins");
-        }
-        member.admit(now, peer).map_err(|why| why.to_string())
     }
 
     /// What follows from each input: messages, a batch for the disk, news for others.
@@ -485,22 +448,6 @@ impl Task {
             self.waiting.retain(|_, waits| !waits.is_closed());
             let members = &self.parts.view.borrow().members;
             self.kept.retain(|peer, _| members.contains(peer));
-        }
-    }
-
-    /// Nodes that came back without their data join when their removal is a part of the state.
-    fn readmit(&mut self) {
-        if self.returning.is_empty() {
-            return;
-        }
-        let now = self.parts.clock.now();
-        let members = Arc::clone(&self.parts.view.borrow().members);
-        let removed: Vec<_> = self.returning.iter().filter(|peer| !members.contains(*peer)).cloned().collect();
-        for peer in removed {
-            self.returning.remove(&peer);
-            if let Some(Err(why)) = self.parts.node.member_mut().map(|member| member.admit(now, &peer)) {
-                tracing::warn!("{peer} cannot join again: {why}");
-            }
         }
     }
 }

@@ -80,7 +80,7 @@ impl Task {
 mod tests {
     use std::time::Duration;
 
-    use rumormill_core::{Change, Node, Value};
+    use rumormill_core::{Change, Config, Node, Strategy, Value};
     use rumormill_store::node::Disk;
     use tokio::sync::{broadcast, watch};
 
@@ -91,13 +91,11 @@ mod tests {
     use crate::runner::protocol::Form;
     use crate::runner::ready::Watch;
 
-    #[tokio::test]
-    async fn the_last_message_for_a_peer_without_a_link_goes_first_when_there_is_one() {
-        let clock = RealTime::start();
-        let mut node = Node::new(rumormill_core::Config::default()).unwrap();
-        node.join("n1", ["n1", "n2"], clock.now()).unwrap();
-        let mut task = Task::new(Parts {
-            name: "n1".into(),
+    fn task(name: &str, members: &[&str], config: Config, clock: RealTime) -> Task {
+        let mut node = Node::new(config).unwrap();
+        node.join(name, members.iter().copied(), clock.now()).unwrap();
+        Task::new(Parts {
+            name: name.into(),
             node,
             disk: Disk::new(None),
             clock,
@@ -110,7 +108,35 @@ mod tests {
             outside: watch::channel(Outside::default()).1,
             tables: None,
             counts: Arc::default(),
-        });
+        })
+    }
+
+    #[tokio::test]
+    async fn a_member_that_comes_back_without_its_data_is_told_by_whoever_admits_it() {
+        let clock = RealTime::start();
+        // n1 is the relay.
+        let mut task =
+            task("n2", &["n1", "n2", "n3"], Config { strategy: Strategy::Relay, ..Config::default() }, clock);
+        let earlier =
+            format!(r#"{{"src":"n3","dest":"n2","body":{{"type":"gossip","inc":5,"sum":"{:032}","digest":{{}}}}}}"#, 0);
+        task.handle_input(Input::Gossip { peer: "n3".into(), message: earlier.into() });
+        task.follow().unwrap();
+        let (queue, mut sent) = mpsc::channel(4);
+        task.handle_input(Input::Up { peer: "n3".into(), id: 1, queue });
+        while sent.try_recv().is_ok() {}
+
+        task.admit(&"n3".into(), 6, clock.now()).unwrap();
+        assert_eq!(task.returning.len(), 1);
+        task.follow().unwrap();
+        let told = sent.try_recv().expect("it does not wait for the relay");
+        assert!(str::from_utf8(&told).unwrap().contains(r#"["@", "n3", "#), "{told:?}");
+        assert!(task.returning.is_empty());
+    }
+
+    #[tokio::test]
+    async fn the_last_message_for_a_peer_without_a_link_goes_first_when_there_is_one() {
+        let clock = RealTime::start();
+        let mut task = task("n1", &["n1", "n2"], Config::default(), clock);
         let write = |task: &mut Task, value| {
             task.parts.node.member_mut().unwrap().update(clock.now(), Change::Broadcast(Value::Int(value))).unwrap();
         };
