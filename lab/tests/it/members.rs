@@ -119,13 +119,3 @@ fn a_recorded_run_is_repeated_with_the_same_members() {
     assert_eq!(first.trace.views.listed, again.trace.views.listed);
     assert_eq!(ops(&first), ops(&again));
 }
-
-/// The last relay has the right list from its start, and hears of one member only through others. A notice to that member would be
-/// acknowledged, after the time in which nodes have to fall silent.
-#[test]
-fn a_member_that_is_known_to_agree_is_not_told_that_it_is_one() {
-    let run = "sim -w kv --node-count 7 --nemesis kill,loss,membership --nemesis-interval 0.5 --rate 5 --latency 50 --time-limit 30 \
-               --recovery 60 --seed 265 -- --strategy relay";
-    let (status, out, _) = crate::cli::lab(&run.split(' ').collect::<Vec<_>>());
-    assert_eq!(status, Some(0), "{out}");
-}

@@ -1,10 +1,12 @@
 //! Tests of `Shared`, one rule each.
 
+use rand_core::SeedableRng as _;
+
 use super::*;
 use crate::causality::Dot;
 use crate::gossip::bench::{SESSION, rows, shared};
 use crate::gossip::policy::{Assumed, DotRange, SNAPSHOTS};
-use crate::storage::Small;
+use crate::storage::{Heap, Small};
 
 const PEER: NodeIndex = NodeIndex(1);
 const OTHER: NodeIndex = NodeIndex(2);
@@ -28,6 +30,20 @@ fn who_agrees_agrees_in_one_view() {
         shared.refresh(1);
         assert_eq!(shared.agreement.contains(PEER), agrees, "{off:?}");
     }
+}
+
+/// A silent one would be told, and acknowledge that when all should be quiet. It holds also for a node whose own list was right from its start.
+#[test]
+fn a_member_that_is_known_to_agree_is_not_told_that_it_is_one() {
+    let mut members = Members::<Heap>::new(8, 16);
+    members.set("n0", ["n0", "n1", "n2"].into_iter()).unwrap();
+    let mut shared = Shared::unfilled(3, members.me(), &Heap::LIMITS, XorShiftRng::seed_from_u64(1), SESSION);
+    shared.fill(&members, &Heap::LIMITS);
+    shared.set_members(&members, false);
+    shared.peers.suspect(PEER);
+    assert!(shared.peers.is_silent(PEER));
+    shared.make_all_dormant(&mut Rows::new(8));
+    assert!(!shared.peers.is_silent(PEER));
 }
 
 #[test]
