@@ -100,6 +100,8 @@ impl Builder {
     ///
     /// A member that was forgotten and lives is a member again when it reaches one, and brings what only it has. Nobody is forgotten while this
     /// node misses as many members as it reaches, because then the network may be cut.
+    ///
+    /// The names of those who have gone are dropped after a while. What they wrote stays, and so does one key for each counter that they added to.
     pub fn forget_after(mut self, unreachable: Duration) -> Self {
         self.forget_after = Some(unreachable);
         self

@@ -288,6 +288,11 @@ impl Task {
                     tracing::warn!("{peer} cannot be forgotten yet: {why}");
                 }
             }
+            Ask::Archive => match self.parts.node.member_mut().map(|member| member.archive(now)) {
+                Some(Ok(true)) => tracing::info!("the names of 64 instances that have gone are dropped"),
+                Some(Err(why)) => tracing::debug!("the names of instances that have gone cannot be dropped yet: {why}"),
+                Some(Ok(false)) | None => {}
+            },
             // The loop has seen it.
             Ask::Stop => {}
         }

@@ -129,3 +129,33 @@ async fn a_member_without_the_option_forgets_nobody_but_lets_others_do_it() {
     sleep(3 * AFTER).await;
     assert_eq!(members(&one), ["five", "four", "one", "two"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_whose_name_was_dropped_meanwhile_comes_back_with_what_only_it_has() {
+    let network = Network::new();
+    let [one, two, three] = start_all(&network, ["one", "two", "three"]).await;
+    three.counter("requests").add(1).copies(3).await.unwrap();
+    network.cut_off(&three);
+    three.map::<u64>("numbers").insert("there", &3).await.unwrap();
+    three.counter("requests").add(2).await.unwrap();
+    for number in 0..64 {
+        let node = start(&network, &format!("web-{number}")).await;
+        node.counter("requests").add(10).await.unwrap();
+        node.leave().await.unwrap();
+        if number == 0 {
+            until(&one, &["one", "two"]).await;
+        }
+    }
+    sleep(MINUTE).await;
+    let four = start(&network, "four").await;
+    assert!(super::turnover::rows(&four).await < 10);
+    network.heal(&three);
+    for node in [&one, &two, &three, &four] {
+        until(node, &["four", "one", "three", "two"]).await;
+    }
+    network.settled().await;
+    for node in [one, two, three, four] {
+        let found = (node.map::<u64>("numbers").get("there").unwrap(), node.counter("requests").get());
+        assert_eq!(found, (Some(3), 643), "{}", node.name());
+    }
+}

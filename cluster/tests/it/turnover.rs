@@ -36,6 +36,12 @@ fn resident() -> usize {
     if let [_, resident, shared, ..] = pages[..] { (resident - shared) * 4_096 } else { 0 }
 }
 
+/// How many rows the version vector of a node has.
+pub(crate) async fn rows(node: &Node) -> u64 {
+    let metrics = node.metrics().await.unwrap();
+    metrics.lines().find_map(|line| line.strip_prefix("rumormill_rows ")?.parse().ok()).expect(&metrics)
+}
+
 /// The median of the real time until all nodes have a write, in milliseconds.
 async fn timed(nodes: &[Node], write: impl Fn(&Node, u64) -> PendingWrite) -> f64 {
     let mut times = Vec::new();
@@ -45,41 +51,51 @@ async fn timed(nodes: &[Node], write: impl Fn(&Node, u64) -> PendingWrite) -> f6
         let _ = write(node, number).copies(nodes.len()).await;
         times.push(began.elapsed());
     }
+    median_ms(times)
+}
+
+fn median_ms(mut times: Vec<Duration>) -> f64 {
     times.sort();
     times[times.len() / 2].as_secs_f64() * 1e3
 }
 
-/// Prints what writes and the last join cost in real time, and how large the process is.
-async fn cost(network: &Network, nodes: &[Node], number: u64, join: Duration) -> Cost {
+/// Prints what writes and the last joins cost in real time, and how large the process is.
+async fn cost(network: &Network, nodes: &[Node], number: u64, joins: &[Duration]) -> Cost {
     network.settled().await;
     let map = timed(nodes, |node, write| node.map::<u64>("state").insert("last", &write)).await;
     // Each node adds as much as it takes away.
     let counter = timed(nodes, |node, write| node.counter("requests").add(if write % 2 == 0 { 1 } else { -1 })).await;
     let set = timed(nodes, |node, _| node.set_of::<String>("states").insert("on")).await;
-    let (join, bytes, members) = (join.as_secs_f64() * 1e3, resident(), nodes[0].members().len());
+    let join = median_ms(joins.iter().rev().take(9).copied().collect());
+    let (bytes, members) = (resident(), nodes[0].members().len());
     println!(
-        "{number:5} instances: ms until all have a change of a map {map:.2}, counter {counter:.2}, set {set:.2}; to join {join:.0}; \
-         {} KiB, {members} members",
-        bytes >> 10
+        "{number:5} instances: ms until all have a change of a map {map:.2}, counter {counter:.2}, set {set:.2}; to join {join:.1}; \
+         {} KiB, {members} members, {} rows",
+        bytes >> 10,
+        rows(&nodes[0]).await
     );
     Cost { bytes, members }
 }
 
-/// `RUMORMILL_INSTANCES` sets how many there are.
+/// `RUMORMILL_INSTANCES` sets how many there are. With `RUMORMILL_ONLY_COUNT` they write no orders.
 #[tokio::test(start_paused = true)]
 async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_cluster_stays_small() {
-    let count: u64 = std::env::var("RUMORMILL_INSTANCES").map_or(40, |count| count.parse().unwrap());
+    let count: u64 = std::env::var("RUMORMILL_INSTANCES").map_or(100, |count| count.parse().unwrap());
+    let orders = if std::env::var_os("RUMORMILL_ONLY_COUNT").is_some() { 0 } else { count };
     let network = Network::new();
     let mut nodes: Vec<Node> = Vec::new();
-    let mut halfway = 0;
+    let (mut halfway, mut joins) = (0, Vec::new());
     for number in 0..count {
         let began = Instant::now();
         let node = start(&network, number).await;
-        let join = began.elapsed();
+        joins.push(began.elapsed());
         nodes.push(node.clone());
-        node.counter("requests").add(1).await.unwrap();
-        // Another member has the order then, and so all that this node has written before. The first one is alone.
-        node.map::<u64>("orders").insert(&number.to_string(), &number).copies(2.min(nodes.len())).await.unwrap();
+        // The first one is alone.
+        let copies = 2.min(nodes.len());
+        node.counter("requests").add(1).copies(copies).await.unwrap();
+        if number < orders {
+            node.map::<u64>("orders").insert(&number.to_string(), &number).copies(copies).await.unwrap();
+        }
         if nodes.len() > AT_ONCE {
             let oldest = nodes.remove(0);
             if number % 2 == 0 {
@@ -90,20 +106,24 @@ async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_clust
         }
         sleep(EACH).await;
         if number == 10 || (number + 1) % (count / 4).max(1) == 0 {
-            let cost = cost(&network, &nodes, number + 1, join).await;
+            let cost = cost(&network, &nodes, number + 1, &joins).await;
             // Until then hash tables touch the pages that they have reserved.
             halfway = if number < count / 2 { cost.bytes } else { halfway };
         }
     }
     sleep(3 * MINUTE).await;
-    let last = cost(&network, &nodes, count, Duration::ZERO).await;
+    let last = cost(&network, &nodes, count, &joins).await;
     assert_eq!(last.members, AT_ONCE, "those who have gone are forgotten");
     for node in &nodes {
-        let orders = node.map::<u64>("orders");
-        let missing: Vec<u64> = (0..count).filter(|order| orders.get(&order.to_string()).unwrap().is_none()).collect();
+        let map = node.map::<u64>("orders");
+        let missing: Vec<u64> = (0..orders).filter(|order| map.get(&order.to_string()).unwrap().is_none()).collect();
         assert!(missing.is_empty(), "{} lacks {missing:?}", node.name());
         assert_eq!(node.counter("requests").get(), count as i64, "{}", node.name());
     }
     let each = last.bytes.saturating_sub(halfway) / AT_ONCE / (count as usize / 2);
-    println!("{each} bytes at each member for each instance of the second half, with one counter and one order");
+    let what = if orders > 0 { "one counter and one order" } else { "one counter" };
+    println!("{each} bytes at each member for each instance of the second half, with {what}");
+    let rows = rows(&start(&network, count).await).await;
+    // One batch may wait for its archive, and the rows of those stay who have added to the set.
+    assert!(rows <= 64 + count / 64 + 6 * AT_ONCE as u64, "a node that joins now learns {rows} rows");
 }

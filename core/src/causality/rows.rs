@@ -1,7 +1,7 @@
 //! The version vector: for each row the frontier up to which all dots were applied, and a small window of single dots
 //! beyond it.
 //!
-//! The vector is exact and bounded: a dot is marked only after it was applied, and a mark is never forgotten. All nodes
+//! The vector is exact and bounded: a dot is marked only after it was applied, and only an archive drops marks. All nodes
 //! take their rows from one pool, in which each node is guaranteed a quota. A row takes 52 bytes here, of which a
 //! [`Row`] has 48.
 
@@ -482,6 +482,15 @@ impl<S: Storage> Rows<S> {
         if row.window == before { Mark::Known } else { Mark::New }
     }
 
+    /// Drops all marks of a row: it counts as nothing in the hash, and no peer is sent it. It keeps its place in the table.
+    pub(crate) fn clear(&mut self, id: RowId) {
+        let all = self.vector_hash();
+        let Some(row) = self.rows.get_mut(id.at()) else { return };
+        self.vector_hash = all.wrapping_sub(row.term(row.frontier));
+        (row.frontier, row.window) = (0, 0);
+        self.hashed.1 = self.get(self.hashed.0).frontier;
+    }
+
     /// Moves the frontier to `to`, and further over dots that the window holds.
     fn advance(&mut self, id: RowId, to: u64) {
         let Some(row) = self.rows.get_mut(id.at()) else { return };
@@ -512,10 +521,14 @@ impl<S: Storage> Rows<S> {
         self.sorted.partition_point(|row| self.get(RowId(*row)).node <= node)
     }
 
-    /// How many rows a node has. O(log rows).
-    fn count_of(&self, node: NodeIndex) -> usize {
-        let start = self.sorted.partition_point(|row| self.get(RowId(*row)).node < node);
-        self.end_of(node) - start
+    /// Where the rows of a node are, for [`Rows::at_place`], until a row is added. O(log rows).
+    pub(crate) fn places_of(&self, node: NodeIndex) -> core::ops::Range<usize> {
+        self.sorted.partition_point(|row| self.get(RowId(*row)).node < node)..self.end_of(node)
+    }
+
+    /// The row at one of [`Rows::places_of`].
+    pub(crate) fn at_place(&self, place: usize) -> RowId {
+        RowId(self.sorted.get(place).copied().unwrap_or(NONE))
     }
 
     fn find_provisional(&self, node: NodeIndex, epoch: u64) -> Option<RowId> {
@@ -527,7 +540,7 @@ impl<S: Storage> Rows<S> {
     fn has_room(&self, node: NodeIndex) -> bool {
         let room = self.limit() - self.sorted.len();
         let quota = self.quota();
-        if self.count_of(node) < quota {
+        if self.places_of(node).len() < quota {
             return room > 0;
         }
         let held_back = if self.members > self.limit() { self.reserved.min(self.limit() / 2) } else { self.reserved };
@@ -547,7 +560,7 @@ impl<S: Storage> Rows<S> {
         }
         self.provisional = false;
         let Row { node, epoch, .. } = *self.get(id);
-        let below_quota = self.count_of(node) < self.quota();
+        let below_quota = self.places_of(node).len() < self.quota();
         self.reserved = self.reserved.saturating_sub(usize::from(below_quota));
         let Err(at) = self.search(node, epoch) else { return };
         // There is a place for each row.

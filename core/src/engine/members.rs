@@ -1,11 +1,11 @@
 //! Members come and go: what operators ask for, and what follows from the entries of the members.
 
 use super::Engine;
-use crate::causality::{Causality, Entry};
+use crate::causality::{Causality, Entry, RowId};
 use crate::gossip::Rule;
 use crate::id::{Id, NodeIndex};
 use crate::journal::Journal;
-use crate::replicated::{Membership, Product, Refused, Status, forgotten_after, forgotten_session};
+use crate::replicated::{Membership, Product, Refused, Status, archive_node, forgotten_after, forgotten_session};
 use crate::storage::{Buf, Scratch as _, Storage};
 use crate::time::{Instant, Now};
 use crate::wire::Item;
@@ -22,6 +22,15 @@ pub(super) struct Departure<S: Storage> {
 impl<S: Storage> Default for Departure<S> {
     fn default() -> Self {
         Self { step: Step::Stays, frontiers: S::Changing::with_limit(0) }
+    }
+}
+
+impl<S: Storage> Departure<S> {
+    /// A row was dropped: nobody has to hold it.
+    pub(super) fn forget_row(&mut self, row: RowId) {
+        if let Some(frontier) = self.frontiers.get_mut(row.at()) {
+            *frontier = 0;
+        }
     }
 }
 
@@ -299,9 +308,11 @@ impl<S: Product> Engine<S> {
             return;
         }
         let me = self.me();
+        let archive = archive_node(&self.replica.causality);
         let members = &mut self.replica.causality.members;
         if members.listed() == 1 && members.known() > 1 && self.replica.store.members.number(me) == 0 {
-            (0..members.known() as u32).for_each(|node| members.set_member(NodeIndex(node), true));
+            let nodes = (0..members.known() as u32).map(NodeIndex);
+            nodes.filter(|node| Some(*node) != archive).for_each(|node| members.set_member(node, true));
             self.gossip_follows(now);
         } else if !asked.is_empty() {
             let entries = &self.replica.store.members;

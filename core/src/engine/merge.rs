@@ -6,7 +6,7 @@ use super::receive::Reading;
 use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 use crate::gossip::{DotRange, Rule};
 use crate::rare::{Rare, reached};
-use crate::replicated::{Bound, Lane, LwwMap, Outcome, Product, Refused, Replica, Store};
+use crate::replicated::{Bound, Lane, LwwMap, Outcome, Product, Refused, Replica, Store, is_archive};
 use crate::storage::Scratch as _;
 use crate::time::Now;
 use crate::wire::gossip::size::can_travel;
@@ -25,6 +25,9 @@ impl<S: Product> Engine<S> {
     }
 
     fn merge_chunks<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, mut chunks: L::Chunks) {
+        // An event that waits would not find its entry after a move to an archive, so the move has to be told.
+        let is_all_told = !self.events.wait();
+        let mut archive = None;
         // Bounded by the length of the line.
         while let Some((name, from)) = chunks.chunk() {
             let row = self.open_row(reading, name);
@@ -32,10 +35,17 @@ impl<S: Product> Engine<S> {
             reading.found = None;
             reading.incoming.begin_chunk();
             let mut seq = from;
+            let causality = &self.replica.causality;
+            let archived = row.filter(|row| is_archive(causality, *row)).map(|row| causality.rows.get(row).frontier);
+            reading.may_only_move = archived.is_some() && is_all_told;
             while let Some(item) = chunks.item() {
                 let before = seq;
                 seq = (seq + if let Item::Skip(count) = item { count } else { 1 }).min(SEQ_MAX);
-                let Some(row) = row else { continue };
+                // An archive has no gaps: peers are only sent what is below a frontier, and its maker may end before it has filled one.
+                let rows = &self.replica.causality.rows;
+                let Some(row) = row.filter(|row| archived.is_none() || before <= rows.get(*row).frontier) else {
+                    continue;
+                };
                 let dot = Dot { row, seq };
                 match item {
                     Item::Int(int) => {
@@ -56,12 +66,23 @@ impl<S: Product> Engine<S> {
             }
             let row = row.and_then(|row| self.replica.close(row));
             self.gossip.end_chunk(&mut reading.incoming, &self.replica.causality.rows, row, seq);
+            let rows = &self.replica.causality.rows;
+            if let Some((row, _)) = row.zip(archived).filter(|(row, before)| rows.get(*row).frontier > *before) {
+                archive = archive.max(Some((rows.get(row).epoch, row.0)));
+            }
+        }
+        // Markers can change the ranks, by which the chunks name rows.
+        if let Some((_, row)) = archive {
+            self.archive_came(RowId(row), reading.now.at);
         }
     }
 
     /// The row in which the entries of a chunk are merged, `None` when it cannot be had.
     fn open_row<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, name: RowName<'_>) -> Option<RowId> {
         let name = self.find_name(reading, name).or_else(|| self.new_row_name(reading, name));
+        if name.is_some_and(|name| self.is_ignored(name, reading.now.at)) {
+            return None;
+        }
         if let Some((node, epoch)) = name
             && node == self.replica.causality.members.me()
         {
@@ -144,7 +165,11 @@ impl<S: Product> Engine<S> {
         if reading.is_late && store.map.may_be_deleted(causality, dot, entry) {
             return self.drop_late(reading, dot, entry);
         }
-        let outcome = self.replica.merge(dot, entry);
+        let only_moves = S::ADJUSTABLE && reading.may_only_move && store.map.holds(entry);
+        let outcome = match self.replica.merge(dot, entry) {
+            Outcome::News if only_moves => Outcome::Covered,
+            outcome => outcome,
+        };
         if outcome == Outcome::Forgotten {
             return self.delete_again(reading, dot, entry);
         }

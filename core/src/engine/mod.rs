@@ -12,6 +12,7 @@
 //! This module knows no requests and no replies: `service` stands above it. A change that waits for the disk has an *index* in the log, as in
 //! any replicated log. Whoever waits for a change waits until `Engine::commit_index` has reached its index.
 
+mod archive;
 mod events;
 mod expiry;
 mod full_tables;
@@ -86,6 +87,8 @@ pub struct Engine<S: Product> {
     raw_events: bool,
     /// Keys that expire; `None` where nobody has chosen the capacities.
     expiry: Option<S::Chosen<Expiry<S>>>,
+    /// Until when rows that an archive has replaced are ignored.
+    ignores_until: Option<S::Chosen<Instant>>,
 }
 
 names_itself!(impl[S: Product] Engine<S>, "Engine");
@@ -110,6 +113,7 @@ impl<S: Product> Engine<S> {
             tells_deletions: false,
             raw_events: false,
             expiry: None,
+            ignores_until: None,
             config: Config::default(),
             limits: Capacities::new(limits),
         }

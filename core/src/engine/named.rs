@@ -7,7 +7,10 @@
 use super::Engine;
 use crate::causality::{Row, RowId};
 use crate::id::Value;
-use crate::replicated::{Change, KeyText, Known, LwwMap, Made, Named, Product, Refused, Replicated as _, ReservedKey};
+use crate::replicated::{
+    Change, KeyText, Known, LwwMap, Made, Named, Product, Refused, Replicated as _, ReservedKey, archive_node,
+    is_archive,
+};
 use crate::storage::Text;
 use crate::time::Instant;
 
@@ -33,7 +36,7 @@ impl<S: Product> Engine<S> {
         Ok((made, i128::from(total) - i128::from(part)))
     }
 
-    /// The value of a counter; `None` if nobody has counted. O(rows) if the map does not keep its total.
+    /// The value of a counter; `None` if nobody has counted. If the map does not keep its total O(rows), and O(keys) with archives.
     pub(crate) fn counter(&self, name: &str) -> Option<i128> {
         match self.replica.store.map.total(name) {
             Known::Sum(sum) => Some(sum),
@@ -72,10 +75,13 @@ impl<S: Product> Engine<S> {
             let row = *self.replica.causality.rows.get(RowId(at as u32));
             let Some(key) = self.key_of(named, &row) else { continue };
             let key = Value::Text(&key);
-            let found = self.replica.store.map.get(key);
-            if let Some((_, stamp_us)) = found {
+            if let Some((_, _, stamp_us)) = self.find_written(key).and_then(|at| self.replica.store.map.slot(at)) {
                 last = self.delete_seen(key, stamp_us, now)?.or(last);
             }
+        }
+        for at in self.slots_for_archived(named) {
+            let Some((key, stamp_us)) = self.archived_part(named, at) else { continue };
+            last = self.delete_seen(Value::Text(&key), stamp_us, now)?.or(last);
         }
         Ok(last)
     }
@@ -129,12 +135,35 @@ impl<S: Product> Engine<S> {
             // Who writes a key has an entry there.
             if map.seek(id, 0).is_some()
                 && let Some(key) = self.key_of(named, row)
-                && let Some(at) = map.find(Value::Text(&key))
-                && map.slot(at).is_some_and(|(_, value, _)| value.is_some())
+                && let Some(at) = self.find_written(Value::Text(&key))
             {
                 each(at);
             }
         }
+        self.slots_for_archived(named).filter(|at| self.archived_part(named, *at).is_some()).for_each(each);
+    }
+
+    /// The slot of a key that has a value, unless that is in an archive.
+    fn find_written(&self, key: Value<'_>) -> Option<u32> {
+        let map = &self.replica.store.map;
+        map.find(key).filter(|at| map.slot(*at).is_some_and(|(_, value, _)| value.is_some()) && !self.is_archived(*at))
+    }
+
+    fn is_archived(&self, at: u32) -> bool {
+        self.replica.store.map.written(at).is_some_and(|(row, _)| is_archive(&self.replica.causality, row))
+    }
+
+    /// Where keys may be whose writers have no row any more. Archives have no elements of sets.
+    fn slots_for_archived(&self, named: &Named<'_>) -> core::ops::Range<u32> {
+        let is_any = matches!(named, Named::Counter(_)) && archive_node(&self.replica.causality).is_some();
+        0..if is_any { self.replica.store.map.slots() } else { 0 }
+    }
+
+    /// Key and stamp of a slot, if it is in an archive and has a part of this counter.
+    fn archived_part(&self, named: &Named<'_>, at: u32) -> Option<(KeyText, u64)> {
+        let (key @ Value::Text(text), Some(_), stamp_us) = self.replica.store.map.slot(at)? else { return None };
+        let ReservedKey::Counter { name, .. } = ReservedKey::of(key)? else { return None };
+        (*named == Named::Counter(name) && self.is_archived(at)).then(|| Some((text.try_into().ok()?, stamp_us)))?
     }
 
     fn key_of(&self, named: &Named<'_>, row: &Row) -> Option<KeyText> {

@@ -31,12 +31,24 @@ pub(super) struct Reading<'r, 'm, L: Lists<'m>> {
     /// Whether the message is late, and the present chunk is of an epoch that is over: nobody may hold its entries any
     /// more.
     pub(super) is_late: bool,
+    /// Whether the present chunk is of an archive: an entry of it that this node holds already is no event.
+    pub(super) may_only_move: bool,
 }
 
 impl<'r, 'm, L: Lists<'m>> Reading<'r, 'm, L> {
     fn new(now: Now, message: &'r Received<'m, L>, view: Option<PastView>, incoming: Incoming) -> Self {
         let search = message.lists.search();
-        Self { now, message, view, incoming, same_vector: false, search, found: None, is_late: false }
+        Self {
+            now,
+            message,
+            view,
+            incoming,
+            same_vector: false,
+            search,
+            found: None,
+            is_late: false,
+            may_only_move: false,
+        }
     }
 }
 
@@ -207,6 +219,7 @@ impl<S: Product> Engine<S> {
             if let Some((node, epoch)) = self.find_name(reading, name)
                 && let Some(row) = self.replica.causality.rows.find(node, epoch)
                 && !self.replica.causality.rows.is_provisional(row)
+                && !self.is_ignored((node, epoch), reading.now.at)
             {
                 self.gossip.frontier_shown(&reading.incoming, row, frontier);
             }
@@ -220,6 +233,9 @@ impl<S: Product> Engine<S> {
                 self.stats.refused_rows += 1;
                 continue;
             };
+            if self.is_ignored(row, reading.now.at) {
+                continue;
+            }
             if row.0 == self.replica.causality.members.me() {
                 self.own_name_seen(reading.now, row.1);
             }

@@ -215,6 +215,11 @@ impl<S: Product> Gossip<S> {
         self.shared.peers.learn(incoming.from, row, frontier);
     }
 
+    /// The peers are about to drop a row. O(peers).
+    pub(crate) fn forget_row(&mut self, row: RowId) {
+        self.shared.peers.forget_row(row);
+    }
+
     /// The frontier of a row that the peer has shown, in the session of the message.
     #[must_use]
     pub fn shown(&self, incoming: &Incoming, row: RowId) -> u64 {

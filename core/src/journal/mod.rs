@@ -11,6 +11,7 @@
 //!
 //! This module knows no files, no clients and no peers.
 
+mod places;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use crate::replicated::{Product, Replica};
 use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
 
+use places::Places;
 use record::Writer;
 pub use record::{Entries, Ids, Record, Records, RowName, Session, VERSION};
 
@@ -87,8 +89,9 @@ pub struct Journal<S: Storage> {
     /// The number of the next batch.
     next: u64,
     under_way: Option<UnderWay>,
-    /// How many nodes have names in the log. Its records name rows by the places of their nodes.
+    /// How many nodes were known when the log got its names. Its records name rows by the places of their nodes.
     nodes: usize,
+    places: Places<S>,
     /// The session that the disk has. Its clock is the one that was written last.
     session: Session,
     /// Whether the disk has this session: before that nobody may hear of it.
@@ -105,6 +108,8 @@ pub struct Journal<S: Storage> {
     batch_bytes: usize,
     /// The driver has asked for a checkpoint while a batch was under way.
     wants_checkpoint: bool,
+    /// The same, and one that is being written does not count.
+    wants_restart: bool,
     /// Tombstones that were forgotten and that the log still has, packed; and how many bytes of them are in the batch under way.
     forgotten: S::StagedBytes,
     forgotten_taken: usize,
@@ -122,6 +127,7 @@ impl<S: Storage> Journal<S> {
         Self {
             next: 1,
             nodes: 0,
+            places: Places::ALL,
             saved_before,
             under_way: None,
             session: Session::default(),
@@ -142,6 +148,7 @@ impl<S: Storage> Journal<S> {
             forgotten: S::StagedBytes::with_limit(limits.staged_bytes),
             forgotten_taken: 0,
             wants_checkpoint: false,
+            wants_restart: false,
         }
     }
 
@@ -299,7 +306,9 @@ impl<S: Storage> Journal<S> {
         let (clock_us, floor_us) = (replica.causality.clock.last(), replica.watermark().stamp_us);
         let session = Session { session, epoch, clock_us, floor_us };
         let nodes = replica.causality.members.known();
-        if nodes > self.nodes && self.next != self.progress.checkpoint {
+        let has_state = self.progress.save_at.is_some() || self.progress.building;
+        let lacks_names = || nodes > self.nodes || has_state && self.places.lack_a_name(replica);
+        if self.next != self.progress.checkpoint && lacks_names() {
             // New nodes get their names at the beginning of a checkpoint.
             self.begin_checkpoint();
         }
@@ -309,8 +318,10 @@ impl<S: Storage> Journal<S> {
         if self.progress.building && self.next == self.progress.checkpoint {
             let members = &replica.causality.members;
             writer.cluster(members.id(members.me()), members.listed(), members.all().take(members.listed()));
+            self.places = Places::of(replica);
             if members.known() > members.listed() {
-                writer.nodes(members.known() - members.listed(), members.all().skip(members.listed()));
+                let further = || self.places.further(&replica.causality);
+                writer.nodes(further().count(), further());
             }
         }
         if session != self.session || self.next == self.progress.checkpoint {
@@ -324,7 +335,7 @@ impl<S: Storage> Journal<S> {
         let complete = self.write_state(&mut writer, replica, most);
         let is_checked = self.unchecked_until.is_none_or(|until| until <= now);
         if let Some(own) = replica.own_row().filter(|_| is_checked && replica.staged() > 0) {
-            writer.changes(name(&replica.causality.rows, own), replica.own_seq() + 1, replica.staged_bytes());
+            writer.changes(self.places.name(&replica.causality, own), replica.own_seq() + 1, replica.staged_bytes());
         }
         if complete {
             self.write_frontiers(&mut writer, replica);
@@ -371,12 +382,12 @@ impl<S: Storage> Journal<S> {
                 return false;
             }
             let mut last = saved;
-            writer.state(name(&causality.rows, id), saved + 1);
+            writer.state(self.places.name(causality, id), saved + 1);
             while let Some((seq, entry)) = store.next(&mut cursor, causality) {
                 // Two entries can stand under one dot, if a peer lied: the second one is written in a record of its own.
                 if seq == last {
                     writer.end();
-                    writer.state(name(&causality.rows, id), seq);
+                    writer.state(self.places.name(causality, id), seq);
                 } else {
                     writer.skip(seq - last - 1);
                 }
@@ -401,13 +412,13 @@ impl<S: Storage> Journal<S> {
     where
         S: Product,
     {
-        let rows = &mut replica.causality.rows;
+        let rows = &replica.causality.rows;
         for (id, row) in rows.iter() {
             if row.moved > self.progress.sealed && row.frontier > 0 && (self.progress.building || !rows.is_immune(id)) {
-                writer.covered(name(rows, id), row.frontier);
+                writer.covered(self.places.name(&replica.causality, id), row.frontier);
             }
         }
-        self.progress.sealed = rows.seal();
+        self.progress.sealed = replica.causality.rows.seal();
     }
 
     /// A batch is durable. False if it is not the one under way.
@@ -422,10 +433,8 @@ impl<S: Storage> Journal<S> {
         self.forgotten.copy_within(taken..len, 0);
         self.forgotten.truncate(len - taken);
         let spare = SPARE_BATCHES * self.batch_bytes as u64;
-        let is_wanted = core::mem::take(&mut self.wants_checkpoint);
-        if !self.progress.building && (is_wanted || self.progress.bytes > GROWTH * self.progress.whole_bytes + spare) {
-            self.begin_checkpoint();
-        }
+        self.wants_checkpoint |= self.progress.bytes > GROWTH * self.progress.whole_bytes + spare;
+        self.begin_wanted();
         true
     }
 
@@ -453,10 +462,16 @@ impl<S: Storage> Journal<S> {
         self.forgotten_taken = 0;
         self.next = number;
         self.retry_at = Some(now.plus_ms(RETRY_MS));
-        if core::mem::take(&mut self.wants_checkpoint) && !self.progress.building {
+        self.begin_wanted();
+        true
+    }
+
+    /// Begins a checkpoint if one has waited for the batch that was under way.
+    fn begin_wanted(&mut self) {
+        let is_wanted = core::mem::take(&mut self.wants_checkpoint) && !self.progress.building;
+        if core::mem::take(&mut self.wants_restart) || is_wanted {
             self.begin_checkpoint();
         }
-        true
     }
 
     /// The disk has nothing of a batch. What it was to have is written with the next one, and a checkpoint goes on where it was.
@@ -477,10 +492,10 @@ impl<S: Storage> Journal<S> {
         }
     }
 
-    /// Writes the whole state again from the next batch on, also if that is being done already. To be called while no batch is under way.
+    /// Writes the whole state again from the next batch on, also if that is being done already. A batch that is under way is no part of that.
     pub fn restart(&mut self) {
         if self.under_way.is_some() {
-            self.wants_checkpoint = true;
+            self.wants_restart = true;
         } else {
             self.begin_checkpoint();
         }
@@ -499,10 +514,4 @@ impl<S: Storage> Journal<S> {
             *saved = to;
         }
     }
-}
-
-/// The name of a row in a record.
-fn name<S: Storage>(rows: &Rows<S>, id: RowId) -> RowName {
-    let row = rows.get(id);
-    RowName { node: row.node.0, epoch: row.epoch }
 }

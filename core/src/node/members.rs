@@ -55,6 +55,16 @@ impl<S: Application> Member<S> {
         self.engine.forget_member(id, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
+    /// Drops the names and rows of nodes that have gone, at all members, if there are 64 that had gone already at the call before. True if it
+    /// did. One member calls this every few seconds, and only while no member has version 0.1.0. `docs/replication.md` has the rules.
+    ///
+    /// # Errors
+    /// A table has no room for the archive.
+    #[doc(hidden)]
+    pub fn archive(&mut self, now: Now) -> Result<bool, UpdateError> {
+        self.engine.archive(now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
+    }
+
     /// Leaves the cluster, as the request `leave` does. From now on this node makes no change. When a member that stays holds all that this
     /// node holds, the node has no other member any more: then it can end.
     ///

@@ -17,6 +17,7 @@ use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 use crate::id::{Value, json_len, mix, mix2};
 use crate::storage::{Buf, Index, Limits, Part as _, Storage, Texts};
 
+mod archive;
 mod reserved;
 mod slot;
 mod tombstones;
@@ -270,13 +271,7 @@ impl<S: Storage> LwwMap<S> {
         let old = self.slots.get(at as usize).map_or(0, |slot| text_len(slot.value.get(&self.texts)));
         self.make_room(text_len(value), old)?;
         let value = self.keep(value, owner(at, true))?;
-        let old = self.slots.get(at as usize).map(Slot::row);
-        if let Some(ends) = old.and_then(|row| self.ends.get_mut(row.at())) {
-            ends.remove(&mut self.slots, at);
-        }
-        if self.slots.get(at as usize).is_some_and(Slot::is_tombstone) {
-            self.tombstones.take(&mut self.slots, at);
-        }
+        self.unlink(at);
         if let Some(slot) = self.slots.get_mut(at as usize) {
             slot.value.release(&mut self.texts);
             (slot.value, slot.stamp_us, slot.link) = (value, stamp_us, Link::new(dot.seq, dot.row.0));
@@ -310,6 +305,18 @@ impl<S: Storage> LwwMap<S> {
         }
         self.link(at, dot);
         Ok(at)
+    }
+
+    /// Takes a slot out of the entries of its row, and a tombstone out of the line of them.
+    #[inline]
+    fn unlink(&mut self, at: u32) {
+        let old = self.slots.get(at as usize).map(Slot::row);
+        if let Some(ends) = old.and_then(|row| self.ends.get_mut(row.at())) {
+            ends.remove(&mut self.slots, at);
+        }
+        if self.slots.get(at as usize).is_some_and(Slot::is_tombstone) {
+            self.tombstones.take(&mut self.slots, at);
+        }
     }
 
     /// Links a slot that has got another entry into the entries of its row, and a tombstone into the line of them.
@@ -387,7 +394,7 @@ impl<S: Storage> LwwMap<S> {
 
 /// The order of two entries with the same stamp, of which both write or both delete. It is a total order, so there are no ties.
 #[cold]
-fn order<S: Storage>(causality: &Causality<S>, one: RowId, other: RowId) -> Ordering {
+pub(super) fn order<S: Storage>(causality: &Causality<S>, one: RowId, other: RowId) -> Ordering {
     let Causality { members, rows, .. } = causality;
     let (one, other) = (rows.get(one), rows.get(other));
     // The first numbers are in the order of the ids, and there are no others if members cannot change.

@@ -7,7 +7,8 @@
 //! The members with which a cluster begins need no entries. The first change names all of them, so that a node that joins learns them.
 
 use super::chain::{Ends, Link, Linked};
-use super::{Applied, At, Bound, Lane, Merged, Refused, Replicated, Waiting};
+use super::map::order;
+use super::{Applied, At, Bound, Lane, Merged, Refused, Replicated, Waiting, is_archive};
 use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 use crate::id::{NodeIndex, NotACluster, hash_bytes, is_fit, mix, mix2};
 use crate::storage::{Buf, INCARNATION_MAX, Limits, SESSIONS_COUNTED, Storage};
@@ -77,12 +78,14 @@ struct Record {
     number: u64,
     /// Whether the driver takes the node for a member.
     told: bool,
+    /// The entry was there at the last call of `Membership::age`.
+    aged: bool,
     /// The note is the row of the dot.
     link: Link,
 }
 
 impl Record {
-    const NOTHING: Self = Self { number: 0, told: false, link: Link::new(0, 0) };
+    const NOTHING: Self = Self { number: 0, told: false, aged: false, link: Link::new(0, 0) };
 
     fn row(&self) -> RowId {
         RowId(self.link.note)
@@ -197,6 +200,47 @@ impl<S: Storage> Membership<S> {
         core::mem::take(&mut self.unsaved)
     }
 
+    /// Notes which entries are there now. O(nodes).
+    pub(super) fn age(&mut self) {
+        self.records.iter_mut().for_each(|record| record.aged = true);
+    }
+
+    /// Whether a node is out, and was so at the last call of [`Membership::age`].
+    pub(super) fn is_long_out(&self, node: NodeIndex) -> bool {
+        self.records.get(node.at()).is_some_and(|record| record.aged && Status::of(record.number) == Some(Status::Out))
+    }
+
+    /// Gives the entry of a node another dot.
+    pub(super) fn move_to(&mut self, node: NodeIndex, dot: Dot) {
+        self.make_place(node, dot.row);
+        self.unlink(node);
+        let Self { records, ends, .. } = self;
+        if let Some(record) = records.get_mut(node.at()) {
+            record.link = Link::new(dot.seq, dot.row.0);
+        }
+        if let Some(ends) = ends.get_mut(dot.row.at()) {
+            ends.insert(records, node.0);
+        }
+    }
+
+    /// Drops the entry of another node that has one. The node is no member then, also if this replica has missed the entry that said so.
+    pub(super) fn drop_entry(&mut self, causality: &mut Causality<S>, node: NodeIndex) {
+        self.changed |= causality.members.ranks().contains(node);
+        causality.members.set_member(node, false);
+        self.sum = self.sum.wrapping_sub(mix2(hash_bytes(causality.members.id_bytes(node)), self.number(node)));
+        self.unlink(node);
+        if let Some(record) = self.records.get_mut(node.at()) {
+            *record = Record::NOTHING;
+        }
+    }
+
+    /// Takes the entry of a node, if it has one, out of the entries of its row.
+    fn unlink(&mut self, node: NodeIndex) {
+        if let Some(ends) = self.dot(node).and_then(|dot| self.ends.get_mut(dot.row.at())) {
+            ends.remove(&mut self.records, node.0);
+        }
+    }
+
     /// Makes place for the entry of a node in a row. The memory is taken with the first entry.
     fn make_place(&mut self, node: NodeIndex, row: RowId) {
         if self.ends.is_empty() {
@@ -260,24 +304,20 @@ impl<S: Storage> Replicated<S> for Membership<S> {
         if causality.members.known() > known {
             causality.rows.add_nodes(causality.members.known());
         }
-        if number <= self.number(node) {
+        let old = self.records.get(node.at()).copied().unwrap_or(Record::NOTHING);
+        if number == old.number && is_archive(causality, dot.row) && order(causality, dot.row, old.row()).is_gt() {
+            // An archive takes the entry over.
+            self.move_to(node, dot);
+            return Ok(Merged::Applied);
+        }
+        if number <= old.number {
             return Ok(Merged::Superseded);
         }
-        self.make_place(node, dot.row);
-        let Self { records, ends, .. } = self;
-        let old = records.get(node.at()).copied().unwrap_or(Record::NOTHING);
-        if old.number > 0
-            && let Some(ends) = ends.get_mut(old.row().at())
-        {
-            ends.remove(records, node.0);
-        }
+        self.move_to(node, dot);
         // The members with which the cluster began have no entry at first.
         let told = if old.number > 0 { old.told } else { node.at() < causality.members.listed() };
-        if let Some(record) = records.get_mut(node.at()) {
-            *record = Record { number, told, link: Link::new(dot.seq, dot.row.0) };
-        }
-        if let Some(ends) = ends.get_mut(dot.row.at()) {
-            ends.insert(records, node.0);
+        if let Some(record) = self.records.get_mut(node.at()) {
+            (record.number, record.told, record.aged) = (number, told, false);
         }
         let hash = hash_bytes(id.as_bytes());
         let before = if old.number > 0 { mix2(hash, old.number) } else { 0 };

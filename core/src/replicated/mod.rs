@@ -4,6 +4,7 @@
 //! rounds or timers. A fourth one is a file beside these and a line in [`Store`]; one of a user is [`Storage::Own`] and needs neither. The
 //! laws that every type must keep are in `core/tests/it/laws.rs`.
 
+mod archive;
 mod chain;
 mod change;
 mod counter;
@@ -20,6 +21,7 @@ use crate::causality::{Causality, Dot, Entry, RowId, Tag};
 use crate::id::Value;
 use crate::storage::{Limits, Storage};
 
+pub(crate) use archive::{archive_node, is_archive, may_be_archived};
 pub use chain::{Ends, Link, Linked};
 pub use change::Change;
 pub use counter::{Counter, Sign};

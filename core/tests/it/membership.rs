@@ -1,5 +1,6 @@
 //! Members come and go while the cluster works.
 
+mod archive;
 mod churn;
 mod large;
 mod turnover;

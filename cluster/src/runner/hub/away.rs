@@ -21,6 +21,7 @@ use super::Hub;
 use crate::runner::clients::Joining;
 use crate::runner::node::Ask;
 use crate::runner::protocol::Say;
+use crate::runner::ready::Readiness;
 use crate::runner::transport::Transport;
 
 /// After this time all links over a cut have ended.
@@ -31,6 +32,8 @@ const STANDSTILL: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 /// The members ask one after the other, in the order of their names, so that usually one of them does it all.
 const IN_TURN: Duration = Duration::from_secs(2);
+/// How often the first of the members looks whether enough have gone to drop their names. All have heard of one that went so long ago.
+const ARCHIVE: Duration = Duration::from_secs(2);
 /// The most members in a question.
 const NAMES_MAX: usize = 64;
 /// The most members of which others say for how long they are away.
@@ -59,6 +62,7 @@ pub(super) struct Away {
     told: (Instant, BTreeMap<Arc<str>, Duration>),
     looked: (Instant, u64),
     asked: Option<Instant>,
+    archived: Option<Instant>,
     /// The members that could be forgotten, and who agrees.
     agree: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
 }
@@ -67,8 +71,8 @@ impl Away {
     pub(super) fn new(after: Option<Duration>, wall_us: u64) -> Self {
         let looked = (Instant::now(), wall_us);
         let told = (Instant::now(), BTreeMap::new());
-        let (first, asked, linked, lost, agree) = Default::default();
-        Self { after, first, linked, lost, told, looked, asked, agree }
+        let (first, asked, archived, linked, lost, agree) = Default::default();
+        Self { after, first, linked, lost, told, looked, asked, archived, agree }
     }
 
     /// The members, when they have changed.
@@ -157,6 +161,18 @@ impl Away {
         Some((due, after)).filter(|(due, _)| !due.is_empty())
     }
 
+    /// Whether it is time to drop the names of those who have gone, and this node's turn. The smaller part of a cut cluster drops none.
+    fn archives(&mut self, me: &str) -> bool {
+        let is_due = self.after.is_some()
+            && self.archived.is_none_or(|archived| archived.elapsed() >= ARCHIVE)
+            && self.linked.first().is_none_or(|first| *me < **first)
+            && self.reaches_more_than(|_| true);
+        if is_due {
+            self.archived = Some(Instant::now());
+        }
+        is_due
+    }
+
     /// Whether this node has not reached a member for so long, and can tell that from a cut.
     fn agrees(&self, name: &str, after: Duration) -> bool {
         let is_away = |lost: &Lost| !lost.was_linked || lost.time >= after;
@@ -190,6 +206,12 @@ impl<T: Transport> Hub<T> {
         self.away.look(others.map(|name| (name, self.links.contains_key(name))), self.parts.clock.wall_us());
         if self.parts.view.borrow().is_retired || self.parts.outside.borrow().joining != Joining::No {
             return;
+        }
+        // Version 0.1.0 drops nothing, and would send it all again.
+        let is_known = self.links.values().all(|held| held.about.is_some());
+        if is_known && self.parts.view.borrow().readiness == Readiness::Ready && self.away.archives(&me) {
+            // If too much waits, it is tried again.
+            let _ = self.parts.asks.try_send(Ask::Archive);
         }
         if let Some((names, after)) = self.away.question(&me) {
             let question = Say::Away { names, seconds: after.as_secs() };

@@ -47,6 +47,8 @@ pub enum Ask {
     Forget {
         peer: Arc<str>,
     },
+    /// The names and rows of nodes that have gone can be dropped: no member needs them, and no other one is asked to do it.
+    Archive,
     /// A change waits until so many members have it: the latest one, or that with a number. If there are fewer members than that, a change
     /// with a number does not wait.
     Copies {

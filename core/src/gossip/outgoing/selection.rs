@@ -5,7 +5,7 @@ use super::DotRange;
 use crate::causality::{Causality, Entry, Row, RowId, Tag};
 use crate::gossip::policy::Assumed;
 use crate::id::{NodeIndex, Value};
-use crate::replicated::{Product, Replica, Store};
+use crate::replicated::{Product, Replica, Store, may_be_archived};
 
 /// A page that entries are written on. The walk ends at the first entry that does not fit, and continues there in the
 /// next message.
@@ -140,7 +140,7 @@ impl<'e, S: Product> Selection<'e, S> {
     /// the digest does not list them. Returns the place where it stopped, and the last dot that was written.
     pub(super) fn write(&self, start: Place, end: Option<u32>, page: &mut impl Page) -> (Place, Option<(RowId, u64)>) {
         page.bound(self.window);
-        let mut writing = Writing { page, last: None };
+        let mut writing = Writing { page, last: None, vector: self.vector, all: self.all };
         let end = self.visit(start, end, &mut writing);
         (end, writing.last)
     }
@@ -278,10 +278,23 @@ struct Writing<'p, P: Page> {
     page: &'p mut P,
     /// The last dot that was written.
     last: Option<(RowId, u64)>,
+    /// As in [`Selection`].
+    vector: &'p [u64],
+    all: bool,
 }
 
 impl<S: Product, P: Page> Visitor<S> for Writing<'_, P> {
     fn stretch(&mut self, replica: &Replica<S>, row: RowId, from: u64, to: u64) -> Result<(), u64> {
+        let rows = &replica.causality.rows;
+        let shown = |id: RowId| self.vector.get(id.at()).copied().unwrap_or(0);
+        let lacks = |id| (self.all || !rows.is_dormant(id)) && shown(id) < rows.get(id).frontier;
+        let to = if may_be_archived(&replica.causality, row, lacks) {
+            // The range ends at the first skip. The peer asks for the rest, as if it were lost.
+            let entries = entries_between(&replica.store, &replica.causality, row, from, to);
+            from + entries.zip(from + 1..).take_while(|((seq, _), next)| seq == next).count() as u64
+        } else {
+            to
+        };
         self.page.begin(row, from);
         let (mut covered, mut cut, mut written) = (from, false, false);
         for (seq, entry) in

@@ -22,6 +22,11 @@ impl<S: Storage> Peers<S> {
         }
     }
 
+    /// No peer is known to hold anything of a row.
+    pub(in crate::gossip) fn forget_row(&mut self, row: RowId) {
+        self.known.iter_mut().filter_map(|known| known.frontiers.get_mut(row.at())).for_each(|frontier| *frontier = 0);
+    }
+
     /// Notes which of the `others` hold all dormant rows. `agrees` says who holds all that this node holds. False if one that is heard may
     /// lack some. O(peers), and O(rows) for each peer of which that was not known.
     pub(in crate::gossip) fn hold_dormant(

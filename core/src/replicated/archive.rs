@@ -1,0 +1,234 @@
+//! Archives: rows that take over the entries of nodes that have gone, so that the names and rows of these nodes can be dropped.
+//!
+//! An archive is a row of the node [`ARCHIVE`], which is never a member. One node makes it, at once, and it never grows. It has
+//!
+//! 1. a *marker* for each of [`BATCH`] nodes: key `¦a` and a number below [`BATCH`], value the number of the node's entry and its id. A
+//!    replica that applies a marker drops that entry or an older one, and the rows of the node that are empty. The next archive overwrites
+//!    the markers;
+//! 2. the entries of the small rows of these nodes, unchanged. The name of the archive is above theirs, so each supersedes its original.
+//!
+//! A replica that misses the markers sends the rows to the others again, and a later archive has them once more. This module does not know
+//! when an archive is made. `docs/replication.md` has the rules.
+
+use core::fmt::Write as _;
+
+use super::reserved::MARK;
+use super::{Bound, KeyText, LwwMap, Membership, Needs, Product, Refused, Replica, Replicated, ReservedKey};
+use crate::causality::{Arg, Causality, Dot, Entry, Row, RowId};
+use crate::id::{NodeIndex, Value};
+use crate::storage::{INCARNATION_MAX, Storage};
+
+/// The node of all archives. Its id is above all ids of letters and digits.
+const ARCHIVE: &str = "~archive";
+/// So many nodes are archived at once.
+const BATCH: usize = 64;
+/// A row whose entries take more bytes than this stays: beside them it costs little.
+const ROW_BYTES_MAX: usize = 8 << 10;
+/// What an entry takes besides its strings.
+const ENTRY_BYTES: usize = 64;
+/// The bits of an archive's epoch above these are its generation. Archives of one generation may have taken over the same rows.
+const GENERATION_AT: u32 = 32;
+/// So many bits of the epoch are chance: they tell archives apart that were made at the same time.
+const CHANCE_BITS: u32 = 24;
+
+type Batch = heapless::Vec<NodeIndex, BATCH>;
+
+/// Whether a row is an archive.
+pub(crate) fn is_archive<S: Storage>(causality: &Causality<S>, row: RowId) -> bool {
+    S::ADJUSTABLE && {
+        let node = causality.rows.get(row).node;
+        causality.members.id_bytes(node) == ARCHIVE.as_bytes() && !causality.members.ranks().contains(node)
+    }
+}
+
+/// The node of the archives, if there is one.
+pub(crate) fn archive_node<S: Storage>(causality: &Causality<S>) -> Option<NodeIndex> {
+    let members = &causality.members;
+    if S::ADJUSTABLE { members.find(ARCHIVE).filter(|node| !members.ranks().contains(*node)) } else { None }
+}
+
+fn marker_key(place: usize) -> KeyText {
+    let mut key = KeyText::new();
+    // It is short.
+    let _ = write!(key, "{MARK}a{place}");
+    key
+}
+
+/// Whether an entry of a row may be superseded by an archive that a peer `lacks`. Then the peer must not be sent a skip of the row: if it
+/// counted that dot as applied, it would take the original for deleted. O(1) for the row of a member, else O(archives).
+pub(crate) fn may_be_archived<S: Storage>(causality: &Causality<S>, id: RowId, lacks: impl Fn(RowId) -> bool) -> bool {
+    let Causality { members, rows, .. } = causality;
+    let row = rows.get(id);
+    if !S::ADJUSTABLE || members.ranks().contains(row.node) {
+        return false;
+    }
+    let Some(node) = archive_node(causality) else { return false };
+    let supersedes =
+        |archive: &Row| row.node != node || archive.epoch > row.epoch && generation(archive) == generation(row);
+    rows.places_of(node)
+        .map(|place| rows.at_place(place))
+        .any(|archive| supersedes(rows.get(archive)) && lacks(archive))
+}
+
+fn generation(archive: &Row) -> u64 {
+    archive.epoch >> GENERATION_AT
+}
+
+impl<S: Product> Replica<S> {
+    /// Makes an archive, if there are enough nodes that had gone already at the call before. `chance` differs between nodes. The markers are
+    /// not applied yet. O(nodes + rows), and O(entries · log entries) for the entries that are moved.
+    ///
+    /// # Errors
+    /// A table has no room for it. No entry has changed.
+    pub(crate) fn archive(&mut self, chance: u64) -> Result<Option<RowId>, Refused> {
+        let batch = self.gone();
+        self.store.members.age();
+        if !batch.is_full() {
+            return Ok(None);
+        }
+        let mut needs = Needs::default();
+        for (place, node) in batch.iter().enumerate() {
+            self.store.map.count(&mut needs, Value::Text(&marker_key(place)), Value::Text(&self.marker(*node)), true);
+        }
+        self.store.map.has_room(&needs).map_err(Refused::Full)?;
+        let archive = self.open_archive(&batch, chance)?;
+        let mut last = Dot { row: archive, seq: 0 };
+        for (place, node) in batch.iter().enumerate() {
+            let (key, marker) = (marker_key(place), self.marker(*node));
+            let stamp_us = self.store.map.before_us(Value::Text(&key)).saturating_add(1);
+            let entry = LwwMap::<S>::write(Value::Text(&key), Value::Text(&marker), stamp_us);
+            last.seq += 1;
+            // Without its marker a node stays known, and is in the next archive.
+            let _ = self.store.merge(&mut self.causality, last, &entry);
+        }
+        for at in 0..self.causality.rows.len() as u32 {
+            let row = RowId(at);
+            if batch.contains(&self.causality.rows.get(row).node) && self.can_move(row) {
+                self.move_entries(row, &mut last);
+            }
+        }
+        self.causality.rows.mark_range(archive, 0, last.seq);
+        Ok(Some(archive))
+    }
+
+    /// Nodes that are no members, and of which something can be dropped: at most one batch.
+    fn gone(&self) -> Batch {
+        let (Causality { members, rows, .. }, entries) = (&self.causality, &self.store.members);
+        let can_go = |node: &NodeIndex| !members.ranks().contains(*node) && members.id(*node) <= ARCHIVE;
+        let nodes = (0..members.known() as u32).map(NodeIndex);
+        let mut batch: Batch = nodes.filter(|node| entries.is_long_out(*node)).filter(can_go).take(BATCH).collect();
+        // Rows without an entry of their node: empty archives, and rows that have become small or were sent again.
+        for (id, row) in rows.iter().filter(|(_, row)| row.frontier > 0 && entries.number(row.node) == 0) {
+            if can_go(&row.node) && !batch.contains(&row.node) && self.can_move(id) && batch.push(row.node).is_err() {
+                break;
+            }
+        }
+        batch
+    }
+
+    /// Whether a row is small, and has only entries that mean the same in another row. The writers of elements are found by their rows. What is
+    /// in an archive stays there.
+    fn can_move(&self, row: RowId) -> bool {
+        let mut cursor = self.store.seek(row, 0);
+        if is_archive(&self.causality, row) {
+            return cursor.is_at_end();
+        }
+        let mut bytes = 0;
+        while let Some((_, entry)) = self.store.next(&mut cursor, &self.causality) {
+            let text = |arg: &Arg<'_>| if let Arg::Text(text) = arg { text.len() } else { 0 };
+            bytes += ENTRY_BYTES + entry.args().iter().map(text).sum::<usize>();
+            if bytes > ROW_BYTES_MAX || !is_movable::<S>(&entry) {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn marker(&self, node: NodeIndex) -> KeyText {
+        let mut text = KeyText::new();
+        // Ids of nodes fit.
+        let _ = write!(text, "{} {}", self.store.members.number(node), self.causality.members.id(node));
+        text
+    }
+
+    /// A new row, above all archives that are known here. If the last one has named a node of the batch, it is of the same generation.
+    fn open_archive(&mut self, batch: &Batch, chance: u64) -> Result<RowId, Refused> {
+        let last = archive_node(&self.causality).and_then(|node| self.causality.rows.newest_of(node));
+        let is_again = last.is_some_and(|last| {
+            self.named_by(last).iter().any(|node| batch.contains(node) && *node != self.causality.rows.get(last).node)
+        });
+        let Causality { members, rows, .. } = &mut self.causality;
+        let node = members.add_node(ARCHIVE).map_err(|_| Refused::Full(Bound::Nodes(members.known())))?;
+        rows.add_nodes(members.known());
+        let above = match last.map(|last| rows.get(last)) {
+            Some(last) if is_again => last.epoch,
+            last => (last.map_or(0, generation) + 1) << GENERATION_AT,
+        };
+        let epoch = above + 1 + (chance >> (u64::BITS - CHANCE_BITS));
+        if epoch > INCARNATION_MAX || members.ranks().contains(node) {
+            return Err(Refused::Overflow);
+        }
+        rows.find_or_add(node, epoch, ARCHIVE).map_err(Refused::Row)
+    }
+
+    /// Gives the entries of a row the dots after `last`.
+    fn move_entries(&mut self, row: RowId, last: &mut Dot) {
+        // Each turn takes one entry out of the row.
+        while let Some(at) = self.store.map.seek(row, 0) {
+            last.seq += 1;
+            self.store.map.move_to(&self.causality, at.slot, *last);
+        }
+        while let Some(at) = self.store.members.seek(row, 0) {
+            last.seq += 1;
+            self.store.members.move_to(NodeIndex(at.slot), *last);
+        }
+    }
+
+    /// Applies the markers of an archive. False if nothing was dropped.
+    pub(crate) fn apply_markers(&mut self, archive: RowId) -> bool {
+        let mut is_any = false;
+        // The entries go first: they may be in rows of other nodes that are named.
+        for place in 0..BATCH {
+            if let Some((node, number)) = self.marked(archive, place)
+                && (1..=number).contains(&self.store.members.number(node))
+            {
+                self.store.members.drop_entry(&mut self.causality, node);
+                is_any = true;
+            }
+        }
+        for node in self.named_by(archive) {
+            let is_gone = self.store.members.number(node) == 0 && !self.causality.members.ranks().contains(node);
+            for place in self.causality.rows.places_of(node) {
+                let row = self.causality.rows.at_place(place);
+                if is_gone && self.causality.rows.get(row).highest() > 0 && self.store.seek(row, 0).is_at_end() {
+                    self.causality.rows.clear(row);
+                    is_any = true;
+                }
+            }
+        }
+        is_any
+    }
+
+    /// The nodes that the markers of an archive name, unless a later one has overwritten them.
+    pub(crate) fn named_by(&self, archive: RowId) -> Batch {
+        (0..BATCH).filter_map(|place| Some(self.marked(archive, place)?.0)).collect()
+    }
+
+    /// The node and the number that a marker names, if the marker is of this archive and names another node.
+    fn marked(&self, archive: RowId, place: usize) -> Option<(NodeIndex, u64)> {
+        let (members, map) = (&self.causality.members, &self.store.map);
+        let at = map.find(Value::Text(&marker_key(place)))?;
+        let at = Some(at).filter(|at| map.written(*at).is_some_and(|(row, _)| row == archive))?;
+        let (_, Some(Value::Text(marker)), _) = map.slot(at)? else { return None };
+        let (number, id) = marker.split_once(' ')?;
+        Some((members.find(id).filter(|node| *node != members.me())?, number.parse().ok()?))
+    }
+}
+
+fn is_movable<S: Storage>(entry: &Entry<'_>) -> bool {
+    if !LwwMap::<S>::owns(entry.tag) {
+        return Membership::<S>::owns(entry.tag);
+    }
+    let written = LwwMap::<S>::deletion_of(entry).and_then(|deletion| deletion.args().first()?.as_value());
+    !matches!(written.and_then(ReservedKey::of), Some(ReservedKey::Element { .. }))
+}

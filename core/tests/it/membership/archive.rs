@@ -1,0 +1,413 @@
+//! Archives: the names and rows of nodes that have gone are dropped, and what they wrote stays.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use rand::{RngExt as _, SeedableRng as _};
+use rand_xorshift::XorShiftRng;
+use rumormill_core::{Applied, Event, Member, Now};
+
+use super::*;
+
+/// So many nodes are archived at once.
+const BATCH: usize = 64;
+/// With batches of this size a disk gets an archive in parts.
+const BATCH_BYTES: usize = 4 << 10;
+/// The seats of the two members that stay.
+const STAY: [usize; 2] = [0, 1];
+
+/// Two members that stay, instances that come and go, and what all of them have to hold.
+struct Turnover {
+    cluster: Sim,
+    config: Config,
+    rng: XorShiftRng,
+    /// The instances that run, the oldest first.
+    present: VecDeque<usize>,
+    next: usize,
+    keys: BTreeMap<i64, i64>,
+    counted: i128,
+    /// The keys that were written once, by the instance of that number, each with its place among the changes of that one.
+    once: BTreeMap<i64, u64>,
+}
+
+impl Turnover {
+    fn new(seats: usize, config: Config, seed: u64) -> Self {
+        let links = Links { delay: Delay::Uniform { least_us: 1_000, most_us: 30_000 }, ..Links::default() };
+        let mut cluster = Sim::vacant((0..seats).map(|at| format!("n{at}")), links, seed);
+        cluster.let_members_change();
+        let rng = XorShiftRng::seed_from_u64(seed);
+        let (present, keys, once) = Default::default();
+        let mut new = Self { cluster, config, rng, present, next: STAY.len(), keys, counted: 0, once };
+        for at in STAY {
+            new.begin(at, &STAY);
+        }
+        new.cluster.run_for_ms(5 * DISK_MS);
+        new
+    }
+
+    /// Starts a node with an empty disk.
+    fn begin(&mut self, at: usize, list: &[usize]) {
+        if self.config.durable {
+            self.cluster.set_disk(at, Disk::new(DISK_MS * 1_000, self.rng.random()));
+        }
+        self.start(at, list);
+    }
+
+    fn start(&mut self, at: usize, list: &[usize]) {
+        let ids: Vec<_> = list.iter().map(|at| self.cluster.ids()[*at].clone()).collect();
+        let (config, nodes) = (self.config, self.cluster.len() + 1);
+        let limits = Limits {
+            nodes,
+            rows: 4 * nodes,
+            known_peers: 8,
+            keys: 4 * nodes + BATCH,
+            values: 16,
+            staged_bytes: BATCH_BYTES,
+            ..Heap::LIMITS
+        };
+        self.cluster.start(at, |seat| {
+            let mut node = Node::with_limits(seat.config(config), limits).unwrap();
+            let body = json!({"type": "init", "msg_id": 1, "node_id": seat.id, "node_ids": ids});
+            node.handle_line(seat.now, json!({"src": "c0", "dest": seat.id, "body": body}).to_string().as_bytes())
+                .unwrap();
+            node
+        });
+    }
+
+    fn restart(&mut self, at: usize) {
+        self.cluster.crash(at);
+        self.start(at, &[STAY[usize::from(at == STAY[0])], at]);
+    }
+
+    fn with<R>(&mut self, at: usize, act: impl FnOnce(&mut Member<Heap>, Now) -> R) -> R {
+        self.cluster.with(at, |node, now| act(node.member_mut().unwrap(), now))
+    }
+
+    fn member(&self, at: usize) -> &Member<Heap> {
+        self.cluster.node(at).member().unwrap()
+    }
+
+    fn running(&self) -> Vec<usize> {
+        STAY.into_iter().chain(self.present.iter().copied()).collect()
+    }
+
+    /// A new instance is admitted by a member.
+    fn join(&mut self, by: usize) -> usize {
+        let (at, id) = (self.next, self.cluster.ids()[self.next].clone());
+        self.next += 1;
+        self.begin(at, &[at]);
+        self.with(by, |member, now| member.admit(now, &id)).unwrap();
+        self.present.push_back(at);
+        at
+    }
+
+    /// An instance is killed, and forgotten.
+    fn end(&mut self, at: usize, by: usize) {
+        self.cluster.crash(at);
+        self.present.retain(|present| *present != at);
+        let id = self.cluster.ids()[at].clone();
+        self.with(by, |member, now| member.forget(now, &id)).unwrap();
+    }
+
+    fn write(&mut self, at: usize, key: i64, value: Option<i64>) {
+        let change = match value {
+            Some(value) => Change::Write { key: Value::Int(key), value: Value::Int(value) },
+            None => Change::Delete { key: Value::Int(key) },
+        };
+        let dot = self.with(at, |member, now| member.update(now, change)).unwrap().unwrap();
+        self.once.remove(&key);
+        self.once.extend((key == at as i64 && !STAY.contains(&at)).then_some((key, dot.seq)));
+        match value {
+            Some(value) => self.keys.insert(key, value),
+            None => self.keys.remove(&key),
+        };
+    }
+
+    fn count(&mut self, at: usize) {
+        self.with(at, |member, now| member.add_to_counter(now, "requests", 1)).unwrap();
+        self.counted += 1;
+    }
+
+    /// Runs for a time. A node that counts a write as applied has to hold it at each moment, or it would take it for deleted.
+    fn run_for_ms(&mut self, ms: u64) {
+        let until_us = self.cluster.now_us() + 1_000 * ms;
+        while let Some(at) = self.cluster.step(until_us) {
+            let Some(member) = self.running().contains(&at).then(|| self.cluster.node(at).member()).flatten() else {
+                continue;
+            };
+            let causality = &member.replica().causality;
+            for (key, seq) in &self.once {
+                let row = causality.find_row(&format!("n{key}@1"));
+                let is_applied = row.is_some_and(|row| causality.rows.get(row).contains(*seq));
+                assert!(!is_applied || member.store().map.get(Value::Int(*key)).is_some(), "n{at} lacks {key}");
+            }
+        }
+        self.cluster.run_until(until_us);
+    }
+
+    /// Runs until all hold the same, and checks that this is what was written.
+    fn converge(&mut self) {
+        let has_converged = (0..1_200).any(|_| {
+            self.cluster.run_for_ms(100);
+            self.cluster.is_converged() && self.running().iter().all(|at| !self.member(*at).is_waiting_for_disk())
+        });
+        assert!(has_converged, "after n{}:\n{}", self.next - 1, self.cluster.summary());
+        for at in self.running() {
+            let member = self.member(at);
+            let int = |value| if let Value::Int(int) = value { int } else { panic!("{value:?} was not written") };
+            let keys: BTreeMap<_, _> =
+                member.store().map.iter().map(|(key, value, _)| (int(key), int(value))).collect();
+            let differ = |key: &&i64| keys.get(key) != self.keys.get(key);
+            let wrong: Vec<_> =
+                keys.keys().chain(self.keys.keys()).filter(differ).map(|key| (key, keys.get(key))).collect();
+            assert_eq!(wrong, [], "n{at} after n{}", self.next - 1);
+            assert_eq!(member.counter("requests").unwrap_or(0), self.counted, "n{at} after n{}", self.next - 1);
+        }
+    }
+
+    /// An instance comes, writes a key and counts, and the oldest one goes.
+    fn turn(&mut self) {
+        let at = self.join(self.present.back().copied().unwrap_or(STAY[0]));
+        self.converge();
+        self.write(at, at as i64, Some(at as i64));
+        self.count(at);
+        self.converge();
+        if self.present.len() > 3 {
+            self.end(self.present[0], at);
+            self.converge();
+        }
+    }
+
+    /// The first call only notes who has gone.
+    fn archive(&mut self, at: usize) -> bool {
+        (0..2).any(|_| self.with(at, Member::archive).unwrap())
+    }
+
+    /// How many names and rows a node knows that joins now.
+    fn learned(&mut self) -> (usize, usize) {
+        let at = self.join(STAY[0]);
+        self.converge();
+        let causality = &self.member(at).replica().causality;
+        (causality.members.known(), causality.rows.len())
+    }
+}
+
+/// Enough instances have come and gone for an archive.
+fn turned(config: Config) -> Turnover {
+    let mut turnover = Turnover::new(3 * BATCH, config, 1);
+    (0..BATCH + 3).for_each(|_| turnover.turn());
+    turnover
+}
+
+#[test]
+fn a_node_that_joins_learns_no_name_and_no_row_of_those_who_were_archived() {
+    for strategy in Strategy::ALL {
+        let mut turnover = turned(Config { events: true, ..with(strategy) });
+        let changed = |turnover: &mut Turnover, at| {
+            turnover.with(at, |member, _| {
+                let is_change = |event: Event<'_>| match event {
+                    Event::Changed { change, .. } => matches!(change, Applied::Written { .. } | Applied::Member { .. }),
+                    _ => false,
+                };
+                std::iter::from_fn(|| member.poll_event().map(is_change)).filter(|is_change| *is_change).count()
+            })
+        };
+        assert!(!turnover.archive(0), "events wait, which would not find their entries");
+        assert!(STAY.iter().all(|at| changed(&mut turnover, *at) > 0));
+        assert!(turnover.archive(0) && !turnover.archive(0));
+        turnover.converge();
+        assert_eq!(STAY.map(|at| changed(&mut turnover, at)), [0, 0], "nothing has changed for readers");
+        // Five members, the new one and the archive. Rows of some have no entry.
+        let (names, rows) = turnover.learned();
+        assert!(names == 7 && rows <= 7, "{strategy:?}: {names} names, {rows} rows");
+        turnover.cluster.fall_silent(60_000);
+    }
+}
+
+#[test]
+fn a_member_with_a_disk_keeps_the_names_until_its_process_ends() {
+    let mut turnover = turned(Config { durable: true, ..Config::default() });
+    assert!(turnover.archive(0));
+    // A simulated disk deletes old batches with one of the next ones.
+    for _ in 0..10 {
+        turnover.converge();
+        STAY.into_iter().for_each(|at| turnover.count(at));
+    }
+    turnover.converge();
+    for at in STAY {
+        assert_eq!(turnover.member(at).replica().causality.members.known(), BATCH + 6);
+        turnover.restart(at);
+        turnover.converge();
+        assert_eq!(turnover.member(at).replica().causality.members.known(), 6, "n{at}");
+    }
+}
+
+#[test]
+fn a_counter_is_deleted_with_its_archived_parts_and_rows_with_elements_and_values_stay() {
+    let mut turnover = Turnover::new(2 * BATCH, Config::default(), 1);
+    for turn in 0..BATCH + 3 {
+        turnover.turn();
+        let at = turnover.next - 1;
+        match turn {
+            0 => drop(turnover.with(at, |member, now| member.insert_into_set(now, "set", "a")).unwrap()),
+            1 => broadcast(&mut turnover.cluster, at, 5),
+            2 => drop(turnover.with(at, |member, now| member.update(now, Change::Add(7))).unwrap()),
+            _ => {}
+        }
+    }
+    assert!(turnover.archive(0));
+    assert_eq!(turnover.learned().0, 7 + 3);
+    let new = turnover.next - 1;
+    let member = turnover.member(new);
+    assert!(member.set_contains("set", "a") && member.store().set.len() == 1 && member.store().counter.value() == 7);
+    turnover.with(new, |member, now| member.delete_counter(now, "requests")).unwrap();
+    turnover.counted = 0;
+    turnover.converge();
+}
+
+#[test]
+fn a_member_that_was_cut_off_meanwhile_drops_them_too_and_takes_none_for_a_member() {
+    for strategy in Strategy::ALL {
+        let mut turnover = turned(with(strategy));
+        turnover.cluster.partition(&[1]);
+        turnover.end(turnover.present[0], 0);
+        // One that is still in the next batch would hide whether the marker ends a membership.
+        let id = turnover.cluster.ids()[2].clone();
+        turnover.with(0, |member, now| member.admit(now, &id)).unwrap();
+        turnover.cluster.heal();
+        turnover.converge();
+        turnover.cluster.partition(&[1]);
+        turnover.with(0, |member, now| member.forget(now, &id)).unwrap();
+        turnover.write(0, 2, None);
+        turnover.cluster.run_for_ms(3_000);
+        assert!(turnover.archive(0));
+        turnover.cluster.run_for_ms(60_000);
+        assert!(members(&turnover.cluster, 1).contains(&id));
+        turnover.cluster.heal();
+        turnover.converge();
+        assert_eq!(members(&turnover.cluster, 1).len(), 4, "{strategy:?}");
+        assert!(turnover.learned().0 <= 7, "{strategy:?}");
+    }
+}
+
+#[test]
+fn a_node_that_was_archived_brings_what_only_it_had_and_nothing_is_counted_twice() {
+    for strategy in Strategy::ALL {
+        let mut turnover = Turnover::new(3 * BATCH, Config { durable: true, ..with(strategy) }, 1);
+        (0..3).for_each(|_| turnover.turn());
+        let away = turnover.present[2];
+        turnover.cluster.partition(&[away]);
+        let (keys, counted) = (turnover.keys.clone(), turnover.counted);
+        turnover.write(away, -1, Some(1));
+        turnover.count(away);
+        turnover.cluster.run_for_ms(1_000);
+        turnover.end(away, 0);
+        turnover.cluster.heal();
+        (turnover.keys, turnover.counted) = (keys, counted);
+        (0..BATCH + 3).for_each(|_| turnover.turn());
+        turnover.write(0, 2, Some(100));
+        assert!(turnover.archive(0));
+        turnover.converge();
+        turnover.cluster.run_for_ms(10_000);
+
+        turnover.start(away, &[away]);
+        turnover.present.push_back(away);
+        let id = turnover.cluster.ids()[away].clone();
+        turnover.with(0, |member, now| member.admit(now, &id)).unwrap();
+        turnover.keys.insert(-1, 1);
+        turnover.counted += 1;
+        turnover.converge();
+        turnover.count(away);
+        turnover.converge();
+        // Its name is on the disks of the others again.
+        for at in STAY {
+            turnover.restart(at);
+            turnover.converge();
+        }
+    }
+}
+
+/// What may happen just when an archive is made.
+fn storm(turnover: &mut Turnover) -> usize {
+    let running = turnover.running();
+    let any = |turnover: &mut Turnover| running[turnover.rng.random_range(0..running.len())];
+    let (first, second, cut) = (any(turnover), any(turnover), any(turnover));
+    let mut steps: Vec<u8> = (0..8).map(|_| turnover.rng.random_range(0..7)).collect();
+    steps.insert(turnover.rng.random_range(0..3), u8::MAX);
+    println!("after n{}: n{first} archives, n{second} perhaps, n{cut} may be cut off: {steps:?}", turnover.next - 1);
+    let (mut archives, mut touched) = (0, Vec::new());
+    turnover.cluster.links_mut().loss = [0.0, 0.2][turnover.rng.random_range(0..2)];
+    for step in steps {
+        let runs = |turnover: &Turnover, at| turnover.running().contains(&at);
+        match step {
+            u8::MAX if runs(turnover, first) => archives += usize::from(turnover.archive(first)),
+            0 if runs(turnover, second) => archives += usize::from(turnover.archive(second)),
+            1 => drop(turnover.join(STAY[usize::from(cut == STAY[0])])),
+            2 if !STAY.contains(&first) && runs(turnover, first) && archives > 0 => turnover.end(first, STAY[0]),
+            3 => turnover.cluster.partition(&[cut]),
+            4 if turnover.config.durable && first != STAY[0] && runs(turnover, first) => turnover.restart(first),
+            5 | 6 => {
+                // Old keys change, each once.
+                let key = turnover.rng.random_range(0..turnover.next as i64 - 8);
+                if !touched.contains(&key) {
+                    touched.push(key);
+                    turnover.write(STAY[0], key, (step == 5).then_some(-key));
+                }
+            }
+            _ => {}
+        }
+        let pause_ms = [0, 5, 15, 30, 300, 6_000][turnover.rng.random_range(0..6)];
+        turnover.run_for_ms(pause_ms);
+    }
+    let pause_ms = [0, 1_000, 20_000][turnover.rng.random_range(0..3)];
+    turnover.run_for_ms(pause_ms);
+    turnover.cluster.heal();
+    turnover.run_for_ms(5_000);
+    turnover.converge();
+    turnover.cluster.links_mut().loss = 0.0;
+    if !turnover.running().contains(&first) {
+        // Others may know of a later session of it.
+        turnover.end(first, STAY[0]);
+    }
+    archives
+}
+
+/// `RUMORMILL_SEEDS` sets how many seeds are tried, from `RUMORMILL_FIRST_SEED` on.
+#[test]
+fn nothing_is_lost_and_no_deleted_key_returns_whatever_happens_while_an_archive_spreads() {
+    let number = |name, default| std::env::var(name).map_or(default, |number| number.parse().unwrap());
+    let first: u64 = number("RUMORMILL_FIRST_SEED", 0);
+    for seed in first..first + number("RUMORMILL_SEEDS", 4) {
+        println!("seed {seed}");
+        let strategy = Strategy::ALL[seed as usize % 2];
+        // In short messages an archive comes in parts.
+        let max_message_bytes = if seed & 4 == 0 { 4_000 } else { Config::default().max_message_bytes };
+        let config = Config { durable: seed & 2 != 0, max_message_bytes, ..with(strategy) };
+        let mut turnover = Turnover::new(3 * BATCH, config, seed);
+        let mut archives = 0;
+        for turn in 1..=2 * BATCH + 12 {
+            turnover.turn();
+            if turn % 16 == 0 {
+                // From now on there is a watermark above the stamps of what is archived.
+                turnover.write(STAY[0], -1, None);
+            }
+            if turn % (BATCH + 6) == 0 {
+                turnover.converge();
+                archives += storm(&mut turnover);
+            }
+        }
+        assert!(archives > 0, "seed {seed}");
+        if config.durable {
+            turnover.restart(STAY[1]);
+            turnover.run_for_ms(1_000);
+        }
+        // What was sent again is in the next archives.
+        let is_done = (0..4).any(|_| {
+            turnover.cluster.run_for_ms(20_000);
+            turnover.converge();
+            !turnover.archive(STAY[0])
+        });
+        turnover.cluster.fall_silent(120_000);
+        let (names, _) = turnover.learned();
+        assert!(is_done && names <= BATCH + turnover.running().len(), "seed {seed}: {names} names");
+    }
+}
