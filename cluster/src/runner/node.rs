@@ -450,6 +450,7 @@ impl Task {
     fn tidy(&mut self) {
         if self.tidied.elapsed() >= BEAT {
             (self.tidied, self.looks) = (Clock::now(), true);
+            self.ask_the_rest();
             self.waiting.retain(|_, waits| !waits.is_closed());
             let members = &self.parts.view.borrow().members;
             self.kept.retain(|peer, _| members.contains(peer));

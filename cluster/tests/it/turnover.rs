@@ -84,11 +84,12 @@ async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_clust
     let orders = if std::env::var_os("RUMORMILL_ONLY_COUNT").is_some() { 0 } else { count };
     let network = Network::new();
     let mut nodes: Vec<Node> = Vec::new();
-    let (mut halfway, mut joins) = (0, Vec::new());
+    let (mut halfway, mut joins, mut waits) = (0, Vec::new(), Vec::new());
     for number in 0..count {
-        let began = Instant::now();
+        let (began, simulated) = (Instant::now(), tokio::time::Instant::now());
         let node = start(&network, number).await;
         joins.push(began.elapsed());
+        waits.push(simulated.elapsed());
         nodes.push(node.clone());
         // The first one is alone.
         let copies = 2.min(nodes.len());
@@ -111,6 +112,12 @@ async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_clust
             halfway = if number < count / 2 { cost.bytes } else { halfway };
         }
     }
+    let longest = waits.iter().max().copied().unwrap_or_default();
+    println!(
+        "simulated ms until an instance is ready: median {:.0}, longest {}",
+        median_ms(waits),
+        longest.as_millis()
+    );
     sleep(3 * MINUTE).await;
     let last = cost(&network, &nodes, count, &joins).await;
     assert_eq!(last.members, AT_ONCE, "those who have gone are forgotten");

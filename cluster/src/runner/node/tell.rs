@@ -54,6 +54,18 @@ impl Task {
         }
     }
 
+    /// A node is ready when it has caught up with all members that it reaches, and most of them speak only to their relay. So it asks them, once
+    /// it has what one of them has.
+    pub(super) fn ask_the_rest(&mut self) {
+        let Self { parts: Parts { node, view, .. }, links, .. } = self;
+        let Some(member) = node.member_mut().filter(|_| view.borrow().readiness == Readiness::Behind) else { return };
+        let linked = links.keys().filter_map(|name| member.replica().causality.members.find(name));
+        let (done, rest): (Vec<_>, Vec<_>) = linked.partition(|peer| member.has_caught_up_with(*peer));
+        if !done.is_empty() {
+            rest.into_iter().for_each(|peer| member.copy_now_to(peer));
+        }
+    }
+
     /// Tells others of changes, and of the state of the node.
     pub(super) fn tell(&mut self) {
         self.tell_changes();
