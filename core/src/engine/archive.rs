@@ -2,9 +2,9 @@
 
 use super::Engine;
 use crate::causality::{Causality, RowId};
-use crate::gossip::DotRange;
+use crate::gossip::{DotRange, Incoming};
 use crate::id::{NodeIndex, hash_bytes, mix2};
-use crate::replicated::{Lane, Product, Refused};
+use crate::replicated::{Lane, Product, Refused, is_archive_node};
 use crate::storage::Part as _;
 use crate::time::Instant;
 
@@ -39,6 +39,18 @@ impl<S: Product> Engine<S> {
         self.follow_markers(archive, has_caught_up, now);
     }
 
+    /// A peer's digest shows a row, and is about to be learned. If the peer has more of the last archive than before, it has dropped rows.
+    #[inline]
+    pub(super) fn note_archive_of(&mut self, incoming: &Incoming, (node, epoch): (NodeIndex, u64), frontier: u64) {
+        let causality = &self.replica.causality;
+        if is_archive_node(causality, node)
+            && let Some(archive) = causality.rows.find(node, epoch).filter(|row| causality.rows.is_newest(*row))
+            && frontier > self.gossip.shown(incoming, archive)
+        {
+            self.forget_named(archive);
+        }
+    }
+
     fn follow_markers(&mut self, archive: RowId, drops: bool, now: Instant) {
         if drops && self.replica.apply_markers(archive) {
             self.ignores_until = S::Chosen::new(now.plus_ms(IGNORED_MS));
@@ -47,7 +59,12 @@ impl<S: Product> Engine<S> {
                 journal.restart();
             }
         }
-        // Peers drop these rows, so nothing is known of them any more. Those that stay here are sent again.
+        self.forget_named(archive);
+    }
+
+    /// Peers drop the rows that an archive names, so nothing is known of them any more. Those that stay here are sent again.
+    #[cold]
+    fn forget_named(&mut self, archive: RowId) {
         for node in self.replica.named_by(archive) {
             let rows = &mut self.replica.causality.rows;
             for place in rows.places_of(node) {

@@ -221,6 +221,7 @@ impl<S: Product> Engine<S> {
                 && !self.replica.causality.rows.is_provisional(row)
                 && !self.is_ignored((node, epoch), reading.now.at)
             {
+                self.note_archive_of(&reading.incoming, (node, epoch), frontier);
                 self.gossip.frontier_shown(&reading.incoming, row, frontier);
             }
         }
@@ -236,6 +237,7 @@ impl<S: Product> Engine<S> {
             if self.is_ignored(row, reading.now.at) {
                 continue;
             }
+            self.note_archive_of(&reading.incoming, row, frontier);
             if row.0 == self.replica.causality.members.me() {
                 self.own_name_seen(reading.now, row.1);
             }

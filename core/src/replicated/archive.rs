@@ -13,9 +13,9 @@
 use core::fmt::Write as _;
 
 use super::reserved::MARK;
-use super::{Bound, KeyText, LwwMap, Membership, Needs, Product, Refused, Replica, Replicated, ReservedKey};
+use super::{Bound, KeyText, LwwMap, Membership, Needs, Product, Refused, Replica, Replicated, ReservedKey, Status};
 use crate::causality::{Arg, Causality, Dot, Entry, Row, RowId};
-use crate::id::{NodeIndex, Value};
+use crate::id::{NodeIndex, Value, json_len};
 use crate::storage::{INCARNATION_MAX, Storage};
 
 /// The node of all archives. Its id is above all ids of letters and digits.
@@ -35,10 +35,12 @@ type Batch = heapless::Vec<NodeIndex, BATCH>;
 
 /// Whether a row is an archive.
 pub(crate) fn is_archive<S: Storage>(causality: &Causality<S>, row: RowId) -> bool {
-    S::ADJUSTABLE && {
-        let node = causality.rows.get(row).node;
-        causality.members.id_bytes(node) == ARCHIVE.as_bytes() && !causality.members.ranks().contains(node)
-    }
+    S::ADJUSTABLE && is_archive_node(causality, causality.rows.get(row).node)
+}
+
+/// Whether the rows of a node are archives.
+pub(crate) fn is_archive_node<S: Storage>(causality: &Causality<S>, node: NodeIndex) -> bool {
+    S::ADJUSTABLE && causality.members.id_bytes(node) == ARCHIVE.as_bytes() && !causality.members.ranks().contains(node)
 }
 
 /// The node of the archives, if there is one.
@@ -79,7 +81,7 @@ impl<S: Product> Replica<S> {
     /// not applied yet. O(nodes + rows), and O(entries · log entries) for the entries that are moved.
     ///
     /// # Errors
-    /// A table has no room for it. No entry has changed.
+    /// A table has no room for it, or a marker is too long. No entry has changed.
     pub(crate) fn archive(&mut self, chance: u64) -> Result<Option<RowId>, Refused> {
         let batch = self.gone();
         self.store.members.age();
@@ -89,6 +91,9 @@ impl<S: Product> Replica<S> {
         let mut needs = Needs::default();
         for (place, node) in batch.iter().enumerate() {
             self.store.map.count(&mut needs, Value::Text(&marker_key(place)), Value::Text(&self.marker(*node)), true);
+        }
+        if batch.iter().any(|node| json_len(&self.marker(*node)) > self.store.map.text_bytes()) {
+            return Err(Refused::Unreadable);
         }
         self.store.map.has_room(&needs).map_err(Refused::Full)?;
         let archive = self.open_archive(&batch, chance)?;
@@ -103,7 +108,7 @@ impl<S: Product> Replica<S> {
         }
         for at in 0..self.causality.rows.len() as u32 {
             let row = RowId(at);
-            if batch.contains(&self.causality.rows.get(row).node) && self.can_move(row) {
+            if batch.contains(&self.causality.rows.get(row).node) && self.can_move(row, &batch) {
                 self.move_entries(row, &mut last);
             }
         }
@@ -119,16 +124,19 @@ impl<S: Product> Replica<S> {
         let mut batch: Batch = nodes.filter(|node| entries.is_long_out(*node)).filter(can_go).take(BATCH).collect();
         // Rows without an entry of their node: empty archives, and rows that have become small or were sent again.
         for (id, row) in rows.iter().filter(|(_, row)| row.frontier > 0 && entries.number(row.node) == 0) {
-            if can_go(&row.node) && !batch.contains(&row.node) && self.can_move(id) && batch.push(row.node).is_err() {
+            if can_go(&row.node)
+                && !batch.contains(&row.node)
+                && self.can_move(id, &batch)
+                && batch.push(row.node).is_err()
+            {
                 break;
             }
         }
         batch
     }
 
-    /// Whether a row is small, and has only entries that mean the same in another row. The writers of elements are found by their rows. What is
-    /// in an archive stays there.
-    fn can_move(&self, row: RowId) -> bool {
+    /// Whether a row is small, and all its entries can be moved. What is in an archive stays there.
+    fn can_move(&self, row: RowId, batch: &Batch) -> bool {
         let mut cursor = self.store.seek(row, 0);
         if is_archive(&self.causality, row) {
             return cursor.is_at_end();
@@ -137,11 +145,22 @@ impl<S: Product> Replica<S> {
         while let Some((_, entry)) = self.store.next(&mut cursor, &self.causality) {
             let text = |arg: &Arg<'_>| if let Arg::Text(text) = arg { text.len() } else { 0 };
             bytes += ENTRY_BYTES + entry.args().iter().map(text).sum::<usize>();
-            if bytes > ROW_BYTES_MAX || !is_movable::<S>(&entry) {
+            if bytes > ROW_BYTES_MAX || !self.is_movable(&entry, batch) {
                 return false;
             }
         }
         true
+    }
+
+    fn is_movable(&self, entry: &Entry<'_>, batch: &Batch) -> bool {
+        if let Some((id, number)) = Membership::<S>::said(entry) {
+            // A node that is out is sent only the entry that says so, and would not merge that of an archive out of order.
+            let is_dropped = || self.causality.members.find(id).is_some_and(|node| batch.contains(&node));
+            return Status::of(number) != Some(Status::Out) || is_dropped();
+        }
+        // The writers of elements are found by their rows.
+        let written = LwwMap::<S>::deletion_of(entry).and_then(|deletion| deletion.args().first()?.as_value());
+        LwwMap::<S>::owns(entry.tag) && !matches!(written.and_then(ReservedKey::of), Some(ReservedKey::Element { .. }))
     }
 
     fn marker(&self, node: NodeIndex) -> KeyText {
@@ -223,12 +242,4 @@ impl<S: Product> Replica<S> {
         let (number, id) = marker.split_once(' ')?;
         Some((members.find(id).filter(|node| *node != members.me())?, number.parse().ok()?))
     }
-}
-
-fn is_movable<S: Storage>(entry: &Entry<'_>) -> bool {
-    if !LwwMap::<S>::owns(entry.tag) {
-        return Membership::<S>::owns(entry.tag);
-    }
-    let written = LwwMap::<S>::deletion_of(entry).and_then(|deletion| deletion.args().first()?.as_value());
-    !matches!(written.and_then(ReservedKey::of), Some(ReservedKey::Element { .. }))
 }

@@ -21,7 +21,7 @@ use crate::causality::{Causality, Dot, Entry, RowId, Tag};
 use crate::id::Value;
 use crate::storage::{Limits, Storage};
 
-pub(crate) use archive::{archive_node, is_archive, may_be_archived};
+pub(crate) use archive::{archive_node, is_archive, is_archive_node, may_be_archived};
 pub use chain::{Ends, Link, Linked};
 pub use change::Change;
 pub use counter::{Counter, Sign};

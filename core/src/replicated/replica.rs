@@ -1,7 +1,7 @@
 //! State and version vector together: the one place where an entry is applied and its dot marked, in that order.
 
 use super::staged::Staged;
-use super::{Bound, GcWatermark, Lane, Merged, Product, Refused, Store};
+use super::{Bound, GcWatermark, Lane, Membership, Merged, Product, Refused, Store, archive_node};
 use crate::causality::{Causality, Dot, Entry, HybridClock, Mark, RowId, RowRefused, Sum};
 use crate::id::NodeIndex;
 use crate::storage::Limits;
@@ -266,7 +266,11 @@ impl<S: Product> Replica<S> {
         if row.contains(dot.seq) && self.store.map.may_be_deleted(&self.causality, dot, entry) {
             return Outcome::Forgotten;
         }
-        if self.causality.rows.is_immune(dot.row) {
+        // An archive may have dropped an entry about a member that this memory made.
+        let may_be_dropped = || {
+            dot.seq <= row.frontier && Membership::<S>::said(entry).is_some() && archive_node(&self.causality).is_some()
+        };
+        if self.causality.rows.is_immune(dot.row) && !(S::ADJUSTABLE && may_be_dropped()) {
             // What this memory made it still holds, or something newer. Anything else was made by somebody else.
             let is_own = dot.seq <= row.frontier && self.store.covers(&self.causality, dot, entry);
             return if is_own { Outcome::Known } else { Outcome::Impostor };

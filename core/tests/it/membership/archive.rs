@@ -159,6 +159,7 @@ impl Turnover {
             let differ = |key: &&i64| keys.get(key) != self.keys.get(key);
             let wrong: Vec<_> =
                 keys.keys().chain(self.keys.keys()).filter(differ).map(|key| (key, keys.get(key))).collect();
+            assert_eq!(member.stats().impostors, 0, "n{at}");
             assert_eq!(wrong, [], "n{at} after n{}", self.next - 1);
             assert_eq!(member.counter("requests").unwrap_or(0), self.counted, "n{at} after n{}", self.next - 1);
         }
@@ -324,6 +325,47 @@ fn a_node_that_was_archived_brings_what_only_it_had_and_nothing_is_counted_twice
             turnover.converge();
         }
     }
+}
+
+#[test]
+fn a_member_that_restarts_meanwhile_sends_all_again_and_is_no_impostor() {
+    let mut turnover = Turnover::new(2 * BATCH, Config { durable: true, ..Config::default() }, 1);
+    // All entries about those who have gone are in the row of n0.
+    for _ in 0..BATCH {
+        let at = turnover.join(0);
+        turnover.cluster.fall_silent(60_000);
+        turnover.end(at, 0);
+        turnover.converge();
+    }
+    turnover.cluster.run_for_ms(1_000);
+    turnover.cluster.crash(1);
+    assert!(turnover.archive(0));
+    turnover.restart(1);
+    turnover.converge();
+    assert_eq!(turnover.member(0).stats().sessions_taken, 0);
+    assert_eq!(turnover.learned().0, BATCH + 4);
+    turnover.cluster.run_for_ms(10_000);
+    assert!(turnover.archive(0));
+    assert_eq!(turnover.learned().0, 5);
+}
+
+#[test]
+fn a_node_learns_that_it_was_forgotten_although_the_one_who_forgot_it_was_archived() {
+    let mut turnover = Turnover::new(2 * BATCH, Config::default(), 1);
+    (0..BATCH + 2).for_each(|_| turnover.turn());
+    let (by, away) = (turnover.present[0], turnover.present[1]);
+    turnover.cluster.partition(&[away]);
+    turnover.present.retain(|at| *at != away);
+    let id = turnover.cluster.ids()[away].clone();
+    turnover.with(by, |member, now| member.forget(now, &id)).unwrap();
+    turnover.cluster.run_for_ms(5_000);
+    turnover.end(by, 0);
+    assert!(turnover.archive(0));
+    turnover.cluster.run_for_ms(10_000);
+    turnover.cluster.heal();
+    turnover.present.push_back(away);
+    turnover.count(away);
+    turnover.converge();
 }
 
 /// What may happen just when an archive is made.
