@@ -52,6 +52,10 @@ fn batches_are_as_the_page_has_them() {
 
 /// Reads a log; the error, if there is one.
 fn read(log: &[Vec<u8>]) -> Result<(), RecoveryError> {
+    recovered(log).map(drop)
+}
+
+fn recovered(log: &[Vec<u8>]) -> Result<Node<Heap>, RecoveryError> {
     let mut node = Node::<Heap>::new(CONFIG).unwrap();
     let init =
         r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1","n2","n3"]}}"#;
@@ -60,7 +64,20 @@ fn read(log: &[Vec<u8>]) -> Result<(), RecoveryError> {
     for (at, batch) in log.iter().enumerate() {
         recovery.read(at as u64 + 1, batch)?;
     }
-    recovery.finish(Now::monotonic_ms(0)).map(drop)
+    recovery.finish(Now::monotonic_ms(0))?;
+    Ok(node)
+}
+
+#[test]
+fn a_log_that_names_the_nodes_in_another_order_than_they_were_read_gets_a_new_checkpoint() {
+    let begin = written().swap_remove(0).1;
+    let (cluster, rest) = begin.split_at(15);
+    let whole = [cluster, b"\x08\x02\x01a\x01c", rest].concat();
+    // The first checkpoint has left out b.
+    for (nodes, begins_anew) in [(b"\x08\x03\x01a\x01c\x01b", false), (b"\x08\x03\x01a\x01b\x01c", true)] {
+        let mut node = recovered(&[whole.clone(), [cluster, nodes].concat()]).unwrap();
+        assert_eq!(batch(node.member_mut().unwrap()).starts_with(cluster), begins_anew);
+    }
 }
 
 #[test]

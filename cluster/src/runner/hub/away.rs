@@ -100,6 +100,11 @@ impl Away {
         self.lost.iter().take(TOLD_MAX).map(|(name, lost)| (Arc::clone(name), lost.time.as_secs())).collect()
     }
 
+    /// For how long a node has been missed, here or by another one.
+    pub(super) fn missed_for(&self, name: &str) -> Duration {
+        self.lost.get(name).map(|lost| lost.time).or_else(|| self.told.1.get(name).copied()).unwrap_or_default()
+    }
+
     /// For how many seconds another node has missed others. It counts for those that this process has never reached.
     pub(super) fn told(&mut self, missed: BTreeMap<Arc<str>, u64>) {
         self.told.0 = Instant::now();

@@ -257,11 +257,13 @@ impl<T: Transport> Hub<T> {
         }
         // A node that joins dials the members while it is told of them.
         let listed = self.parts.book.names().filter(|_| self.joins.is_joining(&view));
-        let wanted: Vec<_> = self.members.iter().chain(self.joins.names()).chain(listed).cloned().collect();
+        let is_missing = |name: &&Arc<str>| ***name != *self.parts.settings.name && !self.links.contains_key(*name);
+        let mut wanted: Vec<_> =
+            self.members.iter().chain(self.joins.names()).chain(listed).filter(is_missing).cloned().collect();
+        // Only a few are dialled at once, and one that has ended holds up the next for a second.
+        wanted.sort_by_cached_key(|name| self.away.missed_for(name));
         for name in wanted {
-            if *name != *self.parts.settings.name && !self.links.contains_key(&name) {
-                self.dial(name);
-            }
+            self.dial(name);
         }
         let links = &self.links;
         if let Some((peer, say)) = self.joins.next(&view, |name| links.contains_key(name)) {

@@ -135,6 +135,10 @@ impl Turnover {
                 continue;
             };
             let causality = &member.replica().causality;
+            for (id, row) in causality.rows.iter().filter(|(id, _)| causality.name(*id).0 == "~archive") {
+                let has_gap = row.highest() > row.frontier || !member.store().seek(id, row.frontier).is_at_end();
+                assert!(!has_gap, "an archive has a gap at n{at}");
+            }
             for (key, seq) in &self.once {
                 let row = causality.find_row(&format!("n{key}@1"));
                 let is_applied = row.is_some_and(|row| causality.rows.get(row).contains(*seq));
@@ -366,6 +370,53 @@ fn a_node_learns_that_it_was_forgotten_although_the_one_who_forgot_it_was_archiv
     turnover.present.push_back(away);
     turnover.count(away);
     turnover.converge();
+}
+
+#[test]
+fn peers_that_have_only_a_part_of_an_archive_do_not_bring_the_rows_back() {
+    for strategy in Strategy::ALL {
+        let mut turnover = turned(Config { max_message_bytes: 2_000, ..with(strategy) });
+        assert!(turnover.archive(0));
+        for _ in 0..300 {
+            turnover.count(1);
+            turnover.run_for_ms(20);
+        }
+        turnover.converge();
+        let (names, _) = turnover.learned();
+        assert!(names < 16, "{strategy:?}: {names} names");
+    }
+}
+
+#[test]
+fn a_node_is_killed_at_any_moment_while_its_disk_gets_an_archive() {
+    let mut turnover = turned(Config { durable: true, ..Config::default() });
+    assert!(turnover.archive(0));
+    for ms in (0..200).step_by(7) {
+        turnover.run_for_ms(ms);
+        turnover.restart(0);
+    }
+    turnover.converge();
+}
+
+#[test]
+fn tombstones_go_under_constant_writes_after_a_peer_has_dropped_its_rows_late() {
+    let mut turnover = turned(Config::default());
+    // Else others would vouch for the late one.
+    while let Some(at) = turnover.present.front().copied() {
+        turnover.end(at, 0);
+    }
+    turnover.converge();
+    turnover.cluster.cuts_mut().add(0, 1);
+    assert!(turnover.archive(0));
+    turnover.write(0, 2, None);
+    for step in 0..3_000 {
+        if step == 600 {
+            turnover.cluster.heal();
+        }
+        STAY.into_iter().for_each(|at| turnover.count(at));
+        turnover.cluster.run_for_ms(20);
+    }
+    assert_eq!(turnover.member(0).store().map.tombstones(), 0);
 }
 
 /// What may happen just when an archive is made.
