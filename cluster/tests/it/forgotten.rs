@@ -132,13 +132,22 @@ async fn a_member_without_the_option_forgets_nobody_but_lets_others_do_it() {
 
 #[tokio::test(start_paused = true)]
 async fn one_whose_name_was_dropped_meanwhile_comes_back_with_what_only_it_has() {
+    comes_back_after(64).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_that_has_missed_two_archives_comes_back_too() {
+    comes_back_after(130).await;
+}
+
+async fn comes_back_after(instances: i64) {
     let network = Network::new();
     let [one, two, three] = start_all(&network, ["one", "two", "three"]).await;
     three.counter("requests").add(1).copies(3).await.unwrap();
     network.cut_off(&three);
     three.map::<u64>("numbers").insert("there", &3).await.unwrap();
     three.counter("requests").add(2).await.unwrap();
-    for number in 0..64 {
+    for number in 0..instances {
         let node = start(&network, &format!("web-{number}")).await;
         node.counter("requests").add(10).await.unwrap();
         node.leave().await.unwrap();
@@ -148,7 +157,7 @@ async fn one_whose_name_was_dropped_meanwhile_comes_back_with_what_only_it_has()
     }
     sleep(MINUTE).await;
     let four = start(&network, "four").await;
-    assert!(super::turnover::rows(&four).await < 10);
+    assert!(super::turnover::rows(&four).await < 16);
     network.heal(&three);
     for node in [&one, &two, &three, &four] {
         until(node, &["four", "one", "three", "two"]).await;
@@ -156,6 +165,6 @@ async fn one_whose_name_was_dropped_meanwhile_comes_back_with_what_only_it_has()
     network.settled().await;
     for node in [one, two, three, four] {
         let found = (node.map::<u64>("numbers").get("there").unwrap(), node.counter("requests").get());
-        assert_eq!(found, (Some(3), 643), "{}", node.name());
+        assert_eq!(found, (Some(3), 3 + 10 * instances), "{}", node.name());
     }
 }

@@ -34,8 +34,12 @@ impl<S: Product> Engine<S> {
     /// A message has brought more of an archive. A node that is still catching up drops nothing: the markers may be old, and the members may
     /// hold these rows again.
     #[cold]
-    pub(super) fn archive_came(&mut self, archive: RowId, now: Instant) {
+    pub(super) fn archive_came(&mut self, archive: RowId, has_missed: bool, now: Instant) {
         let has_caught_up = self.replica.causality.members.ranks().iter().any(|peer| self.gossip.has_caught_up(peer));
+        if has_caught_up && has_missed {
+            // This node was away, and cannot know which rows the others have dropped meanwhile.
+            self.replica.causality.members.ranks().iter().for_each(|peer| self.gossip.forget_vector(peer));
+        }
         self.follow_markers(archive, has_caught_up, now);
     }
 

@@ -27,7 +27,7 @@ impl<S: Product> Engine<S> {
     fn merge_chunks<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, mut chunks: L::Chunks) {
         // An event that waits would not find its entry after a move to an archive, so the move has to be told.
         let is_all_told = !self.events.wait();
-        let mut archive = None;
+        let (mut archive, mut has_missed) = (None, false);
         // Bounded by the length of the line.
         while let Some((name, from)) = chunks.chunk() {
             let row = self.open_row(reading, name);
@@ -69,11 +69,12 @@ impl<S: Product> Engine<S> {
             let rows = &self.replica.causality.rows;
             if let Some((row, _)) = row.zip(archived).filter(|(row, before)| rows.get(*row).frontier > *before) {
                 archive = archive.max(Some((rows.get(row).epoch, row.0)));
+                has_missed |= self.replica.has_missed_markers(row);
             }
         }
         // Markers can change the ranks, by which the chunks name rows.
         if let Some((_, row)) = archive {
-            self.archive_came(RowId(row), reading.now.at);
+            self.archive_came(RowId(row), has_missed, reading.now.at);
         }
     }
 

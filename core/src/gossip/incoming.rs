@@ -215,6 +215,13 @@ impl<S: Product> Gossip<S> {
         self.shared.peers.learn(incoming.from, row, frontier);
     }
 
+    /// A peer may have dropped any row: only what it shows from now on counts.
+    pub(crate) fn forget_vector(&mut self, peer: NodeIndex) {
+        if peer != self.shared.me() {
+            self.shared.peers.doubt(peer);
+        }
+    }
+
     /// The peers are about to drop a row. O(peers).
     pub(crate) fn forget_row(&mut self, row: RowId) {
         self.shared.peers.forget_row(row);

@@ -233,13 +233,27 @@ impl<S: Product> Replica<S> {
         (0..BATCH).filter_map(|place| Some(self.marked(archive, place)?.0)).collect()
     }
 
-    /// The node and the number that a marker names, if the marker is of this archive and names another node.
+    /// Whether others may have dropped rows for an archive that [`Replica::named_by`] does not name: its markers were overwritten, or one is
+    /// about this node.
+    pub(crate) fn has_missed_markers(&self, archive: RowId) -> bool {
+        let me = self.causality.members.id(self.causality.members.me());
+        self.read_marker(archive, 0).is_none()
+            || (0..BATCH).any(|place| self.read_marker(archive, place).is_some_and(|(id, _)| id == me))
+    }
+
+    /// The node and the number that a marker names, if that is another node.
     fn marked(&self, archive: RowId, place: usize) -> Option<(NodeIndex, u64)> {
-        let (members, map) = (&self.causality.members, &self.store.map);
+        let (members, (id, number)) = (&self.causality.members, self.read_marker(archive, place)?);
+        Some((members.find(id).filter(|node| *node != members.me())?, number))
+    }
+
+    /// Id and number of a marker, if it is of this archive.
+    fn read_marker(&self, archive: RowId, place: usize) -> Option<(&str, u64)> {
+        let map = &self.store.map;
         let at = map.find(Value::Text(&marker_key(place)))?;
         let at = Some(at).filter(|at| map.written(*at).is_some_and(|(row, _)| row == archive))?;
         let (_, Some(Value::Text(marker)), _) = map.slot(at)? else { return None };
         let (number, id) = marker.split_once(' ')?;
-        Some((members.find(id).filter(|node| *node != members.me())?, number.parse().ok()?))
+        Some((id, number.parse().ok()?))
     }
 }
