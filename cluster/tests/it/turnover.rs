@@ -1,4 +1,4 @@
-//! Instances one after the other, each with a new name. `campaigns/instances` runs two thousand.
+//! Instances one after the other, each with a new name. `testing/campaigns/service/instances` runs two thousand.
 
 use std::time::{Duration, Instant};
 

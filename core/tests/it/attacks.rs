@@ -30,8 +30,7 @@ fn cluster(strategy: Strategy, nodes: usize) -> Sim {
 
 #[test]
 fn each_attack_in_the_documentation_has_its_test() {
-    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-    let read = |path: &str| std::fs::read_to_string(format!("{root}/{path}")).unwrap();
+    let read = |path: &str| std::fs::read_to_string(crate::support::repository().join(path)).unwrap();
     let sources = ["attacks", "clocks", "faults", "faults_cluster", "membership"]
         .map(|name| read(&format!("core/tests/it/{name}.rs")))
         .concat();

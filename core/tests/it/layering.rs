@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
 
 /// A module, and the modules that it may know. All modules below `time`, `storage` and `id` in this list may know these
 /// three.
@@ -259,7 +258,7 @@ fn data_types() -> BTreeSet<String> {
 }
 
 fn sources() -> Vec<Source> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src");
+    let root = crate::support::repository().join("core/src");
     let mut sources = Vec::new();
     let mut folders = vec![root.clone()];
     while let Some(folder) = folders.pop() {

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Sends the requests of CLIENTS.md, and those of the file `cases` here, to the node and compares the answers.
 
-    checks/clients/run.py            compares; the status is 1 when page and binary differ
-    checks/clients/run.py --write    writes the answers of the binary into page and file
+    testing/checks/clients/run.py            compares; the status is 1 when page and binary differ
+    testing/checks/clients/run.py --write    writes the answers of the binary into page and file
 
 RUMORMILL names another binary than target/debug/rumormill.
 
@@ -17,9 +17,9 @@ import re
 import subprocess
 import sys
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 PAGE = ROOT / "CLIENTS.md"
-CASES = ROOT / "checks/clients/cases"
+CASES = ROOT / "testing/checks/clients/cases"
 BINARY = os.environ.get("RUMORMILL") or ROOT / "target/debug/rumormill"
 INIT = '{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}'
 BLOCK = re.compile(r"```client\n(.*?)```", re.S)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares options and defaults on the pages with what the programs say in their `--help`. It takes a second.
 
-    checks/defaults/run.py      the status is 1 when a page and a program differ
+    testing/checks/defaults/run.py      the status is 1 when a page and a program differ
 
 PROGRAMS names another folder than target/debug. A default stands on a page in one of these forms:
 
@@ -17,7 +17,7 @@ import re
 import subprocess
 import sys
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 PROGRAMS = pathlib.Path(os.environ.get("PROGRAMS") or ROOT / "target/debug")
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")]
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "s": 1000}

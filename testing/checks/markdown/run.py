@@ -2,9 +2,9 @@
 """Checks every page: no line is longer than 100 columns, and every link inside the repository has a target. Pages that sources name
 have to exist too.
 
-    checks/markdown/run.py [PAGE…]          the status is 1 when something is wrong
-    checks/markdown/run.py --fix [PAGE…]    breaks the lines of paragraphs, list items and quotes anew
-    checks/markdown/run.py --test           tries the rules on samples
+    testing/checks/markdown/run.py [PAGE…]          the status is 1 when something is wrong
+    testing/checks/markdown/run.py --fix [PAGE…]    breaks the lines of paragraphs, list items and quotes anew
+    testing/checks/markdown/run.py --test           tries the rules on samples
 
 Tables, code, definitions of links, headings and comments are not changed, and may be longer. A piece of code in the text
 and the target of a link are never broken, so each of them may be longer than a line. Words are not changed.
@@ -15,7 +15,7 @@ import re
 import subprocess
 import sys
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 WIDTH = 100
 
 FENCE = re.compile(r"\s*(```|~~~)")
@@ -236,7 +236,7 @@ def main():
         wrong += [f"{name}:{number}: longer than {WIDTH} columns" for number in too_long(lines)]
         wrong += [f"{name}: there is no {target}" for target in dead_links(page)]
     if wrong:
-        sys.exit("\n".join([*wrong, "checks/markdown/run.py --fix breaks long lines anew"]))
+        sys.exit("\n".join([*wrong, "testing/checks/markdown/run.py --fix breaks long lines anew"]))
     print(f"{len(chosen)} pages: lines of at most {WIDTH} columns, links with targets")
 
 

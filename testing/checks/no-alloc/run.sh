@@ -3,7 +3,7 @@
 # small C program, runs two nodes in it, and prints the sizes. It fails if any of this does not work. It needs cargo,
 # cc, nm and size.
 #
-#   checks/no-alloc/run.sh [REQUESTS] [further arguments for cargo]
+#   testing/checks/no-alloc/run.sh [REQUESTS] [further arguments for cargo]
 #
 # `run.sh 1000 --features sabotage` shows that the check can fail.
 set -euo pipefail

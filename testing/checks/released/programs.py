@@ -8,7 +8,7 @@ from pathlib import Path
 from nodes import PATIENCE_S, Failed
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
+ROOT = HERE.parents[2]
 KEPT = ROOT / "target/released"
 NODES = ["rumormill", "rumormill-net"]
 ENVIRONMENT = {

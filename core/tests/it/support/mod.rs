@@ -6,11 +6,18 @@ pub(crate) mod one;
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
+use std::path::Path;
 
 use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Config, Member, Options};
 use rumormill_sim::{Cluster, Delay, Delivery, Links, Seat, State};
+
+/// The root of the repository. Both `core` and `testing/unoptimized` build these tests, from different depths.
+pub(crate) fn repository() -> &'static Path {
+    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    folders.find(|folder| folder.join("core/src").is_dir()).expect("the tests run inside the repository")
+}
 
 /// The limits of a simulated node. They are small, so that thousands of nodes fit into memory.
 pub(crate) fn limits(nodes: usize) -> Limits {

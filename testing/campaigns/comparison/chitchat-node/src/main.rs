@@ -1,4 +1,4 @@
-//! A node of [chitchat](https://github.com/quickwit-oss/chitchat) with as much of the interface of `rumormill-net` as `campaigns/scale`
+//! A node of [chitchat](https://github.com/quickwit-oss/chitchat) with as much of the interface of `rumormill-net` as `testing/campaigns/service/scale`
 //! uses. So both are measured by the same script, in the same run.
 //!
 //! A value is a key of the node that was asked. Nothing else is added to chitchat: who reads one value has to look at the keys of all nodes.

@@ -1,6 +1,6 @@
 //! What a read costs in eight threads while another node writes 1,000 values per second, and how long the slowest one takes. Twenty seconds.
 //!
-//!     cargo run --release --manifest-path campaigns/beside/Cargo.toml --bin reads
+//!     cargo run --release --manifest-path testing/campaigns/comparison/beside/Cargo.toml --bin reads
 //!
 //! Each thread reads in turn: nothing, an entry of a `RwLock<HashMap>` which gets as many writes, and the same entry of a `Map`. The line for
 //! nothing shows what the clock costs, and how long the machine takes a thread its processor away.
