@@ -1,6 +1,6 @@
 //! The header of a message between nodes, as values: `wire` reads and writes it, `gossip` says and learns it.
 //!
-//! This module knows no bytes and no state. Fields have the names that they have on the wire; WIRE.md specifies them.
+//! This module knows no bytes and no state. Fields have the names that they have on the wire; docs/wire.md specifies them.
 
 use crate::causality::Sum;
 use crate::id::NodeIndex;

@@ -2,7 +2,7 @@
 //!
 //! `tag | shape | arguments`. The shape has the number of arguments in its two highest bits, and two bits for the kind of
 //! each argument, the lowest ones for the first. Integers are varints (LEB128), signed ones in zigzag order; a string is its
-//! length and its bytes. `WIRE.md` specifies this form together with the records that hold it.
+//! length and its bytes. `docs/records.md` specifies this form together with the records that hold it.
 
 use super::{Arg, Entry, Tag};
 

@@ -1,4 +1,4 @@
-//! The form of the records in which a node keeps its state on a disk, as `WIRE.md` specifies it.
+//! The form of the records in which a node keeps its state on a disk, as `docs/records.md` specifies it.
 //!
 //! A batch is a sequence of records, and a log is a sequence of batches. This module knows bytes and names, and neither what a
 //! node has nor what its disk lacks.

@@ -1,7 +1,7 @@
 //! The entries in a message between nodes. A chunk covers a range of the dots of one row without gaps.
 //!
 //! `["n1@7", 4, 10, "a", [2], ["w", "k", "v", 1700000000000001], ["p", 12]]` covers dots 5 to 10 of row `n1@7`: two
-//! values of the set, two dots that newer ones superseded, one write, and one cell of the counter. See `WIRE.md`.
+//! values of the set, two dots that newer ones superseded, one write, and one cell of the counter. See `docs/wire.md`.
 
 use super::fast::Kept;
 use super::json::{Scanner, Str, Token};

@@ -1,4 +1,4 @@
-//! The message between nodes, as `WIRE.md` specifies it: its lists as iterators, how all of it is written, and how long it can be.
+//! The message between nodes, as `docs/wire.md` specifies it: its lists as iterators, how all of it is written, and how long it can be.
 //!
 //! This module owns every text and every size of that message. It knows neither members nor rows, nor what a peer
 //! lacks: names of rows are text here, and the caller decides what goes into a list.

@@ -3,7 +3,7 @@
 //! A line is scanned once, strictly, by a scanner that neither recurses nor copies ([`json`]). The result is a
 //! [`Message`]: the envelope and the fields of the body by name, still borrowed from the line. Lines of a kind look
 //! alike, so the [`Predictor`] tries the layout of an earlier line before the scanner. The predictor, and all other
-//! code that only saves time, is in the folder `fast`; a build without the feature `fast` leaves it out. `WIRE.md`
+//! code that only saves time, is in the folder `fast`; a build without the feature `fast` leaves it out. `docs/wire.md`
 //! specifies the messages between nodes.
 
 mod body;

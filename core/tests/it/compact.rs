@@ -228,15 +228,15 @@ impl Calm {
     }
 }
 
-/// A block of `WIRE.md`.
+/// A block of `docs/wire.md`.
 fn assert_golden(name: &str, messages: &[(usize, usize, Vec<u8>)]) {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!(" {byte:02x}")).collect::<String>();
     let line =
         |(from, to, message): &(usize, usize, Vec<u8>)| format!("n{} to n{}:{}\n", from + 1, to + 1, hex(message));
     let written: String = messages.iter().map(line).collect();
-    let document = include_str!("../../../WIRE.md");
+    let document = include_str!("../../../docs/wire.md");
     let block = document.split(&format!("```golden {name}\n")).nth(1).and_then(|rest| rest.split("```").next());
-    assert!(block == Some(&written), "WIRE.md, golden {name}, should be:\n{written}");
+    assert!(block == Some(&written), "docs/wire.md, golden {name}, should be:\n{written}");
 }
 
 #[test]

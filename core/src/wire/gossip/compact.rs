@@ -1,4 +1,4 @@
-//! The compact form of a message between nodes, as the chapter "Compact form" of `WIRE.md` specifies it.
+//! The compact form of a message between nodes, as the chapter "Compact form" of `docs/wire.md` specifies it.
 //!
 //! It is for radios and datagrams: integers have as many bytes as they need, members are named by their ranks in the view that both
 //! nodes have, and sessions that the view names are left out. A peer that may have another view gets full names.

@@ -1,4 +1,4 @@
-//! A message between nodes as it was read. In a line, a field that is not of the form that `WIRE.md` gives counts as absent.
+//! A message between nodes as it was read. In a line, a field that is not of the form that `docs/wire.md` gives counts as absent.
 
 use super::super::chunks::{Chunks, Item, SEQ_MAX};
 use super::super::field::Scalar;
