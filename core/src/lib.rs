@@ -209,11 +209,15 @@ pub use id::{NodeIndex, Value};
 #[doc(inline)]
 pub use journal::Batch;
 #[doc(inline)]
-pub use node::{JoinError, Member, Node, Recovered, Recovery, RecoveryError, Rejected, Ticket, Undone, UpdateError};
+pub use node::{
+    JoinError, Member, Node, Receipt, Recovered, Recovery, RecoveryError, Rejected, Ticket, Undone, UpdateError,
+};
 #[doc(inline)]
 pub use output::{Sink, SinkFull, Timer, Transmit, Wakeup};
 #[doc(inline)]
 pub use replicated::{Applied, Bound, BroadcastSet, Change, Counter, Expiring, LwwMap, Membership, ReservedKey, Store};
+#[doc(inline)]
+pub use service::{Operation, OperationError, OperationErrorKind};
 #[doc(inline)]
 pub use stats::{Skipped, Standing, Stats};
 #[doc(inline)]

@@ -5,7 +5,7 @@
 //! deletes nothing newer, so no late deletion harms a key that was renewed.
 
 use super::Engine;
-use crate::id::{NodeIndex, Value};
+use crate::id::{NodeIndex, Value, json_len};
 use crate::replicated::{Change, Expiring, LwwMap, Made, Product, Refused, Replica};
 use crate::storage::{Buf, Limits, Scratch as _, Storage, Text};
 use crate::time::{Instant, Now};
@@ -114,11 +114,9 @@ impl<S: Product> Engine<S> {
         now: Instant,
     ) -> Result<(Option<Made>, u64), Refused> {
         room.clear();
-        let written = if (Expiring { value, ttl_s }).write(room) {
-            self.replica.write(key, Value::Text(room.as_str()))
-        } else {
-            Err(Refused::Unreadable)
-        };
+        // Peers apply their string limit to the stored value, which includes the TTL prefix.
+        let fits = Expiring { value, ttl_s }.write(room) && json_len(room.as_str()) <= self.limits.text_bytes;
+        let written = if fits { self.replica.write(key, Value::Text(room.as_str())) } else { Err(Refused::Unreadable) };
         if let Ok((Some(made), _)) = written {
             self.made(made, None, now);
             self.note_expiring(now);

@@ -33,7 +33,7 @@ use rand_xorshift::XorShiftRng;
 use crate::causality::{Arg, HybridClock, Tag};
 use crate::config::{Config, Options};
 use crate::gossip::{DotRange, Gossip, Rule};
-use crate::id::{NodeIndex, hash_bytes, mix2};
+use crate::id::{NodeIndex, Value, hash_bytes, mix2};
 use crate::journal::Journal;
 use crate::output::Wakeup;
 use crate::rare::{Rare, reached};
@@ -193,6 +193,19 @@ impl<S: Product> Engine<S> {
             self.made(made, None, now);
         }
         Ok(made)
+    }
+
+    /// Writes a key, or deletes it if `value` is `None`. Returns the timestamp in microseconds.
+    #[inline]
+    pub(crate) fn write_key(&mut self, key: Value<'_>, value: Option<Value<'_>>, now: Instant) -> Result<u64, Refused> {
+        let (made, stamp_us) = match value {
+            Some(value) => self.replica.write(key, value)?,
+            None => self.replica.delete(key)?,
+        };
+        if let Some(made) = made {
+            self.made(made, None, now);
+        }
+        Ok(stamp_us)
     }
 
     /// A local change was made. If it was only staged, gossip and events learn of it when it is durable. `source`: the peer that asked for it,

@@ -75,7 +75,13 @@ impl<S: Product> Engine<S> {
             let row = *self.replica.causality.rows.get(RowId(at as u32));
             let Some(key) = self.key_of(named, &row) else { continue };
             let key = Value::Text(&key);
-            if let Some((_, _, stamp_us)) = self.find_written(key).and_then(|at| self.replica.store.map.slot(at)) {
+            let seen = if self.replica.own_row() == Some(RowId(at as u32)) {
+                // This node's own write may still be waiting for the disk.
+                self.replica.latest_with_staged(key)
+            } else {
+                self.find_written(key).and_then(|at| self.replica.store.map.slot(at)).map(|slot| (slot.1, slot.2))
+            };
+            if let Some((Some(_), stamp_us)) = seen {
                 last = self.delete_seen(key, stamp_us, now)?.or(last);
             }
         }
@@ -94,8 +100,12 @@ impl<S: Product> Engine<S> {
         now: Instant,
     ) -> Result<Option<Made>, Refused> {
         let mut last = None;
-        for at in 0..self.replica.store.map.slots() {
-            let Some((Value::Text(key), Some(_), stamp_us)) = self.replica.store.map.slot(at) else { continue };
+        let (mut slots, mut staged) = (0..self.replica.store.map.slots(), self.replica.staged_cursor());
+        loop {
+            // First the stored elements, then those that this node added and that still wait for the disk.
+            let stored = slots.find_map(|at| self.replica.store.map.slot(at));
+            let Some(found) = stored.or_else(|| self.replica.next_staged_key(&mut staged)) else { return Ok(last) };
+            let (Value::Text(key), Some(_), stamp_us) = found else { continue };
             let Some(ReservedKey::Element { set: found, .. }) = ReservedKey::of(Value::Text(key)) else { continue };
             room.clear();
             if found != set || !key.chars().all(|char| room.push(char)) {
@@ -103,7 +113,6 @@ impl<S: Product> Engine<S> {
             }
             last = self.delete_seen(Value::Text(room.as_str()), stamp_us, now)?.or(last);
         }
-        Ok(last)
     }
 
     /// The elements of a set, each once, in no particular order. O(keys + elements · rows).

@@ -90,9 +90,14 @@ impl<S: Product> Engine<S> {
 
     /// Takes changes or not, for as long as the disk or `other` is full.
     pub(crate) fn close_if_full(&mut self, other: impl FnOnce() -> Option<Bound>) {
-        let Some(journal) = self.journal.as_deref() else { return };
-        let full = journal.is_full().then_some(Bound::Disk(&NO_ROOM));
-        self.replica.close_to_changes(full.or_else(other));
+        if self.journal.is_some() {
+            self.replica.close_to_changes(self.full_disk().or_else(other));
+        }
+    }
+
+    /// The error for clients while the disk is full.
+    pub(crate) fn full_disk(&self) -> Option<Bound> {
+        self.journal.as_deref().is_some_and(Journal::is_full).then_some(Bound::Disk(&NO_ROOM))
     }
 
     /// Whether the disk knows of this process.

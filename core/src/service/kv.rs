@@ -2,6 +2,7 @@
 
 use super::answer::{Source, fields};
 use super::basic::pairs;
+use super::operation::{Operation, execute};
 use super::payload::{PayloadSink, write_token};
 use super::{Answered, Application, Context, Problem, Service, Strings, value};
 use crate::causality::HybridClock;
@@ -75,23 +76,21 @@ pub(super) fn write<S: Application>(message: &Message<'_>, cx: &mut Context<'_, 
 fn write_with<S: Application>(
     message: &Message<'_>,
     cx: &mut Context<'_, S>,
-    [for_key, for_value, ..]: &mut Strings<S>,
+    [for_key, for_value, room]: &mut Strings<S>,
 ) -> Answered {
     let (key, new) = (message.scalar(Key::Key)?, message.scalar(Key::Value)?);
     let key = value(&key, Key::Key, &cx.engine.limits, for_key)?;
     let new = value(&new, Key::Value, &cx.engine.limits, for_value)?;
-    let (made, stamp_us) = cx.engine.replica.write(key, new).map_err(|refused| cx.problem(refused, Key::Value))?;
-    cx.made(Ok(made), Key::Value)?;
-    Ok(Answer::Written { stamp_us }.into())
+    let done = execute(cx.engine, Operation::Put { key, value: new, ttl_s: None }, room, cx.now.at);
+    Ok(Answer::Written { stamp_us: done.map_err(|error| error.problem)?.stamp_us }.into())
 }
 
 pub(super) fn delete<S: Application>(message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
-    cx.with_scratch(|cx, [for_key, ..]| {
+    cx.with_scratch(|cx, [for_key, room, ..]| {
         let key = message.scalar(Key::Key)?;
         let key = value(&key, Key::Key, &cx.engine.limits, for_key)?;
-        let (made, stamp_us) = cx.engine.replica.delete(key).map_err(|refused| cx.problem(refused, Key::Key))?;
-        cx.made(Ok(made), Key::Key)?;
-        Ok(Answer::Deleted { stamp_us }.into())
+        let done = execute(cx.engine, Operation::Delete { key }, room, cx.now.at);
+        Ok(Answer::Deleted { stamp_us: done.map_err(|error| error.problem)?.stamp_us }.into())
     })
 }
 

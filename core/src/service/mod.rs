@@ -13,6 +13,7 @@ mod kv;
 #[cfg(feature = "serde")]
 mod members;
 mod named;
+pub(crate) mod operation;
 mod own;
 mod payload;
 mod problem;
@@ -37,6 +38,7 @@ pub(crate) use answer::Source;
 pub use bench::{Bench, WRITES_KEPT};
 pub use cluster::init;
 pub use kv::TXN_OPS_MAX;
+pub use operation::{Operation, OperationError, OperationErrorKind};
 pub use problem::Problem;
 pub use queue::ReplyQueue;
 pub use reply::{Answer, Head, JsonId, Reply};
@@ -268,7 +270,7 @@ fn value<'s>(
     let value = scalar.value(scratch).ok_or(BadField { key, why: too_long(limits) })?;
     // Only the store has reserved keys.
     if matches!(key, Key::Key | Key::Value | Key::Entries | Key::Txn) && is_reserved(value) {
-        return Err(BadField { key, why: Why::Not("without U+FDD0 at the beginning, which is reserved") });
+        return Err(BadField { key, why: operation::RESERVED });
     }
     within_bounds(value, limits).map_err(|why| BadField { key, why })
 }

@@ -13,6 +13,7 @@ mod disk_schedules;
 mod driver;
 mod ends;
 mod events;
+mod execute;
 mod faults;
 mod faults_cluster;
 mod floors;

@@ -1,0 +1,129 @@
+//! Client requests as typed calls, for drivers that have their own protocol.
+//!
+//! These calls validate, fail and count in [`Stats`](crate::Stats) exactly like the corresponding request lines.
+
+use super::disk::OLDER_DATA;
+use super::{Member, Ticket, Undone};
+use crate::id::{Value, is_fit};
+use crate::replicated::Refused;
+use crate::service::operation::{self, Executed};
+use crate::service::{Application, Operation, OperationError, OperationErrorKind};
+use crate::storage::Scratch as _;
+use crate::time::Now;
+use crate::wire::Key;
+
+/// The result of a write. Pass it to [`Member::is_committed`] and [`Member::copies_of`] to track the write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Receipt {
+    /// The timestamp of a put or delete in microseconds; 0 for other operations.
+    pub stamp_us: u64,
+    /// The counter's total after an addition; 0 for other operations.
+    pub counter: i128,
+    /// This node's epoch at the time of the write. Sequence numbers restart with each epoch.
+    pub epoch: u64,
+    /// The sequence number of this node's latest change at the time of the write.
+    pub seq: u64,
+    /// `None` if nothing was waiting for the disk.
+    ticket: Option<Ticket>,
+}
+
+impl<S: Application> Member<S> {
+    /// Applies a client's write. Writes take effect in call order, also while earlier ones wait for the disk.
+    ///
+    /// # Errors
+    /// The operation was rejected. With a disk nothing changed. Without one, a counter or set may be partly deleted.
+    pub fn execute(&mut self, now: Now, operation: Operation<'_>) -> Result<Receipt, OperationError> {
+        self.client_write(now, |member| {
+            let mut lent = member.engine.scratch.lend();
+            let [room, ..] = lent.as_mut();
+            let done = operation::execute(&mut member.engine, operation, room, now.at);
+            member.engine.scratch.give_back(lent);
+            done
+        })
+    }
+
+    /// Like [`Member::expel`], with the receipt and errors of [`Member::execute`]. Does nothing if `id` cannot be the
+    /// id of another member.
+    ///
+    /// # Errors
+    /// A table is full, or this node itself is no longer a member.
+    pub fn execute_removal(&mut self, now: Now, id: &str) -> Result<Receipt, OperationError> {
+        self.client_write(now, |member| {
+            if S::MEMBERS_CHANGE && is_fit(id, member.engine.limits.id_bytes) && id != member.id(member.me()) {
+                let removed: Result<(), Refused> = member.engine.change_member(id, false, now.at);
+                removed.map_err(|refused| OperationError::refused(refused, "node_id", &member.engine))?;
+            }
+            Ok(Executed::default())
+        })
+    }
+
+    /// Reads a key for a client. Unlike a read through [`Member::store`], it takes part in stale-read tracking.
+    ///
+    /// # Errors
+    /// The key does not exist, is too long, or is reserved.
+    pub fn read_key(&mut self, now: Now, key: Value<'_>) -> Result<Value<'_>, OperationError> {
+        self.begin_request(now);
+        let found = operation::check_plain(key, Key::Key, &self.engine.limits).map(|()| self.engine.read(key));
+        let map = &self.engine.replica.store.map;
+        let value = found.and_then(|at| at.and_then(|at| map.shown(at)).ok_or(OperationError::NOT_FOUND));
+        self.engine.stats.errors_sent += u64::from(value.is_err());
+        value.map(|(_, value, _)| value)
+    }
+
+    /// Whether a write is durable and visible. Ask after every input, as for [`Member::is_durable`].
+    ///
+    /// # Errors
+    /// The write was rolled back: the disk is full, or the node started a new epoch.
+    pub fn is_committed(&self, receipt: &Receipt) -> Result<bool, OperationError> {
+        receipt.ticket.map_or(Ok(true), |ticket| self.is_durable(ticket)).map_err(|Undone| {
+            let rolled_back = OperationError { kind: OperationErrorKind::RolledBack, problem: OLDER_DATA };
+            self.engine.full_disk().map_or(rolled_back, OperationError::full)
+        })
+    }
+
+    /// How many members are known to store a committed write, including this node. O(members).
+    #[must_use]
+    pub fn copies_of(&mut self, receipt: &Receipt) -> usize {
+        if receipt.epoch == self.epoch() {
+            return self.copies(receipt.seq);
+        }
+        // Acknowledgements are tracked for the current epoch only. A peer with an identical state has the write too.
+        1 + self.engine.peers_that_agree() as usize
+    }
+
+    fn epoch(&self) -> u64 {
+        let replica = &self.engine.replica;
+        replica.own_row().map_or(0, |row| replica.causality.rows.get(row).epoch)
+    }
+
+    fn begin_request(&mut self, now: Now) {
+        self.engine.stats.lines += 1;
+        self.engine.replica.causality.clock.set_wall(now.wall_us);
+        self.engine.start_if_first(now);
+    }
+
+    fn client_write(
+        &mut self,
+        now: Now,
+        write: impl FnOnce(&mut Self) -> Result<Executed, OperationError>,
+    ) -> Result<Receipt, OperationError> {
+        self.begin_request(now);
+        self.engine.close_if_full(|| None);
+        let mark = self.engine.replica.staged_mark();
+        let receipt = write(self).map(|Executed { stamp_us, counter }| {
+            let ticket = (self.engine.replica.staged() > 0).then(|| self.ticket());
+            Receipt { stamp_us, counter, epoch: self.epoch(), seq: self.latest_change(), ticket }
+        });
+        if let Err(error) = &receipt {
+            // An operation with several changes may have staged some of them before it failed.
+            self.engine.replica.unstage(mark);
+            self.engine.stats.errors_sent += 1;
+            if let OperationErrorKind::Full(bound) = error.kind {
+                self.engine.full_tables.note(bound);
+            }
+        }
+        self.run_due(now);
+        receipt
+    }
+}
