@@ -37,13 +37,13 @@ def check_processes(ours, theirs, strategy, workload):
 
 
 def check_services(ours, theirs, strategy):
-    """Three services, of which two are released ones. Clients write to all of them. One is upgraded."""
-    # Each version is joined by the other one.
-    programs = [ours, theirs, theirs] if strategy == "rumor" else [theirs, ours, theirs]
+    """Three services, of which two are released ones. Clients write to all of them. Both are upgraded in turn."""
+    # A released node founds the cluster: a cluster of only new nodes may switch to a level that released ones cannot join.
+    programs = [theirs, ours, theirs]
     try:
         write_and_upgrade([program / "rumormill-net" for program in programs], ours / "rumormill-net", strategy)
     except Failed as why:
-        raise Failed(f"n{programs.index(ours) + 1} is of this checkout, the others are released nodes\n{why}") from None
+        raise Failed(f"n2 is of this checkout, the others start as released nodes\n{why}") from None
 
 
 def write_and_upgrade(programs, new, strategy):
@@ -56,7 +56,8 @@ def write_and_upgrade(programs, new, strategy):
             options = ["--strategy", strategy, *targets]
             return stack.enter_context(Service(program, folder, name, addresses[name], options))
 
-        nodes = [start("n1", programs[0]), start("n2", programs[1], "n1"), start("n3", programs[2], "n1")]
+        # Each version is joined by the other one.
+        nodes = [start("n1", programs[0]), start("n2", programs[1], "n1"), start("n3", programs[2], "n2")]
         held = Contents()
         for node in nodes:
             held.write(node)
@@ -72,11 +73,17 @@ def write_and_upgrade(programs, new, strategy):
         held.write(nodes[2], "after the upgrade")
         nodes[:2] = start("n1", programs[0]), start("n2", programs[1])
         held.wait_for(nodes, "after all were killed, and n3 started first and with this version")
+        nodes[0].kill()
+        nodes[0] = start("n1", new)
+        for node in nodes:
+            held.write(node, "after the last upgrade")
+            held.wait_for(nodes, "after all nodes were upgraded")
 
 
-def check_named(ours, theirs, released, strategy):
+def check_named(ours, theirs, released, strategy, knows_names):
     """Five services, of which the first are released ones, so a released one may be the relay. Counters and sets by name, and keys that expire,
-    work at the new ones; the released ones hold all of it. In the end a new one is replaced by a released one."""
+    work at the new ones; the released ones hold all of it. In the end a new one is replaced by a released one.
+    A release that `knows_names` serves named counters and sets; an older one shows their reserved keys."""
     with ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="released-"))
         names = [f"n{at}" for at in range(1, 6)]
@@ -100,7 +107,7 @@ def check_named(ours, theirs, released, strategy):
                 if (reply := node.ask(body))["type"] != body["type"] + "_ok":
                     raise node.failed(f"answers {reply} to {body}")
         total, cells = len(new) * (len(new) + 1) // 2 + 10 * len(new), 3 * len(new)
-        shown = [cells] * released + [0] * len(new)
+        shown = [0 if knows_names else cells] * released + [0] * len(new)
         agree(nodes, lambda node: len(raw(node)) == shown[nodes.index(node)], "the keys of counters and sets")
         # Whoever adds while another one removes wins, so first all have to know of it.
         agree(nodes, is_settled, "that all agree")
@@ -108,7 +115,7 @@ def check_named(ours, theirs, released, strategy):
         cells -= len(new)
 
         def shows_all(node):
-            if node in nodes[:released]:
+            if node in nodes[:released] and not knows_names:
                 counted = sum(value for key, value in raw(node).items() if key.startswith("\ufdd0cjobs\ufdd0"))
                 return counted == total and len(raw(node)) == cells
             days = node.ask({"type": "set_read", "set": "days"}).get("value", [])
@@ -119,7 +126,7 @@ def check_named(ours, theirs, released, strategy):
         agree(nodes, lambda node: not any("here" in key for key in store(node)), "no key whose time is over")
         nodes[-1].kill()
         nodes[-1] = start(names[-1], theirs)
-        released, new = 5, new[:-1]
+        released = 5
         agree(nodes[-1:], shows_all, "all of it, with a released version and the data of the new one")
         agree(nodes, is_settled, "that all agree, so that it is silent")
 

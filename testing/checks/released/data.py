@@ -25,13 +25,22 @@ PROCESSES = {
     "long": ([], ["n1"]),
     "members": ([], ["n1"]),
     "twice": ([], ["n1", "n2"]),
+    "named": ([], ["n1"]),
 }
+# A service archives departed instances in batches of 64.
+INSTANCES = 66
+ARCHIVING = ["--forget-after", "60"]
+KEY_NOT_FOUND = 20
 # What a new record asks, and the fields of the reply that have to stay. Older records have their own questions.
 QUESTIONS = [
     ({"type": "digest_sync", "remote_digest": "0", "remote_messages": None}, ["local_messages"]),
     ({"type": "gossip_status"}, ["local_value"]),
     *(({"type": "kv_read", "key": key}, ["value", "ts", "code"]) for key in ["lamp", 7, "gone", "old", 0, 49]),
     ({"type": "members"}, ["members"]),
+    *(({"type": "kv_read", "key": key}, ["value", "code"]) for key in ["lease", "brief", "large"]),
+    *(({"type": "kv_read", "key": f"of/i{number}"}, ["value", "ts", "code"]) for number in [0, 1, 2, INSTANCES - 1]),
+    *(({"type": "counter_read", "counter": name}, ["value", "code"]) for name in ["jobs", "reset", "starts"]),
+    ({"type": "set_read", "set": "days"}, ["value", "code"]),
 ]
 
 
@@ -46,6 +55,8 @@ def write(folder, programs):
                     do(node, type="gossip_sync", messages=list(range(first, first + 500)))
                 for number in range(2_000):
                     do(node, type="write", key=number % 50, value=number)
+            if name == "named":
+                fill_named(node)
             if name == "members":
                 do(node, type="join", node_id="n9")
                 do(node, type="join", node_id="n8")
@@ -68,6 +79,45 @@ def write(folder, programs):
                     raise one.failed("and n2 have not noted each other's addresses")
                 time.sleep(0.05)
     record(folder / "service", {"program": "rumormill-net", "options": [], "members": ["n1", "n2"]}, programs)
+    write_archive(folder / "archive", programs)
+
+
+def write_archive(folder: Path, programs: Path) -> None:
+    """Writes the directory of a service with an archive of departed instances, named data and a 60 kB value."""
+    program, address = programs / "rumormill-net", f"127.0.0.1:{free_ports(1)[0]}"
+    with Service(program, folder, "n1", address, ARCHIVING) as node, tempfile.TemporaryDirectory() as disks:
+        fill(node)
+        for number in range(INSTANCES):
+            options = [*ARCHIVING, f"--join=n1@{address}"]
+            with Service(program, disks, f"i{number}", f"127.0.0.1:{free_ports(1)[0]}", options) as instance:
+                do(instance, type="write", key=f"of/i{number}", value=number)
+                do(instance, type="counter_add", counter="starts", delta=1)
+                wait_for(node, {"type": "counter_read", "counter": "starts"}, {"value": number + 1})
+                do(instance, type="leave")
+                wait_for(node, {"type": "members"}, {"members": ["n1"]})
+        end = time.monotonic() + PATIENCE_S
+        while b"~archive" not in (folder / "n1/records").read_bytes():
+            if time.monotonic() > end:
+                raise node.failed("has made no archive")
+            time.sleep(0.05)
+        # These two keys are in the archive by now.
+        do(node, type="kv_delete", key="of/i1")
+        do(node, type="write", key="of/i2", value="overwritten")
+        do(node, type="write", key="large", value="".join(f"{number:05} " for number in range(10_000)))
+        fill_named(node)
+    record(folder, {"program": "rumormill-net", "options": ARCHIVING, "members": ["n1"]}, programs)
+
+
+def fill_named(node: Process | Service) -> None:
+    """Writes named counters, a named set and keys with a ttl. `brief` expires only after the next start."""
+    for counter, delta in [("jobs", 50), ("jobs", -8), ("reset", 5)]:
+        do(node, type="counter_add", counter=counter, delta=delta)
+    do(node, type="counter_delete", counter="reset")
+    for element in ["monday", 2, "gone"]:
+        do(node, type="set_add", set="days", element=element)
+    do(node, type="set_remove", set="days", element="gone")
+    do(node, type="kv_write", key="lease", value="held", ttl=30 * 365 * 86_400)
+    do(node, type="kv_write", key="brief", value="held", ttl=3)
 
 
 def fill(node):
@@ -90,6 +140,7 @@ def do(node, **body):
 def record(folder, start, programs):
     """Notes what the nodes of a cluster show after a start."""
     with started(folder, start, programs) as nodes:
+        wait_for(nodes[0], {"type": "kv_read", "key": "brief"}, {"code": KEY_NOT_FOUND})
         lines = [start]
         for question, fields in QUESTIONS:
             reply = nodes[0].ask(question)
@@ -179,6 +230,8 @@ def shown(reply, fields):
 
 def plain(value):
     """A list in order, the names of members, and the hash of what is too long for a person."""
+    if isinstance(value, str) and len(value) >= 1_000:
+        return f"{len(value)} characters, {hashlib.sha256(value.encode()).hexdigest()}"
     if not isinstance(value, list | dict):
         return value
     ordered = sorted(value, key=json.dumps)

@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 
 from nodes import PATIENCE_S, Failed
@@ -20,8 +21,6 @@ ENVIRONMENT = {
     "CARGO_PROFILE_DEV_DEBUG": "0",
     "CARGO_PROFILE_DEV_OPT_LEVEL": "0",
 }
-# Version 0.1.0 has a level of its own for this crate.
-FASTER = ["--config", "profile.dev.package.rumormill-core.opt-level=0"]
 
 
 def versions():
@@ -56,7 +55,10 @@ def of_release(version):
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
     # With the present time: cargo would take files that are older than its last build for built.
     subprocess.run(["tar", "--extract", "--touch"], cwd=tree, input=archive, check=True)
-    build = ["cargo", "build", "--quiet", "--locked", "--manifest-path", "net-runner/Cargo.toml", *FASTER]
+    # Without their own profiles, the releases build unoptimized and share the builds of their dependencies.
+    manifest = tree / "Cargo.toml"
+    manifest.write_text(manifest.read_text().partition("\n[profile.")[0])
+    build = ["cargo", "build", "--quiet", "--locked", "--manifest-path", "net-runner/Cargo.toml"]
     if subprocess.run([*build, *packages(NODES)], cwd=tree, env=ENVIRONMENT).returncode != 0:
         raise Failed(f"commit {commit} does not build")
     for name in NODES:
@@ -76,9 +78,27 @@ def output_of_api(version):
     # The versions of other crates are those of the checkout, which are there already.
     shutil.copyfile(ROOT / "Cargo.lock", package / "Cargo.lock")
     built = subprocess.run(["cargo", "build", "--quiet"], cwd=package, env=ENVIRONMENT)
+    return output(built, KEPT / "build/debug/released-api")
+
+
+def output_of_library(version: str) -> str:
+    """What the program against `rumormill-cluster` of a released version prints with the crates of this checkout."""
+    name = f"released-library-{version.replace('.', '-')}"
+    # `--workspace` selects the same features as `cargo test`, so only the program itself is compiled.
+    built = subprocess.run(["cargo", "build", "--quiet", "--workspace", "--example", name], cwd=ROOT)
+    return output(built, ROOT / "target/debug/examples" / name)
+
+
+def frozen(version: str) -> dict[str, Callable[[str], str]]:
+    """The folders of the version's frozen programs, each with the function that builds and runs the program."""
+    kinds = {"api": output_of_api, "library": output_of_library}
+    return {kind: run for kind, run in kinds.items() if (HERE / version / kind).exists()}
+
+
+def output(built: subprocess.CompletedProcess[bytes], program: Path) -> str:
     if built.returncode != 0:
         raise Failed("it does not compile any more. The errors above name what has changed in the API")
-    done = subprocess.run([KEPT / "build/debug/released-api"], capture_output=True, text=True, timeout=PATIENCE_S * 2)
+    done = subprocess.run([program], capture_output=True, text=True, timeout=PATIENCE_S * 2)
     if done.returncode != 0:
         raise Failed(f"it ends with the status {done.returncode}\n{done.stderr}")
     return done.stdout
