@@ -7,7 +7,7 @@
 # difference divided by 100,000 leaves start and end out. Without a COMMAND, rumormill and the two Rust baselines run.
 # Gossip runs on a tenth of the lines. The gossip stream has the form of foreign nodes unless the command's program is
 # called rumormill. A program has to be the node itself, not a script that starts it. The script needs valgrind and
-# python3.
+# python3. Build first: cargo build --release --examples --bins --features baselines
 #
 # The same binary on the same machine gives the same number up to a few parts in 10,000. (The standard HashSet hashes
 # with a random key, and timers depend on the time.) Instructions of the kernel are not counted, so a node that makes a

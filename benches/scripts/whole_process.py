@@ -26,7 +26,7 @@ ratio is marked with a star. `wc -l` is no node; it shows how little a line can 
 
 Examples:
 
-  cargo build --release --workspace --examples --bins
+  cargo build --release --examples --bins --features baselines
   benches/scripts/whole_process.py
   benches/scripts/whole_process.py --stream bulk --nodes old=/some/where/rumormill --nodes \\
       rumormill='target/release/rumormill --workload broadcast'
@@ -389,7 +389,7 @@ def main():
     if absent:
         sys.exit(
             f"no such program for: {', '.join(absent)}\n"
-            "Build first (cargo build --release --workspace --examples --bins), "
+            "Build first (cargo build --release --examples --bins --features baselines), "
             "or choose with --nodes."
         )
     is_reaper = become_reaper()
