@@ -1,8 +1,7 @@
-//! What a durable record costs, beside the floor of the same disk in the same run.
+//! Measures the cost of a durable record against a baseline on the same disk.
 //!
-//! `cargo run --release -p rumormill-store --example cost -- DIR` writes to a new folder in DIR and removes it. The floor
-//! is what any durable log pays at least: append 4 KiB to a file and `fdatasync`. Both are measured in turns, so that
-//! other work on the machine meets both.
+//! `cargo run --release -p rumormill-store --example cost -- DIR` uses a temporary directory in DIR. The baseline
+//! appends 4 KiB to a file and calls `fdatasync`. The two alternate, so that background load affects both equally.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -75,7 +74,7 @@ fn measure(folder: &Path) -> Result<(), Box<dyn Error>> {
             number += 1;
             directory.append(number, &[b'x'; 50_000], 0)?;
         }
-        // The store never ends in another way than a killed process does.
+        // The store has no clean shutdown, so a drop is equivalent to a kill.
         drop(directory);
         let begin = Instant::now();
         directory = Directory::open(folder, "n1")?;

@@ -1,4 +1,4 @@
-//! A server with a disk: a member of a cluster that takes requests over TCP, and says that a change was made when the disk has it.
+//! A durable server: a cluster member that accepts requests over TCP and acknowledges changes once they are on disk.
 //!
 //! ```sh
 //! cargo build -p rumormill-store --features node --example server
@@ -12,7 +12,7 @@
 //! END
 //! ```
 //!
-//! Kill a server at any time and start it again. The members trust their network: `rumormill-net` has keys and encryption.
+//! Kill and restart a server at any time. This example trusts the network; `rumormill-net` authenticates and encrypts.
 
 use std::error::Error;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -24,11 +24,11 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Change, Config, Instant, Member, Node, Now, Transmit, Value};
 use rumormill_store::node::Disk;
 
-/// The members, sorted. Each has a port for the others, from 7301 on, and one for clients, from 7311 on.
+/// The members, sorted. Peer ports start at 7301, client ports at 7311.
 const IDS: [&str; 3] = ["ann", "bob", "cat"];
-/// The largest message between members. It fits into a datagram that no network cuts.
+/// The maximum gossip message size, small enough to avoid IP fragmentation.
 const MESSAGE_BYTES: usize = 1_400;
-/// The longest request, and how many wait for the node.
+/// The maximum request size, and the length of the node's input queue.
 const REQUEST_BYTES: u64 = 1_000;
 const WAITING: usize = 1_000;
 
@@ -36,7 +36,7 @@ type Done = Result<(), Box<dyn Error>>;
 
 enum Input {
     Datagram(Vec<u8>),
-    /// What a client asks, and where the reply goes.
+    /// A client request and its reply channel.
     Request(String, SyncSender<String>),
 }
 
@@ -66,14 +66,14 @@ fn main() -> Done {
     std::thread::spawn(move || {
         for client in clients.incoming().flatten() {
             let to = to_node.clone();
-            // A client that has gone away is nobody's mistake.
+            // A disconnected client is not an error.
             std::thread::spawn(move || drop(serve(&client, &to)));
         }
     });
     run(IDS[me], data, &socket, &inputs)
 }
 
-/// Takes one request after the other, each in a line.
+/// Serves one request per line.
 fn serve(mut client: &TcpStream, node: &SyncSender<Input>) -> Done {
     let (reply_to, reply) = sync_channel(1);
     let (mut lines, mut line) = (BufReader::new(client), String::new());
@@ -84,7 +84,7 @@ fn serve(mut client: &TcpStream, node: &SyncSender<Input>) -> Done {
     Ok(())
 }
 
-/// Runs the node, for ever.
+/// Runs the node's event loop.
 fn run(id: &str, data: &str, socket: &UdpSocket, inputs: &Receiver<Input>) -> Done {
     let began = Clock::now();
     let wall_us = || SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_micros() as u64);
@@ -93,7 +93,7 @@ fn run(id: &str, data: &str, socket: &UdpSocket, inputs: &Receiver<Input>) -> Do
     let config = Config { durable: true, seed, max_message_bytes: MESSAGE_BYTES, ..Config::default() };
     let mut node = Node::<Heap>::new(config)?;
     let mut disk = Disk::new(Some(data.into()));
-    // The disk has what this node knew when it ended.
+    // Restore the state from the previous run.
     drop(node.recover(id, IDS)?);
     disk.recover(&mut node, now)?;
 
@@ -106,7 +106,7 @@ fn run(id: &str, data: &str, socket: &UdpSocket, inputs: &Receiver<Input>) -> Do
         let member = node.member_mut().ok_or("the directory is that of another cluster")?;
         while let Some(to) = member.poll_transmit(now(), &mut out)? {
             if let Transmit::Gossip(peer) = to {
-                // What a lost datagram had is sent again.
+                // Gossip retransmits the contents of lost datagrams.
                 let _ = socket.send_to(&out, address(7301, peer.at()));
             }
             out.clear();
@@ -123,7 +123,7 @@ fn run(id: &str, data: &str, socket: &UdpSocket, inputs: &Receiver<Input>) -> Do
         let due_us = member.poll_timeout().map_or(u64::MAX, |wakeup| wakeup.at.as_micros());
         let wait_us = due_us.saturating_sub(now().at.as_micros()).min(1_000_000);
         let first = inputs.recv_timeout(Duration::from_micros(wait_us)).ok();
-        // Everything that has arrived shares one write to the disk.
+        // Group commit: all queued inputs share one disk write.
         for input in first.into_iter().chain(inputs.try_iter()).take(WAITING) {
             match input {
                 Input::Datagram(message) => {
@@ -138,7 +138,7 @@ fn run(id: &str, data: &str, socket: &UdpSocket, inputs: &Receiver<Input>) -> Do
     }
 }
 
-/// Carries out a request. Without a reply it has made a change, and the client waits until that is durable.
+/// Executes a request. Returns `None` for a change, whose reply must wait until it is durable.
 fn answer(member: &mut Member<Heap>, now: Now, request: &str) -> Option<String> {
     let words: Vec<&str> = request.split_whitespace().collect();
     match words[..] {

@@ -1,8 +1,8 @@
-//! The folder of one node: its name, its lock, and how the file of records comes to be in it.
+//! A node's directory: its name, its lock, and the creation of the log file.
 //!
-//! The folder has two files. `lock` is empty, and locked by the process that uses the folder. `records` is the log. It is
-//! made under another name and gets its own when it is complete and durable. So a file of that name that is empty or cut
-//! off has been damaged, and a folder without one has never had a record.
+//! `lock` is an empty file, locked by the process that uses the directory. `records` is the log. It is created under a
+//! temporary name and renamed once it is complete and durable. An empty or truncated `records` is therefore corrupt,
+//! and a directory without one has never stored a record.
 
 use std::fmt::{self, Display, Formatter, Write};
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -18,19 +18,19 @@ use crate::disk::Disk;
 use crate::front;
 use crate::log::{Log, Refusal};
 
-/// Why a data directory cannot be used. It was not changed.
+/// Why a data directory cannot be opened. The directory is left unchanged.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum OpenError {
     /// Another process uses the directory.
     InUse(PathBuf),
-    /// The directory belongs to another node, whose id follows.
+    /// The directory belongs to the node with this id.
     Foreign(PathBuf, String),
-    /// The directory was written by a version with another format, whose number follows.
+    /// The directory has this unsupported format version.
     Version(PathBuf, u32),
-    /// A file in the directory is not as it was written. What was found follows.
+    /// A file in the directory is corrupt, as described by the string.
     Damaged(PathBuf, String),
-    /// The system does not let this process use the directory.
+    /// An I/O error, such as missing permissions.
     Io(PathBuf, io::Error),
 }
 
@@ -55,13 +55,13 @@ impl Display for OpenError {
 
 impl std::error::Error for OpenError {}
 
-/// Why the reading of records ended before the last one.
+/// Why [`Directory::read`] stopped before the last record.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ReadError<E> {
     /// The directory cannot be read.
     Directory(OpenError),
-    /// The reader of the records refused one.
+    /// The callback returned this error.
     Refused(E),
 }
 
@@ -79,9 +79,9 @@ impl<E: fmt::Debug + Display> std::error::Error for ReadError<E> {}
 /// Why a record was not appended.
 #[derive(Debug)]
 pub enum AppendError {
-    /// The disk is full. The record was not written. The same number can be appended later.
+    /// The disk is full and the record was not written. Retry later with the same number.
     NoRoom,
-    /// Nobody knows what is on the disk. The process has to end. Every further record is refused.
+    /// The disk's content is unknown. All further appends fail, and the process must exit.
     Failed(io::Error),
 }
 
@@ -104,24 +104,24 @@ pub struct Directory {
     _lock: Lock,
 }
 
-/// The lock of a folder. It is given back by name and not by closing the file: a process that was just forked still has
-/// the file open, for a moment.
+/// A directory lock. It is released explicitly rather than by closing the file, because a freshly forked child briefly
+/// keeps the file open.
 #[derive(Debug)]
 struct Lock(File);
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // If that fails, the lock ends with the file.
+        // If unlocking fails, closing the file releases the lock.
         let _ = self.0.unlock();
     }
 }
 
 impl Directory {
-    /// Opens the folder of `node` in `parent`, and checks all that is in it. The folder is made if it is not there.
+    /// Opens and verifies the directory of `node` in `parent`, creating it if necessary.
     pub fn open(parent: &Path, node: &str) -> Result<Directory, OpenError> {
         let path = parent.join(folder_name(node));
         let cannot = |error| OpenError::Io(path.clone(), error);
-        // Only its owner can read what is in it.
+        // Only the owner may read the data.
         DirBuilder::new().recursive(true).mode(0o700).create(&path).map_err(cannot)?;
         let lock = OpenOptions::new().create(true).append(true).open(path.join("lock")).map_err(cannot)?;
         let lock = match lock.try_lock() {
@@ -135,12 +135,12 @@ impl Directory {
         }
     }
 
-    /// Where the directory is.
+    /// Returns the path of the node's directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Gives all records to `each`, in the order of their numbers. The checksum of each is checked.
+    /// Passes every live record to `each`, in order, after verifying its checksum.
     pub fn read<E>(&self, mut each: impl FnMut(u64, &[u8]) -> Result<(), E>) -> Result<(), ReadError<E>> {
         self.log.read(
             |number, bytes| each(number, bytes).map_err(ReadError::Refused),
@@ -148,13 +148,13 @@ impl Directory {
         )
     }
 
-    /// The number that the next record has to have: one more than the last, or 1.
+    /// Returns the number that the next record must have, starting at 1.
     pub fn next_number(&self) -> u64 {
         self.log.next_number()
     }
 
-    /// Appends a record, and drops the records before `forget_before`, both or neither. Both are durable when this
-    /// returns without an error. The new record is never dropped.
+    /// Atomically appends a record and drops the records before `forget_before`. Both are durable when this returns
+    /// `Ok`. The new record itself is never dropped.
     pub fn append(&mut self, number: u64, bytes: &[u8], forget_before: u64) -> Result<(), AppendError> {
         self.log.append(number, bytes, forget_before)
     }
@@ -170,21 +170,21 @@ fn refused(path: &Path, refusal: Refusal) -> OpenError {
     }
 }
 
-/// The id of a node as the name of a folder. Letters, digits, `-` and `_` stay, other bytes become `%` and two digits.
+/// Converts a node id to a directory name by percent-encoding all bytes except letters, digits, `-` and `_`.
 fn folder_name(node: &str) -> String {
     let mut name = String::with_capacity(node.len());
     for byte in node.bytes() {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_') {
             name.push(byte.into());
         } else {
-            // A string takes everything.
+            // Writing to a `String` cannot fail.
             let _ = write!(name, "%{byte:02x}");
         }
     }
     if name.is_empty() { "%".to_owned() } else { name }
 }
 
-/// Opens the log in a folder. If there is none, it is made first.
+/// Opens the log in a directory, creating it if necessary.
 fn open_log(folder: &Path, node: &str) -> Result<Log, Refusal> {
     let path = folder.join("records");
     let mut open = OpenOptions::new();
@@ -196,33 +196,33 @@ fn open_log(folder: &Path, node: &str) -> Result<Log, Refusal> {
         folder.ancestors().skip(1).try_for_each(sync_folder)?;
         fs::rename(unfinished, &path)?;
     }
-    // Also if the log was there: a process that was killed may have given it its name and not come to this line.
+    // Sync even if the log existed: an earlier process may have been killed between the rename and this sync.
     sync_folder(folder)?;
     let file = open.open(&path)?;
     drop_cache(&file)?;
     Log::open(Arc::new(file), node)
 }
 
-/// Makes the following reads show what is on the disk. After a sync that failed, the memory of the system still has what was written
-/// last, and takes it for saved.
+/// Makes later reads come from the disk. After a failed sync, the page cache still has the lost writes and considers
+/// them clean.
 fn drop_cache(file: &File) -> io::Result<()> {
     file.sync_all()?;
-    // Only what is saved is dropped. A file system that knows no such advice reads as it did before.
+    // Only clean pages are dropped. File systems without `fadvise` keep reading from the cache.
     let _ = rustix::fs::fadvise(file, 0, None, Advice::DontNeed);
     Ok(())
 }
 
-/// A number that nobody can guess: the standard library has its own from the system.
+/// Returns an unpredictable key, using the standard library's OS-seeded hasher.
 fn random_key() -> u32 {
     RandomState::new().hash_one(0) as u32
 }
 
-/// Makes the names in a folder durable, where the file system can do that.
+/// Makes a directory's entries durable, if the file system supports that.
 fn sync_folder(folder: &Path) -> io::Result<()> {
     let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
     match File::open(folder).and_then(|folder| folder.sync_all()) {
-        // Nothing was made in a folder that this process may not read, nor in one that cannot be changed. Some file
-        // systems do not sync folders.
+        // This process cannot have created anything in an unreadable or read-only directory, and some file systems do
+        // not sync directories.
         Err(error)
             if matches!(
                 error.kind(),

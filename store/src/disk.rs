@@ -1,4 +1,4 @@
-//! What the store needs of a file. Tests put a disk in its place that loses power or runs full.
+//! The file operations that the store needs. Tests substitute a disk that loses power or fills up.
 
 use std::fmt::Debug;
 use std::fs::File;
@@ -7,21 +7,19 @@ use std::os::unix::fs::FileExt;
 
 use rustix::fs::FallocateFlags;
 
-/// A file, as far as the store needs one. A write lasts over a power cut only after a later `sync`.
+/// A file. A write survives a power cut only after a later `sync`.
 pub(crate) trait Disk: Debug + Send + Sync {
-    /// The length of the file.
     fn len(&self) -> io::Result<u64>;
-    /// Fills `bytes` from the place `at`. Fails if the file ends before.
+    /// Fills `bytes` from offset `at`. Fails if the file is too short.
     fn read(&self, at: u64, bytes: &mut [u8]) -> io::Result<()>;
-    /// Writes `bytes` at the place `at`.
     fn write(&self, at: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Makes the file longer, with zeros, or shorter.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Returns when everything that was written is durable, with the length of the file.
+    /// Makes all writes and the file's length durable.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// Whether a write failed because there is no room.
+/// Whether a write failed for lack of space.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge)
 }
@@ -41,12 +39,11 @@ impl Disk for File {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let old = self.metadata()?.len();
-        // With space of its own, the file can be written when others have filled the disk.
+        // Preallocated space stays writable when other programs fill the disk.
         if len > old && rustix::fs::fallocate(self, FallocateFlags::empty(), old, len - old).is_ok() {
             return Ok(());
         }
-        // There is not so much room, or the file system cannot tell. What was reserved is given back, and each write
-        // takes what it needs.
+        // Preallocation failed or is unsupported. Release any partial reservation and fall back to a sparse file.
         File::set_len(self, old.min(len))?;
         File::set_len(self, len)
     }

@@ -1,36 +1,36 @@
-//! A fragment: as much of a record as one segment has.
+//! A fragment: the part of a record that lies in one segment.
 //!
-//! A *place* is a number of bytes from the beginning of the log. The log never ends, so no two fragments ever have the
-//! same place. A fragment never crosses the end of a segment.
+//! A *place* is a byte position in the logical log. Places only grow, so each fragment has a unique one. A fragment
+//! never crosses a segment boundary.
 //!
-//! | bytes | what |
+//! | bytes | content |
 //! |---|---|
-//! | 0..4 | CRC-32 of what follows, with the bytes of the record |
-//! | 4..6 | how many bytes of the record follow the head |
-//! | 6 | 1: the record begins here; 2: it ends here; 3: both |
+//! | 0..4 | CRC-32 of the rest of the header and the payload |
+//! | 4..6 | payload length |
+//! | 6 | 1: first fragment of a record; 2: last; 3: both |
 //! | 7 | 0 |
 //! | 8..16 | the place of this fragment |
-//! | 16..24 | the number of the record |
-//! | 24..32 | the first record that is needed once this one is durable |
+//! | 16..24 | the record's number |
+//! | 24..32 | the oldest record still needed once this one is durable |
 //!
-//! All numbers are little-endian. The checksum of a record's first fragment begins with the key of the file, and that of
-//! each further one with the checksum before it. So bytes that a client chose are never taken for a fragment, nor are
-//! fragments of two attempts to write a record taken for one record.
+//! All numbers are little-endian. The checksum of a record's first fragment is seeded with the file's key, and each
+//! later one with the previous checksum. Client-chosen bytes therefore cannot pass as a fragment, and fragments from
+//! two attempts to write a record cannot combine.
 
-/// Length of a segment. A segment begins with a fragment.
+/// Length of a segment. Every segment starts with a fragment.
 pub(crate) const SEGMENT: u64 = 64 << 10;
-/// Length of a fragment without the bytes of the record.
+/// Length of a fragment header.
 pub(crate) const HEAD: usize = 32;
 
 const BEGINS: u8 = 1;
 const ENDS: u8 = 2;
 
-/// What stands before the bytes of a record.
+/// A fragment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) place: u64,
     pub(crate) number: u64,
-    /// The first record that is needed once this one is durable.
+    /// The oldest record still needed once this one is durable.
     pub(crate) keep: u64,
     pub(crate) len: u16,
     pub(crate) begins: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Writes the fragment into `to`, and returns its checksum. `before`: the checksum of the fragment before, or the key.
+    /// Encodes the fragment into `to` and returns its checksum. `before` is the previous checksum, or the file's key.
     pub(crate) fn write(&self, before: u32, bytes: &[u8], to: &mut Vec<u8>) -> u32 {
         to.clear();
         to.extend_from_slice(&[0; 4]);
@@ -53,7 +53,7 @@ impl Head {
         checksum
     }
 
-    /// What the first bytes of a fragment say. The checksum is not looked at.
+    /// Parses a header without verifying the checksum.
     pub(crate) fn claimed(bytes: &[u8; HEAD]) -> Head {
         let number = |at: usize| {
             let mut number = [0; 8];
@@ -70,13 +70,13 @@ impl Head {
         }
     }
 
-    /// The number of the first record that begins in the segment which this fragment begins, or later.
+    /// For the first fragment of a segment: the number of the first record that starts in this segment or later.
     pub(crate) fn first_to_begin(&self) -> u64 {
         self.number.saturating_add(u64::from(!self.begins))
     }
 }
 
-/// The fragment at the beginning of `bytes`, with its checksum. None if there is none.
+/// Parses and verifies the fragment at the start of `bytes`. Returns its header, payload and checksum.
 pub(crate) fn read(before: u32, bytes: &[u8]) -> Option<(Head, &[u8], u32)> {
     let (first, rest) = bytes.split_first_chunk::<HEAD>()?;
     let head = Head::claimed(first);
@@ -85,8 +85,7 @@ pub(crate) fn read(before: u32, bytes: &[u8]) -> Option<(Head, &[u8], u32)> {
     (first[..4] == checksum.to_le_bytes()).then_some((head, record, checksum))
 }
 
-/// The place of the next fragment, when the last one ended at `end`. A rest of a segment that has no room for a byte of a
-/// record stays empty.
+/// Returns the place of the fragment that follows `end`, skipping a segment tail too short for any payload.
 pub(crate) fn next_place(end: u64) -> u64 {
     let room = SEGMENT - end % SEGMENT;
     if room <= HEAD as u64 { end.saturating_add(room) } else { end }

@@ -1,28 +1,26 @@
-//! The first page of the file of records: whose records they are, in which format, and up to which number they were
-//! durable.
+//! The first page of the log file: the owning node, the format version, and the last record known to be durable.
 //!
-//! The page has an identity, which is written once, and two seals. A seal says: "the record with this number was durable,
-//! and it begins there". It is written when a record has become durable, and it is not synced itself: the next record
-//! brings it to the disk. Without seals, a last record that was damaged would look like one that a power cut interrupted,
-//! and both would be dropped. With them, the store refuses the damaged one.
+//! The page has an identity, written once, and two *seals*. A seal stores the number and place of a durable record. It
+//! is written after the record's sync, and reaches the disk with the next record's sync. Without seals, a corrupt last
+//! record would look like a torn write and be dropped silently; with them, the store reports the corruption.
 //!
-//! | bytes | what |
+//! | bytes | content |
 //! |---|---|
 //! | 0..16 | `rumormill store` and a newline |
-//! | 16..20 | version of the format |
-//! | 20..24 | the key with which checksums begin |
+//! | 16..20 | format version |
+//! | 20..24 | the key that seeds checksums |
 //! | 24..28 | length of the node's id |
 //! | 28.. | the node's id, then zeros |
-//! | 2044..2048 | CRC-32 of the bytes before |
+//! | 2044..2048 | CRC-32 of the preceding bytes |
 //! | 3072..3092 | first seal: number, place in the log, CRC-32 of both |
-//! | 3584..3604 | second seal. Each lies in a sector of its own, and they are written in turns. |
+//! | 3584..3604 | second seal. The seals are in separate sectors and are written alternately. |
 //!
 //! All numbers are little-endian.
 
 /// Length of the page.
 pub(crate) const LEN: usize = 4096;
 
-/// The version of the format: of this page, and of the segments behind it.
+/// The format version of this page and of the segments.
 pub(crate) const VERSION: u32 = 2;
 
 const MAGIC: &[u8; 16] = b"rumormill store\n";
@@ -31,24 +29,24 @@ const CHECKSUM_AT: usize = 2044;
 const SEALS_AT: [usize; 2] = [3072, 3584];
 const SEAL_LEN: usize = 20;
 
-/// What is wrong with a first page.
+/// Why a first page is invalid.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Wrong {
-    /// The file does not begin like one of this store.
+    /// The magic bytes are missing.
     Magic,
-    /// The file has another version.
+    /// The format version is unsupported.
     Version(u32),
-    /// The checksum of the identity does not fit.
+    /// The identity fails its checksum.
     Checksum,
-    /// Neither of the seals fits its checksum.
+    /// Both seals fail their checksums.
     Seals,
 }
 
-/// A record that was durable for sure. The default stands for a log without records.
+/// A record known to be durable. The default stands for an empty log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Seal {
     pub(crate) number: u64,
-    /// Where the record begins in the log.
+    /// Where the record starts in the log.
     pub(crate) place: u64,
 }
 
@@ -63,7 +61,7 @@ impl Seal {
     }
 }
 
-/// The page of a new file. An id that is the name of a folder has room in it many times.
+/// Builds the first page of a new file. Any id that is a valid directory name fits.
 pub(crate) fn new(node: &str, key: u32) -> [u8; LEN] {
     let mut page = [0; LEN];
     page[..16].copy_from_slice(MAGIC);
@@ -79,23 +77,22 @@ pub(crate) fn new(node: &str, key: u32) -> [u8; LEN] {
     page
 }
 
-/// The bytes of the first or the second seal, and where they are in the file.
+/// Returns the file offset and encoding of the first or second seal.
 pub(crate) fn seal(is_second: bool, seal: Seal) -> (u64, [u8; SEAL_LEN]) {
     (SEALS_AT[usize::from(is_second)] as u64, seal.to_bytes())
 }
 
-/// What the page of a file says.
+/// The decoded first page.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Front {
-    /// The id of the node.
     pub(crate) node: String,
-    /// The key with which checksums begin.
+    /// The key that seeds checksums.
     pub(crate) key: u32,
-    /// The last record with a whole seal.
+    /// The newest intact seal.
     pub(crate) sealed: Seal,
-    /// Whether that is the second seal.
+    /// Whether `sealed` is the second seal.
     pub(crate) is_second: bool,
-    /// The number of the last record that was durable for sure.
+    /// The number of the last record known to be durable.
     pub(crate) durable: u64,
 }
 
@@ -119,7 +116,7 @@ pub(crate) fn read(page: &[u8; LEN]) -> Result<Front, Wrong> {
     let (sealed, is_second, durable) = match seals {
         [Some(first), Some(second)] if first.number < second.number => (second, true, second.number),
         [Some(first), Some(_)] => (first, false, first.number),
-        // A power cut can leave half of a seal. It was that of a later record, which was durable by then.
+        // A power cut can tear a seal. The torn seal was for a later record, which was already durable.
         [Some(first), None] => (first, false, first.number.saturating_add(1)),
         [None, Some(second)] => (second, true, second.number.saturating_add(1)),
         [None, None] => return Err(Wrong::Seals),

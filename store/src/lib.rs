@@ -1,8 +1,7 @@
 //! The data directory of a rumormill node: a log of records that survives kills and power cuts.
 //!
-//! A record is a number and some bytes. This crate never looks into them; the core of a node writes and reads them. A
-//! record is durable when [`Directory::append`] returns without an error. Each record says which earlier ones are not
-//! needed any more, and their space is used again.
+//! A record is a number and opaque bytes, which the core encodes and decodes. It is durable once [`Directory::append`]
+//! returns `Ok`. Each record names the oldest record still needed, and the space of earlier ones is reused.
 //!
 //! ```
 //! use rumormill_store::{Directory, ReadError};
@@ -26,15 +25,15 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! | module | what it owns |
+//! | module | responsibility |
 //! |---|---|
-//! | `directory` | the folder of a node: name, lock, how the file comes to be |
-//! | `log` | records behind one another in one file |
-//! | `fragment` | the form of a record in the file |
-//! | `segments` | which part of the file has which part of the log |
-//! | `front` | the first page of the file: node, version, seals |
-//! | `disk` | what is needed of a file |
-//! | `node` | the batches of a node of `rumormill-core` (feature `node`) |
+//! | `directory` | a node's directory: name, lock, creation of the log file |
+//! | `log` | the sequence of records in one file |
+//! | `fragment` | the on-disk format of a record |
+//! | `segments` | the mapping from log positions to file offsets |
+//! | `front` | the file's first page: node id, version, seals |
+//! | `disk` | the file operations that the store needs |
+//! | `node` | persistence for a `rumormill-core` node (feature `node`) |
 
 mod directory;
 mod disk;

@@ -1,11 +1,11 @@
 //! The log of records in one file.
 //!
-//! A log for this purpose can do with one write and one sync for a record, to space that the file already has. An engine
-//! that can also change records in any order needs several pages for that, and the sync of those takes about twice as long.
+//! An append-only log needs one write to preallocated space and one sync per record. An engine that supports random
+//! updates writes several pages, and syncing those takes about twice as long.
 //!
-//! A record is written behind the last one, cut into fragments where a segment ends. It is durable when the sync after it
-//! has returned. After a power cut the last record can be incomplete. Its checksum tells, and it is dropped: nobody was told
-//! that it was durable.
+//! Records are appended, split into fragments at segment boundaries, and durable once the following sync returns. A
+//! power cut can tear the last record. Its checksum reveals that, and it is dropped, which is safe because it was never
+//! acknowledged.
 
 use std::fmt::{self, Display, Formatter};
 use std::io;
@@ -20,11 +20,11 @@ use crate::segments::Segments;
 /// Why a log cannot be read.
 #[derive(Debug)]
 pub(crate) enum Refusal {
-    /// The records are those of another node.
+    /// The log belongs to another node.
     Foreign(String),
-    /// The file has the format of another version.
+    /// The format version is unsupported.
     Version(u32),
-    /// The file is not as it was written.
+    /// The file is corrupt.
     Damaged(String),
     /// The disk failed.
     Io(io::Error),
@@ -33,7 +33,7 @@ pub(crate) enum Refusal {
 impl Display for Refusal {
     fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Refusal::Foreign(node) => write!(to, "the records are those of node {node:?}"),
+            Refusal::Foreign(node) => write!(to, "the records belong to node {node:?}"),
             Refusal::Version(version) => write!(to, "the records have format {version}"),
             Refusal::Damaged(what) => to.write_str(what),
             Refusal::Io(error) => error.fmt(to),
@@ -51,7 +51,7 @@ fn damaged(what: impl Display) -> Refusal {
     Refusal::Damaged(what.to_string())
 }
 
-/// A record that was found.
+/// A record's number, oldest needed record and position.
 #[derive(Clone, Copy, Debug)]
 struct Found {
     number: u64,
@@ -59,14 +59,14 @@ struct Found {
     place: u64,
 }
 
-/// Reads one record after the other.
+/// Reads records sequentially.
 struct Reader<'a> {
     disk: &'a dyn Disk,
     segments: &'a Segments,
     key: u32,
-    /// Where the next record begins, or empty space before it.
+    /// The start of the next record, or of the padding before it.
     place: u64,
-    /// The segment that was read last, and its place.
+    /// The cached segment and its place.
     segment: Vec<u8>,
     segment_place: Option<u64>,
     /// The bytes of the last record.
@@ -78,7 +78,7 @@ impl<'a> Reader<'a> {
         Reader { disk, segments, key, place, segment: Vec::new(), segment_place: None, record: Vec::new() }
     }
 
-    /// What the log has from `place` to the end of the segment. Nothing if there is no such segment.
+    /// Returns the bytes from `place` to the end of its segment, or nothing if the segment does not exist.
     fn rest(&mut self, place: u64) -> io::Result<&[u8]> {
         let begin = place - place % SEGMENT;
         if self.segment_place != Some(begin) {
@@ -93,7 +93,7 @@ impl<'a> Reader<'a> {
         Ok(&self.segment[(place - begin) as usize..])
     }
 
-    /// Steps over the end of a record that began in an earlier segment.
+    /// Skips the tail of a record that started in an earlier segment.
     fn skip_end_of_record(&mut self) -> io::Result<()> {
         if let Some(head) = self.rest(self.place)?.first_chunk().map(Head::claimed)
             && !head.begins
@@ -103,7 +103,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Reads the next record into `self.record`. None if there is no complete one: then the place stays as it is.
+    /// Reads the next record into `self.record`. Returns `None`, without advancing, if no complete record follows.
     fn next(&mut self) -> io::Result<Option<Found>> {
         let mut record = std::mem::take(&mut self.record);
         record.clear();
@@ -130,7 +130,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The log of records.
 #[derive(Debug)]
 pub(crate) struct Log {
     disk: Arc<dyn Disk>,
@@ -143,25 +142,25 @@ pub(crate) struct Log {
     /// The last seal that was written, and the last one that is durable.
     sealed: Seal,
     durable_seal: Seal,
-    /// Whether the last seal is the second one of the file.
+    /// Whether `sealed` is in the file's second seal slot.
     is_second: bool,
-    /// The fragment that is written.
+    /// Scratch buffer for the fragment being written.
     fragment: Vec<u8>,
-    /// Nobody knows what is on the disk.
+    /// The disk's content is unknown.
     is_failed: bool,
 }
 
 impl Log {
-    /// Makes an empty log in an empty file. `key` is a number that clients do not know.
+    /// Initializes an empty file as an empty log. `key` must be unknown to clients.
     pub(crate) fn make(disk: &Arc<dyn Disk>, node: &str, key: u32) -> Result<(), Refusal> {
         disk.write(0, &front::new(node, key))?;
         Ok(disk.sync()?)
     }
 
-    /// Opens a log and checks all of it. A log that is refused is not changed.
+    /// Opens and verifies a log. A refused log is left unchanged.
     pub(crate) fn open(disk: Arc<dyn Disk>, node: &str) -> Result<Log, Refusal> {
         if disk.len()? < front::LEN as u64 {
-            return Err(damaged("the file was cut off"));
+            return Err(damaged("the file is truncated"));
         }
         let mut page = [0; front::LEN];
         disk.read(0, &mut page)?;
@@ -169,13 +168,13 @@ impl Log {
             Ok(front) if front.node == node => front,
             Ok(front) => return Err(Refusal::Foreign(front.node)),
             Err(Wrong::Version(version)) => return Err(Refusal::Version(version)),
-            Err(Wrong::Magic) => return Err(damaged("the file does not begin like a file of records")),
-            Err(Wrong::Checksum | Wrong::Seals) => return Err(damaged("the first page of the file has changed")),
+            Err(Wrong::Magic) => return Err(damaged("the file is not a rumormill log")),
+            Err(Wrong::Checksum | Wrong::Seals) => return Err(damaged("the first page of the file is corrupt")),
         };
         let segments = Segments::claimed(&*disk)?;
         let (last, end) = find_last(&mut Reader::new(&*disk, &segments, key, sealed.place), sealed.number)?;
         if last.number < durable {
-            return Err(damaged(format_args!("record {durable} was durable and is not as it was written")));
+            return Err(damaged(format_args!("record {durable} was durable but is missing or corrupt")));
         }
         let mut log = Log {
             disk,
@@ -190,20 +189,19 @@ impl Log {
             is_failed: false,
         };
         log.read(|_, _| Ok(()), |refusal| refusal)?;
-        // The log is accepted, and what a power cut has left of a further record goes.
+        // The log is valid, so remove the remains of a torn record.
         log.segments.take_back(&*log.disk, end)?;
-        // After a kill, the last record may be in the memory of the system only. Who reads it relies on it.
+        // After a kill, the last record may exist only in the page cache, but the reader will rely on it.
         log.disk.sync()?;
         log.segments.forget(&*log.disk, last.keep, sealed.place);
         Ok(log)
     }
 
-    /// The number of the next record.
     pub(crate) fn next_number(&self) -> u64 {
         self.last.number + 1
     }
 
-    /// Gives each record to `each`, in order. `refuse` makes an error of what is wrong with a record.
+    /// Passes each live record to `each`, in order. `refuse` converts a read failure into the caller's error type.
     pub(crate) fn read<E>(
         &self,
         mut each: impl FnMut(u64, &[u8]) -> Result<(), E>,
@@ -213,7 +211,7 @@ impl Log {
         if last == 0 {
             return Ok(());
         }
-        let missing = |number| refuse(damaged(format_args!("record {number} is not as it was written")));
+        let missing = |number| refuse(damaged(format_args!("record {number} is missing or corrupt")));
         let first = self.segments.segment_of(keep, place).ok_or_else(|| missing(keep))?;
         let mut reader = Reader::new(&*self.disk, &self.segments, self.key, first);
         reader.skip_end_of_record().map_err(|error| refuse(error.into()))?;
@@ -221,7 +219,7 @@ impl Log {
         while expected != Some(last + 1) {
             let wanted = expected.unwrap_or(keep);
             let found = reader.next().map_err(|error| refuse(error.into()))?.ok_or_else(|| missing(wanted))?;
-            // The segment may begin with records that are not needed.
+            // The segment may start with obsolete records.
             if found.number > wanted || expected.is_some_and(|expected| found.number != expected) {
                 return Err(missing(wanted));
             }
@@ -233,15 +231,15 @@ impl Log {
         Ok(())
     }
 
-    /// Writes a record. When it returns without an error, the record is durable, and those before `forget_before` are
-    /// gone. The record itself is always kept, because the next number follows from it.
+    /// Appends a record durably and drops those before `forget_before`. The new record is always kept, because the next
+    /// number is derived from it.
     pub(crate) fn append(&mut self, number: u64, bytes: &[u8], forget_before: u64) -> Result<(), AppendError> {
         let failed =
             |doing: &str, error: &dyn Display| AppendError::Failed(io::Error::other(format!("{doing}: {error}")));
         if self.is_failed {
-            return Err(failed("writing records", &"the log has failed before"));
+            return Err(failed("writing records", &"an earlier write failed"));
         }
-        // Until the end of this call, an early return means that nobody knows.
+        // Any early return leaves the disk in an unknown state.
         self.is_failed = true;
         if number != self.next_number() {
             return Err(failed("writing records", &format_args!("record {number} instead of {}", self.next_number())));
@@ -252,13 +250,13 @@ impl Log {
             Ok(end) => end,
             Err(error) if disk::is_full(&error) => {
                 let undone = self.segments.take_back(&*self.disk, self.end);
-                undone.map_err(|error| failed("taking back a record without room", &error))?;
+                undone.map_err(|error| failed("rolling back a record on a full disk", &error))?;
                 self.is_failed = false;
                 return Err(AppendError::NoRoom);
             }
             Err(error) => return Err(failed("writing records", &error)),
         };
-        // No room is no excuse here: nobody knows which part of the record is on the disk.
+        // Even "no space" is fatal here: it is unknown how much of the record reached the disk.
         self.disk.sync().map_err(|error| failed("making records durable", &error))?;
         (self.last, self.end, self.durable_seal) = (record, end, self.sealed);
         self.segments.forget(&*self.disk, record.keep, self.durable_seal.place);
@@ -290,18 +288,18 @@ impl Log {
         }
     }
 
-    /// Notes that the last record was durable, so that damage to it is told from an interrupted write.
+    /// Seals the last record, so that corruption of it can be distinguished from a torn write.
     fn seal(&mut self) {
         let seal = Seal { number: self.last.number, place: self.last.place };
         let (at, bytes) = front::seal(!self.is_second, seal);
-        // The record is durable without its seal, and the next one would bring a broken disk to light.
+        // The record is durable without its seal, and the next append will detect a broken disk.
         if self.disk.write(at, &bytes).is_ok() {
             (self.sealed, self.is_second) = (seal, !self.is_second);
         }
     }
 }
 
-/// The last complete record of a log, and where it ends. The reader begins at record `sealed`, or at the first one.
+/// Returns the last complete record and its end. The reader must be positioned at record `sealed`, or at the first one.
 fn find_last(reader: &mut Reader<'_>, sealed: u64) -> io::Result<(Found, u64)> {
     let mut last = Found { number: 0, keep: 1, place: 0 };
     let (mut expected, mut end) = (sealed.max(1), reader.place);

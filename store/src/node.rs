@@ -1,6 +1,6 @@
-//! The data directory of the process: it is read when the cluster is known, and then takes one batch after the other.
+//! Connects a node to its data directory: recovery once the cluster is known, then one batch at a time.
 //!
-//! This module does not know which thread writes.
+//! The caller decides which thread writes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,66 +11,66 @@ use rumormill_core::{Batch, Node, Now, RecoveryError};
 
 use crate::{AppendError, Directory, ReadError};
 
-/// The directory of the node.
+/// The state of the node's directory.
 #[derive(Debug)]
 enum Place {
-    /// The name of the node is not known yet, or there is no disk.
+    /// The node's id is not known yet, or there is no disk.
     Unknown,
     Here(Directory),
-    /// It is with the batch that is being written.
-    Away,
+    /// Lent to the [`Write`] in flight.
+    Lent,
 }
 
-/// The disk of a node, if it has one.
+/// A node's optional persistent storage.
 #[derive(Debug)]
 pub struct Disk {
-    /// The folder in which each node has its own.
+    /// The directory that contains each node's subdirectory.
     parent: Option<PathBuf>,
     directory: Place,
-    /// The space of the last batch.
+    /// The previous batch's buffer, kept for reuse.
     bytes: Vec<u8>,
-    /// The disk had no room when it was last written.
+    /// The last write found the disk full.
     full: bool,
 }
 
 impl Disk {
-    /// A disk below this folder; none without a folder.
+    /// Creates a disk under `parent`. With `None`, nothing is persisted.
     #[must_use]
     pub fn new(parent: Option<PathBuf>) -> Self {
         Self { parent, directory: Place::Unknown, bytes: Vec::new(), full: false }
     }
 
-    /// Whether the node has a disk.
+    /// Returns whether persistence is enabled.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.parent.is_some()
     }
 
-    /// The folder of the node, once its directory was read. None while a batch is being written.
+    /// Returns the node's directory. `None` before recovery and while a batch is in flight.
     #[must_use]
     pub fn folder(&self) -> Option<&Path> {
         match &self.directory {
             Place::Here(directory) => Some(directory.path()),
-            Place::Unknown | Place::Away => None,
+            Place::Unknown | Place::Lent => None,
         }
     }
 
-    /// Whether a batch is being written.
+    /// Returns whether a batch is in flight.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        matches!(self.directory, Place::Away)
+        matches!(self.directory, Place::Lent)
     }
 
-    /// Whether the disk had no room when it was last written.
+    /// Returns whether the last write found the disk full.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.full
     }
 
-    /// Reads the directory of the node, if it waits for that.
+    /// Loads the node's state from its directory, if the node is waiting for recovery.
     ///
     /// # Errors
-    /// A sentence that says why the node cannot go on with the directory, which is as it was.
+    /// The directory cannot be used. It is left unchanged.
     pub fn recover<S: Application>(&mut self, node: &mut Node<S>, now: impl Fn() -> Now) -> io::Result<()> {
         let (Some(parent), Place::Unknown) = (&self.parent, &self.directory) else { return Ok(()) };
         let Some(mut recovery) = node.recovery() else { return Ok(()) };
@@ -90,29 +90,29 @@ impl Disk {
         let took_ms = began.elapsed().as_millis() as u64;
         if found.is_used {
             let (row, changes, own) = (found.life, found.changes, found.own_changes);
-            tracing::info!(row, changes, own, took_ms, "goes on with the data in {path}");
+            tracing::info!(row, changes, own, took_ms, "loaded the data directory {path}");
         } else {
-            tracing::info!(took_ms, "made the data directory {path}");
+            tracing::info!(took_ms, "created the data directory {path}");
         }
         self.directory = Place::Here(directory);
         Ok(())
     }
 
-    /// The batch that is to be written now, if one is due and none is under way.
+    /// Returns the next batch, if one is due and none is in flight.
     pub fn next_write<S: Application>(&mut self, node: &mut Node<S>, now: Now) -> Option<Write> {
         if !matches!(self.directory, Place::Here(_)) {
             return None;
         }
-        // The batch takes everything.
+        // A `Vec` sink is never full.
         let batch = node.poll_persist(now, &mut self.bytes).ok()??;
-        let Place::Here(directory) = std::mem::replace(&mut self.directory, Place::Away) else { return None };
+        let Place::Here(directory) = std::mem::replace(&mut self.directory, Place::Lent) else { return None };
         Some(Write { directory, batch, bytes: std::mem::take(&mut self.bytes) })
     }
 
-    /// Tells the node what became of the batch that was written.
+    /// Reports the result of a write to the node.
     ///
     /// # Errors
-    /// Nobody knows what the disk has, so the process has to end.
+    /// The disk's content is unknown, so the process must exit.
     pub fn handle_written<S: Application>(&mut self, node: &mut Node<S>, now: Now, written: Written) -> io::Result<()> {
         let Written { write, result } = written;
         (self.directory, self.bytes) = (Place::Here(write.directory), write.bytes);
@@ -121,24 +121,24 @@ impl Disk {
             Ok(()) => {
                 node.handle_persisted(now, write.batch.number);
                 if std::mem::take(&mut self.full) {
-                    tracing::warn!("the disk has room again: changes are taken");
+                    tracing::warn!("the disk has free space again; accepting writes");
                 }
             }
             Err(AppendError::NoRoom) => {
                 node.handle_disk_full(now, write.batch.number);
                 if !std::mem::replace(&mut self.full, true) {
-                    tracing::error!("the disk has no room: changes are refused until it has");
+                    tracing::error!("the disk is full; rejecting writes until space is freed");
                 }
             }
             Err(error @ AppendError::Failed(_)) => {
-                return Err(io::Error::other(format!("the disk failed, so the process ends: {error}")));
+                return Err(io::Error::other(format!("the disk failed, exiting: {error}")));
             }
         }
         Ok(())
     }
 }
 
-/// A batch on its way to the disk. Nothing else uses the directory meanwhile.
+/// A batch in flight, with exclusive use of the directory.
 #[derive(Debug)]
 pub struct Write {
     directory: Directory,
@@ -146,7 +146,7 @@ pub struct Write {
     bytes: Vec<u8>,
 }
 
-/// What became of a batch.
+/// The result of a [`Write`], to pass to [`Disk::handle_written`].
 #[derive(Debug)]
 pub struct Written {
     write: Write,
@@ -154,7 +154,7 @@ pub struct Written {
 }
 
 impl Write {
-    /// Writes the batch, and returns when it is durable or has failed. That takes as long as the disk takes.
+    /// Writes the batch, blocking until it is durable or has failed.
     #[must_use]
     pub fn run(mut self) -> Written {
         let result = self.directory.append(self.batch.number, &self.bytes, self.batch.forget_before);

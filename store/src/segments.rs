@@ -1,7 +1,7 @@
-//! Which part of the file has which part of the log.
+//! The mapping from log segments to file offsets.
 //!
-//! The file behind its first page is cut into slots, each as long as a segment. A segment that is not needed any more
-//! leaves its slot to a later one, so the file does not grow for ever, and most writes meet space that the file has.
+//! After its first page, the file is divided into segment-sized slots. The slots of obsolete segments are reused, so
+//! the file stays bounded and most writes go to space that is already allocated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,14 +10,14 @@ use crate::disk::Disk;
 use crate::fragment::{HEAD, Head, SEGMENT};
 use crate::front;
 
-/// This many slots may be free, besides one for each that is used, before the file becomes shorter.
+/// The file shrinks when its free slots outnumber the used ones by more than this.
 const SPARE: usize = 4;
 
 /// A segment of the log. Its number is its place divided by [`SEGMENT`].
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     slot: u32,
-    /// The number of the first record that begins in this segment or later.
+    /// The number of the first record that starts in this segment or later.
     first: u64,
 }
 
@@ -27,13 +27,13 @@ pub(crate) struct Segments {
     free: BTreeSet<u32>,
 }
 
-/// Where a slot begins in the file.
+/// The file offset of a slot.
 fn offset(slot: u32) -> u64 {
     front::LEN as u64 + u64::from(slot) * SEGMENT
 }
 
 impl Segments {
-    /// Takes each slot for the segment that its first fragment names. Checksums are not looked at.
+    /// Assigns each slot to the segment named by its first fragment, without verifying checksums.
     pub(crate) fn claimed(disk: &dyn Disk) -> io::Result<Segments> {
         let mut segments = Segments::default();
         let slots = disk.len()?.saturating_sub(front::LEN as u64) / SEGMENT;
@@ -42,7 +42,7 @@ impl Segments {
             disk.read(offset(slot), &mut head)?;
             let head = Head::claimed(&head);
             let segment = Segment { slot, first: head.first_to_begin() };
-            // No record has the number 0. Two slots claim to be the same segment only in a damaged file.
+            // Record numbers start at 1. Only in a corrupt file do two slots claim the same segment.
             let other = match head.number > 0 && head.place.is_multiple_of(SEGMENT) {
                 true => segments.used.insert(head.place / SEGMENT, segment).map(|other| other.slot),
                 false => Some(slot),
@@ -52,19 +52,19 @@ impl Segments {
         Ok(segments)
     }
 
-    /// Where the byte with this place is in the file.
+    /// Translates a place in the log to a file offset.
     pub(crate) fn find(&self, place: u64) -> Option<u64> {
         let segment = self.used.get(&(place / SEGMENT))?;
         Some(offset(segment.slot) + place % SEGMENT)
     }
 
-    /// The place of the segment in which a record begins, if it begins at `at_most` or before.
+    /// Returns the place of the segment in which `record` starts, searching no further than `at_most`.
     pub(crate) fn segment_of(&self, record: u64, at_most: u64) -> Option<u64> {
         let before = self.used.range(..=at_most / SEGMENT).rev();
         before.into_iter().find(|(_, segment)| segment.first <= record).map(|(number, _)| number * SEGMENT)
     }
 
-    /// Finds a slot for the segment at `place`. `first` is the first record that begins in it or later.
+    /// Allocates a slot for the segment at `place`. `first` is the first record that starts in it or later.
     pub(crate) fn add(&mut self, disk: &dyn Disk, place: u64, first: u64) -> io::Result<()> {
         let slot = match self.free.pop_first() {
             Some(slot) => slot,
@@ -78,13 +78,12 @@ impl Segments {
         Ok(())
     }
 
-    /// Gives up the segments that begin at `end` or later. They have parts of a record that is not in the log, and are
-    /// made unreadable.
+    /// Frees and invalidates the segments from `end` on, which contain parts of an unfinished record.
     pub(crate) fn take_back(&mut self, disk: &dyn Disk, end: u64) -> io::Result<()> {
         for segment in self.used.split_off(&end.div_ceil(SEGMENT)).into_values() {
             self.free.insert(segment.slot);
             match disk.write(offset(segment.slot), &[0; HEAD]) {
-                // Without room for these few bytes, there was none for the fragment either.
+                // If even these few bytes do not fit, the fragment was never written either.
                 Err(error) if !crate::disk::is_full(&error) => return Err(error),
                 _ => {}
             }
@@ -92,7 +91,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Frees the segments before the one in which the record `keep` begins, but none from `sealed` on.
+    /// Frees the segments before the one in which record `keep` starts, but none from `sealed` on.
     pub(crate) fn forget(&mut self, disk: &dyn Disk, keep: u64, sealed: u64) {
         let first = self.segment_of(keep, u64::MAX).unwrap_or(0).min(sealed) / SEGMENT;
         while let Some(oldest) = self.used.first_entry().filter(|oldest| *oldest.key() < first) {
@@ -107,7 +106,7 @@ impl Segments {
             needed -= 1;
         }
         if needed < slots {
-            // A file that is longer does no harm.
+            // Failing to shrink the file is harmless.
             let _ = disk.set_len(offset(needed as u32));
         }
     }

@@ -1,4 +1,4 @@
-//! Files that are not as they were written.
+//! Corrupt files.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,4 +1,4 @@
-//! Disks that run full, or fail.
+//! Full and failing disks.
 
 use std::io::ErrorKind;
 

@@ -1,4 +1,4 @@
-//! Tests of whole logs on disks that lose power, change bytes or run full. This file has the disk.
+//! Tests of whole logs on disks that lose power, corrupt bytes or fill up. This file has the simulated disk.
 
 mod damage;
 mod full;
@@ -25,7 +25,7 @@ enum Event {
     Write(u64, Vec<u8>),
     SetLen(u64),
     Sync,
-    /// The test says how many records it knows to be durable, and whether another one is under way.
+    /// The test's count of records known to be durable, and whether another one is in flight.
     Mark(usize, bool),
 }
 
@@ -33,7 +33,8 @@ enum Event {
 struct State {
     bytes: Vec<u8>,
     events: Vec<Event>,
-    /// Where the room ends. As on a real file system, the file can be longer, and writes behind that place fail.
+    /// The offset at which the disk is full. As on a real file system, the file can be longer, but writes beyond this
+    /// fail.
     room: Option<u64>,
     /// With which error syncs fail.
     sync_error: Option<ErrorKind>,

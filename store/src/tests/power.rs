@@ -1,9 +1,8 @@
-//! Power cuts and kills at every event of a disk.
+//! Power cuts and kills at every disk operation.
 //!
-//! A log lives several lives on one disk. In each, it is opened, gets some records, and its process ends. Afterwards the
-//! events of the disk are gone through: at each of them the power is cut, and what chance leaves of the file must be a
-//! log with every record that was durable, and with no other than the one under way. One of these ends is chosen, and
-//! the next life begins there. `RUMORMILL_STORE_SEEDS` sets the number of seeds.
+//! A log is opened, appended to and killed several times on one disk. After each run, a power cut is simulated at every
+//! recorded operation. The surviving file must contain every durable record, and no other except the one in flight. The
+//! next run starts from one of these files. `RUMORMILL_STORE_SEEDS` sets the number of seeds.
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
@@ -62,7 +61,7 @@ impl History {
 
 /// One of the ends that a process could have had.
 struct End {
-    /// What is on the disk for good.
+    /// The durable content of the disk.
     synced: Vec<u8>,
     /// What is in the memory of the system. It is lost with the power, and not with the process.
     unsynced: Vec<Event>,

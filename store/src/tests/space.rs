@@ -1,4 +1,4 @@
-//! The space that a log takes.
+//! Disk space usage.
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;

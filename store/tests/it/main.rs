@@ -1,4 +1,4 @@
-//! Tests of the data directory from outside, in one program with a module for each subject.
+//! Integration tests of the data directory, one module per subject.
 #![allow(clippy::unwrap_used)]
 
 mod directory;
