@@ -1,5 +1,5 @@
-//! The process `rumormill` with a data type of your own: every option and request of the node, and `max_write` and `max_read`
-//! besides. The data type is the one of the simulator's example.
+//! The `rumormill` process with a custom data type, taken from the simulator's example. It adds the requests
+//! `max_write` and `max_read`.
 //!
 //! ```text
 //! cargo run -p rumormill --example max_register_node

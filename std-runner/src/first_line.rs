@@ -1,35 +1,35 @@
-//! What is wrong with the first line that a person types or pipes into the node, in words.
+//! Hints for a user whose first input line is not a valid message.
 
 use rumormill_core::Rejected;
 
-/// A first message, to copy.
+/// A valid first message for the user to copy.
 pub(crate) const EXAMPLE: &str =
     r#"{"src":"c1","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#;
 
-/// The bytes with which some editors and shells begin a text.
+/// Some editors and shells prepend this to their output.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// The line without a byte order mark, if it has one.
+/// Strips a leading byte order mark. Returns `None` if there is none.
 pub(crate) fn without_mark(line: &[u8]) -> Option<&[u8]> {
     line.strip_prefix(BYTE_ORDER_MARK)
 }
 
-/// Why a line is no first message, and what to do.
+/// Explains why `line` is not a valid first message.
 pub(crate) fn explain(why: &Rejected, line: &[u8]) -> &'static str {
     let line = line.trim_ascii();
     if line.is_empty() {
-        return "the first line is blank: each line has to be a message";
+        return "the first line is blank: each line must be a message";
     }
     if matches!(why, Rejected::Unanswerable) {
-        return "the first message lacks what a reply needs: \"src\", and in its body an integer \"msg_id\"";
+        return "the first message cannot be answered: it needs \"src\", and an integer \"msg_id\" in its body";
     }
     if line.starts_with(b"{'") || line.starts_with(b"{ '") {
-        return "JSON has double quotes, and the first line has single ones";
+        return "the first line uses single quotes, but JSON needs double quotes";
     }
     if line.starts_with(b"{") && !line.ends_with(b"}") {
-        return "the first line is only a part of a message: a message has to be on one line";
+        return "the first line is incomplete: a message must be on one line";
     }
-    "the first line is no message: a message is a JSON object on one line, with \"src\", \"dest\" and \"body\""
+    "the first line is not a message: expected a JSON object on one line, with \"src\", \"dest\" and \"body\""
 }
 
 #[cfg(test)]
@@ -48,8 +48,8 @@ mod tests {
             ("{", "on one line"),
             ("{'src':'c1'}", "double quotes"),
             (r#"{"src":"c1","dest":"n1","body":{"type":"init","node_id":"n1","node_ids":["n1"]}}"#, "msg_id"),
-            ("hello", "no message"),
-            (r#"{"type":"init"}"#, "no message"),
+            ("hello", "not a message"),
+            (r#"{"type":"init"}"#, "not a message"),
         ] {
             let why = node().handle_line(now, line.as_bytes()).unwrap_err();
             assert!(explain(&why, line.as_bytes()).contains(words), "{line}: {}", explain(&why, line.as_bytes()));

@@ -1,6 +1,6 @@
 //! Splits blocks of bytes into lines, with bounded memory.
 
-/// How many bytes are read at once.
+/// The size of one read, in bytes.
 pub const BLOCK: usize = 128 << 10;
 
 /// The next part of the input.
@@ -8,23 +8,22 @@ pub const BLOCK: usize = 128 << 10;
 pub enum Next<'a> {
     /// A line, without its newline.
     Line(&'a [u8]),
-    /// A line that was longer than the bound has ended. It was skipped.
+    /// The end of a line that exceeded the limit and was skipped.
     TooLong,
-    /// A line has ended whose beginning was discarded. It was skipped; [`Lines::discard`] has counted it.
+    /// The end of a line whose start was discarded. [`Lines::discard`] has already counted it.
     Stale,
     /// More bytes are needed.
     More,
 }
 
-/// A buffer between blocks that are read and lines that are handled. A line that lies inside a block is not copied. A
-/// line that does not fit makes the buffer grow up to the bound on lines; a line beyond the bound is skipped to its
-/// end.
+/// A line buffer. Lines within one block are not copied. The buffer grows for longer lines, up to the line limit; lines
+/// beyond the limit are skipped.
 #[derive(Debug)]
 pub struct Lines {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
-    /// Everything before this byte was searched for a newline.
+    /// Everything before this offset has been searched for a newline.
     searched: usize,
     max_line: usize,
     skipping: Skipping,
@@ -42,13 +41,13 @@ enum Skipping {
 }
 
 impl Lines {
-    /// A buffer for lines of up to `max_line` bytes.
+    /// Creates a buffer for lines of up to `max_line` bytes.
     #[must_use]
     pub fn new(max_line: usize) -> Self {
         Self { bytes: vec![0; BLOCK], start: 0, end: 0, searched: 0, max_line, skipping: Skipping::Nothing }
     }
 
-    /// Room for the next block. It is called when [`Lines::next_line`] gives [`Next::More`].
+    /// Returns free space to read the next block into. Call it after [`Lines::next_line`] returns [`Next::More`].
     pub fn room(&mut self) -> &mut [u8] {
         if self.start == self.end {
             self.reset();
@@ -61,7 +60,7 @@ impl Lines {
     fn reset(&mut self) {
         (self.start, self.end, self.searched) = (0, 0, 0);
         if self.bytes.len() > BLOCK {
-            // A long line has ended: its memory is given back.
+            // Release the memory that a long line needed.
             self.bytes = vec![0; BLOCK];
         }
     }
@@ -80,16 +79,15 @@ impl Lines {
         }
     }
 
-    /// Forgets the part of a line that has come, and skips the rest. If the line was discarded before, it still counts
-    /// as discarded.
+    /// Skips the rest of an oversized line. A line that was already discarded stays counted as discarded.
     fn skip_too_long(&mut self) {
         if self.skipping == Skipping::Nothing {
             self.skipping = Skipping::TooLong;
         }
     }
 
-    /// Forgets everything that was read and not given out. Returns the number of lines. A line that has not ended is
-    /// counted, and its rest is skipped when it comes.
+    /// Discards all buffered input and returns the number of lines in it. An incomplete line is counted, and its
+    /// remainder is skipped when it arrives.
     pub fn discard(&mut self) -> u64 {
         let waiting = &self.bytes[self.start..self.end];
         let ended = memchr::memchr_iter(b'\n', waiting).count() as u64;
@@ -107,12 +105,12 @@ impl Lines {
         ended + u64::from(begun) - u64::from(counted_before)
     }
 
-    /// Notes that `count` bytes were read into [`Lines::room`].
+    /// Records that `count` bytes were read into [`Lines::room`].
     pub fn filled(&mut self, count: usize) {
         self.end += count;
     }
 
-    /// The next line.
+    /// Returns the next buffered line.
     #[inline]
     pub fn next_line(&mut self) -> Next<'_> {
         let Some(found) = memchr::memchr(b'\n', &self.bytes[self.searched..self.end]) else {
@@ -133,7 +131,7 @@ impl Lines {
         Next::Line(&self.bytes[start..end])
     }
 
-    /// What is left when the input has ended: a last line without a newline.
+    /// At end of input, returns the last line if it has no newline.
     pub fn rest(&mut self) -> Next<'_> {
         let (start, end) = (self.start, self.end);
         self.start = end;

@@ -1,8 +1,8 @@
-//! The node as a process: lines in on stdin, lines out on stdout, logs on stderr.
+//! The node as a process: messages on stdin and stdout, logs on stderr.
 //!
-//! There is one thread and no async runtime. It waits for input or for the next timer, whichever comes first. A second
-//! thread writes the log, once there is something to log. With a data directory, two threads take turns at the input and the disk.
-//! The rules of a node are all in `rumormill-core`; this crate has only the I/O that the state machine needs.
+//! There is no async runtime. One thread waits for input or the next timer; a second one, started on demand, writes the
+//! log. With a data directory, two threads alternate between input and disk. All protocol logic is in `rumormill-core`;
+//! this crate only does the I/O.
 
 mod first_line;
 pub mod input;
@@ -22,14 +22,14 @@ use rumormill_core::Node;
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::Heap;
 
-/// Runs a node with these options until stdin ends or stdout is closed: the whole program.
+/// Runs a node with these options until stdin ends or stdout is closed.
 #[must_use]
 pub fn main(options: &options::Options) -> ExitCode {
     run::<Heap>(options)
 }
 
-/// As [`main`], with another storage: `With<Heap, MyType>` is a node that holds a data type of yours besides, and answers the
-/// requests of that type. The storage has to take capacities of choice, as [`Heap`] does.
+/// Like [`main`], with another storage. For example, `With<Heap, MyType>` adds a custom data type and its requests. The
+/// storage must accept capacities chosen at runtime, as [`Heap`] does.
 #[must_use]
 pub fn run<S: Application>(options: &options::Options) -> ExitCode
 where
@@ -38,14 +38,14 @@ where
     let node = match options.node::<S>() {
         Ok(node) => node,
         Err(error) => {
-            // Standard error may be closed, and there is no other place to report to.
+            // If stderr is closed, there is nowhere else to report the error.
             let _ = std::io::Write::write_all(&mut std::io::stderr(), format!("error: {error}\n").as_bytes());
             return ExitCode::from(2);
         }
     };
     if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-        // As above.
-        let text = format!("Waiting for messages, one a line; Ctrl-D ends. The first one: {}\n", first_line::EXAMPLE);
+        // The hint is best effort.
+        let text = format!("Reading one message per line; Ctrl-D exits. Start with: {}\n", first_line::EXAMPLE);
         let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
     }
     let log = options.start_log();

@@ -1,9 +1,8 @@
-//! The log on standard error. It never holds up the node.
+//! A logger for stderr that never blocks the node.
 //!
-//! A thread of its own writes the log, from a buffer of bounded length. A pipe that nobody reads, or a terminal that
-//! was halted, stops only that thread. A line that does not fit is dropped and counted, and the log has the number of
-//! dropped lines at the place where they are missing. The thread starts with the first line. Nothing is allocated after
-//! that.
+//! A dedicated thread drains a bounded buffer, so an unread pipe or a halted terminal blocks only that thread. Lines
+//! that do not fit are dropped, and their count is logged in their place. The thread starts with the first line;
+//! nothing is allocated after that.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -12,39 +11,38 @@ use std::time::Duration;
 
 use tracing_subscriber::fmt::MakeWriter;
 
-/// How many bytes can wait while as many are being written.
-const ROOM: usize = 64 << 10;
+/// Size of each of the two buffers: one is filled while the other is written.
+const BUFFER_BYTES: usize = 64 << 10;
 
-/// How long the process waits at its end for the last lines to be written.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// How long the process waits on exit for the log to be flushed.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Default, Debug)]
 struct Queue {
     waiting: Vec<u8>,
-    /// How many lines did not fit, after those that wait.
+    /// Number of lines dropped after those in `waiting`.
     dropped: u64,
-    /// Whether the thread is writing.
     is_writing: bool,
 }
 
 #[derive(Default, Debug)]
 struct Shared {
     queue: Mutex<Queue>,
-    /// Signalled when a line waits, or when all were written.
+    /// Signalled when a line is queued, and when the queue has been written.
     changed: Condvar,
-    /// Whether there is a thread. Without one all lines are dropped.
+    /// Whether the writer thread started. If not, all lines are dropped.
     thread: OnceLock<bool>,
 }
 
 impl Shared {
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        // No panic can leave the queue half changed, so a poisoned lock is used all the same.
+        // No panic can leave the queue inconsistent, so poisoning is ignored.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes all lines that wait, again and again.
+    /// The writer thread's loop.
     fn write_all(&self, mut to: impl Write) {
-        let mut lines = Vec::with_capacity(ROOM);
+        let mut lines = Vec::with_capacity(BUFFER_BYTES);
         loop {
             let mut queue = self.queue();
             queue.is_writing = false;
@@ -56,26 +54,26 @@ impl Shared {
             let dropped = std::mem::take(&mut queue.dropped);
             queue.is_writing = true;
             drop(queue);
-            // Standard error may be closed, and there is no other place to report to.
+            // If stderr is closed, there is nowhere else to report the error.
             let _ = to.write_all(&lines);
             lines.clear();
             if dropped > 0 {
-                let _ = writeln!(to, "{dropped} log lines dropped: standard error did not take them");
+                let _ = writeln!(to, "{dropped} log lines dropped: stderr was blocked");
             }
         }
     }
 }
 
-/// The log. Clones write to the same log.
+/// A handle to the log. Clones share one buffer and writer thread.
 #[derive(Clone, Debug, Default)]
 pub struct Log(Arc<Shared>);
 
 impl Log {
-    /// Hands a line to the thread, or drops it if there is no room.
+    /// Queues a line, or drops it if the buffer is full.
     fn write(&self, line: &[u8]) {
         let has_thread = *self.0.thread.get_or_init(|| self.start(io::stderr()));
         let mut queue = self.0.queue();
-        if has_thread && queue.dropped == 0 && queue.waiting.len() + line.len() <= ROOM {
+        if has_thread && queue.dropped == 0 && queue.waiting.len() + line.len() <= BUFFER_BYTES {
             queue.waiting.extend_from_slice(line);
         } else {
             queue.dropped += 1;
@@ -83,19 +81,19 @@ impl Log {
         self.0.changed.notify_all();
     }
 
-    /// Starts the thread. False if the system gives none.
+    /// Starts the writer thread. Returns false if it cannot be spawned.
     fn start(&self, to: impl Write + Send + 'static) -> bool {
-        self.0.queue().waiting.reserve_exact(ROOM);
+        self.0.queue().waiting.reserve_exact(BUFFER_BYTES);
         let shared = Arc::clone(&self.0);
         thread::Builder::new().name("log".into()).spawn(move || shared.write_all(to)).is_ok()
     }
 
-    /// Waits until everything was written, at most half a second.
+    /// Waits up to half a second for all queued lines to be written.
     pub fn finish(&self) {
         if self.0.thread.get() == Some(&true) {
             let is_busy = |queue: &mut Queue| queue.is_writing || !queue.waiting.is_empty() || queue.dropped > 0;
-            // The process ends whether everything was written or not.
-            let _ = self.0.changed.wait_timeout_while(self.0.queue(), PATIENCE, is_busy);
+            // The process exits even if the flush times out.
+            let _ = self.0.changed.wait_timeout_while(self.0.queue(), FLUSH_TIMEOUT, is_busy);
         }
     }
 }
@@ -108,7 +106,7 @@ impl<'a> MakeWriter<'a> for Log {
     }
 }
 
-/// Takes one line, which `tracing` writes in one piece.
+/// The writer for one log line, which `tracing` writes in a single call.
 #[derive(Debug)]
 pub struct Line<'a>(&'a Log);
 
@@ -129,7 +127,7 @@ mod tests {
     use std::sync::mpsc::{Receiver, Sender, channel};
     use std::time::Instant;
 
-    /// A writer that takes nothing before it is told to.
+    /// A writer that blocks until it is released.
     struct Halted {
         go_on: Receiver<()>,
         begun: Sender<()>,
@@ -159,19 +157,19 @@ mod tests {
         assert!(*log.0.thread.get_or_init(|| log.start(halted)));
         log.write(b"first\n");
         is_begun.recv().unwrap();
-        // Three times as many lines of 64 bytes as there is room for.
-        let fitting = ROOM / 64;
+        // Three buffers' worth of 64-byte lines.
+        let fitting = BUFFER_BYTES / 64;
         (0..3 * fitting).for_each(|line| log.write(format!("{line:063}\n").as_bytes()));
         let before = Instant::now();
         log.finish();
-        assert!(before.elapsed() < 4 * PATIENCE, "a halted log holds up the end");
+        assert!(before.elapsed() < 4 * FLUSH_TIMEOUT, "a halted log holds up the end");
         drop(goes_on);
         log.finish();
         log.write(b"last\n");
         log.finish();
         let mut expected = vec!["first".to_owned()];
         expected.extend((0..fitting).map(|line| format!("{line:063}")));
-        expected.push(format!("{} log lines dropped: standard error did not take them", 2 * fitting));
+        expected.push(format!("{} log lines dropped: stderr was blocked", 2 * fitting));
         expected.push("last".to_owned());
         assert_eq!(written.lock().unwrap().lines().collect::<Vec<_>>(), expected);
     }

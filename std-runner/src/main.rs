@@ -6,7 +6,7 @@ use clap::Parser as _;
 use rumormill::options::Options;
 
 fn main() -> process::ExitCode {
-    // A panic ends the process, whichever thread it is in: peers wait for a node that is half dead.
+    // Abort on a panic in any thread, because peers would keep waiting for a half-dead node.
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         report(info);

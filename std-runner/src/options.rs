@@ -1,4 +1,4 @@
-//! The options, from the command line and the environment.
+//! Node options from the command line and the environment, shared with the service.
 
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,163 +13,162 @@ use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Heap, Limits, Small, Storage, TEXT_BYTES_MAX, Tiny};
 use tracing_subscriber::filter::LevelFilter;
 
-/// The heading of the options of which few need any.
-const CAPACITIES: &str = "Capacities, the same on all nodes of a cluster";
+/// Help heading for the capacity options.
+const CAPACITIES: &str = "Capacities (must be equal on all nodes)";
 
-/// A gossip node: epidemic broadcast, PN-counter and last-writer-wins store, with one JSON message per line on stdin
-/// and stdout.
+/// A gossip node: epidemic broadcast, PN-counter and last-write-wins store, with one JSON message per line on stdin and
+/// stdout.
 ///
-/// Every option can also be given as an environment variable. Without options the node serves every workload.
+/// Every option can also be set as an environment variable. Without options the node serves every workload.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "rumormill", version, max_term_width = 110)]
 pub struct Options {
-    /// Workload, which decides what `read` and `add` mean [default: the latest request decides]
+    /// Maelstrom workload, which defines `read` and `add` [default: inferred from the latest request]
     #[arg(short, long, env = "RUMORMILL_WORKLOAD", value_parser = workload())]
     workload: Option<Workload>,
 
-    /// Strategy that spreads the state [default: rumor, or that of --profile]
+    /// Gossip strategy [default: rumor, or that of --profile]
     #[arg(short, long, env = "RUMORMILL_STRATEGY", value_parser = strategies())]
     strategy: Option<Strategy>,
 
-    /// Strategy and interval for a purpose. --strategy and --gossip-interval-ms override it. The figures are for 25
-    /// nodes, 100 ms apart, with 50 values per second in all
+    /// Preset for strategy and interval; --strategy and --gossip-interval-ms override it. Figures are for 25 nodes, 100
+    /// ms apart, and a total of 50 writes per second
     #[arg(short, long, env = "RUMORMILL_PROFILE", value_enum)]
     profile: Option<Purpose>,
 
-    /// Number of random peers that a round of gossip goes to, 1 to 255. Strategy relay ignores this option
+    /// Random peers per gossip round, 1 to 255. Ignored by strategy relay
     #[arg(short, long, env = "RUMORMILL_FANOUT", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=255), value_name = "PEERS")]
     fanout: u8,
 
-    /// Milliseconds between two rounds of gossip, 1 to 60000. With strategy relay it is the time between two flushes: a
-    /// value is at all nodes after this time plus two delays of the network [default: 200 for set and store, 100 for
-    /// the counter; 460 with strategy relay]
+    /// Milliseconds between gossip rounds, 1 to 60000. With strategy relay this is the flush interval, and a write
+    /// reaches all nodes within one interval plus two network delays [default: 200 for set and store, 100 for the
+    /// counter; 460 with strategy relay]
     #[arg(short = 'i', long, env = "RUMORMILL_GOSSIP_INTERVAL_MS", value_parser = clap::value_parser!(u32).range(1..=60_000), value_name = "MS")]
     gossip_interval_ms: Option<u32>,
 
-    /// Folder in which the node keeps its data. Each node has a folder of its own in it, so that all nodes of a machine can
-    /// be given the same one. Then nothing that was acknowledged is lost by a kill or a power cut [default: the node
-    /// keeps everything in memory]
+    /// Data directory, in which acknowledged writes survive a crash or power cut. Each node uses its own subdirectory,
+    /// so nodes on one machine can share it [default: keep data in memory only]
     #[arg(display_order = 4, short, long, env = "RUMORMILL_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Seed of all random choices, 0 to 18446744073709551615 [default: from the clock]
+    /// Random seed, 0 to 18446744073709551615 [default: from the clock]
     #[arg(long, env = "RUMORMILL_SEED", value_name = "N")]
     seed: Option<u64>,
 
-    /// Number of this start of the process, 0 to 9007199254740991. It has to be larger at each start [default:
-    /// microseconds since 1970]
+    /// Number of this process start, 0 to 9007199254740991. Must increase with each start [default: microseconds since
+    /// 1970]
     #[arg(long, env = "RUMORMILL_INCARNATION", value_parser = clap::value_parser!(u64).range(0..=INCARNATION_MAX), value_name = "N")]
     incarnation: Option<u64>,
 
-    /// Set of capacities; the other options here change single ones
+    /// Preset for all capacities; the --max-* options override individual ones
     #[arg(short, long, help_heading = CAPACITIES, env = "RUMORMILL_CAPACITY_PROFILE", value_enum, default_value = "large")]
     capacity_profile: ProfileName,
 
-    /// Values in the set, 1 to 1073741824 [default: large 1048576, small 4096, tiny 128]
+    /// Maximum number of values in the unnamed set, 1 to 1073741824 [default: large 1048576, small 4096, tiny 128]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_VALUES", value_name = "N")]
     max_values: Option<usize>,
 
-    /// Bytes of all strings in the set together, 0 to 2147483648 [default: large 16777216, small 16384, tiny 512]
+    /// Maximum total size of the strings in the unnamed set, 0 to 2147483648 [default: large 16777216, small 16384,
+    /// tiny 512]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_SET_TEXT_BYTES", value_name = "BYTES")]
     max_set_text_bytes: Option<usize>,
 
-    /// Keys in the store, 1 to 16777216 [default: large 65536, small 256, tiny 16]
+    /// Maximum number of keys in the store, 1 to 16777216 [default: large 65536, small 256, tiny 16]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_KEYS", value_name = "N")]
     max_keys: Option<usize>,
 
-    /// Bytes of one string value or key, as JSON prints it, 8 to 65536 [default: large 256, small 64, tiny 24]
+    /// Maximum size of one string value or key after JSON escaping, 8 to 65536 [default: large 256, small 64, tiny 24]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_TEXT_BYTES", value_name = "BYTES")]
     max_text_bytes: Option<usize>,
 
-    /// Bytes of all strings in the store together, keys and values, without escapes, 0 to 2147483648 [default: room for
-    /// two of --max-text-bytes per key, but not more than 33554432, or 512 per key if that is more]
+    /// Maximum total size of the store's string keys and values, unescaped, 0 to 2147483648 [default: twice
+    /// --max-text-bytes per key, capped at the larger of 33554432 and 512 per key]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_STORE_TEXT_BYTES", value_name = "BYTES")]
     max_store_text_bytes: Option<usize>,
 
-    /// Bytes of a node or client id, 2 to 64 [default: large 64, small 32, tiny 16]
+    /// Maximum size of a node or client id, 2 to 64 [default: large 64, small 32, tiny 16]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_ID_BYTES", value_name = "BYTES")]
     max_id_bytes: Option<usize>,
 
-    /// Nodes of the cluster, 1 to 1048576 [default: large 256, small 32, tiny 8]
+    /// Maximum number of nodes, including former members, 1 to 1048576 [default: large 256, small 32, tiny 8]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_NODES", value_name = "N")]
     max_nodes: Option<usize>,
 
-    /// Entries of the version vector: one for each start of a node without a disk, after which it changed something,
-    /// 1 to 16777216 [default: large 2048, small 128, tiny 32]
+    /// Maximum number of version vector entries, 1 to 16777216. A diskless node that writes uses a new one after each
+    /// restart [default: large 2048, small 128, tiny 32]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_ROWS", value_name = "N")]
     max_rows: Option<usize>,
 
-    /// Peers whose version vectors are kept, 1 to 1048576 [default: large 256, small 32, tiny 4]
+    /// Maximum number of peers whose version vectors are tracked, 1 to 1048576 [default: large 256, small 32, tiny 4]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_KNOWN_PEERS", value_name = "N")]
     max_known_peers: Option<usize>,
 
-    /// Ranges of new changes that can wait for their push, 1 to 1048576 [default: large 1024, small 64, tiny 16]
+    /// Maximum number of change ranges queued for a push, 1 to 1048576 [default: large 1024, small 64, tiny 16]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_RUMORS", value_name = "N")]
     max_rumors: Option<usize>,
 
-    /// Bytes of the data that an `echo` or `txn` reply gives back, 64 to 1073741824 [default: large 65536, small 2048,
+    /// Maximum size of the payload of an `echo` or `txn` reply, 64 to 1073741824 [default: large 65536, small 2048,
     /// tiny 256; at least eight strings if --max-text-bytes is above 256]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_PAYLOAD_BYTES", value_name = "BYTES")]
     max_payload_bytes: Option<usize>,
 
-    /// Bytes of a gossip message, up to --max-line-bytes. The smallest value depends on the bounds on strings and ids
+    /// Maximum size of a gossip message, up to --max-line-bytes. The minimum depends on the string and id limits
     /// [default: 1048576, or --max-line-bytes if that is less]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_MESSAGE_BYTES", value_name = "BYTES")]
     max_message_bytes: Option<usize>,
 
-    /// Bytes of a line on stdin, 1024 to 1073741824. Longer lines are skipped and counted
+    /// Maximum size of an input line, 1024 to 1073741824. Longer lines are skipped and counted
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_LINE_BYTES", default_value_t = 4 << 20, value_name = "BYTES",
         value_parser = clap::value_parser!(u64).range(1_024..=1 << 30))]
     max_line_bytes: u64,
 
-    /// Milliseconds that others may be ahead of this node's clock for it to follow them, 0 to 31536000000
+    /// How far this node's timestamps may run ahead of its wall clock to follow a peer's, 0 to 31536000000
     #[arg(long, env = "RUMORMILL_MAX_CLOCK_AHEAD_MS", default_value_t = 60_000, value_name = "MS",
         value_parser = clap::value_parser!(u64).range(0..=31_536_000_000))]
     max_clock_ahead_ms: u64,
 
-    /// Level of the log on stderr
+    /// Log level; the log goes to stderr
     #[arg(short, long, env = "RUMORMILL_LOG", value_enum, default_value = "warn")]
     log: Level,
 }
 
-/// Reads the name of a workload; `--help` lists all of them.
+/// Parses a workload name, and lists all names in `--help`.
 fn workload() -> impl TypedValueParser<Value = Workload> {
-    PossibleValuesParser::new(Workload::ALL.map(Workload::name)).try_map(|name| {
-        Workload::ALL.into_iter().find(|workload| workload.name() == name).ok_or("there is no such workload")
-    })
+    PossibleValuesParser::new(Workload::ALL.map(Workload::name))
+        .try_map(|name| Workload::ALL.into_iter().find(|workload| workload.name() == name).ok_or("unknown workload"))
 }
 
-/// The strategies of the core by their names, each with what it does.
+/// Parses a strategy name, and describes each strategy in `--help`.
 fn strategies() -> impl TypedValueParser<Value = Strategy> {
     let described = |strategy: Strategy| {
         PossibleValue::new(strategy.name()).help(match strategy {
             Strategy::Rumor => "Rumor mongering, repaired by anti-entropy",
-            Strategy::Relay => "One node gathers all changes and sends them to all others; any node can be that relay",
+            Strategy::Relay => "One node collects all changes and forwards them; any node can take over",
         })
     };
     let find = |name: String| Strategy::ALL.into_iter().find(|strategy| strategy.name() == name);
-    PossibleValuesParser::new(Strategy::ALL.map(described)).try_map(move |name| find(name).ok_or("no such strategy"))
+    PossibleValuesParser::new(Strategy::ALL.map(described)).try_map(move |name| find(name).ok_or("unknown strategy"))
 }
 
-/// The purpose that a cluster is tuned for.
+/// The values of `--profile`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Purpose {
-    /// Strategy relay, flushes 428 ms apart: a value is at all nodes after 0.43 s in the median and 0.66 s at most,
-    /// with 0.98 messages per operation
+    /// Strategy relay, flushes 428 ms apart: a write reaches all nodes in 0.43 s (median) to 0.66 s (max), at 0.98
+    /// messages per operation
     LowLatency,
-    /// Strategy relay, flushes 900 ms apart: 0.65 s in the median and 1.13 s at most, with 0.56 messages per operation
+    /// Strategy relay, flushes 900 ms apart: 0.65 s (median) to 1.13 s (max), at 0.56 messages per operation
     Balanced,
-    /// Strategy relay, flushes 1730 ms apart: 1.10 s in the median and 1.96 s at most, with 0.33 messages per operation
+    /// Strategy relay, flushes 1730 ms apart: 1.10 s (median) to 1.96 s (max), at 0.33 messages per operation
     LowTraffic,
-    /// Strategy relay, flushes 100 ms apart, for links of a few milliseconds: a value is at all of 25 nodes on one
-    /// machine after 0.07 s in the median, with 3.5 messages per write
+    /// Strategy relay, flushes 100 ms apart, for fast networks: with 25 nodes on one machine, 0.07 s (median), at 3.5
+    /// messages per write
     Lan,
-    /// Strategy relay, flushes 2.5 to 100 ms apart: as often as it is worth it with this network and load
+    /// Strategy relay, flushes 2.5 to 100 ms apart, depending on round-trip time and load
     Adaptive,
 }
 
 impl Purpose {
-    /// Milliseconds between two rounds. `None`: the node finds them out, which it can only with strategy `relay`.
+    /// The gossip interval. `None` means adaptive, which only strategy `relay` supports.
     const fn interval_ms(self, strategy: Strategy) -> Option<u32> {
         match (self, strategy) {
             (Self::LowLatency, _) => Some(428),
@@ -202,10 +201,10 @@ enum Level {
 }
 
 impl Options {
-    /// Makes the node with these options.
+    /// Creates a node with these options.
     ///
     /// # Errors
-    /// A sentence that says which option is wrong and what is allowed.
+    /// Returns a message that names the invalid option and its allowed range.
     pub fn node<S: Application>(&self) -> Result<Node<S>, String> {
         if self.max_message_bytes() > self.max_line_bytes() {
             let line = self.max_line_bytes;
@@ -219,7 +218,7 @@ impl Options {
         })
     }
 
-    /// All options of the node itself.
+    /// Returns the options for the core.
     #[must_use]
     pub fn of_node(&self) -> rumormill_core::Options {
         let mut options = rumormill_core::Options::new(self.config());
@@ -228,8 +227,10 @@ impl Options {
         options
     }
 
-    /// As [`Options::of_node`], for a node that knows how long strings its peers take. Unless an option says how long they may be, it takes the
-    /// longest, if its messages have room for them. Whether that is so comes second.
+    /// Like [`Options::of_node`], for a node that negotiates the string limit with its peers.
+    ///
+    /// Raises the string limit to the maximum if `--max-text-bytes` is unset, the capacity profile is `large`, and such
+    /// strings fit in a message. The second value reports whether the limit was raised.
     #[must_use]
     pub fn of_node_that_asks(&self) -> (rumormill_core::Options, bool) {
         let mut options = self.of_node();
@@ -243,13 +244,13 @@ impl Options {
         (options, takes_longest)
     }
 
-    /// The disk of the node.
+    /// Returns the node's disk, which is disabled without `--data-dir`.
     #[must_use]
     pub fn disk(&self) -> Disk {
         Disk::new(self.data_dir.clone())
     }
 
-    /// The bound on the length of a line.
+    /// Returns the maximum length of an input line.
     #[must_use]
     pub fn max_line_bytes(&self) -> usize {
         usize::try_from(self.max_line_bytes).unwrap_or(MESSAGE_BYTES_MAX)
@@ -270,7 +271,7 @@ impl Options {
         self.max_message_bytes.unwrap_or_else(|| self.max_line_bytes().min(Config::default().max_message_bytes))
     }
 
-    /// The level of the log.
+    /// Returns the level set by `--log`.
     #[must_use]
     pub fn log_level(&self) -> LevelFilter {
         match self.log {
@@ -283,7 +284,7 @@ impl Options {
         }
     }
 
-    /// Sends the log to standard error. [`Log::finish`] of the result waits for the last lines.
+    /// Installs the global logger, which writes to stderr. Call [`Log::finish`] before exiting to flush it.
     #[must_use]
     pub fn start_log(&self) -> Log {
         let log = Log::default();
@@ -296,7 +297,7 @@ impl Options {
         log
     }
 
-    /// The configuration of the node. Seed and incarnation come from the clock if they were not given.
+    /// Returns the node's configuration. Seed and incarnation default to values derived from the clock.
     #[must_use]
     pub fn config(&self) -> Config {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -316,7 +317,7 @@ impl Options {
         }
     }
 
-    /// The capacities of the node.
+    /// Returns the capacity profile's limits, with individual overrides applied.
     #[must_use]
     pub fn limits(&self) -> Limits {
         let base = match self.capacity_profile {
@@ -353,17 +354,16 @@ impl Options {
     }
 }
 
-/// If strings have at most this many bytes, the default has room for those of all keys.
+/// Up to this string limit, the default arena fits maximum-length strings for every key.
 const SHORT_TEXT: usize = 256;
 
-/// The default room for the strings of the store, in bytes. It has room for all strings of all keys if strings are
-/// short, and for fewer if they are long.
+/// The default size of the store's string arena. It is capped, because long strings would make the worst case huge.
 fn store_text_bytes(keys: usize, text_bytes: usize) -> usize {
     let all = |text_bytes: usize| keys.saturating_mul(2).saturating_mul(text_bytes);
     all(text_bytes).min(all(SHORT_TEXT).max(32 << 20))
 }
 
-/// The least default room for a payload, in bytes: for a few operations of a transaction if strings are long.
+/// The minimum default payload size, so that a transaction fits a few long strings.
 fn payload_bytes(text_bytes: usize) -> usize {
     if text_bytes > SHORT_TEXT { text_bytes.saturating_mul(8) } else { 0 }
 }

@@ -1,13 +1,13 @@
-//! Messages that wait to be written to stdout.
+//! The buffer for messages to stdout.
 
 use rumormill_core::{Sink, SinkFull};
 
-/// How many bytes of output have memory from the start.
+/// Initial size of the buffer, in bytes.
 const START: usize = 512 << 10;
-/// How much memory is kept after the output was written, in bytes.
+/// Maximum size retained after a flush, in bytes.
 const KEEP: usize = 4 << 20;
 
-/// A buffer that takes everything. All of its memory is initialised, so that messages can be written into it directly.
+/// A growable output buffer. Its spare capacity is initialised, so that messages can be encoded directly into it.
 #[derive(Debug)]
 pub struct Output {
     memory: Vec<u8>,
@@ -21,25 +21,25 @@ impl Default for Output {
 }
 
 impl Output {
-    /// The bytes that wait.
+    /// Returns the buffered bytes.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.memory[..self.len]
     }
 
-    /// How many bytes wait.
+    /// Returns the number of buffered bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether nothing waits.
+    /// Returns whether the buffer is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Forgets the bytes that wait, because they were written.
+    /// Empties the buffer and releases excess memory.
     pub fn clear(&mut self) {
         self.len = 0;
         self.memory.truncate(KEEP);

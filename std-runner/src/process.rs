@@ -1,4 +1,4 @@
-//! The node with its input and output: what happens between two waits.
+//! The node with its input and output buffers: the work done between two waits of the event loop.
 
 use rumormill_core::data_type::Application;
 use std::io;
@@ -16,19 +16,19 @@ use crate::output::Output;
 use crate::report::RateLimit;
 use crate::standstill::{BEAT, Doing, Standstill};
 
-/// The output is written when it has this many bytes, even within a block of input.
+/// Output is flushed at this size, even in the middle of an input block.
 const FLUSH: usize = 256 << 10;
 
-/// A pipe with this many bytes counts as full: its writer may have more lines that waited as long.
+/// A pipe with this many bytes counts as full, so its writer may be blocked on more stale lines.
 const FULL_PIPE: u64 = 60 << 10;
-/// If the writer of a full pipe pauses for this long, the lines that it writes afterwards count as new.
+/// If the writer of a full pipe pauses for this long, its later lines count as fresh.
 const DROP_PAUSE: Duration = Duration::from_millis(10);
-/// Input is dropped for at most this time.
-const DROP_AT_MOST: Duration = Duration::from_millis(100);
-/// How often the last messages go out at the end of input.
-const LAST_TIMES: usize = 5;
+/// Upper bound on the time spent dropping stale input.
+const DROP_TIMEOUT: Duration = Duration::from_millis(100);
+/// How many times the final messages are sent at end of input.
+const FINAL_SENDS: usize = 5;
 
-/// A node with its input and output. What waits for input or for the disk is in [`crate::threads`].
+/// A node with its input and output. The waiting for input and for the disk is in [`crate::threads`].
 pub(crate) struct Process<S: Application> {
     node: Node<S>,
     lines: Lines,
@@ -36,26 +36,25 @@ pub(crate) struct Process<S: Application> {
     started: Clock,
     limit: RateLimit,
     standstill: Standstill,
-    /// Whether clients may be waiting for answers: the input is no regular file.
+    /// Whether clients may be waiting for replies, which is assumed unless stdin is a regular file.
     clients_wait: bool,
-    /// The number of the session that was logged last.
+    /// The incarnation that was logged last.
     session: u64,
-    /// The last block was large, so the next one has probably arrived.
+    /// The last block was large, so the next one has probably arrived already.
     more_is_likely: bool,
     disk: Disk,
-    /// Whether there is a disk.
     durable: bool,
-    /// A batch that is to be written now.
+    /// A batch that is due to be written.
     write: Option<Write>,
-    /// Lines wait, because no more changes can wait for the disk.
+    /// Input is paused because the queue of staged changes is full.
     held_up: bool,
-    /// The disk has been waited for in vain: no line waits for it again until a batch is done.
+    /// A wait for the disk timed out, so input does not pause again until a batch completes.
     slow: bool,
-    /// Whether a wrong first line was explained.
+    /// Whether the hint for an invalid first line has been logged.
     is_explained: bool,
 }
 
-/// Logs a line that the node refused. Before `init` a byte order mark is skipped, and a person is told what is wrong.
+/// Logs a rejected line. Before `init`, retries without a byte order mark and logs a hint for the user.
 #[cold]
 fn refused<S: Application>(
     node: &mut Node<S>,
@@ -72,14 +71,13 @@ fn refused<S: Application>(
             }
         }
         if !std::mem::replace(is_explained, true) {
-            tracing::warn!("{}. A first message: {EXAMPLE}", explain(&why, line));
+            tracing::warn!("{}. Example: {EXAMPLE}", explain(&why, line));
         }
     }
     limit.rejected(&why, line);
 }
 
 impl<S: Application> Process<S> {
-    /// A node that was not asked anything yet.
     #[must_use]
     pub(crate) fn new(node: Node<S>, max_line: usize, disk: Disk) -> Self {
         Process {
@@ -101,39 +99,39 @@ impl<S: Application> Process<S> {
         }
     }
 
-    /// Handles the lines that were read, and the timers that are due, and writes the output. If lines have to wait for the disk, they
-    /// are handled by the next call.
+    /// Handles buffered lines and due timers, and writes the output. Lines that must wait for the disk are left for the
+    /// next call.
     ///
     /// # Errors
-    /// Writing failed, or the node cannot go on.
+    /// Writing failed, or the node cannot continue.
     pub(crate) fn handle_input(&mut self) -> io::Result<()> {
         let now = self.now();
         self.handle_lines(now)?;
         self.node.handle_timeout(now);
         self.transmit(now)?;
         self.flush()?;
-        self.name_refusals();
-        self.name_session()
+        self.log_refusals();
+        self.log_session()
     }
 
-    /// Whether lines wait because no more changes can wait for the disk.
+    /// Whether input is paused because the queue of staged changes is full.
     #[must_use]
     pub(crate) fn is_held_up(&self) -> bool {
         self.held_up
     }
 
-    /// Whether no more changes can wait for the disk.
+    /// Whether the queue of staged changes is full.
     pub(crate) fn is_backlogged(&mut self) -> bool {
         self.durable && self.node.is_backlogged()
     }
 
-    /// The disk was waited for, and not the other way round: that is no standstill. `in_vain`: it took too long.
-    pub(crate) fn has_waited(&mut self, in_vain: bool) {
-        self.slow |= in_vain;
+    /// Records a wait for the disk, so that it is not mistaken for a suspension. `timed_out` means that it timed out.
+    pub(crate) fn has_waited(&mut self, timed_out: bool) {
+        self.slow |= timed_out;
         self.standstill.look(Doing::Blocked);
     }
 
-    /// The batch that is to be written now, if there is one.
+    /// Returns the next batch if one is due.
     pub(crate) fn next_write(&mut self) -> Option<Write> {
         if !self.durable {
             return None;
@@ -142,10 +140,10 @@ impl<S: Application> Process<S> {
         self.write.take().or_else(|| self.disk.next_write(&mut self.node, now))
     }
 
-    /// Sends what waited for a batch.
+    /// Reports a batch's result to the node, and sends the replies and gossip that waited for it.
     ///
     /// # Errors
-    /// The disk has failed, or writing has.
+    /// The disk or stdout failed.
     pub(crate) fn handle_written(&mut self, written: Written) -> io::Result<()> {
         let now = self.now();
         self.slow = false;
@@ -154,26 +152,25 @@ impl<S: Application> Process<S> {
         self.flush()
     }
 
-    /// Whether the disk lacks something that it will get.
+    /// Whether changes are still pending on a disk that is not full.
     #[must_use]
     pub(crate) fn is_waiting_for_disk(&self) -> bool {
         self.durable && self.node.is_waiting_for_disk() && !self.disk.is_full()
     }
 
-    /// When the next timer is due.
     pub(crate) fn next_timer(&mut self) -> Option<Clock> {
         self.node.poll_timeout().map(|wakeup| self.started + Duration::from_micros(wakeup.at.as_micros()))
     }
 
-    /// Logs that the node had to take a larger session.
+    /// Logs a warning if the node had to bump its incarnation.
     ///
     /// # Errors
-    /// There is no larger number, so the process has to end.
-    fn name_session(&mut self) -> io::Result<()> {
+    /// The incarnation is at its maximum, so the process must exit.
+    fn log_session(&mut self) -> io::Result<()> {
         if self.node.is_name_used_up() {
             return Err(io::Error::other(
-                "a peer knows this node with the largest possible session number, so no message of this process would be \
-                 believed: give the node another id",
+                "a peer has seen this node id with the maximum incarnation, so peers would ignore this process; \
+                 give the node another id",
             ));
         }
         let session = self.node.session();
@@ -181,14 +178,14 @@ impl<S: Application> Process<S> {
             tracing::warn!(
                 session,
                 before = self.session,
-                "a larger session of this node is known: did its clock go back, or does another process have its id?"
+                "peers know a higher incarnation of this node; check for a clock set back or a duplicate node id"
             );
             self.session = session;
         }
         Ok(())
     }
 
-    /// How long to wait for input. None if the read itself may wait, which saves a call per block.
+    /// Returns the poll timeout, or `None` to block in `read` directly, which saves a system call per block.
     pub(crate) fn time_to_wait(&mut self) -> Option<Duration> {
         let timer = self.next_timer();
         if timer.is_none() && self.more_is_likely && !self.durable {
@@ -198,32 +195,32 @@ impl<S: Application> Process<S> {
         Some(timer.map_or(BEAT, |timer| timer.saturating_duration_since(Clock::now()).min(BEAT)))
     }
 
-    /// Reads the input that there is, after the time to wait. False at the end of input.
+    /// Reads the available input after a poll. Returns false at end of input.
     ///
     /// # Errors
     /// Reading failed.
     pub(crate) fn read(&mut self, is_ready: bool) -> io::Result<bool> {
         if self.more_is_likely {
-            let goes_on = self.read_block()?;
-            if self.stood_still(Doing::Blocked) {
+            let is_open = self.read_block()?;
+            if self.was_suspended(Doing::Blocked) {
                 self.drop_what_waited();
             }
-            return Ok(goes_on);
+            return Ok(is_open);
         }
-        if self.stood_still(Doing::Waiting) {
+        if self.was_suspended(Doing::Waiting) {
             self.drop_what_waited();
             return Ok(true);
         }
         if is_ready { self.read_block() } else { Ok(true) }
     }
 
-    /// Whether there was a standstill since the last look, so that lines that waited are too late. Before `init` no
-    /// client waits for an answer.
-    fn stood_still(&mut self, doing: Doing) -> bool {
+    /// Whether the process was suspended since the last check, which makes queued lines stale. Before `init` no client
+    /// is waiting, so nothing is stale.
+    fn was_suspended(&mut self, doing: Doing) -> bool {
         self.standstill.look(doing) && self.clients_wait && self.node.member().is_some()
     }
 
-    /// Reads a block. False at the end of input.
+    /// Reads a block. Returns false at end of input.
     fn read_block(&mut self) -> io::Result<bool> {
         self.more_is_likely = false;
         match rustix::io::read(rustix::stdio::stdin(), self.lines.room()) {
@@ -232,7 +229,7 @@ impl<S: Application> Process<S> {
                 self.lines.filled(count);
                 self.more_is_likely = count >= BLOCK / 4;
             }
-            // Another process that has this stdin open may have made it non-blocking, and may have read it.
+            // Another process sharing stdin may have made it non-blocking and consumed the input.
             Err(Errno::INTR | Errno::AGAIN) => {}
             Err(error) => return Err(error.into()),
         }
@@ -267,7 +264,7 @@ impl<S: Application> Process<S> {
         }
     }
 
-    /// Whether the next line has to wait for the disk, which could not take a change of it now.
+    /// Whether the next line must wait because a change in it could not be staged.
     fn has_to_wait(&mut self) -> bool {
         self.held_up = self.node.is_backlogged() && {
             self.write = self.next_write();
@@ -281,10 +278,10 @@ impl<S: Application> Process<S> {
         self.limit.rejected(&Skipped::TooLong, b"");
     }
 
-    /// Polls all messages that wait, into the output buffer.
+    /// Moves all pending messages into the output buffer.
     #[inline]
     fn transmit(&mut self, now: Now) -> io::Result<()> {
-        // The output takes everything.
+        // The output buffer grows, so it is never full.
         while let Ok(Some(_)) = self.node.poll_transmit(now, &mut self.out) {
             if self.out.len() > FLUSH {
                 self.flush()?;
@@ -293,18 +290,18 @@ impl<S: Application> Process<S> {
         Ok(())
     }
 
-    /// Writes the output. After a standstill a line that was begun is written to its end, and the others are dropped.
+    /// Writes the output. After a suspension, completes a partly written line and drops the rest.
     fn flush(&mut self) -> io::Result<()> {
         if self.out.is_empty() {
             return Ok(());
         }
         let (mut written, mut end) = (0, self.out.len());
-        if self.stood_still(Doing::Handling) {
+        if self.was_suspended(Doing::Handling) {
             end = self.drop_what_is_late(written);
         }
         while written < end {
             written += write(&self.out.bytes()[written..end])?;
-            if self.stood_still(Doing::Blocked) {
+            if self.was_suspended(Doing::Blocked) {
                 end = self.drop_what_is_late(written);
             }
         }
@@ -312,8 +309,7 @@ impl<S: Application> Process<S> {
         Ok(())
     }
 
-    /// After a standstill: drops output lines that were not begun, and input lines that wait. Returns the byte at which
-    /// the output now ends.
+    /// After a suspension, drops unwritten output lines and queued input. Returns the new end of the output.
     #[cold]
     fn drop_what_is_late(&mut self, written: usize) -> usize {
         let end = self.end_of_line(written);
@@ -323,8 +319,7 @@ impl<S: Application> Process<S> {
         end
     }
 
-    /// The end of the line that was begun, when the output before `written` was written. Between two lines that is
-    /// `written` itself.
+    /// Returns the end of the line that contains offset `written`, or `written` itself at a line boundary.
     fn end_of_line(&self, written: usize) -> usize {
         let out = self.out.bytes();
         if written == 0 || out[written - 1] == b'\n' {
@@ -333,14 +328,14 @@ impl<S: Application> Process<S> {
         memchr::memchr(b'\n', &out[written..]).map_or(out.len(), |at| written + at + 1)
     }
 
-    /// After a standstill: drops the lines that are readable already.
+    /// After a suspension, drops the input that is already readable.
     #[cold]
     fn drop_what_waited(&mut self) {
         let stdin = rustix::stdio::stdin();
         let since = Clock::now();
         let mut lines = self.lines.discard();
         let mut was_full = false;
-        while since.elapsed() < DROP_AT_MOST {
+        while since.elapsed() < DROP_TIMEOUT {
             if was_full {
                 wait_for_input(DROP_PAUSE);
             }
@@ -359,13 +354,13 @@ impl<S: Application> Process<S> {
             lines += self.lines.discard();
         }
         self.node.skipped(Skipped::Stale, lines);
-        tracing::warn!(lines, "the process stood still for more than 4 s: dropped the lines that waited meanwhile");
+        tracing::warn!(lines, "the process was suspended for more than 4 s; dropped the queued lines");
     }
 
-    /// Logs each table that was found full, once.
-    fn name_refusals(&mut self) {
+    /// Logs each full table once.
+    fn log_refusals(&mut self) {
         while let Some(bound) = self.node.poll_refusal() {
-            tracing::warn!("refused for lack of room (reported only once): {bound}");
+            tracing::warn!("refused, capacity exceeded (logged only once): {bound}");
         }
     }
 
@@ -392,22 +387,22 @@ impl<S: Application> Process<S> {
         self.flush()
     }
 
-    /// Pushes all rumors that wait once, since no timer runs any more.
+    /// Pushes all pending rumors, since no timer will fire again.
     ///
     /// # Errors
-    /// Writing failed, or the disk had no room for the last changes.
+    /// Writing failed, or the disk was too full for the last changes.
     pub(crate) fn finish(&mut self) -> io::Result<()> {
         if self.disk.is_full() {
-            return Err(io::Error::other("the disk has no room for the last changes, which were refused"));
+            return Err(io::Error::other("the disk is full; the last changes were rejected"));
         }
         let now = self.now();
         self.transmit(now)?;
-        // Nobody can say any more that a message was lost, so each goes several times.
-        for _ in 0..LAST_TIMES {
+        // Losses can no longer be detected, so each message is sent several times.
+        for _ in 0..FINAL_SENDS {
             self.node.finish(now);
             self.transmit(now)?;
         }
-        self.name_refusals();
+        self.log_refusals();
         tracing::info!(stats = ?self.node.stats(), "end of input");
         self.flush()
     }
@@ -431,13 +426,13 @@ fn is_file() -> bool {
     rustix::fs::fstat(rustix::stdio::stdin()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file())
 }
 
-/// Waits until stdin has bytes. It does not matter whether it has any in the end.
+/// Waits until stdin is readable or the timeout expires.
 fn wait_for_input(at_most: Duration) {
     let timeout = Timespec { tv_sec: at_most.as_secs() as i64, tv_nsec: i64::from(at_most.subsec_nanos()) };
     let _ = poll(&mut [PollFd::new(&rustix::stdio::stdin(), PollFlags::IN)], Some(&timeout));
 }
 
-/// Writes some of the bytes to stdout, and waits until that is possible. Returns how many were written.
+/// Blocks until stdout accepts some of the bytes. Returns the number written.
 fn write(bytes: &[u8]) -> io::Result<usize> {
     match rustix::io::write(rustix::stdio::stdout(), bytes) {
         Ok(count) => Ok(count),

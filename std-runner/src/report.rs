@@ -1,11 +1,11 @@
-//! The log of lines that cannot be answered: one log line for each, but never more than a few per second.
+//! Rate-limited logging of input lines that cannot be answered.
 
 use std::time::Instant;
 
-/// How many log lines are written before the limit applies.
+/// Number of lines logged before the rate limit applies.
 const BURST: u32 = 10;
 
-/// Limits how often a rejected line is logged, and counts the others.
+/// Rate-limits the log of rejected lines, and counts the suppressed ones.
 #[derive(Debug)]
 pub struct RateLimit {
     allowed: u32,
@@ -20,7 +20,7 @@ impl Default for RateLimit {
 }
 
 impl RateLimit {
-    /// Logs that a line was rejected, unless too many were logged before: ten at once, then one per second.
+    /// Logs a rejected line, subject to the limit: a burst of ten, then one per second.
     pub fn rejected(&mut self, why: &dyn std::fmt::Debug, line: &[u8]) {
         let now = Instant::now();
         if now.duration_since(self.second).as_secs() >= 1 {
@@ -33,7 +33,7 @@ impl RateLimit {
         }
         self.allowed -= 1;
         let suppressed = std::mem::take(&mut self.suppressed);
-        // What somebody sends stays on one line of the log, and commands no terminal.
+        // Escaping keeps untrusted input from injecting log lines or terminal control sequences.
         let shown = line[..line.len().min(160)].escape_ascii();
         tracing::warn!(?why, suppressed, line = %shown, "line not answered");
     }

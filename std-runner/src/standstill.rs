@@ -1,35 +1,32 @@
-//! Notices that the process stood still: it was stopped, or got no processor.
+//! Detects that the process was suspended: stopped by a signal, or starved of CPU.
 //!
-//! The clients of requests that waited meanwhile have given up, and an answer that comes too late mutes a node in
-//! Maelstrom. A process does not learn that it was stopped, only that it goes on (`SIGCONT`). So the loop looks at the
-//! clock at least once per [`BEAT`]. A look that comes much later than the one before shows how long the process stood
-//! still.
+//! Requests queued during a suspension have timed out, and a late reply mutes a node in Maelstrom. A process is
+//! notified only when it resumes (`SIGCONT`), so the event loop checks the clock at least once per [`BEAT`] and treats
+//! a long gap between two checks as a suspension.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// The longest wait for input.
+/// The maximum time to wait for input between two clock checks.
 pub const BEAT: Duration = Duration::from_millis(500);
 
-/// A longer time between two looks is a standstill. A stop may begin up to one [`BEAT`] after the last look at the
-/// clock, so half of that is added to 4 s: stops of more than 4.25 s are always noticed, and stops of less than 3.75 s
-/// never count.
+/// A longer gap between two checks is a suspension. The threshold is 4 s plus half a [`BEAT`], because a suspension can
+/// start up to one [`BEAT`] after a check. Suspensions over 4.25 s are always detected, those under 3.75 s never.
 const LIMIT: Duration = Duration::from_millis(4_250);
 
-/// What the process was doing since the last look at the clock.
+/// What the process was doing since the last clock check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doing {
     /// Waiting for input, for at most one [`BEAT`].
     Waiting,
     /// Handling lines and timers.
     Handling,
-    /// Reading or writing, which may take as long as the other side does not write or read. So only a stop counts as a
-    /// standstill.
+    /// Blocked in a read or write. This can legitimately take any time, so a gap counts only together with `SIGCONT`.
     Blocked,
 }
 
-/// The last look at the clock, and whether the signal came that a stopped process gets when it goes on.
+/// A suspension detector, based on the time of the last check and on `SIGCONT`.
 #[derive(Debug)]
 pub struct Standstill {
     looked: Instant,
@@ -37,7 +34,8 @@ pub struct Standstill {
 }
 
 impl Standstill {
-    /// Begins to watch. If the signal cannot be watched, a stop during a blocked read or write is not noticed.
+    /// Starts the detector. If the signal handler cannot be installed, a suspension during a blocked read or write goes
+    /// undetected.
     #[must_use]
     pub fn watch() -> Self {
         let continued = Arc::new(AtomicBool::new(false));
@@ -47,7 +45,7 @@ impl Standstill {
         Self { looked: Instant::now(), continued }
     }
 
-    /// Looks at the clock. True if the process stood still since the last look.
+    /// Returns whether the process was suspended since the last call.
     pub fn look(&mut self, doing: Doing) -> bool {
         let gone = std::mem::replace(&mut self.looked, Instant::now()).elapsed();
         let continued = self.continued.swap(false, Ordering::Relaxed);

@@ -1,11 +1,11 @@
-//! Who waits for what: the loop around the process.
+//! The event loop, which waits for input, timers and the disk.
 //!
-//! Without a data directory there is one thread. With one there are two, and they take turns (the pattern *leader/followers*). One,
-//! the leader, waits for input and handles it. When a batch is due for the disk, the leader gives its place to the other thread
-//! and writes the batch itself. When the batch is durable, it also sends what waited for that. So the way from a change to its
-//! acknowledgement needs no other thread to wake up, and a slow disk holds up neither reads nor gossip.
+//! Without a data directory there is one thread. With one, two threads take turns (the *leader/followers* pattern). The
+//! leader waits for input and handles it. When a batch is due, the leader hands its role to the other thread, writes
+//! the batch, and sends the replies that waited for it. No thread wake-up lies between a change and its
+//! acknowledgement, and a slow disk blocks neither reads nor gossip.
 //!
-//! There are two exceptions. No further lines are read for a moment while no more changes can wait, and at the end of input the
+//! There are two exceptions: input pauses briefly while the queue of staged changes is full, and at end of input the
 //! process waits until all changes are durable.
 
 use std::io;
@@ -22,19 +22,19 @@ use rustix::io::Errno;
 use crate::disk::{Disk, Write};
 use crate::process::Process;
 
-/// If the disk is too slow for the changes that come, no line is read for at most this time. Then changes are refused.
-const WAIT_AT_MOST: Duration = Duration::from_millis(1_000);
-/// How long the process waits at its end before it looks again whether changes of peers are due for the disk.
-const PAUSE: Duration = Duration::from_millis(10);
+/// How long input pauses for a slow disk before changes are rejected.
+const BACKLOG_TIMEOUT: Duration = Duration::from_millis(1_000);
+/// On shutdown, how often the process checks whether remote changes are due for the disk.
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Drives a node on stdin and stdout until stdin ends or stdout is closed.
 ///
-/// It reads large blocks, handles all complete lines of a block, and writes once per block. At the end of input a last
-/// line without a newline is handled, and rumors that wait for their push are sent once. After a standstill (see
-/// [`crate::standstill`]) lines that waited are dropped.
+/// Reads large blocks, handles all complete lines in each, and writes once per block. At end of input, it handles a
+/// last line without a newline and pushes pending rumors. Lines queued during a suspension are dropped (see
+/// [`crate::standstill`]).
 ///
 /// # Errors
-/// Reading or writing failed. A closed stdout is no error.
+/// Reading or writing failed. A closed stdout is not an error.
 pub fn run<S: Application>(node: Node<S>, max_line: usize, disk: Disk) -> io::Result<()>
 where
     Node<S>: Send,
@@ -47,7 +47,7 @@ where
         thread::scope(|scope| {
             let other = thread::Builder::new().name("second".into()).spawn_scoped(scope, || threads.work())?;
             let done = threads.work();
-            // Only a build for tests gets here after a panic, which has been reported by itself.
+            // Only test builds survive a panic, and the panic hook has already reported it.
             done.and(other.join().unwrap_or_else(|_| Err(io::Error::other("a thread has panicked"))))
         })
     } else {
@@ -61,25 +61,25 @@ where
 
 struct Shared<S: Application> {
     process: Process<S>,
-    /// Whether a thread waits for input, or handles it.
+    /// Whether a thread is currently the leader.
     is_led: bool,
-    /// Both threads have to end.
+    /// Tells both threads to exit.
     has_ended: bool,
-    /// When the leader looks at the timers again, if no input comes before.
+    /// When the leader's poll times out.
     polls_until: Option<Instant>,
 }
 
 struct Threads<S: Application> {
     shared: Mutex<Shared<S>>,
-    /// There is no leader, a batch is done, or the process ends.
+    /// Signalled when the leader role is free, a batch completes, or the process is exiting.
     change: Condvar,
-    /// Readable when the leader has to look at the timers. Without a second thread there is none.
+    /// An eventfd that wakes the leader to recheck its timers. `None` with a single thread.
     signal: Option<OwnedFd>,
 }
 
 type Guard<'a, S> = MutexGuard<'a, Shared<S>>;
 
-/// Ends the other thread when this one ends, for whatever reason.
+/// A guard that stops the other thread when this one exits for any reason.
 struct End<'a, S: Application>(&'a Threads<S>);
 
 impl<S: Application> Drop for End<'_, S> {
@@ -92,18 +92,18 @@ impl<S: Application> Drop for End<'_, S> {
 
 impl<S: Application> Threads<S> {
     fn lock(&self) -> Guard<'_, S> {
-        // After a panic the process ends.
+        // A panic aborts the process, so poisoning is ignored.
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn wake_leader(&self) {
         if let Some(signal) = &self.signal {
-            // It fails only when the counter is full, and then the descriptor is readable.
+            // This fails only if the counter is full, in which case the descriptor is already readable.
             let _ = rustix::io::write(signal, &1_u64.to_ne_bytes());
         }
     }
 
-    /// What each thread does until the process ends.
+    /// The main loop of each thread.
     fn work(&self) -> io::Result<()> {
         let _end = End(self);
         let mut shared = self.lock();
@@ -120,7 +120,7 @@ impl<S: Application> Threads<S> {
         }
     }
 
-    /// Waits for input and handles it, until a batch is due for the disk. Then there is no leader. None at the end.
+    /// Handles input until a batch is due, then gives up the leader role and returns the batch. Returns `None` on exit.
     fn lead<'a>(&'a self, mut shared: Guard<'a, S>) -> io::Result<Option<Write>> {
         loop {
             if !shared.process.is_held_up() {
@@ -152,7 +152,7 @@ impl<S: Application> Threads<S> {
         }
     }
 
-    /// Writes batches as long as there are any. The other thread leads meanwhile.
+    /// Writes batches until none is due, while the other thread leads.
     fn write(&self, mut write: Write) -> io::Result<Guard<'_, S>> {
         loop {
             let written = write.run();
@@ -163,7 +163,7 @@ impl<S: Application> Threads<S> {
                 self.change.notify_all();
                 continue;
             }
-            // What has become durable may have set a timer.
+            // A newly durable change may have armed a timer.
             if shared.polls_until.is_some_and(|until| shared.process.next_timer().is_some_and(|timer| timer < until)) {
                 self.wake_leader();
             }
@@ -172,44 +172,44 @@ impl<S: Application> Threads<S> {
         }
     }
 
-    /// Waits until further changes can wait for the disk, or until that takes too long.
+    /// Waits until more changes can be staged, or the timeout expires.
     fn wait_for_room<'a>(&self, shared: Guard<'a, S>) -> Guard<'a, S> {
         let is_full = |shared: &mut Shared<S>| shared.process.is_backlogged() && !shared.has_ended;
         let (mut shared, result) =
-            self.change.wait_timeout_while(shared, WAIT_AT_MOST, is_full).unwrap_or_else(PoisonError::into_inner);
+            self.change.wait_timeout_while(shared, BACKLOG_TIMEOUT, is_full).unwrap_or_else(PoisonError::into_inner);
         shared.process.has_waited(result.timed_out());
         shared
     }
 
-    /// At the end of input: handles the last line and waits until the disk has everything. Nobody waits for input any more, so this
-    /// thread writes the batches that are due.
+    /// At end of input, handles the last line and writes batches until everything is durable.
     fn end(&self, mut shared: Guard<'_, S>) -> io::Result<()> {
         let since = Instant::now();
-        while shared.process.is_backlogged() && since.elapsed() < WAIT_AT_MOST {
-            shared = self.see_to_disk(shared)?;
+        while shared.process.is_backlogged() && since.elapsed() < BACKLOG_TIMEOUT {
+            shared = self.drive_disk(shared)?;
         }
         shared.process.handle_last_line()?;
         while shared.process.is_waiting_for_disk() && !shared.has_ended {
-            shared = self.see_to_disk(shared)?;
+            shared = self.drive_disk(shared)?;
         }
         shared.process.finish()
     }
 
-    /// Does the next thing that is to be done for the disk, or waits for a moment.
-    fn see_to_disk<'a>(&self, mut shared: Guard<'a, S>) -> io::Result<Guard<'a, S>> {
+    /// Writes the next batch if one is due, or else waits briefly.
+    fn drive_disk<'a>(&self, mut shared: Guard<'a, S>) -> io::Result<Guard<'a, S>> {
         if let Some(write) = shared.process.next_write() {
             shared.process.handle_written(write.run())?;
             return Ok(shared);
         }
-        let (mut shared, _) = self.change.wait_timeout(shared, PAUSE).unwrap_or_else(PoisonError::into_inner);
+        let (mut shared, _) =
+            self.change.wait_timeout(shared, SHUTDOWN_POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner);
         shared.process.has_waited(false);
         Ok(shared)
     }
 
-    /// Waits for input, or for the signal. True if there is input, or if it has ended.
+    /// Waits for input or a wake-up. Returns true if stdin is readable or closed.
     fn wait_for_input(&self, at_most: Duration) -> io::Result<bool> {
         let stdin = rustix::stdio::stdin();
-        // Without a signal the second place is stdin as well, and is not looked at.
+        // Without an eventfd the second slot is a placeholder and is not polled.
         let signal = self.signal.as_ref().map_or(stdin, |signal| signal.as_fd());
         let mut fds = [PollFd::from_borrowed_fd(stdin, PollFlags::IN), PollFd::from_borrowed_fd(signal, PollFlags::IN)];
         let fds = &mut fds[..1 + usize::from(self.signal.is_some())];
@@ -219,7 +219,7 @@ impl<S: Application> Threads<S> {
             Err(error) => return Err(error.into()),
         }
         if fds.get(1).is_some_and(|signal| !signal.revents().is_empty()) {
-            // It was seen.
+            // Reset the eventfd.
             let _ = rustix::io::read(signal, &mut [0; 8]);
         }
         Ok(!fds[0].revents().is_empty())

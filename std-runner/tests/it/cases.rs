@@ -1,5 +1,4 @@
-//! The sample conversations of the exercise, in `tests/cases`, and the messages that have to follow those with several
-//! nodes.
+//! The exercise's sample conversations in `tests/cases`, and the gossip expected after those with several nodes.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Real processes that gossip: all reach the same state, and then fall silent.
+//! Real processes converge and then go quiet.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! The data directory of a real process: what it keeps through kills, and what is refused.
+//! The data directory of a real process: what survives a kill, and which directories are refused.
 
 use std::fs;
 use std::path::{Path, PathBuf};

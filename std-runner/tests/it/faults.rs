@@ -1,4 +1,4 @@
-//! Faults that were seen in real runs, and similar ones: each of these inputs was once answered wrongly.
+//! Regression tests for inputs that were once answered incorrectly.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Child, Stdio};

@@ -1,4 +1,4 @@
-//! Input of excessive size, the end of input and output, and the command line.
+//! Oversized input, closed stdin and stdout, and the command line.
 
 use std::collections::HashSet;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! Tests of the process, in one program with a module for each subject.
+//! Integration tests of the process, one module per subject.
 #![allow(clippy::unwrap_used)]
 
 mod bad_input;

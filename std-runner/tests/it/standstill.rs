@@ -1,6 +1,5 @@
-//! A process that is stopped and goes on, as with a pause of the lab. Requests that waited for more than 4 s are not
-//! answered, since their clients have given up and a late answer mutes a node in Maelstrom. Requests that come
-//! afterwards are answered.
+//! A process that is suspended and resumed, as by the lab's pause fault. Requests queued for more than 4 s are dropped,
+//! because their clients have timed out and a late reply mutes a node in Maelstrom. Later requests are answered.
 
 #![cfg(unix)]
 
@@ -75,7 +74,7 @@ fn an_idle_node_without_timers_drops_what_waited_and_answers_what_comes_then() {
     assert_eq!(stale(&mut node), 3);
     let finished = node.finish();
     assert!(finished.status.success() && finished.rest.is_empty(), "{finished:?}");
-    assert_eq!(finished.stderr.matches("stood still").count(), 1, "{}", finished.stderr);
+    assert_eq!(finished.stderr.matches("was suspended").count(), 1, "{}", finished.stderr);
 }
 
 #[test]

@@ -1,10 +1,9 @@
-//! Compares a program that claims to be the same node with the process: the same lines in, the same bytes out.
+//! Checks that another implementation of the node produces the same bytes as the process.
 //!
-//! `RUMORMILL_TWIN` names the program, for instance `firmware/node`. `RUMORMILL_OTHER_BUILD` names another build of the
-//! process, for instance one without the feature `fast`. Without both variables the process is compared with itself,
-//! which shows that the comparison is fair. The process gets the capacities of the twin: profile `tiny`, and lines of
-//! 1,024 bytes. Parts of the output that depend on the time are left out. So are requests whose stamp lies in the
-//! future, which a node without a wall clock cannot know.
+//! `RUMORMILL_TWIN` names the program, such as `firmware/node`. `RUMORMILL_OTHER_BUILD` names another build of the
+//! process, such as one without the `fast` feature. If neither is set, the process is compared with itself as a
+//! control. The process gets the twin's capacities: profile `tiny` and 1,024-byte lines. Time-dependent output is
+//! excluded, as are requests with future timestamps, which a node without a wall clock cannot detect.
 
 use std::collections::HashSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! One process that the test speaks to directly. The test plays its peers, if `init` names any.
+//! A single process driven by the test, which also plays the peers named in `init`.
 
 use std::ffi::OsStr;
 use std::io::Write;
