@@ -1,11 +1,13 @@
-//! Five sensors in QEMU, a gateway, and two processes: one cluster. The radio loses every fifth datagram, and the sensors lose their power.
+//! A cluster of five sensors in QEMU, a gateway and two processes. The radio loses every fifth datagram, and the
+//! sensors suffer power cuts.
 //!
 //! ```sh
 //! cargo run -p rumormill-device --example field -- firmware/sensor/run target/release/rumormill DIRECTORY [SEED]
 //! ```
 //!
-//! This program is the gateway, the radio and the judge. The directory is for the files that stand for the flash. It ends with a failure unless
-//! all nodes come to hold the same, every event of a sensor and every acknowledged request is there once, and the cluster falls silent.
+//! This program is the gateway, the radio and the checker. The directory holds the files that emulate flash. The run
+//! fails unless all nodes converge, every sensor event and acknowledged request is counted exactly once, and the
+//! cluster goes quiet.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -24,20 +26,20 @@ const FIRST_SENSOR: usize = 3;
 const SECRET: &[u8] = b"a secret for the test bench";
 const EVENTS: i64 = 8;
 const RADIO_BYTES: usize = 222;
-/// Requests to each process: so many values, and as many additions.
+/// Number of broadcasts, and of additions, sent to each process.
 const REQUESTS: i64 = 4;
-/// Power cuts in all.
+/// Total number of power cuts.
 const CUTS: i64 = 12;
-/// The time that the cluster has after the last power cut.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The time allowed for convergence after the last power cut.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// After this time without a datagram the cluster counts as silent.
+/// The cluster counts as quiet after this long without a datagram.
 const SILENCE: Duration = Duration::from_secs(10);
 
 type Failure = Box<dyn std::error::Error>;
 
 enum Input {
-    /// A frame of a sensor, with the address of its receiver.
+    /// A sensor's frame and its destination address.
     Frame(usize, Vec<u8>),
     Line(String),
 }
@@ -118,7 +120,7 @@ fn framed(datagram: &[u8]) -> Vec<u8> {
 struct Field {
     gate: Member<Heap>,
     seal: Seal<ShortTag, 8>,
-    /// All but the gateway.
+    /// All nodes except the gateway.
     nodes: Vec<Node>,
     inputs: Receiver<Input>,
     began: Instant,
@@ -140,7 +142,7 @@ impl Field {
         rumormill_core::id::mix(self.random) as usize
     }
 
-    /// A datagram is in the air.
+    /// Sends a datagram over the lossy radio.
     fn transmit(&mut self, to: usize, mut datagram: Vec<u8>) {
         assert!(datagram.len() <= RADIO_BYTES, "{} bytes", datagram.len());
         (self.datagrams, self.bytes) = (self.datagrams + 1, self.bytes + datagram.len() as u64);
@@ -152,12 +154,12 @@ impl Field {
                 let _ = self.gate.handle_compact(self.now(), &from, message);
             }
         } else if to >= FIRST_SENSOR {
-            // A sensor without power hears nothing.
+            // Writing to a powered-off sensor fails, which models a lost datagram.
             let _ = self.nodes[to - 1].input.write_all(&framed(&datagram));
         }
     }
 
-    /// A line of a process.
+    /// Routes a line printed by a process.
     fn route(&mut self, line: &str) -> Result<(), Failure> {
         let rest = line.split_once(r#""dest": ""#).map_or("", |(_, rest)| rest);
         let dest = rest.split_once('"').map_or("", |(dest, _)| dest);
@@ -171,7 +173,7 @@ impl Field {
         Ok(())
     }
 
-    /// Sends what the gateway has to say: lines to processes, and datagrams to sensors.
+    /// Sends the gateway's pending messages: lines to processes, and datagrams to sensors.
     fn speak(&mut self) -> Result<(), Failure> {
         while let Some(NodeIndex(peer)) = self.gate.next_peer() {
             let (now, address) = (self.now(), peer as u16);
@@ -190,7 +192,7 @@ impl Field {
         Ok(())
     }
 
-    /// Lets the cluster live for some time.
+    /// Runs the cluster for `time`.
     fn run(&mut self, time: Duration) -> Result<(), Failure> {
         let end = Instant::now() + time;
         while let Some(left) = end.checked_duration_since(Instant::now()) {
@@ -211,24 +213,24 @@ impl Field {
         Ok(writeln!(self.nodes[process - 1].input, r#"{{"src":"c1","dest":"{id}","body":{{{body}}}}}"#)?)
     }
 
-    /// Whether every event is there once, and the cluster has fallen silent.
+    /// Checks that every event is counted once and that the cluster goes quiet.
     fn judge(&mut self) -> Result<(), Failure> {
         let mut expected: BTreeSet<i64> =
             (3..8).flat_map(|at| (1..=EVENTS).map(move |event| 100 * at + event)).collect();
         expected.extend((1..3).flat_map(|at| (0..REQUESTS).map(move |request| 1_000 * at + request)));
         let began = Instant::now();
         while !self.gate.is_settled() || self.gate.store().set.len() < expected.len() {
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > CONVERGENCE_TIMEOUT {
                 let set = self.gate.store().set.len();
-                return Err(format!("INVALID: {set} values after {PATIENCE:?}, {:?}", self.gate).into());
+                return Err(format!("INVALID: {set} values after {CONVERGENCE_TIMEOUT:?}, {:?}", self.gate).into());
             }
             self.run(Duration::from_millis(10))?;
         }
         println!("all hold the same {:.1} s after the last power cut", began.elapsed().as_secs_f64());
-        // The others find out that all agree. They cannot ask everybody: sensors and processes do not reach each other.
+        // Agreement has to spread through the gateway, because sensors and processes cannot reach each other.
         let mut last = (self.datagrams, Instant::now());
         while last.1.elapsed() < SILENCE {
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > CONVERGENCE_TIMEOUT {
                 return Err("INVALID: the cluster does not fall silent".into());
             }
             self.run(Duration::from_millis(10))?;

@@ -1,10 +1,10 @@
-//! Two servers in one cluster with a microcontroller, over UDP. The microcontroller is `firmware/embassy`, which counts pulses in the cellar.
+//! Two servers that share a counter with a microcontroller (`firmware/embassy`) over UDP.
 //!
 //! ```sh
 //! cargo run -p rumormill-device --example servers      # and beside it: firmware/embassy/run
 //! ```
 //!
-//! Each server counts as well, and ends when it knows the sum and both others know its part.
+//! Each server adds to the counter too, and exits once it has the full sum and both peers have its share.
 
 use std::error::Error;
 use std::net::{SocketAddr, UdpSocket};
@@ -14,13 +14,13 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Change, Config, Instant, Member, Now};
 use rumormill_seal::{Seal, ShortTag};
 
-/// All members, the same on each of them and sorted, with their addresses as the servers see them.
+/// All members, sorted and identical on each node, with their addresses as seen by the servers.
 const IDS: [&str; 3] = ["cellar", "office", "porch"];
 const ADDRESSES: [&str; 3] = ["127.0.0.1:7201", "127.0.0.1:7202", "127.0.0.1:7203"];
 /// As in `firmware/embassy`.
 const SECRET: &[u8] = b"a secret for the test bench";
 const DATAGRAM: usize = 1_024;
-/// What each server counts, and what the microcontroller has to count until they end.
+/// Each server's share, and the count that the microcontroller must reach before they exit.
 const HERE: i64 = 100;
 const PULSES: i128 = 5;
 
@@ -40,7 +40,7 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
         at: Instant::from_micros(began.elapsed().as_micros() as u64),
         wall_us: SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_micros() as u64),
     };
-    // Larger at each start: peers refuse a session that they have seen.
+    // Must increase with each start, because peers reject a reused session.
     let session = now().wall_us.ok_or("the clock is before 1970")?;
     let mut seal = Seal::<ShortTag, 2>::new(SECRET, me as u16, session)?;
     let config = Config { incarnation: session, seed: session ^ (me as u64) << 48, ..Config::default() };
@@ -54,7 +54,7 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
             let address = to.at() as u16;
             node.poll_compact(now(), DATAGRAM - seal.overhead(address), &mut message)?;
             let len = seal.seal(address, &message, &mut datagram)?;
-            // What a lost datagram had is sent again.
+            // Gossip retransmits the contents of lost datagrams.
             let _ = socket.send_to(&datagram[..len], addresses[to.at()]);
             message.clear();
         }
@@ -62,7 +62,7 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
         let due_us = node.poll_timeout().map_or(u64::MAX, |wakeup| wakeup.at.as_micros());
         let wait_us = due_us.saturating_sub(now().at.as_micros()).clamp(1, 100_000);
         socket.set_read_timeout(Some(Duration::from_micros(wait_us)))?;
-        // What is not authentic, or came before, changes nothing.
+        // Forged and replayed datagrams are ignored.
         if let Ok(len) = socket.recv(&mut datagram)
             && let Ok((from, message)) = seal.open(&mut datagram[..len])
             && let Some(from) = IDS.get(usize::from(from))

@@ -1,8 +1,8 @@
-//! The gossip node for a device with flash and a radio. What it counted and said survives a reset, its datagrams are sealed, and it needs no
-//! allocator.
+//! A gossip node for a device with flash and a radio. Its data survives resets, its datagrams are sealed, and it needs
+//! no allocator.
 //!
-//! [`Device`] puts together what a driver would else write itself: a [`Member`] of `rumormill-core`, its log in flash, and the seal around its
-//! messages (`rumormill-seal`). The program brings a clock, a radio and the flash, which any type with the traits of `embedded-storage` is.
+//! [`Device`] combines a [`Member`] from `rumormill-core`, a log in flash, and encryption from `rumormill-seal`. Your
+//! program supplies a clock, a radio, and flash that implements the `embedded-storage` traits.
 //!
 //! ```
 //! # use embedded_storage::nor_flash::{ErrorType, NorFlash, ReadNorFlash};
@@ -29,10 +29,10 @@
 //! # let (one, two) = (Flash([0xff; 1_024]), Flash([0xff; 1_024]));
 //!
 //! fixed_storage! {
-//!     /// A meter counts, and does nothing else.
+//!     /// A node with only the counter.
 //!     struct Meter { nodes: 2, rows: 4, id_bytes: 8, rumors: 4, staged_bytes: 32, ..Limits::LEAST }
 //! }
-//! // With room for one peer.
+//! // With capacity for one peer.
 //! type Node<'n, F> = Device<'n, Meter, F, 1, { buffer_bytes(&Meter::LIMITS) }>;
 //!
 //! let mut now = Now::monotonic_ms(0);
@@ -42,7 +42,7 @@
 //! let mut roof = Node::start(&mut places.1, Config::default(), "roof", ids, secret, two, now)?;
 //! cellar.update(now, Change::Add(7))?;
 //! while roof.member().store().counter.value() != 7 {
-//!     // What the radio does.
+//!     // This stands in for the radio.
 //!     let mut datagram = [0; 200];
 //!     while let Some((_, len)) = cellar.poll(now, &mut datagram) {
 //!         roof.receive(now, &mut datagram[..len])?;
@@ -57,23 +57,24 @@
 //! # Ok::<(), Box<dyn core::error::Error>>(())
 //! ```
 //!
-//! # The loop of a program
+//! # The event loop
 //!
-//! 1. [`Device::receive`] for each datagram, [`Device::update`] for each change, [`Device::handle_timeout`] when the time of
-//!    [`Device::poll_timeout`] has come.
-//! 2. After each of these [`Device::poll`] until it gives `None`; each datagram is sent to the node that it names.
+//! 1. Call [`Device::receive`] for each datagram, [`Device::update`] for each change, and [`Device::handle_timeout`] at
+//!    the deadline from [`Device::poll_timeout`].
+//! 2. After each of these, call [`Device::poll`] until it returns `None`, and send each datagram to its peer.
 //!
-//! All nodes are started with the same list of members. The address of a node on the radio is its place among the sorted ids.
+//! Start all nodes with the same member list. A node's radio address is its index among the sorted ids.
 //!
 //! # Flash
 //!
-//! The device uses all of the flash that it is given, in two halves. Each of them has room for the state, for some changes, and for `BUFFER` bytes
-//! more. When one is full, the state is written to the other. A power cut at any moment loses nothing that was durable.
+//! The device splits the flash it is given into two banks. Each must fit the state, some changes, and `BUFFER` more
+//! bytes. When one is full, the state is copied to the other. No power cut loses durable data.
 //!
-//! If the flash is erased from outside, or replaced, the device has to get another id: under the old one it would use numbers a second time, its
-//! peers would not hear it, and its messages could be read.
+//! If the flash is erased or replaced, the device needs a new id. Under the old one it would reuse session numbers, so
+//! peers would ignore it and its messages could be decrypted.
 //!
-//! Who has recorded datagrams can send them again after a reset, once. The node has merged them before, so that changes nothing.
+//! After a reset, an attacker can replay each recorded datagram once. The node has already merged them, so this has no
+//! effect.
 
 #![no_std]
 
@@ -92,24 +93,24 @@ use rumormill_seal::{Dropped, Seal, SealError, ShortTag};
 
 use log::{HEAD, Log, NotWritten, Unreadable};
 
-/// Why the flash is of no use.
+/// The message for a flash failure.
 const NO_FLASH: &str = "the flash is too small for the state, or does not keep what is written";
 
-/// Why a device does not start. What its flash has stays as it is.
+/// Why a device cannot start. The data in flash is left unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A choice, or the list of members.
+    /// The configuration or member list is invalid.
     Join(JoinError),
-    /// What the flash has is of another cluster, does not fit, or is damaged.
+    /// The stored data belongs to another cluster, exceeds the capacities, or is corrupt.
     Recovery(RecoveryError),
     /// The secret is too short.
     Seal(SealError),
-    /// The flash is too small for the state, or does not keep what is written.
+    /// The flash is too small for the state, or does not retain writes.
     Flash,
-    /// The buffer is shorter than it was, and does not hold a batch that the flash has.
+    /// `BUFFER` was reduced, and a stored batch no longer fits.
     Buffer,
-    /// The name of this node was seen with the largest number that a session can have. It needs another id.
+    /// This node's id was seen with the maximum session number. The node needs a new id.
     NameUsedUp,
 }
 
@@ -120,8 +121,8 @@ impl core::fmt::Display for StartError {
             Self::Recovery(error) => error.fmt(f),
             Self::Seal(error) => error.fmt(f),
             Self::Flash => f.write_str(NO_FLASH),
-            Self::Buffer => f.write_str("BUFFER is smaller than it was, and a batch in the flash does not fit"),
-            Self::NameUsedUp => f.write_str("the sessions of this node are used up: it needs another id"),
+            Self::Buffer => f.write_str("a stored batch does not fit; restore the previous BUFFER size"),
+            Self::NameUsedUp => f.write_str("this node's session numbers are exhausted; give it a new id"),
         }
     }
 }
@@ -134,13 +135,13 @@ impl From<ConfigError> for StartError {
     }
 }
 
-/// Why a datagram changed nothing. The sender must not be told.
+/// Why a datagram was ignored. The sender must not be notified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refused {
-    /// It is not authentic, or came before.
+    /// The datagram is not authentic, or is a replay.
     Dropped(Dropped),
-    /// The node did not take the message.
+    /// The node rejected the message.
     Rejected(Rejected),
 }
 
@@ -155,8 +156,9 @@ impl core::fmt::Display for Refused {
 
 impl core::error::Error for Refused {}
 
-/// How many bytes the buffer of a [`Device`] needs: for the ids of all members, changes that wait, as much of the state, one more entry, and 16 bytes
-/// for each row; and for the shortest limit on messages. A datagram may need more.
+/// Returns the minimum `BUFFER` of a [`Device`]: the larger of a flash batch and the minimum message size. A batch
+/// holds all member ids, the staged changes, as much again of the state, one more entry, and 16 bytes per row. Larger
+/// datagrams need a larger buffer.
 #[must_use]
 pub const fn buffer_bytes(limits: &Limits) -> usize {
     let ids = limits.nodes * (limits.id_bytes + 2);
@@ -165,16 +167,16 @@ pub const fn buffer_bytes(limits: &Limits) -> usize {
     if batch > message { batch } else { message }
 }
 
-/// A node with flash and a radio: see the [crate](self).
+/// A node with flash and a radio. See the [crate documentation](self).
 ///
-/// `PEERS` is the number of nodes that it may speak with. `BUFFER` is the size of the buffer, at least [`buffer_bytes`]. It holds one message, or
-/// one batch for the flash.
+/// `PEERS` is the maximum number of peers. `BUFFER` is the size of the buffer for one message or one flash batch, at
+/// least [`buffer_bytes`].
 pub struct Device<'n, S: Application, F, const PEERS: usize, const BUFFER: usize> {
     member: &'n mut Member<S>,
     seal: Seal<ShortTag, PEERS>,
     log: Log<F>,
     buffer: [u8; BUFFER],
-    /// The flash did not take a batch.
+    /// A flash write failed.
     is_broken: bool,
 }
 
@@ -185,12 +187,12 @@ impl<S: Application, F, const PEERS: usize, const BUFFER: usize> core::fmt::Debu
 }
 
 impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> Device<'n, S, F, PEERS, BUFFER> {
-    /// Starts the node `me` of the cluster `ids`, in the place where it is to stay, with what its flash has. The `secret` is that of the
-    /// cluster: at least 16 bytes that nobody can guess.
+    /// Starts node `me` of the cluster `ids` from the data in `flash`. The node is constructed in `place`. `secret` is
+    /// the cluster secret: at least 16 unguessable bytes.
     ///
     /// # Errors
-    /// Why it cannot start.
-    // Not in place, here and below: the stack that these functions need is free again afterwards.
+    /// See [`StartError`].
+    // Not inlined, here and below, so that these large stack frames are released on return.
     #[inline(never)]
     pub fn start<'a>(
         place: &'n mut Option<Node<S>>,
@@ -227,10 +229,10 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         if device.is_broken { Err(StartError::Flash) } else { Ok(device) }
     }
 
-    /// Handles a datagram of a peer; its bytes are undefined afterwards. O(length).
+    /// Handles a peer's datagram in O(length). Its bytes are undefined afterwards.
     ///
     /// # Errors
-    /// Why it changed nothing.
+    /// The reason why the datagram was ignored.
     #[inline(never)]
     pub fn receive(&mut self, now: Now, datagram: &mut [u8]) -> Result<(), Refused> {
         let (from, message) = self.seal.open(datagram).map_err(Refused::Dropped)?;
@@ -243,55 +245,56 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         done.map_err(Refused::Rejected)
     }
 
-    /// Handles the timers that are due. Late is allowed, and early does nothing.
+    /// Runs due timers. Calling it late is fine, and calling it early does nothing.
     pub fn handle_timeout(&mut self, now: Now) {
         self.member.handle_timeout(now);
         self.persist(now);
     }
 
-    /// When [`Device::handle_timeout`] is to be called; `None` if nothing is due unless a datagram arrives.
+    /// Returns when to call [`Device::handle_timeout`] next, or `None` if no timer is armed.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Wakeup> {
         self.member.poll_timeout()
     }
 
-    /// Makes a change. It is in the flash when this returns, and then part of the state. Only in the first second after a start it may take
-    /// longer: until then peers may still say that they know more of this node than its flash.
+    /// Makes a change, which is durable and visible when this returns. In the first second after a start the change may
+    /// stay pending, because peers may still report that this node's flash is out of date.
     ///
     /// # Errors
-    /// Why it was not made; nothing changed. But if the flash fails ([`Bound::Disk`]), the change may be there after the next start. Until then the
-    /// device makes no further change and is silent: its peers must not hear of what it could forget.
+    /// The change was rejected and nothing changed. The exception is a flash failure ([`Bound::Disk`]), after which the
+    /// change may appear on the next start. Until then the device rejects changes and sends nothing, so that peers
+    /// never see data that it could lose.
     pub fn update(&mut self, now: Now, change: Change<'_>) -> Result<Option<Dot>, UpdateError> {
         let made = self.member.update(now, change)?;
         self.persist(now);
         if self.is_broken { Err(UpdateError::Full(Bound::Disk(&NO_FLASH))) } else { Ok(made) }
     }
 
-    /// Makes several changes, as [`Device::update`] does. The flash has all of them or none, whenever the power is cut.
+    /// Makes several changes, like [`Device::update`]. They are persisted atomically.
     ///
     /// # Errors
-    /// Why one of them cannot be made: those before it are.
+    /// One change was rejected. The changes before it were made.
     pub fn update_all(&mut self, now: Now, changes: &[Change<'_>]) -> Result<(), UpdateError> {
         let made = changes.iter().try_for_each(|change| self.member.update(now, *change).map(drop));
         self.persist(now);
         if self.is_broken { Err(UpdateError::Full(Bound::Disk(&NO_FLASH))) } else { made }
     }
 
-    /// Whether changes wait until the flash can have them: see [`Device::update`].
+    /// Returns whether changes are waiting to be persisted; see [`Device::update`].
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         self.member.stats().staged > 0
     }
 
-    /// Writes the next datagram, if one waits. Gives the peer that it is for, and its length. The peer's address is its number.
+    /// Writes the next pending datagram, and returns its destination and length. A peer's index is its radio address.
     ///
-    /// The room has to be [`Config::min_compact_bytes`] and [`Seal::OVERHEAD_MAX`] together at least, or nothing is sent.
+    /// `datagram` must hold at least [`Config::min_compact_bytes`] plus [`Seal::OVERHEAD_MAX`], or nothing is sent.
     #[inline(never)]
     pub fn poll(&mut self, now: Now, datagram: &mut [u8]) -> Option<(NodeIndex, usize)> {
         let to = self.member.next_peer().filter(|_| !self.is_broken)?;
         let session = self.member.session();
         if self.seal.session() != session {
-            // The flash has the new session, or else no peer would wait for a message.
+            // The new session is already in flash; otherwise no message would be pending.
             self.seal.begin(session);
         }
         let most = datagram.len().saturating_sub(self.seal.overhead(address(to))).min(BUFFER);
@@ -302,13 +305,13 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         Some((to, sealed))
     }
 
-    /// The member that the device is: its state, and what it has counted.
+    /// Returns the underlying member, for reading its state and statistics.
     #[must_use]
     pub fn member(&self) -> &Member<S> {
         self.member
     }
 
-    /// Writes to the flash what is due. Before this returns nobody hears of it, and nobody is told that a change was made.
+    /// Writes all due batches to flash. No change is gossiped or acknowledged before this returns.
     fn persist(&mut self, now: Now) {
         if !self.is_broken {
             self.is_broken = self.write_batches(now).is_err();
@@ -316,9 +319,9 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     }
 
     fn write_batches(&mut self, now: Now) -> Result<(), NotWritten> {
-        // The first batch in the other bank, while the state is written to that.
+        // While the state is being copied to the other bank: the number of the first batch there.
         let mut first = None;
-        // Bounded by the length of the state, which is written once at most, and that of the changes that wait.
+        // This terminates: the state is copied at most once, and the staged changes are bounded.
         loop {
             if first.is_none() && !self.log.has_room(BUFFER) {
                 self.log.change_bank()?;
@@ -343,12 +346,12 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     }
 }
 
-/// The address of a member. There are fewer than 65,536 of them in fixed storage.
+/// A member's radio address. Fixed storage has fewer than 65,536 members.
 fn address(member: NodeIndex) -> u16 {
     member.0 as u16
 }
 
-/// A sink with the room of a buffer.
+/// A sink that writes into a fixed buffer.
 struct Room<'b> {
     bytes: &'b mut [u8],
     len: usize,

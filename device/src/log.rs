@@ -1,51 +1,50 @@
-//! Batches of the node in flash. The flash has two banks: one has the log, and the other one is free.
+//! The batch log in flash. One of two banks holds the log; the other is free.
 //!
-//! When a bank is full, the state is written to the other one, which counts from the moment at which its mark is there. A mark is written last.
-//! So the power can go at any moment, and again and again: the bank that counts stays until another one is complete.
+//! When the active bank is full, the state is copied to the other one, which becomes active when its *mark* is written
+//! last. The old bank stays valid until then, so repeated power cuts lose nothing.
 //!
-//! This module knows banks and batches, and nothing of what a batch has.
+//! Batch contents are opaque to this module.
 
 use embedded_storage::nor_flash::NorFlash;
 
-/// Before the bytes of a batch stand its number, its length and its checksum, of 4 bytes each.
+/// Size of a batch header: number, length and checksum, 4 bytes each.
 pub(crate) const HEAD: usize = 12;
-/// The mark of a bank: its epoch and a checksum.
+/// Size of a bank's mark: its epoch and a checksum.
 const MARK: usize = 8;
 const ERASED: u8 = 0xff;
 
-/// The flash did not take a batch.
+/// A flash write failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NotWritten;
 
-/// Why the log cannot be read. It stays as it is.
+/// Why the log cannot be read. It is left unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unreadable<E> {
-    /// The flash gives an error.
+    /// The flash returned an error.
     Flash,
-    /// A batch is missing that was there.
+    /// A previously written batch is missing.
     Damaged,
     /// A batch is longer than the buffer.
     TooLong,
-    /// A batch was refused.
+    /// The callback rejected a batch.
     Refused(E),
 }
 
-/// The log.
 #[derive(Clone, Debug)]
 pub(crate) struct Log<F> {
     flash: F,
-    /// The bank that is written: 0 or 1.
+    /// The bank being written: 0 or 1.
     bank: usize,
-    /// Where the next batch begins in it.
+    /// The offset of the next batch in that bank.
     at: usize,
-    /// How often the state was written to a bank. The bank with the highest epoch counts.
+    /// The number of bank switches. The bank with the highest epoch is active.
     epoch: u32,
 }
 
 impl<F: NorFlash> Log<F> {
     const ALIGN: usize = if F::WRITE_SIZE > 4 { F::WRITE_SIZE } else { 4 };
 
-    /// Finds the batches in the flash, and shows them in the order of their numbers. Ends with the first error.
+    /// Opens the log and passes its batches to `show` in order, stopping at the first error.
     pub(crate) fn open<E>(
         flash: F,
         buffer: &mut [u8],
@@ -60,7 +59,7 @@ impl<F: NorFlash> Log<F> {
             }
         }
         if log.epoch == 0 {
-            // No bank counts, so the first batch needs one.
+            // No bank is active, so the first batch will start one.
             return Ok(log);
         }
         while let Some((number, len)) = log.next().ok_or(Unreadable::Flash)? {
@@ -69,24 +68,24 @@ impl<F: NorFlash> Log<F> {
             show(number, bytes.get(..len).unwrap_or(&[])).map_err(Unreadable::Refused)?;
             log.at += Self::aligned(HEAD + len);
         }
-        // A batch may have been cut off there. Nothing was written behind it, and a bank that counts has one.
+        // The last batch may be torn, but nothing can follow it, and an active bank has at least one batch.
         let behind = log.at.saturating_add(2 * buffer.len()).next_multiple_of(4);
         if log.at == Self::aligned(MARK) || !log.has(behind, log.size(), |_| ERASED) {
             return Err(Unreadable::Damaged);
         }
         if !log.has(log.at, log.size(), |_| ERASED) {
-            // Its bytes cannot be written again.
+            // A torn batch cannot be overwritten, so treat the bank as full.
             log.at = usize::MAX;
         }
         Ok(log)
     }
 
-    /// Whether there is room for a batch of any length up to that of the buffer.
+    /// Whether the bank has space for a batch of `buffer` bytes.
     pub(crate) fn has_room(&self, buffer: usize) -> bool {
         self.at.checked_add(Self::aligned(buffer)).is_some_and(|end| end <= self.size())
     }
 
-    /// Goes on in the other bank, which counts after [`Log::complete`].
+    /// Erases the other bank and continues there. It becomes active with [`Log::complete`].
     pub(crate) fn change_bank(&mut self) -> Result<(), NotWritten> {
         self.bank = 1 - self.bank;
         self.at = Self::aligned(MARK);
@@ -94,7 +93,7 @@ impl<F: NorFlash> Log<F> {
         self.flash.erase(from, from + self.size() as u32).map_err(|_| NotWritten)
     }
 
-    /// The bank has all batches that are needed, and counts from now on.
+    /// Activates the current bank, which must contain all needed batches.
     pub(crate) fn complete(&mut self) -> Result<(), NotWritten> {
         self.epoch += 1;
         let mut mark = [ERASED; 64];
@@ -103,7 +102,7 @@ impl<F: NorFlash> Log<F> {
         self.write(0, mark)
     }
 
-    /// Appends the batch whose `len` bytes stand in the buffer behind the room for its head. When this returns, the flash has it.
+    /// Durably appends the `len` bytes that follow the header space in `buffer`.
     pub(crate) fn append(&mut self, number: u32, buffer: &mut [u8], len: usize) -> Result<(), NotWritten> {
         let all = Self::aligned(HEAD + len);
         let bytes = buffer.get_mut(..all).filter(|_| self.has_room(all)).ok_or(NotWritten)?;
@@ -122,22 +121,22 @@ impl<F: NorFlash> Log<F> {
         if self.has(at, at + bytes.len(), byte) { Ok(()) } else { Err(NotWritten) }
     }
 
-    /// Bytes of a bank.
+    /// The size of one bank.
     fn size(&self) -> usize {
         self.flash.capacity() / 2 / F::ERASE_SIZE * F::ERASE_SIZE
     }
 
-    /// The place in the flash of a byte of the bank that is written.
+    /// Converts an offset in the current bank to a flash address.
     fn place(&self, at: usize) -> u32 {
         (self.bank * self.size() + at) as u32
     }
 
-    /// The next place where a write can begin.
+    /// Rounds up to the write alignment.
     const fn aligned(at: usize) -> usize {
         at.next_multiple_of(Self::ALIGN)
     }
 
-    /// The epoch of a bank; 0 if it does not count. `None` if the flash gives an error.
+    /// Returns a bank's epoch, 0 if its mark is invalid, or `None` on a flash error.
     fn mark(&mut self, bank: usize) -> Option<u32> {
         let mut mark = [0; MARK];
         self.flash.read((bank * self.size()) as u32, &mut mark).ok()?;
@@ -145,7 +144,7 @@ impl<F: NorFlash> Log<F> {
         Some(if checksum(epoch, &[]) == check { epoch } else { 0 })
     }
 
-    /// The number and the length of the next batch, if there is a whole one. `None` if the flash gives an error.
+    /// Returns the number and length of the next batch, if it is intact. The outer `None` is a flash error.
     fn next(&mut self) -> Option<Option<(u32, usize)>> {
         let Some(room) = self.size().checked_sub(self.at + HEAD) else { return Some(None) };
         let mut piece = [0; HEAD];
@@ -164,7 +163,7 @@ impl<F: NorFlash> Log<F> {
         Some((sum == check).then_some((number, len)))
     }
 
-    /// Whether the bank has these bytes from one place to another.
+    /// Whether the bank's bytes in `from..to` equal those from `byte`.
     fn has(&mut self, from: usize, to: usize, byte: impl Fn(usize) -> u8) -> bool {
         (from..to).step_by(4).all(|at| {
             let mut word = [0; 4];

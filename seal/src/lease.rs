@@ -1,33 +1,33 @@
-//! Numbers for the starts of a device, kept in flash. No number comes twice, whenever the power goes.
+//! A start counter in flash that never repeats a number, even across power cuts.
 
-/// Bytes of a cell: a number, and its check.
+/// Size of a cell: a number and its checksum.
 pub const CELL_BYTES: usize = 12;
 
-/// Two places in flash that keep [`CELL_BYTES`] bytes each, and can be written one without the other: two pages, or two sectors.
+/// Two independently writable flash locations, such as two pages or sectors, of [`CELL_BYTES`] bytes each.
 pub trait Cells {
-    /// Reads a cell, 0 or 1.
+    /// Reads cell 0 or 1.
     fn read(&mut self, at: usize) -> [u8; CELL_BYTES];
-    /// Writes a cell, and returns when it is durable. If the power goes before that, the cell may have any contents.
+    /// Writes a cell durably. A power cut during the write may leave any content in the cell.
     fn write(&mut self, at: usize, cell: &[u8; CELL_BYTES]);
 }
 
-/// The flash does not keep what is written.
+/// The flash did not retain a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseError;
 
 impl core::fmt::Display for LeaseError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("the flash does not keep the number of this start")
+        f.write_str("the flash did not retain the session number")
     }
 }
 
 impl core::error::Error for LeaseError {}
 
-/// The number of this start: one above that of the last one. It is durable when this function returns. The older one of the two cells is
-/// written, so the last number stays whatever happens.
+/// Durably increments the start counter and returns the new session number. Only the older cell is overwritten, so a
+/// power cut cannot lose the previous number.
 ///
 /// # Errors
-/// The flash does not keep the number. The device must not use one then.
+/// The flash did not retain the number. The device must not seal messages then.
 pub fn next_session(flash: &mut impl Cells) -> Result<u64, LeaseError> {
     let kept = [flash.read(0), flash.read(1)].map(|cell| number(&cell).unwrap_or(0));
     let older = usize::from(kept[1] < kept[0]);
@@ -50,7 +50,7 @@ fn number(cell: &[u8; CELL_BYTES]) -> Option<u64> {
     (with_check(number) == *cell && number < u64::MAX).then_some(number)
 }
 
-/// 32 bits of the finalizer of SplitMix64. Erased flash, all ones or all zeros, has another check.
+/// 32 bits of the SplitMix64 finalizer. Erased flash, all ones or all zeros, fails this check.
 const fn check_of(number: u64) -> u32 {
     let mut bits = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,11 +1,11 @@
-//! Sealed datagrams between the nodes of a cluster: encrypted, authenticated and never taken twice. For devices on a radio, without an
-//! allocator.
+//! Encrypted, authenticated, replay-protected datagrams between the nodes of a cluster. Designed for devices on a
+//! radio; needs no allocator.
 //!
 //! ```
 //! use rumormill_seal::{Seal, ShortTag};
 //!
 //! let secret = b"at least sixteen random bytes";
-//! // Node 1 in its 7th session, and node 2 in its 3rd one. Both have room for 8 peers.
+//! // Node 1 in its 7th session, and node 2 in its 3rd. Each has capacity for 8 peers.
 //! let mut one = Seal::<ShortTag, 8>::new(secret, 1, 7)?;
 //! let mut two = Seal::<ShortTag, 8>::new(secret, 2, 3)?;
 //!
@@ -17,36 +17,37 @@
 //! # Ok::<(), Box<dyn core::error::Error>>(())
 //! ```
 //!
-//! # What it protects from
+//! # Threat model
 //!
-//! Who does not have the secret of the cluster can neither read a message nor make, change or repeat one. Such a datagram changes nothing
-//! here, and gets no answer. Who has the secret can speak as any node: for keys of their own use the service on a network. Who listens sees
-//! who speaks to whom, how often, and how much.
+//! An attacker without the cluster secret cannot read, forge, modify or replay a message. Such datagrams change no
+//! state and get no answer. Anyone with the secret can impersonate any node; for per-node keys, use the service. An
+//! eavesdropper sees who talks to whom, how often, and how much.
 //!
 //! # Sessions
 //!
-//! A node numbers its starts, and no number may ever come twice: two messages would then have the same key and nonce, and both could be read.
-//! So [`Seal::new`] wants a number that is larger than those of all starts before. A device with flash takes it from [`next_session`]; one
-//! with a clock that is never set back takes microseconds. A device that has neither cannot use this crate.
+//! Each start of a node is a numbered *session*. A number must never be reused: two messages would share a key and
+//! nonce, and both could be decrypted. [`Seal::new`] therefore needs a number above all earlier ones. With flash, use
+//! [`next_session`]; with a clock that never goes back, use its microseconds. A device with neither cannot use this
+//! crate.
 //!
-//! # Form
+//! # Format
 //!
-//! AES-128 in CCM mode (RFC 3610) with a nonce of 13 bytes, as many radio chips have it in hardware, and as in the default algorithm of OSCORE
-//! (RFC 8613). The secret becomes a key `K` as in RFC 4615. The key of a session is AES-CMAC under `K` of the bytes `01`, the text
-//! `rumormill datagram 1`, `00`, sender (2 bytes), session (8 bytes), `00 80`: this is the counter mode of NIST SP 800-108. So AES is the only
-//! cipher that a device needs.
+//! AES-128 in CCM mode (RFC 3610) with a 13-byte nonce, as in many radio chips and in the default algorithm of OSCORE
+//! (RFC 8613). The secret is converted to a key `K` as in RFC 4615. A session key is the AES-CMAC under `K` of `01`,
+//! the string `rumormill datagram 1`, `00`, the sender (2 bytes), the session (8 bytes) and `00 80`, which is the
+//! counter mode of NIST SP 800-108. AES is thus the only cipher that a device needs.
 //!
-//! The nonce is the receiver (2 bytes), the number of the message among those from this session to this receiver (8 bytes), and three zeros. All
-//! integers have the highest byte first, except for those marked *varint*: these are LEB128. The header is authenticated.
+//! The nonce is the receiver (2 bytes), the message's sequence number for this session and receiver (8 bytes), and
+//! three zeros. Integers are big-endian, except *varints*, which are LEB128. The header is authenticated.
 //!
 //! | bytes | header |
 //! |---|---|
-//! | 1 | bits 7 and 6: version, `10`. Bit 5: session and number are *full*. Bit 4: the sender knows a session of the receiver; bits 3 to 0 are the lowest ones of its number |
+//! | 1 | bits 7 and 6: version, `10`. Bit 5: session and sequence number are sent in *full*. Bit 4: the sender knows a session of the receiver; bits 3 to 0 are its low bits |
 //! | 1 to 3 | the sender's address, a varint |
-//! | 2 to 20, or 1 | the session and the number of the message, as varints; if they are not full, the lowest 8 bits of the number |
+//! | 2 to 20, or 1 | if full, the session and sequence number as varints; otherwise the low 8 bits of the sequence number |
 //!
-//! Then follow the message, encrypted, and the tag: 8 bytes with [`ShortTag`], and 16 with [`LongTag`]. So a sealed message is 11 bytes longer
-//! with a short tag, once both nodes have heard each other.
+//! The ciphertext and the tag follow: 8 bytes with [`ShortTag`], 16 with [`LongTag`]. Once two nodes have heard each
+//! other, the overhead with a short tag is 11 bytes.
 
 #![no_std]
 
@@ -65,10 +66,10 @@ pub use ccm::consts::{U8 as ShortTag, U16 as LongTag};
 pub use lease::{CELL_BYTES, Cells, LeaseError, next_session};
 use window::Window;
 
-/// The address of a node among those of its cluster. The driver knows which node has which.
+/// A node's address within its cluster, assigned by the driver.
 pub type Address = u16;
 
-/// The longest header.
+/// The maximum header length.
 pub const HEADER_BYTES_MAX: usize = 1 + 3 + 10 + 10;
 const LABEL: &[u8] = b"rumormill datagram 1";
 const KEY_BYTES: usize = 16;
@@ -77,21 +78,21 @@ const VERSION_BITS: u8 = 0b1100_0000;
 const FULL: u8 = 0b0010_0000;
 const KNOWS: u8 = 0b0001_0000;
 const KNOWN_BITS: u8 = 0b0000_1111;
-/// After so many messages without one back, session and number are full again: the peer may have started anew.
+/// After this many unanswered messages, full headers are sent again, because the peer may have restarted.
 const UNHEARD_MAX: u8 = 16;
-/// One message in so many has its full number: a peer that missed more than the short number can count catches up with it.
+/// Every nth message has a full header, so that a peer can resynchronize after the short sequence number has wrapped.
 const FULL_EVERY: u64 = 64;
 
-/// Why no node can be made, or no message be sealed. Nothing changed.
+/// Why a [`Seal`] cannot be created or a message sealed. No state changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SealError {
     /// The secret has fewer than 16 bytes.
     ShortSecret,
-    /// The session is 0. Without flash or a clock a node cannot tell its starts apart, and would give away its messages.
+    /// The session is 0. Without a unique session number, a node would reuse nonces and expose its messages.
     NoSession,
-    /// The datagram has no room for header, message and tag.
+    /// The datagram buffer is too small for header, message and tag.
     NoRoom,
-    /// There are as many peers as there is room for.
+    /// The peer table is full.
     TooManyPeers,
 }
 
@@ -99,41 +100,41 @@ impl core::fmt::Display for SealError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str(match self {
             Self::ShortSecret => "a secret has at least 16 bytes",
-            Self::NoSession => "a node needs a number for each start, from flash or from a clock",
-            Self::NoRoom => "the datagram has no room for header, message and tag",
-            Self::TooManyPeers => "there are as many peers as there is room for",
+            Self::NoSession => "the session number must not be 0; take it from flash or a clock",
+            Self::NoRoom => "the datagram is too small for header, message and tag",
+            Self::TooManyPeers => "the peer table is full",
         })
     }
 }
 
 impl core::error::Error for SealError {}
 
-/// Why a datagram was dropped. Nothing changed, and the sender must not be told.
+/// Why a datagram was dropped. No state changed, and the sender must not be notified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dropped {
-    /// It is not of this form, or of another version of it.
+    /// The datagram is not in this format or version.
     Malformed,
-    /// The session of its sender is not known here yet. One of the next messages names it.
+    /// The sender's session is not known yet. A later message will carry it.
     Unheard,
-    /// It is from a session of its sender that is over.
+    /// The datagram is from an outdated session of its sender.
     OldSession,
-    /// It came before, or is too old to know.
+    /// The datagram is a replay, or too old for the replay window.
     Repeated,
-    /// It was made without the secret, was changed on its way, or is for another node.
+    /// Authentication failed: the datagram is forged, corrupt, or addressed to another node.
     Forged,
-    /// There are as many peers as there is room for.
+    /// The peer table is full.
     TooManyPeers,
 }
 
 impl core::fmt::Display for Dropped {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str(match self {
-            Self::Malformed => "it is no sealed datagram of this version",
-            Self::Unheard => "the session of its sender is not known yet",
-            Self::OldSession => "it is from a session that is over",
-            Self::Repeated => "it came before",
-            Self::Forged => "it was forged, damaged, or is for another node",
-            Self::TooManyPeers => "there are as many peers as there is room for",
+            Self::Malformed => "not a sealed datagram of this version",
+            Self::Unheard => "the sender's session is not known yet",
+            Self::OldSession => "the datagram is from an outdated session",
+            Self::Repeated => "the datagram is a replay",
+            Self::Forged => "the datagram is forged, corrupt, or for another node",
+            Self::TooManyPeers => "the peer table is full",
         })
     }
 }
@@ -147,31 +148,30 @@ pub trait TagLen: TagSize + ArraySize {}
 
 impl<M: TagSize + ArraySize> TagLen for M {}
 
-/// What is known of a peer.
+/// Per-peer state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Peer {
     address: Address,
-    /// The newest session from which a message was opened; 0 for none.
+    /// The newest session with an authenticated message; 0 for none.
     session: u64,
     key: Key,
     window: Window,
-    /// How many messages were sealed for it.
+    /// Number of messages sealed for this peer.
     sent: u64,
-    /// How many of them since it last showed that it knows the session of this node. [`UNHEARD_MAX`] if it has not.
+    /// Messages sealed since the peer last confirmed this node's session; [`UNHEARD_MAX`] if it has not.
     unheard: u8,
 }
 
 impl Peer {
-    /// One of which nothing is known.
     fn new(address: Address) -> Self {
         Self { address, session: 0, key: [0; KEY_BYTES], window: Window::default(), sent: 0, unheard: UNHEARD_MAX }
     }
 }
 
-/// Seals the messages of a node, and opens those of up to `PEERS` others. `M` is the length of the tag: [`ShortTag`] or [`LongTag`].
+/// Seals a node's messages, and opens those of up to `PEERS` peers. `M` is the tag length: [`ShortTag`] or [`LongTag`].
 #[derive(Clone)]
 pub struct Seal<M, const PEERS: usize> {
-    /// From which the keys of all sessions are derived.
+    /// The key from which all session keys are derived.
     root: Key,
     me: Address,
     session: u64,
@@ -180,7 +180,7 @@ pub struct Seal<M, const PEERS: usize> {
     tag: core::marker::PhantomData<M>,
 }
 
-/// Keys are not shown.
+/// Omits the keys.
 impl<M, const PEERS: usize> core::fmt::Debug for Seal<M, PEERS> {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.debug_struct("Seal").field("me", &self.me).field("session", &self.session).finish_non_exhaustive()
@@ -188,12 +188,12 @@ impl<M, const PEERS: usize> core::fmt::Debug for Seal<M, PEERS> {
 }
 
 impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
-    /// How many bytes a sealed message has more than the message, at most.
+    /// The maximum number of bytes that sealing adds to a message.
     pub const OVERHEAD_MAX: usize = HEADER_BYTES_MAX + Self::TAG;
     const TAG: usize = M::USIZE;
 
-    /// The node `me`, in a `session` that is larger than those of all its starts before. The secret is that of the cluster: at least 16 bytes
-    /// that nobody can guess.
+    /// Creates the state of node `me`. `session` must be higher than in all earlier starts. `secret` is the cluster
+    /// secret: at least 16 unguessable bytes.
     ///
     /// # Errors
     /// The secret is too short, or the session is 0.
@@ -209,14 +209,14 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         Ok(Self { root, me, session, key, peers: [None; PEERS], tag: core::marker::PhantomData })
     }
 
-    /// The session of this node.
+    /// Returns this node's session number.
     #[must_use]
     pub fn session(&self) -> u64 {
         self.session
     }
 
-    /// Begins another session: for a node that has to take a larger number while it runs. Nothing changes if the number is not larger than the
-    /// present one, since no key may be used twice.
+    /// Switches to a higher session number at runtime. Does nothing if `session` is not higher, because a key must
+    /// never be reused.
     pub fn begin(&mut self, session: u64) {
         if session > self.session {
             (self.session, self.key) = (session, key_of(&self.root, self.me, session));
@@ -226,18 +226,18 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         }
     }
 
-    /// How many bytes the next message to a node will have more than what is sealed.
+    /// Returns the number of bytes that sealing will add to the next message for `to`.
     #[must_use]
     pub fn overhead(&self, to: Address) -> usize {
         let known = self.peers.iter().flatten().find(|known| known.address == to);
         Header::next(self.me, self.session, known.unwrap_or(&Peer::new(to))).bytes().len() + Self::TAG
     }
 
-    /// Notes the newest session known of a peer, as a disk has kept it. Messages of older sessions are dropped from now on. A node that has
-    /// forgotten everything would take them, once.
+    /// Restores a peer's newest known session, for example from disk. Messages from older sessions are then dropped;
+    /// without this, a restarted node would accept each of them once.
     ///
     /// # Errors
-    /// There is no room for the peer.
+    /// The peer table is full.
     pub fn know(&mut self, peer: Address, session: u64) -> Result<(), SealError> {
         let key = key_of(&self.root, peer, session);
         let known = self.peer(peer).ok_or(SealError::TooManyPeers)?;
@@ -247,17 +247,17 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         Ok(())
     }
 
-    /// The newest session from which a message of a peer was opened.
+    /// Returns the newest known session of `peer`.
     #[must_use]
     pub fn session_of(&self, peer: Address) -> Option<u64> {
         let known = self.peers.iter().flatten().find(|known| known.address == peer)?;
         Some(known.session).filter(|session| *session > 0)
     }
 
-    /// Seals a message for the node `to`, and says how many bytes of `datagram` it takes.
+    /// Seals `message` for node `to` into `datagram`, and returns the datagram's length.
     ///
     /// # Errors
-    /// There is no room in the datagram, or for the peer.
+    /// `datagram` is too small, or the peer table is full.
     pub fn seal(&mut self, to: Address, message: &[u8], datagram: &mut [u8]) -> Result<usize, SealError> {
         let (me, own, key) = (self.me, self.session, self.key);
         let peer = self.peer(to).ok_or(SealError::TooManyPeers)?;
@@ -276,10 +276,11 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         Ok(len)
     }
 
-    /// Opens a datagram in place, and gives its sender and the message.
+    /// Decrypts a datagram in place, and returns its sender and the message.
     ///
     /// # Errors
-    /// Why it is dropped. Only a message that is authentic changes what is known of its sender. The contents of `datagram` are undefined.
+    /// The reason for dropping the datagram, whose contents are then undefined. Only authentic messages change peer
+    /// state.
     pub fn open<'d>(&mut self, datagram: &'d mut [u8]) -> Result<(Address, &'d [u8]), Dropped> {
         let read = Read::of(datagram).ok_or(Dropped::Malformed)?;
         let known = self.peers.iter().flatten().find(|known| known.address == read.from).copied();
@@ -312,14 +313,14 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         );
         opened.map_err(|_| Dropped::Forged)?;
         let knows_me = read.knows == Some(self.session as u8 & KNOWN_BITS);
-        // There is room, as was seen above.
+        // The peer table's capacity was checked above.
         let peer = self.peer(read.from).ok_or(Dropped::TooManyPeers)?;
         (peer.session, peer.key, peer.window) = (session, key, window);
         peer.unheard = if knows_me { 0 } else { UNHEARD_MAX };
         Ok((read.from, text))
     }
 
-    /// What is known of a peer, with a new place if it has none. `None` if there is no room.
+    /// Returns the state of a peer, creating it if necessary. `None` if the table is full.
     fn peer(&mut self, address: Address) -> Option<&mut Peer> {
         let found = self.peers.iter().position(|peer| peer.is_some_and(|peer| peer.address == address));
         let at = found.or_else(|| self.peers.iter().position(Option::is_none))?;
@@ -328,14 +329,14 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
 }
 
 fn key_of(root: &Key, sender: Address, session: u64) -> Key {
-    // The first block, and the length of the key in bits.
+    // The block counter comes first, and the key length in bits last.
     mac(
         root,
         &[&[1], LABEL, &[0], &sender.to_be_bytes(), &session.to_be_bytes(), &(8 * KEY_BYTES as u16).to_be_bytes()],
     )
 }
 
-/// AES-CMAC (RFC 4493) of all parts, one after the other.
+/// AES-CMAC (RFC 4493) of the concatenated parts.
 fn mac(key: &Key, parts: &[&[u8]]) -> Key {
     let mut mac = <Cmac<Aes128> as cmac::KeyInit>::new(&(*key).into());
     parts.iter().for_each(|part| mac.update(part));
@@ -356,7 +357,7 @@ fn nonce<M: TagLen>(to: Address, number: u64) -> Nonce<Ccm<Aes128, M, U13>> {
     nonce.into()
 }
 
-/// A header that is being written.
+/// An encoded header.
 #[derive(Default)]
 struct Header {
     bytes: [u8; HEADER_BYTES_MAX],
@@ -364,7 +365,7 @@ struct Header {
 }
 
 impl Header {
-    /// That of the next message to a peer.
+    /// Builds the header of the next message to `peer`.
     fn next(me: Address, session: u64, peer: &Peer) -> Self {
         let number = peer.sent + 1;
         let is_full = peer.unheard >= UNHEARD_MAX || number.is_multiple_of(FULL_EVERY);
@@ -382,7 +383,7 @@ impl Header {
     }
 
     fn push(&mut self, byte: u8) {
-        // There is room for the longest header.
+        // The buffer fits the longest header.
         if let Some(place) = self.bytes.get_mut(self.len) {
             *place = byte;
             self.len += 1;
@@ -402,14 +403,14 @@ impl Header {
     }
 }
 
-/// A header that was read.
+/// A decoded header.
 struct Read {
     from: Address,
-    /// Session and number, if they are full.
+    /// Session and sequence number, in a full header.
     full: Option<(u64, u64)>,
-    /// The lowest bits of the number.
+    /// The low bits of the sequence number, in a short header.
     short: u8,
-    /// The lowest bits of the receiver's session that the sender knows.
+    /// The low bits of the receiver's session, as known to the sender.
     knows: Option<u8>,
     len: usize,
 }

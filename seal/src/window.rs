@@ -1,15 +1,16 @@
-//! Which messages of a session came already: the highest number, and the 64 before it (RFC 4303, section 3.4.3).
+//! The replay window of a session: the highest sequence number, and which of the last 64 were seen (RFC 4303, section
+//! 3.4.3).
 
-/// See the module. Numbers count from 1.
+/// A replay window. Sequence numbers start at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Window {
     highest: u64,
-    /// The lowest bit stands for the highest number, the next one for the number before it, and so on.
+    /// Bit i is set if `highest - i` was seen.
     seen: u64,
 }
 
 impl Window {
-    /// Notes a number. False if it came before, or is too old to know.
+    /// Records a number. Returns false if it is a replay or older than the window.
     pub(crate) fn note(&mut self, number: u64) -> bool {
         if number == 0 {
             return false;
@@ -26,7 +27,7 @@ impl Window {
         is_new
     }
 
-    /// The number with these lowest eight bits that is the nearest one to come: from 63 below the highest to 192 above it.
+    /// Expands the low eight bits to a full number, between 63 below the highest and 192 above it.
     pub(crate) fn complete(&self, short: u8) -> u64 {
         let lowest = self.highest.saturating_sub(63);
         lowest + u64::from(short.wrapping_sub(lowest as u8))

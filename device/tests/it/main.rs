@@ -1,4 +1,4 @@
-//! Tests of a device from outside, in one program with a module for each subject.
+//! Integration tests of a device, one module per subject.
 #![allow(clippy::unwrap_used)]
 
 mod power;

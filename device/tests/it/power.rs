@@ -1,4 +1,4 @@
-//! A meter whose power is cut again and again.
+//! A meter under repeated power cuts.
 
 use rumormill_core::storage::{Limits, Storage};
 use rumormill_core::{Change, Config, Now, RecoveryError, fixed_storage};

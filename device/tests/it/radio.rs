@@ -150,7 +150,7 @@ impl Machine for Node {
     }
 }
 
-/// Starts a node. A sensor goes on with what its flash has.
+/// Starts a node. A sensor recovers from its flash.
 fn make(seat: Seat<'_>, flash: &[Flash]) -> Node {
     let Some(flash) = seat.at.checked_sub(FIRST_SENSOR).map(|sensor| flash[sensor].clone()) else {
         let member = Box::new(seat.member_with::<Heap>(Config::default(), LIMITS));

@@ -1,4 +1,4 @@
-//! Tests of sealed datagrams from outside, in one program with a module for each subject.
+//! Integration tests of sealed datagrams, one module per subject.
 #![allow(clippy::unwrap_used)]
 
 mod resets;

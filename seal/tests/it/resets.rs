@@ -1,4 +1,4 @@
-//! A million starts that end at any moment: no key and nonce come twice, and no message is taken twice.
+//! A million starts with arbitrary resets: no key and nonce are reused, and no message is accepted twice.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! What a node takes, and what it drops.
+//! Which datagrams a node accepts and which it drops.
 
 use proptest::prelude::*;
 use rumormill_seal::{Address, Dropped, LongTag, Seal, SealError, ShortTag};

@@ -42,7 +42,7 @@ impl Flash {
         self.0.borrow().power == Some(0)
     }
 
-    /// How many bytes were written in all.
+    /// Total bytes written.
     pub(crate) fn written(&self) -> usize {
         self.0.borrow().written
     }
