@@ -1,4 +1,4 @@
-//! What counters by name and keys that expire cost: processor time, messages and memory, for five nodes in virtual time.
+//! Measures the CPU time, messages and memory of named counters and expiring keys, with five nodes in virtual time.
 //!
 //! ```sh
 //! cargo run --release -p rumormill-sim --example by_name
@@ -81,7 +81,7 @@ fn many_counters() {
     );
 }
 
-/// Keys that are renewed in turn, a thousand a second, and then no more.
+/// Keys renewed in rotation at a thousand per second, then left to expire.
 fn leases() {
     const TTL_S: u32 = 150;
     let mut cluster = cluster(2);

@@ -1,7 +1,7 @@
-//! A data type outside of the core: a register that keeps the largest integer ever written, with requests of its own.
+//! A custom data type: a register that keeps the largest integer ever written, with its own requests.
 //!
-//! Run it with `cargo run -p rumormill-sim --example max_register`. It runs five simulated nodes on a bad network,
-//! through a partition and a crash, with both strategies. The crate `rumormill-core` is not changed for it.
+//! `cargo run -p rumormill-sim --example max_register` runs five simulated nodes on a lossy network, through a
+//! partition and a crash, with both strategies. It needs no change to `rumormill-core`.
 
 use rumormill_core::data_type::{
     Arg, At, Causality, Dot, Entry, Lane, Merged, Product, Refused, Replicated, Replied, Request, RequestContext,
@@ -131,7 +131,7 @@ pub(crate) fn ask(cluster: &mut Cluster<Node>, at: usize, body: &str) -> String 
 /// nodes hold that integer.
 ///
 /// # Panics
-/// In the end the nodes differ, do not hold the largest integer, or do not fall silent.
+/// The nodes do not converge on the largest integer, or do not go quiet.
 pub(crate) fn simulate(strategy: Strategy, seed: u64) -> Cluster<Node> {
     let delay = Delay::Uniform { least_us: 1_000, most_us: 200_000 };
     let links = Links { delay, loss: 0.1, duplicates: 0.1, ..Links::default() };
@@ -143,7 +143,7 @@ pub(crate) fn simulate(strategy: Strategy, seed: u64) -> Cluster<Node> {
         ask(&mut cluster, at, &format!(r#""type": "max_write", "value": {value}"#));
         cluster.run_for_ms(300);
     }
-    // The other node on this side of the partition has the integer. Then its writer starts again with an empty memory.
+    // Wait until the integer has spread within this side of the partition, then restart its writer without its data.
     while cluster.node(3).store().own.value() != Some(90) {
         assert!(cluster.now_us() < 60_000_000, "n3 is not told of 90 within a minute");
         cluster.run_for_ms(10);

@@ -1,4 +1,4 @@
-//! A cluster: nodes, the network between them, and the loop that moves the time on.
+//! A cluster: nodes, their network, and the event loop that advances time.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,38 +13,37 @@ use crate::network::{Counts, Links, Network, Traffic};
 use crate::nodes::{Fate, Nodes};
 use crate::seat::{Roster, Seat};
 
-/// How often [`Cluster::converge`] and [`Cluster::fall_silent`] look at the nodes, in milliseconds.
+/// The polling interval of [`Cluster::converge`] and [`Cluster::fall_silent`], in milliseconds.
 const LOOK_EVERY_MS: u64 = 10;
 
-/// A message that left a node for another.
+/// A log entry for a message between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent {
-    /// When it left.
+    /// The time of sending.
     pub at_us: Micros,
-    /// The node that sent it.
+    /// The sender's index.
     pub from: usize,
-    /// The node that it is for.
+    /// The receiver's index.
     pub to: usize,
-    /// Its length, newline included.
+    /// The length, including the newline.
     pub bytes: usize,
 }
 
-/// Nodes in virtual time, and the network between them. Nodes have numbers from 0 on, and names: `n0`, `n1`, …, unless
-/// [`Cluster::vacant`] gets others.
+/// Nodes and their network in virtual time. Each node occupies a *seat*, with an index from 0 and an id: `n0`, `n1`, …,
+/// or those passed to [`Cluster::vacant`].
 ///
-/// Time passes only in [`Cluster::step`] and the methods that call it; all other methods take no time. Requests of
-/// clients take no time, and replies go to the caller. The same seed and the same calls give the same run, bit for bit.
+/// Time advances only in [`Cluster::step`] and the methods that call it. Client requests take no time, and their
+/// replies are returned to the caller. The same seed and calls reproduce a run bit for bit.
 ///
 /// # Panics
-/// A method that takes the number of a node panics if there is no such number. A method that needs a running node
-/// panics if no node runs there. A message that is longer than its sender may write, or that its receiver refuses, is a
-/// mistake of a node, and ends the test with a panic.
+/// Methods panic if a node index is out of range, or if they need a running node and the seat is empty. An oversized
+/// message, or one that its receiver rejects, is a bug in the node and also panics.
 #[derive(Debug)]
 pub struct Cluster<N> {
     roster: Roster,
     nodes: Nodes<N>,
     network: Network<Arc<[u8]>>,
-    /// How many nodes have started in each seat.
+    /// The number of starts in each seat.
     lives: Vec<u64>,
     seed: u64,
     now_us: Micros,
@@ -57,7 +56,7 @@ pub struct Cluster<N> {
 }
 
 impl<N: Machine> Cluster<N> {
-    /// A cluster of `count` nodes. `make` makes a node for each seat.
+    /// Creates a cluster of `count` nodes, calling `make` for each seat.
     #[must_use]
     pub fn new(count: usize, links: Links, seed: u64, mut make: impl FnMut(Seat<'_>) -> N) -> Self {
         let mut cluster = Self::vacant((0..count).map(|at| format!("n{at}")), links, seed);
@@ -65,7 +64,7 @@ impl<N: Machine> Cluster<N> {
         cluster
     }
 
-    /// A cluster with these names, in which no node runs yet.
+    /// Creates a cluster with these ids and no running nodes.
     #[must_use]
     pub fn vacant(ids: impl IntoIterator<Item = impl Into<String>>, links: Links, seed: u64) -> Self {
         let roster = Roster::new(ids.into_iter().map(Into::into).collect());
@@ -88,21 +87,21 @@ impl<N: Machine> Cluster<N> {
 
     // Nodes.
 
-    /// From now on members may come and go. A node may refuse messages of nodes of which it does not know that they are members.
+    /// Allows membership changes: rejecting a message from an unknown member no longer panics.
     pub fn let_members_change(&mut self) {
         self.members_change = true;
     }
 
-    /// Starts a node in a seat. A node that ran there is gone, with its memory and the lines that waited for it.
+    /// Starts a node in seat `at`. Any previous node there is dropped, with its memory and queued input.
     pub fn start(&mut self, at: usize, make: impl FnOnce(Seat<'_>) -> N) {
         let made: Result<(), Infallible> = self.try_start(at, |seat| Ok(make(seat)));
         made.unwrap_or_else(|never| match never {});
     }
 
-    /// As [`Cluster::start`], with a node that perhaps cannot be made.
+    /// Like [`Cluster::start`], with a fallible constructor.
     ///
     /// # Errors
-    /// The error of `make`. A node that ran there goes on.
+    /// The error from `make`. Any previous node keeps running.
     pub fn try_start<E>(&mut self, at: usize, make: impl FnOnce(Seat<'_>) -> Result<N, E>) -> Result<(), E> {
         let node = make(Seat {
             at,
@@ -115,24 +114,24 @@ impl<N: Machine> Cluster<N> {
         self.lives[at] += 1;
         self.nodes.start(at, node);
         let read = self.nodes.recover(self.now_us, at);
-        read.unwrap_or_else(|why| panic!("{} cannot go on with its disk: {why}", self.roster.ids()[at]));
+        read.unwrap_or_else(|why| panic!("{} cannot recover from its disk: {why}", self.roster.ids()[at]));
         self.drain(at);
         Ok(())
     }
 
-    /// The node there dies, with its memory. Messages that arrive there are lost. A disk stays.
+    /// Crashes a node. Its memory and messages sent to it are lost; its disk survives.
     pub fn crash(&mut self, at: usize) {
         self.nodes.crash(at);
     }
 
-    /// Gives a seat a disk, in place of the one it had. It is for the next node that starts there: one that was made with
-    /// [`Seat::node`] goes on with what the disk has.
+    /// Crashes the node in seat `at`, if any, and replaces its disk. The next node there recovers from the disk if it
+    /// is created with [`Seat::node`].
     pub fn set_disk(&mut self, at: usize, disk: Disk) {
         self.nodes.crash(at);
         self.nodes.set_disk(at, Some(disk));
     }
 
-    /// Changes how the disk there behaves. If it fails, the node there dies.
+    /// Modifies a node's disk. If the disk fails, the node crashes.
     pub fn with_disk(&mut self, at: usize, change: impl FnOnce(&mut Disk)) {
         if let Some(disk) = self.nodes.disk_mut(at) {
             change(disk);
@@ -140,12 +139,12 @@ impl<N: Machine> Cluster<N> {
         self.time_out(at);
     }
 
-    /// The node there stands still: its timers do not run, and messages wait for it.
+    /// Suspends a node: its timers stop, and incoming messages are queued.
     pub fn pause(&mut self, at: usize) {
         self.nodes.pause(self.now_us, at);
     }
 
-    /// The node there goes on, and handles all lines that waited for it.
+    /// Resumes a suspended node and delivers its queued messages.
     pub fn resume(&mut self, at: usize) {
         for line in self.nodes.resume(self.now_us, at).lines {
             self.hand_over(at, &line);
@@ -153,79 +152,80 @@ impl<N: Machine> Cluster<N> {
         self.time_out(at);
     }
 
-    /// Sets how far the wall clock of a node is ahead; `None` for a device without one.
+    /// Sets a node's wall clock offset, or removes its wall clock with `None`.
     pub fn set_clock(&mut self, at: usize, ahead_us: Option<i64>) {
         self.nodes.set_clock(at, ahead_us);
     }
 
-    /// How many nodes the cluster has, those that are gone included.
+    /// Returns the number of seats, including empty ones.
     #[must_use]
     pub fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Whether it has no nodes.
+    /// Returns whether the cluster has no seats.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// The names, by number.
+    /// Returns the node ids, by index.
     #[must_use]
     pub fn ids(&self) -> &[String] {
         self.roster.ids()
     }
 
-    /// The node there.
+    /// Returns the node in seat `at`.
     #[must_use]
     pub fn node(&self, at: usize) -> &N {
-        self.nodes.get(at).unwrap_or_else(|| panic!("nobody runs at {at}"))
+        self.nodes.get(at).unwrap_or_else(|| panic!("no node is running in seat {at}"))
     }
 
-    /// All nodes that run or stand still, in the order of their numbers.
+    /// Iterates over all running and suspended nodes, in index order.
     pub fn nodes(&self) -> impl Iterator<Item = &N> {
         self.nodes.iter().map(|(_, node)| node)
     }
 
-    /// Does something to a node, such as a local change, and sends the messages that the node has then.
+    /// Calls `change` on a node, for example to make a local write, and sends the resulting messages.
     pub fn with<R>(&mut self, at: usize, change: impl FnOnce(&mut N, Now) -> R) -> R {
-        let done = self.nodes.with(self.now_us, at, change).unwrap_or_else(|| panic!("nobody runs at {at}"));
+        let done =
+            self.nodes.with(self.now_us, at, change).unwrap_or_else(|| panic!("no node is running in seat {at}"));
         self.drain(at);
         done
     }
 
-    /// Hands a line to a node: a request of a client, or a message that the test has made up. Returns the reply, if
-    /// there is one, without its newline. If the node stands still, the line waits, and its reply is lost.
+    /// Delivers a client request or a forged message to a node, and returns any reply without its newline. If the node
+    /// is suspended, the line is queued and its reply is lost.
     ///
     /// # Errors
-    /// Why the node refused the line.
+    /// The node rejected the line.
     pub fn deliver(&mut self, at: usize, line: &[u8]) -> Result<Option<String>, Rejected> {
         match self.nodes.handle_line(self.now_us, at, line.trim_ascii_end()) {
             Fate::Refused(why) => Err(why),
             Fate::Taken => Ok(self.drain(at)),
-            Fate::NotRecovered(why) => panic!("{} cannot go on with its disk: {why}", self.roster.ids()[at]),
+            Fate::NotRecovered(why) => panic!("{} cannot recover from its disk: {why}", self.roster.ids()[at]),
             Fate::Waits | Fate::Lost => Ok(None),
         }
     }
 
     // The network.
 
-    /// The properties of all links, to be changed from now on.
+    /// Returns the link properties for modification.
     pub fn links_mut(&mut self) -> &mut Links {
         self.network.links_mut()
     }
 
-    /// The links that are cut, to be changed one by one.
+    /// Returns the blocked links for modification.
     pub fn cuts_mut(&mut self) -> &mut Cuts {
         self.network.cuts_mut()
     }
 
-    /// Cuts all links between these nodes and all others, until [`Cluster::heal`]. Links that were cut before stay cut.
+    /// Partitions `side` from all other nodes until [`Cluster::heal`]. Existing partitions remain.
     pub fn partition(&mut self, side: &[usize]) {
         self.cut_off(side, false);
     }
 
-    /// Cuts the links from these nodes to all others, but not those to them. Links that were cut before stay cut.
+    /// Blocks messages from `side` to all other nodes, but not the reverse. Existing partitions remain.
     pub fn mute(&mut self, side: &[usize]) {
         self.cut_off(side, true);
     }
@@ -242,21 +242,21 @@ impl<N: Machine> Cluster<N> {
         }
     }
 
-    /// All links work again.
+    /// Removes all partitions.
     pub fn heal(&mut self) {
         self.network.cuts_mut().clear();
     }
 
     // Time.
 
-    /// Microseconds since the start.
+    /// Returns the virtual time, in microseconds since the start.
     #[must_use]
     pub fn now_us(&self) -> Micros {
         self.now_us
     }
 
-    /// Runs the next event, if it is not after `until_us`: a message arrives, or a timer runs. Returns the node to
-    /// which it happened. Messages that arrive at a moment come before the timers of that moment.
+    /// Runs the next message delivery or timer, unless it is later than `until_us`, and returns the affected node. At
+    /// equal times, messages precede timers.
     pub fn step(&mut self, until_us: Micros) -> Option<usize> {
         loop {
             let arrival = self.network.poll_timeout();
@@ -264,7 +264,7 @@ impl<N: Machine> Cluster<N> {
             match (arrival, timer) {
                 (Some(due), timer) if due <= until_us && timer.is_none_or(|(timer, _)| due <= timer) => {
                     self.now_us = self.now_us.max(due);
-                    // The message that is due may be dropped, because its link is cut.
+                    // A partition may drop the due message.
                     let Some(arrived) = self.network.poll(self.now_us) else { continue };
                     self.hand_over(arrived.to, &arrived.payload);
                     return Some(arrived.to);
@@ -279,7 +279,7 @@ impl<N: Machine> Cluster<N> {
         }
     }
 
-    /// Runs until a moment, whether anything happens or not.
+    /// Runs all events up to `until_us`, and advances the clock to that time.
     pub fn run_until(&mut self, until_us: Micros) {
         while self.step(until_us).is_some() {}
         self.now_us = self.now_us.max(until_us);
@@ -290,19 +290,19 @@ impl<N: Machine> Cluster<N> {
         self.run_until(self.now_us + ms * 1_000);
     }
 
-    /// Runs until all nodes hold the same state. Returns how many milliseconds that took, rounded up to 10.
+    /// Runs until all nodes have the same state. Returns the elapsed milliseconds, rounded up to 10.
     ///
     /// # Panics
-    /// They do not hold the same state within that time.
+    /// The nodes do not converge within `within_ms`.
     pub fn converge(&mut self, within_ms: u64) -> u64 {
         self.run_while(within_ms, "converged", |cluster| !cluster.is_converged())
     }
 
-    /// Runs until no message is under way and no timer runs: then nothing happens any more without a client. Returns
-    /// the milliseconds from now to the last message.
+    /// Runs until no message is in flight and no timer is armed. Returns the milliseconds from the call to the last
+    /// message.
     ///
     /// # Panics
-    /// They still send messages after that time.
+    /// The cluster is still active after `within_ms`.
     pub fn fall_silent(&mut self, within_ms: u64) -> u64 {
         let start_us = self.now_us;
         self.run_while(within_ms, "silent", |cluster| !cluster.is_silent());
@@ -319,75 +319,75 @@ impl<N: Machine> Cluster<N> {
         (self.now_us - start_us) / 1_000
     }
 
-    // What was seen.
+    // Observations.
 
-    /// Whether all nodes have the same digest.
+    /// Returns whether all nodes have the same digest.
     #[must_use]
     pub fn is_converged(&self) -> bool {
         let mut digests = self.nodes().map(Machine::digest);
         digests.next().is_none_or(|first| digests.all(|digest| digest == first))
     }
 
-    /// Whether no message is under way, no timer runs, and no node stands still.
+    /// Returns whether no message is in flight, no timer is armed and no node is suspended.
     #[must_use]
     pub fn is_silent(&mut self) -> bool {
         let stands_still = (0..self.len()).any(|at| self.nodes.is_paused(at));
         !stands_still && !self.is_under_way() && self.nodes.poll_timeout().is_none()
     }
 
-    /// Whether messages are under way.
+    /// Returns whether any message is in flight.
     #[must_use]
     pub fn is_under_way(&self) -> bool {
         self.next_arrival_us().is_some()
     }
 
-    /// When the next message arrives.
+    /// Returns the arrival time of the next message.
     #[must_use]
     pub fn next_arrival_us(&self) -> Option<Micros> {
         self.network.poll_timeout()
     }
 
-    /// The counts so far.
+    /// Returns the network's counters.
     #[must_use]
     pub fn counts(&self) -> &Counts {
         self.network.counts()
     }
 
-    /// The messages and bytes that each node has sent and was sent.
+    /// Returns each node's traffic counters.
     #[must_use]
     pub fn traffic(&self) -> &[Traffic] {
         self.network.traffic()
     }
 
-    /// When the last message left a node.
+    /// Returns the time at which the last message was sent.
     #[must_use]
     pub fn last_sent_us(&self) -> Micros {
         self.last_sent_us
     }
 
-    /// The length of the longest message since the last call, newline included.
+    /// Returns the length of the longest message since the previous call, including the newline.
     pub fn take_longest(&mut self) -> usize {
         std::mem::take(&mut self.longest)
     }
 
-    /// A hash of all messages that left nodes, in their order. Equal runs have equal hashes.
+    /// Returns a hash of all messages sent, in order. Identical runs have equal hashes.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    /// Begins to keep a list of all messages.
+    /// Starts recording sent messages.
     pub fn keep_log(&mut self) {
         self.log.get_or_insert_default();
     }
 
-    /// The messages since [`Cluster::keep_log`].
+    /// Returns the messages recorded since [`Cluster::keep_log`].
     #[must_use]
     pub fn log(&self) -> &[Sent] {
         self.log.as_deref().unwrap_or_default()
     }
 
-    /// The state of each node in a few words, for the message of a test that fails.
+    /// Summarizes each node's state, for test failure messages.
     #[must_use]
     pub fn summary(&self) -> String {
         let node = |(at, node): (usize, &N)| format!("{}: {}", self.roster.ids()[at], node.summary());
@@ -397,14 +397,14 @@ impl<N: Machine> Cluster<N> {
 
     // Inputs and outputs of a node.
 
-    /// Hands a message of a member to a node. A reply to it is dropped.
+    /// Delivers a peer's message to a node, dropping any reply.
     fn hand_over(&mut self, at: usize, line: &[u8]) {
         match self.nodes.handle_line(self.now_us, at, line) {
             Fate::Taken => drop(self.drain(at)),
             Fate::Waits => {}
             Fate::Lost => self.network.count_to_dead(),
-            Fate::NotRecovered(why) => panic!("{} cannot go on with its disk: {why}", self.roster.ids()[at]),
-            // Where members come and go, a node may not know yet who is one.
+            Fate::NotRecovered(why) => panic!("{} cannot recover from its disk: {why}", self.roster.ids()[at]),
+            // With membership changes, the receiver may not know the sender yet.
             Fate::Refused(Rejected::Stranger) if self.members_change => drop(self.drain(at)),
             Fate::Refused(why) => {
                 panic!("{} refused ({why:?}): {}", self.roster.ids()[at], String::from_utf8_lossy(line))
@@ -417,7 +417,7 @@ impl<N: Machine> Cluster<N> {
         self.drain(at);
     }
 
-    /// Sends all messages that wait at a node. Returns the reply, if there is one.
+    /// Sends a node's pending messages, and returns its reply, if any.
     fn drain(&mut self, at: usize) -> Option<String> {
         let mut reply = None;
         let mut line = std::mem::take(&mut self.line);
@@ -432,7 +432,7 @@ impl<N: Machine> Cluster<N> {
                     };
                     match to {
                         Some(to) => self.send(at, to, &line),
-                        // A member that somebody has made up.
+                        // The destination is an invented member.
                         None => assert!(self.members_change, "{name:?} has no seat"),
                     }
                 }

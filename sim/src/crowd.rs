@@ -1,9 +1,8 @@
-//! A storage for very many nodes in one process: what is equal for all members is shared, and a node pays only for the
-//! members of which it has learned something.
+//! A storage for very large simulated clusters. Data common to all nodes is shared, and a node allocates per-member
+//! state only when it learns something about that member.
 //!
-//! It changes no rule of the node: a cluster with this storage sends the same messages, byte for byte, as one with
-//! [`Heap`]. Only the memory differs. Each node of a cluster of n has on [`Heap`] tables of 48 bytes and more for each of
-//! the n members: 480 GB for 100,000 nodes.
+//! Behaviour is unchanged: the cluster sends exactly the same bytes as with [`Heap`], where every node needs at least
+//! 48 bytes per member, or 480 GB in total for 100,000 nodes.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -11,8 +10,8 @@ use std::rc::Rc;
 
 use rumormill_core::storage::{Arena, Buf, Heap, HeapIndex, HeapScratch, Limits, PeerTable, Present, Storage};
 
-/// The storage. Nodes share the names of the members if they are made with
-/// [`Member::join_beside`](rumormill_core::Member::join_beside).
+/// A storage for very large clusters. Nodes created with [`Member::join_beside`](rumormill_core::Member::join_beside)
+/// share their member names.
 #[derive(Clone, Copy, Debug)]
 pub struct Crowd;
 
@@ -48,7 +47,7 @@ impl Storage for Crowd {
     type Own = ();
 }
 
-/// A buffer that takes memory when items come, and shares it with its clones until one of them is changed.
+/// A copy-on-write buffer that allocates on demand.
 #[derive(Clone, Debug)]
 pub struct Shared<T> {
     items: Rc<Vec<T>>,
@@ -106,24 +105,24 @@ impl<T: Clone> Buf<T> for Shared<T> {
     }
 }
 
-/// If more than one in this many items were touched, a table keeps all of them: a list of those that were touched would
-/// take as much memory, and more time.
+/// A table becomes dense once more than one in this many items is modified, when a sparse list would be as large and
+/// slower.
 const DENSE: usize = 8;
 
-/// A table that keeps the items that were touched. It makes the others when it is asked for them.
+/// A table that stores only modified items, and computes the others on demand.
 #[derive(Clone)]
 pub struct Sparse<T> {
     len: usize,
-    /// Makes the item of a place as it was when the table was filled. `None` until then.
+    /// Computes the initial item for an index. `None` until the table is filled.
     make: Option<Rc<dyn Fn(u32) -> T>>,
     touched: Touched<T>,
 }
 
 #[derive(Clone)]
 enum Touched<T> {
-    /// Those that were touched, in the order of their places.
+    /// The modified items, sorted by index.
     Few(Vec<(u32, T)>),
-    /// The items of all places.
+    /// All items.
     All(Vec<T>),
 }
 
@@ -135,7 +134,7 @@ impl<T> fmt::Debug for Sparse<T> {
 }
 
 impl<T> Sparse<T> {
-    /// The items that were touched, or all items. One of the two is empty.
+    /// Returns the sparse and the dense items, one of which is empty.
     fn parts(&self) -> (&[(u32, T)], &[T]) {
         match &self.touched {
             Touched::Few(few) => (few, &[]),
@@ -151,7 +150,7 @@ impl<T> Sparse<T> {
     }
 }
 
-/// Where the item of a place is, or where it has to be inserted.
+/// Returns an item's position, or its insertion point.
 fn place<T>(few: &[(u32, T)], at: usize) -> Result<usize, usize> {
     few.binary_search_by_key(&at, |(place, _)| *place as usize)
 }
@@ -257,8 +256,7 @@ mod tests {
     use super::*;
     use crate::{Cluster, Delay, Links};
 
-    /// Hash and number of all messages of a cluster in which nodes write, messages are lost, a link is cut, and two nodes
-    /// start anew.
+    /// Returns the hash and count of all messages in a run with writes, loss, a partition and two restarts.
     fn messages<S: Application>(strategy: Strategy, nodes: usize, beside: bool) -> (u64, u64) {
         let seed = 11;
         let links = Links { delay: Delay::Uniform { least_us: 0, most_us: 90_000 }, loss: 0.05, ..Links::default() };

@@ -1,16 +1,15 @@
-//! The links that are cut. They take memory proportional to the number of nodes, although the number of links is its
-//! square.
+//! Network partitions, stored in O(nodes) memory although there are O(nodes²) links.
 
 use std::collections::HashSet;
 
-/// Directed links that carry nothing: at most one partition, and single links in addition.
+/// The blocked directed links: at most one partition, plus individual links.
 ///
-/// [`Cuts::sides`] and [`Cuts::ring`] make a partition of the whole cluster, which replaces all cuts before it.
-/// [`Cuts::add`] cuts further links, and [`Cuts::clear`] heals all of them.
+/// [`Cuts::sides`] and [`Cuts::ring`] create a partition of the whole cluster. [`Cuts::add`] blocks further links, and
+/// [`Cuts::clear`] heals everything.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cuts {
     shape: Shape,
-    /// Single links that the partition does not cut.
+    /// Blocked links that the partition does not cover.
     links: HashSet<(usize, usize)>,
 }
 
@@ -20,27 +19,26 @@ enum Shape {
     Whole,
     /// Two sides that do not receive messages from each other.
     Sides {
-        /// For each node, whether it is cut off.
+        /// For each node, whether it is on the isolated side.
         apart: Vec<bool>,
-        /// Only messages that come out of the cut-off side are dropped.
+        /// Only messages from the isolated side are dropped.
         one_way: bool,
     },
     /// Each node receives messages only from its neighbours in a ring.
     Ring {
-        /// For each node, its place in the ring. `None` for a number that is no node of the ring.
+        /// Each node's position in the ring, or `None` if it is not in the ring.
         place: Vec<Option<usize>>,
         /// The number of nodes in the ring.
         nodes: usize,
-        /// How many neighbours that are, on either side.
+        /// The number of reachable neighbours on each side.
         reach: usize,
-        /// If links are cut in one direction only: the number that chooses the direction of each.
+        /// For one-way blocking: the seed that picks each link's direction.
         one_way: Option<u64>,
     },
 }
 
 impl Cuts {
-    /// Cuts the links between `apart` and the rest of `nodes`. With `one_way` it cuts only the links out of `apart`,
-    /// not those into it.
+    /// Partitions `apart` from the rest of `nodes`. With `one_way`, only messages from `apart` are blocked.
     #[must_use]
     pub fn sides(nodes: usize, apart: &[usize], one_way: bool) -> Self {
         let mut side = vec![false; nodes];
@@ -52,9 +50,8 @@ impl Cuts {
         Self { shape: Shape::Sides { apart: side, one_way }, links: HashSet::new() }
     }
 
-    /// Cuts all links but those between each node and its `reach` neighbours on either side in the ring `order`, which
-    /// lists every node once. With `one_way`, each cut link is cut in one direction only, and the number chooses the
-    /// directions.
+    /// Blocks all links except those between each node and its `reach` neighbours on either side in the ring `order`,
+    /// which lists every node once. With `one_way`, each link is blocked in one direction only, chosen by that seed.
     #[must_use]
     pub fn ring(order: &[usize], reach: usize, one_way: Option<u64>) -> Self {
         let mut place = vec![None; order.iter().max().map_or(0, |last| last + 1)];
@@ -64,39 +61,39 @@ impl Cuts {
         Self { shape: Shape::Ring { place, nodes: order.len(), reach, one_way }, links: HashSet::new() }
     }
 
-    /// Whether the link `from` one node `to` another is cut. O(1). A node always receives its own messages, and a
-    /// number that is no node of the cluster is never cut off.
+    /// Returns whether messages from `from` to `to` are blocked, in O(1). A node can always reach itself, and indices
+    /// outside the cluster are never blocked.
     #[inline]
     #[must_use]
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         self.shape.is_cut(from, to) || (!self.links.is_empty() && self.links.contains(&(from, to)))
     }
 
-    /// How many directed links carry nothing. O(nodes).
+    /// Returns the number of blocked directed links, in O(nodes).
     #[must_use]
     pub fn count(&self) -> usize {
         self.shape.count() + self.links.len()
     }
 
-    /// Whether all links work.
+    /// Returns whether no link is blocked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count() == 0
     }
 
-    /// Cuts a single link, in addition to those that are cut already.
+    /// Blocks one more directed link.
     pub fn add(&mut self, from: usize, to: usize) {
         if from != to && !self.shape.is_cut(from, to) {
             self.links.insert((from, to));
         }
     }
 
-    /// Heals a single link that [`Cuts::add`] has cut. The links that a partition cuts stay cut.
+    /// Unblocks a link blocked by [`Cuts::add`]. Links blocked by a partition are unaffected.
     pub fn remove(&mut self, from: usize, to: usize) {
         self.links.remove(&(from, to));
     }
 
-    /// All links work again.
+    /// Unblocks all links.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
@@ -137,7 +134,7 @@ impl Shape {
     }
 }
 
-/// Whether this direction of a link is the cut one. The lowest bit of a hash decides, so no table is needed.
+/// Picks the blocked direction of a link from the low bit of a hash, so that no table is needed.
 #[inline]
 fn goes_up(choice: u64, low: usize, high: usize) -> bool {
     let mut mixed = choice ^ (low as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (high as u64).rotate_left(32);

@@ -1,5 +1,4 @@
-//! The disk of a node in virtual time: a log of batches, each of which becomes durable some time after it was written. This
-//! module knows neither nodes nor what a batch has.
+//! A simulated disk: a log of opaque batches, each of which becomes durable after a delay.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,25 +12,25 @@ use crate::Micros;
 /// How a disk behaves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
-    /// It takes batches.
+    /// Writes succeed.
     #[default]
     Works,
-    /// It has no room for a further batch.
+    /// Writes fail for lack of space.
     Full,
-    /// It does nothing. The batch under way goes on when the disk works again.
+    /// The disk is stalled. The batch in flight resumes when the disk works again.
     Stands,
-    /// The next batch fails, and nobody knows whether the disk has it. Then the disk works again.
+    /// The next batch fails and may or may not be stored. Then the disk works again.
     Fails,
 }
 
-/// What became of a batch.
+/// The result of writing a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Written {
-    /// It is durable.
+    /// The batch is durable.
     Durable,
-    /// The disk had no room, and has nothing of it.
+    /// The disk was full, and nothing was stored.
     NoRoom,
-    /// Nobody knows.
+    /// The write failed, and the batch may or may not be stored.
     Failed,
 }
 
@@ -43,10 +42,10 @@ struct UnderWay {
     fits: bool,
 }
 
-/// The disk of one node. One batch is under way at a time, as with the data directory of the process.
+/// A node's disk. As with a real data directory, at most one batch is in flight.
 ///
-/// When the power is cut, the batch under way is on the disk or not, by chance. Batches that are not needed any more are
-/// deleted at once or later, by chance as well, because the node has to cope with both.
+/// Whether the batch in flight survives a power cut is random. So is whether obsolete batches are deleted immediately
+/// or later, because the node must handle both.
 #[derive(Clone, Debug)]
 pub struct Disk {
     batches: VecDeque<(u64, Arc<[u8]>)>,
@@ -57,52 +56,52 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// An empty disk. A batch takes up to `most_us` microseconds, by chance.
+    /// Creates an empty disk on which a write takes a random time of up to `most_us` microseconds.
     #[must_use]
     pub fn new(most_us: Micros, seed: u64) -> Self {
         let random = XorShiftRng::seed_from_u64(seed ^ u64::from_be_bytes(*b"the disk"));
         Self { batches: VecDeque::new(), under_way: None, condition: Condition::Works, most_us, random }
     }
 
-    /// The batches that it has, in the order of their numbers.
+    /// Iterates over the stored batches in order.
     pub fn batches(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.batches.iter().map(|(number, bytes)| (*number, &**bytes))
     }
 
-    /// Whether a batch is under way.
+    /// Returns whether a batch is in flight.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.under_way.is_some()
     }
 
-    /// Sets how long a batch takes at most, from the next one on.
+    /// Sets the maximum duration of later writes.
     pub fn set_most_us(&mut self, most_us: Micros) {
         self.most_us = most_us;
     }
 
-    /// Sets how it behaves from now on.
+    /// Sets the disk's behaviour.
     pub fn set_condition(&mut self, condition: Condition) {
         self.condition = condition;
     }
 
-    /// Begins to write a batch.
+    /// Starts writing a batch.
     ///
     /// # Panics
-    /// Another batch is under way.
+    /// Another batch is in flight.
     pub fn write(&mut self, now: Micros, batch: Batch, bytes: &[u8]) {
-        assert!(self.under_way.is_none(), "one batch is under way at a time");
+        assert!(self.under_way.is_none(), "one batch is in flight at a time");
         let due_us = now + 1 + self.random.next_u64() % self.most_us.max(1);
         let fits = self.condition != Condition::Full;
         self.under_way = Some(UnderWay { batch, bytes: Arc::from(bytes), due_us, fits });
     }
 
-    /// When the batch under way is done; `None` if there is none, or while the disk stands still.
+    /// Returns when the batch in flight completes; `None` if there is none or the disk is stalled.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Micros> {
         self.under_way.as_ref().filter(|_| self.condition != Condition::Stands).map(|under_way| under_way.due_us)
     }
 
-    /// The number of the batch that is done by now, and what became of it.
+    /// Returns the number and result of the batch that has completed by `now`, if any.
     pub fn poll(&mut self, now: Micros) -> Option<(u64, Written)> {
         self.poll_timeout().filter(|due_us| *due_us <= now)?;
         let number = self.under_way.as_ref()?.batch.number;
@@ -119,7 +118,7 @@ impl Disk {
         Some((number, Written::Durable))
     }
 
-    /// The power is cut, or the process of the node ends: the batch under way is there or not.
+    /// Simulates a power cut or crash: the batch in flight is randomly kept or lost.
     pub fn cut_power(&mut self) {
         let survives = self.random.next_u64().is_multiple_of(2);
         if let Some(under_way) = self.under_way.take().filter(|under_way| under_way.fits && survives) {

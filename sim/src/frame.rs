@@ -1,21 +1,21 @@
-//! What a simulated driver puts around a message in the compact form, which does not name its sender: a byte that no line begins with, the id
-//! of the sender with its length, the message, and a dot.
+//! The simulator's framing for compact messages, which do not name their sender: a byte that starts no JSON line, the
+//! sender's length-prefixed id, the message, and a full stop.
 
 const FIRST: u8 = 1;
 const LAST: u8 = b'.';
 
-/// A frame around a message of a node.
+/// The framing that adds a sender to a compact message.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame;
 
 impl Frame {
-    /// How many bytes it adds.
+    /// Returns the framing overhead in bytes.
     #[must_use]
     pub const fn len(from: &str) -> usize {
         3 + from.len()
     }
 
-    /// Appends a message of the node `from`, in its frame.
+    /// Appends a framed message from node `from`.
     pub fn put(from: &str, message: &[u8], to: &mut Vec<u8>) {
         to.extend([FIRST, from.len() as u8]);
         to.extend(from.as_bytes());
@@ -23,7 +23,7 @@ impl Frame {
         to.push(LAST);
     }
 
-    /// The sender and the message, if the bytes are a frame and no line.
+    /// Returns the sender and message, or `None` if the bytes are not a frame.
     #[must_use]
     pub fn open(bytes: &[u8]) -> Option<(&str, &[u8])> {
         let [FIRST, len, rest @ .., LAST] = bytes else { return None };

@@ -1,4 +1,4 @@
-//! Questions of tests to a node that has joined its cluster.
+//! Test accessors for a node that has joined its cluster.
 
 use rumormill_core::causality::Dot;
 use rumormill_core::data_type::Application;
@@ -6,12 +6,12 @@ use rumormill_core::gossip::{Gossip, Rule};
 use rumormill_core::replicated::{Replica, Store};
 use rumormill_core::{Change, Member, Node, Now, UpdateError};
 
-/// A [`Node`] that has joined its cluster, as the test knows. Every method panics if it has not.
+/// Accessors for a [`Node`] that is known to have joined its cluster. Every method panics if it has not.
 pub trait Joined<S: Application> {
-    /// The member that the node is.
+    /// Returns the node's member.
     fn joined(&self) -> &Member<S>;
 
-    /// The member that the node is.
+    /// Returns the node's member, mutably.
     fn joined_mut(&mut self) -> &mut Member<S>;
 
     /// See [`Member::store`].

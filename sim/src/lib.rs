@@ -1,5 +1,5 @@
-//! A cluster of gossip nodes in virtual time, and the network between them. A test with it needs no process, no socket
-//! and no clock.
+//! A deterministic simulator for clusters of gossip nodes. Tests run in virtual time, without processes, sockets or a
+//! real clock.
 //!
 //! ```
 //! use rumormill_core::storage::Tiny;
@@ -20,7 +20,7 @@
 //! assert!(!cluster.is_converged());
 //! cluster.start(1, make);
 //!
-//! // The links work again: all nodes come to hold the same state, know that, and fall silent.
+//! // Heal the network: all nodes converge and go quiet.
 //! cluster.heal();
 //! cluster.links_mut().loss = 0.0;
 //! let took_ms = cluster.converge(30_000);
@@ -29,18 +29,17 @@
 //! println!("equal after {took_ms} ms and {} messages", cluster.counts().sent);
 //! ```
 //!
-//! There are three layers. Each can be used without the one above it. All of them are state machines: they are told the
-//! time, and say when they have to be called again. So the same inputs give the same outputs.
+//! There are three layers, each usable without the one above it. All are state machines that take the time as an input
+//! and return their next deadline, so the same inputs give the same outputs.
 //!
 //! | type | owns | used by |
 //! |---|---|---|
-//! | [`Network`] | messages under way: delay, loss, copies, cuts, bandwidth, counts. It knows no node | the lab, tests with real processes |
-//! | [`Nodes`] | nodes that start, pause and die, their clocks, timers and [disks](Disk). It knows no network | the lab, tests of one node |
-//! | [`Cluster`] | both, and the loop that moves the time on | tests of clusters |
+//! | [`Network`] | messages in flight: delay, loss, duplication, partitions, bandwidth, counters. Independent of nodes | the lab, tests with real processes |
+//! | [`Nodes`] | starting, pausing and crashing nodes; their clocks, timers and [disks](Disk). Independent of the network | the lab, single-node tests |
+//! | [`Cluster`] | both, and the event loop that advances time | cluster tests |
 //!
 //! Any type that implements [`Machine`] can be a node: [`rumormill_core::Member`] and [`rumormill_core::Node`] with any
-//! storage, a `Box<dyn …>` if nodes of a cluster differ, or a node of your own. With the storage [`Crowd`] a cluster can
-//! have 100,000 members.
+//! storage, a `Box<dyn …>` for mixed clusters, or your own. The [`Crowd`] storage allows clusters of 100,000 members.
 
 mod cluster;
 mod crowd;

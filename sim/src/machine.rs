@@ -1,4 +1,4 @@
-//! What the simulator needs of a node.
+//! The interface between the simulator and a node.
 
 use rumormill_core::causality::Sum;
 use rumormill_core::data_type::Application;
@@ -7,58 +7,58 @@ use rumormill_core::{Batch, Instant, Member, Node, Now, RecoveryError, Rejected,
 
 use crate::frame::Frame;
 
-/// A node as the simulator drives it: the inputs and outputs of [`Node`], and getters that show its state.
+/// A node that the simulator can drive: the inputs and outputs of [`Node`], and accessors for its state.
 pub trait Machine {
-    /// Handles a line, without its newline, or a message in the compact form in its [`Frame`].
+    /// Handles a line without its newline, or a compact message in its [`Frame`].
     ///
     /// # Errors
-    /// Why the node refused it.
+    /// The node rejected the input.
     fn handle_line(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected>;
 
-    /// Handles the timers that are due.
+    /// Runs due timers.
     fn handle_timeout(&mut self, now: Now);
 
-    /// Appends the next message that waits, newline included; `None` if there is none.
+    /// Appends the next pending message, including its newline. Returns `None` if there is none.
     fn poll_transmit(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit>;
 
-    /// When [`Machine::handle_timeout`] has to be called at the latest. After an input this lies in the future, because
-    /// timers that were due have run.
+    /// Returns the deadline for [`Machine::handle_timeout`]. After an input it is in the future, because due timers
+    /// have already run.
     fn poll_timeout(&self) -> Option<Instant>;
 
-    /// Appends the next batch of records for the disk; `None` if none is due. A node without a disk has none.
+    /// Appends the next batch for the disk. Returns `None` if none is due or the node has no disk.
     fn poll_persist(&mut self, _now: Now, _batch: &mut Vec<u8>) -> Option<Batch> {
         None
     }
 
-    /// The batch with this number is durable.
+    /// Reports that the batch with this number is durable.
     fn handle_persisted(&mut self, _now: Now, _number: u64) {}
 
-    /// The disk had no room for the batch with this number.
+    /// Reports that the disk was too full for the batch with this number.
     fn handle_disk_full(&mut self, _now: Now, _number: u64) {}
 
-    /// Reads the batches that its disk has, if it waits for them.
+    /// Loads the stored batches, if the node is waiting for recovery.
     ///
     /// # Errors
-    /// Why it cannot go on with them.
+    /// The node cannot recover from these batches.
     fn recover(&mut self, _now: Now, _batches: &mut dyn Iterator<Item = (u64, &[u8])>) -> Result<(), RecoveryError> {
         Ok(())
     }
 
-    /// The id of a peer. `None` if the number of the peer is its place among the sorted ids of all `seats` of the cluster.
+    /// Returns a peer's id, or `None` if the peer's index is its rank among the sorted ids of all `seats`.
     fn peer(&self, _peer: NodeIndex, _seats: usize) -> Option<&str> {
         None
     }
 
-    /// The digest in short form: equal on nodes that hold the same state.
+    /// Returns a digest that is equal on nodes with the same state.
     fn digest(&self) -> Sum;
 
-    /// Whether the node knows that all members hold its state.
+    /// Returns whether the node knows that all members have its state.
     fn is_settled(&self) -> bool;
 
-    /// The largest number of bytes that a message to a peer may have, newline included.
+    /// Returns the maximum size of a message to a peer, including the newline.
     fn max_message_bytes(&self) -> usize;
 
-    /// Its state in a few words, for the message of a test that fails.
+    /// Summarizes the node's state, for test failure messages.
     fn summary(&self) -> String {
         format!("{:?}, settled: {}, next: {:?}", self.digest(), self.is_settled(), self.poll_timeout())
     }
@@ -109,7 +109,7 @@ macro_rules! driven {
     };
 }
 
-/// A node that waits for its cluster holds nothing.
+/// A node that has not joined a cluster yet has an empty state.
 impl<S: Application> Machine for Node<S> {
     driven!();
 

@@ -1,8 +1,7 @@
-//! The network emulator: delay, loss, duplication, cuts. It is a state machine: it is told the time, and gives the
-//! messages that arrive.
+//! The network emulator: delay, loss, duplication and partitions. It is a state machine that takes the time as an input
+//! and returns the messages that have arrived.
 //!
-//! It knows no nodes, and does not look into the messages that it carries. Messages overtake each other if their delays
-//! differ.
+//! Payloads are opaque. Messages are reordered when their delays differ.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BinaryHeap, HashMap};
@@ -13,55 +12,53 @@ use rand_xorshift::XorShiftRng;
 use crate::Micros;
 use crate::cuts::Cuts;
 
-/// One second.
 const SECOND: Micros = 1_000_000;
 
-/// How long a message between two nodes takes, without the time for which it waits for its link. Messages of clients
-/// take no time.
+/// The delay distribution between nodes, excluding queueing for bandwidth. Client messages have no delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delay {
-    /// Every message takes the same time.
+    /// A constant delay.
     Constant(
-        /// The time.
+        /// The delay.
         Micros,
     ),
-    /// All times between two bounds are equally likely.
+    /// A uniformly distributed delay.
     Uniform {
-        /// The least.
+        /// The inclusive lower bound.
         least_us: Micros,
-        /// The most, which is never reached.
+        /// The exclusive upper bound.
         most_us: Micros,
     },
-    /// Times are exponentially distributed: most messages are faster than the mean, and a few take much longer.
+    /// An exponentially distributed delay: mostly below the mean, with a long tail.
     Exponential {
         /// The mean.
         mean_us: Micros,
     },
 }
 
-/// How the network delivers.
+/// The delivery model.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Delivery {
-    /// Each message travels on its own. It is dropped if its link is cut when it leaves or when it would arrive.
+    /// Messages travel independently. A message is dropped if its link is blocked on departure or arrival.
     #[default]
     Precise,
-    /// As Maelstrom does it: each receiver takes the message that is due first, checks at that moment whether its link
-    /// is cut, sleeps until it is due, and hands it over. All other messages wait meanwhile, requests of clients too.
+    /// Maelstrom's model: each receiver dequeues its earliest message, checks for a partition at that moment, and
+    /// sleeps until the message is due. All other messages wait meanwhile, including client requests.
     Compat,
 }
 
-/// The properties of the links, which are the same for all of them.
+/// The properties shared by all links.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Links {
-    /// How long messages take.
+    /// The delay distribution.
     pub delay: Delay,
-    /// Share of messages between nodes that are lost, 0 to 1.
+    /// The probability that a message between nodes is lost, 0 to 1.
     pub loss: f64,
-    /// Share of messages between nodes that arrive twice, 0 to 1.
+    /// The probability that a message between nodes is duplicated, 0 to 1.
     pub duplicates: f64,
-    /// Bytes per second that a link carries in one direction; `None` for any number.
+    /// The bandwidth of a link in each direction; `None` for unlimited.
     pub bytes_per_second: Option<f64>,
-    /// How the network delivers.
+    /// The delivery model.
     pub delivery: Delivery,
 }
 
@@ -78,53 +75,53 @@ impl Default for Links {
     }
 }
 
-/// The counts of the network.
+/// Network-wide counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Messages between nodes, counted when sent.
     pub sent: u64,
-    /// Those of them that were delivered. A duplicate counts again.
+    /// Messages between nodes that were delivered, including duplicates.
     pub delivered: u64,
-    /// Dropped because the link was cut.
+    /// Messages dropped by a partition.
     pub cut: u64,
-    /// Lost.
+    /// Messages lost at random.
     pub lost: u64,
-    /// Copies made.
+    /// Duplicates created.
     pub duplicated: u64,
-    /// Dropped because no node ran where they arrived.
+    /// Messages dropped because the receiver was down.
     pub to_dead: u64,
     /// Bytes of messages between nodes, counted when sent, newlines included.
     pub bytes: u64,
-    /// Messages with a client at one end.
+    /// Messages to or from a client.
     pub client: u64,
 }
 
-/// The messages that one node has sent and was sent, without those of clients. Bytes include newlines.
+/// One node's traffic with other nodes. Byte counts include newlines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Messages that it sent.
+    /// Messages sent by the node.
     pub sent: u64,
-    /// Their bytes.
+    /// Bytes sent by the node.
     pub sent_bytes: u64,
-    /// Messages that were sent to it, whether they arrived or not.
+    /// Messages addressed to the node, whether or not they arrived.
     pub addressed: u64,
-    /// Their bytes.
+    /// Bytes addressed to the node.
     pub addressed_bytes: u64,
-    /// Messages that arrived, copies included.
+    /// Messages delivered to the node, including duplicates.
     pub delivered: u64,
-    /// Their bytes.
+    /// Bytes delivered to the node.
     pub delivered_bytes: u64,
 }
 
-/// A message under way.
+/// A message in flight.
 #[derive(Clone, Debug)]
 struct Flight<P> {
     due: Micros,
     order: u64,
-    /// The node that sent it; `None` for a client.
+    /// The sender; `None` for a client.
     from: Option<usize>,
     to: usize,
-    /// The length of a message between nodes; 0 for one of a client.
+    /// The message's length; 0 for a client's.
     bytes: u64,
     payload: P,
 }
@@ -159,18 +156,18 @@ impl<P> Ord for Flight<P> {
 #[derive(Debug)]
 struct Receiver<P> {
     queue: BinaryHeap<Reverse<Flight<P>>>,
-    /// The message that was taken from the queue; the receiver sleeps until it is due.
+    /// The dequeued message that the receiver is sleeping on.
     held: Option<Flight<P>>,
 }
 
-/// A message that arrives.
+/// A delivered message.
 #[derive(Debug)]
 pub struct Arrival<P> {
-    /// The node that sent it; `None` for a client.
+    /// The sender; `None` for a client.
     pub from: Option<usize>,
-    /// The node that gets it.
+    /// The receiver.
     pub to: usize,
-    /// Its contents.
+    /// The message's contents.
     pub payload: P,
 }
 
@@ -179,21 +176,21 @@ pub struct Arrival<P> {
 pub struct Network<P> {
     links: Links,
     receivers: Vec<Receiver<P>>,
-    /// With [`Delivery::Compat`]: when each receiver wakes up. There is one entry per message that is held.
+    /// With [`Delivery::Compat`]: the receivers' wake-up times, one per held message.
     wakes: BinaryHeap<Reverse<(Micros, u64, usize)>>,
-    /// With [`Delivery::Precise`]: all messages under way.
+    /// With [`Delivery::Precise`]: all messages in flight.
     flights: BinaryHeap<Reverse<Flight<P>>>,
     cuts: Cuts,
     rng: XorShiftRng,
     order: u64,
     counts: Counts,
     traffic: Vec<Traffic>,
-    /// Until when each link is busy with messages that were sent before.
+    /// When each link finishes sending its queued messages.
     busy: HashMap<(usize, usize), Micros>,
 }
 
 impl<P: Clone> Network<P> {
-    /// The network between `nodes` nodes. The same seed and the same inputs give the same outputs.
+    /// Creates a network of `nodes` nodes. The same seed and inputs give the same outputs.
     #[must_use]
     pub fn new(nodes: usize, links: Links, seed: u64) -> Self {
         Self {
@@ -202,7 +199,7 @@ impl<P: Clone> Network<P> {
             wakes: BinaryHeap::new(),
             flights: BinaryHeap::new(),
             cuts: Cuts::default(),
-            // Nodes may have the same seed, so the network's generator begins differently.
+            // Nodes may use the same seed, so decorrelate the network's generator from theirs.
             rng: XorShiftRng::seed_from_u64(seed ^ 0x006e_6574_776f_726b),
             order: 0,
             counts: Counts::default(),
@@ -211,25 +208,25 @@ impl<P: Clone> Network<P> {
         }
     }
 
-    /// The properties of the links.
+    /// Returns the link properties.
     #[must_use]
     pub fn links(&self) -> &Links {
         &self.links
     }
 
-    /// The properties of the links, to be changed from now on. Messages under way arrive as they would have.
-    /// [`Links::delivery`] must not be changed while any message is under way.
+    /// Returns the link properties for modification. Messages in flight are unaffected. [`Links::delivery`] must not
+    /// change while any message is in flight.
     pub fn links_mut(&mut self) -> &mut Links {
         &mut self.links
     }
 
-    /// The counts so far.
+    /// Returns the network's counters.
     #[must_use]
     pub fn counts(&self) -> &Counts {
         &self.counts
     }
 
-    /// The messages and bytes that each node has sent and was sent.
+    /// Returns each node's traffic counters.
     #[must_use]
     pub fn traffic(&self) -> &[Traffic] {
         &self.traffic
@@ -240,29 +237,29 @@ impl<P: Clone> Network<P> {
         self.counts.client += 1;
     }
 
-    /// Counts a message that arrived where no node runs.
+    /// Counts a message whose receiver was down.
     pub fn count_to_dead(&mut self) {
         self.counts.to_dead += 1;
     }
 
-    /// The links that are cut.
+    /// Returns the blocked links.
     #[must_use]
     pub fn cuts(&self) -> &Cuts {
         &self.cuts
     }
 
-    /// The links that are cut, to be changed.
+    /// Returns the blocked links for modification.
     pub fn cuts_mut(&mut self) -> &mut Cuts {
         &mut self.cuts
     }
 
-    /// Sends a request of a client. It has no delay, and is never lost.
+    /// Sends a client request, without delay or loss.
     pub fn send_from_client(&mut self, now: Micros, to: usize, payload: P) {
         self.counts.client += 1;
         self.launch(now, Flight { due: now, order: 0, from: None, to, bytes: 0, payload });
     }
 
-    /// Sends a message of `bytes` bytes between nodes that arrives once, whatever the faults of other links are.
+    /// Like [`Network::send`], without random loss or duplication.
     pub fn send_reliably(&mut self, now: Micros, from: usize, to: usize, bytes: usize, payload: P) {
         let usual = (self.links.loss, self.links.duplicates);
         (self.links.loss, self.links.duplicates) = (0.0, 0.0);
@@ -282,7 +279,7 @@ impl<P: Clone> Network<P> {
             self.counts.cut += 1;
             return;
         }
-        // A lost message is lost on its way, so it occupies the link like any other.
+        // Loss happens in transit, so a lost message still uses bandwidth.
         let left_us = self.leaves(now, from, to, bytes);
         if self.chance(self.links.loss) {
             self.counts.lost += 1;
@@ -298,7 +295,7 @@ impl<P: Clone> Network<P> {
         self.launch(now, Flight { due, ..flight });
     }
 
-    /// When a message has left its sender. Messages in one direction of a link are sent one after the other.
+    /// Returns when a message has been fully transmitted. Each direction of a link sends one message at a time.
     fn leaves(&mut self, now: Micros, from: usize, to: usize, bytes: usize) -> Micros {
         let Some(bandwidth) = self.links.bytes_per_second else { return now };
         let busy = self.busy.entry((from, to)).or_default();
@@ -306,7 +303,7 @@ impl<P: Clone> Network<P> {
         *busy
     }
 
-    /// The next message that has arrived. It has to be called until it gives `None`.
+    /// Returns the next message that has arrived by `now`. Call it until it returns `None`.
     pub fn poll(&mut self, now: Micros) -> Option<Arrival<P>> {
         loop {
             let flight = match self.links.delivery {
@@ -335,7 +332,7 @@ impl<P: Clone> Network<P> {
         }
     }
 
-    /// When the next message arrives.
+    /// Returns the arrival time of the next message.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Micros> {
         match self.links.delivery {
@@ -359,8 +356,8 @@ impl<P: Clone> Network<P> {
         }
     }
 
-    /// A receiver that is free takes the message that is due first, and sleeps until then. A message over a link that
-    /// is cut at this moment is dropped.
+    /// Makes an idle receiver dequeue its earliest message and sleep until it is due. Messages on links that are
+    /// blocked now are dropped.
     fn take_next(&mut self, now: Micros, to: usize) {
         while let Some(Reverse(flight)) = self.receivers[to].queue.pop() {
             if flight.from.is_some_and(|from| self.cuts.is_cut(from, to)) {
@@ -374,7 +371,7 @@ impl<P: Clone> Network<P> {
     }
 
     fn chance(&mut self, rate: f64) -> bool {
-        // Nothing is drawn if the rate is 0, so a run without faults does not depend on the options of faults.
+        // Draw no random number at rate 0, so that disabled faults do not affect a run.
         rate > 0.0 && self.unit() < rate
     }
 
@@ -389,7 +386,7 @@ impl<P: Clone> Network<P> {
         }
     }
 
-    /// A random number from 0 up to, but not including, 1.
+    /// A random number in [0, 1).
     fn unit(&mut self) -> f64 {
         (self.rng.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }

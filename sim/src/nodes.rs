@@ -1,5 +1,5 @@
-//! Nodes in virtual time: which of them run, stand still or are gone, what their clocks show and their disks have, and whose
-//! timer is due next. This module does not know where a message goes.
+//! Node lifecycles in virtual time: running, suspended or crashed, with clocks, disks and timers. This module does not
+//! route messages.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -10,61 +10,61 @@ use crate::disk::{Disk, Written};
 use crate::machine::Machine;
 use crate::{EPOCH_US, Micros, WallClock};
 
-/// What happened to a line.
+/// The result of delivering a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// The node took it. Its messages have to be polled now.
+    /// The node accepted the line. Poll its messages next.
     Taken,
-    /// The node refused it, and nothing else happened.
+    /// The node rejected the line, with no other effect.
     Refused(Rejected),
-    /// The node took it, and cannot go on with what its disk has.
+    /// The node accepted the line, but cannot recover from its disk.
     NotRecovered(RecoveryError),
-    /// The node stands still: the line waits for it.
+    /// The node is suspended, so the line was queued.
     Waits,
-    /// No node runs there.
+    /// The node is down.
     Lost,
 }
 
-/// For how long a node stood still, and what it missed.
+/// The duration of a suspension, and the input queued during it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stood {
-    /// For how long.
+    /// The duration.
     pub for_us: Micros,
-    /// The lines that came meanwhile, in their order. The caller decides whether the node still gets them.
+    /// The queued lines, in order. The caller decides whether to deliver them.
     pub lines: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, Debug)]
 struct Life<N> {
     node: N,
-    /// Since when it stands still.
+    /// When the node was suspended.
     paused_us: Option<Micros>,
-    /// Lines that came while it stood still.
+    /// Lines queued during the suspension.
     inbox: Vec<Vec<u8>>,
-    /// When its timer is due; `None` while it stands still.
+    /// The timer deadline; `None` while suspended.
     timer: Option<Micros>,
 }
 
-/// Nodes that start, stand still and die.
+/// A set of nodes that can start, pause and crash.
 ///
-/// After each input, which is [`Nodes::start`], [`Nodes::handle_line`], [`Nodes::handle_timeout`] or [`Nodes::with`],
-/// call [`Nodes::poll_transmit`] until it gives `None`: that also sets the timer of the node. [`Nodes::poll_timeout`]
-/// says whose timer is due next.
+/// After each input ([`Nodes::start`], [`Nodes::handle_line`], [`Nodes::handle_timeout`] or [`Nodes::with`]), call
+/// [`Nodes::poll_transmit`] until it returns `None`, which also arms the node's timer. [`Nodes::poll_timeout`] returns
+/// the next timer.
 #[derive(Clone, Debug)]
 pub struct Nodes<N> {
     lives: Vec<Option<Life<N>>>,
-    /// The wall clock of each; `None` where there is none.
+    /// Each node's wall clock, if it has one.
     clocks: Vec<Option<WallClock>>,
-    /// The disks of those that have one. A disk stays when its node dies.
+    /// Each node's disk, if it has one. A disk outlives its node.
     disks: Vec<Option<Disk>>,
     /// The buffer for batches.
     batch: Vec<u8>,
-    /// When timers are due, and of which node. An entry that no longer holds is dropped when its time comes.
+    /// Timer deadlines with their nodes. Stale entries are removed lazily.
     timers: BinaryHeap<Reverse<(Micros, usize)>>,
 }
 
 impl<N: Machine> Nodes<N> {
-    /// Room for `count` nodes. None of them runs.
+    /// Creates `count` empty seats.
     #[must_use]
     pub fn new(count: usize) -> Self {
         Self {
@@ -76,64 +76,64 @@ impl<N: Machine> Nodes<N> {
         }
     }
 
-    /// The number of nodes that there is room for.
+    /// Returns the number of seats.
     #[must_use]
     pub fn len(&self) -> usize {
         self.lives.len()
     }
 
-    /// Whether there is room for no node.
+    /// Returns whether there are no seats.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.lives.is_empty()
     }
 
-    /// The node there, if one runs or stands still.
+    /// Returns the running or suspended node in seat `at`.
     #[must_use]
     pub fn get(&self, at: usize) -> Option<&N> {
         self.lives.get(at)?.as_ref().map(|life| &life.node)
     }
 
-    /// All nodes that run or stand still, each with its number.
+    /// Iterates over all running and suspended nodes, with their indices.
     pub fn iter(&self) -> impl Iterator<Item = (usize, &N)> {
         self.lives.iter().enumerate().filter_map(|(at, life)| Some((at, &life.as_ref()?.node)))
     }
 
-    /// Whether the node there stands still.
+    /// Returns whether the node in seat `at` is suspended.
     #[must_use]
     pub fn is_paused(&self, at: usize) -> bool {
         self.lives.get(at).and_then(Option::as_ref).is_some_and(|life| life.paused_us.is_some())
     }
 
-    /// Puts a node there, in place of the one that was there. It reads its disk when it has read `init`.
+    /// Starts a node, replacing any previous one. It recovers from its disk after `init`.
     pub fn start(&mut self, at: usize, node: N) {
         self.crash(at);
         self.lives[at] = Some(Life { node, paused_us: None, inbox: Vec::new(), timer: None });
     }
 
-    /// The node there dies, with its memory and the lines that waited for it. Its disk stays.
+    /// Crashes a node and returns it. Its queued input is lost; its disk survives.
     pub fn crash(&mut self, at: usize) -> Option<N> {
         self.disks[at].iter_mut().for_each(Disk::cut_power);
         self.lives[at].take().map(|life| life.node)
     }
 
-    /// Gives a node a disk, in place of the one it had. To be called while no node runs there.
+    /// Replaces a seat's disk. Call it only while the seat is empty.
     pub fn set_disk(&mut self, at: usize, disk: Option<Disk>) {
         self.disks[at] = disk;
     }
 
-    /// The disk there, if there is one.
+    /// Returns a seat's disk, if it has one.
     #[must_use]
     pub fn disk(&self, at: usize) -> Option<&Disk> {
         self.disks.get(at)?.as_ref()
     }
 
-    /// The disk there, to change how it behaves. Afterwards the caller calls [`Nodes::handle_timeout`].
+    /// Returns a seat's disk for modification. Call [`Nodes::handle_timeout`] afterwards.
     pub fn disk_mut(&mut self, at: usize) -> Option<&mut Disk> {
         self.disks.get_mut(at)?.as_mut()
     }
 
-    /// The node there stands still. Its timer is set anew when it goes on.
+    /// Suspends a node. Its timer is rearmed when it resumes.
     pub fn pause(&mut self, now: Micros, at: usize) {
         if let Some(life) = &mut self.lives[at] {
             life.paused_us.get_or_insert(now);
@@ -141,33 +141,31 @@ impl<N: Machine> Nodes<N> {
         }
     }
 
-    /// The node there goes on. The caller gives it the lines that are to reach it, and then calls
-    /// [`Nodes::handle_timeout`].
+    /// Resumes a node. Deliver any of the returned lines, then call [`Nodes::handle_timeout`].
     pub fn resume(&mut self, now: Micros, at: usize) -> Stood {
         let Some(life) = &mut self.lives[at] else { return Stood::default() };
         let Some(since) = life.paused_us.take() else { return Stood::default() };
         Stood { for_us: now - since, lines: std::mem::take(&mut life.inbox) }
     }
 
-    /// The wall clock of a node, if it has one, to let it go wrong.
+    /// Returns a node's wall clock, if it has one, for injecting clock faults.
     pub fn wall_clock(&mut self, at: usize) -> Option<&mut WallClock> {
         self.clocks[at].as_mut()
     }
 
-    /// Sets how far the wall clock of a node is ahead of [`EPOCH_US`] plus the virtual time; `None` for a device
-    /// without one.
+    /// Sets a node's wall clock offset from [`EPOCH_US`] plus the virtual time, or removes its wall clock with `None`.
     pub fn set_clock(&mut self, at: usize, ahead_us: Option<i64>) {
         self.clocks[at] = ahead_us.map(WallClock::new);
     }
 
-    /// The time that the clocks of a node show.
+    /// Returns the time as seen by a node.
     #[must_use]
     pub fn clock(&self, now: Micros, at: usize) -> Now {
         let wall_us = self.clocks[at].map(|clock| (EPOCH_US + now).saturating_add_signed(clock.ahead_us(now)));
         Now { at: Instant::from_micros(now), wall_us }
     }
 
-    /// Hands a line to a node, without its newline.
+    /// Delivers a line, without its newline, to a node.
     pub fn handle_line(&mut self, now: Micros, at: usize, line: &[u8]) -> Fate {
         let clock = self.clock(now, at);
         match &mut self.lives[at] {
@@ -183,10 +181,11 @@ impl<N: Machine> Nodes<N> {
         }
     }
 
-    /// Lets a node read its disk, if it has one and waits for that. After a line this has happened already.
+    /// Recovers a node from its disk, if it has one and is waiting for recovery. [`Nodes::handle_line`] does this
+    /// automatically.
     ///
     /// # Errors
-    /// Why the node cannot go on with what the disk has.
+    /// The node cannot recover from the disk's contents.
     pub fn recover(&mut self, now: Micros, at: usize) -> Result<(), RecoveryError> {
         let clock = self.clock(now, at);
         match (&mut self.lives[at], &self.disks[at]) {
@@ -195,8 +194,8 @@ impl<N: Machine> Nodes<N> {
         }
     }
 
-    /// Tells a node what became of the batch that its disk has just written or, if there is none, runs its timers that are
-    /// due; unless it stands still. If its disk has failed, the node dies and is returned.
+    /// Reports a completed disk write to a node or, if there is none, runs its due timers. Does nothing while the node
+    /// is suspended. If the disk failed, the node crashes and is returned.
     pub fn handle_timeout(&mut self, now: Micros, at: usize) -> Option<N> {
         let clock = self.clock(now, at);
         let life = self.lives[at].as_mut().filter(|life| life.paused_us.is_none())?;
@@ -209,15 +208,15 @@ impl<N: Machine> Nodes<N> {
         None
     }
 
-    /// Does something else to a node; `None` if no node runs there. A node that stands still can be changed as well,
-    /// and sends nothing before it goes on.
+    /// Calls `change` on a node, or returns `None` if the seat is empty. A suspended node can be changed too, but sends
+    /// nothing until it resumes.
     pub fn with<R>(&mut self, now: Micros, at: usize, change: impl FnOnce(&mut N, Now) -> R) -> Option<R> {
         let clock = self.clock(now, at);
         self.lives[at].as_mut().map(|life| change(&mut life.node, clock))
     }
 
-    /// Writes the next message that waits into `line`, in place of its contents, newline included. If there is none,
-    /// its disk gets the next batch, if one is due, and the timer of the node is set.
+    /// Replaces the contents of `line` with the next pending message, including its newline. If there is none, starts
+    /// any due disk write and arms the node's timer.
     pub fn poll_transmit(&mut self, now: Micros, at: usize, line: &mut Vec<u8>) -> Option<Transmit> {
         line.clear();
         let clock = self.clock(now, at);
@@ -241,7 +240,7 @@ impl<N: Machine> Nodes<N> {
         }
     }
 
-    /// Whose timer is due next, and when.
+    /// Returns the earliest timer deadline and its node.
     pub fn poll_timeout(&mut self) -> Option<(Micros, usize)> {
         while let Some(Reverse((due, at))) = self.timers.peek().copied() {
             if self.lives[at].as_ref().is_some_and(|life| life.timer == Some(due)) {
@@ -260,7 +259,7 @@ impl<N: Machine> Nodes<N> {
         let written = self.disks[at].as_ref().and_then(Disk::poll_timeout);
         let Some(life) = self.running(at) else { return };
         let due = life.node.poll_timeout().map(Instant::as_micros);
-        // A timer that was due is not due again at the same moment, since time would then never pass.
+        // Schedule strictly in the future, or time would never advance.
         let timer = [due, written].into_iter().flatten().min().map(|due| due.max(now + 1));
         if timer != life.timer {
             life.timer = timer;

@@ -1,11 +1,11 @@
-//! The usual clusters, compiled once for all programs of a debug build that use them, as in `rumormill_core::node::once`.
+//! Instantiates the common cluster types once for all debug binaries, like `rumormill_core::node::once`.
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Node};
 
 use crate::{Cluster, Crowd, Machine};
 
-/// Names what programs call. It is never called itself.
+/// References the functions to instantiate. Never called.
 pub fn compile(
     members: &mut Cluster<Member<Heap>>,
     nodes: &mut Cluster<Node<Heap>>,

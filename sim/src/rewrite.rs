@@ -1,12 +1,12 @@
-//! A message between nodes that was read, written once more: for tools that show it in another form or compare the forms.
+//! Re-encodes a decoded peer message, for tools that convert or compare encodings.
 
 use rumormill_core::causality::{Arg, Entry};
 use rumormill_core::storage::{Storage as _, Tiny};
 use rumormill_core::wire::gossip::{Form, Lists, Name, ReadChunks as _, Received, Room, RowName, Writer};
 use rumormill_core::wire::{Item, Kind, Out, Scratch};
 
-/// Writes a message of `from` to `to` in the form `F`. `name` says how a row is to be named: its id, and the rest of its [`Name`]. An entry that
-/// this version cannot read is left out.
+/// Encodes a message from `from` to `to` in the form `F`. `name` maps each row to its id and the rest of its [`Name`].
+/// Entries that this version cannot read are omitted.
 #[must_use]
 pub fn rewrite<'a, F: Form, L: Lists<'a>>(
     kind: Kind,
@@ -17,7 +17,7 @@ pub fn rewrite<'a, F: Form, L: Lists<'a>>(
     let mut message = Vec::new();
     let mut out = Out::new(&mut message);
     let head = format!("{{\"src\": \"{from}\", \"dest\": \"");
-    // No part is measured, because there is room for all.
+    // The size limit is effectively infinite, so nothing is truncated.
     let room = Room::<F>::new(usize::MAX / 2, &Tiny::LIMITS, true);
     let mut writer = Writer::new(&mut out, room, head.as_bytes(), to, kind);
     writer.header(&received.header, received.relay);

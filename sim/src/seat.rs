@@ -1,14 +1,14 @@
-//! A place in a cluster, and the facts that a node needs to take it.
+//! A seat in a cluster, with the information needed to create its node.
 
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::Limits;
 use rumormill_core::{Config, Member, Node, Now};
 
-/// The names of a cluster, and their order.
+/// A cluster's ids and their sort order.
 #[derive(Clone, Debug)]
 pub(crate) struct Roster {
     ids: Vec<String>,
-    /// Seats in the order of their ids, in which nodes number each other.
+    /// Seat indices sorted by id, which is the order in which nodes number each other.
     by_rank: Vec<usize>,
 }
 
@@ -25,67 +25,67 @@ impl Roster {
         &self.ids
     }
 
-    /// The seat with this name.
+    /// Returns the seat with this id.
     pub(crate) fn of_name(&self, name: &str) -> Option<usize> {
         let rank = self.by_rank.binary_search_by(|at| self.ids[*at].as_str().cmp(name)).ok()?;
         Some(self.by_rank[rank])
     }
 
-    /// The seat of the member with this number inside of nodes.
+    /// Returns the seat of the member with this rank.
     pub(crate) fn of_rank(&self, rank: usize) -> usize {
         self.by_rank[rank]
     }
 }
 
-/// A place in a [`crate::Cluster`] that a node is made for.
+/// The position in a [`crate::Cluster`] for which a node is being created.
 #[derive(Clone, Copy, Debug)]
 pub struct Seat<'a> {
-    /// Its number, from 0.
+    /// The seat's index, from 0.
     pub at: usize,
-    /// Its name.
+    /// The node's id.
     pub id: &'a str,
-    /// How many nodes have started here, this one included.
+    /// The number of starts in this seat, including this one.
     pub life: u64,
-    /// A seed for the node, which differs from those of the others.
+    /// A random seed that is unique to this seat.
     pub seed: u64,
-    /// The time.
+    /// The current time, as seen by the node.
     pub now: Now,
     pub(crate) roster: &'a Roster,
 }
 
 impl<'a> Seat<'a> {
-    /// The names of all members, this one among them.
+    /// Iterates over the ids of all members, including this one.
     pub fn ids(&self) -> impl Iterator<Item = &'a str> + Clone + use<'a> {
         let Roster { ids, by_rank } = self.roster;
-        // The ids come in the order in which nodes keep them, so that no node has to sort thousands of names.
+        // Presorted, so that no node has to sort thousands of ids.
         by_rank.iter().map(move |at| ids[*at].as_str())
     }
 
-    /// This configuration, with the life of this seat and its seed.
+    /// Returns `config` with this seat's incarnation and seed.
     #[must_use]
     pub fn config(&self, config: Config) -> Config {
         Config { incarnation: self.life, seed: self.seed, ..config }
     }
 
-    /// A member of the cluster with this configuration.
+    /// Creates a member with this configuration.
     ///
     /// # Panics
-    /// The configuration is out of its bounds, or the storage has no room for the cluster.
+    /// The configuration is invalid, or the cluster exceeds the storage's capacity.
     #[must_use]
     pub fn member<S: Application>(&self, config: Config) -> Member<S> {
         self.member_with(config, S::LIMITS)
     }
 
-    /// The same with other capacities than those of the storage.
+    /// Like [`Seat::member`], with explicit capacities.
     ///
     /// # Panics
-    /// The configuration or a capacity is out of its bounds, or there is no room for the cluster.
+    /// The configuration or a capacity is invalid, or the cluster exceeds the capacities.
     #[must_use]
     pub fn member_with<S: Application>(&self, config: Config, limits: Limits) -> Member<S> {
         let joined = Member::join_with_limits(self.config(config), limits, self.id, self.ids(), self.now);
         joined.unwrap_or_else(|why| panic!("{} cannot join: {why}", self.id))
     }
-    /// A node that has read `init`, as a process has. With [`Config::durable`] it reads its disk next, see
+    /// Creates a node that has handled `init`. With [`Config::durable`] it recovers from its disk next; see
     /// [`Cluster::set_disk`](crate::Cluster::set_disk).
     ///
     /// # Panics

@@ -1,4 +1,4 @@
-//! A member whose driver carries messages in the compact form.
+//! A member whose driver uses the compact form.
 
 use std::ops::{Deref, DerefMut};
 
@@ -10,7 +10,7 @@ use rumormill_core::{Instant, Member, Now, Rejected, Transmit};
 use crate::frame::Frame;
 use crate::machine::Machine;
 
-/// A member, and the peers to which it writes in the compact form. It reads both forms.
+/// A member that sends the compact form to selected peers, and reads both forms.
 #[derive(Clone, Debug)]
 pub struct Speaker<S: Application> {
     member: Member<S>,
@@ -19,14 +19,14 @@ pub struct Speaker<S: Application> {
 }
 
 impl<S: Application> Speaker<S> {
-    /// Gives a member a driver that writes in the compact form to all peers whose ids satisfy `to_whom`. Such a message has at most `most`
-    /// bytes.
+    /// Wraps a member so that it sends compact messages of at most `most` bytes to the peers whose ids satisfy
+    /// `to_whom`.
     #[must_use]
     pub fn new(member: Member<S>, to_whom: fn(&str) -> bool, most: usize) -> Self {
         Self { member, to_whom, most }
     }
 
-    /// How many bytes the frame around each compact message has.
+    /// Returns the framing overhead of each compact message.
     #[must_use]
     pub fn frame_len(&self) -> usize {
         Frame::len(self.member.id(self.member.me()))

@@ -1,5 +1,5 @@
-//! The state of a node, in a form that can be compared. It does not use the digest, because tests compare it with the
-//! digest.
+//! A comparable snapshot of a node's state. It is independent of the digest, so that tests can check the digest against
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,27 +8,27 @@ use rumormill_core::data_type::Application;
 use rumormill_core::replicated::Sign;
 use rumormill_core::{Member, Store, Value};
 
-/// The whole state of a node, without the data type of a user, in an order that does not depend on the order of changes.
+/// A node's whole state in canonical order, excluding any custom data type.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    /// Values of the set, as `Debug` shows them.
+    /// The set's values, formatted with `Debug`.
     pub set: BTreeSet<String>,
-    /// Numbers of the counter above 0, by node, life and whether they are increments.
+    /// The counter's non-zero totals, keyed by node, epoch and whether they are increments.
     pub cells: BTreeMap<(String, u64, bool), u64>,
-    /// Keys of the map, each with its value and stamp.
+    /// The map's keys, each with its value and timestamp.
     pub map: BTreeMap<String, (String, u64)>,
     /// The ids of the members.
     pub members: BTreeSet<String>,
 }
 
 impl State {
-    /// The state of a member. O(state · log state).
+    /// Takes a snapshot of a member, in O(state · log state).
     ///
     /// # Panics
     /// The node lists a value of its set twice.
     #[must_use]
     pub fn of<S: Application>(node: &Member<S>) -> Self {
-        // All data types are named here, so a new one does not compile without its part of the state.
+        // Destructured exhaustively, so that a new data type does not compile until it is handled here.
         let Store { set, counter, map, members: _, own: _ } = node.store();
         let causality = &node.replica().causality;
         let show = |value: Value<'_>| format!("{value:?}");
@@ -52,7 +52,7 @@ impl State {
         state
     }
 
-    /// The difference to another state, in a few words.
+    /// Summarizes the differences from `other`.
     #[must_use]
     pub fn against(&self, other: &Self) -> String {
         let Self { set, cells, map, members } = self;
@@ -65,7 +65,7 @@ impl State {
     }
 }
 
-/// Keys that have different values in two maps, or a value in one of them only.
+/// Counts the keys whose values differ or that exist in only one map.
 fn differing<K: Ord, V: PartialEq>(one: &BTreeMap<K, V>, other: &BTreeMap<K, V>) -> usize {
     let of_other = other.iter().filter(|(key, value)| one.get(key) != Some(value)).count();
     of_other + one.keys().filter(|key| !other.contains_key(key)).count()

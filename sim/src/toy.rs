@@ -1,5 +1,4 @@
-//! The smallest possible node: it notes what happens to it, and sends what it is told to send. It shows all that the
-//! simulator needs to know of a node.
+//! A minimal node for testing the simulator: it records its inputs and sends scripted messages.
 
 use std::collections::VecDeque;
 
@@ -8,27 +7,27 @@ use rumormill_core::{Instant, NodeIndex, Now, Rejected, Transmit};
 
 use crate::machine::Machine;
 
-/// Lines that the toy refuses.
+/// The line that the toy rejects.
 pub(crate) const REFUSED: &[u8] = b"refused";
-/// The largest number of bytes that its messages may have.
+/// The toy's maximum message size.
 pub(crate) const BYTES_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Toy {
-    /// Lines and timers, in their order.
+    /// Received lines and fired timers, in order.
     pub(crate) happened: Vec<(Now, String)>,
     pub(crate) outbox: VecDeque<(Transmit, &'static str)>,
-    /// When its timer is due, in microseconds.
+    /// The timer deadline, in microseconds.
     pub(crate) due_us: Option<u64>,
 }
 
 impl Toy {
-    /// What happened, and at which microsecond.
+    /// Returns the recorded events with their times in microseconds.
     pub(crate) fn log(&self) -> Vec<(u64, &str)> {
         self.happened.iter().map(|(now, what)| (now.at.as_micros(), what.as_str())).collect()
     }
 
-    /// Gives it a message for a peer.
+    /// Queues a message for a peer.
     pub(crate) fn say(&mut self, to: u32, what: &'static str) {
         self.outbox.push_back((Transmit::Gossip(NodeIndex(to)), what));
     }

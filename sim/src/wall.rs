@@ -1,50 +1,50 @@
-//! A wall clock that may be wrong.
+//! A wall clock with injectable faults.
 
 use crate::Micros;
 
-/// How far a wall clock is ahead of the right time. It can jump, and it can run too fast, too slowly or not at all.
+/// A wall clock's offset from true time. The clock can jump, run fast or slow, or stop.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct WallClock {
-    /// How far it is ahead when nothing is wrong with it.
+    /// The offset without faults.
     offset_us: i64,
-    /// How far it was ahead at `since_us`.
+    /// The offset at `since_us`.
     ahead_us: i64,
-    /// The seconds that it counts in a second.
+    /// Clock seconds per true second.
     rate: f64,
     since_us: Micros,
 }
 
 impl WallClock {
-    /// A clock that is always so far ahead, or behind.
+    /// Creates a clock with a constant offset, positive if ahead.
     #[must_use]
     pub const fn new(offset_us: i64) -> Self {
         Self { offset_us, ahead_us: offset_us, rate: 1.0, since_us: 0 }
     }
 
-    /// How far it is ahead.
+    /// Returns the offset at `now`.
     #[must_use]
     pub fn ahead_us(&self, now: Micros) -> i64 {
         let drift_us = now.saturating_sub(self.since_us) as f64 * (self.rate - 1.0);
         self.ahead_us.saturating_add(drift_us as i64)
     }
 
-    /// Whether [`WallClock::ahead_us`] changes by itself.
+    /// Returns whether [`WallClock::ahead_us`] changes over time.
     #[must_use]
     pub fn drifts(&self) -> bool {
         self.rate != 1.0
     }
 
-    /// It jumps ahead, or back.
+    /// Steps the clock forward, or back if `us` is negative.
     pub fn jump(&mut self, us: i64) {
         self.ahead_us = self.ahead_us.saturating_add(us);
     }
 
-    /// From now on it counts so many seconds in a second: 1 is right, and at 0 it stands still.
+    /// Sets the clock's rate from `now` on: 1 is correct, and 0 stops it.
     pub fn run_at(&mut self, now: Micros, rate: f64) {
         *self = Self { ahead_us: self.ahead_us(now), rate, since_us: now, ..*self };
     }
 
-    /// It is set as it was at first, and runs as it should.
+    /// Restores the initial offset and the correct rate.
     pub fn put_right(&mut self) {
         *self = Self::new(self.offset_us);
     }

@@ -1,4 +1,4 @@
-//! Tests of the simulator from outside, in one program with a module for each subject.
+//! Integration tests of the simulator, one module per subject.
 #![allow(clippy::unwrap_used)]
 
 mod max_register;
