@@ -1,4 +1,4 @@
-//! Gives the linker the memory map of the board.
+//! Passes the board's memory map to the linker.
 
 fn main() {
     let here = std::env::var("CARGO_MANIFEST_DIR").unwrap_or_default();

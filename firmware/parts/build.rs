@@ -1,4 +1,4 @@
-//! Gives the linker a memory map.
+//! Passes a memory map to the linker.
 
 fn main() {
     let out = std::env::var("OUT_DIR").unwrap_or_default();

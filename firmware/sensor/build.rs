@@ -1,6 +1,6 @@
-//! Chooses the board by the target, and gives the linker its memory map.
+//! Selects the board by target, and passes its memory map to the linker.
 
-/// What riscv-rt wants to know besides the two regions.
+/// The region aliases that riscv-rt requires.
 const ALIASES: &str = r#"
 REGION_ALIAS("REGION_TEXT", FLASH);
 REGION_ALIAS("REGION_RODATA", FLASH);
@@ -12,7 +12,7 @@ REGION_ALIAS("REGION_STACK", RAM);
 
 fn main() {
     let target = std::env::var("TARGET").unwrap_or_default();
-    // The board, where its flash and its memory begin, the size of the memory in KiB, and what else the linker needs.
+    // The board, its flash and RAM origins, the RAM size in KiB, and extra linker script.
     let (board, flash, memory, size, more) = match target.as_str() {
         "thumbv6m-none-eabi" => ("microbit", 0, 0x2000_0000_u32, 16, ""),
         "riscv32imac-unknown-none-elf" => ("hifive1", 0x2040_0000, 0x8000_0000, 16, ALIASES),

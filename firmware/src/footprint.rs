@@ -1,4 +1,4 @@
-//! The sizes of types, and the depth of the stack: for the tables in docs/embedding.md.
+//! Reports type sizes and stack depth for the tables in docs/embedding.md.
 
 use rumormill_core::causality::Causality;
 use rumormill_core::gossip::Gossip;
@@ -26,7 +26,7 @@ fixed_storage! {
     struct SmallValues { values: 8_192, set_text_bytes: 32_768, dense_values: 32_768, ..Small::LIMITS }
 }
 
-/// Writes all of them, one number per line.
+/// Logs all figures, one per line.
 pub(crate) fn say() {
     let tiny = size_of::<Node<Tiny>>();
     let small = size_of::<Node<Small>>();

@@ -1,4 +1,4 @@
-//! Splits bytes into lines, in the memory of one line.
+//! Splits bytes into lines, using a buffer of one line.
 
 use crate::board::{Byte, Uart};
 
@@ -6,7 +6,7 @@ use crate::board::{Byte, Uart};
 pub(crate) enum Next<'a> {
     /// A line, without its newline.
     Line(&'a [u8]),
-    /// A line longer than the memory has ended. It was skipped.
+    /// The end of a line that exceeded the buffer and was skipped.
     TooLong,
     /// No line is complete at present.
     Nothing,
@@ -27,7 +27,7 @@ impl<const BYTES: usize> Lines<BYTES> {
         Self { line: heapless::Vec::new(), complete: false, too_long: false }
     }
 
-    /// Takes bytes until a line is complete or there are no more at present.
+    /// Reads bytes until a line is complete or none are available.
     pub(crate) fn next(&mut self, uart: &mut Uart) -> Next<'_> {
         loop {
             let byte = uart.read();
@@ -40,7 +40,7 @@ impl<const BYTES: usize> Lines<BYTES> {
                 Byte::Is(b'\n') => break,
                 Byte::Is(byte) => self.too_long |= self.line.push(byte).is_err(),
                 Byte::End if self.line.is_empty() => return Next::End,
-                // The last line has no newline. The next read of the UART gives the end again.
+                // The last line has no newline. The next UART read returns the end again.
                 Byte::End => break,
             }
         }

@@ -1,8 +1,6 @@
-//! The node on a microcontroller. Lines come and leave through a UART, time comes from SysTick, and all data is in
-//! static memory.
+//! The node on a microcontroller. Lines go through a UART, time comes from SysTick, and all data is in static memory.
 //!
-//! This file is all that a board needs around [`Node`]. The code for this particular board is in [`board`].
-//! `docs/embedding.md` walks through it.
+//! This file is the whole driver around [`Node`]; board-specific code is in [`board`]. See `docs/embedding.md`.
 
 #![no_std]
 #![no_main]
@@ -27,8 +25,7 @@ use board::{Uart, host};
 use lines::{Lines, Next};
 use report::Report;
 
-/// Bytes of the longest line that is read, and of the longest message that is sent to a peer. It is at least
-/// `Config::min_message_bytes` of the capacities.
+/// The maximum size of an input line and of a message to a peer. Must be at least `Config::min_message_bytes`.
 const LINE_BYTES: usize = 1_024;
 
 #[entry]
@@ -65,14 +62,13 @@ fn main() -> ! {
     host::succeed()
 }
 
-/// Makes the node in static memory. This is a function of its own, so that the stack that it needs is free again
-/// afterwards.
+/// Creates the node in static memory. Not inlined, so that its large stack frame is released on return.
 #[inline(never)]
 fn start(config: Config) -> Option<&'static mut Node<Capacities>> {
     Node::new_in(singleton!(: Option<Node<Capacities>> = None)?, config).ok()
 }
 
-/// Sends everything that waits. The UART takes it all, so no message is lost here.
+/// Sends all pending messages. UART writes block, so none is lost here.
 fn transmit(node: &mut Node<Capacities>, now: Now, uart: &mut Uart) {
     while let Ok(Some(_)) = node.poll_transmit(now, uart) {}
 }

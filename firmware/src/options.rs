@@ -1,4 +1,4 @@
-//! The command line: the options of the process that are useful here, with the same names.
+//! The command line: the subset of the process's options that applies here.
 
 use rumormill_core::config::{Config, FANOUT, INCARNATION_MAX, INTERVAL_MS, Strategy, Workload};
 
@@ -7,11 +7,10 @@ use crate::board::{self, host};
 /// Why a command line is refused.
 pub(crate) type Wrong = &'static str;
 
-/// Bytes of the longest command line.
+/// The maximum length of the command line.
 const BYTES: usize = 256;
 
-/// The configuration: `config`, changed by the command line. Seed and incarnation come from the board if they are not
-/// given.
+/// Returns `config` with the command line applied. Seed and incarnation default to values from the board.
 pub(crate) fn read(mut config: Config) -> Result<Config, Wrong> {
     let mut memory = [0; BYTES];
     let line = host::command_line(&mut memory).ok_or("the command line must be ASCII of 255 bytes at most")?;

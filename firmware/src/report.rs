@@ -1,4 +1,4 @@
-//! Reports of lines that cannot be answered: ten at once, then one per second.
+//! Rate-limited reports of lines that cannot be answered: a burst of ten, then one per second.
 
 use rumormill_core::{Instant, Now, Rejected};
 

@@ -1,6 +1,5 @@
-//! The sizes of types where pointers have 32 bits. A node is one value in static memory, so its size matters to users:
-//! a change of it stops the build here, with both numbers, so that a review sees it. `core/tests/it/sizes.rs` does the
-//! same for 64 bits.
+//! Asserts type sizes on 32-bit targets. A node is one static value, so its size matters to users; any change fails the
+//! build with both numbers, which makes it visible in review. `core/tests/it/sizes.rs` does the same for 64 bits.
 
 use rumormill_core::gossip::{DotRange, Gossip};
 use rumormill_core::replicated::{Replica, Store};

@@ -1,5 +1,5 @@
-//! An LM3S6965 (Cortex-M3) for embassy, as QEMU's machine `lm3s6965evb` has it: the clock and the network. There is no crate that brings them for
-//! this chip, as `embassy-stm32`, `embassy-rp` and `embassy-nrf` do for theirs.
+//! Embassy clock and network drivers for the LM3S6965 (Cortex-M3) of QEMU's `lm3s6965evb`. This chip has no HAL crate
+//! like `embassy-stm32`, `embassy-rp` or `embassy-nrf`.
 
 use core::cell::RefCell;
 use core::task::{Context, Waker};
@@ -25,7 +25,7 @@ const INTERRUPT_MASK: usize = INTERRUPTS + 0x04;
 const RECEIVE_CONTROL: usize = INTERRUPTS + 0x08;
 const TRANSMIT_CONTROL: usize = INTERRUPTS + 0x0c;
 const DATA: usize = INTERRUPTS + 0x10;
-/// The address of this controller: the first four bytes, and the last two.
+/// The MAC address registers: the first four bytes, and the last two.
 const ADDRESS: [usize; 2] = [INTERRUPTS + 0x14, INTERRUPTS + 0x18];
 const RECEIVED: usize = INTERRUPTS + 0x34;
 const TRANSMIT: usize = INTERRUPTS + 0x38;
@@ -34,10 +34,10 @@ const FRAME: usize = 1_514;
 const MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
 /// What the controller adds to a received frame: two bytes with the length, and the checksum.
 const ADDED: usize = 6;
-/// The controller counts what follows the two addresses and the type.
+/// The controller's length field excludes the two addresses and the type.
 const HEADER: usize = 14;
 
-/// Milliseconds since the start, and tasks that wait for a time.
+/// Milliseconds since the start, and the queue of sleeping tasks.
 struct Clock(Mutex<RefCell<(u64, Queue)>>);
 
 embassy_time_driver::time_driver_impl!(static CLOCK: Clock = Clock(Mutex::new(RefCell::new((0, Queue::new())))));
@@ -57,12 +57,12 @@ fn SysTick() {
     critical_section::with(|section| {
         let (millis, queue) = &mut *CLOCK.0.borrow_ref_mut(section);
         *millis += 1;
-        // Wakes the tasks whose time has come.
+        // Wake the tasks that are due.
         queue.next_expiration(*millis);
     });
 }
 
-/// Is woken when a frame was received.
+/// Woken when a frame is received.
 static WAKER: AtomicWaker = AtomicWaker::new();
 
 #[interrupt]
@@ -71,7 +71,7 @@ fn ETHERNET() {
     WAKER.wake();
 }
 
-/// Starts the board. The file that stands for the flash is the argument of the program.
+/// Initializes the board. The program's argument names the file that emulates flash.
 pub(crate) fn start() -> (Ethernet, Flash) {
     let mut core = cortex_m::Peripherals::take().expect("the first start");
     core.SYST.set_clock_source(SystClkSource::Core);

@@ -1,6 +1,6 @@
-//! A meter that counts pulses, in one cluster with the servers that want to know the sum: a node in async tasks, with the crates of embassy.
+//! A pulse meter that shares a counter with two servers: a node in embassy's async tasks.
 //!
-//! `board.rs` has what the crate of your chip brings: the network, the flash and the clock. `device/examples/servers.rs` are the servers.
+//! `board.rs` stands in for your chip's HAL: network, flash and clock. The servers are in `device/examples/servers.rs`.
 
 #![no_std]
 #![no_main]
@@ -29,20 +29,20 @@ fixed_storage! {
     struct Meter { nodes: 4, rows: 8, id_bytes: 8, rumors: 4, staged_bytes: 32, ..Limits::LEAST }
 }
 
-/// All members, the same on each of them and sorted, with their addresses as this node sees them.
+/// All members, sorted and identical on each node, with their addresses as seen by this node.
 const IDS: [&str; 3] = ["cellar", "office", "porch"];
 const ADDRESSES: [SocketAddrV4; 3] = [
     SocketAddrV4::new(Ipv4Addr::new(10, 0, 2, 15), 7201),
     SocketAddrV4::new(Ipv4Addr::new(10, 0, 2, 2), 7202),
     SocketAddrV4::new(Ipv4Addr::new(10, 0, 2, 2), 7203),
 ];
-/// This node.
+/// This node's index in `IDS`.
 const ME: usize = 0;
-/// A device in the field has a secret of its own cluster, from its maker.
+/// A real device gets its cluster's secret from its manufacturer.
 const SECRET: &[u8] = b"a secret for the test bench";
 const DATAGRAM: usize = 1_024;
 
-/// What other tasks want to change.
+/// Changes submitted by other tasks.
 static CHANGES: Channel<CriticalSectionRawMutex, Change<'static>, 4> = Channel::new();
 
 #[embassy_executor::main]
@@ -97,10 +97,10 @@ async fn node(stack: Stack<'static>, flash: Flash) -> ! {
                 None => pending().await,
             }
         };
-        // In the first second the flash may not yet take changes.
+        // Changes may stay pending during the first second after a start.
         let change = async { if device.is_waiting() { pending().await } else { CHANGES.receive().await } };
         match select3(socket.recv_from(&mut datagram), change, due).await {
-            // What is not authentic, or came before, changes nothing.
+            // Forged and replayed datagrams are ignored.
             Either3::First(received) => drop(received.map(|(len, _)| device.receive(now(), &mut datagram[..len]))),
             Either3::Second(change) => drop(device.update(now(), change).expect("flash that works")),
             Either3::Third(()) => {}
@@ -109,8 +109,8 @@ async fn node(stack: Stack<'static>, flash: Flash) -> ! {
     }
 }
 
-/// Sends a datagram, or drops it: the node sends its changes again. The socket is a new one, because a datagram for a neighbour that is off would
-/// stay in it, in front of all others. Datagrams that arrive go to the older socket.
+/// Sends a datagram, or drops it, since gossip retransmits. Each send uses a new socket, because a datagram for a
+/// powered-off neighbour would block the socket's queue. Incoming datagrams go to the older socket.
 async fn send(stack: Stack<'static>, datagram: &[u8], to: SocketAddrV4) {
     let (mut packets, mut bytes) = ([PacketMetadata::EMPTY; 1], [0; DATAGRAM]);
     let mut socket = UdpSocket::new(stack, &mut [], &mut [], &mut packets, &mut bytes);

@@ -1,5 +1,5 @@
-//! A program that links a node with the parts that the variable PARTS names when it is built, and uses each of them once. It is not to be run:
-//! `firmware/footprint` reads its size.
+//! Links a node with the parts named in the build-time variable `PARTS`, and uses each once. It is never run;
+//! `firmware/footprint` measures its size.
 
 #![no_std]
 #![no_main]
@@ -32,7 +32,7 @@ const fn has(part: &str) -> usize {
 }
 
 fixed_storage! {
-    /// Eight nodes, with room for 64 values and 16 keys where there are such.
+    /// Eight nodes, with 64 values and 16 keys if those parts are enabled.
     struct Parts {
         nodes: 8,
         rows: 12,

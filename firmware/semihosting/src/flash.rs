@@ -1,4 +1,4 @@
-//! The flash: a file of the host, which stays when the emulator is killed. On a real board the crate of the chip has this type.
+//! Flash emulated by a host file, which survives killing the emulator. On a real board, the chip's HAL provides this.
 
 use embedded_storage::nor_flash::{
     ErrorType, NorFlash, NorFlashErrorKind, ReadNorFlash, check_erase, check_read, check_write,
@@ -14,7 +14,7 @@ const PAGES: usize = 4;
 pub struct Flash(File);
 
 impl Flash {
-    /// Opens the file, which has to be there: 4,096 bytes.
+    /// Opens an existing file of 4,096 bytes.
     pub fn open(name: &str) -> Option<Self> {
         File::open(name).map(Self)
     }

@@ -1,7 +1,7 @@
-//! Services that only a debugger or an emulator gives to the program, by semihosting: command line, files, log, exit status.
+//! Semihosting services from a debugger or emulator: command line, files, log and exit status.
 //!
-//! A device in the field has none of them. There the configuration is constant, the log goes nowhere or to a second UART, and the end is a
-//! reset.
+//! A real device has none of these: its configuration is constant, its log is discarded or sent to a second UART, and
+//! it resets instead of exiting.
 
 #![no_std]
 
@@ -18,14 +18,14 @@ const READ: u32 = 0x06;
 const SEEK: u32 = 0x0a;
 const GET_COMMAND_LINE: u32 = 0x15;
 const EXIT_EXTENDED: u32 = 0x20;
-/// The code for a normal end of the program.
+/// The reason code for a normal exit.
 const APPLICATION_EXIT: u32 = 0x20026;
 /// The mode "r+b".
 const READ_AND_WRITE: u32 = 3;
 
-/// The status for a wrong command line.
+/// The exit status for an invalid command line.
 const REFUSED: u32 = 2;
-/// The status for a failure.
+/// The exit status for a failure.
 const FAILED: u32 = 1;
 
 #[cfg(target_arch = "arm")]
@@ -51,7 +51,7 @@ fn call(operation: u32, argument: *const u32) -> u32 {
     result
 }
 
-/// The command line; `None` if it is longer than `memory` or not UTF-8.
+/// Returns the command line, or `None` if it is longer than `memory` or not UTF-8.
 pub fn command_line(memory: &mut [u8]) -> Option<&str> {
     let mut block = [memory.as_mut_ptr() as u32, memory.len() as u32];
     if call(GET_COMMAND_LINE, block.as_mut_ptr()) != 0 {
@@ -60,26 +60,26 @@ pub fn command_line(memory: &mut [u8]) -> Option<&str> {
     core::str::from_utf8(memory.get(..block[1] as usize)?).ok()
 }
 
-/// A file of the host.
+/// A file on the host.
 #[derive(Debug)]
 pub struct File(u32);
 
 impl File {
-    /// Opens a file that is there, to read and write. Its name has at most 127 bytes.
+    /// Opens an existing file for reading and writing. The name may have up to 127 bytes.
     pub fn open(name: &str) -> Option<Self> {
-        // The host needs a zero at the end.
+        // The host expects a NUL-terminated string.
         let mut text = [0; 128];
         text.get_mut(..name.len()).filter(|place| place.len() < 128)?.copy_from_slice(name.as_bytes());
         let handle = call(OPEN, [text.as_ptr() as u32, READ_AND_WRITE, name.len() as u32].as_ptr());
         (handle != u32::MAX).then_some(Self(handle))
     }
 
-    /// Reads at a place. Whether all bytes were read.
+    /// Reads at offset `at`. Returns whether all bytes were read.
     pub fn read(&mut self, at: u32, bytes: &mut [u8]) -> bool {
         self.transfer(READ, at, bytes.as_mut_ptr() as u32, bytes.len())
     }
 
-    /// Writes at a place. Whether all bytes were written.
+    /// Writes at offset `at`. Returns whether all bytes were written.
     pub fn write(&mut self, at: u32, bytes: &[u8]) -> bool {
         self.transfer(WRITE, at, bytes.as_ptr() as u32, bytes.len())
     }
@@ -89,18 +89,18 @@ impl File {
     }
 }
 
-/// Writes a text to the log of the host.
+/// Writes a string to the host's log.
 pub fn say(what: &str) {
     const BYTES: usize = 63;
     for piece in what.as_bytes().chunks(BYTES) {
-        // The host needs a zero at the end.
+        // The host expects a NUL-terminated string.
         let mut text = [0; BYTES + 1];
         text.iter_mut().zip(piece).for_each(|(to, from)| *to = *from);
         call(WRITE0, text.as_ptr().cast());
     }
 }
 
-/// Writes a number to the log of the host.
+/// Writes a number to the host's log.
 pub fn say_number(number: u32) {
     let mut rest = number;
     let mut text = [0; 10];
@@ -117,7 +117,8 @@ pub fn say_number(number: u32) {
     digits.for_each(|digit| say(core::str::from_utf8(&[*digit]).unwrap_or("?")));
 }
 
-/// How many bytes of the stack no longer have the pattern that cortex-m-rt wrote at the start, with its feature `paint-stack`.
+/// Returns the peak stack usage: the bytes that no longer have the pattern written by cortex-m-rt's `paint-stack`
+/// feature.
 #[cfg(target_arch = "arm")]
 pub fn stack_used() -> usize {
     const COLOUR: u32 = 0xcccc_cccc;
@@ -132,17 +133,17 @@ pub fn stack_used() -> usize {
     top - bottom - 4 * clean
 }
 
-/// Ends the run with success.
+/// Exits successfully.
 pub fn succeed() -> ! {
     exit(0)
 }
 
-/// Ends the run because the command line is wrong.
+/// Exits because the command line is invalid.
 pub fn refuse(why: &str) -> ! {
     end(why, REFUSED)
 }
 
-/// Ends the run with a failure.
+/// Exits with a failure.
 pub fn fail(what: &str) -> ! {
     end(what, FAILED)
 }
@@ -161,7 +162,7 @@ fn exit(status: u32) -> ! {
     }
 }
 
-/// Ends the run with a failure, at a place of the program.
+/// Exits with a failure, reporting a location in the program.
 pub fn fail_at(what: &str, number: u32) -> ! {
     say(what);
     say_number(number);

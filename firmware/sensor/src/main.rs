@@ -1,6 +1,6 @@
-//! A sensor: it counts events, and its cluster knows each of them, whatever the radio loses and whenever the power is cut.
+//! A sensor that counts events and replicates each of them despite radio loss and power cuts.
 //!
-//! This is all that a program needs besides its board. `docs/embedding.md` walks through it.
+//! Apart from the board support, this is the whole program. See `docs/embedding.md`.
 
 #![no_std]
 #![no_main]
@@ -27,15 +27,15 @@ fixed_storage! {
     }
 }
 
-/// All members, the same on each of them.
+/// The member list, identical on every node.
 const IDS: [&str; 8] = ["gate", "p1", "p2", "s1", "s2", "s3", "s4", "s5"];
-/// A device in the field has a secret of its own cluster, from its maker.
+/// A real device gets its cluster's secret from its manufacturer.
 const SECRET: &[u8] = b"a secret for the test bench";
-/// What the radio carries.
+/// The radio's maximum datagram size.
 const DATAGRAM: usize = 222;
 /// The time between two events.
 const EVERY_MS: u64 = 500;
-/// How many events there are.
+/// The number of events to count.
 const EVENTS: i64 = 8;
 
 #[board::entry]
@@ -62,7 +62,7 @@ fn main() -> ! {
     let mut next = now.at.plus_ms(EVERY_MS);
     loop {
         while let Some(len) = radio.receive(&mut datagram) {
-            // What is not authentic, or came before, changes nothing.
+            // Forged and replayed datagrams are ignored.
             let _ = device.receive(now, &mut datagram[..len]);
         }
         if now.at >= next && !device.is_waiting() {

@@ -19,7 +19,7 @@ fn SysTick() {
     MILLIS.store(MILLIS.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
 }
 
-/// The clock of the board. It has to be read at least every 49 days, or it misses that the counter wrapped.
+/// The board's clock. It must be read at least every 49 days to notice each wrap.
 pub(crate) struct Clock {
     millis: u64,
     _timer: SYST,
@@ -35,7 +35,7 @@ impl Clock {
         Self { millis: 0, _timer: timer }
     }
 
-    /// The present moment. The board does not know the time of day.
+    /// Returns the current time. The board has no wall clock.
     pub(crate) fn now(&mut self) -> Now {
         let ticks = MILLIS.load(Ordering::Relaxed).wrapping_sub(self.millis as u32);
         self.millis += u64::from(ticks);

@@ -1,4 +1,4 @@
-//! What the emulator gives to the program, and what it is told of faults.
+//! Semihosting services, and the fault handlers that report to the emulator.
 
 use cortex_m_rt::{ExceptionFrame, exception};
 

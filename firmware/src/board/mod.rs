@@ -1,4 +1,4 @@
-//! The board: an LM3S6965 (Cortex-M3, 256 KiB of flash, 64 KiB of RAM), as QEMU's machine `lm3s6965evb` has it.
+//! The board: the LM3S6965 (Cortex-M3, 256 KiB of flash, 64 KiB of RAM) of QEMU's `lm3s6965evb`.
 
 mod clock;
 pub(crate) mod host;
@@ -7,14 +7,13 @@ mod uart;
 pub(crate) use clock::Clock;
 pub(crate) use uart::{Byte, Uart};
 
-/// Starts UART and clock. `None` the second time.
+/// Starts the UART and the clock. Returns `None` if called again.
 pub(crate) fn start() -> Option<(Uart, Clock)> {
     let core = cortex_m::Peripherals::take()?;
     Some((Uart::start(core.NVIC), Clock::start(core.SYST)))
 }
 
-/// How often the firmware was started, as its loader counts in the last page of the flash; `None` if the loader does
-/// not count.
+/// Returns the boot count that the loader keeps in the last flash page, or `None` if it keeps none.
 pub(crate) fn starts() -> Option<u64> {
     unsafe extern "C" {
         static _starts: [u32; 2];
@@ -26,7 +25,7 @@ pub(crate) fn starts() -> Option<u64> {
     (count != 0 && count != u64::MAX).then_some(count)
 }
 
-/// A number that differs between boards: the address of the network interface, which the maker wrote into a register.
+/// Returns a number unique to this board: its factory-programmed MAC address.
 pub(crate) fn id() -> u64 {
     const USER_REGISTERS: *const [u32; 2] = 0x400f_e1e0 as *const [u32; 2];
     // SAFETY: both are registers that can be read without effect.

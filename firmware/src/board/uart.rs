@@ -1,7 +1,7 @@
-//! UART0 (a PL011). Bytes that are received wait in a ring until they are read. Bytes to send leave at once.
+//! UART0 (a PL011). Received bytes are buffered in a ring; sent bytes are not buffered.
 //!
-//! The input is framed as in IBM's BSC: DLE EOT ends the transmission, SYN means nothing, and a DLE before a DLE or SYN
-//! makes that an ordinary byte.
+//! The input is framed as in IBM's BSC: DLE EOT ends the transmission, SYN is ignored, and DLE escapes a following DLE
+//! or SYN.
 
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 
@@ -9,7 +9,7 @@ use cortex_m::peripheral::NVIC;
 use lm3s6965::{Interrupt, interrupt};
 use rumormill_core::{Sink, SinkFull};
 
-/// How many bytes can wait to be read.
+/// The size of the receive ring.
 const RING: usize = 256;
 
 static BYTES: [AtomicU8; RING] = [const { AtomicU8::new(0) }; RING];
@@ -32,8 +32,8 @@ const UART0: u32 = 1;
 
 const RECEIVE_EMPTY: u32 = 1 << 4;
 const TRANSMIT_EMPTY: u32 = 1 << 7;
-/// Eight bits, FIFOs on. A byte that came before is lost, so a sender that does not wait for this side begins with a
-/// SYN.
+/// Eight bits, FIFOs on. Enabling them discards a byte that arrived earlier, so a sender that does not wait starts with
+/// a SYN.
 const EIGHT_BITS: u32 = 0b11 << 5 | 1 << 4;
 /// How many bytes the FIFO for sending holds.
 const FIFO: usize = 16;
@@ -114,7 +114,7 @@ impl Uart {
                 (false, DLE) => self.escaped = true,
                 (false, SYN) => {}
                 (true, EOT) => {
-                    // Each further read gives the end again.
+                    // Later reads keep returning the end.
                     self.ended = true;
                     return Byte::End;
                 }

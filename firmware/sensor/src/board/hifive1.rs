@@ -35,7 +35,7 @@ pub(super) fn millis() -> u64 {
     }
 }
 
-/// The loop looks again at once: bytes of the UART must not wait.
+/// Does not sleep, because the UART must be polled continuously.
 pub(crate) fn sleep() {
     core::hint::spin_loop();
 }

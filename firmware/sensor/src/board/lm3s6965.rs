@@ -1,4 +1,4 @@
-//! LM3S6965 (Cortex-M3), as QEMU's machine `lm3s6965evb` has it.
+//! The LM3S6965 (Cortex-M3) of QEMU's `lm3s6965evb`.
 
 use core::sync::atomic::{AtomicU32, Ordering};
 

@@ -1,4 +1,4 @@
-//! BBC micro:bit: an nRF51822 (Cortex-M0), as QEMU's machine `microbit` has it. It has no atomic operations besides load and store.
+//! The nRF51822 (Cortex-M0) of QEMU's `microbit`. Its only atomic operations are load and store.
 
 use core::sync::atomic::{AtomicU32, Ordering};
 
@@ -9,7 +9,7 @@ const TIMER: usize = 0x4000_8000;
 const RECEIVED: usize = UART + 0x108;
 const SENT: usize = UART + 0x11c;
 
-/// How often the timer went round, and its last value.
+/// The number of timer wraps, and the timer's last value.
 static ROUNDS: AtomicU32 = AtomicU32::new(0);
 static LAST: AtomicU32 = AtomicU32::new(0);
 
@@ -35,7 +35,7 @@ pub(super) fn send(byte: u8) {
     while get(SENT) == 0 {}
 }
 
-/// To be called at least every 71 minutes.
+/// Must be called at least every 71 minutes to notice each wrap.
 pub(super) fn millis() -> u64 {
     set(TIMER + 0x040, 1);
     let micros = get(TIMER + 0x540);
@@ -46,7 +46,7 @@ pub(super) fn millis() -> u64 {
     (u64::from(ROUNDS.load(Ordering::Relaxed)) << 32 | u64::from(micros)) / 1_000
 }
 
-/// The loop looks again at once: bytes of the UART must not wait.
+/// Does not sleep, because the UART must be polled continuously.
 pub(crate) fn sleep() {
     core::hint::spin_loop();
 }

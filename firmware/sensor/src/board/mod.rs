@@ -1,4 +1,4 @@
-//! The board: a clock, a UART that stands for the radio, and flash. The target chooses the board: see `build.rs`.
+//! The board: a clock, a UART that emulates the radio, and flash. `build.rs` selects the board by target.
 
 mod radio;
 
@@ -16,12 +16,12 @@ pub(crate) use chip::sleep;
 pub(crate) use radio::Radio;
 pub(crate) use rumormill_semihosting::{self as host, Flash};
 
-/// The time since the start. The boards do not know the time of day.
+/// Returns the time since the start. These boards have no wall clock.
 pub(crate) fn now() -> rumormill_core::Now {
     rumormill_core::Now::monotonic_ms(chip::millis())
 }
 
-/// Says how much of the stack was used. The node is on the stack as well.
+/// Logs the peak stack usage, which includes the node.
 #[cfg(feature = "footprint")]
 pub(crate) fn say_stack() {
     host::say("stack ");

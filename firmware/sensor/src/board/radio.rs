@@ -1,4 +1,4 @@
-//! The radio: a UART with frames as in SLIP (RFC 1055). A frame to send begins with the address of its receiver.
+//! The radio, emulated by a UART with SLIP framing (RFC 1055). An outgoing frame starts with the receiver's address.
 
 use super::chip;
 
@@ -6,13 +6,12 @@ const END: u8 = 0xc0;
 const ESCAPE: u8 = 0xdb;
 const ESCAPED_END: u8 = 0xdc;
 const ESCAPED_ESCAPE: u8 = 0xdd;
-/// The longest frame that is received.
+/// The maximum size of a received frame.
 const FRAME: usize = 222;
 
-/// The radio.
 pub(crate) struct Radio {
     frame: [u8; FRAME],
-    /// Bytes of the frame so far. One that is too long counts on, and is dropped.
+    /// The length of the frame so far. An oversized frame keeps counting and is dropped.
     len: usize,
     escaped: bool,
 }
@@ -23,7 +22,7 @@ impl Radio {
         Self { frame: [0; FRAME], len: 0, escaped: false }
     }
 
-    /// The next datagram, if it is complete. Gives its length.
+    /// Returns the length of the next complete datagram, after copying it to `datagram`.
     pub(crate) fn receive(&mut self, datagram: &mut [u8; FRAME]) -> Option<usize> {
         while let Some(byte) = chip::receive() {
             let byte = match (core::mem::take(&mut self.escaped), byte) {
