@@ -4,6 +4,7 @@
 //! log. With a data directory, two threads alternate between input and disk. All protocol logic is in `rumormill-core`;
 //! this crate only does the I/O.
 
+mod backlog;
 mod first_line;
 pub mod input;
 pub mod log;

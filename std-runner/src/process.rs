@@ -9,6 +9,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
+use crate::backlog;
 use crate::disk::{Disk, Write, Written};
 use crate::first_line::{EXAMPLE, explain, without_mark};
 use crate::input::{BLOCK, Lines, Next};
@@ -19,12 +20,6 @@ use crate::standstill::{BEAT, Doing, Standstill};
 /// Output is flushed at this size, even in the middle of an input block.
 const FLUSH: usize = 256 << 10;
 
-/// A pipe with this many bytes counts as full, so its writer may be blocked on more stale lines.
-const FULL_PIPE: u64 = 60 << 10;
-/// If the writer of a full pipe pauses for this long, its later lines count as fresh.
-const DROP_PAUSE: Duration = Duration::from_millis(10);
-/// Upper bound on the time spent dropping stale input.
-const DROP_TIMEOUT: Duration = Duration::from_millis(100);
 /// How many times the final messages are sent at end of input.
 const FINAL_SENDS: usize = 5;
 
@@ -331,28 +326,7 @@ impl<S: Application> Process<S> {
     /// After a suspension, drops the input that is already readable.
     #[cold]
     fn drop_what_waited(&mut self) {
-        let stdin = rustix::stdio::stdin();
-        let since = Clock::now();
-        let mut lines = self.lines.discard();
-        let mut was_full = false;
-        while since.elapsed() < DROP_TIMEOUT {
-            if was_full {
-                wait_for_input(DROP_PAUSE);
-            }
-            let readable = rustix::io::ioctl_fionread(stdin).unwrap_or(0);
-            if readable == 0 {
-                break;
-            }
-            was_full |= readable >= FULL_PIPE;
-            let room = self.lines.room();
-            let len = usize::try_from(readable).map_or(room.len(), |readable| readable.min(room.len()));
-            match rustix::io::read(stdin, &mut room[..len]) {
-                Ok(count) => self.lines.filled(count),
-                // The next read reports the error.
-                Err(_) => break,
-            }
-            lines += self.lines.discard();
-        }
+        let lines = self.lines.discard() + backlog::discard(&mut Stdin { lines: &mut self.lines, since: Clock::now() });
         self.node.skipped(Skipped::Stale, lines);
         tracing::warn!(lines, "the process was suspended for more than 4 s; dropped the queued lines");
     }
@@ -424,6 +398,34 @@ fn monotonic(started: Clock) -> Instant {
 /// Whether stdin is a regular file.
 fn is_file() -> bool {
     rustix::fs::fstat(rustix::stdio::stdin()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file())
+}
+
+/// Stdin while its backlog is discarded.
+struct Stdin<'a> {
+    lines: &'a mut Lines,
+    since: Clock,
+}
+
+impl backlog::Pipe for Stdin<'_> {
+    fn elapsed(&self) -> Duration {
+        self.since.elapsed()
+    }
+
+    fn wait(&mut self, timeout: Duration) {
+        wait_for_input(timeout);
+    }
+
+    fn readable(&self) -> u64 {
+        rustix::io::ioctl_fionread(rustix::stdio::stdin()).unwrap_or(0)
+    }
+
+    fn discard(&mut self, bytes: u64) -> Option<u64> {
+        let room = self.lines.room();
+        let len = usize::try_from(bytes).map_or(room.len(), |bytes| bytes.min(room.len()));
+        let count = rustix::io::read(rustix::stdio::stdin(), &mut room[..len]).ok()?;
+        self.lines.filled(count);
+        Some(self.lines.discard())
+    }
 }
 
 /// Waits until stdin is readable or the timeout expires.

@@ -160,12 +160,7 @@ fn under_load_nothing_is_answered_that_was_asked_before_the_end_of_a_long_stop()
 }
 
 #[test]
-fn more_than_a_pipe_holds_is_dropped_to_its_end() {
-    // A writer that a busy machine interrupts leaves the pipe empty for a moment. For the node, that is the end.
-    assert!((0..5).any(|_| is_dropped_to_its_end()));
-}
-
-fn is_dropped_to_its_end() -> bool {
+fn a_backlog_larger_than_the_pipe_is_dropped_from_its_start_without_gaps() {
     let mut node = Node::start(1, &[]);
     node.still_answers();
     signal(node.pid(), "-STOP");
@@ -177,15 +172,18 @@ fn is_dropped_to_its_end() -> bool {
     // A pipe holds 64 KiB. The rest waits in the writer, which is this test.
     let lines = 5_000_u32;
     // In one write: the node drops input for a limited time, and a slow machine needs longer to make the lines.
-    let line = |value| node.request(&format!(r#""type":"broadcast","message":{value}"#)).0 + "\n";
-    let all: String = (0..lines).map(line).collect();
+    let line = |value| node.request(&format!(r#""type":"broadcast","message":{value}"#));
+    let (all, ids): (String, Vec<u64>) = (0..lines).map(line).map(|(line, msg_id)| (line + "\n", msg_id)).unzip();
     node.send_bytes(all.as_bytes());
     resume.join().unwrap();
     thread::sleep(Duration::from_millis(300));
-    let (answered, dropped) = (replies_until_silence(&mut node).len(), stale(&mut node));
-    assert_eq!(answered as u64 + dropped, u64::from(lines));
+    let (answered, dropped) = (replies_until_silence(&mut node), stale(&mut node));
+    // How much of the rest is dropped depends on when the writer is scheduled; `backlog` tests that in virtual time.
+    let in_the_pipe = all[..60 << 10].matches('\n').count() as u64;
+    assert!(dropped >= in_the_pipe, "{dropped} of {in_the_pipe}");
+    let answered: Vec<u64> = answered.iter().filter_map(Line::in_reply_to).collect();
+    assert_eq!(answered, ids[dropped as usize..]);
     node.finish_in_peace();
-    answered == 0
 }
 
 #[test]
