@@ -10,8 +10,6 @@
 
 use std::ops::Range;
 
-use super::script::number;
-
 /// The longest text that an edit inserts, in bytes.
 const TEXT_MAX: usize = 512;
 
@@ -97,6 +95,12 @@ fn tokens(line: &[u8]) -> (Vec<Range<usize>>, Vec<Range<usize>>) {
         at += 1;
     }
     (numbers, strings)
+}
+
+/// The digits at the start, at most six of them.
+pub(super) fn number(digits: &[u8]) -> u64 {
+    let digits = digits.iter().take(6).take_while(|byte| byte.is_ascii_digit());
+    digits.fold(0, |number, digit| number * 10 + u64::from(digit - b'0'))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 
 use rumormill_core::{Change, Strategy};
 
-use super::edit::Edit;
+use super::edit::{Edit, number};
 use super::{FIRST, SECOND, value};
 
 /// A step of a script.
@@ -73,10 +73,4 @@ fn change(line: &[u8]) -> Option<Change<'_>> {
             Some(Change::Write { key: value(key), value: value(written) })
         }
     }
-}
-
-/// The digits at the start, at most six of them.
-pub(super) fn number(digits: &[u8]) -> u64 {
-    let digits = digits.iter().take(6).take_while(|byte| byte.is_ascii_digit());
-    digits.fold(0, |number, digit| number * 10 + u64::from(digit - b'0'))
 }

@@ -2,13 +2,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::options::{RunOptions, node_number};
-use super::test::date;
-use crate::report::{About, Window};
-use crate::settings::{Micros, SECOND};
-
-/// The last second that `--diagram` takes: a day.
-const LAST_S: f64 = 86_400.0;
+use super::options::RunOptions;
+use super::output::date;
+use super::window::window;
+use crate::report::About;
+use crate::settings::Micros;
 
 /// What is said of a run that began so many microseconds ago.
 pub(super) fn about(options: &RunOptions, ago_us: Micros) -> Result<About, String> {
@@ -16,45 +14,5 @@ pub(super) fn about(options: &RunOptions, ago_us: Micros) -> Result<About, Strin
     let digits = date(began.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
     let part = |from: usize, until: usize| digits.get(from..until).unwrap_or_default();
     let (day, time) = ([part(0, 4), part(4, 6), part(6, 8)].join("-"), [part(9, 11), part(11, 13)].join(":"));
-    Ok(About { date: format!("{day} {time} UTC"), window: window(options)? })
-}
-
-/// The part of the run that `--diagram` names.
-///
-/// # Errors
-/// A sentence that says what is allowed.
-pub(super) fn window(options: &RunOptions) -> Result<Option<Window>, String> {
-    let Some(text) = &options.diagram else { return Ok(None) };
-    let last = options.node_count.saturating_sub(1);
-    read(text, options.node_count).map(Some).ok_or_else(|| {
-        format!(
-            "--diagram must be seconds from 0 to {LAST_S}, and nodes from n0 to n{last} if you like, as 4.5..6 or \
-             4.5..6,n{last}, not {text}"
-        )
-    })
-}
-
-fn read(text: &str, nodes: usize) -> Option<Window> {
-    let mut parts = text.split(',');
-    let (from, until) = parts.next()?.split_once("..")?;
-    let seconds = |text: &str| text.trim().parse::<f64>().ok().filter(|seconds| (0.0..=LAST_S).contains(seconds));
-    let (from, until) = (seconds(from)?, seconds(until)?);
-    let nodes = parts.map(|name| node_number(name, nodes)).collect::<Option<Vec<usize>>>()?;
-    let us = |seconds: f64| (seconds * SECOND as f64).round() as Micros;
-    (us(until) > us(from)).then(|| Window { from_us: us(from), until_us: us(until), nodes })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_part_of_a_run_is_two_times_and_perhaps_nodes() {
-        let window = |from_us, until_us, nodes: &[usize]| Some(Window { from_us, until_us, nodes: nodes.to_vec() });
-        assert_eq!(read("4.5..6", 3), window(4_500_000, 6_000_000, &[]));
-        assert_eq!(read("0..0.25,n2, n0", 3), window(0, 250_000, &[2, 0]));
-        for wrong in ["", "3", "3..", "6..4.5", "2..2", "-1..2", "1..NaN", "1..2,n3", "1..2,", "1..90000", "1...2"] {
-            assert_eq!(read(wrong, 3), None, "{wrong}");
-        }
-    }
+    Ok(About { date: format!("{day} {time} UTC"), window: window(options.diagram.as_deref(), options.node_count)? })
 }

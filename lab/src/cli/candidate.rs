@@ -5,8 +5,8 @@ use std::path::Path;
 
 use super::executable::find;
 use super::node_options;
-use super::options::{node_for, node_number};
-use super::test::Options;
+use super::options::{RunOptions, node_for};
+use super::units::node_number;
 use crate::process::Program;
 use crate::recording;
 use crate::report::Tuning;
@@ -27,35 +27,44 @@ pub(super) struct Candidate {
     pub(super) recorded: recording::Program,
 }
 
+/// The options of `test` that select the first program.
+pub(super) struct Selection<'a> {
+    pub(super) run: &'a RunOptions,
+    pub(super) bin: Option<&'a Path>,
+    pub(super) bin_for: &'a [String],
+    pub(super) interval: Option<u32>,
+    pub(super) args: &'a [OsString],
+}
+
 /// The program of `--bin`, or the built-in node, with the settings that go with it.
-pub(super) fn first(options: &Options, mut settings: Settings) -> Result<(Candidate, Settings), String> {
+pub(super) fn first(options: &Selection<'_>, mut settings: Settings) -> Result<(Candidate, Settings), String> {
     let mut tuning = None;
-    let (mut name, mut program) = match &options.bin {
-        None if settings.workload == Workload::Kafka => built_in(&settings, &options.args)?,
+    let (mut name, mut program) = match options.bin {
+        None if settings.workload == Workload::Kafka => built_in(&settings, options.args)?,
         None => {
-            let config = node_options(&options.args)?.config();
+            let config = node_options(options.args)?.config();
             settings = options.run.with_node(settings, &config)?;
             tuning = Tuning::of(&config);
-            built_in(&settings, &options.args)?
+            built_in(&settings, options.args)?
         }
         Some(path) => {
             settings = options.run.with_interval(settings, options.interval)?;
-            (path.display().to_string(), program(path, options.args.clone())?)
+            (path.display().to_string(), program(path, options.args.to_vec())?)
         }
     };
-    for (node, args) in node_for(&options.run.node_for, &options.args, settings.nodes)? {
+    for (node, args) in node_for(&options.run.node_for, options.args, settings.nodes)? {
         settings = options.run.with_node(settings, &node_options(&args)?.config())?;
         program.others.push((node, built_in(&settings, &args)?.1));
     }
-    for text in &options.bin_for {
+    for text in options.bin_for {
         program.others.extend(others(text, settings.nodes)?);
     }
-    options.run.node_for.iter().chain(&options.bin_for).for_each(|text| name.push_str(&format!(", {text}")));
+    options.run.node_for.iter().chain(options.bin_for).for_each(|text| name.push_str(&format!(", {text}")));
     let recorded = recording::Program {
         // Its path from everywhere.
-        bin: options.bin.as_ref().map(|_| program.path.display().to_string()),
+        bin: options.bin.map(|_| program.path.display().to_string()),
         interval: options.interval,
-        bin_for: options.bin_for.clone(),
+        bin_for: options.bin_for.to_vec(),
         node_for: options.run.node_for.clone(),
         without: Vec::new(),
         compact: false,
@@ -67,7 +76,7 @@ pub(super) fn first(options: &Options, mut settings: Settings) -> Result<(Candid
 }
 
 /// A program of `--compare`, with the settings that go with it.
-pub(super) fn compared(text: &str, options: &Options, settings: Settings) -> Result<(Candidate, Settings), String> {
+pub(super) fn compared(text: &str, run: &RunOptions, settings: Settings) -> Result<(Candidate, Settings), String> {
     // A path may have blanks in it.
     let is_path = Path::new(text).exists();
     let mut words = text.split_whitespace().filter(|_| !is_path);
@@ -77,7 +86,7 @@ pub(super) fn compared(text: &str, options: &Options, settings: Settings) -> Res
     let mut recorded = recording::Program { args: recorded, ..recording::Program::default() };
     if bin == BUILT_IN {
         let config = node_options(&args)?.config();
-        let settings = options.run.with_node(settings, &config)?;
+        let settings = run.with_node(settings, &config)?;
         let (name, program) = built_in(&settings, &args)?;
         return Ok((Candidate { name, program, tuning: Tuning::of(&config), falls_silent: true, recorded }, settings));
     }

@@ -10,8 +10,8 @@ use clap::Args;
 use rumormill_core::Strategy;
 
 use super::interrupt;
+use super::output::{new_folder, print, width};
 use super::sim::{memory, program};
-use super::test::{new_folder, print, width};
 use super::{End, this_command};
 use crate::settings::{Settings, Workload};
 use crate::sim::Program;

@@ -10,7 +10,7 @@ use rumormill_core::gossip::Rule;
 
 use super::End;
 use super::interrupt;
-use super::test::print;
+use super::output::print;
 use crate::explore::{
     self, Clocks, Ended, Found, Kind, Progress, Reach, Replayed, Report, Strategies, Trail, replay, rule_named,
 };

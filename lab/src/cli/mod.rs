@@ -9,12 +9,14 @@ mod interrupt;
 mod log_node;
 mod new;
 mod options;
+mod output;
 mod replay;
 mod shrink;
 mod sim;
 mod sweep;
 mod test;
 mod units;
+mod window;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -111,7 +113,7 @@ pub fn main() -> ExitCode {
         Subcommands::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Lab::command(), "rumormill-lab", &mut script);
-            test::print(&String::from_utf8_lossy(&script)).map(|()| End::Valid)
+            output::print(&String::from_utf8_lossy(&script)).map(|()| End::Valid)
         }
         Subcommands::LogNode(options) => log_node::run(&options),
         Subcommands::Node(options) => return rumormill::main(&options),

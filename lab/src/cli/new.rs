@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 
-use super::test::print;
+use super::output::print;
 use super::{End, quoted};
 
 #[derive(Clone, Debug, Args)]

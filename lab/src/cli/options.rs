@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use rumormill_core::{Config, Strategy};
 
-use super::units;
+use super::units::{self, node_number};
+use super::window::window;
 use crate::fault::{newcomers, parse_schedule, rolling};
 use crate::settings::{
     Consistency, FaultKind, FaultPlan, LatencyDist, Micros, NetworkMode, PartitionKind, SECOND, Settings, Topology,
@@ -228,12 +229,6 @@ fn clock(text: &str, nodes: usize) -> Result<(usize, i64), String> {
     Ok((node_number(node, nodes).ok_or_else(wrong)?, ms * 1_000))
 }
 
-/// The number of a node of a cluster of `nodes`: `n12` is 12.
-pub(super) fn node_number(name: &str, nodes: usize) -> Option<usize> {
-    let number = name.trim().strip_prefix('n')?.parse::<usize>().ok()?;
-    (number < nodes).then_some(number)
-}
-
 /// What `--node-for` says, for a cluster of `nodes`: the nodes, and all options of each.
 pub(super) fn node_for(
     texts: &[String],
@@ -306,7 +301,7 @@ impl RunOptions {
             return Err(format!("--writers must be at most --node-count, which is {nodes}, not {}", self.writers));
         }
         self.check_ignored()?;
-        super::about::window(self)?;
+        window(self.diagram.as_deref(), self.node_count)?;
         let positive = (1e-6, 86_400.0);
         let concurrency = self.concurrency(nodes)?;
         if self.writers > 0 && self.write_share > 0.0 && concurrency == 0 {

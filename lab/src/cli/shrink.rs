@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::options::node_number;
+use super::units::node_number;
 use crate::recording::Program;
 use crate::shrink::{Case, Runner, Smallest, Stop, smallest};
 

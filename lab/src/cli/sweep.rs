@@ -9,8 +9,8 @@ use clap::Args;
 
 use super::interrupt;
 use super::options::RunOptions;
+use super::output::{new_folder, print, width};
 use super::sim::program;
-use super::test::{new_folder, print, width};
 use super::{End, this_command};
 use crate::settings::{FaultKind, Planned, SECOND, Scheduled, Settings, Workload};
 use crate::sim::{self, Program, Simulated};

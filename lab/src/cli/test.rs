@@ -2,18 +2,18 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{self, BufWriter, IsTerminal as _, Write as _};
+use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::about::about;
-use super::candidate::{Candidate, compared, first};
+use super::candidate::{Candidate, Selection, compared, first};
 use super::interrupt;
 use super::options::RunOptions;
+use super::output::{is_coloured, link_latest, new_folder, print, width};
 use super::shrink::{self, Time, Tries};
 use super::{End, replay, this_command};
 use crate::bench::{Bench, Progress};
@@ -37,16 +37,16 @@ const PROCESSES: usize = 60;
 #[derive(Clone, Debug, Args)]
 pub(super) struct Options {
     #[command(flatten)]
-    pub(super) run: RunOptions,
+    run: RunOptions,
 
     /// The program under test; the arguments after `--` are for it [default: the built-in node]
     #[arg(long, value_name = "PATH", display_order = 2)]
-    pub(super) bin: Option<PathBuf>,
+    bin: Option<PathBuf>,
 
     /// Another program for some of the nodes, in the first run only: their names, and the command with its arguments,
     /// as "n3,n4=firmware/node --workload broadcast". Can be given several times
     #[arg(long, value_name = "NODES=COMMAND", help_heading = "Nodes")]
-    pub(super) bin_for: Vec<String>,
+    bin_for: Vec<String>,
 
     /// Another command for the same run, with its arguments, as "rumormill --strategy relay": "rumormill" is the
     /// built-in node. The results are shown side by side, and on a page. Can be given several times
@@ -62,7 +62,7 @@ pub(super) struct Options {
     /// talk and differ longer in the end. With this option they have to fall silent, as the built-in node does; without it,
     /// nodes that talk for ever are only reported [default: 460]
     #[arg(long, value_name = "MS", requires = "bin", value_parser = clap::value_parser!(u32).range(1..=3_600_000), help_heading = "Judgement")]
-    pub(super) interval: Option<u32>,
+    interval: Option<u32>,
 
     #[command(flatten)]
     again: replay::AgainOptions,
@@ -77,7 +77,7 @@ pub(super) struct Options {
 
     /// Arguments of the program under test
     #[arg(last = true, value_name = "ARG")]
-    pub(super) args: Vec<OsString>,
+    args: Vec<OsString>,
 }
 
 /// A program that was put through a run.
@@ -120,10 +120,12 @@ fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String
     if options.bin.is_some() && !options.run.node_for.is_empty() {
         return Err("--node-for is for the built-in node; --bin-for names other programs".to_owned());
     }
-    let (first, mut settings) = first(options, settings)?;
+    let Options { run, bin, bin_for, interval, args, .. } = options;
+    let selection = Selection { run, bin: bin.as_deref(), bin_for, interval: *interval, args };
+    let (first, mut settings) = first(&selection, settings)?;
     let mut candidates = vec![first];
     for text in &options.compare {
-        let (candidate, for_both) = compared(text, options, settings)?;
+        let (candidate, for_both) = compared(text, run, settings)?;
         settings = for_both;
         candidates.push(candidate);
     }
@@ -312,64 +314,6 @@ fn report_line(tested: &Tested) -> String {
     format!("{}Report: {}\n", stderr.unwrap_or_default(), tested.folder.join("report.html").display())
 }
 
-/// Lets `latest` lead to the results of this run. The link is a convenience. Without it nothing is missing.
-pub(super) fn link_latest(results: &Path, folder: &Path) {
-    let latest = results.join("latest");
-    let _ = fs::remove_file(&latest);
-    if let Some(name) = folder.file_name() {
-        let _ = std::os::unix::fs::symlink(name, &latest);
-    }
-}
-
-/// Prints; a closed stdout is no error.
-pub(super) fn print(text: &str) -> Result<(), String> {
-    match io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(format!("stdout: {error}")),
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
-
-pub(super) fn is_coloured() -> bool {
-    io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none()
-}
-
-pub(super) fn width() -> u16 {
-    comfy_table::Table::new().width().unwrap_or(100).clamp(60, 120)
-}
-
-/// A folder of its own for each run: `broadcast-20251121-031500`, with a number behind it where that is taken.
-pub(super) fn new_folder(results: &Path, settings: &Settings) -> Result<PathBuf, String> {
-    let failed = |error: io::Error| format!("results cannot be written to {}: {error}", results.display());
-    fs::create_dir_all(results).map_err(failed)?;
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let name = format!("{}-{}", settings.workload.name(), date(since_1970));
-    // Bounded by the runs that can begin in one second.
-    for number in 1..10_000 {
-        let folder = if number == 1 { results.join(&name) } else { results.join(format!("{name}-{number}")) };
-        match fs::create_dir(&folder) {
-            Ok(()) => return Ok(folder),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(failed(error)),
-        }
-    }
-    Err(format!("{} is full of runs of this second", results.display()))
-}
-
-/// Seconds since 1970 as `20251121-031500`, UTC (days to civil date as in Hinnant, "chrono-Compatible Low-Level Date
-/// Algorithms").
-pub(super) fn date(seconds: u64) -> String {
-    let (days, rest) = (seconds / 86_400 + 719_468, seconds % 86_400);
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    let (hour, minute, second) = (rest / 3_600, rest / 60 % 60, rest % 60);
-    format!("{year:04}{month:02}{day:02}-{hour:02}{minute:02}{second:02}")
-}
-
 fn progress_bar(name: &str) -> ProgressBar {
     // Nothing is drawn when stderr is no terminal.
     let bar = ProgressBar::with_draw_target(Some(BAR), ProgressDrawTarget::stderr());
@@ -391,17 +335,4 @@ fn show_progress(bar: &ProgressBar, progress: &Progress) {
         "{}: {} operations, {} acknowledged, {per_op:.2} msgs/op{complaints}",
         progress.stage, progress.invoked, progress.acknowledged
     ));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn dates_are_those_of_the_calendar() {
-        assert_eq!(date(0), "19700101-000000");
-        assert_eq!(date(951_782_400), "20000229-000000");
-        assert_eq!(date(1_700_000_000), "20231114-221320");
-        assert_eq!(date(4_102_444_799), "20991231-235959");
-    }
 }

@@ -14,6 +14,12 @@ pub(super) fn millis(text: &str) -> Result<f64, String> {
     time(text, 1e3).ok_or_else(|| "a number of milliseconds is due, as 100, 100ms or 0.1s".to_owned())
 }
 
+/// The number of a node of a cluster of `nodes`: `n12` is 12.
+pub(super) fn node_number(name: &str, nodes: usize) -> Option<usize> {
+    let number = name.trim().strip_prefix('n')?.parse::<usize>().ok()?;
+    (number < nodes).then_some(number)
+}
+
 /// A number in this unit, which is so many microseconds, or with a unit of its own.
 fn time(text: &str, usual: f64) -> Option<f64> {
     let text = text.trim();

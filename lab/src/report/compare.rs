@@ -7,11 +7,8 @@ use comfy_table::{Attribute, Cell, CellAlignment, Color, LineStyle, presets};
 use super::page::{Page, table};
 use super::screen::plain_table;
 use super::text::{NONE, bytes, count, escape, ms, percent, plural, printable, ratio, share, wrap};
-use super::{Run, facts, plot};
+use super::{Run, Side, facts, plot};
 use crate::judgement::Validity;
-
-/// The runs of one program. They differ in their seeds only.
-pub type Side<'a> = Vec<Run<'a>>;
 
 /// A line of the comparison: a figure for each program. Less of it is better.
 struct Line {

@@ -41,7 +41,7 @@ pub(crate) mod text;
 pub(crate) mod timeline;
 
 pub use challenges::challenges;
-pub use compare::{Side, compare, compare_page};
+pub use compare::{compare, compare_page};
 pub use folder::{write_folder, write_messages};
 pub use screen::{headline, screen};
 pub use spacetime::Window;
@@ -102,6 +102,9 @@ pub struct Run<'a> {
     /// The result.
     pub judgement: &'a Judgement,
 }
+
+/// The runs of one program. They differ in their seeds only.
+pub type Side<'a> = Vec<Run<'a>>;
 
 /// What a report has beside the run.
 #[derive(Clone, Debug, Default)]

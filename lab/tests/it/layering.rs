@@ -2,7 +2,7 @@
 //!
 //! Tests inside the sources are left out: they may use whatever they need.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -50,10 +50,11 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
 #[test]
 fn every_module_knows_only_what_the_table_allows() {
     let mut wrong = Vec::new();
-    for (path, module) in sources() {
-        let (_, allowed) = MAY_KNOW.iter().find(|row| row.0 == module).expect("it has a row");
+    for (path, modules) in sources("src") {
+        let module = &modules[0];
+        let (_, allowed) = MAY_KNOW.iter().find(|row| row.0 == *module).expect("it has a row");
         for known in known_by(&path) {
-            if known != module && !allowed.contains(&&*known) {
+            if known != *module && !allowed.contains(&&*known) {
                 wrong.push(format!("{}: `{module}` may not know `{known}`", path.display()));
             }
         }
@@ -63,7 +64,7 @@ fn every_module_knows_only_what_the_table_allows() {
 
 #[test]
 fn the_table_has_a_row_for_every_module_and_leads_upwards_only() {
-    let modules: BTreeSet<String> = sources().into_iter().map(|(_, module)| module).collect();
+    let modules: BTreeSet<String> = sources("src").into_iter().map(|(_, modules)| modules[0].clone()).collect();
     assert_eq!(modules, MAY_KNOW.iter().map(|row| row.0.to_owned()).collect());
     for (at, (module, allowed)) in MAY_KNOW.iter().enumerate() {
         for known in *allowed {
@@ -75,9 +76,72 @@ fn the_table_has_a_row_for_every_module_and_leads_upwards_only() {
     }
 }
 
-/// The files of the lab without those of tests, each with its module.
-fn sources() -> Vec<(PathBuf, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+#[test]
+fn sibling_modules_of_the_lab_and_the_fuzz_targets_have_no_import_cycle() {
+    let mut cycles = Vec::new();
+    for root in ["src", "../fuzz/src"] {
+        let mut imports = sibling_imports(root);
+        assert!(!imports.is_empty(), "no imports were found in {root}");
+        // Only cycles remain after repeatedly removing the modules that import nothing or that nothing imports.
+        loop {
+            let before = imports.clone();
+            imports.retain(|from, to| {
+                to.retain(|to| before.contains_key(to));
+                !to.is_empty() && before.values().any(|to| to.contains(from))
+            });
+            if imports == before {
+                break;
+            }
+        }
+        cycles.extend(imports.iter().map(|(from, to)| format!("{root}: {from} imports {to:?}")));
+    }
+    assert!(cycles.is_empty(), "import cycles:\n{}", cycles.join("\n"));
+}
+
+/// Maps each module to the siblings that it or one of its submodules imports.
+fn sibling_imports(root: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (path, from) in sources(root) {
+        for to in imported_by(&path, &from) {
+            if let Some(depth) = from.iter().zip(&to).position(|(from, to)| from != to) {
+                imports.entry(from[..=depth].join("::")).or_default().insert(to[..=depth].join("::"));
+            }
+        }
+    }
+    imports
+}
+
+/// The absolute paths that the file of `module` names through `crate::` or `super::`. Groups are expanded one level.
+fn imported_by(path: &Path, module: &[String]) -> Vec<Vec<String>> {
+    let code = code_of(path);
+    let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+    let mut paths = Vec::new();
+    for (start, _) in starts.filter(|(start, _)| !code[..*start].ends_with("::")) {
+        let (mut absolute, mut rest) = (module.to_vec(), &code[start..]);
+        loop {
+            let word = first_word(rest);
+            match &*word {
+                "crate" => absolute.clear(),
+                "super" => drop(absolute.pop()),
+                "" => break,
+                _ => absolute.push(word.clone()),
+            }
+            let Some(next) = rest[word.len()..].strip_prefix("::") else { break };
+            rest = next;
+        }
+        match rest.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
+            Some((group, _)) => {
+                paths.extend(group.split(',').map(|item| [&absolute[..], &[first_word(item)]].concat()))
+            }
+            None => paths.push(absolute),
+        }
+    }
+    paths
+}
+
+/// The source files below `root`, except tests, each with its module path.
+fn sources(root: &str) -> Vec<(PathBuf, Vec<String>)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(root);
     let mut folders = vec![root.clone()];
     let mut found = Vec::new();
     while let Some(folder) = folders.pop() {
@@ -87,21 +151,26 @@ fn sources() -> Vec<(PathBuf, String)> {
             if path.is_dir() {
                 folders.push(path);
             } else if !(name.ends_with("tests") || ["testing", "model", "lib", "main"].contains(&&*name)) {
-                let first = path.strip_prefix(&root).ok().and_then(|path| path.components().next());
-                let first = first.expect("it is inside").as_os_str().to_string_lossy().into_owned();
-                found.push((path, first.trim_end_matches(".rs").to_owned()));
+                let relative = path.strip_prefix(&root).expect("it is inside").with_extension("");
+                let module = relative.iter().map(|part| part.to_string_lossy().into_owned());
+                found.push((path, module.filter(|part| part != "mod").collect()));
             }
         }
     }
     found
 }
 
-/// The modules that a file names behind `crate::`.
-fn known_by(path: &Path) -> BTreeSet<String> {
+/// The text of a file without its comments and unit tests.
+fn code_of(path: &Path) -> String {
     let text = fs::read_to_string(path).expect("it can be read");
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
-    let code = lines.collect::<Vec<_>>().join("\n");
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// The top-level modules that a file names after `crate::`.
+fn known_by(path: &Path) -> BTreeSet<String> {
+    let code = code_of(path);
     assert!(!code.contains("crate::{"), "{}: one `use` for each module, please", path.display());
     let names = code.split("crate::").skip(1).map(first_word);
     let modules: Vec<&str> = MAY_KNOW.iter().map(|row| row.0).collect();

@@ -2,7 +2,7 @@
 
 use super::convergence::latencies;
 use super::{Axis, Colour, Layer, Panel, Sheet, at_share, thinned};
-use crate::report::compare::Side;
+use crate::report::Side;
 
 /// The colours of the programs. A seventh program has the colour of the first again.
 const SERIES: [Colour; 6] = [Colour::Blue, Colour::Orange, Colour::Green, Colour::Purple, Colour::Yellow, Colour::Sky];

@@ -1,0 +1,79 @@
+//! Output that the subcommands share: stdout and the results folder.
+
+use std::fs;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::settings::Settings;
+
+/// Lets `latest` lead to the results of this run. The link is a convenience. Without it nothing is missing.
+pub(super) fn link_latest(results: &Path, folder: &Path) {
+    let latest = results.join("latest");
+    let _ = fs::remove_file(&latest);
+    if let Some(name) = folder.file_name() {
+        let _ = std::os::unix::fs::symlink(name, &latest);
+    }
+}
+
+/// Prints; a closed stdout is no error.
+pub(super) fn print(text: &str) -> Result<(), String> {
+    match io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(format!("stdout: {error}")),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+pub(super) fn is_coloured() -> bool {
+    io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none()
+}
+
+pub(super) fn width() -> u16 {
+    comfy_table::Table::new().width().unwrap_or(100).clamp(60, 120)
+}
+
+/// A folder of its own for each run: `broadcast-20251121-031500`, with a number behind it where that is taken.
+pub(super) fn new_folder(results: &Path, settings: &Settings) -> Result<PathBuf, String> {
+    let failed = |error: io::Error| format!("results cannot be written to {}: {error}", results.display());
+    fs::create_dir_all(results).map_err(failed)?;
+    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let name = format!("{}-{}", settings.workload.name(), date(since_1970));
+    // Bounded by the runs that can begin in one second.
+    for number in 1..10_000 {
+        let folder = if number == 1 { results.join(&name) } else { results.join(format!("{name}-{number}")) };
+        match fs::create_dir(&folder) {
+            Ok(()) => return Ok(folder),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(failed(error)),
+        }
+    }
+    Err(format!("{} is full of runs of this second", results.display()))
+}
+
+/// Seconds since 1970 as `20251121-031500`, UTC (days to civil date as in Hinnant, "chrono-Compatible Low-Level Date
+/// Algorithms").
+pub(super) fn date(seconds: u64) -> String {
+    let (days, rest) = (seconds / 86_400 + 719_468, seconds % 86_400);
+    let (era, day_of_era) = (days / 146_097, days % 146_097);
+    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let shifted = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
+    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
+    let year = year_of_era + era * 400 + u64::from(month <= 2);
+    let (hour, minute, second) = (rest / 3_600, rest / 60 % 60, rest % 60);
+    format!("{year:04}{month:02}{day:02}-{hour:02}{minute:02}{second:02}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dates_are_those_of_the_calendar() {
+        assert_eq!(date(0), "19700101-000000");
+        assert_eq!(date(951_782_400), "20000229-000000");
+        assert_eq!(date(1_700_000_000), "20231114-221320");
+        assert_eq!(date(4_102_444_799), "20991231-235959");
+    }
+}
