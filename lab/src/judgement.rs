@@ -32,6 +32,11 @@ pub struct Finding {
     pub message: String,
 }
 
+impl Finding {
+    /// The `checker` of the warning that quotes an exception from a node's log.
+    pub(crate) const EXCEPTION: &str = "exception";
+}
+
 /// Minimum, quantiles and maximum of a latency in milliseconds: `sorted[min(n - 1, floor(n · q))]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Quantiles {

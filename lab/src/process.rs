@@ -330,7 +330,7 @@ impl Processes<'_, '_> {
     }
 
     fn log(&self, node: usize) -> PathBuf {
-        self.output.logs.join(format!("n{node}.log"))
+        log_path(self.output.logs, node)
     }
 
     fn kill(&mut self, node: usize) -> Option<ExitStatus> {
@@ -366,12 +366,9 @@ impl Processes<'_, '_> {
     /// Why the present process of a node failed, by what it printed on stderr.
     fn cause(&self, node: usize) -> Option<Cause> {
         let from = self.lives[node].as_ref()?.log_from;
-        let mut log = File::open(self.log(node)).ok()?;
-        let length = log.metadata().ok()?.len();
-        log.seek(SeekFrom::Start(from.max(length.saturating_sub(SEARCHED)))).ok()?;
-        let mut bytes = Vec::new();
-        log.take(SEARCHED).read_to_end(&mut bytes).ok()?;
-        Cause::find(&String::from_utf8_lossy(&bytes))
+        let log = self.log(node);
+        let length = fs::metadata(&log).ok()?.len();
+        cause_at(&log, from.max(length.saturating_sub(SEARCHED)))
     }
 
     /// The run is over. Looks at nodes that live and left their last requests unanswered, and tells the bench why.
@@ -430,6 +427,27 @@ impl Processes<'_, '_> {
             }
         }
     }
+}
+
+/// The file in the folder `logs` that holds a node's stderr.
+pub(crate) fn log_path(logs: &Path, node: usize) -> PathBuf {
+    logs.join(format!("n{node}.log"))
+}
+
+/// Describes an exception or panic in a node's log, whether or not the process survived it.
+pub(crate) fn exception(log: &Path) -> Option<String> {
+    // The windows overlap, so that a traceback on the edge of one is complete in the next.
+    let mut windows = (0..fs::metadata(log).ok()?.len()).step_by(SEARCHED as usize / 2);
+    windows.find_map(|from| cause_at(log, from).filter(|cause| cause.is_error)).map(|cause| cause.words())
+}
+
+/// Searches up to [`SEARCHED`] bytes of a log, starting at the offset `from`.
+fn cause_at(log: &Path, from: u64) -> Option<Cause> {
+    let mut log = File::open(log).ok()?;
+    log.seek(SeekFrom::Start(from)).ok()?;
+    let mut bytes = Vec::new();
+    log.take(SEARCHED).read_to_end(&mut bytes).ok()?;
+    Cause::find(&String::from_utf8_lossy(&bytes))
 }
 
 /// Sends a signal to a process and to all that it has started. They may be gone already.

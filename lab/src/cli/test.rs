@@ -19,7 +19,7 @@ use super::{End, replay, this_command};
 use crate::bench::{Bench, Progress};
 use crate::history::History;
 use crate::judge;
-use crate::judgement::{Judgement, Validity};
+use crate::judgement::{Finding, Judgement, Validity};
 use crate::process::{self, Go, Output, Program};
 use crate::recording::{self, Event, Request};
 use crate::report::{self, Run};
@@ -33,6 +33,8 @@ const BAR: u64 = 1_000;
 /// wait most of their time.
 const RUNS_AT_ONCE: usize = 16;
 const PROCESSES: usize = 60;
+/// The subfolder of the results that holds the logs of the nodes.
+const LOGS: &str = "nodes";
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Options {
@@ -88,6 +90,8 @@ struct Tested {
     trace: Trace,
     judgement: Judgement,
     folder: PathBuf,
+    /// The first node with an exception in its log.
+    raised: Option<usize>,
 }
 
 pub(super) fn run(given: &Options) -> Result<End, String> {
@@ -229,8 +233,35 @@ fn test(options: &Options, bench: Bench, candidate: Candidate, stop: &AtomicUsiz
     if let Some(messages) = &mut messages {
         messages.flush().map_err(failed)?;
     }
-    let judgement = judge::judge(&settings, &history, &trace);
-    Ok(Tested { candidate, settings, history, trace, judgement, folder })
+    let mut judgement = judge::judge(&settings, &history, &trace);
+    let exceptions = (0..settings.seats()).filter_map(|node| Some((node, process::exception(&log(&folder, node))?)));
+    let exceptions: Vec<(usize, String)> = exceptions.collect();
+    warn_of(&exceptions, &mut judgement);
+    let raised = exceptions.first().map(|(node, _)| *node);
+    Ok(Tested { candidate, settings, history, trace, judgement, folder, raised })
+}
+
+/// Adds a warning that quotes the first node's exception, unless the reason for the verdict already quotes it. The
+/// warning does not change the verdict.
+fn warn_of(exceptions: &[(usize, String)], judgement: &mut Judgement) {
+    let Some(((node, exception), others)) = exceptions.split_first() else { return };
+    let quotes = |worst: &Finding| worst.validity == judgement.validity && worst.message.contains(exception);
+    if judgement.findings.first().is_some_and(quotes) {
+        return;
+    }
+    let others = match others.len() {
+        0 => String::new(),
+        count => format!(" {} also logged one.", report::text::plural(count, "other node")),
+    };
+    let message = format!("n{node} logged an exception: {exception}.{others}");
+    let at = judgement.findings.iter().take_while(|worse| worse.validity != Validity::Valid && !worse.follows).count();
+    let (checker, validity) = (Finding::EXCEPTION, Validity::Valid);
+    judgement.findings.insert(at, Finding { checker, validity, is_warning: true, follows: false, message });
+}
+
+/// The log of a node in the results folder of a run.
+fn log(folder: &Path, node: usize) -> PathBuf {
+    process::log_path(&folder.join(LOGS), node)
 }
 
 /// Runs processes that have their logs and their data in this folder.
@@ -242,7 +273,7 @@ fn run_in(
     messages: Option<&mut BufWriter<File>>,
     progress: &mut dyn FnMut(&Progress) -> Go,
 ) -> io::Result<(Settings, History, Trace)> {
-    let logs = folder.join("nodes");
+    let logs = folder.join(LOGS);
     fs::create_dir(&logs)?;
     // A process may have another working folder in mind than the lab.
     let data = fs::canonicalize(folder)?.join("data");
@@ -307,10 +338,11 @@ fn show(tested: &Tested, options: &RunOptions) -> Result<String, String> {
 
 /// Names the page of the report, and the log of the first node that failed, if it has one.
 fn report_line(tested: &Tested) -> String {
-    let log = |node| tested.folder.join("nodes").join(format!("n{node}.log"));
+    let log = |node| log(&tested.folder, node);
     let has_text = |node: &usize| fs::metadata(log(*node)).is_ok_and(|data| data.len() > 0);
     let mut failed = tested.trace.complaints.iter().filter(|complaint| complaint.what.is_failure()).map(|c| c.node);
-    let stderr = failed.find(has_text).map(|node| format!("Stderr of n{node}: {}\n", log(node).display()));
+    let stderr =
+        failed.find(has_text).or(tested.raised).map(|node| format!("Stderr of n{node}: {}\n", log(node).display()));
     format!("{}Report: {}\n", stderr.unwrap_or_default(), tested.folder.join("report.html").display())
 }
 

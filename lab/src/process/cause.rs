@@ -123,8 +123,13 @@ fn java(lines: &[&str]) -> Option<Cause> {
 
 fn python(lines: &[&str]) -> Option<Cause> {
     let is_frame = |line: &str| line.trim_start().starts_with("File \"") && line.contains("\", line ");
-    let last = lines.iter().rposition(|line| is_frame(line))?;
-    let end = last + lines[last..].iter().position(|line| !line.is_empty() && !line.starts_with(' '))?;
+    // Tracebacks of several threads interleave, and the last one may be truncated by a kill.
+    let is_exception = |line: &&str| {
+        !line.is_empty() && ![" ", "Traceback ", "Exception in thread "].iter().any(|s| line.starts_with(s))
+    };
+    let last_exception = lines.iter().rposition(is_exception)?;
+    let last = lines[..last_exception].iter().rposition(|line| is_frame(line))?;
+    let end = last + lines[last..].iter().position(is_exception)?;
     let start = lines[..last].iter().rposition(|line| line.starts_with("Traceback ")).unwrap_or(last);
     let frame = |line: &&str| {
         let (file, rest) = line.trim_start().strip_prefix("File \"")?.split_once("\", line ")?;
@@ -177,6 +182,16 @@ mod tests {
             "  File \"/home/a/node.py\", line 3\n    def x(\n         ^\nSyntaxError: '(' was never closed\n",
             "SyntaxError: '(' was never closed",
             Some("node.py:3"),
+        );
+    }
+
+    #[test]
+    fn interleaved_and_truncated_tracebacks_do_not_hide_the_exception() {
+        let frame = "Traceback (most recent call last):\n  File \"node.py\", line 7, in handle\n";
+        finds(
+            &format!("{frame}Exception in thread Thread-2:\nKeyError: 'y'\n{frame}"),
+            "KeyError: 'y'",
+            Some("node.py:7"),
         );
     }
 

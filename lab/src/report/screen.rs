@@ -47,10 +47,11 @@ pub fn headline(run: &Run<'_>) -> String {
         .findings
         .iter()
         .find(|finding| finding.validity == judgement.validity && !facts::ignored(run, finding));
-    match worst.filter(|_| judgement.validity != Validity::Valid) {
-        None => word.to_owned(),
-        Some(worst) => format!("{word}. {}", printable(&cut(&worst.message, MOST_HEADLINE))),
-    }
+    let worst = worst.filter(|_| judgement.validity != Validity::Valid);
+    let exception = judgement.findings.iter().find(|finding| finding.checker == Finding::EXCEPTION);
+    let messages: Vec<String> =
+        worst.into_iter().chain(exception).map(|finding| printable(&cut(&finding.message, MOST_HEADLINE))).collect();
+    if messages.is_empty() { word.to_owned() } else { format!("{word}. {}", messages.join(" ")) }
 }
 
 /// Colours that every terminal has.
@@ -171,8 +172,11 @@ fn wrong(n: usize) -> Cell {
 
 fn verdict(page: &mut Page, run: &Run<'_>) {
     let validity = run.judgement.validity;
-    let (reason, others) = facts::reason(run);
+    let (reason, mut others) = facts::reason(run);
     page.entry(facts::word(validity), Paint::of(validity), &reason, 4);
+    for exception in others.extract_if(.., |finding| finding.checker == Finding::EXCEPTION) {
+        page.entry(exception.checker, Paint::Bad, &printable(&exception.message), 4);
+    }
     page.entry("", Paint::Plain, &printable(&facts::settings(run)), 2);
     page.entry("", Paint::Plain, &printable(run.program), 1);
     let (after, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|finding| finding.follows);

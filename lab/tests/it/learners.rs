@@ -82,3 +82,21 @@ fn the_first_screen_names_the_cause() {
     let said = first_screen("text", "pass", number);
     assert!(said.contains("\"in_reply_to\" is a string"), "{said}");
 }
+
+#[test]
+fn an_exception_in_a_thread_follows_the_verdict_whatever_the_verdict_is() {
+    // The thread is joined, so its traceback is in the log before the node replies.
+    let raise = "thread = threading.Thread(target=lambda: 1 / 0); thread.start(); thread.join()";
+    let rows = [
+        ("VALID", "pass"),
+        ("INVALID", "answer['echo'] = 'something else'"),
+        ("NOT JUDGED", "answer = {'type': 'error', 'code': 13, 'in_reply_to': body['msg_id']}"),
+    ];
+    for (verdict, then) in rows {
+        let said = first_screen(&verdict.replace(' ', "-"), &format!("{raise}; {then}"), |text| text);
+        assert!(said.starts_with(verdict), "{said}");
+        let (top, _) = said.split_once("echo · 1 node").unwrap();
+        assert!(top.contains("n0 logged an exception: ZeroDivisionError: division by zero"), "{said}");
+        assert!(said.contains("Stderr of n0: "), "{said}");
+    }
+}
