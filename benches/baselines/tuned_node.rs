@@ -1,11 +1,10 @@
-//! Baseline "tuned": a broadcast node with serde_json that is written for speed.
+//! Baseline "tuned": a broadcast node that uses serde_json and is written for speed.
 //!
-//! It owns the set of one node and the two buffers around it. It is a fair comparison for `rumormill`: requests are
-//! decoded into a borrowed struct, stdin is read in blocks, and all replies to one block leave in one write. A
-//! `broadcast` allocates only when the set grows.
+//! The baseline is a fair comparison for `rumormill`: it decodes requests into a borrowed struct, reads stdin in
+//! blocks, and sends all replies to a block in one write. A `broadcast` allocates only when the set grows.
 //!
-//! It is not a cluster member. It merges `gossip` from peers but sends none, takes integers only,
-//! bounds nothing, and answers before `init` as well as after it.
+//! The baseline is not a cluster member. It merges `gossip` from peers but sends none, accepts only integers, has no
+//! limits, and replies before `init` as well as after.
 
 use std::borrow::Cow;
 use std::collections::HashSet;

@@ -1,13 +1,11 @@
-//! Baseline "usual": a broadcast node in Rust, in the style of tutorials.
+//! Baseline "usual": a broadcast node in Rust, written in the style of tutorials.
 //!
-//! It owns the set of one node. Messages are owned, the envelope is flattened around an internally tagged enum, input
-//! comes from `stdin().lines()`, and each reply is a string that is written and flushed on its own. Nothing in it is
-//! slow on purpose. Each part is the first one that the documentation of serde and of the standard library suggests,
-//! and all of it is easy to read.
+//! Messages are owned, the envelope is flattened around an internally tagged enum, input comes from `stdin().lines()`,
+//! and each reply is a string that is written and flushed separately. Nothing is deliberately slow: each part is the
+//! first approach that the documentation of serde and the standard library suggests.
 //!
-//! It is not a cluster member. It merges `gossip` from peers but sends none, takes integers only,
-//! and bounds nothing. A line it does not understand, an unknown `type` included, is logged and
-//! skipped.
+//! The baseline is not a cluster member. It merges `gossip` from peers but sends none, accepts only integers, and has
+//! no limits. A line that cannot be parsed, including one with an unknown `type`, is logged and skipped.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, Write};

@@ -1,11 +1,11 @@
-//! A message between nodes in both of its forms, and the same data in `postcard`: 25 frontiers and 50 values.
+//! Encodes and decodes a gossip message with 25 frontiers and 50 values in JSON, in the compact form and in `postcard`.
 //!
 //! ```text
 //! cargo bench forms
 //! ```
 //!
-//! All of them say the same, which is compared before anything is timed. `postcard` has no header and no names by rank here: rows are
-//! numbers, which its reader would have to map as well.
+//! The benchmark first verifies that all three encodings carry the same data. The `postcard` encoding has no header and
+//! identifies rows by number, so a real reader would also have to map the numbers to names.
 
 use std::hint::black_box;
 use std::time::Duration;

@@ -1,12 +1,12 @@
-//! The cost of one line: decoding, handling, encoding, and two data structures that they use.
+//! The cost of one line: decoding, handling, encoding, and two data structures on that path.
 //!
 //! ```text
-//! cargo bench throughput            all of it, in about a minute
+//! cargo bench throughput            all groups, about a minute after the build
 //! cargo bench throughput/decode     one group
 //! ```
 //!
-//! Other implementations run in the same group, so that their times can be compared. Before anything is timed, the
-//! results of all decoders are compared.
+//! Alternative implementations run in the same group for comparison. The benchmark first verifies that all decoders
+//! return the same results.
 
 use std::collections::HashSet;
 use std::fmt;

@@ -1,9 +1,8 @@
 //! Shared inputs of the benchmarks: lines as Maelstrom and peers send them.
 //!
-//! There are many lines of each kind, which differ in their numbers and clients. The branch predictor of the processor
-//! would learn a single line.
+//! Each kind has many lines with different numbers and clients, because the branch predictor would learn a single line.
 
-/// How many integers a gossip line has.
+/// The number of integers in a gossip line.
 pub const GOSSIP_VALUES: usize = 100;
 
 /// The kinds of line that are measured.
@@ -23,14 +22,14 @@ pub enum Kind {
     Gossip,
 }
 
-/// How many keys of the store are written and read.
+/// The number of keys that are written and read.
 pub const KEYS: usize = 100;
 
 impl Kind {
     /// All kinds.
     pub const ALL: [Self; 6] = [Self::Broadcast, Self::Read, Self::Add, Self::Write, Self::KvRead, Self::Gossip];
 
-    /// Its name in the ids of benchmarks.
+    /// The name used in benchmark ids.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -43,8 +42,8 @@ impl Kind {
         }
     }
 
-    /// The `n`-th line, without its newline. No value of the set is in two lines. The dots of the gossip lines follow
-    /// each other from line 0 on. The first 900 lines of a kind have the same length.
+    /// Returns the `n`-th line, without its newline. No set value occurs in two lines. The dots of the gossip lines are
+    /// consecutive from line 0. The first 900 lines of a kind have the same length.
     #[must_use]
     pub fn line(self, n: usize) -> Vec<u8> {
         let (id, msg_id, client) = (100 + n % 900, 10 + n % 90, 1 + n % 9);
@@ -74,7 +73,7 @@ fn gossip(n: usize) -> Vec<u8> {
     format!(r#"{{"src":"n2","dest":"n1","body":{{{body}}}}}"#).into_bytes()
 }
 
-/// The line with which a cluster of `nodes` begins at `n1`.
+/// Returns the `init` line for `n1` in a cluster of `nodes` nodes.
 #[must_use]
 pub fn init(nodes: usize) -> Vec<u8> {
     let ids: Vec<String> = (1..=nodes).map(|node| format!("\"n{node}\"")).collect();

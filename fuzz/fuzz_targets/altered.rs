@@ -1,12 +1,12 @@
-//! The messages of one node are altered on their way to a second one. Then both talk undisturbed.
+//! Corrupts the messages from one node to another, then lets both communicate normally.
 //!
 //! ```text
 //! cargo +nightly fuzz run altered -- -dict=fuzz/dict -max_total_time=300
 //! ```
 //!
-//! The input is a script, one step per line; `src/altered/script.rs` says how it is read, and the head of
-//! [`rumormill_fuzz::altered`] what has to hold. `corpus/altered` holds one script for each kind of lie. To replay it
-//! with the stable compiler and without `libFuzzer`:
+//! The input is a script with one step per line. `src/altered/script.rs` describes the syntax and
+//! [`rumormill_fuzz::altered`] the invariants. `corpus/altered` has one script for each kind of forgery. To replay the
+//! corpus with the stable compiler and without `libFuzzer`:
 //!
 //! ```text
 //! cargo test --manifest-path fuzz/Cargo.toml --no-default-features --lib

@@ -1,10 +1,10 @@
-//! Messages between nodes in the compact form.
+//! Fuzzes gossip messages in the compact form.
 //!
 //! ```text
 //! cargo +nightly fuzz run compact -- -max_total_time=240
 //! ```
 //!
-//! [`rumormill_fuzz::compact`] says what has to hold.
+//! [`rumormill_fuzz::compact`] describes the invariants.
 
 #![no_main]
 

@@ -1,11 +1,11 @@
-//! Nodes with arbitrary lines, arbitrary gossip and arbitrary times.
+//! Drives nodes with arbitrary lines, gossip and times.
 //!
 //! ```text
 //! cargo +nightly fuzz run node -- -dict=fuzz/dict -max_total_time=240
 //! ```
 //!
-//! The input is a script, one step per line; [`rumormill_fuzz::script`] says how it is read and
-//! [`rumormill_fuzz::node`] what has to hold. `corpus/node` holds scripts that a person can read. To replay it with the
+//! The input is a script with one step per line. [`rumormill_fuzz::script`] describes the syntax and
+//! [`rumormill_fuzz::node`] the invariants. `corpus/node` has human-readable scripts. To replay the corpus with the
 //! stable compiler and without `libFuzzer`:
 //!
 //! ```text

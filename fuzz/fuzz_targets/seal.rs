@@ -1,10 +1,10 @@
-//! Sealed datagrams.
+//! Fuzzes sealed datagrams.
 //!
 //! ```text
 //! cargo +nightly fuzz run seal -- -max_total_time=240
 //! ```
 //!
-//! [`rumormill_fuzz::seal`] says what has to hold.
+//! [`rumormill_fuzz::seal`] describes the invariants.
 
 #![no_main]
 

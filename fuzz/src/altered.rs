@@ -1,27 +1,26 @@
-//! A member that lies, and one that does not. The messages of the first node are altered on their way to the second
-//! one. Then both talk undisturbed.
+//! One faulty member and one correct member. The first node's messages are altered in transit to the second node;
+//! afterwards the two communicate normally.
 //!
-//! While messages are altered, the second node may refuse any of them. Afterwards [`Talk::end`] checks the following,
-//! whatever was sent:
+//! The second node may reject any altered message. Whatever was sent, [`Talk::end`] then checks these invariants:
 //!
-//! 1. No table holds more than it may, no message is longer than it may be, and the receiver takes each message.
-//! 2. Each node holds every value of the set that was added at it: no message removes an entry.
-//! 3. Both nodes hold the same state, if no altered message showed a *frontier* that the first node had not reached
-//!    (`claims.rs`). An altered message may carry entries that nobody made: for the second node they are changes like
-//!    all others. It merges them and sends them on, and the first node merges them as well. Merging is a join, so both
-//!    nodes end with the join of their states. An entry in a row of the first node makes that node take another life
-//!    and give the row up. Everything else that the second node was told about the first one (sum, agreement, session,
-//!    wishes, ordinals) is corrected by later messages of the first node: each shows its sum, and its vector if the
-//!    sums differ.
+//! 1. No table and no message exceeds its limit, and the receiver accepts every message.
+//! 2. Each node stores every set value that was added at that node: no message removes an entry.
+//! 3. Both nodes have the same state, unless an altered message claimed a *frontier* that the first node had not
+//!    reached (`claims.rs`). An altered message may carry forged entries, which the second node treats like any other
+//!    change. It merges and forwards them, and the first node merges them too. Merging is a join, so both nodes end
+//!    with the join of their states. A forged entry in one of the first node's rows makes that node abandon the row and
+//!    start a new epoch. All other false information about the first node (digest, agreement, session, requests,
+//!    ordinals) is corrected by its later messages: each carries its digest, and its version vector if the digests
+//!    differ.
 //!
-//! If such a frontier was shown, each node may lack entries of the other for good: a node is not sent entries that it
-//! is believed to hold. That lie has a row in docs/attacks.md.
+//! After a false frontier, each node may permanently miss entries of the other, because a node is not sent entries that
+//! it is believed to store. docs/attacks.md lists this attack.
 //!
-//! The last rule holds for scripts in which no node had to refuse an entry for lack of room. No rule demands that
-//! both nodes *know* that they hold the same state: after some of the lies in docs/attacks.md a node does not believe
-//! that another one agrees until that one starts anew. So the two need not be settled or silent. The lie "all members
-//! hold this" about the state of a node divides nodes only if a third one is not heard: of two nodes, the one that the
-//! lie is about knows better, and sends messages.
+//! The third invariant applies only if no node rejected an entry because a table was full. The nodes need not *know*
+//! that their states are equal: after some of the attacks in docs/attacks.md, a node distrusts a peer's agreement until
+//! the peer restarts. The two therefore need not be settled or silent. The false claim that all members have a node's
+//! state causes divergence only when a third node is unreachable; with two nodes, the subject of the claim knows that
+//! it is false and keeps sending.
 
 mod claims;
 mod edit;
@@ -82,7 +81,7 @@ const LIMITS: Limits = Limits {
 /// Checks one script.
 ///
 /// # Panics
-/// When something does not hold.
+/// If an invariant is violated.
 pub fn check(script: &[u8]) {
     let setup = Setup::of(script);
     let mut talk = Talk::new(&setup);

@@ -1,4 +1,4 @@
-//! Messages in the compact form: whatever can be read is the same message when it is written again, in either form, and no message makes a
+//! Checks the compact form: every decodable message survives a round trip through either form, and no message makes a
 //! node panic.
 
 use rumormill_core::causality::Entry;
@@ -10,10 +10,10 @@ use rumormill_core::wire::{Item, Kind, Message, Scratch};
 use rumormill_core::{Change, Config, Member, Now};
 use rumormill_sim::rewrite;
 
-/// Checks the bytes as a message, and as the lists of one that a node takes from a peer.
+/// Checks the bytes both as a whole message and as the lists of a message that a node receives from a peer.
 ///
 /// # Panics
-/// When something does not hold.
+/// If an invariant is violated.
 pub fn check(bytes: &[u8]) {
     if let Some((kind, received)) = Compact::decode(bytes) {
         same_again(kind, &received);

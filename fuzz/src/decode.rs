@@ -1,9 +1,9 @@
 //! Compares the decoder with `serde_json`, and the predictor with the decoder.
 //!
-//! The decoder rejects every line that `serde_json` rejects. It accepts every line that `serde_json` accepts, except
-//! for the documented bounds: nesting, and the envelope of a message. If both accept a line, they read the same values
-//! from it. The predictor reads the same as the decoder, whatever lines it has seen before. Entries that were kept
-//! while a line was checked are equal to those that are read from it again.
+//! The decoder rejects every line that `serde_json` rejects. It accepts every line that `serde_json` accepts, within
+//! the documented limits on nesting and on the message envelope. When both accept a line, they return the same values.
+//! The predictor agrees with the decoder regardless of the lines it has seen before. Entries cached during validation
+//! equal the entries decoded from the line a second time.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -17,10 +17,10 @@ use serde_json::value::RawValue;
 /// How many lines of an input are checked.
 const LINES_MAX: usize = 64;
 
-/// Checks one input of the fuzzer.
+/// Checks one fuzzer input.
 ///
 /// # Panics
-/// When something does not hold.
+/// If an invariant is violated.
 pub fn check(data: &[u8]) {
     let mut predictor = Predictor::default();
     let lines = data.split(|byte| *byte == b'\n').take(LINES_MAX);

@@ -1,5 +1,5 @@
-//! The checks of the fuzz targets. The targets themselves have one line each, so that the corpora can be replayed as
-//! tests, with any compiler and without `libFuzzer`.
+//! The checks behind the fuzz targets. The targets are one-line wrappers, so the corpora can be replayed as tests with
+//! any compiler and without `libFuzzer`.
 
 #![forbid(unsafe_code)]
 

@@ -1,8 +1,8 @@
-//! Two nodes of one cluster run a script: lines, gossip, time, loss, a restart.
+//! Runs a script of lines, gossip, time steps, message loss and restarts on two nodes of one cluster.
 //!
-//! Each node runs twice: on fixed storage and on the heap, with the same capacities. So one run shows that the same
-//! inputs give the same outputs, and that the storage makes no difference. `pair.rs` and `answers.rs` check what has to
-//! hold after every input. `end.rs` checks what has to hold in the end if no line was forged.
+//! Each node runs twice with the same capacities: on fixed storage and on the heap. One run therefore shows that the
+//! node is deterministic and that the storage does not affect its output. `pair.rs` and `answers.rs` check invariants
+//! after every input. `end.rs` checks convergence if no line was forged.
 
 mod answers;
 mod end;
@@ -45,7 +45,7 @@ rumormill_core::fixed_storage! {
 /// Checks one script.
 ///
 /// # Panics
-/// When something does not hold.
+/// If an invariant is violated.
 pub fn check(script: &[u8]) {
     let setup = Setup::of(script);
     if setup.smallest {

@@ -1,16 +1,16 @@
-//! Inputs of the target `node`: scripts with one step per line, so that a person can write and read them.
+//! Inputs of the `node` target: human-readable scripts with one step per line.
 //!
 //! | line | step |
 //! |---|---|
 //! | `!` options, first line only | see [`Setup`] |
-//! | `{…` and whatever else | the line, to the first node, `n1` |
-//! | `>…` | the rest of it, to the second node, `n2` |
-//! | `@…` or `<…` | bytes for an [`Op`]: a well-formed request or gossip message, to the first or the second node |
-//! | `~N` | N milliseconds pass |
-//! | `^` | the time until the next timer of either node passes |
-//! | `-N` | the clock goes back by N milliseconds |
-//! | `$N` | the next messages have room for N bytes |
-//! | `%` | the second node starts again, with an empty memory and the next incarnation |
+//! | `{…` and anything not listed here | delivers the line to the first node, `n1` |
+//! | `>…` | delivers the rest of the line to the second node, `n2` |
+//! | `@…` or `<…` | builds an [`Op`] (a well-formed request or gossip message) for the first or the second node |
+//! | `~N` | advances time by N milliseconds |
+//! | `^` | advances time to the next timer of either node |
+//! | `-N` | sets the clock back by N milliseconds |
+//! | `$N` | limits the following messages to N bytes |
+//! | `%` | restarts the second node with empty memory and the next incarnation |
 
 mod op;
 
@@ -20,7 +20,7 @@ use rumormill_core::id::json_len;
 
 pub use op::{Change, Facts, Op};
 
-/// Which of the two nodes.
+/// One of the two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// `n1`
@@ -32,19 +32,19 @@ pub enum Side {
 /// A step of a script.
 #[derive(Debug)]
 pub enum Step<'a> {
-    /// A line arrives as it is.
+    /// Delivers a line unchanged.
     Line(Side, &'a [u8]),
-    /// A line arrives that is made of these bytes.
+    /// Delivers a line generated from the script's bytes.
     Made(Side, Op<'a>),
-    /// Milliseconds pass.
+    /// Advances time by this many milliseconds.
     Pass(u64),
-    /// Time passes until the next timer is due.
+    /// Advances time to the next timer.
     Wake,
-    /// The clock goes back by this many milliseconds.
+    /// Sets the clock back by this many milliseconds.
     Back(u64),
-    /// The next messages have room for this many bytes.
+    /// Limits the following messages to this many bytes.
     Room(usize),
-    /// The second node starts again.
+    /// Restarts the second node.
     Restart,
 }
 
@@ -78,17 +78,17 @@ fn number(digits: &[u8]) -> u64 {
 /// The options of a script, each a letter and a number, in any order, such as `!s1n3l4`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setup {
-    /// `s1`: the smallest tables; else those of `Tiny`, beside the same on the heap.
+    /// `s1`: the smallest tables; otherwise those of `Tiny`. The heap copy has the same capacities.
     pub smallest: bool,
     /// `nN`: members of the cluster, 2 to 8. Two of them run.
     pub nodes: usize,
-    /// `mN`: bytes of a message beyond the least that is allowed.
+    /// `mN`: the message size limit, in bytes above the minimum.
     pub message_bytes: usize,
     /// `lN`: every N-th message between the nodes is lost, until the script ends.
     pub lost: u64,
     /// `iN`: incarnation.
     pub incarnation: u64,
-    /// `wN`: workload, the N-th.
+    /// `wN`: the N-th workload.
     pub workload: Option<Workload>,
     /// `fN`: fanout.
     pub fanout: u8,
@@ -104,7 +104,7 @@ pub struct Setup {
     pub delayed: bool,
     /// `rN`: seed.
     pub seed: u64,
-    /// `x1`: ids of the largest length, with escapes in them. Lines that a script has in full do not use these ids.
+    /// `x1`: ids of maximum length that contain escapes. Literal lines in a script do not use these ids.
     pub long_ids: bool,
 }
 
@@ -152,7 +152,7 @@ impl Setup {
         setup
     }
 
-    /// The ids of the cluster's members, and one id that is no member. An id may have at most `id_bytes` bytes.
+    /// Returns the member ids and one non-member id, each at most `id_bytes` long.
     pub fn ids(&self, id_bytes: usize) -> Vec<String> {
         let id = |node: usize| {
             let mut id = format!("n{node}");

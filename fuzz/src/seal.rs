@@ -1,11 +1,13 @@
-//! Sealed datagrams: no bytes but those that a node has sealed are opened, and whatever comes, the next right one is.
+//! Checks sealed datagrams: only bytes that a node sealed can be opened, and no input prevents the next valid datagram
+//! from being opened.
 
 use rumormill_seal::{Seal, ShortTag};
 
-/// The first byte says where a right datagram is cut; the others are changed into it, and are also a datagram by themselves.
+/// Checks truncated, corrupted and arbitrary datagrams. The first byte selects where a valid datagram is truncated. The
+/// other bytes corrupt the datagram, and are also tried as a datagram of their own.
 ///
 /// # Panics
-/// When something does not hold.
+/// If an invariant is violated.
 pub fn check(bytes: &[u8]) {
     // The secret follows from the input. Otherwise the fuzzer would find the right tag by watching how it is compared.
     let secret = &[&b"the secret of this test"[..], bytes].concat();

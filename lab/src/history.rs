@@ -1,4 +1,4 @@
-//! What clients did and saw: one record per operation.
+//! The client history: one record per operation.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::settings::Micros;
 
-/// A JSON integer or string, the two distinct.
+/// A JSON integer or string. `1` and `"1"` are different values.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(untagged)]
 pub enum Scalar {
@@ -16,17 +16,17 @@ pub enum Scalar {
     Text(String),
 }
 
-/// A read or a write inside of a transaction.
+/// A read or a write in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Micro {
-    /// `["r", key, value]`; before it ran, and where the key has no value, `None`.
+    /// `["r", key, value]`. The value is `None` before the read runs, and if the key has no value.
     Read(u64, Option<i64>),
     /// `["w", key, value]`. The lab writes each value once per key.
     Write(u64, i64),
 }
 
-/// What a client asked.
+/// A client request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "f", content = "value", rename_all = "kebab-case")]
 pub enum Call {
@@ -46,7 +46,7 @@ pub enum Call {
     Write {
         /// Number of the key; on the wire `k<number>`.
         key: u64,
-        /// What is written.
+        /// The written value.
         value: i64,
     },
     /// `kv_read`
@@ -59,30 +59,30 @@ pub enum Call {
     Send {
         /// Number of the key, on the wire a string.
         key: u64,
-        /// What is sent.
+        /// The sent value.
         value: i64,
     },
     /// `poll`: keys, and the offset from which each is read.
     Poll(Vec<(u64, i64)>),
-    /// `commit_offsets`: keys, and how far each was read. It is a part of the poll before it.
+    /// `commit_offsets`: keys, and the offset read in each. It counts as part of the preceding poll.
     Commit(Vec<(u64, i64)>),
     /// `list_committed_offsets`
     Committed(Vec<u64>),
 }
 
 impl Call {
-    /// Whether it is a part of the operation before it, and is not counted itself.
+    /// Whether the call is part of the preceding operation and is not counted separately.
     #[must_use]
     pub const fn is_part(&self) -> bool {
         matches!(self, Self::Commit(_))
     }
 }
 
-/// What a node answered.
+/// A node's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Answer {
-    /// The operation is done, and there is nothing to show: `broadcast_ok`, `add_ok`.
+    /// An acknowledgement without a result: `broadcast_ok`, `add_ok`.
     Done,
     /// `echo_ok`
     Echo(String),
@@ -92,11 +92,11 @@ pub enum Answer {
     Elements(Elements),
     /// The counter.
     Total(i64),
-    /// `write_ok` or `kv_delete_ok` with its stamp, in microseconds.
+    /// `write_ok` or `kv_delete_ok`, with its timestamp in microseconds.
     Stamp(u64),
-    /// `kv_read_ok` with value and stamp.
+    /// `kv_read_ok`, with the value and its timestamp.
     Value(i64, u64),
-    /// `kv_read` of a key that has no value here: error 20.
+    /// `kv_read` of a key that has no value at this node: error 20.
     Missing,
     /// `txn_ok`, reads filled in.
     Txn(Vec<Micro>),
@@ -108,8 +108,8 @@ pub enum Answer {
     Offsets(Vec<(u64, i64)>),
 }
 
-/// The values of a set as a node listed them. A node lists the same values again in each read, so lists that begin
-/// alike share their memory. The memory of a run then grows with the number of values, and not with values times reads.
+/// The values of a set, as a node listed them. Successive reads repeat the same values, so lists with a common prefix
+/// share memory. A run's memory therefore grows with the number of values, not with values times reads.
 #[derive(Clone)]
 pub struct Elements {
     list: Arc<Mutex<Vec<i64>>>,
@@ -117,36 +117,36 @@ pub struct Elements {
 }
 
 impl Elements {
-    /// How many values there are.
+    /// The number of values.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Whether the list is empty.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Looks at the values. `look` must not call it for a list that shares memory with this one.
+    /// Calls `look` with the values. `look` must not call this method on a list that shares memory with this one.
     pub fn with<R>(&self, look: impl FnOnce(&[i64]) -> R) -> R {
         look(&self.list.lock().unwrap_or_else(PoisonError::into_inner)[..self.len])
     }
 
-    /// The values as a list of its own.
+    /// Copies the values into a vector.
     #[must_use]
     pub fn to_vec(&self) -> Vec<i64> {
         self.with(<[i64]>::to_vec)
     }
 
-    /// Whether both share their memory, so that the shorter one is the beginning of the longer one.
+    /// Whether the lists share memory, which implies that the shorter is a prefix of the longer.
     #[must_use]
     pub fn shares_with(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.list, &other.list)
     }
 
-    /// The same values, in the memory of the list `before` if one of both is the beginning of the other.
+    /// Returns the same values, sharing memory with `before` if one list is a prefix of the other.
     #[must_use]
     pub fn after(self, before: &Self) -> Self {
         let values = self.to_vec();
@@ -190,62 +190,62 @@ impl Serialize for Elements {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
 pub enum Outcome {
-    /// It was acknowledged.
+    /// The operation was acknowledged.
     Ok {
-        /// With this.
+        /// The reply.
         answer: Answer,
     },
-    /// It certainly did not happen.
+    /// The operation definitely did not take effect.
     Fail {
         /// Error code; -1 when the process was known to be down and nothing was sent.
         code: i64,
-        /// Its text.
+        /// The error text.
         text: String,
     },
-    /// It may have happened: there was no reply in time, a reply that cannot be read, or an indefinite error.
+    /// The operation may have taken effect: it timed out, or got a malformed reply or an indefinite error.
     Info {
-        /// What came instead of an answer.
+        /// Why the outcome is unknown.
         why: String,
     },
 }
 
-/// When in the run an operation was invoked.
+/// The phase of the run in which an operation was invoked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// The time of load and faults.
+    /// The phase of load and faults.
     Main,
-    /// The final read of each client, after heal and quiet time. Figures count it as an operation.
+    /// Each client's final read, after the heal and the recovery time. Statistics count it as an operation.
     Final,
-    /// The inspection of every node and key by the lab in the end. No figure counts it.
+    /// The lab's final inspection of every node and key. Statistics exclude it.
     Inspection,
 }
 
 /// One operation.
 #[derive(Clone, Debug, Serialize)]
 pub struct Op {
-    /// Its place in the history, in order of invocation.
+    /// The index in the history, in order of invocation.
     pub index: usize,
-    /// The client, from 0. A client whose operation timed out goes on under another id.
+    /// The client, from 0. After a timeout, a client continues under a new id.
     pub client: usize,
-    /// The node that it asked.
+    /// The node that received the request.
     pub node: usize,
-    /// When in the run.
+    /// The phase of the run.
     pub phase: Phase,
-    /// What it asked.
+    /// The request.
     #[serde(flatten)]
     pub call: Call,
-    /// When.
+    /// The time of invocation.
     pub invoked_us: Micros,
-    /// When it ended, by a reply or by a timeout.
+    /// The time of the reply or the timeout.
     pub completed_us: Micros,
-    /// How it ended.
+    /// The outcome.
     #[serde(flatten)]
     pub outcome: Outcome,
 }
 
 impl Op {
-    /// The answer, if it was acknowledged.
+    /// The reply, if the operation was acknowledged.
     #[must_use]
     pub fn answer(&self) -> Option<&Answer> {
         match &self.outcome {
@@ -254,7 +254,7 @@ impl Op {
         }
     }
 
-    /// Whether it may have taken effect: acknowledged, or of unknown outcome.
+    /// Whether the operation may have taken effect: it was acknowledged, or its outcome is unknown.
     #[must_use]
     pub fn may_have_happened(&self) -> bool {
         !matches!(self.outcome, Outcome::Fail { .. })
@@ -269,7 +269,7 @@ pub struct History {
 }
 
 impl History {
-    /// Operations that figures count: those of the main phase and the final reads.
+    /// The operations that statistics include: those of the main phase and the final reads.
     pub fn counted(&self) -> impl Iterator<Item = &Op> {
         self.ops.iter().filter(|op| op.phase != Phase::Inspection)
     }

@@ -24,7 +24,7 @@ impl Workload {
     }
 }
 
-/// The checkers of all workloads, each of them once.
+/// The checkers of all workloads, without duplicates.
 #[must_use]
 pub fn checkers() -> Vec<Checker> {
     let all = Workload::value_variants().iter().flat_map(|workload| workload.checkers());
@@ -77,7 +77,7 @@ pub fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement
             .first_mut()
             .filter(|worst| worst.validity == Validity::Invalid && worst.checker != PROTOCOL && !worst.follows)
     {
-        worst.message = format!("No node ever wrote to another. {}", worst.message);
+        worst.message = format!("No node ever sent a message to another. {}", worst.message);
     }
     let counts = |finding: &&Finding| !finding.follows && !is_ignored(finding.checker);
     let worst = judgement.findings.iter().filter(counts).map(|finding| finding.validity).max();

@@ -1,4 +1,4 @@
-//! The result of a run: whether it is valid, why not, and the figures.
+//! The result of a run: the verdict, the findings and the statistics.
 
 use serde::Serialize;
 
@@ -8,27 +8,27 @@ use crate::settings::Micros;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Validity {
-    /// Everything that was checked holds.
+    /// All checks passed.
     Valid,
-    /// It could not be judged: nothing was acknowledged, no node came up.
+    /// The run could not be judged, for example because no node started or nothing was acknowledged.
     Unknown,
-    /// Something that must hold does not.
+    /// A required property was violated.
     Invalid,
 }
 
-/// What one checker found.
+/// One finding of a checker.
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
-    /// Name of the checker, as `--ignore` takes it.
+    /// The checker's name, as `--ignore` accepts it, or `exception` for an exception in a node's log.
     pub checker: &'static str,
-    /// How bad: `Valid` is a remark.
+    /// The severity. `Valid` marks a remark.
     pub validity: Validity,
-    /// Whether a person should know of it before anything else, although it makes no run invalid.
+    /// Whether to show the finding prominently, although it does not make the run invalid.
     pub is_warning: bool,
-    /// Whether it may only follow from a node that failed. Then it does not count.
+    /// Whether the finding may be a mere consequence of a node failure. Such findings do not affect the verdict.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub follows: bool,
-    /// One sentence for a person, with the first examples: "3 values were lost: 17 (acknowledged by n3 at 4.21 s), …".
+    /// A human-readable sentence with the first examples: "3 values were lost: 17 (acknowledged by n3 at 4.21 s), …".
     pub message: String,
 }
 
@@ -40,7 +40,7 @@ impl Finding {
 /// Minimum, quantiles and maximum of a latency in milliseconds: `sorted[min(n - 1, floor(n · q))]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Quantiles {
-    /// How many there were.
+    /// The number of samples.
     pub count: usize,
     /// Smallest.
     pub min: f64,
@@ -61,30 +61,30 @@ pub struct OpCount {
     pub kind: String,
     /// Acknowledged.
     pub ok: usize,
-    /// Certainly not done.
+    /// Definitely failed.
     pub fail: usize,
-    /// Unknown.
+    /// Outcome unknown.
     pub info: usize,
     /// From invocation to acknowledgement, milliseconds.
     pub latency: Quantiles,
 }
 
-/// One element that took long, or never got everywhere.
+/// An element that was slow to reach all nodes, or never did.
 #[derive(Clone, Debug, Serialize)]
 pub struct Slow {
     /// The value.
     pub value: i64,
     /// The node that acknowledged it.
     pub node: usize,
-    /// When.
+    /// The time of the acknowledgement.
     pub acknowledged_us: Micros,
-    /// Until the last node had it; `None` if that was never seen.
+    /// The time until the last node had the value; `None` if that was never observed.
     pub latency_ms: Option<f64>,
     /// The last node to get it.
     pub last_node: usize,
 }
 
-/// The figures of Maelstrom's set-full, and figures about what it does not see.
+/// The statistics of Maelstrom's set-full checker, and some that it does not measure.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct SetFigures {
     /// Adds invoked.
@@ -97,12 +97,13 @@ pub struct SetFigures {
     pub lost: Vec<i64>,
     /// Elements that are neither stable nor lost.
     pub never_read: Vec<i64>,
-    /// Stable elements that some read lacked after they were known.
+    /// Stable elements that some read missed after they were known.
     pub stale: usize,
-    /// Elements that are lost because their only holder was killed before it sent them. They are counted apart.
+    /// Elements lost because the only node that stored them was killed before sending them. They are counted
+    /// separately.
     pub died_unsent: Vec<i64>,
-    /// Elements that are lost because their only holder was killed before any message with them had arrived. They are
-    /// counted apart.
+    /// Elements lost because the only node that stored them was killed before any message with them arrived. They are
+    /// counted separately.
     pub died_undelivered: Vec<i64>,
     /// Stable latency as Maelstrom computes it.
     pub stable_latency_ms: Quantiles,
@@ -113,22 +114,22 @@ pub struct SetFigures {
     pub incomplete: usize,
 }
 
-/// How members came and went.
+/// Statistics of membership changes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct MemberFigures {
     /// New nodes that became members.
     pub joined: usize,
     /// Members that left when they were asked to.
     pub left: usize,
-    /// Members that died for good and were removed.
+    /// Members that died permanently and were removed.
     pub removed: usize,
-    /// Members that died for good, and whose name and place another process took.
+    /// Members that died permanently and were replaced by a process with the same name.
     pub replaced: usize,
-    /// Requests that were repeated in the end, because they were lost with the process that had agreed to them.
+    /// Requests retried at the end, because they were lost with the process that had accepted them.
     pub repeated: usize,
-    /// Into how many parts the nodes had come in the end of which none knows another.
+    /// The number of mutually unaware groups into which the nodes had split at the end.
     pub parts: usize,
-    /// The number of members at the start, and after each change: seconds since clients began, and members.
+    /// The member count at the start and after each change, as (seconds since the clients started, members).
     pub over_time: Vec<(f64, usize)>,
 }
 
@@ -137,13 +138,13 @@ pub struct MemberFigures {
 pub struct Judgement {
     /// The worst of the findings that are not ignored.
     pub validity: Validity,
-    /// What was found, worst first.
+    /// The findings, worst first.
     pub findings: Vec<Finding>,
     /// Checkers that ran and found nothing.
     pub passed: Vec<&'static str>,
     /// Operations by kind.
     pub operations: Vec<OpCount>,
-    /// Operations in all, final reads included.
+    /// The total number of operations, including final reads.
     pub invocations: usize,
     /// Messages between nodes per operation, as Maelstrom counts: up to the end of the run.
     pub messages_per_op: f64,
@@ -151,32 +152,32 @@ pub struct Judgement {
     pub bytes_per_op: f64,
     /// Share of all messages that the busiest node sent.
     pub busiest_node_share: f64,
-    /// Most messages that one node sent within one second.
+    /// The most messages that one node sent within one second.
     pub worst_second: u64,
     /// Most messages that one node sent to one peer within one second.
     pub worst_link_second: u64,
-    /// Bytes of messages between nodes that were delivered to the node that got most.
+    /// The most bytes of peer messages delivered to one node.
     pub delivered_bytes_max: u64,
-    /// In simulation: bytes of the state that the first live node holds in the end, as it would stand in a message.
+    /// In simulation: the encoded size of the first live node's final state.
     pub state_bytes: u64,
-    /// For the workloads with sets.
+    /// Set statistics, for the set workloads.
     pub set: Option<SetFigures>,
-    /// If members came and went.
+    /// Membership statistics, if the membership changed.
     pub members: Option<MemberFigures>,
     /// Acknowledged reads in the main phase.
     pub reads: usize,
-    /// How many of these reads lacked something that some node had acknowledged before they were invoked.
+    /// The number of these reads that missed a change acknowledged before their invocation.
     pub stale_reads: usize,
     /// The time of the last message between nodes, counted from the last operation or the heal, whichever was later.
     /// `None` if there was no later message.
     pub last_message_ms: Option<f64>,
-    /// In simulation: the time until all nodes held the same state, counted from the last operation or the heal,
-    /// whichever was later.
+    /// In simulation: the time until all nodes had the same state, from the last operation or the heal, whichever was
+    /// later.
     pub converged_ms: Option<f64>,
     /// For each heal of a partition that was not followed by the next one too soon: milliseconds until every value
     /// acknowledged before it was at every node. Infinite (in JSON `null`) if that was never seen.
     pub catch_up_ms: Vec<f64>,
-    /// Heals of partitions in all.
+    /// The total number of healed partitions.
     pub heals: usize,
     /// Values that took longest.
     pub slowest: Vec<Slow>,

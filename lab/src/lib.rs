@@ -1,5 +1,5 @@
-//! A test bench for gossip nodes that speak the Maelstrom protocol on stdin and stdout: does it converge, how fast, at
-//! what cost, and what happens when the network breaks?
+//! A test bench for gossip nodes that speak the Maelstrom protocol on stdin and stdout. It measures whether nodes
+//! converge, how quickly and at what cost, with and without faults.
 //!
 //! ```text
 //!   settings --> bench: clients, nemesis, network  <--lines-->  nodes: processes (real time)
@@ -11,29 +11,30 @@
 //!                                                               report: screen, JSON, plots, HTML
 //! ```
 //!
-//! Three programs share the command line: the bench, which has most modules; the exhaustive search in [`explore`], which knows nothing of the
-//! bench; and [`studies`], which make many simulated runs.
+//! Three tools share the command line: the bench, which has most of the modules; the exhaustive search in [`explore`],
+//! which is independent of the bench; and [`studies`], which aggregate many simulated runs.
 //!
-//! A run is one [`bench::Bench`]. It is told the time and what nodes print, and says what to deliver to which node, which
-//! node to kill, and when to come back. [`process`] drives it with real processes, [`sim`] with nodes in virtual time.
+//! A run is one [`bench::Bench`]. Its inputs are the time and the nodes' output; its outputs are lines to deliver,
+//! nodes to kill, and the next timeout. [`process`] drives it with real processes, and [`sim`] with nodes in virtual
+//! time.
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | [`settings`] | what a run is |
-//! | `workload` | all that is known of each data type: calls, requests, replies, checkers, a model |
-//! | [`mod@bench`] | phases of a run, when clients call, which reply belongs to which request |
-//! | [`net`] | the network emulator of `rumormill-sim`, as a run has it |
-//! | [`fault`] | when which fault happens |
-//! | [`history`], [`trace`] | what was seen |
-//! | [`recording`] | a run as the list of its events, in a file |
-//! | [`shrink`] | the fewest events with which a run still fails |
-//! | [`check`] | general checkers, and the tools for those of data types |
-//! | [`mod@judge`] | which checkers judge a run, and in which order |
+//! | [`settings`] | the parameters of a run |
+//! | `workload` | each data type's calls, requests, replies, checkers and model |
+//! | [`mod@bench`] | the phases of a run, client scheduling, and matching replies to requests |
+//! | [`net`] | configures the network emulator of `rumormill-sim` |
+//! | [`fault`] | decides when each fault occurs |
+//! | [`history`], [`trace`] | the observations of a run |
+//! | [`recording`] | saves a run as a list of events |
+//! | [`shrink`] | minimizes a failing run |
+//! | [`check`] | general checkers, and building blocks for data type checkers |
+//! | [`mod@judge`] | selects and orders the checkers |
 //! | [`judgement`] | the result |
-//! | [`report`] | what a person sees |
-//! | [`explore`] | everything that can happen to a few nodes, exhaustively |
-//! | [`studies::sweep`] | many settings of the node against each other |
-//! | [`studies::coverage`] | how a value spreads through a large cluster, against the theory |
+//! | [`report`] | terminal, file and HTML output |
+//! | [`explore`] | exhaustive search over a few nodes |
+//! | [`studies::sweep`] | compares node settings |
+//! | [`studies::coverage`] | compares the spread of a value in a large cluster with theory |
 
 pub mod bench;
 pub mod check;

@@ -1,17 +1,17 @@
-//! The network of a run: the emulator of `rumormill-sim` with the settings of a run, and its counts.
+//! The network of a run: configures the emulator of `rumormill-sim` and reads its counters.
 
 use rumormill_sim::{Counts, Delay, Delivery, Links, Network};
 
 use crate::settings::{LatencyDist, NetworkMode, Service, Settings};
 use crate::trace::NetCounts;
 
-/// A network without faults between the nodes and, after them, the services.
+/// Creates a fault-free network whose endpoints are the nodes followed by the services.
 #[must_use]
 pub fn network<P: Clone>(settings: &Settings) -> Network<P> {
     Network::new(settings.seats() + Service::ALL.len(), links(settings), settings.seed)
 }
 
-/// The properties of its links.
+/// The link properties for these settings.
 #[must_use]
 pub fn links(settings: &Settings) -> Links {
     let mean_us = settings.latency_us;
@@ -30,7 +30,7 @@ pub fn links(settings: &Settings) -> Links {
     }
 }
 
-/// The counts of a network, in the form of the trace.
+/// Converts the network's counters to the trace's format.
 #[must_use]
 pub fn counts(counts: &Counts) -> NetCounts {
     let Counts { sent, delivered, cut, lost, duplicated, to_dead, bytes, client } = *counts;

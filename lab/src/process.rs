@@ -1,7 +1,7 @@
-//! Runs nodes as processes in real time. They may be any program that speaks the protocol on stdin and stdout.
+//! Runs nodes as processes in real time. A node can be any program that speaks the protocol on stdin and stdout.
 //!
-//! Each process has a thread that reads its stdout and one that writes its stdin, so a node that is stopped or slow
-//! holds up no other node. Its stderr goes to a file. All processes are killed when the run ends, however it ends.
+//! Each process has one thread that reads its stdout and one that writes its stdin, so a paused or slow node does not
+//! block the others. Its stderr goes to a file. All processes are killed when the run ends, for whatever reason.
 
 mod cause;
 mod clocks;
@@ -61,7 +61,7 @@ pub struct Program {
 }
 
 impl Program {
-    /// The program of a node. If several were given for it, the last one counts.
+    /// The program for a node. If several were given, the last one applies.
     #[must_use]
     pub fn of(&self, node: usize) -> &Self {
         self.others.iter().rev().find(|(other, _)| *other == node).map_or(self, |(_, program)| program)
@@ -70,33 +70,33 @@ impl Program {
 
 /// Where logs and progress go during a run.
 pub struct Output<'a> {
-    /// Folder for `n0.log`, `n1.log`, …: what nodes print on stderr. It exists.
+    /// An existing folder for the nodes' stderr: `n0.log`, `n1.log`, …
     pub logs: &'a Path,
-    /// Folder in which each node has a folder of its own for what outlives its process, if nodes have disks.
+    /// The parent of the nodes' data directories, if nodes have disks.
     pub data: Option<&'a Path>,
-    /// libfaketime, if wall clocks can be wrong.
+    /// The path of libfaketime, if wall clocks can be wrong.
     pub faketime: Option<&'a Path>,
-    /// Whether what nodes print on stderr is shown as well.
+    /// Whether to also show the nodes' stderr.
     pub show_stderr: bool,
-    /// Where every message is written as it is delivered or printed, if that is wanted.
+    /// An optional log of every message, written as it is delivered or printed.
     pub messages: Option<&'a mut dyn io::Write>,
-    /// Called about ten times a second. It says how the run goes on.
+    /// Called about ten times a second. The result controls whether the run continues.
     pub progress: &'a mut dyn FnMut(&Progress) -> Go,
 }
 
-/// How a run goes on.
+/// Whether and how a run continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Go {
-    /// As planned.
+    /// Continue as planned.
     On,
-    /// Clients stop, and the run goes on to its end.
+    /// Stop the clients and finish the remaining phases.
     WithoutClients,
-    /// It ends at once.
+    /// Abort immediately.
     ToTheEnd,
 }
 
 impl Go {
-    /// What a run does after a person has interrupted it so many times.
+    /// The response to this many user interrupts.
     #[must_use]
     pub const fn after(interrupts: usize) -> Self {
         match interrupts {
@@ -149,10 +149,10 @@ struct Processes<'a, 'b> {
     began_us: Option<Micros>,
 }
 
-/// Runs a test with real processes to its end.
+/// Runs a test with real processes to completion.
 ///
 /// # Errors
-/// The program cannot be started, or a log cannot be written. Processes that were started are gone.
+/// The program cannot be started, or a log cannot be written. Any started processes have been killed.
 pub fn run(mut bench: Bench, program: &Program, output: &mut Output<'_>) -> io::Result<(Settings, History, Trace)> {
     let (to_lab, from_nodes) = mpsc::sync_channel(WAITING_LINES);
     let nodes = bench.settings().seats();
@@ -348,17 +348,17 @@ impl Processes<'_, '_> {
         let ended = self.lives[node].as_mut().and_then(|life| wait_a_little(&mut life.child));
         let cause = self.cause(node);
         let how = match ended {
-            None => "it closed its stdout and lives on".to_owned(),
+            None => "it closed its stdout but is still running".to_owned(),
             Some(status) => match (status.code(), status.signal()) {
                 (Some(code), _) => format!("status {code}"),
                 (None, Some(signal)) => format!("signal {signal}"),
-                (None, None) => "nobody knows how".to_owned(),
+                (None, None) => "unknown exit status".to_owned(),
             },
         };
         self.kill(node);
         match cause {
             Some(cause) if cause.is_error && how != "status 0" => cause.words(),
-            Some(cause) => format!("{how}; the last on its stderr: {}", cause.words()),
+            Some(cause) => format!("{how}; last line on stderr: {}", cause.words()),
             None => format!("{how}; nothing on its stderr"),
         }
     }

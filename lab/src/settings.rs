@@ -1,4 +1,4 @@
-//! The settings of a run: the choices that a person makes. This module knows nothing of how a run works.
+//! The user's settings for a run. This module does not depend on how a run is executed.
 
 use clap::ValueEnum;
 use rumormill_sim::WallClock;
@@ -10,8 +10,8 @@ pub type Micros = u64;
 /// One second.
 pub const SECOND: Micros = 1_000_000;
 
-/// What clients ask of the nodes. The names and the messages are Maelstrom's, and `kv` is our own. What the lab knows
-/// of each is in a file of its own, in the folder `workload`.
+/// The requests that clients send. Names and messages follow Maelstrom, except for this project's own workloads such as
+/// `kv`. Each workload is implemented in the `workload` folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Workload {
@@ -23,9 +23,9 @@ pub enum Workload {
     GCounter,
     /// `add` of -5 to 4, and `read`.
     PnCounter,
-    /// `generate`, to get ids that all differ.
+    /// `generate`, which must return unique ids.
     UniqueIds,
-    /// `echo`, to get the same value back.
+    /// `echo`, which must return the same value.
     Echo,
     /// Transactions of reads and writes.
     TxnRwRegister,
@@ -33,15 +33,15 @@ pub enum Workload {
     Kv,
     /// `send` to logs, `poll` from offsets, and `commit_offsets`.
     Kafka,
-    /// `counter_add` and `counter_read`: a counter by name.
+    /// `counter_add` and `counter_read` on a named counter.
     NamedCounter,
-    /// `set_add`, `set_remove` and `set_read`: a set by name.
+    /// `set_add`, `set_remove` and `set_read` on a named set.
     NamedSet,
     /// `kv_write` of keys that expire, and `kv_read`.
     Lease,
 }
 
-/// How long a message between two nodes takes. Messages of clients take no time.
+/// The distribution of the delay between nodes. Client messages have no delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum LatencyDist {
@@ -58,25 +58,25 @@ pub enum LatencyDist {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum NetworkMode {
-    /// As under Maelstrom. A receiver has one message in delivery, and all others wait, also requests of clients. A
-    /// partition is checked when the receiver takes the message from its queue.
+    /// As in Maelstrom: a receiver has one message in delivery, and all others wait, including client requests.
+    /// Partitions are checked when the receiver dequeues the message.
     #[default]
     Compat,
-    /// No message waits for another. A message arrives when it is due, unless its link is cut when it leaves or
-    /// arrives.
+    /// Messages do not wait for each other. Each arrives when due, unless its link is partitioned when it is sent or
+    /// when it arrives.
     Precise,
 }
 
-/// The neighbours of each node, as told by `topology`. It is advice only: nodes may talk to all others.
+/// The neighbours that the `topology` message assigns. They are only advice: nodes may send to any other node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Topology {
     /// A square grid.
     #[default]
     Grid,
-    /// One after the other.
+    /// A chain.
     Line,
-    /// Everyone is everyone's neighbour.
+    /// A full mesh.
     Total,
     /// A tree in which each node has up to 2 children.
     Tree2,
@@ -86,15 +86,15 @@ pub enum Topology {
     Tree4,
 }
 
-/// What goes wrong on purpose.
+/// A kind of injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultKind {
-    /// Links are cut for a while.
+    /// The network is partitioned temporarily.
     Partition,
-    /// A process is killed, and started again with an empty memory. Its disk stays, if it has one.
+    /// A process is killed and restarted with empty memory. It keeps its disk, if it has one.
     Kill,
-    /// A process is stopped for a while, as by SIGSTOP.
+    /// A process is suspended temporarily, as by SIGSTOP.
     Pause,
     /// Messages between nodes are lost.
     Loss,
@@ -102,45 +102,44 @@ pub enum FaultKind {
     Duplicate,
     /// A process is killed, and its disk is lost as well.
     KillDisk,
-    /// In `sim`: for a while, a disk takes up to a second to make a batch durable.
+    /// In `sim`: a disk temporarily takes up to a second to make a batch durable.
     DiskSlow,
-    /// In `sim`: for a while, a disk does nothing.
+    /// In `sim`: a disk temporarily stalls.
     DiskStall,
-    /// In `sim`: for a while, a disk has no room.
+    /// In `sim`: a disk is temporarily full.
     DiskFull,
-    /// In `sim`: a disk fails when it is written next. Its process has to end, and is started again.
+    /// In `sim`: a disk fails on its next write. The process must exit, and is restarted.
     DiskFail,
-    /// For a while, the wall clock of a node is wrong: it has jumped by up to 50 s, stands still, or runs at half or
-    /// twice its speed.
+    /// A node's wall clock is temporarily wrong: it jumps by up to 50 s, stops, or runs at half or double speed.
     Clock,
-    /// In `sim`: as `clock`, with jumps of up to 40 years, ahead and back.
+    /// In `sim`: like `clock`, with jumps of up to 40 years in either direction.
     ClockYears,
-    /// Members come and go: new nodes join, members leave, and others die for good, and are removed or replaced.
+    /// New nodes join, members leave, and others die permanently and are removed or replaced.
     Membership,
 }
 
 impl FaultKind {
-    /// Whether disks do not work as they should.
+    /// Whether this is a disk malfunction.
     #[must_use]
     pub fn is_of_disk(self) -> bool {
         matches!(self, Self::DiskSlow | Self::DiskStall | Self::DiskFull | Self::DiskFail)
     }
 }
 
-/// What happens to a wall clock.
+/// A change to a wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ClockChange {
-    /// It jumps ahead by so many microseconds, or back.
+    /// The clock jumps by this many microseconds; negative values jump back.
     Jump(i64),
-    /// It counts so many seconds in a second. At 0 it stands still.
+    /// The clock runs at this multiple of real time. At 0 it stops.
     Rate(f64),
-    /// It is right again.
+    /// The clock is corrected.
     Right,
 }
 
 impl ClockChange {
-    /// Does this to a clock.
+    /// Applies the change to a clock.
     pub fn apply(self, clock: &mut WallClock, now: Micros) {
         match self {
             Self::Jump(us) => clock.jump(us),
@@ -154,16 +153,16 @@ impl ClockChange {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskState {
-    /// As it should.
+    /// The disk works normally.
     #[default]
     Works,
     /// A batch takes up to a second to become durable.
     Slow,
-    /// It does nothing.
+    /// The disk completes no writes.
     Stalls,
-    /// It has no room.
+    /// The disk is full.
     Full,
-    /// The next batch fails, and nobody knows whether it is there.
+    /// The next batch fails, and may or may not have been written.
     Fails,
 }
 
@@ -171,13 +170,13 @@ pub enum DiskState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum PartitionKind {
-    /// One node is cut off.
+    /// One node is isolated.
     One,
     /// A majority and the rest.
     Majority,
-    /// A third of the nodes, rounded down but at least one, is cut off.
+    /// A third of the nodes, rounded down but at least one, is isolated.
     MinorityThird,
-    /// Every node sees a majority, and no two nodes see the same one. So "sees" is not transitive.
+    /// Every node reaches a majority, but no two nodes reach the same one, so reachability is not transitive.
     MajoritiesRing,
 }
 
@@ -189,25 +188,25 @@ impl PartitionKind {
 /// Faults of a run.
 #[derive(Clone, Debug, Serialize)]
 pub struct FaultPlan {
-    /// Kinds of faults that happen by chance. Each kind follows a clock of its own.
+    /// The kinds of random faults. Each kind has its own timer.
     pub kinds: Vec<FaultKind>,
-    /// Mean time between start and stop, and stop and start: gaps are uniform in [0, 2 · interval).
+    /// The mean time between starting and stopping a fault, and vice versa. Gaps are uniform in [0, 2 · interval).
     pub interval_us: Micros,
     /// The only kind of partition, if it is given. Otherwise all kinds are equally likely.
     pub partition_kind: Option<PartitionKind>,
-    /// Partitions cut one direction only: messages from the smaller side are lost, messages to it arrive.
+    /// Partitions block only one direction: messages from the smaller side are lost, and messages to it arrive.
     pub one_way: bool,
-    /// The node that is cut off, killed or paused; otherwise one by chance. Index into the node ids.
+    /// The index of the node to isolate, kill or pause; `None` for a random node.
     pub victim: Option<usize>,
     /// Share of messages between nodes that is lost while `loss` is on, 0 to 1.
     pub loss_rate: f64,
     /// Share of messages between nodes that arrives twice while `duplicate` is on, 0 to 1.
     pub duplicate_rate: f64,
-    /// How many nodes are killed or paused at one moment, at most.
+    /// The maximum number of nodes killed or paused at the same time.
     pub at_once: usize,
     /// Nodes that are dead when clients stop stay dead.
     pub keep_dead: bool,
-    /// Room for so many nodes that join while the cluster works. Their numbers follow those of the first nodes.
+    /// The maximum number of nodes that join during the run. They are numbered after the initial nodes.
     pub newcomers: usize,
     /// Faults at given times, in order of time. If there are any, `kinds` is not used.
     pub schedule: Vec<Scheduled>,
@@ -216,9 +215,9 @@ pub struct FaultPlan {
 /// A line of a schedule file.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Scheduled {
-    /// After the first operation could be invoked.
+    /// The time since the clients started.
     pub at_us: Micros,
-    /// What happens.
+    /// The event.
     pub what: Planned,
 }
 
@@ -226,16 +225,16 @@ pub struct Scheduled {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Planned {
-    /// A partition of a kind; a victim is cut off where the kind cuts off one side.
+    /// A partition of the given kind. If the kind isolates one side, that side contains the victim.
     Partition(PartitionKind, Option<usize>),
-    /// These nodes are cut off from the others.
+    /// These nodes are isolated from the others.
     Isolate(Vec<usize>),
-    /// No message gets from these nodes to the others. The other direction is untouched.
+    /// Messages from these nodes to the others are dropped. The other direction is unaffected.
     OneWay(Vec<usize>),
-    /// Majorities in a ring: each node sees its neighbours in this order, which lists every node once. If links are cut
-    /// in one direction only, the number chooses the direction of each.
+    /// Majorities in a ring: each node reaches its neighbours in this order, which lists every node once. For a one-way
+    /// partition, the number determines the direction of each blocked link.
     Ring(Vec<usize>, Option<u64>),
-    /// No message passes from the first to the second node. The other direction is untouched.
+    /// Messages from the first node to the second are dropped. The other direction is unaffected.
     Cut(usize, usize),
     /// All links work again.
     Heal,
@@ -243,41 +242,41 @@ pub enum Planned {
     Kill(usize),
     /// The disk of a killed process is lost.
     LoseDisk(usize),
-    /// A killed process is started again, with an empty memory.
+    /// A killed process is restarted with empty memory.
     Restart(usize),
-    /// A process is stopped.
+    /// A process is suspended.
     Pause(usize),
-    /// A stopped process goes on.
+    /// A suspended process is resumed.
     Resume(usize),
     /// Share of messages lost from now on.
     Loss(f64),
     /// Share of messages duplicated from now on.
     Duplicate(f64),
-    /// The wall clock of a node goes wrong, or is right again.
+    /// A node's wall clock is skewed or corrected.
     Clock(usize, ClockChange),
-    /// The disk of a node behaves like this from now on. In simulation only.
+    /// The behaviour of a node's disk changes. Only in simulation.
     Disk(usize, DiskState),
-    /// A node is asked to `configure`, or all nodes are.
+    /// One node, or every node, receives a `configure` request.
     Configure(Option<usize>, Tuning),
-    /// A new node starts, and a member is asked to let it join: the second one, or one by chance.
+    /// A new node starts, and a member is asked to admit it: the second node if given, otherwise a random member.
     Join(usize, Option<usize>),
-    /// A member is asked to leave. Its process ends when it has left.
+    /// A member is asked to leave. Its process exits once it has left.
     Leave(usize),
-    /// A process dies for good, its disk is lost, and a member is asked to remove the node.
+    /// A process dies permanently, its disk is lost, and a member is asked to remove the node.
     Remove(usize),
-    /// A process dies for good, its disk is lost, and a new process of the same name takes its place.
+    /// A process dies permanently, its disk is lost, and a new process with the same name replaces it.
     Replace(usize),
 }
 
 impl Planned {
-    /// Whether the members of the cluster change.
+    /// Whether the event changes the membership.
     #[must_use]
     pub fn is_of_members(&self) -> bool {
         matches!(self, Self::Join(..) | Self::Leave(_) | Self::Remove(_) | Self::Replace(_))
     }
 }
 
-/// What a request `configure` asks for.
+/// The parameters of a `configure` request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Tuning {
     /// `fanout`
@@ -299,30 +298,30 @@ impl Tuning {
     }
 }
 
-/// How values of the set and the store are written on the wire. To the lab they are numbers in any case.
+/// The wire encoding of set and store values. Internally, the lab always treats values as numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum ValueKind {
     /// Integers.
     #[default]
     Int,
-    /// Texts with characters that need escapes.
+    /// Strings with characters that need escapes.
     Text,
-    /// Even numbers as integers, odd ones as texts.
+    /// Even numbers as integers, odd numbers as strings.
     Mixed,
 }
 
 /// The end of each text, after the number: a quote, a letter of two bytes, one of four, and a backslash.
 const TEXT_END: &str = " \"\u{e9}\u{1f600}\\";
 
-/// The number of a text that the lab has sent as a value.
+/// The number that a string value sent by the lab represents.
 #[must_use]
 pub fn value_of(text: &str) -> Option<i64> {
     text.strip_prefix('v')?.strip_suffix(TEXT_END)?.parse().ok()
 }
 
 impl ValueKind {
-    /// Whether a value is a text.
+    /// Whether a value is encoded as a string.
     #[must_use]
     pub fn is_text(self, value: i64) -> bool {
         match self {
@@ -332,7 +331,7 @@ impl ValueKind {
         }
     }
 
-    /// A value as a text, if it is one.
+    /// The string encoding of a value, if it has one.
     #[must_use]
     pub fn text(self, value: i64) -> Option<String> {
         self.is_text(value).then(|| format!("v{value}{TEXT_END}"))
@@ -344,7 +343,8 @@ impl ValueKind {
         self.text(value).map_or_else(|| value.to_string(), |text| serde_json::Value::from(text).to_string())
     }
 
-    /// The number of a value in a reply. `None` if it is of the wrong kind, because 1 and "1" are two values.
+    /// The number that a value in a reply represents. `None` if it has the wrong type, because 1 and "1" are different
+    /// values.
     #[must_use]
     pub fn read(self, value: &serde_json::Value) -> Option<i64> {
         let (number, is_text) = match value {
@@ -358,7 +358,7 @@ impl ValueKind {
         (self.is_text(number) == is_text).then_some(number)
     }
 
-    /// The words for a list of values.
+    /// Describes a list of such values, for error messages.
     #[must_use]
     pub const fn list(self) -> &'static str {
         match self {
@@ -382,7 +382,7 @@ pub enum Consistency {
 /// Everything that decides what happens in a run, except for the program under test.
 #[derive(Clone, Debug, Serialize)]
 pub struct Settings {
-    /// What clients ask.
+    /// The client workload.
     pub workload: Workload,
     /// Number of nodes at the start; they are called `n0`, `n1`, …
     pub nodes: usize,
@@ -392,58 +392,57 @@ pub struct Settings {
     pub time_limit_us: Micros,
     /// Mean delay between two nodes.
     pub latency_us: Micros,
-    /// Its distribution.
+    /// The distribution of the delay.
     pub latency_dist: LatencyDist,
     /// How messages are delivered.
     pub network: NetworkMode,
     /// Clients; each has one operation in flight, and client i talks to node i modulo the number of nodes.
     pub concurrency: usize,
-    /// The neighbours that nodes are told in the workload `broadcast`.
+    /// The neighbours that nodes are assigned in the `broadcast` workload.
     pub topology: Topology,
     /// The consistency model that transactions are checked against.
     pub consistency: Consistency,
     /// Share of operations that must succeed, 0 to 1; 1 is "total".
     pub availability: Option<f64>,
-    /// Share of the operations that clients must be able to invoke. `None` warns when it is small.
+    /// The fraction of the requested rate that clients must achieve. With `None`, a low rate only causes a warning.
     pub throughput: Option<f64>,
-    /// The longest interval between rounds or flushes of the nodes, as far as it is known. How long nodes may talk and
-    /// differ in the end grows with it.
+    /// The longest known interval between the nodes' rounds or flushes. The time allowed for convergence grows with it.
     pub interval_us: Micros,
-    /// The shortest interval between rounds of the nodes, as far as it is known.
+    /// The shortest known interval between the nodes' rounds.
     pub fastest_interval_us: Micros,
-    /// Whether nodes have to be silent when there is nothing left to tell. Maelstrom does not ask for it, so of programs
-    /// that are not known it is only reported.
+    /// Whether nodes must stop sending once converged. Maelstrom does not require this, so for unknown programs it is
+    /// only reported.
     pub falls_silent: bool,
     /// The most messages from one node to one peer within a second; more make a run invalid. `Some(0)` stands for the
     /// bound of the built-in node, `None` for no bound.
     pub storm_above: Option<u64>,
     /// The longest time until all nodes have a value; a longer one makes a run invalid. `None` for no limit.
     pub max_latency_us: Option<Micros>,
-    /// Bytes per second that a link between two nodes carries in one direction; `None` for any number.
+    /// The bandwidth of each link in each direction, in bytes per second; `None` for unlimited.
     pub bandwidth: Option<f64>,
-    /// A reply to a client that has given up mutes its node for good, as under Maelstrom.
+    /// Whether a reply to a client that has timed out mutes the node permanently, as in Maelstrom.
     pub mute_late: bool,
-    /// Values that the first node is given before clients begin.
+    /// The number of values loaded into the first node before the clients start.
     pub preload: usize,
     /// How values are written on the wire.
     pub values: ValueKind,
-    /// When clients stop, counted from when they begin. Faults go on until the time limit. `None` for the time limit.
+    /// When the clients stop, relative to their start; `None` for the time limit. Faults continue until the time limit.
     pub ops_until_us: Option<Micros>,
     /// In simulation: how far the wall clocks of nodes are ahead, or behind, in microseconds.
     pub clocks_us: Vec<(usize, i64)>,
-    /// Whether each node has a disk that outlives its process. Then nothing that was acknowledged may be lost with a process.
+    /// Whether each node has a disk that survives its process. If so, a crash must not lose acknowledged data.
     pub has_disks: bool,
-    /// In simulation: how long a disk takes at most until a batch is durable.
+    /// In simulation: the maximum time for a batch to become durable.
     pub disk_us: Micros,
-    /// Quiet time between the heal and the final reads.
+    /// The idle time between the heal and the final reads.
     pub recovery_us: Micros,
-    /// A request without a reply for this long has an unknown outcome.
+    /// The request timeout, after which the outcome is unknown.
     pub timeout_us: Micros,
     /// Share of operations that write, 0 to 1.
     pub write_share: f64,
     /// Share of the writes in `kv` that delete a key, 0 to 1.
     pub delete_share: f64,
-    /// The number of nodes that get writes, from the first. 0 for all.
+    /// Only this many nodes, starting with the first, receive writes. 0 for all.
     pub writers: usize,
     /// Keys in `kv` and `txn-rw-register`.
     pub keys: u64,
@@ -451,7 +450,7 @@ pub struct Settings {
     pub faults: FaultPlan,
     /// The seed of all random choices of the lab.
     pub seed: u64,
-    /// Checkers whose complaints do not make a run invalid.
+    /// Checkers whose findings do not make a run invalid.
     pub ignore: Vec<String>,
 }
 
@@ -469,10 +468,10 @@ pub enum Service {
 }
 
 impl Service {
-    /// All of them.
+    /// All services.
     pub const ALL: [Self; 4] = [Self::SeqKv, Self::LinKv, Self::LwwKv, Self::LinTso];
 
-    /// Its id in messages.
+    /// The service's id in messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -485,7 +484,7 @@ impl Service {
 }
 
 impl Settings {
-    /// The number of nodes that there is room for: the first ones, and those that can join later.
+    /// The total number of nodes: the initial ones and those that can join later.
     #[must_use]
     pub fn seats(&self) -> usize {
         self.nodes + self.faults.newcomers
@@ -506,7 +505,7 @@ impl Settings {
         planned || by_chance || !self.clocks_us.is_empty() || self.has_far_clocks()
     }
 
-    /// Whether a wall clock can be wrong by so much that other nodes do not follow it.
+    /// Whether a wall clock can be so far off that other nodes reject its timestamps.
     #[must_use]
     pub fn has_far_clocks(&self) -> bool {
         const FAR_US: u64 = 60_000_000;
@@ -520,7 +519,7 @@ impl Settings {
             || self.clocks_us.iter().any(|(_, us)| us.unsigned_abs() > FAR_US)
     }
 
-    /// The id of a node. After the nodes come the services.
+    /// The id of a node. Indices after the nodes refer to the services.
     #[must_use]
     pub fn id(&self, node: usize) -> String {
         match node.checked_sub(self.seats()).and_then(|at| Service::ALL.get(at)) {
@@ -529,7 +528,7 @@ impl Settings {
         }
     }
 
-    /// Whether a value is one of those that the first node begins with.
+    /// Whether a value is one of those preloaded into the first node.
     #[must_use]
     pub fn is_preloaded(&self, value: i64) -> bool {
         usize::try_from(value).is_ok_and(|value| value < self.preload)

@@ -1,4 +1,5 @@
-//! Everything that the lab saw, except for the operations: messages, faults, arrivals of values, and misdeeds of nodes.
+//! Everything that the lab observed apart from the operations: messages, faults, value arrivals and protocol
+//! violations.
 
 mod journeys;
 
@@ -10,65 +11,66 @@ use crate::settings::{ClockChange, DiskState, Micros, SECOND, Scheduled};
 
 pub use journeys::{End, Journeys};
 
-/// A value has not arrived.
+/// The arrival time of a value that never arrived.
 pub const NEVER: Micros = Micros::MAX;
 
-/// Something that a node did and that the protocol forbids. Maelstrom is silent about some of them.
+/// A protocol violation by a node. Maelstrom does not report all of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Misdeed {
-    /// A line on stdout that is no message: not JSON, blank, no envelope. Maelstrom stops reading the node for good.
+    /// A line on stdout is not a message: invalid JSON, blank, or without an envelope. Maelstrom stops reading the node
+    /// permanently.
     MalformedLine,
-    /// The envelope has a key besides `id`, `src`, `dest` and `body`. Maelstrom stops reading the node for good.
+    /// The envelope has a key other than `id`, `src`, `dest` and `body`. Maelstrom stops reading the node permanently.
     EnvelopeKey,
     /// `src` is not the node itself.
     WrongSource,
-    /// `dest` is nobody. Maelstrom stops reading the node for good.
+    /// `dest` does not exist. Maelstrom stops reading the node permanently.
     UnknownDestination,
     /// A message to a peer before the first message that follows `init`.
     TooEarly,
     /// A reply has a key that it should not have.
     ExtraKey,
-    /// A reply lacks a key, or the value is of the wrong kind.
+    /// A reply has a missing key or a value of the wrong type.
     BadReply,
     /// `topology` was not answered by `topology_ok`.
     NoTopology,
-    /// A reply to a client that has given up. Maelstrom stops reading the node for good.
+    /// A reply to a client that has timed out. Maelstrom stops reading the node permanently.
     LateReply,
-    /// A reply to no request that was ever made.
+    /// A reply to a request that was never made.
     UnknownRequest,
     /// A second reply to one request.
     SecondReply,
-    /// A number of a session or change was used a second time, or a stamp went back.
+    /// A session or sequence number was reused, or a timestamp went backwards.
     NumberTwice,
-    /// The process ended by itself.
+    /// The process exited on its own.
     Exit,
     /// No `init_ok` within ten seconds.
     NoInit,
-    /// The process lives and answers nothing any more.
+    /// The process is running but no longer replies.
     Silent,
-    /// In simulation: the state of a node broke a rule that holds at every step.
+    /// In simulation: the node's state violated an invariant.
     Unsafe,
 }
 
 impl Misdeed {
-    /// Whether the process failed. Most of what is wrong afterwards follows from that.
+    /// Whether the process failed. Most later findings are consequences of such a failure.
     #[must_use]
     pub fn is_failure(self) -> bool {
         matches!(self, Self::Exit | Self::NoInit | Self::Silent)
     }
 }
 
-/// One misdeed.
+/// One protocol violation.
 #[derive(Clone, Debug, Serialize)]
 pub struct Complaint {
-    /// When.
+    /// The time of the violation.
     pub at_us: Micros,
-    /// Which node.
+    /// The node.
     pub node: usize,
-    /// What.
+    /// The kind of violation.
     pub what: Misdeed,
-    /// The details for a person: the line, cut short, and the reason.
+    /// Human-readable details: the truncated line and the reason.
     pub detail: String,
 }
 
@@ -77,67 +79,67 @@ pub struct Complaint {
 pub struct PeerMessage {
     /// When it was sent.
     pub sent_us: Micros,
-    /// By which node.
+    /// The sender.
     pub from: u32,
-    /// To which.
+    /// The receiver.
     pub to: u32,
-    /// Its length, newline included.
+    /// The length, including the newline.
     pub bytes: u32,
 }
 
-/// A change that the faults made.
+/// A change caused by fault injection.
 #[derive(Clone, Debug, Serialize)]
 pub struct FaultEvent {
-    /// When.
+    /// The time of the change.
     pub at_us: Micros,
-    /// What.
+    /// The change.
     #[serde(flatten)]
     pub what: FaultChange,
-    /// For a person: "minority-third: n3 n7 cut off".
+    /// A human-readable description, such as "minority-third: n3 n7 isolated from the rest".
     pub label: String,
 }
 
-/// Kinds of such changes.
+/// The kinds of change that fault injection causes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(tag = "what", rename_all = "kebab-case")]
 pub enum FaultChange {
-    /// Links were cut; `cuts` is how many directed ones.
+    /// The network was partitioned.
     Partition {
-        /// Directed links that carry nothing.
+        /// The number of blocked directed links.
         cuts: usize,
     },
     /// All links work again.
     Heal,
     /// A process was killed.
     Kill {
-        /// Which.
+        /// The node.
         node: usize,
     },
     /// The disk of a dead process was lost.
     LoseDisk {
-        /// Of which node.
+        /// The node.
         node: usize,
     },
-    /// A disk behaves in another way from now on.
+    /// The behaviour of a disk changed.
     Disk {
-        /// Of which node.
+        /// The node.
         node: usize,
-        /// How.
+        /// The new behaviour.
         state: DiskState,
     },
-    /// It was started again.
+    /// A process was restarted.
     Restart {
-        /// Which.
+        /// The node.
         node: usize,
     },
-    /// A process was stopped.
+    /// A process was suspended.
     Pause {
-        /// Which.
+        /// The node.
         node: usize,
     },
-    /// It goes on.
+    /// A process was resumed.
     Resume {
-        /// Which.
+        /// The node.
         node: usize,
     },
     /// Share of messages lost from now on.
@@ -150,87 +152,88 @@ pub enum FaultChange {
         /// 0 to 1.
         rate: f64,
     },
-    /// The wall clock of a node went wrong, or was put right.
+    /// A node's wall clock was skewed or corrected.
     Clock {
-        /// Which.
+        /// The node.
         node: usize,
-        /// What happened to it.
+        /// The change to its clock.
         change: ClockChange,
     },
     /// Nodes were asked to `configure`.
     Configure {
-        /// The interval that was asked for, if any.
+        /// The requested interval, if any.
         interval_ms: Option<u32>,
     },
-    /// A node came closer to being a member, or to being none.
+    /// A node progressed in joining or departing.
     Member {
-        /// Which.
+        /// The node.
         node: usize,
-        /// How far it came.
+        /// The stage that it reached.
         step: Step,
     },
 }
 
-/// The steps with which a node comes and goes.
+/// The stages of joining and departing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
-    /// Its process was started alone, and a member is asked to let it join.
+    /// The node's process was started alone, and a member is asked to admit it.
     Starts,
-    /// It lists other members. Clients use it from now on.
+    /// The node lists other members. Clients use it from now on.
     Joined,
-    /// It was asked to leave. Clients do not use it any more.
+    /// The node was asked to leave. Clients stop using it.
     Leaves,
-    /// It lists only itself, and its process ended.
+    /// The node lists only itself, and its process exited.
     Left,
-    /// Its process was killed for good, and its disk is lost.
+    /// The node's process was killed permanently, and its disk is lost.
     Dies,
-    /// A member has agreed to remove it.
+    /// A member accepted the request to remove the node.
     Removed,
 }
 
-/// What members list when they are asked for the members.
+/// The member lists that nodes reported.
 #[derive(Clone, Debug, Default)]
 pub struct Views {
-    /// Whether members changed in the run, so that there is something to judge.
+    /// Whether the membership changed during the run, so that there is something to check.
     pub is_judged: bool,
-    /// The nodes that have to be members in the end.
+    /// The nodes that must be members at the end.
     pub wanted: BTreeSet<usize>,
-    /// The nodes that were still about to join, to leave or to be removed in the end.
+    /// The nodes that had not finished joining, leaving or being removed at the end.
     pub unfinished: Vec<usize>,
     /// The members that each of these nodes listed in the end.
     pub listed: BTreeMap<usize, BTreeSet<usize>>,
-    /// The parts into which the live nodes had come: none of one part lists one of another, so they cannot find each other again.
+    /// The groups into which the live nodes had split. No node lists a member of another group, so the groups cannot
+    /// reconnect.
     pub parts: Vec<BTreeSet<usize>>,
-    /// A node listed a member again that it had known to be gone: when, which node, which member.
+    /// Cases in which a node listed a member again after learning of its departure, as (time, node, member).
     pub returned: Vec<(Micros, usize, usize)>,
-    /// Requests that were repeated in the end, because they were lost with the process that had agreed to them.
+    /// Requests retried at the end, because they were lost with the process that had accepted them.
     pub repeated: usize,
 }
 
-/// The operations that may have died with a killed process: acknowledged operations that it knew of and that no other
-/// live process is known to have had. Other nodes may have acknowledged them, and a message under way may still bring
-/// them back.
+/// The operations that may have been lost with a killed process: acknowledged operations that it stored and that no
+/// other live process is known to store. Other nodes may have acknowledged them, and a message in flight may still
+/// restore them.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Death {
-    /// When.
+    /// The time of the kill.
     pub at_us: Micros,
-    /// Which node.
+    /// The killed node.
     pub node: usize,
-    /// Operations that no message had carried away from their node, as indices into the history.
+    /// Operations that had not been sent in any message, as indices into the history.
     pub unsent: Vec<usize>,
-    /// Operations that messages had carried away, but not to any process that still lives.
+    /// Operations that had been sent but not delivered to any process that is still running.
     pub undelivered: Vec<usize>,
 }
 
-/// Counts of the network.
+/// Network counters.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct NetCounts {
     /// Messages between nodes, counted when sent.
     pub peer_sent: u64,
     /// Of those, delivered (a duplicate counts again).
     pub peer_delivered: u64,
-    /// Dropped because the link was cut.
+    /// Dropped by a partition.
     pub cut: u64,
     /// Dropped by `loss`.
     pub lost: u64,
@@ -244,37 +247,37 @@ pub struct NetCounts {
     pub client: u64,
 }
 
-/// How late the lab itself was, because the machine was busy or stood still. In simulation it is never late.
+/// The scheduling delay of the lab itself on a busy or suspended machine. It is zero in simulation.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Lateness {
-    /// The most.
+    /// The longest delay.
     pub worst_us: Micros,
-    /// When that was.
+    /// When the longest delay occurred.
     pub at_us: Micros,
-    /// All moments together in which it was later than usual.
+    /// The sum of all unusually long delays.
     pub sum_us: Micros,
 }
 
-/// Everything that the lab saw, except for the operations.
+/// Everything that the lab observed apart from the operations.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
-    /// When clients began to invoke operations. Times count from the start of the run, not from here.
+    /// When the clients started. Times in the trace are relative to the start of the run, not to this moment.
     pub main_from_us: Micros,
-    /// When they stopped.
+    /// When the clients stopped.
     pub main_until_us: Micros,
-    /// When all faults had been taken back and the quiet time began.
+    /// When all faults were healed and the recovery time started.
     pub healed_us: Micros,
-    /// When the quiet time ended and the final reads began.
+    /// When the recovery time ended and the final reads started.
     pub final_us: Micros,
     /// When the run ended.
     pub end_us: Micros,
-    /// Whether a person ended it before its time, so that its end cannot be judged.
+    /// Whether the user aborted the run, so that its final state cannot be judged.
     pub is_cut_short: bool,
     /// Messages between nodes, in order of sending.
     pub messages: Vec<PeerMessage>,
-    /// What became of these messages, and what they carried.
+    /// The outcomes and contents of these messages.
     pub journeys: Journeys,
-    /// Counts of the network.
+    /// Network counters.
     pub net: NetCounts,
     /// Bytes of messages between nodes by sender, counted when sent.
     pub sent_bytes: Vec<u64>,
@@ -282,37 +285,36 @@ pub struct Trace {
     pub delivered: Vec<u64>,
     /// Bytes of messages between nodes by receiver, counted when delivered.
     pub delivered_bytes: Vec<u64>,
-    /// In simulation: bytes of the state that the first live node holds in the end, as it would stand in a message.
+    /// In simulation: the encoded size of the first live node's final state.
     pub state_bytes: u64,
     /// Faults in order of time.
     pub faults: Vec<FaultEvent>,
-    /// What the faults of the load phase did exactly, as a schedule that repeats them. Times count from
-    /// [`Trace::main_from_us`].
+    /// A schedule that exactly reproduces the faults of the load phase. Times are relative to [`Trace::main_from_us`].
     pub schedule: Vec<Scheduled>,
-    /// Kills with which operations may have died.
+    /// Kills that may have lost operations.
     pub deaths: Vec<Death>,
-    /// What nodes did wrong, in order of time; the first hundred of each kind and node.
+    /// Protocol violations in time order, limited to the first hundred per kind and node.
     pub complaints: Vec<Complaint>,
-    /// Complaints in all, with those that were not kept.
+    /// The total number of violations, including those not kept.
     pub complaints_total: u64,
-    /// For each value that was added: when each node first held it, as seen from outside (acknowledged there, a message
-    /// with it was delivered, or a read showed it); [`NEVER`] where it was not seen.
+    /// For each added value, when each node was first observed to have it: the node acknowledged it, received it in a
+    /// message, or returned it in a read. [`NEVER`] if that was not observed.
     pub arrivals: BTreeMap<i64, Vec<Micros>>,
-    /// Value of the counter at a node, each time it was seen to change: by a read, and in simulation always.
+    /// Every observed change of a node's counter. Reads reveal changes; a simulation observes all of them.
     pub totals: Vec<(Micros, usize, i64)>,
-    /// What members list.
+    /// The member lists that nodes reported.
     pub views: Views,
-    /// How late the lab itself was.
+    /// The scheduling delay of the lab itself.
     pub lateness: Lateness,
-    /// In simulation: when all live nodes last came to hold equal state after having differed.
+    /// In simulation: when the live nodes last converged after having differed.
     pub converged_us: Option<Micros>,
-    /// In simulation: the nodes that did not hold the same as the first in the end, each with what differs. Empty when
-    /// all agree, and for processes.
+    /// In simulation: the nodes whose final state differs from the first node's, each with the difference. Empty if all
+    /// agree, and for real processes.
     pub diverged: Vec<String>,
 }
 
 impl Trace {
-    /// Seconds since clients began, as all texts count them. They are negative before.
+    /// Converts a time to seconds since the clients started, as reports show it. Earlier times are negative.
     #[must_use]
     pub fn seconds(&self, at_us: Micros) -> f64 {
         (at_us as f64 - self.main_from_us as f64) / SECOND as f64

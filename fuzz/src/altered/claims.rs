@@ -1,4 +1,4 @@
-//! What a message says about how far the node that sends it has got in all rows, and whether that is so.
+//! Checks whether a message claims frontiers that its sender has not reached.
 
 use serde_json::Value as Json;
 

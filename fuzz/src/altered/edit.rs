@@ -1,12 +1,12 @@
-//! How a message is altered. Places and tokens are counted modulo their number, so that every edit does something.
+//! Edits that alter a message. Offsets and token indices wrap around, so every edit has an effect.
 //!
 //! | line | edit |
 //! |---|---|
-//! | `*PLACE,COUNT,TEXT` | in place of COUNT bytes from PLACE on there is TEXT |
-//! | `#K,TEXT` | in place of the K-th number outside of strings there is TEXT |
-//! | `"K,TEXT` | in place of the K-th string, between its quotes, there is TEXT |
-//! | `&K` | in place of the message there is the K-th that the node has sent before |
-//! | `-` | the message is lost |
+//! | `*PLACE,COUNT,TEXT` | replaces COUNT bytes at offset PLACE with TEXT |
+//! | `#K,TEXT` | replaces the K-th number outside strings with TEXT |
+//! | `"K,TEXT` | replaces the contents of the K-th string with TEXT |
+//! | `&K` | replaces the message with the K-th message that the node sent earlier |
+//! | `-` | drops the message |
 
 use std::ops::Range;
 

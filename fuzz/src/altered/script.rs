@@ -1,4 +1,4 @@
-//! Inputs of the target `altered`: scripts with one step per line, so that a person can write and read them.
+//! Inputs of the `altered` target: human-readable scripts with one step per line.
 //!
 //! | line | step |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Checks an answer: its receiver and its fields.
+//! Checks the recipient and the fields of a reply.
 
 use rumormill_core::data_type::Application;
 use std::collections::HashSet;

@@ -1,4 +1,4 @@
-//! The end of a script: what has to hold after two nodes have talked undisturbed.
+//! The invariants at the end of a script, after both nodes have communicated without faults.
 
 use rumormill_sim::{Joined as _, Machine as _, State};
 

@@ -1,4 +1,4 @@
-//! One node, twice: on the storage of the script and on the heap.
+//! Two copies of one node: one on the storage that the script selects, and one on the heap.
 
 use rumormill_core::data_type::Application;
 use std::collections::HashSet;

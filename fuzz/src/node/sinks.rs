@@ -1,4 +1,4 @@
-//! Sinks with little room. One of them lends memory.
+//! Output sinks with a small capacity, one of which lends its buffer.
 
 use rumormill_core::output::{Sink, SinkFull};
 

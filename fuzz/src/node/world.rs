@@ -1,4 +1,4 @@
-//! Two nodes, the messages under way between them, and the steps of a script.
+//! Two nodes, the messages in flight between them, and the execution of script steps.
 
 use rumormill_core::data_type::Application;
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! Messages that are made of bytes. They are well-formed, except that some fields are of the wrong kind.
+//! Messages generated from fuzzer bytes. They are well-formed, except that some fields have the wrong type.
 
 mod text;
 
@@ -6,10 +6,10 @@ use arbitrary::Arbitrary;
 
 pub use text::Facts;
 
-/// A message that is well-formed, except that some fields may be of the wrong kind.
+/// A message that is well-formed, except that some fields may have the wrong type.
 #[derive(Arbitrary, Debug)]
 pub enum Op<'a> {
-    /// From a client, or from a node that asks like one.
+    /// A request from a client, or from a node acting as a client.
     Request {
         /// Number of the client; some are node ids.
         src: u8,
@@ -47,9 +47,9 @@ pub enum Change<'a> {
     Int(i64),
     /// A value of the set.
     Text(&'a str),
-    /// Of the counter.
+    /// An increment of the counter.
     Add(i64),
-    /// Of the store.
+    /// A write to the store.
     Write(&'a str, i64),
 }
 
@@ -66,7 +66,7 @@ pub enum Scalar<'a> {
     Escaped(&'a str),
     /// An integer above the range.
     Big(u64),
-    /// Something else.
+    /// A value of another JSON type.
     Odd(u8),
 }
 
@@ -170,27 +170,27 @@ pub struct Row {
     life: Life,
 }
 
-/// A life of a node.
+/// An epoch of a node.
 #[derive(Arbitrary, Clone, Copy, Debug)]
 pub enum Life {
-    /// The one in which the script begins.
+    /// The epoch in which the script starts.
     Present,
-    /// A life of foreign implementations: 0.
+    /// Epoch 0, which other implementations use.
     Zero,
-    /// Another one.
+    /// Another small epoch.
     Other(u8),
-    /// Any.
+    /// An arbitrary epoch.
     Any(u64),
 }
 
-/// The number of a dot.
+/// The sequence number of a dot.
 #[derive(Arbitrary, Clone, Copy, Debug)]
 pub enum Number {
-    /// A small one.
+    /// A small number.
     Small(u8),
-    /// Near the largest allowed.
+    /// A number near the maximum.
     Large(u8),
-    /// Any.
+    /// An arbitrary number.
     Any(u64),
 }
 
@@ -228,7 +228,7 @@ pub enum Sum {
     Same,
     /// The same vector and another state.
     Diverged(u8),
-    /// Something else.
+    /// An arbitrary digest.
     Any(u64, u64),
 }
 

@@ -1,4 +1,4 @@
-//! The list of defects, and who is expected to see each.
+//! The defects, each with the checker that should detect it.
 
 use clap::ValueEnum;
 

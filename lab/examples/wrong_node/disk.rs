@@ -1,4 +1,4 @@
-//! A driver that tells the core too early that its changes are durable. What is written is right, but it comes late.
+//! A driver that reports changes as durable too early. It writes the correct data, but late.
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Node, Now};

@@ -1,5 +1,5 @@
-//! A node that repeats what its peers have not acknowledged, ever again and without a longer and longer pause. While all
-//! is well nobody notices. Behind a cut link it is a flood.
+//! A node that retransmits unacknowledged messages forever, without backoff. The defect is invisible on a healthy
+//! network and floods a partitioned link.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,11 @@
-//! A node that is wrong on purpose: right but for one defect, so that one can see whether the lab finds it.
+//! A node with one deliberate defect, for testing that the lab detects it.
 //!
 //! ```text
 //! cargo run --example wrong_node -- --list
 //! rumormill-lab test --workload broadcast --bin target/debug/examples/wrong_node -- --defect phantom-value
 //! ```
 //!
-//! [`node::WrongNode`] is a state machine and knows neither stdin nor the clock, so a simulator can drive it as well.
+//! [`node::WrongNode`] is a state machine without I/O or a clock, so a simulator can drive it too.
 
 mod defects;
 mod disk;
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
     let file = std::env::var_os("RUMORMILL_DATA_DIR").map(|folder| Path::new(&folder).join("kept"));
     let kept = file.as_ref().and_then(|file| fs::read(file).ok()).unwrap_or_default();
     let Some(node) = WrongNode::new(defect, options.every.unwrap_or(facts.every), workload, life, kept) else {
-        eprintln!("error: '{workload}' is no workload");
+        eprintln!("error: unknown workload '{workload}'");
         return ExitCode::from(2);
     };
     // A closed stdout ends the process quietly.

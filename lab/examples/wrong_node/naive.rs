@@ -1,4 +1,4 @@
-//! A small store of keys that tells every peer each write once: enough for nodes whose defect lies in the store itself.
+//! A minimal key-value store that sends each write to every peer once. Defects that lie in the store itself use it.
 
 use std::collections::BTreeMap;
 

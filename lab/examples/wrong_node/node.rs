@@ -1,4 +1,4 @@
-//! The node with a defect: the real state machine, or a naive store, with lines changed on their way in or out.
+//! The defective node: the real state machine or a naive store, with its input or output lines altered.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,4 @@
-//! Clients: when they make which call, and which reply belongs to which request. The calls themselves come from the
-//! data type.
+//! Schedules client calls and matches replies to requests. The data type generates the calls.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

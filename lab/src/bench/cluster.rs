@@ -1,4 +1,4 @@
-//! The nodes as seen from outside: which of them are up, and whether they may speak.
+//! The externally visible state of the nodes: which are up, and which may send messages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

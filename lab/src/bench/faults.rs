@@ -1,4 +1,4 @@
-//! What the bench does when a fault happens: it changes the network, or tells the driver what to do to a process.
+//! Applies a fault, either by changing the network or by sending the driver an action for a process.
 
 use crate::fault::Fault;
 use crate::settings::DiskState;
@@ -102,7 +102,7 @@ impl Bench {
     /// A node dies for good, and another process takes its name and place.
     fn replace(&mut self, node: usize) -> FaultChange {
         self.end_for_good(node);
-        let label = format!("n{node} killed for good");
+        let label = format!("n{node} killed permanently");
         self.trace.faults.push(FaultEvent { at_us: self.now, what: FaultChange::Kill { node }, label });
         self.start_node(node);
         FaultChange::Restart { node }
@@ -146,8 +146,8 @@ impl Bench {
 
     /// A process ended because its disk has failed, as it has to. It is started again like one that was killed.
     pub(super) fn ended_with_disk(&mut self, node: usize) {
-        self.node_is_gone(node, "the process ended, because its disk had failed");
-        let label = format!("n{node} ended: its disk failed");
+        self.node_is_gone(node, "the process exited because its disk failed");
+        let label = format!("n{node} exited: its disk failed");
         self.trace.faults.push(FaultEvent { at_us: self.now, what: FaultChange::Kill { node }, label });
     }
 }

@@ -1,7 +1,9 @@
-//! Which changes each node is known to hold, as seen from outside, and what is lost with a memory or a disk.
+//! Tracks which changes each node is known to store, as observed from outside, and which are lost with its memory or
+//! disk.
 //!
-//! In doubt a node does not hold a change: a loss is then excused, not invented. With disks there is less doubt. What a node
-//! has acknowledged is durable, so the death of a process excuses nothing; only the loss of a disk does.
+//! When in doubt, the tracker assumes that a node does not store a change, so it may excuse a real loss but never
+//! reports a false one. With disks, acknowledged changes are durable: only the loss of a disk excuses lost data, and a
+//! process crash does not.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -1,4 +1,4 @@
-//! The ids of nodes and clients in messages: a letter and a number.
+//! Node and client ids in messages: a letter followed by a number.
 
 /// The number in the id of a node or client: 12 for `n12`. `n012` is no id.
 pub(super) fn number(id: &str, prefix: char) -> Option<usize> {

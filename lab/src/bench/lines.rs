@@ -1,4 +1,4 @@
-//! What the bench does with a line that a node prints.
+//! Handles the lines that nodes print.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use super::id::number;
 use super::{Bench, Payload, SHOWN, observe, reply};
 
 impl Bench {
-    /// A node printed a line. `line` has no newline; a carriage return at its end is white space.
+    /// Handles a line that a node printed. `line` has no newline; a trailing carriage return counts as whitespace.
     pub fn handle_line(&mut self, now: Micros, node: usize, line: &[u8]) {
         self.handle(now, node, line, None);
     }
 
-    /// A node sent a message to another one in the compact form. `line` says the same.
+    /// Handles a message that a node sent to a peer in the compact form. `line` is the equivalent JSON.
     pub fn handle_compact(&mut self, now: Micros, node: usize, line: &[u8], message: &[u8]) {
         self.handle(now, node, line, Some(message));
     }
@@ -121,7 +121,7 @@ impl Bench {
 
     fn handle_reply(&mut self, node: usize, client: usize, body: &str, line: &[u8]) {
         let Ok(fields) = serde_json::from_str::<Fields<'_>>(body) else {
-            return self.complain(node, Misdeed::BadReply, format!("the body is no object: {}", shown(line)));
+            return self.complain(node, Misdeed::BadReply, format!("the body is not an object: {}", shown(line)));
         };
         if fields.get("in_reply_to").is_none() {
             let detail = format!("it lacks the key \"in_reply_to\": {}", shown(line));
@@ -144,7 +144,11 @@ impl Bench {
             State::Answered => return self.complain(node, Misdeed::SecondReply, shown(line)),
             State::GivenUp if self.settings.mute_late => {
                 self.cluster.mute(node);
-                return self.complain(node, Misdeed::LateReply, format!("it is muted from now on: {}", shown(line)));
+                return self.complain(
+                    node,
+                    Misdeed::LateReply,
+                    format!("its output is ignored from now on: {}", shown(line)),
+                );
             }
             State::GivenUp if self.cluster.was_stopped_since(node, request.sent_us) => return,
             State::GivenUp => return self.complain(node, Misdeed::LateReply, shown(line)),
@@ -170,7 +174,7 @@ impl Bench {
 
     /// A node wrote the number of a request as a text.
     fn answered_with_text(&mut self, node: usize, at: usize, what: What, line: &[u8]) {
-        let why = "\"in_reply_to\" is a string, and has to be the integer that \"msg_id\" was";
+        let why = "\"in_reply_to\" is a string, but must be the integer from \"msg_id\"";
         self.complain(node, Misdeed::BadReply, format!("{why}: {}", shown(line)));
         self.clients.answered(at);
         if let What::Op(op) = what {
@@ -185,7 +189,7 @@ impl Bench {
         if !reply::is_kind(fields, "init_ok") {
             self.complain(node, Misdeed::NoInit, format!("init_ok is due: {}", shown(line)));
             let name = self.settings.id(node);
-            self.abort.get_or_insert_with(|| format!("{name} did not take init"));
+            self.abort.get_or_insert_with(|| format!("{name} rejected init"));
             return;
         }
         if self.settings.workload.data_type().is_told_topology() {

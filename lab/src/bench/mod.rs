@@ -1,16 +1,17 @@
-//! A run as a state machine without I/O. It is told the time and what nodes print, and says what to deliver to which
-//! node, which node to kill, and when to come back. The driver decides whether time is virtual or real.
+//! A run as a state machine without I/O. Its inputs are the time and the nodes' output; its outputs are lines to
+//! deliver, nodes to kill, and the next timeout. The driver decides whether time is virtual or real.
 //!
 //! # Contract
 //!
-//! After each input ([`Bench::handle_line`], [`Bench::handle_exit`], [`Bench::handle_timeout`]) the driver carries out
-//! [`Bench::poll_action`] until `None`, and calls [`Bench::handle_timeout`] at [`Bench::poll_timeout`]. When
-//! [`Bench::is_done`], [`Bench::finish`] gives history and trace. The same inputs give the same actions, byte for byte.
+//! After each input ([`Bench::handle_line`], [`Bench::handle_exit`], [`Bench::handle_timeout`]) the driver executes the
+//! actions from [`Bench::poll_action`] until it returns `None`, and calls [`Bench::handle_timeout`] at the time from
+//! [`Bench::poll_timeout`]. Once [`Bench::is_done`], [`Bench::finish`] returns the history and the trace. The same
+//! inputs produce the same actions, byte for byte.
 //!
 //! # Phases of a run
 //!
-//! start (`init`, `topology`) → load and faults → operations in flight end → all faults are taken back, and killed
-//! nodes start again → quiet time → final reads by clients → inspection of every node by the lab.
+//! startup (`init`, `topology`) → load and faults → operations in flight complete → all faults are healed and killed
+//! nodes restart → recovery time → final reads by clients → the lab inspects every node.
 
 mod clients;
 mod cluster;
@@ -44,7 +45,7 @@ use numbers::Numbers;
 use operator::Operator;
 use services::Services;
 
-/// A node has this long to answer `init`, as under Maelstrom.
+/// The timeout for the reply to `init`, as in Maelstrom.
 pub const INIT_TIMEOUT_US: Micros = 10 * SECOND;
 /// Clients that read on at the end of the run end after this time.
 const LAST_READS_US: Micros = 10 * SECOND;
@@ -55,24 +56,24 @@ const COMPLAINTS_KEPT: usize = 100;
 /// The most bytes of a line that a complaint shows.
 const SHOWN: usize = 300;
 
-/// What the driver is to do.
+/// An action for the driver to execute.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Start the process of a node. It has an empty memory, and its disk if there is one.
+    /// Starts a node's process, with empty memory and with its disk if it has one.
     Start(usize),
-    /// Kill it. Lines that it printed before and that were not handed over yet are to be dropped.
+    /// Kills the process. The driver must drop any of its output that has not been passed to the bench yet.
     Kill(usize),
-    /// The disk of a dead node is lost: the next process finds an empty one.
+    /// Erases the disk of a dead node.
     LoseDisk(usize),
-    /// From now on its disk behaves like this. Only a simulation can.
+    /// Changes the behaviour of a node's disk. Only a simulation supports this.
     Disk(usize, DiskState),
-    /// Stop it until [`Action::Resume`].
+    /// Suspends the process until [`Action::Resume`].
     Pause(usize),
-    /// Let it go on.
+    /// Resumes a suspended process.
     Resume(usize),
-    /// Let its wall clock go wrong, or put it right.
+    /// Skews or corrects a node's wall clock.
     Clock(usize, ClockChange),
-    /// Hand a node a line, without newline.
+    /// Delivers a line, given without its newline, to a node.
     Deliver(usize, Vec<u8>),
 }
 
@@ -101,12 +102,12 @@ struct Payload {
     session: Option<usize>,
 }
 
-/// Live figures, for a progress bar.
+/// Live statistics for a progress bar.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// Share of the run that is over, 0 to 1.
+    /// The completed fraction of the run, 0 to 1.
     pub share: f64,
-    /// What is going on.
+    /// The current phase.
     pub stage: &'static str,
     /// Operations invoked.
     pub invoked: usize,
@@ -114,7 +115,7 @@ pub struct Progress {
     pub acknowledged: usize,
     /// Messages between nodes.
     pub messages: u64,
-    /// Things that nodes did wrong.
+    /// Protocol violations.
     pub complaints: u64,
 }
 
@@ -144,7 +145,7 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// A run that has not begun: [`Bench::handle_timeout`] at time 0 begins it.
+    /// Creates a run. Calling [`Bench::handle_timeout`] at time 0 starts it.
     #[must_use]
     pub fn new(mut settings: Settings) -> Self {
         let newcomers = fault::newcomers(&settings.faults, settings.nodes);
@@ -170,7 +171,7 @@ impl Bench {
         }
     }
 
-    /// A run in which clients make these operations, in order of time, and no others. The faults are those of the
+    /// Creates a run whose clients make exactly these requests, which must be in time order. The faults come from the
     /// settings.
     #[must_use]
     pub fn repeating(settings: Settings, requests: Vec<Request>) -> Self {
@@ -191,31 +192,31 @@ impl Bench {
         self.stage == Stage::Done
     }
 
-    /// Why the run ended before its time, if it did.
+    /// The reason why the run was aborted, if it was.
     #[must_use]
     pub fn aborted(&self) -> Option<&str> {
         self.abort.as_deref()
     }
 
-    /// Whether clients have stopped and all faults are taken back, so that the nodes have to converge.
+    /// Whether the clients have stopped and all faults are healed, so that the nodes must converge.
     #[must_use]
     pub fn is_healed(&self) -> bool {
         matches!(self.stage, Stage::Quiet | Stage::Views | Stage::FinalReads | Stage::Inspection | Stage::Done)
     }
 
-    /// When clients began. Texts count times from there.
+    /// When the clients started. Reports give times relative to this moment.
     #[must_use]
     pub fn began_us(&self) -> Option<Micros> {
         (self.stage != Stage::Starting).then_some(self.trace.main_from_us)
     }
 
-    /// Whether a node is up and has been through `init`.
+    /// Whether a node is running and has completed `init`.
     #[must_use]
     pub fn is_up(&self, node: usize) -> bool {
         self.cluster.is_up(node)
     }
 
-    /// Live figures.
+    /// Returns live statistics.
     #[must_use]
     pub fn progress(&self) -> Progress {
         let whole = self.trace.main_from_us + self.settings.time_limit_us + self.settings.recovery_us;
@@ -245,7 +246,7 @@ impl Bench {
         &self.clients.history
     }
 
-    /// The next thing to do.
+    /// Returns the next action for the driver.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.cluster.settle(self.now);
         let action = self.actions.pop_front();
@@ -256,7 +257,7 @@ impl Bench {
         action
     }
 
-    /// When [`Bench::handle_timeout`] is to be called at the latest; `None` when the run is over.
+    /// The deadline for calling [`Bench::handle_timeout`]; `None` when the run is over.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Micros> {
         if self.is_done() {
@@ -279,7 +280,7 @@ impl Bench {
         [by_stage, self.network.poll_timeout(), deadline, next].into_iter().flatten().min()
     }
 
-    /// Does what is due by now. A call that is too early does nothing.
+    /// Runs everything that is due. An early call has no effect.
     pub fn handle_timeout(&mut self, now: Micros) {
         self.cluster.settle(self.now);
         self.now = self.now.max(now);
@@ -296,7 +297,7 @@ impl Bench {
         self.deliver();
     }
 
-    /// Lets the load end now instead of at its time. The run goes on to its end, as if it had been asked for so much load.
+    /// Stops the load now. The run continues as if its time limit had been reached.
     pub fn stop_clients(&mut self, now: Micros) {
         if self.stage == Stage::Load && now < self.stage_until {
             self.now = self.now.max(now);
@@ -305,7 +306,7 @@ impl Bench {
         }
     }
 
-    /// Ends the run now. What has not happened yet cannot be judged.
+    /// Aborts the run. Phases that did not happen cannot be judged.
     pub fn interrupt(&mut self, now: Micros) {
         self.stop_clients(now);
         self.now = self.now.max(now);
@@ -320,7 +321,7 @@ impl Bench {
         self.stage = Stage::Done;
     }
 
-    /// A process ended by itself.
+    /// Records that a process exited on its own; `how` describes the exit.
     pub fn handle_exit(&mut self, now: Micros, node: usize, how: &str) {
         self.cluster.settle(self.now);
         self.now = self.now.max(now);
@@ -331,19 +332,19 @@ impl Bench {
             self.ended_with_disk(node);
         } else {
             self.complain(node, Misdeed::Exit, how.to_owned());
-            self.node_is_gone(node, "the process ended");
+            self.node_is_gone(node, "the process exited");
             self.abort.get_or_insert_with(|| format!("{} ended: {how}", self.settings.id(node)));
         }
         self.advance();
     }
 
-    /// The nodes that live and have not answered the last requests that were made to them.
+    /// The running nodes that have not answered their latest requests.
     #[must_use]
     pub fn silent(&self) -> Vec<usize> {
         (0..self.settings.seats()).filter(|node| self.cluster.silent_since(*node).is_some()).collect()
     }
 
-    /// Notes why a node does not answer, as it was seen from outside.
+    /// Records the driver's diagnosis of why a node does not answer.
     pub fn note_silence(&mut self, node: usize, why: &str) {
         let not_up = |complaint: &&mut Complaint| complaint.node == node && complaint.what == Misdeed::NoInit;
         if let Some(complaint) = self.trace.complaints.iter_mut().find(not_up) {
@@ -356,7 +357,7 @@ impl Bench {
         self.trace.complaints.sort_by_key(|complaint| complaint.at_us);
     }
 
-    /// Ends the run and returns what was seen. Operations that are still in flight keep an unknown outcome.
+    /// Ends the run and returns its observations. Operations still in flight keep an unknown outcome.
     #[must_use]
     pub fn finish(mut self) -> (Settings, History, Trace) {
         self.cluster.settle(self.now);
@@ -414,7 +415,8 @@ impl Bench {
                 }
                 What::Init => {
                     let name = self.settings.id(node);
-                    let why = "no `init_ok` came within 10 s. It has to be one line on stdout, and each line has to be flushed";
+                    let why = "no `init_ok` arrived within 10 s. The reply must be one line on stdout, and each line must \
+                         be flushed";
                     self.complain(node, Misdeed::NoInit, why.to_owned());
                     self.abort.get_or_insert_with(|| format!("{name} did not answer init within 10 s"));
                 }
@@ -424,7 +426,7 @@ impl Bench {
                     self.send_request(node, line);
                 }
                 What::Topology => {
-                    self.complain(node, Misdeed::NoTopology, "nothing came within 10 s".to_owned());
+                    self.complain(node, Misdeed::NoTopology, "no reply within 10 s".to_owned());
                     self.cluster.set_up(node);
                 }
                 // A node that the lab has stopped cannot answer in time.

@@ -1,4 +1,5 @@
-//! What a driver tells the bench that no node has printed: what it saw inside of nodes, and how late it was itself.
+//! Observations that a driver reports in addition to node output: internal node state and the driver's own scheduling
+//! delay.
 
 use crate::settings::Micros;
 use crate::trace::Misdeed;
@@ -6,29 +7,30 @@ use crate::trace::Misdeed;
 use super::Bench;
 
 impl Bench {
-    /// A driver that can look inside saw which values of the message that was delivered last the node has, and up to which number it has the
-    /// changes of a life of a node. It may refuse others, because it does not know yet who is a member. To be called before the next
-    /// input.
+    /// Records which values of the last delivered message the node stored, and its frontier for each node and epoch. A
+    /// node may reject values because it does not know the members yet. Drivers with access to node state call this
+    /// before the next input.
     pub fn note_taken(&mut self, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
         self.cluster.takes_only(values, frontier);
     }
 
-    /// The same for everything that a node has: it has gone on, and has taken what had waited for it.
+    /// Like [`Bench::note_taken`], but for the node's entire state, after the node has resumed and processed its queued
+    /// input.
     pub fn note_held(&mut self, node: usize, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
         self.cluster.holdings.has_only(node, values, frontier);
     }
 
-    /// A driver that can look inside saw a node refuse the message that was delivered last, because it does not know the sender.
+    /// Records that a node rejected the last delivered message because it does not know the sender.
     pub fn note_refused(&mut self) {
         self.operator.refuse();
     }
 
-    /// A driver that can look inside saw a node break a rule.
+    /// Records that a node's internal state violated an invariant.
     pub fn note_unsafe(&mut self, node: usize, detail: String) {
         self.complain(node, Misdeed::Unsafe, detail);
     }
 
-    /// The driver came `late_us` later than it had to, because the machine was busy or stood still.
+    /// Records that the driver ran `late_us` late, because the machine was busy or suspended.
     pub fn note_late(&mut self, now: Micros, late_us: Micros) {
         let late = &mut self.trace.lateness;
         late.sum_us += late_us;
@@ -37,12 +39,12 @@ impl Bench {
         }
     }
 
-    /// A sample of a replica's counter, for drivers that can look inside.
+    /// Records a sample of a replica's counter. For drivers with access to node state.
     pub fn note_total(&mut self, node: usize, total: i64) {
         self.trace.totals.push((self.now, node, total));
     }
 
-    /// What a driver saw of convergence, if it can look inside.
+    /// Records whether and when the nodes converged. For drivers with access to node state.
     pub fn note_convergence(&mut self, converged_us: Option<Micros>, diverged: Vec<String>, state_bytes: u64) {
         self.trace.state_bytes = state_bytes;
         self.trace.converged_us = converged_us;

@@ -1,10 +1,12 @@
-//! Numbers that may not be used twice, as messages between nodes show them: those of sessions and of changes. And stamps,
-//! which never go back from change to change. One change may be behind: a key that is deleted again, with the stamp of an
-//! old write that came late. They also go back with a clock that was wrong by minutes or more and is put right, so they are not
-//! watched if that can happen. Nor are they where nodes delete by themselves what they have seen, with its stamp.
+//! Checks in gossip messages that session numbers and sequence numbers are never reused, and that timestamps never
+//! decrease from one change to the next.
 //!
-//! A node that comes back with its disk goes on with the numbers of the life before, so it breaks these rules if the disk
-//! lacks something that had left the node.
+//! One change may have an older timestamp: a repeated deletion carries the timestamp of the late write that it removes.
+//! Timestamps are not checked if a clock that is wrong by minutes or more can be corrected during the run, or if nodes
+//! delete entries on their own with the entries' timestamps.
+//!
+//! A node that restarts with its disk continues the sequence numbers of its previous incarnation, so it violates these
+//! rules if it sent something that was not yet durable.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -36,7 +38,7 @@ impl Numbers {
         if let Some(session) = seen.incarnation {
             let first = *self.sessions.entry((node, session)).or_insert(process);
             if first != process {
-                wrong = Some(format!("session {session} is that of an earlier process"));
+                wrong = Some(format!("session {session} was already used by an earlier process"));
             }
         }
         seen.changes.iter().filter_map(|change| self.shows(change)).last().or(wrong)
@@ -54,7 +56,7 @@ impl Numbers {
         let at = (node, life, seq);
         if let Some((before, _)) = self.changes.get(&at) {
             let is_other = *before != content;
-            return is_other.then(|| format!("change {seq} of n{node}@{life} had another content before"));
+            return is_other.then(|| format!("change {seq} of n{node}@{life} previously had different content"));
         }
         if self.changes.len() >= CHANGES_MAX {
             return None;
@@ -72,7 +74,7 @@ impl Numbers {
         let is_behind =
             |(other, other_us): &(u64, u64)| *other_us != stamp_us && (*other < seq) != (*other_us < stamp_us);
         let (other, other_us) = earlier.into_iter().chain(later).find(is_behind)?;
-        Some(format!("change {seq} of n{node}@{life} has the stamp {stamp_us}, and change {other} has {other_us}"))
+        Some(format!("change {seq} of n{node}@{life} has timestamp {stamp_us}, and change {other} has {other_us}"))
     }
 }
 
@@ -91,7 +93,7 @@ mod tests {
         assert_eq!(numbers.sends(1, 0, &change(1, 42, None)), None);
         assert_eq!(numbers.sends(2, 0, &change(1, 42, None)), None);
         let said = numbers.sends(2, 0, &change(1, 43, None)).unwrap();
-        assert!(said.contains("change 1 of n1@7 had another content"), "{said}");
+        assert!(said.contains("change 1 of n1@7 previously had different content"), "{said}");
     }
 
     #[test]

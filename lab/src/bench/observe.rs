@@ -1,7 +1,7 @@
-//! What a message between nodes carries, as far as it can be seen from outside.
+//! Extracts the values that a gossip message carries, as far as they are visible from outside.
 //!
-//! Messages of our own nodes are read entry by entry. In any other message, every integer of the body counts as a
-//! value, except for `msg_id` and `in_reply_to`. Only values that some client added matter later.
+//! Messages of the built-in node are parsed entry by entry. In any other message, every integer in the body counts as a
+//! value, except `msg_id` and `in_reply_to`. Only values that a client added are used later.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

@@ -1,4 +1,4 @@
-//! Reads what a node printed, as strictly as Maelstrom's client does, and says what is wrong.
+//! Parses node output as strictly as Maelstrom's client does, and describes violations.
 
 use std::borrow::Cow;
 
@@ -66,7 +66,7 @@ pub(super) fn answer(call: &Call, settings: &Settings, fields: &Fields<'_>) -> R
     let (request, keys) = (data_type.request(call), data_type.keys(call));
     let Some(kind) = fields.text("type") else { return bad("a reply without a \"type\"") };
     if kind.strip_suffix("_ok") != Some(request) {
-        return bad(format!("a reply of type \"{kind}\" where \"{request}_ok\" is due"));
+        return bad(format!("a reply of type \"{kind}\" instead of \"{request}_ok\""));
     }
     for (at, (key, _)) in fields.0.iter().enumerate() {
         let is_known = ["type", "in_reply_to", "msg_id"].contains(&key.as_ref()) || keys.contains(&key.as_ref());
@@ -83,7 +83,7 @@ pub(super) fn answer(call: &Call, settings: &Settings, fields: &Fields<'_>) -> R
         return bad(format!("{kind} lacks the key \"{missing}\""));
     }
     if fields.get("msg_id").is_some() && fields.int("msg_id").is_none() {
-        return bad(format!("{kind} has a \"msg_id\" that is no integer"));
+        return bad(format!("{kind} has a \"msg_id\" that is not an integer"));
     }
     data_type.answer(call, fields, settings).or_else(|Wrong { key, wanted }| {
         let shown: String = fields.raw(key).chars().take(80).collect();

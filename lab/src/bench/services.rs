@@ -1,8 +1,8 @@
 //! The services that Maelstrom offers to nodes: `seq-kv`, `lin-kv`, `lww-kv` and `lin-tso`.
 //!
-//! A node sends a service a message as to any node, and the service replies to it. This module knows no network: it is given
-//! the body of a request, and gives the body of the reply. What each service promises follows Maelstrom's documentation, and
-//! each shows the weakest behaviour that its promise allows, by chance, so that a node which relies on more is found out.
+//! A node sends messages to a service as it does to a peer. This module is independent of the network: it maps a
+//! request body to a reply body. Each service has the guarantees in Maelstrom's documentation and randomly exhibits the
+//! weakest behaviour they allow, which exposes nodes that rely on more.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -64,7 +64,7 @@ impl Services {
     /// The body of the reply to a request of a node. None if the body is a reply itself: nobody answers a reply.
     pub(super) fn handle(&mut self, service: Service, node: usize, body: &str) -> Option<Value> {
         let Ok(Value::Object(body)) = serde_json::from_str(body) else {
-            return Some(error((MALFORMED, "the body is no object".to_owned()), None));
+            return Some(error((MALFORMED, "the body is not an object".to_owned()), None));
         };
         if body.contains_key("in_reply_to") {
             return None;
@@ -223,7 +223,7 @@ fn has_room(keys: usize, is_known: bool) -> Result<(), (u64, String)> {
     if is_known || keys < KEYS_MAX {
         return Ok(());
     }
-    Err((TEMPORARILY_UNAVAILABLE, format!("the service holds {KEYS_MAX} keys, and no more fit")))
+    Err((TEMPORARILY_UNAVAILABLE, format!("the service is full: it stores at most {KEYS_MAX} keys")))
 }
 
 fn no_such(key: &str) -> (u64, String) {
@@ -232,7 +232,7 @@ fn no_such(key: &str) -> (u64, String) {
 
 fn not_supported(body: &Map<String, Value>) -> (u64, String) {
     let kind = body.get("type").map_or_else(|| "no type".to_owned(), Value::to_string);
-    (NOT_SUPPORTED, format!("this service does not know requests of type {kind}"))
+    (NOT_SUPPORTED, format!("this service does not support requests of type {kind}"))
 }
 
 fn error((code, text): (u64, String), msg_id: Option<Value>) -> Value {

@@ -1,4 +1,4 @@
-//! Who is whose neighbour, as `topology` tells it.
+//! Computes the neighbours that the `topology` message assigns to each node.
 
 use crate::settings::{Settings, Topology};
 

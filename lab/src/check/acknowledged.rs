@@ -1,4 +1,4 @@
-//! Something was acknowledged, so there is something to judge.
+//! Checks that at least one operation was acknowledged; otherwise the run cannot be judged.
 
 use super::Found;
 use super::view::View;
@@ -14,8 +14,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             return found;
         }
         found.unknown(
-            "No operation was invoked. Did the nodes come up? Otherwise a longer time limit or a higher rate helps."
-                .to_owned(),
+            "No operation was invoked. Check that the nodes started, or raise the time limit or the rate.".to_owned(),
         );
     } else if main.all(|op| op.answer().is_none()) {
         found.unknown(

@@ -1,4 +1,4 @@
-//! Enough of the operations succeed.
+//! Checks that the required fraction of operations succeeds.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     } else if (ok as f64) < wanted * all as f64 - 1e-9 {
         let share = 100.0 * ok as f64 / all as f64;
         let wanted = 100.0 * wanted;
-        found.invalid(format!("{ok} of {all} operations succeeded, {share:.2} %; {wanted:.2} % were wanted."));
+        found.invalid(format!("{ok} of {all} operations succeeded, {share:.2} %; {wanted:.2} % are required."));
     }
     found
 }
@@ -48,7 +48,8 @@ fn refused(view: &View<'_>) -> Option<String> {
     (count > FEW && count as f64 > REFUSED * all as f64).then(|| {
         let which = if *most == count { "with" } else { "most of them with" };
         format!(
-            "Nodes refused {count} of {all} operations, {which} error {code}: \"{text}\". With --availability 0.99 that is invalid."
+            "Nodes rejected {count} of {all} operations, {which} error {code}: \"{text}\". With --availability 0.99 \
+             that is invalid."
         )
     })
 }
@@ -79,7 +80,7 @@ mod tests {
         for at in 0..6 {
             run.fail(0, 300 + at, Call::Add(9));
         }
-        run.warns("availability", &["refused 6 of 8 operations, with error 11"]);
+        run.warns("availability", &["rejected 6 of 8 operations, with error 11"]);
     }
 
     #[test]

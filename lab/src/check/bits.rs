@@ -1,4 +1,4 @@
-//! Sets of small numbers as rows of bits, 64 in a word.
+//! Sets of small integers as bitmaps of 64-bit words.
 
 /// Whether a bit is set.
 pub(crate) fn has(row: &[u64], bit: usize) -> bool {

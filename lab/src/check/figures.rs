@@ -1,4 +1,4 @@
-//! The plain figures of a run: operations, latencies, messages. They make no run invalid.
+//! Basic statistics of a run: operations, latencies and messages. They never make a run invalid.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! In the end all nodes show the same state: in the final reads, when the lab inspects them, and in simulation in their
+//! Checks that all nodes end in the same state: in the final reads, in the lab's inspection and, in simulation, in
 //! memory.
 //!
-//! Each data type compares what its nodes show. This file has the parts that all data types share.
+//! Each data type compares its own results. This module has the parts that all data types share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::history::Call;
 
 /// The checker of a data type.
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
-    Checker { name: "final-state", meaning: "in the end all nodes show the same state", run }
+    Checker { name: "final-state", meaning: "all nodes end in the same state", run }
 }
 
 /// The part that needs no data type: nodes whose memories differ, and nodes that do not answer. `shows` tells the calls
@@ -21,7 +21,7 @@ pub(crate) fn common(view: &View<'_>, shows: impl Fn(&Call) -> bool, found: &mut
     if !view.trace.diverged.is_empty() {
         let (n, hint) = (count(view.trace.diverged.len(), "node"), view.quiet_hint());
         let list = examples(view.trace.diverged.iter().cloned());
-        let message = format!("In the end {n} held another state than the first{hint}: {list}.");
+        let message = format!("In the end {n} had a different state from the first{hint}: {list}.");
         found.note(view.in_the_end(), message);
     }
     silent(view, shows, found);
@@ -40,9 +40,9 @@ fn silent(view: &View<'_>, shows: impl Fn(&Call) -> bool, found: &mut Found) {
         .collect();
     if !silent.is_empty() {
         let n = count(silent.len(), "node");
-        found.invalid(format!("{n} answered no read in the end, after all faults were over: {}.", examples(silent)));
+        found.invalid(format!("{n} answered no final read after all faults had ended: {}.", examples(silent)));
     } else if !answered.values().any(|&answered| answered) {
-        found.unknown("No read was answered in the end, so the final state is not known.".to_owned());
+        found.unknown("No final read was answered, so the final state is unknown.".to_owned());
     }
 }
 
@@ -102,7 +102,7 @@ mod tests {
         run.add(0, 100, 101, 7);
         run.read(0, 20_000, 20_001, &[7]);
         run.info(1, 20_000, Call::Read);
-        run.finds("final-state", Validity::Invalid, &["1 node answered no read", "n1"]);
+        run.finds("final-state", Validity::Invalid, &["1 node answered no final read", "n1"]);
         run.fault(5000, FaultChange::Kill { node: 1 });
         run.is_silent("final-state");
     }
@@ -111,6 +111,6 @@ mod tests {
     fn without_any_final_read_the_state_is_unknown() {
         let mut run = Run::new(Workload::Broadcast, 2);
         run.add(0, 100, 101, 7);
-        run.finds("final-state", Validity::Unknown, &["No read was answered"]);
+        run.finds("final-state", Validity::Unknown, &["No final read was answered"]);
     }
 }

@@ -1,4 +1,4 @@
-//! When processes started and ended. From this follows which reads come from the same memory, and which nodes were up.
+//! Process start and exit times, which determine when a node was up and which reads came from the same process.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The machine had time for the lab. If the lab itself was late, nodes cannot be blamed for being late.
+//! Detects scheduling delays of the lab itself. Nodes are not blamed for slow replies while the lab was delayed.
 
 use super::Found;
 use super::view::View;
@@ -15,8 +15,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let late = view.trace.lateness;
     if late.worst_us >= LATE_US {
         found.warn(format!(
-            "The machine was too busy, or stood still: the lab itself came up to {:.0} ms late ({}; {:.1} s in all). Slow \
-             answers and time-outs may come from that, and not from the nodes.",
+            "The machine was overloaded or suspended: the lab itself ran up to {:.0} ms late ({}; {:.1} s in \
+             total). This, and not the nodes, may have caused slow replies and timeouts.",
             millis(late.worst_us),
             view.time(late.at_us),
             seconds(late.sum_us)
@@ -42,6 +42,6 @@ mod tests {
         run.trace.lateness = Lateness { worst_us: 249_000, at_us: 5_000_000, sum_us: 300_000 };
         run.is_silent("machine");
         run.trace.lateness.worst_us = 1_300_000;
-        run.warns("machine", &["up to 1300 ms late", "0.3 s in all"]);
+        run.warns("machine", &["up to 1300 ms late", "0.3 s in total"]);
     }
 }

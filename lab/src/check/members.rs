@@ -1,5 +1,5 @@
-//! Members come and go. In the end every member lists exactly the members that an operator wants, all changes of the members are done,
-//! and nobody who was gone has come back.
+//! Checks membership changes: all changes complete, every member finally lists exactly the intended members, and no
+//! departed member reappears.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         let list = examples(views.returned.iter().map(|(at_us, node, member)| {
             format!("{} listed {} at {}", view.node(*node), view.node(*member), view.time(*at_us))
         }));
-        found.invalid(format!("Nodes listed members again that they had known to be gone: {list}."));
+        found.invalid(format!("Nodes listed members again after learning of their departure: {list}."));
     }
     if !views.is_judged {
         return found;
@@ -26,8 +26,10 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found.figures = Figures::Members(figures(view));
     if views.parts.len() > 1 {
         let list = examples(views.parts.iter().map(|part| format!("({})", names(&mut part.iter().copied()))));
-        let message =
-            format!("In the end the nodes were in {} parts that no longer know each other: {list}.", views.parts.len());
+        let message = format!(
+            "In the end the nodes were split into {} groups that no longer know each other: {list}.",
+            views.parts.len()
+        );
         found.note(view.in_the_end(), message);
     }
     if !views.unfinished.is_empty() {
@@ -35,7 +37,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         found.note(
             view.in_the_end(),
             format!(
-                "Two minutes after the load these nodes were still about to join, to leave or to be removed: {list}."
+                "Two minutes after the load, these nodes had not finished joining, leaving or being removed: {list}."
             ),
         );
     }
@@ -46,7 +48,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             (true, true) => None,
             (false, true) => Some(format!("{more}, no member")),
             (true, false) => Some(format!("all but {less}")),
-            (false, false) => Some(format!("{more}, no member, and all but {less}")),
+            (false, false) => Some(format!("{more} (not a member), and omitted {less}")),
         }
     };
     let wrong: Vec<String> = views
@@ -56,13 +58,12 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         .collect();
     if !wrong.is_empty() {
         let n = count(wrong.len(), "node");
-        let message =
-            format!("In the end {n} listed other members than there are{}: {}.", view.quiet_hint(), examples(wrong));
+        let message = format!("In the end {n} listed the wrong members{}: {}.", view.quiet_hint(), examples(wrong));
         found.note(view.in_the_end(), message);
     }
     if views.repeated > 0 {
         found.remark(format!(
-            "{} repeated in the end, because the process that had agreed to the change had died before it told another one.",
+            "{} retried at the end, because the process that accepted the change died before replicating it.",
             were(views.repeated, "request")
         ));
     }
@@ -157,7 +158,7 @@ mod tests {
         let mut run = run(&[1, 2, 3]);
         run.trace.final_us = 40_000_000;
         run.trace.views.parts = vec![[1].into(), [2, 3].into()];
-        run.finds("members", Validity::Invalid, &["in 2 parts that no longer know each other: (n1), (n2, n3)"]);
+        run.finds("members", Validity::Invalid, &["into 2 groups that no longer know each other: (n1), (n2, n3)"]);
         assert_eq!(run.judge().members.unwrap().parts, 2);
     }
 
@@ -169,7 +170,7 @@ mod tests {
         let mut stays = run(&[1, 2, 3]);
         stays.trace.final_us = 40_000_000;
         stays.trace.views.unfinished.push(2);
-        stays.finds("members", Validity::Invalid, &["still about to join, to leave or to be removed: n2"]);
+        stays.finds("members", Validity::Invalid, &["had not finished joining, leaving or being removed: n2"]);
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! The checkers that every run has, and the tools from which the checkers of data types are made. This module knows no
-//! data type, no bench and no node.
+//! The checkers common to all workloads, and the building blocks for data type checkers. This module does not depend on
+//! data types, the bench or the node.
 //!
-//! A checker is a pure function of settings, history and trace. The checkers of a data type are in the folder of that
-//! data type (`workload`). [`crate::judge`] runs all of them.
+//! A checker is a pure function of the settings, history and trace. Each data type keeps its checkers in `workload`.
+//! [`crate::judge`] runs them all.
 
 mod acknowledged;
 mod availability;
@@ -30,12 +30,12 @@ use crate::judgement::{Judgement, MemberFigures, Quantiles, SetFigures, Slow, Va
 pub use patience::recovery_us;
 use view::View;
 
-/// A checker: its name as `--ignore` takes it, and what it demands.
+/// A checker's name and the property that it checks.
 #[derive(Clone, Copy, Debug)]
 pub struct Checker {
-    /// As `--ignore` takes it.
+    /// The name that `--ignore` accepts.
     pub name: &'static str,
-    /// What has to hold, in one line.
+    /// The checked property, in one line.
     pub meaning: &'static str,
     pub(crate) run: fn(&View<'_>) -> Found,
 }
@@ -44,36 +44,24 @@ pub struct Checker {
 pub(crate) const BEFORE: [Checker; 2] = [
     Checker {
         name: "acknowledged",
-        meaning: "some operation was acknowledged, so there is something to judge",
+        meaning: "at least one operation was acknowledged, so the run can be judged",
         run: acknowledged::check,
     },
-    Checker { name: "protocol", meaning: "every line, reply and process keeps to the protocol", run: protocol::check },
+    Checker { name: "protocol", meaning: "every line, reply and process follows the protocol", run: protocol::check },
 ];
 
 /// The general checkers whose findings come after those of the data type.
 pub(crate) const AFTER: [Checker; 6] = [
     Checker {
         name: "members",
-        meaning: "in the end all members list the same members, and nobody who was gone comes back",
+        meaning: "all members end with the same member list, and no departed member reappears",
         run: members::check,
     },
     Checker { name: "availability", meaning: "enough of the operations succeed", run: availability::check },
-    Checker {
-        name: "throughput",
-        meaning: "clients could invoke the operations that were asked for",
-        run: throughput::check,
-    },
-    Checker { name: "machine", meaning: "the machine had time for the lab", run: machine::check },
-    Checker {
-        name: "storm",
-        meaning: "no node floods a peer: the messages within a second are bounded",
-        run: storm::check,
-    },
-    Checker {
-        name: "silence",
-        meaning: "nodes send no messages once there is nothing left to tell",
-        run: silence::check,
-    },
+    Checker { name: "throughput", meaning: "clients achieved the requested rate", run: throughput::check },
+    Checker { name: "machine", meaning: "the lab itself was not delayed", run: machine::check },
+    Checker { name: "storm", meaning: "no node floods a peer: messages per second are bounded", run: storm::check },
+    Checker { name: "silence", meaning: "nodes stop sending once they have converged", run: silence::check },
 ];
 
 /// What a checker found.

@@ -1,8 +1,7 @@
-//! No node forgets what it has shown: while its process lives, a later read shows at least as much as an earlier one.
+//! Checks monotonic reads: within one process, a later read returns at least as much as an earlier one.
 //!
-//! A read is later when it was invoked after the earlier one had completed. A process that was killed starts from
-//! nothing. A read during which its process ended is not compared. Each data type defines which of two reads shows
-//! less.
+//! A read is later if it was invoked after the earlier read completed. A restarted process starts empty, and a read
+//! that overlaps a process exit is not compared. Each data type defines how reads are ordered.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +12,7 @@ use crate::history::Op;
 
 /// The checker of a data type. Its function ends with [`told`].
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
-    Checker { name: "monotonic", meaning: "no node forgets what it has shown, while its process lives", run }
+    Checker { name: "monotonic", meaning: "reads from one process are monotonic", run }
 }
 
 /// The finding for these reads: each of them showed less than an earlier read of the same process.
@@ -21,7 +20,8 @@ pub(crate) fn told(broken: Vec<String>) -> Found {
     let mut found = Found::default();
     if !broken.is_empty() {
         let what = count(broken.len(), "read");
-        found.invalid(format!("{what} showed less than the same process had shown before: {}.", examples(broken)));
+        found
+            .invalid(format!("{what} returned less than an earlier read from the same process: {}.", examples(broken)));
     }
     found
 }

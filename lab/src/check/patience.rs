@@ -1,9 +1,9 @@
-//! How long nodes may still talk and differ after clients have stopped and all faults have been taken back. If the
-//! quiet time of a run is shorter, its end cannot be judged, and findings about the end say so.
+//! Bounds how long nodes may keep sending and diverging after the clients stop and all faults are healed. If a run's
+//! recovery time is shorter, its final state cannot be judged, and the findings say so.
 //!
-//! The bounds are those of the protocol for 25 nodes, rounds 460 ms apart and a delay of 100 ms. They grow with the
-//! interval and with the delay. Beyond 25 nodes they grow with the logarithm of the number of nodes, because news needs
-//! that many rounds to reach all of them.
+//! The bounds are those of the protocol for 25 nodes, a 460 ms gossip interval and a 100 ms delay. They grow with the
+//! interval and the delay. Beyond 25 nodes they grow with the logarithm of the node count, because an update needs that
+//! many rounds to reach every node.
 
 use super::words::seconds;
 use crate::history::{History, Phase};
@@ -96,10 +96,10 @@ impl Patience {
                     let spoke = trace.messages[later..].iter().find(|message| message.from as usize == node);
                     let latest = fault.at_us + NEW_SESSION_SPEAKS_US;
                     let spoke_us = spoke.map_or(latest, |message| message.sent_us.min(latest));
-                    bear(spoke_us + scaled(LOST_US), "after a new session has spoken for the first time");
+                    bear(spoke_us + scaled(LOST_US), "after the first message of a new session");
                 }
                 FaultChange::Member { .. } => {
-                    bear(fault.at_us.max(calm) + scaled(LOST_US), "after members came or went");
+                    bear(fault.at_us.max(calm) + scaled(LOST_US), "after a membership change");
                 }
                 FaultChange::Loss { rate } if rate > 0.0 => bear(calm + scaled(LOST_US), "after messages were lost"),
                 FaultChange::Loss { .. }
@@ -125,8 +125,8 @@ impl Patience {
         let (allowed, quiet) = (self.until_us - self.healed_us, self.final_us.saturating_sub(self.healed_us));
         let enough = allowed.div_ceil(SECOND) + 1;
         format!(
-            " (this could not be judged: {}, nodes may need {:.1} s, and the quiet time was {:.1} s; --recovery {enough} \
-             is enough)",
+            " (this could not be judged: {}, nodes may need {:.1} s, and the recovery time was {:.1} s; --recovery \
+             {enough} is enough)",
             self.why,
             seconds(allowed),
             seconds(quiet)
@@ -134,7 +134,7 @@ impl Patience {
     }
 }
 
-/// A quiet time that is long enough for what may go wrong in a run, when nobody has chosen one.
+/// The default recovery time: long enough for every fault that the settings allow.
 pub fn recovery_us(settings: &Settings) -> Micros {
     use crate::settings::{DiskState, FaultKind, Planned};
     let faults = &settings.faults;

@@ -1,5 +1,5 @@
-//! A read shows no value that nobody wrote, none whose write failed, and none before its write was invoked. It may show
-//! a value whose write has an unknown outcome.
+//! Checks that a read returns no value that was never written, whose write failed, or whose write was invoked later. A
+//! read may return a value whose write has an unknown outcome.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::settings::Micros;
 
 /// The checker of a data type.
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
-    Checker { name: "phantom", meaning: "no value is shown that nobody wrote", run }
+    Checker { name: "phantom", meaning: "reads return only values that were written", run }
 }
 
 /// Reads that show a value which they must not show. Each read is described in words.
@@ -32,7 +32,7 @@ impl Phantoms {
         for (list, what) in [
             (self.never, "that nobody ever wrote"),
             (self.failed, "whose write had failed"),
-            (self.early, "before anybody had asked to write it"),
+            (self.early, "before its write was invoked"),
         ] {
             if !list.is_empty() {
                 found.invalid(format!("{} a value {what}: {}.", shows(list.len()), examples(list)));

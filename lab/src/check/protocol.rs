@@ -1,4 +1,4 @@
-//! What nodes did that the protocol forbids, in words. Maelstrom is silent about most of it.
+//! Describes the protocol violations of nodes. Maelstrom does not report most of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     }
     let kept = view.trace.complaints.len() as u64;
     if view.trace.complaints_total > kept {
-        found.remark(format!("Only the first {kept} of {} such complaints were kept.", view.trace.complaints_total));
+        found.remark(format!("Only the first {kept} of {} such violations were kept.", view.trace.complaints_total));
     }
     found
 }
@@ -47,61 +47,59 @@ fn describe(view: &View<'_>, what: Misdeed, complaints: &[&Complaint]) -> String
     } else {
         let nodes: BTreeSet<usize> = more.iter().map(|complaint| complaint.node).collect();
         let nodes = examples(nodes.into_iter().map(|node| view.node(node)));
-        format!(" {} more of the kind, by {nodes}.", more.len())
+        format!(" {} more of this kind, by {nodes}.", more.len())
     };
     let stop = if detail.ends_with(['?', '!']) { "" } else { "." };
     format!("{node} {deed} at {at}: {detail}{stop}{rest} {consequence}").trim_end().to_owned()
 }
 
-const MUTED: &str = "Maelstrom would stop reading the node for good, and every later request to it would time out.";
+const MUTED: &str = "Maelstrom would stop reading the node permanently, and every later request to it would time out.";
 
 /// What the node did, and what Maelstrom would do.
 fn words(what: Misdeed) -> (&'static str, &'static str) {
     match what {
         Misdeed::MalformedLine => (
-            "printed a line that is no message",
-            "Logs belong on stderr. Maelstrom would stop reading the node for good, and every later request to it would time \
-             out.",
+            "printed a line that is not a message",
+            "Logs belong on stderr. Maelstrom would stop reading the node permanently, and every later request to \
+             it would time out.",
         ),
         Misdeed::EnvelopeKey => ("sent a message with an unknown key in its envelope", MUTED),
         Misdeed::WrongSource => {
-            ("sent a message in the name of another", "Maelstrom would deliver it and say nothing.")
+            ("sent a message with a `src` other than its own id", "Maelstrom would deliver it without a warning.")
         }
-        Misdeed::UnknownDestination => ("sent a message to somebody who does not exist", MUTED),
+        Misdeed::UnknownDestination => ("sent a message to an unknown destination", MUTED),
         Misdeed::TooEarly => (
             "sent a message to a peer before the first message that follows `init`",
-            "In Maelstrom the peer may not be registered yet; then it would stop reading the node for good.",
+            "In Maelstrom the peer may not be registered yet; then it would stop reading the node permanently.",
         ),
         Misdeed::ExtraKey => (
-            "sent a reply with a key that does not belong there",
-            "Maelstrom's client would reject the reply and take the outcome as unknown.",
+            "sent a reply with an unexpected key",
+            "Maelstrom's client would reject the reply and treat the outcome as unknown.",
         ),
         Misdeed::BadReply => (
-            "sent a reply that lacks a key or has a value of the wrong kind",
-            "Maelstrom's client would reject the reply and take the outcome as unknown.",
+            "sent a reply with a missing key or a value of the wrong type",
+            "Maelstrom's client would reject the reply and treat the outcome as unknown.",
         ),
         Misdeed::NoTopology => (
             "did not answer `topology` with `topology_ok`",
-            "Maelstrom would call the run crashed: every node has to take its neighbours, even if it does not need them.",
+            "Maelstrom would report a crash: every node must accept `topology`, even if it ignores the neighbours.",
         ),
-        Misdeed::LateReply => ("replied to a client that had given up", MUTED),
+        Misdeed::LateReply => ("replied to a client that had timed out", MUTED),
         Misdeed::UnknownRequest => {
-            ("replied to a request that was never made", "Maelstrom's client would ignore it and say nothing.")
+            ("replied to a request that was never made", "Maelstrom's client would silently ignore it.")
         }
         Misdeed::SecondReply => (
             "replied to a request a second time",
             "Maelstrom's client would ignore it, and once that client is gone Maelstrom would stop reading the node.",
         ),
         Misdeed::NumberTwice => (
-            "sent a number that was used before, or a stamp that went back",
-            "Peers that hold the first change under it would never take the second.",
+            "reused a number, or sent a timestamp that went backwards",
+            "Peers that store the first change with this number would never accept the second.",
         ),
-        Misdeed::Exit => ("ended by itself", "Maelstrom would call the run crashed, even with exit status 0."),
+        Misdeed::Exit => ("exited unexpectedly", "Maelstrom would report a crash, even with exit status 0."),
         Misdeed::NoInit => ("did not answer `init` in time", ""),
         Misdeed::Silent => ("stopped answering", ""),
-        Misdeed::Unsafe => {
-            ("broke a rule that its state has to keep at every step", "Only a simulation can look inside and see it.")
-        }
+        Misdeed::Unsafe => ("violated an invariant of its state", "Only a simulation can detect this."),
     }
 }
 
@@ -148,7 +146,7 @@ mod tests {
         run.complain(100, 1, Misdeed::MalformedLine, "\"hello\": no JSON");
         run.complain(200, 2, Misdeed::MalformedLine, "x");
         run.complain(300, 0, Misdeed::MalformedLine, "x");
-        run.finds("protocol", Validity::Invalid, &["n1", "\"hello\": no JSON", "2 more of the kind, by n0, n2"]);
+        run.finds("protocol", Validity::Invalid, &["n1", "\"hello\": no JSON", "2 more of this kind, by n0, n2"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Nodes stop talking once there is nothing to tell.
+//! Checks that nodes stop sending once they have converged.
 //!
-//! How long they may go on depends on the faults of the run ([`super::patience`]). While a member stays away, the
-//! others have to look for it and cannot be silent; they look ever more rarely.
+//! The time allowed depends on the faults of the run ([`super::patience`]). While a member is unreachable, the others
+//! must keep probing it, with increasing backoff.
 
 use std::collections::BTreeMap;
 
@@ -64,8 +64,8 @@ fn quiet(view: &View<'_>, found: &mut Found) {
     list.sort_by_key(|&(node, n)| (std::cmp::Reverse(n), node));
     let who = examples(list.iter().map(|&(node, n)| format!("{} ({n})", view.node(node as usize))));
     let message = format!(
-        "Nodes still talked more than {:.1} s after the heal, with nothing left to tell: {total} messages, the last after \
-         {:.1} s, from {who}{}.",
+        "Nodes were still sending more than {:.1} s after the heal, with nothing left to replicate: {total} \
+         messages, the last after {:.1} s, from {who}{}.",
         seconds(from - trace.healed_us),
         seconds(last - trace.healed_us),
         patience.hint(),
@@ -101,28 +101,28 @@ fn looks(view: &View<'_>, calm: Micros, away: &[usize], found: &mut Found) {
             let seen = times.iter().filter(within).count();
             if seen > most {
                 loud.push(format!(
-                    "{} wrote to {} {seen} times from {begin} to {end} s after the load",
+                    "{} sent to {} {seen} times from {begin} to {end} s after the load",
                     names.0, names.1
                 ));
             }
         }
         let seen = most_in(times, calm + 64 * SECOND);
         if seen > LATER_LOOKS_MAX {
-            loud.push(format!("{} wrote to {} {seen} times within 30 s, after more than 64 s", names.0, names.1));
+            loud.push(format!("{} sent to {} {seen} times within 30 s, after more than 64 s", names.0, names.1));
         }
     }
     for (from, times) in &words {
         let seen = most_in(times, calm + 64 * SECOND);
         if seen > LATER_WORDS_MAX {
-            loud.push(format!("{} said {seen} things within 30 s, after more than 64 s", view.node(*from as usize)));
+            loud.push(format!("{} sent {seen} messages within 30 s, after more than 64 s", view.node(*from as usize)));
         }
     }
     let names = examples(away.iter().map(|&node| view.node(node)));
     if !loud.is_empty() {
-        let message = format!("While {names} was down, the others looked for it too often: {}.", examples(loud));
+        let message = format!("While {names} was down, the others probed it too often: {}.", examples(loud));
         note(view, found, Validity::Invalid, message);
     } else if !looks.is_empty() {
-        found.remark(format!("The others looked for {names}, which was down, at the pace that is allowed."));
+        found.remark(format!("The others probed {names}, which was down, at an acceptable rate."));
     }
 }
 
@@ -178,9 +178,9 @@ mod tests {
     #[test]
     fn a_program_whose_rounds_are_not_known_may_talk_for_ever() {
         let mut run = talk_until(45_000, &[]);
-        run.finds("silence", Validity::Invalid, &["still talked", "n1"]);
+        run.finds("silence", Validity::Invalid, &["were still sending", "n1"]);
         run.settings.falls_silent = false;
-        run.warns("silence", &["still talked", "n1", "With --interval that is invalid"]);
+        run.warns("silence", &["were still sending", "n1", "With --interval that is invalid"]);
     }
 
     /// The bounds of the protocol, each held at its edge and broken half a second later.
@@ -275,9 +275,9 @@ mod tests {
 
     #[test]
     fn a_search_for_a_dead_node_that_stays_frequent_is_invalid() {
-        let parts = ["While n0 was down", "n1 wrote to n0", "from 16 to 32 s"];
+        let parts = ["While n0 was down", "n1 sent to n0", "from 16 to 32 s"];
         looks((0..200_000).step_by(2_000)).finds("silence", Validity::Invalid, &parts);
-        let parts = ["n1 wrote to n0 3 times within 30 s, after more than 64 s"];
+        let parts = ["n1 sent to n0 3 times within 30 s, after more than 64 s"];
         looks((0..200_000).step_by(12_000)).finds("silence", Validity::Invalid, &parts);
     }
 }

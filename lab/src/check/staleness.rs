@@ -1,19 +1,15 @@
-//! Counts stale reads: reads of the main phase that lacked something which some node had acknowledged before the read
-//! was invoked.
+//! Counts stale reads: main-phase reads that missed a change which some node had acknowledged before the read was
+//! invoked.
 //!
-//! It never finds anything wrong, because reads may be stale under eventual consistency. What died with a killed
-//! process does not make a read stale. Each data type defines what a read has to show.
+//! Eventual consistency permits stale reads, so this checker never fails a run. Changes lost with a killed process do
+//! not make a read stale. Each data type defines what a read must return.
 
 use super::view::View;
 use super::{Checker, Figures, Found};
 
 /// The checker of a data type.
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
-    Checker {
-        name: "staleness",
-        meaning: "counts reads that lack a change which was acknowledged before; never fails",
-        run,
-    }
+    Checker { name: "staleness", meaning: "counts reads that miss a previously acknowledged change; never fails", run }
 }
 
 /// The figures: the number of reads, and the number of stale ones among them.

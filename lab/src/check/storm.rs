@@ -1,4 +1,4 @@
-//! The messages that one node sends to one peer within a second stay below a bound. docs/relay.md derives the bound.
+//! Checks that the messages per second from one node to one peer stay below the bound derived in docs/relay.md.
 
 use std::collections::{HashMap, VecDeque};
 

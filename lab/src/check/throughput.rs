@@ -1,4 +1,5 @@
-//! Clients could invoke the operations that were asked for. A client waits for each answer, so slow nodes get fewer.
+//! Checks that clients achieved the requested rate. A client waits for each reply, so slow nodes receive fewer
+//! requests.
 
 use super::Found;
 use super::figures::quantiles;
@@ -35,11 +36,11 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let waited = waits / (settings.concurrency as f64 * millis(lasted_us)).max(1.0);
     let latency = quantiles(answered);
     let why = if waited < MOSTLY {
-        "Clients had little to wait for, so the lab itself was late, most likely because this machine is busy.".into()
+        "Clients rarely had to wait, so the lab itself was late, most likely because this machine is busy.".into()
     } else {
         format!(
-            "Each client waits for its answer before it goes on, and half of the answers took {:.*} ms or longer. With more \
-             clients (--concurrency) the nodes get more to do.",
+            "Each client waits for a reply before its next request, and half of the replies took {:.*} ms or \
+             longer. Use more clients (--concurrency) to raise the load.",
             usize::from(latency.median < 10.0),
             latency.median
         )
@@ -84,7 +85,7 @@ mod tests {
         for at in 0..100 {
             run.add(0, at * 100, at * 100 + 90, at as i64);
         }
-        run.warns("throughput", &["Each client waits for its answer"]);
+        run.warns("throughput", &["Each client waits for a reply"]);
     }
 
     #[test]

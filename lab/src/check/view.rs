@@ -1,5 +1,5 @@
-//! A run as checkers look at it: settings, history and trace, and what several checkers derive from them. It knows no
-//! checker and no data type.
+//! The input of the checkers: settings, history, trace, and derived data that several checkers share. This module does
+//! not depend on any checker or data type.
 
 use std::any::Any;
 use std::cell::OnceCell;
@@ -110,7 +110,7 @@ impl<'a> View<'a> {
         if said.any(|message| message.from as usize == node) {
             return String::new();
         }
-        format!(": it was killed, came back at {}, and never asked for what it had lost", self.time(event.at_us))
+        format!(": it was killed, restarted at {}, and never requested the data it had lost", self.time(event.at_us))
     }
 
     /// Ends a sentence about the final state, with a hint if the end of the run cannot be judged.

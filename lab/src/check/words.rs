@@ -1,4 +1,4 @@
-//! How findings write numbers, times and lists.
+//! Formats numbers, times and lists for findings.
 
 use crate::settings::Micros;
 

@@ -1,4 +1,4 @@
-//! What a report has beside the run: its date, and the part of the run that was asked for by `--diagram`.
+//! Report metadata: the date of the run and the range selected by `--diagram`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

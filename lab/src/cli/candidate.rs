@@ -1,4 +1,4 @@
-//! The programs that `test` puts through a run: that of `--bin` or the built-in node, and those of `--compare`.
+//! The programs that `test` runs: the `--bin` program or the built-in node, and the `--compare` programs.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -98,14 +98,13 @@ pub(super) fn compared(text: &str, run: &RunOptions, settings: Settings) -> Resu
 /// The node in this very executable.
 fn built_in(settings: &Settings, args: &[OsString]) -> Result<(String, Program), String> {
     if settings.workload == Workload::Kafka {
-        let path =
-            std::env::current_exe().map_err(|error| format!("this executable cannot be found again: {error}"))?;
+        let path = std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
         let args = [&["log-node".into()], args].concat();
         return Ok(("the log node of the lab".to_owned(), Program { path, args, others: Vec::new() }));
     }
     // A mistake in them is reported once here, and not by 25 processes.
     node_options(args)?;
-    let path = std::env::current_exe().map_err(|error| format!("this executable cannot be found again: {error}"))?;
+    let path = std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
     let given = |name: &str| args.iter().any(|arg| arg.to_string_lossy().starts_with(name));
     let mut all = vec![OsString::from("node")];
     if !given("--workload") && !given("-w") {
@@ -123,8 +122,8 @@ fn built_in(settings: &Settings, args: &[OsString]) -> Result<(String, Program),
 fn program(path: &Path, args: Vec<OsString>) -> Result<Program, String> {
     if path.file_stem().is_some_and(|name| name == "go") && args.first().is_some_and(|arg| arg == "run") {
         eprintln!(
-            "note: `go run` compiles at each start of each node, and `init` has to be answered within 10 s. Better once: go build \
-             -o node . and then --bin ./node"
+            "note: `go run` compiles whenever a node starts, and `init` must be answered within 10 s. Build once \
+             with go build -o node . and use --bin ./node"
         );
     }
     Ok(Program { path: find(path)?, args, others: Vec::new() })
@@ -134,7 +133,7 @@ fn program(path: &Path, args: Vec<OsString>) -> Result<Program, String> {
 fn others(text: &str, nodes: usize) -> Result<Vec<(usize, Program)>, String> {
     let wrong = || {
         let last = nodes - 1;
-        format!("--bin-for must be nodes from n0 to n{last}, \"=\" and a command, as n0,n{last}=PATH, not {text}")
+        format!("--bin-for must be nodes from n0 to n{last}, \"=\" and a command, such as n0,n{last}=PATH, not {text}")
     };
     let (names, command) = text.split_once('=').ok_or_else(wrong)?;
     let mut words = command.split_whitespace();

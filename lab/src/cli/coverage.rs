@@ -27,45 +27,45 @@ const ALONE_FROM: usize = 5_000;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Options {
-    /// Sizes of the clusters, each 2 to 200000. Above 20000 only pushes are measured
+    /// Cluster sizes, each 2 to 200000. Above 20000, only pushes are measured
     #[arg(long, value_delimiter = ',', default_value = "100,1000", value_name = "N,…")]
     node_counts: Vec<usize>,
 
-    /// Peers that a node pushes a new value to: the K of the theory, each 1 to 255
+    /// Numbers of peers to which a node pushes a new value (K in the theory), each 1 to 255
     #[arg(long, value_delimiter = ',', default_value = "1,2,3,5", value_name = "PEERS,…",
         value_parser = clap::value_parser!(u8).range(1..=255))]
     fanouts: Vec<u8>,
 
-    /// Clusters of each size and fanout, one value in each, with seeds from --seed upwards, 1 to 10000
+    /// Clusters per size and fanout, 1 to 10000. Each spreads one value, with consecutive seeds starting at --seed
     #[arg(long, default_value_t = 5, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     seeds: u64,
 
-    /// Delay of messages between nodes in milliseconds, 1 to 1000, always the same: the length of a round
+    /// Constant delay between nodes in milliseconds, 1 to 1000; this is the length of a round
     #[arg(long, default_value_t = 100, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=1_000))]
     latency: u64,
 
-    /// Measure pushes alone, and not how anti-entropy brings the value to all
+    /// Measure only pushes, without the anti-entropy that reaches the remaining nodes
     #[arg(long)]
     push_only: bool,
 
-    /// Milliseconds between two rounds of gossip in the runs until all have the value, 1 to 60000 [default: 200; 460 with
-    /// strategy relay]
+    /// Gossip interval in milliseconds for the runs with anti-entropy, 1 to 60000 [default: 200; 460 with strategy
+    /// relay]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..=60_000))]
     interval_ms: Option<u32>,
 
-    /// Decides every random choice
+    /// Seed for all random choices
     #[arg(long, default_value_t = 0, value_name = "N")]
     seed: u64,
 
-    /// Threads for clusters of less than 5000 nodes [default: one per core]
+    /// Threads for clusters of fewer than 5000 nodes [default: one per core]
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
 
-    /// Folder in which each measurement makes a folder of its own
+    /// Folder in which each measurement creates a subfolder
     #[arg(long, default_value = "results", value_name = "FOLDER")]
     results: PathBuf,
 
-    /// Further options of the built-in node. With `--strategy relay` there are no pushes, and no fanout
+    /// Additional options for the built-in node. `--strategy relay` has no pushes and no fanout
     #[arg(last = true, value_name = "ARG")]
     args: Vec<OsString>,
 }
@@ -82,7 +82,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     }
     let relays = program.config.strategy == Strategy::Relay;
     if relays && (options.push_only || options.node_counts.iter().any(|nodes| *nodes > WHOLE_MAX)) {
-        return Err(format!("strategy relay does not push: leave out --push-only, and take at most {WHOLE_MAX} nodes"));
+        return Err(format!("strategy relay does not push: omit --push-only, and use at most {WHOLE_MAX} nodes"));
     }
     let cases = cases(options, relays);
     let started = Instant::now();

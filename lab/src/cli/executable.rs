@@ -1,4 +1,4 @@
-//! Finds the program that `--bin` names, and says what is missing if it cannot be started.
+//! Locates the `--bin` program, and explains why it cannot be started if so.
 
 use std::fs;
 use std::io::Read as _;
@@ -27,7 +27,7 @@ pub(super) fn find(path: &Path) -> Result<PathBuf, String> {
     };
     let shown = path.display();
     if let Some(advice) = source(path) {
-        return Err(format!("{shown} is no program that can be executed: {advice}"));
+        return Err(format!("{shown} is not an executable program: {advice}"));
     }
     let is_executable = fs::metadata(&found).is_ok_and(|data| data.is_file() && data.permissions().mode() & 0o111 != 0);
     if !is_executable {
@@ -50,10 +50,10 @@ fn ending(path: &Path) -> &str {
 /// What to do with source code that has to be compiled.
 fn source(path: &Path) -> Option<&'static str> {
     match ending(path) {
-        "go" => Some("go build -o node . makes a program, and then --bin ./node"),
-        "rs" => Some("cargo build makes a program, and then --bin target/debug/NAME"),
-        "java" => Some("javac compiles it, and then --bin java -- CLASS"),
-        "class" | "jar" => Some("java runs it: --bin java -- CLASS, or --bin java -- -jar FILE"),
+        "go" => Some("build it with go build -o node . and use --bin ./node"),
+        "rs" => Some("build it with cargo build and use --bin target/debug/NAME"),
+        "java" => Some("compile it with javac and use --bin java -- CLASS"),
+        "class" | "jar" => Some("run it with --bin java -- CLASS, or --bin java -- -jar FILE"),
         _ => None,
     }
 }
@@ -77,14 +77,14 @@ fn interpreter(path: &Path) -> Result<(), String> {
     let text = first.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let Some(line) = text.strip_prefix(b"#!") else {
         let missing = script(path).filter(|_| read.is_ok());
-        let advice = |name| format!("its first line has to be \"#!/usr/bin/env {name}\", without anything before it");
+        let advice = |name| format!("its first line must be \"#!/usr/bin/env {name}\", without anything before it");
         return missing.map_or(Ok(()), |name| Err(advice(name)));
     };
     let line = String::from_utf8_lossy(line);
     if line.ends_with('\r') {
         return Err(format!(
-            "its first line names the interpreter \"{}\\r\", which ends in a carriage return: save the file with the line ends \
-             of Unix, or sed -i 's/\\r$//' {}",
+            "its first line names the interpreter \"{}\\r\", which ends in a carriage return: save the file with \
+             Unix line endings, or run sed -i 's/\\r$//' {}",
             line.trim(),
             path.display()
         ));
@@ -92,11 +92,11 @@ fn interpreter(path: &Path) -> Result<(), String> {
     let mut words = line.split_whitespace();
     let Some(program) = words.next() else { return Err("its first line names no interpreter".to_owned()) };
     if !Path::new(program).exists() {
-        return Err(format!("its first line names the interpreter \"{program}\", which is not there"));
+        return Err(format!("its first line names the interpreter \"{program}\", which does not exist"));
     }
     match words.next().filter(|name| program.ends_with("/env") && !name.starts_with('-') && !name.contains('=')) {
         Some(name) if in_path(Path::new(name)).is_none() => {
-            Err(format!("its first line names the interpreter \"{name}\", which is not installed, or not in the path"))
+            Err(format!("its first line names the interpreter \"{name}\", which is not installed, or not on the PATH"))
         }
         Some(_) | None => Ok(()),
     }
@@ -125,7 +125,7 @@ mod tests {
             "a.py",
             "#!/usr/local/bin/no-such-python\n",
             0o755,
-            "\"/usr/local/bin/no-such-python\", which is not there",
+            "\"/usr/local/bin/no-such-python\", which does not exist",
         );
         refused("b.py", "#!/usr/bin/env no-such-python\n", 0o755, "\"no-such-python\", which is not installed");
         refused("c.py", "#!/bin/sh\r\n", 0o755, "/bin/sh\\r\", which ends in a carriage return");

@@ -17,129 +17,131 @@ use crate::explore::{
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Options {
-    /// Number of nodes, 2 to 4; they are called n0, n1, …
+    /// Number of nodes, 2 to 4, named n0, n1, …
     #[arg(long, default_value_t = 3, value_name = "N")]
     nodes: usize,
 
-    /// So many nodes begin as a cluster, and the others begin alone [default: all]
+    /// Number of nodes that start as a cluster; the others start alone [default: all]
     #[arg(long, value_name = "N")]
     members: Option<usize>,
 
-    /// How often a client may ask a node to let another one join
+    /// Maximum number of join requests
     #[arg(long, default_value_t = 0, value_name = "N")]
     joins: u8,
 
-    /// Nodes that may be asked to leave
+    /// Maximum number of nodes that are asked to leave
     #[arg(long, default_value_t = 0, value_name = "N")]
     leaves: u8,
 
-    /// Nodes that may be removed by another one. What only they hold may be lost
+    /// Maximum number of nodes that are removed by another node. Data stored only on a removed node may be lost
     #[arg(long, default_value_t = 0, value_name = "N")]
     removals: u8,
 
-    /// The strategy of the nodes; with `mixed`, n0 and n2 have `relay` and the others `rumor`
+    /// Gossip strategy; with `mixed`, n0 and n2 use `relay` and the others `rumor`
     #[arg(long, value_enum, default_value = "rumor")]
     strategy: Strategies,
 
-    /// Writes that clients may make, at any node and any time, at most 8; `none` for none
+    /// Up to 8 writes that clients may make at any node and any time, or `none`
     #[arg(long, value_delimiter = ',', default_value = "set,set", value_name = "KIND,…", value_parser = kind)]
     writes: Vec<Option<Kind>>,
 
-    /// Messages that may be lost
+    /// Maximum number of lost messages
     #[arg(long, default_value_t = 0, value_name = "N")]
     losses: u8,
 
-    /// Messages that may arrive twice
+    /// Maximum number of duplicated messages
     #[arg(long, default_value_t = 0, value_name = "N")]
     duplicates: u8,
 
-    /// Nodes that may crash, and come back at once with an empty memory, a larger number, and their disk if they have one
+    /// Maximum number of crashes. The node restarts immediately with empty memory, a higher session number, and its
+    /// disk if it has one
     #[arg(long, default_value_t = 1, value_name = "N")]
     crashes: u8,
 
-    /// Nodes that may crash, and come back with a smaller number: their wall clock was set back
+    /// Maximum number of crashes after which the node has a lower session number, because its wall clock was set back
     #[arg(long, default_value_t = 0, value_name = "N")]
     crashes_behind: u8,
 
-    /// Nodes have disks, which outlive them. That a batch becomes durable is a step, so a crash can come before or after it
+    /// Give nodes disks that survive crashes. Making a batch durable is a separate step, so a crash can come before or
+    /// after it
     #[arg(long)]
     disk: bool,
 
-    /// Nodes that may crash and lose their disks as well
+    /// Maximum number of crashes that also lose the disk
     #[arg(long, default_value_t = 0, value_name = "N", requires = "disk")]
     crashes_disk: u8,
 
-    /// Nodes that may die and not come back
+    /// Maximum number of nodes that die permanently
     #[arg(long, default_value_t = 0, value_name = "N")]
     deaths: u8,
 
-    /// Nodes that may be cut off from all others, until they are healed or the faults end
+    /// Maximum number of nodes that are partitioned from all others until they are healed or the faults end
     #[arg(long, default_value_t = 0, value_name = "N")]
     cuts: u8,
 
-    /// A node with room for one value and one key only, such as n0
+    /// A node, such as n0, whose capacity is one value and one key
     #[arg(long, value_name = "NODE", value_parser = node_named)]
     small: Option<u8>,
 
-    /// Take the steps in a file first, and search from there. The file says how the nodes are made. Of the other
-    /// options, only writes, faults, bounds and rules switched off count
+    /// Execute the steps in a file, then search from the resulting state. The file configures the nodes; of the other
+    /// options, only writes, faults, bounds and disabled rules apply
     #[arg(long, value_name = "FILE", conflicts_with = "trail")]
     from: Option<PathBuf>,
 
-    /// Peers that a round of gossip goes to, 1 to 255
+    /// Peers per gossip round, 1 to 255
     #[arg(long, default_value_t = 2, value_name = "PEERS", value_parser = clap::value_parser!(u8).range(1..))]
     fanout: u8,
 
-    /// Milliseconds between two rounds of gossip, 1 to 60000 [default: that of each data type]
+    /// Gossip interval in milliseconds, 1 to 60000 [default: that of each data type]
     #[arg(long, value_name = "MS")]
     interval_ms: Option<u32>,
 
-    /// Bytes of a message between nodes [default: 1048576]
+    /// Maximum size of a message between nodes, in bytes [default: 1048576]
     #[arg(long, value_name = "BYTES")]
     max_message_bytes: Option<usize>,
 
-    /// Decides every random choice of the nodes
+    /// Seed for all random choices of the nodes
     #[arg(long, default_value_t = 0, value_name = "N")]
     seed: u64,
 
-    /// A client sends something to each node right after `init`, as Maelstrom does
+    /// Send a client request to each node right after `init`, as Maelstrom does
     #[arg(long)]
     greeted: bool,
 
-    /// Do not check whether nodes are settled, only what they hold
+    /// Check only the nodes' data, not whether they are settled
     #[arg(long, hide = true)]
     lenient: bool,
 
-    /// Whether each node has a clock of its own, which moves when its timer fires, or all clocks move together
+    /// Whether each node has its own clock, which advances when its timer fires, or all nodes share one clock
     #[arg(long, value_enum, default_value = "own")]
     clocks: Clocks,
 
-    /// Steps of a trail, 1 to 250
+    /// Maximum number of steps in a trail, 1 to 250
     #[arg(long, default_value_t = 6, value_name = "STEPS", value_parser = clap::value_parser!(u8).range(1..=250))]
     depth: u8,
 
-    /// Instead of --depth: steps other than the fair one, 0 to 250. In the fair step the oldest message arrives or,
-    /// with none in flight, the first timer fires
+    /// Instead of --depth: maximum number of steps that deviate from the fair schedule, 0 to 250. The fair schedule
+    /// delivers the oldest message or, with none in flight, fires the earliest timer
     #[arg(long, value_name = "N", conflicts_with = "depth", value_parser = clap::value_parser!(u8).range(0..=250))]
     detours: Option<u8>,
 
-    /// With --detours: a trail ends when a clock has reached so many seconds of virtual time
+    /// With --detours: end a trail when a clock reaches this many seconds of virtual time
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     time_limit: u32,
 
-    /// Seconds of virtual time after the faults end within which all nodes have to be the same, settled and silent
+    /// Seconds of virtual time after the faults end within which all nodes must be equal, settled and silent
     #[arg(long, default_value_t = 600, value_name = "SECONDS")]
     recovery: u32,
 
-    /// Stop after so many steps
+    /// Stop after this many steps
     #[arg(long, value_name = "N")]
     max_states: Option<u64>,
 
-    /// Stop after so many seconds
+    /// Stop after this many seconds
     #[arg(long, value_name = "SECONDS")]
     max_seconds: Option<u64>,
 
-    /// Stop when the tables of known states take so much memory
+    /// Stop when the tables of visited states use this many megabytes
     #[arg(long, default_value_t = 2_048, value_name = "MB")]
     max_memory_mb: usize,
 
@@ -147,16 +149,16 @@ pub(super) struct Options {
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
 
-    /// Run the trail in a file, as this command prints it, and show every line that nodes send; other options do not
-    /// count
+    /// Replay the trail in a file, in the format that this command prints, and show every line that nodes send. Other
+    /// options are ignored
     #[arg(long, value_name = "FILE")]
     trail: Option<PathBuf>,
 
-    /// Write the trail of a violation to a file as well
+    /// Also write the trail of a violation to a file
     #[arg(long, value_name = "FILE")]
     trail_out: Option<PathBuf>,
 
-    /// Switch off a rule of the node, to see what it is for
+    /// Disable a rule of the node, to see what it protects against
     #[arg(long, hide = true, value_name = "RULE", value_parser = rule_named)]
     without: Vec<Rule>,
 }
@@ -194,20 +196,20 @@ fn run_trail(file: &Path) -> Result<End, String> {
     let (few, heap) = (run(false)?, run(true)?);
     print(&few.told)?;
     for step in &few.skipped {
-        print(&format!("\"{step}\" cannot be taken where it stands, and was left out.\n"))?;
+        print(&format!("\"{step}\" is not possible at its position and was skipped.\n"))?;
     }
     let verdict = |done: &Replayed| match &done.violation {
         Some(violation) => format!("{violation}."),
-        None => "No rule is broken.".to_owned(),
+        None => "No violation found.".to_owned(),
     };
     print(&format!("{}\n", verdict(&few)))?;
     match few.lines == heap.lines {
-        true => print("On the heap the nodes say the same.\n")?,
+        true => print("On the heap the nodes produce the same output.\n")?,
         false => {
             let lines = few.told.lines().zip(heap.told.lines()).find(|(few, heap)| few != heap);
             let (here, there) = lines.unwrap_or_default();
             print(&format!(
-                "On the heap the nodes say something else: {}\nInstead of\n{here}\nit is\n{there}\n",
+                "On the heap the nodes produce different output: {}\nExpected\n{here}\nbut got\n{there}\n",
                 verdict(&heap)
             ))?;
         }
@@ -311,7 +313,7 @@ fn line(progress: &Progress, reach: Reach) -> String {
     let Progress { states, distinct, leaves, leaf_steps, share, elapsed, bytes, .. } = progress;
     let seconds = elapsed.as_secs_f64();
     format!(
-        "{}: {:.1} %, {states} states, {distinct} differ, {leaves} leaves, {:.0} steps/s, {} MB, {seconds:.0} s",
+        "{}: {:.1} %, {states} states, {distinct} distinct, {leaves} leaves, {:.0} steps/s, {} MB, {seconds:.0} s",
         within(reach, progress.reach),
         100.0 * share,
         (states + leaf_steps) as f64 / seconds.max(1e-9),
@@ -335,7 +337,7 @@ fn tell(report: &Report, reach: Reach) -> String {
         tell_found(&mut text, found, reach);
     }
     if let Some(trail) = other_on_heap {
-        let _ = writeln!(text, "This trail gives other lines on the heap:\n\n{trail}");
+        let _ = writeln!(text, "This trail produces different output on the heap:\n\n{trail}");
     }
     let so_far = format!("{:.1} % of {}", 100.0 * progress.share, within(reach, progress.reach));
     let so_far = match progress.complete {
@@ -347,25 +349,25 @@ fn tell(report: &Report, reach: Reach) -> String {
         }
     };
     let _ = match ended {
-        Ended::Complete => writeln!(text, "No rule is broken within {}.", within(reach, progress.reach)),
-        Ended::Violated => writeln!(text, "A rule is broken. Searched: {so_far}."),
-        Ended::States => writeln!(text, "No rule is broken so far. The bound on states is reached: {so_far}."),
-        Ended::Time => writeln!(text, "No rule is broken so far. Time is over: {so_far}."),
-        Ended::Interrupted => writeln!(text, "Interrupted. No rule is broken so far: {so_far}."),
-        Ended::Memory => writeln!(text, "No rule is broken so far. The bound on memory is reached: {so_far}."),
+        Ended::Complete => writeln!(text, "No violation within {}.", within(reach, progress.reach)),
+        Ended::Violated => writeln!(text, "Violation found. Searched: {so_far}."),
+        Ended::States => writeln!(text, "No violation so far. The state limit was reached: {so_far}."),
+        Ended::Time => writeln!(text, "No violation so far. The time limit was reached: {so_far}."),
+        Ended::Interrupted => writeln!(text, "Interrupted. No violation so far: {so_far}."),
+        Ended::Memory => writeln!(text, "No violation so far. The memory limit was reached: {so_far}."),
     };
     let Progress { states, distinct, leaves, leaf_steps, handled, sampled, elapsed, bytes, .. } = progress;
     let seconds = elapsed.as_secs_f64();
     let steps = (states + leaf_steps) as f64;
     let by_processor = processor_seconds().filter(|seconds| *seconds > 0.0);
     let by_processor =
-        by_processor.map_or(String::new(), |seconds| format!(" ({:.0} per second of processor time)", steps / seconds));
+        by_processor.map_or(String::new(), |seconds| format!(" ({:.0} per CPU second)", steps / seconds));
     let _ = writeln!(
         text,
-        "{states} states reached, {distinct} differ, and {leaves} leaves that differ with {leaf_steps} steps of fair runs, in \
-         {seconds:.1} s on {jobs} threads: {:.0} states and steps per second and thread{by_processor}. Nodes \
-         handled {handled} inputs, the other steps were remembered. {} MB of known states. {sampled} \
-         trails gave the same lines on the heap.",
+        "{states} states reached, {distinct} distinct, and {leaves} distinct leaves with {leaf_steps} steps of fair \
+         runs, in {seconds:.1} s on {jobs} threads: {:.0} states and steps per second and thread{by_processor}. \
+         Nodes handled {handled} inputs; the other steps were cached. {} MB of visited states. {sampled} trails \
+         produced the same output on the heap.",
         steps / seconds.max(1e-9) / *jobs as f64,
         bytes >> 20,
     );
@@ -376,11 +378,11 @@ fn tell_found(text: &mut String, found: &Found, reach: Reach) {
     let Found { violation, trail, found_steps, found_reach, found_after, on_heap } = found;
     let _ = writeln!(
         text,
-        "{violation}.\n\nFound after {:.2} s within {}, in a trail of {found_steps} steps; the shortest part of it that breaks \
-         the same rule has {}. {} Run it again with --trail FILE:\n\n{trail}",
+        "{violation}.\n\nFound after {:.2} s within {}, in a trail of {found_steps} steps; shortened with the same \
+         violation, it has {}. {} Replay it with --trail FILE:\n\n{trail}",
         found_after.as_secs_f64(),
         within(reach, *found_reach),
         trail.steps.len(),
-        if *on_heap { "On the heap it does the same." } else { "On the heap it does not!" },
+        if *on_heap { "It also occurs on the heap." } else { "It does not occur on the heap!" },
     );
 }

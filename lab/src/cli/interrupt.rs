@@ -1,5 +1,5 @@
-//! Ctrl-C: a command ends early and reports what it has measured. The second Ctrl-C ends a run at once, and the third the
-//! program.
+//! Ctrl-C handling. The first interrupt stops a command early and reports its results, the second aborts the run, and
+//! the third exits the program.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,7 +13,7 @@ const LOOK: Duration = Duration::from_millis(30);
 
 /// Counts how often Ctrl-C was pressed, from now on.
 pub(super) fn listen() -> Result<Arc<AtomicUsize>, String> {
-    let failed = |error: std::io::Error| format!("Ctrl-C cannot be handled: {error}");
+    let failed = |error: std::io::Error| format!("cannot install the Ctrl-C handler: {error}");
     let (pressed, ends) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     signal_hook::flag::register_conditional_shutdown(SIGINT, 130, Arc::clone(&ends)).map_err(failed)?;
     signal_hook::flag::register(SIGINT, Arc::clone(&pressed)).map_err(failed)?;

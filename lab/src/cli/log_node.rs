@@ -15,7 +15,7 @@ const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Options {
-    /// What is wrong with it
+    /// The defect to inject
     #[arg(long, value_enum, default_value = "none")]
     defect: Defect,
 }

@@ -36,31 +36,33 @@ struct Lab {
 enum Subcommands {
     /// Tests real node processes in real time: any program that speaks the Maelstrom protocol on stdin and stdout
     ///
-    /// Exit status: 0 valid, 1 invalid, 2 could not judge. The options are named as Maelstrom's.
+    /// Exit status: 0 valid, 1 invalid, 2 could not judge. The options have the same names as in Maelstrom.
     Test(test::Options),
-    /// Tests the built-in node in virtual time: thousands of runs, the same for the same seed
+    /// Tests the built-in node in virtual time: thousands of runs, each reproducible from its seed
     ///
     /// Exit status: 0 all valid, 1 some invalid, 2 could not judge.
     Sim(sim::Options),
-    /// Tries fanouts, intervals and strategies of the built-in node in virtual time: how long until all agree, how many
-    /// messages per operation, how often is a read stale
+    /// Compares fanouts, intervals and strategies of the built-in node in virtual time: convergence time, messages per
+    /// operation and stale reads
     ///
-    /// Without options: 25 nodes, 100 operations per second, 100 ms between nodes, 20 s, each setting calm and under
-    /// partition. Exit status: 0 all runs valid, 1 some invalid, 2 could not judge.
+    /// Defaults: 25 nodes, 100 operations per second, 100 ms between nodes, 20 s, each setting with and without
+    /// partitions. Exit status: 0 all runs valid, 1 some invalid, 2 could not judge.
     Sweep(Box<sweep::Options>),
-    /// Measures how one value spreads through large simulated clusters, against the theory of rumor mongering
+    /// Measures how one value spreads through large simulated clusters, and compares the result with the theory of
+    /// rumor mongering
     ///
-    /// Without options: 100 and 1,000 nodes, a minute. 100,000 nodes with --push-only: 10 s and 6 GB of memory for each value.
-    /// Exit status: 0 as theory says, and every value reached every node; 1 not so; 2 could not measure.
+    /// The default of 100 and 1,000 nodes takes a minute. 100,000 nodes with --push-only take 10 s and 6 GB of memory
+    /// per value. Exit status: 0 the result matches the theory and every value reached every node, 1 otherwise, 2 could
+    /// not measure.
     Coverage(coverage::Options),
-    /// Tries everything that can happen to two to four built-in nodes: every order of messages, timers, writes and faults
+    /// Exhaustively explores every order of messages, timers, writes and faults for two to four built-in nodes
     ///
-    /// Without options: three nodes, two writes to the set, one crash, six steps. Exit status: 0 no rule was broken, 1 one was,
-    /// and the trail that leads there is printed, 2 could not search.
+    /// Defaults: three nodes, two writes to the set, one crash, six steps. Exit status: 0 no violation, 1 a violation
+    /// was found and its trail is printed, 2 could not search.
     Explore(Box<explore::Options>),
-    /// Writes a small node to begin with, and says how to test it
+    /// Generates a starter node and prints how to test it
     New(new::Options),
-    /// Prints what a shell needs to complete commands
+    /// Prints a shell completion script
     Completion {
         /// The shell
         shell: clap_complete::Shell,
@@ -100,7 +102,7 @@ impl From<crate::judgement::Validity> for End {
     }
 }
 
-/// The whole program.
+/// The entry point of `rumormill-lab`.
 #[must_use]
 pub fn main() -> ExitCode {
     let done = match Lab::parse().command {
@@ -131,7 +133,7 @@ pub fn main() -> ExitCode {
 fn node_options(args: &[OsString]) -> Result<rumormill::options::Options, String> {
     let name = OsString::from("rumormill-lab [OPTIONS] --");
     rumormill::options::Options::try_parse_from(std::iter::once(name).chain(args.iter().cloned()))
-        .map_err(|error| format!("what follows `--` goes to the built-in node: {error}"))
+        .map_err(|error| format!("invalid options for the built-in node after `--`: {error}"))
 }
 
 /// This command as it was given, so that it can be repeated.

@@ -1,4 +1,4 @@
-//! `rumormill-lab new`: writes a small node to begin with.
+//! `rumormill-lab new`: generates a starter node.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,7 +15,7 @@ pub(super) struct Options {
     #[arg(value_enum)]
     language: Language,
 
-    /// The folder for it; it is made if it is not there
+    /// The destination folder, which is created if necessary
     #[arg(default_value = ".")]
     folder: PathBuf,
 }
@@ -80,7 +80,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let path = |name: &str| options.folder.join(name);
     if let Some((name, _)) = files.iter().find(|(name, _)| path(name).exists()) {
         return Err(format!(
-            "{} is there already; name another folder: rumormill-lab new LANGUAGE FOLDER",
+            "{} already exists; choose another folder: rumormill-lab new LANGUAGE FOLDER",
             path(name).display()
         ));
     }

@@ -25,19 +25,19 @@ const ROUNDS: u32 = 7;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct RunOptions {
-    /// The requests of clients, and with them the checkers
+    /// The workload, which determines the client requests and the checkers
     #[arg(short, long, value_enum, default_value = "broadcast", display_order = 1)]
     pub workload: Workload,
 
-    /// Number of nodes, 1 to 100000; they are called n0, n1, …
+    /// Number of nodes, 1 to 100000, named n0, n1, …
     #[arg(long, default_value_t = 5, value_name = "N", display_order = 3)]
     pub node_count: usize,
 
-    /// Operations per second, all clients together, above 0 to 1000000
+    /// Total operations per second across all clients, above 0 and up to 1000000
     #[arg(long, default_value_t = 10.0, value_name = "HZ", value_parser = units::rate, allow_negative_numbers = true, display_order = 4)]
     pub rate: f64,
 
-    /// Seconds during which clients invoke operations, above 0 to 86400
+    /// Seconds during which clients invoke operations, above 0 and up to 86400
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS", value_parser = units::seconds, allow_negative_numbers = true, display_order = 5)]
     pub time_limit: f64,
 
@@ -45,31 +45,31 @@ pub(super) struct RunOptions {
     #[arg(long, default_value_t = 0.0, value_name = "MS", value_parser = units::millis, allow_negative_numbers = true, display_order = 6)]
     pub latency: f64,
 
-    /// How the delay is distributed
+    /// Distribution of the delay
     #[arg(long, value_enum, default_value = "constant", help_heading = "Network")]
     pub latency_dist: LatencyDist,
 
-    /// Clients: a number, or a multiple of the number of nodes as "2n" [default: 1n, at most 1000]
+    /// Number of clients, or a multiple of the node count such as "2n" [default: 1n, at most 1000]
     #[arg(long, value_name = "N|Kn", display_order = 8)]
     pub concurrency: Option<String>,
 
-    /// The neighbours that nodes are told by `topology`
+    /// The neighbours that nodes receive in the `topology` message
     #[arg(long, value_enum, default_value = "grid", help_heading = "Network")]
     pub topology: Topology,
 
-    /// How the network delivers messages: one after the other as Maelstrom does, or each as soon as it is due
+    /// How the network delivers messages: sequentially as Maelstrom does, or each as soon as it is due
     #[arg(long, value_enum, default_value = "compat", help_heading = "Network")]
     pub network: NetworkMode,
 
-    /// Kinds of faults, with commas between them
+    /// Comma-separated kinds of faults to inject
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT,…", display_order = 7)]
     pub nemesis: Vec<FaultKind>,
 
-    /// Mean time between start and stop of a fault, in seconds, above 0 to 86400 [default: 10]
+    /// Mean time between the start and the end of a fault, in seconds, above 0 and up to 86400 [default: 10]
     #[arg(long, value_name = "SECONDS", value_parser = units::seconds, allow_negative_numbers = true, help_heading = "Faults")]
     pub nemesis_interval: Option<f64>,
 
-    /// The only kind of partition [default: all kinds]
+    /// Use only this kind of partition [default: all kinds]
     #[arg(long, value_enum, value_name = "KIND", help_heading = "Faults")]
     pub partition_kind: Option<PartitionKind>,
 
@@ -77,42 +77,42 @@ pub(super) struct RunOptions {
     #[arg(long, help_heading = "Faults")]
     pub one_way: bool,
 
-    /// The node that is cut off, killed or paused, as n3
+    /// The node to isolate, kill or pause, such as n3
     #[arg(long, value_name = "NODE", help_heading = "Faults")]
     pub victim: Option<String>,
 
-    /// The most nodes that are killed or paused at one moment: a number, or "all"
+    /// Maximum number of nodes killed or paused at the same time, or "all"
     #[arg(long, default_value = "1", value_name = "N|all", help_heading = "Faults")]
     pub at_once: String,
 
-    /// Nodes that are dead when clients stop stay dead. The others have to look for them ever more rarely
+    /// Do not restart nodes that are down when the clients stop. The other nodes must probe them with increasing
+    /// backoff
     #[arg(long, help_heading = "Faults")]
     pub keep_dead: bool,
 
-    /// Share of messages that `loss` loses, 0 to 1 [default: 0.1]
+    /// Fraction of messages that `loss` drops, 0 to 1 [default: 0.1]
     #[arg(long, value_name = "SHARE", value_parser = units::share, allow_negative_numbers = true, help_heading = "Faults")]
     pub loss_rate: Option<f64>,
 
-    /// Share of messages that `duplicate` delivers twice, 0 to 1 [default: 0.1]
+    /// Fraction of messages that `duplicate` delivers twice, 0 to 1 [default: 0.1]
     #[arg(long, value_name = "SHARE", value_parser = units::share, allow_negative_numbers = true, help_heading = "Faults")]
     pub duplicate_rate: Option<f64>,
 
-    /// Faults at given times instead of by chance: lines of "SECONDS FAULT [NODE…]", as "2.5 partition one n3",
-    /// "5 heal", "6 configure all interval 500" and "7 clock n1 -61"
+    /// A file of scheduled faults to use instead of random ones. Lines have the form "SECONDS FAULT [NODE…]", such as
+    /// "2.5 partition one n3", "5 heal", "6 configure all interval 500" and "7 clock n1 -61"
     #[arg(long, value_name = "FILE", conflicts_with = "nemesis", help_heading = "Faults")]
     pub schedule: Option<PathBuf>,
 
-    /// New nodes take the place of all nodes, one after the other and evenly over the time limit. As a schedule of `join` and
-    /// `leave`
+    /// Replace all nodes one at a time, evenly spread over the time limit, using a schedule of `join` and `leave`
     #[arg(long, conflicts_with_all = ["nemesis", "schedule"], help_heading = "Faults")]
     pub rolling_replacement: bool,
 
-    /// Share of operations that must succeed: "total", or 0 to 1
+    /// Fraction of operations that must succeed: "total", or 0 to 1
     #[arg(long, value_name = "total|SHARE", help_heading = "Judgement")]
     pub availability: Option<String>,
 
-    /// Share of the operations of --rate that clients must be able to invoke, 0 to 1. They cannot if nodes answer too slowly
-    /// [default: less than 0.8 is only reported]
+    /// Fraction of --rate that clients must achieve, 0 to 1. Slow replies lower the achieved rate [default: less than
+    /// 0.8 is only reported]
     #[arg(long, value_name = "SHARE", value_parser = units::share, allow_negative_numbers = true, help_heading = "Judgement")]
     pub throughput: Option<f64>,
 
@@ -120,73 +120,73 @@ pub(super) struct RunOptions {
     #[arg(long, value_enum, value_name = "MODEL", display_order = 9)]
     pub consistency_models: Option<Consistency>,
 
-    /// Quiet seconds between heal and final reads, 0 to 86400. If nodes may need longer, the end of the run cannot be
-    /// judged [default: 10, or as long as nodes may need after the faults of the run]
+    /// Idle seconds between the heal and the final reads, 0 to 86400. If nodes may need longer to converge, the final
+    /// state cannot be judged [default: 10, or as long as nodes may need after the faults of the run]
     #[arg(long, value_name = "SECONDS", value_parser = units::seconds, allow_negative_numbers = true, help_heading = "Judgement")]
     pub recovery: Option<f64>,
 
-    /// Bytes per second that a link between two nodes carries in one direction, as "0.2MB", "50kB" or "1000". Messages
-    /// beyond that wait [default: any number]
+    /// Bandwidth of each link in each direction, in bytes per second, such as "0.2MB", "50kB" or "1000". Excess
+    /// messages are queued [default: unlimited]
     #[arg(long, value_name = "BYTES", help_heading = "Network")]
     pub bandwidth: Option<String>,
 
-    /// Values that the first node is given before clients begin, by requests `gossip_sync`, 0 to 10000000; for
-    /// broadcast and g-set. Reads are recorded without them
+    /// Number of values loaded into the first node with `gossip_sync` before the clients start, 0 to 10000000; for
+    /// broadcast and g-set. Recorded reads omit these values
     #[arg(long, default_value_t = 0, value_name = "N", help_heading = "Clients")]
     pub preload: usize,
 
-    /// A node that replies to a client that has given up is not read any more, as under Maelstrom. Without this option
-    /// it is a finding, unless the node was paused meanwhile
+    /// Ignore all further output of a node that replies after its client timed out, as Maelstrom does. Without this
+    /// option a late reply is a finding, unless the node was paused in the meantime
     #[arg(long, help_heading = "Judgement")]
     pub mute_late: bool,
 
-    /// The most messages from one node to one peer within a second; more make a run invalid. 0 is the bound of
-    /// docs/relay.md: 28, and more if rounds are less than 100 ms apart [default: 0 in `sim`, no bound in `test`]
+    /// Maximum messages per second from one node to one peer; more make a run invalid. 0 selects the bound of
+    /// docs/relay.md: 28, or more if rounds are less than 100 ms apart [default: 0 in `sim`, no bound in `test`]
     #[arg(long, value_name = "N", help_heading = "Judgement")]
     pub storm_above: Option<u64>,
 
-    /// The longest time until all nodes have a value of broadcast or g-set, in milliseconds, above 0 to 60000; a longer one
+    /// Maximum milliseconds for a broadcast or g-set value to reach all nodes, above 0 and up to 60000; a slower value
     /// makes a run invalid [default: no limit]
     #[arg(long, value_name = "MS", value_parser = units::millis, allow_negative_numbers = true, help_heading = "Judgement")]
     pub max_latency: Option<f64>,
 
-    /// Seconds until a request counts as unanswered, above 0 to 86400
+    /// Request timeout in seconds, above 0 and up to 86400
     #[arg(long, default_value_t = 5.0, value_name = "SECONDS", value_parser = units::seconds, allow_negative_numbers = true, help_heading = "Clients")]
     pub timeout: f64,
 
-    /// Share of operations that write, 0 to 1
+    /// Fraction of operations that are writes, 0 to 1
     #[arg(long, default_value_t = 0.5, value_name = "SHARE", value_parser = units::share, allow_negative_numbers = true, help_heading = "Clients")]
     pub write_share: f64,
 
-    /// How values of the set and of kv are written: as integers, as texts that need escapes, or both
+    /// Encoding of set and kv values: integers, strings that need escapes, or both
     #[arg(long, value_enum, default_value = "int", help_heading = "Clients")]
     pub values: ValueKind,
 
-    /// Each node has a disk that outlives its process, so nothing that was acknowledged may be lost with a process. In `sim`
-    /// a write takes up to so many milliseconds, 0 to 60000 [default: 10]. In `test` each process gets a folder of its own
-    /// in the results, as --data-dir and as RUMORMILL_DATA_DIR
+    /// Give each node a disk that survives its process, so a crash must not lose acknowledged data. In `sim`, a write
+    /// takes up to this many milliseconds, 0 to 60000 [default: 10]. In `test`, each process gets its own folder in the
+    /// results, as --data-dir and as RUMORMILL_DATA_DIR
     #[arg(long, value_name = "MS", num_args = 0..=1, require_equals = true, default_missing_value = "10", value_parser = units::millis, allow_negative_numbers = true, help_heading = "Nodes")]
     pub disk: Option<f64>,
 
-    /// Seconds after which clients stop. Faults go on until the time limit [default: the time limit]
+    /// Seconds after which clients stop. Faults continue until the time limit [default: the time limit]
     #[arg(long, value_name = "SECONDS", value_parser = units::seconds, allow_negative_numbers = true, help_heading = "Clients")]
     pub ops_until: Option<f64>,
 
-    /// Other options of the built-in node for some of the nodes, as "n3,n4=--strategy relay --max-values 1000"; they
-    /// follow those after `--`. Can be given several times
+    /// Additional options of the built-in node for some nodes, such as "n3,n4=--strategy relay --max-values 1000",
+    /// appended to the options after `--`. Can be repeated
     #[arg(long, value_name = "NODES=OPTIONS", help_heading = "Nodes")]
     pub node_for: Vec<String>,
 
-    /// Wall clocks that are ahead, or behind, by so many milliseconds, as "n1=30000,n2=-500". In `test` this needs the
-    /// library libfaketime. In `sim` lives are then numbered by the clock alone, as processes number theirs
+    /// Wall clock offsets in milliseconds, such as "n1=30000,n2=-500". `test` needs libfaketime for this. In `sim`,
+    /// incarnations are then numbered from the clock alone, as in real processes
     #[arg(long, value_delimiter = ',', value_name = "NODE=MS,…", help_heading = "Faults")]
     pub clock: Vec<String>,
 
-    /// Share of the writes in kv that delete a key, 0 to 1
+    /// Fraction of kv writes that are deletions, 0 to 1
     #[arg(long, default_value_t = 0.0, value_name = "SHARE", value_parser = units::share, allow_negative_numbers = true, help_heading = "Clients")]
     pub delete_share: f64,
 
-    /// The number of nodes that get writes, from the first; 0 for all
+    /// Send writes only to the first N nodes; 0 for all nodes
     #[arg(long, default_value_t = 0, value_name = "N", help_heading = "Clients")]
     pub writers: usize,
 
@@ -194,20 +194,20 @@ pub(super) struct RunOptions {
     #[arg(long, visible_alias = "key-count", value_name = "N", help_heading = "Clients")]
     pub keys: Option<u64>,
 
-    /// Decides every random choice of the lab, and in `sim` of the nodes
+    /// Seed for all random choices of the lab and, in `sim`, of the nodes
     #[arg(long, default_value_t = 0, value_name = "N", help_heading = "Clients")]
     pub seed: u64,
 
-    /// Checkers whose complaints do not make a run invalid, with commas between them
+    /// Comma-separated checkers whose findings do not make a run invalid
     #[arg(long, value_delimiter = ',', value_name = "CHECKER,…", help_heading = "Judgement")]
     pub ignore: Vec<String>,
 
-    /// The part of the run that the spacetime diagram of the report shows: seconds since clients began, and nodes, as
-    /// "4.5..6" or "4.5..6,n0,n3" [default: the first thing that is wrong, or the slowest value]
+    /// The range of the report's spacetime diagram: seconds since the clients started and optional nodes, such as
+    /// "4.5..6" or "4.5..6,n0,n3" [default: the first failure, or the slowest value]
     #[arg(long, value_name = "FROM..TO[,NODE…]", help_heading = "Results")]
     pub diagram: Option<String>,
 
-    /// Folder in which each run makes a folder of its own
+    /// Folder in which each run creates a subfolder
     #[arg(long, default_value = "results", value_name = "FOLDER", help_heading = "Results")]
     pub results: PathBuf,
 }
@@ -223,7 +223,8 @@ fn micros(name: &str, value: f64, unit: Micros, (min, max): (f64, f64)) -> Resul
 
 /// `n1=30000` for a cluster of `nodes`: a node, and microseconds.
 fn clock(text: &str, nodes: usize) -> Result<(usize, i64), String> {
-    let wrong = || format!("--clock must be a node from n0 to n{} and milliseconds, as n1=-500, not {text}", nodes - 1);
+    let wrong =
+        || format!("--clock must be a node from n0 to n{} and milliseconds, such as n1=-500, not {text}", nodes - 1);
     let (node, ms) = text.split_once('=').ok_or_else(wrong)?;
     let ms = ms.parse::<i64>().ok().filter(|ms| ms.abs() <= 1 << 40).ok_or_else(wrong)?;
     Ok((node_number(node, nodes).ok_or_else(wrong)?, ms * 1_000))
@@ -240,7 +241,8 @@ pub(super) fn node_for(
         let wrong = || {
             let last = nodes - 1;
             format!(
-                "--node-for must be nodes from n0 to n{last}, \"=\" and options, as \"n{last}=--strategy relay\", not {text}"
+                "--node-for must be nodes from n0 to n{last}, \"=\" and options, such as \"n{last}=--strategy \
+                 relay\", not {text}"
             )
         };
         let (names, more) = text.split_once('=').ok_or_else(wrong)?;
@@ -272,7 +274,7 @@ fn bandwidth(text: &str) -> Result<f64, String> {
         units.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit))).unwrap_or((text, 1.0));
     let bytes = number.trim().parse::<f64>().ok().map(|number| number * unit);
     bytes.filter(|bytes| (1.0..=1e12).contains(bytes)).ok_or_else(|| {
-        format!("--bandwidth must be bytes per second from 1 to 1e12, as 0.2MB, 50kB or 1000, not {text}")
+        format!("--bandwidth must be bytes per second from 1 to 1e12, such as 0.2MB, 50kB or 1000, not {text}")
     })
 }
 
@@ -398,7 +400,7 @@ impl RunOptions {
         let known: Vec<&str> = crate::judge::checkers().iter().map(|checker| checker.name).collect();
         match self.ignore.iter().find(|name| !known.contains(&name.as_str())) {
             None => Ok(()),
-            Some(name) => Err(format!("--ignore knows no checker \"{name}\"; there are {}", known.join(", "))),
+            Some(name) => Err(format!("--ignore: unknown checker \"{name}\"; the checkers are {}", known.join(", "))),
         }
     }
 
@@ -429,7 +431,7 @@ impl RunOptions {
         ];
         match options.iter().find(|(is_given, _, works, _)| *is_given && !works) {
             None => Ok(()),
-            Some((_, name, _, needed)) => Err(format!("{name} changes nothing without {needed}")),
+            Some((_, name, _, needed)) => Err(format!("{name} has no effect without {needed}")),
         }
     }
 
@@ -441,7 +443,8 @@ impl RunOptions {
         };
         parsed.filter(|count| (1..=NODES_MAX).contains(count)).ok_or_else(|| {
             format!(
-                "--concurrency must be a number from 1 to {NODES_MAX}, or a multiple of the nodes as 2n, not {text}"
+                "--concurrency must be a number from 1 to {NODES_MAX}, or a multiple of the node count such as 2n, \
+                 not {text}"
             )
         })
     }

@@ -47,7 +47,7 @@ pub(super) fn new_folder(results: &Path, settings: &Settings) -> Result<PathBuf,
             Err(error) => return Err(failed(error)),
         }
     }
-    Err(format!("{} is full of runs of this second", results.display()))
+    Err(format!("{} has too many runs from this second", results.display()))
 }
 
 /// Seconds since 1970 as `20251121-031500`, UTC (days to civil date as in Hinnant, "chrono-Compatible Low-Level Date

@@ -1,4 +1,4 @@
-//! `--replay`: the options and events of a recorded run, and the file that every run leaves behind.
+//! `--replay`: reads the options and events of a recorded run, and writes the recording of every run.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -16,13 +16,13 @@ use crate::trace::Trace;
 /// The options that `test` and `sim` share.
 #[derive(Clone, Debug, Args)]
 pub(super) struct AgainOptions {
-    /// Repeat a recorded run: its folder of results, or its file events.txt. Clients and faults do the same at the same
-    /// times, with the same settings. Options that are given as well count instead of the recorded ones
+    /// Replay a recorded run from its results folder or its events.txt, with the same requests, faults, times and
+    /// settings. Options on the command line override the recorded ones
     #[arg(long, value_name = "FOLDER|FILE", conflicts_with_all = ["nemesis", "schedule"], help_heading = "Results")]
     pub replay: Option<PathBuf>,
 
-    /// If a run fails, look for the fewest events and nodes with which it fails in the same way, for so many seconds at
-    /// most, 1 to 86400 [default: 55]
+    /// If a run fails, search for the fewest events and nodes that fail in the same way, for at most this many seconds,
+    /// 1 to 86400 [default: 55]
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "55",
         value_parser = clap::value_parser!(u64).range(1..=86_400), help_heading = "Results")]
     pub shrink: Option<u64>,

@@ -1,4 +1,4 @@
-//! `--shrink`: makes the runs with which [`crate::shrink`] looks for the fewest events, within a given time.
+//! `--shrink`: executes the runs that [`crate::shrink`] needs to minimize a failure, within a time limit.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -63,7 +63,7 @@ impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Tries<F> {
         let found = smallest(first, self)?;
         let after = size(&found.case);
         let what = match after == before {
-            true => format!("Nothing could be left out of {}", said(before)),
+            true => format!("Nothing could be removed from {}", said(before)),
             false => format!("Shrunk from {} to {}", said(before), said(after)),
         };
         let took = self.started.elapsed().as_secs_f64();
@@ -76,7 +76,8 @@ impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Tries<F> {
         if !found.is_complete {
             let limit = self.limit.as_secs();
             text.push_str(&format!(
-                "The search stopped after its time of {limit} s. More may be left out: --shrink={} searches longer\n",
+                "The search reached its limit of {limit} s, so the result may not be minimal: --shrink={} searches \
+                 longer\n",
                 (5 * limit).min(86_400)
             ));
         }

@@ -33,7 +33,7 @@ pub(super) struct Options {
     #[command(flatten)]
     run: RunOptions,
 
-    /// Runs, with seeds from --seed upwards, 1 to 100000000
+    /// Number of runs, 1 to 100000000, with consecutive seeds starting at --seed
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000_000), display_order = 2)]
     seeds: u64,
 
@@ -44,28 +44,27 @@ pub(super) struct Options {
     #[command(flatten)]
     again: replay::AgainOptions,
 
-    /// Also write the counts of all runs to a file, one name and number a line; for campaigns
+    /// Also write the totals of all runs to a file, one name and number per line; for campaigns
     #[arg(long, value_name = "FILE", help_heading = "Simulation")]
     summary: Option<PathBuf>,
 
-    /// Runs that cannot be judged do not fail the command. Such runs occur when processes are killed and nothing that
-    /// was written survives
+    /// Succeed even if some runs cannot be judged. This happens when processes are killed and no write survives
     #[arg(long, help_heading = "Simulation")]
     unjudged_ok: bool,
 
-    /// Switch off a rule of the node, to see what it is for
+    /// Disable a rule of the node, to see what it protects against
     #[arg(long, hide = true, value_name = "RULE", value_parser = rule_named)]
     without: Vec<Rule>,
 
-    /// With -w kafka: what is wrong with the simulated nodes, to see what the checker says
+    /// With -w kafka: a defect to inject into the simulated nodes, to see how the checker reports it
     #[arg(long, value_enum, default_value = "none", help_heading = "Simulation")]
     defect: Defect,
 
-    /// Only to say what to use instead.
+    /// Accepted only so that the error can point to `test`.
     #[arg(long, hide = true)]
     bin: Option<PathBuf>,
 
-    /// Form of the messages between nodes
+    /// Encoding of the messages between nodes
     #[arg(long, value_enum, default_value = "json", help_heading = "Simulation")]
     form: Form,
 
@@ -80,9 +79,9 @@ const ADAPTED_LEAST_US: Micros = 8_000;
 /// The form of the messages between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Form {
-    /// Lines, as a process prints them
+    /// JSON lines, as a process prints them
     Json,
-    /// Few bytes, for networks of its own
+    /// The compact binary form, for custom transports
     Compact,
 }
 
@@ -97,10 +96,12 @@ struct Task {
 pub(super) fn run(given: &Options) -> Result<End, String> {
     if let Some(path) = &given.bin {
         let path = path.display();
-        return Err(format!("`sim` runs the built-in node only; rumormill-lab test --bin {path} runs this program"));
+        return Err(format!(
+            "`sim` runs only the built-in node; to test this program, use rumormill-lab test --bin {path}"
+        ));
     }
     if given.defect != Defect::None && given.run.workload != Workload::Kafka && given.again.replay.is_none() {
-        return Err("--defect changes nothing without --workload kafka".to_owned());
+        return Err("--defect has no effect without --workload kafka".to_owned());
     }
     let Some(recording) = replay::read(&given.again)? else {
         given.run.check_effects()?;
@@ -209,7 +210,7 @@ fn one(options: &Options, task: &Task) -> Result<End, String> {
     let (folder, screen) = keep(options, &done, &judgement, recorded(options), tuning)?;
     print(&screen)?;
     if is_interrupted(&task.program.interrupts) {
-        print("Interrupted: this is what was measured until then.\n")?;
+        print("Interrupted: these results are partial.\n")?;
     }
     let virtual_s = done.trace.end_us as f64 / 1e6;
     print(&format!(
@@ -307,7 +308,7 @@ pub(super) fn memory(nodes: usize) -> String {
         .find_map(|line| line.strip_prefix("VmHWM:"))
         .and_then(|rest| rest.trim().trim_end_matches(" kB").parse::<u64>().ok());
     match peak_kb {
-        Some(kb) => format!(", {:.0} MB at most, {:.1} kB per node", kb as f64 / 1e3, kb as f64 / nodes as f64),
+        Some(kb) => format!(", peak memory {:.0} MB, {:.1} kB per node", kb as f64 / 1e3, kb as f64 / nodes as f64),
         None => String::new(),
     }
 }
@@ -336,11 +337,11 @@ const FIGURES: [&str; 13] = [
     "true latency, max, ms",
     "converged after load and faults, ms",
     "last message after load and faults, ms",
-    "caught up after a heal, the slowest, ms",
-    "messages of a node in its worst second",
-    "messages of a node to one peer in the worst second",
-    "kB delivered to the node that got most",
-    "of these, per byte of the state",
+    "slowest catch-up after a heal, ms",
+    "peak messages per second of a node",
+    "peak messages per second to one peer",
+    "most kB delivered to one node",
+    "the same, per byte of state",
     "share of the busiest node",
 ];
 
@@ -503,7 +504,7 @@ fn never_reached(runs: usize) -> String {
     let never: Vec<String> = Rare::ALL.iter().filter(|place| place.count() == 0).map(|place| name_of(*place)).collect();
     match runs < MANY || never.is_empty() {
         true => String::new(),
-        false => format!("Not tested by these runs, because no node came there: {}\n", never.join(", ")),
+        false => format!("Not covered, because no node reached these code paths: {}\n", never.join(", ")),
     }
 }
 
@@ -538,7 +539,7 @@ fn summary(kept: &[Kept], took: f64) -> String {
     let split = invalid.iter().filter(|kept| kept.is_split).count();
     if split > 0 {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "{split} of the invalid runs ended in parts that no longer know each other");
+        let _ = writeln!(text, "{split} of the invalid runs ended in groups that no longer know each other");
     }
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::UTF8_HORIZONTAL_ONLY);

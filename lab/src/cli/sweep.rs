@@ -28,21 +28,21 @@ pub(super) struct Options {
     #[command(flatten)]
     run: RunOptions,
 
-    /// Peers that a round goes to, each 1 to 255
+    /// Numbers of peers per gossip round, each 1 to 255
     #[arg(long, value_delimiter = ',', default_value = "1,2,3,5", value_name = "PEERS,…",
         value_parser = clap::value_parser!(u8).range(1..=255))]
     fanouts: Vec<u8>,
 
-    /// Milliseconds between two rounds, each 1 to 60000
+    /// Gossip intervals in milliseconds, each 1 to 60000
     #[arg(long, value_delimiter = ',', default_value = "50,100,200,400,800", value_name = "MS,…",
         value_parser = clap::value_parser!(u32).range(1..=60_000))]
     intervals_ms: Vec<u32>,
 
-    /// Strategies of the node, by the names that its --strategy knows
+    /// Gossip strategies, named as in the node's --strategy
     #[arg(long, value_delimiter = ',', default_value = "rumor", value_name = "NAME,…")]
     strategies: Vec<String>,
 
-    /// Runs of each setting, with seeds from --seed upwards, 1 to 100000
+    /// Runs per setting, 1 to 100000, with consecutive seeds starting at --seed
     #[arg(long, default_value_t = 5, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     seeds: u64,
 
@@ -50,15 +50,15 @@ pub(super) struct Options {
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
 
-    /// Leave out the runs with partitions
+    /// Skip the runs with partitions
     #[arg(long)]
     calm_only: bool,
 
-    /// Leave out the runs without partitions
+    /// Skip the runs without partitions
     #[arg(long, conflicts_with = "calm_only")]
     partition_only: bool,
 
-    /// Further options of the built-in node
+    /// Additional options for the built-in node
     #[arg(last = true, value_name = "ARG")]
     args: Vec<OsString>,
 }
@@ -70,7 +70,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     settings.ignore.push("silence".to_owned());
     if !settings.faults.schedule.is_empty() {
         return Err(
-            "--schedule fixes all faults; sweep runs every setting calm and under partition, see --nemesis".into()
+            "--schedule cannot be used: sweep runs every setting with and without partitions; see --nemesis".into()
         );
     }
     if !settings.workload.is_replicated() {
@@ -82,7 +82,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     }
     let runs = (cells.len() as u64).saturating_mul(options.seeds);
     if runs > RUNS_MAX {
-        return Err(format!("these are {runs} runs; at most {RUNS_MAX} are made at once"));
+        return Err(format!("this sweep needs {runs} runs; the limit is {RUNS_MAX}"));
     }
     let started = Instant::now();
     let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
@@ -118,7 +118,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
 fn cells(options: &Options, settings: &Settings) -> Result<Vec<(Cell, Program)>, String> {
     let asked_partition = settings.faults.kinds.contains(&FaultKind::Partition);
     let conditions: &[Condition] = match (options.calm_only, options.partition_only || asked_partition) {
-        (true, true) => return Err("--calm-only leaves nothing of --nemesis partition".into()),
+        (true, true) => return Err("--calm-only conflicts with --nemesis partition".into()),
         (true, false) => &[Condition::Calm],
         (false, true) => &[Condition::Partition],
         (false, false) => &[Condition::Calm, Condition::Partition],
@@ -193,7 +193,7 @@ fn counter(options: &Options, common: &Settings) -> Result<(String, Simulated), 
     let mut program = program(&settings, &args)?;
     program.config.workload = Some(settings.workload.of_node());
     let shown = format!(
-        "strategy {strategy}, fanout {}, every {} ms; {} of {nodes} nodes are cut off for a third of the time",
+        "strategy {strategy}, fanout {}, every {} ms; {} of {nodes} nodes are isolated for a third of the time",
         program.config.fanout,
         program.config.gossip_interval_ms.unwrap_or(100),
         nodes / 2,
@@ -251,8 +251,8 @@ mod tests {
     #[test]
     fn wrong_options_get_a_sentence() {
         assert!(refusal("-- --fanout 3").contains("--fanouts takes a list"));
-        assert!(refusal("--calm-only --nemesis partition").contains("leaves nothing"));
-        assert!(refusal("--seeds 100000 --fanouts 1,2,3,4,5,6").contains("at most 1000000"));
+        assert!(refusal("--calm-only --nemesis partition").contains("conflicts with"));
+        assert!(refusal("--seeds 100000 --fanouts 1,2,3,4,5,6").contains("the limit is 1000000"));
         assert!(refusal("-w echo").contains("replicates nothing"));
         let no_fanout = Line::try_parse_from(["sweep", "--fanouts", "0"]).unwrap_err().to_string();
         assert!(no_fanout.contains("0 is not in 1..=255"), "{no_fanout}");

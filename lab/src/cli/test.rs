@@ -41,39 +41,40 @@ pub(super) struct Options {
     #[command(flatten)]
     run: RunOptions,
 
-    /// The program under test; the arguments after `--` are for it [default: the built-in node]
+    /// The program under test, which receives the arguments after `--` [default: the built-in node]
     #[arg(long, value_name = "PATH", display_order = 2)]
     bin: Option<PathBuf>,
 
-    /// Another program for some of the nodes, in the first run only: their names, and the command with its arguments,
-    /// as "n3,n4=firmware/node --workload broadcast". Can be given several times
+    /// A different program for some nodes, in the first run only: node names and a command with arguments, such as
+    /// "n3,n4=firmware/node --workload broadcast". Can be repeated
     #[arg(long, value_name = "NODES=COMMAND", help_heading = "Nodes")]
     bin_for: Vec<String>,
 
-    /// Another command for the same run, with its arguments, as "rumormill --strategy relay": "rumormill" is the
-    /// built-in node. The results are shown side by side, and on a page. Can be given several times
+    /// Another command to put through the same run, such as "rumormill --strategy relay", where "rumormill" is the
+    /// built-in node. Results are shown side by side, in the terminal and as HTML. Can be repeated
     #[arg(long, value_name = "COMMAND", help_heading = "Several runs")]
     compare: Vec<String>,
 
-    /// Runs of each program, with seeds from --seed upwards, 1 to 100. With several the results are medians
+    /// Runs per program, 1 to 100, with consecutive seeds starting at --seed. With several runs, the results are
+    /// medians
     #[arg(long, visible_alias = "test-count", default_value_t = 1, value_name = "N", conflicts_with = "replay",
         value_parser = clap::value_parser!(u64).range(1..=100), help_heading = "Several runs")]
     seeds: u64,
 
-    /// Milliseconds between two rounds of the program that --bin names, 1 to 3600000. With longer rounds, nodes may
-    /// talk and differ longer in the end. With this option they have to fall silent, as the built-in node does; without it,
-    /// nodes that talk for ever are only reported [default: 460]
+    /// Gossip interval of the --bin program in milliseconds, 1 to 3600000. A longer interval allows more time to
+    /// converge. With this option, nodes must stop sending once converged, as the built-in node does; without it,
+    /// continued traffic is only reported [default: 460]
     #[arg(long, value_name = "MS", requires = "bin", value_parser = clap::value_parser!(u32).range(1..=3_600_000), help_heading = "Judgement")]
     interval: Option<u32>,
 
     #[command(flatten)]
     again: replay::AgainOptions,
 
-    /// Show what nodes print on stderr; it is kept in the results in any case
+    /// Show the nodes' stderr, which is always saved in the results
     #[arg(long, display_order = 10)]
     log_stderr: bool,
 
-    /// Write every message that nodes get and print to messages.log in the results
+    /// Write every message that nodes receive and send to messages.log in the results
     #[arg(long, visible_alias = "log-net-recv", help_heading = "Results")]
     log_net_send: bool,
 
@@ -109,17 +110,19 @@ fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String
     let mut settings = options.run.settings()?;
     let requests = events.map(|events| replay::apply(events, &mut settings)).transpose()?;
     if settings.has_wrong_clocks() && process::faketime().is_none() {
-        return Err("libfaketime gives processes a wrong clock, and it is not installed: apt-get install faketime; \
-                    `sim` does not need it"
-            .to_owned());
+        return Err(
+            "wrong clocks in real processes need libfaketime: apt-get install faketime, or use `sim`".to_owned()
+        );
     }
     if settings.faults.kinds.iter().any(|kind| kind.is_of_disk())
         || settings.faults.schedule.iter().any(|event| matches!(event.what, Planned::Disk(..)))
     {
-        return Err("disks that are slow, full or fail are for `sim`; here there are kill and kill-disk".to_owned());
+        return Err(
+            "slow, full and failing disks are only available in `sim`; `test` supports kill and kill-disk".to_owned()
+        );
     }
     if options.args.iter().any(|arg| arg.to_string_lossy().starts_with("--data-dir")) && options.bin.is_none() {
-        return Err("--disk gives each node a data directory; with --data-dir the lab would not know of it".to_owned());
+        return Err("use --disk instead of --data-dir, so that the lab knows each node's data directory".to_owned());
     }
     if options.bin.is_some() && !options.run.node_for.is_empty() {
         return Err("--node-for is for the built-in node; --bin-for names other programs".to_owned());
@@ -166,8 +169,7 @@ fn test_each(
                 print(&replay::hint("test", &tested.folder))?;
             }
             if stop.load(Ordering::Relaxed) > 0 {
-                let what =
-                    if tested.trace.is_cut_short { "the run was ended at once" } else { "clients stopped early" };
+                let what = if tested.trace.is_cut_short { "the run was aborted" } else { "clients stopped early" };
                 print(&format!("Interrupted: {what}, and nothing else is run.\n"))?;
                 return Ok(tested.judgement.validity.into());
             }
@@ -298,7 +300,7 @@ fn fewest_events(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Resu
     let tries = tested.folder.join("tries");
     let fails = |case: &Case, number: usize| {
         if stop.load(Ordering::Relaxed) > 0 {
-            return Err("interrupted while looking for the fewest events".to_owned());
+            return Err("interrupted while shrinking".to_owned());
         }
         let folder = tries.join(number.to_string());
         let failed = |error: io::Error| format!("{}: {error}", folder.display());

@@ -1,4 +1,4 @@
-//! Numbers on the command line, with or without a unit.
+//! Parses command-line values: durations with optional units, and node names.
 
 use crate::settings::SECOND;
 
@@ -6,12 +6,12 @@ const UNITS: [(&str, f64); 5] = [("us", 1.0), ("ms", 1e3), ("min", 6e7), ("h", 3
 
 /// A time in seconds: `10`, `10s` or `500ms`.
 pub(super) fn seconds(text: &str) -> Result<f64, String> {
-    time(text, SECOND as f64).ok_or_else(|| "a number of seconds is due, as 10, 10s or 500ms".to_owned())
+    time(text, SECOND as f64).ok_or_else(|| "expected a number of seconds, such as 10, 10s or 500ms".to_owned())
 }
 
 /// A time in milliseconds: `100`, `100ms` or `0.1s`.
 pub(super) fn millis(text: &str) -> Result<f64, String> {
-    time(text, 1e3).ok_or_else(|| "a number of milliseconds is due, as 100, 100ms or 0.1s".to_owned())
+    time(text, 1e3).ok_or_else(|| "expected a number of milliseconds, such as 100, 100ms or 0.1s".to_owned())
 }
 
 /// The number of a node of a cluster of `nodes`: `n12` is 12.
@@ -31,13 +31,17 @@ fn time(text: &str, usual: f64) -> Option<f64> {
 /// A share: `0.1` or `10%`.
 pub(super) fn share(text: &str) -> Result<f64, String> {
     let (number, unit) = text.trim().strip_suffix('%').map_or((text, 1.0), |number| (number, 100.0));
-    number.trim().parse::<f64>().map(|number| number / unit).map_err(|_| "a share is due, as 0.1 or 10%".to_owned())
+    number
+        .trim()
+        .parse::<f64>()
+        .map(|number| number / unit)
+        .map_err(|_| "expected a fraction, such as 0.1 or 10%".to_owned())
 }
 
 /// Operations per second: `100`.
 pub(super) fn rate(text: &str) -> Result<f64, String> {
     let number = text.trim().trim_end_matches("/s").trim_end_matches("Hz");
-    number.parse().map_err(|_| "a number of operations per second is due, as 100".to_owned())
+    number.parse().map_err(|_| "expected a number of operations per second, such as 100".to_owned())
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ pub(super) fn window(diagram: Option<&str>, nodes: usize) -> Result<Option<Windo
     let last = nodes.saturating_sub(1);
     read(text, nodes).map(Some).ok_or_else(|| {
         format!(
-            "--diagram must be seconds from 0 to {LAST_S}, and nodes from n0 to n{last} if you like, as 4.5..6 or \
-             4.5..6,n{last}, not {text}"
+            "--diagram must be seconds from 0 to {LAST_S}, and optionally nodes from n0 to n{last}, such as 4.5..6 \
+             or 4.5..6,n{last}, not {text}"
         )
     })
 }

@@ -1,4 +1,5 @@
-//! What clients write in an exploration, and what a node holds of it. No other file of the exploration knows a data type.
+//! The writes of an exploration and the data that a node stores. No other module of the exploration depends on a data
+//! type.
 
 use rumormill_core::causality::{Causality, RowId};
 use rumormill_core::data_type::Application;
@@ -24,7 +25,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Self; 4] = [Self::Set, Self::Counter, Self::Store, Self::Delete];
 
     /// The name in trails and on the command line.

@@ -1,5 +1,5 @@
-//! The disk of a node in a search. A batch is under way until a step of its own makes it durable, so everything that can
-//! happen before and after that is tried.
+//! A node's disk during a search. A batch stays in flight until a separate step makes it durable, so the search covers
+//! every event before and after that step.
 
 use std::rc::Rc;
 

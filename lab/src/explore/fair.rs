@@ -1,4 +1,4 @@
-//! The run at a leaf: no more faults, all messages arrive, all timers fire.
+//! The fair run at a leaf: faults stop, every message is delivered and every timer fires.
 
 use super::life::Said;
 use super::recipe::Recipe;

@@ -1,7 +1,7 @@
-//! Hashes of 128 bits, so that two different states are not taken for one. With 10^9 states the chance is below 10^-18.
+//! 128-bit hashes that identify states. With 10^9 states, the probability of a collision is below 10^-18.
 //!
-//! The hash is fast and has no key, because everything that is hashed comes from this program. Each half of it takes
-//! every word by multiplication and folding of the product, as wyhash does, with constants of its own.
+//! The hash is fast and unkeyed, because all of its input comes from this program. Each half mixes in every word with a
+//! folded multiplication, as wyhash does, using its own constants.
 
 /// Odd constants with about as many ones as zeros.
 const KEYS: [u64; 4] = [0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb, 0xd6e8_feb8_6659_fd93];

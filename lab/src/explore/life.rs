@@ -1,9 +1,8 @@
-//! One node in one state, and how it answers an input.
+//! One node in one state, and its response to an input.
 //!
-//! A node is a function of its inputs and their times. So each step of a node is remembered for a while under the hash
-//! of all its inputs: in a search, most steps of a node are repeated beside other states of the other nodes. Late in a
-//! fair run few steps are repeated. There nothing is remembered, and a node that no other state shares is changed
-//! without a copy.
+//! A node is a function of its inputs and their times, so each node step is cached under the hash of all inputs. In a
+//! search, most node steps recur in combination with different states of the other nodes. Late in a fair run few steps
+//! recur, so nothing is cached there, and a node that no other state shares is updated in place.
 
 use rumormill_core::data_type::Application;
 use std::collections::HashMap;

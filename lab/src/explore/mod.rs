@@ -1,22 +1,22 @@
-//! Exhaustive exploration: within bounds, everything that can happen to a few nodes of the code that ships.
+//! Bounded exhaustive exploration of a few nodes that run the production code.
 //!
-//! A *state* is the nodes, the messages in flight, and the faults and writes left (`world`). A *step* leads from one
-//! state to the next: a message in flight arrives, is lost or arrives twice; a timer fires; a client writes; a node
-//! crashes and starts again, dies, or is cut off ([`Step`]). Safety is checked after every step, and at every leaf of
-//! the search all faults end and the nodes run on fairly, until all are equal, settled and silent, or ten minutes of
-//! virtual time are over (`fair`).
+//! A *state* consists of the nodes, the messages in flight, and the remaining faults and writes (`world`). A *step*
+//! leads to the next state: a message is delivered, lost or duplicated; a timer fires; a client writes; or a node
+//! restarts, dies or is partitioned ([`Step`]). Safety is checked after every step. At every leaf, all faults end and
+//! the nodes run under a fair schedule until they are equal, settled and silent, or until ten minutes of virtual time
+//! have passed (`fair`).
 //!
-//! Nodes use a fixed storage of a few KB, so that a copy costs little. They have the same rules and options as others,
-//! and smaller capacities. A sample of trails is run again on the heap and has to give the same lines.
+//! Nodes use a few KB of fixed storage, which makes them cheap to copy. They have the usual rules and options but
+//! smaller capacities. A sample of trails is rerun on the heap and must produce the same output.
 //!
-//! # What counts as the same state
+//! # State equivalence
 //!
-//! A node is a function of its inputs and their times. So their hash (`hash`, 128 bits) stands for everything that
-//! decides what the node will do: what it knows of peers, its timers, its random numbers, and not only its values. Two
-//! states are the same if they have the same inputs and clocks of all nodes, the same messages in flight, the same
-//! faults and writes left, and the same inputs of all sessions that are over. So two steps at different nodes lead to
-//! the same state in either order, and two copies of a message are one choice. States that differ only in the names of
-//! nodes are not merged, because names decide ranks and random numbers.
+//! A node is a function of its inputs and their times, so their hash (`hash`, 128 bits) represents everything that
+//! determines its behaviour: its values, its knowledge of peers, its timers and its random numbers. Two states are
+//! equal if all nodes have the same inputs and clocks, the same messages are in flight, the same faults and writes
+//! remain, and all ended sessions had the same inputs. Steps at different nodes therefore commute, and two copies of a
+//! message count as one choice. States that differ only in node names are not merged, because names determine ranks and
+//! random numbers.
 //!
 //! # Time
 //!
@@ -49,9 +49,9 @@ pub use step::{Parcel, Step};
 pub use trail::{Replayed, Trail, replay};
 pub use violation::Violation;
 
-/// Most nodes of a search.
+/// The maximum number of nodes in a search.
 pub const NODES_MAX: usize = 4;
-/// Most writes of a search.
+/// The maximum number of writes in a search.
 pub const WRITES_MAX: usize = 8;
 
 fixed_storage! {
@@ -100,63 +100,63 @@ const HEAP_LIMITS: Limits = Limits {
     ..Heap::LIMITS
 };
 
-/// Which strategies the nodes have.
+/// The gossip strategies of the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Strategies {
-    /// All of them `rumor`.
+    /// All nodes use `rumor`.
     #[default]
     Rumor,
-    /// All of them `relay`.
+    /// All nodes use `relay`.
     Relay,
-    /// n0 and n2 `relay`, the others `rumor`.
+    /// n0 and n2 use `relay`, the others `rumor`.
     Mixed,
 }
 
-/// How time passes. Messages take as long as they like in either case.
+/// How time advances. In both modes, messages may be delayed arbitrarily.
 ///
-/// With one clock for all, only the first timer of all nodes can fire. Every such trail can happen, but trails are
-/// missing in which a node was suspended while the others went on. Clocks of their own add these: the timer of any node
-/// may fire next, and moves the clock of that node only. A machine that is suspended has such a clock, because its
-/// monotonic clock stands still. The order of steps at different nodes then leaves no trace in their times, so many
-/// more states are the same, and the search goes deeper. This is why clocks of their own are the default.
+/// With a shared clock, only the earliest timer of all nodes can fire. Every such trail is possible, but trails in
+/// which one node is suspended while the others continue are missing. Per-node clocks add those: any node's timer may
+/// fire next, and advances only that node's clock, as on a machine whose monotonic clock stops during suspension. The
+/// order of steps at different nodes then does not affect their times, so many more states coincide and the search goes
+/// deeper. Per-node clocks are therefore the default.
 ///
-/// Wall clocks move as monotonic clocks do. A node that restarts keeps its clocks. In the fair run at a leaf all clocks
-/// move together.
+/// Wall clocks advance with the monotonic clocks. A restarted node keeps its clocks. In the fair run at a leaf, all
+/// clocks advance together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Clocks {
-    /// Each node has its own, which moves when its timer fires.
+    /// Each node has its own clock, which advances when its timer fires.
     #[default]
     Own,
-    /// One for all: only the first timer of any node can fire.
+    /// All nodes share one clock, so only the earliest timer can fire.
     Shared,
 }
 
-/// How far the search goes.
+/// The bound of the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// All trails of so many steps.
+    /// All trails of this many steps.
     Depth(u8),
-    /// All trails with so many *detours*, which are steps other than the fair one. In the fair step the oldest message
-    /// arrives or, with none in flight, the first timer fires. Such trails end when all nodes are silent, so few
-    /// detours reach states that are many steps from the start, such as a crash after all nodes were settled. (This is
-    /// the delay-bounded scheduling of Emmi, Qadeer and Rakamarić, 2011.)
+    /// All trails with this many *detours*, which are steps that deviate from the fair schedule. The fair schedule
+    /// delivers the oldest message or, with none in flight, fires the earliest timer. These trails end when all nodes
+    /// are silent, so a few detours reach states far from the start, such as a crash after all nodes have settled. This
+    /// is the delay-bounded scheduling of Emmi, Qadeer and Rakamarić (2011).
     Detours(u8),
 }
 
-/// A search.
+/// The parameters of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Nodes, 2 to [`NODES_MAX`].
     pub nodes: usize,
-    /// So many nodes begin as a cluster, at least 1. The others begin alone. `None` for all.
+    /// The number of nodes that start as a cluster, at least 1; the others start alone. `None` for all.
     pub members: Option<usize>,
-    /// How often a node may be joined.
+    /// The maximum number of join requests.
     pub joins: u8,
-    /// How many nodes may be asked to leave.
+    /// The maximum number of nodes that are asked to leave.
     pub leaves: u8,
-    /// How many nodes may be removed.
+    /// The maximum number of nodes that are removed.
     pub removals: u8,
-    /// Their strategies.
+    /// The gossip strategies of the nodes.
     pub strategies: Strategies,
     /// Writes that may happen, in any order and at any node, at most [`WRITES_MAX`].
     pub writes: Vec<Kind>,
@@ -164,54 +164,54 @@ pub struct Options {
     pub losses: u8,
     /// Messages that may arrive twice.
     pub duplicates: u8,
-    /// Crashes after which the node has a larger session.
+    /// Crashes after which the node has a higher session number.
     pub crashes: u8,
-    /// Crashes after which the node has a smaller session.
+    /// Crashes after which the node has a lower session number.
     pub crashes_behind: u8,
-    /// Whether nodes have disks, which outlive them.
+    /// Whether nodes have disks that survive crashes.
     pub disks: bool,
-    /// Crashes with which the disk is lost as well.
+    /// Crashes that also lose the disk.
     pub crashes_disk: u8,
-    /// Nodes that die and do not come back. The other nodes have to be the same in the end. They are not settled, and
-    /// go on looking for the dead ones.
+    /// Nodes that die permanently. The other nodes must still converge, but they do not settle and keep probing the
+    /// dead nodes.
     pub deaths: u8,
-    /// Nodes that are cut off from all others, until they are healed or the faults end.
+    /// Nodes that are partitioned from all others until they are healed or the faults end.
     pub cuts: u8,
-    /// A node with room for one value and one key. The other nodes have to be the same in the end. While the small node
-    /// lacks something, no node is settled or silent.
+    /// A node whose capacity is one value and one key. The other nodes must still converge. While the small node is
+    /// missing data, no node is settled or silent.
     pub small: Option<u8>,
-    /// The steps that are taken before the search begins. They use up no writes and no faults.
+    /// Steps executed before the search starts. They do not count against the writes or faults.
     pub from: Vec<Step>,
-    /// Peers that a round of gossip goes to.
+    /// Peers per gossip round.
     pub fanout: u8,
     /// Milliseconds between rounds; `None` for the default.
     pub interval_ms: Option<u32>,
-    /// Bytes of a message; `None` for the default.
+    /// The maximum message size in bytes; `None` for the default.
     pub max_message_bytes: Option<usize>,
     /// Seed of all nodes.
     pub seed: u64,
     /// Whether a client sends something to each node right after `init`, as Maelstrom does.
     pub greeted: bool,
-    /// Whether it does not matter if nodes are settled. All of them have to be equal and silent in the end in any case.
+    /// Whether to skip the checks of settledness. The nodes must end equal and silent in any case.
     pub lenient: bool,
-    /// How time passes.
+    /// How time advances.
     pub clocks: Clocks,
-    /// Seconds of virtual time after the faults end, within which all have to be the same, settled and silent.
+    /// Seconds of virtual time after the faults end within which all nodes must be equal, settled and silent.
     pub recovery_s: u32,
-    /// How far the search goes.
+    /// The bound of the search.
     pub reach: Reach,
-    /// In a search by detours a trail ends when a clock has reached so many seconds, because nodes never fall silent
-    /// while one of them is away.
+    /// In a search by detours, a trail ends when a clock reaches this many seconds, because nodes never fall silent
+    /// while a member is unreachable.
     pub time_limit_s: u32,
-    /// Rules that are switched off in every node.
+    /// Rules that are disabled in every node.
     pub without: Vec<Rule>,
     /// Threads; 0 for one per core.
     pub jobs: usize,
-    /// Stop after so many steps.
+    /// Stop after this many steps.
     pub max_states: u64,
     /// Stop after this time.
     pub max_time: Duration,
-    /// Stop when the tables of known states take so many bytes.
+    /// Stop when the tables of visited states use this many bytes.
     pub max_bytes: usize,
 }
 
@@ -255,14 +255,16 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Validates the options.
+    ///
     /// # Errors
-    /// What is wrong with these choices, in a sentence.
+    /// A sentence that describes the invalid option.
     pub fn check(&self) -> Result<(), String> {
         if !(2..=NODES_MAX).contains(&self.nodes) {
             return Err(format!("nodes must be from 2 to {NODES_MAX}, not {}", self.nodes));
         }
         if let Some(members) = self.members.filter(|members| !(1..=self.nodes).contains(members)) {
-            return Err(format!("from 1 to {} nodes can begin as a cluster, not {members}", self.nodes));
+            return Err(format!("from 1 to {} nodes can start as a cluster, not {members}", self.nodes));
         }
         if self.writes.len() > WRITES_MAX {
             return Err(format!("there can be {WRITES_MAX} writes at most, not {}", self.writes.len()));
@@ -296,71 +298,71 @@ impl Options {
     }
 }
 
-/// A violation, and how to get there.
+/// A violation and the trail that leads to it.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// What is wrong.
+    /// The violation.
     pub violation: Violation,
-    /// How to get there, shortened.
+    /// The shortened trail.
     pub trail: Trail,
-    /// Steps of the trail as it was found.
+    /// The length of the trail before shortening.
     pub found_steps: usize,
     /// Depth, or number of detours, of the search that found it.
     pub found_reach: u8,
     /// Time until it was found.
     pub found_after: Duration,
-    /// Whether the same trail breaks the same rule on the heap.
+    /// Whether the trail causes the same violation on the heap.
     pub on_heap: bool,
 }
 
 /// Why a search ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// The search has seen everything within its reach.
+    /// The search covered every state within its bound.
     Complete,
-    /// A rule was broken.
+    /// The search found a violation.
     Violated,
-    /// It reached the bound on the number of states.
+    /// The search reached the state limit.
     States,
-    /// It reached the bound on time.
+    /// The search reached the time limit.
     Time,
-    /// It reached the bound on memory.
+    /// The search reached the memory limit.
     Memory,
-    /// A person interrupted it.
+    /// The user interrupted the search.
     Interrupted,
 }
 
-/// What a search was.
+/// The result of a search.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Why it ended.
+    /// Why the search ended.
     pub ended: Ended,
-    /// What it had done by then.
+    /// The final statistics.
     pub progress: Progress,
     /// Threads.
     pub jobs: usize,
     /// The first violation.
     pub found: Option<Found>,
-    /// A trail that gives other lines on the heap than on the fixed storage, and what differs.
+    /// A trail whose output on the heap differs from its output on fixed storage.
     pub other_on_heap: Option<Trail>,
 }
 
-/// The name of a rule of the core that can be switched off, as its variant is called.
+/// Returns the variant name of a core rule that can be disabled.
 #[must_use]
 pub fn rule_name(rule: Rule) -> String {
     format!("{rule:?}")
 }
 
-/// The rule of a name. Case and hyphens do not count.
+/// Looks up a rule by name, ignoring case and hyphens.
 ///
 /// # Errors
-/// The names there are.
+/// The name is unknown. The message lists the valid names.
 pub fn rule_named(name: &str) -> Result<Rule, String> {
     let plain = |name: &str| name.replace(['-', '_'], "").to_ascii_lowercase();
     let found = Rule::ALL.into_iter().find(|rule| plain(&rule_name(*rule)) == plain(name));
     found.ok_or_else(|| {
         let names: Vec<String> = Rule::ALL.into_iter().map(rule_name).collect();
-        format!("\"{name}\" is no rule; rules are {}", names.join(", "))
+        format!("unknown rule \"{name}\"; the rules are {}", names.join(", "))
     })
 }
 

@@ -1,4 +1,4 @@
-//! What the exploration reads of a node. When the core shows it in another way, only this file changes.
+//! Reads a node's state for the exploration. Only this module changes when the core exposes that state differently.
 
 use rumormill_core::data_type::Application;
 use rumormill_core::id::Members;

@@ -1,4 +1,4 @@
-//! A message, and the parts of it that the search reads.
+//! A message, and the fields that the search inspects.
 
 use rumormill_core::causality::Sum;
 

@@ -1,4 +1,4 @@
-//! How the nodes of a search are made: their options and capacities, and what is demanded of them.
+//! The options and capacities of the nodes in a search, and the properties required of them.
 
 use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Limits, Storage as _};

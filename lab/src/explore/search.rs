@@ -1,9 +1,9 @@
-//! The search. It is depth first, on all cores, and each pass reaches further than the one before.
+//! Parallel depth-first search with iterative deepening.
 //!
-//! The first pass searches all trails of one step (or detour), the second those of two, and so on. So the first
-//! violation is among the shortest, and a search that is stopped has completed some passes. Each pass visits the states
-//! of earlier passes again, but most of its states are new. Each worker has a stack of its own. When another worker is
-//! idle, it gives away the older half of its stack, which has most of the work.
+//! The first pass covers all trails of one step (or detour), the second pass those of two, and so on. The first
+//! violation found is therefore among the shortest, and an interrupted search still has complete passes. Each pass
+//! revisits the states of earlier passes, but most of its states are new. Each worker has its own stack, and hands the
+//! older half, which holds most of the work, to an idle worker.
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -31,28 +31,28 @@ const KNOWN_STEPS: u32 = 3;
 /// A worker reports what it did after so many expansions.
 const TELL_EVERY: u32 = 64;
 
-/// What a search has done so far.
+/// The statistics of a search so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// Depth, or number of detours, of the pass under way.
+    /// The depth, or number of detours, of the current pass.
     pub reach: u8,
     /// Passes that are complete.
     pub complete: u8,
     /// Steps taken. A state that is reached again counts again.
     pub states: u64,
-    /// Different states, without leaves.
+    /// Distinct states, excluding leaves.
     pub distinct: u64,
-    /// Different leaves. Each had a fair run.
+    /// Distinct leaves. Each had a fair run.
     pub leaves: u64,
     /// Steps of all fair runs.
     pub leaf_steps: u64,
-    /// Steps of nodes that were computed. All others were remembered.
+    /// Node steps that were computed. All others came from the cache.
     pub handled: u64,
     /// Trails that were run on the heap as well.
     pub sampled: u64,
-    /// The share of the present pass that is done. The weight of a state is divided evenly among its steps.
+    /// The completed fraction of the current pass. A state's weight is divided evenly among its steps.
     pub share: f64,
-    /// Bytes of the tables of known states.
+    /// The size of the tables of visited states, in bytes.
     pub bytes: usize,
     /// Time since the start.
     pub elapsed: Duration,
@@ -98,18 +98,18 @@ struct Shared<'o> {
     other_on_heap: Mutex<Option<Vec<Step>>>,
 }
 
-/// Searches.
+/// Runs a search.
 ///
 /// # Errors
-/// What is wrong with the choices.
+/// The options are invalid.
 pub fn run(options: &Options) -> Result<Report, String> {
     run_with(options, &mut |_| true)
 }
 
-/// Searches, and tells now and then how far it is. If `tell` returns false, the search ends.
+/// Runs a search and periodically reports its progress to `tell`. The search stops if `tell` returns false.
 ///
 /// # Errors
-/// What is wrong with the choices.
+/// The options are invalid.
 pub fn run_with(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> Result<Report, String> {
     options.check()?;
     let recipe = |limits| Recipe::new(options, limits).map_err(|error| format!("the node: {error}"));
@@ -117,7 +117,7 @@ pub fn run_with(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> R
     let from = Trail { options: Options { from: Vec::new(), ..options.clone() }, steps: options.from.clone() };
     let skipped = replay_quietly(&from, false).map_err(|error| format!("the node: {error}"))?.skipped;
     if let Some(step) = skipped.first() {
-        return Err(format!("the search cannot begin there: \"{step}\" cannot be taken where it stands"));
+        return Err(format!("the search cannot start there: \"{step}\" is not possible at its position"));
     }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let shared = Shared {

@@ -1,11 +1,11 @@
-//! The steps of a trail, and their text.
+//! The steps of a trail and their text format.
 
 use std::fmt;
 use std::str::FromStr;
 
 use super::contents::Kind;
 
-/// The name of a message: sender, receiver, and its number among the messages from the one to the other.
+/// Identifies a message by its sender, its receiver and its sequence number on that link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Parcel {
     /// The sender.
@@ -16,7 +16,7 @@ pub struct Parcel {
     pub number: u32,
 }
 
-/// One thing that happens.
+/// One event in a trail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     /// A client writes at a node.
@@ -31,28 +31,28 @@ pub enum Step {
     Deliver(Parcel),
     /// A message is lost.
     Lose(Parcel),
-    /// A message arrives, and a copy of it stays under way.
+    /// A message arrives, and a copy stays in flight.
     Repeat(Parcel),
     /// The clock of one node moves to its next timer, which fires.
     Fire(u8),
     /// All clocks move until the first timer of any node is due. That timer fires.
     Wait,
-    /// The batch that a node has given to its disk becomes durable, and the node hears of it.
+    /// The batch that a node submitted to its disk becomes durable, and the node is notified.
     Persist(u8),
-    /// A node loses its memory and starts again, with a larger number than before. Its disk stays, if it has one, but
-    /// without the batch under way.
+    /// A node crashes and restarts with a higher session number. It keeps its disk, if it has one, but loses the batch
+    /// in flight.
     Crash(u8),
-    /// The same, and the batch under way is durable, although the node has not heard of it.
+    /// Like `Crash`, but the batch in flight became durable without the node being notified.
     CrashWritten(u8),
-    /// The same, and the disk is lost.
+    /// Like `Crash`, but the disk is lost.
     CrashDisk(u8),
-    /// A node loses its memory and starts again with a smaller number than before, because its wall clock was set back.
+    /// A node crashes and restarts with a lower session number, because its wall clock was set back.
     CrashBehind(u8),
-    /// A node dies, and does not come back.
+    /// A node dies permanently.
     Kill(u8),
-    /// A node is cut off from all others. Messages to it and from it are lost, also those under way.
+    /// A node is partitioned from all others. Messages to and from it are lost, including those in flight.
     Cut(u8),
-    /// A node is cut off no longer.
+    /// A node's partition heals.
     Heal(u8),
 }
 
@@ -115,9 +115,10 @@ impl FromStr for Step {
         };
         step.ok_or_else(|| {
             format!(
-                "\"{text}\" is no step; steps are \"write set|counter|store|delete n0\", \"join n0 n1\", \"leave n0\", \"remove n0 n1\", \"deliver n0>n1 1\", \"lose n0>n1 1\", \
-                 \"repeat n0>n1 1\", \"fire n0\", \"wait\", \"persist n0\", \"crash n0\", \"crash-written n0\", \"crash-disk n0\", \"crash-behind n0\", \"kill n0\", \"cut n0\" and \
-                 \"heal n0\""
+                "unknown step \"{text}\"; the steps are \"write set|counter|store|delete n0\", \"join n0 n1\", \
+                 \"leave n0\", \"remove n0 n1\", \"deliver n0>n1 1\", \"lose n0>n1 1\", \"repeat n0>n1 1\", \"fire \
+                 n0\", \"wait\", \"persist n0\", \"crash n0\", \"crash-written n0\", \"crash-disk n0\", \
+                 \"crash-behind n0\", \"kill n0\", \"cut n0\" and \"heal n0\""
             )
         })
     }

@@ -1,6 +1,6 @@
-//! Trails as text: how they are written, read, run again and shortened.
+//! Formats, parses, replays and shortens trails.
 //!
-//! The choices that make the nodes come first, then the steps. Each is a line. Text after a `#` is a comment.
+//! A trail lists the node options first and then the steps, one per line. `#` starts a comment.
 
 use rumormill_core::data_type::Application;
 use std::fmt;
@@ -19,36 +19,36 @@ use super::violation::Violation;
 use super::world::{Left, World};
 use super::{Few, HEAP_LIMITS, Options, fair, rule_name, rule_named};
 
-/// Steps, and the choices that make the nodes that take them.
+/// A sequence of steps, with the options of the nodes that execute them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trail {
-    /// The choices that make the nodes. The bounds of a search, its faults and its writes do not count.
+    /// The options of the nodes. The search bounds, faults and writes are ignored.
     pub options: Options,
     /// The steps.
     pub steps: Vec<Step>,
 }
 
-/// What a trail did.
+/// The result of replaying a trail.
 #[derive(Clone, Debug)]
 pub struct Replayed {
-    /// The first rule that it broke, on its way or in the fair run after it.
+    /// The first violation, during the trail or in the fair run after it.
     pub violation: Option<Violation>,
-    /// The step that broke it. `None` if it was broken in the fair run.
+    /// The step that caused the violation. `None` if it occurred in the fair run.
     pub broken_at: Option<usize>,
-    /// The number of steps that could be taken in their places.
+    /// The steps that were executed.
     pub taken: Vec<Step>,
-    /// The number of steps that could not be taken in their places.
+    /// The steps that were not possible at their position.
     pub skipped: Vec<Step>,
-    /// A line for each step, and one for each line that a node sent in it.
+    /// A transcript: one line per step, and one per line that a node sent.
     pub told: String,
     /// Hash of all lines that nodes sent.
     pub lines: u128,
 }
 
-/// Runs a trail on the storage of the search or on the heap.
+/// Replays a trail on the search's fixed storage or on the heap.
 ///
 /// # Errors
-/// The node cannot be made with these choices.
+/// The node options are invalid.
 pub fn replay(trail: &Trail, on_heap: bool) -> Result<Replayed, ConfigError> {
     if on_heap { run::<Heap>(trail, HEAP_LIMITS, true) } else { run::<Few>(trail, Few::LIMITS, true) }
 }
@@ -120,8 +120,8 @@ fn tell<S: Application>(told: &mut String, step: &str, world: &World<S>, said: &
 }
 
 impl Trail {
-    /// Shortens the trail while it breaks the same rule, by leaving steps out: first long stretches, then single steps,
-    /// until no single step can be left out. This is delta debugging (Zeller and Hildebrandt, 2002).
+    /// Removes steps as long as the trail causes the same violation: first long runs of steps, then single steps, until
+    /// none can be removed. This is delta debugging (Zeller and Hildebrandt, 2002).
     #[must_use]
     pub fn shortened(&self, violation: &Violation) -> (Self, Violation) {
         let mut best = (self.clone(), violation.clone());
@@ -223,7 +223,9 @@ impl FromStr for Trail {
                 Some(steps) => steps.push(line.parse().map_err(in_line)?),
             }
         }
-        let steps = steps.ok_or_else(|| "no line says \"steps\": after it, steps follow one a line".to_owned())?;
+        let steps = steps.ok_or_else(|| {
+            "the line \"steps\" is missing; it must precede the steps, which follow one per line".to_owned()
+        })?;
         options.check()?;
         Ok(Self { options, steps })
     }
@@ -240,23 +242,23 @@ fn choose(options: &mut Options, line: &str) -> Result<(), String> {
         "greeted" => options.greeted = truth(name, value)?,
         "lenient" => options.lenient = truth(name, value)?,
         "disks" => options.disks = truth(name, value)?,
-        "small" => options.small = Some(node(value).ok_or_else(|| format!("\"{value}\" is no node"))?),
+        "small" => options.small = Some(node(value).ok_or_else(|| format!("\"{value}\" is not a node"))?),
         "seed" => options.seed = number(value)?,
         "recovery" => options.recovery_s = number(value)?,
         "interval-ms" => options.interval_ms = Some(number(value)?),
         "max-message-bytes" => options.max_message_bytes = Some(number(value)?),
         "without" => options.without.push(rule_named(value)?),
-        _ => return Err(format!("\"{name}\" is no choice of a trail")),
+        _ => return Err(format!("\"{name}\" is not an option of a trail")),
     }
     Ok(())
 }
 
 fn number<T: FromStr>(value: &str) -> Result<T, String> {
-    value.parse().map_err(|_| format!("\"{value}\" is no number that fits"))
+    value.parse().map_err(|_| format!("\"{value}\" is not a number in the allowed range"))
 }
 
 fn truth(name: &str, value: &str) -> Result<bool, String> {
-    value.parse().map_err(|_| format!("\"{name}\" is true or false"))
+    value.parse().map_err(|_| format!("\"{name}\" must be true or false"))
 }
 
 #[cfg(test)]
@@ -289,7 +291,7 @@ mod tests {
         let commented = trail.to_string().replace("wait", "\nwait # n0@10 holds nothing");
         assert_eq!(commented.parse(), Ok(trail));
         for (wrong, said) in
-            [("nodes 3\n", "steps"), ("nodes 9\nsteps\n", "2 to 4"), ("steps\nfly\n", "line 2: \"fly\"")]
+            [("nodes 3\n", "steps"), ("nodes 9\nsteps\n", "2 to 4"), ("steps\nfly\n", "line 2: unknown step \"fly\"")]
         {
             assert!(wrong.parse::<Trail>().is_err_and(|error| error.contains(said)), "{wrong}");
         }

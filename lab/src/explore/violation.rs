@@ -1,114 +1,114 @@
-//! What must not happen.
+//! The invariant violations that the search detects.
 
 use std::fmt;
 
-/// A rule that was broken, and how.
+/// A violated invariant, with details.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Violation {
-    /// A node rejected a line that a peer, or a client, had every right to send.
+    /// A node rejected a valid line from a peer or a client.
     Rejected {
-        /// Who.
+        /// The node.
         node: usize,
-        /// Why, in the node's words.
+        /// The node's error message.
         why: String,
         /// The line.
         line: String,
     },
-    /// A node cannot go on with what its disk has.
+    /// A node cannot recover from the contents of its disk.
     Disk {
-        /// Who.
+        /// The node.
         node: usize,
-        /// Why, in the node's words.
+        /// The node's error message.
         why: String,
     },
-    /// A node came back with its disk, and lacks what was durable.
+    /// A node restarted from its disk and is missing durable data.
     NotKept {
-        /// Who.
+        /// The node.
         node: usize,
-        /// What.
+        /// The missing data.
         what: String,
     },
-    /// A node holds what nobody wrote.
+    /// A node stores data that was never written.
     Invented {
-        /// Who.
+        /// The node.
         node: usize,
-        /// What.
+        /// The data.
         what: String,
     },
-    /// A node no longer holds what it held before, although it did not crash.
+    /// A node lost data without crashing.
     Forgot {
-        /// Who.
+        /// The node.
         node: usize,
-        /// What.
+        /// The lost data.
         what: String,
     },
-    /// A number of a change was given a second time.
+    /// A sequence number was assigned twice.
     DotTwice {
-        /// By whom.
+        /// The node that assigned it.
         node: usize,
-        /// In which life.
+        /// The epoch.
         life: u64,
-        /// The number.
+        /// The sequence number.
         seq: u64,
     },
-    /// Two nodes hold different writes under the same digest.
+    /// Two nodes have the same digest but store different writes.
     SameSum {
-        /// One of them.
+        /// The first node.
         node: usize,
-        /// The other one.
+        /// The second node.
         other: usize,
     },
-    /// A node says that it is settled, and a member never held its state in the session that the node's view names.
+    /// A node reports being settled, but a member never had that state in the session that the node's view names.
     Settled {
-        /// Who.
+        /// The node.
         node: usize,
         /// The member.
         member: usize,
         /// Its session in the view.
         session: Option<u64>,
-        /// What the node holds.
+        /// The node's state.
         holds: String,
     },
-    /// A node says that it is settled, although the newest message of a member shows another state.
+    /// A node reports being settled, although a member's latest message shows a different state.
     Overruled {
-        /// Who.
+        /// The node.
         node: usize,
         /// The member.
         member: usize,
     },
-    /// After the heal: nodes differ for ever.
+    /// After the heal, the nodes never converge.
     Differ {
-        /// What each holds.
+        /// The state of each node.
         who: String,
         /// Whether all are silent.
         silent: bool,
     },
-    /// After the heal: what a live node held, or a message in flight carried, is nowhere.
+    /// After the heal, no node has data that a live node stored or that was in flight.
     Lost {
-        /// What.
+        /// The lost data.
         what: String,
     },
-    /// After the heal: all hold the same, and not all know it.
+    /// After the heal, all nodes are equal but not all are settled.
     Unsettled {
-        /// Who does.
+        /// Which nodes are settled.
         who: String,
         /// Whether all are silent.
         silent: bool,
     },
-    /// After the heal: all hold the same, and still talk.
+    /// After the heal, all nodes are equal but keep sending.
     Talks {
         /// Messages in flight.
         messages: usize,
     },
-    /// After the heal: all are settled, and a deleted key still takes the room of a key.
+    /// After the heal, all nodes are settled but a tombstone still occupies a key slot.
     Remembers {
-        /// Where.
+        /// The node.
         node: usize,
     },
 }
 
 impl Violation {
-    /// Whether both break the same rule: then a shorter trail to the one explains the other.
+    /// Whether both violate the same invariant, in which case a shorter trail to one also explains the other.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
@@ -117,19 +117,21 @@ impl Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let how = |silent: bool| if silent { "all are silent" } else { "they still talk" };
+        let how = |silent: bool| if silent { "all are silent" } else { "they are still sending" };
         match self {
             Self::Rejected { node, why, line } => write!(f, "n{node} rejects a line ({why}): {line}"),
-            Self::Disk { node, why } => write!(f, "n{node} cannot go on with its disk: {why}"),
-            Self::NotKept { node, what } => write!(f, "n{node} came back with its disk, and without {what}"),
-            Self::Invented { node, what } => write!(f, "n{node} holds {what}, which nobody wrote"),
-            Self::Forgot { node, what } => write!(f, "n{node} no longer holds {what}"),
+            Self::Disk { node, why } => write!(f, "n{node} cannot recover from its disk: {why}"),
+            Self::NotKept { node, what } => write!(f, "n{node} restarted from its disk without {what}"),
+            Self::Invented { node, what } => write!(f, "n{node} stores {what}, which nobody wrote"),
+            Self::Forgot { node, what } => write!(f, "n{node} no longer stores {what}"),
             Self::DotTwice { node, life, seq } => {
-                write!(f, "n{node} gives its change number {seq} of life {life} a second time")
+                write!(f, "n{node} reuses sequence number {seq} of epoch {life}")
             }
-            Self::SameSum { node, other } => write!(f, "n{node} and n{other} have the same digest and differ"),
+            Self::SameSum { node, other } => {
+                write!(f, "n{node} and n{other} have the same digest but different states")
+            }
             Self::Settled { node, member, session, holds } => {
-                write!(f, "n{node} says that it is settled, holding {holds}; n{member} never held that")?;
+                write!(f, "n{node} reports being settled with {holds}, but n{member} never had that state")?;
                 match session {
                     Some(session) => write!(f, " in session {session}"),
                     None => write!(f, " in any session"),
@@ -137,18 +139,20 @@ impl fmt::Display for Violation {
             }
             Self::Overruled { node, member } => write!(
                 f,
-                "n{node} says that it is settled, and the newest message of n{member}, which it has just heard, shows another state"
+                "n{node} reports being settled, but the latest message that it received from n{member} shows a \
+                 different state"
             ),
             Self::Differ { who, silent } => write!(f, "after the heal nodes differ and {}: {who}", how(*silent)),
-            Self::Lost { what } => write!(f, "after the heal nobody holds {what}, which was held or under way"),
+            Self::Lost { what } => write!(f, "after the heal no node stores {what}, which was stored or in flight"),
             Self::Unsettled { who, silent } => {
-                write!(f, "after the heal all hold the same, not all know it, and {}: {who}", how(*silent))
+                write!(f, "after the heal all nodes are equal but not all are settled, and {}: {who}", how(*silent))
             }
-            Self::Remembers { node } => write!(f, "after the heal n{node} is settled and remembers a deleted key"),
+            Self::Remembers { node } => write!(f, "after the heal n{node} is settled but still stores a tombstone"),
             Self::Talks { messages } => {
                 write!(
                     f,
-                    "after the heal all hold the same and still talk when the time for that is over, with {messages} messages in flight"
+                    "after the heal all nodes are equal but still sending when the recovery time ends, with \
+                     {messages} messages in flight"
                 )
             }
         }

@@ -1,4 +1,4 @@
-//! The states that were seen, shared by all workers: 16 bytes each.
+//! The set of visited states, shared by all workers. Each state takes 16 bytes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,7 @@
-//! A state of the search: nodes, messages in flight, and faults and writes left; and the state after a step.
+//! A search state (nodes, messages in flight, remaining faults and writes) and its transitions.
 //!
-//! States share their nodes and messages, because a step changes one node at most. Steps of nodes are remembered for a
-//! while ([`super::life`]). Each node has a clock of its own, see [`super::Clocks`].
+//! States share nodes and messages, because a step changes at most one node. Node steps are cached ([`super::life`]).
+//! Each node has its own clock; see [`super::Clocks`].
 
 use std::rc::Rc;
 

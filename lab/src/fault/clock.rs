@@ -1,4 +1,4 @@
-//! The timer of one kind of fault. It starts and stops the fault by turns, with random gaps.
+//! The timer for one kind of fault. It alternately starts and stops the fault, at random intervals.
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;

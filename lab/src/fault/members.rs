@@ -1,4 +1,4 @@
-//! Members come and go by chance: who joins, leaves, or dies for good, and when.
+//! Random membership changes: which node joins, leaves or dies permanently, and when.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,8 @@ const NAMES_MIN: usize = 16;
 /// A member dies at most this long after it was asked to let another node join.
 const DIES_AFTER_US: Micros = 100_000;
 
-/// How many nodes can join in a run. With names by chance, the nodes of a run are no more than the shipped node has room for.
+/// The number of nodes that can join during a run. With random joins, the total never exceeds the node's default
+/// capacity.
 #[must_use]
 pub fn newcomers(plan: &FaultPlan, nodes: usize) -> usize {
     let joined = |what: &Planned| if let Planned::Join(node, _) = what { Some(node + 1) } else { None };
@@ -24,8 +25,8 @@ pub fn newcomers(plan: &FaultPlan, nodes: usize) -> usize {
     planned.saturating_sub(nodes).max(names)
 }
 
-/// A schedule in which new nodes take the place of all first nodes, one after the other: the new one joins, and half a step later the old
-/// one is asked to leave. The last tenth of the load is left for the last node.
+/// Returns a schedule that replaces the initial nodes one at a time: a new node joins, and half a step later an old one
+/// is asked to leave. The last tenth of the load is reserved for the last node.
 #[must_use]
 pub fn rolling(nodes: usize, load_us: Micros) -> Vec<Scheduled> {
     let step_us = load_us / 10 * 9 / (nodes.max(1) as u64);

@@ -1,14 +1,14 @@
-//! When which fault happens: by chance from a seed, or by a schedule.
+//! Decides when each fault occurs, either randomly from a seed or from a schedule.
 //!
-//! It owns the choice of faults, and knows which faults are in force. It knows neither messages nor processes: the
-//! bench carries faults out.
+//! This module chooses faults and tracks which are active. It does not depend on messages or processes; the bench
+//! applies the faults.
 //!
 //! ```text
-//!   clocks, one per kind --.                        .--> Cuts: which links carry nothing
+//!   clocks, one per kind --.                        .--> Cuts: the links that drop messages
 //!                           >-- Planned -- Fault --<
 //!   schedule --------------'       |                `--> kill, pause, loss, duplicate
 //!                                  v
-//!                   standing: what is in force, what would make no sense
+//!                   standing: the active faults, and which further faults are invalid
 //! ```
 
 mod clock;
@@ -27,23 +27,23 @@ pub use nemesis::Nemesis;
 pub use schedule::{at, event_line, parse_event, parse_schedule};
 pub use standing::{check, sensible};
 
-/// A fault, ready to be carried out.
+/// A fault that is ready to be applied.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fault {
-    /// These directed links lose all messages from now on, and all others work again.
+    /// These directed links drop all messages from now on, and all other links are healed.
     Partition {
-        /// Which.
+        /// The blocked links.
         cuts: Cuts,
-        /// The event of a schedule that cuts exactly these.
+        /// The schedule event that blocks exactly these links.
         exact: Planned,
-        /// For a person.
+        /// A human-readable description.
         label: String,
     },
-    /// These directed links lose all messages from now on, as well as those that are cut already.
+    /// One more directed link drops all messages, in addition to those already blocked.
     Cut {
         /// (from, to); for [`Cuts::add`].
         link: (usize, usize),
-        /// For a person.
+        /// A human-readable description.
         label: String,
     },
     /// All links work again.
@@ -52,34 +52,34 @@ pub enum Fault {
     Kill(usize),
     /// The disk of a killed process is lost.
     LoseDisk(usize),
-    /// The disk of a node behaves like this from now on.
+    /// The behaviour of a node's disk changes.
     Disk(usize, DiskState),
-    /// A killed process is started again.
+    /// A killed process is restarted.
     Restart(usize),
-    /// The process is stopped.
+    /// The process is suspended.
     Pause(usize),
-    /// It goes on.
+    /// The process is resumed.
     Resume(usize),
-    /// Share of messages lost from now on.
+    /// Sets the fraction of messages that are lost.
     Loss(f64),
-    /// Share of messages duplicated from now on.
+    /// Sets the fraction of messages that are duplicated.
     Duplicate(f64),
-    /// The wall clock of a node jumps by so many microseconds.
+    /// A node's wall clock is skewed or corrected.
     Clock(usize, ClockChange),
-    /// A node is asked to `configure`, or all nodes are.
+    /// One node, or every node, receives a `configure` request.
     Configure(Option<usize>, Tuning),
-    /// A new node starts and joins, through the second one if it is given.
+    /// A new node starts and joins, through the second node if one is given.
     Join(usize, Option<usize>),
     /// A member is asked to leave.
     Leave(usize),
-    /// A node dies for good, and is removed.
+    /// A node dies permanently and is removed.
     Remove(usize),
-    /// A node dies for good, and another process takes its name and place.
+    /// A node dies permanently, and a new process with the same name replaces it.
     Replace(usize),
 }
 
 impl Fault {
-    /// The event of a schedule that does exactly this, without any choice by chance.
+    /// Returns the schedule event that reproduces this fault without any random choice.
     #[must_use]
     pub fn exact(&self) -> Planned {
         match self {
@@ -103,7 +103,7 @@ impl Fault {
         }
     }
 
-    /// What happens, for a person: "n3 killed".
+    /// Returns a human-readable description, such as "n3 killed".
     #[must_use]
     pub fn label(&self) -> String {
         match self {
@@ -112,16 +112,16 @@ impl Fault {
             Self::Kill(node) => format!("n{node} killed"),
             Self::LoseDisk(node) => format!("the disk of n{node} lost"),
             Self::Disk(node, state) => format!("the disk of n{node} {}", state.label()),
-            Self::Restart(node) => format!("n{node} started again, with an empty memory"),
+            Self::Restart(node) => format!("n{node} restarted with empty memory"),
             Self::Pause(node) => format!("n{node} paused"),
             Self::Resume(node) => format!("n{node} goes on"),
             Self::Loss(rate) => format!("{} of messages lost", percent(*rate)),
             Self::Duplicate(rate) => format!("{} of messages arrive twice", percent(*rate)),
             Self::Clock(node, change) => match change {
                 ClockChange::Jump(us) => format!("the clock of n{node} jumps by {} s", *us as f64 / 1e6),
-                ClockChange::Rate(0.0) => format!("the clock of n{node} stands still"),
+                ClockChange::Rate(0.0) => format!("the clock of n{node} stops"),
                 ClockChange::Rate(rate) => format!("the clock of n{node} runs {rate} times as fast"),
-                ClockChange::Right => format!("the clock of n{node} is right"),
+                ClockChange::Right => format!("the clock of n{node} is corrected"),
             },
             Self::Configure(node, tuning) => {
                 let who = node.map_or("all nodes".to_owned(), |node| format!("n{node}"));
@@ -130,8 +130,8 @@ impl Fault {
             Self::Join(node, None) => format!("n{node} started, to join"),
             Self::Join(node, Some(through)) => format!("n{node} started, to join through n{through}"),
             Self::Leave(node) => format!("n{node} asked to leave"),
-            Self::Remove(node) => format!("n{node} killed for good, to be removed"),
-            Self::Replace(node) => format!("n{node} killed for good, and replaced by a new process"),
+            Self::Remove(node) => format!("n{node} killed permanently, to be removed"),
+            Self::Replace(node) => format!("n{node} killed permanently and replaced by a new process"),
         }
     }
 }
@@ -182,7 +182,7 @@ mod tests {
         .map(Fault::label)
         .collect();
         let expected = [
-            "one: n3 cut off from the rest",
+            "one: n3 isolated from the rest",
             "all links work",
             "n1 killed",
             "12.5% of messages lost",

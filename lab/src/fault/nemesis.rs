@@ -11,11 +11,11 @@ use super::standing::Standing;
 use super::{Fault, partition};
 use crate::settings::{FaultKind, FaultPlan, Micros, Planned, Scheduled};
 
-/// Decides which fault happens when. It is a state machine: told the time, it says which faults happen now and when it
-/// wants to be asked again.
+/// A state machine that decides which fault occurs when. Given the time, it returns the faults that are due and its
+/// next timeout.
 ///
-/// The same plan, number of nodes, seed and start give the same faults at the same moments, however often it is asked.
-/// A node is killed or paused only while it is up.
+/// The same plan, node count, seed and start time produce the same faults at the same times, however often the nemesis
+/// is polled. A node is killed or paused only while it is up.
 #[derive(Debug)]
 pub struct Nemesis {
     standing: Standing,
@@ -36,10 +36,10 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    /// A nemesis for a cluster of `nodes`, from the moment `start_us`.
+    /// Creates a nemesis for a cluster of `nodes` nodes, starting at `start_us`.
     ///
-    /// An event of a schedule that makes no sense when its time comes is left out; [`super::parse_schedule`] refuses
-    /// such schedules. If the victim is no node of the cluster, faults that need a victim do not happen.
+    /// A scheduled event that is invalid when it falls due is skipped; [`super::parse_schedule`] rejects such
+    /// schedules. If the victim is not in the cluster, faults that need a victim do not occur.
     #[must_use]
     pub fn new(plan: &FaultPlan, nodes: usize, seed: u64, start_us: Micros) -> Self {
         let by_chance = |kind| plan.schedule.is_empty() && plan.kinds.contains(&kind);
@@ -79,17 +79,17 @@ impl Nemesis {
         }
     }
 
-    /// A node that was started to join is a member.
+    /// Records that a joining node has become a member.
     pub fn has_joined(&mut self, node: usize) {
         self.standing.has_joined(node);
     }
 
-    /// A node that was asked to leave has left.
+    /// Records that a leaving node has left.
     pub fn has_left(&mut self, node: usize) {
         self.standing.is_gone(node);
     }
 
-    /// The next fault that is due. To be called until `None`.
+    /// Returns the next fault that is due. Call this until it returns `None`.
     pub fn poll(&mut self, now_us: Micros) -> Option<Fault> {
         while self.poll_timeout().is_some_and(|due_us| due_us <= now_us) {
             if let Some(what) = self.next_planned()
@@ -109,7 +109,7 @@ impl Nemesis {
         self.clocks.iter().map(Clock::due_us).chain(timed).chain(turnover).min()
     }
 
-    /// The faults that take back everything that is in force, each of them once. After this, no fault happens.
+    /// Returns the events that heal every active fault, each once. No further faults occur afterwards.
     pub fn take_back(&mut self) -> Vec<Fault> {
         self.timed.clear();
         self.clocks.clear();
@@ -393,11 +393,11 @@ mod tests {
             .map(|(at_us, fault)| ((at_us - START) / SECOND, fault.label()))
             .collect();
         let expected = [
-            (0, "one: n4 cut off from the rest"),
+            (0, "one: n4 isolated from the rest"),
             (0, "all links work"),
-            (1, "cut: nothing from n0 to n1"),
+            (1, "blocked: n0 to n1"),
             (2, "n2 killed"),
-            (2, "isolate: n1 n3 cut off from the rest"),
+            (2, "isolate: n1 n3 isolated from the rest"),
         ];
         assert_eq!(said, expected.map(|(at, label)| (at, label.to_owned())));
     }

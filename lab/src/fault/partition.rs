@@ -1,4 +1,4 @@
-//! The links that each kind of partition cuts.
+//! Computes the links that each kind of partition blocks.
 
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
@@ -33,7 +33,7 @@ pub(super) fn partition(
 pub(super) fn cut_off(kind: &str, seats: usize, apart: &[usize], one_way: bool) -> Fault {
     let mut sorted = apart.to_vec();
     sorted.sort_unstable();
-    let what = if one_way { "cut off from the rest one way: nothing gets out" } else { "cut off from the rest" };
+    let what = if one_way { "isolated one way: outgoing messages are dropped" } else { "isolated from the rest" };
     let label = format!("{kind}: {} {what}", names(&sorted));
     let exact = if one_way { Planned::OneWay(sorted) } else { Planned::Isolate(sorted) };
     Fault::Partition { cuts: Cuts::sides(seats, apart, one_way), exact, label }
@@ -41,7 +41,7 @@ pub(super) fn cut_off(kind: &str, seats: usize, apart: &[usize], one_way: bool) 
 
 /// No message passes from one node to the other.
 pub(super) fn cut(from: usize, to: usize) -> Fault {
-    Fault::Cut { link: (from, to), label: format!("cut: nothing from n{from} to n{to}") }
+    Fault::Cut { link: (from, to), label: format!("blocked: n{from} to n{to}") }
 }
 
 /// Every node sees a majority, and no two nodes see the same one.
@@ -64,7 +64,7 @@ pub(super) fn ring(order: &[usize], one_way: Option<u64>) -> Fault {
             let (from, to) = if one_way.is_some_and(|choice| choice & 1 == 1) { (last, first) } else { (first, last) };
             cuts.add(from, to);
             if one_way.is_some() {
-                return Fault::Partition { cuts, exact, label: format!("{NAME}: nothing from n{from} to n{to}") };
+                return Fault::Partition { cuts, exact, label: format!("{NAME}: blocked from n{from} to n{to}") };
             }
             cuts.add(to, from);
             let label = format!("{NAME}: n{from} and n{to} see n{middle}, but not each other");
@@ -75,7 +75,7 @@ pub(super) fn ring(order: &[usize], one_way: Option<u64>) -> Fault {
             // A majority is one more than half, and a node sees itself.
             let reach = (nodes / 2).div_ceil(2);
             let cuts = Cuts::ring(order, reach, one_way);
-            let direction = if one_way.is_some() { ", other links cut in one direction" } else { "" };
+            let direction = if one_way.is_some() { ", other links blocked in one direction" } else { "" };
             let neighbours = if reach == 1 { "1 neighbour".to_owned() } else { format!("{reach} neighbours") };
             let label =
                 format!("{NAME}: each sees {neighbours} on either side in the ring {}{direction}", names(order));
@@ -203,15 +203,15 @@ mod tests {
     #[test]
     fn a_label_says_who_is_cut_off_from_whom() {
         let label = |kind, nodes, one_way| made(kind, nodes, Some(1), one_way, 2).1;
-        assert_eq!(label(PartitionKind::One, 3, false), "one: n1 cut off from the rest");
-        let one_way = "one: n1 cut off from the rest one way: nothing gets out";
+        assert_eq!(label(PartitionKind::One, 3, false), "one: n1 isolated from the rest");
+        let one_way = "one: n1 isolated one way: outgoing messages are dropped";
         assert_eq!(label(PartitionKind::One, 3, true), one_way);
-        assert_eq!(label(PartitionKind::MinorityThird, 6, false), "minority-third: n1 n2 cut off from the rest");
+        assert_eq!(label(PartitionKind::MinorityThird, 6, false), "minority-third: n1 n2 isolated from the rest");
         let ring = "majorities-ring: n1 and n0 see n2, but not each other";
         assert_eq!(label(PartitionKind::MajoritiesRing, 3, false), ring);
         let ring = "majorities-ring: each sees 1 neighbour on either side in the ring n1 n2 n4 n0 n3";
         assert_eq!(label(PartitionKind::MajoritiesRing, 5, false), ring);
-        assert!(label(PartitionKind::Majority, 10_000, false).ends_with("and 4900 more cut off from the rest"));
+        assert!(label(PartitionKind::Majority, 10_000, false).ends_with("and 4900 more isolated from the rest"));
     }
 
     #[test]

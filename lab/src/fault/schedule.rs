@@ -1,4 +1,4 @@
-//! Reads and writes a schedule: one event a line.
+//! Parses and formats schedules, with one event per line.
 
 use std::str::SplitWhitespace;
 
@@ -9,7 +9,7 @@ use super::standing::Standing;
 use crate::settings::{ClockChange, DiskState, Micros, PartitionKind, Planned, SECOND, Scheduled, Tuning};
 
 const EVENTS: &str = "partition, isolate, one-way, ring, cut, heal, kill, lose-disk, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace";
-const TUNING: &str = "configure needs a node or all, and then fanout, interval or strategy, each with what it is to be";
+const TUNING: &str = "configure needs a node or all, and then fanout, interval or strategy, each followed by its value";
 const KINDS: &str = "one, majority, minority-third and majorities-ring";
 /// Some thirty years: more than any run, and far from the end of [`Micros`].
 const SECONDS_MAX: f64 = 1e9;
@@ -22,12 +22,12 @@ const SECONDS_MAX: f64 = 1e9;
 /// ```text
 /// 0   loss 0.3                     # share of messages lost from now on
 /// 0   duplicate 0.1                # share of messages that arrive twice from now on
-/// 2.5 partition one n3             # cuts off n3; without a node, one by chance
-/// 4   partition majorities-ring    # replaces what was cut before
-/// 5   isolate n1 n2                # cuts off both from the rest; replaces what was cut before
-/// 5   one-way n1 n2                # nothing gets from n1 and n2 to the rest; replaces what was cut before
+/// 2.5 partition one n3             # isolates n3, or a random node if none is given
+/// 4   partition majorities-ring    # replaces the previous partition
+/// 5   isolate n1 n2                # isolates both from the rest; replaces the previous partition
+/// 5   one-way n1 n2                # nothing gets from n1 and n2 to the rest; replaces the previous partition
 /// 5   ring n3 n1 n0 n4 n2          # each sees its neighbours in this ring, so that it sees a majority
-/// 6   cut n1 n4                    # nothing from n1 to n4, beside what is cut already
+/// 6   cut n1 n4                    # nothing from n1 to n4, in addition to the current partition
 /// 7   heal                         # all links work again
 /// 8   kill n1
 /// 9   restart n1
@@ -35,15 +35,15 @@ const SECONDS_MAX: f64 = 1e9;
 /// 11  resume n2
 /// 11  disk n2 full                 # or slow, stalls, fails, works; in simulation
 /// 11  kill n3
-/// 11  lose-disk n3                 # it starts again with an empty disk
+/// 11  lose-disk n3                 # it restarts with an empty disk
 /// 12  clock n1 -61                  # the wall clock of n1 goes back by 61 s, in simulation
 /// 13  configure all interval 500 fanout 3
 /// 14  configure n1 strategy relay
 /// 15  join n5                      # a new node starts, and one of the members lets it join
 /// 16  join n6 n2                   # the same through n2
-/// 17  leave n1                     # its process ends when it has left
-/// 18  remove n2                    # it dies for good, and a member is asked to remove it
-/// 19  replace n3                   # it dies for good, and a new process takes its name and place
+/// 17  leave n1                     # its process exits when it has left
+/// 18  remove n2                    # it dies permanently, and a member is asked to remove it
+/// 19  replace n3                   # it dies permanently, and a new process takes its name and place
 /// ```
 ///
 /// Lines may be in any order, so that lines about one node can be together. The result is in order of time, and events
@@ -67,20 +67,20 @@ pub fn parse_schedule(text: &str, nodes: usize) -> Result<Vec<Scheduled>, String
     Ok(events.into_iter().map(|(_, event)| event).collect())
 }
 
-/// Reads one line without its comment. `None` if it is blank. Whether the nodes exist is not checked.
+/// Parses one line, without its comment. Returns `None` for a blank line. Does not check that the nodes exist.
 ///
 /// # Errors
-/// What is wrong and what is allowed.
+/// The line is malformed. The message says what is allowed.
 pub fn parse_event(line: &str) -> Result<Option<Scheduled>, String> {
     let mut words = line.split_whitespace();
     let Some(seconds) = words.next() else {
         return Ok(None);
     };
     let at_us = micros(seconds)?;
-    let what = words.next().ok_or_else(|| format!("nothing happens at {seconds}; events are {EVENTS}"))?;
+    let what = words.next().ok_or_else(|| format!("no event at {seconds}; the events are {EVENTS}"))?;
     let what = event(what, &mut words)?;
     match words.next() {
-        Some(word) => Err(format!("'{word}' is one word too many")),
+        Some(word) => Err(format!("unexpected word '{word}'")),
         None => Ok(Some(Scheduled { at_us, what })),
     }
 }
@@ -133,7 +133,7 @@ pub fn event_line(event: &Scheduled) -> String {
     format!("{} {what}", at(event.at_us))
 }
 
-/// A moment as a line begins with it: seconds, exact to the microsecond.
+/// Formats a time for the start of a line: seconds with microsecond precision.
 #[must_use]
 pub fn at(at_us: Micros) -> String {
     format!("{}.{:06}", at_us / SECOND, at_us % SECOND)
@@ -165,7 +165,7 @@ fn event(what: &str, words: &mut SplitWhitespace<'_>) -> Result<Planned, String>
         "leave" => Planned::Leave(a_node(words, "leave")?),
         "remove" => Planned::Remove(a_node(words, "remove")?),
         "replace" => Planned::Replace(a_node(words, "replace")?),
-        word => return Err(format!("'{word}' is no event; events are {EVENTS}")),
+        word => return Err(format!("unknown event '{word}'; the events are {EVENTS}")),
     })
 }
 
@@ -182,7 +182,7 @@ fn clock(words: &mut SplitWhitespace<'_>) -> Result<ClockChange, String> {
         Some("right") => Ok(ClockChange::Right),
         Some("rate") => {
             let rate = words.next().and_then(|word| word.parse::<f64>().ok()).filter(|rate| (0.0..=1e3).contains(rate));
-            let wrong = "a clock counts 0 to 1000 seconds in a second, such as clock n1 rate 0.5".to_owned();
+            let wrong = "a clock rate must be from 0 to 1000, such as clock n1 rate 0.5".to_owned();
             rate.map(ClockChange::Rate).ok_or(wrong)
         }
         word => jump(word).map(ClockChange::Jump),
@@ -190,15 +190,15 @@ fn clock(words: &mut SplitWhitespace<'_>) -> Result<ClockChange, String> {
 }
 
 fn jump(word: Option<&str>) -> Result<i64, String> {
-    let word = word.ok_or_else(|| "the seconds are missing by which the clock jumps, such as -61".to_owned())?;
+    let word = word.ok_or_else(|| "missing the clock jump in seconds, such as -61".to_owned())?;
     let seconds = word.parse::<f64>().ok().filter(|seconds| seconds.abs() <= SECONDS_MAX);
     let us = seconds.map(|seconds| (seconds * SECOND as f64).round() as i64);
-    us.ok_or_else(|| format!("'{word}' is no time by which a clock jumps, such as -61"))
+    us.ok_or_else(|| format!("'{word}' is not a clock jump in seconds, such as -61"))
 }
 
 fn disk(word: Option<&str>) -> Result<DiskState, String> {
     let state = word.and_then(|word| DiskState::from_str(word, false).ok());
-    state.ok_or_else(|| "a disk works, or it is slow, stalls, is full or fails, such as disk n1 full".to_owned())
+    state.ok_or_else(|| "a disk state must be works, slow, stalls, full or fails, such as disk n1 full".to_owned())
 }
 
 fn configure(words: &mut SplitWhitespace<'_>) -> Result<Planned, String> {
@@ -221,21 +221,22 @@ fn configure(words: &mut SplitWhitespace<'_>) -> Result<Planned, String> {
 fn strategy(word: &str) -> Result<String, String> {
     let names = Strategy::ALL.map(Strategy::name);
     let found = names.contains(&word).then(|| word.to_owned());
-    found.ok_or_else(|| format!("'{word}' is no strategy; there are {}", names.join(" and ")))
+    found.ok_or_else(|| format!("unknown strategy '{word}'; the strategies are {}", names.join(" and ")))
 }
 
 fn micros(word: &str) -> Result<Micros, String> {
     match word.parse::<f64>() {
         Ok(seconds) if (0.0..=SECONDS_MAX).contains(&seconds) => Ok((seconds * SECOND as f64).round() as Micros),
         Ok(_) | Err(_) => {
-            Err(format!("'{word}' is no time; a line begins with seconds from 0 to {SECONDS_MAX}, such as 2.5"))
+            Err(format!("'{word}' is not a time; a line starts with seconds from 0 to {SECONDS_MAX}, such as 2.5"))
         }
     }
 }
 
 fn kind(word: Option<&str>) -> Result<PartitionKind, String> {
     let word = word.ok_or_else(|| format!("a partition needs a kind: {KINDS}"))?;
-    PartitionKind::from_str(word, false).map_err(|_| format!("'{word}' is no kind of partition; kinds are {KINDS}"))
+    PartitionKind::from_str(word, false)
+        .map_err(|_| format!("unknown kind of partition '{word}'; the kinds are {KINDS}"))
 }
 
 fn a_node(words: &mut SplitWhitespace<'_>, what: &str) -> Result<usize, String> {
@@ -249,13 +250,13 @@ fn node(word: &str) -> Result<usize, String> {
     let number = digits.and_then(|digits| digits.parse::<u32>().ok());
     // `n01` would be a second name of `n1`.
     let number = number.filter(|number| format!("n{number}") == word);
-    number.map(|number| number as usize).ok_or_else(|| format!("'{word}' is no node; nodes are called n0, n1, …"))
+    number.map(|number| number as usize).ok_or_else(|| format!("'{word}' is not a node; nodes are named n0, n1, …"))
 }
 
 fn share(word: Option<&str>) -> Result<f64, String> {
-    let word = word.ok_or_else(|| "a share from 0 to 1 is missing".to_owned())?;
+    let word = word.ok_or_else(|| "missing a fraction from 0 to 1".to_owned())?;
     let share = word.parse::<f64>().ok().filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or_else(|| format!("'{word}' is no share; shares are from 0 to 1"))
+    share.ok_or_else(|| format!("'{word}' is not a fraction from 0 to 1"))
 }
 
 #[cfg(test)]
@@ -346,51 +347,57 @@ mod tests {
         let wrong = [
             (
                 "\n# x\nsoon heal",
-                "line 3: 'soon' is no time; a line begins with seconds from 0 to 1000000000, such as 2.5",
+                "line 3: 'soon' is not a time; a line starts with seconds from 0 to 1000000000, such as 2.5",
             ),
-            ("-1 heal", "line 1: '-1' is no time; a line begins with seconds from 0 to 1000000000, such as 2.5"),
-            ("NaN heal", "line 1: 'NaN' is no time; a line begins with seconds from 0 to 1000000000, such as 2.5"),
-            ("1e300 heal", "line 1: '1e300' is no time; a line begins with seconds from 0 to 1000000000, such as 2.5"),
+            ("-1 heal", "line 1: '-1' is not a time; a line starts with seconds from 0 to 1000000000, such as 2.5"),
+            ("NaN heal", "line 1: 'NaN' is not a time; a line starts with seconds from 0 to 1000000000, such as 2.5"),
+            (
+                "1e300 heal",
+                "line 1: '1e300' is not a time; a line starts with seconds from 0 to 1000000000, such as 2.5",
+            ),
             (
                 "1",
-                "line 1: nothing happens at 1; events are partition, isolate, one-way, ring, cut, heal, kill, \
+                "line 1: no event at 1; the events are partition, isolate, one-way, ring, cut, heal, kill, \
                  lose-disk, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace",
             ),
             (
                 "1 explode",
-                "line 1: 'explode' is no event; events are partition, isolate, one-way, ring, cut, heal, kill, \
+                "line 1: unknown event 'explode'; the events are partition, isolate, one-way, ring, cut, heal, kill, \
                  lose-disk, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace",
             ),
             ("1 partition", "line 1: a partition needs a kind: one, majority, minority-third and majorities-ring"),
             (
                 "1 partition half",
-                "line 1: 'half' is no kind of partition; kinds are one, majority, minority-third and majorities-ring",
+                "line 1: unknown kind of partition 'half'; the kinds are one, majority, minority-third and majorities-ring",
             ),
-            ("1 partition one 3", "line 1: '3' is no node; nodes are called n0, n1, …"),
-            ("1 kill n+1", "line 1: 'n+1' is no node; nodes are called n0, n1, …"),
-            ("1 kill n01", "line 1: 'n01' is no node; nodes are called n0, n1, …"),
-            ("1 kill n", "line 1: 'n' is no node; nodes are called n0, n1, …"),
-            ("1 lose-disk n1", "line 1: n1 lives; 'kill n1' has to come before its disk is lost"),
-            ("1 disk n1 empty", "line 1: a disk works, or it is slow, stalls, is full or fails, such as disk n1 full"),
+            ("1 partition one 3", "line 1: '3' is not a node; nodes are named n0, n1, …"),
+            ("1 kill n+1", "line 1: 'n+1' is not a node; nodes are named n0, n1, …"),
+            ("1 kill n01", "line 1: 'n01' is not a node; nodes are named n0, n1, …"),
+            ("1 kill n", "line 1: 'n' is not a node; nodes are named n0, n1, …"),
+            ("1 lose-disk n1", "line 1: n1 is running; 'kill n1' must come before its disk is lost"),
+            (
+                "1 disk n1 empty",
+                "line 1: a disk state must be works, slow, stalls, full or fails, such as disk n1 full",
+            ),
             ("1 kill", "line 1: kill needs one node, such as n1"),
             ("1 cut n1", "line 1: cut needs two nodes, such as cut n1 n4"),
-            ("1 kill n1 n2", "line 1: 'n2' is one word too many"),
-            ("1 loss", "line 1: a share from 0 to 1 is missing"),
-            ("1 clock n1", "line 1: the seconds are missing by which the clock jumps, such as -61"),
-            ("1 clock n1 back", "line 1: 'back' is no time by which a clock jumps, such as -61"),
-            ("1 configure all strategy x", "line 1: 'x' is no strategy; there are rumor and relay"),
+            ("1 kill n1 n2", "line 1: unexpected word 'n2'"),
+            ("1 loss", "line 1: missing a fraction from 0 to 1"),
+            ("1 clock n1", "line 1: missing the clock jump in seconds, such as -61"),
+            ("1 clock n1 back", "line 1: 'back' is not a clock jump in seconds, such as -61"),
+            ("1 configure all strategy x", "line 1: unknown strategy 'x'; the strategies are rumor and relay"),
             (
                 "1 configure n1",
-                "line 1: configure needs a node or all, and then fanout, interval or strategy, each with what it is to be",
+                "line 1: configure needs a node or all, and then fanout, interval or strategy, each followed by its value",
             ),
-            ("1 configure n5 fanout 1", "line 1: n5 is no node; nodes are n0 to n4"),
-            ("1 loss 30", "line 1: '30' is no share; shares are from 0 to 1"),
-            ("1 duplicate x", "line 1: 'x' is no share; shares are from 0 to 1"),
-            ("1 kill n5", "line 1: n5 is no node; nodes are n0 to n4"),
+            ("1 configure n5 fanout 1", "line 1: n5 does not exist; the nodes are n0 to n4"),
+            ("1 loss 30", "line 1: '30' is not a fraction from 0 to 1"),
+            ("1 duplicate x", "line 1: 'x' is not a fraction from 0 to 1"),
+            ("1 kill n5", "line 1: n5 does not exist; the nodes are n0 to n4"),
             ("1 isolate", "line 1: at least one node is needed"),
             ("1 isolate n1 n1", "line 1: n1 is named twice"),
             ("1 ring n1 n2", "line 1: a ring needs every node once, in the order of the ring"),
-            ("1 partition majorities-ring n1", "line 1: majorities-ring cuts off no side, so it takes no node"),
+            ("1 partition majorities-ring n1", "line 1: majorities-ring isolates no side, so it takes no node"),
         ];
         for (text, why) in wrong {
             assert_eq!(parse_schedule(text, 5), Err(why.to_owned()), "{text}");
@@ -401,17 +408,17 @@ mod tests {
     fn what_makes_no_sense_when_its_time_comes_is_refused_with_its_line() {
         let senseless = [
             ("3 kill n1\n1 kill n1", "line 1: n1 is dead; only 'restart n1' can come before this"),
-            ("1 restart n1", "line 1: n1 was not killed, so it cannot be started again"),
-            ("2 restart n1\n3 kill n1", "line 1: n1 was not killed, so it cannot be started again"),
+            ("1 restart n1", "line 1: n1 was not killed, so it cannot be restarted"),
+            ("2 restart n1\n3 kill n1", "line 1: n1 was not killed, so it cannot be restarted"),
             ("1 kill n1\n2 pause n1", "line 2: n1 is dead; only 'restart n1' can come before this"),
-            ("1 pause n1\n2 kill n1", "line 2: n1 is paused; 'resume n1' has to come before this"),
-            ("1 kill n1\n2 resume n1", "line 2: n1 is not paused, so it cannot go on"),
-            ("1 join n4", "line 1: n4 is not new; a node that joins has a name that no node had before"),
-            ("1 remove n4\n2 join n4", "line 2: n4 is not new; a node that joins has a name that no node had before"),
-            ("1 join n2000", "line 1: n2000 is too far away; new nodes are n5 to n1004"),
-            ("1 remove n1\n2 leave n1", "line 2: n1 is gone for good"),
-            ("1 leave n1\n2 replace n1", "line 2: n1 was asked to leave before"),
-            ("1 leave n5\n2 join n5", "line 1: n5 is no node; nodes are n0 to n4"),
+            ("1 pause n1\n2 kill n1", "line 2: n1 is paused; 'resume n1' must come before this"),
+            ("1 kill n1\n2 resume n1", "line 2: n1 is not paused, so it cannot be resumed"),
+            ("1 join n4", "line 1: n4 is not new; a joining node needs a name that was never used"),
+            ("1 remove n4\n2 join n4", "line 2: n4 is not new; a joining node needs a name that was never used"),
+            ("1 join n2000", "line 1: n2000 is out of range; new nodes are n5 to n1004"),
+            ("1 remove n1\n2 leave n1", "line 2: n1 has departed permanently"),
+            ("1 leave n1\n2 replace n1", "line 2: n1 was already asked to leave"),
+            ("1 leave n5\n2 join n5", "line 1: n5 does not exist; the nodes are n0 to n4"),
         ];
         for (text, why) in senseless {
             assert_eq!(parse_schedule(text, 5), Err(why.to_owned()), "{text}");

@@ -1,4 +1,4 @@
-//! The faults that are in force: which further faults would make no sense, and how all of them are taken back.
+//! Tracks the active faults, rejects faults that conflict with them, and heals them all.
 
 use std::collections::BTreeSet;
 
@@ -120,7 +120,7 @@ impl Standing {
             }
             Planned::LoseDisk(node) => {
                 if !self.killed.contains(&node) {
-                    return Err(format!("n{node} lives; 'kill n{node}' has to come before its disk is lost"));
+                    return Err(format!("n{node} is running; 'kill n{node}' must come before its disk is lost"));
                 }
             }
             Planned::Disk(node, DiskState::Works) => {
@@ -135,12 +135,12 @@ impl Standing {
             }
             Planned::Restart(node) => {
                 if !self.killed.remove(&node) {
-                    return Err(format!("n{node} was not killed, so it cannot be started again"));
+                    return Err(format!("n{node} was not killed, so it cannot be restarted"));
                 }
             }
             Planned::Resume(node) => {
                 if !self.paused.remove(&node) {
-                    return Err(format!("n{node} is not paused, so it cannot go on"));
+                    return Err(format!("n{node} is not paused, so it cannot be resumed"));
                 }
             }
             Planned::Loss(rate) => self.loss = rate,
@@ -210,35 +210,35 @@ impl Standing {
             return Err(format!("n{node} is dead; only 'restart n{node}' can come before this"));
         }
         if self.paused.contains(&node) {
-            return Err(format!("n{node} is paused; 'resume n{node}' has to come before this"));
+            return Err(format!("n{node} is paused; 'resume n{node}' must come before this"));
         }
         Ok(())
     }
 
     fn check_stays(&self, node: usize) -> Result<(), String> {
-        if self.leaving.contains(&node) { Err(format!("n{node} was asked to leave before")) } else { Ok(()) }
+        if self.leaving.contains(&node) { Err(format!("n{node} was already asked to leave")) } else { Ok(()) }
     }
 
     /// Whether another member stays.
     fn check_others(&self, node: usize) -> Result<(), String> {
         let stays = |other: usize| other != node && !self.leaving.contains(&other);
-        if self.nodes().any(stays) { Ok(()) } else { Err(format!("no other member stays than n{node}")) }
+        if self.nodes().any(stays) { Ok(()) } else { Err(format!("n{node} is the last remaining member")) }
     }
 
     fn check_new(&self, node: usize) -> Result<(), String> {
         let (first, last) = (self.nodes, self.nodes + NEW_MAX - 1);
         if self.is_node(node) || self.gone.contains(&node) {
-            return Err(format!("n{node} is not new; a node that joins has a name that no node had before"));
+            return Err(format!("n{node} is not new; a joining node needs a name that was never used"));
         }
         let fits = node <= last;
-        if fits { Ok(()) } else { Err(format!("n{node} is too far away; new nodes are n{first} to n{last}")) }
+        if fits { Ok(()) } else { Err(format!("n{node} is out of range; new nodes are n{first} to n{last}")) }
     }
 
     /// Whether the nodes and rates of a fault are possible at all, whatever is in force.
     fn check_names(&self, what: &Planned) -> Result<(), String> {
         match what {
             Planned::Partition(PartitionKind::MajoritiesRing, Some(_)) => {
-                Err("majorities-ring cuts off no side, so it takes no node".to_owned())
+                Err("majorities-ring isolates no side, so it takes no node".to_owned())
             }
             Planned::Partition(_, victim) => {
                 victim.map_or(Ok(()), |node| self.check_node(node))?;
@@ -249,7 +249,7 @@ impl Standing {
             Planned::Cut(from, to) => {
                 self.check_node(*from)?;
                 self.check_node(*to)?;
-                if from == to { Err(format!("a node always hears itself: n{from}")) } else { Ok(()) }
+                if from == to { Err(format!("a node cannot be partitioned from itself: n{from}")) } else { Ok(()) }
             }
             Planned::Heal => Ok(()),
             Planned::Kill(node)
@@ -272,7 +272,7 @@ impl Standing {
             Planned::Configure(node, _) => node.map_or(Ok(()), |node| self.check_node(node)),
             Planned::Loss(rate) | Planned::Duplicate(rate) => {
                 let allowed = (0.0..=1.0).contains(rate);
-                if allowed { Ok(()) } else { Err(format!("{rate} is no share; shares are from 0 to 1")) }
+                if allowed { Ok(()) } else { Err(format!("{rate} is not a fraction from 0 to 1")) }
             }
         }
     }
@@ -301,33 +301,37 @@ impl Standing {
             return Err("at least one node is needed".to_owned());
         }
         self.check_links()?;
-        if side.len() == self.count() { Err("no node is left to be cut off from".to_owned()) } else { Ok(()) }
+        if side.len() == self.count() {
+            Err("at least one node must remain on the other side".to_owned())
+        } else {
+            Ok(())
+        }
     }
 
     fn check_links(&self) -> Result<(), String> {
-        if self.count() < 2 { Err("a single node has no links to cut".to_owned()) } else { Ok(()) }
+        if self.count() < 2 { Err("a single node cannot be partitioned".to_owned()) } else { Ok(()) }
     }
 
     fn check_node(&self, node: usize) -> Result<(), String> {
         match self.nodes {
             _ if self.is_node(node) => Ok(()),
-            _ if self.gone.contains(&node) => Err(format!("n{node} is gone for good")),
-            0 | 1 => Err(format!("n{node} is no node; the only one is n0")),
-            nodes => Err(format!("n{node} is no node; nodes are n0 to n{}", nodes - 1)),
+            _ if self.gone.contains(&node) => Err(format!("n{node} has departed permanently")),
+            0 | 1 => Err(format!("n{node} does not exist; the only node is n0")),
+            nodes => Err(format!("n{node} does not exist; the nodes are n0 to n{}", nodes - 1)),
         }
     }
 }
 
-/// Whether each event of a schedule makes sense when its time comes.
+/// Checks that each event of a schedule is valid when it falls due.
 ///
 /// # Errors
-/// The first event that makes none, and why.
+/// The first invalid event and the reason.
 pub fn check(events: &[Scheduled], nodes: usize) -> Result<(), (Scheduled, String)> {
     let mut standing = Standing::new(nodes);
     events.iter().try_for_each(|event| standing.apply(&event.what).map_err(|why| (event.clone(), why)))
 }
 
-/// The events of a schedule that make sense when their time comes. The others are left out.
+/// Returns the events of a schedule that are valid when they fall due.
 #[must_use]
 pub fn sensible(mut events: Vec<Scheduled>, nodes: usize) -> Vec<Scheduled> {
     let mut standing = Standing::new(nodes);
@@ -389,10 +393,10 @@ mod tests {
             (Planned::Restart(1), "n1 was not killed"),
             (Planned::Resume(0), "n0 is not paused"),
             (Planned::Kill(3), "nodes are n0 to n2"),
-            (Planned::Cut(1, 1), "hears itself"),
+            (Planned::Cut(1, 1), "partitioned from itself"),
             (Planned::Isolate(vec![]), "at least one node"),
             (Planned::Isolate(vec![1, 1]), "named twice"),
-            (Planned::Isolate(vec![0, 1, 2]), "no node is left"),
+            (Planned::Isolate(vec![0, 1, 2]), "must remain on the other side"),
             (Planned::Partition(PartitionKind::MajoritiesRing, Some(0)), "takes no node"),
             (Planned::Partition(PartitionKind::One, Some(3)), "nodes are n0 to n2"),
             (Planned::Loss(1.5), "from 0 to 1"),
@@ -409,8 +413,8 @@ mod tests {
     fn a_single_node_has_no_links_to_cut() {
         let mut standing = Standing::new(1);
         for what in [Planned::Partition(PartitionKind::One, None), Planned::Isolate(vec![0])] {
-            assert_eq!(standing.apply(&what), Err("a single node has no links to cut".to_owned()));
+            assert_eq!(standing.apply(&what), Err("a single node cannot be partitioned".to_owned()));
         }
-        assert_eq!(standing.apply(&Planned::Cut(0, 1)), Err("n1 is no node; the only one is n0".to_owned()));
+        assert_eq!(standing.apply(&Planned::Cut(0, 1)), Err("n1 does not exist; the only node is n0".to_owned()));
     }
 }

@@ -1,4 +1,4 @@
-//! The judgement as a whole.
+//! Tests of the overall verdict.
 
 use clap::ValueEnum as _;
 
@@ -56,7 +56,7 @@ fn a_difference_in_the_end_of_a_quiet_time_that_is_too_short_could_not_be_judged
     run.info(0, 100, Call::Add(7));
     run.read(0, 20_000, 20_001, &[7]);
     run.read(1, 20_000, 20_001, &[]);
-    let hint = "could not be judged: after the last operation, nodes may need 4.0 s, and the quiet time was 2.5 s";
+    let hint = "could not be judged: after the last operation, nodes may need 4.0 s, and the recovery time was 2.5 s";
     assert!(!run.findings("final-state")[0].message.contains("judged"));
     assert_eq!(run.judge().validity, Validity::Invalid);
     run.trace.final_us = 12_500_000;

@@ -1,4 +1,4 @@
-//! Finds the line that says why a program failed, in what it printed on stderr.
+//! Finds the line in a program's stderr that explains its failure.
 //!
 //! | program | the line |
 //! |---|---|
@@ -26,19 +26,16 @@ const QUOTED: usize = 240;
 const HINTS: [(&str, &str); 9] = [
     (
         "KeyError: 'msg_id'",
-        "A message of another node has no msg_id if it wants no reply: answer only requests that have one",
+        "A message from a peer has no msg_id if it needs no reply: answer only requests that have one",
     ),
     ("KeyError: 'in_reply_to'", "Only replies have in_reply_to"),
-    ("type set is not JSON serializable", "In Python, list(…) makes a list of a set"),
-    ("assignment to entry in nil map", "A map has to be made before it is written to: make(map[…]…)"),
-    ("all goroutines are asleep", "The handler waits for something that only the loop which called it could read"),
+    ("type set is not JSON serializable", "In Python, list(…) converts a set to a list"),
+    ("assignment to entry in nil map", "Create a map before writing to it: make(map[…]…)"),
+    ("all goroutines are asleep", "The handler is waiting for a message that only the loop that called it can read"),
     ("concurrent map", "A map that several goroutines use needs a lock"),
-    (
-        "\\r: No such file",
-        "The file has the line ends of Windows, and its first line names an interpreter that ends in \\r",
-    ),
+    ("\\r: No such file", "The file has Windows line endings, so its first line names an interpreter that ends in \\r"),
     ("env: ", "The first line of the program names an interpreter that is not installed"),
-    ("exec format error", "The program was built for another kind of machine"),
+    ("exec format error", "The program was built for a different architecture"),
 ];
 
 impl Cause {

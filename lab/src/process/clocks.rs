@@ -1,7 +1,7 @@
-//! Wall clocks of real processes. libfaketime, which is loaded into each process, takes the offset of its clock from a
-//! file. The lab writes the file. Monotonic clocks stay as they are.
+//! Controls the wall clocks of real processes. libfaketime, preloaded into each process, reads a clock offset from a
+//! file that the lab writes. Monotonic clocks are unaffected.
 //!
-//! A program that does not ask the C library for the time keeps the right one.
+//! A program that does not get the time from the C library keeps the correct time.
 
 use std::fs;
 use std::io;
@@ -16,7 +16,7 @@ use crate::settings::{ClockChange, Micros, SECOND, Settings};
 const FOLDERS: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/local/lib"];
 const LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 
-/// The library, if it is installed.
+/// The path of libfaketime, if it is installed.
 #[must_use]
 pub fn library() -> Option<PathBuf> {
     let below = |folder: &str| {

@@ -1,4 +1,4 @@
-//! Looks at a node that lives and does not answer, and says why. Linux shows what a process does; elsewhere less is said.
+//! Diagnoses a running node that does not reply. The diagnosis uses `/proc` on Linux and is less detailed elsewhere.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -60,35 +60,35 @@ impl Silent {
     /// Why it does not answer.
     pub(super) fn words(&self) -> String {
         if let Some(cause) = self.cause.as_ref().filter(|cause| cause.is_error) {
-            return format!("a thread of it failed: {}", cause.words());
+            return format!("one of its threads failed: {}", cause.words());
         }
         let is_busy = self.is_busy;
         match (&self.reply_of, self.is_deaf) {
             (Some(from), _) if is_busy => format!(
-                "a handler runs in circles until the reply of {from} is read, which only the loop that called it could do; \
-                 go on in a callback, or run handlers in threads"
+                "a handler busy-waits for the reply of {from}, which only the loop that called the handler can \
+                 read: continue in a callback, or run handlers in threads"
             ),
             (Some(from), _) => format!(
-                "a handler waits for the reply of {from}. It has come, and only the loop that called the handler could read \
-                 it: go on in a callback, or run handlers in threads"
+                "a handler waits for the reply of {from}. The reply has arrived, but only the loop that called the \
+                 handler can read it: continue in a callback, or run handlers in threads"
             ),
-            (None, true) if is_busy => "a handler runs in circles and never returns, so nothing is read".to_owned(),
+            (None, true) if is_busy => "a handler is in an endless loop, so no input is read".to_owned(),
             (None, true) => {
-                "a handler never returned, so nothing is read: does it wait for a lock that it holds itself, or \
-                             for a message that never came?"
+                "a handler never returned, so no input is read: does it wait for a lock that it already holds, or \
+                 for a message that never arrived?"
                     .to_owned()
             }
             (None, false) if self.late.open => {
-                "it prints no line end, and a message counts when its line end comes: print(…), or \"\\n\" at the end"
+                "it prints no newline, and a message is only complete with one: use print(…), or append \"\\n\""
                     .to_owned()
             }
             (None, false) if self.late.replies > 0 => {
-                "its answers came when it ended: it has to flush stdout after each line".to_owned()
+                "its replies arrived only when it exited: flush stdout after each line".to_owned()
             }
-            (None, false) if is_busy => "it reads what comes, and then runs in circles".to_owned(),
+            (None, false) if is_busy => "it reads its input and then loops endlessly".to_owned(),
             (None, false) => {
-                "it reads what comes and prints nothing: is there a handler for this type, does a thread wait for \
-                              a lock, or did a task fail without a word (Java's submit keeps the exception)?"
+                "it reads its input but prints nothing: is there a handler for this type, does a thread wait for a \
+                 lock, or did a task fail silently (Java's submit swallows the exception)?"
                     .to_owned()
             }
         }
@@ -136,13 +136,13 @@ mod tests {
             (Silent { is_deaf: true, reply_of: reply_of(), ..silent() }, "waits for the reply of seq-kv"),
             (
                 Silent { is_deaf: true, reply_of: reply_of(), is_busy: true, ..silent() },
-                "in circles until the reply of seq-kv",
+                "busy-waits for the reply of seq-kv",
             ),
             (Silent { is_deaf: true, ..silent() }, "a lock"),
-            (Silent { is_deaf: true, is_busy: true, ..silent() }, "runs in circles and never returns"),
-            (Silent { cause, ..silent() }, "a thread of it failed: panic: oops (src/a.rs:1)"),
+            (Silent { is_deaf: true, is_busy: true, ..silent() }, "is in an endless loop"),
+            (Silent { cause, ..silent() }, "one of its threads failed: panic: oops (src/a.rs:1)"),
             (Silent { late: late(1, false), ..silent() }, "flush"),
-            (Silent { late: late(0, true), ..silent() }, "no line end"),
+            (Silent { late: late(0, true), ..silent() }, "no newline"),
             (silent(), "prints nothing"),
         ];
         for (silent, words) in rows {

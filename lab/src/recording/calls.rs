@@ -1,4 +1,4 @@
-//! How a request is written in the file: by the name that it has in `history.jsonl`, and what it needs.
+//! The format of a request in a recording: its name in `history.jsonl`, followed by its arguments.
 
 use crate::history::{Call, Micro};
 
@@ -42,7 +42,7 @@ pub(super) fn read(text: &str) -> Result<Call, String> {
         return read_echo(echo);
     }
     let mut words = text.split('#').next().unwrap_or_default().split_whitespace();
-    let wrong = || format!("'{text}' is no request; requests are {CALLS}");
+    let wrong = || format!("unknown request '{text}'; the requests are {CALLS}");
     let mut call = match words.next() {
         Some("txn") => {
             return words.map(read_micro).collect::<Option<Vec<_>>>().map(Call::Txn).ok_or_else(wrong);
@@ -78,10 +78,10 @@ pub(super) fn read(text: &str) -> Result<Call, String> {
 /// A text as JSON has it, and perhaps a comment.
 fn read_echo(text: &str) -> Result<Call, String> {
     let mut texts = serde_json::Deserializer::from_str(text).into_iter::<String>();
-    let Some(Ok(said)) = texts.next() else { return Err(format!("echo needs a text in quotes, not {text}")) };
+    let Some(Ok(said)) = texts.next() else { return Err(format!("echo needs a quoted string, not {text}")) };
     let rest = text.get(texts.byte_offset()..).unwrap_or_default().trim();
     let is_over = rest.is_empty() || rest.starts_with('#');
-    if is_over { Ok(Call::Echo(said)) } else { Err(format!("'{rest}' follows the text of echo")) }
+    if is_over { Ok(Call::Echo(said)) } else { Err(format!("unexpected '{rest}' after the string of echo")) }
 }
 
 fn read_micro(word: &str) -> Option<Micro> {

@@ -1,7 +1,7 @@
-//! A run as the list of events that made it: each request of a client and each fault, with its time. The list has no
-//! choice by chance in it, so single events can be left out and the others stay as they are.
+//! A run as a list of timed events: every client request and every fault. The list contains no random choices, so
+//! removing an event leaves the others unchanged.
 //!
-//! [`text`](self) is the file in which a run is kept. It has one event a line, and a person can read and change it.
+//! [`text`](self) is the file format: one event per line, readable and editable by hand.
 
 mod calls;
 mod text;
@@ -23,27 +23,27 @@ const KEYS_MAX: u64 = 10_000;
 /// A request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// After the first operation could be invoked.
+    /// The time since the clients started.
     pub at_us: Micros,
     /// The client, from 0.
     pub client: usize,
-    /// The node that it asks.
+    /// The node that receives the request.
     pub node: usize,
-    /// What it asks.
+    /// The request.
     pub call: Call,
 }
 
-/// Something that the lab did to the nodes.
+/// A request or a fault that the lab applied to the nodes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// A client asked something.
+    /// A client request.
     Request(Request),
-    /// Something went wrong on purpose.
+    /// An injected fault.
     Fault(Scheduled),
 }
 
 impl Event {
-    /// When it happens, after the first operation could be invoked.
+    /// The time of the event since the clients started.
     #[must_use]
     pub fn at_us(&self) -> Micros {
         match self {
@@ -74,7 +74,7 @@ impl std::fmt::Display for Event {
     }
 }
 
-/// The program under test, as the options of `rumormill-lab` name it. Without any of them it is the built-in node.
+/// The program under test, as the options of `rumormill-lab` describe it. The default is the built-in node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Program {
@@ -90,13 +90,13 @@ pub struct Program {
     /// `--node-for`
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub node_for: Vec<String>,
-    /// Rules of the built-in node that are switched off in `sim`.
+    /// Rules of the built-in node that are disabled in `sim`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub without: Vec<String>,
     /// `--form compact`
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub compact: bool,
-    /// What follows `--`.
+    /// The arguments after `--`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
 }
@@ -104,15 +104,15 @@ pub struct Program {
 /// A recorded run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recording {
-    /// The options of `rumormill-lab` that give its settings, with blanks between them.
+    /// The space-separated options of `rumormill-lab` that reproduce the settings.
     pub options: String,
     /// The program that was tested.
     pub program: Program,
-    /// The events in order of time. Of one moment, faults come first.
+    /// The events in time order. Faults precede requests with the same time.
     pub events: Vec<Event>,
 }
 
-/// The events of a run that was made.
+/// Extracts the events of a completed run.
 #[must_use]
 pub fn events(history: &History, trace: &Trace) -> Vec<Event> {
     let main = history.ops.iter().filter(|op| op.phase == Phase::Main);
@@ -123,7 +123,7 @@ pub fn events(history: &History, trace: &Trace) -> Vec<Event> {
     sorted(trace.schedule.iter().cloned().map(Event::Fault).chain(requests).collect())
 }
 
-/// Events in order of time, and faults before requests of the same moment, as the bench makes them.
+/// Sorts events in the order in which the bench executes them: by time, with faults before requests.
 #[must_use]
 pub fn sorted(mut events: Vec<Event>) -> Vec<Event> {
     events.sort_by_key(|event| (event.at_us(), matches!(event, Event::Request(_))));
@@ -144,10 +144,10 @@ pub fn requests(events: &[Event]) -> Vec<Request> {
     events.iter().filter_map(request).collect()
 }
 
-/// Whether the events make sense in a run with these settings. A person may have changed them.
+/// Checks that the events, which may have been edited by hand, are valid for these settings.
 ///
 /// # Errors
-/// The first event that makes none, and why.
+/// The first invalid event and the reason.
 pub fn check(events: &[Event], settings: &Settings) -> Result<(), String> {
     fault::check(&faults(events), settings.nodes).map_err(|(event, why)| format!("'{}': {why}", event_line(&event)))?;
     let plan = FaultPlan { schedule: faults(events), ..FaultPlan::default() };
@@ -169,22 +169,25 @@ fn check_request(
 ) -> Result<(), String> {
     let Request { client, node, call, .. } = request;
     if *node >= seats {
-        return Err(format!("n{node} is no node; the last one is n{}", seats - 1));
+        return Err(format!("n{node} does not exist; the last node is n{}", seats - 1));
     }
     if *client >= settings.concurrency {
-        return Err(format!("c{client} is no client; the last one is c{}", settings.concurrency.saturating_sub(1)));
+        return Err(format!(
+            "c{client} does not exist; the last client is c{}",
+            settings.concurrency.saturating_sub(1)
+        ));
     }
     if !settings.workload.asks(call) {
-        return Err(format!("no client asks this with --workload {}", settings.workload.name()));
+        return Err(format!("--workload {} has no such request", settings.workload.name()));
     }
     let mut write = |key: Option<u64>, value: i64| {
         let is_new = written.insert((key, value));
         if is_new { Ok(()) } else { Err(format!("{value} was written before; each value is written once")) }
     };
-    let known = |key: u64| if key < keys { Ok(()) } else { Err(format!("keys are below {keys}")) };
+    let known = |key: u64| if key < keys { Ok(()) } else { Err(format!("keys must be below {keys}")) };
     match call {
         // A client whose answer was lost adds the same value again.
-        Call::Add(value) if settings.is_preloaded(*value) => Err(format!("{value} is there from the beginning")),
+        Call::Add(value) if settings.is_preloaded(*value) => Err(format!("{value} is a preloaded value")),
         Call::Add(_) => Ok(()),
         Call::Send { key, value } => known(*key).and_then(|()| write(Some(*key), *value)),
         Call::Poll(offsets) | Call::Commit(offsets) => offsets.iter().try_for_each(|(key, _)| known(*key)),

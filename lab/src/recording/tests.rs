@@ -53,16 +53,16 @@ fn a_person_can_write_a_recording_by_hand() {
 #[test]
 fn a_wrong_line_is_answered_by_its_number_and_what_is_allowed() {
     let rows = [
-        ("", "this is no recorded run"),
-        ("0 heal", "this is no recorded run"),
-        ("rumormill-lab events, version 2\n", "version 2 is not known; this program reads version 1"),
-        ("rumormill-lab events, version 1\n0 c0 n1 jump", "line 2: 'jump' is no request; requests are echo"),
-        ("rumormill-lab events, version 1\n0 c0 1 read", "line 2: '1' is no node"),
-        ("rumormill-lab events, version 1\n0 c0 n1 write 3 5", "line 2: 'write 3 5' is no request"),
-        ("rumormill-lab events, version 1\n0 c0 n1 read 5", "line 2: 'read 5' is no request"),
-        ("rumormill-lab events, version 1\n0 c0 n1 echo x", "line 2: echo needs a text in quotes"),
-        ("rumormill-lab events, version 1\n-1 c0 n1 read", "line 2: '-1' is no time"),
-        ("rumormill-lab events, version 1\n1 explode", "line 2: 'explode' is no event"),
+        ("", "this is not a recorded run"),
+        ("0 heal", "this is not a recorded run"),
+        ("rumormill-lab events, version 2\n", "unsupported version 2; this program reads version 1"),
+        ("rumormill-lab events, version 1\n0 c0 n1 jump", "line 2: unknown request 'jump'; the requests are echo"),
+        ("rumormill-lab events, version 1\n0 c0 1 read", "line 2: '1' is not a node"),
+        ("rumormill-lab events, version 1\n0 c0 n1 write 3 5", "line 2: unknown request 'write 3 5'"),
+        ("rumormill-lab events, version 1\n0 c0 n1 read 5", "line 2: unknown request 'read 5'"),
+        ("rumormill-lab events, version 1\n0 c0 n1 echo x", "line 2: echo needs a quoted string"),
+        ("rumormill-lab events, version 1\n-1 c0 n1 read", "line 2: '-1' is not a time"),
+        ("rumormill-lab events, version 1\n1 explode", "line 2: unknown event 'explode'"),
         ("rumormill-lab events, version 1\nprogram {\"x\":1}", "line 2: program: unknown field `x`"),
     ];
     for (text, why) in rows {
@@ -76,16 +76,16 @@ fn an_event_that_makes_no_sense_in_the_run_is_refused() {
     let settings = Settings { nodes: 3, concurrency: 3, preload: 2, ..Settings::default() };
     let kv = Settings { workload: Workload::Kv, ..settings.clone() };
     let rows = [
-        (&settings, "0 c0 n3 read", "'0.000000 c0 n3 read': n3 is no node; the last one is n2"),
-        (&settings, "0 c3 n0 read", "'0.000000 c3 n0 read': c3 is no client; the last one is c2"),
-        (&settings, "0 c0 n0 generate", "'0.000000 c0 n0 generate': no client asks this with --workload broadcast"),
+        (&settings, "0 c0 n3 read", "'0.000000 c0 n3 read': n3 does not exist; the last node is n2"),
+        (&settings, "0 c3 n0 read", "'0.000000 c3 n0 read': c3 does not exist; the last client is c2"),
+        (&settings, "0 c0 n0 generate", "'0.000000 c0 n0 generate': --workload broadcast has no such request"),
         (&kv, "0 c0 n0 write k1 5\n1 c0 n0 write k1 5", "'1.000000 c0 n0 write k1 5': 5 was written before"),
-        (&settings, "0 c0 n0 add 1", "'0.000000 c0 n0 add 1': 1 is there from the beginning"),
+        (&settings, "0 c0 n0 add 1", "'0.000000 c0 n0 add 1': 1 is a preloaded value"),
         (&settings, "1 restart n1", "'1.000000 restart n1': n1 was not killed"),
         (
             &kv,
             "0 c0 n0 delete k18446744073709551615",
-            "'0.000000 c0 n0 delete k18446744073709551615': keys are below 10000",
+            "'0.000000 c0 n0 delete k18446744073709551615': keys must be below 10000",
         ),
     ];
     for (settings, lines, why) in rows {

@@ -1,4 +1,4 @@
-//! The file of a recorded run.
+//! The file format of a recorded run.
 //!
 //! ```text
 //! rumormill-lab events, version 1
@@ -10,9 +10,9 @@
 //! 5.000000 heal
 //! ```
 //!
-//! The first line names the version, and `options` the settings of the run. The line `program` is missing for the
-//! built-in node without options. Then there is one event a line. Faults are written as in a schedule. A request has the
-//! client and the node before it. Lines may be in any order, blank lines are allowed, and `#` begins a comment.
+//! The first line has the format version, and `options` has the settings of the run. `program` is omitted for the
+//! built-in node without options. Each remaining line is one event. Faults use the schedule syntax, and a request is
+//! preceded by its client and node. Lines may be in any order, blank lines are allowed, and `#` starts a comment.
 
 use std::fmt::Write as _;
 
@@ -23,7 +23,7 @@ const FIRST: &str = "rumormill-lab events, version ";
 const VERSION: &str = "1";
 
 impl Recording {
-    /// The file.
+    /// Formats the recording as a file.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = format!("{FIRST}{VERSION}\noptions {}\n", self.options);
@@ -38,17 +38,17 @@ impl Recording {
         text
     }
 
-    /// Reads the file. Whether its events make sense is left to [`super::check`], because that needs the settings.
+    /// Parses a recording. [`super::check`] validates the events, because that needs the settings.
     ///
     /// # Errors
-    /// The number of the line, what is wrong and what is allowed.
+    /// A line is malformed. The message has the line number and says what is allowed.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut lines = (1..).zip(text.lines());
         let first = lines.next().map(|(_, line)| line.trim_end());
         match first.and_then(|line| line.strip_prefix(FIRST)) {
             Some(VERSION) => {}
-            Some(other) => return Err(format!("version {other} is not known; this program reads version {VERSION}")),
-            None => return Err(format!("this is no recorded run: its first line is not '{FIRST}{VERSION}'")),
+            Some(other) => return Err(format!("unsupported version {other}; this program reads version {VERSION}")),
+            None => return Err(format!("this is not a recorded run: its first line is not '{FIRST}{VERSION}'")),
         }
         let mut recording = Self::default();
         for (number, line) in lines {
@@ -75,7 +75,7 @@ fn read_event(line: &str) -> Result<Option<Event>, String> {
     let asker = rest.and_then(|rest| rest.split_once(char::is_whitespace));
     if let Some((client, request)) = asker.and_then(|(who, rest)| Some((number(who, 'c')?, rest.trim_start()))) {
         let (node, call) = request.split_once(char::is_whitespace).unwrap_or((request, ""));
-        let node = number(node, 'n').ok_or_else(|| format!("'{node}' is no node; a client asks one, such as n1"))?;
+        let node = number(node, 'n').ok_or_else(|| format!("'{node}' is not a node; expected one such as n1"))?;
         let call = calls::read(call)?;
         // The time is read as that of a fault.
         let at = parse_event(&format!("{} heal", line.split_whitespace().next().unwrap_or_default()))?;

@@ -1,4 +1,4 @@
-//! The challenges of the Gossip Glomers: which of them a run was, and whether it passed.
+//! Determines which Gossip Glomers challenges a run matches, and whether it passed them.
 
 use super::Run;
 use super::limits::{Verdict, limits};
@@ -59,7 +59,8 @@ const ALL: [Challenge; 13] = [
     Challenge { name: "6c", consistency: Some(Consistency::ReadCommitted), ..CUT_TXN },
 ];
 
-/// One line for each challenge that the run was meant for: passed, or what is missing. Empty for any other run.
+/// Returns one line for each challenge that the run matches, saying that it passed or what is missing. Empty for other
+/// runs.
 #[must_use]
 pub fn challenges(run: &Run<'_>) -> String {
     let meant = ALL.iter().filter(|challenge| challenge.is_meant(run));

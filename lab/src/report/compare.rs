@@ -1,4 +1,4 @@
-//! Runs of several programs side by side, on the screen and as a page.
+//! Compares the runs of several programs side by side, in the terminal and as an HTML page.
 
 use std::io;
 
@@ -71,7 +71,7 @@ pub fn compare(sides: &[Side<'_>], width: u16, colour: bool) -> String {
     text
 }
 
-/// The same as a page, with the range of each figure, a plot, and links to the reports: one for each run.
+/// Renders the comparison as an HTML page, with the range of each statistic, a plot, and a link to each run's report.
 ///
 /// # Errors
 /// A plot cannot be drawn.
@@ -80,7 +80,7 @@ pub fn compare_page(sides: &[Side<'_>], reports: &[Vec<String>], date: &str) -> 
     let (common, own) = settings(sides);
     let command = sides.iter().flatten().next().map_or("", |run| run.command);
     page.html(&format!(
-        "<h1>Comparison</h1>\n<p>{}</p>\n<p>{}, by the command</p>\n<p><code>{}</code></p>\n",
+        "<h1>Comparison</h1>\n<p>{}</p>\n<p>{}, produced by</p>\n<p><code>{}</code></p>\n",
         escape(&common.join(" · ")),
         escape(date),
         escape(command)
@@ -147,7 +147,7 @@ fn settings(sides: &[Side<'_>]) -> (Vec<String>, Vec<Vec<String>>) {
     }
     let runs = sides.first().map_or(0, Vec::len);
     if runs > 1 {
-        common.push(format!("median of {}, each with the next seed", plural(runs, "run")));
+        common.push(format!("median of {}, with consecutive seeds", plural(runs, "run")));
     }
     (common, each)
 }

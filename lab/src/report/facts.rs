@@ -1,4 +1,4 @@
-//! Sentences about a run that the screen and the page share.
+//! Sentences about a run that the terminal summary and the HTML report share.
 
 use super::Run;
 use super::limits::latency;
@@ -42,17 +42,17 @@ pub(super) fn reason<'a>(run: &Run<'a>) -> (String, Vec<&'a Finding>) {
         }
         (Validity::Unknown, None) if judgement.invocations == 0 => ("no operation was invoked".to_owned(), findings),
         (Validity::Unknown, None) => ("nothing was acknowledged".to_owned(), findings),
-        (Validity::Invalid, None) => ("something that must hold does not".to_owned(), findings),
+        (Validity::Invalid, None) => ("a required property was violated".to_owned(), findings),
     }
 }
 
 /// Why a run is valid: what was checked, and which findings were ignored.
 fn held(run: &Run<'_>) -> String {
-    let mut text = "everything that was checked holds".to_owned();
+    let mut text = "all checks passed".to_owned();
     let left_out = |finding: &&Finding| ignored(run, finding) && finding.validity != Validity::Valid;
     let ignored = run.judgement.findings.iter().filter(left_out).count();
     if ignored > 0 {
-        text.push_str(&format!(", but for {}", plural(ignored, "ignored finding")));
+        text.push_str(&format!(", except for {}", plural(ignored, "ignored finding")));
     }
     if !run.judgement.passed.is_empty() {
         text.push_str(&format!(" ({})", run.judgement.passed.join(", ")));
@@ -87,7 +87,7 @@ pub(super) fn faults(run: &Run<'_>) -> Vec<String> {
                 format!("{name} {}", plural(total.times, "time"))
             }
             crate::settings::FaultKind::Clock => plural(total.times, "wrong clock"),
-            crate::settings::FaultKind::Membership => format!("{} of the members", plural(total.times, "change")),
+            crate::settings::FaultKind::Membership => plural(total.times, "membership change"),
             _ => plural(total.times, name),
         };
         format!("{times} ({})", seconds(total.lasted_us))
@@ -109,14 +109,14 @@ pub(super) fn members(run: &Run<'_>) -> Option<String> {
     ];
     let parts: Vec<String> = parts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!("{n} {what}")).collect();
     let parts = if parts.is_empty() { "no change".to_owned() } else { parts.join(", ") };
-    Some(format!("{first} members at first, {parts}, {last} in the end; from {least} to {most} at a time"))
+    Some(format!("{first} members at the start, {parts}, {last} at the end; from {least} to {most} at a time"))
 }
 
 /// What the network did to messages, if it did anything.
 pub(super) fn dropped(run: &Run<'_>) -> Option<String> {
     let net = &run.trace.net;
     let parts = [
-        (net.cut, "cut by partitions"),
+        (net.cut, "dropped by partitions"),
         (net.lost, "lost"),
         (net.duplicated, "duplicated"),
         (net.to_dead, "sent to a dead node"),
@@ -133,8 +133,8 @@ pub(super) fn values(set: &SetFigures) -> Vec<(&'static str, usize)> {
         ("never read", set.never_read.len()),
         ("stale for a while", set.stale),
         ("not seen at every node", set.incomplete),
-        ("died with a killed node, unsent", set.died_unsent.len()),
-        ("died with a killed node, undelivered", set.died_undelivered.len()),
+        ("lost with a killed node, unsent", set.died_unsent.len()),
+        ("lost with a killed node, undelivered", set.died_undelivered.len()),
     ]
 }
 
@@ -145,12 +145,12 @@ pub(super) fn stale_reads(run: &Run<'_>) -> Option<String> {
     let part = percent(share(judgement.stale_reads, judgement.reads));
     counts.then(|| {
         let normal = if judgement.stale_reads > 0 && judgement.validity == Validity::Valid {
-            ", which is normal while changes are on their way"
+            ", which is normal while changes are in flight"
         } else {
             ""
         };
         let (stale, all) = (count(judgement.stale_reads), count(judgement.reads));
-        format!("{part} ({stale} of {all}) lacked a change that another node had acknowledged{normal}")
+        format!("{part} ({stale} of {all}) missed a change that another node had acknowledged{normal}")
     })
 }
 

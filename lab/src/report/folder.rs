@@ -1,4 +1,4 @@
-//! The files of a run. The logs of nodes are not among them: `process` writes those.
+//! Writes the result files of a run, except the node logs, which `process` writes.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -43,12 +43,12 @@ struct Times {
     converged_us: Option<Micros>,
 }
 
-/// Writes `results.json`, `history.jsonl`, the plots, the spacetime diagram and `report.html` into a folder that exists.
+/// Writes `results.json`, `history.jsonl`, the plots, the spacetime diagram and `report.html` into an existing folder.
 ///
-/// Plots without data are left out. The same run gives the same bytes.
+/// Plots without data are omitted. The output is deterministic.
 ///
 /// # Errors
-/// A file cannot be written. The files before it stay.
+/// A file cannot be written. Files already written remain.
 pub fn write_folder(folder: &Path, run: &Run<'_>, about: &About) -> io::Result<()> {
     write_results(&folder.join("results.json"), run, about)?;
     write_history(&folder.join("history.jsonl"), run)?;

@@ -1,4 +1,4 @@
-//! The page of a run: one file that needs no other file. Every text from outside goes through `escape`.
+//! The HTML report of a run, as one self-contained file. All external text passes through `escape`.
 
 use std::io;
 
@@ -90,12 +90,12 @@ fn verdict(out: &mut String, run: &Run<'_>, with: &With<'_>) {
     add(out, format_args!("<p class=\"small\"><code>{}</code></p>\n", safe(run.program)));
     let date = if with.about.date.is_empty() { String::new() } else { format!("{}, ", escape(&with.about.date)) };
     let version = env!("CARGO_PKG_VERSION");
-    add(out, format_args!("<p class=\"small\">{date}rumormill-lab {version}, by the command</p>\n"));
+    add(out, format_args!("<p class=\"small\">{date}rumormill-lab {version}, produced by</p>\n"));
     add(out, format_args!("<p class=\"small\"><code>{}</code></p>\n</header>\n", safe(run.command)));
     if others.is_empty() && run.trace.diverged.is_empty() {
         return;
     }
-    let title = if validity == Validity::Invalid { "What else was found" } else { "What was found" };
+    let title = if validity == Validity::Invalid { "Other findings" } else { "Findings" };
     add(out, format_args!("<h2>{title}</h2>\n<div class=\"card\">\n"));
     let (first, rest) = others.split_at(others.len().min(FIRST_FINDINGS));
     findings(out, run, with, first);
@@ -106,7 +106,7 @@ fn verdict(out: &mut String, run: &Run<'_>, with: &With<'_>) {
     }
     let differ: Vec<Vec<String>> = run.trace.diverged.iter().map(|line| vec![line.clone()]).collect();
     if !differ.is_empty() {
-        table(out, &["memories that differ in the end"], &differ);
+        table(out, &["node states that differ at the end"], &differ);
     }
     out.push_str("</div>\n");
 }
@@ -119,7 +119,7 @@ fn findings(out: &mut String, run: &Run<'_>, with: &With<'_>, findings: &[&Findi
     for finding in findings {
         let word = match finding.validity {
             _ if facts::ignored(run, finding) => "ignored",
-            _ if finding.follows => "may follow from that",
+            _ if finding.follows => "may be a consequence",
             Validity::Valid => "remark",
             Validity::Unknown => "not judged",
             Validity::Invalid => "wrong",
@@ -143,24 +143,27 @@ fn tiles(out: &mut String, run: &Run<'_>) {
     let ended = format!("{} failed, {} with unknown outcome", count(failed), count(unknown));
     tile(out, "Operations", &count(judgement.invocations), &ended);
     if judgement.messages_per_op > 0.0 {
-        let sent = format!(
-            "{} between nodes, for each operation of a client",
-            plural(run.trace.net.peer_sent as usize, "message")
-        );
+        let sent =
+            format!("{} between nodes per client operation", plural(run.trace.net.peer_sent as usize, "message"));
         tile(out, "Messages per operation", &ratio(judgement.messages_per_op), &sent);
         tile(out, "Bytes per operation", &bytes(judgement.bytes_per_op), "between nodes");
     }
     if judgement.set.is_none() {
         for op in &judgement.operations {
-            tile_of(out, &format!("Latency of {}", op.kind), &op.latency, "until the client has its answer");
+            tile_of(out, &format!("Latency of {}", op.kind), &op.latency, "until the client receives the reply");
         }
     }
     if let Some(set) = &judgement.set {
-        tile_of(out, "Stable latency", &set.stable_latency_ms, "until no read lacks a value, as Maelstrom sees it");
+        tile_of(
+            out,
+            "Stable latency",
+            &set.stable_latency_ms,
+            "until no read misses a value, as Maelstrom measures it",
+        );
         tile_of(out, "True latency", &set.true_latency_ms, "until the last node has a value");
         let died = set.died_unsent.len() + set.died_undelivered.len();
         let apart = if died > 0 {
-            format!("{} more died with a killed node", count(died))
+            format!("{} more lost with a killed node", count(died))
         } else {
             "acknowledged, then missing".to_owned()
         };
@@ -174,7 +177,7 @@ fn tiles(out: &mut String, run: &Run<'_>) {
     if facts::silence(run).is_some() {
         let figure = judgement.last_message_ms.map_or_else(|| "at once".to_owned(), ms);
         tile(out, "Silent after", &figure, "last message between nodes after the load and all faults ended");
-        let second = format!("of all messages; {} in its worst second", count(judgement.worst_second as usize));
+        let second = format!("of all messages; peak of {} per second", count(judgement.worst_second as usize));
         tile(out, "Busiest node", &percent(judgement.busiest_node_share), &second);
     }
     if let Some(converged) = judgement.converged_ms {
@@ -186,7 +189,7 @@ fn tiles(out: &mut String, run: &Run<'_>) {
             out,
             "Slowest catch-up",
             &ms(worst),
-            &format!("until everything known before was everywhere, over {heals}"),
+            &format!("until all earlier values had reached every node, over {heals}"),
         );
     }
     out.push_str("</dl>\n");
@@ -232,7 +235,7 @@ fn spacetime(out: &mut String, with: &With<'_>) {
     let Some(diagram) = with.diagram else { return };
     let (title, caption) = (escape(&diagram.title), escape(&diagram.caption));
     add(out, format_args!("<h2 id=\"{NAME}\">Spacetime diagram</h2>\n<figure class=\"card\">\n<h3>{title}</h3>\n"));
-    add(out, format_args!("<figcaption>{caption} Another part is shown by the option <code>--diagram</code>."));
+    add(out, format_args!("<figcaption>{caption} Use <code>--diagram</code> to show a different part."));
     add(out, format_args!("</figcaption>\n<div class=\"scroll\">\n{}</div>\n</figure>\n", diagram.inline()));
 }
 
@@ -256,10 +259,7 @@ fn nodes_table(out: &mut String, run: &Run<'_>, with: &With<'_>, faults: &[Inter
     if let Some(([wide, narrow], caption)) = lives(run, faults) {
         let members = facts::members(run).map_or_else(String::new, |members| format!(" There were {members}."));
         let caption = escape(&(caption + &members));
-        add(
-            out,
-            format_args!("<figure class=\"card\">\n<h3>Lives of nodes</h3>\n<figcaption>{caption}</figcaption>\n"),
-        );
+        add(out, format_args!("<figure class=\"card\">\n<h3>Node uptime</h3>\n<figcaption>{caption}</figcaption>\n"));
         add(out, format_args!("{wide}{narrow}</figure>\n"));
     }
     out.push_str("<div class=\"card\">\n");
@@ -282,10 +282,10 @@ fn nodes_table(out: &mut String, run: &Run<'_>, with: &With<'_>, faults: &[Inter
                 Holds::Unknown => NONE.to_owned(),
                 Holds::Left => "has left".to_owned(),
                 Holds::Removed => "was removed".to_owned(),
-                Holds::Silent => "gave no answer".to_owned(),
+                Holds::Silent => "did not reply".to_owned(),
                 Holds::All => "has everything".to_owned(),
                 Holds::Lacks(values) => format!("lacks {}: {}", plural(values.len(), "value"), values.join(", ")),
-                Holds::Total(total) => format!("has another total: {total}"),
+                Holds::Total(total) => format!("has a different total: {total}"),
                 Holds::Others(keys) => format!("differs in {}: {}", plural(keys.len(), "key"), keys.join(", ")),
             });
         }
@@ -357,8 +357,8 @@ fn values(out: &mut String, run: &Run<'_>) {
     let lists = [
         ("Lost", &set.lost),
         ("Never read", &set.never_read),
-        ("Died with a killed node, unsent", &set.died_unsent),
-        ("Died with a killed node, undelivered", &set.died_undelivered),
+        ("Lost with a killed node, unsent", &set.died_unsent),
+        ("Lost with a killed node, undelivered", &set.died_undelivered),
     ];
     for (name, values) in lists.into_iter().filter(|(_, values)| !values.is_empty()) {
         list(out, name, &values.iter().map(ToString::to_string).collect::<Vec<_>>());
@@ -408,7 +408,7 @@ fn faults_table(out: &mut String, run: &Run<'_>, all: &[Interval]) {
         table(out, &["#from", "#until", "#lasted", "fault", "what"], &rows);
     }
     if !run.trace.deaths.is_empty() {
-        out.push_str("<h3>What died with killed nodes</h3>\n");
+        out.push_str("<h3>Data lost with killed nodes</h3>\n");
         let row = |death: &Death| {
             let (unsent, undelivered) = (count(death.unsent.len()), count(death.undelivered.len()));
             vec![at(run, death.at_us), format!("n{}", death.node), unsent, undelivered]
@@ -423,9 +423,9 @@ fn misdeeds(out: &mut String, run: &Run<'_>, with: &With<'_>) {
     if run.trace.complaints_total == 0 {
         return;
     }
-    out.push_str("<h2 id=\"misdeeds\">What nodes did wrong</h2>\n<div class=\"card\">\n");
+    out.push_str("<h2 id=\"misdeeds\">Protocol violations</h2>\n<div class=\"card\">\n");
     let (total, kept) = (run.trace.complaints_total as usize, run.trace.complaints.len());
-    let first = if total > kept { format!("; the first {} are here", count(kept)) } else { String::new() };
+    let first = if total > kept { format!("; the first {} are shown", count(kept)) } else { String::new() };
     add(out, format_args!("<p class=\"small\">{}{first}.</p>\n", plural(total, "time")));
     let row = |complaint: &Complaint| {
         let what = serde_json::to_value(complaint.what).ok();
@@ -451,5 +451,5 @@ fn repeat(out: &mut String, run: &Run<'_>, with: &With<'_>) {
     files.extend(with.files.has_messages.then_some(("messages.log", "every message")));
     files.extend((!with.files.logs.is_empty()).then_some(("nodes/", "what nodes printed on stderr")));
     let files: Vec<String> = files.iter().map(|(file, what)| format!("{} ({what})", link(file, Some(file)))).collect();
-    add(out, format_args!("<p class=\"small\">Beside this page: {}.</p>\n</div>\n", files.join(", ")));
+    add(out, format_args!("<p class=\"small\">In the same folder: {}.</p>\n</div>\n", files.join(", ")));
 }

@@ -1,4 +1,4 @@
-//! Limits for runs, and whether a run keeps them: those of the Gossip Glomers, and the targets of this project.
+//! Checks a run against the limits of the Gossip Glomers and the targets of this project.
 
 use super::text::{grouped, ms, ratio, seconds};
 use super::{Run, Tuning};
@@ -194,7 +194,7 @@ fn standard(run: &Run<'_>) -> Vec<String> {
         differs.push(format!("{} instead of 20 s", seconds(s.time_limit_us)));
     }
     if (s.write_share - 0.5).abs() > 1e-9 || s.writers != 0 {
-        differs.push("another mix of writes and reads".to_owned());
+        differs.push("a different mix of writes and reads".to_owned());
     }
     differs
 }

@@ -1,5 +1,4 @@
-//! Links in the texts of findings: from a moment at a node into the spacetime diagram, and from "and 17 more" to the list
-//! that has them all.
+//! Adds links to findings: from a node and time to the spacetime diagram, and from "and 17 more" to the full list.
 
 use std::ops::Range;
 
@@ -77,7 +76,7 @@ mod tests {
         assert_eq!(linked("set-full", text), "3 &lt;b&gt; were lost: 17, 23 <a href=\"#values\">and 1,114 more</a>.");
         assert_eq!(linked("txn", "T1 and 4 more"), "T1 and 4 more");
         assert_eq!(linked("protocol", "é more, no more"), "é more, no more");
-        let kind = "n1 sent no JSON. 46 more of the kind";
-        assert_eq!(linked("protocol", kind), "n1 sent no JSON. <a href=\"#misdeeds\">46 more</a> of the kind");
+        let kind = "n1 sent no JSON. 46 more of this kind";
+        assert_eq!(linked("protocol", kind), "n1 sent no JSON. <a href=\"#misdeeds\">46 more</a> of this kind");
     }
 }

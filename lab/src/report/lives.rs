@@ -1,4 +1,4 @@
-//! A picture of the lives of nodes: when each of them was up, paused or dead, over the whole run.
+//! A chart of when each node was up, paused or down during the run.
 
 use super::Run;
 use super::mentions::at;
@@ -33,11 +33,9 @@ pub(super) fn lives(run: &Run<'_>, faults: &[Interval]) -> Option<([String; 2], 
     let up = run.settings.nodes.saturating_sub(nodes.len());
     let left_out = nodes.len().saturating_sub(MOST_NODES);
     nodes.truncate(MOST_NODES);
-    let mut caption =
-        "Each line is the life of a node: it is interrupted where its process was dead or paused.".to_owned();
+    let mut caption = "Each line shows a node's uptime, with gaps where its process was down or paused.".to_owned();
     if run.judgement.members.is_some() {
-        caption
-            .push_str(" It begins when the node was started to join, and ends when the node had left or was removed.");
+        caption.push_str(" It starts when the node was started to join, and ends when the node left or was removed.");
     }
     if up > 0 {
         let others =
@@ -45,7 +43,7 @@ pub(super) fn lives(run: &Run<'_>, faults: &[Interval]) -> Option<([String; 2], 
         caption.push_str(&format!(" {others} up all the time."));
     }
     if left_out > 0 {
-        caption.push_str(&format!(" {} that were killed or paused are left out.", plural(left_out, "node")));
+        caption.push_str(&format!(" {} that were killed or paused are omitted.", plural(left_out, "node")));
     }
     let pictures =
         [("wide", 960.0), ("narrow", 390.0)].map(|(class, width)| picture(run, &nodes, &faults, class, width));
@@ -88,7 +86,7 @@ fn picture(run: &Run<'_>, nodes: &[usize], faults: &[&Interval], class: &str, wh
             }
         }
     }
-    svg.inline(class, (whole, bottom + 40.0), "Lives of nodes")
+    svg.inline(class, (whole, bottom + 40.0), "Node uptime")
 }
 
 /// When a node was started that joined later, and when it was a member no longer.
@@ -114,9 +112,9 @@ fn change(run: &Run<'_>, node: usize, from_us: Micros) -> (&'static str, &'stati
     };
     let mut steps = run.trace.faults.iter().filter(is_first).filter_map(step);
     match steps.next_back() {
-        Some(Step::Leaves) => ("leaves", "was about to leave"),
+        Some(Step::Leaves) => ("leaves", "was leaving"),
         Some(Step::Dies) => ("dead", "was dead and not removed"),
-        Some(Step::Starts | Step::Joined | Step::Left | Step::Removed) | None => ("joins", "was about to join"),
+        Some(Step::Starts | Step::Joined | Step::Left | Step::Removed) | None => ("joins", "was joining"),
     }
 }
 

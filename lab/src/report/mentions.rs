@@ -1,6 +1,6 @@
-//! How texts write moments, and finds the moments and nodes that the text of a finding names: "acknowledged by n3 at 4.21 s", and "T31", which is the
-//! transaction with this place in the history. Texts are for people and may change; a text without such words only has
-//! no links.
+//! Formats times, and finds the times, nodes and transactions that a finding mentions, such as "acknowledged by n3 at
+//! 4.21 s" or "T31" (the transaction at that index of the history). The wording of findings may change; a finding
+//! without such phrases simply has no links.
 
 use std::ops::Range;
 

@@ -1,21 +1,21 @@
-//! What a person sees: one screen, a folder of results, plots, one HTML page.
+//! The output of a run: a terminal summary, a results folder, plots and an HTML report.
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | `screen`, `compare` | the end of a run in a terminal |
-//! | `facts` | sentences that screen and page share |
-//! | `folder` | the files of a run |
-//! | `html` | the page of a run |
-//! | `parts` | tables and lists of that page |
-//! | `nodes`, `lives` | what each node did, and when it was up |
+//! | `screen`, `compare` | the terminal summary |
+//! | `facts` | sentences shared by the summary and the report |
+//! | `folder` | the result files |
+//! | `html` | the HTML report |
+//! | `parts` | its tables and lists |
+//! | `nodes`, `lives` | each node's activity and uptime |
 //! | `spacetime` | the spacetime diagram |
-//! | `mentions`, `links` | links from texts into the diagram |
-//! | `svg` | how diagrams are written |
-//! | `page` | the frame of pages that show no run |
-//! | [`plot`] | plots, and the parts to build others from |
-//! | `limits` | limits for runs, and whether a run keeps them |
+//! | `mentions`, `links` | links from findings to the diagram |
+//! | `svg` | SVG output for diagrams |
+//! | `page` | the template for pages about several runs |
+//! | [`plot`] | plots and their building blocks |
+//! | `limits` | checks against limits and targets |
 //! | `timeline` | faults as intervals |
-//! | `text` | how numbers and foreign text are written |
+//! | `text` | formatting of numbers and escaping of external text |
 
 mod challenges;
 mod compare;
@@ -53,10 +53,10 @@ use crate::judgement::Judgement;
 use crate::settings::Settings;
 use crate::trace::Trace;
 
-/// What the built-in node is set for. This project has targets for these settings and for no others.
+/// A standard configuration of the built-in node. The project has targets only for these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tuning {
-    /// Strategy `rumor` as it is shipped.
+    /// Strategy `rumor` with the default options.
     Rumor,
     /// Strategy `relay` with `--profile low-latency`.
     LowLatency,
@@ -71,7 +71,7 @@ impl Tuning {
     /// The interval of `--profile low-traffic`.
     const LOW_TRAFFIC_MS: u32 = 1_730;
 
-    /// What a node with this configuration is set for.
+    /// The standard configuration that `config` matches, if any.
     #[must_use]
     pub fn of(config: &Config) -> Option<Self> {
         let shipped = Config::default();
@@ -89,15 +89,15 @@ impl Tuning {
 pub struct Run<'a> {
     /// The settings of the run.
     pub settings: &'a Settings,
-    /// What the node is set for, if it is the built-in one and all nodes are set alike.
+    /// The standard configuration, if all nodes are built-in nodes that share one.
     pub tuning: Option<Tuning>,
     /// The program under test, as given on the command line.
     pub program: &'a str,
-    /// The whole command that repeats it.
+    /// The full command that reproduces the run.
     pub command: &'a str,
-    /// What clients did and saw.
+    /// The client operations.
     pub history: &'a History,
-    /// Everything else that was seen.
+    /// All other observations.
     pub trace: &'a Trace,
     /// The result.
     pub judgement: &'a Judgement,
@@ -106,10 +106,10 @@ pub struct Run<'a> {
 /// The runs of one program. They differ in their seeds only.
 pub type Side<'a> = Vec<Run<'a>>;
 
-/// What a report has beside the run.
+/// Report metadata that is not part of the run.
 #[derive(Clone, Debug, Default)]
 pub struct About {
-    /// When the run was made, as a person writes it; empty if that is not known.
+    /// The human-readable date of the run; empty if unknown.
     pub date: String,
     /// The part of the run that the spacetime diagram shows; `None` for the part that explains the run best.
     pub window: Option<Window>,

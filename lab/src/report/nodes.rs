@@ -1,4 +1,4 @@
-//! What each node did in a run: requests, messages, deaths and pauses, and whether it held everything in the end.
+//! Per-node statistics: requests, messages, kills, pauses, and whether the node ended with all data.
 
 use std::collections::{BTreeMap, BTreeSet};
 

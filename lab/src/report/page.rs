@@ -1,4 +1,4 @@
-//! The frame of a page with plots and tables, for results that are not a run. The page of a run is in `html`.
+//! The template for HTML pages with plots and tables about several runs. `html` has the report of a single run.
 
 use std::io;
 

@@ -1,5 +1,5 @@
-//! Parts of the page of a run: tables, tiles and lists that unfold. Every text goes through `escape`. It knows nothing of
-//! runs.
+//! HTML building blocks: tables, tiles and collapsible lists. All text passes through `escape`. This module does not
+//! depend on runs.
 
 use std::fmt::{Arguments, Write};
 

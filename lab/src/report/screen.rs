@@ -1,4 +1,4 @@
-//! The screen at the end of a run: everything that matters in about 40 lines.
+//! The terminal summary at the end of a run, about 40 lines long.
 
 use std::collections::BTreeSet;
 
@@ -21,9 +21,9 @@ const MOST_HEADLINE: usize = 160;
 /// The width of the names at the left.
 const NAMES: usize = 11;
 
-/// The screen at the end of a run, at most `width` characters wide; with colours when `colour`.
+/// Renders the terminal summary of a run, at most `width` characters wide, in colour if `colour` is set.
 ///
-/// It is meant for 60 columns and more. Narrower screens get 40.
+/// The layout is designed for 60 columns or more. The minimum width is 40.
 #[must_use]
 pub fn screen(run: &Run<'_>, width: u16, colour: bool) -> String {
     let mut page = Page { width: usize::from(width.max(40)), colour, lines: Vec::new() };
@@ -38,7 +38,7 @@ pub fn screen(run: &Run<'_>, width: u16, colour: bool) -> String {
     page.lines.join("\n") + "\n"
 }
 
-/// The verdict on a run in one line, with the first thing that is wrong.
+/// Returns the verdict in one line, with the first failure and any exception that a node logged.
 #[must_use]
 pub fn headline(run: &Run<'_>) -> String {
     let judgement = run.judgement;
@@ -193,10 +193,10 @@ fn verdict(page: &mut Page, run: &Run<'_>) {
     if !after.is_empty() {
         let names: BTreeSet<&str> = after.iter().map(|finding| finding.checker).collect();
         let names = names.into_iter().collect::<Vec<_>>().join(", ");
-        page.entry("later", Paint::Bold, &format!("once that is mended, these can be judged: {names}"), 2);
+        page.entry("later", Paint::Bold, &format!("once that is fixed, these can be judged: {names}"), 2);
     }
     if run.trace.complaints_total > 0 && after.is_empty() {
-        let text = format!("nodes broke it {}", plural(run.trace.complaints_total as usize, "time"));
+        let text = format!("nodes violated it {}", plural(run.trace.complaints_total as usize, "time"));
         page.entry("protocol", Paint::Bold, &text, 1);
     }
 }
@@ -261,7 +261,7 @@ fn network(page: &mut Page, run: &Run<'_>) {
     ];
     if judgement.messages_per_op > 0.0 {
         parts.push(format!("busiest node sent {}", percent(judgement.busiest_node_share)));
-        parts.push(format!("worst second of a node {}", count(judgement.worst_second as usize)));
+        parts.push(format!("peak per second of a node {}", count(judgement.worst_second as usize)));
         parts.push(format!("to one peer {}", count(judgement.worst_link_second as usize)));
     }
     page.list("network", &parts);

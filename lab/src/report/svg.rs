@@ -1,5 +1,5 @@
-//! Writes SVG for diagrams that are no plots: lines, texts and areas, in the colours that the page changes for a dark
-//! background. It knows nothing of runs. Plots are drawn with plotters, which writes no classes, no titles and no links; diagrams need them.
+//! Writes SVG lines, text and areas for diagrams, in the theme's colours. Diagrams need classes, titles and links,
+//! which plotters cannot write. This module does not depend on runs.
 
 use std::fmt::{Arguments, Write};
 

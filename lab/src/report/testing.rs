@@ -1,4 +1,4 @@
-//! Runs to report, generated from a seed, and what tests ask of documents. For tests only.
+//! Test support: sample runs generated from a seed, and assertions about documents.
 
 use crate::history::{Answer, Call, History, Op, Outcome, Phase};
 use crate::judgement::{Finding, Judgement, OpCount, Quantiles, SetFigures, Slow, Validity};
@@ -135,7 +135,7 @@ pub(super) fn invalid_run() -> Sample {
             message: match i % 3 {
                 0 => format!("{} values were lost: 17 (acknowledged by n3 at 4.21 s), 23 (acknowledged by n9 at 6.02 s), 31 (acknowledged by n12 at 6.40 s), …", 3 + i),
                 1 => format!("n{i} ended with other values than n0: it lacks 17, 23, 31 and has <script>alert('{i}')</script> & more"),
-                _ => format!("n{i} printed a line that is no message: {{\"src\":\"n{i}\",\"dest\":\u{1b}[31m\"nowhere\""),
+                _ => format!("n{i} printed a line that is not a message: {{\"src\":\"n{i}\",\"dest\":\u{1b}[31m\"nowhere\""),
             },
         })
         .collect();

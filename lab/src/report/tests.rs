@@ -1,4 +1,4 @@
-//! What a person can rely on in everything that is shown.
+//! Tests of the guarantees of all report output.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -57,9 +57,7 @@ fn page(name: &str, sample: &Sample) -> String {
 #[test]
 fn the_first_line_is_the_verdict_with_its_reason() {
     let first = |sample: &Sample| screen(&sample.run(), 200, false).lines().next().unwrap().to_owned();
-    assert!(
-        first(&testing::quiet_run()).starts_with("VALID      everything that was checked holds (protocol, set-full,")
-    );
+    assert!(first(&testing::quiet_run()).starts_with("VALID      all checks passed (protocol, set-full,"));
     assert!(first(&testing::invalid_run()).starts_with("INVALID    3 values were lost: 17 (acknowledged by n3"));
     assert!(first(&testing::empty_run()).starts_with("NOT JUDGED No operation was invoked"));
 }
@@ -77,7 +75,7 @@ fn a_finding_that_is_ignored_is_shown_and_does_not_give_the_reason() {
     assert!(text.starts_with("INVALID    n1 ended with other values"), "{text}");
     sample.judgement.validity = Validity::Valid;
     let text = screen(&sample.run(), 300, false);
-    assert!(text.starts_with("VALID      everything that was checked holds, but for 4 ignored findings"), "{text}");
+    assert!(text.starts_with("VALID      all checks passed, except for 4 ignored findings"), "{text}");
 }
 
 #[test]

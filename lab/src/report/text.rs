@@ -1,5 +1,5 @@
-//! How numbers and texts from outside are written. It is the same on the screen, in plots and in the page. It knows
-//! nothing of runs.
+//! Formats numbers and escapes external text, identically for the terminal, plots and HTML. This module does not depend
+//! on runs.
 
 use crate::settings::{Micros, SECOND};
 

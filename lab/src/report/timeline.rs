@@ -1,4 +1,4 @@
-//! Faults as intervals, from the changes that the trace lists.
+//! Converts the fault events of a trace into intervals.
 
 use crate::settings::{ClockChange, DiskState, FaultKind, Micros};
 use crate::trace::{FaultChange, FaultEvent, Step, Trace};

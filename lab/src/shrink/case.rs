@@ -1,4 +1,4 @@
-//! A run that is tried, and smaller runs that are made from it.
+//! A candidate run, and the smaller runs derived from it.
 
 use crate::fault;
 use crate::recording::{self, Event, Request};
@@ -7,19 +7,19 @@ use crate::settings::{FaultPlan, Micros, Planned, Scheduled, Settings};
 /// The load of a run lasts at least this long.
 const LOAD_US: Micros = 1_000;
 
-/// A run that can be made.
+/// A candidate run.
 #[derive(Clone, Debug)]
 pub struct Case {
-    /// Its settings. The faults are among the events.
+    /// The settings. The faults are part of the events.
     pub settings: Settings,
-    /// What happens, in order of time.
+    /// The events in time order.
     pub events: Vec<Event>,
-    /// The number that each of its nodes had in the first run.
+    /// Each node's index in the original run.
     pub nodes: Vec<usize>,
 }
 
 impl Case {
-    /// The run with these events.
+    /// Creates a case from a run's events.
     #[must_use]
     pub fn new(settings: &Settings, events: Vec<Event>) -> Self {
         let keep_dead = settings.faults.keep_dead;
@@ -30,7 +30,7 @@ impl Case {
         Self { nodes: (0..settings.nodes).collect(), settings, events }
     }
 
-    /// What a run needs: the settings with the faults, and the requests of clients.
+    /// Returns the inputs of the run: the settings including the faults, and the client requests.
     #[must_use]
     pub fn parts(&self) -> (Settings, Vec<Request>) {
         let mut settings = self.settings.clone();
@@ -38,7 +38,7 @@ impl Case {
         (settings, recording::requests(&self.events))
     }
 
-    /// How long the run takes at least.
+    /// The minimum duration of the run.
     #[must_use]
     pub fn length_us(&self) -> Micros {
         self.settings.time_limit_us + self.settings.recovery_us

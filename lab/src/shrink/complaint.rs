@@ -1,4 +1,4 @@
-//! What is wrong with a run, so that one can say whether another run fails in the same way.
+//! Identifies a run's failure, in order to decide whether another run fails in the same way.
 
 use std::collections::BTreeSet;
 
@@ -8,19 +8,19 @@ use crate::settings::Settings;
 /// The checker that complains of a run in which nothing was acknowledged.
 const ACKNOWLEDGED: &str = "acknowledged";
 
-/// What a checker complains of. One checker can complain of several things.
+/// Identifies a failure. One checker can report several different failures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Complaint {
     /// The name of the checker.
     pub checker: &'static str,
-    /// How bad it is.
+    /// The severity.
     pub validity: Validity,
     /// The words of what it says, without numbers, names and examples.
     words: BTreeSet<String>,
 }
 
 impl Complaint {
-    /// The worst that was found in a run. `None` if the run is valid.
+    /// The worst failure of a run. `None` if the run is valid.
     #[must_use]
     pub fn of(settings: &Settings, judgement: &Judgement) -> Option<Self> {
         let counts = |finding: &&Finding| {
@@ -30,8 +30,8 @@ impl Complaint {
         Some(Self { checker: worst.checker, validity: worst.validity, words: words(&worst.message) })
     }
 
-    /// Whether the same checker complains of the same thing in another run, and nobody of anything worse. A run in which
-    /// nothing was acknowledged does not count, because other things go wrong in it.
+    /// Whether another run has the same failure from the same checker, and nothing worse. A run in which nothing was
+    /// acknowledged does not count, because it fails for other reasons.
     #[must_use]
     pub fn is_in(&self, judgement: &Judgement) -> bool {
         let is_empty = judgement.findings.iter().any(|finding| {
@@ -40,7 +40,7 @@ impl Complaint {
         judgement.validity == self.validity && !is_empty && self.found(judgement).is_some()
     }
 
-    /// The line that tells what the same checker says of another run.
+    /// Formats the matching finding of another run as one line.
     #[must_use]
     pub fn shown(&self, judgement: &Judgement) -> String {
         self.found(judgement).map_or_else(String::new, |finding| format!("{}: {}\n", finding.checker, finding.message))
@@ -85,8 +85,8 @@ mod tests {
             "1 value was lost: 3 (acknowledged …)"
         ));
         assert!(alike(
-            "In the end 5 nodes lacked what others showed: n0 …",
-            "In the end 1 node lacked what others showed: n2"
+            "In the end 5 nodes missed values that others returned: n0 …",
+            "In the end 1 node missed values that others returned: n2"
         ));
         assert!(alike(
             "n1 replied to a request a second time at 0.24 s: …",
@@ -98,8 +98,8 @@ mod tests {
         ];
         assert!(!alike(anomalies[0], anomalies[1]));
         let protocol = [
-            "n1 sent a reply with a key that does not belong there at 0.24 s: x",
-            "n2 sent a reply that lacks a key or has a value of the wrong kind at 0.18 s: x",
+            "n1 sent a reply with an unexpected key at 0.24 s: x",
+            "n2 sent a reply with a missing key or a value of the wrong type at 0.18 s: x",
         ];
         assert!(!alike(protocol[0], protocol[1]));
     }

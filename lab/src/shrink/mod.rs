@@ -1,9 +1,8 @@
-//! Looks for the fewest events with which a run still fails in the same way.
+//! Finds the fewest events with which a run still fails in the same way.
 //!
-//! It is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input") over the events of a
-//! run, then over its nodes, and then over the gaps between events. In the end no single event and no single node can be
-//! left out, unless the time was over before. The module knows neither how a run is made nor what time it is: a
-//! [`Runner`] makes runs and says when the time is over.
+//! The algorithm is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input"),
+//! applied to the events, then the nodes, then the gaps between events. Unless time runs out, no single event or node
+//! can be removed from the result. A [`Runner`] executes the runs and enforces the time limit.
 
 mod case;
 mod complaint;
@@ -25,38 +24,38 @@ const SHORT_US: Micros = SECOND;
 /// The most rounds over events, nodes and gaps. Each round but the last one makes the run smaller.
 const ROUNDS: usize = 20;
 
-/// Makes runs.
+/// Executes candidate runs.
 pub trait Runner {
-    /// For each of these cases, whether it fails in the same way as the first run. Where runs differ from time to time, a
-    /// case that fails once is given as failing, unless `surely` asks for more.
+    /// Returns, for each case, whether it fails in the same way as the original run. For nondeterministic runs, one
+    /// failure is enough unless `surely` is set.
     ///
     /// # Errors
     /// [`Stop`].
     fn fail(&mut self, cases: &[Case], surely: bool) -> Result<Vec<bool>, Stop>;
 }
 
-/// Why the search ends before it is complete.
+/// Why the search stopped early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// The time for it is over.
+    /// The time limit was reached.
     Time,
-    /// A run cannot be made.
+    /// A run could not be executed.
     Error(String),
 }
 
 /// The smallest case that was found.
 #[derive(Clone, Debug)]
 pub struct Smallest {
-    /// It fails in the same way as the first one.
+    /// A case that fails in the same way as the original.
     pub case: Case,
-    /// Whether nothing can be left out of it. If not, the time was over.
+    /// Whether the case is minimal. If not, the time limit was reached.
     pub is_complete: bool,
 }
 
-/// Looks for the smallest case that fails like this one.
+/// Searches for the smallest case that fails like `case`.
 ///
 /// # Errors
-/// A run could not be made.
+/// A run could not be executed.
 pub fn smallest(case: Case, runner: &mut dyn Runner) -> Result<Smallest, String> {
     let mut search = Search { best: case, runner };
     let is_complete = match search.run() {

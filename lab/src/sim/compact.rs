@@ -1,5 +1,5 @@
-//! Messages in the compact form, for a lab that follows what nodes tell each other: it is shown the same message as a line, with the names
-//! that the sender means.
+//! Translates compact messages into the equivalent JSON lines, with the sender's names resolved, so that the lab can
+//! track their contents.
 
 use rumormill_core::id::NodeIndex;
 use rumormill_core::storage::Heap;

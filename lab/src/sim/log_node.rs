@@ -1,36 +1,36 @@
-//! A node for `kafka`, so that this workload can be simulated: the built-in node has no log.
+//! A node for simulating the `kafka` workload, because the built-in node has no log.
 //!
-//! Each key has an owner, which gives the offsets. Other nodes hand a `send` on to it, and answer when it has answered. The
-//! owner copies its log to all others and repeats what they have not acknowledged, so that each node answers `poll` from what
-//! it holds. A [`Defect`] makes one thing wrong, for the tests of the checkers.
+//! Each key has an owner that assigns offsets. Other nodes forward `send` to the owner and reply after it has replied.
+//! The owner replicates its log to all other nodes and retransmits what they have not acknowledged, so every node
+//! serves `poll` locally. A [`Defect`] injects one bug, for testing the checkers.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-/// What is wrong with the node.
+/// A defect to inject into the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Defect {
-    /// Nothing.
+    /// No defect.
     #[default]
     None,
     /// A message gets two offsets.
     StoresTwice,
     /// Two messages get one offset.
     ReusesAnOffset,
-    /// A reply leaves out a message in its middle.
+    /// A reply omits a message in the middle.
     LeavesOutAMessage,
     /// A reply lists messages backwards.
     ListsBackwards,
-    /// Offsets are taken as one more than they are, when a client asks.
+    /// Polls start one offset too late.
     SkipsTheNext,
-    /// Offsets are taken as one less than they are, when a client asks.
+    /// Polls start one offset too early.
     RepeatsTheLast,
     /// A message gets a lower offset than the one before it.
     GivesLowerOffsets,
-    /// A message is acknowledged and stored nowhere.
+    /// A message is acknowledged but not stored.
     ForgetsAMessage,
-    /// A message is refused and stored all the same.
+    /// A message is rejected but stored anyway.
     RefusesAndStores,
     /// Polls show a message that nobody sent.
     InventsAMessage,
@@ -45,7 +45,7 @@ const EVERY: usize = 5;
 
 type Entries = Vec<(i64, Value)>;
 
-/// The node: a state machine without input and output.
+/// The log node: a state machine without I/O.
 #[derive(Debug, Default)]
 pub struct LogNode {
     defect: Defect,
@@ -66,19 +66,19 @@ pub struct LogNode {
 }
 
 impl LogNode {
-    /// A node that was not asked anything yet.
+    /// Creates an empty node.
     #[must_use]
     pub fn new(defect: Defect) -> Self {
         Self { defect, ..Self::default() }
     }
 
-    /// The same node after a restart, if a disk has kept its logs.
+    /// Returns the node after a restart in which its logs survive on disk.
     #[must_use]
     pub fn restarted(self) -> Self {
         Self { logs: self.logs, ..Self::new(self.defect) }
     }
 
-    /// Handles a line, and writes lines. What is no message is left out.
+    /// Handles a line and appends the resulting lines to `out`. Malformed lines are ignored.
     pub fn handle_line(&mut self, line: &[u8], out: &mut Vec<Vec<u8>>) {
         let Ok(message) = serde_json::from_slice::<Value>(line) else { return };
         let (src, body) = (&message["src"], &message["body"]);
@@ -154,7 +154,7 @@ impl LogNode {
         out.push(self.line(src, &answer));
     }
 
-    /// Copies to all others what they lack. It is called ten times a second.
+    /// Sends each peer the messages that it is missing. Called ten times a second.
     pub fn handle_timeout(&mut self, out: &mut Vec<Vec<u8>>) {
         self.ticks += 1;
         let ticks = self.ticks;

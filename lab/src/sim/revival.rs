@@ -1,5 +1,4 @@
-//! What must hold when a node comes back with its disk: it goes on as the node that died, before it has heard a word from
-//! anybody else.
+//! Checks that a node restarted from its disk has the state of the crashed process before it receives any message.
 
 use rumormill_core::causality::Dot;
 use rumormill_core::replicated::LwwMap;
@@ -28,7 +27,7 @@ pub(super) fn broken(dead: &Node<Heap>, back: &Member<Heap>) -> Vec<String> {
         broken.push(format!("it made {} changes, and its disk has {frontier}", row.frontier));
     }
     if frontier > 0 && after.own_row() != Some(kept) {
-        broken.push("it makes its changes in another life".to_owned());
+        broken.push("it writes in a different epoch".to_owned());
     }
     let mut cursor = before.store.seek(own, 0);
     while let Some((seq, entry)) = before.store.next(&mut cursor, &before.causality) {

@@ -1,4 +1,4 @@
-//! Studies: many simulated runs, and what they show together.
+//! Studies that aggregate many simulated runs.
 
 pub mod coverage;
 pub mod sweep;

@@ -1,8 +1,8 @@
-//! What became of each message between nodes, and which values it carried. Messages are named by their place in the
-//! trace.
+//! Records the outcome of each message between nodes and the values it carried. Messages are identified by their index
+//! in the trace.
 //!
-//! A run may have millions of messages, so the memory has bounds: 24 MB for messages and 16 MB for values. Nothing is
-//! known of messages beyond the bounds.
+//! A run may have millions of messages, so memory is limited to 24 MB for messages and 16 MB for values. Messages
+//! beyond these limits are not recorded.
 
 use crate::settings::Micros;
 
@@ -15,18 +15,18 @@ const MOST_STRETCHES: usize = 1_000_000;
 /// The most copies that are kept.
 const MOST_COPIES: usize = 100_000;
 
-/// What became of a message between nodes.
+/// The outcome of a message between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// It was dropped, because its link was cut.
+    /// The message was dropped by a partition.
     Cut,
-    /// It was lost by `loss`.
+    /// The message was dropped by `loss`.
     Lost,
-    /// It arrived where no node ran.
+    /// The receiver was down.
     ToDead,
-    /// It was handed to its receiver.
+    /// The message was delivered.
     Arrived,
-    /// It was under way when the run ended.
+    /// The message was in flight when the run ended.
     UnderWay,
 }
 
@@ -39,7 +39,7 @@ struct Journey {
     stretches: u32,
 }
 
-/// The journeys of all messages.
+/// The outcomes and contents of all messages.
 #[derive(Clone, Debug, Default)]
 pub struct Journeys {
     journeys: Vec<Journey>,
@@ -86,14 +86,14 @@ impl Journeys {
         }
     }
 
-    /// What became of a message, and after how many microseconds if it arrived. `None` if that was not kept.
+    /// The outcome of a message and, if it arrived, its delay in microseconds. `None` if it was not recorded.
     #[must_use]
     pub fn end(&self, message: usize) -> Option<(End, Micros)> {
         self.journeys.get(message).map(|journey| (journey.end, Micros::from(journey.took_us)))
     }
 
-    /// The stretches of followed values that a message carried: the first and the last value of each, in order. `None`
-    /// if they were not kept.
+    /// The ranges of tracked values that a message carried, as ordered (first, last) pairs. `None` if they were not
+    /// recorded.
     #[must_use]
     pub fn values(&self, message: usize) -> Option<impl ExactSizeIterator<Item = (i64, i64)> + '_> {
         if message >= self.with_values {
@@ -110,7 +110,7 @@ impl Journeys {
         self.values(message).is_some_and(|mut values| values.any(|(first, last)| (first..=last).contains(&value)))
     }
 
-    /// Arrivals of copies: each with its message, and the microseconds since that was sent.
+    /// The arrivals of duplicates, as (message, microseconds since it was sent).
     pub fn copies(&self) -> impl Iterator<Item = (usize, Micros)> + '_ {
         self.copies.iter().map(|(message, took_us)| (*message as usize, Micros::from(*took_us)))
     }

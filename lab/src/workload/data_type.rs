@@ -1,4 +1,4 @@
-//! What a data type has to tell the lab. No other part of the lab knows any of it.
+//! The interface that a data type implements for the lab. The rest of the lab uses data types only through it.
 
 use std::fmt;
 

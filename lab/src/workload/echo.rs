@@ -1,4 +1,4 @@
-//! `echo`: clients send a text and get it back.
+//! `echo`: clients send a string and expect it back.
 
 use rand_xorshift::XorShiftRng;
 use rumormill_core::Workload;

@@ -1,4 +1,4 @@
-//! A JSON object whose values are read only when somebody asks for them.
+//! A JSON object whose values are parsed lazily.
 
 use std::borrow::Cow;
 use std::fmt;

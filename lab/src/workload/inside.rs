@@ -1,4 +1,4 @@
-//! What a simulation checks inside of the nodes at every step. Only a simulation can look there.
+//! The invariants of internal node state, which only a simulation can check, at every step.
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Value};

@@ -1,4 +1,4 @@
-//! Keys that expire: `lease`. Each client writes under keys of its own for a time, again and again, and reads those of all.
+//! Keys that expire, `lease`. Each client repeatedly writes its own keys with a ttl, and reads the keys of all clients.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,7 @@ impl DataType for Lease {
                 phantom::checker(super::kv::phantom),
                 Checker {
                     name: "lease",
-                    meaning: "no key goes before its time, and none stays long after it",
+                    meaning: "no key expires early, and none outlives its ttl for long",
                     run: check,
                 },
             ]
@@ -165,11 +165,14 @@ fn check(view: &View<'_>) -> Found {
     }
     if !early.is_empty() {
         let n = count(early.len(), "read");
-        found.invalid(format!("{n} showed no value although its time was not over: {}.", examples(early)));
+        found.invalid(format!("{n} showed no value although the ttl had not elapsed: {}.", examples(early)));
     }
     if !late.is_empty() {
         let (n, hint) = (count(late.len(), "read"), view.quiet_hint());
-        found.note(view.in_the_end(), format!("{n} showed a value long after its time{hint}: {}.", examples(late)));
+        found.note(
+            view.in_the_end(),
+            format!("{n} showed a value long after its ttl had elapsed{hint}: {}.", examples(late)),
+        );
     }
     found
 }
@@ -212,7 +215,7 @@ mod tests {
         // The other node may not have got it yet.
         read(9_500, 1, 11_000, Answer::Missing).is_silent("lease");
         read(12_500, 1, 20_000, there()).is_silent("lease");
-        read(11_500, 1, 20_000, there()).finds("lease", Validity::Invalid, &["long after its time", "at n1"]);
+        read(11_500, 1, 20_000, there()).finds("lease", Validity::Invalid, &["long after its ttl", "at n1"]);
     }
 
     #[test]

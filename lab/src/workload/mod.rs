@@ -1,9 +1,8 @@
-//! The data types that the lab knows. Everything about a data type is in its own file or folder: the names of its
-//! workloads, calls, requests, replies, checkers, and a model of a correct node.
+//! The data types of the lab. Each has one file or folder with its workload names, calls, requests, replies, checkers
+//! and a model of a correct node.
 //!
-//! To add a data type is to write such a file, to add a variant to [`Workload`], to add the line to
-//! [`Workload::data_type`] that the compiler then asks for, and to add its rules to [`inside`]. No other part of the lab
-//! matches on a workload.
+//! To add a data type, write such a file, add a variant to [`Workload`], add the match arm to [`Workload::data_type`],
+//! and add its invariants to [`inside`]. No other part of the lab matches on a workload.
 
 mod counter;
 mod data_type;
@@ -59,31 +58,31 @@ impl Workload {
         self.data_type().name()
     }
 
-    /// The same workload as the built-in node knows it.
+    /// The corresponding workload of the built-in node.
     #[must_use]
     pub fn of_node(self) -> rumormill_core::Workload {
         self.data_type().of_node()
     }
 
-    /// Whether nodes replicate a state. If so, the lab waits for them in the end and compares what they hold.
+    /// Whether nodes replicate state. If so, the lab waits for convergence at the end and compares their states.
     #[must_use]
     pub fn is_replicated(self) -> bool {
         self.data_type().is_replicated()
     }
 
-    /// Whether the bench follows each value from node to node, so that it knows when the value was where.
+    /// Whether the bench tracks when each value reaches each node.
     #[must_use]
     pub fn follows_values(self) -> bool {
         self.data_type().follows_values()
     }
 
-    /// Whether nodes delete entries that they have seen, with the stamps of these.
+    /// Whether nodes delete entries on their own, using the entries' timestamps.
     #[must_use]
     pub const fn deletes_what_it_saw(self) -> bool {
         matches!(self, Self::NamedSet | Self::Lease)
     }
 
-    /// Whether clients make such calls.
+    /// Whether this workload's clients make such calls.
     #[must_use]
     pub fn asks(self, call: &Call) -> bool {
         self.data_type().asks(call)

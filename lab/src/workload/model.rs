@@ -1,8 +1,8 @@
-//! Random runs of a replicated system that is correct by construction. No checker may call such a run invalid. If one
-//! final answer is changed, some checker has to.
+//! Random runs of a replicated system that is correct by construction. No checker may reject such a run, and some
+//! checker must reject it once a final reply is altered.
 //!
-//! When a node gossips, the receiver gets all operations that the sender has seen, at once. Operations overlap, are
-//! refused, or lose their reply, and one process may be killed. The data type decides what a node answers
+//! When a node gossips, the receiver immediately gets all operations that the sender has seen. Operations overlap, are
+//! rejected or lose their replies, and one process may be killed. The data type determines the replies
 //! ([`DataType::model`]). Times are in milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};

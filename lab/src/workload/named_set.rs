@@ -1,4 +1,4 @@
-//! A set by name, with removal: `named-set`. Clients add values, each of them once, remove some of the latest, and read all of them.
+//! A named set with removal, `named-set`. Clients add unique values, remove some recent ones, and read the set.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,7 +77,7 @@ impl DataType for NamedSet {
         let value = |text: String| text.parse().ok().or_else(|| settings.values.read(&text.into()));
         let texts: Option<Vec<String>> = serde_json::from_str(reply.raw("value")).ok();
         let values: Option<Vec<i64>> = texts.and_then(|texts| texts.into_iter().map(value).collect());
-        let values = values.ok_or(Wrong { key: "value", wanted: "a list of texts that the lab has added" })?;
+        let values = values.ok_or(Wrong { key: "value", wanted: "a list of strings that the lab has added" })?;
         Ok(Answer::Elements(values.into()))
     }
 
@@ -87,7 +87,7 @@ impl DataType for NamedSet {
                 final_state::checker(differ),
                 Checker {
                     name: "named-set",
-                    meaning: "no element is lost that nobody removed, and none is back that was removed",
+                    meaning: "only removed elements disappear, and no removed element returns",
                     run: check,
                 },
             ]
@@ -162,7 +162,7 @@ fn differ(view: &View<'_>) -> Found {
     let lacking: Vec<String> = lacking.collect();
     if !lacking.is_empty() {
         let (n, hint) = (count(lacking.len(), "node"), view.quiet_hint());
-        let message = format!("In the end {n} lacked what others showed{hint}: {}.", examples(lacking));
+        let message = format!("In the end {n} missed values that others returned{hint}: {}.", examples(lacking));
         found.note(view.in_the_end(), message);
     }
     final_state::common(view, |call| matches!(call, Call::Read), &mut found);
@@ -217,9 +217,9 @@ fn check(view: &View<'_>) -> Found {
     }
     let hint = view.quiet_hint();
     for (list, what) in [
-        (lost, "was added and is missing in the end, and nobody removed it"),
-        (back, "is there in the end, although a node removed it that had seen it"),
-        (unknown, "is there in the end, and nobody added it"),
+        (lost, "was added and never removed, but is missing at the end"),
+        (back, "is present at the end, although a node that had seen it removed it"),
+        (unknown, "is present at the end, although it was never added"),
     ] {
         if !list.is_empty() {
             let n = count(list.len(), "time");
@@ -284,8 +284,8 @@ mod tests {
         let done = || Outcome::Ok { answer: Answer::Done };
         run(done(), 0, &[2]).passes();
         run(done(), 0, &[1, 2]).finds("named-set", Validity::Invalid, &["1 at n0", "removed by n0"]);
-        run(done(), 0, &[]).finds("named-set", Validity::Invalid, &["2 at n0", "nobody removed it"]);
-        run(done(), 0, &[2, 3]).finds("named-set", Validity::Invalid, &["3 at n0", "nobody added it"]);
+        run(done(), 0, &[]).finds("named-set", Validity::Invalid, &["2 at n0", "never removed"]);
+        run(done(), 0, &[2, 3]).finds("named-set", Validity::Invalid, &["3 at n0", "never added"]);
         // The other node may not have had it, and a removal of unknown outcome may have happened or not.
         run(done(), 1, &[1, 2]).passes();
         for end in [&[1, 2][..], &[2]] {

@@ -1,4 +1,4 @@
-//! `unique-ids`: clients ask for ids.
+//! `unique-ids`: clients request ids, which must all differ.
 
 use rand_xorshift::XorShiftRng;
 use rumormill_core::Workload;
@@ -59,7 +59,7 @@ impl DataType for UniqueIds {
     }
 
     fn checkers(&self) -> &'static [Checker] {
-        &[Checker { name: "unique-ids", meaning: "all ids differ and are of one kind", run: check }]
+        &[Checker { name: "unique-ids", meaning: "all ids are unique and of one type", run: check }]
     }
 }
 
@@ -107,7 +107,7 @@ fn check(view: &View<'_>) -> Found {
     let text = ids.iter().find(|(id, _)| matches!(id, Scalar::Text(_)));
     if let (Some((a, first)), Some((b, second))) = (number, text) {
         found.invalid(format!(
-            "Ids are of two kinds, integers and strings: {} by {} and {} by {}.",
+            "Ids are of two types, integers and strings: {} by {} and {} by {}.",
             show(a),
             view.node(first.node),
             show(b),
@@ -157,6 +157,6 @@ mod tests {
 
     #[test]
     fn ids_of_two_kinds_are_invalid_even_when_they_look_different() {
-        run(&[text("1"), Scalar::Int(1)]).finds("unique-ids", Validity::Invalid, &["two kinds", "\"1\" by n0"]);
+        run(&[text("1"), Scalar::Int(1)]).finds("unique-ids", Validity::Invalid, &["two types", "\"1\" by n0"]);
     }
 }

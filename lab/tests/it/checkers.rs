@@ -1,5 +1,5 @@
-//! Nodes that are wrong on purpose, as real processes: each must be found wrong, by the checker that is meant for it. And
-//! a node that is right, but not ours, must be found right.
+//! Runs deliberately defective nodes as real processes and expects the intended checker to reject each. A correct
+//! third-party node must pass.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

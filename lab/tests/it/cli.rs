@@ -1,4 +1,4 @@
-//! What the lab says when it cannot do what it was asked: one sentence that says what to do, and exit status 2.
+//! Usage errors: the lab prints one sentence that says what to do, and exits with status 2.
 
 use std::path::Path;
 use std::process::Command;
@@ -30,14 +30,14 @@ fn a_wrong_option_is_answered_by_what_is_allowed() {
         (&["test", "--latency", "1e9"], &["--latency", "from 0 to 60000"]),
         (&["test", "--time-limit", "0"], &["--time-limit", "above 0"]),
         (&["test", "--nemesis", "loss", "--loss-rate", "1.5"], &["--loss-rate", "from 0 to 1"]),
-        (&["test", "--loss-rate", "0.5"], &["--loss-rate changes nothing without --nemesis loss"]),
-        (&["test", "--victim", "n1"], &["--victim changes nothing without --nemesis"]),
-        (&["test", "--one-way", "--nemesis", "kill"], &["--one-way changes nothing without --nemesis partition"]),
+        (&["test", "--loss-rate", "0.5"], &["--loss-rate has no effect without --nemesis loss"]),
+        (&["test", "--victim", "n1"], &["--victim has no effect without --nemesis"]),
+        (&["test", "--one-way", "--nemesis", "kill"], &["--one-way has no effect without --nemesis partition"]),
         (&["test", "--rate", "-5"], &["--rate must be above 0"]),
         (&["test", "--latency", "fast"], &["milliseconds", "100ms"]),
         (&["test", "--bin", "sh node.sh"], &["--bin sh -- node.sh"]),
         (&["sim", "--bin", "node"], &["rumormill-lab test --bin node"]),
-        (&["test", "--concurrency", "0n"], &["--concurrency", "multiple of the nodes"]),
+        (&["test", "--concurrency", "0n"], &["--concurrency", "multiple of the node count"]),
         (&["test", "--workload", "queue"], &["queue", "broadcast", "txn-rw-register"]),
         (&["test", "--nemesis", "flood"], &["flood", "partition", "duplicate"]),
         (&["test", "--nemesis", "kill", "--victim", "n9"], &["--victim", "n0 to n4"]),
@@ -50,7 +50,7 @@ fn a_wrong_option_is_answered_by_what_is_allowed() {
         (&["test", "--bin-for", "n1="], &["--bin-for", "a command"]),
         (&["test", "--bin-for", "n1=/there/is/no/such/program -x"], &["no program", "build it first"]),
         (&["test", "--schedule", &schedule], &["line 2", "explode"]),
-        (&["sim", "--defect", "stores-twice"], &["--defect changes nothing without --workload kafka"]),
+        (&["sim", "--defect", "stores-twice"], &["--defect has no effect without --workload kafka"]),
         (&["sim", "--", "--fanout", "0"], &["--fanout", "1..=255"]),
     ];
     for (args, expected) in rows {

@@ -1,4 +1,4 @@
-//! Wall clocks that are wrong by up to 40 years, while processes are killed and start again a tenth of a second later.
+//! Wall clocks that are wrong by up to 40 years, while processes are killed and restarted 100 ms later.
 
 use rumormill_core::{Config, Strategy};
 use rumormill_lab::judge;

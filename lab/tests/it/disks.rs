@@ -1,4 +1,4 @@
-//! Nodes with disks in virtual time: what was acknowledged is there after every crash, and where it is not, the lab says so.
+//! Simulated nodes with disks: acknowledged data survives every crash, and the lab reports any that does not.
 
 use clap::ValueEnum as _;
 use rumormill_core::{Config, Strategy};

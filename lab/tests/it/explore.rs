@@ -1,4 +1,4 @@
-//! Exhaustive exploration: what is right is found right, what is wrong is found, and a trail leads there again.
+//! Exhaustive exploration: correct nodes pass, defects are found, and a trail reproduces each defect.
 
 use std::path::Path;
 use std::process::Command;
@@ -276,13 +276,16 @@ fn the_command_says_what_it_found_and_runs_its_trail_again() {
     let calm = ["--greeted", "--depth", "4"];
     let (status, out, err) = lab(&[&calm[..], &["--crashes", "0"]].concat());
     assert_eq!(status, Some(0), "{out}{err}");
-    assert!(out.contains("No rule is broken within depth 4") && out.contains("per second"), "{out}");
+    assert!(out.contains("No violation within depth 4") && out.contains("per second"), "{out}");
     let (status, out, err) = lab(&[&calm[..], &["--lenient", "--without", "views", "--trail-out", &file]].concat());
     assert_eq!(status, Some(1), "{out}{err}");
     assert!(out.contains("after the heal nodes differ") && out.contains("\ncrash n"), "{out}");
     let (status, out, err) = lab(&["--trail", &file]);
     assert_eq!(status, Some(1), "{out}{err}");
-    assert!(out.contains("after the heal nodes differ") && out.contains("On the heap the nodes say the same"), "{out}");
+    assert!(
+        out.contains("after the heal nodes differ") && out.contains("On the heap the nodes produce the same output"),
+        "{out}"
+    );
     let (status, out, err) = lab(&["--from", &file, "--crashes", "0", "--writes", "none", "--depth", "1"]);
     assert_eq!(status, Some(1), "{out}{err}");
     let (status, out, err) = lab(&["--small", "n1", "--depth", "2", "--crashes", "0", "--cuts", "1", "--deaths", "1"]);

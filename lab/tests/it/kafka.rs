@@ -1,4 +1,4 @@
-//! Logs, right and wrong: each anomaly is found by its name, in virtual time and with real processes.
+//! Correct and defective logs: each anomaly is reported by name, in simulation and with real processes.
 
 use std::process::Command;
 

@@ -1,6 +1,7 @@
-//! Who may know whom in the lab: the table below, held against every `crate::` in the sources.
+//! Enforces the module layers of the lab by checking every `crate::` path against the table below, and forbids import
+//! cycles in the lab and the fuzz targets.
 //!
-//! Tests inside the sources are left out: they may use whatever they need.
+//! Unit tests are exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -131,7 +132,7 @@ fn imported_by(path: &Path, module: &[String]) -> Vec<Vec<String>> {
         }
         match rest.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
             Some((group, _)) => {
-                paths.extend(group.split(',').map(|item| [&absolute[..], &[first_word(item)]].concat()))
+                paths.extend(group.split(',').map(|item| [&absolute[..], &[first_word(item)]].concat()));
             }
             None => paths.push(absolute),
         }

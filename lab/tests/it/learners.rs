@@ -1,4 +1,4 @@
-//! What a learner sees first when a node fails: the cause.
+//! When a node fails, the first screen shows the cause.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -51,13 +51,13 @@ fn the_first_screen_names_the_cause() {
     let number = |text: String| text.replace("body[\"msg_id\"]", "str(body[\"msg_id\"])");
     type Change<'a> = &'a (dyn Fn(String) -> String + Sync);
     let rows: [(&str, &str, Change<'_>, &str); 8] = [
-        ("dies", "answer['x'] = body['y']", &same, "ended by itself at"),
+        ("dies", "answer['x'] = body['y']", &same, "exited unexpectedly at"),
         ("error", "answer['x'] = body['y']", &same, "KeyError: 'y' (error.py:"),
         (
             "thread",
             "threading.Thread(target=lambda: 1 / 0).start(); continue",
             &same,
-            "a thread of it failed: ZeroDivisionError",
+            "one of its threads failed: ZeroDivisionError",
         ),
         ("lock", "lock.acquire(); lock.acquire()", &same, "wait for a lock"),
         (
@@ -66,9 +66,9 @@ fn the_first_screen_names_the_cause() {
             &same,
             "waits for the reply of seq-kv",
         ),
-        ("busy", "while True: pass", &same, "a handler runs in circles"),
+        ("busy", "while True: pass", &same, "a handler is in an endless loop"),
         ("flush", "pass", &no_flush, "flush stdout after each line"),
-        ("end", "pass", &no_end, "it prints no line end"),
+        ("end", "pass", &no_end, "it prints no newline"),
     ];
     std::thread::scope(|scope| {
         for (name, mistake, change, words) in rows {

@@ -1,4 +1,4 @@
-//! Tests of the lab from outside, in one program with a module for each subject.
+//! Integration tests of the lab, in one binary with a module for each subject.
 #![allow(clippy::unwrap_used)]
 
 mod checkers;

@@ -1,4 +1,4 @@
-//! Members come and go in virtual time, and everything that the lab checks holds.
+//! Simulated membership changes pass all checkers.
 
 use std::collections::BTreeSet;
 

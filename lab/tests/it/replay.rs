@@ -1,5 +1,5 @@
-//! A run that fails is repeated from its file, and shrunk to the fewest events that fail in the same way: in virtual time,
-//! and with real processes.
+//! A failing run is replayed from its recording and shrunk to the fewest events that fail in the same way, in
+//! simulation and with real processes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

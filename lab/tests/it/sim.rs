@@ -1,4 +1,4 @@
-//! Our own node in virtual time, under everything that the lab can do to it.
+//! Simulates the built-in node under every fault that the lab supports.
 
 use clap::ValueEnum as _;
 use rumormill_core::Config;

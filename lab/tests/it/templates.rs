@@ -1,4 +1,5 @@
-//! The nodes that `rumormill-lab new` writes pass the first challenge, where their interpreter or compiler is there.
+//! The nodes that `rumormill-lab new` generates pass the first challenge, if their interpreter or compiler is
+//! installed.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The text of a message from `op.rs`.
+//! Serializes the messages of `op.rs` as JSON.
 
 use std::fmt::Write;
 
@@ -9,9 +9,9 @@ use super::{Chunk, Foreign, Gossip, Item, Life, Number, ODD, Op, PLAIN, Request,
 pub struct Facts {
     /// The receiver: 0 or 1, counted from the first member.
     pub to: usize,
-    /// Ids of the members, and one id that is no member.
+    /// The member ids, and one non-member id.
     pub ids: Vec<String>,
-    /// Incarnation with which the nodes began.
+    /// The incarnation with which the nodes started.
     pub incarnation: u64,
     /// The receiver's digest: vector and state.
     pub sum: (u64, u64),
@@ -22,7 +22,7 @@ pub struct Facts {
 }
 
 impl Op<'_> {
-    /// The line. [`Op::Update`] has none.
+    /// Returns the JSON line. [`Op::Update`] has none.
     pub fn line(&self, facts: &Facts) -> String {
         let mut line = String::new();
         match self {

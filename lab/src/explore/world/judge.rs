@@ -1,4 +1,4 @@
-//! The rules that a state has to keep after each step and in the end.
+//! The invariants that are checked after each step and at the end.
 
 use rumormill_core::data_type::Application;
 use std::rc::Rc;
@@ -80,7 +80,7 @@ impl<S: Application> World<S> {
         let all = |what: &dyn Fn(&Life<S>) -> String| {
             self.living().map(|(at, life)| format!("n{at} {}", what(life))).collect::<Vec<_>>().join(", ")
         };
-        let holds = |life: &Life<S>| format!("holds {}", self.names(self.held_by(&life.contents)));
+        let holds = |life: &Life<S>| format!("stores {}", self.names(self.held_by(&life.contents)));
         if !self.are_same(recipe) {
             return Err(Violation::Differ { who: all(&holds), silent: self.is_silent() });
         }
@@ -112,8 +112,8 @@ impl<S: Application> World<S> {
         let life = |(at, life): (usize, &Rc<Life<S>>)| {
             let state = match () {
                 () if self.is_dead(at) => ", dead",
-                () if self.cut >> at & 1 == 1 && life.is_settled => ", cut off, settled",
-                () if self.cut >> at & 1 == 1 => ", cut off",
+                () if self.cut >> at & 1 == 1 && life.is_settled => ", isolated, settled",
+                () if self.cut >> at & 1 == 1 => ", isolated",
                 () if life.is_settled => ", settled",
                 () => "",
             };

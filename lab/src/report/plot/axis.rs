@@ -1,4 +1,4 @@
-//! Axes: where values and ticks are on them.
+//! Axes: positions of values and ticks.
 
 use crate::report::text::grouped;
 
@@ -28,10 +28,10 @@ impl Axis {
         Self::linear(label, 0.0, if largest > 0.0 { largest * 1.06 } else { 1.0 })
     }
 
-    /// A logarithmic axis. Values below `from`, zero too, are drawn at its beginning.
+    /// A logarithmic axis. Values below `from`, including zero, are drawn at its start.
     ///
     /// # Panics
-    /// `from` is not above 0.
+    /// If `from` is not positive.
     #[must_use]
     pub fn log(label: &str, from: f64, to: f64) -> Self {
         assert!(from > 0.0, "a logarithmic axis begins above 0");
@@ -39,8 +39,8 @@ impl Axis {
         Self { label: label.to_owned(), from, to, log: true, below: false }
     }
 
-    /// An axis that fits these values. It is logarithmic if a linear axis would press most of them against 0. `least`
-    /// is the beginning of the logarithmic axis, and smaller values are drawn there.
+    /// An axis that fits these values. It is logarithmic if a linear axis would crowd most values near 0. A logarithmic
+    /// axis starts at `least`, and smaller values are drawn there.
     #[must_use]
     pub fn fitting(label: &str, values: &[f64], least: f64) -> Self {
         let mut sorted: Vec<f64> = values.iter().copied().filter(|value| value.is_finite()).collect();
@@ -56,25 +56,25 @@ impl Axis {
         }
     }
 
-    /// Whether it is logarithmic.
+    /// Whether the axis is logarithmic.
     #[must_use]
     pub const fn is_log(&self) -> bool {
         self.log
     }
 
-    /// Where it begins.
+    /// The lower bound.
     #[must_use]
     pub const fn from(&self) -> f64 {
         self.from
     }
 
-    /// Where it ends.
+    /// The upper bound.
     #[must_use]
     pub const fn to(&self) -> f64 {
         self.to
     }
 
-    /// Where a value lies, 0 at the beginning and 1 at the end. Values outside lie at the nearer end.
+    /// The position of a value, clamped to the range from 0 at the start to 1 at the end.
     #[must_use]
     pub fn share(&self, value: f64) -> f64 {
         let share = if self.log {
@@ -85,7 +85,7 @@ impl Axis {
         if share.is_nan() { 0.0 } else { share.clamp(0.0, 1.0) }
     }
 
-    /// About so many ticks at most, at round values, with their labels.
+    /// Returns at most about `most` ticks at round values, with their labels.
     #[must_use]
     pub fn ticks(&self, most: usize) -> Vec<(f64, String)> {
         if self.log { self.log_ticks(most) } else { self.linear_ticks(most) }

@@ -1,4 +1,4 @@
-//! How fast the values of several programs get everywhere, in one plot.
+//! Plots the propagation latency of several programs together.
 
 use super::convergence::latencies;
 use super::{Axis, Colour, Layer, Panel, Sheet, at_share, thinned};
@@ -10,7 +10,7 @@ const SERIES: [Colour; 6] = [Colour::Blue, Colour::Orange, Colour::Green, Colour
 /// The most points of one line.
 const MOST_POINTS: usize = 400;
 
-/// The plot. `None` if the workload has no values that are followed.
+/// Plots the programs' propagation latency. `None` if the workload has no tracked values.
 #[must_use]
 pub fn comparison(sides: &[Side<'_>]) -> Option<Sheet> {
     // The milliseconds of each value, and how many values there are with those that did not get everywhere.
@@ -28,12 +28,8 @@ pub fn comparison(sides: &[Side<'_>]) -> Option<Sheet> {
     }
     let sheet = Sheet::new(
         "comparison",
-        "How long values take to get everywhere",
+        "Time for values to reach all nodes",
         Axis::up_to("ms after the acknowledgement", last),
     );
-    Some(
-        sheet
-            .caption("The further left a line is, the faster its program. Values that were lost keep it below 100 %.")
-            .panel(panel),
-    )
+    Some(sheet.caption("Lines further left are faster. Lost values keep a line below 100 %.").panel(panel))
 }

@@ -1,5 +1,5 @@
-//! How soon nodes agree. For values that are followed, the plot shows how long each took to get to all nodes. For
-//! totals, it shows the total at every replica.
+//! Plots convergence: for tracked values, the time each took to reach all nodes; for counters, the total at each
+//! replica.
 
 use super::{
     Axis, Colour, Layer, MOST_MARKS, Mark, Moment, Panel, Sheet, at_share, fault_lanes, phases, thinned, time_axis,
@@ -85,8 +85,8 @@ fn set(run: &Run<'_>) -> Option<Sheet> {
     let top = axis.to();
     let missing = thinned(&missing, MOST_MARKS);
     let mut caption =
-        "One mark per value, at the moment it was acknowledged: the higher, the later the last node had it. \
-                       The line is the median of 31 values in a row."
+        "One mark per value, at the time of its acknowledgement: higher marks took longer to reach the last node. \
+         The line is the moving median of 31 values."
             .to_owned();
     if !missing.is_empty() {
         caption.push_str(" Crosses at the top were not seen to reach every node.");
@@ -107,11 +107,7 @@ fn set(run: &Run<'_>) -> Option<Sheet> {
         )
         .layer(Layer::line(median, Colour::Orange).large().named("running median"))
         .layer(Layer::marks(crosses, Colour::Red).shaped(Mark::Cross).large().named("not seen at every node"));
-    Some(
-        Sheet::new("convergence", "How long values take to get everywhere", time_axis(run))
-            .caption(&caption)
-            .panel(panel),
-    )
+    Some(Sheet::new("convergence", "Time for values to reach all nodes", time_axis(run)).caption(&caption).panel(panel))
 }
 
 fn running_median(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
@@ -134,8 +130,8 @@ fn counter(run: &Run<'_>) -> Sheet {
     let mut panel = Panel::new(Axis::linear("value of the counter", from, high + margin));
     let drawn = thinned(&replicas.iter().collect::<Vec<_>>(), MOST_REPLICAS);
     let mut caption =
-        "Each thin line is the value at one replica, the dashed one the sum of what was acknowledged by then. \
-                       Lines apart are replicas that know different things; in the end they should be one."
+        "Each thin line is the value at one replica, and the dashed line is the sum of acknowledged increments. \
+         Lines separate where replicas diverge, and should coincide at the end."
             .to_owned();
     if drawn.len() < replicas.len() {
         caption.push_str(&format!(" {} of {} replicas are shown.", drawn.len(), count(replicas.len())));
@@ -147,7 +143,7 @@ fn counter(run: &Run<'_>) -> Sheet {
         let at = run.trace.seconds(at_us);
         (at, total as f64, format!("n{node} had {total} at {at:.2} s"))
     }));
-    panel = panel.layer(Layer::steps(&spaced(&acknowledged), Colour::Orange).dashed().named("acknowledged in all"));
+    panel = panel.layer(Layer::steps(&spaced(&acknowledged), Colour::Orange).dashed().named("total acknowledged"));
     Sheet::new("convergence", "Value of the counter at every replica", time_axis(run)).caption(&caption).panel(panel)
 }
 

@@ -1,4 +1,4 @@
-//! Share of nodes that hold a value against the time since it was acknowledged.
+//! Plots the fraction of nodes that store a value against the time since its acknowledgement.
 
 use super::{Axis, Colour, Layer, Panel, Sheet, at_share};
 use crate::history::{Call, Outcome};
@@ -38,12 +38,12 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
     }
     let tip = |(at, share): &(f64, f64)| (*at, *share, format!("after {at:.2} s {share:.0} % of the nodes have it"));
     let tips: Vec<_> = median.iter().map(tip).collect();
-    let panel = Panel::new(Axis::linear("nodes that hold a value, %", 0.0, 102.0))
+    let panel = Panel::new(Axis::linear("nodes that store a value, %", 0.0, 102.0))
         .layer(Layer::band(&band, Colour::Blue).named("5 % to 95 % of all values"))
         .layer(Layer::line(median, Colour::Blue).large().named("median value"))
         .tips(tips);
-    let caption = "How a value spreads: the line is the share of nodes that hold the median value so long after its \
-                   acknowledgement, the band where nine values of ten are. Steeper and further left is better.";
+    let caption = "The line is the fraction of nodes that store the median value, by time since its acknowledgement; the band \
+         covers 90 % of the values. Steeper and further left is better.";
     Some(Sheet::new("coverage", "How values spread", axis).caption(caption).panel(panel))
 }
 

@@ -46,13 +46,13 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
         panel = panel.layer(layer);
     }
     let mut caption =
-        "One mark per operation, at the moment it was invoked: the higher, the longer its client waited. \
-                       Crosses failed, triangles have an unknown outcome."
+        "One mark per operation, at the time of its invocation: higher marks took longer. Crosses failed, and \
+         triangles have an unknown outcome."
             .to_owned();
     if drawn.len() < ops.len() {
         let shown = count(drawn.len());
         caption.push_str(&format!(
-            " {shown} of {} are shown: the odd and the slowest, the rest thinned out.",
+            " {shown} of {} are shown: the unsuccessful, the slowest, and a sample of the rest.",
             count(ops.len())
         ));
     }

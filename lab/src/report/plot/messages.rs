@@ -35,8 +35,8 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
     let kilobytes: Vec<_> = bytes.iter().map(|(x, value)| (*x, value / 1000.0)).collect();
     let spans = if width_us == SECOND { "one second".to_owned() } else { crate::report::text::seconds(width_us) };
     let caption = format!(
-        "Above the messages that nodes sent to each other, below their size, each step an average over {spans}. \
-         After the load has ended both should fall to nothing soon."
+        "Messages between nodes (top) and their size (bottom), averaged over {spans}. Both should drop to zero soon \
+         after the load ends."
     );
     let sheet = Sheet::new("messages", "Messages between nodes", time_axis(run)).caption(&caption);
     let sheet = sheet.lanes(fault_lanes(run.trace)).moments(phases(run));

@@ -1,10 +1,10 @@
-//! Plots. Each plot is a [`Sheet`]: plain data that is drawn as SVG at two widths, in colours for light and dark.
+//! Plots. Each plot is a [`Sheet`]: plain data that is rendered as SVG at two widths, with light and dark colours.
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | [`theme`] | colours, sizes, how they change on a dark background |
-//! | `axis`, `sheet` | the parts of plots, from which others can be built |
-//! | `render`, `tips` | how that becomes SVG |
+//! | [`theme`] | colours and sizes, including the dark theme |
+//! | `axis`, `sheet` | the building blocks of plots |
+//! | `render`, `tips` | SVG rendering and tooltips |
 //! | `latency`, `messages`, `convergence`, `coverage` | the plots of a run |
 //! | `comparison` | the plot of several programs |
 
@@ -92,7 +92,7 @@ pub fn phases(run: &Run<'_>) -> Vec<Moment> {
 pub fn time_axis(run: &Run<'_>) -> Axis {
     let last = run.history.ops.iter().map(|op| op.completed_us).max().unwrap_or(0);
     let (from, to) = (run.trace.seconds(0), run.trace.seconds(run.trace.end_us.max(last)));
-    Axis::linear("seconds since clients began", from, to)
+    Axis::linear("seconds since clients started", from, to)
 }
 
 /// Microseconds as seconds.

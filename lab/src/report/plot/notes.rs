@@ -1,5 +1,5 @@
-//! Places texts beside points. A text is near its point, and covers no mark and no other text. Texts without room are
-//! left out, so those that matter come first.
+//! Places labels near their points without covering marks or other labels. Labels that do not fit are omitted, so
+//! callers pass the most important first.
 
 use super::theme::{self, FINE, TEXT};
 

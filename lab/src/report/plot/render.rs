@@ -1,5 +1,4 @@
-//! Turns a sheet into SVG: places everything and draws it with plotters. The width of a text is a guess, so margins are
-//! wide.
+//! Lays out a sheet and renders it as SVG with plotters. Text widths are estimated, so the margins are generous.
 
 use std::fmt::Display;
 use std::io;
@@ -28,17 +27,16 @@ const MOST_BARS: usize = 200;
 const MARKS_KEPT_FREE: usize = 200;
 
 impl Sheet {
-    /// The sheet as a file of its own, with title and background, and with other colours where a dark scheme is
-    /// preferred.
+    /// Renders the sheet as a standalone SVG file, with title, background and a dark theme.
     ///
     /// # Errors
-    /// The drawing library refused; there is no input for which it is known to.
+    /// The drawing library failed. No input is known to cause this.
     pub fn standalone(&self) -> io::Result<String> {
         standalone(self)
     }
 
-    /// The sheet as a part of a page, at desktop width and at phone width, with the classes `wide` and `narrow`. The
-    /// page gives it colours (`theme::dark_rules`) and a heading.
+    /// Renders the sheet for embedding in a page, at desktop and phone width, with the classes `wide` and `narrow`. The
+    /// page supplies the heading and the dark theme (`theme::dark_rules`).
     ///
     /// # Errors
     /// As [`Sheet::standalone`].

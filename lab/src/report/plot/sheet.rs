@@ -1,5 +1,5 @@
-//! What a plot consists of, as plain data: panels one above the other over a common horizontal axis, with layers in
-//! them, and lanes with intervals above. It does not know how a plot is drawn; that is in `render`.
+//! A plot as plain data: stacked panels of layers that share a horizontal axis, with lanes of intervals above them.
+//! `render` draws it.
 
 use super::axis::Axis;
 use super::theme::FINE;
@@ -26,11 +26,11 @@ pub use super::theme::Colour;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Sheet {
-    /// Name of its file, without the ending.
+    /// The file name, without extension.
     pub name: String,
     /// Heading.
     pub title: String,
-    /// How to read it, in one sentence or two.
+    /// One or two sentences on how to read the plot.
     pub caption: String,
     pub(super) x: Axis,
     pub(super) lanes: Vec<Lane>,
@@ -41,7 +41,7 @@ pub struct Sheet {
 /// A row of intervals above the panels; each shades the panels below it.
 #[derive(Clone, Debug)]
 pub struct Lane {
-    /// The name, which stands left of the row.
+    /// The name shown left of the row.
     pub name: String,
     /// The colour of bars and shades.
     pub colour: Colour,
@@ -52,18 +52,18 @@ pub struct Lane {
 /// An interval on the horizontal axis.
 #[derive(Clone, Debug)]
 pub struct Bar {
-    /// Where it begins.
+    /// The start.
     pub from: f64,
-    /// Where it ends.
+    /// The end.
     pub to: f64,
-    /// The label, which is shown if it fits. If it does not, the part before the first colon is.
+    /// The label. If it does not fit, only the part before the first colon is shown.
     pub label: String,
 }
 
-/// A place on the horizontal axis, shown as a line through all panels.
+/// A position on the horizontal axis, shown as a line through all panels.
 #[derive(Clone, Debug)]
 pub struct Moment {
-    /// The place.
+    /// The position.
     pub at: f64,
     /// The label above the line. Labels that are too close to each other are joined.
     pub label: String,
@@ -80,7 +80,7 @@ pub struct Panel {
     pub(super) tips: Vec<(f64, f64, String)>,
 }
 
-/// Points that are drawn alike.
+/// Points that share a style.
 #[derive(Clone, Debug)]
 pub struct Layer {
     pub(super) shape: Shape,
@@ -118,7 +118,7 @@ pub enum Mark {
 }
 
 impl Mark {
-    /// The marks of a series of layers, in turn, as [`Colour::SERIES`] has their colours.
+    /// The marks for successive layers, matching [`Colour::SERIES`].
     pub const SERIES: [Self; 4] = [Self::Dot, Self::Square, Self::Triangle, Self::Ring];
 
     /// The open mark that goes with a filled one.
@@ -167,13 +167,13 @@ impl Layer {
         Self { upper, opacity: 0.22, ..Self::new(Shape::Band, lower, colour) }
     }
 
-    /// A mark at each point: dots, unless [`Layer::shaped`] says otherwise.
+    /// A mark at each point: a dot, unless [`Layer::shaped`] selects another.
     #[must_use]
     pub fn marks(points: Vec<(f64, f64)>, colour: Colour) -> Self {
         Self::new(Shape::Marks { mark: Mark::Dot, size: 2 * FINE }, points, colour)
     }
 
-    /// The same layer with another mark.
+    /// Sets the mark.
     #[must_use]
     pub fn shaped(mut self, wanted: Mark) -> Self {
         if let Shape::Marks { mark, .. } = &mut self.shape {
@@ -182,7 +182,7 @@ impl Layer {
         self
     }
 
-    /// The same line in dashes.
+    /// Makes the line dashed.
     #[must_use]
     pub fn dashed(mut self) -> Self {
         if let Shape::Line { dashed, .. } = &mut self.shape {
@@ -191,7 +191,7 @@ impl Layer {
         self
     }
 
-    /// The same layer with thin lines and small marks, for layers with many of them.
+    /// Uses thin lines and small marks, for dense layers.
     #[must_use]
     pub fn small(mut self) -> Self {
         match &mut self.shape {
@@ -202,7 +202,7 @@ impl Layer {
         self
     }
 
-    /// The same layer with thick lines and large marks, for the few that matter.
+    /// Uses thick lines and large marks, for emphasis.
     #[must_use]
     pub fn large(mut self) -> Self {
         match &mut self.shape {
@@ -213,14 +213,14 @@ impl Layer {
         self
     }
 
-    /// The same layer with this opacity, 0 to 1.
+    /// Sets the opacity, 0 to 1.
     #[must_use]
     pub fn opacity(mut self, opacity: f64) -> Self {
         self.opacity = opacity;
         self
     }
 
-    /// The same layer with a line in the legend. A layer without one is drawn and not explained.
+    /// Adds the layer to the legend under this name.
     #[must_use]
     pub fn named(mut self, key: &str) -> Self {
         self.key = Some(key.to_owned());
@@ -235,14 +235,14 @@ impl Panel {
         Self { y, height: 300 * FINE, layers: Vec::new(), thresholds: Vec::new(), notes: Vec::new(), tips: Vec::new() }
     }
 
-    /// The same panel with a height in pixels, instead of 300.
+    /// Sets the height in pixels. The default is 300.
     #[must_use]
     pub fn height(mut self, pixels: i32) -> Self {
         self.height = pixels * FINE;
         self
     }
 
-    /// The same panel with one more layer, above the others. A layer without points is left out, also from the legend.
+    /// Adds a layer on top of the others. A layer without points is omitted, also from the legend.
     #[must_use]
     pub fn layer(mut self, layer: Layer) -> Self {
         if !layer.points.is_empty() {
@@ -251,21 +251,21 @@ impl Panel {
         self
     }
 
-    /// The same panel with a dashed horizontal line and its meaning.
+    /// Adds a labelled dashed horizontal line.
     #[must_use]
     pub fn threshold(mut self, value: f64, label: &str) -> Self {
         self.thresholds.push((value, label.to_owned()));
         self
     }
 
-    /// The same panel with a text beside a point. A text without room is left out, so those that matter come first.
+    /// Adds a label beside a point. Labels that do not fit are omitted, so add the most important first.
     #[must_use]
     pub fn note(mut self, x: f64, y: f64, text: &str) -> Self {
         self.notes.push((x, y, text.to_owned()));
         self
     }
 
-    /// The same panel with texts that appear when a pointer is over their points.
+    /// Adds tooltips at points.
     #[must_use]
     pub fn tips(mut self, tips: impl IntoIterator<Item = (f64, f64, String)>) -> Self {
         self.tips.extend(tips);
@@ -288,28 +288,28 @@ impl Sheet {
         }
     }
 
-    /// The same sheet with a sentence that says how to read it.
+    /// Sets the caption, which explains how to read the plot.
     #[must_use]
     pub fn caption(mut self, caption: &str) -> Self {
         caption.clone_into(&mut self.caption);
         self
     }
 
-    /// The same sheet with lanes above the panels. The intervals of the lanes shade the panels.
+    /// Sets the lanes above the panels. Their intervals shade the panels.
     #[must_use]
     pub fn lanes(mut self, lanes: Vec<Lane>) -> Self {
         self.lanes.extend(lanes.into_iter().filter(|lane| !lane.bars.is_empty()));
         self
     }
 
-    /// The same sheet with lines through all panels.
+    /// Sets the vertical lines through all panels.
     #[must_use]
     pub fn moments(mut self, moments: Vec<Moment>) -> Self {
         self.moments.extend(moments);
         self
     }
 
-    /// The same sheet with one more panel, below the others.
+    /// Adds a panel below the others.
     #[must_use]
     pub fn panel(mut self, panel: Panel) -> Self {
         self.panels.push(panel);

@@ -1,26 +1,25 @@
-//! Colours and sizes that all plots share, and how they change on a dark background.
+//! The colours and sizes of all plots, including the dark theme.
 //!
-//! A plot is drawn in the colours for a light background, each of them used for one purpose only. On a dark background
-//! a style sheet replaces them: [`dark_rules`] selects elements by the very colour that they have. So the same SVG
-//! works alone, inside a page, and in a viewer that knows no CSS.
+//! Plots are drawn in the light colours, each of which has a single purpose. For a dark background, the style sheet
+//! from [`dark_rules`] selects elements by their light colour and replaces it. The same SVG therefore works standalone,
+//! inside a page, and in a viewer without CSS.
 
 use std::fmt::Write;
 
-/// Canvas units in a pixel at the usual size. Coordinates in the SVG are whole numbers, and a pixel is too coarse for
-/// them.
+/// Canvas units per pixel at the default size. SVG coordinates are integers, and whole pixels are too coarse.
 pub const FINE: i32 = 2;
 
 /// Width of the canvas for a desktop page.
 pub const WIDE: i32 = 960 * FINE;
 
-/// Width of the canvas for a phone. It has the same letters on less than half of the width.
+/// The canvas width for a phone: the same font size at less than half the width.
 pub const NARROW: i32 = 390 * FINE;
 
-/// Height of letters.
+/// The font size.
 pub const TEXT: i32 = 13 * FINE;
 
-/// A colour by its purpose. Series colours are told apart by people who see no red or no green (after Okabe and Ito),
-/// and no plot relies on them alone.
+/// A colour, named by its purpose. The series colours are distinguishable with red-green colour blindness (after Okabe
+/// and Ito), and no plot relies on colour alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Colour {
     /// Text and lines that matter most.
@@ -41,14 +40,14 @@ pub enum Colour {
     Yellow,
     /// Sixth series.
     Sky,
-    /// What went wrong.
+    /// Failures.
     Red,
     /// Background of a plot that stands alone.
     Paper,
 }
 
 impl Colour {
-    /// All of them.
+    /// All colours.
     pub const ALL: [Self; 11] = [
         Self::Ink,
         Self::Muted,
@@ -102,15 +101,14 @@ impl Colour {
         }
     }
 
-    /// `#1F262E`, as the SVG has it.
+    /// The light colour in SVG notation, such as `#1F262E`.
     #[must_use]
     pub fn hex(self) -> String {
         format!("#{:06X}", self.light())
     }
 }
 
-/// CSS rules that give plots their colours for a dark background. They belong inside of `@media (prefers-color-scheme:
-/// dark)`.
+/// CSS rules that recolour plots for a dark background. They belong inside `@media (prefers-color-scheme: dark)`.
 #[must_use]
 pub fn dark_rules() -> String {
     let mut rules = String::new();
@@ -122,7 +120,7 @@ pub fn dark_rules() -> String {
     rules
 }
 
-/// The rough width of a text in canvas units. No font is measured, so leave room.
+/// Estimates the width of a string in canvas units. No font is measured, so leave a margin.
 #[must_use]
 pub fn text_width(text: &str) -> i32 {
     (text.chars().count() as f64 * f64::from(TEXT) * 0.56).ceil() as i32

@@ -1,5 +1,4 @@
-//! What a plot says when a pointer is over one of its points: areas without colour, each with a title, above everything
-//! else.
+//! Tooltips for the points of a plot: transparent areas with a title, drawn on top of everything else.
 
 use std::fmt::Write;
 

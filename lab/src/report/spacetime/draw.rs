@@ -1,5 +1,5 @@
-//! Draws a scene: where nodes, messages and texts are, in pixels. Texts never cover each other; a text without room is
-//! left out, and what it says appears when a pointer is over its line.
+//! Lays out and draws the nodes, messages and labels of a scene. Labels never overlap; a label that does not fit
+//! appears as a tooltip on its line instead.
 
 use super::super::Run;
 use super::super::mentions::at;
@@ -130,7 +130,7 @@ impl<'a> Picture<'a> {
             (requests(Reply::Read), Key::Bar(Reply::Read), "read".to_owned()),
             (requests(Reply::Lacks), Key::Bar(Reply::Lacks), format!("read without {value}")),
             (requests(Reply::Bad), Key::Bar(Reply::Bad), "failed or unknown".to_owned()),
-            (!self.scene.marks.is_empty(), Key::Mark, "complaint or other fault".to_owned()),
+            (!self.scene.marks.is_empty(), Key::Mark, "violation or other fault".to_owned()),
         ];
         let (mut x, mut y) = (8.0, LEGEND / 2.0);
         for (_, key, text) in keys.into_iter().filter(|(is_there, ..)| *is_there) {
@@ -190,7 +190,7 @@ impl<'a> Picture<'a> {
     fn axis(&mut self) {
         let seconds = |at_us| self.run.trace.seconds(at_us);
         let axis =
-            Axis::linear("seconds since clients began", seconds(self.focus.from_us), seconds(self.focus.until_us));
+            Axis::linear("seconds since clients started", seconds(self.focus.from_us), seconds(self.focus.until_us));
         let (top, bottom) = (self.top, self.bottom());
         for (value, label) in axis.ticks(12) {
             let x = self.left + axis.share(value) * (WIDTH - RIGHT - self.left);

@@ -1,11 +1,11 @@
-//! The spacetime diagram of a part of a run, after Lamport: a line for each node, along which time runs to the right, and
-//! an arrow for each message from its sender to its receiver. A message that did not arrive ends in a cross.
+//! A Lamport spacetime diagram of part of a run. Each node is a line with time running to the right, and each message
+//! is an arrow from sender to receiver. An undelivered message ends in a cross.
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | `window` | which part of the run |
-//! | `scene` | what of it is shown, and what is left out |
-//! | `draw` | where that is in the picture |
+//! | `window` | selects the part of the run |
+//! | `scene` | selects what to show and what to omit |
+//! | `draw` | layout and drawing |
 
 mod draw;
 mod scene;

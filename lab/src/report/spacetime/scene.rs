@@ -1,5 +1,5 @@
-//! What a spacetime diagram shows of its part of the run: which nodes, messages and requests. There are bounds, so that
-//! it can be read, and it says what is left out.
+//! Selects the nodes, messages and requests of a spacetime diagram. Their numbers are limited to keep the diagram
+//! readable, and the diagram states what was omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -119,10 +119,10 @@ pub(super) fn scene(run: &Run<'_>, focus: &Focus) -> Scene {
     let left = run.settings.seats().saturating_sub(scene.nodes.len());
     if left > 0 {
         let all = plural(run.settings.seats(), "node");
-        scene.notes.push(format!("{} of {all} are not shown, nor messages to or from them.", count(left)));
+        scene.notes.push(format!("{} of {all} are not shown, nor are their messages.", count(left)));
     }
     if let Some(value) = focus.value.filter(|_| seen.iter().all(|seen| seen.part == Part::Other)) {
-        scene.notes.push(format!("No message in this time is known to have carried {value}."));
+        scene.notes.push(format!("No message in this range is known to have carried {value}."));
     }
     scene.arrows = arrows(run, focus, &seen, &scene.nodes, &mut scene.notes);
     scene.requests = requests(run, focus, &scene.nodes, &mut scene.notes);
@@ -207,14 +207,10 @@ fn arrows(run: &Run<'_>, focus: &Focus, seen: &[Seen], nodes: &[usize], notes: &
     kept.extend(others);
     if kept.len() < all.len() {
         let what = match focus.value {
-            Some(_) => ", first those that do not carry the value",
+            Some(_) => ", starting with those that do not carry the value",
             None => "",
         };
-        notes.push(format!(
-            "{} of {} are left out{what}.",
-            count(all.len() - kept.len()),
-            plural(all.len(), "message")
-        ));
+        notes.push(format!("{} of {} are omitted{what}.", count(all.len() - kept.len()), plural(all.len(), "message")));
     }
     let mut arrows: Vec<Arrow> = kept.iter().filter_map(|seen| arrow(run, focus, seen, nodes)).collect();
     let by_index: BTreeMap<usize, &Seen> = kept.iter().map(|seen| (seen.index, *seen)).collect();
@@ -235,10 +231,10 @@ fn arrow(run: &Run<'_>, focus: &Focus, seen: &Seen, nodes: &[usize]) -> Option<A
     let end = match seen.end {
         End::Arrived => format!("arrived after {took}"),
         End::ToDead => format!("arrived after {took}, when the node was dead"),
-        End::Cut => "dropped, because the link was cut".to_owned(),
+        End::Cut => "dropped by a partition".to_owned(),
         End::Lost => "lost".to_owned(),
-        End::UnderWay if run.trace.journeys.end(seen.index).is_none() => "what became of it was not kept".to_owned(),
-        End::UnderWay => "under way when the run ended".to_owned(),
+        End::UnderWay if run.trace.journeys.end(seen.index).is_none() => "its outcome was not recorded".to_owned(),
+        End::UnderWay => "in flight when the run ended".to_owned(),
     };
     let (label, list) = contents(run, seen.index);
     let (from, to, sent) = (message.from, message.to, at(run, message.sent_us));
@@ -284,7 +280,7 @@ fn requests(run: &Run<'_>, focus: &Focus, nodes: &[usize], notes: &mut Vec<Strin
         let reply = reply(op, focus.value.filter(|_| known_us.is_some_and(|known_us| known_us < op.invoked_us)));
         let call = call(run, &op.call);
         let how = match &op.outcome {
-            Outcome::Ok { .. } if reply == Reply::Lacks => "ok, but without the value that is followed".to_owned(),
+            Outcome::Ok { .. } if reply == Reply::Lacks => "ok, but without the tracked value".to_owned(),
             Outcome::Ok { .. } => "ok".to_owned(),
             Outcome::Fail { text, .. } => format!("failed: {}", cut(text, 100)),
             Outcome::Info { why } => format!("unknown outcome: {}", cut(why, 100)),
@@ -301,7 +297,7 @@ fn requests(run: &Run<'_>, focus: &Focus, nodes: &[usize], notes: &mut Vec<Strin
         });
     }
     if all.len() > MOST_REQUESTS {
-        notes.push(format!("{} of {} are left out.", count(all.len() - MOST_REQUESTS), plural(all.len(), "request")));
+        notes.push(format!("{} of {} are omitted.", count(all.len() - MOST_REQUESTS), plural(all.len(), "request")));
         all.sort_by_key(|request| (request.label.is_none(), request.reply, request.from_us));
         all.truncate(MOST_REQUESTS);
     }

@@ -1,4 +1,4 @@
-//! What a reader of the diagram can rely on.
+//! Tests of the guarantees of the spacetime diagram.
 
 use super::super::testing::{self, Sample, assert_well_formed};
 use super::draw::Picture;
@@ -80,7 +80,7 @@ fn the_way_of_the_slowest_value_is_shown() {
 #[test]
 fn a_message_says_when_it_was_sent_and_what_it_carried() {
     let titles: Vec<String> = scene_of(&sample()).arrows.into_iter().map(|arrow| arrow.title).collect();
-    let expected = "n0 to n2, sent at 0.06 s, dropped, because the link was cut, 80 B, with 1 value: 7";
+    let expected = "n0 to n2, sent at 0.06 s, dropped by a partition, 80 B, with 1 value: 7";
     assert!(titles.iter().any(|title| title == expected), "{titles:?}");
 }
 
@@ -90,7 +90,7 @@ fn an_invalid_run_shows_what_its_first_finding_names() {
     let at_us = 5 * SECOND;
     sample.trace.complaints.push(Complaint { at_us, node: 3, what: Misdeed::MalformedLine, detail: "<x>".to_owned() });
     sample.judgement.validity = Validity::Invalid;
-    let message = "n3 printed a line that is no message at 4.95 s: <x>.".to_owned();
+    let message = "n3 printed a line that is not a message at 4.95 s: <x>.".to_owned();
     sample.judgement.findings =
         vec![Finding { checker: "protocol", validity: Validity::Invalid, message, is_warning: false, follows: false }];
     let run = sample.run();
@@ -139,7 +139,7 @@ fn a_large_run_is_cut_down_and_texts_do_not_cover_each_other() {
             }
         }
         let diagram = diagram(&run, Some(&whole), &[]).unwrap();
-        assert!(diagram.caption.contains("are left out"), "{}", diagram.caption);
+        assert!(diagram.caption.contains("are omitted"), "{}", diagram.caption);
         assert_well_formed(&diagram.standalone());
         assert_well_formed(&diagram.inline());
     }

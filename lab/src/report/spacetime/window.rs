@@ -1,4 +1,5 @@
-//! Which part of a run a spacetime diagram shows: the part that was asked for, or the one that explains the run best.
+//! Selects the part of a run that the spacetime diagram shows: the requested range, or the one that best explains the
+//! result.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +14,14 @@ use crate::trace::{Complaint, FaultChange, Misdeed, NEVER};
 /// With fewer messages than this, a longer part is shown.
 const FEW_MESSAGES: usize = 4;
 
-/// A part of a run that was asked for.
+/// A requested part of a run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Window {
-    /// Where it begins, in microseconds since clients began.
+    /// The start, in microseconds since the clients started.
     pub from_us: Micros,
-    /// Where it ends.
+    /// The end.
     pub until_us: Micros,
-    /// The nodes to show; empty for a choice of the lab.
+    /// The nodes to show; if empty, the lab chooses.
     pub nodes: Vec<usize>,
 }
 
@@ -48,7 +49,7 @@ pub(super) fn asked(run: &Run<'_>, window: &Window) -> Focus {
     let is_inside = |op: &&Op| (from_us..=until_us).contains(&op.completed_us);
     let value = first_finding(run).and_then(|finding| named_value(run, finding)).or_else(|| slowest(run));
     let value = value.filter(|value| added(run, *value).filter(is_inside).is_some());
-    let why = "This is the part of the run that --diagram names.".to_owned();
+    let why = "This is the range selected by --diagram.".to_owned();
     Focus { from_us, until_us, nodes: window.nodes.clone(), is_complete: !window.nodes.is_empty(), value, why }
 }
 
@@ -65,7 +66,7 @@ pub(super) fn best(run: &Run<'_>) -> Focus {
         && let Some(focus) = way_of(run, value, String::new())
     {
         let took = slow.latency_ms.map_or("it was not seen at".to_owned(), |took| format!("{} until", ms(took)));
-        let why = format!("The value {value} took longest to get everywhere: {took} n{}.", slow.last_node);
+        let why = format!("The value {value} took longest to reach all nodes: {took} n{}.", slow.last_node);
         return Focus { why, ..focus };
     }
     let partition = run.trace.faults.iter().find(|fault| matches!(fault.what, FaultChange::Partition { .. }));

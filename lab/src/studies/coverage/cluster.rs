@@ -1,5 +1,5 @@
-//! Nodes, a network and a clock, and the nodes that hold the value. There are no clients, faults and checkers, which
-//! only runs have.
+//! Nodes, a network and a clock, tracking which nodes store the value. Unlike a run, the cluster has no clients, faults
+//! or checkers.
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;

@@ -1,23 +1,22 @@
-//! How one value spreads through a large quiet cluster, against the theory of rumor mongering.
+//! Measures how one value spreads through a large idle cluster, and compares the result with the theory of rumor
+//! mongering.
 //!
-//! Every node that learns the value pushes it once, to K random peers. That alone reaches a share of the nodes which
-//! depends on K only; anti-entropy brings the rest. Both are shown, on the real node and without any change to it:
+//! Every node that receives the value pushes it once, to K random peers. Pushes alone reach a fraction of the nodes
+//! that depends only on K; anti-entropy reaches the rest. The study measures both on the unmodified node:
 //!
-//! - *push alone*: the interval is set so long ([`PUSH_INTERVAL_MS`]) that anti-entropy begins long after the last push.
-//!   The first push of a node that has been quiet leaves at once, so a generation takes one delay of the network: a
-//!   round.
-//! - *with anti-entropy*: the same with the interval that is asked about, until every node has the value and all are
-//!   silent.
+//! - *push alone*: the gossip interval is so long ([`PUSH_INTERVAL_MS`]) that anti-entropy starts well after the last
+//!   push. An idle node sends its first push immediately, so each round takes one network delay.
+//! - *with anti-entropy*: the same with the requested interval, until every node has the value and all are silent.
 //!
-//! One value in each cluster, several clusters with different seeds: what anti-entropy of an earlier value still has to
-//! say cannot be mistaken for a push.
+//! Each cluster has its own seed and carries a single value, so anti-entropy for an earlier value cannot be mistaken
+//! for a push.
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | `cluster` | nodes, network and clock, and nothing else, so that 10,000 nodes are quick |
-//! | [`theory`] | the final share, its scatter, and what they are derived from |
-//! | `output` | the result on screen, as CSV and JSON, and the page |
-//! | `plots` | coverage over rounds and over time |
+//! | `cluster` | only nodes, network and clock, so that 10,000 nodes run quickly |
+//! | [`theory`] | the expected final fraction, its variance and their derivation |
+//! | `output` | terminal, CSV, JSON and HTML output |
+//! | `plots` | coverage by round and by time |
 
 mod cluster;
 mod output;
@@ -36,8 +35,8 @@ use crate::settings::{Micros, SECOND};
 use crate::sim::Program;
 use cluster::Cluster;
 
-/// The longest interval that the node takes. Anti-entropy begins about five intervals after the first push, so all
-/// pushes are over before it.
+/// The longest gossip interval that the node accepts. Anti-entropy starts about five intervals after the first push, by
+/// which time all pushes are over.
 pub const PUSH_INTERVAL_MS: u32 = 60_000;
 /// The value is broadcast this long after the start, when nodes have introduced themselves to each other.
 const QUIET_US: Micros = 10 * SECOND;
@@ -51,14 +50,14 @@ pub struct Case {
     pub nodes: usize,
     /// The K of the theory.
     pub fanout: u8,
-    /// The seed of all random choices: where the value begins, and where each node pushes it.
+    /// The seed of all random choices: the origin of the value, and each node's push targets.
     pub seed: u64,
     /// Delay between two nodes, constant: the length of a round.
     pub latency_us: Micros,
-    /// Interval of the run until every node has the value; `None` for that of the strategy.
+    /// The gossip interval of the run with anti-entropy; `None` for the strategy's default.
     pub interval_ms: Option<u32>,
-    /// Whether only pushes are measured. To find out that all have the value, each node has to learn of each other node:
-    /// that takes memory with the square of the nodes.
+    /// Whether to measure only pushes. With anti-entropy, every node tracks every other node, which needs memory
+    /// quadratic in the cluster size.
     pub push_only: bool,
 }
 
@@ -67,9 +66,9 @@ pub struct Case {
 pub struct Spreading {
     /// The cluster.
     pub case: Case,
-    /// Push alone. `None` with strategy `relay`, which does not push.
+    /// The run with pushes alone. `None` for strategy `relay`, which does not push.
     pub push: Option<Pushed>,
-    /// The same value until every node has it. `None` if only pushes were to be measured.
+    /// The run with anti-entropy. `None` if only pushes were measured.
     pub whole: Option<Whole>,
     /// Lines and timers that nodes handled, in both runs.
     pub events: u64,
@@ -78,29 +77,29 @@ pub struct Spreading {
 /// How far a value gets by pushes alone.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Pushed {
-    /// Nodes that hold the value after each round, from round 0: the first is 1.
+    /// The number of nodes that store the value after each round, starting with 1 in round 0.
     pub reached: Vec<usize>,
     /// Messages between nodes.
     pub messages: u64,
-    /// Whether pushes still went on when anti-entropy would have begun, so that `reached` is not the final figure.
+    /// Whether pushes were still in flight when anti-entropy would have started, so that `reached` is not final.
     pub cut_short: bool,
 }
 
-/// How a value gets to every node, with all that the strategy does.
+/// How a value reaches every node under the full strategy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Whole {
-    /// For each node in order the microseconds after which it held the value.
+    /// For each node, the microseconds until it stored the value.
     pub arrivals_us: Vec<Micros>,
     /// Messages until the last node had the value.
     pub messages_until_all: u64,
     /// Messages until all were silent.
     pub messages_until_silent: u64,
-    /// The time from the broadcast to the last message. `None` if nodes still talked in the end.
+    /// The time from the broadcast to the last message. `None` if nodes were still sending at the end.
     pub silent_us: Option<Micros>,
 }
 
 impl Pushed {
-    /// Rounds until a part of the nodes that push reaches in the end was reached.
+    /// The number of rounds until pushes reached the fraction `part` of their final coverage.
     #[must_use]
     pub fn rounds_until(&self, part: f64) -> usize {
         let goal = part * self.reached.last().copied().unwrap_or(0) as f64;
@@ -130,10 +129,10 @@ impl Spreading {
     }
 }
 
-/// Measures one case with a node that has these options; fanout, interval and seed are those of the case.
+/// Measures one case. The case overrides the fanout, interval and seed of `program`.
 ///
 /// # Errors
-/// A node cannot be made with these choices.
+/// The node options are invalid.
 pub fn spread(case: Case, program: &Program) -> Result<Spreading, String> {
     let mut events = 0;
     let push = match program.config.strategy {
@@ -214,25 +213,25 @@ pub fn groups(runs: Vec<Spreading>) -> Vec<Group> {
 }
 
 impl Group {
-    /// Whether its runs push, and so have a fanout.
+    /// Whether the group's runs push, and therefore have a fanout.
     #[must_use]
     pub fn pushes(&self) -> bool {
         self.runs.iter().any(|run| run.push.is_some())
     }
 
-    /// Mean, least and most of a figure of the pushes.
+    /// The mean, minimum and maximum of a statistic of the push-only runs.
     #[must_use]
     pub fn of_push(&self, figure: impl Fn(&Pushed) -> f64) -> Option<crate::studies::sweep::Spread> {
         self.spread(|run| run.push.as_ref().map(&figure))
     }
 
-    /// Mean, least and most of a figure of the runs until every node has the value.
+    /// The mean, minimum and maximum of a statistic of the runs with anti-entropy.
     #[must_use]
     pub fn of_whole(&self, figure: impl Fn(&Whole) -> Option<f64>) -> Option<crate::studies::sweep::Spread> {
         self.spread(|run| run.whole.as_ref().and_then(&figure))
     }
 
-    /// Mean, least and most of a figure.
+    /// The mean, minimum and maximum of a statistic.
     #[must_use]
     pub fn spread(&self, figure: impl Fn(&Spreading) -> Option<f64>) -> Option<crate::studies::sweep::Spread> {
         let all: Option<Vec<f64>> = self.runs.iter().map(figure).collect();

@@ -1,4 +1,4 @@
-//! The result on screen, as CSV and JSON, and as a page. The same measurement gives the same bytes.
+//! Deterministic terminal, CSV, JSON and HTML output of a coverage study.
 
 use std::fmt::Write as _;
 use std::io;
@@ -26,13 +26,13 @@ const COLUMNS: [&str; 8] = [
     "s: all/\nworst/silent",
 ];
 
-const LEGEND: &str = "push alone: share of the nodes that pushes bring the value to, mean and range of the runs (> where \
-     they still went on when anti-entropy begins); theory: the solution of p = 1 − e^(−Kp), give or take one standard \
-     deviation of a run. rounds: until that part of what push reaches was reached; a round is one delay. msgs/node: \
-     messages of push alone; with anti-entropy until the last node had the value; until all were silent. all: until the \
-     last node had it, with anti-entropy, mean; worst run; until the last message, worst run. At K = 1 pushes are a \
-     chain, which ends where it meets itself: the mean share of such a chain is in brackets. –: not measured, or with \
-     strategy relay, which does not push.";
+const LEGEND: &str = "push alone: fraction of nodes reached by pushes, as mean and range of the runs (> if pushes were still in \
+     flight when anti-entropy would start). theory: the solution of p = 1 − e^(−Kp), ± one standard deviation of a \
+     run. rounds: until pushes had reached that part of their final coverage; a round is one network delay. \
+     msgs/node: messages for push alone; with anti-entropy until the last node had the value; until all were \
+     silent. all: time until the last node had the value with anti-entropy (mean; worst run), and until the last \
+     message (worst run). At K = 1 the pushes form a chain that ends when it revisits a node; its mean coverage is \
+     in brackets. –: not measured, or strategy relay, which does not push.";
 
 /// A line of the table.
 fn row(group: &Group) -> Vec<String> {
@@ -117,7 +117,7 @@ pub fn is_as_expected(groups: &[Group]) -> bool {
 /// Whether measurement and theory agree, in a sentence.
 fn verdict(groups: &[Group]) -> String {
     if groups.iter().flat_map(|group| &group.runs).any(Spreading::is_incomplete) {
-        return "Some values never reached all nodes, anti-entropy or not: see the table.".to_owned();
+        return "Some values never reached all nodes, even with anti-entropy: see the table.".to_owned();
     }
     let mut outside = Vec::new();
     let (mut held, mut largest) = (0, 0.0f64);
@@ -133,17 +133,17 @@ fn verdict(groups: &[Group]) -> String {
         }
     }
     if held == 0 {
-        return "No pushes with a fanout above 1: theory gives no share to compare with.".to_owned();
+        return "No pushes with a fanout above 1, so there is no theoretical value to compare with.".to_owned();
     }
     if outside.is_empty() {
         return format!(
-            "Measured shares agree with p = 1 − e^(−Kp): the largest difference of a mean is {:.2} percentage points, \
-             which chance and the size of the clusters explain.",
+            "Measured coverage agrees with p = 1 − e^(−Kp): the largest difference of a mean is {:.2} percentage \
+             points, which chance and the size of the clusters explain.",
             100.0 * largest
         );
     }
     format!(
-        "Measured shares lie further from p = 1 − e^(−Kp) than chance and their size explain: {}.",
+        "Measured coverage deviates from p = 1 − e^(−Kp) by more than chance and cluster size explain: {}.",
         outside.join(", ")
     )
 }
@@ -195,18 +195,18 @@ struct Document<'a> {
     groups: &'a [Group],
 }
 
-/// Everything, as one JSON document.
+/// Returns all results as one JSON document.
 ///
 /// # Errors
-/// No input causes one.
+/// No input causes an error.
 pub fn json(groups: &[Group], command: &str) -> io::Result<String> {
     Ok(serde_json::to_string(&Document { command, groups })? + "\n")
 }
 
-/// Writes `coverage.csv`, `coverage.json`, the plots and `coverage.html` into a folder that exists.
+/// Writes `coverage.csv`, `coverage.json`, the plots and `coverage.html` into an existing folder.
 ///
 /// # Errors
-/// A file cannot be written. The files before it stay.
+/// A file cannot be written. Files already written remain.
 pub fn write_folder(folder: &Path, groups: &[Group], command: &str) -> io::Result<()> {
     std::fs::write(folder.join("coverage.csv"), csv(groups))?;
     std::fs::write(folder.join("coverage.json"), json(groups, command)?)?;

@@ -38,12 +38,12 @@ fn rounds(groups: &[Group]) -> Option<Sheet> {
     let last = longest(2).or_else(|| longest(1))?;
     let x = Axis::linear("rounds of one delay since the broadcast", 0.0, last as f64);
     let mut sheet = Sheet::new("coverage-rounds", "Push alone: nodes reached, round by round", x).caption(
-        "Every node that learns the value pushes it once to K random others. Lines: mean of all runs; bands: from the \
-         run with least to the one with most. Dashed: the share at which theory says that pushes end, p = 1 − e^(−Kp). \
-         What is missing is left to anti-entropy.",
+        "Every node that receives the value pushes it once to K random peers. Lines: mean of all runs; bands: range \
+         of the runs. Dashed: the theoretical limit of pushes, p = 1 − e^(−Kp). Anti-entropy reaches the remaining \
+         nodes.",
     );
     for nodes in sizes(groups, Group::pushes) {
-        let y = Axis::linear(&format!("{} nodes: share that holds the value, %", count(nodes)), 0.0, 102.0);
+        let y = Axis::linear(&format!("{} nodes: fraction that stores the value, %", count(nodes)), 0.0, 102.0);
         let mut panel = Panel::new(y).height(260);
         for group in groups.iter().filter(|group| group.nodes == nodes && group.pushes()) {
             let colour = colour(groups, group.fanout);
@@ -82,7 +82,7 @@ fn time(groups: &[Group]) -> Option<Sheet> {
     );
     let is_shown = |group: &Group| group.runs.iter().any(|run| run.whole.is_some());
     for nodes in sizes(groups, is_shown) {
-        let y = Axis::linear(&format!("{} nodes: share that holds the value, %", count(nodes)), 0.0, 102.0);
+        let y = Axis::linear(&format!("{} nodes: fraction that stores the value, %", count(nodes)), 0.0, 102.0);
         let mut panel = Panel::new(y).height(260);
         for group in groups.iter().filter(|group| group.nodes == nodes && is_shown(group)) {
             let colour = colour(groups, group.fanout);

@@ -1,11 +1,11 @@
-//! The theory of rumor mongering: every node that learns a value pushes it once, to K random others.
+//! The theory of rumor mongering: every node that receives a value pushes it once, to K random peers.
 //!
-//! A node stays without the value if none of the `K·p·n` pushes hits it, where `p` is the share that was reached: `1 −
-//! p = (1 − 1/n)^(Kpn) ≈ e^(−Kp)`. For `K ≤ 1` only `p = 0` solves that: a chain of single pushes ends where it meets a
-//! node that it has met before, after about `√(πn/2)` nodes, as with birthdays.
+//! A node misses the value if none of the `K·p·n` pushes reaches it, where `p` is the fraction of nodes reached: `1 − p
+//! = (1 − 1/n)^(Kpn) ≈ e^(−Kp)`. For `K ≤ 1` the only solution is `p = 0`: a chain of single pushes ends at the first
+//! node that it revisits, after about `√(πn/2)` nodes, as in the birthday problem.
 //!
-//! As long as few nodes have it, their number grows by the factor K in a round; the last ones take as many rounds again
-//! as the logarithm of n, with another base. So rounds grow with `log n` at every K.
+//! While few nodes have the value, their number grows by a factor of K per round. Reaching the last nodes also takes a
+//! logarithmic number of rounds, with a different base. The total therefore grows with `log n` for every K.
 
 /// The share of the nodes that push alone reaches: the solution of p = 1 − e^(−Kp).
 #[must_use]
@@ -30,16 +30,18 @@ pub fn deviation(fanout: f64, nodes: usize) -> f64 {
     variance.max(0.0).sqrt() / (1.0 - fanout * missed)
 }
 
-/// Mean number of nodes that a chain of single pushes meets.
+/// The mean number of nodes that a chain of single pushes reaches.
 #[must_use]
 pub fn chain(nodes: usize) -> f64 {
     (std::f64::consts::PI * nodes as f64 / 2.0).sqrt()
 }
 
-/// How far the mean share of `clusters` clusters may lie from the theory before chance is no explanation any more: five
-/// standard deviations of the mean, and what the theory neglects. Peers are not drawn from all: a node leaves out
-/// itself and those that its messages told it of, the path on which the value came and their neighbours, of the order
-/// `K·log2 n`. That is like a fanout larger by the factor `1 + K·log2(n)/n`, and `dp/dK = p·q / (1 − K·q)`.
+/// The largest deviation from the theory that chance explains, for the mean coverage of `clusters` clusters: five
+/// standard deviations of the mean, plus a correction for what the theory neglects.
+///
+/// A node does not draw from all peers. It excludes itself and the nodes known to have the value, which are the value's
+/// path and its neighbours, about `K·log2 n` nodes. That acts like a fanout larger by the factor `1 + K·log2(n)/n`, and
+/// `dp/dK = p·q / (1 − K·q)`.
 #[must_use]
 pub fn tolerance(fanout: f64, nodes: usize, clusters: usize) -> f64 {
     let (share, n) = (final_share(fanout), nodes as f64);

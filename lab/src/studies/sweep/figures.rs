@@ -1,4 +1,4 @@
-//! The figures that are kept of a run, and of all runs of a cell.
+//! The statistics of one run, and their aggregate over all runs of a cell.
 
 use serde::{Deserialize, Serialize};
 
@@ -116,14 +116,14 @@ fn lacking(history: &History) -> Option<f64> {
 pub struct Spread {
     /// Mean of the runs.
     pub mean: f64,
-    /// Least of any run.
+    /// The minimum over the runs.
     pub min: f64,
-    /// Most of any run.
+    /// The maximum over the runs.
     pub max: f64,
 }
 
 impl Spread {
-    /// Mean, least and most of these figures. `None` if there are none.
+    /// The mean, minimum and maximum of `figures`. `None` if it is empty.
     #[must_use]
     pub fn of(figures: &[f64]) -> Option<Self> {
         let min = figures.iter().copied().reduce(f64::min)?;
@@ -162,18 +162,18 @@ pub struct Point {
     pub stable_median_ms: Option<Spread>,
     /// Maximum as Maelstrom computes it.
     pub stable_max_ms: Option<Spread>,
-    /// Share of reads that lacked something acknowledged before, 0 to 1.
+    /// The fraction of reads that missed a previously acknowledged change, 0 to 1.
     pub stale_share: Option<Spread>,
-    /// For sets: the mean number of values that a read lacked although they had been acknowledged before it was
-    /// invoked.
+    /// For sets: the mean number of previously acknowledged values that a read missed.
     pub lacking: Option<Spread>,
     /// The slowest catch-up of a run: the time from a heal until everything acknowledged before it was at every node.
     pub catch_up_ms: Option<Spread>,
-    /// The time from the last operation or heal until all nodes held the same.
+    /// The time from the last operation or heal until all nodes were equal.
     pub converged_ms: Option<Spread>,
     /// The time from the last operation or heal until the last message.
     pub last_message_ms: Option<Spread>,
-    /// Milliseconds until the median value was held by 1, 2, … nodes (at most 200 places, evenly spaced), mean of runs.
+    /// Milliseconds until the median value reached 1, 2, … nodes, averaged over the runs and sampled at up to 200
+    /// evenly spaced counts.
     pub coverage_ms: Vec<Option<f64>>,
     /// Whether no other point of its condition has fewer messages and a smaller median.
     pub front_median: bool,
@@ -213,14 +213,14 @@ impl Point {
         }
     }
 
-    /// The median time that a person waits: the true latency or, for workloads without sets, the convergence.
+    /// The median latency: the true latency or, for workloads without sets, the convergence time.
     #[must_use]
     pub fn median_ms(&self) -> Option<f64> {
         self.true_median_ms.or(self.converged_ms.filter(|_| self.stable_max_ms.is_none())).map(|spread| spread.mean)
     }
 
-    /// The longest time that a person waits, in the worst run. Under partition it is the catch-up after a heal, because
-    /// the slowest value is as slow as the partition is long, whatever the setting.
+    /// The maximum latency in the worst run. Under partition this is the catch-up time after a heal, because the
+    /// slowest value always takes as long as the partition lasts.
     #[must_use]
     pub fn max_ms(&self) -> Option<f64> {
         let set = match self.cell.condition {

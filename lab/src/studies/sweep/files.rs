@@ -1,4 +1,4 @@
-//! The result as files. The same sweep gives the same bytes.
+//! Writes the deterministic result files of a sweep.
 
 use std::fmt::Write as _;
 use std::io;
@@ -67,10 +67,10 @@ struct Measured<'a> {
     limits_kept: Vec<&'static str>,
 }
 
-/// Everything, as one JSON document.
+/// Returns all results as one JSON document.
 ///
 /// # Errors
-/// No input causes one, because numbers that are not finite are written as `null`.
+/// No input causes an error, because non-finite numbers are written as `null`.
 pub fn json(sweep: &Sweep) -> io::Result<String> {
     let measured = |point| Measured { point, limits_kept: limits_kept(sweep, point).collect() };
     let document = Document {
@@ -83,10 +83,10 @@ pub fn json(sweep: &Sweep) -> io::Result<String> {
     Ok(serde_json::to_string_pretty(&document)? + "\n")
 }
 
-/// Writes `sweep.csv`, `sweep.json`, the plots and `sweep.html` into a folder that exists.
+/// Writes `sweep.csv`, `sweep.json`, the plots and `sweep.html` into an existing folder.
 ///
 /// # Errors
-/// A file cannot be written. The files before it stay.
+/// A file cannot be written. Files already written remain.
 pub fn write_folder(folder: &Path, sweep: &Sweep) -> io::Result<()> {
     std::fs::write(folder.join("sweep.csv"), csv(sweep))?;
     std::fs::write(folder.join("sweep.json"), json(sweep)?)?;

@@ -1,33 +1,33 @@
-//! What theory and others say about messages per operation against latency.
+//! Theoretical lower bounds and published results for messages per operation against latency.
 //!
-//! # The floor of any design
+//! # The lower bound for any design
 //!
-//! `n` nodes, one-way delay `L`, `λ` writes per second at random nodes. Take one node. Of what is written elsewhere,
-//! `λᵢ` per second, it learns only from messages that it hears. A message heard at `t` was sent at `t − L` or before,
-//! so it brings nothing newer than that; and what it brings within a latency of `D` is not older than `t − D`. So one
-//! message serves a window of length `D − L`. Windows are best opened by a write, which the node has to hear of within
-//! `D`: such a window serves the write that opens it and `λᵢ·(D − L)` further ones in the mean. All `λᵢ` writes per
-//! second need `λᵢ / (1 + λᵢ·(D − L)) = 1 / (D − L + 1/λᵢ)` messages per second at this node, and
+//! Consider `n` nodes, a one-way delay `L`, and `λ` writes per second at random nodes. A node learns of the `λᵢ` writes
+//! per second made elsewhere only through messages. A message received at `t` was sent no later than `t − L`, so it
+//! carries nothing newer; and to meet a latency of `D`, its contents must be no older than `t − D`. One message
+//! therefore serves a window of length `D − L`. In the best case a write opens each window, which then serves that
+//! write and on average `λᵢ·(D − L)` more. The node thus needs `λᵢ / (1 + λᵢ·(D − L)) = 1 / (D − L + 1/λᵢ)` messages
+//! per second, and
 //!
 //! ```text
 //! messages per operation ≥ Σᵢ 1 / (D − L + 1/λᵢ) / rate
 //! ```
 //!
-//! With all nodes writing, `λᵢ = λ·(n − 1)/n`: at 25 nodes, 100 ms, 100 operations per second of which half write, this
-//! is `25 / (100·(D − 0.1 + 1/48))`. If only a share `q` of the writes has to arrive within `D`, only that share of the
-//! windows is needed: the bound for the median is half of it. Final reads, which count as operations too, lower all
-//! figures by some percent; the floor is about the load alone.
+//! If all nodes write, `λᵢ = λ·(n − 1)/n`. For 25 nodes, 100 ms and 100 operations per second, half of them writes, the
+//! bound is `25 / (100·(D − 0.1 + 1/48))`. If only a fraction `q` of the writes must arrive within `D`, only that
+//! fraction of the windows is needed, so the bound for the median is half as large. The bound covers only the load;
+//! final reads also count as operations and lower all results by a few percent.
 //!
 //! # One relay
 //!
-//! Everything goes to one node, which passes it on every `T`; nodes send to it just in time for that. A round has
-//! `2·(n − 1)` messages. The slowest value has just missed one: `D = T + 2L`; the median one waits half of it. A node
-//! that wrote nothing in a round need not send, and the relay knows its own writes: of `n − 1` uplinks the share
-//! `1 − e^(−λT/n)` is left.
+//! All nodes send their writes to one relay, just in time for it to forward them every `T`. A round has `2·(n − 1)`
+//! messages. The slowest value just misses a round, so `D = T + 2L`; the median value waits half a round. A node
+//! without writes in a round need not send, and the relay already has its own writes, so only the fraction `1 −
+//! e^(−λT/n)` of the `n − 1` uplinks is used.
 
 use crate::settings::{LatencyDist, SECOND, Settings, Workload};
 
-/// What the bounds depend on, in seconds and per second.
+/// The parameters of the bounds, in seconds and per second.
 #[derive(Clone, Copy, Debug)]
 pub struct Floors {
     nodes: f64,
@@ -38,8 +38,8 @@ pub struct Floors {
 }
 
 impl Floors {
-    /// The bounds for these settings. There are none if the workload has no values to follow, if there is one node
-    /// only, or if nobody writes.
+    /// The bounds for these settings. `None` if the workload has no tracked values, there is only one node, or there
+    /// are no writes.
     #[must_use]
     pub fn new(settings: &Settings) -> Option<Self> {
         let writers = if settings.writers == 0 { settings.nodes } else { settings.writers };
@@ -53,8 +53,8 @@ impl Floors {
         })
     }
 
-    /// The messages per operation that every design needs to bring the share `share` of all values to all nodes within
-    /// `within_s`. `None` if that is not more than the delay of the network.
+    /// The messages per operation that any design needs to deliver the fraction `share` of all values to all nodes
+    /// within `within_s`. `None` if `within_s` does not exceed the network delay.
     #[must_use]
     pub fn any_design(&self, within_s: f64, share: f64) -> Option<f64> {
         let window = within_s - self.latency_s;
@@ -65,8 +65,8 @@ impl Floors {
         (window > 0.0).then_some(share * sum / self.rate)
     }
 
-    /// The messages per operation of one relay that waits `wait_s` from round to round, and its median and maximum
-    /// latency in seconds. `skipping` says whether nodes without news stay silent.
+    /// Returns the messages per operation and the median and maximum latency in seconds for one relay with rounds
+    /// `wait_s` apart. With `skipping`, nodes without new writes do not send.
     #[must_use]
     pub fn relay(&self, wait_s: f64, skipping: bool) -> (f64, f64, f64) {
         let uplinks = if skipping { 1.0 - (-self.writes * wait_s / self.nodes).exp() } else { 1.0 };
@@ -75,7 +75,7 @@ impl Floors {
     }
 }
 
-/// Limits that others set for 25 nodes, a delay of 100 ms, and 100 operations per second for 20 s.
+/// External limits for 25 nodes, a delay of 100 ms, and 100 operations per second for 20 s.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The name in tables.
@@ -94,7 +94,7 @@ pub const GLOMERS: [Limits; 2] = [
     Limits { name: "3e", messages_per_op: 20.0, median_ms: 1_000.0, max_ms: 2_000.0 },
 ];
 
-/// A result that somebody published for these settings: its name, messages per operation, median and maximum in
+/// Published results for these settings: the name, the messages per operation, and the median and maximum latency in
 /// milliseconds as Maelstrom computes them.
 pub const PUBLISHED: [(&str, f64, f64, f64); 3] = [
     ("published, 21–24", 22.5, 181.0, 207.0),
@@ -102,7 +102,7 @@ pub const PUBLISHED: [(&str, f64, f64, f64); 3] = [
     ("published, 1.92", 1.92, 764.0, 1_087.0),
 ];
 
-/// Whether a run with these settings can be held against [`GLOMERS`] and [`PUBLISHED`], faults apart.
+/// Whether these settings, apart from faults, are comparable with [`GLOMERS`] and [`PUBLISHED`].
 #[must_use]
 pub fn is_standard(settings: &Settings) -> bool {
     settings.workload == Workload::Broadcast

@@ -1,4 +1,4 @@
-//! The cells of a sweep, and how they are run. The order in which threads finish changes nothing.
+//! Defines and runs the cells of a sweep. The results do not depend on the order in which threads finish.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -26,7 +26,7 @@ pub struct Cell {
 }
 
 impl Cell {
-    /// The label in plots: fanout, if it has a meaning, and interval.
+    /// The label in plots: the fanout, if the strategy has one, and the interval.
     #[must_use]
     pub fn label(&self) -> String {
         if has_fanout(&self.strategy) {
@@ -48,7 +48,7 @@ impl Cell {
     }
 }
 
-/// Whether the fanout has a meaning for a strategy: a relay sends to all.
+/// Whether a strategy has a fanout. A relay sends to all nodes.
 #[must_use]
 pub fn has_fanout(name: &str) -> bool {
     let known = Strategy::ALL.into_iter().find(|strategy| strategy.name() == name);
@@ -58,11 +58,12 @@ pub fn has_fanout(name: &str) -> bool {
     })
 }
 
-/// Runs every cell under `seeds` seeds, upwards from that of the settings, on `jobs` threads; `done` is called after
-/// each run, and if it returns false the run does not count and no other begins. The points come in the order of the cells.
+/// Runs every cell on `jobs` threads with `seeds` consecutive seeds, starting at the seed in the settings, and returns
+/// the points in cell order. `done` is called after each run; if it returns false, that run is discarded and no further
+/// run starts.
 ///
 /// # Errors
-/// A node cannot be made with these choices.
+/// The node options are invalid.
 pub fn run(
     common: &Settings,
     cells: &[(Cell, Program)],

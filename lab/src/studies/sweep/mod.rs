@@ -1,18 +1,18 @@
-//! Compares settings of the node: every fanout with every interval and strategy, calm and under partition, each
+//! Compares node settings: every combination of fanout, interval and strategy, with and without partitions, each
 //! simulated with several seeds.
 //!
 //! ```text
 //!   grid: cells × seeds --> sim, judge --> figures --> points --> pareto, spots --> table, files, plots, page
 //! ```
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | `grid` | the cells, and how they are run on several threads |
-//! | `figures` | the figures of a run, and those of all runs of a cell: a [`Point`] |
-//! | [`pareto`] | points that no other beats in both figures |
-//! | [`floors`] | what theory and others say: lower bounds, limits, published results |
-//! | `spots` | the points a person asks for: "cheapest inside 3d's limits" |
-//! | `table`, `files`, `plots`, `page` | the result on screen, as CSV and JSON, as SVG, as HTML |
+//! | `grid` | defines the cells and runs them in parallel |
+//! | `figures` | the statistics of a run, and of all runs of a cell: a [`Point`] |
+//! | [`pareto`] | the Pareto front |
+//! | [`floors`] | lower bounds, limits and published results |
+//! | `spots` | recommended points, such as "cheapest inside 3d's limits" |
+//! | `table`, `files`, `plots`, `page` | terminal, CSV and JSON, SVG, and HTML output |
 
 mod figures;
 mod files;
@@ -38,18 +38,18 @@ pub use table::screen;
 use crate::settings::Settings;
 use crate::sim::Simulated;
 
-/// Whether links are cut during a run.
+/// Whether a run has partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
-    /// No link is cut.
+    /// No partitions.
     Calm,
-    /// Partitions as those of Jepsen come and go.
+    /// Jepsen-style partitions start and heal.
     Partition,
 }
 
 impl Condition {
-    /// Its name in tables and files.
+    /// The name in tables and files.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -59,14 +59,14 @@ impl Condition {
     }
 }
 
-/// A sweep that is done.
+/// A completed sweep.
 #[derive(Debug)]
 pub struct Sweep {
     /// The settings that all runs had in common. The faults are those of calm runs.
     pub settings: Settings,
-    /// Runs of each cell, with seeds upwards from that of the settings.
+    /// Runs per cell, with consecutive seeds starting at the seed in the settings.
     pub seeds: u64,
-    /// The command that repeats it.
+    /// The command that reproduces the sweep.
     pub command: String,
     /// A point for each cell, in the order of the cells.
     pub points: Vec<Point>,
@@ -75,7 +75,7 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// The points of one condition, with their places in the list of all.
+    /// The points of one condition, with their indices in [`Sweep::points`].
     pub fn of(&self, condition: Condition) -> impl Iterator<Item = (usize, &Point)> {
         self.points.iter().enumerate().filter(move |(_, point)| point.cell.condition == condition)
     }

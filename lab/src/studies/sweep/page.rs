@@ -1,4 +1,4 @@
-//! The page of a sweep: one file that needs nothing else.
+//! The HTML report of a sweep, as one self-contained file.
 
 use std::io;
 
@@ -19,12 +19,13 @@ pub(super) fn page(sweep: &Sweep, sheets: &[Sheet]) -> io::Result<String> {
         s.latency_us as f64 / 1e3,
         plural(usize::try_from(sweep.seeds).unwrap_or(usize::MAX), "run"),
     );
-    let mut page = Page::new("Which setting costs what");
+    let mut page = Page::new("The cost of each setting");
     let mark = if sweep.points.iter().all(|point| point.valid == point.runs) { "good" } else { "bad" };
     let runs: usize = sweep.points.iter().map(|point| point.runs).sum();
     let valid: usize = sweep.points.iter().map(|point| point.valid).sum();
     page.html(&format!(
-        "<header class=\"verdict {mark}\">\n<h1>Which setting costs what</h1>\n<p>{}</p>\n<p class=\"small\">{valid} of {} simulated runs are valid.</p>\n</header>\n",
+        "<header class=\"verdict {mark}\">\n<h1>The cost of each setting</h1>\n<p>{}</p>\n<p \
+         class=\"small\">{valid} of {} simulated runs are valid.</p>\n</header>\n",
         escape(&setting),
         plural(runs, "run").trim_end_matches(" runs").trim_end_matches(" run"),
     ));
@@ -57,8 +58,8 @@ pub(super) fn page(sweep: &Sweep, sheets: &[Sheet]) -> io::Result<String> {
         page.html(&format!("<p class=\"small\">{}</p>\n</div>\n", table::LEGEND));
     }
     page.html(&format!(
-        "<h2>Repeat it</h2>\n<div class=\"card\">\n<pre><code>{}</code></pre>\n</div>\n<p class=\"small\">The figures of \
-         this page are in sweep.csv and sweep.json beside it.</p>\n",
+        "<h2>Reproduce</h2>\n<div class=\"card\">\n<pre><code>{}</code></pre>\n</div>\n<p class=\"small\">The \
+         figures of this page are in sweep.csv and sweep.json in the same folder.</p>\n",
         escape(&sweep.command)
     ));
     Ok(page.end())

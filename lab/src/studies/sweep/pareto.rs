@@ -1,4 +1,4 @@
-//! Points that no other point beats.
+//! Computes the Pareto front.
 
 use super::{Condition, Point};
 

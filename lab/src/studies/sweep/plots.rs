@@ -125,20 +125,20 @@ fn cost(sweep: &Sweep, latency: Latency) -> Option<Sheet> {
     let least = floor.map_or(cheapest * 0.5, |floor| (floor * 0.7).clamp(cheapest * 0.1, cheapest * 0.7));
     let y = Axis::log("messages per operation", least, (dearest * 1.8).max(if standard { 45.0 } else { 0.0 }));
     let mut caption = format!(
-        "One mark per setting, labelled fanout/interval in ms (a relay: interval): lower and further left is better. {} Dashed lines are what \
-         theory demands.",
+        "One mark per setting, labelled fanout/interval in ms (a relay: interval): lower and further left is \
+         better. {} Dashed lines are theoretical bounds.",
         match latency {
             Latency::Median =>
-                "Latency is the true one, until the last node has a value: the mean of the runs' medians.",
+                "Latency is the true latency, until the last node has a value: the mean of the runs' medians.",
             Latency::Max =>
-                "Calm: until the last node has the slowest value of all runs. Partition: until everything known before a \
-                 heal is everywhere, the slowest of all runs.",
+                "Calm: the time until the slowest value of all runs reached the last node. Partition: the slowest \
+                 catch-up after a heal in all runs.",
         }
     );
     if standard {
         caption.push_str(
-            " Boxes are the Gossip Glomers' limits and crosses published results; both are Maelstrom's stable latency, \
-             which lies below the true one: small open marks are where a setting stands by that.",
+            " Boxes are the Gossip Glomers' limits and crosses published results; both are Maelstrom's stable \
+             latency, which is lower than the true latency. Small open marks show each setting by that measure.",
         );
     }
     let mut sheet = Sheet::new(name, title, x.clone()).caption(&caption);
@@ -211,7 +211,7 @@ fn with_floors(panel: Panel, floors: &Floors, latency: Latency, x: &Axis, y: &Ax
     panel
         .layer(Layer::line(any.filter(is_shown).collect(), Colour::Ink).dashed().named("floor of any design"))
         .layer(Layer::line(relay(false), Colour::Muted).dashed().named("one relay, every node each round"))
-        .layer(Layer::line(relay(true), Colour::Red).small().dashed().named("one relay, who has news"))
+        .layer(Layer::line(relay(true), Colour::Red).small().dashed().named("one relay, only nodes with writes"))
 }
 
 /// The limits as boxes, and what others reached.
@@ -260,7 +260,7 @@ fn coverage(sweep: &Sweep) -> Option<Sheet> {
     if layers.is_empty() {
         return None;
     }
-    let mut panel = Panel::new(Axis::linear("nodes that hold a value, %", 0.0, 102.0));
+    let mut panel = Panel::new(Axis::linear("nodes that store a value, %", 0.0, 102.0));
     for (mut line, series) in layers {
         let (mark, end) = (series.mark, *line.last()?);
         line.push((latest * 1.06, end.1));
@@ -269,8 +269,8 @@ fn coverage(sweep: &Sweep) -> Option<Sheet> {
             .layer(Layer::marks(vec![end], series.colour).shaped(mark).large());
     }
     let caption = format!(
-        "How the median value spreads at an interval of {interval} ms, calm: the share of nodes that hold it so long after \
-         its acknowledgement. The mark is where the last node gets it."
+        "How the median value spreads at an interval of {interval} ms, without partitions: the fraction of nodes \
+         that store it, by time since its acknowledgement. The mark is where the last node gets it."
     );
     let axis = Axis::up_to("ms since the value was acknowledged", latest);
     Some(Sheet::new("coverage", "How values spread, by fanout", axis).caption(&caption).panel(panel))
@@ -302,16 +302,16 @@ fn stale(sweep: &Sweep) -> Option<Sheet> {
     let least = intervals.iter().copied().reduce(f64::min)?;
     let most = intervals.iter().copied().reduce(f64::max)?;
     let x = Axis::log("gossip interval, ms", least * 0.9, (most * 1.1).max(least * 2.0));
-    let mut sheet = Sheet::new("stale", "How stale reads are", x).caption(
-        "Share of reads that lacked something which had been acknowledged anywhere before they were asked, and how many \
-         values they lacked in the mean. Where many write, nearly every read lacks the last few.",
+    let mut sheet = Sheet::new("stale", "Staleness of reads", x).caption(
+        "The fraction of reads that missed a previously acknowledged change, and the mean number of values missed. \
+         With many writers, nearly every read misses the latest few.",
     );
     let mut is_empty = true;
     for condition in [Condition::Calm, Condition::Partition] {
         let share: Figure = |point| point.stale_share.map(|spread| 100.0 * spread.mean);
         let lacking: Figure = |point| point.lacking.map(|spread| spread.mean);
         let panels: [(&str, Figure, bool); 2] =
-            [("stale reads, %", share, true), ("values a read lacks, mean", lacking, false)];
+            [("stale reads, %", share, true), ("values missed per read, mean", lacking, false)];
         for (what, get, is_share) in panels {
             let largest = sweep.of(condition).filter_map(|(_, point)| get(point)).reduce(f64::max);
             let Some(largest) = largest else { continue };

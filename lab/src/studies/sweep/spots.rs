@@ -1,4 +1,4 @@
-//! The points a person asks for.
+//! Selects the best points of a sweep for common goals.
 
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ use crate::report::text::{ms, percent, ratio};
 pub struct Spot {
     /// "cheapest inside 3e's limits"
     pub question: String,
-    /// The place in the list of points. `None` if no point answers the question.
+    /// The index of the point. `None` if no point answers the question.
     pub point: Option<usize>,
     /// The figures of the point, or why there is none.
     pub answer: String,
@@ -35,11 +35,11 @@ pub fn spots(sweep: &Sweep) -> Vec<Spot> {
     };
     add("fewest messages", calm(|point| Some(point.messages_per_op.mean)), |value| format!("{} msgs/op", ratio(value)));
     if sweep.points.iter().any(|point| point.true_max_ms.is_some()) {
-        add("fastest in the median", calm(Point::median_ms), ms);
-        add("fastest at worst", calm(Point::max_ms), ms);
+        add("lowest median latency", calm(Point::median_ms), ms);
+        add("lowest maximum latency", calm(Point::max_ms), ms);
     } else {
-        add("soonest equal after the load, at worst", calm(Point::max_ms), ms);
-        add("soonest equal after load and heal, at worst", cut(Point::max_ms), ms);
+        add("fastest convergence after the load, worst case", calm(Point::max_ms), ms);
+        add("fastest convergence after load and heal, worst case", cut(Point::max_ms), ms);
     }
     if sweep.points.iter().any(|point| point.lacking.is_some()) {
         add("freshest reads", calm(|point| point.lacking.map(|s| s.mean)), lacks);
@@ -48,7 +48,7 @@ pub fn spots(sweep: &Sweep) -> Vec<Spot> {
         add("fewest stale reads", calm(|point| point.stale_share.map(|s| s.mean)), percent);
         add("fewest stale reads under partition", cut(|point| point.stale_share.map(|s| s.mean)), percent);
     }
-    add("fastest under partition: caught up after a heal, at worst", cut(|point| point.catch_up_ms.map(|s| s.max)), ms);
+    add("fastest catch-up after a heal, worst case", cut(|point| point.catch_up_ms.map(|s| s.max)), ms);
     add("fewest messages under partition", cut(|point| Some(point.messages_per_op.mean)), |value| {
         format!("{} msgs/op", ratio(value))
     });

@@ -1,4 +1,4 @@
-//! The result on screen: a table for each condition, and the sweet spots.
+//! The terminal summary of a sweep: a table for each condition, and the sweet spots.
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
 
@@ -36,7 +36,7 @@ pub(super) fn title(sweep: &Sweep, condition: Condition) -> String {
         .filter(|name| *name != "partition")
         .collect();
     let with = if standing.is_empty() { String::new() } else { format!(" with {}", standing.join(", ")) };
-    let every = format!("links cut and healed every {} s on average", s.faults.interval_us as f64 / 1e6);
+    let every = format!("partitions start and heal every {} s on average", s.faults.interval_us as f64 / 1e6);
     match condition {
         Condition::Calm if with.is_empty() => "CALM".to_owned(),
         Condition::Calm => format!("NO PARTITION{with}"),
@@ -79,11 +79,12 @@ pub(super) fn columns(sweep: &Sweep, condition: Condition) -> Vec<Column> {
 }
 
 /// What the columns mean.
-pub(super) const LEGEND: &str = "Messages and medians are means of the runs, other times the worst of all runs. true: \
-     from the acknowledgement until the last node has a value; stable: as Maelstrom computes it; caught up: until \
-     everything known before a heal is everywhere. stale reads: share of reads that lack something acknowledged before; \
-     lack: how many values, in the mean. silent: after the load and all faults. \u{25cf} no other setting has fewer messages \
-     and a smaller maximum (under partition: catch-up), \u{25cb} the same for the median; 3d, 3e: keeps the Gossip Glomers' limits in every run.";
+pub(super) const LEGEND: &str = "Messages and medians are means of the runs, other times the worst of all runs. true: from the acknowledgement \
+     until the last node has a value; stable: as Maelstrom computes it; caught up: until all values from before a \
+     heal have reached every node. stale reads: fraction of reads that miss a previously acknowledged change; lack: \
+     mean number of values missed. silent: after the load and all faults. \u{25cf} no other setting has fewer \
+     messages and a smaller maximum (under partition: catch-up), \u{25cb} the same for the median; 3d, 3e: meets \
+     the Gossip Glomers' limits in every run.";
 
 fn mean(spread: Option<Spread>) -> String {
     spread.map_or_else(|| NONE.to_owned(), |spread| grouped(spread.mean))

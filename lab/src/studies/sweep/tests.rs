@@ -95,7 +95,7 @@ fn sweet_spots_are_points_that_no_other_beats_in_that_figure() {
     let chosen = &sweep.points[fewest.point.unwrap()];
     assert!(sweep.of(Condition::Calm).all(|(_, point)| point.messages_per_op.mean >= chosen.messages_per_op.mean));
     assert!(chosen.front_max && chosen.front_median);
-    let fastest = spots.iter().find(|spot| spot.question == "fastest at worst").unwrap();
+    let fastest = spots.iter().find(|spot| spot.question == "lowest maximum latency").unwrap();
     let chosen = &sweep.points[fastest.point.unwrap()];
     assert!(sweep.of(Condition::Calm).all(|(_, point)| point.max_ms() >= chosen.max_ms()));
 }

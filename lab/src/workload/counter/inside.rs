@@ -1,4 +1,4 @@
-//! The rule for the counter inside of a node: its total stays between the least and the largest sum that is possible.
+//! The invariant of a node's counter: its total stays between the smallest and the largest possible sum.
 
 use rumormill_core::Member;
 use rumormill_core::storage::Heap;
@@ -41,7 +41,7 @@ impl Inside for Bounded {
         self.read = history.ops.len();
         let mut look = Look { total: Some(i64::try_from(total).unwrap_or(i64::MAX)), ..Look::default() };
         if total < self.possible.0 || total > self.possible.1 {
-            look.broken.push(format!("the counter is {total}, possible are {:?}", self.possible));
+            look.broken.push(format!("the counter is {total}, but the possible range is {:?}", self.possible));
         }
         look
     }

@@ -1,5 +1,5 @@
-//! Checkers of what reads of a counter show. In the end all nodes show the same total. A counter that only grows never
-//! shows less than before. Stale reads are counted.
+//! Checkers for counter reads: all nodes end with the same total, and a grow-only counter never decreases. Stale reads
+//! are counted.
 
 use super::sums::{Asked, increment};
 use crate::check::final_state::disagreement;

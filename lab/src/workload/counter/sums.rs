@@ -1,8 +1,8 @@
-//! Every total is a possible sum.
+//! Checks that every total is a possible sum.
 //!
-//! A total in the end is the sum of all acknowledged increments, with or without each increment whose outcome is
-//! unknown or that may have died with a killed process. A total of the main phase may be anything between the least and
-//! the largest sum that was asked for by then, because a node may have heard of any part of it.
+//! A final total is the sum of all acknowledged increments, optionally including each increment that has an unknown
+//! outcome or may have been lost with a killed process. A main-phase total may be anywhere between the smallest and the
+//! largest sum of the increments invoked so far, because a node may have received any subset of them.
 
 use crate::check::Found;
 use crate::check::bits::has;
@@ -46,8 +46,8 @@ fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
     }
     if sums.died > 0 {
         found.remark(format!(
-            "{} may have died with a killed process before any message with them had arrived; sums with and without \
-             them are allowed.",
+            "{} may have been lost with a killed process before any message with them had arrived; sums with and \
+             without them are allowed.",
             count(sums.died, "acknowledged increment")
         ));
     }
@@ -60,12 +60,12 @@ fn between(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
     for (op, total) in totals.iter().filter(|(op, _)| op.phase == Phase::Main) {
         let (least, most) = asked.until(op.completed_us);
         if !(least..=most).contains(&i128::from(*total)) {
-            wrong.push(format!("{}, possible was {least} to {most}", says(view, op, *total)));
+            wrong.push(format!("{}, possible range {least} to {most}", says(view, op, *total)));
         }
     }
     if !wrong.is_empty() {
         let n = count(wrong.len(), "read");
-        found.invalid(format!("{n} showed a total beyond everything that had been asked for: {}.", examples(wrong)));
+        found.invalid(format!("{n} showed a total outside the range of the invoked increments: {}.", examples(wrong)));
     }
 }
 
@@ -143,10 +143,12 @@ impl Sums {
     fn describe(&self) -> String {
         let certain = self.certain;
         if self.optional.least == self.optional.most {
-            return format!("the acknowledged increments make {certain}");
+            return format!("the acknowledged increments sum to {certain}");
         }
         let (least, most) = (certain + self.optional.least, certain + self.optional.most);
-        format!("the certain increments make {certain}, with the uncertain ones a sum between {least} and {most}")
+        format!(
+            "the certain increments sum to {certain}; with the uncertain ones the sum is between {least} and {most}"
+        )
     }
 }
 
@@ -236,7 +238,7 @@ mod tests {
     fn another_final_sum_is_invalid() {
         let mut run = run();
         run.end_total(4);
-        run.finds("counter", Validity::Invalid, &["4 by n0", "2 final reads", "make 3"]);
+        run.finds("counter", Validity::Invalid, &["4 by n0", "2 final reads", "sum to 3"]);
     }
 
     #[test]
@@ -267,7 +269,7 @@ mod tests {
             let mut run = run();
             run.kill(0, 300, &[0], &[]);
             run.end_total(total);
-            run.finds("counter", Validity::Valid, &["1 acknowledged increment may have died"]);
+            run.finds("counter", Validity::Valid, &["1 acknowledged increment may have been lost"]);
         }
     }
 
@@ -278,7 +280,7 @@ mod tests {
         run.total(1, 105, 109, -1);
         run.total(1, 105, 110, -1);
         run.end_total(3);
-        run.finds("counter", Validity::Invalid, &["2 reads", "5 by n1", "possible was 0 to 4"]);
+        run.finds("counter", Validity::Invalid, &["2 reads", "5 by n1", "possible range 0 to 4"]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What Maelstrom does not check, and a person would want to know. None of it makes a run invalid.
+//! Useful checks that Maelstrom does not perform. None of them makes a run invalid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +88,7 @@ fn committed(records: &Records<'_>, found: &mut Found) {
             }
         }
     }
-    warn("`list_committed_offsets` lacked a key that had been committed", forgotten, found);
+    warn("`list_committed_offsets` omitted a key that had been committed", forgotten, found);
     warn("`list_committed_offsets` showed an offset that nobody had committed", invented, found);
 }
 
@@ -119,7 +119,7 @@ fn polls(records: &Records<'_>, highest: &Highest, found: &mut Found) {
             late.push(format!("k{} from {from} began with {first} instead of {offset} by {place}", poll.key));
         }
     }
-    warn("A reply to `poll` did not begin with the first message from the offset that was asked for", late, found);
+    warn("A reply to `poll` did not begin with the first message from the requested offset", late, found);
     let polls = records.view.history.ops.iter().filter_map(|op| match (&op.call, op.answer()) {
         (Call::Poll(asked), Some(Answer::Messages(messages))) if !asked.is_empty() => Some((op, asked, messages)),
         _ => None,
@@ -131,7 +131,7 @@ fn polls(records: &Records<'_>, highest: &Highest, found: &mut Found) {
     }
     if old > 0 {
         found.remark(format!(
-            "{old} of {} lacked a message that had been acknowledged before, which is allowed.",
+            "{old} of {} missed a previously acknowledged message, which is allowed.",
             count(all, "poll")
         ));
     }
@@ -149,8 +149,8 @@ fn form(records: &Records<'_>, found: &mut Found) {
     let empty = records.polls.iter().find(|poll| poll.list.is_empty());
     if let Some(poll) = empty {
         found.warn(format!(
-            "A reply to `poll` has an empty list, first for k{} by {}. Leave such keys out: Maelstrom's checker can fail at them, \
-             and misses what is skipped afterwards.",
+            "A reply to `poll` has an empty list, first for k{} by {}. Omit such keys: they can crash Maelstrom's \
+             checker or hide later skips from it.",
             poll.key,
             records.place(poll.op)
         ));

@@ -1,4 +1,4 @@
-//! What clients ask of logs, as under Maelstrom: half of them send, half poll, and now and then one takes another key.
+//! Generates log requests as Maelstrom does: half are sends and half are polls, and clients occasionally switch keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,13 @@
-//! The log of challenge 5: `kafka`. Clients send messages to keys, poll from offsets, and commit how far they have read.
+//! The log of challenge 5, `kafka`. Clients send messages to keys, poll from offsets, and commit the offsets they have
+//! read.
 //!
-//! | file | what |
+//! | module | responsibility |
 //! |---|---|
-//! | `clients` | what clients ask, and where each of them reads |
-//! | `records` | what a run showed of each key: offsets, messages, sends and polls |
-//! | `order` | skips, and steps back |
-//! | `reads` | what was lost, read twice, or read too early |
-//! | `advice` | what Maelstrom does not check |
+//! | `clients` | client requests and read positions |
+//! | `records` | the observed offsets, messages, sends and polls of each key |
+//! | `order` | skipped and non-monotonic offsets |
+//! | `reads` | messages that were lost, duplicated or read too early |
+//! | `advice` | checks that Maelstrom does not perform |
 
 mod advice;
 mod clients;

@@ -1,4 +1,4 @@
-//! The order in which messages are shown and offsets are given.
+//! Checks the order in which polls return messages and sends are assigned offsets.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ fn within_replies(records: &Records<'_>, found: &mut Found) {
             }
         }
     }
-    report("int-poll-skip", "a reply to `poll` leaves out messages between others", skips, found);
+    report("int-poll-skip", "a reply to `poll` omits messages between others", skips, found);
     report(
         "int-nonmonotonic-poll",
         "a reply to `poll` has messages that are not in the order of their offsets",
@@ -55,11 +55,11 @@ fn between_replies(records: &Records<'_>, found: &mut Found) {
                     records.between(key, from, *first)
                 ));
             }
-            _ => back.push(format!("k{key} had come to {from}, and then got {first} by {place}")),
+            _ => back.push(format!("k{key} had reached {from}, and then got {first} by {place}")),
         }
     }
-    report("poll-skip", "a client got later messages than the next ones", skips, found);
-    report("nonmonotonic-poll", "a client got messages again that it had got before", back, found);
+    report("poll-skip", "a client's poll skipped messages", skips, found);
+    report("nonmonotonic-poll", "a client received messages that it had already received", back, found);
 }
 
 fn sends(records: &Records<'_>, found: &mut Found) {
@@ -87,10 +87,5 @@ fn sends(records: &Records<'_>, found: &mut Found) {
             last.retain(|(of, _), _| *of != client);
         }
     }
-    report(
-        "nonmonotonic-send",
-        "a client sent one message after the other, and the later one got no higher offset",
-        back,
-        found,
-    );
+    report("nonmonotonic-send", "a client's later send did not get a higher offset than its earlier one", back, found);
 }

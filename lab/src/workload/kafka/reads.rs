@@ -1,4 +1,4 @@
-//! What polls show, and what they never showed.
+//! Checks the messages that polls returned or missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +48,7 @@ fn missing(records: &Records<'_>, found: &mut Found) {
         let is_passed = polled.get(key).is_some_and(|highest| *highest > offset);
         if is_passed { &mut lost } else { &mut unseen }.push(text);
     }
-    report("lost-write", "a message was acknowledged and never polled, and a later one was", lost, found);
+    report("lost-write", "an acknowledged message was never polled, although a later one was", lost, found);
     report("unseen", "a message was acknowledged, and no poll ever showed it", unseen, found);
 }
 
@@ -66,7 +66,7 @@ fn early_and_refused(records: &Records<'_>, found: &mut Found) {
         let unknown = poll.list.iter().filter(|(_, value)| !records.sent.contains_key(&(poll.key, *value)));
         strangers.extend(unknown.map(|(_, value)| format!("k{}={value} by {}", poll.key, records.place(poll.op))));
     }
-    report("G1a", "polls showed a message whose `send` had been refused", refused, found);
+    report("G1a", "polls showed a message whose `send` had been rejected", refused, found);
     report("G1c-realtime", "a poll showed a message before it was sent", early, found);
     report(
         "unknown message",

@@ -1,4 +1,4 @@
-//! What a run showed of each key.
+//! Collects the observations of a run by key.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The examples of Maelstrom's anomalies, and what it does not check.
+//! Tests with examples of Maelstrom's anomalies, and of the additional checks.
 
 use crate::check::testing::Run;
 use crate::history::{Answer, Call, Outcome};
@@ -97,7 +97,7 @@ fn what_maelstrom_does_not_check_is_said_and_makes_nothing_invalid() {
     run.ok(0, 6000, 6001, Call::Poll(vec![(5, 0)]), Answer::Messages(vec![(5, Vec::new())]));
     let judgement = run.judge();
     assert_eq!(judgement.validity, Validity::Valid, "{:#?}", judgement.findings);
-    for words in ["lacked a key that had been committed", "nobody had committed", "empty list"] {
+    for words in ["omitted a key that had been committed", "nobody had committed", "empty list"] {
         assert!(judgement.findings.iter().any(|found| found.is_warning && found.message.contains(words)), "{words}");
     }
 }

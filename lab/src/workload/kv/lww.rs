@@ -1,5 +1,6 @@
-//! The last writer wins: all nodes show the same winner, no acknowledged write or deletion is later than it, and stamps
-//! never go back. A deletion is a write of nothing. So a deleted key that comes back has an older winner.
+//! Checks last-writer-wins: all nodes return the same winner, no acknowledged write or deletion is newer than the
+//! winner, and timestamps never decrease. A deletion counts as a write without a value, so a resurrected key appears as
+//! an outdated winner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,12 +45,12 @@ fn written(op: &Op) -> Option<(u64, Option<i64>, u64)> {
 }
 
 fn name((value, stamp): (i64, u64)) -> String {
-    format!("{value} with stamp {stamp}")
+    format!("{value} with timestamp {stamp}")
 }
 
 /// What an acknowledged write or deletion did.
 fn did(value: Option<i64>, stamp: u64) -> String {
-    value.map_or_else(|| format!("a deletion with stamp {stamp}"), |value| name((value, stamp)))
+    value.map_or_else(|| format!("a deletion with timestamp {stamp}"), |value| name((value, stamp)))
 }
 
 /// In the end all nodes show the same value and stamp for a key.
@@ -145,12 +146,16 @@ fn authentic(view: &View<'_>, found: &mut Found) {
             known.push(stamp);
         } else if let Some(first) = known.first() {
             let (node, at) = (view.node(op.node), view.time(op.completed_us));
-            wrong.push(format!("{node} shows k{key}={} at {at}, elsewhere it has stamp {first}", name((value, stamp))));
+            wrong.push(format!(
+                "{node} shows k{key}={} at {at}, elsewhere it has timestamp {first}",
+                name((value, stamp))
+            ));
         }
     }
     if !wrong.is_empty() {
         let n = count(wrong.len(), "read");
-        found.invalid(format!("{n} showed a value with a stamp that it was not written with: {}.", examples(wrong)));
+        found
+            .invalid(format!("{n} showed a value with a timestamp other than that of its write: {}.", examples(wrong)));
     }
 }
 
@@ -178,13 +183,16 @@ fn advancing(view: &View<'_>, found: &mut Found) {
                 && stamp <= latest
             {
                 let (node, at) = (view.node(op.node), view.time(op.completed_us));
-                wrong.push(format!("{node} wrote k{key}={} at {at} after stamp {latest}", did(value, stamp)));
+                wrong.push(format!("{node} wrote k{key}={} at {at} after timestamp {latest}", did(value, stamp)));
             }
         },
     );
     if !wrong.is_empty() {
         let n = count(wrong.len(), "write");
-        found.invalid(format!("{n} got no later stamp than the same process had shown before: {}.", examples(wrong)));
+        found.invalid(format!(
+            "{n} got a timestamp no later than one that the same process had returned before: {}.",
+            examples(wrong)
+        ));
     }
 }
 
@@ -241,7 +249,7 @@ mod tests {
 
     #[test]
     fn an_older_winner_is_invalid() {
-        let parts = &["n0 shows 5 with stamp 10 for k1", "n1 acknowledged 6 with stamp 12 at 0.20 s"];
+        let parts = &["n0 shows 5 with timestamp 10 for k1", "n1 acknowledged 6 with timestamp 12 at 0.20 s"];
         ends_with(5, 10).finds("lww", Validity::Invalid, parts);
     }
 
@@ -270,7 +278,7 @@ mod tests {
         run.ok(0, 300, 301, Call::Delete(1), Answer::Stamp(15));
         write(&mut run, 1, 400, 6, 12);
         (0..2).for_each(|node| read(&mut run, node, 20_600, 6, 12));
-        run.finds("lww", Validity::Invalid, &["n0 shows 6 with stamp 12 for k1"]);
+        run.finds("lww", Validity::Invalid, &["n0 shows 6 with timestamp 12 for k1"]);
         run.settings.clocks_us = vec![(1, -5)];
         run.is_silent("lww");
     }
@@ -278,7 +286,7 @@ mod tests {
     #[test]
     fn a_deleted_key_has_no_value_and_one_that_comes_back_is_invalid() {
         deleted_and_ends_with(&Answer::Missing).is_silent("lww");
-        let parts = &["n0 shows 6 with stamp 12 for k1", "n0 acknowledged a deletion with stamp 15 at 0.30 s"];
+        let parts = &["n0 shows 6 with timestamp 12 for k1", "n0 acknowledged a deletion with timestamp 15 at 0.30 s"];
         deleted_and_ends_with(&Answer::Value(6, 12)).finds("lww", Validity::Invalid, parts);
     }
 
@@ -304,7 +312,7 @@ mod tests {
         write(&mut run, 1, 100, 6, 10);
         read(&mut run, 0, 20_600, 5, 10);
         read(&mut run, 1, 20_600, 6, 10);
-        run.finds("lww", Validity::Invalid, &["k1 is 5 with stamp 10 at n0; 6 with stamp 10 at n1"]);
+        run.finds("lww", Validity::Invalid, &["k1 is 5 with timestamp 10 at n0; 6 with timestamp 10 at n1"]);
     }
 
     #[test]
@@ -328,13 +336,15 @@ mod tests {
         read(&mut run, 1, 20_700, 6, 16);
         let findings = run.findings("lww");
         assert!(
-            findings.iter().any(|f| f.message.contains("6 with stamp 16") && f.message.contains("it has stamp 15"))
+            findings
+                .iter()
+                .any(|f| f.message.contains("6 with timestamp 16") && f.message.contains("it has timestamp 15"))
         );
     }
 
     #[test]
     fn a_value_with_another_stamp_than_it_was_written_with_is_invalid() {
-        ends_with(6, 13).finds("lww", Validity::Invalid, &["6 with stamp 13", "elsewhere it has stamp 12"]);
+        ends_with(6, 13).finds("lww", Validity::Invalid, &["6 with timestamp 13", "elsewhere it has timestamp 12"]);
     }
 
     #[test]
@@ -366,7 +376,7 @@ mod tests {
             let mut run = Run::new(Workload::Kv, 1);
             write(&mut run, 0, 100, 5, 10);
             write(&mut run, 0, 200, 6, stamp);
-            run.finds("lww", Validity::Invalid, &["n0 wrote k1=6", "at 0.20 s after stamp 10"]);
+            run.finds("lww", Validity::Invalid, &["n0 wrote k1=6", "at 0.20 s after timestamp 10"]);
         }
     }
 
@@ -376,7 +386,7 @@ mod tests {
         write(&mut run, 0, 100, 5, 10);
         read(&mut run, 1, 200, 5, 10);
         write(&mut run, 1, 300, 6, 8);
-        run.finds("lww", Validity::Invalid, &["n1 wrote k1=6 with stamp 8 at 0.30 s after stamp 10"]);
+        run.finds("lww", Validity::Invalid, &["n1 wrote k1=6 with timestamp 8 at 0.30 s after timestamp 10"]);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The store: `kv`. Clients write values under keys, each value once, delete keys, and read them. The latest write or
-//! deletion of a key wins.
+//! The key-value store, `kv`. Clients write unique values, delete keys and read keys. The latest write or deletion of a
+//! key wins.
 
 mod lww;
 mod reads;
@@ -71,7 +71,7 @@ impl DataType for Kv {
         let stamp = || micros(reply.raw("ts")).ok_or(Wrong { key: "ts", wanted: "a time" });
         let Call::KvRead(key) = call else { return Ok(Answer::Stamp(stamp()?)) };
         if reply.text("key").is_none_or(|found| found != format!("k{key}")) {
-            return Err(Wrong { key: "key", wanted: "the key that was asked for" });
+            return Err(Wrong { key: "key", wanted: "the requested key" });
         }
         let found = serde_json::from_str(reply.raw("value")).ok().and_then(|value| settings.values.read(&value));
         let value = found.ok_or(Wrong { key: "value", wanted: "a value that the lab writes" })?;
@@ -88,7 +88,7 @@ impl DataType for Kv {
                 final_state::checker(reads::final_state),
                 phantom::checker(reads::phantom),
                 monotonic::checker(reads::monotonic),
-                Checker { name: "lww", meaning: "the same, latest write wins everywhere", run: lww::check },
+                Checker { name: "lww", meaning: "the latest write wins at every node", run: lww::check },
             ]
         }
     }
@@ -124,7 +124,7 @@ impl Inside for Kv {
     fn look(&mut self, _: usize, member: &Member<Heap>, _: &Settings, _: &History) -> Look {
         let remembered =
             if member.is_settled() && !member.is_waiting_for_disk() { member.store().map.tombstones() } else { 0 };
-        let broken = (remembered > 0).then(|| format!("it is settled and remembers {remembered} deleted keys"));
+        let broken = (remembered > 0).then(|| format!("it is settled but still stores {remembered} tombstones"));
         Look { broken: broken.into_iter().collect(), total: None }
     }
 

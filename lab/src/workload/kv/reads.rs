@@ -1,7 +1,7 @@
-//! Checkers of what reads of keys show. A read shows nothing that nobody wrote, and no older stamp than an earlier
-//! read. Stale reads are counted.
+//! Checkers for key reads: a read returns only written values, and never an older timestamp than an earlier read. Stale
+//! reads are counted.
 //!
-//! [`super::lww`] decides who wins a key. So in the end only the memories of the nodes are compared here.
+//! [`super::lww`] determines the winner of each key, so the final check here only compares the nodes' memory.
 
 use std::collections::BTreeMap;
 
@@ -69,9 +69,9 @@ fn set_back(view: &View<'_>) -> Vec<String> {
         |latest, op| {
             if seen(*latest, op) < *latest && !may_be_behind(op, *latest) {
                 let (node, at) = (view.node(op.node), view.time(op.completed_us));
-                let now = stamp(op).map_or("no value".to_owned(), |stamp| format!("stamp {stamp}"));
+                let now = stamp(op).map_or("no value".to_owned(), |stamp| format!("timestamp {stamp}"));
                 let key = if let Call::KvRead(key) = op.call { key } else { 0 };
-                broken.push(format!("{node} showed {now} for k{key} at {at} after stamp {}", latest.unwrap_or(0)));
+                broken.push(format!("{node} showed {now} for k{key} at {at} after timestamp {}", latest.unwrap_or(0)));
             }
         },
     );
@@ -164,9 +164,9 @@ mod tests {
         run.ok(0, 300, 301, Call::KvRead(2), Answer::Value(6, 10));
         run.is_silent("monotonic");
         run.ok(0, 400, 401, Call::KvRead(1), Answer::Value(4, 19));
-        run.finds("monotonic", Validity::Invalid, &["stamp 19 for k1 at 0.40 s after stamp 20"]);
+        run.finds("monotonic", Validity::Invalid, &["timestamp 19 for k1 at 0.40 s after timestamp 20"]);
         run.settings.clocks_us = vec![(0, -5)];
-        run.finds("monotonic", Validity::Invalid, &["stamp 19 for k1 at 0.40 s after stamp 20"]);
+        run.finds("monotonic", Validity::Invalid, &["timestamp 19 for k1 at 0.40 s after timestamp 20"]);
         run.ok(0, 300, 301, Call::Delete(1), Answer::Stamp(21));
         run.is_silent("monotonic");
     }
@@ -187,7 +187,7 @@ mod tests {
         run.ok(0, 400, 401, Call::KvRead(1), Answer::Missing);
         run.is_silent("monotonic");
         run.ok(0, 500, 501, Call::KvRead(1), Answer::Value(5, 20));
-        run.finds("monotonic", Validity::Invalid, &["stamp 20 for k1 at 0.50 s after stamp 25"]);
+        run.finds("monotonic", Validity::Invalid, &["timestamp 20 for k1 at 0.50 s after timestamp 25"]);
     }
 
     #[test]

@@ -1,7 +1,6 @@
-//! In the end every acknowledged value is at every node that is up. The time until then is measured for each value.
+//! Checks that every acknowledged value reaches every running node, and measures how long each value takes.
 //!
-//! A node has a value if its last read in the end shows it. If the node was not read, it has a value that was seen to
-//! arrive.
+//! A node has a value if its last final read returns it. If the node was not read, observed arrivals count instead.
 
 use std::collections::BTreeMap;
 
@@ -223,8 +222,7 @@ mod tests {
         let mut run = run(&[110, NEVER]);
         run.fault(200, FaultChange::Kill { node: 1 });
         run.fault(1_200, FaultChange::Restart { node: 1 });
-        let said =
-            "n1 was never seen to get 1 acknowledged value (7): it was killed, came back at 1.20 s, and never asked";
+        let said = "n1 was never seen to get 1 acknowledged value (7): it was killed, restarted at 1.20 s, and never requested";
         run.finds("convergence", Validity::Unknown, &[said]);
         run.message(1_300, 1);
         assert!(!run.findings("convergence")[0].message.contains("asked"));

@@ -1,4 +1,4 @@
-//! No reply lists a value twice.
+//! Checks that no reply lists a value twice.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         }));
         let again = adds_again(view, repeated);
         found.invalid(format!(
-            "A reply listed a value that it had listed already, {}: {list}.{again}",
+            "A reply listed a value more than once, {}: {list}.{again}",
             count(repeated.len(), "time")
         ));
     }
@@ -35,8 +35,8 @@ fn adds_again(view: &View<'_>, repeated: &[(usize, i64)]) -> &'static str {
         }
     }
     if repeated.iter().all(|(_, value)| adds.get(value).is_some_and(|times| *times > 1)) {
-        " Clients had added these values again, as they do when an answer was lost. Maelstrom adds each value once: with \
-         --ignore duplicates the run is judged as there."
+        " Clients retried these adds after lost replies. Maelstrom adds each value once: with --ignore duplicates \
+         the run is judged as in Maelstrom."
     } else {
         ""
     }

@@ -1,4 +1,4 @@
-//! The rule for the set inside of a node: it only grows, and holds no value that nobody added.
+//! The invariant of a node's set: it only grows, and contains only values that were added.
 
 use std::collections::HashSet;
 
@@ -49,7 +49,7 @@ impl Inside for Grows {
                 Value::Text(text) => value_of(text).is_some_and(|int| was_added(int, true)),
             };
             if !is_ours {
-                look.broken.push(format!("the set holds {value:?}, which nobody added"));
+                look.broken.push(format!("the set contains {value:?}, which nobody added"));
             }
         }
         look

@@ -1,4 +1,4 @@
-//! The set: `broadcast` and `g-set`. Clients add values, each of them once, and read all of them.
+//! The set workloads, `broadcast` and `g-set`. Clients add unique values and read the set.
 
 mod convergence;
 mod duplicates;

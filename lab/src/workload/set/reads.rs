@@ -1,5 +1,5 @@
-//! Checkers of what reads of a set show. In the end all nodes show the same values. A read shows no value that nobody
-//! added, and all values of an earlier read. Stale reads are counted.
+//! Checkers for set reads: all nodes end with the same values, and a read returns only added values, including all
+//! values of earlier reads. Stale reads are counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +51,7 @@ fn differ(view: &View<'_>, found: &mut Found) {
             let asked = view.never_asked(node);
             format!("{} lacked {what} ({}){asked}", view.node(node), examples(values.iter().map(i64::to_string)))
         }));
-        found.note(view.in_the_end(), format!("In the end {n} lacked what others showed{hint}: {list}."));
+        found.note(view.in_the_end(), format!("In the end {n} missed values that others returned{hint}: {list}."));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests of what reads of a set show.
+//! Tests of the checkers for set reads.
 
 use proptest::prelude::*;
 
@@ -73,7 +73,7 @@ fn a_value_shown_before_it_was_added_is_invalid() {
     let mut run = Run::new(Workload::Broadcast, 1);
     run.read(0, 100, 101, &[7]);
     run.add(0, 200, 201, 7);
-    run.finds("phantom", Validity::Invalid, &["before anybody had asked", "7 by n0 at 0.10 s"]);
+    run.finds("phantom", Validity::Invalid, &["before its write was invoked", "7 by n0 at 0.10 s"]);
 }
 
 fn two_values() -> Run {

@@ -1,13 +1,12 @@
-//! Maelstrom's checker set-full, computed as Maelstrom does, so that figures can be compared with published ones.
+//! Maelstrom's set-full checker, computed as in Maelstrom so that the results are comparable with published ones.
 //!
-//! Which reads matter: a read is judged when it completes. It says something about every element whose add had been
-//! *invoked* by then. Of two reads, the one that was *invoked* later is the later one. A read that overlaps the add of
-//! an element counts as well. If it lacks the element, the element may not be stable yet; but it is not lost, because
-//! an element is lost only to a read that was invoked after the element was known. The inspection by the lab does not
-//! count, because Maelstrom has none.
+//! A read is judged when it completes, and is evidence about every element whose add had been *invoked* by then. Reads
+//! are ordered by *invocation*. A read that overlaps the add of an element also counts: if it misses the element, the
+//! element may not be stable yet. The element is not lost, however, because only a read invoked after the element
+//! became known can establish a loss. The lab's own inspection does not count, because Maelstrom has none.
 //!
-//! There are two deviations, and reports state both. Latencies keep their fraction of a millisecond, which Maelstrom
-//! cuts off. A value that died with the only process that had it is counted apart.
+//! Reports state the two deviations from Maelstrom: latencies keep fractions of a millisecond, which Maelstrom
+//! truncates, and values lost with the only process that stored them are counted separately.
 
 use super::sets::{SetRead, Sets, sets};
 use crate::check::bits::{for_each_bit, prefix};
@@ -81,13 +80,14 @@ fn report(view: &View<'_>, figures: &SetFigures, lost: &[(usize, usize)], unread
         found.note(view.in_the_end(), format!("{} lost{hint}: {list}.", were(lost.len(), "value")));
     } else if figures.acknowledged == 0 {
         found.unknown(format!(
-            "{} asked to be added and none was acknowledged: does the node answer? Otherwise a longer time limit or a \
-             higher share of writes helps.",
+            "{} submitted and none was acknowledged: does the node answer? If it does, raise the time limit or the \
+             share of writes.",
             were(figures.attempted, "value")
         ));
     } else if figures.stable == 0 {
         found.unknown(
-            "No value was seen to stay: more reads are needed, by a longer time limit or a smaller share of writes."
+            "No value was observed to be stable. More reads are needed: raise the time limit or lower the share of \
+             writes."
                 .to_owned(),
         );
     }
@@ -96,12 +96,12 @@ fn report(view: &View<'_>, figures: &SetFigures, lost: &[(usize, usize)], unread
         found.remark(format!("{what} never read after the acknowledgement, so nothing is known about them."));
     }
     for (list, how) in [
-        (&figures.died_unsent, "before a message had carried them away"),
+        (&figures.died_unsent, "before any message carried them"),
         (&figures.died_undelivered, "before any message with them had arrived"),
     ] {
         if !list.is_empty() {
             found.remark(format!(
-                "{} gone with a process that was killed {how}: {}. Without a disk nothing could have kept them, so \
+                "{} lost with a process that was killed {how}: {}. Without a disk nothing could have kept them, so \
                  they are not counted as lost.",
                 were(list.len(), "acknowledged value"),
                 examples(list.iter().map(i64::to_string)),
@@ -131,7 +131,7 @@ fn describe(view: &View<'_>, number: usize, read: usize, more: &str) -> String {
     let known = match element.acknowledged_us {
         Some(at) => format!("acknowledged by {} at {}", view.node(element.node), view.time(at)),
         None => format!(
-            "asked of {} at {}, never acknowledged but shown",
+            "submitted to {} at {}, never acknowledged but shown",
             view.node(element.node),
             view.time(element.invoked_us)
         ),

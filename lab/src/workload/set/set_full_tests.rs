@@ -166,7 +166,7 @@ fn without_an_acknowledged_add_the_run_is_unknown() {
     let mut run = Run::new(Workload::Broadcast, 1);
     run.info(0, 100, Call::Add(7));
     run.end(&[]);
-    run.finds("set-full", Validity::Unknown, &["1 value was asked", "none was acknowledged"]);
+    run.finds("set-full", Validity::Unknown, &["1 value was submitted", "none was acknowledged"]);
 }
 
 #[test]
@@ -174,12 +174,14 @@ fn without_a_stable_value_the_run_is_unknown() {
     let mut run = seven();
     run.read(0, 105, 108, &[]);
     assert_eq!(run.judge().validity, Validity::Unknown);
-    assert!(run.findings("set-full").iter().any(|finding| finding.message.contains("more reads are needed")));
+    assert!(run.findings("set-full").iter().any(|finding| finding.message.contains("More reads are needed")));
 }
 
 #[test]
 fn a_value_that_died_with_its_only_holder_is_counted_apart() {
-    for (unsent, validity) in [(true, "before a message"), (false, "before any message with them had arrived")] {
+    for (unsent, validity) in
+        [(true, "before any message carried"), (false, "before any message with them had arrived")]
+    {
         let mut run = seven();
         run.add(1, 100, 110, 8);
         run.trace.arrivals.insert(7, vec![110_000, Micros::MAX]);

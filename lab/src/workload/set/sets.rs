@@ -1,7 +1,7 @@
-//! Reads of a set as rows of bits, so that the checkers compare words and not single values.
+//! Represents set reads as bitmaps, so that the checkers compare whole words instead of single values.
 //!
-//! Elements are numbered in the order in which their adds were first invoked. So the elements that had been invoked by
-//! some time are a prefix of every row.
+//! Elements are numbered in the order in which their adds were first invoked, so the elements invoked by a given time
+//! form a prefix of every bitmap.
 
 use std::collections::HashMap;
 

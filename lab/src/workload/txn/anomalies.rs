@@ -1,17 +1,17 @@
-//! Transactions show no anomaly that the consistency model forbids. The anomalies are those of Adya and Elle.
+//! Checks that transactions exhibit no anomaly that the consistency model forbids. The anomalies follow Adya and Elle.
 //!
-//! | anomaly | what | forbidden from |
+//! | anomaly | definition | forbidden from |
 //! |---|---|---|
-//! | G0 | a circle of overwrites | read-uncommitted |
-//! | G1a | a read of a value whose transaction failed | read-committed |
-//! | G1b | a read of a value that its own transaction overwrote | read-committed |
-//! | G1c | a circle of overwrites and reads | read-committed |
-//! | own writes | a transaction does not read what it wrote last itself | read-committed here; under Maelstrom later |
-//! | non-repeatable read | two reads of a key in a transaction differ | nothing here; a remark |
+//! | G0 | a cycle of write-write dependencies | read-uncommitted |
+//! | G1a | a read of a value from a failed transaction | read-committed |
+//! | G1b | a read of a value that its writer later overwrote in the same transaction | read-committed |
+//! | G1c | a cycle of write-write and write-read dependencies | read-committed |
+//! | own writes | a transaction does not read its own latest write | read-committed here; a stronger level in Maelstrom |
+//! | non-repeatable read | two reads of a key in one transaction differ | never here; reported as a remark |
 //!
-//! Each value is written once per key, so a read names the transaction that it depends on. The order of two values of a
-//! key is known where a transaction read the one and then wrote the other, and where one transaction wrote both.
-//! A transaction of unknown outcome took place if somebody read from it.
+//! Each value is written once per key, so a read identifies the transaction that it depends on. Two values of a key are
+//! ordered if a transaction read one and then wrote the other, or wrote both. A transaction with an unknown outcome
+//! counts as committed if another transaction read from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,13 +51,13 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         Consistency::ReadCommitted => Validity::Invalid,
     };
     let always = Validity::Invalid;
-    report("G0, circles of overwrites", &circles(&g0), always, &mut found);
+    report("G0, write cycles", &circles(&g0), always, &mut found);
     let own = "Transactions that do not read their own writes (Maelstrom forbids it only from read-atomic on; here read-uncommitted allows it)";
     report(own, &seen.internal, committed, &mut found);
-    report("Replies to another transaction than was asked", &seen.foreign, always, &mut found);
+    report("Replies that do not match the requested transaction", &seen.foreign, always, &mut found);
     report("G1a, reads of values whose transaction failed", &seen.aborted, committed, &mut found);
     report("G1b, reads of values that their transaction overwrote", &seen.intermediate, committed, &mut found);
-    report("G1c, circles of overwrites and reads", &circles(&g1c), committed, &mut found);
+    report("G1c, cycles of writes and reads", &circles(&g1c), committed, &mut found);
     report("Two reads of one key in a transaction that differ", &seen.unrepeatable, Validity::Valid, &mut found);
     found
 }

@@ -1,4 +1,4 @@
-//! Cycles of dependencies between transactions. It knows no anomaly.
+//! Finds dependency cycles between transactions, independently of any particular anomaly.
 
 use std::collections::VecDeque;
 

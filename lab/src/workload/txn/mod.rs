@@ -69,7 +69,7 @@ impl DataType for Txn {
     }
 
     fn answer(&self, call: &Call, reply: &Fields<'_>, _: &Settings) -> Result<Answer, Wrong> {
-        let wanted = "the transaction that was asked for, with its reads filled in";
+        let wanted = "the requested transaction, with its reads filled in";
         filled_in(micros(call), reply.raw("txn")).map(Answer::Txn).ok_or(Wrong { key: "txn", wanted })
     }
 

@@ -1,5 +1,4 @@
-//! Checkers of what transactions show. In the end all nodes show the same values, and no read shows a value that nobody
-//! wrote.
+//! Checkers for transactional reads: all nodes end with the same values, and reads return only written values.
 
 use std::collections::BTreeMap;
 

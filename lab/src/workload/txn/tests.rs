@@ -58,7 +58,7 @@ fn g0_a_circle_of_overwrites_is_invalid_in_both_models() {
         run.settings.consistency = consistency;
         // And not as G1c once more.
         let circle = "T0 -ww k1: 1 before 2-> T2 -ww k2: 2 before 3-> T0";
-        run.finds("txn", Validity::Invalid, &["G0, circles", "1 time", circle]);
+        run.finds("txn", Validity::Invalid, &["G0, write cycles", "1 time", circle]);
     }
 }
 
@@ -97,7 +97,7 @@ fn a_transaction_may_read_its_own_intermediate_write() {
 #[test]
 fn g1c_a_circle_of_reads_is_invalid_and_its_shortest_form_is_shown() {
     let mut run = run(&[&[w(1, 1), r(2, 1)], &[w(2, 1), r(1, 1)]]);
-    run.finds("txn", Validity::Invalid, &["G1c, circles", "1 time", "T0 -wr k1=1-> T1 -wr k2=1-> T0"]);
+    run.finds("txn", Validity::Invalid, &["G1c, cycles", "1 time", "T0 -wr k1=1-> T1 -wr k2=1-> T0"]);
     run.settings.consistency = Consistency::ReadUncommitted;
     run.finds("txn", Validity::Valid, &["G1c"]);
 }
@@ -142,7 +142,7 @@ fn an_answer_to_another_transaction_is_invalid() {
     for answer in [vec![r(1, 1)], vec![r(1, 1), w(2, 3)], vec![w(2, 2), nil(1)], vec![nil(1), w(2, 2), nil(1)]] {
         let mut run = Run::new(Workload::TxnRwRegister, 1);
         run.ok(0, 100, 101, Call::Txn(vec![nil(1), w(2, 2)]), Answer::Txn(answer));
-        run.finds("txn", Validity::Invalid, &["another transaction", "T0"]);
+        run.finds("txn", Validity::Invalid, &["do not match the requested transaction", "T0"]);
     }
 }
 
