@@ -1,105 +1,83 @@
-//! What can go wrong.
+//! The library's error type.
 
+use std::collections::HashMap;
 use std::fmt::{self, Display, Formatter};
 use std::io;
+use std::mem::{Discriminant, discriminant};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rumormill_core::UpdateError;
-use rumormill_core::replicated::Bound;
+use tokio::time::Instant;
 
-/// An error that nobody awaits is logged at most once in this time.
-const QUIET: Duration = Duration::from_mins(1);
+/// Each kind of unobserved error is logged at most once in this interval.
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Why something was not done. [`Error::nothing_changed`] says whether a change may have been made all the same.
+/// Why an operation failed. [`Error::nothing_changed`] tells whether a failed write may still have been applied.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// An option of [`Builder`](crate::Builder) cannot be used: which one, and what is allowed.
+    /// An argument or a [`Builder`](crate::Builder) option is invalid, or the port or data directory cannot be used.
     Options(String),
-    /// The node has not joined its cluster yet: which members it asked, and what came of it.
+    /// The node has not joined its cluster yet. The message lists the members that it contacted and the results.
     NotJoined(String),
-    /// A value does not fit the type, or its type cannot be written as JSON.
+    /// A stored value does not match the requested type, or a value cannot be serialized as JSON.
     #[non_exhaustive]
     Serde {
-        /// The key in its map.
+        /// The key within its map.
         key: String,
-        /// What `serde_json` says.
+        /// The error from `serde_json`.
         source: Arc<dyn std::error::Error + Send + Sync>,
     },
-    /// A key or a value is too long for a member.
+    /// A key or value exceeds a member's limit.
     #[non_exhaustive]
     TooLong {
-        /// Bytes that it may have, as JSON prints it.
+        /// The limit in bytes, measured as JSON.
         max_bytes: usize,
-        /// The member that takes no more.
+        /// The member that imposes the limit.
         member: String,
     },
-    /// There is no room.
+    /// A table or the disk is full.
     #[non_exhaustive]
     Full {
         /// What is full: `keys`, `text`, `members`, `disk` or another table.
         table: &'static str,
     },
-    /// Too many changes wait.
+    /// The node cannot take the write right now, usually because too many are queued. It is safe to retry.
     Busy,
-    /// The node has stopped, or is about to.
+    /// The node is stopping, has stopped, or was removed from the cluster.
     Stopped,
-    /// The disk has failed, and the node has ended. The change may have been made.
+    /// The disk failed and the node has stopped. The write may have been applied.
     Disk(Arc<io::Error>),
-    /// The change may have been made, but this is not known of as many members as was asked for.
+    /// The write may have been applied, but fewer members than requested have confirmed it.
     #[non_exhaustive]
     Unconfirmed {
-        /// So many members have it for sure, this one included. 0: perhaps not even this one.
+        /// The members known to store the write, including this node. 0 means that even this node may not.
         copies: usize,
     },
+    /// One of the node's tasks ended unexpectedly, which is a bug. The node has stopped, and the write may have been
+    /// applied.
+    Internal(String),
 }
 
 impl Error {
-    /// Whether it is sure that no change was made, so that it can be tried again without a second thought.
+    /// Whether the write was certainly not applied, so that it is safe to retry.
     #[must_use]
     pub fn nothing_changed(&self) -> bool {
-        !matches!(self, Self::Disk(_) | Self::Unconfirmed { .. })
+        !matches!(self, Self::Disk(_) | Self::Unconfirmed { .. } | Self::Internal(_))
     }
+}
 
-    /// Why the core of `member` did not make a change.
-    pub(crate) fn of_update(why: UpdateError, member: &str, is_disk_full: bool) -> Self {
-        let table = match why {
-            UpdateError::TooLong { max_bytes } | UpdateError::BadName { max_bytes } => {
-                return Self::TooLong { max_bytes, member: member.into() };
-            }
-            UpdateError::Full(Bound::Disk(_)) if !is_disk_full => return Self::Busy,
-            UpdateError::Full(Bound::Disk(_)) => "disk",
-            UpdateError::Full(Bound::Keys(_)) => "keys",
-            UpdateError::Full(Bound::StoreText(_)) => "text",
-            UpdateError::Full(Bound::Nodes(_)) => "members",
-            UpdateError::Full(Bound::Rows(_)) => "starts of members",
-            UpdateError::Overflow => "counter",
-            UpdateError::EndOfTime => "clock",
-            // It has left, or was removed.
-            UpdateError::NoRow => return Self::Stopped,
-            _ => "table",
-        };
-        Self::Full { table }
-    }
+/// A node's rate-limited log of failed writes that nobody awaits.
+#[derive(Debug, Default)]
+pub(crate) struct UnobservedErrors(Mutex<HashMap<Discriminant<Error>, Instant>>);
 
-    /// Logs an error that nobody awaits, each kind once in a while.
-    pub(crate) fn log_unseen(&self) {
-        static LOGGED: Mutex<[Option<Instant>; 9]> = Mutex::new([None; 9]);
-        let kind = match self {
-            Self::Options(_) => 0,
-            Self::NotJoined(_) => 1,
-            Self::Serde { .. } => 2,
-            Self::TooLong { .. } => 3,
-            Self::Full { .. } => 4,
-            Self::Busy => 5,
-            Self::Stopped => 6,
-            Self::Disk(_) => 7,
-            Self::Unconfirmed { .. } => 8,
-        };
-        let before = LOGGED.lock().unwrap_or_else(PoisonError::into_inner)[kind].replace(Instant::now());
-        if before.is_none_or(|before| before.elapsed() >= QUIET) {
-            tracing::warn!("a change failed that nobody waited for: {self}");
+impl UnobservedErrors {
+    pub(crate) fn log(&self, error: &Error) {
+        let mut logged_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged_at.get(&discriminant(error)).is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            logged_at.insert(discriminant(error), Instant::now());
+            drop(logged_at);
+            tracing::warn!("a write that nobody waited for has failed: {error}");
         }
     }
 }
@@ -107,20 +85,18 @@ impl Error {
 impl Display for Error {
     fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Options(why) | Self::NotJoined(why) => to.write_str(why),
-            Self::Serde { key, source } => write!(to, "the value of {key:?} has another type: {source}"),
+            Self::Options(why) | Self::NotJoined(why) | Self::Internal(why) => to.write_str(why),
+            Self::Serde { key, source } => write!(to, "cannot convert the value of {key:?}: {source}"),
             Self::TooLong { max_bytes, member } => {
-                write!(to, "too long: {member} takes at most {max_bytes} bytes here, as JSON prints them")
+                write!(to, "too long: {member} accepts at most {max_bytes} bytes, measured as JSON")
             }
-            Self::Full { table } => write!(to, "there is no room: {table} full"),
-            Self::Busy => to.write_str("too many changes wait"),
-            Self::Stopped => to.write_str("the node has stopped, or is about to"),
+            Self::Full { table } => write!(to, "capacity exceeded: {table}"),
+            Self::Busy => to.write_str("the node is busy; retry the write"),
+            Self::Stopped => to.write_str("the node is stopping, has stopped, or is no longer a member"),
             Self::Disk(why) => write!(to, "{why}"),
-            Self::Unconfirmed { copies } => to.write_str(match copies {
-                0 => "the change may have been made, but this is not known",
-                1 => "only this process is known to have the latest changes",
-                _ => return write!(to, "the change was made, but only {copies} members are known to have it"),
-            }),
+            Self::Unconfirmed { copies: 0 } => to.write_str("the write is unconfirmed and may have been applied"),
+            Self::Unconfirmed { copies: 1 } => to.write_str("only this node is known to store the latest writes"),
+            Self::Unconfirmed { copies } => write!(to, "the write was applied, but only {copies} members confirmed it"),
         }
     }
 }
@@ -135,8 +111,8 @@ impl std::error::Error for Error {
     }
 }
 
-/// 413 if something is too long, 500 if a value has another type, 507 without room, 504 if the change may have been made, otherwise 503. The
-/// body is empty, because the texts name members and their addresses.
+/// Maps `TooLong` to 413, `Serde` to 500, `Full` to 507, a write that may have been applied to 504, and the rest to 503.
+/// The body is empty, because the messages contain member names and addresses.
 #[cfg(feature = "axum-0_8")]
 impl axum_core::response::IntoResponse for Error {
     fn into_response(self) -> axum_core::response::Response {
@@ -144,7 +120,7 @@ impl axum_core::response::IntoResponse for Error {
             Self::TooLong { .. } => http::StatusCode::PAYLOAD_TOO_LARGE,
             Self::Serde { .. } => http::StatusCode::INTERNAL_SERVER_ERROR,
             Self::Full { .. } => http::StatusCode::INSUFFICIENT_STORAGE,
-            Self::Disk(_) | Self::Unconfirmed { .. } => http::StatusCode::GATEWAY_TIMEOUT,
+            _ if !self.nothing_changed() => http::StatusCode::GATEWAY_TIMEOUT,
             _ => http::StatusCode::SERVICE_UNAVAILABLE,
         };
         status.into_response()

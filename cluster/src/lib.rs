@@ -1,8 +1,9 @@
-//! Shared maps, counters and sets, and who is there, inside of your own async program: no server, no leader.
+//! Replicated maps, counters and sets, and cluster membership, inside your own async program. There is no separate
+//! server and no leader.
 //!
-//! Each instance of your service starts a [`Node`]. Every node has a copy of all data, so reads are local and do not wait, and each node takes
-//! writes by itself. What was written at one is at all others some milliseconds later. Keys can [expire](Map::insert_with_ttl), and members can
-//! [share work](Member::score).
+//! Each instance of your service starts a [`Node`]. Every node stores all data, so reads are local and never wait, and
+//! every node accepts writes. A write usually reaches the other nodes within milliseconds. Keys can
+//! [expire](Map::insert_with_ttl), and members can [shard work](Member::score).
 //!
 //! ```
 //! use std::time::Duration;
@@ -12,9 +13,9 @@
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let node = Node::builder("n1")
-//!     .secret("the same at all members, and hard to guess")
+//!     .secret("the same on all members, and hard to guess")
 //!     .listen("127.0.0.1:0".parse()?)
-//!     // On the others: .join(["n1@HOST:PORT"])
+//!     // On the other members: .join(["n1@HOST:PORT"])
 //!     .start()
 //!     .await?;
 //! node.joined(Duration::from_secs(60)).await?;
@@ -27,105 +28,159 @@
 //! requests.add(1);
 //!
 //! for member in node.members() {
-//!     println!("{} is {}", member.name(), if member.is_reachable() { "there" } else { "away" });
+//!     println!("{} is {}", member.name(), if member.is_reachable() { "up" } else { "down" });
 //! }
 //! # flags.remove("dark mode").await?;
-//! // It hands over what others lack. This node is alone and has no disk, so the error says that its data goes with it.
+//! // `stop` hands the data over to other members. This node is alone and diskless, so it reports that its data is lost.
 //! assert!(node.stop().await.is_err());
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! In production the options usually come from the environment: [`Node::from_env`]. A cluster can also have nodes that run as a service of their own,
-//! `rumormill-net`; they see the same data. `examples/` has five services with axum: feature flags, work that is shared by key, a search index, orders
-//! that outlive their process, and an end without lost requests.
+//! In production, the options usually come from the environment: see [`Node::from_env`]. A cluster can also include
+//! standalone `rumormill-net` nodes, which see the same data. `examples/` has five axum services: feature flags, work
+//! sharded by key, a search index, orders that survive a crash, and a graceful shutdown.
 //!
-//! # What it promises
+//! # Guarantees
 //!
-//! **A write is safe when its wait is over.** With [`data_dir`](Builder::data_dir) it is on the disk of this node then. Without, it is only in this process:
-//! [`copies(2)`](PendingWrite::copies) waits until another member has it too. A write begins when the method returns, so a timeout around it undoes
-//! nothing; [`Error::nothing_changed`] says whether one that failed may have been made.
+//! **Durability.** With a [`data_dir`](Builder::data_dir), a completed write is on this node's disk. Without one it is
+//! only in this process, and [`copies(2)`](PendingWrite::copies) waits until another member has it too. A write starts
+//! when its method returns, so a timeout does not cancel it. [`Error::nothing_changed`] tells whether a failed write may
+//! have been applied.
 //!
-//! **The last write of a key wins.** There are no locks, and `copies` makes none: two members can both find a key free and write it. Counters and sets
-//! lose nothing, whoever changes them at the same time.
+//! **Ordering.** The writes of one caller apply in call order, whether or not they are awaited.
 //!
-//! **Nobody who watches misses the last value.** [`Map::watch`] has no queue: a slow reader sees fewer changes. [`Map::reconcile`] tells what changed while
-//! your program was down. If every single event counts, give each a key of its own.
+//! **Conflicts.** The last write of a key wins. There are no locks, not even with `copies`: two members can both find a
+//! key absent and write it. Counters and sets merge concurrent changes without loss.
 //!
-//! **Two questions make an instance ready.** [`Node::joined`] is about data: the node holds what the members hold. [`Node::set_ready`] is about your program.
-//! Others send requests when both are so, so bind your listener before the node starts.
+//! **Watches.** [`Map::watch`] has no queue: a slow reader skips intermediate values, but always sees the latest one.
+//! [`Map::reconcile`] reports what changed while your program was down. If every event matters, give each its own key.
 //!
-//! **Instances come and go.** If each has a new name, as under Kubernetes, start all of them with [`Builder::forget_after`]. Otherwise one that ended without
-//! [`Node::leave`] stays a member that is not reached.
+//! **Readiness.** [`Node::joined`] waits until the node has the cluster's data, and [`Node::set_ready`] declares the state
+//! of your program. Other members see the node as ready when both hold, so bind your listener before starting the node.
 //!
-//! **A member that starts again** has what is on its disk at once, and reads show it. It is ready when it has caught up with the members that it reaches. If
-//! it reaches none for 30 s, it serves what it has.
+//! **Membership.** If every instance has a new name, start all of them with [`Builder::forget_after`]. Otherwise an
+//! instance that exits without [`Node::leave`] remains an unreachable member.
 //!
-//! **The log** is that of the crate `tracing`: with a subscriber such as `tracing-subscriber` you see what a node does on its own.
+//! **Restarts.** Reads return the contents of the disk immediately. The node is ready once it has caught up with the
+//! members that it reaches, or after 30 s if it reaches none.
 //!
-//! **There is one orderly end:** [`Node::stop`]. A node whose last handle is dropped ends as in a crash.
+//! **Shutdown.** [`Node::stop`] and [`Node::leave`] are graceful. Dropping the last handle is like a crash. If one of the
+//! node's tasks fails, the node stops, and [`Node::stopped`] resolves.
 //!
-//! | if this future is dropped | then |
+//! | Dropping this future | Effect |
 //! |---|---|
-//! | [`Builder::start`] | nothing is left running |
-//! | [`PendingWrite`] | the change stays |
+//! | [`Builder::start`] | no node is left running |
+//! | [`PendingWrite`] | the write continues |
 //! | [`Watch::next`] | no change is lost |
-//! | [`Node::stop`], [`Node::leave`] | they go on, once polled |
+//! | [`Node::stop`], [`Node::leave`] | the shutdown continues if the future was polled |
+//!
+//! The node logs through `tracing`. Install a subscriber such as `tracing-subscriber` to see the log.
 //!
 //! # Limits
 //!
-//! Every member holds everything: 65,536 keys ([`Builder::max_keys`]), values of 64 KiB as JSON, and 32 MiB of text in all. While a member takes only
-//! shorter values, as version 0.1.0 does, longer ones are refused. Entries of maps and elements of sets take a key each, and a counter one for each member
-//! that adds to it, or without a disk for each start of one. These stay until the counter is [reset](Counter::reset). The name of a counter has up to 160
-//! bytes, and so have the name of a set and an element together.
+//! By default, a cluster stores up to 65,536 keys ([`Builder::max_keys`]), 64 KiB of JSON per value, and 32 MiB of
+//! strings in total. If a member accepts only shorter values, as version 0.1.0 does, all members reject longer ones.
 //!
-//! Values are kept as JSON, so `curl` and other languages can read them. Entry `beta` of the map `flags` is the key `flags/beta` there.
+//! Each map entry and set element uses one key. A counter uses one key per writer until it is [reset](Counter::reset),
+//! and a diskless node is a new writer after each restart. A counter's name may have 160 bytes, and so may a set's name
+//! and an element together.
 //!
-//! # Tests
-//!
-//! With the feature `test-util` several members run in one process, with links in memory. With tokio's paused clock such a test takes milliseconds:
-//! see `test_util::Network`.
+//! Values are stored as JSON, so `curl` and other languages can read them: entry `beta` of the map `flags` is the key
+//! `flags/beta`. Floats read back exactly. NaN and the infinities are rejected.
 //!
 //! # Features
 //!
-//! | feature | brings |
+//! | Feature | Provides |
 //! |---|---|
-//! | `axum-0_8` | [`Error`] as a response of axum |
-//! | `http` | `Node::admin_service`: all routes of a node |
+//! | `ring` (default) | TLS between members with `ring` |
+//! | `aws-lc-rs` | TLS between members with `aws-lc-rs`; it is used if both are enabled |
+//! | `axum-0_8` | [`Error`] as an axum response |
+//! | `http` | `Node::admin_service`, the node's HTTP API |
 //! | `metrics` | `Node::metrics`, for Prometheus |
-//! | `test-util` | the network in memory |
+//! | `test-util` | `test_util::Network`, an in-memory network for tests with tokio's paused clock |
+//!
+//! ## Choosing the TLS provider
+//!
+//! If rustls is built with both of its providers, `rustls::ClientConfig::builder()` and `ServerConfig::builder()` panic
+//! with "Could not automatically determine the process-level CryptoProvider". Cargo unifies features, so this happens in
+//! your own TLS code if you use rustls's default, `aws-lc-rs`, while this crate enables `ring`. Use one provider for both:
+//!
+//! ```toml
+//! rumormill-cluster = { version = "0.1", default-features = false, features = ["aws-lc-rs"] }
+//! ```
+//!
+//! Alternatively, call `CryptoProvider::install_default` at the start of `main`. This crate neither uses nor sets the
+//! process-wide provider, and members with different providers work together.
+
+#![allow(missing_docs, reason = "`runner` exposes internals; the public modules enable the lint again")]
+
+#[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
+compile_error!("rumormill-cluster needs a TLS provider: enable the feature `ring` or `aws-lc-rs`");
+
+// From the bottom layer to the top. A module may only use those before it, which `tests/it/layering.rs` checks.
+#[warn(missing_docs)]
+mod error;
+
+mod clock;
+
+mod counts;
+
+mod transport;
+
+mod identity;
+
+mod address;
+
+mod protocol;
+
+mod config;
+
+mod status;
+
+mod keyspace;
+
+mod replica;
+
+mod peers;
+
+mod handle;
+
+mod supervisor;
+
+#[cfg(feature = "metrics")]
+mod metrics;
 
 #[cfg(feature = "http")]
-mod admin;
-mod builder;
-mod counter;
-mod error;
-mod life;
-mod map;
-mod member;
-mod node;
+mod http;
+
+#[warn(missing_docs)]
+mod api;
+
+#[cfg(feature = "test-util")]
+#[warn(missing_docs)]
+pub mod test_util;
+
 #[doc(hidden)]
 pub mod runner;
-mod set;
-#[cfg(feature = "test-util")]
-pub mod test_util;
-mod value;
-mod watch;
-mod write;
+
+#[cfg(test)]
+mod tests;
 
 #[cfg(feature = "http")]
-pub use admin::{AdminBody, AdminService};
-pub use builder::Builder;
-pub use counter::Counter;
+pub use api::admin::{AdminBody, AdminService};
+pub use api::builder::Builder;
+pub use api::counter::Counter;
+pub use api::iter::Iter;
+pub use api::map::{Change, Map};
+pub use api::node::Node;
+pub use api::set::Set;
+pub use api::watch::Watch;
+pub use api::write::PendingWrite;
 pub use error::Error;
-pub use map::{Change, Iter, Map};
-pub use member::Member;
-pub use node::Node;
-pub use set::Set;
-pub use watch::Watch;
-pub use write::PendingWrite;
+pub use status::Member;
 
-/// All of them can be sent to other threads, whatever a map holds.
+/// The public types are `Send` and `Sync` regardless of what a map stores.
 const _: () = {
     const fn is_shared<T: Send + Sync + 'static>() {}
     type Local = std::rc::Rc<()>;

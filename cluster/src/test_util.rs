@@ -1,35 +1,37 @@
-//! A network in memory, for tests of your service with several members in one process.
+//! An in-memory network for testing your service with several members in one process.
 //!
-//! With tokio's paused clock such a test takes milliseconds, whatever it waits for. That needs the feature `test-util` of tokio too.
+//! With tokio's paused clock, such a test takes milliseconds however long it waits. That needs tokio's `test-util`
+//! feature.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::life::{Order, Shared};
-use crate::runner::hub::Target;
-use crate::runner::identity::Identity;
-use crate::runner::node::RealTime;
-use crate::runner::start::Plan;
-use crate::runner::transport::{Key, memory};
-use crate::{Builder, Node};
+use crate::address::Target;
+use crate::api::builder::{Builder, Launcher, Starting, recover};
+use crate::api::node::Node;
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::handle::Handle;
+use crate::identity::Identity;
+use crate::supervisor::{Shutdown, Supervisor};
+use crate::transport::{Key, memory};
 
-/// All nodes on a network in memory have it.
 const SECRET: &str = "a secret that only tests use";
-/// How long nodes may take until they have joined, and until all hold the same.
-const PATIENCE: Duration = Duration::from_mins(2);
-/// The shortest and the longest time between two looks.
-const LOOK: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
+/// How long nodes may take to join or to converge.
+const TIMEOUT: Duration = Duration::from_mins(2);
+/// The first and the longest interval between two convergence checks.
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 
-/// Links in memory: no ports, no secret, and no loss but where you want it. Clones are the same network.
+/// An in-memory network: no ports, no secret, and only the faults that you inject. Clones refer to the same network.
 ///
 /// ```
 /// use rumormill_cluster::test_util::Network;
 ///
-/// // In a test: #[tokio::test(start_paused = true)], with the feature `test-util` of tokio.
+/// // In a test: #[tokio::test(start_paused = true)], with tokio's `test-util` feature.
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() {
 /// let network = Network::new();
@@ -47,24 +49,19 @@ pub struct Network(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     links: memory::Network,
-    /// Microseconds since 1970 when the network was made. From then on its clocks go with those of tokio.
-    wall_us: u64,
-    began: Instant,
-    places: Mutex<Places>,
+    /// The nodes' wall clocks start at the real time and then advance with tokio's clock.
+    clock: Clock,
+    nodes: Mutex<Nodes>,
 }
 
 #[derive(Debug, Default)]
-struct Places {
-    /// Nodes have the ports 1, 2, and so on.
+struct Nodes {
+    /// Ports are numbered from 1, and a name keeps its port across restarts.
     ports: BTreeMap<Arc<str>, u16>,
-    running: BTreeMap<Arc<str>, Running>,
+    running: BTreeMap<Arc<str>, Handle>,
+    /// Killed nodes that may not have released their data directory yet.
+    killed: BTreeMap<Arc<str>, Handle>,
     starts: u64,
-}
-
-#[derive(Debug)]
-struct Running {
-    shared: Arc<Shared>,
-    is_cut_off: bool,
 }
 
 impl Default for Network {
@@ -78,126 +75,171 @@ fn identity(name: &str) -> Identity {
 }
 
 fn key(name: &str) -> Key {
-    identity(name).key_of(name).expect("each name has a key")
+    identity(name).key_of(name).expect("every name has a key")
+}
+
+impl Builder {
+    /// Uses an in-memory network instead of the real one. The node joins all nodes that are running on it, and needs no
+    /// port or secret.
+    pub fn network(mut self, network: &Network) -> Self {
+        self.launcher = Some(Arc::clone(&network.0) as Arc<dyn Launcher>);
+        self
+    }
 }
 
 impl Network {
-    /// A network without nodes.
+    /// An empty network.
     #[must_use]
     pub fn new() -> Self {
-        let wall_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64;
-        let (links, places) = (memory::Network::default(), Mutex::default());
-        Self(Arc::new(Inner { links, wall_us, began: Instant::now(), places }))
+        let clock = Clock::simulated(Clock::system().wall_us());
+        Self(Arc::new(Inner { links: memory::Network::default(), clock, nodes: Mutex::default() }))
     }
 
-    fn places(&self) -> MutexGuard<'_, Places> {
-        self.0.places.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Starts members with these names, and waits until they have joined.
+    /// Starts members with these names, and waits until they have joined and converged.
     ///
     /// # Panics
-    /// A name cannot be used, or they do not join.
+    /// A name is invalid, or a node does not join.
     pub async fn start<const N: usize>(&self, names: [&str; N]) -> [Node; N] {
         let mut nodes = Vec::new();
         for name in names {
             nodes.push(self.builder(name).start().await.unwrap_or_else(|why| panic!("{name} does not start: {why}")));
         }
         for node in &nodes {
-            node.joined(PATIENCE).await.unwrap_or_else(|why| panic!("{} does not join: {why}", node.name()));
+            node.joined(TIMEOUT).await.unwrap_or_else(|why| panic!("{} does not join: {why}", node.name()));
         }
         self.settled().await;
-        nodes.try_into().expect("there are as many nodes as names")
+        nodes.try_into().expect("there is one node per name")
     }
 
-    /// A further member, which joins those that are there.
+    /// A builder for a node on this network.
     pub fn builder(&self, name: &str) -> Builder {
         Node::builder(name).network(self)
     }
 
-    /// Waits until all members that reach each other hold the same.
+    /// Waits until all members that can reach each other have the same state, including all writes started before.
     ///
     /// # Panics
-    /// They do not, for a long time.
+    /// They do not converge within two minutes.
     pub async fn settled(&self) {
-        let began = Instant::now();
-        let mut pause = LOOK.0;
-        loop {
-            let running: Vec<_> = {
-                let mut places = self.places();
-                places.running.retain(|_, running| !running.shared.has_ended());
-                places.running.values().filter(|one| !one.is_cut_off).map(|one| Arc::clone(&one.shared)).collect()
-            };
-            let mut held = Vec::new();
-            for shared in &running {
-                // What was begun before is done before this.
-                let held_here = shared.clients.with_node(|node, _| {
-                    node.member().filter(|member| !member.is_waiting_for_disk()).map(|member| member.digest().short())
-                });
-                held.push(held_here.await.ok().flatten());
-            }
-            if held.iter().all(|here| here.is_some() && *here == held[0]) {
-                return;
-            }
-            assert!(began.elapsed() < PATIENCE, "the members do not come to hold the same");
+        let (started, mut pause) = (Instant::now(), POLL_INTERVAL.0);
+        while !self.is_settled().await {
+            assert!(started.elapsed() < TIMEOUT, "the members do not converge");
             sleep(pause).await;
-            pause = (2 * pause).min(LOOK.1);
+            pause = (2 * pause).min(POLL_INTERVAL.1);
         }
     }
 
-    /// Cuts the links of a node: it goes on alone.
+    async fn is_settled(&self) -> bool {
+        let running: Vec<_> = self.0.nodes().running.values().cloned().collect();
+        let mut digests = BTreeMap::new();
+        for handle in running {
+            let Some(group) = self.0.links.group_of(key(handle.name())) else { continue };
+            // The query runs after all writes that are already queued.
+            let digest = handle.query(|member, _| (!member.is_waiting_for_disk()).then(|| member.digest().short()));
+            let Ok(Some(digest)) = digest.await else { return false };
+            if *digests.entry(group).or_insert(digest) != digest {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Delays every message that is sent from now on by this one-way latency. The default is zero.
+    pub fn set_latency(&self, latency: Duration) {
+        self.0.links.set_latency(latency);
+    }
+
+    /// Splits the network, replacing any earlier partition. Nodes reach only the nodes in their own group. All nodes that
+    /// are not listed form one further group.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() {
+    /// let network = rumormill_cluster::test_util::Network::new();
+    /// let [a, b, c, d] = network.start(["a", "b", "c", "d"]).await;
+    /// network.partition(&[&[&a, &b], &[&c, &d]]);
+    /// a.counter("votes").add(1);
+    /// network.settled().await;
+    /// assert_eq!((b.counter("votes").get(), c.counter("votes").get()), (1, 0));
+    /// network.heal_all();
+    /// # }
+    /// ```
+    pub fn partition(&self, groups: &[&[&Node]]) {
+        self.0.links.partition(groups.iter().map(|group| group.iter().map(|node| key(node.name())).collect()));
+    }
+
+    /// Isolates a node from all others. It keeps running.
     pub fn cut_off(&self, node: &Node) {
         self.0.links.cut_off(key(node.name()));
-        self.note(node.name(), true);
     }
 
-    /// The node can reach the others again.
+    /// Undoes [`cut_off`](Self::cut_off).
     pub fn heal(&self, node: &Node) {
         self.0.links.heal(key(node.name()));
-        self.note(node.name(), false);
     }
 
-    fn note(&self, name: &str, is_cut_off: bool) {
-        if let Some(running) = self.places().running.get_mut(name) {
-            running.is_cut_off = is_cut_off;
-        }
+    /// Undoes every [`partition`](Self::partition) and [`cut_off`](Self::cut_off).
+    pub fn heal_all(&self) {
+        self.0.links.heal_all();
     }
 
-    /// Ends a node without a hand-over, as `kill -9` does. The others notice at once, not [after seconds](crate::Member::is_reachable) as on a real
-    /// network. A node with its name can be started again; without a [disk](Builder::data_dir) it gets its data from the others.
+    /// Stops a node without a hand-over, like `kill -9`. The others notice immediately, not
+    /// [after seconds](crate::Member::is_reachable) as on a real network.
+    ///
+    /// A node with the same name can be started right away. Without a [disk](Builder::data_dir), it gets its data from
+    /// the others.
     pub fn kill(&self, node: &Node) {
-        self.0.links.end(key(node.name()));
-        self.places().running.remove(node.name());
-        // If it ends already, that is as good.
-        let _ = node.0.orders.try_send(Order::Kill);
+        self.0.links.kill(key(node.name()));
+        node.supervisor.shut_down(Shutdown::Kill);
+        let mut nodes = self.0.nodes();
+        nodes.running.remove(node.name());
+        nodes.killed.insert(node.name().into(), node.supervisor.handle().clone());
+    }
+}
+
+impl Inner {
+    fn nodes(&self) -> MutexGuard<'_, Nodes> {
+        let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        nodes.running.retain(|_, handle| !handle.status().has_stopped());
+        nodes.killed.retain(|_, handle| !handle.status().has_stopped());
+        nodes
     }
 
-    /// Puts a node on the network that is about to start.
-    pub(crate) fn admit(&self, plan: &mut Plan) -> memory::Memory {
-        let mut places = self.places();
-        places.running.retain(|_, running| !running.shared.has_ended());
-        let next = places.ports.len() as u16 + 1;
-        let port = *places.ports.entry(Arc::clone(&plan.name)).or_insert(next);
-        places.starts += 1;
-        let key = key(&plan.name);
-        self.0.links.heal(key);
-        let wall_us = self.0.wall_us + self.0.began.elapsed().as_micros() as u64;
-        // Two starts at the same moment are two.
-        plan.options.config.incarnation = wall_us + places.starts;
-        plan.options.config.seed = places.starts;
-        plan.clock = RealTime::from(wall_us);
-        plan.identity = watch::channel(identity(&plan.name)).1;
-        let target = |name: &Arc<str>| {
-            let host = places.ports.get(name).map(|port| format!("127.0.0.1:{port}").into());
-            Target { name: Arc::clone(name), host }
+    /// Gives a starting node its port, its clock and its seeds.
+    fn attach(&self, config: &mut Config) -> memory::Memory {
+        let mut nodes = self.nodes();
+        let next_port = (nodes.ports.len() + 1) as u16;
+        let port = *nodes.ports.entry(Arc::clone(&config.name)).or_insert(next_port);
+        nodes.starts += 1;
+        let wall_us = self.clock.wall_us();
+        // Two starts at the same instant still need different incarnations.
+        config.core.config.incarnation = wall_us + nodes.starts;
+        config.core.config.seed = nodes.starts;
+        config.clock = Clock::simulated(wall_us);
+        config.advertise.clear();
+        let seed = |name: &Arc<str>| Target {
+            name: Arc::clone(name),
+            host: nodes.ports.get(name).map(|port| format!("127.0.0.1:{port}").into()),
         };
-        plan.targets = places.running.keys().filter(|name| **name != plan.name).map(target).collect();
-        self.0.links.node(key, port)
+        config.seeds = nodes.running.keys().filter(|name| **name != config.name).map(seed).collect();
+        let key = key(&config.name);
+        self.links.heal(key);
+        self.links.node(key, port)
     }
+}
 
-    /// A node has begun.
-    pub(crate) fn began(&self, shared: &Arc<Shared>) {
-        let running = Running { shared: Arc::clone(shared), is_cut_off: false };
-        self.places().running.insert(Arc::clone(&shared.name), running);
+impl Launcher for Inner {
+    fn launch(self: Arc<Self>, mut config: Config) -> Starting<Supervisor> {
+        Box::pin(async move {
+            let name = Arc::clone(&config.name);
+            let killed = self.nodes().killed.get(&name).cloned();
+            if let Some(killed) = killed {
+                let _ = killed.status().stopped().await;
+            }
+            let transport = self.attach(&mut config);
+            let supervisor = Supervisor::start(recover(config).await?, watch::channel(identity(&name)).1, transport)?;
+            self.nodes().running.insert(name, supervisor.handle().clone());
+            Ok(supervisor)
+        })
     }
 }

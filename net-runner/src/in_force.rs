@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
-use rumormill_cluster::runner::in_force::InForce;
+use rumormill_cluster::runner::http::in_force::InForce;
 
 /// All options. `in_file` has the names of those in the file of `--config`.
 pub(crate) fn list(command: &Command, matches: &ArgMatches, in_file: &BTreeSet<String>) -> Vec<InForce> {

@@ -11,10 +11,9 @@ use tokio::runtime::{Builder, Runtime};
 use toml::{Table, Value};
 
 use crate::in_force;
-use rumormill_cluster::runner::address::{is_host, target};
-use rumormill_cluster::runner::hub::Target;
+use rumormill_cluster::runner::address::{Target, is_host, target};
+use rumormill_cluster::runner::http::in_force::InForce;
 use rumormill_cluster::runner::identity::{Identity, check_name, read_secret};
-use rumormill_cluster::runner::in_force::InForce;
 use rumormill_cluster::runner::protocol;
 
 /// The variable with the secret itself. There is no such flag, because other users can read the flags of a process.
@@ -398,7 +397,7 @@ mod tests {
 
     #[test]
     fn programs_with_a_node_have_the_same_profiles() {
-        for (profile, interval_ms) in rumormill_cluster::runner::start::PROFILES {
+        for (profile, interval_ms) in rumormill_cluster::runner::PROFILES {
             let found = command().try_get_matches_from(["x", "--name", "n1", "--profile", profile]).unwrap();
             let options = ServiceOptions::from_arg_matches(&found).unwrap();
             assert_eq!(options.core.config().gossip_interval_ms, interval_ms, "{profile}");

@@ -1,4 +1,4 @@
-//! How a process begins and ends: everything is made here, and told to stop in the right order.
+//! Starts the service, handles its signals, and shuts it down in order.
 
 use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
@@ -6,15 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill::log::Log;
-use rumormill_cluster::runner::clients::{Clients, Phase};
+use rumormill_cluster::Error;
 use rumormill_cluster::runner::counts::Counts;
-use rumormill_cluster::runner::health::Health;
-use rumormill_cluster::runner::http::{App, access, server, tls};
+use rumormill_cluster::runner::http::{App, HttpConfig, access, server, tls};
 use rumormill_cluster::runner::identity::Identity;
-use rumormill_cluster::runner::node::RealTime;
-use rumormill_cluster::runner::protocol::{About, labels};
-use rumormill_cluster::runner::start::Plan;
+use rumormill_cluster::runner::protocol::labels;
 use rumormill_cluster::runner::transport::quic::Quic;
+use rumormill_cluster::runner::{Config, Handle, NotReady, Shutdown, Supervisor};
 use rumormill_core::storage::Heap;
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
@@ -73,31 +71,31 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
         Some((chain, key)) => Some(tls::follow(chain, key).await.map_err(|why| format!("--tls-cert-file {why}"))?),
         None => None,
     };
-    // The options are checked there, with texts that name them.
+    // This validates the core's options, with error messages that name the flags.
     drop(options.core.node::<Heap>()?);
-    let (core, asks_for_lengths) = options.core.of_node_that_asks();
-    let plan = Plan {
-        name: (&*options.name).into(),
-        options: core,
-        asks_for_lengths,
+    let (core, negotiate_text_limit) = options.core.of_node_that_asks();
+    let config = Config {
         disk: options.core.disk(),
-        identity,
-        targets,
+        seeds: targets,
         advertise: options.advertise().to_vec(),
+        labels,
+        expected_members: options.expect_members,
+        evict_after: options.forget_after.map(Duration::from_secs),
+        hand_over_timeout: Duration::from_secs(options.hand_over_seconds),
+        negotiate_text_limit,
         form: options.form.into(),
-        counts: Arc::clone(&counts),
-        expected: options.expect_members,
-        hand_over: Duration::from_secs(options.hand_over_seconds),
-        forget_after: options.forget_after.map(Duration::from_secs),
-        clock: RealTime::start(),
-        tables: None,
-        about: watch::channel(About { ready: true, labels, ..About::default() }).1,
+        counts,
+        ..Config::new(&options.name, core)
     };
-    let mut running = plan.start(Arc::new(quic))?;
+    let node = config.recover().and_then(|recovered| Supervisor::start(recovered, identity, quic));
+    let node = node.map_err(|why| why.to_string())?;
+    let handle = node.handle();
+    // Without a shutdown request, the node only stops when it fails.
+    let failed = async || handle.status().stopped().await.err().unwrap_or(Error::Stopped).to_string();
 
     let (stop, stops) = watch::channel(false);
     let line_bytes = options.core.max_line_bytes();
-    let socket = socket.map(|socket| tokio::spawn(socket.serve(running.clients.clone(), line_bytes)));
+    let socket = socket.map(|socket| tokio::spawn(socket.serve(handle.clone(), line_bytes)));
     let web = http.map(|listener| {
         let address = listener.local_addr().ok();
         let is_local = address.is_some_and(|address| address.ip().is_loopback());
@@ -107,22 +105,16 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
         let shown = address.map(|address| address.to_string()).unwrap_or_default();
         let scheme = if tls.is_some() { "https" } else { "http" };
         tracing::info!("{} listens to nodes at {} and to clients at {scheme}://{shown}", options.name, list(&at));
-        let app = App::new(
-            running.clients.clone(),
-            running.hub.clone(),
-            Arc::clone(&counts),
-            (is_local, &options.http_name),
-            tokens,
-            &options.in_force,
-            line_bytes,
-        );
+        let (host_names, options) = (options.http_name.clone(), options.in_force.as_slice().into());
+        let app =
+            App::new(handle.clone(), HttpConfig { is_local, host_names, tokens, options, body_bytes: line_bytes });
         tokio::spawn(server::serve((listener, tls), app, stops))
     });
-    tokio::spawn(tell_systemd(running.clients.clone()));
+    tokio::spawn(tell_systemd(handle.clone()));
 
     let [terminate, interrupt] = &mut signals;
     let why = tokio::select! {
-        error = running.failed() => return Err(error.to_string()),
+        error = failed() => return Err(error),
         () = received(terminate) => "SIGTERM",
         () = received(interrupt) => "SIGINT",
         () = hung_up(&mut hangup, || read_secrets(options, &secrets)) => "SIGHUP",
@@ -130,16 +122,16 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
     tracing::info!("stops because of {why}");
     notify(NotifyState::Stopping);
     // Clients have this time to find out that the node is not ready any more.
-    running.clients.enter(Phase::Drains);
+    node.drain();
     tokio::select! {
         () = sleep(Duration::from_secs(options.drain_seconds)) => {}
-        error = running.failed() => return Err(error.to_string()),
+        error = failed() => return Err(error),
         // Whoever asks a second time does not want to wait.
         () = received(terminate) => {}
         () = received(interrupt) => {}
     }
-    running.clients.enter(Phase::Stops);
-    let ended = running.stop().await;
+    node.shut_down(Shutdown::Stop);
+    let outcome = handle.status().stopped().await;
     if let Some(socket) = socket {
         socket.abort();
     }
@@ -147,7 +139,11 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
     if let Some(web) = web {
         let _ = timeout(LAST_ANSWERS, web).await;
     }
-    ended.map(drop).map_err(|error| error.to_string())
+    match outcome {
+        // The log has already reported the writes that no other member confirmed.
+        Ok(()) | Err(Error::Unconfirmed { .. }) => Ok(()),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 fn list(addresses: &[SocketAddr]) -> String {
@@ -193,13 +189,13 @@ fn notify(state: NotifyState<'_>) {
 }
 
 /// Tells systemd that the service is up, and that the node still answers. Without systemd nothing happens.
-async fn tell_systemd(clients: Clients) {
+async fn tell_systemd(handle: Handle) {
     notify(NotifyState::Ready);
     let Some(period) = sd_notify::watchdog_enabled() else { return };
     let mut beat = interval(period / 3);
     loop {
         beat.tick().await;
-        if Health::of(&clients).await != Health::Lags {
+        if handle.health().await.problem != Some(NotReady::Unresponsive) {
             notify(NotifyState::Watchdog);
         }
     }
@@ -226,7 +222,7 @@ fn start_log(options: &ServiceOptions) -> Log {
 mod tests {
     use std::collections::BTreeMap;
 
-    use rumormill_cluster::runner::index::Sizes;
+    use rumormill_cluster::runner::Sizes;
     use rumormill_cluster::runner::metrics::{Table, encode};
     use rumormill_core::Stats;
 

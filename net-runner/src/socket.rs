@@ -14,7 +14,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use rumormill_cluster::runner::clients::{AT_ONCE, Clients};
+use rumormill_cluster::runner::{Handle, PIPELINE_DEPTH};
 
 /// The most connections. Further ones wait until one has ended.
 const CONNECTIONS_MAX: usize = 64;
@@ -43,15 +43,15 @@ impl Socket {
     }
 
     /// Answers clients for ever. A line may have `line_bytes`.
-    pub(crate) async fn serve(self, clients: Clients, line_bytes: usize) {
+    pub(crate) async fn serve(self, handle: Handle, line_bytes: usize) {
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
             let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
             match self.listener.accept().await {
                 Ok((stream, _)) => {
-                    let clients = clients.clone();
+                    let handle = handle.clone();
                     tokio::spawn(async move {
-                        if let Err(why) = answer(stream, clients, line_bytes).await {
+                        if let Err(why) = answer(stream, handle, line_bytes).await {
                             tracing::debug!("a client of the socket has ended: {why}");
                         }
                         drop(place);
@@ -73,7 +73,7 @@ impl Drop for Socket {
     }
 }
 
-async fn answer(stream: UnixStream, clients: Clients, line_bytes: usize) -> io::Result<()> {
+async fn answer(stream: UnixStream, handle: Handle, line_bytes: usize) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let lines = stream::unfold(BufReader::new(read), |mut read| async move {
         let mut line = Vec::new();
@@ -87,10 +87,10 @@ async fn answer(stream: UnixStream, clients: Clients, line_bytes: usize) -> io::
     let mut replies = pin!(
         lines
             .map(|line| {
-                let clients = clients.clone();
-                async move { clients.line(line.trim_ascii()).await }
+                let handle = handle.clone();
+                async move { handle.line(line.trim_ascii()).await }
             })
-            .buffered(AT_ONCE)
+            .buffered(PIPELINE_DEPTH)
     );
     while let Some(reply) = replies.next().await {
         if let Some(reply) = reply {

@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
+mod faults;
 mod forgotten;
+mod layering;
+mod scenarios;
 mod service;
 mod turnover;
 
@@ -14,6 +17,21 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 const MINUTE: Duration = Duration::from_mins(1);
+
+/// A temporary data directory.
+struct Folder(std::path::PathBuf);
+
+impl Folder {
+    fn new(name: &str) -> Self {
+        Self(std::env::temp_dir().join(format!("rumormill-cluster-{}-{name}", std::process::id())))
+    }
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Article {
@@ -442,4 +460,45 @@ async fn what_two_of_three_have_outlives_each_killed_writer() {
         let missing: Vec<u64> = (0..100).filter(|order| orders.get(&order.to_string()).unwrap().is_none()).collect();
         assert!(missing.is_empty(), "{} lacks {missing:?}", node.name());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_test_network_delays_messages_and_splits_into_groups() {
+    let network = Network::new();
+    let [a, b, c, d] = network.start(["a", "b", "c", "d"]).await;
+    network.set_latency(Duration::from_millis(150));
+    let started = Instant::now();
+    a.counter("votes").add(1).copies(2).await.unwrap();
+    assert!(started.elapsed() >= Duration::from_millis(300), "a copy takes a round trip of virtual time");
+    network.settled().await;
+
+    network.partition(&[&[&a, &b]]);
+    a.counter("votes").add(10);
+    d.counter("votes").add(100);
+    network.settled().await;
+    let votes = || [&a, &b, &c, &d].map(|node| node.counter("votes").get());
+    assert_eq!(votes(), [11, 11, 101, 101]);
+    network.heal_all();
+    network.settled().await;
+    assert_eq!(votes(), [111; 4]);
+}
+
+#[tokio::test]
+async fn the_builder_sets_what_the_environment_can() {
+    let folder = Folder::new("secret");
+    std::fs::create_dir_all(&folder.0).unwrap();
+    std::fs::write(folder.0.join("secret"), SECRET).unwrap();
+    let builder = rumormill_cluster::Builder::default().name("n1").listen_all(["127.0.0.1:0".parse().unwrap()]);
+    let builder = builder.secret_file(folder.0.join("secret")).profile("lan").strategy("rumor").max_text_bytes(1_000);
+    for (wrong, part) in [
+        (builder.clone().profile("fast"), "Allowed: adaptive"),
+        (builder.clone().fanout(0), "fanout"),
+        (builder.clone().key_file(folder.0.join("secret")), "key of this node"),
+    ] {
+        let why = wrong.start().await.unwrap_err().to_string();
+        assert!(why.contains(part), "{why}");
+    }
+    let node = builder.start().await.unwrap();
+    let written = node.map::<String>("map").insert("key", &"x".repeat(1_001)).await;
+    assert!(matches!(written, Err(Error::TooLong { max_bytes: 1_000, .. })), "{written:?}");
 }

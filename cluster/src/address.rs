@@ -1,0 +1,96 @@
+//! Parses node addresses as users write them.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use crate::identity::check_name;
+
+/// The default port for connections between nodes.
+pub const PORT: u16 = 7117;
+
+/// A node to connect to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    pub name: Arc<str>,
+    /// Host and port, resolved again for each attempt. `None` if the address book has the node's address.
+    pub host: Option<Arc<str>>,
+}
+
+fn name(text: &str) -> Result<&str, String> {
+    check_name(text).map_err(|why| why.to_string())?;
+    Ok(text)
+}
+
+/// Whether a string has only characters that are valid in a host name.
+#[must_use]
+pub fn is_host(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
+}
+
+/// Parses `n1@host:port`, or a bare name.
+///
+/// # Errors
+/// Describes the expected form.
+pub fn target(text: &str) -> Result<Target, String> {
+    let text = text.trim();
+    match text.split_once('@') {
+        Some((node, host)) => Ok(Target { name: name(node)?.into(), host: Some(host_with_port(host)?.into()) }),
+        None if name(text).is_ok() => Ok(Target { name: text.into(), host: None }),
+        None => Err(format!("it must be the name of a node and where it is, as n1@{text}")),
+    }
+}
+
+/// Adds [`PORT`] to a host that has no port.
+///
+/// # Errors
+/// Describes the expected form.
+pub fn host_with_port(host: &str) -> Result<String, String> {
+    with_port(host, PORT)
+}
+
+/// Adds a default port to a host that has none.
+///
+/// # Errors
+/// Describes the expected form.
+pub fn with_port(host: &str, default: u16) -> Result<String, String> {
+    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).filter(|host| host.contains(':'));
+    if host.contains("::") && host.ends_with(&format!(":{default}")) && !host.contains('[') {
+        return Err(format!("{host:?} needs brackets around the address, as [::1]:{default}"));
+    }
+    if let Ok(address) = bare.unwrap_or(host).parse::<IpAddr>() {
+        return Ok(SocketAddr::new(address, default).to_string());
+    }
+    if host.parse::<SocketAddr>().is_ok() {
+        return Ok(host.to_owned());
+    }
+    let (name, port) = host.split_once(':').unwrap_or((host, ""));
+    let port = if port.is_empty() { Ok(default) } else { port.parse::<u16>() };
+    match port {
+        Ok(port) if !name.is_empty() && is_host(name) => Ok(format!("{name}:{port}")),
+        _ => Err(format!("{host:?} must be HOST or HOST:PORT")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_gets_the_default_port_if_it_has_none() {
+        for (host, expected) in [
+            ("example.org", "example.org:7117"),
+            ("example.org:5", "example.org:5"),
+            ("10.0.0.1", "10.0.0.1:7117"),
+            ("10.0.0.1:5", "10.0.0.1:5"),
+            ("::1", "[::1]:7117"),
+            ("[::1]:5", "[::1]:5"),
+            ("[::1]", "[::1]:7117"),
+        ] {
+            assert_eq!(host_with_port(host).as_deref(), Ok(expected));
+        }
+        for host in ["", ":5", "a b", "a:b", "a:70000", "http://a", "[10.0.0.1]", "[a]", "::1:7117"] {
+            assert!(host_with_port(host).is_err(), "{host}");
+        }
+        assert!(target("10.0.0.1:5").unwrap_err().contains("n1@10.0.0.1:5"));
+    }
+}

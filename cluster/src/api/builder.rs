@@ -1,0 +1,261 @@
+//! Configures and starts a node.
+
+use std::fmt::{self, Debug, Formatter};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::node::Node;
+use super::settings::{Settings, invalid};
+use crate::config::Config;
+use crate::error::Error;
+use crate::supervisor::{Recovered, Supervisor};
+use crate::transport::quic::Quic;
+
+pub(crate) type Starting<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + Sync>>;
+
+/// Starts a node on something other than the real network.
+pub(crate) trait Launcher: Send + Sync + std::panic::RefUnwindSafe {
+    fn launch(self: Arc<Self>, config: Config) -> Starting<Supervisor>;
+}
+
+/// The options of a node.
+///
+/// With [`Node::from_env`], an option that is not set in code comes from the environment, with the names and defaults of
+/// `rumormill-net`. The variable is `RUMORMILL_` followed by the method's name in upper case, unless the method says
+/// otherwise. Lists are separated by commas, and `RUMORMILL_FORGET_AFTER` is in seconds:
+///
+/// ```sh
+/// RUMORMILL_JOIN=n1@10.0.0.1:7117,n2@10.0.0.2:7117 RUMORMILL_LABEL=zone=a,role=web RUMORMILL_FORGET_AFTER=600
+/// ```
+///
+/// The service's variables for logging and clients are ignored, as are `RUMORMILL_MAX_LINE_BYTES`,
+/// `RUMORMILL_CAPACITY_PROFILE`, `RUMORMILL_SEED` and `RUMORMILL_INCARNATION`.
+#[derive(Clone, Default)]
+#[must_use = "`start` starts the node"]
+pub struct Builder {
+    settings: Settings,
+    pub(crate) launcher: Option<Arc<dyn Launcher>>,
+}
+
+/// Omits the secret.
+impl Debug for Builder {
+    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
+        let (name, join) = (self.settings.values.get("NAME"), self.settings.lists.get("JOIN"));
+        to.debug_struct("Builder").field("name", &name).field("join", &join).finish_non_exhaustive()
+    }
+}
+
+impl Node {
+    /// A builder that takes its options from the environment. See [`Builder`].
+    pub fn from_env() -> Builder {
+        Builder { settings: Settings { reads_env: true, ..Settings::default() }, launcher: None }
+    }
+
+    /// A builder for a node with this [name](Builder::name).
+    pub fn builder(name: impl Into<String>) -> Builder {
+        Builder::default().name(name)
+    }
+}
+
+/// Defines a builder method for each numeric option.
+macro_rules! numeric_options {
+    ($($(#[$doc:meta])+ $method:ident($argument:ident: $type:ty) = $option:literal;)+) => {
+        $($(#[$doc])+
+        pub fn $method(self, $argument: $type) -> Self {
+            self.set($option, $argument.to_string())
+        })+
+    };
+}
+
+impl Builder {
+    fn set(mut self, option: &'static str, value: String) -> Self {
+        self.settings.values.insert(option, value);
+        self
+    }
+
+    fn set_list(mut self, option: &'static str, values: impl Iterator<Item = String>) -> Self {
+        self.settings.lists.insert(option, values.collect());
+        self
+    }
+
+    fn set_path(mut self, option: &'static str, path: PathBuf) -> Self {
+        self.settings.paths.insert(option, path);
+        self
+    }
+
+    /// The node's name: 1 to 64 letters, digits, `.`, `-` and `_`. It must be unique in the cluster. A node that restarts
+    /// under the same name is the same member.
+    pub fn name(self, name: impl Into<String>) -> Self {
+        self.set("NAME", name.into())
+    }
+
+    /// The members to join, each as `name@host:port`. One that answers is enough. All members can use the same list: the
+    /// first one in it starts the cluster if no other answers. Without a list, this node starts a new cluster.
+    pub fn join<T: Into<String>>(self, members: impl IntoIterator<Item = T>) -> Self {
+        self.set_list("JOIN", members.into_iter().map(Into::into))
+    }
+
+    /// Evicts members that no node has reached for this long. Use it when every instance has a new name. It must be at
+    /// least a minute, and the same on all members. `Duration::MAX` never evicts.
+    ///
+    /// An evicted member that is still running rejoins when it reaches the cluster, and brings its data. A node evicts
+    /// nobody while it misses as many members as it reaches, because that could be a partition.
+    ///
+    /// The names of departed members are dropped after a while. Their writes remain, as does one key for each counter
+    /// that they added to.
+    pub fn forget_after(self, unreachable: Duration) -> Self {
+        self.set("FORGET_AFTER", unreachable.as_secs().to_string())
+    }
+
+    /// The UDP address for other members. The default is `0.0.0.0:7117`.
+    pub fn listen(self, address: SocketAddr) -> Self {
+        self.listen_all([address])
+    }
+
+    /// Like [`listen`](Self::listen), with one IPv4 and one IPv6 address. The variable is `RUMORMILL_LISTEN`.
+    pub fn listen_all(self, addresses: impl IntoIterator<Item = SocketAddr>) -> Self {
+        self.set_list("LISTEN", addresses.into_iter().map(|address| address.to_string()))
+    }
+
+    /// The address at which others reach this node, if the node cannot find it out, as behind port forwarding.
+    pub fn advertise(self, address: SocketAddr) -> Self {
+        self.advertise_all([address])
+    }
+
+    /// Like [`advertise`](Self::advertise), with several addresses. The variable is `RUMORMILL_ADVERTISE`.
+    pub fn advertise_all(self, addresses: impl IntoIterator<Item = SocketAddr>) -> Self {
+        self.set_list("ADVERTISE", addresses.into_iter().map(|address| address.to_string()))
+    }
+
+    /// The secret that all members share: at least 20 unguessable bytes.
+    pub fn secret(self, secret: impl Into<String>) -> Self {
+        self.set("SECRET", secret.into())
+    }
+
+    /// A file with the shared secret. It takes precedence over [`secret`](Self::secret).
+    pub fn secret_file(self, path: impl Into<PathBuf>) -> Self {
+        self.set_path("SECRET_FILE", path.into())
+    }
+
+    /// A file with this node's private key, for a cluster without a shared secret. [`peers`](Self::peers) then lists the
+    /// other nodes. It takes precedence over any secret.
+    pub fn key_file(self, path: impl Into<PathBuf>) -> Self {
+        self.set_path("KEY_FILE", path.into())
+    }
+
+    /// The public keys of the other nodes, each as `name=KEY`. The variable is `RUMORMILL_PEER`.
+    pub fn peers<T: Into<String>>(self, keys: impl IntoIterator<Item = T>) -> Self {
+        self.set_list("PEER", keys.into_iter().map(Into::into))
+    }
+
+    /// The data directory. With it, a completed write is on disk. Each node uses its own subdirectory.
+    pub fn data_dir(self, path: impl Into<PathBuf>) -> Self {
+        self.set_path("DATA_DIR", path.into())
+    }
+
+    /// Adds a label that other members can [read](crate::Member::label), such as the address of your service. All labels
+    /// together may have at most 1 KiB.
+    pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.settings.labels.insert(name.into(), value.into());
+        self
+    }
+
+    /// The trade-off between latency and traffic: `adaptive` (the default), `lan`, `low-latency`, `balanced` or
+    /// `low-traffic`.
+    pub fn profile(self, name: impl Into<String>) -> Self {
+        self.set("PROFILE", name.into())
+    }
+
+    /// The gossip strategy: `relay` (the default) or `rumor`.
+    pub fn strategy(self, name: impl Into<String>) -> Self {
+        self.set("STRATEGY", name.into())
+    }
+
+    numeric_options! {
+        /// The node has not [joined](Node::joined) until this many members have been connected, including itself.
+        expect_members(members: usize) = "EXPECT_MEMBERS";
+        /// The number of peers per round of the `rumor` strategy.
+        fanout(peers: usize) = "FANOUT";
+        /// The time between two gossip rounds. It overrides the [profile](Self::profile).
+        gossip_interval_ms(milliseconds: u32) = "GOSSIP_INTERVAL_MS";
+        /// The number of keys in all maps, counters and sets together. The default is 65,536. Use the same value on all
+        /// members.
+        max_keys(keys: usize) = "MAX_KEYS";
+        /// The length of a key or value, measured as JSON. The default is 65,536.
+        max_text_bytes(bytes: usize) = "MAX_TEXT_BYTES";
+        /// The total size of all keys and values. The default is 512 bytes per key, and at least 32 MiB.
+        max_store_text_bytes(bytes: usize) = "MAX_STORE_TEXT_BYTES";
+        /// The number of members, including former ones.
+        max_nodes(nodes: usize) = "MAX_NODES";
+        /// The number of entries in the version vector: one per node and epoch.
+        max_rows(rows: usize) = "MAX_ROWS";
+        /// The number of peers whose version vectors are remembered.
+        max_known_peers(peers: usize) = "MAX_KNOWN_PEERS";
+        /// The number of ranges of changes that can wait to be pushed.
+        max_rumors(ranges: usize) = "MAX_RUMORS";
+        /// The length of a node's name.
+        max_id_bytes(bytes: usize) = "MAX_ID_BYTES";
+        /// The size of a message between nodes.
+        max_message_bytes(bytes: usize) = "MAX_MESSAGE_BYTES";
+        /// How far a peer's timestamps may be ahead of the local clock.
+        max_clock_ahead_ms(milliseconds: u64) = "MAX_CLOCK_AHEAD_MS";
+        /// The number of values in the unnamed set of the HTTP API.
+        max_values(values: usize) = "MAX_VALUES";
+        /// The total size of the strings in the unnamed set of the HTTP API.
+        max_set_text_bytes(bytes: usize) = "MAX_SET_TEXT_BYTES";
+        /// The size of the data that a reply of the line protocol can echo.
+        max_payload_bytes(bytes: usize) = "MAX_PAYLOAD_BYTES";
+    }
+
+    /// Starts the node: loads its data and binds its port. Use [`Node::joined`] to wait for the cluster. Requires a tokio
+    /// runtime with the time and I/O drivers.
+    ///
+    /// Dropping this future leaves no node running. A read of the data directory that has begun still runs to its end,
+    /// and keeps the directory locked until then.
+    ///
+    /// # Errors
+    /// [`Error::Options`] describes the invalid option, or why the port or the data directory cannot be used.
+    pub async fn start(self) -> Result<Node, Error> {
+        self.boxed_start().await
+    }
+
+    /// Every crate that awaits an `async fn` compiles its body. Behind `dyn`, the node is compiled once, here.
+    #[inline(never)]
+    fn boxed_start(self) -> Starting<Node> {
+        Box::pin(async move {
+            tokio::runtime::Handle::try_current()
+                .map_err(|_| invalid("a node must be started inside a tokio runtime"))?;
+            let config = self.settings.config()?;
+            let supervisor = match self.launcher {
+                Some(launcher) => launcher.launch(config).await,
+                None => launch_on_quic(&self.settings, config).await,
+            };
+            supervisor.map(Node::new)
+        })
+    }
+}
+
+async fn launch_on_quic(settings: &Settings, config: Config) -> Result<Supervisor, Error> {
+    let (identity, listen) = (settings.identity(&config.name)?, settings.listen()?);
+    let (counts, message_bytes) = (Arc::clone(&config.counts), config.core.config.max_message_bytes);
+    let recovered = recover(config).await?;
+    // Nothing is awaited from here on, so cancellation cannot leave a task behind.
+    let quic = Quic::bind(identity.own(), &listen, message_bytes, counts).map_err(|why| {
+        let addresses: Vec<_> = listen.iter().map(ToString::to_string).collect();
+        invalid(format!("cannot listen on {}: {why}", addresses.join(", ")))
+    })?;
+    Supervisor::start(recovered, watch::channel(identity).1, quic)
+}
+
+/// Loads the node's data without blocking the runtime.
+pub(crate) async fn recover(config: Config) -> Result<Recovered, Error> {
+    if !config.disk.is_on() {
+        return config.recover();
+    }
+    tokio::task::spawn_blocking(|| config.recover()).await.map_err(|why| Error::Internal(why.to_string()))?
+}

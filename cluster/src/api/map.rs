@@ -1,0 +1,222 @@
+//! Typed maps, ordered by key.
+
+use std::borrow::Borrow;
+use std::fmt::{self, Debug, Formatter};
+use std::marker::PhantomData;
+use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::iter::Iter;
+use super::value::{decode, encode};
+use super::watch::{Source, Watch};
+use super::write::PendingWrite;
+use crate::error::Error;
+use crate::handle::Handle;
+use crate::keyspace::{MapWatch, RESERVED, Stored, Subscription};
+use crate::replica::Op;
+use crate::status::Status;
+use crate::supervisor::Supervisor;
+
+/// A last-writer-wins map that all members share.
+///
+/// Reads are local and never wait. There are no locks or conditional writes: two members can both find a key absent and
+/// write it. Keys have the same length limit as values.
+pub struct Map<V> {
+    node: Arc<Supervisor>,
+    /// The escaped name and a slash. It precedes each of the map's keys in the store.
+    prefix: Arc<str>,
+    of: PhantomData<fn() -> V>,
+}
+
+fn read<V: DeserializeOwned>(key: &str, value: &Stored) -> Result<V, Error> {
+    decode(value).map_err(|source| Error::Serde { key: key.into(), source: Arc::new(source) })
+}
+
+impl<V> Map<V> {
+    pub(super) fn new(node: &Arc<Supervisor>, name: &str) -> Self {
+        // Escaping the slash ensures that no prefix starts with another one.
+        let name = name.replace('%', "%25").replace('/', "%2F").replace(RESERVED, "%EF%B7%90");
+        Self { node: Arc::clone(node), prefix: format!("{name}/").into(), of: PhantomData }
+    }
+
+    fn full_key(&self, key: &str) -> String {
+        [&self.prefix, key].concat()
+    }
+
+    /// Whether the key has a value, of any type.
+    #[must_use]
+    pub fn contains_key(&self, key: &str) -> bool {
+        self.node.handle().index().get(&self.full_key(key)).is_some()
+    }
+
+    /// The number of keys.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.node.handle().index().map_len(&self.prefix)
+    }
+
+    /// Whether the map has no keys.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Removes a key. This succeeds for an absent key too, since another member may have an older write of it.
+    #[must_use = "await it, or `detach` it"]
+    pub fn remove(&self, key: &str) -> PendingWrite {
+        PendingWrite::submit(self.node.handle(), Op::Delete { key: self.full_key(key) })
+    }
+
+    /// Writes a value. A `Map<String>` also accepts a `&str`.
+    ///
+    /// The write fails with [`Error::Serde`] if JSON cannot represent the value, as with NaN and the infinities.
+    #[must_use = "await it, or `detach` it"]
+    pub fn insert<Q: Serialize + ?Sized>(&self, key: &str, value: &Q) -> PendingWrite
+    where
+        V: Borrow<Q>,
+    {
+        self.put(key, value, None)
+    }
+
+    /// Like [`insert`](Self::insert), but the key expires after `ttl` unless it is written again. The TTL is rounded up to
+    /// whole seconds. If this process is gone by then, another member removes the key one to five seconds later.
+    ///
+    /// Wall clocks play no part: each member counts from when it received the key, and from zero again after a restart.
+    /// A key therefore stays while all members restart more often than `ttl`. For days or weeks, store the deadline in
+    /// the value and check it when reading.
+    #[must_use = "await it, or `detach` it"]
+    pub fn insert_with_ttl<Q: Serialize + ?Sized>(&self, key: &str, value: &Q, ttl: Duration) -> PendingWrite
+    where
+        V: Borrow<Q>,
+    {
+        let seconds = u32::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(u32::MAX);
+        self.put(key, value, Some(seconds.max(1)))
+    }
+
+    fn put<Q: Serialize + ?Sized>(&self, key: &str, value: &Q, ttl_s: Option<u32>) -> PendingWrite {
+        let handle = self.node.handle();
+        match encode(value) {
+            Ok(value) => PendingWrite::submit(handle, Op::Put { key: self.full_key(key), value, ttl_s }),
+            Err(source) => PendingWrite::rejected(handle, Error::Serde { key: key.into(), source: Arc::new(source) }),
+        }
+    }
+}
+
+impl<V: DeserializeOwned> Map<V> {
+    /// The value of a key.
+    ///
+    /// # Errors
+    /// [`Error::Serde`] if the value has another type, for example because a newer version of your program wrote it.
+    pub fn get(&self, key: &str) -> Result<Option<V>, Error> {
+        self.node.handle().index().get(&self.full_key(key)).map(|value| read(key, &value)).transpose()
+    }
+
+    /// All entries in key order.
+    #[must_use]
+    pub fn iter(&self) -> Iter<(String, V)> {
+        self.range(..)
+    }
+
+    /// The entries whose keys are in a range, such as `"a".."b"`.
+    #[must_use]
+    pub fn range<'a>(&self, keys: impl RangeBounds<&'a str>) -> Iter<(String, V)> {
+        let full = |bound: Bound<&&str>| bound.map(|key| self.full_key(key).into());
+        let from = match keys.start_bound() {
+            Bound::Unbounded => Bound::Included(Arc::clone(&self.prefix)),
+            bound => full(bound),
+        };
+        Iter::new(self.node.handle(), &self.prefix, (from, full(keys.end_bound())), |index, prefix, from| {
+            let (full_key, value) = index.next_entry(prefix, from)?;
+            let key = &full_key[prefix.len()..];
+            let entry = read(key, &value).map(|value| (key.to_owned(), value));
+            Some((full_key, entry))
+        })
+    }
+
+    /// Reports the current entries, and then each change. It starts once the node has joined.
+    #[must_use]
+    pub fn watch(&self) -> Watch<Change<V>>
+    where
+        V: 'static,
+    {
+        self.reconcile([("", 0); 0])
+    }
+
+    /// Like [`watch`](Self::watch), but reports only differences from the `known` [versions](Change::version), including
+    /// keys that were removed. A search index or a cache can use it to resume after a restart.
+    ///
+    /// A diskless node that started alone reports no removals until it has met another member, because it cannot tell a
+    /// removed key from one that it has not received yet.
+    #[must_use]
+    pub fn reconcile<K: Into<String>>(&self, known: impl IntoIterator<Item = (K, u64)>) -> Watch<Change<V>>
+    where
+        V: 'static,
+    {
+        let handle = self.node.handle().clone();
+        let known = known.into_iter().map(|(key, version)| (self.full_key(&key.into()).into(), version)).collect();
+        let (watch, status) = (handle.index().watch_map(&self.prefix, known), handle.status().clone());
+        Watch::new(Changes { handle, status, watch, has_joined: false, reports_deletions: false, of: PhantomData })
+    }
+}
+
+impl<V> Clone for Map<V> {
+    fn clone(&self) -> Self {
+        Self { node: Arc::clone(&self.node), prefix: Arc::clone(&self.prefix), of: PhantomData }
+    }
+}
+
+impl<V> Debug for Map<V> {
+    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
+        to.debug_struct("Map").field("prefix", &self.prefix).field("len", &self.len()).finish_non_exhaustive()
+    }
+}
+
+/// A key of a [`Map`] that has changed.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Change<V> {
+    /// The key.
+    pub key: String,
+    /// What [`Map::get`] now returns. `Ok(None)` means that the key was removed.
+    pub value: Result<Option<V>, Error>,
+    /// A hash of the value, for [`Map::reconcile`]. It is below 2^53, so JSON and SQL store it exactly. It is 0 for a
+    /// value that cannot be decoded, so that a newer version of your program receives that value again.
+    pub version: u64,
+}
+
+struct Changes<V> {
+    handle: Handle,
+    status: Status,
+    watch: Subscription<MapWatch>,
+    has_joined: bool,
+    reports_deletions: bool,
+    of: PhantomData<fn() -> V>,
+}
+
+impl<V: DeserializeOwned + 'static> Source<Change<V>> for Changes<V> {
+    async fn next(&mut self) -> Result<Change<V>, Error> {
+        if !self.has_joined {
+            self.status.wait_until_joined().await?;
+            self.has_joined = true;
+        }
+        loop {
+            self.reports_deletions =
+                self.reports_deletions || self.handle.0.has_disk || self.status.replica().members.len() > 1;
+            if let Some((key, value, version)) = self.watch.next(self.handle.index(), self.reports_deletions) {
+                let key = &key[self.watch.name().len()..];
+                let value = value.map(|value| read(key, &value)).transpose();
+                let version = if value.is_ok() { version } else { 0 };
+                return Ok(Change { key: key.to_owned(), value, version });
+            }
+            tokio::select! {
+                biased;
+                () = self.watch.changed() => {}
+                changed = self.status.changed() => changed?,
+            }
+        }
+    }
+}

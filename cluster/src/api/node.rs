@@ -1,0 +1,217 @@
+//! The public handle of a node.
+
+use std::fmt::{self, Debug, Formatter};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::counter::Counter;
+use super::map::Map;
+use super::set::Set;
+use super::watch::{Source, Watch};
+use super::write::PendingWrite;
+use crate::clock::deadline_after;
+use crate::error::Error;
+use crate::handle::Handle;
+use crate::replica::Op;
+use crate::status::{Member, NotReady, Status};
+use crate::supervisor::{Shutdown, Supervisor};
+
+/// This process as a member of its cluster. Clones refer to the same node.
+///
+/// The node runs until [`stop`](Self::stop) or [`leave`](Self::leave). If the last `Node`, [`Map`], [`Set`] or
+/// [`Counter`] is dropped first, the node stops as if it had crashed, and logs a warning.
+#[derive(Clone)]
+pub struct Node {
+    pub(crate) supervisor: Arc<Supervisor>,
+    #[cfg(feature = "http")]
+    admin: Arc<std::sync::OnceLock<crate::http::App>>,
+}
+
+/// Omits the stored data, which may be confidential.
+impl Debug for Node {
+    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
+        to.debug_struct("Node").field("name", &self.name()).finish_non_exhaustive()
+    }
+}
+
+impl Node {
+    pub(super) fn new(supervisor: Supervisor) -> Self {
+        Self {
+            supervisor: Arc::new(supervisor),
+            #[cfg(feature = "http")]
+            admin: Arc::default(),
+        }
+    }
+
+    fn handle(&self) -> &Handle {
+        self.supervisor.handle()
+    }
+
+    /// The node's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.handle().name()
+    }
+
+    /// The map with this name. Maps need not be created, and an empty one uses no memory.
+    #[must_use]
+    pub fn map<V>(&self, name: &str) -> Map<V> {
+        Map::new(&self.supervisor, name)
+    }
+
+    /// The counter with this name.
+    #[must_use]
+    pub fn counter(&self, name: &str) -> Counter {
+        Counter::new(&self.supervisor, name)
+    }
+
+    /// The set of integers or strings with this name.
+    #[must_use]
+    pub fn set_of<T>(&self, name: &str) -> Set<T> {
+        Set::new(&self.supervisor, name)
+    }
+
+    /// All members, including this node, sorted by name. After this node has stopped, none is reachable or ready.
+    #[must_use]
+    pub fn members(&self) -> Vec<Member> {
+        self.handle().status().members()
+    }
+
+    /// Reports the members now, and again whenever the membership or a member's reachability, readiness, labels or
+    /// address changes.
+    #[must_use]
+    pub fn watch_members(&self) -> Watch<Vec<Member>> {
+        Watch::new(MemberChanges { status: self.handle().status().clone(), reported: None })
+    }
+
+    /// Removes a member that will not come back. Data that only this member stores is lost. If it is still running, it
+    /// rejects writes from then on. Removing a name that is not a member does nothing.
+    #[must_use = "await it, or `detach` it"]
+    pub fn remove_member(&self, name: &str) -> PendingWrite {
+        if name == self.name() {
+            let error = Error::Options("a node cannot remove itself; use `leave`".into());
+            return PendingWrite::rejected(self.handle(), error);
+        }
+        PendingWrite::submit(self.handle(), Op::RemoveMember { name: name.into() })
+    }
+
+    /// Waits until the node has caught up with the members that it reaches.
+    ///
+    /// Until then, reads return what the node has so far: nothing, or the contents of its disk. Writes are rejected until
+    /// the node is a member. A node that restarts with its disk is a member from the start.
+    ///
+    /// # Errors
+    /// [`Error::NotJoined`] after `limit`, with the members that were contacted and the results. The node keeps trying,
+    /// so this can be called again.
+    pub fn joined(&self, limit: Duration) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let (handle, deadline) = (self.handle().clone(), deadline_after(limit));
+        async move {
+            let mut status = handle.status().clone();
+            let joined = handle.until(deadline, status.wait_until_joined()).await;
+            joined.unwrap_or_else(|| {
+                status.joined().map_err(|why| match why {
+                    NotReady::TooFewMembers { expected } => Error::NotJoined(format!(
+                        "`expect_members` wants {expected} members, but fewer have been connected since the start"
+                    )),
+                    why => Error::NotJoined(why.to_string()),
+                })
+            })
+        }
+    }
+
+    /// Declares whether your program accepts requests. The default is `true`, so bind your listener before starting the
+    /// node. A program that has to warm up sets `false` right after the start.
+    pub fn set_ready(&self, ready: bool) {
+        self.supervisor.set_ready(ready);
+    }
+
+    /// Whether requests should be sent here: the node has joined, can accept writes and is not stopping, and your program
+    /// is [ready](Self::set_ready). The `/ready` endpoint and other members see the same answer.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.handle().status().readiness().is_ok()
+    }
+
+    /// The HTTP API of `rumormill-net`, to mount in your own server. With axum:
+    /// `.nest_service("/cluster", node.admin_service())`.
+    ///
+    /// It does not authenticate callers, and they can change everything. Wrap it in a layer that does.
+    #[cfg(feature = "http")]
+    #[must_use]
+    pub fn admin_service(&self) -> super::admin::AdminService {
+        super::admin::AdminService::new(self.handle(), &self.admin)
+    }
+
+    /// The node's Prometheus metrics as OpenMetrics text. The final `# EOF` is omitted so that you can append your own.
+    ///
+    /// # Errors
+    /// The node has stopped or does not answer.
+    #[cfg(feature = "metrics")]
+    pub fn metrics(&self) -> impl Future<Output = Result<String, Error>> + Send + use<> {
+        let handle = self.handle().clone();
+        async move {
+            let text = crate::metrics::render(&handle).await.map_err(|_| handle.status().stop_error())?;
+            Ok(text.strip_suffix("# EOF\n").map(str::to_owned).unwrap_or(text))
+        }
+    }
+
+    /// Shuts down gracefully: the node reports that it is not ready, rejects writes, hands its data over to other
+    /// members, and closes its connections. This takes at most 10 s. Once polled, it continues even if it is dropped.
+    ///
+    /// # Errors
+    /// [`Error::Unconfirmed`] if writes may be lost, because the node has no disk and no other member is known to store
+    /// them. If the node had already failed, every caller gets that error.
+    pub fn stop(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        self.shut_down(Shutdown::Stop)
+    }
+
+    /// Like [`stop`](Self::stop), and also leaves the cluster. Use it for an instance that will not come back under this
+    /// name. If it is started again anyway, it joins as a new member.
+    ///
+    /// # Errors
+    /// See [`stop`](Self::stop).
+    pub fn leave(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        self.shut_down(Shutdown::Leave)
+    }
+
+    fn shut_down(&self, how: Shutdown) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let (supervisor, handle) = (Arc::downgrade(&self.supervisor), self.handle().clone());
+        async move {
+            if let Some(supervisor) = supervisor.upgrade() {
+                supervisor.shut_down(how);
+            }
+            handle.status().stopped().await
+        }
+    }
+
+    /// Waits until the node has stopped for any reason. [`stop`](Self::stop) then returns the reason.
+    pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
+        let handle = self.handle().clone();
+        async move { drop(handle.status().stopped().await) }
+    }
+}
+
+struct MemberChanges {
+    status: Status,
+    reported: Option<Vec<Member>>,
+}
+
+impl Source<Vec<Member>> for MemberChanges {
+    async fn next(&mut self) -> Result<Vec<Member>, Error> {
+        loop {
+            if self.status.has_stopped() {
+                return Err(self.status.stop_error());
+            }
+            let members = self.status.members();
+            let is_reported = self.reported.as_ref().is_some_and(|reported| {
+                reported.len() == members.len()
+                    && reported.iter().zip(&members).all(|(old, new)| old.is_equivalent(new))
+            });
+            if !is_reported {
+                self.reported = Some(members.clone());
+                return Ok(members);
+            }
+            self.status.changed().await?;
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Resolves the builder's options: a value set in code wins over the environment, which wins over the default.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use rumormill_core::storage::{Heap, Limits, Storage as _};
+use rumormill_core::{Options, Strategy};
+use rumormill_store::node::Disk;
+
+use crate::address::{PORT, target};
+use crate::clock::Clock;
+use crate::config::{Config, PROFILES};
+use crate::error::Error;
+use crate::identity::{Identity, check_name, read_secret};
+use crate::protocol::{check_labels, labels};
+
+/// The default limit for a key or value, in bytes of JSON.
+const TEXT_BYTES: usize = 64 << 10;
+/// Long enough for a member to restart.
+const EVICT_AFTER_MIN: Duration = Duration::from_mins(1);
+
+/// Options are identified by the name of their environment variable without `RUMORMILL_`.
+#[derive(Clone, Default)]
+pub(super) struct Settings {
+    pub(super) reads_env: bool,
+    pub(super) values: BTreeMap<&'static str, String>,
+    pub(super) lists: BTreeMap<&'static str, Vec<String>>,
+    pub(super) paths: BTreeMap<&'static str, PathBuf>,
+    pub(super) labels: BTreeMap<String, String>,
+}
+
+pub(super) fn invalid(why: impl Display) -> Error {
+    Error::Options(why.to_string())
+}
+
+fn parse<T: FromStr>(option: &str, text: &str) -> Result<T, Error> {
+    text.trim().parse().map_err(|_| invalid(format!("RUMORMILL_{option}: {text:?} is not a valid value")))
+}
+
+impl Settings {
+    fn env(&self, option: &str) -> Option<String> {
+        std::env::var(format!("RUMORMILL_{option}")).ok().filter(|value| self.reads_env && !value.trim().is_empty())
+    }
+
+    fn text(&self, option: &str) -> Option<String> {
+        self.values.get(option).cloned().or_else(|| self.env(option))
+    }
+
+    fn path(&self, option: &str) -> Option<PathBuf> {
+        self.paths.get(option).cloned().or_else(|| self.env(option).map(Into::into))
+    }
+
+    fn list(&self, option: &str) -> Vec<String> {
+        self.lists.get(option).cloned().unwrap_or_else(|| {
+            let value = self.env(option).unwrap_or_default();
+            value.split(',').map(|part| part.trim().to_owned()).filter(|part| !part.is_empty()).collect()
+        })
+    }
+
+    fn number<T: FromStr>(&self, option: &str) -> Result<Option<T>, Error> {
+        self.text(option).map(|text| parse(option, &text)).transpose()
+    }
+
+    fn addresses(&self, option: &str) -> Result<Vec<SocketAddr>, Error> {
+        let wrong = |text| {
+            invalid(format!("RUMORMILL_{option}: {text:?} must be an address and a port, such as 127.0.0.1:7117"))
+        };
+        self.list(option).into_iter().map(|text| text.parse().map_err(|_| wrong(text))).collect()
+    }
+
+    pub(super) fn listen(&self) -> Result<Vec<SocketAddr>, Error> {
+        let addresses = self.addresses("LISTEN")?;
+        Ok(if addresses.is_empty() { vec![(Ipv4Addr::UNSPECIFIED, PORT).into()] } else { addresses })
+    }
+
+    pub(super) fn identity(&self, name: &str) -> Result<Identity, Error> {
+        // Any credential set in code hides all of those in the environment.
+        let in_code = self.values.contains_key("SECRET") || self.paths.keys().any(|option| option.ends_with("_FILE"));
+        let file = |option| {
+            let path = if in_code { self.paths.get(option).cloned() } else { self.path(option) };
+            path.map(|path| read_secret(&path).map_err(invalid)).transpose()
+        };
+        if let Some(key) = file("KEY_FILE")? {
+            return Identity::listed(&key, &self.list("PEER")).map_err(invalid);
+        }
+        let secret = file("SECRET_FILE")?.or_else(|| self.text("SECRET")).ok_or_else(|| {
+            invalid(
+                "the cluster needs a shared secret: set `Builder::secret`, RUMORMILL_SECRET or RUMORMILL_SECRET_FILE",
+            )
+        })?;
+        Identity::derived(&secret, name).map_err(invalid)
+    }
+
+    pub(super) fn config(&self) -> Result<Config, Error> {
+        let name = self.text("NAME").ok_or_else(|| invalid("the node needs a name: RUMORMILL_NAME is not set"))?;
+        check_name(&name).map_err(invalid)?;
+        let mut labels = labels(&self.list("LABEL")).map_err(|why| invalid(format!("RUMORMILL_LABEL: {why}")))?;
+        labels.extend(self.labels.clone());
+        check_labels(&labels).map_err(invalid)?;
+        let evict_after = self.number("FORGET_AFTER")?.map(Duration::from_secs);
+        if evict_after.is_some_and(|after| after < EVICT_AFTER_MIN) {
+            return Err(invalid("forget_after: members can be evicted after 60 s at the earliest"));
+        }
+        let seed = |text: String| target(&text).map_err(|why| invalid(format!("join {text:?}: {why}")));
+        Ok(Config {
+            disk: Disk::new(self.path("DATA_DIR")),
+            seeds: self.list("JOIN").into_iter().map(seed).collect::<Result<_, _>>()?,
+            advertise: self.addresses("ADVERTISE")?,
+            labels,
+            expected_members: self.number("EXPECT_MEMBERS")?.unwrap_or(1),
+            evict_after,
+            is_embedded: true,
+            ..Config::new(&name, self.core()?)
+        })
+    }
+
+    fn limits(&self) -> Result<Limits, Error> {
+        let mut limits = Limits { text_bytes: TEXT_BYTES, payload_bytes: 8 * TEXT_BYTES, ..Heap::LIMITS };
+        for (option, limit) in [
+            ("MAX_VALUES", &mut limits.values),
+            ("MAX_SET_TEXT_BYTES", &mut limits.set_text_bytes),
+            ("MAX_KEYS", &mut limits.keys),
+            ("MAX_TEXT_BYTES", &mut limits.text_bytes),
+            ("MAX_ID_BYTES", &mut limits.id_bytes),
+            ("MAX_NODES", &mut limits.nodes),
+            ("MAX_ROWS", &mut limits.rows),
+            ("MAX_KNOWN_PEERS", &mut limits.known_peers),
+            ("MAX_RUMORS", &mut limits.rumors),
+            ("MAX_PAYLOAD_BYTES", &mut limits.payload_bytes),
+        ] {
+            *limit = self.number(option)?.unwrap_or(*limit);
+            // The core adds limits together while it validates them.
+            u32::try_from(*limit).map_err(|_| invalid(format!("RUMORMILL_{option}: {limit} is too large")))?;
+        }
+        // By default, every key and value can have the core's default length.
+        let default = limits.keys.saturating_mul(2 * Heap::LIMITS.text_bytes).max(Heap::LIMITS.store_text_bytes);
+        limits.store_text_bytes = self.number("MAX_STORE_TEXT_BYTES")?.unwrap_or(default);
+        Ok(limits)
+    }
+
+    /// Looks up an option that names one of several choices.
+    fn choice<T: Copy>(&self, option: &str, choices: &[(&str, T)]) -> Result<Option<T>, Error> {
+        let Some(name) = self.text(option) else { return Ok(None) };
+        let found = choices.iter().find(|(known, _)| known.eq_ignore_ascii_case(name.trim()));
+        found.map(|(_, choice)| Some(*choice)).ok_or_else(|| {
+            let (kind, names) = (option.to_lowercase(), choices.iter().map(|(name, _)| *name).collect::<Vec<_>>());
+            invalid(format!("RUMORMILL_{option}: there is no {kind} {name}. Allowed: {}", names.join(", ")))
+        })
+    }
+
+    fn core(&self) -> Result<Options, Error> {
+        let strategy = self.choice("STRATEGY", &Strategy::ALL.map(|strategy| (strategy.name(), strategy)))?;
+        let profile_interval_ms = self.choice("PROFILE", &PROFILES)?.flatten();
+        let mut seed = [0; 8];
+        // If the system has no randomness, the clock alone seeds the node.
+        let _ = getrandom::fill(&mut seed);
+        let (default, now_us) = (rumormill_core::Config::default(), Clock::system().wall_us());
+        let mut options = Options::new(rumormill_core::Config {
+            strategy: strategy.unwrap_or(Strategy::Relay),
+            fanout: self.number("FANOUT")?.unwrap_or(default.fanout),
+            gossip_interval_ms: self.number("GOSSIP_INTERVAL_MS")?.or(profile_interval_ms),
+            max_message_bytes: self.number("MAX_MESSAGE_BYTES")?.unwrap_or(default.max_message_bytes),
+            max_clock_ahead_ms: self.number("MAX_CLOCK_AHEAD_MS")?.unwrap_or(default.max_clock_ahead_ms),
+            incarnation: now_us,
+            seed: u64::from_le_bytes(seed) ^ now_us,
+            ..default
+        });
+        options.limits = Some(self.limits()?);
+        options.adaptive_interval = profile_interval_ms.is_none();
+        Ok(options)
+    }
+}

@@ -1,0 +1,121 @@
+//! The future that a write returns.
+
+use std::fmt::{self, Debug, Formatter};
+use std::pin::Pin;
+use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::clock::deadline_after;
+use crate::error::Error;
+use crate::handle::{Handle, Pending};
+use crate::replica::{Op, OpError};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A write that has already started. Awaiting it waits until the write is on this node's disk, or in its memory if it
+/// has no disk. Local reads see the write from then on.
+///
+/// Dropping it, for example in a timeout, does not cancel the write. Use [`copies`](Self::copies) to wait for
+/// replication as well.
+pub struct PendingWrite {
+    handle: Handle,
+    copies: usize,
+    deadline: Instant,
+    state: State,
+}
+
+type Confirmation = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
+
+enum State {
+    Rejected(Error),
+    Queued(Pending),
+    /// The mutex is never locked. It only makes the type `Sync`.
+    Polling(Mutex<Confirmation>),
+    Done,
+}
+
+impl PendingWrite {
+    /// Starts a write.
+    pub(super) fn submit(handle: &Handle, op: Op) -> Self {
+        Self::submitted(handle, handle.try_submit(op))
+    }
+
+    pub(super) fn submitted(handle: &Handle, submitted: Result<Pending, OpError>) -> Self {
+        match submitted {
+            Ok(pending) => Self::new(handle, State::Queued(pending)),
+            Err(error) => Self::rejected(handle, error.into_error(handle.status())),
+        }
+    }
+
+    pub(super) fn rejected(handle: &Handle, error: Error) -> Self {
+        Self::new(handle, State::Rejected(error))
+    }
+
+    fn new(handle: &Handle, state: State) -> Self {
+        Self { handle: handle.clone(), copies: 1, deadline: Instant::now() + DEFAULT_TIMEOUT, state }
+    }
+
+    /// Also waits until this many members store the write, including this node. The other members have it at least in
+    /// memory.
+    ///
+    /// If the cluster has fewer members, the wait fails immediately, but the write remains. Unreachable members count as
+    /// members, so the write waits for them.
+    #[must_use = "a write waits for copies only if it is awaited"]
+    pub fn copies(mut self, members: usize) -> Self {
+        self.copies = members;
+        self
+    }
+
+    /// Replaces the default timeout of 4 s, counting from now. A timeout returns [`Error::Unconfirmed`].
+    #[must_use = "a write waits only if it is awaited"]
+    pub fn within(mut self, limit: Duration) -> Self {
+        self.deadline = deadline_after(limit);
+        self
+    }
+
+    /// Lets the write continue without waiting for it. A failure is logged.
+    pub fn detach(self) {}
+}
+
+async fn confirm(handle: Handle, pending: Pending, copies: usize, deadline: Instant) -> Result<(), Error> {
+    let committed = handle.until(deadline, pending.committed()).await.unwrap_or(Err(OpError::Unanswered));
+    let receipt = committed.map_err(|error| error.into_error(handle.status()))?;
+    let confirmed = if copies > 1 { handle.await_copies(receipt, copies, deadline).await } else { 1 };
+    if confirmed >= copies { Ok(()) } else { Err(Error::Unconfirmed { copies: confirmed }) }
+}
+
+impl Future for PendingWrite {
+    type Output = Result<(), Error>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.get_mut();
+        let mut confirmation: Confirmation = match std::mem::replace(&mut this.state, State::Done) {
+            State::Rejected(error) => return Poll::Ready(Err(error)),
+            State::Queued(pending) => Box::pin(confirm(this.handle.clone(), pending, this.copies, this.deadline)),
+            State::Polling(confirmation) => confirmation.into_inner().unwrap_or_else(PoisonError::into_inner),
+            State::Done => return Poll::Pending,
+        };
+        let poll = confirmation.as_mut().poll(context);
+        if poll.is_pending() {
+            this.state = State::Polling(Mutex::new(confirmation));
+        }
+        poll
+    }
+}
+
+impl Drop for PendingWrite {
+    fn drop(&mut self) {
+        if let State::Rejected(error) = &self.state {
+            self.handle.status().unobserved.log(error);
+        }
+    }
+}
+
+impl Debug for PendingWrite {
+    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
+        to.debug_struct("PendingWrite").field("copies", &self.copies).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,72 @@
+//! The configuration of a node. The library's `Builder` and the service both fill it.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rumormill_core::Options;
+use rumormill_store::node::Disk;
+
+use crate::address::Target;
+use crate::clock::Clock;
+use crate::counts::Counts;
+use crate::protocol::Form;
+
+/// The profiles with their gossip intervals in milliseconds. `None` adapts the interval to the load.
+pub const PROFILES: [(&str, Option<u32>); 5] = [
+    ("adaptive", None),
+    ("low-latency", Some(428)),
+    ("balanced", Some(900)),
+    ("low-traffic", Some(1_730)),
+    ("lan", Some(100)),
+];
+
+#[derive(Debug)]
+pub struct Config {
+    pub name: Arc<str>,
+    /// The core's options. The supervisor sets those for events and durability.
+    pub core: Options,
+    pub disk: Disk,
+    /// The nodes to join.
+    pub seeds: Vec<Target>,
+    /// Addresses to announce in addition to those that the transport listens on.
+    pub advertise: Vec<SocketAddr>,
+    pub labels: BTreeMap<String, String>,
+    /// Members that must have been connected at once before the node is ready.
+    pub expected_members: usize,
+    /// Members that are unreachable for this long are evicted.
+    pub evict_after: Option<Duration>,
+    /// How long shutdown waits for other members to store this node's data.
+    pub hand_over_timeout: Duration,
+    /// Whether clients are limited to strings that every member accepts.
+    pub negotiate_text_limit: bool,
+    /// Whether the library's readers use this node. They need a copy of all values.
+    pub is_embedded: bool,
+    /// The encoding of outgoing gossip.
+    pub form: Form,
+    pub clock: Clock,
+    pub counts: Arc<Counts>,
+}
+
+impl Config {
+    /// A diskless node that starts its own cluster.
+    pub fn new(name: &str, core: Options) -> Self {
+        Self {
+            name: name.into(),
+            core,
+            disk: Disk::new(None),
+            seeds: Vec::new(),
+            advertise: Vec::new(),
+            labels: BTreeMap::new(),
+            expected_members: 1,
+            evict_after: None,
+            hand_over_timeout: Duration::from_secs(6),
+            negotiate_text_limit: true,
+            is_embedded: false,
+            form: Form::Compact,
+            clock: Clock::system(),
+            counts: Arc::default(),
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The line protocol: JSON requests that the core parses and answers itself.
+
+use std::borrow::Cow;
+use std::sync::atomic::Ordering::Relaxed;
+
+use rumormill_core::storage::ID_BYTES_MAX;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use tokio::time::Instant;
+
+use super::{Access, Handle, REQUEST_TIMEOUT};
+use crate::replica::{Command, OpError};
+
+/// Requests of one client that may be in flight at once.
+pub const PIPELINE_DEPTH: usize = 64;
+
+/// The fields of a request that the admission check needs.
+#[derive(Deserialize)]
+struct Body<'a> {
+    #[serde(borrow, default, rename = "type")]
+    kind: Option<Cow<'a, str>>,
+    #[serde(default)]
+    msg_id: Option<i64>,
+    #[serde(borrow, default)]
+    in_reply_to: Option<&'a RawValue>,
+}
+
+#[derive(Deserialize)]
+struct Envelope<'a> {
+    #[serde(borrow)]
+    src: &'a RawValue,
+    #[serde(borrow)]
+    dest: &'a RawValue,
+    #[serde(borrow)]
+    body: &'a RawValue,
+}
+
+/// An error reply that does not come from the core. It has no `msg_id`, because the core numbers the messages.
+#[derive(Serialize)]
+#[serde(tag = "type", rename = "error")]
+struct ErrorReply {
+    code: u64,
+    text: String,
+    in_reply_to: i64,
+}
+
+impl Handle {
+    /// Executes a request body with `type` and `msg_id`. Returns the reply's body, or `None` if it is not a request.
+    ///
+    /// # Errors
+    /// The replica task did not answer.
+    pub async fn request(&self, body: &str) -> Result<Option<Vec<u8>>, OpError> {
+        // Node names need no escaping.
+        self.request_to(&format!("\"{}\"", self.name()), body).await
+    }
+
+    /// Executes a client's line, and returns the reply line if there is one.
+    pub async fn line(&self, line: &[u8]) -> Option<Vec<u8>> {
+        let envelope = serde_json::from_slice::<Envelope<'_>>(line).ok();
+        let Some(envelope) = envelope.filter(|envelope| is_client_id(envelope.src.get())) else {
+            // The core counts the malformed line, and explains the problem if it can address a reply.
+            return self.send_line(line.to_vec(), None).await.ok()?;
+        };
+        let body = self.request_to(envelope.dest.get(), envelope.body.get()).await.ok()??;
+        let mut reply = format!("{{\"src\": \"{}\", \"dest\": {}, \"body\": ", self.name(), envelope.src).into_bytes();
+        reply.extend_from_slice(&body);
+        reply.extend_from_slice(b"}\n");
+        Some(reply)
+    }
+
+    async fn request_to(&self, dest: &str, body: &str) -> Result<Option<Vec<u8>>, OpError> {
+        if let Ok(request) = serde_json::from_str::<Body<'_>>(body) {
+            if request.in_reply_to.is_some_and(|id| id.get() != "null") {
+                return Ok(None);
+            }
+            if let Err((code, text)) = self.admit_line(request.kind.as_deref().unwrap_or_default()) {
+                let reply = request.msg_id.map(|in_reply_to| ErrorReply { code, text, in_reply_to });
+                return Ok(reply.and_then(|reply| serde_json::to_vec(&reply).ok()));
+            }
+        }
+        let id = self.0.next_line_id.fetch_add(1, Relaxed);
+        let mut line = format!("{{\"src\":\"{}{id:x}\",\"dest\":{dest},\"body\":", self.0.line_tag).into_bytes();
+        // In valid JSON, a newline can only be whitespace.
+        line.extend(body.bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
+        line.push(b'}');
+        self.send_line(line, Some(id)).await
+    }
+
+    /// Applies the admission check to a request type. The error is a protocol code and a text.
+    fn admit_line(&self, kind: &str) -> Result<(), (u64, String)> {
+        let access = match kind {
+            "init" | "topology" => {
+                let why = "is not possible here: the node has begun already, and `join` adds members";
+                return Err((10, format!("{kind} {why}")));
+            }
+            "members" | "stats" | "echo" => return Ok(()),
+            "read" | "kv_read" | "counter_read" | "set_read" | "digest" | "gossip_status" | "gossip_stats"
+            | "bench_report" | "bench_stats" => Access::Read,
+            _ => Access::Write,
+        };
+        self.admit(access).map_err(|error| (error.code().unwrap_or_default(), error.to_string()))
+    }
+
+    async fn send_line(&self, bytes: Vec<u8>, id: Option<u64>) -> Result<Option<Vec<u8>>, OpError> {
+        let reply = self.call(|reply| Command::Line { bytes, id, reply });
+        self.until(Instant::now() + REQUEST_TIMEOUT, reply).await.flatten().ok_or(OpError::Unanswered)
+    }
+}
+
+fn is_client_id(json: &str) -> bool {
+    json.starts_with('"') && (3..=ID_BYTES_MAX + 2).contains(&json.len())
+}

@@ -1,0 +1,316 @@
+//! The one way into a running node, shared by HTTP, the Unix socket and the library.
+//!
+//! Every write is an [`Op`]. It passes one admission check here, is queued for the replica task, and is validated by the
+//! core. A [`Handle`] does not keep the node running.
+
+mod lines;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Node, Now, Receipt};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::time::Instant;
+
+use crate::address::Target;
+use crate::counts::Counts;
+use crate::keyspace::{Index, Keyspace};
+use crate::peers::{ConnectionInfo, PeerCommand};
+use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, WriteResult};
+use crate::status::{Health, NotReady, Phase, Status};
+
+pub use lines::PIPELINE_DEPTH;
+
+/// How long a client waits for the replica task. The core drops a reply line that has waited 4 s for the disk.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The text of [`NotReady::Unresponsive`] states this value.
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
+/// [`Handle::try_submit`] fails when this many commands are queued, not counting counter batches.
+const QUEUED_WRITES_MAX: usize = 16_384;
+pub(crate) const COMMAND_QUEUE_CAPACITY: usize = QUEUED_WRITES_MAX + OPEN_BATCHES_MAX;
+
+/// Whether a request changes the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    Read,
+    Write,
+}
+
+/// A queued write. Dropping it does not cancel the write.
+#[derive(Debug)]
+pub struct Pending(Reply);
+
+#[derive(Debug)]
+enum Reply {
+    One(oneshot::Receiver<WriteResult>),
+    Batch(BatchResult<WriteResult>),
+}
+
+impl Pending {
+    /// Waits until the write is durable and visible to local readers.
+    ///
+    /// # Errors
+    /// The write was rejected, or the node stopped first.
+    pub async fn committed(self) -> WriteResult {
+        let result = match self.0 {
+            Reply::One(reply) => reply.await.ok(),
+            Reply::Batch(mut batch) => batch.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()),
+        };
+        result.unwrap_or(Err(OpError::Unanswered))
+    }
+}
+
+/// See the [module](self). Clones are cheap and refer to the same node.
+#[derive(Clone)]
+pub struct Handle(pub(crate) Arc<Shared>);
+
+pub(crate) struct Shared {
+    pub(crate) status: Status,
+    pub(crate) commands: mpsc::Sender<Command>,
+    pub(crate) peer_commands: mpsc::Sender<PeerCommand>,
+    pub(crate) open_batches: Arc<OpenBatches<WriteResult>>,
+    pub(crate) index: Arc<Index>,
+    pub(crate) events: broadcast::Sender<Arc<str>>,
+    pub(crate) counts: Arc<Counts>,
+    pub(crate) expected_members: usize,
+    pub(crate) has_disk: bool,
+    pub(crate) line_tag: Arc<str>,
+    pub(crate) next_line_id: AtomicU64,
+    /// Provides timers to callers on other executors.
+    pub(crate) runtime: tokio::runtime::Handle,
+}
+
+impl std::fmt::Debug for Handle {
+    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        to.debug_struct("Handle").field("name", &self.name()).finish_non_exhaustive()
+    }
+}
+
+impl Handle {
+    pub fn name(&self) -> &str {
+        &self.0.status.name
+    }
+
+    pub fn status(&self) -> &Status {
+        &self.0.status
+    }
+
+    pub fn counts(&self) -> &Arc<Counts> {
+        &self.0.counts
+    }
+
+    /// The index for direct reads. Only an embedded node keeps it complete at all times.
+    pub(crate) fn index(&self) -> &Index {
+        &self.0.index
+    }
+
+    /// Subscribes to all future events, as JSON.
+    pub fn events(&self) -> broadcast::Receiver<Arc<str>> {
+        self.0.events.subscribe()
+    }
+
+    /// The admission check. The core itself rejects writes on a node that was removed.
+    ///
+    /// # Errors
+    /// The node does not accept such requests now.
+    pub fn admit(&self, access: Access) -> Result<(), OpError> {
+        if access == Access::Write && self.is_stopping() {
+            return Err(OpError::Stopping);
+        }
+        let peers = self.status().peers();
+        if access == Access::Write && peers.is_replaced {
+            return Err(OpError::Replaced);
+        }
+        peers.joining.clone().map_or(Ok(()), |progress| Err(OpError::Joining(progress)))
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.status().process().phase == Phase::Stopping
+    }
+
+    /// Queues a write, waits for it to commit, and applies the request timeout.
+    ///
+    /// # Errors
+    /// See [`OpError`].
+    pub async fn execute(&self, op: Op) -> WriteResult {
+        let committed = async {
+            self.admit(Access::Write)?;
+            let permit = self.0.commands.reserve().await.map_err(|_| OpError::Stopping)?;
+            self.enqueue(permit, op).committed().await
+        };
+        self.until(Instant::now() + REQUEST_TIMEOUT, committed).await.unwrap_or(Err(OpError::Unanswered))
+    }
+
+    /// Queues a write without waiting.
+    ///
+    /// # Errors
+    /// The node does not accept writes now, or its queue is full.
+    pub fn try_submit(&self, op: Op) -> Result<Pending, OpError> {
+        self.admit(Access::Write)?;
+        let queued = COMMAND_QUEUE_CAPACITY - self.0.commands.capacity();
+        if queued >= QUEUED_WRITES_MAX && queued >= QUEUED_WRITES_MAX + self.0.open_batches.len() {
+            return Err(OpError::QueueFull);
+        }
+        match self.0.commands.try_reserve() {
+            Ok(permit) => Ok(self.enqueue(permit, op)),
+            Err(TrySendError::Full(())) => Err(OpError::QueueFull),
+            Err(TrySendError::Closed(())) => Err(OpError::Stopping),
+        }
+    }
+
+    /// Queues all of the writes or none, waiting for space if necessary. They apply in order, and each succeeds or fails
+    /// on its own.
+    ///
+    /// # Errors
+    /// The node does not accept writes now, or the batch is larger than the queue.
+    pub async fn submit_batch(&self, ops: Vec<Op>) -> Result<Vec<Pending>, OpError> {
+        self.admit(Access::Write)?;
+        if ops.len() > QUEUED_WRITES_MAX {
+            return Err(OpError::QueueFull);
+        }
+        let permits = self.0.commands.reserve_many(ops.len()).await.map_err(|_| OpError::Stopping)?;
+        Ok(permits.zip(ops).map(|(permit, op)| self.enqueue(permit, op)).collect())
+    }
+
+    fn enqueue(&self, permit: mpsc::Permit<'_, Command>, op: Op) -> Pending {
+        let reset_counter = if let Op::CounterDelete { name } = &op { Some(Arc::clone(name)) } else { None };
+        let (reply, result) = oneshot::channel();
+        permit.send(Command::Write { op, reply });
+        if let Some(name) = reset_counter {
+            // Later additions must not join a batch that is queued ahead of the reset.
+            self.0.open_batches.close(&name);
+        }
+        Pending(Reply::One(result))
+    }
+
+    /// Like [`Op::CounterAdd`], but merges with other queued additions, and waits in memory while the node is joining.
+    pub(crate) fn add_to_counter(&self, name: &Arc<str>, delta: i64) -> Result<Pending, OpError> {
+        if self.is_stopping() {
+            return Err(OpError::Stopping);
+        }
+        let enqueue = |batch| self.0.commands.try_send(Command::AddToCounter(batch)).is_ok();
+        match self.0.open_batches.add(name, delta, enqueue) {
+            Some(batch) => Ok(Pending(Reply::Batch(batch))),
+            None if self.0.commands.is_closed() => Err(OpError::Stopping),
+            None => Err(OpError::QueueFull),
+        }
+    }
+
+    /// Waits until `members` members store a committed write, counting this node, and returns their number. Returns a
+    /// smaller number at the deadline, or immediately if the cluster is too small.
+    pub async fn await_copies(&self, receipt: Receipt, members: usize, deadline: Instant) -> usize {
+        let copied = self.call(|reply| Command::AwaitCopies { receipt, members, reply });
+        if let Some(Some(copies)) = self.until(deadline, copied).await {
+            return copies;
+        }
+        self.query(move |member, _| member.copies_of(&receipt)).await.unwrap_or(1)
+    }
+
+    /// The size of a majority of the actual or the expected members, whichever is larger.
+    pub fn majority(&self) -> usize {
+        self.status().replica().members.len().max(self.0.expected_members) / 2 + 1
+    }
+
+    /// Runs a short function on the core, after all commands queued before it.
+    ///
+    /// # Errors
+    /// The replica task did not answer.
+    pub async fn query<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&mut Member<Heap>, Now) -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        self.query_keyspace(|member, _, now| query(member, now)).await
+    }
+
+    /// Like [`Handle::query`], with access to the keyspace.
+    ///
+    /// # Errors
+    /// The replica task did not answer.
+    pub async fn query_keyspace<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&mut Member<Heap>, &mut Keyspace, Now) -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        let answer = self.call(|reply| {
+            Command::Query(Box::new(move |node: &mut Node<Heap>, keyspace: &mut Keyspace, now| {
+                if let Some(member) = node.member_mut() {
+                    let _ = reply.send(query(member, keyspace, now));
+                }
+            }))
+        });
+        self.until(Instant::now() + REQUEST_TIMEOUT, answer).await.flatten().ok_or(OpError::Unanswered)
+    }
+
+    /// Like [`Handle::query`], with access to the complete index. Builds the index first if necessary.
+    ///
+    /// # Errors
+    /// The replica task did not answer.
+    pub async fn query_index<T: Send + 'static>(
+        &self,
+        mut query: impl FnOnce(&Index, &Member<Heap>) -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        loop {
+            let step = self.query_keyspace(move |member, keyspace, _| match keyspace.build_index(member) {
+                Some(index) => Ok(query(index, member)),
+                None => Err(query),
+            });
+            match step.await? {
+                Ok(answer) => return Ok(answer),
+                Err(unused) => query = unused,
+            }
+        }
+    }
+
+    /// Probes the replica task, and reports whether the node can accept writes.
+    pub async fn health(&self) -> Health {
+        let probe = self.until(Instant::now() + LIVENESS_TIMEOUT, self.query(|_, _| ())).await;
+        let problem = if probe == Some(Ok(())) { self.status().health().err() } else { Some(NotReady::Unresponsive) };
+        let members = self.status().replica().members.len();
+        Health { problem, members, clock_ahead_s: self.status().peers().clock_ahead_s }
+    }
+
+    /// [`Status::readiness`], preceded by a probe of the replica task.
+    ///
+    /// # Errors
+    /// Why requests should not be sent to this node.
+    pub async fn readiness(&self) -> Result<(), NotReady> {
+        self.health().await.problem.map_or_else(|| self.status().readiness(), Err)
+    }
+
+    /// The open connections, sorted by peer name.
+    ///
+    /// # Errors
+    /// The node has stopped.
+    pub async fn connections(&self) -> Result<Vec<ConnectionInfo>, OpError> {
+        let (reply, connections) = oneshot::channel();
+        self.0.peer_commands.send(PeerCommand::List(reply)).await.map_err(|_| OpError::Unanswered)?;
+        connections.await.map_err(|_| OpError::Unanswered)
+    }
+
+    /// Makes the peer manager connect to a node.
+    ///
+    /// # Errors
+    /// The node has stopped.
+    pub async fn connect(&self, target: Target) -> Result<(), OpError> {
+        self.0.peer_commands.send(PeerCommand::Connect(target)).await.map_err(|_| OpError::Unanswered)
+    }
+
+    /// Sends a command and waits for its reply. Returns `None` if the replica task drops it.
+    async fn call<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {
+        let (reply, answer) = oneshot::channel();
+        self.0.commands.send(command(reply)).await.ok()?;
+        answer.await.ok()
+    }
+
+    /// Runs a future until a deadline. Works on any executor, and after the node's runtime has shut down.
+    pub(crate) async fn until<T>(&self, deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
+        let timed = {
+            let _runtime = self.0.runtime.enter();
+            // The future is polled first. It resolves once the runtime is gone, so the dead timer is never polled.
+            tokio::time::timeout_at(deadline, future)
+        };
+        timed.await.ok()
+    }
+}

@@ -1,0 +1,91 @@
+//! `/members`, `/leave` and `/links`.
+
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use serde_json::{Value as Json, json};
+use tokio::time::{sleep, timeout};
+
+use super::problem::Problem;
+use super::response::{json, line_request};
+use super::{App, Reply};
+use crate::address::{Target, host_with_port};
+use crate::identity::check_name;
+use crate::peers::ConnectionInfo;
+
+pub(super) async fn members(State(app): State<App>) -> Reply {
+    let mut reply = line_request(&app, r#"{"type":"members","msg_id":0}"#).await?;
+    let links = app.handle.connections().await?;
+    let known = app.handle.status().members();
+    for (name, member) in reply["members"].as_object_mut().into_iter().flatten() {
+        let link = links.iter().find(|link| *link.name == **name);
+        let is_me = **name == *app.handle.name();
+        member["reachable"] = (is_me || link.is_some()).into();
+        // They are sorted by name.
+        let known = known.binary_search_by(|known| known.name().cmp(name)).ok().map(|at| &known[at]);
+        let known = known.and_then(|known| serde_json::to_value(known).ok());
+        for field in ["seconds", "ready", "address", "round_trip_ms", "labels"] {
+            member[field] = known.as_ref().map_or(Json::Null, |known| known[field].clone());
+        }
+        member["version"] =
+            link.map_or_else(|| is_me.then_some(env!("CARGO_PKG_VERSION")), |link| link.version.as_deref()).into();
+        member["secret"] = link.map_or_else(|| is_me.then_some(1), |link| Some(link.secret)).into();
+    }
+    Ok(json(&reply))
+}
+
+/// How long to wait for a new member's handshake, which reports the size of its cluster.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Adds a member. The body may contain its address; otherwise the node has to dial a member itself. If it belongs to another
+/// cluster, the two merge, so the response reports the size of both.
+pub(super) async fn join(State(app): State<App>, Path(name): Path<String>, body: String) -> Reply {
+    check_name(&name).map_err(|why| Problem::bad(why.to_string()))?;
+    let host = match body.trim() {
+        "" => None,
+        host => Some(host_with_port(host.trim_matches('"')).map_err(Problem::bad)?.into()),
+    };
+    let before = app.handle.status().replica().members.clone();
+    let mut reply = line_request(&app, &format!(r#"{{"type":"join","msg_id":0,"node_id":"{name}"}}"#)).await?;
+    let target = Target { name: name.as_str().into(), host };
+    app.handle.connect(target).await?;
+    if !before.contains(&*name) {
+        reply["members"] = before.len().into();
+        let theirs = timeout(CONNECT_TIMEOUT, async {
+            loop {
+                if let Some(link) = app.handle.connections().await?.iter().find(|link| *link.name == *name) {
+                    return Ok::<_, Problem>(link.members);
+                }
+                sleep(CONNECT_TIMEOUT / 100).await;
+            }
+        });
+        if let Ok(Ok(Some(theirs))) = theirs.await {
+            reply["its_members"] = theirs.into();
+        }
+    }
+    Ok(json(&reply))
+}
+
+pub(super) async fn remove(State(app): State<App>, Path(name): Path<String>) -> Reply {
+    let was_member = app.handle.status().replica().members.contains(&*name);
+    let name = Json::from(name);
+    let mut reply = line_request(&app, &format!(r#"{{"type":"remove","msg_id":0,"node_id":{name}}}"#)).await?;
+    reply["was_member"] = was_member.into();
+    Ok(json(&reply))
+}
+
+pub(super) async fn leave(State(app): State<App>) -> Reply {
+    Ok(json(&line_request(&app, r#"{"type":"leave","msg_id":0}"#).await?))
+}
+
+pub(super) async fn links(State(app): State<App>) -> Reply {
+    let link = |link: &ConnectionInfo| {
+        json!({
+            "name": *link.name,
+            "address": link.address,
+            "round_trip_ms": link.round_trip_us.map(|us| us as f64 / 1e3),
+            "seconds": link.age.as_secs(),
+        })
+    };
+    Ok(json(&json!({"links": app.handle.connections().await?.iter().map(link).collect::<Vec<_>>()})))
+}

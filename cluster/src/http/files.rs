@@ -1,0 +1,55 @@
+//! Files that are read again when they change: tokens and certificates.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// How often the files are looked at.
+const LOOK: Duration = Duration::from_secs(1);
+
+async fn read(paths: &[PathBuf]) -> Result<Vec<Vec<u8>>, String> {
+    let mut texts = Vec::new();
+    for path in paths {
+        texts.push(tokio::fs::read(path).await.map_err(|error| format!("{}: {error}", path.display()))?);
+    }
+    Ok(texts)
+}
+
+fn list(paths: &[PathBuf]) -> String {
+    paths.iter().map(|path| Path::display(path).to_string()).collect::<Vec<_>>().join(" and ")
+}
+
+/// What `make` makes of the files, and again whenever one of them has changed. A file with a mistake changes nothing.
+///
+/// # Errors
+/// What is wrong with a file at the start.
+pub(super) async fn follow<T: Send + Sync + 'static>(
+    paths: Vec<PathBuf>,
+    make: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + 'static,
+) -> Result<watch::Receiver<T>, String> {
+    let shown = list(&paths);
+    let mut known = read(&paths).await;
+    let first =
+        known.as_ref().map_err(String::clone).and_then(|texts| make(texts).map_err(|why| format!("{shown}: {why}")))?;
+    let (made, in_force) = watch::channel(first);
+    tokio::spawn(async move {
+        while !made.is_closed() {
+            sleep(LOOK).await;
+            let found = read(&paths).await;
+            if found == known {
+                continue;
+            }
+            match found.as_ref().map_err(String::clone).and_then(|texts| make(texts)) {
+                Ok(new) => {
+                    tracing::info!("{shown} was read again, and is in force");
+                    made.send_replace(new);
+                }
+                Err(why) => tracing::warn!("{shown}: {why}. What it had before stays in force"),
+            }
+            known = found;
+        }
+    });
+    Ok(in_force)
+}

@@ -1,0 +1,54 @@
+//! What the last minutes cost: a few counts, kept at equal distances.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::counts::{Count, Counts};
+
+/// The time between two samples.
+pub(super) const STEP: Duration = Duration::from_secs(5);
+/// How many are kept: ten minutes.
+pub(super) const SAMPLES: usize = 120;
+
+/// What went over the links in one step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sample {
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+}
+
+/// The samples so far, the oldest first.
+pub(super) type History = Arc<VecDeque<Sample>>;
+
+fn total(counts: &Counts) -> Sample {
+    let sum = |counted: &[Count]| counted.iter().map(|count| counts.get(*count)).sum();
+    Sample {
+        messages: sum(&[Count::SentDatagram, Count::SentStream, Count::ReceivedDatagram, Count::ReceivedStream]),
+        bytes: sum(&[Count::SentBytes, Count::ReceivedBytes]),
+    }
+}
+
+/// Takes samples as long as somebody looks at them.
+pub(super) async fn record(counts: Arc<Counts>, history: watch::Sender<History>) {
+    let mut steps = interval(STEP);
+    // After a standstill the samples go on from there.
+    steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    steps.tick().await;
+    let mut before = total(&counts);
+    while !history.is_closed() {
+        steps.tick().await;
+        let now = total(&counts);
+        let sample = Sample { messages: now.messages - before.messages, bytes: now.bytes - before.bytes };
+        history.send_modify(|history| {
+            let history = Arc::make_mut(history);
+            let surplus = (history.len() + 1).saturating_sub(SAMPLES);
+            drop(history.drain(..surplus));
+            history.push_back(sample);
+        });
+        before = now;
+    }
+}

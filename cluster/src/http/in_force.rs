@@ -1,0 +1,52 @@
+//! The options as they are in force, and where each comes from.
+
+use rumormill_core::config::Config;
+use rumormill_core::storage::Limits;
+use serde_json::{Value as Json, json};
+
+/// What an option was when the process was started.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InForce {
+    /// Its long name.
+    pub name: String,
+    pub value: Option<String>,
+    /// `default`, the flag, the variable, or `--config`.
+    pub from: String,
+}
+
+/// The value that the node itself has for an option. It decides some, and a client can change some while the node runs.
+fn of_node(name: &str, config: &Config, limits: &Limits) -> Option<String> {
+    let number = match name {
+        "strategy" => return Some(config.strategy.name().into()),
+        "fanout" => config.fanout.into(),
+        "gossip-interval-ms" => config.gossip_interval_ms? as usize,
+        "incarnation" => return Some(config.incarnation.to_string()),
+        "max-message-bytes" => config.max_message_bytes,
+        "max-values" => limits.values,
+        "max-set-text-bytes" => limits.set_text_bytes,
+        "max-keys" => limits.keys,
+        "max-text-bytes" => limits.text_bytes,
+        "max-store-text-bytes" => limits.store_text_bytes,
+        "max-id-bytes" => limits.id_bytes,
+        "max-nodes" => limits.nodes,
+        "max-rows" => limits.rows,
+        "max-known-peers" => limits.known_peers,
+        "max-rumors" => limits.rumors,
+        "max-payload-bytes" => limits.payload_bytes,
+        _ => return None,
+    };
+    Some(number.to_string())
+}
+
+/// The options as JSON, as they are now.
+pub(super) fn current(options: &[InForce], config: &Config, limits: &Limits) -> Json {
+    let option = |option: &InForce| {
+        let own = of_node(&option.name, config, limits);
+        let is_changed = own.is_some() && option.value.is_some() && own != option.value;
+        let from = if is_changed { "the request configure" } else { &option.from };
+        // Who knows the seed can choose keys that make searches long.
+        let value = if option.name == "seed" { None } else { own.or_else(|| option.value.clone()) };
+        json!({"name": option.name, "value": value, "from": from})
+    };
+    json!({"options": options.iter().map(option).collect::<Vec<_>>()})
+}

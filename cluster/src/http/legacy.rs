@@ -1,0 +1,146 @@
+//! The legacy endpoints `/set`, `/counter` and `/store`. They take JSON values, and use the line protocol.
+
+use std::collections::HashMap;
+
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use serde_json::value::RawValue;
+use serde_json::{Value as Json, json};
+
+use super::problem::Problem;
+use super::request::{PAGE, PAGE_MAX, number};
+use super::response::{json, line_request};
+use super::{App, Reply};
+use crate::handle::Access;
+use crate::keyspace::json::{total, value};
+
+/// From this value on, `from` is a slot of the store rather than a number of keys to skip. `next` returns such values.
+const SLOT_BASE: usize = 1 << 30;
+
+struct Page {
+    from: usize,
+    limit: usize,
+}
+
+impl Page {
+    fn read(query: &HashMap<String, String>) -> Result<Self, Problem> {
+        let text = |name| query.get(name).map(String::as_str);
+        Ok(Self {
+            from: number("from", text("from"), 0, 0..=usize::MAX)?,
+            limit: number("limit", text("limit"), PAGE, 0..=PAGE_MAX)?,
+        })
+    }
+
+    /// Renders a page. `next` is the start of the following page, if there is one.
+    fn answer(&self, name: &str, items: &[Json], count: usize) -> Json {
+        let end = self.from.saturating_add(items.len());
+        let mut answer = json!({name: items, "count": count});
+        if end < count && self.limit > 0 {
+            answer["next"] = end.into();
+        }
+        answer
+    }
+}
+
+/// Checks that the body is a single JSON value.
+fn read(body: &str) -> Result<&RawValue, Problem> {
+    serde_json::from_str(body).map_err(|_| Problem::bad("the body must be one JSON value, as 42 or \"text\""))
+}
+
+pub(super) async fn set(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
+    app.handle.admit(Access::Read)?;
+    let page = Page::read(&query)?;
+    let answer = app.handle.query(move |member, _| {
+        let set = &member.store().set;
+        let values: Vec<_> = set.values_from(page.from).take(page.limit).map(value).collect();
+        page.answer("values", &values, set.len())
+    });
+    Ok(json(&answer.await?))
+}
+
+pub(super) async fn add_to_set(State(app): State<App>, body: String) -> Reply {
+    let value = read(&body)?;
+    match line_request(&app, &format!(r#"{{"type":"broadcast","msg_id":0,"message":{value}}}"#)).await {
+        Ok(reply) => Ok(json(&reply)),
+        // The set only grows, so once it is full a retry cannot succeed.
+        Err(problem) if problem.status == StatusCode::SERVICE_UNAVAILABLE && is_set_full(&app, value).await => {
+            Err(Problem { status: StatusCode::INSUFFICIENT_STORAGE, ..problem })
+        }
+        Err(problem) => Err(problem),
+    }
+}
+
+/// Whether the set has no space for a value. The line protocol has one code for this and for temporary failures.
+async fn is_set_full(app: &App, value: &RawValue) -> bool {
+    let bytes = serde_json::from_str::<String>(value.get()).map_or(0, |text| text.len());
+    let is_full =
+        app.handle.query(move |member, _| member.store().set.room() == 0 || member.store().set.text_room() < bytes);
+    app.handle.admit(Access::Write).is_ok() && is_full.await == Ok(true)
+}
+
+pub(super) async fn counter(State(app): State<App>) -> Reply {
+    app.handle.admit(Access::Read)?;
+    Ok(json(&app.handle.query(|member, _| json!({"value": total(member.store().counter.value())})).await?))
+}
+
+pub(super) async fn add_to_counter(State(app): State<App>, body: String) -> Reply {
+    let delta = read(&body)?;
+    Ok(json(&line_request(&app, &format!(r#"{{"type":"add","msg_id":0,"delta":{delta}}}"#)).await?))
+}
+
+pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
+    app.handle.admit(Access::Read)?;
+    let page = Page::read(&query)?;
+    let answer = app.handle.query(move |member, _| {
+        let map = &member.store().map;
+        // A key keeps its slot when others are deleted, so paging by slot misses none.
+        let slot = page.from.checked_sub(SLOT_BASE);
+        let first = slot.map_or_else(|| map.places().nth(page.from).unwrap_or(u32::MAX), |slot| slot as u32);
+        let mut places = map.places_from(first);
+        let entry = |slot: u32| {
+            let (key, new, stamp_us) = map.shown(slot)?;
+            Some(json!({"key": value(key), "value": value(new), "ts": stamp_us as f64 / 1e6}))
+        };
+        let entries: Vec<_> = places.by_ref().take(page.limit).filter_map(entry).collect();
+        let mut answer = json!({"entries": entries, "count": map.len()});
+        if let Some(next) = places.next().filter(|_| page.limit > 0) {
+            answer["next"] = (SLOT_BASE + next as usize).into();
+        }
+        answer
+    });
+    Ok(json(&answer.await?))
+}
+
+/// The key in the path as JSON: a string, or an integer with `?integer`.
+fn key(text: &str, query: &HashMap<String, String>) -> Result<Json, Problem> {
+    if !query.contains_key("integer") {
+        return Ok(text.into());
+    }
+    text.parse::<i64>().map(Json::from).map_err(|_| Problem::bad("with ?integer the key must be a 64-bit integer"))
+}
+
+type KeyRequest = (State<App>, Path<String>, Query<HashMap<String, String>>);
+
+pub(super) async fn get((State(app), Path(name), Query(query)): KeyRequest) -> Reply {
+    let key = key(&name, &query)?;
+    Ok(json(&line_request(&app, &format!(r#"{{"type":"kv_read","msg_id":0,"key":{key}}}"#)).await?))
+}
+
+/// The empty key can be read and deleted but not written, since an empty key is most likely an unset variable.
+pub(super) async fn get_empty(State(app): State<App>) -> Reply {
+    Ok(json(&line_request(&app, r#"{"type":"kv_read","msg_id":0,"key":""}"#).await?))
+}
+
+pub(super) async fn delete_empty(State(app): State<App>) -> Reply {
+    Ok(json(&line_request(&app, r#"{"type":"kv_delete","msg_id":0,"key":""}"#).await?))
+}
+
+pub(super) async fn put((State(app), Path(name), Query(query)): KeyRequest, body: String) -> Reply {
+    let (key, value) = (key(&name, &query)?, read(&body)?);
+    Ok(json(&line_request(&app, &format!(r#"{{"type":"write","msg_id":0,"key":{key},"value":{value}}}"#)).await?))
+}
+
+pub(super) async fn delete((State(app), Path(name), Query(query)): KeyRequest) -> Reply {
+    let key = key(&name, &query)?;
+    Ok(json(&line_request(&app, &format!(r#"{{"type":"kv_delete","msg_id":0,"key":{key}}}"#)).await?))
+}

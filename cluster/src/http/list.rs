@@ -1,0 +1,74 @@
+//! Paginated lists of keys, counters, sets and elements.
+
+use axum::http::HeaderMap;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use serde_json::json;
+
+use super::problem::Problem;
+use super::request::{PAGE, PAGE_MAX, flag, number};
+use super::response::json;
+use super::scan::{Detail, Scan};
+use super::{App, Reply, watch};
+use crate::handle::Access;
+use crate::keyspace::{Filter, List, Name};
+
+/// Starts the cursor of an integer key.
+const INTEGER: char = '.';
+
+/// A cursor needs no percent-encoding. Clients store cursors, so the format must not change.
+fn encode_cursor(name: &Name) -> String {
+    let mut cursor = if name.is_int { INTEGER.to_string() } else { String::new() };
+    BASE64_URL_SAFE_NO_PAD.encode_string(&*name.text, &mut cursor);
+    cursor
+}
+
+fn decode_cursor(cursor: &str) -> Option<Name> {
+    let text = BASE64_URL_SAFE_NO_PAD.decode(cursor.trim_start_matches(INTEGER)).ok()?;
+    Some(Name { text: String::from_utf8(text).ok()?.into(), is_int: cursor.starts_with(INTEGER) })
+}
+
+/// Responds with one page of a list, or with a watch of it.
+pub(super) async fn respond(
+    app: &App,
+    list: List,
+    [prefix, from, limit, watch]: [Option<&str>; 4],
+    detail: Detail,
+    headers: &HeaderMap,
+) -> Reply {
+    let prefix = prefix.unwrap_or_default();
+    if flag("watch", watch)? {
+        if from.or(limit).is_some() || detail == Detail::Names {
+            return Err(Problem::bad("with watch only prefix is possible"));
+        }
+        return Ok(watch::respond(app, Filter::Prefix(list, prefix.to_owned()), headers));
+    }
+    let limit = number("limit", limit, PAGE, 1..=PAGE_MAX)?;
+    let from = decode_cursor(from.unwrap_or_default());
+    let from = from.ok_or_else(|| Problem::bad("from must be the next of another answer"))?;
+    app.handle.admit(Access::Read)?;
+    let (mut scan, mut entries) = (Scan::new(list, prefix, from, detail), Vec::new());
+    while entries.len() < limit
+        && let Some(batch) = scan.read(app, limit - entries.len()).await?
+    {
+        entries.extend(batch);
+    }
+    let mut page = json!({"entries": entries, "count": scan.count});
+    if let Some(next) = scan.next {
+        page["next"] = encode_cursor(&next).into();
+    }
+    Ok(json(&page))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_decodes_to_its_name() {
+        for (text, is_int) in [("", false), ("5", false), ("5", true), ("-7", true), ("~é/?", false)] {
+            let name = Name { text: text.into(), is_int };
+            assert_eq!(decode_cursor(&encode_cursor(&name)), Some(name));
+        }
+        assert_eq!(decode_cursor("!"), None);
+    }
+}

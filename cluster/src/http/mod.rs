@@ -1,0 +1,240 @@
+//! The HTTP API: routing, and the checks that apply to every request.
+//!
+//! [`serve_request`] is the entry point. It dispatches `/keys/KEY`, `/counters/NAME` and `/sets/...` itself, and all other
+//! paths through [`router`].
+
+pub mod access;
+mod cluster;
+mod files;
+mod history;
+pub mod in_force;
+mod keys;
+mod legacy;
+mod list;
+mod named;
+mod operation;
+mod page;
+mod problem;
+mod request;
+mod response;
+mod scan;
+pub mod server;
+pub mod tls;
+mod watch;
+
+use std::net::IpAddr;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::DefaultBodyLimit;
+use axum::http::header::{HOST, ORIGIN, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, Response, StatusCode};
+use axum::response::IntoResponse;
+use axum::routing::{get, post};
+use hyper::service::Service as _;
+use hyper_util::service::TowerToHyperService;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use crate::counts::Count;
+use crate::handle::Handle;
+use crate::identity::new_secret;
+use history::History;
+use problem::Problem;
+
+/// The time limit for a request, including its body. It does not apply to watches.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Debug)]
+pub struct HttpConfig {
+    /// The listener is on a loopback address. The `Host` of a request must then be an IP address, `localhost`, or one of
+    /// `host_names`.
+    pub is_local: bool,
+    pub host_names: Vec<String>,
+    /// Without tokens, requests are not authenticated.
+    pub tokens: Option<access::InForce>,
+    /// The options that the process was started with, for `/options`.
+    pub options: Arc<[in_force::InForce]>,
+    /// The size limit of a request body.
+    pub body_bytes: usize,
+}
+
+impl Default for HttpConfig {
+    fn default() -> Self {
+        Self { is_local: false, host_names: Vec::new(), tokens: None, options: Arc::default(), body_bytes: 4 << 20 }
+    }
+}
+
+/// The state that all handlers share. Clones are cheap.
+#[derive(Clone, Debug)]
+pub struct App(Arc<AppState>);
+
+impl Deref for App {
+    type Target = AppState;
+
+    fn deref(&self) -> &AppState {
+        &self.0
+    }
+}
+
+/// See [`App`].
+#[derive(Debug)]
+pub struct AppState {
+    handle: Handle,
+    config: HttpConfig,
+    history: tokio::sync::watch::Receiver<History>,
+    watch_permits: Arc<Semaphore>,
+    /// Part of each event id, because a new process numbers its changes from the start.
+    session: Arc<str>,
+}
+
+impl App {
+    pub fn new(handle: Handle, config: HttpConfig) -> Self {
+        let (samples, history) = tokio::sync::watch::channel(History::default());
+        handle.0.runtime.spawn(history::record(Arc::clone(handle.counts()), samples));
+        let watch_permits = Arc::new(Semaphore::new(server::connections_max() / 2));
+        Self(Arc::new(AppState { handle, config, history, watch_permits, session: new_secret()[..8].into() }))
+    }
+
+    /// A receiver that reports only future changes of the tokens.
+    fn current_tokens(&self) -> Option<access::InForce> {
+        let mut tokens = self.config.tokens.clone()?;
+        tokens.mark_unchanged();
+        Some(tokens)
+    }
+}
+
+type Request<B = hyper::body::Incoming> = axum::http::Request<B>;
+type Reply = Result<Response<Body>, Problem>;
+
+/// A request body from any HTTP server.
+pub trait RequestBody: http_body::Body<Data = axum::body::Bytes, Error: Into<axum::BoxError>> + Send + 'static {}
+
+impl<B: http_body::Body<Data = axum::body::Bytes, Error: Into<axum::BoxError>> + Send + 'static> RequestBody for B {}
+
+/// All endpoints except those of single keys, counters and sets.
+pub fn router(app: App) -> Router {
+    let limit = DefaultBodyLimit::max(app.config.body_bytes);
+    Router::new()
+        .route("/", get(page::page))
+        .route("/page.css", get(page::style))
+        .route("/page.js", get(page::script))
+        .route("/set", get(legacy::set).post(legacy::add_to_set))
+        .route("/counter", get(legacy::counter).post(legacy::add_to_counter))
+        .route("/store", get(legacy::store))
+        .route("/store/", get(legacy::get_empty).delete(legacy::delete_empty))
+        .route("/store/{key}", get(legacy::get).put(legacy::put).delete(legacy::delete))
+        .route("/keys", get(keys::list))
+        .route("/counters", get(named::counters))
+        .route("/sets", get(named::sets))
+        .route("/members", get(cluster::members))
+        .route("/members/{name}", post(cluster::join).delete(cluster::remove))
+        .route("/leave", post(cluster::leave))
+        .route("/links", get(cluster::links))
+        .route("/changes", get(operation::changes))
+        .route("/lines", post(operation::lines))
+        .route("/stats", get(operation::stats))
+        .route("/metrics", get(operation::metrics))
+        .route("/health", get(operation::health))
+        .route("/live", get(operation::live))
+        .route("/ready", get(operation::ready))
+        .route("/options", get(operation::options))
+        .fallback(|| async { Problem::new(StatusCode::NOT_FOUND, "there is nothing at this address") })
+        .method_not_allowed_fallback(|| async { Problem::method_not_allowed() })
+        .layer(limit)
+        .with_state(app)
+}
+
+/// Checks the origin and the token of a request, and dispatches it.
+pub async fn serve_request(
+    app: &App,
+    rest: &TowerToHyperService<Router>,
+    request: Request<impl RequestBody>,
+) -> Response<Body> {
+    if let Err(problem) = check_origin(request.headers(), app.config.is_local, &app.config.host_names) {
+        app.handle.counts().one(Count::HttpForeign);
+        return problem.into_response();
+    }
+    if let Some(tokens) = &app.config.tokens {
+        let checked = tokens.borrow().check(request.method(), request.uri().path(), request.headers());
+        if let Err(problem) = checked {
+            app.handle.counts().one(Count::HttpClientError);
+            // This makes a browser prompt for the token.
+            return ([(WWW_AUTHENTICATE, "Basic realm=\"rumormill\", charset=\"UTF-8\"")], problem).into_response();
+        }
+    }
+    // Single keys, counters and sets are the hot path. They bypass the router, which would double their cost.
+    let path = request.uri().path();
+    let response = if path.starts_with(keys::PREFIX) {
+        keys::key(app, request).await.unwrap_or_else(IntoResponse::into_response)
+    } else if path.starts_with(named::COUNTER_PREFIX) {
+        named::counter(app, request).await.unwrap_or_else(IntoResponse::into_response)
+    } else if path.starts_with(named::SET_PREFIX) {
+        named::set(app, request).await.unwrap_or_else(IntoResponse::into_response)
+    } else {
+        let timed_out = || Problem::new(StatusCode::REQUEST_TIMEOUT, "the request did not end in time").into_response();
+        let Ok(response) = timeout(REQUEST_TIMEOUT, rest.call(request)).await.unwrap_or_else(|_| Ok(timed_out()));
+        problem::from_rejection(response).await
+    };
+    app.handle.counts().one(match response.status().as_u16() {
+        400..500 => Count::HttpClientError,
+        500.. => Count::HttpServerError,
+        _ => Count::HttpOk,
+    });
+    response
+}
+
+/// Rejects cross-origin requests, and DNS rebinding attacks on a loopback listener.
+fn check_origin(headers: &HeaderMap, is_local: bool, names: &[String]) -> Result<(), Problem> {
+    let text = |name| headers.get(name).and_then(|value: &axum::http::HeaderValue| value.to_str().ok());
+    let host = text(HOST).unwrap_or_default();
+    if text(ORIGIN).is_some_and(|origin| origin.split_once("://").is_none_or(|(_, from)| from != host)) {
+        return Err(Problem::new(StatusCode::FORBIDDEN, "a page of another origin cannot use this node"));
+    }
+    let name = host
+        .rsplit_once(':')
+        .filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()))
+        .map_or(host, |(name, _)| name);
+    let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    let is_known = is_address || name == "localhost" || names.iter().any(|known| known.eq_ignore_ascii_case(name));
+    if is_local && !host.is_empty() && !is_known {
+        let detail = "ask this node by its address or as localhost. Behind a proxy, --http-name has to name the host that clients ask";
+        return Err(Problem::new(StatusCode::FORBIDDEN, detail));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cross_origin_requests_and_rebound_host_names_are_rejected() {
+        let check = |host: &str, origin: Option<&str>, is_local| {
+            let mut headers = HeaderMap::new();
+            headers.insert(HOST, host.parse().unwrap());
+            if let Some(origin) = origin {
+                headers.insert(ORIGIN, origin.parse().unwrap());
+            }
+            check_origin(&headers, is_local, &["data.example".into()]).is_ok()
+        };
+        for (host, origin, is_local, is_fine) in [
+            ("127.0.0.1:7118", None, true, true),
+            ("[::1]:7118", None, true, true),
+            ("localhost", None, true, true),
+            ("localhost:7118", Some("http://localhost:7118"), true, true),
+            ("localhost:7118", Some("http://evil.example"), true, false),
+            ("localhost:7118", Some("null"), true, false),
+            ("evil.example:7118", None, true, false),
+            ("Data.Example", None, true, true),
+            ("data.example:443", Some("https://data.example:443"), true, true),
+            ("evil.example:7118", Some("http://evil.example:7118"), true, false),
+            ("n1.example:7118", None, false, true),
+        ] {
+            assert_eq!(check(host, origin, is_local), is_fine, "{host} {origin:?} {is_local}");
+        }
+    }
+}

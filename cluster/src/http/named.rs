@@ -1,0 +1,142 @@
+//! `/counters` and `/sets`: named counters and named sets.
+
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, Method, StatusCode};
+use serde_json::json;
+
+use super::problem::Problem;
+use super::request::{Parameters, body, decoded, flag, parameters, query, reject_conditions, required_copies};
+use super::response::{json, method_not_allowed, text, written};
+use super::scan::Detail;
+use super::{App, Reply, Request, RequestBody, list, watch};
+use crate::handle::Access;
+use crate::keyspace::json::total;
+use crate::keyspace::{Filter, List};
+use crate::replica::{Op, OpError};
+
+pub(super) const COUNTER_PREFIX: &str = "/counters/";
+pub(super) const SET_PREFIX: &str = "/sets/";
+
+/// The parameters of a list that can be watched.
+const LIST_PARAMETERS: [&str; 4] = ["prefix", "from", "limit", "watch"];
+
+/// `GET /counters`
+pub(super) async fn counters(State(app): State<App>, Query(query): Parameters, headers: HeaderMap) -> Reply {
+    list::respond(&app, List::Counters, parameters(&query, LIST_PARAMETERS)?, Detail::Full, &headers).await
+}
+
+/// `GET /sets`
+pub(super) async fn sets(State(app): State<App>, Query(query): Parameters, headers: HeaderMap) -> Reply {
+    let [prefix, from, limit] = parameters(&query, ["prefix", "from", "limit"])?;
+    list::respond(&app, List::Sets, [prefix, from, limit, None], Detail::Full, &headers).await
+}
+
+async fn write(app: &App, headers: &HeaderMap, op: Op, copies: Option<usize>) -> Reply {
+    reject_conditions(headers)?;
+    written(app, app.handle.execute(op).await?, copies).await
+}
+
+/// An addition is not idempotent, and clients such as `curl --retry` repeat a request after 504. So an unknown outcome
+/// is reported as 409.
+fn addition_failed(error: OpError) -> Problem {
+    if error != OpError::Unanswered {
+        return error.into();
+    }
+    let detail = format!("it may have been counted, so do not repeat it: {error}");
+    Problem { reason: Some("maybe-counted"), ..Problem::new(StatusCode::CONFLICT, detail) }
+}
+
+/// `/counters/NAME`
+pub(super) async fn counter(app: &App, request: Request<impl RequestBody>) -> Reply {
+    let name: Arc<str> = decoded(request.uri().path().strip_prefix(COUNTER_PREFIX).unwrap_or_default())?.into();
+    let query = query(request.uri())?;
+    if *request.method() == Method::GET {
+        let [watch] = parameters(&query, ["watch"])?;
+        if flag("watch", watch)? {
+            return Ok(watch::respond(app, Filter::One((List::Counters, (&*name).into())), request.headers()));
+        }
+    } else {
+        let [] = parameters(&query, [])?;
+    }
+    match *request.method() {
+        Method::GET | Method::HEAD => {
+            app.handle.admit(Access::Read)?;
+            let value = app.handle.query(move |member, _| member.counter(&name)).await?;
+            Ok(text(value.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "nobody has counted here"))?.to_string()))
+        }
+        Method::POST if name.is_empty() => Err(Problem::bad("there is no name after /counters/")),
+        Method::POST => {
+            let conditions = reject_conditions(request.headers());
+            let delta = body(app, request).await?.trim().parse();
+            let delta = delta.map_err(|_| Problem::bad("the body must be the 64-bit integer that is added, as 1"))?;
+            conditions?;
+            let receipt = app.handle.execute(Op::CounterAdd { name, delta }).await.map_err(addition_failed)?;
+            Ok(json(&json!({"value": total(receipt.counter)})))
+        }
+        Method::DELETE => {
+            let (request, _) = request.into_parts();
+            write(app, &request.headers, Op::CounterDelete { name }, None).await
+        }
+        _ => Ok(method_not_allowed("GET,HEAD,POST,DELETE")),
+    }
+}
+
+/// `/sets/NAME` and `/sets/NAME/ELEMENT`
+pub(super) async fn set(app: &App, request: Request<impl RequestBody>) -> Reply {
+    let (request, _) = request.into_parts();
+    let (method, headers, query) = (&request.method, &request.headers, query(&request.uri)?);
+    let path = request.uri.path().strip_prefix(SET_PREFIX).unwrap_or_default();
+    let segments = path.split('/').map(decoded).collect::<Result<Vec<_>, _>>()?;
+    if segments.iter().any(|segment| segment.is_empty()) {
+        return Err(Problem::bad("a name is missing: the address is /sets/NAME or /sets/NAME/ELEMENT"));
+    }
+    let (set, element): (Arc<str>, _) = match &segments[..] {
+        [set] => ((&**set).into(), None),
+        [set, element] => ((&**set).into(), Some(element.to_string())),
+        _ => return Err(Problem::bad("in names of sets and elements / is written %2F")),
+    };
+    match (method, element) {
+        (&Method::GET | &Method::HEAD, None) => {
+            list::respond(app, List::Elements(set), parameters(&query, LIST_PARAMETERS)?, Detail::Full, headers).await
+        }
+        (&Method::DELETE, None) => {
+            let [all] = parameters(&query, ["all"])?;
+            if !flag("all", all)? {
+                return Err(Problem::bad("an element is missing: /sets/NAME?all deletes the whole set"));
+            }
+            write(app, headers, Op::SetDelete { set }, None).await
+        }
+        (_, None) => Ok(method_not_allowed("GET,HEAD,DELETE")),
+        (&Method::GET | &Method::HEAD, Some(element)) => {
+            let [] = parameters(&query, [])?;
+            app.handle.admit(Access::Read)?;
+            match app.handle.query(move |member, _| member.set_contains(&set, &element)).await? {
+                true => Ok(json(&json!({}))),
+                false => Err(Problem::new(StatusCode::NOT_FOUND, "this element is not in the set")),
+            }
+        }
+        (&Method::PUT | &Method::DELETE, Some(element)) => {
+            let [members] = parameters(&query, ["members"])?;
+            let op = if method == Method::PUT { Op::SetAdd { set, element } } else { Op::SetRemove { set, element } };
+            write(app, headers, op, required_copies(app, members)?).await
+        }
+        (_, Some(_)) => Ok(method_not_allowed("GET,HEAD,PUT,DELETE")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_addition_with_an_unknown_outcome_gets_a_status_that_clients_do_not_retry() {
+        for (error, status, reason) in
+            [(OpError::Unanswered, 409, Some("maybe-counted")), (OpError::Stopping, 503, None)]
+        {
+            let problem = addition_failed(error);
+            assert_eq!((problem.status.as_u16(), problem.reason), (status, reason), "{}", problem.detail);
+        }
+    }
+}

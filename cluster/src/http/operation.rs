@@ -1,0 +1,105 @@
+//! Operational endpoints: health, metrics, options, the event stream, and the line protocol.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{Response, StatusCode};
+use axum::response::IntoResponse;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use futures_util::stream::{self, StreamExt as _};
+use serde_json::json;
+use tokio::sync::broadcast::error::RecvError;
+
+use super::access::tokens_changed;
+use super::problem::Problem;
+use super::response::{json, line_request};
+use super::{App, Reply, in_force};
+use crate::handle::PIPELINE_DEPTH;
+use crate::status::NotReady;
+use crate::{keyspace, metrics};
+
+/// The most requests in one call of `/lines`.
+const LINES_MAX: usize = 10_000;
+
+pub(super) async fn stats(State(app): State<App>) -> Reply {
+    Ok(json(&line_request(&app, r#"{"type":"stats","msg_id":0}"#).await?["stats"]))
+}
+
+/// The value and the source of each option.
+pub(super) async fn options(State(app): State<App>) -> Reply {
+    let options = Arc::clone(&app.config.options);
+    let options = app.handle.query(move |member, _| in_force::current(&options, member.config(), member.limits()));
+    Ok(json(&options.await?))
+}
+
+pub(super) async fn metrics(State(app): State<App>) -> Reply {
+    Ok(([(CONTENT_TYPE, metrics::CONTENT_TYPE)], metrics::render(&app.handle).await?).into_response())
+}
+
+pub(super) async fn health(State(app): State<App>) -> Response<Body> {
+    let health = app.handle.health().await;
+    probe_response(&app, health.problem.is_none(), health.name(), &health.to_string())
+}
+
+/// Liveness: whether the process responds, regardless of its data and its connections.
+pub(super) async fn live(State(app): State<App>) -> Response<Body> {
+    match app.handle.health().await.problem {
+        Some(why @ NotReady::Unresponsive) => probe_response(&app, false, "no", &why.to_string()),
+        _ => probe_response(&app, true, "ok", "the process answers"),
+    }
+}
+
+/// Readiness: whether clients should be sent here.
+pub(super) async fn ready(State(app): State<App>) -> Response<Body> {
+    match app.handle.readiness().await {
+        Ok(()) => probe_response(&app, true, "ok", "the node holds what the members hold, and takes changes"),
+        Err(why) => probe_response(&app, false, "no", &why.to_string()),
+    }
+}
+
+fn probe_response(app: &App, is_ok: bool, status: &str, detail: &str) -> Response<Body> {
+    let mut response = json(&json!({"name": app.handle.name(), "status": status, "detail": detail}));
+    *response.status_mut() = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    response
+}
+
+/// Executes requests of the line protocol (`docs/clients.md`), and returns the replies in request order.
+pub(super) async fn lines(State(app): State<App>, body: Bytes) -> Reply {
+    let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
+    let lines: Vec<Bytes> = lines.map(|line| body.slice_ref(line)).collect();
+    if lines.len() > LINES_MAX {
+        return Err(Problem::bad(format!("a call can have at most {LINES_MAX} lines")));
+    }
+    let answer = |line: Bytes| {
+        let handle = app.handle.clone();
+        async move { handle.line(&line).await }
+    };
+    let replies: Vec<_> = stream::iter(lines).map(answer).buffered(PIPELINE_DEPTH).collect().await;
+    let replies = replies.into_iter().flatten().collect::<Vec<_>>().concat();
+    Ok(([(CONTENT_TYPE, "application/x-ndjson")], replies).into_response())
+}
+
+/// All future events, as server-sent events. Prefer watches, which can resume.
+pub(super) async fn changes(State(app): State<App>) -> Reply {
+    let Ok(permit) = app.watch_permits.clone().try_acquire_owned() else {
+        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "as many clients follow the changes as may"));
+    };
+    let (changes, tokens) = (app.handle.events(), app.current_tokens());
+    let stream = stream::unfold((changes, permit, tokens), |(mut changes, permit, mut tokens)| async move {
+        let change = tokio::select! {
+            change = changes.recv() => change,
+            // The token may have been revoked. An authorized client reconnects.
+            () = tokens_changed(&mut tokens) => return None,
+        };
+        let data = match change {
+            Ok(change) => change,
+            Err(RecvError::Lagged(missed)) => keyspace::json::event(&rumormill_core::Event::Lagged { missed }).into(),
+            Err(RecvError::Closed) => return None,
+        };
+        Some((Ok::<_, Infallible>(Event::default().data(data)), (changes, permit, tokens)))
+    });
+    Ok(Sse::new(stream).keep_alive(KeepAlive::default()).into_response())
+}

@@ -1,0 +1,341 @@
+//! The status page at `/`. It is rendered on the server, lists problems first, and uses only relative links so that it
+//! works below a path prefix.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt::{self, Display, Formatter, Write as _};
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::Response;
+use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName};
+use axum::response::IntoResponse;
+use rumormill_core::{NodeIndex, Stats};
+
+use super::history::{SAMPLES, STEP, Sample};
+use super::problem::Problem;
+use super::{App, Reply};
+use crate::keyspace::Sizes;
+use crate::metrics::{self, Table};
+use crate::peers::ConnectionInfo;
+use crate::status::describe_clock_skew;
+
+/// The page may only load its own style and script.
+const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; frame-ancestors 'none'";
+/// The most members that the table shows.
+const ROWS: usize = 1_000;
+/// The most members named in one problem.
+const NAMES: usize = 10;
+
+pub(super) async fn style() -> ([(HeaderName, &'static str); 1], &'static str) {
+    ([(CONTENT_TYPE, "text/css; charset=utf-8")], include_str!("page.css"))
+}
+
+pub(super) async fn script() -> ([(HeaderName, &'static str); 1], &'static str) {
+    ([(CONTENT_TYPE, "text/javascript; charset=utf-8")], include_str!("page.js"))
+}
+
+struct Snapshot {
+    members: Vec<Row>,
+    counter: i128,
+    /// The numbers of named counters and sets.
+    sizes: Sizes,
+    tables: Vec<Table>,
+    stats: Stats,
+    /// Why clients should not be sent here.
+    not_ready: Option<String>,
+    clock_ahead_s: i64,
+}
+
+/// A member, as this node sees it.
+struct Row {
+    name: String,
+    agrees: bool,
+    heard_ms: Option<u64>,
+    is_me: bool,
+    link: Option<ConnectionInfo>,
+}
+
+/// The title and the description of a problem that needs an operator.
+struct Fault(&'static str, String);
+
+/// Displays a string with HTML escaping.
+struct Escaped<'t>(&'t str);
+
+impl Display for Escaped<'_> {
+    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
+        self.0.chars().try_for_each(|char| match char {
+            '&' => to.write_str("&amp;"),
+            '<' => to.write_str("&lt;"),
+            '>' => to.write_str("&gt;"),
+            '"' => to.write_str("&quot;"),
+            '\'' => to.write_str("&#39;"),
+            _ => to.write_char(char),
+        })
+    }
+}
+
+/// Displays a number with thousands separators.
+struct Number(usize);
+
+impl Display for Number {
+    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
+        let digits = self.0.to_string();
+        digits.char_indices().try_for_each(|(at, digit)| {
+            let comma = if at > 0 && (digits.len() - at).is_multiple_of(3) { "," } else { "" };
+            write!(to, "{comma}{digit}")
+        })
+    }
+}
+
+pub(super) async fn page(State(app): State<App>) -> Reply {
+    let links = app.handle.connections().await?;
+    let sizes = app.handle.query_index(|index, _| index.sizes()).await?;
+    let not_ready = app.handle.readiness().await.err().map(|why| why.to_string());
+    let clock_ahead_s = app.handle.status().peers().clock_ahead_s;
+    let snapshot = app.handle.query(move |member, now| {
+        let stats = member.stats();
+        let mut links: HashMap<_, _> = links.into_iter().map(|link| (link.name.to_string(), link)).collect();
+        let numbers = (0..).map(NodeIndex).take_while(|node| !member.id(*node).is_empty());
+        let is_member: BTreeSet<&str> = member.members().collect();
+        let row = |node| {
+            let (name, standing) = (member.id(node).to_owned(), member.standing(node, now.at));
+            let link = links.remove(&name);
+            Row { name, agrees: standing.agrees, heard_ms: standing.heard_ms, is_me: node == member.me(), link }
+        };
+        let mut members: Vec<_> = numbers.filter(|node| is_member.contains(member.id(*node))).map(row).collect();
+        members.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        let (counter, tables) = (member.store().counter.value(), metrics::tables(member));
+        Snapshot { members, counter, sizes, tables, stats, not_ready, clock_ahead_s }
+    });
+    let snapshot = snapshot.await?;
+    let mut html = String::new();
+    write(&mut html, app.handle.name(), &snapshot, app.history.borrow().iter().copied())
+        .map_err(|error| Problem::new(axum::http::StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    let response: Response<Body> =
+        ([(CONTENT_TYPE, "text/html; charset=utf-8"), (CONTENT_SECURITY_POLICY, POLICY)], html).into_response();
+    Ok(response)
+}
+
+/// The current problems, most serious first.
+fn faults(snapshot: &Snapshot) -> Vec<Fault> {
+    let mut faults: Vec<_> = snapshot.not_ready.iter().map(|why| Fault("Not ready for clients", why.clone())).collect();
+    let unreachable: Vec<_> = snapshot.members.iter().filter(|member| !member.is_me && member.link.is_none()).collect();
+    if !unreachable.is_empty() {
+        let mut names: Vec<_> = unreachable.iter().take(NAMES).map(|member| &*member.name).collect();
+        let more = format!("{} more", unreachable.len() - names.len());
+        names.extend((unreachable.len() > NAMES).then_some(&*more));
+        let text = format!("{}. Does it run, and does the network let UDP through?", names.join(", "));
+        faults.push(Fault("No link to", text));
+    }
+    for Table { name, free, size } in &snapshot.tables {
+        let (what, advice) = match *name {
+            "set_values" => ("values in the set", "It only grows. A larger --max-values"),
+            "set_text_bytes" => ("bytes of text in the set", "It only grows. A larger --max-set-text-bytes"),
+            "store_keys" => ("keys in the store", "A larger --max-keys"),
+            _ => ("bytes of text in the store", "A larger --max-store-text-bytes"),
+        };
+        if free * 10 <= *size {
+            let title = if *free == 0 { "Full" } else { "Nearly full" };
+            faults.push(Fault(
+                title,
+                format!("{} of {} {what}. {advice} at all nodes makes room", Number(size - free), Number(*size)),
+            ));
+        }
+    }
+    if snapshot.clock_ahead_s != 0 {
+        faults.push(Fault(
+            "Wrong clock",
+            format!("that of this machine is {}", describe_clock_skew(snapshot.clock_ahead_s)),
+        ));
+    }
+    let all_agree = snapshot.members.iter().all(|member| member.agrees);
+    for (count, why) in [
+        (snapshot.stats.refused_full, "for which a table has no room"),
+        (snapshot.stats.refused_unreadable, "that this version cannot read"),
+        (snapshot.stats.refused_clock_ahead, "with a time that is more than 100 years ahead"),
+        (snapshot.stats.refused_rows, "for whose node there is no room: see --max-rows"),
+    ] {
+        // If all members agree, no entry is missing any more.
+        if count > 0 && !all_agree {
+            faults.push(Fault("Refused", format!("entries of other members {why}")));
+        }
+    }
+    faults
+}
+
+fn write(
+    to: &mut String,
+    name: &str,
+    snapshot: &Snapshot,
+    samples: impl ExactSizeIterator<Item = Sample> + Clone,
+) -> fmt::Result {
+    let (name, faults) = (Escaped(name), faults(snapshot));
+    let (class, text) = if faults.is_empty() { ("good", "all is well") } else { ("bad", "needs attention") };
+    write!(
+        to,
+        "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><title>{name} · {text}</title>\
+         <meta name=\"viewport\" content=\"width=device-width\"><link rel=\"icon\" href=\"data:,\">\
+         <link rel=\"stylesheet\" href=\"page.css\"><script src=\"page.js\" defer></script>\
+         <noscript><meta http-equiv=\"refresh\" content=\"10\"></noscript></head><body><main>\
+         <header><h1>{name}</h1><span role=\"status\" class=\"{class}\">{text}</span></header>"
+    )?;
+    if !faults.is_empty() {
+        to.push_str("<ul class=\"faults\">");
+        faults.iter().try_for_each(|Fault(title, why)| write!(to, "<li><b>{title}:</b> {}", Escaped(why)))?;
+        to.push_str("</ul>");
+    }
+    let agreeing = snapshot.members.iter().filter(|member| member.agrees).count();
+    write!(to, "<dl><div><dt>Same data</dt><dd>{agreeing} <small>of {}</small></dd></div>", snapshot.members.len())?;
+    for Table { name, free, size } in &snapshot.tables {
+        let term = match *name {
+            "set_values" => "Values in the set",
+            "store_keys" => "Keys in the store",
+            _ => continue,
+        };
+        write!(to, "<div><dt>{term}</dt><dd>{} <small>of {}</small></dd></div>", Number(size - free), Number(*size))?;
+    }
+    write!(to, "<div><dt>Counter</dt><dd>{}</dd></div>", snapshot.counter)?;
+    for (term, count) in [("Counters by name", snapshot.sizes.counters), ("Sets by name", snapshot.sizes.sets)] {
+        if count > 0 {
+            write!(to, "<div><dt>{term}</dt><dd>{}</dd></div>", Number(count))?;
+        }
+    }
+    to.push_str("</dl>");
+    members(to, snapshot)?;
+    to.push_str("<h2>The last ten minutes</h2><div class=\"plots\">");
+    plot(to, "Messages per second", samples.clone().map(|sample| sample.messages))?;
+    plot(to, "Kilobytes per second", samples.map(|sample| sample.bytes / 1_000))?;
+    writeln!(
+        to,
+        "</div></main><footer>Version {}. As numbers: <a href=\"health\">health</a>, <a href=\"ready\">ready</a>, \
+         <a href=\"metrics\">metrics</a>, <a href=\"members\">members</a>, <a href=\"links\">links</a>, \
+         <a href=\"stats\">stats</a></footer></body></html>",
+        env!("CARGO_PKG_VERSION")
+    )
+}
+
+fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
+    to.push_str(
+        "<h2>Members</h2><table><thead><tr><th>Name<th>State<th>Address<th class=\"number\">Round trip\
+         <th class=\"number\">Heard</tr></thead><tbody>",
+    );
+    for Row { name, agrees, heard_ms, is_me, link } in snapshot.members.iter().take(ROWS) {
+        let address = match link {
+            _ if *is_me => "<span class=\"quiet\">this node</span>".to_owned(),
+            Some(ConnectionInfo { address: Some(address), .. }) => address.to_string(),
+            Some(_) => "linked".to_owned(),
+            None => "<span class=\"bad\">no link</span>".to_owned(),
+        };
+        let round_trip = link.as_ref().and_then(|link| link.round_trip_us);
+        let round_trip = round_trip.map_or_else(String::new, |us| format!("{:.1} ms", us as f64 / 1e3));
+        let heard = match heard_ms {
+            _ if *is_me => String::new(),
+            Some(ms) => format!("{} s ago", ms / 1_000),
+            None => "never".into(),
+        };
+        let agrees = match agrees {
+            _ if *is_me => "",
+            true => "same data",
+            false => "other data",
+        };
+        write!(
+            to,
+            "<tr><td>{}<td>{agrees}<td>{address}<td class=\"number\">{round_trip}<td class=\"number\">{heard}</tr>",
+            Escaped(name)
+        )?;
+    }
+    to.push_str("</tbody></table>");
+    if snapshot.members.len() > ROWS {
+        write!(to, "<p class=\"quiet\">The first {ROWS} of {} members.</p>", snapshot.members.len())?;
+    }
+    Ok(())
+}
+
+/// A bar for each step, the newest at the right.
+fn plot(to: &mut String, title: &str, steps: impl ExactSizeIterator<Item = u64> + Clone) -> fmt::Result {
+    let per_second = |count: u64| count as f64 / STEP.as_secs_f64();
+    let most = steps.clone().max().unwrap_or_default();
+    let now = steps.clone().last().unwrap_or_default();
+    write!(
+        to,
+        "<div class=\"plot\"><p><span>{title}</span><span class=\"quiet\">now {:.1}, at most {:.1}</span></p>\
+         <svg viewBox=\"0 0 {SAMPLES} 50\" preserveAspectRatio=\"none\" role=\"img\" aria-label=\"{title}\"><path d=\"",
+        per_second(now),
+        per_second(most)
+    )?;
+    let first = SAMPLES.saturating_sub(steps.len());
+    for (at, count) in steps.enumerate().filter(|(_, count)| *count > 0) {
+        let height = 48.0 * count as f64 / most as f64;
+        write!(to, "M{} 50v-{height:.1}h.8v{height:.1}z", first + at)?;
+    }
+    write!(to, "\"/><line x1=\"0\" y1=\"50\" x2=\"{SAMPLES}\" y2=\"50\"/></svg></div>")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(name: &str, is_me: bool) -> Row {
+        Row { name: name.into(), agrees: is_me, heard_ms: None, is_me, link: None }
+    }
+
+    fn snapshot(members: Vec<Row>) -> Snapshot {
+        let tables = vec![Table { name: "store_keys", free: 1_000, size: 1_000_000 }];
+        Snapshot {
+            members,
+            counter: -7,
+            sizes: Sizes { counters: 1_200, ..Sizes::default() },
+            tables,
+            stats: Stats::default(),
+            not_ready: None,
+            clock_ahead_s: 0,
+        }
+    }
+
+    fn html(snapshot: &Snapshot) -> String {
+        let samples = [Sample { messages: 50, bytes: 0 }, Sample { messages: 10, bytes: 9_000 }].into_iter();
+        let mut html = String::new();
+        write(&mut html, "n1", snapshot, samples).unwrap();
+        html
+    }
+
+    #[test]
+    fn names_are_escaped_and_every_member_has_a_row() {
+        let html = html(&snapshot(vec![row("<script>&\"'", false), row("n1", true)]));
+        // The only script is the page's own. The name appears in a problem and in the table.
+        assert_eq!((html.matches("<script").count(), html.matches("&lt;script&gt;&amp;&quot;&#39;").count()), (1, 2));
+        assert_eq!(html.matches("<tr><td>").count(), 2);
+        assert!(html.contains("<dt>Counters by name</dt><dd>1,200<") && !html.contains("Sets by name"));
+        for part in
+            ["no link", "this node", ">-7<", "999,000 <small>of 1,000,000<", "now 2.0, at most 10.0", "M118 50v-48.0"]
+        {
+            assert!(html.contains(part), "{part} is not in {html}");
+        }
+    }
+
+    #[test]
+    fn faults_come_first_and_a_healthy_node_has_none() {
+        let mut node = snapshot(vec![row("n1", true)]);
+        node.tables[0].free = 500_000;
+        let well = html(&node);
+        assert!(well.contains("all is well") && !well.contains("<li>"), "{well}");
+
+        node.members.extend((2..20).map(|at| row(&format!("n{at}"), false)));
+        node.tables[0].free = 0;
+        (node.not_ready, node.clock_ahead_s, node.stats.refused_full) = (Some("it joins".into()), -90, 1_234);
+        let html = html(&node);
+        let (top, rest) = html.split_once("<dl>").unwrap();
+        assert!(top.contains("needs attention") && !rest.contains("<li>"));
+        let faults: Vec<_> = top.split("<li>").skip(1).collect();
+        for (fault, part) in faults.iter().zip([
+            "<b>Not ready for clients:</b> it joins",
+            "n2, n3, n4, n5, n6, n7, n8, n9, n10, n11, 8 more.",
+            "<b>Full:</b> 1,000,000 of 1,000,000 keys",
+            "90 s behind",
+            "<b>Refused:</b> entries of other members for which a table has no room",
+        ]) {
+            assert!(fault.contains(part), "{part} is not in {fault}");
+        }
+        assert_eq!(faults.len(), 5);
+    }
+}

@@ -1,0 +1,87 @@
+//! Error responses as problem details (RFC 9457).
+
+use axum::body::{Body, to_bytes};
+use axum::http::header::{CONTENT_TYPE, HeaderValue};
+use axum::http::{Response, StatusCode};
+use axum::response::IntoResponse;
+use serde_json::json;
+
+use crate::replica::OpError;
+
+/// The size limit for the text of one of axum's rejections.
+const DETAIL_BYTES: usize = 4 << 10;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Problem {
+    pub(super) status: StatusCode,
+    pub(super) detail: String,
+    /// The error code of the line protocol, if there is one.
+    pub(super) code: Option<u64>,
+    /// A stable keyword for programs.
+    pub(super) reason: Option<&'static str>,
+}
+
+impl Problem {
+    pub(super) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
+        Self { status, detail: detail.into(), code: None, reason: None }
+    }
+
+    pub(super) fn bad(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, detail)
+    }
+
+    pub(super) fn method_not_allowed() -> Self {
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "this address does not take this method")
+    }
+
+    /// The problem for an error code of the line protocol.
+    pub(super) fn coded(code: u64, detail: impl Into<String>) -> Self {
+        let status = match code {
+            10 | 12 => StatusCode::BAD_REQUEST,
+            11 => StatusCode::SERVICE_UNAVAILABLE,
+            20 => StatusCode::NOT_FOUND,
+            22 => StatusCode::CONFLICT,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self { code: Some(code), ..Self::new(status, detail) }
+    }
+}
+
+impl From<OpError> for Problem {
+    fn from(error: OpError) -> Self {
+        match error.code() {
+            Some(code) => Self::coded(code, error.to_string()),
+            None => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()),
+        }
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response<Body> {
+        let mut body = json!({
+            "title": self.status.canonical_reason().unwrap_or_default(),
+            "status": self.status.as_u16(),
+            "detail": self.detail,
+        });
+        if let Some(code) = self.code {
+            body["code"] = code.into();
+        }
+        if let Some(reason) = self.reason {
+            body["reason"] = reason.into();
+        }
+        let mut response = (self.status, format!("{body}\n")).into_response();
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        response
+    }
+}
+
+/// Converts axum's plain-text rejections, such as for an oversized body, to problem details.
+pub(super) async fn from_rejection(response: Response<Body>) -> Response<Body> {
+    let status = response.status();
+    let is_text = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
+    if !is_text || !(status.is_client_error() || status.is_server_error()) {
+        return response;
+    }
+    let detail = to_bytes(response.into_body(), DETAIL_BYTES).await.unwrap_or_default();
+    Problem::new(status, String::from_utf8_lossy(&detail)).into_response()
+}

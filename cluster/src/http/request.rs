@@ -1,0 +1,109 @@
+//! Parses the parts of a request.
+
+use std::borrow::Cow;
+use std::ops::RangeInclusive;
+
+use axum::extract::Query;
+use axum::http::header::{HeaderMap, IF_MATCH, IF_NONE_MATCH};
+use axum::http::{StatusCode, Uri};
+use http_body_util::{BodyExt as _, Limited};
+use percent_encoding::percent_decode_str;
+use tokio::time::timeout;
+
+use super::problem::Problem;
+use super::{App, REQUEST_TIMEOUT, Request, RequestBody};
+
+/// The default and the largest number of entries in one page of a list.
+pub(super) const PAGE: usize = 1_000;
+pub(super) const PAGE_MAX: usize = 100_000;
+
+pub(super) type Parameters = Query<Vec<(String, String)>>;
+
+pub(super) fn query(uri: &Uri) -> Result<Vec<(String, String)>, Problem> {
+    match uri.query() {
+        None => Ok(Vec::new()),
+        Some(_) => Ok(Parameters::try_from_uri(uri).map_err(|error| Problem::bad(error.body_text()))?.0),
+    }
+}
+
+/// Percent-decodes a name in the path.
+pub(super) fn decoded(segment: &str) -> Result<Cow<'_, str>, Problem> {
+    percent_decode_str(segment).decode_utf8().map_err(|_| Problem::bad("the name in the address is no text in UTF-8"))
+}
+
+/// The values of the `allowed` parameters. Any other parameter, or a repeated one, is an error.
+pub(super) fn parameters<'a, const N: usize>(
+    query: &'a [(String, String)],
+    allowed: [&str; N],
+) -> Result<[Option<&'a str>; N], Problem> {
+    let mut values = [None; N];
+    for (name, value) in query {
+        let Some(at) = allowed.iter().position(|allowed| allowed == name) else {
+            let allowed = if N == 0 { "no parameters".into() } else { allowed.join(", ") };
+            return Err(Problem::bad(format!("there is no parameter {name} here: this address takes {allowed}")));
+        };
+        if values[at].replace(value.as_str()).is_some() {
+            return Err(Problem::bad(format!("{name} stands there twice")));
+        }
+    }
+    Ok(values)
+}
+
+/// A boolean parameter. It is true if it has no value.
+pub(super) fn flag(name: &str, text: Option<&str>) -> Result<bool, Problem> {
+    match text.map(str::to_ascii_lowercase).as_deref() {
+        Some("" | "1" | "true") => Ok(true),
+        None | Some("0" | "false") => Ok(false),
+        Some(_) => Err(Problem::bad(format!("{name} is true or false"))),
+    }
+}
+
+pub(super) fn number(
+    name: &str,
+    text: Option<&str>,
+    default: usize,
+    allowed: RangeInclusive<usize>,
+) -> Result<usize, Problem> {
+    match text.map(str::parse) {
+        None => Ok(default),
+        Some(Ok(number)) if allowed.contains(&number) => Ok(number),
+        Some(_) => Err(Problem::bad(format!("{name} must be from {} to {}", allowed.start(), allowed.end()))),
+    }
+}
+
+/// The parameter `members`: how many members have to store a write before the response. Too large a number is rejected
+/// before anything is written.
+pub(super) fn required_copies(app: &App, members: Option<&str>) -> Result<Option<usize>, Problem> {
+    let required = match members {
+        None => return Ok(None),
+        Some("majority") => app.handle.majority(),
+        Some(_) => number("members", members, 0, 1..=usize::MAX)
+            .map_err(|_| Problem::bad("members is a number from 1 on, or majority"))?,
+    };
+    let size = app.handle.status().replica().members.len();
+    if required > size {
+        let detail = format!("{required} members cannot have it, because there are {size}: nothing was written");
+        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail));
+    }
+    Ok(Some(required))
+}
+
+/// Conditional writes cannot be honored without consensus.
+pub(super) fn reject_conditions(headers: &HeaderMap) -> Result<(), Problem> {
+    if headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH) {
+        return Err(Problem::bad("no node can promise a condition: another one may write at the same time"));
+    }
+    Ok(())
+}
+
+/// Reads the body, which has to be UTF-8.
+pub(super) async fn body(app: &App, request: Request<impl RequestBody>) -> Result<String, Problem> {
+    let body = timeout(REQUEST_TIMEOUT, Limited::new(request.into_body(), app.config.body_bytes).collect()).await;
+    let body = body
+        .map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the value did not come in time"))?
+        .map_err(|error| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()))?
+        .to_bytes();
+    String::from_utf8(body.into()).map_err(|_| {
+        Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "the value is no text in UTF-8: store it as base64")
+    })
+}

@@ -1,0 +1,83 @@
+//! Builds the responses that several endpoints share.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::header::{ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::http::{HeaderValue, Response, StatusCode};
+use axum::response::IntoResponse as _;
+use rumormill_core::Receipt;
+use serde_json::Value as Json;
+
+use super::problem::Problem;
+use super::{App, Reply};
+use crate::clock::deadline_after;
+
+/// How long a write waits for the copies that the client has asked for.
+const COPIES_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub(super) fn json(value: &Json) -> Response<Body> {
+    json_text(format!("{value}\n"))
+}
+
+fn json_text(text: String) -> Response<Body> {
+    let mut response = Response::new(Body::from(text));
+    response.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
+    response
+}
+
+/// A stored value, with headers that keep a browser from running it as a page or a script.
+pub(super) fn text(stored: String) -> Response<Body> {
+    let headers = [
+        (CONTENT_TYPE, "text/plain; charset=utf-8"),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (CONTENT_SECURITY_POLICY, "sandbox"),
+        (CACHE_CONTROL, "no-store"),
+    ];
+    (headers.map(|(name, value)| (name, HeaderValue::from_static(value))), stored).into_response()
+}
+
+/// The response to a committed write, after waiting for the `required` copies. Only writes of keys have a timestamp.
+pub(super) async fn written(app: &App, receipt: Receipt, required: Option<usize>) -> Reply {
+    let mut body = String::with_capacity(48);
+    body.push('{');
+    // Writing to a String cannot fail.
+    if receipt.stamp_us > 0 {
+        let _ = write!(body, "\"ts\":{}.{:06}", receipt.stamp_us / 1_000_000, receipt.stamp_us % 1_000_000);
+    }
+    if let Some(required) = required {
+        let members = app.handle.await_copies(receipt, required, deadline_after(COPIES_TIMEOUT)).await;
+        if members < required {
+            let detail = format!(
+                "it is written, but only {members} of {required} members are known to have it. The same request again \
+                 waits again"
+            );
+            return Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, detail));
+        }
+        let _ = write!(body, "{}\"members\":{members}", if receipt.stamp_us > 0 { "," } else { "" });
+    }
+    body.push_str("}\n");
+    Ok(json_text(body))
+}
+
+pub(super) fn method_not_allowed(allowed: &'static str) -> Response<Body> {
+    ([(ALLOW, allowed)], Problem::method_not_allowed()).into_response()
+}
+
+/// Executes a request of the line protocol, and returns the fields of its reply without the protocol's own.
+pub(super) async fn line_request(app: &App, body: &str) -> Result<Json, Problem> {
+    let reply = app.handle.request(body).await?.ok_or_else(|| Problem::bad("this is no request: it needs a type"))?;
+    let mut reply: Json = serde_json::from_slice(&reply)
+        .map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("the reply is no JSON: {error}")))?;
+    if reply["type"] == "error" {
+        return Err(Problem::coded(
+            reply["code"].as_u64().unwrap_or_default(),
+            reply["text"].as_str().unwrap_or_default(),
+        ));
+    }
+    if let Some(fields) = reply.as_object_mut() {
+        fields.retain(|name, _| !["type", "msg_id", "in_reply_to"].contains(&name.as_str()));
+    }
+    Ok(reply)
+}

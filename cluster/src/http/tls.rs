@@ -1,0 +1,45 @@
+//! TLS for clients: a certificate and its key, which are read again when they change.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rustls::ServerConfig;
+use rustls::pki_types::pem::{self, PemObject as _};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::sync::watch;
+
+use super::files;
+use crate::transport::tls::provider;
+
+/// The certificate as it is now.
+pub type InForce = watch::Receiver<Arc<ServerConfig>>;
+
+/// Reads a chain of certificates and the key of the first one, as PEM.
+fn read(chain: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, String> {
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(chain)
+        .collect::<Result<_, _>>()
+        .map_err(|error| format!("the certificate cannot be read: {error}"))?;
+    if chain.is_empty() {
+        return Err("there is no certificate (-----BEGIN CERTIFICATE-----) in the file".into());
+    }
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| match error {
+        pem::Error::NoItemsFound => "there is no private key without a password in the file".into(),
+        error => format!("the key cannot be read: {error}"),
+    })?;
+    let builder = ServerConfig::builder_with_provider(provider().into()).with_safe_default_protocol_versions();
+    let config = builder.and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
+    let mut config = config.map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => "the key does not belong to the certificate".into(),
+        error => error.to_string(),
+    })?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config.into())
+}
+
+/// Follows both files.
+///
+/// # Errors
+/// What is wrong with them at the start.
+pub async fn follow(chain: PathBuf, key: PathBuf) -> Result<InForce, String> {
+    files::follow(vec![chain, key], |files| read(&files[0], &files[1])).await
+}

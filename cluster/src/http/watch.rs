@@ -1,0 +1,134 @@
+//! Watches as server-sent events: first the current entries, then each change.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::header::HeaderName;
+use axum::http::{HeaderMap, Response};
+use axum::response::IntoResponse as _;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use futures_util::stream;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use super::App;
+use super::access::tokens_changed;
+use super::scan::{Detail, Scan, read_entry, render};
+use crate::handle::Access;
+use crate::keyspace::{Change, Filter, Name};
+use crate::replica::OpError;
+
+/// Events queued for the connection.
+const QUEUE_CAPACITY: usize = 64;
+/// The pause while the node is joining or does not answer.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How often an idle client is sent the current event id, which keeps its resume point within the replay buffer.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
+const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+
+/// Starts a watch, or resumes one after the `Last-Event-ID`.
+pub(super) fn respond(app: &App, filter: Filter, headers: &HeaderMap) -> Response<Body> {
+    let Ok(permit) = app.watch_permits.clone().try_acquire_owned() else {
+        // A browser gives up permanently on any status but 200.
+        let later = Event::default().retry(HEARTBEAT_INTERVAL).comment("as many clients watch as may");
+        return Sse::new(stream::iter([Ok::<_, Infallible>(later)])).into_response();
+    };
+    let resume_after = headers
+        .get(LAST_EVENT_ID)
+        .and_then(|id| id.to_str().ok()?.strip_prefix(&*app.session)?.strip_prefix('-')?.parse().ok());
+    let (events, queue) = mpsc::channel(QUEUE_CAPACITY);
+    let (app, mut tokens) = (app.clone(), app.current_tokens());
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = stream_changes(&app, &filter, resume_after, &events) => {}
+            () = events.closed() => {}
+            () = tokens_changed(&mut tokens) => {}
+        }
+        drop(permit);
+    });
+    let events = stream::unfold(queue, |mut queue| async { Some((Ok::<_, Infallible>(queue.recv().await?), queue)) });
+    let headers = [("x-accel-buffering", "no"), ("cache-control", "no-store")];
+    (headers, Sse::new(events).keep_alive(KeepAlive::default())).into_response()
+}
+
+/// Runs until the client has gone or the node stops.
+async fn stream_changes(
+    app: &App,
+    filter: &Filter,
+    mut resume_after: Option<u64>,
+    to: &mpsc::Sender<Event>,
+) -> Option<()> {
+    let id = |number: u64| Event::default().id(format!("{}-{number}", app.session));
+    let event = |Change { number, of: (list, name), value }: &Change| {
+        id(*number).data(render(list, name, Some(value.clone())).to_string())
+    };
+    loop {
+        let subscribed = async {
+            app.handle.admit(Access::Read)?;
+            let filter = filter.clone();
+            app.handle.query_keyspace(move |_, keyspace, _| keyspace.changelog().subscribe(filter, resume_after)).await
+        };
+        let mut subscription = match subscribed.await {
+            Ok(Some(subscription)) => subscription,
+            Ok(None) => {
+                resume_after = None;
+                continue;
+            }
+            Err(_) if app.handle.admit(Access::Write) == Err(OpError::Stopping) => return None,
+            Err(_) => {
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+        };
+        let mut last = subscription.last;
+        if resume_after.is_none() {
+            // A client that disconnects before `current` has no id, and starts over.
+            to.send(Event::default().event("reset").id("").data("{}")).await.ok()?;
+            send_snapshot(app, filter, to).await?;
+            to.send(id(last).event("current").data("{}")).await.ok()?;
+        }
+        for change in subscription.missed {
+            to.send(event(&change)).await.ok()?;
+        }
+        loop {
+            tokio::select! {
+                change = subscription.changes.recv() => {
+                    let Some(change) = change else { break };
+                    last = change.number;
+                    to.send(event(&change)).await.ok()?;
+                }
+                () = sleep(HEARTBEAT_INTERVAL) => {
+                    let latest = app.handle.query_keyspace(|_, keyspace, _| keyspace.changelog().last()).await;
+                    // Every matching change up to that number has already been queued.
+                    if let Ok(latest) = latest && subscription.changes.is_empty() && !subscription.changes.is_closed() {
+                        last = latest;
+                        to.send(id(last)).await.ok()?;
+                    }
+                }
+            }
+        }
+        resume_after = Some(last);
+    }
+}
+
+async fn send_snapshot(app: &App, filter: &Filter, to: &mpsc::Sender<Event>) -> Option<()> {
+    let send = |entry: serde_json::Value| to.send(Event::default().data(entry.to_string()));
+    match filter.clone() {
+        Filter::One((list, name)) => {
+            let entry = app.handle.query(move |member, _| read_entry(&list, &name, Detail::Change, member));
+            if let Some(entry) = entry.await.ok()? {
+                send(entry).await.ok()?;
+            }
+        }
+        Filter::Prefix(list, prefix) => {
+            let mut scan = Scan::new(list, &prefix, Name::default(), Detail::Change);
+            while let Some(entries) = scan.read(app, usize::MAX).await.ok()? {
+                for entry in entries {
+                    send(entry).await.ok()?;
+                }
+            }
+        }
+    }
+    Some(())
+}

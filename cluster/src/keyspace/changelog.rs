@@ -1,0 +1,233 @@
+//! Numbered changes for HTTP watches. Recent changes are retained so that a client can resume after a disconnect.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rumormill_core::Value;
+use serde_json::Value as Json;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::entry::{List, Name};
+use super::json;
+
+/// Bounds of the replay buffer: changes, and bytes of strings in them.
+const RETAINED_CHANGES: usize = 16_384;
+const RETAINED_BYTES: usize = 64 << 20;
+/// The replay buffer is released after this time without subscribers.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
+/// Changes queued per subscriber. A slower subscriber is dropped and has to resume.
+const QUEUE_CAPACITY: usize = 256;
+/// New subscriptions between two sweeps for closed ones, at least.
+const SWEEP_INTERVAL: usize = 256;
+
+/// A change of a key, counter or set element.
+#[derive(Debug)]
+pub struct Change {
+    pub number: u64,
+    pub of: (List, Name),
+    /// The new value, or null after a deletion. For a set element: whether it is in the set.
+    pub value: Json,
+}
+
+impl Change {
+    fn bytes(&self) -> usize {
+        let set = if let List::Elements(set) = &self.of.0 { set.len() } else { 0 };
+        set + self.of.1.text.len() + self.value.as_str().map_or(0, str::len)
+    }
+}
+
+/// What a client watches.
+#[derive(Clone, Debug)]
+pub enum Filter {
+    One((List, Name)),
+    Prefix(List, String),
+}
+
+impl Filter {
+    fn matches(&self, of: &(List, Name)) -> bool {
+        match self {
+            Self::One(one) => one == of,
+            Self::Prefix(list, prefix) => *list == of.0 && of.1.text.starts_with(&**prefix),
+        }
+    }
+}
+
+type Queue = mpsc::Sender<Arc<Change>>;
+
+/// A new or resumed subscription.
+#[derive(Debug)]
+pub struct Subscribed {
+    /// The number of the latest change.
+    pub last: u64,
+    /// The changes since the one that the client resumes from.
+    pub missed: Vec<Arc<Change>>,
+    /// Future changes. Closed if the client is too slow.
+    pub changes: mpsc::Receiver<Arc<Change>>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Changelog {
+    last: u64,
+    /// When a subscriber was last seen. Nothing is recorded while this is `None`.
+    active_at: Option<Instant>,
+    /// The number from which counters and sets are recorded too, once a client has watched one.
+    named_since: Option<u64>,
+    retained: VecDeque<Arc<Change>>,
+    retained_bytes: usize,
+    by_name: HashMap<(List, Name), Vec<Queue>>,
+    by_prefix: Vec<(Filter, Queue)>,
+    subscribed_since_sweep: usize,
+}
+
+impl Changelog {
+    pub fn last(&self) -> u64 {
+        self.last
+    }
+
+    pub(super) fn records_named(&self) -> bool {
+        self.named_since.is_some()
+    }
+
+    pub(super) fn record_key(&mut self, key: Value<'_>, value: Option<Value<'_>>) {
+        if self.active_at.is_some() {
+            self.record((List::Keys, Name::of(key)), value.map_or(Json::Null, json::value));
+        }
+    }
+
+    pub(super) fn record_named(&mut self, list: List, name: &Arc<str>, value: Json) {
+        if self.records_named() {
+            self.record((list, Name { text: Arc::clone(name), is_int: false }), value);
+        }
+    }
+
+    /// Drops all subscribers and stops recording. The gap in the numbers keeps clients from resuming across it.
+    pub(super) fn reset(&mut self) {
+        *self = Self { last: self.last + 1, ..Self::default() };
+    }
+
+    /// Releases the replay buffer if no client has watched for a while.
+    pub(crate) fn release_if_idle(&mut self) {
+        let Some(active_at) = self.active_at else { return };
+        self.sweep();
+        if !self.by_name.is_empty() || !self.by_prefix.is_empty() {
+            self.active_at = Some(Instant::now());
+        } else if active_at.elapsed() >= IDLE_TIMEOUT {
+            self.reset();
+        }
+    }
+
+    fn record(&mut self, of: (List, Name), value: Json) {
+        self.last += 1;
+        let change = Arc::new(Change { number: self.last, of, value });
+        let deliver = |queue: &Queue| queue.try_send(Arc::clone(&change)).is_ok();
+        if let Some(queues) = self.by_name.get_mut(&change.of) {
+            queues.retain(deliver);
+        }
+        self.by_prefix.retain(|(filter, queue)| !filter.matches(&change.of) || deliver(queue));
+        self.retained_bytes += change.bytes();
+        self.retained.push_back(change);
+        while self.retained.len() > RETAINED_CHANGES || self.retained_bytes > RETAINED_BYTES {
+            let Some(oldest) = self.retained.pop_front() else { return };
+            self.retained_bytes -= oldest.bytes();
+        }
+    }
+
+    /// Subscribes from now on, or resumes after the change `resume_after`. Returns `None` if that is no longer possible.
+    pub fn subscribe(&mut self, filter: Filter, resume_after: Option<u64>) -> Option<Subscribed> {
+        self.active_at = Some(Instant::now());
+        if !matches!(filter, Filter::One((List::Keys, _)) | Filter::Prefix(List::Keys, _)) {
+            let since = *self.named_since.get_or_insert(self.last);
+            if resume_after.is_some_and(|number| number < since) {
+                return None;
+            }
+        }
+        let missed = usize::try_from(self.last.checked_sub(resume_after.unwrap_or(self.last))?).ok()?;
+        let missed = self.retained.range(self.retained.len().checked_sub(missed)?..);
+        let missed = missed.filter(|change| filter.matches(&change.of)).cloned().collect();
+        self.subscribed_since_sweep += 1;
+        if self.subscribed_since_sweep > SWEEP_INTERVAL.max(self.by_name.len()) {
+            self.sweep();
+        }
+        let (queue, changes) = mpsc::channel(QUEUE_CAPACITY);
+        match filter {
+            Filter::One(name) => self.by_name.entry(name).or_default().push(queue),
+            Filter::Prefix(..) => self.by_prefix.push((filter, queue)),
+        }
+        Some(Subscribed { last: self.last, missed, changes })
+    }
+
+    fn sweep(&mut self) {
+        self.subscribed_since_sweep = 0;
+        self.by_name.retain(|_, queues| {
+            queues.retain(|queue| !queue.is_closed());
+            !queues.is_empty()
+        });
+        self.by_prefix.retain(|(_, queue)| !queue.is_closed());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(log: &mut Changelog, key: &str, value: i64) {
+        log.record_key(Value::Text(key), Some(Value::Int(value)));
+    }
+
+    fn key(name: &str) -> Filter {
+        Filter::One((List::Keys, name.into()))
+    }
+
+    #[test]
+    fn a_client_resumes_until_the_replay_buffer_has_overflowed() {
+        let mut log = Changelog::default();
+        write(&mut log, "a", 0);
+        let mut first = log.subscribe(key("a"), None).unwrap();
+        write(&mut log, "a", 1);
+        write(&mut log, "b", 2);
+        let known = first.changes.try_recv().unwrap();
+        assert_eq!((known.number, &known.value), (1, &1.into()));
+        assert!(first.changes.try_recv().is_err(), "b is not watched");
+        for value in 0..RETAINED_CHANGES as i64 - 1 {
+            write(&mut log, if value % 2 == 0 { "a" } else { "b" }, value);
+        }
+        let resumed = log.subscribe(key("a"), Some(known.number)).unwrap();
+        assert_eq!(resumed.missed.len(), RETAINED_CHANGES / 2);
+        // The first subscriber's queue overflowed, so it was closed.
+        assert_eq!(std::iter::from_fn(|| first.changes.try_recv().ok()).count(), QUEUE_CAPACITY);
+        assert!(first.changes.is_closed());
+        write(&mut log, "b", 0);
+        assert!(log.subscribe(key("a"), Some(known.number)).is_none());
+        assert!(log.subscribe(key("a"), Some(log.last() + 1)).is_none());
+        log.reset();
+        assert!(log.subscribe(key("a"), Some(log.last() - 1)).is_none());
+    }
+
+    #[test]
+    fn closed_subscriptions_are_swept() {
+        let mut log = Changelog::default();
+        for client in 0..10 * SWEEP_INTERVAL {
+            log.subscribe(key(&client.to_string()), None).unwrap();
+            log.subscribe(Filter::Prefix(List::Keys, client.to_string()), None).unwrap();
+        }
+        assert!(log.by_name.len() + log.by_prefix.len() <= 2 * SWEEP_INTERVAL + 2, "{}", log.by_name.len());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_replay_buffer_is_released_only_without_subscribers() {
+        let mut log = Changelog::default();
+        let mut subscription = Some(log.subscribe(key("a"), None).unwrap());
+        write(&mut log, "a", 1);
+        for retained in [1, 0] {
+            tokio::time::advance(IDLE_TIMEOUT).await;
+            log.release_if_idle();
+            assert_eq!(log.retained.len(), retained);
+            drop(subscription.take());
+        }
+        write(&mut log, "a", 2);
+        assert!(log.subscribe(key("a"), Some(1)).is_none(), "the second write was not recorded");
+    }
+}

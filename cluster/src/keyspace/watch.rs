@@ -1,0 +1,156 @@
+//! Coalescing watches for the library. A watch records which keys changed, not how, so it cannot overflow.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+
+use super::entry::Stored;
+
+// No update can panic halfway, so a poisoned lock still guards consistent data.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Active watches by the name of what they watch.
+pub(super) struct Registry<T>(Mutex<HashMap<Arc<str>, Vec<Arc<T>>>>);
+
+impl<T> Default for Registry<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T> Registry<T> {
+    pub(super) fn subscribe(self: &Arc<Self>, name: &Arc<str>, watch: T) -> Subscription<T> {
+        let watch = Arc::new(watch);
+        lock(&self.0).entry(Arc::clone(name)).or_default().push(Arc::clone(&watch));
+        Subscription { registry: Arc::clone(self), name: Arc::clone(name), watch }
+    }
+
+    pub(super) fn for_each(&self, name: &str, notify: impl Fn(&T)) {
+        lock(&self.0).get(name).into_iter().flatten().for_each(|watch| notify(watch));
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.0).is_empty()
+    }
+}
+
+/// A registered watch. Dropping it unregisters the watch.
+pub(crate) struct Subscription<T> {
+    registry: Arc<Registry<T>>,
+    name: Arc<str>,
+    watch: Arc<T>,
+}
+
+impl<T> Subscription<T> {
+    /// The map prefix or counter name.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl<T> Deref for Subscription<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.watch
+    }
+}
+
+impl<T> Drop for Subscription<T> {
+    fn drop(&mut self) {
+        let mut registry = lock(&self.registry.0);
+        let Some(watches) = registry.get_mut(&self.name) else { return };
+        watches.retain(|watch| !Arc::ptr_eq(watch, &self.watch));
+        if watches.is_empty() {
+            registry.remove(&self.name);
+        }
+    }
+}
+
+/// The state of one subscriber to a map.
+pub(crate) struct MapWatch {
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+struct State {
+    /// The versions that the subscriber has seen.
+    versions: BTreeMap<Arc<str>, u64>,
+    /// Keys to compare. Each is in the map or in `versions`, which bounds the set.
+    dirty: BTreeSet<Arc<str>>,
+    /// The last key of the initial scan so far.
+    scanned: Option<Arc<str>>,
+    is_scan_done: bool,
+}
+
+impl MapWatch {
+    pub(super) fn new(versions: BTreeMap<Arc<str>, u64>) -> Self {
+        let dirty = versions.keys().cloned().collect();
+        Self {
+            state: Mutex::new(State { versions, dirty, scanned: None, is_scan_done: false }),
+            changed: Notify::new(),
+        }
+    }
+
+    pub(super) fn mark(&self, key: &Arc<str>, exists: bool) {
+        let mut state = lock(&self.state);
+        if exists || state.versions.contains_key(key) {
+            state.dirty.insert(Arc::clone(key));
+            drop(state);
+            self.changed.notify_one();
+        } else {
+            // Created and deleted before the subscriber saw it.
+            state.dirty.remove(key);
+        }
+    }
+
+    /// Waits until a key may have changed.
+    pub(crate) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// `get` reads a key, and `scan` returns the map's first key after the given one.
+    pub(super) fn next_difference(
+        &self,
+        get: impl Fn(&str) -> Option<Stored>,
+        scan: impl Fn(Option<&str>) -> Option<Arc<str>>,
+        report_deletions: bool,
+    ) -> Option<(Arc<str>, Option<Stored>, u64)> {
+        loop {
+            let mut state = lock(&self.state);
+            let key = match state.dirty.iter().find(|key| report_deletions || get(key).is_some()).cloned() {
+                Some(key) => state.dirty.take(&key)?,
+                None if state.is_scan_done => return None,
+                None => {
+                    state.scanned = scan(state.scanned.as_deref());
+                    state.is_scan_done = state.scanned.is_none();
+                    state.scanned.clone()?
+                }
+            };
+            let before = state.versions.get(&key).copied();
+            // Registered before the lock is released, so that `mark` does not discard a concurrent deletion.
+            state.versions.entry(Arc::clone(&key)).or_default();
+            drop(state);
+            let value = get(&key);
+            let version = value.as_ref().map(Stored::version);
+            let mut state = lock(&self.state);
+            match version {
+                Some(version) => state.versions.insert(Arc::clone(&key), version),
+                None => state.versions.remove(&key),
+            };
+            if before != version {
+                return Some((key, value, version.unwrap_or_default()));
+            }
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn backlog(&self) -> usize {
+        lock(&self.state).dirty.len()
+    }
+}

@@ -1,0 +1,230 @@
+//! The counts of the node in the text format of Prometheus.
+//!
+//! The number of series is fixed: no name of another node, of a client or a key is a label. What this node is like is one series.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use prometheus_client::encoding::text::encode as encode_text;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::info::Info;
+use prometheus_client::registry::Registry;
+use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Stats};
+
+use crate::counts::Counts;
+use crate::handle::Handle;
+use crate::keyspace::Sizes;
+use crate::replica::OpError;
+
+pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// The counts of the core that can also fall.
+const GAUGES: [&str; 5] = ["members", "rows", "tombstones", "settled", "staged"];
+
+/// It is counted in microseconds.
+const SECONDS: &str = "disk_write_seconds";
+
+/// The counts at one moment.
+#[derive(Debug)]
+struct Snapshot {
+    core: Vec<(String, u64)>,
+    runner: Vec<((&'static str, &'static str), u64)>,
+    gauges: [(&'static str, &'static str, i64); 7],
+    tables: Vec<Table>,
+}
+
+/// How full a table is.
+#[derive(Clone, Copy, Debug)]
+pub struct Table {
+    pub name: &'static str,
+    /// Entries or bytes that still fit.
+    pub free: usize,
+    pub size: usize,
+}
+
+/// The tables that clients fill.
+pub fn tables(member: &Member<Heap>) -> Vec<Table> {
+    let (set, map, limits) = (&member.store().set, &member.store().map, member.limits());
+    [
+        ("set_values", set.room(), limits.values),
+        ("set_text_bytes", set.text_room(), limits.set_text_bytes),
+        ("store_keys", map.room(), limits.keys),
+        ("store_text_bytes", map.text_room(), limits.store_text_bytes),
+    ]
+    .map(|(name, free, size)| Table { name, free, size })
+    .into()
+}
+
+/// The metrics of a running node.
+///
+/// # Errors
+/// The replica task did not answer.
+pub async fn render(handle: &Handle) -> Result<String, OpError> {
+    let (stats, tables, sizes) =
+        handle.query_index(|index, member| (member.stats(), tables(member), index.sizes())).await?;
+    let (connections, health) = (handle.connections().await?.len(), handle.health().await);
+    let unreplicated = handle.status().replica().unreplicated_since.map_or(Duration::ZERO, |since| since.elapsed());
+    let labels = handle.status().process().labels.clone();
+    let text = encode(
+        (&stats, tables, sizes),
+        (connections, unreplicated),
+        (health.problem.is_none(), health.clock_ahead_s),
+        (handle.name(), &labels),
+        handle.counts(),
+    );
+    text.map_err(|_| OpError::Unanswered)
+}
+
+/// All counts as text.
+///
+/// # Errors
+/// None that could happen: a string takes everything.
+pub fn encode(
+    (stats, tables, sizes): (&Stats, Vec<Table>, Sizes),
+    (links, unshared): (usize, Duration),
+    health: (bool, i64),
+    (name, labels): (&str, &BTreeMap<String, String>),
+    counts: &Counts,
+) -> Result<String, fmt::Error> {
+    let core = serde_json::to_value(stats).map_err(|_| fmt::Error)?;
+    let core = core.as_object().into_iter().flatten();
+    let core = core.filter_map(|(name, count)| Some((name.clone(), count.as_u64()?))).collect();
+    let gauges = [
+        ("links", "Links to other nodes", links as i64),
+        ("healthy", "1 if /health says that the node can do its work", i64::from(health.0)),
+        (
+            "clock_ahead_seconds",
+            "How far the clock of this machine is ahead of those of most members; 0 up to a minute",
+            health.1,
+        ),
+        (
+            "unshared_seconds",
+            "For how long a change of this node has been at no other member; 0 if others have all",
+            unshared.as_secs() as i64,
+        ),
+        ("named_counters", "Counters by name", sizes.counters as i64),
+        ("named_sets", "Sets by name", sizes.sets as i64),
+        ("expiring_keys", "Keys that are deleted after a time, unless they are written again", sizes.expiring as i64),
+    ];
+    let mut registry = Registry::with_prefix("rumormill");
+    registry.register("build", "The version of the program", Info::new([("version", env!("CARGO_PKG_VERSION"))]));
+    registry.register("node", "Name and labels of this node", Info::new(info(name, labels)));
+    registry.register_collector(Box::new(Snapshot { core, runner: counts.all().collect(), gauges, tables }));
+    let mut text = String::new();
+    encode_text(&mut text, &registry)?;
+    Ok(text)
+}
+
+/// What this node is like. Names of labels have letters, digits and `_` in this format; of two that become equal the first one stays.
+fn info(name: &str, labels: &BTreeMap<String, String>) -> Vec<(String, String)> {
+    let mut all = BTreeMap::new();
+    for (label, value) in labels {
+        let plain = label.chars().map(|one| if one.is_ascii_alphanumeric() { one } else { '_' });
+        all.entry(format!("label_{}", plain.collect::<String>())).or_insert_with(|| value.clone());
+    }
+    [("name".to_owned(), name.to_owned())].into_iter().chain(all).collect()
+}
+
+/// What a metric of the runner counts.
+fn help(metric: &str) -> &'static str {
+    match metric {
+        "messages_sent" => "Messages sent to other nodes, by how they went",
+        "messages_received" => "Messages received from other nodes, by how they came",
+        "bytes" => "Bytes of these messages, without headers of the network",
+        "messages_dropped" => "Messages that were not sent or not read, by reason. The core sends again what matters",
+        "links_refused" => "Links that were refused or not used, by reason",
+        SECONDS => "Time until batches were on the disk. The count batches says how many there were",
+        "http_requests" => "Requests of clients over HTTP, by result",
+        _ => "",
+    }
+}
+
+impl prometheus_client::collector::Collector for Snapshot {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        for (name, help, value) in self.gauges {
+            let gauge = ConstGauge::new(value);
+            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
+        }
+        let kind = ConstGauge::new(0_i64).metric_type();
+        let mut family =
+            encoder.encode_descriptor("free", "Entries or bytes that still fit into a table", None, kind)?;
+        for Table { name, free, .. } in &self.tables {
+            ConstGauge::new(*free as i64).encode(family.encode_family(&[("table", *name)])?)?;
+        }
+        for (name, value) in &self.core {
+            let help = format!("The count {name} of the request stats, see CLIENTS.md");
+            if GAUGES.contains(&&**name) {
+                let gauge = ConstGauge::new(*value as i64);
+                gauge.encode(encoder.encode_descriptor(name, &help, None, gauge.metric_type())?)?;
+            } else {
+                let counter = ConstCounter::new(*value);
+                counter.encode(encoder.encode_descriptor(name, &help, None, counter.metric_type())?)?;
+            }
+        }
+        for same in self.runner.chunk_by(|((one, _), _), ((other, _), _)| one == other) {
+            let Some(((metric, _), _)) = same.first() else { continue };
+            let kind = ConstCounter::new(0_u64).metric_type();
+            let mut family = encoder.encode_descriptor(metric, help(metric), None, kind)?;
+            for ((_, label), value) in same {
+                let labels = [("kind", *label)];
+                let encoder = family.encode_family(&labels)?;
+                match *metric {
+                    SECONDS => ConstCounter::new(*value as f64 / 1e6).encode(encoder)?,
+                    _ => ConstCounter::new(*value).encode(encoder)?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::counts::Count;
+
+    #[test]
+    fn every_count_is_a_series_with_help_and_none_is_named_after_a_node() {
+        let counts = Counts::default();
+        counts.add(Count::Stranger, 3);
+        let stats = Stats { lines: 7, members: 5, ..Stats::default() };
+        let labels = [("a.b", "x\"\n\\} 1"), ("a/b", "another"), ("ä", "é")];
+        let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let text = encode(
+            (
+                &stats,
+                vec![Table { name: "store_keys", free: 9, size: 10 }],
+                Sizes { counters: 1, sets: 2, expiring: 3 },
+            ),
+            (4, Duration::from_secs(7)),
+            (true, 0),
+            ("n1", &labels),
+            &counts,
+        )
+        .unwrap();
+        for line in [
+            "rumormill_links 4",
+            "rumormill_healthy 1",
+            "rumormill_unshared_seconds 7",
+            "rumormill_named_counters 1",
+            "rumormill_named_sets 2",
+            "rumormill_expiring_keys 3",
+            concat!("rumormill_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1"),
+            r#"rumormill_node_info{name="n1",label__="é",label_a_b="x\"\n\\} 1"} 1"#,
+            "rumormill_lines_total 7",
+            "rumormill_members 5",
+            "rumormill_free{table=\"store_keys\"} 9",
+            "rumormill_links_refused_total{kind=\"stranger\"} 3",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
+        }
+        let series = text.lines().filter(|line| !line.starts_with('#')).count();
+        let helped = text.lines().filter(|line| line.starts_with("# HELP") && line.len() > 30).count();
+        let types = text.lines().filter(|line| line.starts_with("# TYPE")).count();
+        assert_eq!(helped, types);
+        assert_eq!(series, 2 + 7 + 1 + size_of::<Stats>() / 8 + counts.all().count());
+    }
+}

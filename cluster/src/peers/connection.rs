@@ -1,0 +1,205 @@
+//! The life of an authenticated connection: adoption, its reader and writer tasks, failure detection, and its end.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::{Established, Event, PeerManager};
+use crate::counts::{Count, Counts};
+use crate::protocol::{ControlMessage, Hello, decode, encode, is_compact};
+use crate::replica::NetworkEvent;
+use crate::transport::{Bytes, CloseReason, Connection, Disconnect, Inbox, Transport};
+
+/// The core has at most 16 messages in flight to a peer.
+const GOSSIP_QUEUE_CAPACITY: usize = 16;
+const CONTROL_QUEUE_CAPACITY: usize = 8;
+/// After this many ticks without a packet, a peer is probed on every tick. Ticks are skipped while this process gets no
+/// CPU, so an overloaded machine does not drop connections. QUIC's own probes back off and would take longer.
+const SILENT_TICKS: u32 = 4;
+/// Unanswered probes after which the connection is closed.
+const PROBES_MAX: u32 = 12;
+/// With more connections, peers may be silent for longer. In a large cluster, probes are most of an idle node's cost.
+const PROBES_PER_TICK: usize = 16;
+
+impl<T: Transport> PeerManager<T> {
+    /// Adopts a connection, unless there is a better one to the same peer.
+    pub(super) async fn on_authenticated(&mut self, connection: T::Connection, hello: Hello, is_outgoing: bool) {
+        let (name, born) = (Arc::clone(&hello.entry.name), hello.entry.born);
+        self.on_reached(&name, is_outgoing);
+        if !connection.is_current() {
+            return connection.close(CloseReason::NewKey);
+        }
+        // Both sides rank alike: first the peer's newer process, then the connection that the newer side has dialed.
+        let rank = |born, is_outgoing| (born, is_outgoing == self.is_newer_than(&name, born));
+        let refusal = match self.connections.get(&name).map(|peer| rank(peer.hello.entry.born, peer.is_outgoing)) {
+            Some((current_born, _)) if born < current_born => Some((CloseReason::Replaced, Count::Replaced)),
+            Some(current) if rank(born, is_outgoing) < current => Some((CloseReason::Duplicate, Count::Duplicate)),
+            None if self.connections.len() >= self.connections_max => Some((CloseReason::TooMany, Count::TooManyLinks)),
+            _ => None,
+        };
+        if let Some((reason, count)) = refusal {
+            self.counts.one(count);
+            return connection.close(reason);
+        }
+        // The same process no longer considers this node a member, so it has evicted this node during a partition.
+        if !hello.knows_you && self.members.contains(&name) && self.address_book.born(&name) == Some(born) {
+            self.request_gossip(&name);
+        }
+        if let Some(address) = connection.address() {
+            self.address_book.observe(&name, address);
+        }
+        if let Some(address) = hello.seen {
+            self.address_book.add_own(address);
+        }
+        self.address_book.merge(hello.entry.clone());
+        self.eviction.on_connected(&name);
+        if hello.knows_you {
+            self.joiner.on_recognized(&name);
+        }
+        self.directory.on_connected(&name, connection.address(), hello.metadata.clone());
+        let needs_addresses = !hello.knows_others;
+        self.establish(connection, hello, is_outgoing).await;
+        let members = self.eviction.unreachable_seconds();
+        if !members.is_empty() {
+            self.send_unless_legacy(&name, &ControlMessage::UnreachableFor { members });
+        }
+        if needs_addresses {
+            self.send_addresses(&name);
+        }
+    }
+
+    /// Starts the reader and the writer, and replaces any earlier connection to the peer.
+    async fn establish(&mut self, connection: T::Connection, hello: Hello, is_outgoing: bool) {
+        self.last_id += 1;
+        let (id, name, connection) = (self.last_id, Arc::clone(&hello.entry.name), Arc::new(connection));
+        let (queue, gossip_queue) = mpsc::channel(GOSSIP_QUEUE_CAPACITY);
+        let (control, control_queue) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
+        let reply = (!is_outgoing).then(|| encode(&self.hello(&name, connection.address())));
+        let writer = tokio::spawn(write(Arc::clone(&connection), reply, control_queue, gossip_queue));
+        let reader = Reader {
+            peer: Arc::clone(&name),
+            json_prefix: format!("{{\"src\": \"{name}\", \"dest\": \"{}\", \"body\": {{\"type\": \"", self.name),
+            network: self.wiring.network.clone(),
+            events: self.events.clone(),
+            counts: Arc::clone(&self.counts),
+        };
+        tokio::spawn(Arc::new(reader).run(Arc::clone(&connection), id));
+        // This only fails during shutdown.
+        let _ = self.wiring.network.send(NetworkEvent::Connected { peer: Arc::clone(&name), id, queue }).await;
+        tracing::debug!("connected to {name}");
+        self.wiring.publisher.send_if_modified(|status| std::mem::take(&mut status.is_replaced));
+        let established = Established {
+            id,
+            connection,
+            hello,
+            is_outgoing,
+            since: Instant::now(),
+            metadata_revision: 0,
+            packets_received: 0,
+            silent_ticks: 0,
+            control,
+            writer,
+        };
+        if let Some(earlier) = self.connections.insert(name, established) {
+            earlier.connection.close(CloseReason::Duplicate);
+        }
+    }
+
+    pub(super) async fn on_closed(&mut self, name: &Arc<str>, id: u64, why: &Disconnect) {
+        // This only fails during shutdown.
+        let _ = self.wiring.network.send(NetworkEvent::Disconnected { peer: Arc::clone(name), id }).await;
+        if self.connections.get(name).is_none_or(|peer| peer.id != id) {
+            return;
+        }
+        let Some(peer) = self.connections.remove(name) else { return };
+        // After `Duplicate`, another connection is about to arrive. If it does not, dialing marks the peer as down.
+        if *why != Disconnect::Closed(CloseReason::Duplicate) {
+            self.directory.on_disconnected(name);
+        }
+        if *why == Disconnect::Closed(CloseReason::Stopping) {
+            self.eviction.on_clean_shutdown(name);
+        }
+        peer.connection.close(CloseReason::Stopping);
+        self.schedule_redial(name, peer.hello.entry.born);
+        match why {
+            Disconnect::Closed(CloseReason::Replaced) => tracing::error!("{name} has closed the connection: {why}"),
+            _ => tracing::info!("the connection to {name} has closed: {why}"),
+        }
+    }
+
+    /// The failure detector.
+    pub(super) fn probe_silent_peers(&mut self) {
+        let threshold = SILENT_TICKS.max((self.connections.len() / PROBES_PER_TICK) as u32);
+        let mut probe = None;
+        for (name, peer) in &mut self.connections {
+            let Some(packets) = peer.connection.packets_received() else { continue };
+            peer.silent_ticks = if peer.packets_received == packets { peer.silent_ticks + 1 } else { 0 };
+            peer.packets_received = packets;
+            if peer.silent_ticks >= threshold + PROBES_MAX {
+                tracing::info!("{name} does not answer");
+                peer.connection.close(CloseReason::Silent);
+            } else if peer.silent_ticks >= threshold {
+                // The transport acknowledges every packet, so any harmless message works as a probe.
+                let message = || ControlMessage::CompareAddresses { hash: self.address_book.hash(&self.members) };
+                let probe = probe.get_or_insert_with(|| Bytes::from(encode(&message()))).clone();
+                let connection = Arc::clone(&peer.connection);
+                tokio::spawn(async move { connection.send_unreliable(probe).await });
+            }
+        }
+    }
+}
+
+/// Sends `hello`, and then the two queues until both have closed or the connection fails. The reader reports a failure.
+async fn write(
+    connection: Arc<impl Connection>,
+    hello: Option<Vec<u8>>,
+    mut control: mpsc::Receiver<Vec<u8>>,
+    mut gossip: mpsc::Receiver<Bytes>,
+) {
+    let mut sent = match hello {
+        Some(hello) => connection.send_reliable(hello.into()).await,
+        None => Ok(()),
+    };
+    while sent.is_ok() {
+        sent = tokio::select! {
+            biased;
+            Some(message) = control.recv() => connection.send_reliable(message.into()).await,
+            Some(message) = gossip.recv() => connection.send_unreliable(message).await,
+            else => return,
+        };
+    }
+}
+
+/// Routes a peer's gossip to the replica task, and its control messages to the peer manager.
+struct Reader<C> {
+    peer: Arc<str>,
+    /// What the peer's JSON gossip starts with, up to the type.
+    json_prefix: String,
+    network: mpsc::Sender<NetworkEvent>,
+    events: mpsc::Sender<Event<C>>,
+    counts: Arc<Counts>,
+}
+
+impl<C: Connection> Reader<C> {
+    async fn run(self: Arc<Self>, connection: Arc<C>, id: u64) {
+        let why = connection.receive(Arc::clone(&self)).await;
+        let _ = self.events.send(Event::Closed { name: Arc::clone(&self.peer), id, why }).await;
+    }
+}
+
+impl<C: Connection> Inbox for Reader<C> {
+    /// A peer may only send gossip under its own name, and never client requests.
+    async fn deliver(&self, message: Bytes) -> bool {
+        let kind = message.strip_prefix(self.json_prefix.as_bytes());
+        let is_json = kind.is_some_and(|kind| kind.starts_with(b"gossip\"") || kind.starts_with(b"replicate\""));
+        if is_json || is_compact(&message) {
+            self.network.send(NetworkEvent::Gossip { peer: Arc::clone(&self.peer), message }).await.is_ok()
+        } else if let Some(message) = decode(&message) {
+            self.events.send(Event::Received { name: Arc::clone(&self.peer), message }).await.is_ok()
+        } else {
+            self.counts.one(Count::Foreign);
+            true
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Sends and dispatches control messages, and keeps the address books of the members in sync.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::dialer::random_fraction;
+use super::{DIAL_GRACE, PeerManager};
+use crate::protocol::{ControlMessage, encode};
+use crate::replica::Command;
+use crate::transport::Transport;
+
+/// How often the address book is compared with a random peer's.
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// The same while a member's address is unknown.
+const URGENT_SYNC_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) struct AddressSync {
+    started: Instant,
+    last_sent: Instant,
+    /// Since when the address of some member has been unknown.
+    incomplete_since: Option<Instant>,
+    pub(super) saving: Option<JoinHandle<()>>,
+}
+
+impl AddressSync {
+    pub(super) fn new() -> Self {
+        Self { started: Instant::now(), last_sent: Instant::now(), incomplete_since: None, saving: None }
+    }
+
+    /// Returns whether `interval` has passed since the last message, and if so, restarts it.
+    fn is_due(&mut self, interval: Duration) -> bool {
+        let is_due = self.last_sent.elapsed() >= interval;
+        if is_due {
+            self.last_sent = Instant::now();
+        }
+        is_due
+    }
+}
+
+impl<T: Transport> PeerManager<T> {
+    pub(super) fn on_control_message(&mut self, name: &Arc<str>, message: ControlMessage) {
+        match message {
+            ControlMessage::Addresses { hash, entries } => {
+                for entry in entries {
+                    self.address_book.merge(entry);
+                }
+                // The rate limit keeps two books that cannot become equal from causing a message storm.
+                if self.address_book.hash(&self.members) != hash
+                    && self.members.contains(name)
+                    && self.address_sync.is_due(URGENT_SYNC_INTERVAL)
+                {
+                    self.send_addresses(name);
+                }
+            }
+            ControlMessage::CompareAddresses { hash } => {
+                if self.address_book.hash(&self.members) != hash {
+                    self.send_addresses(name);
+                }
+            }
+            ControlMessage::Join { session } => self.forward_join(Arc::clone(name), session),
+            ControlMessage::JoinRefused { why } => {
+                tracing::warn!("{name} refuses to admit this node: {why}");
+                self.joiner.on_refused(name, &why);
+            }
+            ControlMessage::NotAMember => self.request_gossip(name),
+            ControlMessage::Metadata(metadata) => self.directory.on_metadata(name, metadata),
+            ControlMessage::UnreachableFor { members } => self.eviction.on_reported(members),
+            ControlMessage::ProposeEviction { names, seconds } => self.vote_on_eviction(name, names, seconds),
+            ControlMessage::AgreeToEviction { names } => self.eviction.on_vote(name, &names),
+        }
+    }
+
+    /// Forwards a join request to the replica task, and a refusal back to the peer.
+    fn forward_join(&self, peer: Arc<str>, session: u64) {
+        let commands = self.wiring.commands.clone();
+        let control = self.connections.get(&peer).map(|peer| peer.control.clone());
+        tokio::spawn(async move {
+            let (refusal, refused) = oneshot::channel();
+            let _ = commands.send(Command::Admit { peer, session, refusal }).await;
+            if let (Ok(why), Some(control)) = (refused.await, control) {
+                // If the connection has closed, the peer asks again.
+                let _ = control.send(encode(&ControlMessage::JoinRefused { why })).await;
+            }
+        });
+    }
+
+    /// Makes the core gossip with a peer that does not consider this node a member. The reply explains why.
+    pub(super) fn request_gossip(&self, name: &Arc<str>) {
+        // If the queue is full, the next write has the same effect.
+        let _ = self.wiring.commands.try_send(Command::Contact { peer: Arc::clone(name) });
+    }
+
+    /// Drops the message if the queue is full. Every message that matters is repeated.
+    pub(super) fn send(&self, name: &str, message: &ControlMessage) {
+        if let Some(peer) = self.connections.get(name) {
+            let _ = peer.control.try_send(encode(message));
+        }
+    }
+
+    pub(super) fn send_unless_legacy(&self, name: &str, message: &ControlMessage) {
+        if self.connections.get(name).is_some_and(|peer| !peer.is_legacy()) {
+            self.send(name, message);
+        }
+    }
+
+    pub(super) fn send_addresses(&self, name: &str) {
+        // Connected nodes that are not members yet are about to join.
+        let names = self.members.iter().chain(self.connections.keys()).cloned().collect();
+        let (hash, entries) = (self.address_book.hash(&self.members), self.address_book.entries(&names));
+        self.send(name, &ControlMessage::Addresses { hash, entries });
+    }
+
+    /// Compares the address book with a random peer's, prunes it, and saves it.
+    pub(super) fn sync_addresses(&mut self) {
+        let Self { name: me, members, connections, address_book, address_sync: sync, .. } = self;
+        let is_incomplete = members.iter().any(|name| name != me && address_book.born(name).is_none());
+        sync.incomplete_since = is_incomplete.then(|| sync.incomplete_since.unwrap_or_else(Instant::now));
+        // A new member is about to dial the existing ones, and announces its address then.
+        let is_urgent = sync
+            .incomplete_since
+            .is_some_and(|since| sync.started.elapsed() < DIAL_GRACE || since.elapsed() >= DIAL_GRACE);
+        if !connections.is_empty() && sync.is_due(if is_urgent { URGENT_SYNC_INTERVAL } else { SYNC_INTERVAL }) {
+            let at = (random_fraction() * connections.len() as f64) as usize;
+            if let Some(name) = self.connections.keys().nth(at) {
+                self.send(name, &ControlMessage::CompareAddresses { hash: self.address_book.hash(&self.members) });
+            }
+        }
+        let Self { members, connections, joiner, dials, address_book, address_sync: sync, .. } = self;
+        if members.len() > 1 {
+            let is_needed = |name: &str| {
+                members.contains(name) || connections.contains_key(name) || joiner.names().any(|seed| **seed == *name)
+            };
+            address_book.retain(is_needed);
+            dials.retain(|name, dial| dial.is_in_flight || is_needed(name));
+        }
+        if sync.saving.as_ref().is_none_or(JoinHandle::is_finished) {
+            sync.saving = address_book.unsaved().map(|unsaved| tokio::task::spawn_blocking(|| unsaved.write()));
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Dials disconnected nodes, with exponential backoff.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::{DIAL_GRACE, Event, PeerManager, TICK, handshake};
+use crate::transport::{CloseReason, Disconnect, Transport};
+
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
+/// A slower dial continues without its permit, so that it does not delay others.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The dial state of one node.
+#[derive(Debug)]
+pub(super) struct Dial {
+    next: Instant,
+    failures: u32,
+    pub(super) is_in_flight: bool,
+}
+
+/// A random number from 0 to 1.
+pub(super) fn random_fraction() -> f64 {
+    f64::from(RandomState::new().hash_one(0) as u32) / f64::from(u32::MAX)
+}
+
+impl<T: Transport> PeerManager<T> {
+    /// Dials a node if an attempt is due and an address is known.
+    pub(super) fn dial(&mut self, name: Arc<str>) {
+        let now = Instant::now();
+        if !self.dials.contains_key(&name) {
+            let next = now + self.grace(&name);
+            self.dials.insert(Arc::clone(&name), Dial { next, failures: 0, is_in_flight: false });
+        }
+        // This runs for every disconnected node after every event, so the cheap checks come first.
+        let Some(dial) = self.dials.get_mut(&name).filter(|dial| !dial.is_in_flight && dial.next <= now) else {
+            return;
+        };
+        self.directory.on_disconnected(&name);
+        let Ok(permit) = Arc::clone(&self.dial_permits).try_acquire_owned() else { return };
+        let (addresses, host) = (self.address_book.addresses(&name), self.joiner.host(&name));
+        if addresses.is_empty() && host.is_none() {
+            return;
+        }
+        let keys = self.wiring.identity.borrow().keys_of(&name);
+        if keys.is_empty() {
+            return;
+        }
+        dial.is_in_flight = true;
+        let (hello, transport, events) = (self.hello(&name, None), Arc::clone(&self.transport), self.events.clone());
+        tokio::spawn(async move {
+            let mut dialing = pin!(handshake::connect(&*transport, &keys, addresses, host, hello));
+            let early = timeout(PERMIT_TIMEOUT, dialing.as_mut()).await;
+            drop(permit);
+            let result = match early {
+                Ok(result) => result,
+                Err(_) => dialing.await,
+            };
+            let event = match result {
+                Ok((connection, hello)) if hello.entry.name == name => {
+                    Event::Authenticated { connection, hello, is_outgoing: true }
+                }
+                Ok(_) => Event::DialFailed { name, why: Disconnect::Failed("it has another name".into()) },
+                Err(why) => Event::DialFailed { name, why },
+            };
+            // This only fails during shutdown.
+            let _ = events.send(event).await;
+        });
+    }
+
+    /// If an unreachable node is back, a partition may have healed, so the backoff of all other nodes is cut short.
+    pub(super) fn on_reached(&mut self, name: &str, is_outgoing: bool) {
+        let Some(dial) = self.dials.get_mut(name) else { return };
+        dial.is_in_flight &= !is_outgoing;
+        if std::mem::take(&mut dial.failures) == 0 {
+            return;
+        }
+        let (now, mut dials) = (Instant::now(), std::mem::take(&mut self.dials));
+        for (name, dial) in dials.iter_mut().filter(|(_, dial)| dial.failures > 0) {
+            dial.next = dial.next.min(now + self.grace(name));
+        }
+        self.dials = dials;
+    }
+
+    pub(super) fn schedule_redial(&mut self, name: &Arc<str>, born: u64) {
+        let next = Instant::now() + if self.is_newer_than(name, born) { TICK } else { DIAL_GRACE };
+        let dial = self.dials.entry(Arc::clone(name)).or_insert(Dial { next, failures: 0, is_in_flight: false });
+        (dial.next, dial.failures) = (next, 0);
+    }
+
+    /// How long to let the other node dial first.
+    fn grace(&self, name: &str) -> Duration {
+        let is_newer = self.address_book.born(name).is_none_or(|born| self.is_newer_than(name, born));
+        if is_newer { Duration::ZERO } else { DIAL_GRACE }
+    }
+
+    pub(super) fn on_dial_failed(&mut self, name: &Arc<str>, why: &Disconnect) {
+        let Some(dial) = self.dials.get_mut(name) else { return };
+        dial.is_in_flight = false;
+        if *why == Disconnect::Closed(CloseReason::Duplicate) {
+            // The peer has dialed too, and its connection is about to arrive.
+            dial.next = Instant::now() + DIAL_GRACE;
+            return;
+        }
+        dial.failures = dial.failures.saturating_add(1);
+        if *why == Disconnect::Closed(CloseReason::Replaced) {
+            if self.last_id == 0 {
+                // This process has never been connected, so it is the newer one and a clock is wrong. The connection of
+                // its predecessor may not have timed out yet.
+                self.address_book.advance_birth(Duration::from_mins(1) * 4_u32.pow(dial.failures.min(12)));
+                dial.next = Instant::now() + TICK;
+                return;
+            }
+            self.wiring.publisher.send_modify(|status| status.is_replaced = true);
+        }
+        let backoff = Duration::from_millis(250 << dial.failures.min(7)).min(BACKOFF_MAX);
+        // Jitter keeps the nodes that lost the same peer from all dialing it at once.
+        dial.next = Instant::now() + backoff.mul_f64(0.75 + 0.5 * random_fraction());
+        match why {
+            Disconnect::Closed(_) if dial.failures == 1 => tracing::warn!("{name} refuses the connection: {why}"),
+            Disconnect::Failed(_) if dial.failures == 1 => tracing::info!("{name} is unreachable: {why}"),
+            _ => tracing::debug!("{name} is unreachable: {why}"),
+        }
+        self.joiner.on_unreachable(name, why);
+    }
+}

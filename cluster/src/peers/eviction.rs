@@ -1,0 +1,393 @@
+//! The vote that evicts unreachable members, if eviction is enabled.
+//!
+//! A node cannot tell a crash from a partition. If both sides of a partition evicted each other, neither would dial the
+//! other after it heals. Therefore:
+//!
+//! - A node evicts only while it reaches more members, including itself, than it suspects of being partitioned away. A
+//!   member that shut down cleanly is not suspected, nor is one that stayed unreachable for [`PARTITION_TIMEOUT`] while
+//!   this node had that majority.
+//! - Every connected member has to agree. A member withholds its vote if it has reached the candidate recently, if it has
+//!   no majority itself, or if it does not understand the proposal.
+//! - Only time during which this process was running counts. Peers tell a new process how long members have been down.
+//!
+//! The core readmits an evicted member that is still running.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::PeerManager;
+use crate::protocol::ControlMessage;
+use crate::replica::Command;
+use crate::status::{CatchUp, Names};
+use crate::transport::Transport;
+
+/// All connections across a partition have timed out after this time.
+const PARTITION_TIMEOUT: Duration = Duration::from_secs(30);
+/// A longer gap between ticks means that the process was suspended.
+const SUSPEND_THRESHOLD: Duration = Duration::from_secs(5);
+const PROPOSAL_INTERVAL: Duration = Duration::from_secs(5);
+/// Members propose in name order, this far apart, so that usually only the first has to.
+const TURN_DELAY: Duration = Duration::from_secs(2);
+/// How often the first member tries to archive. Every member has heard of a departure after this time.
+const ARCHIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// The most members in one proposal.
+const PROPOSAL_NAMES_MAX: usize = 64;
+/// The most members whose downtime is exchanged with peers.
+const REPORTED_MAX: usize = 1_024;
+
+/// A member without a connection.
+#[derive(Clone, Copy, Debug)]
+struct Unreachable {
+    time: Duration,
+    /// This process has been connected to the member.
+    was_connected: bool,
+    /// The member may be on the other side of a partition.
+    is_suspected: bool,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Eviction {
+    evict_after: Option<Duration>,
+    /// The members that this process started with, from its disk.
+    initial_members: Option<Names>,
+    connected: BTreeSet<Arc<str>>,
+    unreachable: BTreeMap<Arc<str>, Unreachable>,
+    /// Downtimes that peers have reported for members that this process may not know yet, and when they did.
+    reported: (Instant, BTreeMap<Arc<str>, Duration>),
+    /// The monotonic and the wall time of the last tick.
+    last_tick: (Instant, u64),
+    proposed_at: Option<Instant>,
+    archived_at: Option<Instant>,
+    /// The candidates of the current proposal, each with the members that agree.
+    votes: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
+}
+
+impl Eviction {
+    pub(super) fn new(evict_after: Option<Duration>, wall_us: u64) -> Self {
+        let (reported, last_tick) = ((Instant::now(), BTreeMap::new()), (Instant::now(), wall_us));
+        let (initial_members, connected, unreachable, proposed_at, archived_at, votes) = Default::default();
+        Self {
+            evict_after,
+            initial_members,
+            connected,
+            unreachable,
+            reported,
+            last_tick,
+            proposed_at,
+            archived_at,
+            votes,
+        }
+    }
+
+    pub(super) fn note_members(&mut self, members: &Names) {
+        if self.initial_members.is_none() && !members.is_empty() {
+            self.initial_members = Some(Arc::clone(members));
+        }
+    }
+
+    /// Recorded immediately, because the connection may close before the next tick.
+    pub(super) fn on_connected(&mut self, name: &Arc<str>) {
+        self.connected.insert(Arc::clone(name));
+    }
+
+    pub(super) fn on_clean_shutdown(&mut self, name: &Arc<str>) {
+        if self.connected.remove(name) {
+            let member = Unreachable { time: Duration::ZERO, was_connected: true, is_suspected: false };
+            self.unreachable.insert(Arc::clone(name), member);
+        }
+    }
+
+    pub(super) fn unreachable_seconds(&self) -> BTreeMap<Arc<str>, u64> {
+        let seconds = |(name, member): (&Arc<str>, &Unreachable)| (Arc::clone(name), member.time.as_secs());
+        self.unreachable.iter().take(REPORTED_MAX).map(seconds).collect()
+    }
+
+    /// A node's downtime, as observed here or reported by a peer.
+    pub(super) fn unreachable_for(&self, name: &str) -> Duration {
+        let observed = self.unreachable.get(name).map(|member| member.time);
+        observed.or_else(|| self.reported.1.get(name).copied()).unwrap_or_default()
+    }
+
+    /// Takes a peer's downtimes in seconds. They only count for members that this process has never reached.
+    pub(super) fn on_reported(&mut self, downtimes: BTreeMap<Arc<str>, u64>) {
+        self.reported.0 = Instant::now();
+        for (name, seconds) in downtimes.into_iter().take(REPORTED_MAX) {
+            let time = Duration::from_secs(seconds);
+            match self.unreachable.get_mut(&name) {
+                Some(member) if member.was_connected => {}
+                Some(member) => member.time = member.time.max(time),
+                None if self.reported.1.len() < REPORTED_MAX => drop(self.reported.1.insert(name, time)),
+                None => {}
+            }
+        }
+    }
+
+    /// Updates the downtimes from the other members and whether each is connected. The wall clock is needed because the
+    /// monotonic clock may stop while the machine is suspended.
+    fn tick<'a>(&mut self, others: impl Iterator<Item = (&'a Arc<str>, bool)>, wall_us: u64) {
+        let (before, wall_before_us) = std::mem::replace(&mut self.last_tick, (Instant::now(), wall_us));
+        let passed = before.elapsed();
+        let was_suspended =
+            passed.max(Duration::from_micros(wall_us.saturating_sub(wall_before_us))) >= SUSPEND_THRESHOLD;
+        let (connected, unreachable) = (std::mem::take(&mut self.connected), std::mem::take(&mut self.unreachable));
+        for (name, is_connected) in others {
+            if is_connected {
+                self.connected.insert(Arc::clone(name));
+                continue;
+            }
+            let was_connected = connected.contains(name);
+            let is_suspected =
+                was_connected || self.initial_members.as_ref().is_some_and(|initial| initial.contains(name));
+            let reported = self.reported.1.remove(name).filter(|_| !was_connected).unwrap_or_default();
+            let mut member = match unreachable.get(name) {
+                Some(member) => Unreachable { time: member.time.saturating_add(passed), ..*member },
+                None => Unreachable { time: reported, was_connected, is_suspected },
+            };
+            if was_suspended {
+                member.time = Duration::ZERO;
+            }
+            self.unreachable.insert(Arc::clone(name), member);
+        }
+        if self.reported.0.elapsed() >= PARTITION_TIMEOUT {
+            self.reported.1.clear();
+        }
+        if self.has_majority(|_| true) {
+            let cleared = self.unreachable.values_mut().filter(|member| member.time >= PARTITION_TIMEOUT);
+            cleared.for_each(|member| member.is_suspected = false);
+        }
+    }
+
+    /// Whether the reachable members, including this node, outnumber the suspected ones that match `counts`.
+    fn has_majority(&self, counts: impl Fn(&Unreachable) -> bool) -> bool {
+        1 + self.connected.len()
+            > self.unreachable.values().filter(|member| member.is_suspected && counts(member)).count()
+    }
+
+    /// The members to propose for eviction, if a proposal is due.
+    fn propose(&mut self, me: &str) -> Option<(Vec<Arc<str>>, Duration)> {
+        let after = self.evict_after.filter(|_| self.has_majority(|_| true))?;
+        if self.proposed_at.is_some_and(|at| at.elapsed() < PROPOSAL_INTERVAL) {
+            return None;
+        }
+        let turn = self.connected.iter().take_while(|name| ***name < *me).count() as u32;
+        let threshold = after.saturating_add(turn * TURN_DELAY);
+        let due = self.unreachable.iter().filter(|(_, member)| member.time >= threshold);
+        let due: Vec<_> = due.map(|(name, _)| Arc::clone(name)).take(PROPOSAL_NAMES_MAX).collect();
+        self.votes = due.iter().map(|name| (Arc::clone(name), BTreeSet::new())).collect();
+        self.proposed_at = Some(Instant::now());
+        Some((due, after)).filter(|(due, _)| !due.is_empty())
+    }
+
+    /// Whether this node should archive now. The minority side of a partition never does.
+    fn should_archive(&mut self, me: &str) -> bool {
+        let is_due = self.evict_after.is_some()
+            && self.archived_at.is_none_or(|at| at.elapsed() >= ARCHIVE_INTERVAL)
+            && self.connected.first().is_none_or(|first| *me < **first)
+            && self.has_majority(|_| true);
+        if is_due {
+            self.archived_at = Some(Instant::now());
+        }
+        is_due
+    }
+
+    /// Whether this node has not reached a member for `after`, and can rule out that it is the minority of a partition.
+    fn agrees(&self, name: &str, after: Duration) -> bool {
+        !self.connected.contains(name)
+            && self.unreachable.get(name).is_none_or(|member| !member.was_connected || member.time >= after)
+            && self.has_majority(|member| member.was_connected)
+    }
+
+    pub(super) fn on_vote(&mut self, voter: &Arc<str>, names: &[Arc<str>]) {
+        for name in names {
+            if let Some(votes) = self.votes.get_mut(name) {
+                votes.insert(Arc::clone(voter));
+            }
+        }
+    }
+
+    /// Removes and returns the candidates that all connected members agree to evict.
+    fn take_decided(&mut self) -> Vec<Arc<str>> {
+        let Self { connected, unreachable, votes, .. } = self;
+        votes.retain(|name, _| unreachable.contains_key(name));
+        votes.extract_if(.., |_, votes| connected.is_subset(votes)).map(|(name, _)| name).collect()
+    }
+}
+
+impl<T: Transport> PeerManager<T> {
+    pub(super) fn evict_unreachable(&mut self) {
+        let (me, wiring, connections) = (&self.name, &self.wiring, &self.connections);
+        let others = self.members.iter().filter(|name| *name != me).map(|name| (name, connections.contains_key(name)));
+        self.eviction.tick(others, self.clock.wall_us());
+        if wiring.status.replica().is_retired || wiring.status.joining().is_some() {
+            return;
+        }
+        // Version 0.1.0 does not know archives, and would send all archived entries again.
+        let all_support_archives = connections.values().all(|peer| !peer.is_legacy());
+        let has_caught_up = wiring.status.replica().catch_up == CatchUp::Done;
+        // If the command queue is full, a later tick tries again.
+        if all_support_archives && has_caught_up && self.eviction.should_archive(me) {
+            let _ = wiring.commands.try_send(Command::Archive);
+        }
+        if let Some((names, after)) = self.eviction.propose(me) {
+            let proposal = ControlMessage::ProposeEviction { names, seconds: after.as_secs() };
+            connections.keys().for_each(|name| self.send_unless_legacy(name, &proposal));
+        }
+        for peer in self.eviction.take_decided() {
+            let seconds = self.eviction.evict_after.unwrap_or_default().as_secs();
+            tracing::warn!("evicting {peer}, which no member has reached for {seconds} s; it rejoins if it comes back");
+            let _ = wiring.commands.try_send(Command::Evict { peer });
+        }
+    }
+
+    pub(super) fn vote_on_eviction(&self, proposer: &str, names: Vec<Arc<str>>, seconds: u64) {
+        let after = Duration::from_secs(seconds);
+        let agrees = |name: &Arc<str>| !self.connections.contains_key(name) && self.eviction.agrees(name, after);
+        let names = names.into_iter().take(PROPOSAL_NAMES_MAX).filter(agrees).collect();
+        self.send(proposer, &ControlMessage::AgreeToEviction { names });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const AFTER: Duration = Duration::from_mins(10);
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// A node, the members that it knows, and its side of the partition; `None` if it has exited.
+    struct Node {
+        name: Arc<str>,
+        eviction: Eviction,
+        members: BTreeSet<Arc<str>>,
+        side: Option<usize>,
+    }
+
+    fn nodes(count: usize) -> Vec<Node> {
+        let members: BTreeSet<Arc<str>> = (0..count).map(|at| format!("n{at}").into()).collect();
+        let node = |name: &Arc<str>| {
+            let mut eviction = Eviction::new(Some(AFTER), 0);
+            eviction.note_members(&Arc::new([Arc::clone(name)].into()));
+            Node { name: Arc::clone(name), eviction, members: members.clone(), side: Some(0) }
+        };
+        members.iter().map(node).collect()
+    }
+
+    /// Advances by one second, as the peer manager does.
+    async fn step(nodes: &mut [Node]) {
+        advance(SECOND).await;
+        let sides: BTreeMap<_, _> = nodes.iter().map(|node| (Arc::clone(&node.name), node.side)).collect();
+        for at in 0..nodes.len() {
+            let Node { name, eviction, members, side: side @ Some(_) } = &mut nodes[at] else { continue };
+            let (me, side) = (Arc::clone(name), *side);
+            eviction.tick(members.iter().filter(|name| **name != me).map(|name| (name, sides[name] == side)), 0);
+            if let Some((names, after)) = eviction.propose(&me) {
+                for other in 0..nodes.len() {
+                    if other != at && nodes[other].side == side {
+                        let agreed: Vec<_> =
+                            names.iter().filter(|name| nodes[other].eviction.agrees(name, after)).cloned().collect();
+                        let peer = Arc::clone(&nodes[other].name);
+                        nodes[at].eviction.on_vote(&peer, &agreed);
+                    }
+                }
+            }
+            for name in nodes[at].eviction.take_decided() {
+                for node in nodes.iter_mut().filter(|node| node.side == side) {
+                    node.members.remove(&name);
+                }
+            }
+        }
+    }
+
+    async fn run(nodes: &mut [Node], time: Duration) {
+        for _ in 0..time.as_secs() {
+            step(nodes).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_majority_side_of_a_partition_evicts() {
+        for count in 2..7 {
+            for cut in 1..count {
+                let mut nodes = nodes(count);
+                run(&mut nodes, 2 * PARTITION_TIMEOUT).await;
+                // Connections do not all time out at once.
+                for at in 0..cut {
+                    nodes[at].side = Some(1);
+                    step(&mut nodes).await;
+                }
+                run(&mut nodes, 2 * AFTER).await;
+                let kept = |at: usize| nodes[at].members.len();
+                let left = |part: usize| if 2 * part > count { part } else { count };
+                assert_eq!((kept(0), kept(count - 1)), (left(cut), left(count - cut)), "{cut} of {count}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn members_that_crash_one_after_another_are_all_evicted() {
+        let mut nodes = nodes(9);
+        for at in 0..7 {
+            run(&mut nodes, 2 * PARTITION_TIMEOUT).await;
+            nodes[at].side = None;
+        }
+        run(&mut nodes, 2 * AFTER).await;
+        assert_eq!(nodes[8].members.len(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_is_evicted_although_no_process_runs_for_the_whole_timeout() {
+        let mut nodes = nodes(4);
+        run(&mut nodes, SECOND).await;
+        let missed: Arc<str> = "n3".into();
+        nodes[3].side = None;
+        let mut evicted_after = 0;
+        while nodes[0].members.contains(&missed) {
+            // Each minute one node restarts, and learns the downtimes from another.
+            for at in 0..3 {
+                run(&mut nodes, 2 * PARTITION_TIMEOUT).await;
+                let reported = nodes[(at + 1) % 3].eviction.unreachable_seconds();
+                nodes[at].eviction = Eviction::new(Some(AFTER), 0);
+                nodes[at].eviction.on_reported(reported);
+                evicted_after += 1;
+            }
+            assert!(evicted_after < 20, "after {evicted_after} minutes");
+        }
+        assert!(evicted_after >= 10, "after {evicted_after} minutes");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_suspended_process_restarts_its_timers() {
+        for (paused_ms, suspended_ms) in [(3_600_000, 0), (0, 3_600_000)] {
+            let mut nodes = nodes(3);
+            run(&mut nodes, SECOND).await;
+            nodes[2].side = None;
+            run(&mut nodes, AFTER - 10 * SECOND).await;
+            advance(Duration::from_millis(paused_ms)).await;
+            let Node { eviction, members, .. } = &mut nodes[0];
+            eviction.tick(members.iter().skip(1).map(|name| (name, **name == *"n1")), suspended_ms * 1_000);
+            eviction.last_tick.1 = 0;
+            run(&mut nodes, AFTER - 10 * SECOND).await;
+            assert_eq!(nodes[0].members.len(), 3);
+            run(&mut nodes, AFTER).await;
+            assert_eq!(nodes[0].members.len(), 2);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn extreme_downtimes_and_timeouts_do_not_overflow() {
+        let (mut eviction, names) = (Eviction::new(Some(Duration::MAX), 0), ["n1", "n3"].map(Arc::<str>::from));
+        eviction.on_reported([(Arc::clone(&names[1]), u64::MAX)].into());
+        for _ in 0..3 {
+            advance(SECOND).await;
+            eviction.tick(names.iter().zip([true, false]), 0);
+        }
+        assert_eq!(eviction.unreachable_for("n3"), Duration::MAX);
+        assert_eq!(eviction.propose("n2"), Some((vec!["n3".into()], Duration::MAX)));
+    }
+}

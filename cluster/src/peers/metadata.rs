@@ -1,0 +1,170 @@
+//! The exchange of [`NodeMetadata`], and the published list of peers.
+//!
+//! [`PeerManager::exchange_metadata`] is the only place that builds this node's metadata. Peers receive it in the `Hello`
+//! and after every change. Theirs ends up in [`Peer::metadata`].
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use rumormill_core::storage::{Heap, Storage as _, TEXT_BYTES_MAX};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{Established, PeerManager};
+use crate::protocol::{ControlMessage, NodeMetadata, encode};
+use crate::status::{Names, Peer, Peers};
+use crate::transport::{Connection as _, Transport};
+
+/// A peer's string limit. Version 0.1.0 reports none and has the core's default. Lower limits of devices are ignored.
+fn text_limit(peer: &Peer) -> usize {
+    let reported = if peer.is_connected { 0 } else { peer.reported_text_bytes };
+    peer.metadata.as_ref().map_or(reported, |metadata| metadata.text_bytes).max(Heap::LIMITS.text_bytes)
+}
+
+/// The properties whose changes appear in `/changes`.
+fn visible(peer: &Peer) -> (bool, bool, Option<&BTreeMap<String, String>>) {
+    (peer.is_connected, peer.is_ready(), peer.metadata.as_ref().map(|metadata| &metadata.labels))
+}
+
+/// The metadata of this node and its peers.
+#[derive(Debug, Default)]
+pub(super) struct Directory {
+    own: Arc<NodeMetadata>,
+    own_revision: u64,
+    negotiates_text_limit: bool,
+    peers: Peers,
+    /// `peers` has changed since it was last published.
+    is_dirty: bool,
+    /// Events for `/changes`, as JSON.
+    events: Vec<Arc<str>>,
+}
+
+impl Directory {
+    pub(super) fn new(negotiates_text_limit: bool) -> Self {
+        Self { negotiates_text_limit, ..Self::default() }
+    }
+
+    pub(super) fn own(&self) -> Arc<NodeMetadata> {
+        Arc::clone(&self.own)
+    }
+
+    pub(super) fn on_connected(
+        &mut self,
+        name: &Arc<str>,
+        address: Option<SocketAddr>,
+        metadata: Option<Arc<NodeMetadata>>,
+    ) {
+        self.update(name, |peer| {
+            if !peer.is_connected {
+                (peer.is_connected, peer.since) = (true, Instant::now());
+            }
+            (peer.address, peer.metadata) = (address, metadata);
+        });
+    }
+
+    pub(super) fn on_disconnected(&mut self, name: &Arc<str>) {
+        if self.peers.get(name).is_some_and(|peer| peer.is_connected) {
+            self.update(name, |peer| {
+                (peer.is_connected, peer.since, peer.round_trip_us) = (false, Instant::now(), None)
+            });
+        }
+    }
+
+    pub(super) fn on_metadata(&mut self, name: &Arc<str>, metadata: Arc<NodeMetadata>) {
+        self.update(name, |peer| peer.metadata = Some(metadata));
+    }
+
+    fn update(&mut self, name: &Arc<str>, change: impl FnOnce(&mut Peer)) {
+        let peer =
+            Arc::make_mut(&mut self.peers).entry(Arc::clone(name)).or_insert_with(|| Peer::unknown(Instant::now()));
+        let before = peer.clone();
+        change(peer);
+        let now @ (reachable, ready, labels) = visible(peer);
+        if now != visible(&before) {
+            let event =
+                json!({"change": "reached", "name": name, "reachable": reachable, "ready": ready, "labels": labels});
+            self.events.push(event.to_string().into());
+        }
+        self.is_dirty = true;
+    }
+
+    /// Adds new members, and drops nodes that are neither members nor connected.
+    fn track_members(&mut self, members: &Names, me: &str) {
+        for name in members.iter().filter(|name| ***name != *me) {
+            if !self.peers.contains_key(name) {
+                self.update(name, |_| {});
+            }
+        }
+        // Connected peers may know the string limit of a member that this process has never reached.
+        let connected = self.peers.values().filter(|peer| peer.is_connected);
+        let reported = connected.filter_map(|peer| Some(peer.metadata.as_ref()?.peers_text_bytes)).max().unwrap_or(0);
+        let is_lower =
+            |peer: &Peer| !peer.is_connected && peer.metadata.is_none() && peer.reported_text_bytes < reported;
+        let is_needed = |name: &Arc<str>, peer: &Peer| peer.is_connected || members.contains(name);
+        if self.peers.iter().any(|(name, peer)| is_lower(peer) || !is_needed(name, peer)) {
+            let peers = Arc::make_mut(&mut self.peers);
+            peers.retain(|name, peer| is_needed(name, peer));
+            peers.values_mut().filter(|peer| is_lower(peer)).for_each(|peer| peer.reported_text_bytes = reported);
+            self.is_dirty = true;
+        }
+    }
+
+    /// The smallest string limit among the peers, and a peer that has it.
+    fn text_limit(&self) -> Option<(usize, Arc<str>)> {
+        let smallest = self.peers.iter().map(|(name, peer)| (text_limit(peer), name)).min();
+        smallest.filter(|(bytes, _)| *bytes < TEXT_BYTES_MAX).map(|(bytes, name)| (bytes, Arc::clone(name)))
+    }
+}
+
+impl<T: Transport> PeerManager<T> {
+    /// Publishes the peers' metadata locally, and sends this node's to every peer that has an older revision.
+    pub(super) fn exchange_metadata(&mut self) {
+        let (directory, status) = (&mut self.directory, &self.wiring.status);
+        directory.track_members(&self.members, &self.name);
+        let text_limit = directory.text_limit();
+        let ready = status.readiness().is_ok();
+        let own = NodeMetadata {
+            ready,
+            labels: status.process().labels.clone(),
+            text_bytes: status.text_bytes,
+            peers_text_bytes: text_limit.as_ref().map_or(TEXT_BYTES_MAX, |(bytes, _)| *bytes),
+        };
+        if *directory.own != own {
+            (directory.own, directory.own_revision) = (Arc::new(own), directory.own_revision + 1);
+        }
+        for peer in self.connections.values_mut().filter(|peer| !peer.is_legacy()) {
+            // If the queue is full, the next call tries again.
+            if peer.metadata_revision != directory.own_revision
+                && peer.control.try_send(encode(&ControlMessage::Metadata(directory.own()))).is_ok()
+            {
+                peer.metadata_revision = directory.own_revision;
+            }
+        }
+        if std::mem::take(&mut directory.is_dirty) {
+            self.wiring.publisher.send_modify(|status| {
+                status.peers = Arc::clone(&directory.peers);
+                status.text_limit = text_limit.filter(|_| directory.negotiates_text_limit);
+            });
+        }
+        for event in directory.events.drain(..) {
+            // There may be no subscriber.
+            let _ = self.wiring.events.send(event);
+        }
+    }
+
+    /// Refreshes addresses and round-trip times. Only a new address wakes the watchers of the status.
+    pub(super) fn measure_connections(&mut self) {
+        let peers = Arc::make_mut(&mut self.directory.peers);
+        for (name, Established { connection, .. }) in &self.connections {
+            if let Some(peer) = peers.get_mut(name) {
+                self.directory.is_dirty |= peer.address != connection.address();
+                (peer.address, peer.round_trip_us) = (connection.address(), connection.round_trip_us());
+            }
+        }
+        self.wiring.publisher.send_if_modified(|status| {
+            status.peers = Arc::clone(&self.directory.peers);
+            false
+        });
+    }
+}

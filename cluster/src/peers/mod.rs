@@ -1,0 +1,313 @@
+//! The peer manager: the task that owns the connections.
+//!
+//! Members form a full mesh. The newer of two processes dials the older one, so that both rarely dial at once. The peer
+//! manager knows nothing of the replicated state except the membership.
+
+mod address_book;
+mod clock_skew;
+mod connection;
+mod control;
+mod dialer;
+mod eviction;
+mod handshake;
+mod join;
+mod metadata;
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+use crate::address::Target;
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::counts::Counts;
+use crate::identity::Identity;
+use crate::protocol::{ControlMessage, Hello};
+use crate::replica::{Command, NetworkEvent};
+use crate::status::{Names, PeerStatus, Status, describe_clock_skew};
+use crate::transport::{CloseReason, Connection, Disconnect, Transport};
+
+/// The period of heartbeats and housekeeping.
+const TICK: Duration = Duration::from_millis(250);
+/// How long the older of two processes waits for the newer one to dial. That can be slow on a busy machine, and a second
+/// connection per pair would double the work.
+const DIAL_GRACE: Duration = Duration::from_secs(3);
+/// Further dials wait, so that a slow machine finishes the handshakes that it has started.
+const CONCURRENT_DIALS: usize = 8;
+/// With eviction, the node limit counts former members too. This many can be connected at once.
+const LIVE_NODES_WITH_EVICTION: usize = 1 << 12;
+const EVENT_QUEUE_CAPACITY: usize = 256;
+
+/// A request to the peer manager.
+#[derive(Debug)]
+pub(crate) enum PeerCommand {
+    Connect(Target),
+    List(oneshot::Sender<Vec<ConnectionInfo>>),
+    /// Sends what is queued, closes all connections, and ends the task.
+    Stop,
+}
+
+/// A snapshot of an open connection.
+#[derive(Clone, Debug)]
+pub struct ConnectionInfo {
+    pub name: Arc<str>,
+    pub address: Option<SocketAddr>,
+    pub round_trip_us: Option<u64>,
+    pub age: Duration,
+    /// The size of the peer's cluster at the time of the handshake.
+    pub members: Option<usize>,
+    /// Version 0.1.0 does not report its version.
+    pub version: Option<Arc<str>>,
+    /// Which of this node's secrets the peer has used, counted from 1.
+    pub secret: usize,
+}
+
+/// A report from one of the manager's helper tasks.
+enum Event<C> {
+    Authenticated { connection: C, hello: Hello, is_outgoing: bool },
+    DialFailed { name: Arc<str>, why: Disconnect },
+    Received { name: Arc<str>, message: ControlMessage },
+    Closed { name: Arc<str>, id: u64, why: Disconnect },
+}
+
+/// A connection that is in use.
+struct Established<C> {
+    id: u64,
+    connection: Arc<C>,
+    /// The peer's side of the handshake.
+    hello: Hello,
+    is_outgoing: bool,
+    since: Instant,
+    /// The revision of this node's metadata that the peer was last sent.
+    metadata_revision: u64,
+    packets_received: u64,
+    /// Ticks since the last packet.
+    silent_ticks: u32,
+    control: mpsc::Sender<Vec<u8>>,
+    writer: JoinHandle<()>,
+}
+
+impl<C> Established<C> {
+    /// Version 0.1.0 knows neither metadata nor eviction, and counts such messages as foreign.
+    fn is_legacy(&self) -> bool {
+        self.hello.metadata.is_none()
+    }
+}
+
+/// What connects the task to the rest of the node.
+pub(crate) struct Wiring {
+    pub(crate) status: Status,
+    pub(crate) publisher: watch::Sender<PeerStatus>,
+    pub(crate) identity: watch::Receiver<Identity>,
+    pub(crate) network: mpsc::Sender<NetworkEvent>,
+    pub(crate) commands: mpsc::Sender<Command>,
+    /// The subscribers of `/changes`, who also learn of changes in reachability.
+    pub(crate) events: broadcast::Sender<Arc<str>>,
+}
+
+/// See the [module](self).
+pub(crate) struct PeerManager<T: Transport> {
+    name: Arc<str>,
+    wiring: Wiring,
+    transport: Arc<T>,
+    clock: Clock,
+    counts: Arc<Counts>,
+    members: Names,
+    connections: HashMap<Arc<str>, Established<T::Connection>>,
+    connections_max: usize,
+    /// The id of the latest connection; 0 before the first.
+    last_id: u64,
+    dials: HashMap<Arc<str>, dialer::Dial>,
+    dial_permits: Arc<Semaphore>,
+    events: mpsc::Sender<Event<T::Connection>>,
+    event_queue: mpsc::Receiver<Event<T::Connection>>,
+    address_book: address_book::AddressBook,
+    address_sync: control::AddressSync,
+    joiner: join::Joiner,
+    directory: metadata::Directory,
+    eviction: eviction::Eviction,
+}
+
+impl<T: Transport> PeerManager<T> {
+    /// Publishes the initial status and starts dialing. `born` is the start time of this process, and `folder` is where
+    /// the address book is saved.
+    pub(crate) fn new(
+        config: &Config,
+        transport: T,
+        born: u64,
+        max_nodes: usize,
+        folder: Option<PathBuf>,
+        wiring: Wiring,
+    ) -> Self {
+        let addresses = config.advertise.iter().copied().chain(transport.addresses()).collect();
+        let live_nodes = if config.evict_after.is_some() { max_nodes.min(LIVE_NODES_WITH_EVICTION) } else { max_nodes };
+        let (events, event_queue) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        let mut manager = Self {
+            name: Arc::clone(&config.name),
+            wiring,
+            transport: Arc::new(transport),
+            clock: config.clock,
+            counts: Arc::clone(&config.counts),
+            members: Names::default(),
+            connections: HashMap::new(),
+            connections_max: 2 * live_nodes,
+            last_id: 0,
+            dials: HashMap::new(),
+            dial_permits: Arc::new(Semaphore::new(CONCURRENT_DIALS)),
+            events,
+            event_queue,
+            address_book: address_book::AddressBook::open(Arc::clone(&config.name), born, addresses, folder),
+            address_sync: control::AddressSync::new(),
+            joiner: join::Joiner::new(config.seeds.clone(), &config.name),
+            directory: metadata::Directory::new(config.negotiate_text_limit),
+            eviction: eviction::Eviction::new(config.evict_after, config.clock.wall_us()),
+        };
+        manager.reconcile();
+        manager
+    }
+
+    /// Runs until [`PeerCommand::Stop`].
+    pub(crate) async fn run(mut self, mut commands: mpsc::Receiver<PeerCommand>) {
+        let mut acceptor = JoinSet::new();
+        acceptor.spawn(self.accept_connections());
+        let (mut status, mut identity) = (self.wiring.status.clone(), self.wiring.identity.clone());
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                Some(event) = self.event_queue.recv() => {
+                    self.handle(event).await;
+                    while let Ok(event) = self.event_queue.try_recv() {
+                        self.handle(event).await;
+                    }
+                }
+                Ok(()) = status.changed() => {}
+                Ok(()) = identity.changed() => self.rotate_key(),
+                _ = tick.tick() => {
+                    self.probe_silent_peers();
+                    self.sync_addresses();
+                    self.check_clock_skew();
+                    self.measure_connections();
+                    self.evict_unreachable();
+                }
+                // The supervisor treats the end of this task as a failure of the node.
+                Some(Err(error)) = acceptor.join_next() => return tracing::error!("accepting connections failed: {error}"),
+                command = commands.recv() => match command {
+                    Some(PeerCommand::Connect(target)) => self.joiner.add(target),
+                    Some(PeerCommand::List(reply)) => drop(reply.send(self.list())),
+                    Some(PeerCommand::Stop) | None => return self.stop().await,
+                },
+            }
+            self.reconcile();
+        }
+    }
+
+    /// Brings the status, the metadata, the dials and the join requests in line with the current membership.
+    fn reconcile(&mut self) {
+        let replica = self.wiring.status.replica().clone();
+        let before = std::mem::replace(&mut self.members, Arc::clone(&replica.members));
+        if !Arc::ptr_eq(&before, &self.members) {
+            self.eviction.note_members(&replica.members);
+            // A connected node may not know yet that it is no longer a member.
+            for name in before.difference(&self.members) {
+                self.send_unless_legacy(name, &ControlMessage::NotAMember);
+            }
+        }
+        let joining = self.joiner.progress(&replica);
+        self.wiring
+            .publisher
+            .send_if_modified(|status| std::mem::replace(&mut status.joining, joining) != status.joining);
+        self.exchange_metadata();
+        if let Some((peer, request)) = self.joiner.next_request(&replica, |name| self.connections.contains_key(name)) {
+            self.send(&peer, &request);
+        }
+        // A joining node dials the members as soon as it learns their addresses.
+        let learned = self.address_book.names().filter(|_| self.joiner.is_joining(&replica));
+        let is_missing = |name: &&Arc<str>| **name != self.name && !self.connections.contains_key(*name);
+        let mut missing: Vec<_> =
+            self.members.iter().chain(self.joiner.names()).chain(learned).filter(is_missing).cloned().collect();
+        // A dead node holds a dial permit for a second, so long-unreachable nodes go last.
+        missing.sort_by_cached_key(|name| self.eviction.unreachable_for(name));
+        for name in missing {
+            self.dial(name);
+        }
+    }
+
+    async fn handle(&mut self, event: Event<T::Connection>) {
+        match event {
+            Event::Authenticated { connection, hello, is_outgoing } => {
+                self.on_authenticated(connection, hello, is_outgoing).await;
+            }
+            Event::DialFailed { name, why } => self.on_dial_failed(&name, &why),
+            Event::Received { name, message } => self.on_control_message(&name, message),
+            Event::Closed { name, id, why } => self.on_closed(&name, id, &why).await,
+        }
+    }
+
+    /// Reconnects to all peers after the secrets have changed, so that both sides prove their current keys.
+    fn rotate_key(&mut self) {
+        let identity = self.wiring.identity.borrow();
+        match self.transport.set_key(identity.own()) {
+            Ok(()) => tracing::info!("uses the first secret of its file, and accepts {}", identity.secrets()),
+            Err(error) => return tracing::error!("the new secret cannot be used: {error}"),
+        }
+        self.connections.values().for_each(|peer| peer.connection.close(CloseReason::NewKey));
+    }
+
+    /// Whether this process started after the given process of a peer.
+    fn is_newer_than(&self, name: &str, born: u64) -> bool {
+        (self.address_book.own().born, &*self.name) > (born, name)
+    }
+
+    fn check_clock_skew(&self) {
+        let sample = |peer: &Established<_>| Some((peer.hello.clock_us?, peer.since.elapsed()));
+        let ahead_s = clock_skew::ahead_of_most_s(self.clock.wall_us(), self.connections.values().filter_map(sample));
+        let before_s = self.wiring.status.peers().clock_ahead_s;
+        if before_s.abs_diff(ahead_s) > 1 {
+            self.wiring.publisher.send_modify(|status| status.clock_ahead_s = ahead_s);
+        }
+        match (before_s, ahead_s) {
+            (0, 0) => {}
+            (0, _) => tracing::warn!("the clock of this machine is {}", describe_clock_skew(ahead_s)),
+            (_, 0) => tracing::info!("the clock of this machine agrees with most members again"),
+            _ => {}
+        }
+    }
+
+    fn list(&self) -> Vec<ConnectionInfo> {
+        let identity = self.wiring.identity.borrow();
+        let info = |(name, peer): (&Arc<str>, &Established<T::Connection>)| ConnectionInfo {
+            name: Arc::clone(name),
+            address: peer.connection.address(),
+            round_trip_us: peer.connection.round_trip_us(),
+            age: peer.since.elapsed(),
+            members: peer.hello.members,
+            version: peer.hello.version.clone(),
+            secret: identity.keys_of(name).iter().position(|key| *key == peer.connection.key()).map_or(0, |at| at + 1),
+        };
+        let mut all: Vec<_> = self.connections.iter().map(info).collect();
+        all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        all
+    }
+
+    /// Flushes and closes all connections. The replica task has already ended, so no more gossip is queued.
+    async fn stop(&mut self) {
+        if let Some(saving) = self.address_sync.saving.take() {
+            let _ = timeout(Duration::from_secs(1), saving).await;
+        }
+        // Dropping the control queues lets each writer end once it has sent everything.
+        let (connections, writers): (Vec<_>, Vec<_>) =
+            self.connections.drain().map(|(_, peer)| (peer.connection, peer.writer)).unzip();
+        let _ = timeout(Duration::from_secs(1), futures_util::future::join_all(writers)).await;
+        // Closing discards unsent data, so give the transport a moment.
+        sleep(Duration::from_millis(50)).await;
+        connections.iter().for_each(|connection| connection.close(CloseReason::Stopping));
+        let _ = timeout(Duration::from_secs(2), self.transport.close()).await;
+    }
+}

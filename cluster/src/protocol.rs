@@ -1,0 +1,174 @@
+//! The control protocol between nodes: identity, addresses, joining, metadata and eviction.
+//!
+//! A control message is `#` followed by JSON. Gossip starts with `{`, or with a byte below 32 in the compact form, so the
+//! first byte tells them apart. A connection starts with the dialer's [`Hello`], followed by the other node's. A node
+//! sends nothing before its peer has proved its name.
+//!
+//! The serialized names are part of the wire format, and [`AddressEntry`] also of the data directory.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+pub const HELLO_BYTES_MAX: usize = 4 << 10;
+/// The most addresses per node.
+pub const ADDRESSES_MAX: usize = 8;
+/// The size of all labels as JSON. They have to fit into a `Hello`.
+const LABEL_BYTES_MAX: usize = 1_024;
+
+/// The encoding of outgoing gossip. A node accepts both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    Compact,
+    Json,
+}
+
+/// The addresses that a node announces. Of two entries for one name, the larger `(born, revision)` is newer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddressEntry {
+    pub name: Arc<str>,
+    /// The start time of the process, in microseconds since 1970.
+    pub born: u64,
+    /// How often the process has changed its entry.
+    pub revision: u64,
+    pub addresses: Vec<SocketAddr>,
+}
+
+/// What a node reports about itself. A new field needs `#[serde(default)]`, because older versions omit it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeMetadata {
+    pub ready: bool,
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// The node's limit for a key or value, in bytes of JSON.
+    pub text_bytes: usize,
+    /// The smallest such limit among the node's peers.
+    #[serde(default, rename = "others_take")]
+    pub peers_text_bytes: usize,
+}
+
+/// Parses labels of the form `name=value`.
+///
+/// # Errors
+/// A label is malformed, or the labels are too large.
+pub fn labels(texts: &[String]) -> Result<BTreeMap<String, String>, String> {
+    let label = |text: &String| match text.split_once('=') {
+        Some((name, value)) if !name.trim().is_empty() => Ok((name.trim().to_owned(), value.trim().to_owned())),
+        _ => Err(format!("{text:?}: a label has a name and a value, such as zone=a")),
+    };
+    let labels = texts.iter().map(label).collect::<Result<_, _>>()?;
+    check_labels(&labels)?;
+    Ok(labels)
+}
+
+/// # Errors
+/// The labels are too large.
+pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
+    let is_too_large = serde_json::to_string(labels).is_ok_and(|labels| labels.len() > LABEL_BYTES_MAX);
+    if is_too_large { Err(format!("the labels have more than {LABEL_BYTES_MAX} bytes")) } else { Ok(()) }
+}
+
+/// The first message in each direction. Version 0.1.0 omits the fields that have a default.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hello {
+    pub entry: AddressEntry,
+    /// Whether the sender knows the addresses of other nodes.
+    pub knows_others: bool,
+    /// Whether the receiver is a member of the sender's cluster.
+    pub knows_you: bool,
+    /// The address at which the sender sees the receiver.
+    pub seen: Option<SocketAddr>,
+    /// The sender's wall clock, in microseconds since 1970.
+    #[serde(default)]
+    pub clock_us: Option<u64>,
+    /// The size of the sender's cluster.
+    #[serde(default)]
+    pub members: Option<usize>,
+    #[serde(default)]
+    pub version: Option<Arc<str>>,
+    #[serde(default, rename = "about")]
+    pub metadata: Option<Arc<NodeMetadata>>,
+}
+
+/// Any later control message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ControlMessage {
+    /// The sender's address book and its hash.
+    #[serde(rename = "book")]
+    Addresses { hash: u64, entries: Vec<AddressEntry> },
+    /// The hash of the sender's address book. The receiver sends its own book if the hash differs.
+    #[serde(rename = "ask")]
+    CompareAddresses { hash: u64 },
+    /// The sender wants to become a member, in this session.
+    #[serde(rename = "join")]
+    Join { session: u64 },
+    #[serde(rename = "refuse")]
+    JoinRefused { why: String },
+    /// The sender does not consider the receiver a member.
+    #[serde(rename = "unknown")]
+    NotAMember,
+    /// For how many seconds the sender has not reached these members. Sent on connect, for a newly started receiver.
+    #[serde(rename = "missed")]
+    UnreachableFor { members: BTreeMap<Arc<str>, u64> },
+    /// The sender has not reached these members for `seconds`, and asks whether the receiver agrees to evict them.
+    #[serde(rename = "away")]
+    ProposeEviction { names: Vec<Arc<str>>, seconds: u64 },
+    #[serde(rename = "away_too")]
+    AgreeToEviction { names: Vec<Arc<str>> },
+    /// The sender's metadata has changed. Only sent to peers whose `Hello` had metadata.
+    #[serde(rename = "about")]
+    Metadata(Arc<NodeMetadata>),
+}
+
+pub fn encode(message: &impl Serialize) -> Vec<u8> {
+    let mut bytes = vec![b'#'];
+    let written = serde_json::to_writer(&mut bytes, message);
+    debug_assert!(written.is_ok(), "all map keys are strings, and writing to a Vec cannot fail");
+    bytes
+}
+
+/// Returns `None` if the bytes are not a control message of this type.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    serde_json::from_slice(bytes.strip_prefix(b"#")?).ok()
+}
+
+/// Whether the bytes are gossip in the compact form, whose first byte is a version number.
+pub fn is_compact(bytes: &[u8]) -> bool {
+    bytes.first().is_some_and(|first| *first < b' ')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn assert_round_trip<T: Serialize + DeserializeOwned>(wire: &str) {
+        let message: T = decode(wire.as_bytes()).unwrap_or_else(|| panic!("{wire}"));
+        assert_eq!(String::from_utf8(encode(&message)).unwrap(), wire);
+    }
+
+    #[test]
+    fn the_wire_format_is_that_of_version_0_1_1() {
+        let entry = r#"{"name":"n1","born":1,"revision":2,"addresses":["10.0.0.1:7117"]}"#;
+        let about = r#"{"ready":true,"labels":{"zone":"a"},"text_bytes":300,"others_take":256}"#;
+        assert_round_trip::<Hello>(&format!(
+            r#"#{{"entry":{entry},"knows_others":true,"knows_you":false,"seen":null,"clock_us":3,"members":4,"version":"0.1.1","about":{about}}}"#
+        ));
+        for wire in [
+            &format!(r#"#{{"book":{{"hash":1,"entries":[{entry}]}}}}"#),
+            &format!(r#"#{{"about":{about}}}"#),
+            r#"#{"ask":{"hash":1}}"#,
+            r#"#{"join":{"session":1}}"#,
+            r#"#{"refuse":{"why":"no"}}"#,
+            r#"#"unknown""#,
+            r#"#{"missed":{"members":{"n2":5}}}"#,
+            r#"#{"away":{"names":["n2"],"seconds":60}}"#,
+            r#"#{"away_too":{"names":["n2"]}}"#,
+        ] {
+            assert_round_trip::<ControlMessage>(wire);
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Admits new members, and readmits members that have lost their data.
+
+use std::sync::Arc;
+
+use rumormill_core::Now;
+use rumormill_core::replicated::Status as Membership;
+
+use super::Replica;
+
+/// The step of a readmission that is waiting for the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Readmission {
+    Removing,
+    Admitting,
+}
+
+impl Replica {
+    /// Admits a node that knows no other member. If it is already a member, it has lost its data. Its old incarnation is
+    /// then removed first, because the other members assume that it still stores what it acknowledged.
+    pub(super) fn admit(&mut self, peer: &Arc<str>, session: u64, now: Now) -> Result<(), String> {
+        let is_member = self.is_member(peer);
+        let member = self.node.member_mut().filter(|member| !member.replica().is_retired());
+        let member = member.ok_or("this node is leaving, or is no longer a member")?;
+        let known = member.replica().causality.members.find(peer);
+        let known_session = known.and_then(|node| member.standing(node, now.at).session);
+        if is_member && known_session.is_some_and(|known| known < session) {
+            tracing::info!("{peer} has restarted without its data and is rejoining");
+            member.expel(now, peer).map_err(|why| why.to_string())?;
+            self.readmissions.insert(Arc::clone(peer), Readmission::Removing);
+            return Ok(());
+        }
+        if !is_member {
+            tracing::info!("{peer} joins");
+        }
+        member.admit(now, peer).map_err(|why| why.to_string())
+    }
+
+    pub(super) fn continue_readmissions(&mut self, now: Now) {
+        if self.readmissions.is_empty() {
+            return;
+        }
+        for (peer, mut step) in std::mem::take(&mut self.readmissions) {
+            if step == Readmission::Removing && !self.is_member(&peer) {
+                if let Some(Err(why)) = self.node.member_mut().map(|member| member.admit(now, &peer)) {
+                    tracing::warn!("{peer} cannot rejoin: {why}");
+                    continue;
+                }
+                step = Readmission::Admitting;
+            }
+            if step == Readmission::Admitting && self.is_member(&peer) {
+                // The relay may still be connected to the peer's previous process, so notify the peer directly.
+                self.contact(&peer, now);
+                self.transmit(now);
+            } else {
+                self.readmissions.insert(peer, step);
+            }
+        }
+    }
+
+    fn is_member(&self, peer: &str) -> bool {
+        self.node.member().is_some_and(|member| member.members().any(|id| id == peer))
+    }
+
+    /// Sends gossip to a member, from which it learns the state of both nodes' membership.
+    pub(super) fn contact(&mut self, peer: &str, now: Now) {
+        let is_member = self.is_member(peer);
+        let Some(member) = self.node.member_mut() else { return };
+        let membership = |node| member.replica().store.members.status(node);
+        let is_leaving =
+            member.replica().causality.members.find(peer).and_then(membership) == Some(Membership::Leaving);
+        // For an existing member, `admit` only queues a message.
+        if is_member
+            && !is_leaving
+            && let Err(why) = member.admit(now, peer)
+        {
+            tracing::debug!("cannot contact {peer}: {why}");
+        }
+    }
+}

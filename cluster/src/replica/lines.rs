@@ -1,0 +1,124 @@
+//! Requests of the line protocol inside the replica task: `/lines`, the Unix socket, and legacy and admin endpoints.
+//!
+//! The core addresses a reply to the request's `src`. Clients may share an id, so `src` is replaced by a secret tag and a
+//! request number before the core sees it.
+
+use std::collections::HashMap;
+
+use rumormill_core::Now;
+use tokio::time::Instant;
+
+use super::Replica;
+use super::command::LineReply;
+
+/// Rejected lines that are logged before the limit of one per second applies.
+const LOG_BURST: u32 = 10;
+
+/// Routes the core's replies to the waiting requests.
+pub(super) struct Lines {
+    /// What each reply starts with, up to the request number.
+    reply_prefix: Vec<u8>,
+    waiting: HashMap<u64, LineReply>,
+    /// The request being handled, if its envelope is malformed. Its reply can only be an immediate error.
+    malformed: Option<LineReply>,
+    log_budget: u32,
+    log_refilled: Instant,
+    suppressed: u64,
+}
+
+impl Lines {
+    pub(super) fn new(name: &str, tag: &str) -> Self {
+        Self {
+            reply_prefix: format!("{{\"src\": \"{name}\", \"dest\": \"{tag}").into_bytes(),
+            waiting: HashMap::new(),
+            malformed: None,
+            log_budget: LOG_BURST,
+            log_refilled: Instant::now(),
+            suppressed: 0,
+        }
+    }
+
+    /// Delivers a reply line. The client may have gone.
+    pub(super) fn deliver(&mut self, line: &[u8]) {
+        if let Some((body, id)) = parse_reply(line, &self.reply_prefix)
+            && let Some(reply) = self.waiting.remove(&id)
+        {
+            let _ = reply.send(Some(body.to_vec()));
+        } else if let Some(reply) = self.malformed.take() {
+            let _ = reply.send(Some(line.to_vec()));
+        }
+    }
+
+    pub(super) fn drop_abandoned(&mut self) {
+        self.waiting.retain(|_, reply| !reply.is_closed());
+    }
+
+    /// Logs a line that the core could not handle, subject to a rate limit.
+    pub(super) fn log_rejected(&mut self, why: &dyn std::fmt::Debug, line: &[u8]) {
+        if self.log_refilled.elapsed().as_secs() >= 1 {
+            (self.log_refilled, self.log_budget) = (Instant::now(), self.log_budget.max(1));
+        }
+        if self.log_budget == 0 {
+            self.suppressed += 1;
+            return;
+        }
+        self.log_budget -= 1;
+        let suppressed = std::mem::take(&mut self.suppressed);
+        // Escaping keeps untrusted input on one log line and free of terminal control codes.
+        let shown = line[..line.len().min(160)].escape_ascii();
+        tracing::warn!(?why, suppressed, line = %shown, "line not answered");
+    }
+}
+
+impl Replica {
+    pub(super) fn handle_line(&mut self, bytes: &[u8], id: Option<u64>, reply: LineReply, now: Now) {
+        if let Err(why) = self.node.handle_line(now, bytes) {
+            self.lines.log_rejected(&why, bytes);
+            let _ = reply.send(None);
+            return;
+        }
+        match id {
+            Some(id) => drop(self.lines.waiting.insert(id, reply)),
+            None => self.lines.malformed = Some(reply),
+        }
+        self.apply_events();
+        self.transmit(now);
+        if let Some(reply) = self.lines.malformed.take() {
+            let _ = reply.send(None);
+        }
+    }
+
+    /// Runs a gossip round now. The core offers this only as a request, whose reply is discarded.
+    pub(super) fn gossip_now(&mut self, now: Now) {
+        let name = &self.status.name;
+        let line = format!(r#"{{"src":"{name}","dest":"{name}","body":{{"type":"gossip_round","msg_id":0}}}}"#);
+        let handled = self.node.handle_line(now, line.as_bytes());
+        debug_assert!(handled.is_ok(), "a member always accepts gossip_round");
+        self.transmit(now);
+    }
+}
+
+/// Splits a reply line into its body and the request number in `dest`.
+fn parse_reply<'l>(line: &'l [u8], prefix: &[u8]) -> Option<(&'l [u8], u64)> {
+    let rest = line.strip_prefix(prefix)?;
+    let end = rest.iter().position(|byte| *byte == b'"')?;
+    let id = u64::from_str_radix(str::from_utf8(&rest[..end]).ok()?, 16).ok()?;
+    let body = rest[end..].strip_prefix(b"\", \"body\": ")?.trim_ascii_end().strip_suffix(b"}")?;
+    Some((body, id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_is_matched_by_the_number_in_its_dest() {
+        let prefix = b"{\"src\": \"n1\", \"dest\": \"tag.";
+        let body = r#"{"type": "echo_ok", "echo": ", \"body\": "}"#;
+        let line = |dest: &str| format!("{{\"src\": \"n1\", \"dest\": \"{dest}\", \"body\": {body}}}\n");
+        assert_eq!(parse_reply(line("tag.1f").as_bytes(), prefix), Some((body.as_bytes(), 31)));
+        for other in [line("c1"), line("tag."), "nothing".into()] {
+            assert_eq!(parse_reply(other.as_bytes(), prefix), None);
+        }
+    }
+}

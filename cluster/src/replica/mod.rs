@@ -1,0 +1,297 @@
+//! The replica task: the only owner of the core and the disk.
+//!
+//! It takes [`Command`]s from clients and [`NetworkEvent`]s from connections. After each input, [`Replica::flush`] sends
+//! gossip, starts a disk write, updates the keyspace and the status, and acknowledges writes, in that order.
+
+mod admission;
+mod catch_up;
+mod command;
+mod counters;
+mod lines;
+mod outbox;
+mod pending;
+mod publish;
+mod shutdown;
+mod writes;
+
+use std::collections::{HashMap, VecDeque};
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rumormill_core::storage::{Heap, TEXT_BYTES_MAX};
+use rumormill_core::{Node, Receipt};
+use rumormill_store::node::{Disk, Written};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
+
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::counts::{Count, Counts};
+use crate::keyspace::Keyspace;
+use crate::protocol::Form;
+use crate::status::{ReplicaStatus, Status};
+
+pub(crate) use command::{Command, NetworkEvent, WriteResult};
+pub use command::{Op, OpError};
+pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
+
+/// While the disk is backlogged, commands wait for at most this long. After that the core rejects writes.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Commands handled between two flushes.
+const COMMAND_BATCH_SIZE: usize = 64;
+/// The period of housekeeping.
+const TICK: Duration = Duration::from_millis(500);
+
+/// What connects the task to the rest of the node.
+pub(crate) struct Wiring {
+    pub(crate) status: Status,
+    pub(crate) publisher: watch::Sender<ReplicaStatus>,
+    pub(crate) keyspace: Keyspace,
+    pub(crate) open_batches: Arc<OpenBatches<WriteResult>>,
+    /// The unguessable prefix of the `src` of request lines.
+    pub(crate) line_tag: Arc<str>,
+    /// Never sent on. The channel closes when the data directory has been released.
+    pub(crate) disk_lease: mpsc::Sender<()>,
+}
+
+/// See the [module](self).
+pub(crate) struct Replica {
+    node: Node<Heap>,
+    disk: Disk,
+    /// The disk write in flight, which owns the data directory meanwhile.
+    disk_write: Option<JoinHandle<(Written, mpsc::Sender<()>)>>,
+    disk_lease: mpsc::Sender<()>,
+    /// Since when commands have been waiting because of the disk.
+    backlogged_since: Option<Instant>,
+    clock: Clock,
+    counts: Arc<Counts>,
+    form: Form,
+    hand_over_timeout: Duration,
+    negotiates_text_limit: bool,
+    tracks_in_sync: bool,
+    status: Status,
+    publisher: watch::Sender<ReplicaStatus>,
+    keyspace: Keyspace,
+    catch_up: catch_up::Tracker,
+    /// Writes that are not durable yet, oldest first.
+    uncommitted: VecDeque<(Receipt, writes::Waiter)>,
+    pending_copies: pending::PendingCopies,
+    counter_batches: VecDeque<counters::Batch<WriteResult>>,
+    open_batches: Arc<OpenBatches<WriteResult>>,
+    lines: lines::Lines,
+    outbox: outbox::Outbox,
+    /// Members that came back without their data, and are being removed and admitted again.
+    readmissions: HashMap<Arc<str>, admission::Readmission>,
+    needs_gossip_round: bool,
+    next_tick: Instant,
+    /// The sequence number whose replication is being timed.
+    timed_seq: u64,
+    /// Shutdown found that other members store everything.
+    is_handed_over: bool,
+}
+
+impl Replica {
+    /// Publishes the initial status, so that it is accurate before the task first runs.
+    pub(crate) fn new(config: &Config, node: Node<Heap>, disk: Disk, wiring: Wiring) -> Self {
+        let mut replica = Self {
+            node,
+            disk,
+            disk_write: None,
+            disk_lease: wiring.disk_lease,
+            backlogged_since: None,
+            clock: config.clock,
+            counts: Arc::clone(&config.counts),
+            form: config.form,
+            hand_over_timeout: config.hand_over_timeout,
+            negotiates_text_limit: config.negotiate_text_limit,
+            tracks_in_sync: config.is_embedded,
+            status: wiring.status,
+            publisher: wiring.publisher,
+            keyspace: wiring.keyspace,
+            catch_up: catch_up::Tracker::new(config.expected_members),
+            uncommitted: VecDeque::new(),
+            pending_copies: pending::PendingCopies::default(),
+            counter_batches: VecDeque::new(),
+            open_batches: wiring.open_batches,
+            lines: lines::Lines::new(&config.name, &wiring.line_tag),
+            outbox: outbox::Outbox::default(),
+            readmissions: HashMap::new(),
+            needs_gossip_round: false,
+            next_tick: Instant::now() + TICK,
+            timed_seq: 0,
+            is_handed_over: false,
+        };
+        replica.publish_status(false);
+        replica
+    }
+
+    /// Runs until [`Command::Stop`]. Returns how many writes are lost because neither a disk nor a peer stores them.
+    ///
+    /// # Errors
+    /// The disk failed, or the node cannot continue.
+    pub(crate) async fn run(
+        mut self,
+        mut network: mpsc::Receiver<NetworkEvent>,
+        mut commands: mpsc::Receiver<Command>,
+    ) -> io::Result<u64> {
+        let mut stopping_since = None;
+        let mut timer = pin!(sleep_until(self.next_tick));
+        loop {
+            self.flush()?;
+            if stopping_since.is_some_and(|since| self.can_stop(since)) {
+                return self.shut_down().await;
+            }
+            let deadline = self.next_deadline();
+            if deadline != timer.deadline() || timer.is_elapsed() {
+                timer.as_mut().reset(deadline);
+            }
+            let accepts_commands = self.accepts_commands();
+            tokio::select! {
+                Some(event) = network.recv() => self.handle_network(event),
+                command = commands.recv(), if accepts_commands => {
+                    let Some(first) = command else { return self.shut_down().await };
+                    self.apply_text_limit();
+                    let queued = std::iter::from_fn(|| commands.try_recv().ok());
+                    for command in [first].into_iter().chain(queued).take(COMMAND_BATCH_SIZE) {
+                        if matches!(command, Command::Stop) {
+                            stopping_since.get_or_insert_with(Instant::now);
+                        }
+                        self.handle_command(command);
+                        if !self.accepts_commands() {
+                            break;
+                        }
+                    }
+                }
+                written = finished(&mut self.disk_write) => self.handle_written(written?)?,
+                () = &mut timer => self.node.handle_timeout(self.clock.now()),
+            }
+        }
+    }
+
+    fn handle_command(&mut self, command: Command) {
+        let now = self.clock.now();
+        if !matches!(command, Command::AddToCounter(_)) {
+            self.flush_counters(now);
+        }
+        match command {
+            Command::Write { op, reply } => self.write(&op, reply, now),
+            Command::AddToCounter(batch) => self.queue_batch(batch),
+            Command::AwaitCopies { receipt, members, reply } => match self.node.member_mut() {
+                Some(member) if member.members().count() < members => drop(reply.send(member.copies_of(&receipt))),
+                _ => self.pending_copies.add(receipt, members, reply),
+            },
+            Command::Query(query) => query(&mut self.node, &mut self.keyspace, now),
+            Command::Line { bytes, id, reply } => self.handle_line(&bytes, id, reply, now),
+            Command::Admit { peer, session, refusal } => {
+                if let Err(why) = self.admit(&peer, session, now) {
+                    let _ = refusal.send(why);
+                }
+            }
+            Command::Contact { peer } => self.contact(&peer, now),
+            Command::Evict { peer } => {
+                if let Some(Err(why)) = self.node.member_mut().map(|member| member.forget(now, &peer)) {
+                    tracing::warn!("cannot evict {peer} yet: {why}");
+                }
+            }
+            Command::Archive => match self.node.member_mut().map(|member| member.archive(now)) {
+                Some(Ok(true)) => tracing::info!("archived the names of 64 departed members"),
+                Some(Err(why)) => tracing::debug!("cannot archive the names of departed members yet: {why}"),
+                Some(Ok(false)) | None => {}
+            },
+            // Handled by `run`.
+            Command::Stop => {}
+        }
+    }
+
+    /// Does everything that follows from an input.
+    fn flush(&mut self) -> io::Result<()> {
+        let now = self.clock.now();
+        let is_tick = Instant::now() >= self.next_tick;
+        if is_tick {
+            self.tick();
+        }
+        // During a disk write, additions could only wait in the core, so their batches stay open and grow instead.
+        if self.disk_write.is_none() {
+            self.flush_counters(now);
+        }
+        if let Some(member) = self.node.member_mut() {
+            self.pending_copies.poll(member);
+        }
+        self.transmit(now);
+        self.start_disk_write(now);
+        self.apply_events();
+        self.publish_status(is_tick);
+        self.continue_readmissions(now);
+        self.acknowledge_writes();
+        if std::mem::take(&mut self.needs_gossip_round) {
+            self.gossip_now(now);
+        }
+        while let Some(bound) = self.node.poll_refusal() {
+            tracing::warn!("an entry was rejected because a table is full (reported once per table): {bound}");
+        }
+        if self.node.is_name_used_up() {
+            return Err(io::Error::other(
+                "a peer knows this node with the largest possible session number, so peers would ignore this process; \
+                 give the node another name",
+            ));
+        }
+        Ok(())
+    }
+
+    fn tick(&mut self) {
+        self.next_tick = Instant::now() + TICK;
+        self.request_missing_digests();
+        self.lines.drop_abandoned();
+        self.keyspace.changelog().release_if_idle();
+        self.outbox.retain_members(&self.status.replica().members);
+    }
+
+    /// Limits clients to strings that every member accepts.
+    fn apply_text_limit(&mut self) {
+        if let Some(member) = self.node.member_mut().filter(|_| self.negotiates_text_limit) {
+            member.limit_texts(self.status.peers().text_limit.as_ref().map_or(TEXT_BYTES_MAX, |(bytes, _)| *bytes));
+        }
+    }
+
+    fn start_disk_write(&mut self, now: rumormill_core::Now) {
+        if self.disk_write.is_none()
+            && let Some(write) = self.disk.next_write(&mut self.node, now)
+        {
+            let (counts, lease) = (Arc::clone(&self.counts), self.disk_lease.clone());
+            self.disk_write = Some(tokio::task::spawn_blocking(move || {
+                let started = Instant::now();
+                let written = write.run();
+                counts.add(Count::DiskMicros, started.elapsed().as_micros() as u64);
+                (written, lease)
+            }));
+        }
+    }
+
+    fn handle_written(&mut self, written: Written) -> io::Result<()> {
+        self.disk.handle_written(&mut self.node, self.clock.now(), written)
+    }
+
+    fn accepts_commands(&mut self) -> bool {
+        if !(self.disk_write.is_some() && self.node.is_backlogged()) {
+            self.backlogged_since = None;
+            return true;
+        }
+        self.backlogged_since.get_or_insert_with(Instant::now).elapsed() >= BACKPRESSURE_TIMEOUT
+    }
+
+    fn next_deadline(&self) -> Instant {
+        let core = self.node.poll_timeout().map(|wakeup| self.clock.instant_of(wakeup.at));
+        [core, self.pending_copies.next_retry()].into_iter().flatten().fold(self.next_tick, Instant::min)
+    }
+}
+
+/// Waits for the disk write in flight. Never resolves if there is none.
+async fn finished<T>(disk_write: &mut Option<JoinHandle<(Written, T)>>) -> io::Result<Written> {
+    let Some(handle) = disk_write else { return std::future::pending().await };
+    let result = handle.await;
+    *disk_write = None;
+    result.map(|(written, _)| written).map_err(io::Error::other)
+}

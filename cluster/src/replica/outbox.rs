@@ -1,0 +1,234 @@
+//! Moves gossip between the core and the connections.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use rumormill_core::{NodeIndex, Now, Rejected, Sum, Transmit};
+use tokio::sync::mpsc::{self, error::TrySendError};
+
+use super::Replica;
+use super::command::NetworkEvent;
+use crate::counts::Count;
+use crate::protocol::{Form, is_compact};
+use crate::status::Names;
+use crate::transport::Bytes;
+
+/// The longest message that is buffered for a disconnected peer.
+const BUFFERED_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Default)]
+pub(super) struct Outbox {
+    /// The id and the send queue of each peer's connection.
+    connections: HashMap<Arc<str>, (u64, mpsc::Sender<Bytes>)>,
+    /// The last message for each disconnected peer, with this node's digest at the time. It is sent on connect, so that
+    /// neither side has to wait for a timer.
+    buffered: HashMap<Arc<str>, (Bytes, Sum)>,
+    scratch: Vec<u8>,
+}
+
+impl Outbox {
+    pub(super) fn peers(&self) -> impl ExactSizeIterator<Item = &Arc<str>> {
+        self.connections.keys()
+    }
+
+    pub(super) fn is_connected(&self, peer: &str) -> bool {
+        self.connections.contains_key(peer)
+    }
+
+    pub(super) fn retain_members(&mut self, members: &Names) {
+        self.buffered.retain(|peer, _| members.contains(peer));
+    }
+}
+
+impl Replica {
+    pub(super) fn handle_network(&mut self, event: NetworkEvent) {
+        match event {
+            NetworkEvent::Connected { peer, id, queue } => {
+                self.resume(&peer, &queue);
+                self.outbox.connections.insert(peer, (id, queue));
+            }
+            NetworkEvent::Disconnected { peer, id } => {
+                if self.outbox.connections.get(&peer).is_some_and(|(current, _)| *current == id) {
+                    self.outbox.connections.remove(&peer);
+                }
+            }
+            NetworkEvent::Gossip { peer, message } => {
+                let now = self.clock.now();
+                let handled = match is_compact(&message) {
+                    true => self.node.handle_compact(now, &peer, &message),
+                    false => self.node.handle_gossip(now, message.trim_ascii_end()),
+                };
+                match handled {
+                    Ok(()) => {}
+                    // Normal while a join or departure is propagating.
+                    Err(Rejected::Stranger) => tracing::debug!("ignored a message from {peer}, which is not a member"),
+                    Err(why) => self.lines.log_rejected(&why, &message),
+                }
+            }
+        }
+    }
+
+    /// Makes up for the message that a peer missed while it was disconnected.
+    fn resume(&mut self, peer: &str, queue: &mpsc::Sender<Bytes>) {
+        let Some(((message, digest), member)) = self.outbox.buffered.remove(peer).zip(self.node.member_mut()) else {
+            return;
+        };
+        if digest == member.digest() {
+            // The core retransmits what is lost.
+            let _ = queue.try_send(message);
+        } else if let Some(peer) = member.replica().causality.members.find(peer) {
+            // An outdated message must never be sent, not even after a current one. A restarted peer that covers any
+            // digest it receives concludes that it has caught up.
+            member.copy_now_to(peer);
+        }
+    }
+
+    /// Sends all replies and gossip that the core has queued.
+    pub(super) fn transmit(&mut self, now: Now) {
+        while let Some(message) = self.poll_message(now) {
+            match message {
+                Transmit::Reply => self.lines.deliver(&self.outbox.scratch),
+                Transmit::Gossip(to) => self.send(to),
+            }
+        }
+    }
+
+    /// Writes the next message to the scratch buffer. Writing to a `Vec` cannot fail.
+    fn poll_message(&mut self, now: Now) -> Option<Transmit> {
+        let (node, out) = (&mut self.node, &mut self.outbox.scratch);
+        out.clear();
+        if self.form == Form::Compact && node.next_peer().is_some() {
+            let max_bytes = node.config().max_message_bytes;
+            return node.poll_compact(now, max_bytes, out).ok()?.map(Transmit::Gossip);
+        }
+        node.poll_transmit(now, out).ok()?
+    }
+
+    fn send(&mut self, to: NodeIndex) {
+        let Some(member) = self.node.member() else { return };
+        let (peer, message) = (member.id(to), Bytes::copy_from_slice(&self.outbox.scratch));
+        match self.outbox.connections.get(peer).map(|(_, queue)| queue.try_send(message.clone())) {
+            Some(Ok(())) => {}
+            // To the core this is packet loss, and it retransmits.
+            Some(Err(TrySendError::Full(_))) => self.counts.one(Count::QueueFull),
+            Some(Err(TrySendError::Closed(_))) | None => {
+                self.counts.one(Count::NoLink);
+                if message.len() <= BUFFERED_BYTES_MAX {
+                    self.outbox.buffered.insert(peer.into(), (message, member.digest()));
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rumormill_core::{Change, Node, Options, Strategy, Value};
+    use rumormill_store::node::Disk;
+    use tokio::sync::{broadcast, watch};
+
+    use super::*;
+    use crate::config::Config;
+    use crate::keyspace::{Index, Keyspace};
+    use crate::replica::{OpenBatches, Wiring};
+    use crate::status::{CatchUp, PeerStatus, Status};
+
+    fn replica(name: &str, members: &[&str], strategy: Strategy) -> Replica {
+        let core = rumormill_core::Config { strategy, ..rumormill_core::Config::default() };
+        let config = Config { form: Form::Json, ..Config::new(name, Options::new(core)) };
+        let mut node = Node::new(core).unwrap();
+        node.join(name, members.iter().copied(), config.clock.now()).unwrap();
+        let keyspace = Keyspace::new(Arc::new(Index::new(false)), broadcast::Sender::new(1), node.member().unwrap());
+        let publisher = watch::Sender::default();
+        let status = Status::new(
+            name.into(),
+            256,
+            &publisher,
+            &watch::Sender::new(PeerStatus::default()),
+            &watch::Sender::default(),
+        );
+        let (open_batches, disk_lease) = (Arc::new(OpenBatches::new()), mpsc::channel(1).0);
+        let wiring = Wiring { status, publisher, keyspace, open_batches, line_tag: "tag.".into(), disk_lease };
+        Replica::new(&config, node, Disk::new(None), wiring)
+    }
+
+    fn write(replica: &mut Replica, value: i64) {
+        let now = replica.clock.now();
+        replica.node.member_mut().unwrap().update(now, Change::Broadcast(Value::Int(value))).unwrap();
+    }
+
+    /// Connects a peer briefly, and returns the messages that it is sent.
+    fn connect(replica: &mut Replica, peer: &str) -> Vec<Bytes> {
+        let (queue, mut sent) = mpsc::channel(4);
+        replica.handle_network(NetworkEvent::Connected { peer: peer.into(), id: 1, queue });
+        replica.flush().unwrap();
+        replica.handle_network(NetworkEvent::Disconnected { peer: peer.into(), id: 1 });
+        std::iter::from_fn(|| sent.try_recv().ok()).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_lost_its_data_is_notified_by_the_node_that_readmits_it() {
+        // n1 is the relay.
+        let mut replica = replica("n2", &["n1", "n2", "n3"], Strategy::Relay);
+        let earlier =
+            format!(r#"{{"src":"n3","dest":"n2","body":{{"type":"gossip","inc":5,"sum":"{:032}","digest":{{}}}}}}"#, 0);
+        replica.handle_network(NetworkEvent::Gossip { peer: "n3".into(), message: earlier.into() });
+        replica.flush().unwrap();
+        let (queue, mut sent) = mpsc::channel(4);
+        replica.handle_network(NetworkEvent::Connected { peer: "n3".into(), id: 1, queue });
+        while sent.try_recv().is_ok() {}
+
+        replica.admit(&"n3".into(), 6, replica.clock.now()).unwrap();
+        assert_eq!(replica.readmissions.len(), 1);
+        replica.flush().unwrap();
+        let notice = sent.try_recv().expect("it does not wait for the relay");
+        assert!(str::from_utf8(&notice).unwrap().contains(r#"["@", "n3", "#), "{notice:?}");
+        assert!(replica.readmissions.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_buffered_message_is_sent_on_connect_only_if_it_is_still_current() {
+        let mut replica = replica("n1", &["n1", "n2"], Strategy::Rumor);
+        let frontiers = |replica: &mut Replica| {
+            let parse = |message: Bytes| serde_json::from_slice::<serde_json::Value>(&message).unwrap();
+            let messages = connect(replica, "n2").into_iter().map(parse);
+            messages.map(|message| message["body"]["digest"]["n1"].as_u64().unwrap()).collect::<Vec<_>>()
+        };
+        for value in 1..3 {
+            write(&mut replica, value);
+            replica.gossip_now(replica.clock.now());
+        }
+        assert_eq!(replica.counts.get(Count::NoLink), 2);
+        assert_eq!(frontiers(&mut replica), [2], "the first message was superseded");
+        assert_eq!(frontiers(&mut replica), [0_u64; 0], "nothing was buffered");
+        write(&mut replica, 3);
+        replica.gossip_now(replica.clock.now());
+        write(&mut replica, 4);
+        assert_eq!(frontiers(&mut replica), [4], "the last write was still waiting for its round");
+    }
+
+    /// Datagrams can be lost or reordered, so each message has to be safe on its own.
+    #[tokio::test(start_paused = true)]
+    async fn no_message_on_a_new_connection_lets_a_peer_catch_up_without_earlier_writes() {
+        for strategy in Strategy::ALL {
+            let mut writer = replica("n1", &["n1", "n2"], strategy);
+            let (now, peer) = (writer.clock.now(), NodeIndex(1));
+            writer.node.member_mut().unwrap().copy_now_to(peer);
+            writer.gossip_now(now);
+            assert!(writer.outbox.buffered.contains_key("n2"));
+            write(&mut writer, 1);
+            write(&mut writer, 2);
+            let messages = connect(&mut writer, "n2");
+            assert!(!messages.is_empty());
+            for message in messages {
+                let mut restarted = replica("n2", &["n1", "n2"], strategy);
+                let (queue, _sent) = mpsc::channel(4);
+                restarted.handle_network(NetworkEvent::Connected { peer: "n1".into(), id: 1, queue });
+                restarted.handle_network(NetworkEvent::Gossip { peer: "n1".into(), message });
+                restarted.flush().unwrap();
+                let values = restarted.node.member().unwrap().store().set.len();
+                assert!(restarted.status.replica().catch_up != CatchUp::Done || values == 2, "{strategy:?}: {values}");
+            }
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Writes that wait to be replicated to a number of members.
+
+use std::time::Duration;
+
+use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Receipt};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// The most writes that can wait.
+const WAITERS_MAX: usize = 10_000;
+/// Covers a lost message or a peer that went down.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+struct Waiter {
+    receipt: Receipt,
+    members: usize,
+    since: Instant,
+    reply: oneshot::Sender<usize>,
+}
+
+/// Sequence numbers restart with each epoch, so writes are ordered by both.
+fn position(receipt: &Receipt) -> (u64, u64) {
+    (receipt.epoch, receipt.seq)
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct PendingCopies {
+    /// Sorted by position.
+    waiters: Vec<Waiter>,
+    /// When peers were last sent their missing entries, and up to which position.
+    pushed: Option<(Instant, (u64, u64))>,
+}
+
+impl PendingCopies {
+    /// `reply` receives the number of copies once it reaches `members`. It is dropped if too many writes wait.
+    pub(super) fn add(&mut self, receipt: Receipt, members: usize, reply: oneshot::Sender<usize>) {
+        if self.waiters.len() < WAITERS_MAX {
+            let at = self.waiters.partition_point(|waiter| position(&waiter.receipt) <= position(&receipt));
+            self.waiters.insert(at, Waiter { receipt, members, since: Instant::now(), reply });
+        }
+    }
+
+    /// Answers the writes that have enough copies, and pushes the others to peers.
+    pub(super) fn poll(&mut self, member: &mut Member<Heap>) {
+        self.waiters.retain(|waiter| !waiter.reply.is_closed());
+        let Some(last) = self.waiters.last().map(|waiter| position(&waiter.receipt)) else { return };
+        // A later write cannot have more copies than an earlier one, which saves most of the counting.
+        let mut unreached = usize::MAX;
+        for waiter in std::mem::take(&mut self.waiters) {
+            let copies = if waiter.members < unreached { member.copies_of(&waiter.receipt) } else { 0 };
+            if copies >= waiter.members {
+                let _ = waiter.reply.send(copies);
+            } else {
+                unreached = unreached.min(waiter.members);
+                self.waiters.push(waiter);
+            }
+        }
+        let Some(most) = self.waiters.iter().map(|waiter| waiter.members).max() else { return };
+        if self.pushed.is_none_or(|(at, position)| position < last || at.elapsed() >= RETRY_INTERVAL) {
+            // The most recently heard peers are tried first, but may be down, so each retry adds as many again.
+            let waited = self.waiters.iter().map(|waiter| waiter.since.elapsed()).max().unwrap_or_default();
+            member.copy_now(most.saturating_mul(1 + (waited.as_millis() / RETRY_INTERVAL.as_millis()) as usize));
+            self.pushed = Some((Instant::now(), last));
+        }
+    }
+
+    pub(super) fn next_retry(&self) -> Option<Instant> {
+        self.pushed.filter(|_| !self.waiters.is_empty()).map(|(at, _)| at + RETRY_INTERVAL)
+    }
+}

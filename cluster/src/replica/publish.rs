@@ -1,0 +1,80 @@
+//! Publishes the core's events to the keyspace, and its state to the status.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::Replica;
+use crate::status::CatchUp;
+
+impl Replica {
+    pub(super) fn apply_events(&mut self) {
+        let (me, mut was_removed) = (&*self.status.name, false);
+        self.keyspace.apply_events(&mut self.node, |node, is_in, author| {
+            tracing::debug!("{node} is {} a member", if is_in { "now" } else { "no longer" });
+            // Otherwise a node that was alone would not contact the new member for a second.
+            self.needs_gossip_round |= is_in && author == me;
+            was_removed |= !is_in && node == me && author != me;
+        });
+        if was_removed && self.node.member().is_some_and(|member| !member.replica().is_retired()) {
+            tracing::warn!("this node was evicted while it was unreachable; it has rejoined with all of its data");
+        }
+    }
+
+    /// Catching up needs a digest from every connected member, but most members only talk to their relay. So once one
+    /// member's data has arrived, the others are asked directly.
+    pub(super) fn request_missing_digests(&mut self) {
+        let is_behind = self.status.replica().catch_up == CatchUp::Behind;
+        let Some(member) = self.node.member_mut().filter(|_| is_behind) else { return };
+        let connected = self.outbox.peers().filter_map(|name| member.replica().causality.members.find(name));
+        let (done, rest): (Vec<_>, Vec<_>) = connected.partition(|peer| member.has_caught_up_with(*peer));
+        if !done.is_empty() {
+            rest.into_iter().for_each(|peer| member.copy_now_to(peer));
+        }
+    }
+
+    /// Updates the status. The costlier fields are only refreshed on a tick.
+    pub(super) fn publish_status(&mut self, is_tick: bool) {
+        let Some(member) = self.node.member() else { return };
+        let before = self.status.replica().clone();
+        let mut status = before.clone();
+        (status.session, status.is_retired) = (member.session(), member.replica().is_retired());
+        status.is_disk_full = self.disk.is_full();
+        if !status.members.iter().map(|name| &**name).eq(member.members()) {
+            status.members = Arc::new(member.members().map(Arc::from).collect());
+        }
+        if is_tick || status.catch_up != CatchUp::Done {
+            let peers = self.status.peers().clone();
+            let is_connected = |name: &str| self.outbox.is_connected(name);
+            status.catch_up = self.catch_up.update(member, &peers, is_connected, self.clock.now().at);
+        }
+        if is_tick && self.tracks_in_sync {
+            let (now, members) = (self.clock.now().at, &member.replica().causality.members);
+            let agrees = |name: &&Arc<str>| members.find(name).is_some_and(|node| member.standing(node, now).agrees);
+            status.in_sync = Arc::new(status.members.iter().filter(agrees).cloned().collect::<BTreeSet<_>>());
+        }
+        if is_tick {
+            let unreplicated = if status.members.len() > 1 { member.changes_only_here() } else { 0 };
+            let latest = member.latest_change();
+            // The second case is a new epoch, which restarts the sequence numbers.
+            if latest.saturating_sub(unreplicated) >= self.timed_seq || latest < self.timed_seq {
+                self.timed_seq = latest;
+                status.unreplicated_since = (unreplicated > 0).then(Instant::now);
+            }
+        }
+        if status == before {
+            return;
+        }
+        if status.catch_up != before.catch_up {
+            match status.catch_up.check() {
+                Ok(()) => tracing::info!("the node has caught up and is ready for clients"),
+                Err(why) => tracing::warn!("the node is not ready for clients: {why}"),
+            }
+        }
+        if before.members.len() <= 1 && status.members.len() > 1 {
+            tracing::info!("this node is one of {} members", status.members.len());
+        }
+        self.publisher.send_replace(status);
+    }
+}

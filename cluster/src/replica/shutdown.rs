@@ -1,0 +1,74 @@
+//! Graceful shutdown: wait until the disk and other members store this node's data.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::{Replica, finished};
+
+/// How long a diskless node without connections waits for one.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Replica {
+    /// Whether a shutdown that began at `since` can complete: the data is handed over, no peer is reachable, or the time
+    /// is up.
+    pub(super) fn can_stop(&mut self, since: Instant) -> bool {
+        let now = self.clock.now();
+        let since_us = now.at.as_micros().saturating_sub(since.elapsed().as_micros() as u64);
+        let Some(member) = self.node.member_mut() else { return true };
+        if self.counter_batches.is_empty() && !member.is_waiting_for_disk() {
+            // With a single connection, the core would wait for unreachable members that cannot take the data anyway.
+            let only_peer = self.outbox.peers().next().filter(|_| self.outbox.peers().len() == 1);
+            let only_peer = only_peer.and_then(|peer| member.replica().causality.members.find(peer));
+            let only_peer_agrees = only_peer.is_some_and(|peer| member.standing(peer, now.at).agrees);
+            if member.is_handed_over(now, rumormill_core::Instant::from_micros(since_us)) || only_peer_agrees {
+                // A sole member has nobody to hand over to.
+                self.is_handed_over = member.members().count() > 1;
+                return true;
+            }
+        }
+        let unconfirmed = member.changes_only_here();
+        // `is_handed_over` queues requests for the peers' digests.
+        self.transmit(now);
+        let is_isolated = self.outbox.peers().len() == 0;
+        if is_isolated && unconfirmed > 0 && !self.disk.is_on() && since.elapsed() < RECONNECT_TIMEOUT {
+            return false;
+        }
+        let is_late = since.elapsed() >= self.hand_over_timeout;
+        if is_late {
+            tracing::warn!(
+                "the hand-over timed out after {} s (--hand-over-seconds): no other member has confirmed {unconfirmed} \
+                 of this node's writes",
+                self.hand_over_timeout.as_secs()
+            );
+        } else if is_isolated && unconfirmed > 0 {
+            tracing::warn!(
+                "stopping without a connection: no other member has confirmed {unconfirmed} of this node's writes"
+            );
+        }
+        is_late || is_isolated
+    }
+
+    /// Sends the remaining gossip and finishes the last disk write. Returns the number of lost writes.
+    pub(super) async fn shut_down(mut self) -> io::Result<u64> {
+        let now = self.clock.now();
+        self.node.finish(now);
+        self.transmit(now);
+        if self.disk_write.is_some() {
+            let written = timeout(LAST_WRITE_TIMEOUT, finished(&mut self.disk_write)).await;
+            self.handle_written(written.map_err(|_| io::Error::other("the last disk write timed out"))??)?;
+        }
+        self.apply_events();
+        self.acknowledge_writes();
+        tracing::info!("the node has stopped");
+        tracing::debug!(stats = ?self.node.stats());
+        let lost = self.node.member().map_or(0, |member| {
+            // A node that has left has handed everything over, and no longer tracks any peer.
+            let has_left = member.replica().is_retired() && member.members().count() <= 1;
+            if has_left { 0 } else { member.changes_only_here() }
+        });
+        Ok(if self.disk.is_on() || self.is_handed_over { 0 } else { lost })
+    }
+}

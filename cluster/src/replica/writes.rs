@@ -1,0 +1,128 @@
+//! Executes writes in order, and acknowledges them once they are durable.
+
+use rumormill_core::{Bound, Now, OperationError, OperationErrorKind as Kind};
+use tokio::sync::{oneshot, watch};
+
+use super::Replica;
+use super::command::{Op, OpError, WriteResult};
+use super::counters::{Batch, OPEN_BATCHES_MAX};
+use crate::error::Error;
+use crate::status::Status;
+
+/// Who waits for a write.
+pub(super) enum Waiter {
+    One(oneshot::Sender<WriteResult>),
+    Batch(watch::Sender<Option<WriteResult>>),
+}
+
+impl OpError {
+    /// The library's form of the error.
+    pub(crate) fn into_error(self, status: &Status) -> Error {
+        let kind = match self {
+            Self::Stopping => return status.stop_error(),
+            Self::Replaced => return Error::NotJoined("a newer process with this node's name has replaced it".into()),
+            Self::Joining(progress) => return Error::NotJoined(progress.to_string()),
+            Self::QueueFull | Self::DiskBacklog(_) => return Error::Busy,
+            Self::Unanswered => {
+                let error = status.stop_error();
+                return if error.nothing_changed() { Error::Unconfirmed { copies: 0 } } else { error };
+            }
+            Self::Rejected(error) => error.kind(),
+        };
+        let table = match kind {
+            Kind::TooLong { max_bytes } | Kind::BadName { max_bytes } => {
+                let peer = status.peers().text_limit.clone().filter(|(bytes, _)| *bytes == max_bytes);
+                let peer = peer.filter(|_| max_bytes < status.text_bytes).map(|(_, peer)| peer);
+                return Error::TooLong { max_bytes, member: peer.as_ref().unwrap_or(&status.name).to_string() };
+            }
+            Kind::Removed => return Error::Stopped,
+            Kind::RolledBack => return Error::Busy,
+            Kind::Full(Bound::Disk(_)) => "disk",
+            Kind::Full(Bound::Keys(_)) => "keys",
+            Kind::Full(Bound::StoreText(_)) => "text",
+            Kind::Full(Bound::Nodes(_)) => "members",
+            Kind::Full(Bound::Rows(_)) => "starts of members",
+            Kind::Full(_) => "table",
+            Kind::Overflow => "counter",
+            Kind::EndOfTime => "clock",
+            other => return Error::Options(format!("the write was rejected: {other:?}")),
+        };
+        Error::Full { table }
+    }
+}
+
+impl Replica {
+    pub(super) fn write(&mut self, op: &Op, reply: oneshot::Sender<WriteResult>, now: Now) {
+        // A write must not overtake counter additions that were queued before it.
+        let result = if self.counter_batches.is_empty() { self.execute(op, now) } else { Err(OpError::QueueFull) };
+        self.track(result, Waiter::One(reply));
+    }
+
+    pub(super) fn queue_batch(&mut self, batch: Batch<WriteResult>) {
+        if self.counter_batches.len() < OPEN_BATCHES_MAX {
+            return self.counter_batches.push_back(batch);
+        }
+        self.open_batches.take(&batch);
+        self.answer(Waiter::Batch(batch.result), Err(OpError::QueueFull));
+    }
+
+    /// Writes the queued counter batches. They stay queued while the node is joining or the disk is backlogged.
+    pub(super) fn flush_counters(&mut self, now: Now) {
+        if self.counter_batches.is_empty() || self.status.joining().is_some() {
+            return;
+        }
+        while let Some(batch) = self.counter_batches.pop_front() {
+            let op = Op::CounterAdd { name: batch.name.clone(), delta: self.open_batches.take(&batch) };
+            match self.execute(&op, now) {
+                Err(OpError::DiskBacklog(_)) => return self.counter_batches.push_front(batch),
+                result => self.track(result, Waiter::Batch(batch.result)),
+            }
+        }
+    }
+
+    fn execute(&mut self, op: &Op, now: Now) -> WriteResult {
+        let member = self.node.member_mut().ok_or(OpError::Stopping)?;
+        let result = op.execute(member, now).map_err(|error| self.rejection(error));
+        self.apply_events();
+        result
+    }
+
+    fn rejection(&self, error: OperationError) -> OpError {
+        match error.kind() {
+            Kind::Full(Bound::Disk(_)) if !self.disk.is_full() => OpError::DiskBacklog(error),
+            _ => OpError::Rejected(error),
+        }
+    }
+
+    fn track(&mut self, result: WriteResult, waiter: Waiter) {
+        match result {
+            Ok(receipt) => self.uncommitted.push_back((receipt, waiter)),
+            Err(_) => self.answer(waiter, result),
+        }
+    }
+
+    /// Answers the writes that were committed or rolled back. Events must have been applied first, so that a caller
+    /// reads its own write.
+    pub(super) fn acknowledge_writes(&mut self) {
+        while let Some(((receipt, _), member)) = self.uncommitted.front().zip(self.node.member()) {
+            let result = match member.is_committed(receipt) {
+                Ok(false) => return,
+                Ok(true) => Ok(*receipt),
+                Err(error) => Err(OpError::Rejected(error)),
+            };
+            if let Some((_, waiter)) = self.uncommitted.pop_front() {
+                self.answer(waiter, result);
+            }
+        }
+    }
+
+    fn answer(&self, waiter: Waiter, result: WriteResult) {
+        let unobserved = match waiter {
+            Waiter::One(reply) => reply.send(result).err(),
+            Waiter::Batch(batch) => batch.send(Some(result)).err().and_then(|unsent| unsent.0),
+        };
+        if let Some(Err(error)) = unobserved {
+            self.status.unobserved.log(&error.into_error(&self.status));
+        }
+    }
+}

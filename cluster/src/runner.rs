@@ -1,0 +1,29 @@
+//! The internals that `rumormill-net` is built from. They can change in any release.
+
+pub use crate::config::{Config, PROFILES};
+pub use crate::handle::{Handle, PIPELINE_DEPTH, Pending};
+pub use crate::keyspace::{Sizes, Stored};
+pub use crate::replica::{Op, OpError};
+pub use crate::status::NotReady;
+pub use crate::supervisor::{Shutdown, Supervisor};
+
+/// Re-exports a module under the same name.
+macro_rules! export {
+    ($($(#[$condition:meta])* $module:ident),+) => {
+        $($(#[$condition])* pub mod $module {
+            pub use crate::$module::*;
+        })+
+    };
+}
+
+export!(
+    address,
+    counts,
+    identity,
+    protocol,
+    transport,
+    #[cfg(feature = "http")]
+    http,
+    #[cfg(feature = "metrics")]
+    metrics
+);

@@ -1,0 +1,197 @@
+//! The observable state of a node.
+//!
+//! Each part has one writer: the replica task publishes [`ReplicaStatus`], the peer manager [`PeerStatus`], and the
+//! supervisor and the application [`ProcessStatus`]. [`Status`] combines them, and decides [readiness](Status::readiness).
+
+#[warn(missing_docs)]
+mod member;
+mod readiness;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::error::{Error, UnobservedErrors};
+use crate::protocol::NodeMetadata;
+
+pub use member::Member;
+pub use readiness::NotReady;
+pub(crate) use readiness::{CatchUp, Health, describe_clock_skew};
+
+/// A set of node names, cheap to clone.
+pub(crate) type Names = Arc<BTreeSet<Arc<str>>>;
+/// Other members, and connected nodes that are not members yet, by name.
+pub(crate) type Peers = Arc<BTreeMap<Arc<str>, Peer>>;
+
+/// The state of the local replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaStatus {
+    /// All members, including this node.
+    pub members: Names,
+    /// This node is leaving, has left or was removed.
+    pub is_retired: bool,
+    pub session: u64,
+    /// The last disk write failed for lack of space.
+    pub is_disk_full: bool,
+    pub catch_up: CatchUp,
+    /// Members known to have the same state as this node. Only maintained for the library.
+    pub in_sync: Names,
+    /// Since when a local write has not been replicated to any other member.
+    pub unreplicated_since: Option<Instant>,
+}
+
+/// This node's relation to other nodes.
+#[derive(Clone, Debug, Default)]
+pub struct PeerStatus {
+    /// While this node is trying to join its cluster: a description of the progress.
+    pub joining: Option<Arc<str>>,
+    /// Seconds by which the local clock is ahead of most members' clocks; 0 within the tolerance.
+    pub clock_ahead_s: i64,
+    /// A newer process with this node's name has taken over its connections.
+    pub is_replaced: bool,
+    /// The smallest string limit among the peers in bytes, and a peer that has it.
+    pub text_limit: Option<(usize, Arc<str>)>,
+    pub peers: Peers,
+}
+
+/// Another node, as the peer manager sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    pub is_connected: bool,
+    /// When `is_connected` last changed.
+    pub since: Instant,
+    pub address: Option<SocketAddr>,
+    pub round_trip_us: Option<u64>,
+    /// The last metadata received from the peer. Version 0.1.0 sends none.
+    pub metadata: Option<Arc<NodeMetadata>>,
+    /// Lower bound on the peer's string limit, as reported by other peers.
+    pub reported_text_bytes: usize,
+}
+
+impl Peer {
+    /// A peer that this process has never connected to.
+    pub(crate) fn unknown(since: Instant) -> Self {
+        Self { is_connected: false, since, address: None, round_trip_us: None, metadata: None, reported_text_bytes: 0 }
+    }
+
+    /// Whether the peer is connected and reports that it is ready.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.is_connected && self.metadata.as_ref().is_some_and(|metadata| metadata.ready)
+    }
+}
+
+/// The stages of a graceful shutdown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    #[default]
+    Serving,
+    /// Still serves requests, but reports that it is not ready so that clients move to other nodes.
+    Draining,
+    /// Rejects writes, serves reads, and hands its data over to other members.
+    Stopping,
+}
+
+/// The lifecycle of the node, and what the application declares about itself.
+#[derive(Clone, Debug)]
+pub struct ProcessStatus {
+    pub phase: Phase,
+    pub is_application_ready: bool,
+    pub labels: BTreeMap<String, String>,
+    /// The result of the shutdown, once the node has stopped.
+    pub outcome: Option<Result<(), Error>>,
+}
+
+impl Default for ProcessStatus {
+    fn default() -> Self {
+        Self { phase: Phase::Serving, is_application_ready: true, labels: BTreeMap::new(), outcome: None }
+    }
+}
+
+/// A live view of the node's state. The accessors hold a read lock: do not keep their results across an `await`.
+#[derive(Clone, Debug)]
+pub struct Status {
+    pub(crate) name: Arc<str>,
+    started: Instant,
+    /// This node's own string limit.
+    pub(crate) text_bytes: usize,
+    pub(crate) unobserved: Arc<UnobservedErrors>,
+    pub(crate) replica: watch::Receiver<ReplicaStatus>,
+    peers: watch::Receiver<PeerStatus>,
+    process: watch::Receiver<ProcessStatus>,
+}
+
+impl Status {
+    pub(crate) fn new(
+        name: Arc<str>,
+        text_bytes: usize,
+        replica: &watch::Sender<ReplicaStatus>,
+        peers: &watch::Sender<PeerStatus>,
+        process: &watch::Sender<ProcessStatus>,
+    ) -> Self {
+        let (replica, peers, process) = (replica.subscribe(), peers.subscribe(), process.subscribe());
+        Self { name, started: Instant::now(), text_bytes, unobserved: Arc::default(), replica, peers, process }
+    }
+
+    pub fn replica(&self) -> watch::Ref<'_, ReplicaStatus> {
+        self.replica.borrow()
+    }
+
+    pub fn peers(&self) -> watch::Ref<'_, PeerStatus> {
+        self.peers.borrow()
+    }
+
+    pub fn process(&self) -> watch::Ref<'_, ProcessStatus> {
+        self.process.borrow()
+    }
+
+    /// See [`PeerStatus::joining`].
+    pub fn joining(&self) -> Option<Arc<str>> {
+        self.peers().joining.clone()
+    }
+
+    pub fn has_stopped(&self) -> bool {
+        self.process().outcome.is_some()
+    }
+
+    /// The error for requests to a node that is stopping or has stopped.
+    pub(crate) fn stop_error(&self) -> Error {
+        match &self.process().outcome {
+            Some(Err(failure @ (Error::Disk(_) | Error::Internal(_)))) => failure.clone(),
+            _ => Error::Stopped,
+        }
+    }
+
+    /// Waits until the node has stopped, and returns the result of its shutdown.
+    pub async fn stopped(&self) -> Result<(), Error> {
+        let mut process = self.process.clone();
+        let stopped = process.wait_for(|process| process.outcome.is_some()).await;
+        stopped.ok().and_then(|process| process.outcome.clone()).unwrap_or(Err(Error::Stopped))
+    }
+
+    /// Waits until [`Status::joined`] holds.
+    pub(crate) async fn wait_until_joined(&mut self) -> Result<(), Error> {
+        while self.has_stopped() || self.joined().is_err() {
+            self.changed().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until any part has changed since the previous call.
+    ///
+    /// # Errors
+    /// The node has stopped.
+    pub(crate) async fn changed(&mut self) -> Result<(), Error> {
+        if !self.has_stopped() {
+            tokio::select! {
+                Ok(()) = self.replica.changed() => {}
+                Ok(()) = self.peers.changed() => {}
+                Ok(()) = self.process.changed() => {}
+                else => return Err(Error::Stopped),
+            }
+        }
+        if self.has_stopped() { Err(self.stop_error()) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,172 @@
+//! Whether the node should receive requests, and if not, why.
+//!
+//! `/ready`, `Node::is_ready` and the flag that peers receive all come from [`Status::readiness`].
+
+use std::fmt::{self, Display, Formatter};
+use std::sync::Arc;
+
+use super::{Phase, Status};
+
+/// Whether the local replica has the data of the other members.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CatchUp {
+    Done,
+    /// Fewer than `expected` members have been connected at once since the start.
+    TooFewMembers {
+        expected: usize,
+    },
+    #[default]
+    Behind,
+    /// A full table made this node reject entries that other members store.
+    MissingEntries,
+}
+
+/// Why clients should not be sent to this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NotReady {
+    /// The replica task did not answer the liveness probe.
+    Unresponsive,
+    /// A newer process with this node's name has taken over its connections.
+    Replaced,
+    Joining(Arc<str>),
+    /// The node has left or was removed, or is still handing its data over.
+    Left {
+        is_leaving: bool,
+    },
+    DiskFull,
+    Stopping,
+    TooFewMembers {
+        expected: usize,
+    },
+    Behind,
+    MissingEntries,
+    /// The application has called `set_ready(false)`.
+    Application,
+}
+
+impl CatchUp {
+    /// # Errors
+    /// Why the replica is not usable yet.
+    pub fn check(self) -> Result<(), NotReady> {
+        match self {
+            Self::Done => Ok(()),
+            Self::TooFewMembers { expected } => Err(NotReady::TooFewMembers { expected }),
+            Self::Behind => Err(NotReady::Behind),
+            Self::MissingEntries => Err(NotReady::MissingEntries),
+        }
+    }
+}
+
+impl Status {
+    /// Whether requests should be sent to this node.
+    ///
+    /// # Errors
+    /// The most fundamental reason why not.
+    pub fn readiness(&self) -> Result<(), NotReady> {
+        self.health()?;
+        if self.process().phase > Phase::Serving || self.has_stopped() {
+            return Err(NotReady::Stopping);
+        }
+        self.replica().catch_up.check()?;
+        if self.process().is_application_ready { Ok(()) } else { Err(NotReady::Application) }
+    }
+
+    /// The part of readiness that decides whether the node can accept writes.
+    pub(crate) fn health(&self) -> Result<(), NotReady> {
+        if self.peers().is_replaced {
+            return Err(NotReady::Replaced);
+        }
+        self.membership()?;
+        if self.replica().is_disk_full { Err(NotReady::DiskFull) } else { Ok(()) }
+    }
+
+    /// The part of readiness that decides whether the node is a member and has the cluster's data.
+    pub(crate) fn joined(&self) -> Result<(), NotReady> {
+        self.membership()?;
+        self.replica().catch_up.check()
+    }
+
+    fn membership(&self) -> Result<(), NotReady> {
+        if let Some(progress) = self.joining() {
+            return Err(NotReady::Joining(progress));
+        }
+        let replica = self.replica();
+        if replica.is_retired { Err(NotReady::Left { is_leaving: replica.members.len() > 1 }) } else { Ok(()) }
+    }
+}
+
+impl Display for NotReady {
+    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
+        to.write_str(match self {
+            Self::Unresponsive => "the node did not answer within 1 s",
+            Self::Replaced => {
+                "another process with the name of this node was started later: the other nodes speak to that one. End \
+                 one of the two"
+            }
+            Self::Joining(progress) => progress,
+            Self::Left { is_leaving: true } => "the node is leaving: it hands over what it holds, and takes no changes",
+            Self::Left { is_leaving: false } => {
+                "the node is no member any more, and takes no changes: its process can end"
+            }
+            Self::DiskFull => "the disk has no room: changes are refused until it has",
+            Self::Stopping => "the node is about to stop",
+            Self::TooFewMembers { expected } => {
+                return write!(
+                    to,
+                    "--expect-members wants {expected} members, and not so many have been there since the start"
+                );
+            }
+            Self::Behind => "the node does not hold all that the other members hold yet",
+            Self::MissingEntries => {
+                "a table is full here and not at other members, so this node lacks entries: all nodes need the same \
+                 capacities"
+            }
+            Self::Application => "the application has reported that it is not ready",
+        })
+    }
+}
+
+/// The answer of `/health`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Health {
+    pub problem: Option<NotReady>,
+    pub(crate) members: usize,
+    pub(crate) clock_ahead_s: i64,
+}
+
+impl Health {
+    /// A stable keyword for programs.
+    pub fn name(&self) -> &'static str {
+        match self.problem {
+            None => "ok",
+            Some(NotReady::Joining(_)) => "joining",
+            Some(NotReady::Left { .. }) => "left",
+            Some(NotReady::DiskFull) => "disk_full",
+            Some(NotReady::Replaced) => "replaced",
+            Some(_) => "lags",
+        }
+    }
+}
+
+impl Display for Health {
+    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
+        match (&self.problem, self.members, self.clock_ahead_s) {
+            (Some(problem), ..) => problem.fmt(to),
+            (None, 1, _) => to.write_str("the node is a cluster by itself"),
+            (None, members, 0) => write!(to, "the node is one of {members} members"),
+            (None, members, ahead_s) => {
+                let skew = describe_clock_skew(ahead_s);
+                write!(to, "the node is one of {members} members, but the clock of this machine is {skew}")
+            }
+        }
+    }
+}
+
+/// Completes the sentence "the clock of this machine is ...".
+pub(crate) fn describe_clock_skew(ahead_s: i64) -> String {
+    let direction = if ahead_s > 0 { "ahead of" } else { "behind" };
+    format!(
+        "{} s {direction} those of most members: of two writes of one key, made at once, the wrong one can win",
+        ahead_s.unsigned_abs()
+    )
+}

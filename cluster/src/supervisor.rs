@@ -1,0 +1,301 @@
+//! Starts a node, owns its two tasks, and shuts them down in order.
+//!
+//! If the replica task or the peer manager ends on its own, the node fails: the other task is stopped, and the error
+//! becomes the [outcome](crate::status::ProcessStatus::outcome).
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rumormill_core::Node;
+use rumormill_core::storage::{Heap, Limits};
+use rumormill_store::node::Disk;
+use tokio::sync::{broadcast, mpsc, watch};
+use tokio::task::{JoinError, JoinHandle};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::clock::deadline_after;
+use crate::config::Config;
+use crate::error::Error;
+use crate::handle::{COMMAND_QUEUE_CAPACITY, Handle, Shared};
+use crate::identity::{Identity, new_secret};
+use crate::keyspace::{Index, Keyspace};
+use crate::peers::{self, PeerCommand, PeerManager};
+use crate::replica::{self, Command, OpenBatches, Replica};
+use crate::status::{PeerStatus, Phase, ProcessStatus, Status};
+use crate::transport::Transport;
+
+/// With eviction every new instance has a new name, and the core keeps them all. Memory is used only as they appear.
+const NAMES_WITH_EVICTION: usize = 1 << 16;
+/// The number of peer version vectors kept with eviction. Each has room for all names.
+const VECTORS_WITH_EVICTION: usize = 64;
+/// Events that the core can queue for one message.
+const CORE_EVENTS: usize = 16_384;
+const NETWORK_QUEUE_CAPACITY: usize = 64;
+const PEER_COMMAND_QUEUE_CAPACITY: usize = 64;
+/// Events queued per subscriber of `/changes`.
+const EVENT_QUEUE_CAPACITY: usize = 1_024;
+/// The time that shutdown may take beyond the hand-over timeout.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(4);
+/// How long a leaving node waits for another member to take over.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A node whose data has been loaded, and that is not running yet.
+#[derive(Debug)]
+pub struct Recovered {
+    config: Config,
+    node: Node<Heap>,
+    disk: Disk,
+}
+
+impl Config {
+    /// Creates the core and loads the data directory. Blocks while it reads.
+    ///
+    /// # Errors
+    /// [`Error::Options`] describes the invalid option or the unusable data directory.
+    pub fn recover(mut self) -> Result<Recovered, Error> {
+        let invalid = |why: &dyn std::fmt::Display| Error::Options(why.to_string());
+        let mut options = self.core;
+        (options.config.events, options.tells_deletions, options.raw_events) = (true, true, true);
+        options.config.durable = self.disk.is_on();
+        options.limits = options.limits.map(|limits| match self.evict_after {
+            None => Limits { events: CORE_EVENTS, ..limits },
+            Some(_) => Limits {
+                events: CORE_EVENTS,
+                nodes: limits.nodes.max(NAMES_WITH_EVICTION),
+                rows: limits.rows.max(2 * NAMES_WITH_EVICTION),
+                known_peers: limits.known_peers.min(VECTORS_WITH_EVICTION),
+                ..limits
+            },
+        });
+        let mut node = Node::with_options(options).map_err(|why| invalid(&why))?;
+        let (mut disk, members) = (std::mem::replace(&mut self.disk, Disk::new(None)), [&*self.name]);
+        if disk.is_on() {
+            drop(node.recover(&self.name, members).map_err(|why| invalid(&why))?);
+            disk.recover(&mut node, || self.clock.now()).map_err(|why| invalid(&why))?;
+        } else {
+            node.join(&self.name, members, self.clock.now()).map_err(|why| invalid(&why))?;
+        }
+        Ok(Recovered { config: self, node, disk })
+    }
+}
+
+/// How to stop a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shutdown {
+    /// Hand the data over, and remain a member.
+    Stop,
+    /// Hand the data over, and leave the cluster.
+    Leave,
+    /// Stop immediately without notifying peers, like `kill -9`.
+    Kill,
+}
+
+/// The owner of a running node. Dropping it stops the node without a hand-over.
+#[derive(Debug)]
+pub struct Supervisor {
+    handle: Handle,
+    process: watch::Sender<ProcessStatus>,
+    shutdown: mpsc::Sender<Shutdown>,
+}
+
+impl Supervisor {
+    /// Starts the node's tasks on the current runtime. The identity may change while the node runs.
+    ///
+    /// # Errors
+    /// The core has not finished its recovery, which [`Config::recover`] rules out.
+    pub fn start<T: Transport>(
+        Recovered { config, node, disk }: Recovered,
+        identity: watch::Receiver<Identity>,
+        transport: T,
+    ) -> Result<Self, Error> {
+        let member = node.member().ok_or_else(|| Error::Internal("the core has not recovered".into()))?;
+        let (commands, command_queue) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
+        let (network, network_queue) = mpsc::channel(NETWORK_QUEUE_CAPACITY);
+        let (peer_commands, peer_command_queue) = mpsc::channel(PEER_COMMAND_QUEUE_CAPACITY);
+        let (disk_lease, disk_released) = mpsc::channel(1);
+        let events = broadcast::Sender::new(EVENT_QUEUE_CAPACITY);
+
+        // A node with seeds must not look like a complete cluster before the peer manager has published its view.
+        let joining = config.seeds.iter().any(|seed| seed.name != config.name).then(|| "the node is starting".into());
+        let (replica_status, peer_status) =
+            (watch::Sender::default(), watch::Sender::new(PeerStatus { joining, ..PeerStatus::default() }));
+        let process = watch::Sender::new(ProcessStatus { labels: config.labels.clone(), ..ProcessStatus::default() });
+        let limits = *member.limits();
+        let status = Status::new(Arc::clone(&config.name), limits.text_bytes, &replica_status, &peer_status, &process);
+
+        let shared = Shared {
+            status: status.clone(),
+            commands: commands.clone(),
+            peer_commands,
+            open_batches: Arc::new(OpenBatches::new()),
+            index: Arc::new(Index::new(config.is_embedded)),
+            events: events.clone(),
+            counts: Arc::clone(&config.counts),
+            expected_members: config.expected_members,
+            has_disk: disk.is_on(),
+            line_tag: format!("{}.", &new_secret()[..16]).into(),
+            next_line_id: 0.into(),
+            runtime: tokio::runtime::Handle::current(),
+        };
+        let replica_wiring = replica::Wiring {
+            status: status.clone(),
+            publisher: replica_status,
+            keyspace: Keyspace::new(Arc::clone(&shared.index), events.clone(), member),
+            open_batches: Arc::clone(&shared.open_batches),
+            line_tag: Arc::clone(&shared.line_tag),
+            disk_lease,
+        };
+        let peer_wiring = peers::Wiring { status, publisher: peer_status, identity, network, commands, events };
+        let (born, folder) = (member.config().incarnation, disk.folder().map(Into::into));
+        let replica = Replica::new(&config, node, disk, replica_wiring);
+        let manager = PeerManager::new(&config, transport, born, limits.nodes, folder, peer_wiring);
+
+        let handle = Handle(Arc::new(shared));
+        let tasks = Tasks {
+            replica: Task(Some(tokio::spawn(replica.run(network_queue, command_queue)))),
+            peers: Task(Some(tokio::spawn(manager.run(peer_command_queue)))),
+            disk_released,
+            handle: handle.clone(),
+            process: process.clone(),
+        };
+        let (shutdown, requests) = mpsc::channel(1);
+        tokio::spawn(tasks.supervise(requests, config.hand_over_timeout));
+        Ok(Self { handle, process, shutdown })
+    }
+
+    pub fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// Sets whether the application accepts requests.
+    pub fn set_ready(&self, ready: bool) {
+        self.process.send_if_modified(|process| std::mem::replace(&mut process.is_application_ready, ready) != ready);
+    }
+
+    /// Keeps serving, but reports that the node is not ready.
+    pub fn drain(&self) {
+        self.process.send_modify(|process| process.phase = process.phase.max(Phase::Draining));
+    }
+
+    /// Begins to shut down. Only the first request counts. [`Status::stopped`] waits for the outcome.
+    pub fn shut_down(&self, how: Shutdown) {
+        let _ = self.shutdown.try_send(how);
+    }
+}
+
+/// A task that can be awaited again after it has ended.
+struct Task<T>(Option<JoinHandle<T>>);
+
+impl<T> Task<T> {
+    /// Returns `None` if the result was already taken.
+    async fn join(&mut self) -> Option<Result<T, JoinError>> {
+        let result = self.0.as_mut()?.await;
+        self.0 = None;
+        Some(result)
+    }
+
+    fn abort(&self) {
+        self.0.iter().for_each(JoinHandle::abort);
+    }
+}
+
+struct Tasks {
+    replica: Task<io::Result<u64>>,
+    peers: Task<()>,
+    disk_released: mpsc::Receiver<()>,
+    handle: Handle,
+    process: watch::Sender<ProcessStatus>,
+}
+
+/// If the runtime shuts down first, waiters on other executors still need an outcome.
+impl Drop for Tasks {
+    fn drop(&mut self) {
+        self.process.send_modify(|process| {
+            process.phase = Phase::Stopping;
+            process.outcome.get_or_insert(Err(Error::Stopped));
+        });
+    }
+}
+
+impl Tasks {
+    async fn supervise(mut self, mut requests: mpsc::Receiver<Shutdown>, hand_over_timeout: Duration) {
+        let request = tokio::select! {
+            ended = self.replica.join() => Err(replica_outcome(ended).err().unwrap_or(Error::Stopped)),
+            ended = self.peers.join() => Err(task_failure("peer manager", ended.and_then(Result::err))),
+            request = requests.recv() => Ok(request),
+        };
+        self.process.send_modify(|process| process.phase = Phase::Stopping);
+        let is_graceful = matches!(request, Ok(Some(Shutdown::Stop | Shutdown::Leave)));
+        let hand_over_timeout = if is_graceful { hand_over_timeout } else { Duration::ZERO };
+        let deadline = deadline_after(hand_over_timeout.saturating_add(SHUTDOWN_GRACE));
+        let outcome = match request {
+            Ok(Some(Shutdown::Kill)) => {
+                self.peers.abort();
+                Err(Error::Stopped)
+            }
+            Ok(Some(how)) => {
+                timeout_at(deadline, self.hand_over(how)).await.unwrap_or(Err(Error::Unconfirmed { copies: 1 }))
+            }
+            Ok(None) => {
+                tracing::warn!(
+                    "the node's last handle was dropped, so it stops without a hand-over; call `stop` instead"
+                );
+                Err(Error::Stopped)
+            }
+            Err(failure) => {
+                tracing::error!("the node has failed: {failure}");
+                Err(failure)
+            }
+        };
+        self.release(deadline).await;
+        self.process.send_modify(|process| process.outcome = Some(outcome));
+    }
+
+    async fn hand_over(&mut self, how: Shutdown) -> Result<(), Error> {
+        if how == Shutdown::Leave {
+            leave(&self.handle).await;
+        }
+        // If the task has already ended, joining it returns the reason.
+        let _ = self.handle.0.commands.send(Command::Stop).await;
+        replica_outcome(self.replica.join().await)
+    }
+
+    /// Closes the connections and waits until the data directory is unlocked, so that the node can be restarted.
+    async fn release(&mut self, deadline: Instant) {
+        self.replica.abort();
+        let released = async {
+            let _ = self.handle.0.peer_commands.send(PeerCommand::Stop).await;
+            self.peers.join().await;
+            self.replica.join().await;
+            self.disk_released.recv().await;
+        };
+        let _ = timeout_at(deadline, released).await;
+        self.peers.abort();
+    }
+}
+
+fn replica_outcome(ended: Option<Result<io::Result<u64>, JoinError>>) -> Result<(), Error> {
+    match ended {
+        Some(Ok(Ok(0))) => Ok(()),
+        Some(Ok(Ok(_lost_writes))) => Err(Error::Unconfirmed { copies: 1 }),
+        Some(Ok(Err(error))) => Err(Error::Disk(Arc::new(error))),
+        ended => Err(task_failure("replica task", ended.and_then(Result::err))),
+    }
+}
+
+fn task_failure(task: &str, cause: Option<JoinError>) -> Error {
+    let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+    Error::Internal(format!("the {task} ended unexpectedly{cause}"))
+}
+
+/// Ends the membership, provided that another member remains.
+async fn leave(handle: &Handle) {
+    if handle.query(rumormill_core::Member::leave).await != Ok(Ok(())) {
+        return;
+    }
+    let mut status = handle.status().replica.clone();
+    if timeout(LEAVE_TIMEOUT, status.wait_for(|status| status.members.len() <= 1)).await.is_err() {
+        tracing::warn!("no other member has taken over this node's data yet; the node remains a member until one has");
+    }
+}

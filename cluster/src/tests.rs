@@ -1,0 +1,512 @@
+//! Whole nodes on a network in memory: who joins whom, what they tell each other, and what a stranger gets.
+//!
+//! A test waits until something is so, and fails if that does not happen in a time that is long for any machine.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use rumormill_core::Options;
+use rumormill_core::storage::{Heap, Limits, Small, Storage as _};
+use rumormill_store::node::Disk;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::address::Target;
+use crate::config::Config;
+use crate::counts::{Count, Counts};
+use crate::error::Error;
+use crate::handle::Handle;
+use crate::identity::Identity;
+use crate::keyspace::Stored;
+use crate::protocol::{AddressEntry, HELLO_BYTES_MAX, Hello, encode};
+use crate::replica::{Op, OpError};
+use crate::supervisor::{Shutdown, Supervisor};
+use crate::transport::memory::{Memory, Network};
+use crate::transport::{Bytes, CloseReason, Connection as _, Disconnect, Key, Transport as _};
+
+const SECRET: &str = "a secret that only a test uses";
+
+/// A cluster in memory. The node `n5` is at port 5.
+#[derive(Default)]
+struct Cluster {
+    network: Network,
+}
+
+/// A node with what a test looks at.
+struct Node {
+    supervisor: Supervisor,
+    handle: Handle,
+    counts: Arc<Counts>,
+}
+
+fn port(name: &str) -> u16 {
+    name.trim_start_matches('n').parse().unwrap()
+}
+
+fn key(name: &str) -> Key {
+    Identity::derived(SECRET, "any").unwrap().key_of(name).unwrap()
+}
+
+fn targets(names: &[&str]) -> Vec<Target> {
+    let target = |name: &&str| Target { name: (*name).into(), host: Some(format!("127.0.0.1:{}", port(name)).into()) };
+    names.iter().map(target).collect()
+}
+
+impl Cluster {
+    /// Starts a node, for which `change` changes the config.
+    fn start_with(&self, name: &str, joins: &[&str], change: impl FnOnce(&mut Config)) -> Node {
+        let incarnation = in_seconds(0);
+        let mut options =
+            Options::new(rumormill_core::Config { gossip_interval_ms: Some(20), incarnation, ..Default::default() });
+        let Limits { staged_bytes, held_replies, changing_members, clients, relay, .. } = Heap::LIMITS;
+        options.limits = Some(Limits { staged_bytes, held_replies, changing_members, clients, relay, ..Small::LIMITS });
+        let hand_over_timeout = Duration::from_secs(20);
+        let mut config = Config { seeds: targets(joins), hand_over_timeout, ..Config::new(name, options) };
+        change(&mut config);
+        let identity = tokio::sync::watch::channel(Identity::derived(SECRET, name).unwrap()).1;
+        let transport = self.network.node(key(name), port(name));
+        let supervisor = Supervisor::start(config.recover().unwrap(), identity, transport).unwrap();
+        let handle = supervisor.handle().clone();
+        Node { counts: Arc::clone(handle.counts()), handle, supervisor }
+    }
+
+    fn start(&self, name: &str, joins: &[&str]) -> Node {
+        self.start_with(name, joins, |_| {})
+    }
+}
+
+impl Node {
+    async fn ask(&self, body: Value) -> Value {
+        let mut body = body;
+        body["msg_id"] = 1.into();
+        serde_json::from_slice(&self.handle.request(&body.to_string()).await.unwrap().unwrap()).unwrap()
+    }
+
+    async fn stop(&self) {
+        self.supervisor.shut_down(Shutdown::Stop);
+        let outcome = self.handle.status().stopped().await;
+        assert!(matches!(outcome, Ok(()) | Err(Error::Unconfirmed { .. })), "{outcome:?}");
+    }
+
+    async fn add(&self, value: i64) {
+        assert_eq!(self.ask(json!({"type": "broadcast", "message": value})).await["type"], "broadcast_ok");
+    }
+
+    async fn values(&self) -> Vec<i64> {
+        let read = |member: &mut rumormill_core::Member<Heap>, _| {
+            member.store().set.values().map(crate::keyspace::json::value).filter_map(|value| value.as_i64()).collect()
+        };
+        let mut values: Vec<i64> = self.handle.query(read).await.unwrap();
+        values.sort_unstable();
+        values
+    }
+
+    fn members(&self) -> Vec<String> {
+        self.handle.status().replica().members.iter().map(ToString::to_string).collect()
+    }
+}
+
+/// Waits until something is so.
+async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    let began = Instant::now();
+    while !is_so().await {
+        assert!(began.elapsed() < Duration::from_secs(20), "{what}: not after 20 s");
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
+async fn all_have(nodes: &[&Node], members: &[&str], values: &[i64]) {
+    for node in nodes {
+        let name = node.handle.name();
+        until(&format!("{name} has members {members:?}"), async || node.members() == members).await;
+        until(&format!("{name} has values {values:?}"), async || node.values().await == values).await;
+    }
+}
+
+#[tokio::test]
+async fn nodes_join_one_of_them_and_what_is_written_at_one_is_read_at_all() {
+    let cluster = Cluster::default();
+    let one = cluster.start("n1", &[]);
+    one.add(1).await;
+    let (two, three) = (cluster.start("n2", &["n1"]), cluster.start("n3", &["n1"]));
+    all_have(&[&one, &two, &three], &["n1", "n2", "n3"], &[1]).await;
+    three.add(3).await;
+    all_have(&[&one, &two, &three], &["n1", "n2", "n3"], &[1, 3]).await;
+}
+
+#[tokio::test]
+async fn nodes_that_were_all_given_the_same_list_become_one_cluster() {
+    let cluster = Cluster::default();
+    let names = ["n1", "n2", "n3", "n4"];
+    let nodes = names.map(|name| cluster.start(name, &names));
+    let nodes: Vec<_> = nodes.iter().collect();
+    all_have(&nodes, &names, &[]).await;
+}
+
+#[tokio::test]
+async fn two_clusters_of_which_one_was_told_of_the_other_become_one() {
+    let cluster = Cluster::default();
+    let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
+    let (three, four) = (cluster.start("n3", &[]), cluster.start("n4", &["n3"]));
+    one.add(1).await;
+    three.add(3).await;
+    all_have(&[&one, &two], &["n1", "n2"], &[1]).await;
+    all_have(&[&three, &four], &["n3", "n4"], &[3]).await;
+    let [target] = targets(&["n3"]).try_into().unwrap();
+    one.handle.connect(target).await.unwrap();
+    all_have(&[&one, &two, &three, &four], &["n1", "n2", "n3", "n4"], &[1, 3]).await;
+}
+
+#[tokio::test]
+async fn a_node_that_waits_to_join_says_so_and_takes_no_changes() {
+    let cluster = Cluster::default();
+    let two = cluster.start("n2", &["n1"]);
+    let refused = two.ask(json!({"type": "broadcast", "message": 1})).await;
+    assert_eq!((&refused["code"], &refused["in_reply_to"]), (&json!(11), &json!(1)));
+    assert!(refused["text"].as_str().unwrap().contains("has not joined its cluster yet"), "{refused}");
+    let one = cluster.start("n1", &[]);
+    all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+    until("requests are taken", async || two.ask(json!({"type": "read"})).await["type"] == "read_ok").await;
+}
+
+#[tokio::test]
+async fn a_node_that_has_lost_its_data_joins_again_without_being_told_whom_to_ask() {
+    let cluster = Cluster::default();
+    let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
+    one.add(1).await;
+    all_have(&[&one, &two], &["n1", "n2"], &[1]).await;
+    one.stop().await;
+    let one = cluster.start("n1", &[]);
+    all_have(&[&one, &two], &["n1", "n2"], &[1]).await;
+}
+
+#[tokio::test]
+async fn a_node_that_was_cut_off_and_those_it_left_behind_lose_nothing() {
+    let cluster = Cluster::default();
+    let (one, two, three) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]), cluster.start("n3", &["n1"]));
+    all_have(&[&one, &two, &three], &["n1", "n2", "n3"], &[]).await;
+    cluster.network.cut_off(key("n3"));
+    one.add(1).await;
+    three.add(3).await;
+    all_have(&[&one, &two], &["n1", "n2", "n3"], &[1]).await;
+    cluster.network.heal(key("n3"));
+    all_have(&[&one, &two, &three], &["n1", "n2", "n3"], &[1, 3]).await;
+}
+
+#[tokio::test]
+async fn a_node_that_stops_hands_over_what_nobody_else_has() {
+    let cluster = Cluster::default();
+    let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
+    all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+    one.add(1).await;
+    one.stop().await;
+    assert_eq!(two.values().await, [1]);
+}
+
+#[tokio::test]
+async fn a_node_goes_on_with_its_data_directory() {
+    let folder = std::env::temp_dir().join(format!("rumormill-net-{}", std::process::id()));
+    let on_disk = |config: &mut Config| {
+        config.disk = Disk::new(Some(folder.clone()));
+    };
+    let cluster = Cluster::default();
+    let (one, two) = (cluster.start_with("n1", &[], on_disk), cluster.start_with("n2", &["n1"], on_disk));
+    all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+    two.add(2).await;
+    two.stop().await;
+    one.add(1).await;
+    let two = cluster.start_with("n2", &[], on_disk);
+    assert_eq!(two.members(), ["n1", "n2"], "the status is accurate from the start");
+    all_have(&[&one, &two], &["n1", "n2"], &[1, 2]).await;
+    for node in [one, two] {
+        node.stop().await;
+    }
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[tokio::test]
+async fn a_node_that_leaves_hands_over_and_is_not_joined_again_by_the_list_that_it_was_given() {
+    let cluster = Cluster::default();
+    let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
+    all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+    two.add(2).await;
+    assert_eq!(two.ask(json!({"type": "leave"})).await["type"], "leave_ok");
+    all_have(&[&one], &["n1"], &[2]).await;
+    until("the node knows that it has left", async || two.members() == ["n2"]).await;
+    // A node that joins asks again after a second.
+    sleep(Duration::from_millis(1_500)).await;
+    assert_eq!((one.members(), two.members()), (vec!["n1".to_owned()], vec!["n2".to_owned()]));
+    let refused = two.ask(json!({"type": "broadcast", "message": 1})).await;
+    assert!(refused["text"].as_str().unwrap().contains("is no member any more"), "{refused}");
+    // A member can take it back.
+    assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
+    all_have(&[&one, &two], &["n1", "n2"], &[2]).await;
+}
+
+/// A guest on the network that says what it wants.
+struct Guest(Memory);
+
+impl Guest {
+    fn new(cluster: &Cluster, key: Key) -> Self {
+        Self(cluster.network.node(key, 99))
+    }
+
+    fn hello(name: &str) -> Bytes {
+        Self::hello_at(name, 1, None)
+    }
+
+    /// The first message of a process that was started at `born`, with what its clock shows.
+    fn hello_at(name: &str, born: u64, clock_us: Option<u64>) -> Bytes {
+        let entry = AddressEntry { name: name.into(), born, revision: 0, addresses: Vec::new() };
+        encode(&Hello {
+            entry,
+            knows_others: true,
+            knows_you: false,
+            seen: None,
+            clock_us,
+            members: None,
+            version: None,
+            metadata: None,
+        })
+        .into()
+    }
+
+    /// What the node `n1` answers to a first message.
+    async fn greet(&self, first: Bytes) -> Result<Bytes, Disconnect> {
+        let link = self.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
+        link.send_reliable(first).await.unwrap();
+        link.receive_first(HELLO_BYTES_MAX).await
+    }
+}
+
+#[tokio::test]
+async fn a_stranger_gets_no_byte_and_is_counted_by_reason() {
+    let cluster = Cluster::default();
+    let one = cluster.start("n1", &[]);
+    one.add(1).await;
+    let guest = Guest::new(&cluster, [7; 32]);
+    // The right name with a wrong key, the name of the node itself, gossip, and nonsense.
+    for (first, why) in [
+        (Guest::hello("n2"), CloseReason::Stranger),
+        (Guest::hello("n1"), CloseReason::Stranger),
+        (br#"{"src": "n2", "dest": "n1", "body": {"type": "gossip", "value": 5}}"#[..].into(), CloseReason::NoHello),
+        (b"#{\"entry\":"[..].into(), CloseReason::NoHello),
+    ] {
+        assert_eq!(guest.greet(first).await, Err(Disconnect::Closed(why)));
+    }
+    assert_eq!((one.counts.get(Count::Stranger), one.counts.get(Count::NoHello)), (2, 2));
+    assert_eq!(one.values().await, [1]);
+    // The same guest with the key of the name is answered.
+    assert!(Guest::new(&cluster, key("n2")).greet(Guest::hello("n2")).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_member_speaks_for_itself_only_and_asks_nothing_like_a_client() {
+    let cluster = Cluster::default();
+    let one = cluster.start("n1", &[]);
+    assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
+    let guest = Guest::new(&cluster, key("n2"));
+    let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
+    link.send_reliable(Guest::hello("n2")).await.unwrap();
+    link.receive_first(HELLO_BYTES_MAX).await.unwrap();
+    for message in [
+        r#"{"src": "n3", "dest": "n1", "body": {"type": "gossip", "value": 3}}"#,
+        r#"{"src": "n2", "dest": "n1", "body": {"type": "broadcast", "message": 4, "msg_id": 1}}"#,
+        r#"#{"join":5}"#,
+        r#"{"src": "n2", "dest": "n1", "body": {"type": "gossip", "value": 5}}"#,
+    ] {
+        link.send_unreliable(message.as_bytes().into()).await.unwrap();
+    }
+    until("the last message was read", async || !one.values().await.is_empty()).await;
+    assert_eq!(one.values().await, [5]);
+    assert_eq!(one.counts.get(Count::Foreign), 3);
+}
+
+/// Microseconds since 1970, and so many seconds.
+fn in_seconds(ahead: u64) -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    (now + Duration::from_secs(ahead)).as_micros() as u64
+}
+
+#[tokio::test]
+async fn the_later_process_gets_the_link_whatever_its_clock_says() {
+    const YEAR: u64 = 365 * 86_400;
+    for ahead in [30, YEAR] {
+        let cluster = Cluster::default();
+        let one = cluster.start("n1", &[]);
+        // A process that was killed: its link still seems to live.
+        let killed = Guest::new(&cluster, key("n2"));
+        let link = killed.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
+        link.send_reliable(Guest::hello_at("n2", in_seconds(ahead), None)).await.unwrap();
+        link.receive_first(HELLO_BYTES_MAX).await.unwrap();
+        let two = cluster.start("n2", &["n1"]);
+        all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_clock_that_differs_from_the_others_shows_in_the_health() {
+    let cluster = Cluster::default();
+    let one = cluster.start("n1", &[]);
+    let health = async || one.handle.health().await.to_string();
+    assert!(!health().await.contains("clock"));
+    assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
+    let guest = Guest::new(&cluster, key("n2"));
+    let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
+    link.send_reliable(Guest::hello_at("n2", 1, Some(in_seconds(605)))).await.unwrap();
+    link.receive_first(HELLO_BYTES_MAX).await.unwrap();
+    until("the clock shows", async || health().await.contains("the clock of this machine is 60")).await;
+    assert!(health().await.contains(" s behind those of most members"), "{}", health().await);
+}
+
+#[tokio::test]
+async fn a_member_that_reads_nothing_costs_the_others_nothing() {
+    let cluster = Cluster::default();
+    let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
+    all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+    let guest = Guest::new(&cluster, key("n3"));
+    let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
+    link.send_reliable(Guest::hello("n3")).await.unwrap();
+    link.receive_first(HELLO_BYTES_MAX).await.unwrap();
+    assert_eq!(one.ask(json!({"type": "join", "node_id": "n3"})).await["type"], "join_ok");
+    // Each round sends to both, so the queue of the guest fills.
+    let mut count = 0;
+    while one.counts.get(Count::QueueFull) == 0 {
+        one.add(count).await;
+        one.ask(json!({"type": "gossip_round"})).await;
+        count += 1;
+        assert!(count < 10_000, "the queue of a member that reads nothing has a bound");
+    }
+    let all: Vec<_> = (0..count).collect();
+    until("the other member has everything", async || two.values().await == all).await;
+}
+
+#[tokio::test]
+async fn clients_with_the_same_id_get_their_own_replies_and_init_is_refused() {
+    let cluster = Cluster::default();
+    let one = cluster.start("n1", &[]);
+    let handle = &one.handle;
+    let line = |body: Value| json!({"src": "c1", "dest": "n1", "body": body}).to_string().into_bytes();
+    let echo = |at: usize| line(json!({"type": "echo", "msg_id": 1, "echo": at}));
+    let replies = futures_util::future::join_all((0..50).map(|at| {
+        let line = echo(at);
+        async move { handle.line(&line).await.unwrap() }
+    }));
+    for (at, reply) in replies.await.into_iter().enumerate() {
+        let text = String::from_utf8(reply).unwrap();
+        let expected = format!(
+            "{{\"src\": \"n1\", \"dest\": \"c1\", \"body\": {{\"type\": \"echo_ok\", \"echo\": {at}, \"in_reply_to\": 1, "
+        );
+        assert!(text.starts_with(&expected) && text.ends_with("}}\n"), "{text}");
+    }
+    for kind in ["init", "topology"] {
+        let refused = one.ask(json!({"type": kind, "node_id": "n1", "node_ids": ["n1"]})).await;
+        assert_eq!(refused["code"], 10);
+        assert!(refused["text"].as_str().unwrap().contains("`join`"), "{refused}");
+    }
+    // A reply and nonsense get no answer. What the core can say of a broken envelope, it says.
+    assert_eq!(handle.line(&line(json!({"type": "echo", "msg_id": 1, "in_reply_to": 5, "echo": 1}))).await, None);
+    assert_eq!(handle.line(b"hello").await, None);
+    let twice = br#"{"src":"c1","src":"c2","dest":"n1","body":{"type":"echo","msg_id":2,"echo":1}}"#;
+    let refused = String::from_utf8(handle.line(twice).await.unwrap()).unwrap();
+    assert!(refused.contains("\"dest\": \"c1\"") && refused.contains("duplicate field src"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_long_value_is_taken_once_all_members_take_such_values() {
+    let long = |config: &mut Config| {
+        let limits = config.core.limits.unwrap();
+        config.core.limits =
+            Some(Limits { text_bytes: 60_000, payload_bytes: 480_000, store_text_bytes: 1 << 20, ..limits });
+    };
+    let write = |bytes: usize| json!({"type": "write", "key": "k", "value": "x".repeat(bytes)});
+    for all_take_it in [true, false] {
+        let cluster = Cluster::default();
+        let one = cluster.start_with("n1", &[], long);
+        let two = cluster.start_with("n2", &["n1"], |config| {
+            if all_take_it {
+                long(config);
+            }
+        });
+        all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+        let written = one.ask(write(50_000)).await;
+        if all_take_it {
+            assert_eq!(written["type"], "write_ok", "{written}");
+            let has_it = async || two.ask(json!({"type": "kv_read", "key": "k"})).await["type"] == "kv_read_ok";
+            until("the other one has it", has_it).await;
+            assert_eq!(one.ask(write(60_001)).await["code"], 12);
+        } else {
+            assert!(written["code"] == 12 && written["text"].as_str().unwrap().contains("256"), "{written}");
+            assert_eq!(one.handle.status().peers().text_limit, Some((256, "n2".into())));
+        }
+        assert_eq!(one.ask(write(50)).await["type"], "write_ok");
+    }
+}
+
+#[tokio::test]
+async fn whoever_follows_the_changes_is_told_who_is_reached_and_with_which_labels() {
+    let cluster = Cluster::default();
+    let one = cluster.start("n1", &[]);
+    let mut changes = one.handle.events();
+    let labels = [("zone".to_owned(), "\"a\"".to_owned())].into();
+    let _two = cluster.start_with("n2", &["n1"], |config| {
+        config.labels = labels;
+    });
+    let mut until = async |reachable: bool, ready: bool| {
+        let expected = json!({"change": "reached", "name": "n2", "reachable": reachable, "ready": ready, "labels": {"zone": "\"a\""}});
+        while serde_json::from_str::<Value>(&changes.recv().await.unwrap()).unwrap() != expected {}
+    };
+    until(true, true).await;
+    cluster.network.cut_off(key("n2"));
+    until(false, false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn whoever_follows_the_changes_sees_nothing_of_how_things_are_stored() {
+    let node = Cluster::default().start("n1", &[]);
+    let mut changes = node.handle.events();
+    for body in [
+        json!({"type": "counter_add", "counter": "jobs", "delta": 1}),
+        json!({"type": "set_add", "set": "s", "element": "e"}),
+        json!({"type": "kv_write", "key": "lease", "value": "x", "ttl": 600}),
+        json!({"type": "set_remove", "set": "s", "element": "e"}),
+        json!({"type": "kv_delete", "key": "lease"}),
+    ] {
+        let reply = node.ask(body).await;
+        assert_ne!(reply["type"], "error", "{reply}");
+    }
+    for value in [json!("x"), json!(null)] {
+        let change: Value = serde_json::from_str(&changes.recv().await.unwrap()).unwrap();
+        assert_eq!(change, json!({"change": "store", "key": "lease", "value": value, "by": "n1"}));
+    }
+    assert!(changes.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_applies_in_order_and_each_write_has_its_own_result() {
+    let node = Cluster::default().start("n1", &[]);
+    let add = |delta| Op::CounterAdd { name: "jobs".into(), delta };
+    let reserved = Op::Put { key: "\u{fdd0}cjobs".into(), value: Stored::Int(1), ttl_s: Some(30) };
+    let ops = vec![add(5), reserved, Op::CounterDelete { name: "jobs".into() }, add(2)];
+    let mut results = Vec::new();
+    for pending in node.handle.submit_batch(ops).await.unwrap() {
+        results.push(pending.committed().await.map(|receipt| receipt.counter).map_err(|error| error.code()));
+    }
+    assert_eq!(results, [Ok(5), Err(Some(12)), Ok(0), Ok(2)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_node_fails_when_either_task_ends() {
+    for is_replica in [true, false] {
+        let node = Cluster::default().start("n1", &[]);
+        if is_replica {
+            assert_eq!(node.handle.query::<()>(|_, _| panic!("a bug")).await, Err(OpError::Unanswered));
+        } else {
+            node.handle.0.peer_commands.send(crate::peers::PeerCommand::Stop).await.unwrap();
+        }
+        let outcome = node.handle.status().stopped().await;
+        assert!(matches!(outcome, Err(Error::Internal(_))), "{outcome:?}");
+        assert!(node.handle.health().await.problem.is_some() && node.handle.status().readiness().is_err());
+        assert_eq!(node.handle.execute(Op::Delete { key: "key".into() }).await, Err(OpError::Stopping));
+    }
+}

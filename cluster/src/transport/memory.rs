@@ -1,0 +1,276 @@
+//! An in-process transport for tests, with partitions and latency.
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Mutex as AsyncMutex, mpsc, watch};
+use tokio::time::{Instant, sleep_until};
+
+use super::{Bytes, CloseReason, Connection, Disconnect, Inbox, Key, Transport};
+use crate::clock::deadline_after;
+
+/// Messages in flight on a connection, per direction.
+const IN_FLIGHT_MAX: usize = 64;
+
+/// Why a connection was closed, if it was. Both sides share it.
+type End = Arc<watch::Sender<Option<Disconnect>>>;
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// For the latest process with each key: its number, its address, and its queue of incoming connections.
+    nodes: HashMap<Key, (u64, SocketAddr, mpsc::Sender<MemoryConnection>)>,
+    /// The two processes of each connection.
+    links: Vec<([(Key, u64); 2], End)>,
+    processes: u64,
+    isolated: HashSet<Key>,
+    /// The partition group of each node. Nodes that are not listed are in group 0.
+    groups: HashMap<Key, usize>,
+    latency: Duration,
+}
+
+impl Shared {
+    fn group_of(&self, key: Key) -> Option<usize> {
+        (!self.isolated.contains(&key)).then(|| self.groups.get(&key).copied().unwrap_or(0))
+    }
+
+    fn can_reach(&self, from: Key, to: Key) -> bool {
+        self.group_of(from).is_some_and(|group| self.group_of(to) == Some(group))
+    }
+
+    fn close_partitioned(&mut self) {
+        for (ends @ [(from, _), (to, _)], end) in std::mem::take(&mut self.links) {
+            if self.can_reach(from, to) {
+                self.links.push((ends, end));
+            } else {
+                end.send_replace(Some(Disconnect::Failed("the network is partitioned".into())));
+            }
+        }
+    }
+}
+
+/// An in-memory network. Clones refer to the same network.
+#[derive(Clone, Debug, Default)]
+pub struct Network(Arc<Mutex<Shared>>);
+
+impl Network {
+    fn with<T>(&self, act: impl FnOnce(&mut Shared) -> T) -> T {
+        act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Attaches a node at a loopback address with this port.
+    pub fn node(&self, key: Key, port: u16) -> Memory {
+        let (sender, accepted) = mpsc::channel(IN_FLIGHT_MAX);
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let id = self.with(|shared| {
+            shared.processes += 1;
+            shared.nodes.insert(key, (shared.processes, address, sender));
+            shared.processes
+        });
+        Memory { id, key, address, network: self.clone(), accepted: AsyncMutex::new(accepted) }
+    }
+
+    pub fn set_latency(&self, latency: Duration) {
+        self.with(|shared| shared.latency = latency);
+    }
+
+    /// A node's partition group, or `None` if it is isolated.
+    pub fn group_of(&self, key: Key) -> Option<usize> {
+        self.with(|shared| shared.group_of(key))
+    }
+
+    pub fn partition(&self, groups: impl Iterator<Item = Vec<Key>>) {
+        let groups = groups.zip(1..).flat_map(|(keys, group)| keys.into_iter().map(move |key| (key, group))).collect();
+        self.with(|shared| {
+            shared.groups = groups;
+            shared.close_partitioned();
+        });
+    }
+
+    /// Closes a node's connections and prevents new ones.
+    pub fn cut_off(&self, key: Key) {
+        self.with(|shared| {
+            shared.isolated.insert(key);
+            shared.close_partitioned();
+        });
+    }
+
+    /// Detaches a node whose process has died.
+    pub fn kill(&self, key: Key) {
+        self.cut_off(key);
+        self.with(|shared| shared.nodes.remove(&key));
+    }
+
+    pub fn heal(&self, key: Key) {
+        self.with(|shared| shared.isolated.remove(&key));
+    }
+
+    /// Killed nodes stay isolated, so that their remaining tasks cannot dial.
+    pub fn heal_all(&self) {
+        self.with(|shared| {
+            shared.groups.clear();
+            shared.isolated.retain(|key| !shared.nodes.contains_key(key));
+        });
+    }
+}
+
+/// A node on the network.
+#[derive(Debug)]
+pub struct Memory {
+    id: u64,
+    key: Key,
+    address: SocketAddr,
+    network: Network,
+    accepted: AsyncMutex<mpsc::Receiver<MemoryConnection>>,
+}
+
+impl Transport for Memory {
+    type Connection = MemoryConnection;
+
+    async fn dial(&self, keys: &[Key], addresses: &[SocketAddr]) -> Result<MemoryConnection, Disconnect> {
+        let failed = |why: &str| Disconnect::Failed(why.to_owned());
+        let (there, back) = (mpsc::channel(IN_FLIGHT_MAX), mpsc::channel(IN_FLIGHT_MAX));
+        let end = Arc::new(watch::Sender::new(None));
+        let (key, address, peer) = self.network.with(|shared| {
+            let key =
+                *keys.iter().find(|key| shared.nodes.contains_key(*key)).ok_or_else(|| failed("nobody is there"))?;
+            if !shared.can_reach(self.key, key) {
+                return Err(failed("the network is partitioned"));
+            }
+            let found = shared.nodes.get(&key).filter(|(_, address, _)| addresses.contains(address));
+            let (id, address, peer) = found.cloned().ok_or_else(|| failed("nobody is there"))?;
+            shared.links.retain(|(_, end)| end.borrow().is_none());
+            shared.links.push(([(self.key, self.id), (key, id)], Arc::clone(&end)));
+            Ok((key, address, peer))
+        })?;
+        let link = |key, address, out, inbox, end| MemoryConnection {
+            key,
+            address,
+            network: self.network.clone(),
+            out,
+            inbox: AsyncMutex::new(inbox),
+            end,
+        };
+        let theirs = link(self.key, self.address, back.0, there.1, Arc::clone(&end));
+        peer.send(theirs).await.map_err(|_| failed("the node has ended"))?;
+        Ok(link(key, address, there.0, back.1, end))
+    }
+
+    fn set_key(&self, _: &Key) -> io::Result<()> {
+        Err(io::Error::other("a node in memory keeps its key"))
+    }
+
+    async fn accept(&self) -> Option<MemoryConnection> {
+        self.accepted.lock().await.recv().await
+    }
+
+    fn addresses(&self) -> Vec<SocketAddr> {
+        vec![self.address]
+    }
+
+    async fn close(&self) {
+        self.network.with(|shared| {
+            if shared.nodes.get(&self.key).is_some_and(|(id, ..)| *id == self.id) {
+                shared.nodes.remove(&self.key);
+            }
+            for (_, end) in shared.links.iter().filter(|(ends, _)| ends.iter().any(|(_, id)| *id == self.id)) {
+                end.send_if_modified(|end| end.replace(Disconnect::Closed(CloseReason::Stopping)).is_none());
+            }
+        });
+    }
+}
+
+/// One end of a connection.
+#[derive(Debug)]
+pub struct MemoryConnection {
+    key: Key,
+    address: SocketAddr,
+    network: Network,
+    /// Each message carries its arrival time.
+    out: mpsc::Sender<(Instant, Bytes)>,
+    inbox: AsyncMutex<mpsc::Receiver<(Instant, Bytes)>>,
+    end: End,
+}
+
+impl MemoryConnection {
+    async fn ended(&self) -> Disconnect {
+        let mut end = self.end.subscribe();
+        let ended = end.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
+        ended.unwrap_or(Disconnect::Failed("the other end is gone".into()))
+    }
+
+    async fn next(&self) -> Result<Bytes, Disconnect> {
+        let arrived = async {
+            let (arrival, message) = self.inbox.lock().await.recv().await?;
+            if arrival > Instant::now() {
+                sleep_until(arrival).await;
+            }
+            Some(message)
+        };
+        tokio::select! {
+            biased;
+            why = self.ended() => Err(why),
+            message = arrived => message.ok_or_else(|| Disconnect::Failed("the other end is gone".into())),
+        }
+    }
+}
+
+impl Connection for MemoryConnection {
+    fn key(&self) -> Key {
+        self.key
+    }
+
+    fn address(&self) -> Option<SocketAddr> {
+        Some(self.address)
+    }
+
+    fn round_trip_us(&self) -> Option<u64> {
+        self.network.with(|shared| shared.latency.saturating_mul(2).as_micros().try_into().ok())
+    }
+
+    async fn send_reliable(&self, message: Bytes) -> Result<(), Disconnect> {
+        let arrival = deadline_after(self.network.with(|shared| shared.latency));
+        tokio::select! {
+            biased;
+            why = self.ended() => Err(why),
+            sent = self.out.send((arrival, message)) => sent.map_err(|_| Disconnect::Failed("the other end is gone".into())),
+        }
+    }
+
+    async fn send_unreliable(&self, message: Bytes) -> Result<(), Disconnect> {
+        self.send_reliable(message).await
+    }
+
+    async fn receive_first(&self, most: usize) -> Result<Bytes, Disconnect> {
+        self.next().await.and_then(|message| {
+            if message.len() <= most {
+                Ok(message)
+            } else {
+                Err(Disconnect::Failed("the first message is too long".into()))
+            }
+        })
+    }
+
+    async fn receive(&self, inbox: Arc<impl Inbox>) -> Disconnect {
+        loop {
+            match self.next().await {
+                Ok(message) => {
+                    if !inbox.deliver(message).await {
+                        return Disconnect::Failed("the node does not listen any more".into());
+                    }
+                }
+                Err(why) => return why,
+            }
+        }
+    }
+
+    fn close(&self, why: CloseReason) {
+        self.end.send_if_modified(|end| {
+            let is_first = end.is_none();
+            end.get_or_insert(Disconnect::Closed(why));
+            is_first
+        });
+    }
+}
