@@ -1,13 +1,13 @@
-//! What the runner counts, besides the counts of the core: messages on links, and who was refused and why.
+//! Counters for traffic, refused connections and HTTP requests, in addition to the core's statistics.
 //!
-//! All of them are in one table. So the number of series that `/metrics` shows is fixed.
+//! They form one fixed table, so `/metrics` has a fixed number of series.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Makes the enum of counts. Each has the name of its metric and a label.
+/// Defines the counters, each with its metric name and label.
 macro_rules! counts {
     ($($(#[$doc:meta])* $variant:ident = $metric:ident $label:literal,)+) => {
-        /// Something that is counted.
+        /// The identifier of a counter.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Count {
             $($(#[$doc])* $variant,)+
@@ -16,7 +16,7 @@ macro_rules! counts {
         impl Count {
             const ALL: [Self; [$($label),+].len()] = [$(Self::$variant),+];
 
-            /// The name of the metric, and the value of its label.
+            /// The metric name and the label value.
             const fn name(self) -> (&'static str, &'static str) {
                 match self {
                     $(Self::$variant => (stringify!($metric), $label),)+
@@ -27,47 +27,47 @@ macro_rules! counts {
 }
 
 counts! {
-    /// Gossip that was short enough for a datagram.
+    /// Gossip that fit into a datagram.
     SentDatagram = messages_sent "datagram",
-    /// Gossip that was too long for one, and what runners say to each other.
+    /// Longer gossip, and control messages.
     SentStream = messages_sent "stream",
     ReceivedDatagram = messages_received "datagram",
     ReceivedStream = messages_received "stream",
     SentBytes = bytes "sent",
     ReceivedBytes = bytes "received",
-    /// There was no link to the peer. The last message for it waits.
+    /// The peer was disconnected. The last such message is buffered.
     NoLink = messages_dropped "no_link",
-    /// The peer took no more messages.
+    /// The peer's send queue was full.
     QueueFull = messages_dropped "queue_full",
-    /// A peer sent something that is no gossip from it to this node.
+    /// A peer sent something other than its own gossip or a known control message.
     Foreign = messages_dropped "foreign",
-    /// A handshake failed: no QUIC, another protocol, or no answer in time.
+    /// A handshake failed or timed out.
     Handshake = links_refused "handshake",
-    /// So many handshakes were under way that no further one was begun.
+    /// Too many handshakes were in flight.
     Flood = links_refused "flood",
-    /// The key is not that of the name: another secret, or a name that is not listed.
+    /// The key does not match the name: a different secret, or an unlisted name.
     Stranger = links_refused "stranger",
-    /// Whoever connected did not say its name in time, or said something else.
+    /// The dialer's first message was late or malformed.
     NoHello = links_refused "no_hello",
-    /// There was a better link to the same peer.
+    /// There was a preferred connection to the same peer.
     Duplicate = links_refused "duplicate",
-    /// Another process has the name of this node, or of a peer, and was started later.
+    /// A newer process has the name of this node or of a peer.
     Replaced = links_refused "replaced",
-    /// There are as many links as there may be.
+    /// The connection limit was reached.
     TooManyLinks = links_refused "too_many",
-    /// Requests over HTTP by their status.
+    /// HTTP requests by status class.
     HttpOk = http_requests "ok",
     HttpClientError = http_requests "client_error",
     HttpServerError = http_requests "server_error",
-    /// A connection was closed because its client was too slow or sent no HTTP.
+    /// A connection was closed because the client was too slow or did not speak HTTP.
     HttpBroken = http_requests "broken",
-    /// Requests of a page that does not belong to this node.
+    /// Requests rejected by the origin check.
     HttpForeign = http_requests "foreign",
-    /// How long batches took until they were on the disk. `/metrics` shows seconds.
+    /// Time spent in disk writes. `/metrics` reports it in seconds.
     DiskMicros = disk_write_seconds "synced",
 }
 
-/// The table of counts.
+/// All counters.
 #[derive(Debug, Default)]
 pub struct Counts([AtomicU64; Count::ALL.len()]);
 
@@ -84,7 +84,7 @@ impl Counts {
         self.0[count as usize].load(Relaxed)
     }
 
-    /// Each count with the name of its metric and its label, those of one metric next to each other.
+    /// Each counter with its metric name and label, grouped by metric.
     pub fn all(&self) -> impl Iterator<Item = ((&'static str, &'static str), u64)> {
         Count::ALL.into_iter().map(|count| (count.name(), self.get(count)))
     }

@@ -1,7 +1,7 @@
-//! Who is who: the key of each node, and which key belongs to which name.
+//! Node identities: each node's key, and the mapping from names to keys.
 //!
-//! Usually a cluster has one secret. The key of a node follows from the secret and its name, so each member can compute the public key of
-//! every other one. In the strict way each node has a key of its own, and the public keys of the others are listed.
+//! Usually a cluster has one shared secret. A node's key is derived from the secret and its name, so every member can
+//! compute the others' public keys. Alternatively, each node has its own key and a list of the others' public keys.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Display, Formatter};
@@ -16,12 +16,11 @@ use sha2::Sha256;
 
 use crate::transport::Key;
 
-/// The fewest bytes of a secret. Whoever can dial a node sees its public key, and can try short secrets on a machine of his own.
+/// Anyone who can dial a node sees its public key, and could brute-force a short secret offline.
 const SECRET_BYTES_MIN: usize = 20;
-/// The longest name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Why a key, a secret or a name cannot be used: a sentence that says what to do.
+/// An invalid key, secret or name. The message says how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadIdentity(String);
 
@@ -37,11 +36,10 @@ fn bad<T>(why: impl Into<String>) -> Result<T, BadIdentity> {
     Err(BadIdentity(why.into()))
 }
 
-/// Checks the name of a node. The names of this runner stand in addresses, labels and paths, so they have fewer characters than ids of the
-/// core may have.
+/// Validates a node name. Names appear in URLs, labels and paths, so they allow fewer characters than the core's ids.
 ///
 /// # Errors
-/// What a name may be.
+/// Describes the allowed names.
 pub fn check_name(name: &str) -> Result<(), BadIdentity> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain) {
@@ -50,7 +48,7 @@ pub fn check_name(name: &str) -> Result<(), BadIdentity> {
     bad(format!("{name:?} cannot be the name of a node: it has 1 to {NAME_BYTES_MAX} letters, digits, -, _ and ."))
 }
 
-/// The key of this node, and how the keys of others are known.
+/// This node's key, and the source of the other nodes' public keys.
 #[derive(PartialEq, Eq)]
 pub struct Identity {
     own: SigningKey,
@@ -59,21 +57,21 @@ pub struct Identity {
 
 #[derive(PartialEq, Eq)]
 enum Others {
-    /// They follow from the secret of the cluster. While it is changed there are two, and the first one is used.
+    /// Keys are derived from the shared secrets. There are several during a rotation, and this node uses the first.
     Derived(Vec<String>),
     Listed(BTreeMap<String, Key>),
 }
 
 impl Debug for Identity {
-    /// Shows no secret.
+    /// Omits the secrets.
     fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
         to.debug_struct("Identity").field("own", &to_hex(&public(&self.own))).finish_non_exhaustive()
     }
 }
 
 impl Identity {
-    /// The identity of the node `name` in the cluster with this secret. There can be several, as [`new_secret`] makes them, one per line: the
-    /// node shows that it has the first one, and accepts nodes with any of them.
+    /// The identity of the node `name` in a cluster with a shared secret. `secret` may have several lines from
+    /// [`new_secret`]: the node uses the first, and accepts peers with any of them.
     ///
     /// # Errors
     /// The secret is too short.
@@ -90,10 +88,10 @@ impl Identity {
         Ok(Self { own, others: Others::Derived(secrets.into_iter().map(str::to_owned).collect()) })
     }
 
-    /// A node with a key of its own. `peers` has the public keys of the others, as `name=KEY`.
+    /// The identity of a node with its own key. `peers` lists the other nodes' public keys as `name=KEY`.
     ///
     /// # Errors
-    /// Which key is wrong.
+    /// Names the invalid key.
     pub fn listed(own: &str, peers: &[String]) -> Result<Self, BadIdentity> {
         let own = secret_key(own)?;
         let mut listed = BTreeMap::new();
@@ -112,18 +110,18 @@ impl Identity {
         Ok(Self { own, others: Others::Listed(listed) })
     }
 
-    /// The secret key with which this node proves who it is.
+    /// This node's private key.
     pub fn own(&self) -> &[u8; 32] {
         self.own.as_bytes()
     }
 
-    /// The public key of a node. None if no node of that name may be a member.
+    /// A node's public key, or `None` if the name is not allowed to join.
     #[must_use]
     pub fn key_of(&self, name: &str) -> Option<[u8; 32]> {
         self.keys_of(name).first().copied()
     }
 
-    /// How many secrets are accepted.
+    /// The number of accepted secrets.
     pub fn secrets(&self) -> usize {
         match &self.others {
             Others::Derived(secrets) => secrets.len(),
@@ -131,7 +129,7 @@ impl Identity {
         }
     }
 
-    /// The public keys that a node may have: one for each secret, in their order. None if no node of that name may be a member.
+    /// The public keys that a node may use, one per secret and in that order. Empty if the name is not allowed to join.
     #[must_use]
     pub fn keys_of(&self, name: &str) -> Vec<[u8; 32]> {
         match &self.others {
@@ -141,7 +139,7 @@ impl Identity {
     }
 }
 
-/// The secrets in a text: each line as [`new_secret`] makes it is one. Any other text is one secret.
+/// Splits a text into secrets if each line has the format of [`new_secret`]. Any other text is a single secret.
 fn secrets(text: &str) -> Vec<&str> {
     let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     if lines.iter().all(|line| from_hex(line).is_some()) { lines } else { vec![text.trim()] }
@@ -176,7 +174,7 @@ fn from_hex(text: &str) -> Option<Key> {
     bytes.try_into().ok().filter(|_| digits.len() == 64)
 }
 
-/// A new secret, for a cluster or for a node: 64 hexadecimal digits.
+/// Generates a shared secret or a private key: 64 hexadecimal digits.
 #[must_use]
 pub fn new_secret() -> String {
     let mut secret = [0; 32];
@@ -184,17 +182,17 @@ pub fn new_secret() -> String {
     to_hex(&secret)
 }
 
-/// The public key that belongs to a secret key, for the option `--peer` of the others.
+/// The public key of a private key, for the other nodes' `--peer` option.
 ///
 /// # Errors
-/// It is no secret key.
+/// The private key is invalid.
 pub fn public_key(secret: &str) -> Result<String, BadIdentity> {
     Ok(to_hex(&public(&secret_key(secret)?)))
 }
 
-/// Warns if others on this machine can read a file with secrets.
+/// Warns if other users can read a file with secrets.
 pub fn warn_if_shared(path: &Path) {
-    // systemd gives credentials to this service alone, and shows them as readable by a group.
+    // systemd credentials are private to the service, although their mode shows them as group-readable.
     let is_credential = std::env::var_os("CREDENTIALS_DIRECTORY").is_some_and(|folder| path.starts_with(folder));
     if !is_credential && fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 != 0) {
         let shown = path.display();
@@ -202,10 +200,10 @@ pub fn warn_if_shared(path: &Path) {
     }
 }
 
-/// Reads a secret from a file, and warns if others on this machine can read it too.
+/// Reads a secret from a file, and warns if other users can read the file.
 ///
 /// # Errors
-/// Why the file cannot be read, and how to make one.
+/// The file cannot be read.
 pub fn read_secret(path: &Path) -> Result<String, BadIdentity> {
     let shown = path.display();
     let text = match fs::read_to_string(path) {
@@ -213,7 +211,7 @@ pub fn read_secret(path: &Path) -> Result<String, BadIdentity> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return bad(format!("{shown}: {error}. `rumormill-net new-secret > {shown}` makes a new secret"));
         }
-        // A new secret would overwrite the one of the cluster.
+        // Do not suggest `new-secret` here: it would overwrite the cluster's secret.
         Err(error) => return bad(format!("{shown}: {error}")),
     };
     if text.starts_with('\u{feff}') {
@@ -240,7 +238,7 @@ mod tests {
         assert_eq!(two.key_of("n1").unwrap(), public(&one.own));
         assert_ne!(two.key_of("n1").unwrap(), public(&stranger.own));
         assert_ne!(one.key_of("n1"), one.key_of("n2"));
-        // A newline at the end of a file is no part of the secret.
+        // A trailing newline is not part of the secret.
         assert_eq!(Identity::derived(&format!("{SECRET}\n"), "n1").unwrap().key_of("n2"), one.key_of("n2"));
     }
 
@@ -251,7 +249,7 @@ mod tests {
         let both = with(&format!("{new}\r\n{old}\n\n"));
         assert_eq!(both.own(), with(&new).own());
         assert_eq!(both.keys_of("n2"), [with(&new).key_of("n2").unwrap(), with(&old).key_of("n2").unwrap()]);
-        // As it was before there could be several.
+        // A single secret keeps the meaning that it had before rotation was supported.
         let other = format!("{old}\nand more");
         assert_eq!(with(&other).keys_of("n2"), [public(&derive(other.as_bytes(), "n2"))]);
     }

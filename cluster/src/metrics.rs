@@ -1,6 +1,6 @@
-//! The counts of the node in the text format of Prometheus.
+//! The node's metrics in the OpenMetrics text format.
 //!
-//! The number of series is fixed: no name of another node, of a client or a key is a label. What this node is like is one series.
+//! The number of series is fixed: peer names, clients and keys are never labels.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,13 +21,12 @@ use crate::keyspace::Sizes;
 use crate::replica::OpError;
 
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// The counts of the core that can also fall.
+/// The core's statistics that can decrease.
 const GAUGES: [&str; 5] = ["members", "rows", "tombstones", "settled", "staged"];
 
-/// It is counted in microseconds.
+/// The metric that is counted in microseconds and reported in seconds.
 const SECONDS: &str = "disk_write_seconds";
 
-/// The counts at one moment.
 #[derive(Debug)]
 struct Snapshot {
     core: Vec<(String, u64)>,
@@ -36,11 +35,11 @@ struct Snapshot {
     tables: Vec<Table>,
 }
 
-/// How full a table is.
+/// The usage of a table.
 #[derive(Clone, Copy, Debug)]
 pub struct Table {
     pub name: &'static str,
-    /// Entries or bytes that still fit.
+    /// Free entries or bytes.
     pub free: usize,
     pub size: usize,
 }
@@ -78,10 +77,10 @@ pub async fn render(handle: &Handle) -> Result<String, OpError> {
     text.map_err(|_| OpError::Unanswered)
 }
 
-/// All counts as text.
+/// Renders all metrics.
 ///
 /// # Errors
-/// None that could happen: a string takes everything.
+/// None in practice, since writing to a `String` cannot fail.
 pub fn encode(
     (stats, tables, sizes): (&Stats, Vec<Table>, Sizes),
     (links, unshared): (usize, Duration),
@@ -118,7 +117,8 @@ pub fn encode(
     Ok(text)
 }
 
-/// What this node is like. Names of labels have letters, digits and `_` in this format; of two that become equal the first one stays.
+/// The labels of the node's info metric. Label names may only have letters, digits and `_`; if two collide, the first
+/// wins.
 fn info(name: &str, labels: &BTreeMap<String, String>) -> Vec<(String, String)> {
     let mut all = BTreeMap::new();
     for (label, value) in labels {
@@ -128,7 +128,7 @@ fn info(name: &str, labels: &BTreeMap<String, String>) -> Vec<(String, String)> 
     [("name".to_owned(), name.to_owned())].into_iter().chain(all).collect()
 }
 
-/// What a metric of the runner counts.
+/// The help text of a counter.
 fn help(metric: &str) -> &'static str {
     match metric {
         "messages_sent" => "Messages sent to other nodes, by how they went",
@@ -155,7 +155,7 @@ impl prometheus_client::collector::Collector for Snapshot {
             ConstGauge::new(*free as i64).encode(family.encode_family(&[("table", *name)])?)?;
         }
         for (name, value) in &self.core {
-            let help = format!("The count {name} of the request stats, see CLIENTS.md");
+            let help = format!("The count {name} of the request stats, see docs/clients.md");
             if GAUGES.contains(&&**name) {
                 let gauge = ConstGauge::new(*value as i64);
                 gauge.encode(encoder.encode_descriptor(name, &help, None, gauge.metric_type())?)?;

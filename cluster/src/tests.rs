@@ -1,6 +1,6 @@
-//! Whole nodes on a network in memory: who joins whom, what they tell each other, and what a stranger gets.
+//! Tests of whole nodes on an in-memory network: joining, replication and authentication.
 //!
-//! A test waits until something is so, and fails if that does not happen in a time that is long for any machine.
+//! A test polls for a condition, with a timeout that is generous on any machine.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -26,13 +26,12 @@ use crate::transport::{Bytes, CloseReason, Connection as _, Disconnect, Key, Tra
 
 const SECRET: &str = "a secret that only a test uses";
 
-/// A cluster in memory. The node `n5` is at port 5.
+/// An in-memory cluster. Node `n5` uses port 5.
 #[derive(Default)]
 struct Cluster {
     network: Network,
 }
 
-/// A node with what a test looks at.
 struct Node {
     supervisor: Supervisor,
     handle: Handle,
@@ -53,7 +52,7 @@ fn targets(names: &[&str]) -> Vec<Target> {
 }
 
 impl Cluster {
-    /// Starts a node, for which `change` changes the config.
+    /// Starts a node after `change` has adjusted its configuration.
     fn start_with(&self, name: &str, joins: &[&str], change: impl FnOnce(&mut Config)) -> Node {
         let incarnation = in_seconds(0);
         let mut options =
@@ -106,7 +105,7 @@ impl Node {
     }
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let began = Instant::now();
     while !is_so().await {
@@ -233,17 +232,17 @@ async fn a_node_that_leaves_hands_over_and_is_not_joined_again_by_the_list_that_
     assert_eq!(two.ask(json!({"type": "leave"})).await["type"], "leave_ok");
     all_have(&[&one], &["n1"], &[2]).await;
     until("the node knows that it has left", async || two.members() == ["n2"]).await;
-    // A node that joins asks again after a second.
+    // A joining node would retry after a second.
     sleep(Duration::from_millis(1_500)).await;
     assert_eq!((one.members(), two.members()), (vec!["n1".to_owned()], vec!["n2".to_owned()]));
     let refused = two.ask(json!({"type": "broadcast", "message": 1})).await;
     assert!(refused["text"].as_str().unwrap().contains("is no member any more"), "{refused}");
-    // A member can take it back.
+    // A member can readmit it.
     assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
     all_have(&[&one, &two], &["n1", "n2"], &[2]).await;
 }
 
-/// A guest on the network that says what it wants.
+/// A fake peer that sends arbitrary messages.
 struct Guest(Memory);
 
 impl Guest {
@@ -255,7 +254,7 @@ impl Guest {
         Self::hello_at(name, 1, None)
     }
 
-    /// The first message of a process that was started at `born`, with what its clock shows.
+    /// The `Hello` of a process that started at `born`, with its wall clock.
     fn hello_at(name: &str, born: u64, clock_us: Option<u64>) -> Bytes {
         let entry = AddressEntry { name: name.into(), born, revision: 0, addresses: Vec::new() };
         encode(&Hello {
@@ -271,7 +270,7 @@ impl Guest {
         .into()
     }
 
-    /// What the node `n1` answers to a first message.
+    /// Node `n1`'s reply to a first message.
     async fn greet(&self, first: Bytes) -> Result<Bytes, Disconnect> {
         let link = self.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
         link.send_reliable(first).await.unwrap();
@@ -285,7 +284,7 @@ async fn a_stranger_gets_no_byte_and_is_counted_by_reason() {
     let one = cluster.start("n1", &[]);
     one.add(1).await;
     let guest = Guest::new(&cluster, [7; 32]);
-    // The right name with a wrong key, the name of the node itself, gossip, and nonsense.
+    // A valid name with a wrong key, the node's own name, gossip, and malformed JSON.
     for (first, why) in [
         (Guest::hello("n2"), CloseReason::Stranger),
         (Guest::hello("n1"), CloseReason::Stranger),
@@ -296,7 +295,7 @@ async fn a_stranger_gets_no_byte_and_is_counted_by_reason() {
     }
     assert_eq!((one.counts.get(Count::Stranger), one.counts.get(Count::NoHello)), (2, 2));
     assert_eq!(one.values().await, [1]);
-    // The same guest with the key of the name is answered.
+    // With the right key, the same guest gets a reply.
     assert!(Guest::new(&cluster, key("n2")).greet(Guest::hello("n2")).await.is_ok());
 }
 
@@ -322,7 +321,7 @@ async fn a_member_speaks_for_itself_only_and_asks_nothing_like_a_client() {
     assert_eq!(one.counts.get(Count::Foreign), 3);
 }
 
-/// Microseconds since 1970, and so many seconds.
+/// The time `ahead` seconds from now, in microseconds since 1970.
 fn in_seconds(ahead: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     (now + Duration::from_secs(ahead)).as_micros() as u64
@@ -334,7 +333,7 @@ async fn the_later_process_gets_the_link_whatever_its_clock_says() {
     for ahead in [30, YEAR] {
         let cluster = Cluster::default();
         let one = cluster.start("n1", &[]);
-        // A process that was killed: its link still seems to live.
+        // A killed process whose connection has not timed out yet.
         let killed = Guest::new(&cluster, key("n2"));
         let link = killed.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
         link.send_reliable(Guest::hello_at("n2", in_seconds(ahead), None)).await.unwrap();
@@ -369,7 +368,7 @@ async fn a_member_that_reads_nothing_costs_the_others_nothing() {
     link.send_reliable(Guest::hello("n3")).await.unwrap();
     link.receive_first(HELLO_BYTES_MAX).await.unwrap();
     assert_eq!(one.ask(json!({"type": "join", "node_id": "n3"})).await["type"], "join_ok");
-    // Each round sends to both, so the queue of the guest fills.
+    // Each round sends to both peers, so the guest's queue fills up.
     let mut count = 0;
     while one.counts.get(Count::QueueFull) == 0 {
         one.add(count).await;
@@ -404,7 +403,7 @@ async fn clients_with_the_same_id_get_their_own_replies_and_init_is_refused() {
         assert_eq!(refused["code"], 10);
         assert!(refused["text"].as_str().unwrap().contains("`join`"), "{refused}");
     }
-    // A reply and nonsense get no answer. What the core can say of a broken envelope, it says.
+    // Replies and garbage get no answer. A malformed envelope gets the core's error.
     assert_eq!(handle.line(&line(json!({"type": "echo", "msg_id": 1, "in_reply_to": 5, "echo": 1}))).await, None);
     assert_eq!(handle.line(b"hello").await, None);
     let twice = br#"{"src":"c1","src":"c2","dest":"n1","body":{"type":"echo","msg_id":2,"echo":1}}"#;

@@ -1,4 +1,4 @@
-//! What each option was, and who said so.
+//! Records each option's value and source.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 use rumormill_cluster::runner::http::in_force::InForce;
 
-/// All options. `in_file` has the names of those in the file of `--config`.
+/// Lists all options. `in_file` has the names of those that the `--config` file sets.
 pub(crate) fn list(command: &Command, matches: &ArgMatches, in_file: &BTreeSet<String>) -> Vec<InForce> {
     let option = |arg: &clap::Arg| {
         let name = arg.get_long().filter(|name| !["help", "version"].contains(name))?;

@@ -1,14 +1,14 @@
-//! The node as a service on a network: the same core and the same data directory as the crate `rumormill`, with links to other machines and
-//! with clients over HTTP.
+//! The node as a network service, with QUIC between nodes and HTTP for clients. It has the same core and data directory
+//! as the `rumormill` crate.
 //!
-//! The crate `rumormill-cluster` runs the node. Here is the process around it.
+//! `rumormill-cluster` runs the node. This crate is the process around it.
 //!
-//! | module | what it owns |
+//! | module | responsibility |
 //! |---|---|
-//! | `options`, `in_force`, `service` | how a process begins and ends |
+//! | `options`, `in_force`, `service` | options, startup and shutdown |
 //! | `socket` | clients on a Unix socket |
-//! | `ctl` | the command line that asks a node |
-//! | `demo` | the command line that shows what a cluster does |
+//! | `ctl` | the command-line client |
+//! | `demo` | the demonstration cluster |
 //! | `identity` | keys and names |
 
 pub mod ctl;
@@ -18,7 +18,7 @@ pub mod options;
 mod service;
 mod socket;
 
-/// Who is who: the key of each node, and which key belongs to which name.
+/// Node identities: each node's key, and the mapping from names to keys.
 pub mod identity {
     pub use rumormill_cluster::runner::identity::{
         BadIdentity, Identity, check_name, new_secret, public_key, read_secret,

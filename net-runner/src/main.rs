@@ -37,13 +37,13 @@ fn node(args: &[OsString]) -> Result<(), String> {
     options.runtime().map_err(|error| error.to_string()).and_then(|runtime| runtime.block_on(run(&options)))
 }
 
-/// Prints the completions of a shell.
+/// Prints a shell's completion script.
 fn completion(shell: Option<&OsString>) -> Result<(), String> {
     let shell = shell.and_then(|shell| shell.to_str()).unwrap_or_default();
     ctl::print(&options::completion(shell)?)
 }
 
-/// Shows the public key that belongs to the key in a file.
+/// Prints the public key of the private key in a file.
 fn public_key(path: Option<&OsString>) -> Result<(), String> {
     let path = path.ok_or("rumormill-net public-key needs the file of --key-file")?;
     let secret = identity::read_secret(path.as_ref()).map_err(|why| why.to_string())?;

@@ -1,4 +1,4 @@
-//! The options: flags over environment over file.
+//! The service's options. Flags override the environment, which overrides the configuration file.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Parser, ValueEnum};
+use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Parser, ValueEnum};
 use tokio::runtime::{Builder, Runtime};
 use toml::{Table, Value};
 
@@ -16,33 +16,48 @@ use rumormill_cluster::runner::http::in_force::InForce;
 use rumormill_cluster::runner::identity::{Identity, check_name, read_secret};
 use rumormill_cluster::runner::protocol;
 
-/// The variable with the secret itself. There is no such flag, because other users can read the flags of a process.
+/// The variable with the secret itself. It has no flag, because other users can read a process's arguments.
 const SECRET: &str = "RUMORMILL_SECRET";
-/// What `--help` says first.
-const ABOUT: &str = "A gossip node as a service: set, counter and key-value store on all machines of a cluster";
+/// The first line of `--help`.
+const ABOUT: &str = "Runs one node of a replicated key-value store with counters and sets";
 const MORE: &str = "Other commands:
-  rumormill-net demo        Shows in a few seconds what a cluster does
-  rumormill-net ctl         Asks a node that runs, and changes what it holds
-  rumormill-net new-secret  Makes the secret of a cluster, or the key of a node
-  rumormill-net public-key  Shows the public key of a node for --peer
-  rumormill-net completion  Prints what bash, zsh or fish need to complete commands
+  rumormill-net demo        Demonstrates a local cluster in a few seconds
+  rumormill-net ctl         Queries and changes a running node
+  rumormill-net new-secret  Generates a cluster secret or a node's private key
+  rumormill-net public-key  Prints a node's public key for --peer
+  rumormill-net completion  Prints the completion script for bash, zsh or fish
 
-Every option can also be given as an environment variable, or in the file of --config under its long name: name = \"n1\"";
+Every option can also be set by its environment variable, or in the --config file under its long name: name = \"n1\"";
+
+/// The sections of `--help` with their options, in order. All other options are capacities.
+const SECTIONS: [(&str, &[&str]); 6] = [
+    ("Node", &["name", "data-dir", "config", "label", "threads", "log", "log-format"]),
+    (
+        "Cluster",
+        &["join", "listen", "advertise", "expect-members", "forget-after", "drain-seconds", "hand-over-seconds"],
+    ),
+    ("Authentication between nodes", &["secret-file", "key-file", "peer"]),
+    ("Clients", &["http", "http-name", "tokens-file", "tls-cert-file", "tls-key-file", "socket"]),
+    ("Gossip", &["profile", "strategy", "gossip-interval-ms", "fanout", "max-clock-ahead-ms"]),
+    (DEBUGGING, &["workload", "form", "seed", "incarnation"]),
+];
+/// This section comes last, and `-h` omits it.
+const DEBUGGING: &str = "Maelstrom and debugging";
 
 /// The options of a node.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "rumormill-net", version, max_term_width = 110)]
 pub struct ServiceOptions {
-    /// Name of this node in its cluster: 1 to 64 letters, digits and the signs . - _
+    /// Unique name of this node: 1 to 64 letters, digits and the characters . - _
     #[arg(short, long, env = "RUMORMILL_NAME", value_parser = name)]
     pub name: String,
 
-    /// Member to join, and where it is. Several can be given; one that answers is enough. The same list can be given to all nodes: the first
-    /// one in it begins the cluster if nobody else is there
+    /// Members to join; one that answers is enough. All nodes can use the same list: the first node in it starts the
+    /// cluster if no other answers
     #[arg(short, long, env = "RUMORMILL_JOIN", value_name = "NAME@HOST[:PORT]", value_delimiter = ',', value_parser = target)]
     join: Vec<Target>,
 
-    /// Address for other nodes (UDP). Two can be given, one of IPv4 and one of IPv6
+    /// UDP address for other nodes. Accepts one IPv4 and one IPv6 address
     #[arg(
         long,
         env = "RUMORMILL_LISTEN",
@@ -53,101 +68,102 @@ pub struct ServiceOptions {
     )]
     listen: Vec<SocketAddr>,
 
-    /// Address at which others reach this node, if it cannot know that itself, as behind a port that is forwarded
+    /// Address at which other nodes reach this node, if it cannot be detected, as behind port forwarding
     #[arg(long, env = "RUMORMILL_ADVERTISE", value_name = "ADDRESS:PORT", value_delimiter = ',', value_parser = address)]
     advertise: Vec<SocketAddr>,
 
-    /// File with the secret of the cluster, which all its nodes have. The variable RUMORMILL_SECRET can have the secret itself. With several
-    /// secrets, one per line, the first is used and all are accepted. SIGHUP has the file read again
+    /// File with the cluster's shared secret; alternatively, set RUMORMILL_SECRET. With several secrets, one per line,
+    /// the first is used and all are accepted. SIGHUP reloads the file
     #[arg(long, env = "RUMORMILL_SECRET_FILE", value_name = "FILE", conflicts_with = "key_file")]
     secret_file: Option<PathBuf>,
 
-    /// File with a key of this node alone, instead of a secret that all nodes have. Then --peer lists the others
+    /// File with this node's private key, instead of a shared secret. --peer then lists the other nodes
     #[arg(long, env = "RUMORMILL_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
 
-    /// Public key of another node, with --key-file. `rumormill-net public-key` shows it
+    /// Public key of another node, for use with --key-file. `rumormill-net public-key` prints it
     #[arg(long, env = "RUMORMILL_PEER", value_name = "NAME=KEY", value_delimiter = ',')]
     peer: Vec<String>,
 
-    /// Address for clients (HTTP), or `off`. If others can reach it, --tokens-file says who may ask, and --tls-cert-file encrypts
+    /// HTTP address for clients, or `off`. Use tokens and TLS if other machines can reach it
     #[arg(long, env = "RUMORMILL_HTTP", default_value = "127.0.0.1:7118", value_name = "ADDRESS:PORT")]
     http: Http,
 
-    /// Name under which clients may ask this node, besides localhost and addresses: that of a proxy in front of it. Several can be given
+    /// Host names that clients may use besides localhost and IP addresses, such as that of a reverse proxy
     #[arg(long, env = "RUMORMILL_HTTP_NAME", value_name = "HOST", value_delimiter = ',', value_parser = host)]
     pub(crate) http_name: Vec<String>,
 
-    /// File with a right (metrics, read, write or admin) and a token per line. Then clients need a token. The file is read again when it changes
+    /// File with one role (metrics, read, write or admin) and token per line. Clients then need a token. Reloaded when
+    /// it changes
     #[arg(long, env = "RUMORMILL_TOKENS_FILE", value_name = "FILE")]
     pub(crate) tokens_file: Option<PathBuf>,
 
-    /// File with the certificate of this node for clients (PEM), which then use HTTPS. It is read again when it changes
+    /// PEM certificate that enables HTTPS. Reloaded when it changes
     #[arg(long, env = "RUMORMILL_TLS_CERT_FILE", value_name = "FILE", requires = "tls_key_file")]
     tls_cert_file: Option<PathBuf>,
 
-    /// File with the key of that certificate (PEM)
+    /// PEM private key of that certificate
     #[arg(long, env = "RUMORMILL_TLS_KEY_FILE", value_name = "FILE", requires = "tls_cert_file")]
     tls_key_file: Option<PathBuf>,
 
-    /// Unix socket for clients that send requests as lines
+    /// Unix socket for the line protocol
     #[arg(long, env = "RUMORMILL_SOCKET", value_name = "PATH")]
     pub(crate) socket: Option<PathBuf>,
 
-    /// Form of gossip that this node sends. It reads both, so the nodes of a cluster may differ
+    /// Encoding of outgoing gossip. Nodes accept both, so they may differ
     #[arg(long, env = "RUMORMILL_FORM", value_enum, default_value = "compact")]
     pub(crate) form: Form,
 
-    /// Form of the log
+    /// Log format
     #[arg(long, env = "RUMORMILL_LOG_FORMAT", value_enum, default_value = "text")]
     pub(crate) log_format: LogFormat,
 
-    /// Threads for links and clients, 1 to 64. One costs the least
+    /// Threads for peers and clients, 1 to 64. One thread uses the least CPU
     #[arg(long, env = "RUMORMILL_THREADS", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64), value_name = "N")]
     threads: u8,
 
-    /// Members that have to be there before this node is ready for clients, itself included
+    /// Members, including this node, that must have been connected before it is ready
     #[arg(long, env = "RUMORMILL_EXPECT_MEMBERS", default_value_t = 1, value_name = "N")]
     pub(crate) expect_members: usize,
 
-    /// Something that others can read beside this member, as the address of a service on this machine. Several can be given
+    /// Labels that other members can read, such as the address of a service on this machine
     #[arg(long, env = "RUMORMILL_LABEL", value_name = "NAME=VALUE", value_delimiter = ',')]
     pub(crate) label: Vec<String>,
 
-    /// Seconds after which members that nobody reaches are forgotten: for nodes that come and go, each with a new name. One that was forgotten
-    /// and lives is a member again when it reaches one
+    /// Evict members that no node has reached for this long, at least 60. Use it when every instance has a new name. An
+    /// evicted node that is still running rejoins when it reaches the cluster [default: no eviction]
     #[arg(long, env = "RUMORMILL_FORGET_AFTER", value_parser = clap::value_parser!(u64).range(60..), value_name = "SECONDS")]
     pub(crate) forget_after: Option<u64>,
 
-    /// After SIGTERM, seconds for which the node serves on and says that it is not ready, so that clients take another one
+    /// How long the node keeps serving after SIGTERM while it reports that it is not ready
     #[arg(long, env = "RUMORMILL_DRAIN_SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=3_600),
         value_name = "SECONDS")]
     pub(crate) drain_seconds: u64,
 
-    /// Seconds for which a node that stops waits until others hold what it holds
+    /// How long a stopping node waits for other members to store its data
     #[arg(long, env = "RUMORMILL_HAND_OVER_SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(0..=3_600),
         value_name = "SECONDS")]
     pub(crate) hand_over_seconds: u64,
 
-    /// File with options (TOML). Environment and flags go before it
+    /// TOML file with options. Flags and environment variables override it
     #[arg(long, env = "RUMORMILL_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// What each option was, and who said so.
+    /// Each option's value and source.
     #[arg(skip)]
     pub(crate) in_force: Vec<InForce>,
 
-    /// The options of the node itself.
+    /// The options that the service shares with the `rumormill` program.
     #[command(flatten)]
     pub core: rumormill::options::Options,
 }
 
-/// The form of gossip.
+/// The encoding of gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Form {
-    /// Few bytes
+    /// Binary
     Compact,
-    /// Lines that people can read, as WIRE.md shows them
+    /// Readable lines, as described in docs/wire.md
     Json,
 }
 
@@ -160,16 +176,16 @@ impl From<Form> for protocol::Form {
     }
 }
 
-/// The form of the log.
+/// The log format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {
-    /// For people
+    /// Human-readable lines
     Text,
     /// One JSON object per line
     Json,
 }
 
-/// Where clients find the node.
+/// The HTTP address, or `None` for `off`.
 #[derive(Clone, Copy, Debug)]
 struct Http(Option<SocketAddr>);
 
@@ -193,7 +209,7 @@ fn address(text: &str) -> Result<SocketAddr, String> {
     text.trim().parse().map_err(|_| "it must be an address and a port, as 127.0.0.1:7118 or [::1]:7118".into())
 }
 
-/// A name as browsers send it, but without a port.
+/// Parses a host name without a port.
 fn host(text: &str) -> Result<String, String> {
     let name = text.trim().trim_end_matches('.');
     if name.is_empty() || !is_host(name) {
@@ -203,7 +219,7 @@ fn host(text: &str) -> Result<String, String> {
 }
 
 impl ServiceOptions {
-    /// Reads the options. Prints help or an error, and ends the process, where that is due.
+    /// Parses the options. Exits the process after printing the help or an error.
     #[must_use]
     pub fn read(args: &[OsString]) -> Self {
         let mut command = command();
@@ -216,10 +232,10 @@ impl ServiceOptions {
         options
     }
 
-    /// The key of this node, and how those of others are known.
+    /// This node's key, and the source of the other nodes' public keys.
     ///
     /// # Errors
-    /// A sentence that says what is missing or wrong.
+    /// The secret or key is missing or invalid.
     pub fn identity(&self) -> Result<Identity, String> {
         let read = |path: &Path| read_secret(path).map_err(|why| why.to_string());
         if let Some(path) = &self.key_file {
@@ -241,10 +257,10 @@ impl ServiceOptions {
         Identity::derived(&secret, &self.name).map_err(|why| why.to_string())
     }
 
-    /// The threads of the process, besides one for the disk and one for the log.
+    /// Builds the runtime. The disk and the log each use one more thread.
     ///
     /// # Errors
-    /// The system gives none.
+    /// The system cannot create the runtime.
     pub fn runtime(&self) -> std::io::Result<Runtime> {
         match self.threads {
             1 => Builder::new_current_thread().enable_all().build(),
@@ -255,7 +271,7 @@ impl ServiceOptions {
     /// The nodes of `--join`.
     ///
     /// # Errors
-    /// A sentence that says which one cannot be found.
+    /// An entry has no address.
     pub(crate) fn targets(&self) -> Result<Vec<Target>, String> {
         match self.join.iter().find(|target| target.host.is_none()) {
             Some(Target { name, .. }) => {
@@ -265,7 +281,7 @@ impl ServiceOptions {
         }
     }
 
-    /// The files of certificate and key, if clients use HTTPS.
+    /// The certificate and key files, if HTTPS is enabled.
     pub(crate) fn tls(&self) -> Option<(PathBuf, PathBuf)> {
         self.tls_cert_file.clone().zip(self.tls_key_file.clone())
     }
@@ -284,24 +300,59 @@ impl ServiceOptions {
 }
 
 fn command() -> Command {
-    // The options of the core bring their own description of a program.
+    // The flattened options would otherwise supply their own program description.
     let command = ServiceOptions::command().name("rumormill-net").about(ABOUT).long_about(ABOUT).after_help(MORE);
     let command =
         command.mut_args(|arg| if arg.get_possible_values().is_empty() { arg } else { arg.ignore_case(true) });
-    // A service that says nothing is hard to run.
+    // Unlike the stdin node, a service logs by default.
     let command = command.mut_arg("log", |log| log.default_value("info"));
     let command = command.mut_arg("profile", |profile| profile.default_value("adaptive"));
-    let of_profile = |arg: clap::Arg, text: &str| {
-        let text = format!("{text} [default: that of --profile]");
+    let of_profile = |arg: Arg, text: &str| {
+        let text = format!("{text} [default: set by --profile]");
         arg.help(text.clone()).long_help(text)
     };
-    let command = command.mut_arg("strategy", |strategy| of_profile(strategy, "Strategy that spreads the state"));
-    command.mut_arg("gossip_interval_ms", |interval| {
-        of_profile(interval, "Milliseconds between two rounds of gossip, 1 to 60000. With strategy relay it is the time between two flushes")
+    let command = command.mut_arg("strategy", |strategy| of_profile(strategy, "Gossip strategy"));
+    let command = command.mut_arg("gossip_interval_ms", |interval| {
+        of_profile(interval, "Time between two gossip rounds, or between two flushes with strategy relay, 1 to 60000")
+    });
+    // The service raises these two defaults of the `large` profile.
+    let command = command.mut_arg("max_text_bytes", |arg| {
+        with_default(arg, "large 65536, small 64, tiny 24; with large, lower while any member has a lower limit")
+    });
+    let command = command.mut_arg("max_payload_bytes", |arg| {
+        with_default(arg, "large 524288 (down to 65536 with a lower string limit), small 2048, tiny 256")
+    });
+    in_sections(command)
+}
+
+/// Replaces the default that an option's help text states.
+fn with_default(arg: Arg, default: &str) -> Arg {
+    let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+    let help = format!("{}[default: {default}]", help.split("[default:").next().unwrap_or_default());
+    arg.help(help).long_help(None)
+}
+
+/// Sorts the options into [`SECTIONS`].
+fn in_sections(command: Command) -> Command {
+    let position = |arg: &Arg| {
+        let find = |(section, (heading, names)): (usize, (&'static str, &[&str]))| {
+            let section = if heading == DEBUGGING { usize::MAX } else { section };
+            Some((section, heading, names.iter().position(|name| arg.get_long() == Some(name))?))
+        };
+        SECTIONS.into_iter().enumerate().find_map(find)
+    };
+    let mut args: Vec<_> = command.get_arguments().map(|arg| (position(arg), arg.get_id().clone())).collect();
+    args.sort_by_key(|(position, _)| position.map_or(SECTIONS.len(), |(section, ..)| section));
+    // clap prints headings in the order of the arguments, and `mut_arg` moves an argument to the end.
+    args.into_iter().fold(command, |command, (position, id)| {
+        command.mut_arg(id, |arg| match position {
+            Some((_, heading, at)) => arg.help_heading(heading).display_order(at).hide_short_help(heading == DEBUGGING),
+            None => arg,
+        })
     })
 }
 
-/// The command with the options of the file as its defaults. Their names go to `in_file`.
+/// Makes the configuration file's values the command's defaults, and adds their names to `in_file`.
 fn from_file(command: Command, args: &[OsString], in_file: &mut BTreeSet<String>) -> Result<Command, String> {
     let Some(path) = config_path(args) else { return Ok(command) };
     let shown = path.display();
@@ -322,12 +373,14 @@ fn from_file(command: Command, args: &[OsString], in_file: &mut BTreeSet<String>
     Ok(command)
 }
 
-/// The file of options, if one is given: it has to be read before the other options.
+/// Finds `--config`, which has to be known before the other options are parsed.
 fn config_path(args: &[OsString]) -> Option<PathBuf> {
-    let finder = Command::new("").disable_help_flag(true).disable_version_flag(true).ignore_errors(true).arg(
-        clap::Arg::new("config").long("config").env("RUMORMILL_CONFIG").value_parser(clap::value_parser!(PathBuf)),
-    );
-    // Other flags are unknown here, so only this one and what follows it are looked at.
+    let finder = Command::new("")
+        .disable_help_flag(true)
+        .disable_version_flag(true)
+        .ignore_errors(true)
+        .arg(Arg::new("config").long("config").env("RUMORMILL_CONFIG").value_parser(clap::value_parser!(PathBuf)));
+    // This parser knows no other flag, so it only gets this flag and its value.
     let at =
         args.iter().position(|arg| arg.to_string_lossy().split('=').next() == Some("--config")).unwrap_or(args.len());
     let found = args.iter().skip(at).take(2);
@@ -335,7 +388,7 @@ fn config_path(args: &[OsString]) -> Option<PathBuf> {
     matches.get_one::<PathBuf>("config").cloned()
 }
 
-/// A value of the file as the texts that a flag would have.
+/// Converts a TOML value to flag values.
 fn texts(value: &Value) -> Option<Vec<String>> {
     match value {
         Value::String(text) => Some(vec![text.clone()]),
@@ -345,10 +398,10 @@ fn texts(value: &Value) -> Option<Vec<String>> {
     }
 }
 
-/// What a shell needs to complete commands and options.
+/// The completion script for a shell.
 ///
 /// # Errors
-/// There are none for this shell.
+/// The shell is not supported.
 pub fn completion(shell: &str) -> Result<String, String> {
     let shell: clap_complete::Shell =
         shell.to_ascii_lowercase().parse().map_err(|_| "rumormill-net completion needs a shell: bash, zsh or fish")?;
@@ -359,7 +412,7 @@ pub fn completion(shell: &str) -> Result<String, String> {
     String::from_utf8(script).map_err(|error| error.to_string())
 }
 
-/// The names of all options, for a test of the pages.
+/// The names of all options, for checking the documentation.
 #[must_use]
 pub fn names() -> BTreeSet<String> {
     command().get_arguments().filter_map(|arg| arg.get_long().map(str::to_owned)).collect()
@@ -374,6 +427,23 @@ mod tests {
     #[test]
     fn the_options_fit_together() {
         command().debug_assert();
+    }
+
+    #[test]
+    fn the_help_is_grouped_and_states_the_defaults_in_force() {
+        let (short, long) = (command().render_help().to_string(), command().render_long_help().to_string());
+        let headings: Vec<_> = long.lines().filter(|line| line.ends_with(':') && !line.starts_with(' ')).collect();
+        assert_eq!((headings[1], headings[headings.len() - 2]), ("Node:", "Maelstrom and debugging:"), "{headings:?}");
+        assert!(long.contains("--workload") && !short.contains("--workload"));
+        let command = command();
+        assert!(command.get_arguments().all(|arg| arg.get_help_heading().is_some()));
+        let matches = command.clone().get_matches_from(["x", "--name", "n1"]);
+        let (core, _) = ServiceOptions::from_arg_matches(&matches).unwrap().core.of_node_that_asks();
+        let limits = core.limits.unwrap();
+        for (id, default) in [("max_text_bytes", limits.text_bytes), ("max_payload_bytes", limits.payload_bytes)] {
+            let help = command.get_arguments().find(|arg| arg.get_id() == id).unwrap().get_help().unwrap().to_string();
+            assert!(help.contains(&format!("[default: large {default}")), "{help}");
+        }
     }
 
     #[test]

@@ -27,15 +27,15 @@ use tracing_subscriber::{Layer as _, fmt};
 use crate::options::{LogFormat, ServiceOptions};
 use crate::socket::Socket;
 
-/// The signal of `ulimit -f` on Linux, but on MIPS.
+/// The signal for exceeding `ulimit -f` on Linux, except on MIPS.
 const SIGXFSZ: i32 = 25;
-/// How long clients may take to finish when the process stops.
-const LAST_ANSWERS: Duration = Duration::from_secs(2);
+/// How long clients may take to finish during shutdown.
+const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a node until it is told to stop by a signal.
+/// Runs a node until a signal stops it.
 ///
 /// # Errors
-/// A sentence that says why the node could not start, or could not go on.
+/// Why the node could not start, or why it failed.
 pub async fn run(options: &ServiceOptions) -> Result<(), String> {
     let log = start_log(options);
     let done = serve(options).await;
@@ -46,7 +46,7 @@ pub async fn run(options: &ServiceOptions) -> Result<(), String> {
 async fn serve(options: &ServiceOptions) -> Result<(), String> {
     let mut signals = [SignalKind::terminate(), SignalKind::interrupt()].map(signal);
     let mut hangup = signal(SignalKind::hangup());
-    // A file that reaches `ulimit -f` is a full disk, and does not end the process.
+    // With a handler, exceeding `ulimit -f` is treated as a full disk instead of killing the process.
     let _too_large = signal(SignalKind::from_raw(SIGXFSZ));
     let (targets, (secrets, identity)) = (options.targets()?, watch::channel(options.identity()?));
     let counts = Arc::new(Counts::default());
@@ -100,7 +100,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
         let address = listener.local_addr().ok();
         let is_local = address.is_some_and(|address| address.ip().is_loopback());
         if !is_local && tokens.is_none() {
-            tracing::warn!("everybody who reaches the address of --http can read and change everything");
+            tracing::warn!("--http is not a loopback address and there is no --tokens-file: everybody who reaches it can read and change everything");
         }
         let shown = address.map(|address| address.to_string()).unwrap_or_default();
         let scheme = if tls.is_some() { "https" } else { "http" };
@@ -110,7 +110,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
             App::new(handle.clone(), HttpConfig { is_local, host_names, tokens, options, body_bytes: line_bytes });
         tokio::spawn(server::serve((listener, tls), app, stops))
     });
-    tokio::spawn(tell_systemd(handle.clone()));
+    tokio::spawn(notify_systemd(handle.clone()));
 
     let [terminate, interrupt] = &mut signals;
     let why = tokio::select! {
@@ -121,12 +121,12 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
     };
     tracing::info!("stops because of {why}");
     notify(NotifyState::Stopping);
-    // Clients have this time to find out that the node is not ready any more.
+    // This gives clients time to notice that the node is no longer ready.
     node.drain();
     tokio::select! {
         () = sleep(Duration::from_secs(options.drain_seconds)) => {}
         error = failed() => return Err(error),
-        // Whoever asks a second time does not want to wait.
+        // A second signal skips the wait.
         () = received(terminate) => {}
         () = received(interrupt) => {}
     }
@@ -137,7 +137,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
     }
     stop.send_replace(true);
     if let Some(web) = web {
-        let _ = timeout(LAST_ANSWERS, web).await;
+        let _ = timeout(HTTP_SHUTDOWN_TIMEOUT, web).await;
     }
     match outcome {
         // The log has already reported the writes that no other member confirmed.
@@ -153,12 +153,12 @@ fn list(addresses: &[SocketAddr]) -> String {
 async fn received(signal: &mut io::Result<tokio::signal::unix::Signal>) {
     match signal {
         Ok(signal) => drop(signal.recv().await),
-        // The system gives no notice of it, and ends the process itself.
+        // Without a handler, the signal's default action applies.
         Err(_) => std::future::pending().await,
     }
 }
 
-/// Reads the secret of the cluster again. All other files are read again by themselves.
+/// Reloads the cluster's secret. The other files are reloaded automatically.
 fn read_secrets(options: &ServiceOptions, secrets: &watch::Sender<Identity>) {
     match options.identity() {
         Ok(identity) => drop(secrets.send_if_modified(|before| {
@@ -166,11 +166,11 @@ fn read_secrets(options: &ServiceOptions, secrets: &watch::Sender<Identity>) {
             *before = identity;
             is_new
         })),
-        Err(why) => tracing::warn!("{why}. The secret from before stays in force"),
+        Err(why) => tracing::warn!("{why}. Keeping the previous secret"),
     }
 }
 
-/// Ends when the terminal of this process has closed. SIGHUP alone means that files are to be read again.
+/// Resolves when the process's terminal has closed. Any other SIGHUP calls `read_again`.
 async fn hung_up(signal: &mut io::Result<tokio::signal::unix::Signal>, read_again: impl Fn()) {
     let had_terminal = io::stderr().is_terminal();
     loop {
@@ -184,28 +184,28 @@ async fn hung_up(signal: &mut io::Result<tokio::signal::unix::Signal>, read_agai
 
 fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!("systemd was not told: {error}");
+        tracing::warn!("cannot notify systemd: {error}");
     }
 }
 
-/// Tells systemd that the service is up, and that the node still answers. Without systemd nothing happens.
-async fn tell_systemd(handle: Handle) {
+/// Reports readiness to systemd, and feeds its watchdog while the node responds. Does nothing without systemd.
+async fn notify_systemd(handle: Handle) {
     notify(NotifyState::Ready);
     let Some(period) = sd_notify::watchdog_enabled() else { return };
-    let mut beat = interval(period / 3);
+    let mut heartbeat = interval(period / 3);
     loop {
-        beat.tick().await;
+        heartbeat.tick().await;
         if handle.health().await.problem != Some(NotReady::Unresponsive) {
             notify(NotifyState::Watchdog);
         }
     }
 }
 
-/// Sends the log to standard error. It never holds up the node.
+/// Logs to stderr without ever blocking the node.
 fn start_log(options: &ServiceOptions) -> Log {
     let log = Log::default();
     let level = options.core.log_level();
-    // The engine tells of each packet that it cannot read. The runner counts them.
+    // quinn logs every packet that it cannot read. The node counts them instead.
     let others = level.min(LevelFilter::ERROR);
     let ours = ["rumormill", "rumormill_cluster", "rumormill_net", "rumormill_store"].map(|ours| (ours, level));
     let targets = Targets::new().with_default(others).with_targets(ours);

@@ -1,4 +1,4 @@
-//! The requests of CLIENTS.md on a Unix socket: one per line, and a line for each reply, in the order of the requests.
+//! The line protocol (`docs/clients.md`) on a Unix socket. Replies are sent in request order.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -16,12 +16,12 @@ use tokio::time::{sleep, timeout};
 
 use rumormill_cluster::runner::{Handle, PIPELINE_DEPTH};
 
-/// The most connections. Further ones wait until one has ended.
+/// Further clients wait.
 const CONNECTIONS_MAX: usize = 64;
-/// How long a client may take no replies.
-const WRITE: Duration = Duration::from_secs(15);
+/// How long a write to the client may block.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The socket. Its file goes with it.
+/// The listening socket. Dropping it removes the file.
 #[derive(Debug)]
 pub(crate) struct Socket {
     listener: UnixListener,
@@ -29,7 +29,7 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    /// Makes the socket, for this user only. A socket that a killed process has left is replaced.
+    /// Creates a socket that only this user can access. Replaces a stale socket left by a killed process.
     pub(crate) async fn bind(path: &Path) -> io::Result<Self> {
         if fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
             return Err(io::Error::other("a file is there already, and it is no socket"));
@@ -42,11 +42,11 @@ impl Socket {
         Ok(Self { listener, path: path.to_owned() })
     }
 
-    /// Answers clients for ever. A line may have `line_bytes`.
+    /// Serves clients indefinitely. `line_bytes` limits the length of a line.
     pub(crate) async fn serve(self, handle: Handle, line_bytes: usize) {
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
             match self.listener.accept().await {
                 Ok((stream, _)) => {
                     let handle = handle.clone();
@@ -54,7 +54,7 @@ impl Socket {
                         if let Err(why) = answer(stream, handle, line_bytes).await {
                             tracing::debug!("a client of the socket has ended: {why}");
                         }
-                        drop(place);
+                        drop(permit);
                     });
                 }
                 Err(error) => {
@@ -68,7 +68,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // Without the file nobody waits for a process that has ended. A next one replaces it otherwise.
+        // If this fails, the next process replaces the stale file.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -79,7 +79,7 @@ async fn answer(stream: UnixStream, handle: Handle, line_bytes: usize) -> io::Re
         let mut line = Vec::new();
         let most = line_bytes as u64 + 1;
         match (&mut read).take(most).read_until(b'\n', &mut line).await {
-            // A longer line ends the connection: nobody knows where the next one begins.
+            // An overlong line closes the connection, because the start of the next line is unknown.
             Ok(count) if count > 0 && (line.ends_with(b"\n") || line.len() <= line_bytes) => Some((line, read)),
             _ => None,
         }
@@ -94,7 +94,7 @@ async fn answer(stream: UnixStream, handle: Handle, line_bytes: usize) -> io::Re
     );
     while let Some(reply) = replies.next().await {
         if let Some(reply) = reply {
-            timeout(WRITE, write.write_all(&reply)).await??;
+            timeout(WRITE_TIMEOUT, write.write_all(&reply)).await??;
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Files that are read again when they change: tokens and certificates.
+//! Reloads token and certificate files when they change.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,8 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// How often the files are looked at.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 async fn read(paths: &[PathBuf]) -> Result<Vec<Vec<u8>>, String> {
     let mut texts = Vec::new();
@@ -21,10 +20,10 @@ fn list(paths: &[PathBuf]) -> String {
     paths.iter().map(|path| Path::display(path).to_string()).collect::<Vec<_>>().join(" and ")
 }
 
-/// What `make` makes of the files, and again whenever one of them has changed. A file with a mistake changes nothing.
+/// Parses the files with `make`, and again whenever one changes. After an invalid change, the previous value is kept.
 ///
 /// # Errors
-/// What is wrong with a file at the start.
+/// A file is initially unreadable or invalid.
 pub(super) async fn follow<T: Send + Sync + 'static>(
     paths: Vec<PathBuf>,
     make: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + 'static,
@@ -36,17 +35,17 @@ pub(super) async fn follow<T: Send + Sync + 'static>(
     let (made, in_force) = watch::channel(first);
     tokio::spawn(async move {
         while !made.is_closed() {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let found = read(&paths).await;
             if found == known {
                 continue;
             }
             match found.as_ref().map_err(String::clone).and_then(|texts| make(texts)) {
                 Ok(new) => {
-                    tracing::info!("{shown} was read again, and is in force");
+                    tracing::info!("reloaded {shown}");
                     made.send_replace(new);
                 }
-                Err(why) => tracing::warn!("{shown}: {why}. What it had before stays in force"),
+                Err(why) => tracing::warn!("{shown}: {why}. Keeping the previous contents"),
             }
             known = found;
         }

@@ -1,4 +1,4 @@
-//! What the last minutes cost: a few counts, kept at equal distances.
+//! Recent traffic samples for the status page.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use crate::counts::{Count, Counts};
 
 /// The time between two samples.
 pub(super) const STEP: Duration = Duration::from_secs(5);
-/// How many are kept: ten minutes.
+/// Ten minutes of samples.
 pub(super) const SAMPLES: usize = 120;
 
-/// What went over the links in one step.
+/// The traffic between nodes during one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sample {
     pub(super) messages: u64,
     pub(super) bytes: u64,
 }
 
-/// The samples so far, the oldest first.
+/// The samples, oldest first.
 pub(super) type History = Arc<VecDeque<Sample>>;
 
 fn total(counts: &Counts) -> Sample {
@@ -32,10 +32,10 @@ fn total(counts: &Counts) -> Sample {
     }
 }
 
-/// Takes samples as long as somebody looks at them.
+/// Records samples until the last receiver is dropped.
 pub(super) async fn record(counts: Arc<Counts>, history: watch::Sender<History>) {
     let mut steps = interval(STEP);
-    // After a standstill the samples go on from there.
+    // Do not catch up on ticks missed while the process was suspended.
     steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
     steps.tick().await;
     let mut before = total(&counts);

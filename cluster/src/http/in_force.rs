@@ -1,20 +1,20 @@
-//! The options as they are in force, and where each comes from.
+//! The effective options and their sources, for `/options`.
 
 use rumormill_core::config::Config;
 use rumormill_core::storage::Limits;
 use serde_json::{Value as Json, json};
 
-/// What an option was when the process was started.
+/// An option's value at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InForce {
-    /// Its long name.
+    /// The long flag name.
     pub name: String,
     pub value: Option<String>,
     /// `default`, the flag, the variable, or `--config`.
     pub from: String,
 }
 
-/// The value that the node itself has for an option. It decides some, and a client can change some while the node runs.
+/// The core's current value of an option. The core derives some values, and clients can change others at run time.
 fn of_node(name: &str, config: &Config, limits: &Limits) -> Option<String> {
     let number = match name {
         "strategy" => return Some(config.strategy.name().into()),
@@ -38,13 +38,13 @@ fn of_node(name: &str, config: &Config, limits: &Limits) -> Option<String> {
     Some(number.to_string())
 }
 
-/// The options as JSON, as they are now.
+/// The current options as JSON.
 pub(super) fn current(options: &[InForce], config: &Config, limits: &Limits) -> Json {
     let option = |option: &InForce| {
         let own = of_node(&option.name, config, limits);
         let is_changed = own.is_some() && option.value.is_some() && own != option.value;
         let from = if is_changed { "the request configure" } else { &option.from };
-        // Who knows the seed can choose keys that make searches long.
+        // The seed is secret, because it would allow hash flooding.
         let value = if option.name == "seed" { None } else { own.or_else(|| option.value.clone()) };
         json!({"name": option.name, "value": value, "from": from})
     };

@@ -1,4 +1,4 @@
-//! The connections of HTTP clients: how many there may be, and how slow.
+//! The HTTP server: connection limits, timeouts and TLS.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -27,17 +27,17 @@ use super::problem::Problem;
 use super::{App, Request, router, serve_request, tls};
 use crate::counts::Count;
 
-/// The most connections, if the process may open enough files.
+/// The connection limit, if the file descriptor limit allows it.
 const CONNECTIONS_MAX: usize = 4_096;
-/// How long a client may take for the head of a request. A connection on which nothing is asked ends after this time too.
-const HEAD: Duration = Duration::from_secs(5);
-/// How long a client may take nothing of an answer.
-const WRITE: Duration = Duration::from_secs(15);
-/// Bytes of the head of a request.
-const HEAD_BYTES: usize = 16 << 10;
+/// The time limit for a request's headers. It is also the idle timeout.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a write to the client may block.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The size limit of a request's headers.
+const HEADER_BYTES_MAX: usize = 16 << 10;
 
-/// The most connections: half of the files that the process may open, because the disk and the links need some too. Further ones wait until one
-/// has ended.
+/// The connection limit: half of the file descriptor limit, leaving the rest for the disk and peers. Further clients
+/// wait.
 pub(super) fn connections_max() -> usize {
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let files =
@@ -45,19 +45,19 @@ pub(super) fn connections_max() -> usize {
     (files.unwrap_or(1_024) / 2).clamp(64, CONNECTIONS_MAX)
 }
 
-/// Answers clients until `stops` says so. Then requests that were begun are finished.
+/// Serves clients until `stops` becomes true, and then finishes the requests in flight.
 pub async fn serve((listener, tls): (TcpListener, Option<tls::InForce>), app: App, mut stops: watch::Receiver<bool>) {
     let most = connections_max();
     let router = TowerToHyperService::new(router(app.clone()));
-    let places = Arc::new(Semaphore::new(most));
+    let permits = Arc::new(Semaphore::new(most));
     let further = stops.clone();
     let accept_all = async {
         loop {
-            let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
             let stream = match listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    // No more files can be opened, or the client has gone already.
+                    // Out of file descriptors, or the client has already disconnected.
                     tracing::debug!("a connection was not accepted: {error}");
                     sleep(Duration::from_millis(50)).await;
                     continue;
@@ -70,7 +70,7 @@ pub async fn serve((listener, tls): (TcpListener, Option<tls::InForce>), app: Ap
                     tracing::debug!("an HTTP connection has ended: {why}");
                     app.handle.counts().one(Count::HttpBroken);
                 }
-                drop(place);
+                drop(permit);
             });
         }
     };
@@ -78,11 +78,11 @@ pub async fn serve((listener, tls): (TcpListener, Option<tls::InForce>), app: Ap
         () = accept_all => {}
         _ = stops.wait_for(|stops| *stops) => {}
     }
-    // All places are free when the last connection has ended.
-    let _ = places.acquire_many(most as u32).await;
+    // All permits are free once the last connection has closed.
+    let _ = permits.acquire_many(most as u32).await;
 }
 
-/// The first byte of a client that speaks TLS.
+/// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;
 
 async fn serve_one<F: Future<Output = Response<Body>>>(
@@ -91,56 +91,56 @@ async fn serve_one<F: Future<Output = Response<Body>>>(
     answer: impl Fn(Request) -> F,
     stops: watch::Receiver<bool>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    // Without it a short answer may wait for the acknowledgement of the one before.
+    // Nagle's algorithm would delay short responses.
     let _: io::Result<()> = stream.set_nodelay(true);
     let mut first = [TLS_HANDSHAKE];
-    if tls.is_some() && timeout(HEAD, stream.peek(&mut first)).await?? == 0 {
+    if tls.is_some() && timeout(HEADER_TIMEOUT, stream.peek(&mut first)).await?? == 0 {
         return Ok(());
     }
     let mut stream = TimeoutStream::new(stream);
-    stream.set_write_timeout(Some(WRITE));
+    stream.set_write_timeout(Some(WRITE_TIMEOUT));
     let stream = Box::pin(stream);
     match tls {
-        None => converse(stream, answer, stops).await,
+        None => serve_http(stream, answer, stops).await,
         Some(_) if first != [TLS_HANDSHAKE] => {
             let wrong = |_| async { Problem::bad("this address takes https, and not http").into_response() };
-            converse(stream, wrong, stops).await
+            serve_http(stream, wrong, stops).await
         }
         Some(tls) => {
-            let stream = timeout(HEAD, TlsAcceptor::from(tls).accept(stream)).await??;
-            converse(stream, answer, stops).await
+            let stream = timeout(HEADER_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??;
+            serve_http(stream, answer, stops).await
         }
     }
 }
 
-async fn converse<F: Future<Output = Response<Body>>>(
+async fn serve_http<F: Future<Output = Response<Body>>>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     answer: impl Fn(Request) -> F,
     mut stops: watch::Receiver<bool>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let has_asked = AtomicBool::new(false);
+    let has_served = AtomicBool::new(false);
     let answers = service_fn(|request| {
-        has_asked.store(true, Relaxed);
+        has_served.store(true, Relaxed);
         let answered = answer(request);
         async { Ok::<_, Infallible>(answered.await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD)
-        .max_buf_size(HEAD_BYTES)
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), answers);
     let mut connection = pin!(connection);
     tokio::select! {
-        done = connection.as_mut() => return usual(done, has_asked.load(Relaxed)),
+        done = connection.as_mut() => return ignore_idle_timeout(done, has_served.load(Relaxed)),
         _ = stops.wait_for(|stops| *stops) => connection.as_mut().graceful_shutdown(),
     }
     Ok(connection.await?)
 }
 
-/// A client may keep its connection and ask nothing more: that it is ended then is no error.
-fn usual(done: hyper::Result<()>, has_asked: bool) -> Result<(), Box<dyn Error + Send + Sync>> {
+/// The idle timeout of a connection that has served a request is not an error.
+fn ignore_idle_timeout(done: hyper::Result<()>, has_served: bool) -> Result<(), Box<dyn Error + Send + Sync>> {
     match done {
-        Err(error) if error.is_timeout() && has_asked => Ok(()),
+        Err(error) if error.is_timeout() && has_served => Ok(()),
         done => Ok(done?),
     }
 }

@@ -1,4 +1,4 @@
-//! TLS for clients: a certificate and its key, which are read again when they change.
+//! TLS for clients. The certificate and key are reloaded when they change.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use tokio::sync::watch;
 use super::files;
 use crate::transport::tls::provider;
 
-/// The certificate as it is now.
+/// The current TLS configuration.
 pub type InForce = watch::Receiver<Arc<ServerConfig>>;
 
-/// Reads a chain of certificates and the key of the first one, as PEM.
+/// Parses a PEM certificate chain and the key of its first certificate.
 fn read(chain: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, String> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(chain)
         .collect::<Result<_, _>>()
@@ -36,10 +36,10 @@ fn read(chain: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, String> {
     Ok(config.into())
 }
 
-/// Follows both files.
+/// Loads both files, and reloads them when they change.
 ///
 /// # Errors
-/// What is wrong with them at the start.
+/// The files are initially unreadable or invalid.
 pub async fn follow(chain: PathBuf, key: PathBuf) -> Result<InForce, String> {
     files::follow(vec![chain, key], |files| read(&files[0], &files[1])).await
 }

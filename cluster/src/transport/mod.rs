@@ -1,6 +1,6 @@
-//! What the runner needs of a network: links to nodes that are known by their keys.
+//! The transport abstraction: connections to nodes that are identified by their public keys.
 //!
-//! There are two: [`quic`] for real networks and [`memory`] for tests. Neither knows gossip, names or members.
+//! [`quic`] is for real networks and [`memory`] for tests. Neither knows about gossip, names or membership.
 
 pub mod memory;
 pub mod quic;
@@ -15,20 +15,20 @@ use quinn::VarInt;
 
 /// A public key.
 pub type Key = [u8; 32];
-/// The bytes of a message. Clones share them.
+/// A message. Clones share the buffer.
 pub use bytes::Bytes;
 
-/// Makes the enum of reasons, each with its number on the wire and its text.
+/// Defines the close reasons, each with its wire code and its text.
 macro_rules! close_reasons {
     ($($(#[$doc:meta])* $variant:ident = $code:literal $text:literal,)+) => {
-        /// Why a node has closed a link. The other one is told.
+        /// Why a node has closed a connection. It is sent to the peer.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum CloseReason {
             $($(#[$doc])* $variant = $code,)+
         }
 
         impl CloseReason {
-            /// The reason with this number.
+            /// The reason with this wire code.
             pub fn of(code: VarInt) -> Option<Self> {
                 match code.into_inner() {
                     $($code => Some(Self::$variant),)+
@@ -46,21 +46,21 @@ macro_rules! close_reasons {
 }
 
 close_reasons! {
-    /// The process ends.
+    /// The process is shutting down.
     Stopping = 1 "the node stops",
-    /// There is a better link between the two.
+    /// The two nodes have a preferred connection.
     Duplicate = 2 "there is another link between the two nodes",
     /// The key does not belong to the name.
     Stranger = 3 "the key does not belong to the name: the nodes have different secrets, or the name is not listed",
-    /// A process with the same name was started later.
+    /// A newer process has the same name.
     Replaced = 4 "another process with the same name was started later",
-    /// The first message did not come, or was something else.
+    /// The first message was missing or malformed.
     NoHello = 5 "the node did not say its name",
-    /// There are as many links as there may be.
+    /// The connection limit was reached.
     TooMany = 6 "the node has as many links as it may have",
-    /// The secrets of the node have changed.
+    /// The node's secrets have changed.
     NewKey = 7 "the node has another secret, and makes its links anew",
-    /// Nothing was heard of the peer, although it was asked.
+    /// The peer did not answer any probe.
     Silent = 8 "nothing was heard on the link",
 }
 
@@ -70,12 +70,12 @@ impl CloseReason {
     }
 }
 
-/// Why there is no link, or none any more.
+/// Why a connection failed or was closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Disconnect {
-    /// The peer has closed it.
+    /// The peer closed it.
     Closed(CloseReason),
-    /// What happened, as the network says it.
+    /// The transport's error message.
     Failed(String),
 }
 
@@ -88,72 +88,73 @@ impl Display for Disconnect {
     }
 }
 
-/// A network with this node on it.
+/// This node's endpoint on a network.
 pub trait Transport: Send + Sync + 'static {
     type Connection: Connection;
 
-    /// Makes a link to the node with one of these keys, which is at one of the addresses.
+    /// Connects to the node at one of the addresses. It has to prove one of the keys.
     fn dial(
         &self,
         keys: &[Key],
         addresses: &[SocketAddr],
     ) -> impl Future<Output = Result<Self::Connection, Disconnect>> + Send;
 
-    /// From now on this node has another secret key. Links that there are stay.
+    /// Uses another private key for future connections.
     ///
     /// # Errors
-    /// It is no key.
+    /// The key is invalid.
     fn set_key(&self, secret: &Key) -> io::Result<()>;
 
-    /// The next link that another node has made. Its key is proved, and nothing was said yet. None when the network was closed.
+    /// The next incoming connection. Its key is verified, and nothing has been read yet. Returns `None` after `close`.
     fn accept(&self) -> impl Future<Output = Option<Self::Connection>> + Send;
 
-    /// Where this node can be dialled, as far as it knows that itself.
+    /// The local addresses at which this node can be dialed.
     fn addresses(&self) -> Vec<SocketAddr>;
 
-    /// Ends all links, and tells the peers.
+    /// Closes all connections and notifies the peers.
     fn close(&self) -> impl Future<Output = ()> + Send;
 }
 
-/// Where the messages of a link go.
+/// The receiver of a connection's messages.
 pub trait Inbox: Send + Sync + 'static {
-    /// Takes a message, and waits while there is no room for it. False if nobody listens any more.
+    /// Accepts a message, waiting while the queue is full. Returns false if the receiver is gone.
     fn deliver(&self, message: Bytes) -> impl Future<Output = bool> + Send;
 }
 
-/// A link to another node.
+/// A connection to another node.
 pub trait Connection: Send + Sync + 'static {
-    /// The key that the peer has proved to have.
+    /// The peer's verified public key.
     fn key(&self) -> Key;
 
-    /// Whether this node has shown the key that it has now. A link can come up while the key changes.
+    /// Whether this node used its current key. The key can change during a handshake.
     fn is_current(&self) -> bool {
         true
     }
 
-    /// Where the peer is now.
+    /// The peer's current address.
     fn address(&self) -> Option<SocketAddr>;
 
-    /// The time of a round trip, in microseconds.
+    /// The round-trip time in microseconds.
     fn round_trip_us(&self) -> Option<u64>;
 
-    /// How many packets have come, if the network does not tell soon that a peer is gone.
+    /// The number of packets received, for failure detection. `None` if the transport reports failures promptly itself.
     fn packets_received(&self) -> Option<u64> {
         None
     }
 
-    /// Sends a message that has to arrive, and waits while the peer takes no more.
+    /// Sends a message reliably, subject to flow control.
     fn send_reliable(&self, message: Bytes) -> impl Future<Output = Result<(), Disconnect>> + Send;
 
-    /// Sends a message that may be lost, and waits while the peer takes no more.
+    /// Sends a message that may be lost, subject to flow control.
     fn send_unreliable(&self, message: Bytes) -> impl Future<Output = Result<(), Disconnect>> + Send;
 
-    /// The first message of the peer, of at most `most` bytes. To be called before [`Connection::receive`].
+    /// Receives the peer's first message, of at most `most` bytes. Call it before [`Connection::receive`].
     fn receive_first(&self, most: usize) -> impl Future<Output = Result<Bytes, Disconnect>> + Send;
 
-    /// Gives all further messages to `inbox`, in any order, until the link ends. While it makes one wait, few others are read.
+    /// Delivers all further messages to `inbox`, in any order, until the connection closes. A full inbox applies
+    /// backpressure.
     fn receive(&self, inbox: Arc<impl Inbox>) -> impl Future<Output = Disconnect> + Send;
 
-    /// Ends the link. What was sent last may be lost.
+    /// Closes the connection. Messages that are still in flight may be lost.
     fn close(&self, why: CloseReason);
 }

@@ -1,6 +1,6 @@
-//! Links over QUIC, by the crate `quinn`: a node is dialled at its addresses, and has to prove that it has its key.
+//! The QUIC transport, built on `quinn`.
 //!
-//! Nothing but the nodes is asked. A short message is a datagram. A longer one is a stream of its own.
+//! It needs no third party. A short message is a datagram, and a longer one has its own stream.
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,60 +25,60 @@ use super::tls::{Tls, shown_key};
 use super::{Bytes, CloseReason, Connection, Disconnect, Inbox, Key, Transport};
 use crate::counts::{Count, Counts};
 
-/// The name of the protocol. Nodes with another one do not get through the handshake.
+/// The ALPN protocol name. Nodes with another name fail the handshake.
 const PROTOCOL: &[u8] = b"rumormill/1";
-/// A peer that is silent for this time is gone, also if this process is too busy to ask it. A process that is started again dials by itself, so
-/// nobody has to wait for that.
-const IDLE: Duration = Duration::from_secs(12);
-/// Whoever has dialled keeps the link alive when nothing is said. In a large cluster that is most of what a silent node costs.
+/// Detects a dead peer even if this process is too busy to probe it. A restarted peer dials by itself and need not wait
+/// for this timeout.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
+/// The dialer sends keep-alives on an idle connection. In a large cluster, they are most of an idle node's cost.
 const KEEP_ALIVE: Duration = Duration::from_secs(4);
-/// The time of a round trip, before it was measured. With the usual value of a third of a second a cluster takes a second to link up. With a
-/// much smaller one a busy machine gets each packet several times.
-const FIRST_ROUND_TRIP: Duration = Duration::from_millis(100);
-/// How long a handshake may take. On a machine that is busy with many of them a shorter time makes all of them fail.
-const HANDSHAKE: Duration = Duration::from_secs(8);
-/// How long one address of a node may be silent before the next one is dialled as well.
-const NEXT_ADDRESS: Duration = Duration::from_millis(250);
-/// Handshakes of others under way from which on they have to show that their address is theirs, which costs this node nothing.
-const CALM_HANDSHAKES: usize = 16;
-/// The most handshakes of others under way.
+/// The initial round-trip estimate. With the default of 333 ms, a cluster takes a second to connect. With a much
+/// smaller value, a busy machine retransmits every packet.
+const INITIAL_RTT: Duration = Duration::from_millis(100);
+/// With a shorter timeout, all handshakes fail on a machine that is busy with many of them.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The delay before a node's next address is dialed in parallel.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+/// Above this many incoming handshakes, dialers must first validate their address with a stateless retry.
+const UNVALIDATED_HANDSHAKES_MAX: usize = 16;
+/// The most incoming handshakes in flight.
 const HANDSHAKES_MAX: usize = 128;
-/// Links that wait to be accepted.
+/// Connections waiting to be accepted.
 const ACCEPTED_MAX: usize = 32;
-/// Long messages under way on one link, in one direction.
+/// Streams in flight per connection and direction.
 const STREAMS_MAX: u32 = 8;
-/// How long a long message may take.
-const STREAM: Duration = Duration::from_secs(30);
-/// Bytes of datagrams that wait on one link.
+/// The time limit for receiving one stream.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(30);
+/// The datagram buffer per connection.
 const DATAGRAM_BYTES: usize = 128 << 10;
-/// Bytes of packets that wait while the process is busy. The system may give less.
+/// The requested socket buffer size. The system may grant less.
 const SOCKET_BYTES: usize = 4 << 20;
 
-/// The end of this node.
+/// This node's QUIC endpoints.
 #[derive(Debug)]
 pub struct Quic {
-    /// One for each address at which it listens.
+    /// One per listen address.
     endpoints: Vec<(SocketAddr, Endpoint)>,
     accepted: Mutex<mpsc::Receiver<QuicConnection>>,
-    /// With the present key.
+    /// Uses the current key.
     tls: RwLock<Arc<Tls>>,
-    /// For the links that this node makes.
+    /// For outgoing connections.
     settings: Arc<TransportConfig>,
     common: Common,
 }
 
-/// What all links have in common.
+/// State that all connections share.
 #[derive(Clone, Debug)]
 struct Common {
     counts: Arc<Counts>,
-    /// The longest message, in bytes.
+    /// The size limit of a message.
     message_bytes: usize,
-    /// How often the key of this node has changed.
+    /// The number of key rotations.
     keys: Arc<AtomicU64>,
 }
 
 impl Quic {
-    /// Listens at these addresses: one, or one of each family. Needs a runtime.
+    /// Listens on one address, or on one per address family. Requires a tokio runtime.
     pub fn bind(
         secret: &[u8; 32],
         listen: &[SocketAddr],
@@ -96,20 +96,20 @@ impl Quic {
         let endpoints = listen.iter().map(endpoint).collect::<io::Result<Vec<_>>>()?;
         let common = Common { counts, message_bytes, keys: Arc::default() };
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
-        let places = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+        let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
         for (_, endpoint) in &endpoints {
-            tokio::spawn(accept_all(endpoint.clone(), sender.clone(), Arc::clone(&places), common.clone()));
+            tokio::spawn(accept_all(endpoint.clone(), sender.clone(), Arc::clone(&permits), common.clone()));
         }
         let settings = Arc::new(settings(message_bytes, Some(KEEP_ALIVE)));
         Ok(Self { endpoints, accepted: Mutex::new(accepted), tls: RwLock::new(Arc::new(tls)), settings, common })
     }
 
-    /// The addresses at which it listens, with the ports that the system has chosen.
+    /// The bound addresses, with the ports that the system has assigned.
     pub fn listens_at(&self) -> Vec<SocketAddr> {
         self.endpoints.iter().map(|(address, _)| *address).collect()
     }
 
-    /// How to greet the node with one of these keys.
+    /// The client configuration for a node with one of these keys.
     fn client(&self, keys: &[Key]) -> Result<ClientConfig, Disconnect> {
         let failed = |error: &dyn std::error::Error| Disconnect::Failed(error.to_string());
         let tls = Arc::clone(&self.tls.read().unwrap_or_else(PoisonError::into_inner));
@@ -119,39 +119,39 @@ impl Quic {
         Ok(client)
     }
 
-    /// Makes a connection to the node at one address.
+    /// Connects to one address.
     async fn reach(&self, client: ClientConfig, to: SocketAddr) -> Result<quinn::Connection, Disconnect> {
         let Some((_, endpoint)) = self.endpoints.iter().find(|(at, _)| at.is_ipv4() == to.is_ipv4()) else {
             return Err(Disconnect::Failed(format!("{to}: this node listens at no address of that family")));
         };
-        // The name is never sent.
+        // The server name is never sent, because SNI is disabled.
         let connecting = endpoint.connect_with(client, to, "node");
-        shake_hands(connecting.map_err(|error| Disconnect::Failed(format!("{to}: {error}")))?).await
+        handshake(connecting.map_err(|error| Disconnect::Failed(format!("{to}: {error}")))?).await
     }
 }
 
-/// How others are greeted.
+/// The server configuration.
 fn server(tls: &Tls, message_bytes: usize) -> io::Result<ServerConfig> {
     let crypto = QuicServerConfig::try_from(tls.server().map_err(io::Error::other)?).map_err(io::Error::other)?;
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
-    // Whoever has dialled keeps the link alive.
+    // Only the dialer sends keep-alives.
     server.transport_config(Arc::new(settings(message_bytes, None)));
     Ok(server)
 }
 
-/// The key that the peer has proved to have.
+/// The peer's verified public key.
 fn key_of(connection: &quinn::Connection) -> Option<Key> {
     let shown = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     shown_key(shown.first()?)
 }
 
-/// A socket for one family of addresses, so that there may be another one with the same port for the other family.
+/// A single-family socket, so that the other family can use the same port.
 fn socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
     }
-    // With less it works too, but packets get lost when many come at once.
+    // A smaller buffer works too, but drops packets in a burst.
     let _ = socket.set_recv_buffer_size(SOCKET_BYTES).and_then(|()| socket.set_send_buffer_size(SOCKET_BYTES));
     socket.bind(&address.into())?;
     Ok(socket.into())
@@ -161,10 +161,10 @@ fn settings(message_bytes: usize, keep_alive: Option<Duration>) -> TransportConf
     let window = VarInt::try_from((2 * message_bytes).max(512 << 10) as u64).unwrap_or(VarInt::MAX);
     let mut settings = TransportConfig::default();
     settings
-        .initial_rtt(FIRST_ROUND_TRIP)
-        // To find out how long packets may be takes a third of all packets of a new link. Long messages go as streams anyway.
+        .initial_rtt(INITIAL_RTT)
+        // MTU discovery would be a third of a new connection's packets, and long messages use streams anyway.
         .mtu_discovery_config(None)
-        .max_idle_timeout(IDLE.try_into().ok())
+        .max_idle_timeout(IDLE_TIMEOUT.try_into().ok())
         .keep_alive_interval(keep_alive)
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
         .max_concurrent_uni_streams(VarInt::from_u32(STREAMS_MAX))
@@ -176,50 +176,50 @@ fn settings(message_bytes: usize, keep_alive: Option<Duration>) -> TransportConf
     settings
 }
 
-/// Takes handshakes of others, and hands over those that succeed.
+/// Performs incoming handshakes, and queues the successful ones.
 async fn accept_all(
     endpoint: Endpoint,
     accepted: mpsc::Sender<QuicConnection>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     common: Common,
 ) {
     while let Some(incoming) = endpoint.accept().await {
-        let under_way = HANDSHAKES_MAX - places.available_permits();
-        if under_way >= CALM_HANDSHAKES && !incoming.remote_address_validated() {
-            // It fails only for an address that was shown to be right.
+        let in_flight = HANDSHAKES_MAX - permits.available_permits();
+        if in_flight >= UNVALIDATED_HANDSHAKES_MAX && !incoming.remote_address_validated() {
+            // This only fails for an address that is already validated.
             let _ = incoming.retry();
             continue;
         }
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             common.counts.one(Count::Flood);
             incoming.refuse();
             continue;
         };
         let (accepted, common) = (accepted.clone(), common.clone());
         tokio::spawn(async move {
-            match welcome(incoming, &common).await {
-                // The receiver is gone when the process ends.
+            match accept_one(incoming, &common).await {
+                // This only fails during shutdown.
                 Ok(link) => drop(accepted.send(link).await),
                 Err(why) => {
                     tracing::debug!("a handshake failed: {why}");
                     common.counts.one(Count::Handshake);
                 }
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-async fn welcome(incoming: Incoming, common: &Common) -> Result<QuicConnection, Disconnect> {
-    let made_with = common.keys.load(Relaxed);
-    let connection = shake_hands(incoming.accept()?).await?;
-    QuicConnection::new(connection, made_with, common)
+async fn accept_one(incoming: Incoming, common: &Common) -> Result<QuicConnection, Disconnect> {
+    let key_generation = common.keys.load(Relaxed);
+    let connection = handshake(incoming.accept()?).await?;
+    QuicConnection::new(connection, key_generation, common)
 }
 
-async fn shake_hands(connecting: Connecting) -> Result<quinn::Connection, Disconnect> {
-    match timeout(HANDSHAKE, connecting).await {
+async fn handshake(connecting: Connecting) -> Result<quinn::Connection, Disconnect> {
+    match timeout(HANDSHAKE_TIMEOUT, connecting).await {
         Ok(Ok(connection)) => Ok(connection),
-        // The alert `unknown_ca` of TLS: the node at the address has another key than the one that was asked for.
+        // TLS alert `unknown_ca`: the node at this address has another key than expected.
         Ok(Err(ConnectionError::TransportError(error))) if error.code == TransportErrorCode::crypto(48) => {
             Err(Disconnect::Closed(CloseReason::Stranger))
         }
@@ -231,16 +231,16 @@ async fn shake_hands(connecting: Connecting) -> Result<quinn::Connection, Discon
 impl Transport for Quic {
     type Connection = QuicConnection;
 
-    /// Dials one address after the other, and does not wait long for an answer before it goes on. The first one that answers counts.
+    /// Dials the addresses in order with a short stagger. The first connection wins.
     async fn dial(&self, keys: &[Key], addresses: &[SocketAddr]) -> Result<QuicConnection, Disconnect> {
-        let (made_with, client) = (self.common.keys.load(Relaxed), self.client(keys)?);
+        let (key_generation, client) = (self.common.keys.load(Relaxed), self.client(keys)?);
         let mut lost = Disconnect::Failed("it is not known where the node is".into());
-        let (mut rest, mut under_way) = (addresses.iter(), FuturesUnordered::new());
+        let (mut rest, mut in_flight) = (addresses.iter(), FuturesUnordered::new());
         loop {
-            under_way.extend(rest.next().map(|address| self.reach(client.clone(), *address)));
-            match timeout(NEXT_ADDRESS, under_way.next()).await {
-                Ok(Some(Ok(connection))) => return QuicConnection::new(connection, made_with, &self.common),
-                // That a node has another key says more than that another address is silent.
+            in_flight.extend(rest.next().map(|address| self.reach(client.clone(), *address)));
+            match timeout(NEXT_ADDRESS_DELAY, in_flight.next()).await {
+                Ok(Some(Ok(connection))) => return QuicConnection::new(connection, key_generation, &self.common),
+                // A wrong key is a more useful error than a timeout at another address.
                 Ok(Some(Err(why))) if lost != Disconnect::Closed(CloseReason::Stranger) => lost = why,
                 Ok(None) => return Err(lost),
                 Ok(Some(Err(_))) | Err(_) => {}
@@ -275,12 +275,12 @@ impl Transport for Quic {
     }
 }
 
-/// A link to another node.
+/// A QUIC connection to another node.
 #[derive(Clone, Debug)]
 pub struct QuicConnection {
     key: Key,
-    /// The number of the key that this node has shown.
-    made_with: u64,
+    /// The rotation count of the key that this node used.
+    key_generation: u64,
     connection: quinn::Connection,
     common: Common,
 }
@@ -297,19 +297,19 @@ impl From<ConnectionError> for Disconnect {
 }
 
 impl QuicConnection {
-    fn new(connection: quinn::Connection, made_with: u64, common: &Common) -> Result<Self, Disconnect> {
+    fn new(connection: quinn::Connection, key_generation: u64, common: &Common) -> Result<Self, Disconnect> {
         let key = key_of(&connection).ok_or_else(|| Disconnect::Failed("it has no key".into()))?;
-        Ok(Self { key, made_with, connection, common: common.clone() })
+        Ok(Self { key, key_generation, connection, common: common.clone() })
     }
 
-    /// Why the link has ended, or what went wrong with one message.
+    /// The connection's close reason, or else the error of a single message.
     fn lost(&self, error: &dyn std::error::Error) -> Disconnect {
         self.connection.close_reason().map_or_else(|| Disconnect::Failed(error.to_string()), Disconnect::from)
     }
 
     /// Reads a stream to its end.
     async fn read(&self, mut stream: RecvStream, most: usize) -> Result<Bytes, Disconnect> {
-        let bytes = match timeout(STREAM, stream.read_to_end(most)).await {
+        let bytes = match timeout(STREAM_TIMEOUT, stream.read_to_end(most)).await {
             Ok(Ok(bytes)) => bytes,
             Ok(Err(error)) => return Err(self.lost(&error)),
             Err(_) => return Err(Disconnect::Failed("a message did not end in time".into())),
@@ -321,7 +321,7 @@ impl QuicConnection {
 
     async fn read_into(self, stream: RecvStream, inbox: Arc<impl Inbox>) {
         if let Ok(message) = self.read(stream, self.common.message_bytes).await {
-            // Nobody listens when the link is not used any more.
+            // The inbox only closes when the connection is no longer in use.
             inbox.deliver(message).await;
         }
     }
@@ -333,7 +333,7 @@ impl Connection for QuicConnection {
     }
 
     fn is_current(&self) -> bool {
-        self.made_with == self.common.keys.load(Relaxed)
+        self.key_generation == self.common.keys.load(Relaxed)
     }
 
     fn address(&self) -> Option<SocketAddr> {
@@ -367,7 +367,7 @@ impl Connection for QuicConnection {
                 self.common.counts.add(Count::SentBytes, bytes);
                 Ok(())
             }
-            // The path has become narrower a moment ago. The message is lost, as others may be.
+            // The path MTU has just shrunk. This counts as ordinary packet loss.
             Err(error) if self.connection.close_reason().is_none() => {
                 tracing::debug!("a datagram was not sent: {error}");
                 Ok(())
@@ -382,7 +382,7 @@ impl Connection for QuicConnection {
     }
 
     async fn receive(&self, inbox: Arc<impl Inbox>) -> Disconnect {
-        // The peer cannot open more streams than it may.
+        // The stream limit bounds the number of tasks.
         let mut streams = JoinSet::new();
         loop {
             tokio::select! {

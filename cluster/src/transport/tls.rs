@@ -1,5 +1,4 @@
-//! The handshake: TLS 1.3 in which each side shows a bare Ed25519 key (RFC 7250) and proves that it has the secret one. There are no
-//! certificates, and no tickets for a later connection.
+//! Mutual TLS 1.3 with raw Ed25519 public keys (RFC 7250), without certificates or session tickets.
 
 use std::sync::Arc;
 
@@ -22,16 +21,16 @@ use rustls::{
     SignatureScheme,
 };
 
-/// What stands before the 32 bytes of a secret key in PKCS #8.
+/// The PKCS #8 prefix of a 32-byte Ed25519 private key.
 const PKCS8: [u8; 16] = *b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
-/// The algorithms, for links and for clients.
+/// The crypto provider selected by the crate's features, for both peers and HTTP clients.
 pub fn provider() -> CryptoProvider {
     #[allow(deprecated, reason = "ring has no post-quantum algorithms, but it builds without CMake")]
     backend::default_provider()
 }
 
-/// What a node needs for its handshakes.
+/// A node's TLS key and algorithms.
 #[derive(Debug)]
 pub struct Tls {
     provider: Arc<CryptoProvider>,
@@ -40,9 +39,10 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// For the node with this secret key. Nodes with another protocol do not get through.
+    /// `secret` is the node's private key, and `protocol` the ALPN name that peers have to match.
     pub fn new(secret: &[u8; 32], protocol: &[u8]) -> Result<Self, Error> {
-        // Otherwise a node that dials makes a key for each of three curves, which takes longer than all the rest of the handshake.
+        // Otherwise the dialer generates key shares for three curves, which takes longer than the rest of the
+        // handshake.
         let provider = CryptoProvider { kx_groups: vec![backend::kx_group::X25519], ..provider() };
         let key = backend::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from([&PKCS8[..], secret].concat()))?;
         let shown = key.public_key().ok_or_else(|| Error::General("the key cannot be shown".into()))?.to_vec();
@@ -50,7 +50,7 @@ impl Tls {
         Ok(Self { provider: Arc::new(provider), key: Arc::new(key), protocol: protocol.to_vec() })
     }
 
-    /// For links that others make. They may have any key.
+    /// The configuration for incoming connections. It accepts any key, which is checked against the peer's name later.
     pub fn server(&self) -> Result<ServerConfig, Error> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
@@ -61,7 +61,7 @@ impl Tls {
         Ok(config)
     }
 
-    /// For a link to the node with one of these public keys.
+    /// The configuration for dialing a node with one of these public keys.
     pub fn client(&self, peer: &[[u8; 32]]) -> Result<ClientConfig, Error> {
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
@@ -78,16 +78,16 @@ impl Tls {
     }
 }
 
-/// The key that a peer shows. None if it is no Ed25519 key.
+/// The peer's public key, or `None` if it is not an Ed25519 key.
 pub fn shown_key(shown: &CertificateDer<'_>) -> Option<[u8; 32]> {
     let key = *shown.last_chunk()?;
     (public_key_to_spki(&ED25519, key).as_ref() == shown.as_ref()).then_some(key)
 }
 
-/// Takes a peer that has the key that it shows, if that is the one that is wanted.
+/// Accepts a peer that proves possession of an expected key.
 #[derive(Debug)]
 struct Verifier {
-    /// None if any key will do.
+    /// `None` accepts any key.
     wanted: Option<Vec<[u8; 32]>>,
     provider: Arc<CryptoProvider>,
 }
@@ -101,7 +101,7 @@ impl Verifier {
     }
 }
 
-/// What is the same for both sides.
+/// The verifier methods that client and server share.
 macro_rules! signatures {
     () => {
         fn verify_tls12_signature(

@@ -1,4 +1,4 @@
-//! Instances that come and go, each with a new name: who is forgotten, and what becomes of one that lives.
+//! Eviction: instances come and go under new names, and an evicted one may still be running.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::MINUTE;
 
-/// After this time the members forget.
+/// The eviction timeout.
 const AFTER: Duration = Duration::from_mins(2);
 
 async fn start(network: &Network, name: &str) -> Node {
@@ -29,7 +29,7 @@ fn members(node: &Node) -> Vec<String> {
     node.members().iter().map(|member| member.name().to_owned()).collect()
 }
 
-/// How long it takes until a node has these members. An hour is too long.
+/// The time until a node has these members. Fails after an hour.
 async fn until(node: &Node, names: &[&str]) -> Duration {
     let began = Instant::now();
     while members(node) != names {

@@ -1,4 +1,4 @@
-//! What the handle of a node keeps its word about, with tokio's paused clock.
+//! Tests of the library's public API, mostly with tokio's paused clock.
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
@@ -42,7 +42,7 @@ fn article(title: &str) -> Article {
     Article { title: title.into() }
 }
 
-/// The next change as key and title; `None` for one that is gone.
+/// The next change as key, title and version. The title is `None` for a removed key.
 async fn next(
     changes: &mut rumormill_cluster::Watch<rumormill_cluster::Change<Article>>,
 ) -> (String, Option<String>, u64) {
@@ -70,7 +70,7 @@ async fn a_watch_tells_what_is_there_and_what_changes_and_reconcile_only_what_di
     here.insert("b", &article("new")).await.unwrap();
     assert_eq!(next(&mut changes).await.1, None);
     assert_eq!(next(&mut changes).await.1.as_deref(), Some("new"));
-    // Somebody who was away in the meantime.
+    // A subscriber that was offline in the meantime.
     let mut changes = there.reconcile(known);
     assert_eq!(next(&mut changes).await.1, None);
     assert_eq!(next(&mut changes).await.1.as_deref(), Some("new"));
@@ -106,7 +106,7 @@ async fn copies_are_confirmed_by_others_or_the_error_says_how_many_have_it() {
     assert!(matches!(why, Error::Unconfirmed { copies: 1, .. }), "{why}");
     assert_eq!(began.elapsed().as_secs(), 9);
     assert_eq!(orders.get("3").unwrap(), Some(300), "the change stays");
-    // Killed right after the answer: it is at another member.
+    // The writer is killed right after the acknowledgement, and another member has the write.
     network.heal(&one);
     orders.insert("4", &400).copies(2).await.unwrap();
     network.kill(&one);
@@ -251,7 +251,7 @@ fn without_a_runtime_start_is_an_error_and_the_rest_runs_anywhere() {
     });
 }
 
-/// A member that is away delays neither the start of another one nor its end.
+/// An unreachable member delays neither another member's start nor its shutdown.
 #[tokio::test(start_paused = true)]
 async fn who_is_away_is_not_waited_for() {
     let network = Network::new();
@@ -268,7 +268,7 @@ async fn who_is_away_is_not_waited_for() {
     assert_eq!(one.map::<u64>("numbers").get("a").unwrap(), Some(1));
 }
 
-/// A sum waits for the disk, and the next one follows it without a pause.
+/// The next counter batch follows a disk write without a pause.
 #[tokio::test(start_paused = true)]
 async fn what_is_added_while_a_sum_is_written_follows_at_once() {
     let folder = std::env::temp_dir().join(format!("rumormill-sums-{}", std::process::id()));
@@ -279,7 +279,7 @@ async fn what_is_added_while_a_sum_is_written_follows_at_once() {
     let began = Instant::now();
     for _ in 0..20 {
         visits.add(1).detach();
-        // Meanwhile the node begins to write it.
+        // Lets the node start the disk write.
         for _ in 0..20 {
             tokio::task::yield_now().await;
         }
@@ -307,7 +307,7 @@ async fn counters_and_sets_are_shared_and_nothing_that_was_added_is_lost() {
     network.settled().await;
     assert_eq!((here.get(), there.get()), (3_005, 3_005));
     while timeout(MINUTE, totals.next()).await.expect("the last value is told").unwrap() != 3_005 {}
-    // What is added before the node has joined waits in memory.
+    // Additions made before the node has joined wait in memory.
     network.cut_off(&one);
     network.cut_off(&two);
     let three = network.builder("three").start().await.unwrap();
@@ -368,7 +368,7 @@ async fn a_wrong_option_of_the_environment_is_named() {
         ("RUMORMILL_LABEL", "zone=a,b", "a label has a name and a value"),
         ("RUMORMILL_MAX_MESSAGE_BYTES", "5", "max_message_bytes"),
     ] {
-        // The test starts itself again, because no test can change its own environment.
+        // The test runs itself again, because a test cannot safely change its own environment.
         let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
         let alone = alone.args(["--exact", "a_wrong_option_of_the_environment_is_named", "--nocapture"]);
         let output = alone.env(NAME, "n1").env(name, value).output().unwrap();
@@ -379,7 +379,7 @@ async fn a_wrong_option_of_the_environment_is_named() {
 
 const SECRET: &str = "a secret that only a test uses";
 
-/// A port on this machine that is free now.
+/// A currently free local port.
 fn free() -> std::net::SocketAddr {
     std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).unwrap()
 }
@@ -420,7 +420,7 @@ async fn a_killed_process_is_unreachable_soon_after() {
     let mut members = one.watch_members();
     while members.next().await.unwrap().iter().filter(|member| member.is_reachable()).count() < 2 {}
 
-    // All its tasks end, and none says good-bye.
+    // All of its tasks end without closing their connections.
     process.shutdown_background();
     let is_gone = async { while members.next().await.unwrap().iter().all(rumormill_cluster::Member::is_reachable) {} };
     timeout(Duration::from_secs(7), is_gone).await.expect("it takes 4 s");

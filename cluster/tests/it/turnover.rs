@@ -1,4 +1,4 @@
-//! Instances one after the other, each with a new name. `testing/campaigns/service/instances` runs two thousand.
+//! A long sequence of instances with new names. `testing/campaigns/service/instances` runs two thousand.
 
 use std::time::{Duration, Instant};
 
@@ -8,9 +8,9 @@ use tokio::time::sleep;
 
 use super::MINUTE;
 
-/// Instances at a time.
+/// Instances that run at once.
 const AT_ONCE: usize = 5;
-/// How long each of them is the newest one.
+/// The time between two starts.
 const EACH: Duration = Duration::from_secs(5);
 /// Writes that are timed.
 const WRITES: u64 = 50;
@@ -22,21 +22,21 @@ async fn start(network: &Network, number: u64) -> Node {
     node
 }
 
-/// What the cluster costs at some time.
+/// The cluster's resource usage at one moment.
 struct Cost {
     /// Memory of all members together.
     bytes: usize,
     members: usize,
 }
 
-/// Memory of this process that was touched, without the pages of files.
+/// This process's resident memory, excluding file-backed pages.
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: Vec<usize> = text.split_whitespace().filter_map(|number| number.parse().ok()).collect();
     if let [_, resident, shared, ..] = pages[..] { (resident - shared) * 4_096 } else { 0 }
 }
 
-/// How many rows the version vector of a node has.
+/// The number of rows in a node's version vector.
 pub(crate) async fn rows(node: &Node) -> u64 {
     let metrics = node.metrics().await.unwrap();
     metrics.lines().find_map(|line| line.strip_prefix("rumormill_rows ")?.parse().ok()).expect(&metrics)
@@ -47,7 +47,7 @@ async fn timed(nodes: &[Node], write: impl Fn(&Node, u64) -> PendingWrite) -> f6
     let mut times = Vec::new();
     for (number, node) in (0..WRITES).zip(nodes.iter().cycle()) {
         let began = Instant::now();
-        // A late confirmation shows in the time.
+        // A late confirmation is reflected in the measured time.
         let _ = write(node, number).copies(nodes.len()).await;
         times.push(began.elapsed());
     }
@@ -59,11 +59,11 @@ fn median_ms(mut times: Vec<Duration>) -> f64 {
     times[times.len() / 2].as_secs_f64() * 1e3
 }
 
-/// Prints what writes and the last joins cost in real time, and how large the process is.
+/// Prints the real time of writes and of the last joins, and the size of the process.
 async fn cost(network: &Network, nodes: &[Node], number: u64, joins: &[Duration]) -> Cost {
     network.settled().await;
     let map = timed(nodes, |node, write| node.map::<u64>("state").insert("last", &write)).await;
-    // Each node adds as much as it takes away.
+    // Each node's additions sum to zero.
     let counter = timed(nodes, |node, write| node.counter("requests").add(if write % 2 == 0 { 1 } else { -1 })).await;
     let set = timed(nodes, |node, _| node.set_of::<String>("states").insert("on")).await;
     let join = median_ms(joins.iter().rev().take(9).copied().collect());
@@ -108,7 +108,7 @@ async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_clust
         sleep(EACH).await;
         if number == 10 || (number + 1) % (count / 4).max(1) == 0 {
             let cost = cost(&network, &nodes, number + 1, &joins).await;
-            // Until then hash tables touch the pages that they have reserved.
+            // Until then, hash tables are still touching their reserved pages.
             halfway = if number < count / 2 { cost.bytes } else { halfway };
         }
     }
@@ -131,6 +131,6 @@ async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_clust
     let what = if orders > 0 { "one counter and one order" } else { "one counter" };
     println!("{each} bytes at each member for each instance of the second half, with {what}");
     let rows = rows(&start(&network, count).await).await;
-    // One batch may wait for its archive, and the rows of those stay who have added to the set.
+    // One batch may be waiting for its archive, and the rows of nodes that added to the set remain.
     assert!(rows <= 64 + count / 64 + 6 * AT_ONCE as u64, "a node that joins now learns {rows} rows");
 }

@@ -1,4 +1,4 @@
-//! Requests to a node over HTTP.
+//! The HTTP client of `ctl`.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -17,16 +17,16 @@ use tokio::time::timeout;
 use super::{Done, Failure, tls};
 use rumormill_cluster::runner::address::with_port;
 
-/// How long a node may take to answer. It gives up by itself before.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Longer than the node's own timeouts.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The port of a node for clients, if none is given.
+/// The default HTTP port.
 const PORT: u16 = 7118;
 
-/// The variable that has the token for a node that asks for one.
+/// The environment variable with the client's token.
 const TOKEN: &str = "RUMORMILL_TOKEN";
 
-/// A node, by its address for clients.
+/// A node's HTTP endpoint.
 pub(super) struct Node<'a> {
     address: Cow<'a, str>,
     has_tls: bool,
@@ -43,13 +43,13 @@ impl<'a> Node<'a> {
             _ if has_tls => 443,
             _ => 80,
         };
-        // What cannot be read is reported when the node is asked.
+        // An invalid address is reported on the first request.
         Self { address: with_port(rest, usual).map_or(Cow::Borrowed(rest), Cow::Owned), has_tls }
     }
 
     async fn send(&self, method: Method, path: &str, body: String, known: &str) -> Result<Response<Incoming>, Failure> {
         let address = &*self.address;
-        // From then on the node may carry out the request.
+        // From this point on, the node may execute the request.
         let was_sent = Cell::new(false);
         let not_reached = |why: String| Failure {
             why: format!("no node answers at {address}: {why}. --node says where it is"),
@@ -75,15 +75,15 @@ impl<'a> Node<'a> {
                 send(stream, request).await
             }
         };
-        timeout(PATIENCE, answered).await.map_err(|_| not_reached("it takes too long".into()))?.map_err(not_reached)
+        timeout(TIMEOUT, answered).await.map_err(|_| not_reached("it takes too long".into()))?.map_err(not_reached)
     }
 
-    /// The answer to a request.
+    /// Sends a request and returns the response.
     pub(super) async fn ask(&self, method: Method, path: &str, body: String) -> Result<String, String> {
         self.change(method, path, body).await.map_err(|failure| failure.why)
     }
 
-    /// The answer to a request that must not be repeated if it may have been carried out.
+    /// Sends a request that is not idempotent.
     pub(super) async fn change(&self, method: Method, path: &str, body: String) -> Result<String, Failure> {
         let (status, text) = self.answer(method, path, body).await?;
         if status.is_success() {
@@ -100,7 +100,7 @@ impl<'a> Node<'a> {
         Err(Failure { why: problem(status, &text), was_done })
     }
 
-    /// What is at an address. That nothing is there is an answer too.
+    /// Fetches a path that may not exist.
     pub(super) async fn find(&self, path: &str) -> Result<String, Failure> {
         let (status, text) = self.answer(Method::GET, path, String::new()).await?;
         if status.is_success() {
@@ -110,13 +110,13 @@ impl<'a> Node<'a> {
         Err(Failure { why: problem(status, &text), was_done })
     }
 
-    /// The answer at an address, which has to be JSON.
+    /// Fetches a path as JSON.
     pub(super) async fn json(&self, path: &str) -> Result<Value, String> {
         let answer = self.ask(Method::GET, path, String::new()).await?;
         serde_json::from_str(&answer).map_err(|error| format!("the answer is no JSON: {error}"))
     }
 
-    /// The answer about its health, or whether it is ready, and whether that is good.
+    /// Fetches a health or readiness report, and whether it is positive.
     pub(super) async fn state(&self, path: &str) -> Result<(String, bool), String> {
         let answer = self.answer(Method::GET, path, String::new()).await;
         let (status, text) = answer.map_err(|failure| failure.why)?;
@@ -134,10 +134,11 @@ impl<'a> Node<'a> {
         Ok((status, String::from_utf8_lossy(&body.to_bytes()).into_owned()))
     }
 
-    /// Takes each event of a stream until it ends. Gives why, if it did not end by itself. `known` is the id of the last event, if any.
+    /// Passes each server-sent event to `take` until the stream ends, and returns the reason if it was interrupted.
+    /// `known` is the id of the last event received.
     ///
     /// # Errors
-    /// The node refuses the request, or `take` does not go on.
+    /// The node rejects the request, or `take` fails.
     pub(super) async fn follow(
         &self,
         path: &str,
@@ -177,7 +178,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Sends a request over a connection, and gives the answer.
+/// Sends a request on an open connection.
 async fn send(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Full<Bytes>>,
@@ -188,7 +189,7 @@ async fn send(
     sender.send_request(request).await.map_err(|error| error.to_string())
 }
 
-/// An event of a stream.
+/// A server-sent event.
 #[derive(Debug, Default)]
 pub(super) struct Message {
     pub(super) event: String,
@@ -196,7 +197,7 @@ pub(super) struct Message {
     pub(super) data: String,
 }
 
-/// What a node says is wrong.
+/// The message of an error response.
 fn problem(status: StatusCode, text: &str) -> String {
     let detail =
         serde_json::from_str::<Value>(text).ok().and_then(|problem| Some(problem["detail"].as_str()?.to_owned()));

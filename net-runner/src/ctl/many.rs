@@ -1,4 +1,4 @@
-//! Commands about many entries at once: whole lists, deletions below a prefix, and backups.
+//! Bulk commands: whole lists, deletion by prefix, export and import.
 
 use std::collections::HashMap;
 use std::io::{self, Read as _};
@@ -11,18 +11,18 @@ use super::call::Node;
 use super::show::plain;
 use super::{Done, Failure};
 
-/// Entries that are asked for at once.
-const PART: usize = 10_000;
-/// Changes that are sent at once, and their bytes without the last one.
+/// Entries per page.
+const PAGE_SIZE: usize = 10_000;
+/// Limits for one batch of writes: their number, and their bytes excluding the last one.
 const BATCH: usize = 1_000;
 const BATCH_BYTES: usize = 256 << 10;
 
-/// All items of a list, whatever its length.
+/// Fetches all pages of a list.
 pub(super) async fn items(node: &Node<'_>, path: &str, name: &str) -> Result<Vec<Value>, String> {
     let (mut items, mut from) = (Vec::new(), String::new());
     let sign = if path.contains('?') { '&' } else { '?' };
     loop {
-        let mut part = node.json(&format!("{path}{sign}limit={PART}{from}")).await?;
+        let mut part = node.json(&format!("{path}{sign}limit={PAGE_SIZE}{from}")).await?;
         items.append(part[name].as_array_mut().unwrap_or(&mut Vec::new()));
         if part["next"].is_null() {
             return Ok(items);
@@ -31,23 +31,23 @@ pub(super) async fn items(node: &Node<'_>, path: &str, name: &str) -> Result<Vec
     }
 }
 
-/// Where the keys are that begin with a text.
+/// The path that lists the keys with a prefix.
 pub(super) fn below(prefix: &str) -> String {
     format!("/keys?prefix={}", utf8_percent_encode(prefix, NON_ALPHANUMERIC))
 }
 
-/// Deletes all keys that begin with a text. Gives how many those were.
+/// Deletes all keys with a prefix, and returns their number.
 pub(super) async fn delete(node: &Node<'_>, prefix: &str) -> Result<usize, String> {
     let entries = items(node, &(below(prefix) + "&keys_only"), "entries").await?;
     let body = |entry: &Value| json!({"type": "kv_delete", "msg_id": 0, "key": entry["key"]});
-    // Integers have no prefix that a person could mean.
+    // A prefix is not meant to match integer keys.
     let texts = entries.iter().filter(|entry| entry["integer_key"] != true);
     let bodies: Vec<_> = texts.map(body).enumerate().collect();
     send(node, &bodies).await.map_err(|(_, why)| why)?;
     Ok(bodies.len())
 }
 
-/// Sends requests of CLIENTS.md, each with a number. An error has the number of the first that was refused.
+/// Sends numbered requests of the line protocol. An error names the first that was rejected.
 async fn send(node: &Node<'_>, requests: &[(usize, Value)]) -> Result<(), (usize, String)> {
     let Some((first, _)) = requests.first() else { return Ok(()) };
     let (health, _) = node.state("/health").await.map_err(|why| (*first, why))?;
@@ -75,7 +75,7 @@ async fn send(node: &Node<'_>, requests: &[(usize, Value)]) -> Result<(), (usize
     Ok(())
 }
 
-/// All items of a list that nodes of earlier versions do not have.
+/// Like `all`, for a list that older nodes do not have.
 async fn new_items(node: &Node<'_>, path: &str) -> Result<Option<Vec<Value>>, Failure> {
     match node.find(&format!("{path}?limit=1")).await {
         Err(Failure { was_done: Done::No, .. }) => Ok(None),
@@ -86,7 +86,7 @@ async fn new_items(node: &Node<'_>, path: &str) -> Result<Option<Vec<Value>>, Fa
     }
 }
 
-/// An entry of `/keys` as a line of a backup. Integers are strings with a mark there.
+/// Converts an entry of `/keys`, where integers are flagged strings, to a backup line.
 fn line_of(entry: &Value) -> Value {
     let value = |name: &str, mark: &str| {
         let integer = entry[name].as_str().filter(|_| entry[mark] == true).and_then(|text| text.parse::<i64>().ok());
@@ -99,7 +99,7 @@ fn line_of(entry: &Value) -> Value {
     line
 }
 
-/// All data as lines of JSON.
+/// Exports all data as JSON lines.
 pub(super) async fn export(node: &Node<'_>) -> Result<String, Failure> {
     let mut lines = vec![json!({"counter": null, "value": node.json("/counter").await?["value"]})];
     lines.extend(items(node, "/set", "values").await?.into_iter().map(|value| json!({"set": null, "value": value})));
@@ -119,10 +119,10 @@ pub(super) async fn export(node: &Node<'_>) -> Result<String, Failure> {
     Ok(lines.into_iter().map(|line| format!("{line}\n")).collect())
 }
 
-/// What counters have. The one without a name is that of today's requests.
+/// The current counter totals. The unnamed counter is that of `/counter`.
 type Counted = HashMap<Option<String>, i128>;
 
-/// The request that brings a line of a backup back.
+/// The request that restores one backup line.
 fn request(line: &str, counted: &mut Counted) -> Result<Value, String> {
     let mut entry: Map<String, Value> = serde_json::from_str(line).map_err(|_| "this is no object of JSON")?;
     let is_value = |value: &Value| value.is_i64() || value.is_string();
@@ -159,7 +159,8 @@ fn request(line: &str, counted: &mut Counted) -> Result<Value, String> {
     }
 }
 
-/// What is added to a counter that had `saved` in the backup. What was counted since then stays, and a second import adds nothing.
+/// The amount to add to a counter whose backup value is `saved`. Additions since the backup are kept, and a second
+/// import adds nothing.
 fn missing(saved: i64, counted: &mut i128) -> Result<i64, String> {
     let missing = i128::from(saved) - *counted;
     if missing.signum() != i128::from(saved.signum()) {
@@ -169,7 +170,7 @@ fn missing(saved: i64, counted: &mut i128) -> Result<i64, String> {
     missing.try_into().map_err(|_| "the counter lacks more than 64 bits can hold".into())
 }
 
-/// What all counters have.
+/// Fetches all counter totals.
 async fn counted(node: &Node<'_>) -> Result<Counted, Failure> {
     let value = |value: &Value| plain(value).parse::<i128>().unwrap_or_default();
     let mut counted = Counted::from([(None, value(&node.json("/counter").await?["value"]))]);
@@ -178,7 +179,7 @@ async fn counted(node: &Node<'_>) -> Result<Counted, Failure> {
     Ok(counted)
 }
 
-/// Writes what `export` has printed, from standard input. Gives how many lines that were.
+/// Imports the output of `export` from stdin, and returns the number of lines.
 pub(super) async fn import(node: &Node<'_>) -> Result<usize, Failure> {
     let mut text = String::new();
     io::stdin().read_to_string(&mut text).map_err(|error| format!("standard input: {error}"))?;

@@ -1,4 +1,4 @@
-//! The command line that asks a node over HTTP: `rumormill-net ctl`.
+//! `rumormill-net ctl`: the command-line client.
 
 mod call;
 mod many;
@@ -25,11 +25,11 @@ use tokio::time::sleep;
 
 use call::Node;
 
-/// Asks a node that runs, and changes what it holds
+/// Queries and changes a running node
 #[derive(Debug, Parser)]
 #[command(name = "rumormill-net ctl", bin_name = "rumormill-net ctl", version, max_term_width = 110)]
 struct Options {
-    /// Address of the node for clients, as in its option --http
+    /// HTTP address of the node, as in its --http option
     #[arg(
         short,
         long,
@@ -40,7 +40,7 @@ struct Options {
     )]
     node: String,
 
-    /// Prints the answer as JSON
+    /// Prints the response as JSON
     #[arg(long, global = true)]
     json: bool,
 
@@ -50,70 +50,70 @@ struct Options {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Shows whether the node can do its work, and why not
+    /// Shows whether the node is healthy, and if not, why
     Health,
-    /// Shows whether clients can be sent to the node: it holds what the members hold, and takes changes
+    /// Shows whether the node is ready for clients: it has caught up and accepts writes
     Ready {
-        /// Waits for so many seconds until that is so, also for a node that is just starting
+        /// Waits up to this many seconds, even for a node that is still starting
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
         wait: u64,
     },
-    /// Shows the members, and whether each holds the same as this node
+    /// Shows the members, and whether each is in sync with this node
     Members,
-    /// Shows the links to other nodes
+    /// Shows the connections to other nodes
     Links,
-    /// Makes a node a member
+    /// Adds a node to the cluster
     Join {
-        /// The node, and where it is if it does not dial by itself
+        /// The node's name, and its address unless it dials by itself
         #[arg(value_name = "NAME[@HOST[:PORT]]")]
         member: String,
     },
-    /// Ends the membership of a node that is gone for good. What only that node holds is lost
+    /// Removes a node that is permanently gone. Data that only that node stores is lost
     Remove {
-        /// The node
+        /// The node's name
         name: String,
     },
-    /// Lets the node that is asked leave its cluster. It hands over what it holds
+    /// Makes the node hand over its data and leave the cluster
     Leave {
-        /// Waits for so many seconds until it has left
+        /// Waits up to this many seconds until it has left
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
         wait: u64,
     },
-    /// Shows the values of the set
+    /// Shows the values of the unnamed set
     Set(Page),
-    /// Adds a value to the set
+    /// Adds a value to the unnamed set
     Add {
-        /// An integer or a text
+        /// An integer or a string
         #[arg(allow_negative_numbers = true)]
         value: String,
         #[command(flatten)]
         kind: Kind,
     },
-    /// Shows the counter, or adds to it
+    /// Shows the unnamed counter, or adds to it
     Counter {
-        /// What is added
+        /// The amount to add
         #[arg(allow_negative_numbers = true)]
         delta: Option<i64>,
     },
-    /// Shows all counters that have a name, or uses one of them
+    /// Lists the named counters, or operates on one
     Counters {
         #[command(subcommand)]
         what: Option<named::Counters>,
     },
-    /// Shows all sets that have a name, or uses one of them
+    /// Lists the named sets, or operates on one
     Sets {
         #[command(subcommand)]
         what: Option<named::Sets>,
     },
-    /// Shows the keys of the store with their values
+    /// Lists keys and their values
     Keys {
-        /// Only keys that begin with this text
+        /// Only keys with this prefix
         #[arg(allow_negative_numbers = true)]
         prefix: Option<String>,
-        /// Leaves the values out
+        /// Omits the values
         #[arg(long)]
         keys_only: bool,
-        /// Shows only how many there are
+        /// Shows only the number of keys
         #[arg(long, conflicts_with_all = ["keys_only", "from", "limit"])]
         count: bool,
         #[command(flatten)]
@@ -121,10 +121,10 @@ enum What {
     },
     /// Shows the value of a key
     Get {
-        /// The key, a text
+        /// The key
         #[arg(allow_negative_numbers = true)]
         key: String,
-        /// Prints the value alone, without a newline at the end
+        /// Prints only the value, without a trailing newline
         #[arg(long, conflicts_with = "json")]
         raw: bool,
         #[command(flatten)]
@@ -132,20 +132,20 @@ enum What {
     },
     /// Writes a value under a key
     Put {
-        /// The key, a text
+        /// The key
         #[arg(allow_negative_numbers = true)]
         key: String,
-        /// An integer or a text
+        /// An integer or a string
         #[arg(allow_negative_numbers = true, required_unless_present = "file")]
         value: Option<String>,
-        /// Takes the text of a file instead, as it is. `-` is standard input
+        /// Uses the contents of a file as the value. `-` is standard input
         #[arg(long, value_name = "FILE", conflicts_with = "value")]
         file: Option<PathBuf>,
         #[command(flatten)]
         kind: Kind,
         #[command(flatten)]
         of: KeyKind,
-        /// Deletes the key after so many seconds, unless it is written again
+        /// Expires the key after this many seconds, unless it is written again
         #[arg(long, value_name = "SECONDS", conflicts_with = "integer_key")]
         ttl: Option<u32>,
         #[command(flatten)]
@@ -153,10 +153,10 @@ enum What {
     },
     /// Deletes a key
     Delete {
-        /// The key, a text
+        /// The key
         #[arg(allow_negative_numbers = true, required_unless_present = "prefix")]
         key: Option<String>,
-        /// Deletes all keys that begin with this text instead. It has to end in /
+        /// Deletes all keys with this prefix instead. It must end in /
         #[arg(long, conflicts_with_all = ["key", "integer_key", "members"])]
         prefix: Option<String>,
         #[command(flatten)]
@@ -164,35 +164,35 @@ enum What {
         #[command(flatten)]
         copies: Copies,
     },
-    /// Prints keys with their values, and each change of them as it happens, as lines of JSON
+    /// Prints keys and their values, and then each change, as JSON lines
     Watch {
-        /// The key. Without it all keys are watched
+        /// The key. By default, all keys are watched
         #[arg(allow_negative_numbers = true)]
         key: Option<String>,
-        /// Watches all keys that begin with this text instead
+        /// Watches all keys with this prefix instead
         #[arg(long, conflicts_with = "key")]
         prefix: Option<String>,
     },
-    /// Prints all data as lines of JSON, for a backup
+    /// Prints all data as JSON lines, for a backup
     Export,
-    /// Writes what `export` has printed, from standard input. Other data stays
+    /// Restores the output of `export` from standard input. Other data is kept
     Import,
-    /// Follows all changes until it is interrupted
+    /// Prints all events until interrupted
     Changes,
-    /// Shows all counts of the node
+    /// Shows the node's statistics
     Stats,
-    /// Shows the options of the node as they are in force, and where each comes from
+    /// Shows the node's effective options and their sources
     Options,
-    /// Sends requests of CLIENTS.md, one per line of standard input, and prints the replies
+    /// Sends requests of the line protocol (docs/clients.md) from standard input, and prints the replies
     Lines,
 }
 
 #[derive(Debug, clap::Args)]
 struct Page {
-    /// Begins there. The last line of a part says what leads to the next one
+    /// Starts at this cursor, which the last line of the previous page shows
     #[arg(long)]
     from: Option<String>,
-    /// The most that are shown, up to 100000. Without it everything is shown
+    /// Maximum number of entries, up to 100000. By default, all are shown
     #[arg(long)]
     limit: Option<u64>,
 }
@@ -206,7 +206,7 @@ impl Page {
         format!("limit={}{from}", self.limit.unwrap_or(1_000))
     }
 
-    /// Whether a part of the list is wanted.
+    /// Whether only one page is requested.
     fn is_part(&self) -> bool {
         self.from.is_some() || self.limit.is_some()
     }
@@ -214,19 +214,19 @@ impl Page {
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 struct Kind {
-    /// Takes the value for a text, also if it is a number
+    /// Treats the value as a string even if it is a number
     #[arg(long)]
     text: bool,
 }
 
 #[derive(Clone, Debug, clap::Args)]
 struct Copies {
-    /// Waits until so many members have the change, or a `majority`
+    /// Waits until this many members, or a `majority`, store the write
     #[arg(long, value_name = "N", conflicts_with = "integer_key")]
     members: Option<String>,
 }
 
-/// Where a key is changed. Version 0.1.0 does not know the address that takes parameters.
+/// The path for writing a key. Version 0.1.0 lacks the endpoint that takes parameters.
 fn address(key: &str, of: KeyKind, parameters: &[(&str, Option<&str>)]) -> String {
     let given: Vec<_> = parameters.iter().filter_map(|(name, value)| Some((name, (*value)?))).collect();
     if given.is_empty() {
@@ -238,20 +238,20 @@ fn address(key: &str, of: KeyKind, parameters: &[(&str, Option<&str>)]) -> Strin
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 struct KeyKind {
-    /// Takes the key for an integer. Programs can write such keys
+    /// Treats the key as an integer. Programs can write such keys
     #[arg(long)]
     integer_key: bool,
 }
 
 impl KeyKind {
-    /// Where a key is.
+    /// The path of a key.
     fn path(self, key: &str) -> String {
         let question = if self.integer_key { "?integer" } else { "" };
         format!("/store/{}{question}", utf8_percent_encode(key, NON_ALPHANUMERIC))
     }
 }
 
-/// The text of a file, or of standard input.
+/// Reads a file or stdin.
 fn read_text(path: &Path) -> Result<String, String> {
     let mut text = String::new();
     let read = if path == Path::new("-") {
@@ -266,7 +266,7 @@ fn read_text(path: &Path) -> Result<String, String> {
     Ok(text)
 }
 
-/// A person who types 5 means the key that the list shows as 5, and that may be an integer. Says so if there is no text.
+/// A list shows the integer key 5 like the string "5". If the string does not exist, the error points to the integer.
 async fn check_key(node: &Node<'_>, name: &str, of: KeyKind) -> Result<(), String> {
     let is_there = async |of: KeyKind| node.state(&of.path(name)).await.is_ok_and(|(_, is_there)| is_there);
     let integer = KeyKind { integer_key: true };
@@ -281,19 +281,19 @@ async fn check_key(node: &Node<'_>, name: &str, of: KeyKind) -> Result<(), Strin
 impl Kind {
     fn json(self, value: &str) -> String {
         match value.parse::<i64>() {
-            // 007 is no integer: it would come back as 7.
+            // 007 stays a string, because as an integer it would read back as 7.
             Ok(number) if !self.text && number.to_string() == value => value.to_owned(),
             _ => Value::from(value).to_string(),
         }
     }
 }
 
-/// The command line, for completions.
+/// The command definition, for completions.
 pub(crate) fn command() -> clap::Command {
     Options::command()
 }
 
-/// Why a command was not done.
+/// Why a command failed.
 struct Failure {
     why: String,
     was_done: Done,
@@ -302,11 +302,11 @@ struct Failure {
 /// What a failure means for a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Done {
-    /// The node was reached, and says no.
+    /// The node's answer was negative.
     No,
-    /// Nothing was done.
+    /// Nothing changed.
     Not,
-    /// The node may have done it.
+    /// The node may have executed the request.
     Maybe,
 }
 
@@ -317,7 +317,7 @@ impl From<String> for Failure {
 }
 
 impl What {
-    /// Whether a script can tell "no" from "failed". Commands of version 0.1.0 end with 1 in both cases, as they did.
+    /// Whether the exit code distinguishes "no" from a failure. Commands from version 0.1.0 exit with 1 for both.
     fn tells_failures(&self) -> bool {
         match self {
             Self::Get { .. }
@@ -347,27 +347,27 @@ impl What {
     }
 }
 
-/// The exit code of a command that has failed, and not only got a "no".
+/// The exit code of a failure, as opposed to a negative answer.
 const FAILED: u8 = 3;
-/// The exit code of an addition that was perhaps made. It must not be repeated.
+/// The exit code of an addition that may have been applied and must not be repeated.
 const MAYBE_COUNTED: u8 = 4;
 
-/// Runs the command line. `args` begins with the name of the command.
+/// Runs `ctl`. `args` starts with the command name.
 ///
 /// # Errors
-/// What the node answers, or why it was not reached.
+/// The node's error, or why it is unreachable.
 pub fn main(args: &[OsString]) -> Result<(), String> {
     run(&Options::parse_from(args)).map_err(|failure| failure.why)
 }
 
-/// Runs the command line, and says on standard error why it failed. `args` begins with the name of the command.
+/// Runs `ctl` and prints any error to stderr. `args` starts with the command name.
 ///
-/// The exit code is 0 for done or yes, 1 for no (not there, not ready), 2 for wrong usage, 3 for a failure, and 4 if `counters add` may have
-/// counted. Commands of version 0.1.0, but `get`, end with 1 at every failure.
+/// The exit code is 0 for success or yes, 1 for no (not found, not ready), 2 for wrong usage, 3 for a failure, and 4 if
+/// `counters add` may have been applied. Commands from version 0.1.0, except `get`, exit with 1 on any failure.
 #[must_use]
 pub fn exit_code(args: &[OsString]) -> ExitCode {
     let options = Options::try_parse_from(args).unwrap_or_else(|error| {
-        // The nearest name would end the membership of a node.
+        // The closest suggestion would be a command that removes a member.
         let wrong = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
         if let Some(wrong @ ("rm" | "del")) = wrong.as_deref() {
             Options::command()
@@ -377,7 +377,7 @@ pub fn exit_code(args: &[OsString]) -> ExitCode {
         error.exit()
     });
     let Err(Failure { why, was_done }) = run(&options) else { return ExitCode::SUCCESS };
-    // Nobody may listen.
+    // stderr may be closed.
     let _ = writeln!(io::stderr(), "error: {why}");
     let adds = matches!(options.what, What::Counters { what: Some(named::Counters::Add { .. }) });
     match was_done {
@@ -394,13 +394,13 @@ fn run(options: &Options) -> Result<(), Failure> {
     if is_good { Ok(()) } else { Err(Failure { why: "the node cannot do its work now".into(), was_done: Done::No }) }
 }
 
-/// Prints a text. A closed standard output ends the process quietly.
+/// Prints to stdout. If stdout is closed, the process exits quietly.
 ///
 /// # Errors
-/// Standard output takes no more.
+/// Writing to stdout failed.
 pub fn print(text: &str) -> Result<(), String> {
     let mut text = Cow::Borrowed(text);
-    // What was stored must not command a terminal.
+    // Stored data must not send control codes to a terminal.
     let is_harmful = |one: char| one.is_control() && !matches!(one, '\n' | '\t');
     if text.contains(is_harmful) && io::stdout().is_terminal() {
         let show = |one: char| if is_harmful(one) { one.escape_default().to_string() } else { one.to_string() };
@@ -412,23 +412,23 @@ pub fn print(text: &str) -> Result<(), String> {
     }
 }
 
-/// What a command prints, for the demo: `command` stands after `rumormill-net ctl --node NODE`.
+/// The output of `rumormill-net ctl --node NODE` followed by `command`, for the demo.
 pub(crate) async fn answer(node: &str, command: &str) -> Result<String, String> {
     let args = ["ctl", "--node", node].into_iter().chain(command.split(' '));
     let options = Options::try_parse_from(args).map_err(|error| error.to_string())?;
     ask(&options).await.map(|(text, _)| text).map_err(|failure| failure.why)
 }
 
-/// How often something is asked that a command waits for.
-const PAUSE: Duration = Duration::from_millis(200);
+/// The polling interval of commands that wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Asks whether the node is ready, until it is or the time is over.
+/// Polls until the node is ready or the time is up.
 async fn ready(node: &Node<'_>, wait: Duration, is_json: bool) -> Result<(String, bool), String> {
     let began = Instant::now();
     loop {
         let answer = node.state("/ready").await;
         if began.elapsed() < wait && !matches!(answer, Ok((_, true))) {
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         }
         let (text, is_good) = answer?;
@@ -437,7 +437,7 @@ async fn ready(node: &Node<'_>, wait: Duration, is_json: bool) -> Result<(String
     }
 }
 
-/// Lets the node leave, and waits until it is no member any more.
+/// Makes the node leave, and waits until it is no longer a member.
 async fn leave(node: &Node<'_>, wait: Duration) -> Result<(String, bool), String> {
     let began = Instant::now();
     node.ask(Method::POST, "/leave", String::new()).await?;
@@ -445,12 +445,12 @@ async fn leave(node: &Node<'_>, wait: Duration) -> Result<(String, bool), String
         if node.json("/members").await?["members"].as_object().is_some_and(|members| members.len() <= 1) {
             return Ok(("ok: the node has left, and can be stopped\n".into(), true));
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
     Err(format!("after {} s the node is still handing over what it holds: ask again", wait.as_secs()))
 }
 
-/// The answer as it is printed, and whether it is good.
+/// The output to print, and whether the answer is positive.
 async fn ask(options: &Options) -> Result<(String, bool), Failure> {
     let node = Node::new(&options.node);
     if let What::Get { key, of, .. } | What::Delete { key: Some(key), of, .. } = &options.what {
@@ -482,7 +482,7 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
         What::Sets { what } => return Ok((named::sets(&node, what.as_ref(), options.json).await?, true)),
         What::Keys { prefix, keys_only, count, page } => {
             let mut path = match prefix {
-                // Released nodes have this list only.
+                // Older nodes have only this list.
                 None if !keys_only && !count => "/store?".to_owned(),
                 _ => many::below(prefix.as_deref().unwrap_or_default()) + "&",
             };

@@ -1,4 +1,4 @@
-//! Commands about counters and sets that have a name.
+//! Commands for named counters and sets.
 
 use clap::Subcommand;
 use hyper::Method;
@@ -17,12 +17,12 @@ pub(super) enum Counters {
         #[arg(allow_negative_numbers = true)]
         name: String,
     },
-    /// Adds to a counter, and shows its value. After exit code 4 it may have counted: do not repeat it
+    /// Adds to a counter and shows its total. After exit code 4 the addition may have been applied, so do not repeat it
     Add {
         /// The name of the counter
         #[arg(allow_negative_numbers = true)]
         name: String,
-        /// What is added
+        /// The amount to add
         #[arg(allow_negative_numbers = true)]
         delta: i64,
     },
@@ -42,7 +42,7 @@ pub(super) enum Sets {
         #[arg(allow_negative_numbers = true)]
         name: String,
     },
-    /// Tells by the exit code whether an element is in a set: 0 for yes, 1 for no
+    /// Checks whether a set contains an element: exit code 0 for yes, 1 for no
     Has {
         /// The name of the set
         #[arg(allow_negative_numbers = true)]
@@ -59,7 +59,7 @@ pub(super) enum Sets {
         /// The element
         #[arg(allow_negative_numbers = true)]
         element: String,
-        /// Waits until so many members have the change, or a `majority`
+        /// Waits until this many members, or a `majority`, store the write
         #[arg(long, value_name = "N")]
         members: Option<String>,
     },
@@ -74,13 +74,13 @@ pub(super) enum Sets {
         /// Removes all elements instead
         #[arg(long, conflicts_with_all = ["element", "members"])]
         all: bool,
-        /// Waits until so many members have the change, or a `majority`
+        /// Waits until this many members, or a `majority`, store the write
         #[arg(long, value_name = "N")]
         members: Option<String>,
     },
 }
 
-/// A list as lines, or as the node gives it.
+/// Formats a list as lines or as JSON.
 async fn list(node: &Node<'_>, path: &str, is_json: bool, line: impl Fn(&Value) -> String) -> Result<String, Failure> {
     if is_json {
         return node.find(&format!("{path}?limit=100000")).await;

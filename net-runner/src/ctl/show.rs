@@ -1,11 +1,11 @@
-//! Answers of a node as text for people.
+//! Formats responses for humans.
 
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::Value;
 
 use super::What;
 
-/// The answer as text.
+/// Formats a response.
 pub(super) fn text(what: &What, answer: &Value) -> String {
     match what {
         What::Health | What::Ready { .. } => format!("{}: {}\n", plain(&answer["name"]), plain(&answer["detail"])),
@@ -56,7 +56,7 @@ fn table(head: &[&str]) -> Table {
     table
 }
 
-/// A table as lines, of which the columns after `texts` are numbers.
+/// Formats a table. The columns after the first `texts` are numeric.
 fn lines(mut table: Table, texts: usize) -> String {
     table.column_iter_mut().skip(texts).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     table.trim_fmt() + "\n"
@@ -69,7 +69,7 @@ fn seconds(ms: &Value) -> String {
 fn members(answer: &Value) -> String {
     let mut table = table(&["member", "reachable", "holds the same", "heard", "unanswered", "version", "secret"]);
     let yes = |is_so: &Value| if *is_so == true { "yes" } else { "no" }.to_owned();
-    // Nodes of version 0.1.0 do not say everything.
+    // Version 0.1.0 omits some fields.
     let known = |value: &Value| if value.is_null() { "?".into() } else { plain(value) };
     for (name, member) in answer["members"].as_object().into_iter().flatten() {
         table.add_row([
@@ -116,7 +116,7 @@ fn stats(answer: &Value) -> String {
     lines(table, 1)
 }
 
-/// One line for each item, and a last one if there are more.
+/// One line per item, and a final line if there is another page.
 fn list(answer: &Value, name: &str, line: impl Fn(&Value) -> String) -> String {
     let mut text: String = answer[name].as_array().into_iter().flatten().map(|item| line(item) + "\n").collect();
     if !answer["next"].is_null() {

@@ -1,4 +1,4 @@
-//! TLS of the command line: it trusts whom this machine trusts.
+//! TLS for `ctl`, using the system's trust store.
 
 use std::sync::Arc;
 
@@ -10,11 +10,10 @@ use tokio_rustls::client::TlsStream;
 
 use rumormill_cluster::runner::transport::tls::provider;
 
-/// Encrypts a connection to a node, which has to prove that it is the one at `address`. The variable `SSL_CERT_FILE` can name a file with
-/// those who are trusted.
+/// Starts TLS and verifies the node's certificate for `address`. `SSL_CERT_FILE` can name another trust store.
 ///
 /// # Errors
-/// The node has no certificate that this machine trusts.
+/// The node's certificate is not trusted.
 pub(super) async fn wrap(stream: TcpStream, address: &str) -> Result<TlsStream<TcpStream>, String> {
     let mut roots = RootCertStore::empty();
     let _ = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

@@ -1,4 +1,4 @@
-//! Follows streams of a node: all changes, or those of some keys.
+//! Commands that print a node's event streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
@@ -10,10 +10,10 @@ use tokio::time::sleep;
 
 use super::call::{Message, Node};
 
-/// The time between two attempts to reach a node again.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The pause before reconnecting.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Prints a line at once. When nobody reads any more, the process ends.
+/// Prints and flushes a line. Exits if stdout is closed.
 fn print(line: &str) -> Result<(), String> {
     match writeln!(io::stdout(), "{line}") {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => process::exit(0),
@@ -21,24 +21,24 @@ fn print(line: &str) -> Result<(), String> {
     }
 }
 
-/// Prints all changes as they happen, until the node ends.
+/// Prints all events until the node stops.
 pub(super) async fn changes(node: &Node<'_>) -> Result<(), String> {
     let print = |message: Message| if message.data.is_empty() { Ok(()) } else { print(&message.data) };
     node.follow("/changes", "", print).await?.map_or(Ok(()), Err)
 }
 
-/// What a client knows of the keys that it watches.
+/// The client's copy of the watched keys.
 #[derive(Debug, Default)]
 struct Watched {
     /// The id of the last event.
     id: String,
     known: BTreeMap<String, String>,
-    /// The keys of a new beginning. Those that are missing at its end have gone.
+    /// The keys seen since a `reset`. Those still missing at `current` were deleted.
     again: Option<BTreeSet<String>>,
 }
 
 impl Watched {
-    /// Takes an event, and gives the lines that tell what differs.
+    /// Applies an event, and returns the lines to print for it.
     fn take(&mut self, message: Message) -> Vec<String> {
         if let Some(id) = message.id {
             self.id = id;
@@ -72,7 +72,7 @@ impl Watched {
     }
 }
 
-/// Prints the entries at an address, and each change of them. Reaches the node again when it was cut off.
+/// Prints the entries at a path and then each change. Reconnects after a disconnect.
 pub(super) async fn keys(node: &Node<'_>, path: &str) -> Result<(), String> {
     let mut watched = Watched::default();
     loop {
@@ -84,7 +84,7 @@ pub(super) async fn keys(node: &Node<'_>, path: &str) -> Result<(), String> {
         };
         match node.follow(path, &known, take).await? {
             Some(why) if !was_reached => return Err(why),
-            _ => sleep(PAUSE).await,
+            _ => sleep(RECONNECT_INTERVAL).await,
         }
     }
 }

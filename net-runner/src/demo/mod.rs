@@ -1,6 +1,6 @@
 //! `rumormill-net demo`: a cluster of three on this machine, which shows what a cluster does.
 //!
-//! Each command that it prints is one that a person can type, and what stands below it is what the command answered.
+//! Every printed command can be typed as shown, and is followed by its real output.
 
 mod node;
 
@@ -16,22 +16,22 @@ use tokio::time::sleep;
 use crate::ctl::print;
 use node::{Folder, Node};
 
-/// The first argument of a process that is a node of a demo. The options of a node follow.
+/// The first argument of a demo node's process. The node's options follow.
 pub const NODE: &str = "demo-node";
 
-/// The time between two steps, so that a person can follow them. The nodes have fallen silent by then, as between two commands of a person.
+/// The pause between steps. It lets a person follow along, and lets gossip go quiet as it would between typed commands.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Shows what a cluster does: three nodes on this machine, of which one is killed and comes back
+/// Demonstrates a cluster of three local nodes, one of which is killed and restarted
 #[derive(Debug, Parser)]
 #[command(name = "rumormill-net demo", bin_name = "rumormill-net demo", version, max_term_width = 110)]
 struct Options {
-    /// Leaves the cluster running until Ctrl-C, to play with it
+    /// Keeps the cluster running until Ctrl-C
     #[arg(long)]
     keep_running: bool,
 }
 
-/// Runs the demo. `args` begins with the program.
+/// Runs the demo. `args` starts with the program name.
 ///
 /// # Errors
 /// The step that failed, and why.
@@ -61,7 +61,7 @@ pub fn main(args: &[OsString]) -> Result<(), String> {
     })
 }
 
-/// Ends this process when its standard input is closed. So the nodes of a demo end with it, even if it is killed.
+/// Exits when stdin is closed, so that the demo's nodes stop even if the demo is killed.
 pub fn end_with_stdin() {
     thread::spawn(|| {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
@@ -69,7 +69,7 @@ pub fn end_with_stdin() {
     });
 }
 
-/// Waits until somebody stops the demo.
+/// Waits for a signal that stops the demo.
 fn stopped() -> io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -83,17 +83,17 @@ fn stopped() -> io::Result<impl Future<Output = ()>> {
     })
 }
 
-/// How this program was called, so that the commands can be copied. A path that a shell would have to quote is not shown.
+/// The program name for the printed commands. A path that would need shell quoting is omitted.
 fn called(program: &OsString) -> &str {
     let is_plain = |text: &&str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte));
     program.to_str().filter(is_plain).unwrap_or("rumormill-net")
 }
 
-/// Shows all steps, one after the other, and gives the nodes.
+/// Runs all steps, and returns the nodes.
 async fn show<'f>(folder: &'f Folder, called: &str) -> Result<[Node<'f>; 3], String> {
     let show_start = |node: &Node<'_>| print(&format!("  $ {called} --config {}\n", node.config()));
     let show = |node: &Node<'_>, command: &str| print(&format!("  $ {called} ctl --node {} {command}\n", node.http));
-    // A change is sent once. A question is repeated until the answer is this line.
+    // A write is sent once. A query is repeated until it prints this line.
     let write = async |node: &Node<'_>, command: &str| {
         show(node, command)?;
         print(&format!("  {}", node.answer(command).await?))
@@ -145,7 +145,7 @@ async fn show<'f>(folder: &'f Folder, called: &str) -> Result<[Node<'f>; 3], Str
     Ok([n1, n2, n3])
 }
 
-/// Says what a person may want to do after the demo.
+/// Suggests next steps.
 fn show_next(called: &str) -> Result<(), String> {
     print(&format!(
         "
@@ -158,7 +158,7 @@ A node of your own, with a page for your browser at http://127.0.0.1:7118:
     ))
 }
 
-/// The time that has passed, for people.
+/// Formats the elapsed time.
 fn since(began: Instant) -> String {
     let ms = began.elapsed().as_secs_f64() * 1e3;
     let digits = usize::from(ms < 10.0);

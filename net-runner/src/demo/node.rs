@@ -1,4 +1,4 @@
-//! A node of the demo: a process of this program on loopback, which writes to the folder of the demo only. Both go when they are dropped.
+//! A demo node: a child process on loopback that writes only to the demo's directory. Both are cleaned up on drop.
 
 use std::env;
 use std::fs::{self, DirBuilder, File};
@@ -15,19 +15,19 @@ use toml::Table;
 use crate::ctl;
 use rumormill_cluster::runner::identity::new_secret;
 
-/// How long a node may take until it answers as it should.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// The time between two questions to it.
-const STEP: Duration = Duration::from_millis(1);
-/// The most lines of its log that an error shows.
+/// How long a node may take to give the expected answer.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The number of log lines shown in an error.
 const LOG_LINES: usize = 20;
 
-/// The folder with the secret and the data of all nodes.
+/// The directory with the secret and all nodes' data.
 #[derive(Debug)]
 pub(super) struct Folder(String);
 
 impl Folder {
-    /// Makes the folder, for this user alone, and a secret in it.
+    /// Creates the directory, accessible only to this user, and a secret in it.
     pub(super) fn new() -> Result<Self, String> {
         let path = env::temp_dir().join(format!("rumormill-demo-{}", &new_secret()[..8]));
         let failed = |why: &str| format!("{}: {why}. The variable TMPDIR can name another folder", path.display());
@@ -58,15 +58,15 @@ impl Drop for Folder {
 pub(super) struct Node<'f> {
     folder: &'f Folder,
     pub(super) name: &'static str,
-    /// Where other nodes find it.
+    /// The address for other nodes.
     gossip: SocketAddr,
-    /// Where clients find it.
+    /// The address for clients.
     pub(super) http: SocketAddr,
     process: Child,
 }
 
 impl<'f> Node<'f> {
-    /// Starts a node. It joins the cluster of the other one, if there is one.
+    /// Starts a node, which joins the other node's cluster if one is given.
     pub(super) fn start(folder: &'f Folder, name: &'static str, other: Option<&Self>) -> Result<Self, String> {
         let (gossip, http) = free_ports().map_err(|error| format!("127.0.0.1 has no free port: {error}"))?;
         let options = [
@@ -84,34 +84,34 @@ impl<'f> Node<'f> {
         Ok(Self { folder, name, gossip, http, process: spawn(folder, name)? })
     }
 
-    /// The file with its options.
+    /// The node's configuration file.
     pub(super) fn config(&self) -> String {
         config(self.folder, self.name)
     }
 
-    /// The number of its process.
+    /// The process id.
     pub(super) fn id(&self) -> u32 {
         self.process.id()
     }
 
-    /// Kills it, as `kill -9` does.
+    /// Kills the process, like `kill -9`.
     pub(super) fn kill(&mut self) -> Result<(), String> {
         let killed = self.process.kill().and_then(|()| self.process.wait());
         killed.map(drop).map_err(|error| format!("{} cannot be killed: {error}", self.name))
     }
 
-    /// Starts it again after it was killed.
+    /// Restarts a killed node.
     pub(super) fn restart(&mut self) -> Result<(), String> {
         self.process = spawn(self.folder, self.name)?;
         Ok(())
     }
 
-    /// What a command of `ctl` prints for this node.
+    /// The output of a `ctl` command for this node.
     pub(super) async fn answer(&self, command: &str) -> Result<String, String> {
         ctl::answer(&self.http.to_string(), command).await.map_err(|why| format!("{}: {why}", self.name))
     }
 
-    /// Repeats a command of `ctl` until it prints this line.
+    /// Repeats a `ctl` command until it prints this line.
     pub(super) async fn until(&mut self, command: &str, line: &str) -> Result<(), String> {
         let began = Instant::now();
         let why = loop {
@@ -122,15 +122,15 @@ impl<'f> Node<'f> {
             if let Ok(Some(status)) = self.process.try_wait() {
                 break format!("{} has ended ({status})", self.name);
             }
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > TIMEOUT {
                 break format!("`ctl {command}` has to print {line:?}, and prints {:?}", answer.trim_end());
             }
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
         };
         Err(format!("{why}. The end of its log:\n{}", self.log()))
     }
 
-    /// The last lines that it has written.
+    /// The end of the node's log.
     fn log(&self) -> String {
         let path = log(self.folder, self.name);
         let text = fs::read(path).map_or_else(|error| error.to_string(), |text| String::from_utf8_lossy(&text).into());
@@ -141,7 +141,7 @@ impl<'f> Node<'f> {
 
 impl Drop for Node<'_> {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.kill();
     }
 }
@@ -154,7 +154,7 @@ fn log(folder: &Folder, name: &str) -> String {
     folder.path(&format!("{name}.log"))
 }
 
-/// A port for nodes and one for clients that nobody uses now.
+/// A free port for nodes and one for clients.
 fn free_ports() -> io::Result<(SocketAddr, SocketAddr)> {
     let any = (Ipv4Addr::LOCALHOST, 0);
     Ok((UdpSocket::bind(any)?.local_addr()?, TcpListener::bind(any)?.local_addr()?))
@@ -163,7 +163,8 @@ fn free_ports() -> io::Result<(SocketAddr, SocketAddr)> {
 fn spawn(folder: &Folder, name: &str) -> Result<Child, String> {
     let process = env::current_exe().and_then(|program| {
         let log = File::options().create(true).append(true).open(log(folder, name))?;
-        // The variables of this process may have options for other nodes. A Ctrl-C is for the demo alone, which ends its nodes itself.
+        // This process's environment may configure other nodes. Ctrl-C must reach only the demo, which stops its nodes
+        // itself.
         let mut command = Command::new(program);
         command.args([super::NODE, "--config", &config(folder, name)]).env_clear().process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn()

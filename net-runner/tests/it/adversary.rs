@@ -1,4 +1,4 @@
-//! What somebody without the secret can do to a node: nothing gets out, memory stays bounded, and each attempt is counted by its reason.
+//! Attacks without the secret: no data leaks, memory stays bounded, and each attempt is counted by its reason.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, UdpSocket};
@@ -15,10 +15,10 @@ use serde_json::json;
 
 use crate::support::{Node, SECRET, until};
 
-/// More memory than this must no attempt cost, in bytes.
+/// The most memory that an attack may cost, in bytes.
 const MEMORY: u64 = 40_000_000;
 
-/// Numbers that look random and are the same in every run.
+/// Deterministic pseudo-random numbers.
 fn noise(seed: u64) -> impl Iterator<Item = u8> {
     let mut state = seed | 1;
     std::iter::repeat_with(move || {
@@ -64,7 +64,7 @@ fn garbage_at_the_port_for_nodes_costs_nothing() {
         let len = 1 + at * 7 % 1_400;
         let mut packet: Vec<u8> = noise.by_ref().take(len.max(if at % 3 == 0 { 1_200 } else { 1 })).collect();
         if at % 3 == 0 {
-            // It begins like the first packet of a connection.
+            // It starts like a QUIC Initial packet.
             packet[..6].copy_from_slice(&[0xc3, 0, 0, 0, 1, 8]);
         }
         // The system may drop it.
@@ -81,7 +81,7 @@ fn guests_that_say_nothing_are_dismissed_and_members_still_get_in() {
     let before = one.memory();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let key = Identity::derived(SECRET, "n1").unwrap().key_of("n1").unwrap();
-    // Whoever knows the public key of a node gets through the handshake with any key.
+    // Anyone who knows a node's public key passes the TLS handshake with any key of their own.
     let tls = tls::Tls::new(&[7; 32], b"rumormill/1").unwrap().client(&[key]).unwrap();
     let config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
     let guests = runtime.block_on(async {
@@ -95,7 +95,7 @@ fn guests_that_say_nothing_are_dismissed_and_members_still_get_in() {
     works(&one);
     let refused = |why: &str| one.metric(&format!("rumormill_links_refused_total{{kind=\"{why}\"}}"));
     until("all of them were dismissed", || refused("no_hello") + refused("flood") >= 200);
-    // None of them was told anything.
+    // None of them received any data.
     for guest in guests {
         let told = runtime.block_on(async { tokio::time::timeout(Duration::from_secs(10), guest.accept_uni()).await });
         assert!(told.unwrap().is_err());
@@ -103,7 +103,7 @@ fn guests_that_say_nothing_are_dismissed_and_members_still_get_in() {
     assert!(one.memory() < before + MEMORY, "{} bytes before, and {} now", before, one.memory());
 }
 
-/// Passes packets on between a node and whoever sends to the proxy. Some are changed, and some come again later.
+/// A UDP proxy that corrupts some packets and replays others.
 fn careless_network(to: SocketAddr) -> (SocketAddr, Arc<AtomicU64>) {
     let (front, back) = (UdpSocket::bind("127.0.0.1:0").unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
     let (address, changed) = (front.local_addr().unwrap(), Arc::new(AtomicU64::new(0)));
@@ -172,7 +172,7 @@ fn clients_that_are_slow_huge_or_speak_no_http_do_not_hold_up_others() {
     assert_eq!(one.ask_with("GET", "/set", "origin: http://evil.example\r\n", "").0, 403);
     let mut nonsense = half(&noise(3).take(10_000).collect::<Vec<_>>());
     let _ = nonsense.read_to_end(&mut Vec::new());
-    // Each of them is told to go, or finds the connection closed.
+    // Each of them is refused, or finds the connection closed.
     for mut stream in slow.into_iter().chain(waiting) {
         let _ = stream.read_to_end(&mut Vec::new());
     }

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use crate::support::{Folder, binary, until};
 
-/// How many processes have this folder in their command line.
+/// The number of processes with this directory in their command line.
 fn processes(folder: &Folder) -> usize {
     let folder = folder.0.to_str().unwrap();
     let all = fs::read_dir("/proc").unwrap().flatten();
@@ -71,7 +71,7 @@ fn a_demo_that_cannot_go_on_says_why_and_what_the_node_wrote() {
     let nowhere = error(binary(&["demo"]).env("TMPDIR", folder.at("nowhere")));
     assert!(nowhere.contains("No such file") && nowhere.contains("TMPDIR"), "{nowhere}");
 
-    // The files of the demo are small enough for this limit, and the data of a node is not.
+    // The demo's own files fit this limit, and a node's data does not.
     let limited = ["-c", "trap '' XFSZ && ulimit -f 2 && exec \"$0\" demo", env!("CARGO_BIN_EXE_rumormill-net")];
     let full = error(Command::new("sh").args(limited).env("TMPDIR", folder.at("")));
     assert!(full.contains("n1 has ended (exit status: 1)") && full.contains("data/n1 cannot be used: "), "{full}");

@@ -1,4 +1,4 @@
-//! The store as people use it: files, lists and backups.
+//! The key-value API: single keys, lists and backups.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,7 +17,7 @@ pub(crate) fn ctl(node: &Node, args: &[&str]) -> String {
     String::from_utf8(if done.status.success() { done.stdout } else { done.stderr }).unwrap()
 }
 
-/// Gives a command a text on its standard input.
+/// Runs a command with a text on its stdin.
 pub(crate) fn ctl_with(node: &Node, args: &[&str], input: &str) -> String {
     let mut command = binary(&[&["ctl", "--node", &node.http.to_string()], args].concat());
     let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -125,10 +125,10 @@ fn lists_and_backups_are_whole_however_long_they_are() {
     assert!(ctl(&other, &["put", "config", "--file", &path]).contains("is no text in UTF-8"));
 }
 
-/// Reads events until `enough` says so, and then cuts the connection. Each event has its id, name and data.
+/// Reads events until `enough` returns true, and then disconnects. Each event has an id, a name and data.
 pub(crate) fn watch(node: &Node, path: &str, id: &str, mut enough: impl FnMut(&str, &str, &str) -> bool) {
     let mut stream = node.connect();
-    // An answer to HTTP/1.0 comes without the lengths of its parts.
+    // A response to HTTP/1.0 is not chunked.
     write!(stream, "GET {path} HTTP/1.0\r\nhost: {}\r\nlast-event-id: {id}\r\n\r\n", node.http).unwrap();
     let (mut id, mut name, mut data) = (String::new(), String::new(), String::new());
     for line in BufReader::new(stream).lines() {
@@ -137,7 +137,7 @@ pub(crate) fn watch(node: &Node, path: &str, id: &str, mut enough: impl FnMut(&s
             Some(("id", value)) => value.clone_into(&mut id),
             Some(("event", value)) => value.clone_into(&mut name),
             Some(("data", value)) => value.clone_into(&mut data),
-            // An empty line ends the head of the answer too.
+            // An empty line also ends the response headers.
             _ if line.is_empty() && !data.is_empty() && enough(&id, &take(&mut name), &take(&mut data)) => return,
             _ => {}
         }
@@ -185,7 +185,7 @@ fn a_watch_that_is_cut_again_and_again_misses_no_change() {
     assert_eq!((seen.len(), resets), (CHANGES + 1, 1));
     node.ask("DELETE", "/keys/w/first", "");
     watch(&node, "/keys/w%2Ffirst?watch", &known, |_, _, data| data == r#"{"key":"w/first","value":null}"#);
-    // A client that knows another process reads everything again.
+    // A client with another process's event id starts over.
     watch(&node, "/keys/w/6?watch", "00000000-5", |_, name, _| name == "reset");
 }
 
@@ -211,7 +211,7 @@ fn a_write_that_waited_for_members_outlives_its_node() {
         });
         assert_eq!(one.ask("DELETE", &format!("/members/{name}"), "").0, 200);
     }
-    // A member that is gone cannot have it, and the change stays.
+    // A member that is down cannot confirm the write, but the write stays.
     drop(two);
     until("one is left", || one.json("/members")["members"]["n2"]["reachable"] == false);
     one.answers(&[
@@ -258,7 +258,7 @@ fn a_list_is_sorted_across_its_parts_while_keys_come_and_go() {
     loop {
         let part = node.json(&format!("/keys?keys_only&limit=2{from}"));
         found.extend(part["entries"].as_array().unwrap().iter().map(|entry| entry["key"].as_str().unwrap().to_owned()));
-        // The first key that was not shown yet is gone when the next part is asked for.
+        // The key at the cursor is deleted before the next page is requested.
         node.ask("DELETE", "/keys/k/1", "");
         let Some(next) = part["next"].as_str() else { break };
         from = format!("&from={next}");

@@ -1,4 +1,4 @@
-//! Tests of the service from outside, in one program with a module for each subject.
+//! Black-box tests of the service, in one binary with a module per subject.
 #![allow(clippy::unwrap_used)]
 
 mod access;

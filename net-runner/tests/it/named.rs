@@ -1,4 +1,4 @@
-//! Counters and sets by name, and keys that expire, as clients use them.
+//! Named counters, named sets and expiring keys, through the HTTP API.
 
 use std::io::Read as _;
 use std::net::TcpListener;
@@ -40,7 +40,7 @@ fn two_nodes_count_under_a_name_and_share_a_set() {
         ("GET", "/sets/a%2Fb/x%2Fy", "", 200, "{}"),
         ("GET", "/sets/a%2Fb/x", "", 404, "not in the set"),
         ("GET", "/counters/jobs", "", 404, "nobody has counted"),
-        // What was there before these shows nothing of them.
+        // The legacy endpoints do not show them.
         ("GET", "/keys", "", 200, r#"{"entries":[],"count":0}"#),
         ("GET", "/store", "", 200, r#"{"entries":[],"count":0}"#),
         ("GET", "/set", "", 200, r#"{"values":[],"count":0}"#),
@@ -151,7 +151,7 @@ fn the_command_line_counts_and_keeps_sets_and_times() {
     ] {
         assert_eq!(exit_code(&node.http.to_string(), args), Some(code), "{args}");
     }
-    // A node that ends before it answers may have counted.
+    // A node that exits before it answers may have applied the addition.
     let ends = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = ends.local_addr().unwrap().to_string();
     let node = thread::spawn(move || {
@@ -180,7 +180,7 @@ fn a_backup_has_counters_sets_and_times() {
     let backup = lines.join("\n") + "\n";
     let node = Node::start("n1", &[]);
     for _ in 0..2 {
-        // The file has everything twice, and counts once.
+        // The file has every line twice, and each counts once.
         assert_eq!(ctl_with(&node, &["import"], &(backup.clone() + &backup)), "ok: 18 lines\n");
         assert_eq!(ctl(&node, &["export"]), backup);
     }
@@ -236,7 +236,7 @@ fn counters_and_sets_of_other_nodes_can_be_watched_and_a_cut_misses_nothing() {
         let entries = if path.starts_with("/counters?") { &[r#"{"counter":"jobs","value":1}"#][..] } else { &[] };
         assert_eq!(before[1..before.len() - 1], *entries, "{path}");
         for [method, changed, body, event] in acts {
-            // Nobody watches meanwhile.
+            // No client is watching at this point.
             for (method, path, body) in
                 [("POST", "/counters/none", "1"), ("PUT", "/sets/none/5", ""), (*method, *changed, *body)]
             {

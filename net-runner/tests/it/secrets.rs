@@ -1,4 +1,4 @@
-//! What is changed while nodes run: the secret of the cluster, and the certificate for clients.
+//! Rotating the cluster's secret and the HTTPS certificate while nodes run.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,7 +8,7 @@ use rumormill_net::identity::new_secret;
 
 use crate::support::{Folder, Node, binary, output, until};
 
-/// Which secret each member uses, as the list of this node has it.
+/// The index of each member's secret in this node's list.
 fn secrets(node: &Node, members: &[&str]) -> Vec<u64> {
     let answer = node.json("/members");
     members.iter().map(|name| answer["members"][name]["secret"].as_u64().unwrap_or(0)).collect()
@@ -41,7 +41,7 @@ fn the_secret_of_a_cluster_is_changed_node_by_node_while_it_runs() {
     };
     until("all are members", || nodes.iter().all(|node| secrets(node, &names) == [1, 1, 1]));
     all_hold("before");
-    // What each step writes at all nodes, and which line all of them use after it.
+    // For each step: the file written on all nodes, and the line that all of them use afterwards.
     for (step, text, line) in [
         ("the new one is accepted", format!("{old}\n{new}\n"), 1),
         ("the new one is used", format!("{new}\n{old}\n"), 1),
@@ -54,7 +54,7 @@ fn the_secret_of_a_cluster_is_changed_node_by_node_while_it_runs() {
         }
         until(step, || nodes.iter().all(|node| secrets(node, &names) == [line; 3]));
     }
-    // A file with a mistake changes nothing.
+    // An invalid file changes nothing.
     write("n1", "short");
     nodes[2].signal("-HUP");
     all_hold("after");
@@ -62,7 +62,7 @@ fn the_secret_of_a_cluster_is_changed_node_by_node_while_it_runs() {
     until("the old secret opens nothing", || late.ask("GET", "/ready", "").1.contains("secret"));
 }
 
-/// A certificate for 127.0.0.1 that was signed by nobody else, and its key.
+/// A self-signed certificate for 127.0.0.1, and its key.
 fn certificate(folder: &Folder, name: &str) -> (String, String) {
     let (chain, key) = (folder.at(&format!("{name}.pem")), folder.at(&format!("{name}.key")));
     let made = Command::new("openssl")

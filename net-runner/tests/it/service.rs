@@ -1,4 +1,4 @@
-//! The service as its users meet it: options, HTTP, lines, the command line, and how it stops.
+//! The service's user interface: options, HTTP, the line protocol, `ctl` and shutdown.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::support::{Folder, Node, PATIENCE, SECRET, binary, exists, output, until};
+use crate::support::{Folder, Node, SECRET, TIMEOUT, binary, exists, output, until};
 
 #[test]
 fn what_is_wrong_with_an_option_is_said_with_what_to_do() {
@@ -104,7 +104,7 @@ fn lines_of_clients_are_answered_over_http_and_over_the_socket_in_their_order() 
     let node =
         Node::start("n1", &["--socket", &socket, "--data-dir", &folder.at("data"), "--max-line-bytes", "1000000"]);
     let request = |id: usize, body: &str| format!(r#"{{"src":"c1","dest":"n1","body":{{"msg_id":{id},{body}}}}}"#);
-    // A change waits for the disk, and a read does not.
+    // A write waits for the disk, and a read does not.
     let lines: Vec<_> = (0..40)
         .map(|id| {
             request(
@@ -129,7 +129,7 @@ fn lines_of_clients_are_answered_over_http_and_over_the_socket_in_their_order() 
     check(&replies);
     assert_eq!(node.json("/counter")["value"], 2 * (0..40).step_by(2).sum::<i64>());
 
-    // A line that is too long ends the connection, and costs no more than that.
+    // An overlong line only closes its connection.
     let mut client = UnixStream::connect(&socket).unwrap();
     let _ = client.write_all(&vec![b'x'; 2_000_000]);
     assert_eq!(client.read(&mut [0; 10]).unwrap_or(0), 0);
@@ -217,7 +217,7 @@ fn what_people_type_is_what_is_stored() {
         assert_eq!(ctl(&["put", "-7", word]), "ok\n", "{word}");
         assert_eq!(ctl(&["get", "-7"]), format!("{word}\n"));
     }
-    // A program has written under an integer.
+    // A program has written an integer key.
     assert_eq!(node.ask("PUT", "/store/5?integer", r#""five""#).0, 200);
     for command in ["get", "delete"] {
         let said = ctl(&[command, "5"]);
@@ -240,7 +240,7 @@ fn a_page_begins_where_the_last_one_ended_whatever_was_deleted_meanwhile() {
         let page = node.json(&format!("/store?from={from}&limit=3"));
         seen.extend(page["entries"].as_array().unwrap().iter().map(|entry| entry["key"].as_str().unwrap().to_owned()));
         from = page["next"].clone();
-        // What was shown already goes, and new keys may take its place.
+        // Keys of earlier pages are deleted, and new keys may reuse their slots.
         node.ask("DELETE", &format!("/store/{}", seen[0]), "");
     }
     assert_eq!(seen, (0..10).map(|key| format!("k{key}")).collect::<Vec<_>>());
@@ -255,7 +255,7 @@ fn what_is_full_says_so_and_the_node_goes_on() {
     assert_eq!(node.ask("POST", "/set", "2").0, 507);
     let mode = fs::metadata(folder.at("data")).unwrap().permissions().mode();
     assert_eq!(mode & 0o077, 0, "others cannot read the data");
-    // As `ulimit -f` does when a file is too long.
+    // The signal that exceeding `ulimit -f` raises.
     node.signal("-XFSZ");
     node.signal("-HUP");
     assert_eq!(node.ask("PUT", "/keys/a", "1").0, 200);
@@ -302,7 +302,7 @@ fn a_join_that_merges_two_clusters_says_so() {
 fn the_older_of_two_processes_with_one_name_takes_no_changes_and_says_why() {
     let one = Node::start("n1", &[]);
     let older = Node::start("n2", &[&one.join("n1")]);
-    // A process that has had no link yet counts as the younger one, whatever its clock says.
+    // A process that has never been connected counts as the newer one, whatever its clock says.
     until("the older one has joined", || older.ask("GET", "/ready", "").0 == 200);
     let _younger = Node::start("n2", &[&one.join("n1")]);
     until("the older one knows", || older.json("/health")["status"] == "replaced");
@@ -323,7 +323,7 @@ fn a_node_that_is_told_to_stop_serves_on_and_says_that_it_is_not_ready() {
     until("it is not ready", || two.ask("GET", "/ready", "").0 == 503);
     assert_eq!(two.ask("GET", "/live", "").0, 200);
     assert_eq!(two.ask("POST", "/set", "7").0, 200, "it still serves");
-    // Whoever asks again does not want to wait.
+    // A second signal skips the drain.
     terminate(&two);
     assert!(two.process.wait().unwrap().success());
     assert_eq!(one.json("/set")["values"], json!([7]), "it has handed over");
@@ -378,7 +378,7 @@ fn with_listed_keys_only_listed_nodes_are_members() {
 fn systemd_hears_that_the_node_is_up_answers_and_stops() {
     let folder = Folder::new("notify");
     let socket = std::os::unix::net::UnixDatagram::bind(folder.at("socket")).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let said = |what: &str| {
         let mut text = [0; 100];
         loop {

@@ -1,4 +1,4 @@
-//! Real processes, and clients that speak HTTP by themselves, so that they can also do it wrong.
+//! Real processes, and a hand-written HTTP client that can also send invalid requests.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 pub(crate) const SECRET: &str = "a secret that only a test uses";
-/// Longer than anything takes on any machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// A timeout that is generous on any machine.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A folder that goes with the test.
+/// A temporary directory.
 pub(crate) struct Folder(pub(crate) PathBuf);
 
 impl Folder {
@@ -43,22 +43,22 @@ pub(crate) fn binary(args: &[&str]) -> Command {
     command
 }
 
-/// What a command that ends by itself prints.
+/// Runs a command to completion.
 pub(crate) fn output(args: &[&str]) -> Output {
     binary(args).output().unwrap()
 }
 
-/// A node that runs.
+/// A running node.
 pub(crate) struct Node {
     pub(crate) process: Child,
-    /// Where other nodes find it.
+    /// The address for other nodes.
     pub(crate) gossip: SocketAddr,
-    /// Where clients find it.
+    /// The address for clients.
     pub(crate) http: SocketAddr,
 }
 
 impl Node {
-    /// Starts a node at free ports of loopback, and waits until it listens.
+    /// Starts a node on free loopback ports, and waits until it listens.
     pub(crate) fn start(name: &str, more: &[&str]) -> Self {
         Self::start_with_secret(name, SECRET, more)
     }
@@ -67,7 +67,7 @@ impl Node {
         Self::run(name, more, &[("RUMORMILL_SECRET", secret)])
     }
 
-    /// An option names the secret.
+    /// For tests that pass the secret in an option.
     pub(crate) fn start_without_secret(name: &str, more: &[&str]) -> Self {
         Self::run(name, more, &[])
     }
@@ -78,7 +78,7 @@ impl Node {
         let mut process = command.args(more).envs(variables.iter().copied()).stderr(Stdio::piped()).spawn().unwrap();
         let log = BufReader::new(process.stderr.take().unwrap());
         let (sender, listens) = mpsc::channel();
-        // The log is read to its end, so that the node can write it.
+        // The log is drained so that the node never blocks on it.
         thread::spawn(move || {
             for line in log.lines().map_while(Result::ok) {
                 eprintln!("{line}");
@@ -87,7 +87,7 @@ impl Node {
         });
         let (mut gossip, mut http) = (None, None);
         while http.is_none() {
-            let line = listens.recv_timeout(PATIENCE).expect("the node listens");
+            let line = listens.recv_timeout(TIMEOUT).expect("the node listens");
             let mut words = line.split_whitespace();
             if line.contains(" listens to nodes at ") {
                 gossip = words.clone().find_map(|word| word.parse().ok());
@@ -97,18 +97,18 @@ impl Node {
         Self { process, gossip: gossip.unwrap(), http: http.unwrap() }
     }
 
-    /// The option with which another node joins this one.
+    /// The option that makes another node join this one.
     pub(crate) fn join(&self, name: &str) -> String {
         format!("--join={name}@{}", self.gossip)
     }
 
     pub(crate) fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.http).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream
     }
 
-    /// Status and body of the answer to a request.
+    /// Sends a request, and returns the status and the body.
     pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         self.ask_with(method, path, "", body)
     }
@@ -119,7 +119,7 @@ impl Node {
         let head = format!(
             "{method} {path} HTTP/1.1\r\nhost: {host}\r\ncontent-length: {len}\r\nconnection: close\r\n{headers}\r\n"
         );
-        // The node may refuse a long body before it was sent.
+        // The node may reject a long body before all of it is sent.
         let _ = stream.write_all(format!("{head}{body}").as_bytes());
         let mut answer = Vec::new();
         let _ = stream.read_to_end(&mut answer);
@@ -129,7 +129,8 @@ impl Node {
         (status, body.to_owned())
     }
 
-    /// Asks by method, path and body, and expects a status and a part of the answer. Errors have to be problem details.
+    /// Sends each method, path and body, and expects a status and a part of the response. Errors must be problem
+    /// details.
     pub(crate) fn answers(&self, cases: &[(&str, &str, &str, u16, &str)]) {
         for (method, path, body, status, part) in cases {
             let (found, answer) = self.ask(method, path, body);
@@ -152,7 +153,7 @@ impl Node {
         line.unwrap_or_else(|| panic!("{series} is not in\n{text}")).parse().unwrap()
     }
 
-    /// Bytes of memory.
+    /// Resident memory in bytes.
     pub(crate) fn memory(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.id())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
@@ -163,7 +164,7 @@ impl Node {
         assert!(Command::new("kill").args([signal, &self.process.id().to_string()]).status().unwrap().success());
     }
 
-    /// Asks the process to stop, and waits until it has.
+    /// Sends SIGTERM and waits for the exit.
     pub(crate) fn stop(mut self) -> ExitStatus {
         self.signal("-TERM");
         self.process.wait().unwrap()
@@ -177,11 +178,11 @@ impl Drop for Node {
     }
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "{what}: not in time");
+        assert!(began.elapsed() < TIMEOUT, "{what}: not in time");
         thread::sleep(Duration::from_millis(20));
     }
 }

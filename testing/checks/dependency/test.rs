@@ -1,0 +1,42 @@
+//! What a program may rely on after adding `rumormill-cluster` as a dependency.
+
+use std::time::Duration;
+
+use rumormill_cluster::{Builder, Error, Node};
+
+async fn joined(builder: Builder) -> Node {
+    let node = builder.secret("a secret that only a test uses").start().await.unwrap();
+    node.joined(Duration::from_mins(1)).await.unwrap();
+    node
+}
+
+#[test]
+fn json_maps_stay_sorted() {
+    assert_eq!(serde_json::json!({"b": 1, "a": 2}).to_string(), r#"{"a":2,"b":1}"#);
+}
+
+/// The builder panics if rustls was compiled with two providers.
+#[test]
+fn rustls_has_only_the_provider_that_the_program_chose() {
+    let builder = rustls::ClientConfig::builder();
+    assert!(!builder.crypto_provider().cipher_suites.is_empty());
+}
+
+#[tokio::test]
+async fn floats_reach_another_member_exactly_and_non_finite_ones_are_rejected() {
+    let address = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let one = joined(Node::builder("one").listen(address)).await;
+    let two =
+        joined(Node::builder("two").listen("127.0.0.1:0".parse().unwrap()).join([format!("one@{address}")])).await;
+
+    // Without `float_roundtrip`, serde_json parses the first value as 97.4542451028294.
+    let floats = vec![97.454_245_102_829_39, f64::MIN_POSITIVE, f64::MAX];
+    let map = one.map::<Vec<f64>>("floats");
+    map.insert("key", &floats).copies(2).within(Duration::from_mins(1)).await.unwrap();
+    assert_eq!(two.map("floats").get("key").unwrap(), Some(floats.clone()));
+
+    for float in [f64::NAN, f64::INFINITY] {
+        assert!(matches!(map.insert("key", &vec![float]).await, Err(Error::Serde { .. })));
+    }
+    assert_eq!(map.get("key").unwrap(), Some(floats));
+}
