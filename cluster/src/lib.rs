@@ -138,6 +138,7 @@ mod config;
 
 mod status;
 
+#[cfg_attr(not(feature = "http"), allow(dead_code, unused_imports, reason = "only HTTP uses lists and the changelog"))]
 mod keyspace;
 
 mod replica;

@@ -63,7 +63,7 @@ impl Pending {
     }
 }
 
-/// See the [module](self). Clones are cheap and refer to the same node.
+/// Sends requests to a node. Clones are cheap and refer to the same node.
 #[derive(Clone)]
 pub struct Handle(pub(crate) Arc<Shared>);
 

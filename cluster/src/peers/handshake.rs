@@ -81,7 +81,7 @@ impl<T: Transport> PeerManager<T> {
                 tokio::spawn(async move {
                     match authenticate(&connection, &me, &identity).await {
                         Ok(hello) => {
-                            drop(events.send(Event::Authenticated { connection, hello, is_outgoing: false }).await)
+                            drop(events.send(Event::Authenticated { connection, hello, is_outgoing: false }).await);
                         }
                         Err((reason, count)) => {
                             counts.one(count);

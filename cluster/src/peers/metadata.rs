@@ -66,7 +66,7 @@ impl Directory {
     pub(super) fn on_disconnected(&mut self, name: &Arc<str>) {
         if self.peers.get(name).is_some_and(|peer| peer.is_connected) {
             self.update(name, |peer| {
-                (peer.is_connected, peer.since, peer.round_trip_us) = (false, Instant::now(), None)
+                (peer.is_connected, peer.since, peer.round_trip_us) = (false, Instant::now(), None);
             });
         }
     }

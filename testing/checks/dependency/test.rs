@@ -17,6 +17,7 @@ fn json_maps_stay_sorted() {
 
 /// The builder panics if rustls was compiled with two providers.
 #[test]
+#[allow(deprecated, reason = "existing programs use this builder")]
 fn rustls_has_only_the_provider_that_the_program_chose() {
     let builder = rustls::ClientConfig::builder();
     assert!(!builder.crypto_provider().cipher_suites.is_empty());
