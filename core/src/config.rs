@@ -1,8 +1,8 @@
 //! The configuration of a node, its bounds, and the errors of its check.
 
 pub use crate::gossip::Strategy;
-use crate::storage::Limits;
-use crate::wire::gossip::{Compact, size};
+use crate::storage::{Limits, Storage};
+use crate::wire::gossip::{Compact, Form as _, Json, size};
 
 /// Makes the enum of workloads, each with its name on the command line.
 macro_rules! workloads {
@@ -131,13 +131,39 @@ pub struct Options {
     /// Whether events tell of keys and values as they are stored: also of [reserved keys](crate::ReservedKey), which counters and sets by name
     /// are made of, and of the time of a value that [expires](crate::Expiring); false by default.
     pub raw_events: bool,
+    /// The highest feature level that this node may switch to, up to [`FEATURE_LEVEL_MAX`](crate::FEATURE_LEVEL_MAX);
+    /// 0 by default. Fixed storage always stays at level 0.
+    ///
+    /// At level 1 an unreachable member does not block the purging of deleted keys, a TTL is a deadline that survives
+    /// restarts, and the rows and names of past epochs do not count against [`Limits`]. The cluster switches once all
+    /// members allow it. The switch is permanent: nodes limited to level 0 can no longer join or open the log.
+    pub feature_level: u8,
 }
 
 impl Options {
     /// The options of a node with this configuration.
     #[must_use]
     pub const fn new(config: Config) -> Self {
-        Self { config, limits: None, adaptive_interval: false, tells_deletions: false, raw_events: false }
+        Self {
+            config,
+            limits: None,
+            adaptive_interval: false,
+            tells_deletions: false,
+            raw_events: false,
+            feature_level: 0,
+        }
+    }
+
+    /// The smallest [`Config::max_message_bytes`] with these options and capacities.
+    #[must_use]
+    pub const fn min_message_bytes(&self, limits: &Limits) -> usize {
+        self.config.min_message_bytes(limits) + if self.feature_level > 0 { Json::LEVEL.total() } else { 0 }
+    }
+
+    /// The capacities of the tables of a node with these options.
+    pub(crate) fn table_limits<S: Storage>(&self) -> Limits {
+        let limits = self.limits.unwrap_or(S::LIMITS);
+        if S::ADJUSTABLE && self.feature_level > 0 { limits.with_history() } else { limits }
     }
 }
 

@@ -13,6 +13,8 @@ pub struct Header<'a> {
     pub ranked: bool,
     /// `inc`: the sender's session.
     pub session: u64,
+    /// Present in messages of feature level 1 or higher.
+    pub level: Option<LevelHeader>,
     /// What strategy `relay` says.
     pub control: Option<Control>,
     /// The session in which the receiver sent the message that `control` acknowledges.
@@ -35,6 +37,62 @@ pub struct Header<'a> {
     pub want: Want,
     /// `msg_id`: the number of the message among all that the sender has written.
     pub number: Option<i64>,
+}
+
+/// The header fields that feature level 1 adds. Nodes of earlier versions reject a message that has them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LevelHeader {
+    /// The sender's feature level, at least 1.
+    pub level: u8,
+    /// The sender's wall clock in milliseconds since 1970; 0 if it has none.
+    pub wall_ms: u64,
+    /// Present if the message is a probe.
+    pub probe: Option<Probe>,
+}
+
+/// A message of the check-in or of a resync pass. It carries no entries, and gossip strategies never see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Probe {
+    /// What the digest and the chunks of the message mean.
+    pub kind: ProbeKind,
+    /// Matches a response to its request.
+    pub id: u32,
+}
+
+/// The kinds of [`Probe`]. The discriminants are the codes on the wire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProbeKind {
+    /// Tells a node at level 0 that the cluster has switched.
+    Hello = 1,
+    /// Asks whether the receiver has applied all dots in the digest.
+    CheckIn = 2,
+    /// Positive response to a check-in. The digest is the responder's version vector.
+    Confirm = 3,
+    /// Negative response to a check-in.
+    Behind = 4,
+    /// The chunks list dots under which the sender stores values.
+    Holdings = 5,
+    /// Response to `Holdings`: the chunks list those dots that the responder has seen and does not store.
+    Dead = 6,
+    /// Like `Dead`, from a responder that may have missed deletions itself.
+    DeadSoFar = 7,
+}
+
+impl ProbeKind {
+    /// The kind with this code.
+    #[must_use]
+    pub const fn of(code: u64) -> Option<Self> {
+        Some(match code {
+            1 => Self::Hello,
+            2 => Self::CheckIn,
+            3 => Self::Confirm,
+            4 => Self::Behind,
+            5 => Self::Holdings,
+            6 => Self::Dead,
+            7 => Self::DeadSoFar,
+            _ => return None,
+        })
+    }
 }
 
 /// The part of a header that only strategy `relay` writes and reads. It is about messages, not about state.

@@ -203,7 +203,7 @@ pub use config::{Config, ConfigError, Options, Strategy, Workload};
 #[doc(inline)]
 pub use engine::OwnedEvent;
 #[doc(inline)]
-pub use engine::{Event, Expiry};
+pub use engine::{DeletionStats, Event, Expiry, FEATURE_LEVEL_MAX};
 #[doc(inline)]
 pub use id::{NodeIndex, Value};
 #[doc(inline)]

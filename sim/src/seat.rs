@@ -2,7 +2,7 @@
 
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::Limits;
-use rumormill_core::{Config, Member, Node, Now};
+use rumormill_core::{Config, Member, Node, Now, Options};
 
 /// A cluster's ids and their sort order.
 #[derive(Clone, Debug)]
@@ -92,7 +92,19 @@ impl<'a> Seat<'a> {
     /// As [`Seat::member_with`].
     #[must_use]
     pub fn node<S: Application>(&self, config: Config, limits: Limits) -> Node<S> {
-        let made = Node::with_limits(self.config(config), limits);
+        let mut options = Options::new(config);
+        options.limits = Some(limits);
+        self.node_with_options(options)
+    }
+
+    /// Like [`Seat::node`], with any options.
+    ///
+    /// # Panics
+    /// As [`Seat::member_with`].
+    #[must_use]
+    pub fn node_with_options<S: Application>(&self, mut options: Options) -> Node<S> {
+        options.config = self.config(options.config);
+        let made = Node::with_options(options);
         let mut node = made.unwrap_or_else(|why| panic!("{} cannot be made: {why}", self.id));
         let ids: Vec<String> = self.ids().map(|id| format!("{id:?}")).collect();
         let (id, ids) = (self.id, ids.join(","));

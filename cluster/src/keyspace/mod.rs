@@ -227,9 +227,9 @@ mod tests {
     fn operation(kind: usize, name: &str) -> Operation<'_> {
         let key = Value::Text(name);
         match kind {
-            0 => Operation::Put { key, value: Value::Int(1), ttl_s: None },
-            1 => Operation::Put { key: Value::Int(5), value: key, ttl_s: None },
-            2 => Operation::Put { key, value: key, ttl_s: Some(30) },
+            0 => Operation::Put { key, value: Value::Int(1), ttl_ms: None },
+            1 => Operation::Put { key: Value::Int(5), value: key, ttl_ms: None },
+            2 => Operation::Put { key, value: key, ttl_ms: Some(30_000) },
             3 => Operation::Delete { key },
             4 => Operation::Delete { key: Value::Int(5) },
             5 => Operation::CounterAdd { name, delta: 1 },

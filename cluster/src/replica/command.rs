@@ -29,9 +29,11 @@ impl Op {
     pub(super) fn execute(&self, member: &mut Member<Heap>, now: Now) -> Result<Receipt, OperationError> {
         use rumormill_core::Value::Text;
         let operation = match self {
-            Self::Put { key, value, ttl_s } => {
-                Operation::Put { key: Text(key), value: value.as_value(), ttl_s: *ttl_s }
-            }
+            Self::Put { key, value, ttl_s } => Operation::Put {
+                key: Text(key),
+                value: value.as_value(),
+                ttl_ms: ttl_s.map(|ttl_s| u64::from(ttl_s) * 1_000),
+            },
             Self::Delete { key } => Operation::Delete { key: Text(key) },
             Self::CounterAdd { name, delta } => Operation::CounterAdd { name, delta: *delta },
             Self::CounterDelete { name } => Operation::CounterDelete { name },

@@ -196,6 +196,7 @@ impl Replica {
                     tracing::warn!("cannot evict {peer} yet: {why}");
                 }
             }
+            #[expect(deprecated, reason = "needed until the service uses feature level 1")]
             Command::Archive => match self.node.member_mut().map(|member| member.archive(now)) {
                 Some(Ok(true)) => tracing::info!("archived the names of 64 departed members"),
                 Some(Err(why)) => tracing::debug!("cannot archive the names of departed members yet: {why}"),

@@ -9,18 +9,24 @@ pub(super) struct Dormant<S: Storage> {
     /// A bit for each row, up to the last one that ever rested.
     words: S::Changing<u64>,
     count: usize,
-    rows: usize,
+    rows: u32,
+    /// How many times a row has become dormant, plus one.
+    version: u32,
 }
 
 impl<S: Storage> Dormant<S> {
     #[inline(always)]
     pub(super) fn new(rows: usize) -> Self {
-        Self { words: S::Changing::with_limit(0), count: 0, rows }
+        Self { words: S::Changing::with_limit(0), count: 0, rows: rows as u32, version: 1 }
     }
 
     /// How many rows rest.
     pub(super) fn count(&self) -> usize {
         self.count
+    }
+
+    pub(super) fn version(&self) -> u32 {
+        self.version
     }
 
     /// Whether a row is dormant.
@@ -46,11 +52,12 @@ impl<S: Storage> Dormant<S> {
     /// Makes a row dormant that is awake.
     pub(super) fn insert(&mut self, row: usize) {
         if self.words.is_empty() {
-            self.words = S::Changing::with_limit(self.rows.div_ceil(64));
+            self.words = S::Changing::with_limit(self.rows.div_ceil(64) as usize);
         }
         if let Some(word) = self.words.grown_to(row / 64, 0) {
             *word |= 1 << (row % 64);
             self.count += 1;
+            self.version = self.version.wrapping_add(1).max(1);
         }
     }
 

@@ -224,6 +224,11 @@ impl<S: Storage> Rows<S> {
         self.dormant.count()
     }
 
+    /// A non-zero number that changes whenever a row becomes dormant.
+    pub(crate) fn dormancy_version(&self) -> u32 {
+        self.dormant.version()
+    }
+
     /// Makes a row dormant until it changes. All members have to hold it, as far as is known: messages to them leave it out.
     /// False if the row moved last, or has dots beyond its frontier: then it stays awake.
     pub fn make_dormant(&mut self, row: RowId) -> bool {

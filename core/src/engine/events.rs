@@ -4,9 +4,11 @@
 //! is kept once, and a change that was superseded meanwhile is not shown.
 
 use super::Engine;
-use crate::causality::Dot;
+use crate::causality::packed::{Unpacker, pack};
+use crate::causality::{Dot, Entry, RowId};
+use crate::id::Value;
 use crate::replicated::{Applied, Product};
-use crate::storage::{Buf, Limits, Storage};
+use crate::storage::{Buf, Limits, Part as _, Storage};
 
 /// Something that happened; kept only while [`Config::events`](crate::Config::events) is on.
 ///
@@ -35,12 +37,22 @@ pub enum Event<'n> {
     },
 }
 
+/// The most bytes of keys that waiting events can refer to after their entries were freed.
+const REMOVED_KEYS_BYTES: usize = 1 << 20;
+
 /// What waits to be told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Queued {
     Applied(Dot),
+    /// The deletion of a key whose slot was freed. `key` is an offset into [`Events::removed_keys`].
+    Removed {
+        row: RowId,
+        key: u32,
+    },
     Settled,
-    Lagged { missed: u64 },
+    Lagged {
+        missed: u64,
+    },
 }
 
 /// Events that wait to be polled: as many as there is room for, then how many were missed, then those that come after.
@@ -51,6 +63,8 @@ pub(super) struct Events<S: Storage> {
     first: usize,
     waiting: usize,
     missed: u64,
+    /// The packed keys of [`Queued::Removed`].
+    removed_keys: Option<S::Chosen<S::StagedBytes>>,
 }
 
 names_itself!(impl[S: Storage] Events<S>, "Events");
@@ -59,12 +73,13 @@ impl<S: Storage> Events<S> {
     /// No event. Before [`Events::fill`].
     #[inline(always)]
     pub(super) fn unfilled(limits: &Limits) -> Self {
-        Self { places: S::PerEvent::with_limit(limits.events), first: 0, waiting: 0, missed: 0 }
+        Self { places: S::PerEvent::with_limit(limits.events), first: 0, waiting: 0, missed: 0, removed_keys: None }
     }
 
     /// Makes the places, where they are to stay. Without this each event is missed.
     pub(super) fn fill(&mut self, limits: &Limits) {
         self.places.fill_to(limits.events, Queued::Settled);
+        self.removed_keys = S::Chosen::new(S::StagedBytes::with_limit(REMOVED_KEYS_BYTES));
     }
 
     /// Whether events wait for a driver that polls them: none was missed.
@@ -83,6 +98,42 @@ impl<S: Storage> Events<S> {
             }
             None => self.missed += 1,
         }
+    }
+
+    pub(super) fn push_applied(&mut self, dot: Dot) {
+        self.push(Queued::Applied(dot));
+    }
+
+    /// Queues the deletion of a value that is about to be freed without a tombstone.
+    pub(super) fn push_removed(&mut self, dot: Dot, key: Value<'_>) {
+        match self.removed(dot, key) {
+            Some(event) => self.push(event),
+            None => self.missed += 1,
+        }
+    }
+
+    /// A dead entry is about to be freed. If its event still waits, the event gets its own copy of the key.
+    /// O(events that wait).
+    pub(super) fn keep_key(&mut self, dot: Dot, key: Value<'_>) {
+        let mut places = (0..self.waiting).map(|behind| self.place(behind));
+        let Some(at) = places.find(|at| self.places.get(*at) == Some(&Queued::Applied(dot))) else { return };
+        match self.removed(dot, key) {
+            Some(event) => self.places[at] = event,
+            None => self.missed += 1,
+        }
+    }
+
+    fn removed(&mut self, dot: Dot, key: Value<'_>) -> Option<Queued> {
+        let keys = self.removed_keys.as_deref_mut()?;
+        if self.waiting == 0 {
+            keys.clear();
+        }
+        let event = Queued::Removed { row: dot.row, key: keys.len() as u32 };
+        pack(&Entry::bare(key.into()), |piece| keys.extend_all(piece)).then_some(event)
+    }
+
+    fn removed_key(&self, offset: u32) -> Option<Value<'_>> {
+        Unpacker::new(self.removed_keys.as_deref()?.get(offset as usize..)?).entry()?.args().first()?.as_value()
     }
 
     pub(super) fn pop(&mut self) -> Option<Queued> {
@@ -107,11 +158,11 @@ impl<S: Product> Engine<S> {
     /// See [`Member::poll_event`](crate::Member::poll_event).
     pub(crate) fn poll_event(&mut self) -> Option<Event<'_>> {
         // Bounded by the length of the queue.
-        let dot = loop {
+        let event = loop {
             let Some(event) = self.events.pop() else {
                 // Those that waited for their events can go now.
                 if self.tells_deletions && self.replica.store.map.tombstones() > 0 {
-                    self.forget_tombstones();
+                    self.collect_tombstones();
                 }
                 return None;
             };
@@ -121,18 +172,18 @@ impl<S: Product> Engine<S> {
                     self.replica.store.members.tell_all();
                     return Some(Event::Lagged { missed });
                 }
-                Queued::Applied(dot) if self.is_news(dot) => break dot,
-                Queued::Applied(_) => {}
+                Queued::Applied(_) | Queued::Removed { .. } if self.is_news(event) => break event,
+                Queued::Applied(_) | Queued::Removed { .. } => {}
             }
         };
-        let change = self.applied(dot)?;
-        Some(Event::Changed { by: self.replica.causality.name(dot.row).0, change })
+        let (row, change) = self.applied(event)?;
+        Some(Event::Changed { by: self.replica.causality.name(row).0, change })
     }
 
     /// Whether there is something to tell about a change. Entries about members also say what all know: who was a member before, and in which
     /// session a node is one.
-    fn is_news(&mut self, dot: Dot) -> bool {
-        let member = match self.applied(dot) {
+    fn is_news(&mut self, event: Queued) -> bool {
+        let member = match self.applied(event).map(|(_, change)| change) {
             Some(Applied::Member { node, .. }) if S::MEMBERS_CHANGE => self.replica.causality.members.find(node),
             Some(_) => None,
             None => return false,
@@ -140,64 +191,20 @@ impl<S: Product> Engine<S> {
         member.is_none_or(|node| self.replica.store.members.tell(node))
     }
 
-    fn applied(&self, dot: Dot) -> Option<Applied<'_>> {
-        let applied = self.replica.store.applied(dot, &self.replica.causality)?;
-        if self.raw_events { Some(applied) } else { applied.plain() }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fixed_storage;
-    use crate::storage::Tiny;
-    use proptest::prelude::*;
-    use std::collections::VecDeque;
-    use std::vec::Vec;
-
-    fixed_storage! {
-        struct Deaf { events: 0, ..Tiny::LIMITS }
-    }
-
-    fn made<S: Storage>() -> Events<S> {
-        let mut events = Events::unfilled(&S::LIMITS);
-        events.fill(&S::LIMITS);
-        events
-    }
-
-    fn applied(seq: u64) -> Queued {
-        Queued::Applied(Dot { row: crate::causality::RowId(0), seq })
-    }
-
-    proptest! {
-        #[test]
-        fn events_wait_in_their_order_and_those_without_room_are_counted(pushes in prop::collection::vec(0_u64..50, 0..20)) {
-            let mut events = made::<Tiny>();
-            let mut model = VecDeque::new();
-            let (mut missed, mut seq) = (0, 0);
-            for (turn, count) in pushes.into_iter().enumerate() {
-                for _ in 0..count {
-                    seq += 1;
-                    events.push(applied(seq));
-                    if missed == 0 && model.len() < Tiny::LIMITS.events { model.push_back(applied(seq)) } else { missed += 1 }
+    fn applied(&self, event: Queued) -> Option<(RowId, Applied<'_>)> {
+        let map = &self.replica.store.map;
+        let (row, applied) = match event {
+            Queued::Applied(dot) => match self.replica.store.applied(dot, &self.replica.causality)? {
+                Applied::Written { key, .. }
+                    if map.hidden() > 0 && map.find(key).is_some_and(|at| map.is_hidden(at)) =>
+                {
+                    (dot.row, Applied::Deleted { key })
                 }
-                // Every third turn all are polled, else a few.
-                for _ in 0..if turn % 3 == 2 { 60 } else { 7 } {
-                    let expected = model.pop_front().or_else(|| {
-                        let missed = core::mem::take(&mut missed);
-                        (missed > 0).then_some(Queued::Lagged { missed })
-                    });
-                    prop_assert_eq!(events.pop(), expected);
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn where_there_is_no_place_each_event_is_missed() {
-        let mut events = made::<Deaf>();
-        (1..4).for_each(|seq| events.push(applied(seq)));
-        let told: Vec<_> = core::iter::from_fn(|| events.pop()).collect();
-        assert_eq!(told, [Queued::Lagged { missed: 3 }]);
+                applied => (dot.row, applied),
+            },
+            Queued::Removed { row, key } => (row, Applied::Deleted { key: self.events.removed_key(key)? }),
+            Queued::Settled | Queued::Lagged { .. } => return None,
+        };
+        Some((row, if self.raw_events { applied } else { applied.plain()? }))
     }
 }

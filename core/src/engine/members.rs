@@ -5,7 +5,9 @@ use crate::causality::{Causality, Entry, RowId};
 use crate::gossip::Rule;
 use crate::id::{Id, NodeIndex};
 use crate::journal::Journal;
-use crate::replicated::{Membership, Product, Refused, Status, archive_node, forgotten_after, forgotten_session};
+use crate::replicated::{
+    Bound, Membership, Product, Refused, Status, archive_node, forgotten_after, forgotten_session,
+};
 use crate::storage::{Buf, Scratch as _, Storage};
 use crate::time::{Instant, Now};
 use crate::wire::Item;
@@ -219,6 +221,9 @@ impl<S: Product> Engine<S> {
             }
             return Ok(());
         }
+        if joins && self.is_cluster_full(node) {
+            return Err(Refused::Full(Bound::Nodes(self.limits.nodes)));
+        }
         self.name_all(now)?;
         let status = if joins { Status::In } else { Status::Out };
         let before = node.map_or(0, |node| self.replica.store.members.number(node)).max(staged);
@@ -234,6 +239,18 @@ impl<S: Product> Engine<S> {
             self.replica.retire(true);
         }
         said
+    }
+
+    /// Whether [`Limits::nodes`](crate::storage::Limits::nodes) forbids one more member, although the tables have
+    /// space for its name. At level 1 only members count. At level 0 all names do, as they must at the other nodes.
+    fn is_cluster_full(&self, node: Option<NodeIndex>) -> bool {
+        let members = &self.replica.causality.members;
+        let (is_new, used) = if self.is_level_1() {
+            (node.is_none_or(|node| !members.ranks().contains(node)), members.len())
+        } else {
+            (node.is_none(), members.known())
+        };
+        self.supports_level_1() && is_new && used >= self.limits.nodes
     }
 
     /// Nodes can have begun with different lists. If members have changed, each of them names those of its list that have no entry, so that all

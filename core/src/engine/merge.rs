@@ -5,18 +5,19 @@ use super::events::Queued;
 use super::receive::Reading;
 use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 use crate::gossip::{DotRange, Rule};
-use crate::rare::{Rare, reached};
-use crate::replicated::{Bound, Lane, LwwMap, Outcome, Product, Refused, Replica, Store, is_archive};
+use crate::replicated::{Bound, Lane, Outcome, Product, Refused, Replica, Store, is_archive};
 use crate::storage::Scratch as _;
 use crate::time::Now;
 use crate::wire::gossip::size::can_travel;
-use crate::wire::gossip::{Lists, ReadChunks as _, RowName};
+use crate::wire::gossip::{Lists, Note, ReadChunks as _, RowName};
 use crate::wire::{Item, RawEntry, SEQ_MAX};
 
 impl<S: Product> Engine<S> {
     /// Merges the entries of a message, by which the members may change. False if it has none.
     pub(super) fn merge_entries<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>) -> bool {
-        self.replica.store.map.begin_era(self.gossip.era());
+        if !self.is_level_1() {
+            self.replica.store.map.begin_era(self.gossip.era());
+        }
         let Some(chunks) = reading.message.lists.data() else { return false };
         self.merge_chunks(reading, chunks);
         self.follow_members(reading.now.at);
@@ -38,12 +39,23 @@ impl<S: Product> Engine<S> {
             let causality = &self.replica.causality;
             let archived = row.filter(|row| is_archive(causality, *row)).map(|row| causality.rows.get(row).frontier);
             reading.may_only_move = archived.is_some() && is_all_told;
+            let mut horizon = 0;
             while let Some(item) = chunks.item() {
+                if let Item::Entry(raw) = &item
+                    && let Some(note) = self.is_level_1().then(|| Note::of(raw)).flatten()
+                {
+                    match note {
+                        Note::Remaining(ms) => reading.remaining_ms = Some(ms),
+                        Note::Horizon(last) => horizon = last,
+                    }
+                    continue;
+                }
                 let before = seq;
                 seq = (seq + if let Item::Skip(count) = item { count } else { 1 }).min(SEQ_MAX);
                 // An archive has no gaps: peers are only sent what is below a frontier, and its maker may end before it has filled one.
                 let rows = &self.replica.causality.rows;
                 let Some(row) = row.filter(|row| archived.is_none() || before <= rows.get(*row).frontier) else {
+                    reading.remaining_ms = None;
                     continue;
                 };
                 let dot = Dot { row, seq };
@@ -52,16 +64,7 @@ impl<S: Product> Engine<S> {
                         self.merge(reading, dot, &Entry::bare(Arg::Int(int)));
                     }
                     Item::Entry(raw) => self.merge_raw(reading, dot, &raw),
-                    Item::Skip(_) => {
-                        if reading.same_vector && self.journal.is_some() && self.gossip.keeps(Rule::DeletedAgain) {
-                            self.bury(reading, row, before, seq);
-                        }
-                        let bound = self.skip_bound(reading, row, name);
-                        let outcome = self.replica.skip(row, before, seq, bound);
-                        let source = Some(reading.incoming.from());
-                        let range = DotRange { row, from: before, to: seq.min(bound).max(before), source };
-                        self.report_outcome(reading, range, outcome, None);
-                    }
+                    Item::Skip(_) => self.merge_skip(reading, name, before, dot, horizon),
                 }
             }
             let row = row.and_then(|row| self.replica.close(row));
@@ -76,6 +79,29 @@ impl<S: Product> Engine<S> {
         if let Some((_, row)) = archive {
             self.archive_came(RowId(row), has_missed, reading.now.at);
         }
+    }
+
+    /// Marks the dots after `after` up to `last` as superseded. `horizon` is the sender's in this row.
+    fn merge_skip<'m, L: Lists<'m>>(
+        &mut self,
+        reading: &mut Reading<'_, 'm, L>,
+        name: RowName<'_>,
+        after: u64,
+        Dot { row, seq: last }: Dot,
+        horizon: u64,
+    ) {
+        if reading.same_vector && self.journal.is_some() && !self.is_level_1() && self.gossip.keeps(Rule::DeletedAgain)
+        {
+            self.bury(reading, row, after, last);
+        }
+        let (from, frontier) = (reading.incoming.from(), self.replica.causality.rows.get(row).frontier);
+        let bound = self.skip_bound(reading, row, name);
+        let outcome = self.replica.skip(row, after, last, bound);
+        let range = DotRange { row, from: after, to: last.min(bound).max(after), source: Some(from) };
+        if self.is_level_1() && outcome.is_news() && after.max(frontier) < horizon {
+            self.missed_deletion(from, Dot { row, seq: horizon.min(range.to) }, reading.now.at);
+        }
+        self.report_outcome(reading, range, outcome, None);
     }
 
     /// The row in which the entries of a chunk are merged, `None` when it cannot be had.
@@ -115,24 +141,11 @@ impl<S: Product> Engine<S> {
             }
             Some(_) | None => {
                 self.stats.refused_unreadable += 1;
+                reading.remaining_ms = None;
                 reading.incoming.refuse();
             }
         }
         self.scratch.give_back(scratch);
-    }
-
-    /// Deletes what a peer knows as deleted: see [`LwwMap::bury`]. Only a disk brings such values back: without one, a peer without an
-    /// entry may lack a newer write, which was lost with its author. The disk still has the values, and the tombstones may be forgotten
-    /// at once.
-    fn bury<'m, L: Lists<'m>>(&mut self, reading: &Reading<'_, 'm, L>, row: RowId, from: u64, to: u64) {
-        let tell = |dot| {
-            if self.config.events {
-                self.events.push(Queued::Applied(dot));
-            }
-        };
-        if let Some(from) = self.replica.store.map.bury_each(&self.replica.causality, row, from, to, tell) {
-            self.disk_lacks(DotRange { row, from, to, source: None }, reading.now.at);
-        }
     }
 
     /// The last dot of a row up to which a skip is believed: what the sender's digest shows of it. Else a skip to the end of all numbers
@@ -162,68 +175,26 @@ impl<S: Product> Engine<S> {
 
     #[inline]
     fn merge<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, dot: Dot, entry: &Entry<'_>) -> Outcome {
-        let Replica { causality, store, .. } = &self.replica;
-        if reading.is_late && store.map.may_be_deleted(causality, dot, entry) {
-            return self.drop_late(reading, dot, entry);
+        if !self.is_level_1() {
+            return self.merge_at_level_0(reading, dot, entry);
         }
-        let only_moves = S::ADJUSTABLE && reading.may_only_move && store.map.holds(entry);
-        let outcome = match self.replica.merge(dot, entry) {
+        let only_moves = reading.may_only_move && self.replica.store.map.holds(entry);
+        let outcome = match self.merge_key(dot, entry, reading.remaining_ms.take(), reading.now.at) {
             Outcome::News if only_moves => Outcome::Covered,
             outcome => outcome,
         };
-        if outcome == Outcome::Forgotten {
-            return self.delete_again(reading, dot, entry);
+        if matches!(outcome, Outcome::Refused(_)) {
+            self.refused_entry(reading.incoming.from(), reading.now.at);
+        } else if outcome == (Outcome::TooFarAhead { news: false }) {
+            reading.incoming.note_gap();
         }
         self.report_outcome(reading, DotRange::dot(dot, Some(reading.incoming.from())), outcome, Some(entry));
         outcome
     }
 
-    /// An entry may have been deleted, and nobody may hold it any more. It counts as lost on the way: a peer that holds
-    /// it sends it again.
-    #[cold]
-    fn drop_late<'m, L: Lists<'m>>(
-        &mut self,
-        reading: &mut Reading<'_, 'm, L>,
-        dot: Dot,
-        entry: &Entry<'_>,
-    ) -> Outcome {
-        if !self.gossip.keeps(Rule::LateOnly) {
-            return self.delete_again(reading, dot, entry);
-        }
-        self.count(Outcome::Forgotten);
-        Outcome::Forgotten
-    }
-
-    /// A write came that was deleted, and the tombstone is forgotten here. Whoever holds the write does not know of that, so the key is
-    /// deleted again, with the stamp of the write: this deletes nothing newer.
-    #[cold]
-    fn delete_again<'m, L: Lists<'m>>(
-        &mut self,
-        reading: &mut Reading<'_, 'm, L>,
-        dot: Dot,
-        entry: &Entry<'_>,
-    ) -> Outcome {
-        let deletion = LwwMap::<S>::deletion_of(entry).filter(|_| self.gossip.keeps(Rule::DeletedAgain));
-        match deletion.map(|deletion| self.replica.apply(&deletion)) {
-            Some(Err(refused)) => {
-                self.report_outcome(reading, DotRange::dot(dot, None), Outcome::Refused(refused), Some(entry));
-                return Outcome::Refused(refused);
-            }
-            Some(Ok(Some(made))) => {
-                self.stats.deleted_again += 1;
-                reached(Rare::DeletedAgain, true);
-                self.made(made, None, reading.now.at);
-            }
-            Some(Ok(None)) | None => {}
-        }
-        let outcome = self.replica.cover(dot);
-        self.report_outcome(reading, DotRange::dot(dot, None), outcome, Some(entry));
-        outcome
-    }
-
     /// Takes note of what became of entries: what changed state or vector is news.
     #[inline]
-    fn report_outcome<'m, L: Lists<'m>>(
+    pub(super) fn report_outcome<'m, L: Lists<'m>>(
         &mut self,
         reading: &mut Reading<'_, 'm, L>,
         range: DotRange,

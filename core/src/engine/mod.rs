@@ -12,11 +12,11 @@
 //! This module knows no requests and no replies: `service` stands above it. A change that waits for the disk has an *index* in the log, as in
 //! any replicated log. Whoever waits for a change waits until `Engine::commit_index` has reached its index.
 
-mod archive;
 mod events;
-mod expiry;
 mod full_tables;
 mod interop;
+mod level0;
+mod level1;
 mod members;
 mod merge;
 mod named;
@@ -30,23 +30,25 @@ mod send;
 use rand_core::SeedableRng;
 use rand_xorshift::XorShiftRng;
 
-use crate::causality::{Arg, HybridClock, Tag};
+use crate::causality::{Entry, HybridClock, Tag};
 use crate::config::{Config, Options};
-use crate::gossip::{DotRange, Gossip, Rule};
-use crate::id::{NodeIndex, Value, hash_bytes, mix2};
+use crate::gossip::{DotRange, Gossip};
+use crate::id::{NodeIndex, Value, hash_bytes, json_len, mix2};
 use crate::journal::Journal;
-use crate::output::Wakeup;
+use crate::output::{Timer, Wakeup};
 use crate::rare::{Rare, reached};
-use crate::replicated::{Change, Made, Product, Refused, Replica, Store, forgotten_session};
+use crate::replicated::{Change, Expiring, Made, Product, Refused, Replica, Store, forgotten_session};
 use crate::stats::{Standing, Stats};
-use crate::storage::{Capacities, Limits, Part as _, Scratch as _};
+use crate::storage::{Capacities, Limits, Part as _, Scratch as _, Text};
 use crate::time::{Instant, Now};
 use crate::wire::gossip::size::can_travel;
 
 pub use events::Event;
 use events::{Events, Queued};
-pub use expiry::Expiry;
 use full_tables::FullTables;
+pub use level0::Expiry;
+use level1::Level1;
+pub use level1::{DeletionStats, FEATURE_LEVEL_MAX};
 use members::Departure;
 #[cfg(feature = "alloc")]
 pub use owned::OwnedEvent;
@@ -85,7 +87,9 @@ pub struct Engine<S: Product> {
     tells_deletions: bool,
     /// See [`Options::raw_events`].
     raw_events: bool,
-    /// Keys that expire; `None` where nobody has chosen the capacities.
+    /// Present if the options allow feature level 1.
+    level1: Option<S::Chosen<Level1<S>>>,
+    /// Keys that expire at feature level 0; `None` on fixed storage and at level 1.
     expiry: Option<S::Chosen<Expiry<S>>>,
     /// Until when rows that an archive has replaced are ignored.
     ignores_until: Option<S::Chosen<Instant>>,
@@ -112,6 +116,7 @@ impl<S: Product> Engine<S> {
             adaptive_interval: false,
             tells_deletions: false,
             raw_events: false,
+            level1: None,
             expiry: None,
             ignores_until: None,
             config: Config::default(),
@@ -123,6 +128,11 @@ impl<S: Product> Engine<S> {
     pub(crate) fn fill(&mut self, options: Options) {
         let Options { config, adaptive_interval, tells_deletions, raw_events, .. } = options;
         self.expiry = S::Chosen::new(Expiry::new(&self.limits));
+        let tables = *self.limits;
+        if S::ADJUSTABLE && options.feature_level > 0 {
+            self.level1 = S::Chosen::new(Level1::new(&tables));
+            self.limits = Capacities::new(&options.limits.unwrap_or(S::LIMITS));
+        }
         self.raw_events = raw_events;
         self.replica.causality.clock = HybridClock::new(config.max_clock_ahead_ms.saturating_mul(1_000));
         // The seed itself shows in whom this node speaks to.
@@ -135,16 +145,27 @@ impl<S: Product> Engine<S> {
         }
         if config.durable {
             self.replica.stage_changes(&self.limits);
-            self.journal = S::Durable::new(Journal::new(&self.limits));
+            self.journal = S::Durable::new(Journal::new(&tables));
         }
         (self.config, self.adaptive_interval, self.tells_deletions) = (config, adaptive_interval, tells_deletions);
+    }
+
+    /// The capacities of the tables. With feature level 1 they exceed [`Engine::limits`] by the history of the cluster.
+    pub(crate) fn table_limits(&self) -> Limits {
+        if self.level1.is_some() { self.limits.with_history() } else { *self.limits }
+    }
+
+    /// Whether the options allow feature level 1.
+    pub(crate) fn supports_level_1(&self) -> bool {
+        self.level1.is_some()
     }
 
     /// The cluster is known: a session begins, in an `epoch` that goes on or in a new one.
     #[cold]
     #[inline(never)]
     pub(crate) fn begin(&mut self, now: Now, epoch: Option<u64>) {
-        let Self { config, limits, replica, gossip, .. } = self;
+        let limits = &self.table_limits();
+        let Self { config, replica, gossip, .. } = self;
         let members = &replica.causality.members;
         let (nodes, me) = (members.listed(), members.me());
         let salt = hash_bytes(members.id(me).as_bytes());
@@ -188,7 +209,7 @@ impl<S: Product> Engine<S> {
         {
             return Err(Refused::Unreadable);
         }
-        let made = self.replica.change(change)?;
+        let made = self.evicting(now, |engine| engine.replica.change(change))?;
         if let Some(made) = made {
             self.made(made, None, now);
         }
@@ -198,14 +219,51 @@ impl<S: Product> Engine<S> {
     /// Writes a key, or deletes it if `value` is `None`. Returns the timestamp in microseconds.
     #[inline]
     pub(crate) fn write_key(&mut self, key: Value<'_>, value: Option<Value<'_>>, now: Instant) -> Result<u64, Refused> {
-        let (made, stamp_us) = match value {
-            Some(value) => self.replica.write(key, value)?,
-            None => self.replica.delete(key)?,
-        };
+        let (made, stamp_us) = self.evicting(now, |engine| match value {
+            Some(value) => engine.replica.write(key, value),
+            None => engine.replica.delete(key),
+        })?;
         if let Some(made) = made {
             self.made(made, None, now);
         }
         Ok(stamp_us)
+    }
+
+    /// Writes a value that expires. Level 0 rounds the TTL up to seconds. `room` is scratch space for the stored value.
+    /// Returns the change and its timestamp in microseconds.
+    pub(crate) fn write_with_ttl(
+        &mut self,
+        key: Value<'_>,
+        value: Value<'_>,
+        ttl_ms: u64,
+        room: &mut impl Text,
+        now: Instant,
+    ) -> Result<(Option<Made>, u64), Refused> {
+        let ttl_ms = if self.is_level_1() { ttl_ms } else { ttl_ms.div_ceil(1_000).saturating_mul(1_000) };
+        room.clear();
+        // Peers apply their string limit to the stored value, which includes the TTL prefix.
+        if !Expiring::new(value, ttl_ms).write(room) || json_len(room.as_str()) > self.limits.text_bytes {
+            return Err(Refused::Unreadable);
+        }
+        let written = self.evicting(now, |engine| engine.replica.write(key, Value::Text(room.as_str())))?;
+        if let (Some(made), _) = written {
+            self.made(made, None, now);
+            self.note_expiring(now);
+        }
+        Ok(written)
+    }
+
+    /// Applies an entry as a local change. The caller passes it on with [`Engine::made`].
+    pub(crate) fn apply(&mut self, entry: &Entry<'_>, now: Instant) -> Result<Option<Made>, Refused> {
+        self.evicting(now, |engine| engine.replica.apply(entry))
+    }
+
+    /// Runs the timers that can remove values. No reply may be waiting, because it could refer to such a value.
+    pub(crate) fn expire(&mut self, now: Now) {
+        self.delete_expired_keys(now);
+        if self.level1.is_some() {
+            self.run_level_1_timers(now);
+        }
     }
 
     /// A local change was made. If it was only staged, gossip and events learn of it when it is durable. `source`: the peer that asked for it,
@@ -232,7 +290,10 @@ impl<S: Product> Engine<S> {
     pub(crate) fn handle_timeout(&mut self, now: Now) -> Option<u64> {
         let undone_after = if self.gossip.is_due(now.at) { self.run_timers(now) } else { None };
         if self.replica.store.map.tombstones() > 0 && !self.gossip.has_peers() {
-            self.forget_tombstones();
+            self.collect_tombstones();
+        }
+        if self.level1.is_some() {
+            self.end_input(now);
         }
         undone_after
     }
@@ -258,6 +319,7 @@ impl<S: Product> Engine<S> {
         let epoch = self.gossip.take_session(now.at)?;
         let undone_after = self.undo_staged();
         self.stats.sessions_taken += 1;
+        self.stop_adopting_parts();
         reached(Rare::SessionTaken, true);
         if self.replica.take_epoch(epoch).is_err() {
             // No room for a further epoch: the changes that are made now could not be told from others.
@@ -276,12 +338,14 @@ impl<S: Product> Engine<S> {
 
     /// When [`Engine::handle_timeout`] is to be called.
     pub(crate) fn next_timeout(&self) -> Option<Wakeup> {
-        Wakeup::earlier(self.gossip.next_timeout(), self.next_batch())
+        let level_1 = self.next_level_1_timer().map(|at| Wakeup { at, why: Timer::Session });
+        Wakeup::earlier(Wakeup::earlier(self.gossip.next_timeout(), self.next_batch()), level_1)
     }
 
     /// The end: everything that waits for its push is queued for one, and no timer runs any more.
     pub(crate) fn finish(&mut self, now: Now) {
         let sum = self.replica.sum().short();
+        self.finish_level_1();
         self.gossip.finish(sum, &self.replica.causality.rows, now.at);
     }
 
@@ -296,37 +360,7 @@ impl<S: Product> Engine<S> {
             }
         }
         self.settled = settled;
-        self.forget_tombstones();
-    }
-
-    /// Forgets the tombstones that nobody needs any more. O(1), and O(log keys) for each that is forgotten.
-    fn forget_tombstones(&mut self) {
-        if self.tells_deletions && self.events.wait() {
-            return;
-        }
-        let Self { replica, gossip, reads, journal, .. } = self;
-        let (era, done) = (gossip.era(), gossip.done_era(replica.sum().short()));
-        replica.store.map.begin_era(era);
-        if replica.store.map.tombstones() > 0 {
-            let mut journal = journal.as_deref_mut();
-            let since_us = replica.staged_since_us();
-            let has_lost = replica.causality.rows.len() > replica.causality.members.len();
-            let floor = replica.store.map.forget(done, |slot, tombstone| {
-                let is_older = tombstone.args().last().and_then(Arg::as_unsigned).is_some_and(|at_us| at_us < since_us);
-                let may_go = is_older && journal.as_mut().is_none_or(|journal| journal.forgets(tombstone));
-                if may_go {
-                    reached(Rare::TombstoneForgotten, true);
-                    reached(Rare::TombstoneForgottenAfterLoss, has_lost);
-                    if let Some(reads) = reads.as_deref_mut() {
-                        reads.freed(slot);
-                    }
-                }
-                may_go
-            });
-            if gossip.keeps(Rule::Floor) {
-                replica.store.map.raise_watermark(floor);
-            }
-        }
+        self.collect_tombstones();
     }
 
     /// See [`Member::is_settled`](crate::Member::is_settled).

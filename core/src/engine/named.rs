@@ -1,29 +1,48 @@
-//! Counters and sets by name, which are made of reserved keys of the store: who writes and who deletes which.
+//! Named counters and sets, which consist of reserved keys of the store.
 //!
-//! - Only its writer writes a key, so its last write is right.
-//! - A deletion has the stamp of the write that it saw. So whoever adds an element while another node removes it wins.
-//! - Each life of a node without a disk is a writer of its own. What it has counted stays in its key, also after the node has left.
+//! - Each key has a single writer, so its last write is correct whatever the clocks say.
+//! - A deletion has the timestamp of the write that it saw, so a concurrent addition wins.
+//! - At feature level 1 a reset writes an offset for each part instead of deleting it. A concurrent addition then
+//!   survives without bringing back what its writer had counted before.
 
 use super::Engine;
-use crate::causality::{Row, RowId};
+use crate::causality::RowRefused;
 use crate::id::Value;
 use crate::replicated::{
-    Change, KeyText, Known, LwwMap, Made, Named, Product, Refused, Replicated as _, ReservedKey, archive_node,
-    is_archive,
+    Bound, Change, KeyText, Known, LwwMap, Made, Named, Product, Refused, ReservedKey, counterpart,
 };
-use crate::storage::Text;
 use crate::time::Instant;
 
+/// The most entries of a set that are sorted on the stack.
+const SMALL_SET: usize = 64;
+
+/// A copy of an entry of a counter or set.
+struct Seen {
+    key: KeyText,
+    value: i64,
+    stamp_us: u64,
+}
+
+impl Seen {
+    fn of((key, value, stamp_us): (Value<'_>, Option<Value<'_>>, u64)) -> Option<Self> {
+        let Value::Text(key) = key else { return None };
+        Some(Self { key: key.try_into().ok()?, value: integer(value?), stamp_us })
+    }
+}
+
+fn integer(value: Value<'_>) -> i64 {
+    if let Value::Int(int) = value { int } else { 0 }
+}
+
 impl<S: Product> Engine<S> {
-    /// Adds to this node's part of a counter. Gives by how much that part is ahead of the state then, because changes wait for the
-    /// disk. O(1), unless `delta` is 0.
+    /// Adds to this node's part of a counter. Also returns how much of that part still waits for the disk.
     pub(crate) fn add_to_counter(
         &mut self,
         name: &str,
         delta: i64,
         now: Instant,
     ) -> Result<(Option<Made>, i128), Refused> {
-        let key = self.own_key(&Named::Counter(name))?;
+        let key = self.part_key(name, now)?;
         let key = Value::Text(&key);
         let total = self.replica.counted(key).checked_add(delta).ok_or(Refused::Overflow)?;
         let mut made = None;
@@ -31,158 +50,134 @@ impl<S: Product> Engine<S> {
             made = self.change(&Change::Write { key, value: Value::Int(total) }, now)?;
             self.replica.note_counted(key, Some(total));
         }
-        let part =
-            self.replica.store.map.get(key).map_or(0, |(part, _)| if let Value::Int(int) = part { int } else { 0 });
+        let part = self.replica.store.map.get(key).map_or(0, |(part, _)| integer(part));
         Ok((made, i128::from(total) - i128::from(part)))
     }
 
-    /// The value of a counter; `None` if nobody has counted. If the map does not keep its total O(rows), and O(keys) with archives.
+    /// The key of the part that this node adds to.
+    fn part_key(&mut self, name: &str, now: Instant) -> Result<KeyText, Refused> {
+        if !self.is_level_1() {
+            return self.own_key(&Named::Counter(name), 0);
+        }
+        let map = &self.replica.store.map;
+        let open = map.open_part(name, self.replica.causality.members.id(self.me()));
+        let is_from_this_epoch = open.and_then(|at| map.dot(at)).map(|dot| dot.row) == self.replica.own_row();
+        match open.and_then(|at| Seen::of(map.slot(at)?)) {
+            Some(part) if is_from_this_epoch || self.may_adopt_parts(now) => Ok(part.key),
+            Some(_) | None => self.own_key(&Named::Counter(name), self.replica.store.map.part_generation()),
+        }
+    }
+
+    /// The value of a counter; `None` if it does not exist. O(log counters), or O(parts) if its total is not cached.
     pub(crate) fn counter(&self, name: &str) -> Option<i128> {
-        match self.replica.store.map.total(name) {
+        let map = &self.replica.store.map;
+        let value = |at| map.shown(at).map_or(0, |(_, value, _)| i128::from(integer(value)));
+        let net = |at| value(at) - if self.is_level_1() { map.counterpart(at).map_or(0, value) } else { 0 };
+        match map.total(name) {
             Known::Sum(sum) => Some(sum),
             Known::Absent => None,
-            Known::Unknown => self.add_up(name),
+            Known::Unknown => map.named(Named::Counter(name)).map(net).reduce(|sum, part| sum + part),
         }
     }
 
-    fn add_up(&self, name: &str) -> Option<i128> {
-        let mut sum = None;
-        self.each_key(&Named::Counter(name), |at| {
-            if let Some((_, Value::Int(part), _)) = self.replica.store.map.shown(at) {
-                sum = Some(sum.unwrap_or(0) + i128::from(part));
-            }
-        });
-        sum
-    }
-
-    /// Adds an element to a set. It is written also if it is there, or somebody who removes it meanwhile would win.
+    /// Adds an element to a set. It is written even if it exists, or a concurrent removal would win.
     pub(crate) fn insert(&mut self, set: &str, element: &str, now: Instant) -> Result<Option<Made>, Refused> {
-        let key = self.own_key(&Named::Element { set, element })?;
-        self.change(&Change::Write { key: Value::Text(&key), value: Value::Int(1) }, now)
+        let named = Named::Element { set, element };
+        let key = self.own_key(&named, 0)?;
+        let made = self.change(&Change::Write { key: Value::Text(&key), value: Value::Int(1) }, now)?;
+        if !self.is_level_1() {
+            return Ok(made);
+        }
+        // The new entry replaces those of ended epochs, or each restart would leave one behind.
+        let is_ended = |engine: &Self, at| {
+            let causality = &engine.replica.causality;
+            let row = engine.replica.store.map.dot(at).map(|dot| causality.rows.get(dot.row));
+            row.is_some_and(|row| !row.is_newest() || !causality.members.ranks().contains(row.node))
+        };
+        Ok(self.remove_stored(&named, now, is_ended).ok().flatten().or(made))
     }
 
-    /// Whether an element is in a set. O(rows).
+    /// Whether an element is in a set.
     pub(crate) fn contains(&self, set: &str, element: &str) -> bool {
-        let mut found = false;
-        self.each_key(&Named::Element { set, element }, |_| found = true);
-        found
+        self.replica.store.map.next_named(&Named::Element { set, element }, None).is_some()
     }
 
-    /// Deletes a counter, or an element of a set, as this node sees it. Gives the last change, `None` if there was nothing.
+    /// The elements of a set, each once, in the order of their slots. That is mostly the order of insertion.
+    pub(crate) fn elements<'s>(&'s self, set: &'s str) -> impl Iterator<Item = &'s str> {
+        let map = &self.replica.store.map;
+        // A small set is found through the index and sorted. Otherwise all slots are scanned.
+        let mut small = heapless::Vec::<u32, SMALL_SET>::new();
+        let is_small = S::ADJUSTABLE && map.named(Named::Set(set)).all(|at| small.push(at).is_ok());
+        if is_small {
+            small.sort_unstable();
+        }
+        let count = if is_small { small.len() as u32 } else { map.slots() };
+        (0..count).filter_map(move |step| {
+            let at = if is_small { *small.get(step as usize)? } else { step };
+            let (key, Some(_), _) = map.slot(at)? else { return None };
+            let Some(ReservedKey::Element { set: found, element, .. }) = ReservedKey::of(key) else { return None };
+            // An element has an entry for each of its writers.
+            (found == set && map.next_named(&Named::Element { set, element }, None) == Some(at)).then_some(element)
+        })
+    }
+
+    /// Removes a counter, a set or an element as this node sees it, including this node's writes that still wait for
+    /// the disk. Returns the last change; `None` if there was nothing to remove.
     pub(crate) fn delete_named(&mut self, named: &Named<'_>, now: Instant) -> Result<Option<Made>, Refused> {
-        let mut last = None;
-        for at in 0..self.replica.causality.rows.len() {
-            let row = *self.replica.causality.rows.get(RowId(at as u32));
-            let Some(key) = self.key_of(named, &row) else { continue };
-            let key = Value::Text(&key);
-            let seen = if self.replica.own_row() == Some(RowId(at as u32)) {
-                // This node's own write may still be waiting for the disk.
-                self.replica.latest_with_staged(key)
-            } else {
-                self.find_written(key).and_then(|at| self.replica.store.map.slot(at)).map(|slot| (slot.1, slot.2))
-            };
-            if let Some((Some(_), stamp_us)) = seen {
-                last = self.delete_seen(key, stamp_us, now)?.or(last);
+        let mut staged = self.replica.staged_cursor();
+        let mut last = self.remove_stored(named, now, |_, _| true)?;
+        let mut pending: Option<Seen> = None;
+        // Bounded by the changes that were staged before this call.
+        loop {
+            let next = core::iter::from_fn(|| self.replica.next_staged_key(&mut staged));
+            let next = next.filter(|(key, ..)| named.matches(*key)).find_map(Seen::of);
+            // Of consecutive writes of one key only the last matters.
+            if let Some(seen) = pending.filter(|seen| next.as_ref().is_none_or(|next| next.key != seen.key)) {
+                last = self.remove_seen(&seen, now)?.or(last);
+            }
+            pending = next;
+            if pending.is_none() {
+                return Ok(last);
             }
         }
-        for at in self.slots_for_archived(named) {
-            let Some((key, stamp_us)) = self.archived_part(named, at) else { continue };
-            last = self.delete_seen(Value::Text(&key), stamp_us, now)?.or(last);
+    }
+
+    fn remove_stored(
+        &mut self,
+        named: &Named<'_>,
+        now: Instant,
+        is_chosen: impl Fn(&Self, u32) -> bool,
+    ) -> Result<Option<Made>, Refused> {
+        let (mut next, mut last) = (self.replica.store.map.next_named(named, None), None);
+        while let Some(at) = next {
+            next = self.replica.store.map.next_named(named, Some(at));
+            if let Some(seen) = self.replica.store.map.slot(at).filter(|_| is_chosen(self, at)).and_then(Seen::of) {
+                last = self.remove_seen(&seen, now)?.or(last);
+            }
         }
         Ok(last)
     }
 
-    /// Deletes all elements of a set, as this node sees them. Gives the last change. O(keys).
-    pub(crate) fn delete_set(
-        &mut self,
-        set: &str,
-        room: &mut impl Text,
-        now: Instant,
-    ) -> Result<Option<Made>, Refused> {
-        let mut last = None;
-        let (mut slots, mut staged) = (0..self.replica.store.map.slots(), self.replica.staged_cursor());
-        loop {
-            // First the stored elements, then those that this node added and that still wait for the disk.
-            let stored = slots.find_map(|at| self.replica.store.map.slot(at));
-            let Some(found) = stored.or_else(|| self.replica.next_staged_key(&mut staged)) else { return Ok(last) };
-            let (Value::Text(key), Some(_), stamp_us) = found else { continue };
-            let Some(ReservedKey::Element { set: found, .. }) = ReservedKey::of(Value::Text(key)) else { continue };
-            room.clear();
-            if found != set || !key.chars().all(|char| room.push(char)) {
-                continue;
+    /// Cancels one write, and no later write of its key.
+    fn remove_seen(&mut self, seen: &Seen, now: Instant) -> Result<Option<Made>, Refused> {
+        let key = Value::Text(&seen.key);
+        if let Some(offset) = self.is_level_1().then(|| counterpart(key)).flatten() {
+            let entry = LwwMap::<S>::write(Value::Text(&offset), Value::Int(seen.value), seen.stamp_us);
+            match self.change(&Change::Entry(entry), now) {
+                // A tombstone needs no additional space.
+                Err(Refused::Full(Bound::Keys(_) | Bound::StoreText(_))) => {}
+                done => return done,
             }
-            last = self.delete_seen(Value::Text(room.as_str()), stamp_us, now)?.or(last);
         }
-    }
-
-    /// The elements of a set, each once, in no particular order. O(keys + elements · rows).
-    pub(crate) fn elements<'s>(&'s self, set: &'s str) -> impl Iterator<Item = &'s str> {
-        let map = &self.replica.store.map;
-        (0..map.slots()).filter_map(move |at| {
-            let (key, Some(_), _) = map.slot(at)? else { return None };
-            let Some(ReservedKey::Element { set: found, element, .. }) = ReservedKey::of(key) else { return None };
-            // Of several writers the first one counts.
-            let is_first = || {
-                let mut first = None;
-                self.each_key(&Named::Element { set, element }, |at| first = first.or(Some(at)));
-                first == Some(at)
-            };
-            (found == set && is_first()).then_some(element)
-        })
-    }
-
-    fn delete_seen(&mut self, key: Value<'_>, stamp_us: u64, now: Instant) -> Result<Option<Made>, Refused> {
-        let made = self.change(&Change::Entry(LwwMap::<S>::delete(key, stamp_us)), now)?;
+        let made = self.change(&Change::Entry(LwwMap::<S>::delete(key, seen.stamp_us)), now)?;
         self.replica.note_counted(key, None);
         Ok(made)
     }
 
-    /// Calls `each` with the slot of each key that stands for this.
-    fn each_key(&self, named: &Named<'_>, mut each: impl FnMut(u32)) {
-        let map = &self.replica.store.map;
-        for (id, row) in self.replica.causality.rows.iter() {
-            // Who writes a key has an entry there.
-            if map.seek(id, 0).is_some()
-                && let Some(key) = self.key_of(named, row)
-                && let Some(at) = self.find_written(Value::Text(&key))
-            {
-                each(at);
-            }
-        }
-        self.slots_for_archived(named).filter(|at| self.archived_part(named, *at).is_some()).for_each(each);
-    }
-
-    /// The slot of a key that has a value, unless that is in an archive.
-    fn find_written(&self, key: Value<'_>) -> Option<u32> {
-        let map = &self.replica.store.map;
-        map.find(key).filter(|at| map.slot(*at).is_some_and(|(_, value, _)| value.is_some()) && !self.is_archived(*at))
-    }
-
-    fn is_archived(&self, at: u32) -> bool {
-        self.replica.store.map.written(at).is_some_and(|(row, _)| is_archive(&self.replica.causality, row))
-    }
-
-    /// Where keys may be whose writers have no row any more. Archives have no elements of sets.
-    fn slots_for_archived(&self, named: &Named<'_>) -> core::ops::Range<u32> {
-        let is_any = matches!(named, Named::Counter(_)) && archive_node(&self.replica.causality).is_some();
-        0..if is_any { self.replica.store.map.slots() } else { 0 }
-    }
-
-    /// Key and stamp of a slot, if it is in an archive and has a part of this counter.
-    fn archived_part(&self, named: &Named<'_>, at: u32) -> Option<(KeyText, u64)> {
-        let (key @ Value::Text(text), Some(_), stamp_us) = self.replica.store.map.slot(at)? else { return None };
-        let ReservedKey::Counter { name, .. } = ReservedKey::of(key)? else { return None };
-        (*named == Named::Counter(name) && self.is_archived(at)).then(|| Some((text.try_into().ok()?, stamp_us)))?
-    }
-
-    fn key_of(&self, named: &Named<'_>, row: &Row) -> Option<KeyText> {
-        named.key(self.replica.causality.members.id(row.node), row.epoch)
-    }
-
-    /// The key that this node writes.
-    fn own_key(&self, named: &Named<'_>) -> Result<KeyText, Refused> {
-        let row = self.replica.own_row().ok_or(Refused::Row(crate::causality::RowRefused::Stranger))?;
-        let row = self.replica.causality.rows.get(row);
-        self.key_of(named, row).ok_or(Refused::Unreadable)
+    /// The key that this node writes in its present epoch.
+    fn own_key(&self, named: &Named<'_>, generation: u64) -> Result<KeyText, Refused> {
+        let (node, epoch) =
+            self.replica.causality.name(self.replica.own_row().ok_or(Refused::Row(RowRefused::Stranger))?);
+        named.key(node, epoch, generation).ok_or(Refused::Unreadable)
     }
 }

@@ -17,10 +17,12 @@ impl<S: Product> Engine<S> {
     /// Writes the next batch for the disk, if one is due: see [`Member::poll_persist`](crate::Member::poll_persist).
     pub(crate) fn write_batch<W: Sink>(&mut self, now: Now, sink: &mut W) -> Result<Option<Batch>, SinkFull> {
         let own = (self.gossip.session(), self.gossip.epoch());
-        let Self { journal, replica, .. } = self;
-        let due = journal.as_deref_mut().filter(|journal| journal.is_due(replica.staged() > 0, own.0, now.at));
-        let Some(journal) = due else { return Ok(None) };
-        let batch = journal.write(replica, own, now.at, sink);
+        if !self.journal.as_deref().is_some_and(|journal| journal.is_due(self.replica.staged() > 0, own.0, now.at)) {
+            return Ok(None);
+        }
+        let clock = self.clock_record(now);
+        let Some(journal) = self.journal.as_deref_mut() else { return Ok(None) };
+        let batch = journal.write(&mut self.replica, own, clock, now.at, sink);
         self.stats.sink_full += u64::from(batch.is_err());
         batch.map(Some)
     }
@@ -37,7 +39,7 @@ impl<S: Product> Engine<S> {
             return false;
         }
         self.stats.batches += 1;
-        self.replica.causality.clock.set_wall(now.wall_us);
+        self.begin_input(now);
         let before = self.replica.own_seq();
         while let Some(Committed { dot, lane, merged }) = self.replica.merge_staged() {
             committed(self.replica.commit_index(), merged);
@@ -116,7 +118,8 @@ impl<S: Product> Engine<S> {
         let Self { journal, replica, gossip, .. } = self;
         let Some(journal) = journal.as_deref_mut() else { return };
         journal.recovered(&replica.causality.rows, next, whole, bytes, nodes);
-        if next > 1 && gossip.has_peers() {
+        // A node that starts a new epoch cannot reuse a dot, whatever its peers know.
+        if next > 1 && gossip.has_peers() && gossip.epoch() != gossip.session() {
             journal.wait_for_peers(now.at);
         }
     }
@@ -139,6 +142,9 @@ impl<S: Product> Engine<S> {
     pub(super) fn disk_lacks(&mut self, range: DotRange, now: Instant) {
         if let Some(journal) = self.journal.as_deref_mut() {
             journal.touched(range.row, range.from, now);
+            if self.replica.causality.rows.is_dormant(range.row) {
+                journal.touched_dormant();
+            }
             self.replica.set_saved(false);
         }
     }

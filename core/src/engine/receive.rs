@@ -1,6 +1,7 @@
 //! A message of a peer, from its sender to what follows from it. `merge.rs` has what becomes of its entries.
 
 use super::Engine;
+use super::level1::Disposition;
 use crate::causality::Causality;
 use crate::gossip::{Incoming, PastView};
 use crate::header::{Control, Header};
@@ -33,6 +34,8 @@ pub(super) struct Reading<'r, 'm, L: Lists<'m>> {
     pub(super) is_late: bool,
     /// Whether the present chunk is of an archive: an entry of it that this node holds already is no event.
     pub(super) may_only_move: bool,
+    /// The time that the next entry has left, if a note has stated it.
+    pub(super) remaining_ms: Option<u64>,
 }
 
 impl<'r, 'm, L: Lists<'m>> Reading<'r, 'm, L> {
@@ -48,6 +51,7 @@ impl<'r, 'm, L: Lists<'m>> Reading<'r, 'm, L> {
             found: None,
             is_late: false,
             may_only_move: false,
+            remaining_ms: None,
         }
     }
 }
@@ -67,10 +71,20 @@ impl<S: Product> Engine<S> {
         lane: Lane,
         mut message: Received<'m, L>,
     ) -> Result<(), Stranger> {
-        let Some(from) = self.peer(src).or_else(|| self.joined_by(src, &message, now)) else {
+        let joins =
+            |engine: &mut Self| (!engine.is_incompatible(&message)).then(|| engine.joined_by(src, &message, now))?;
+        let Some(from) = self.peer(src).or_else(|| joins(self)) else {
             return Err(self.refuse_stranger(src, now));
         };
         self.stats.gossip_messages_received += 1;
+        if self.level1.is_some() {
+            if self.screen(from, &message, now) == Disposition::Done {
+                return Ok(());
+            }
+        } else if message.header.level.is_some() {
+            self.stats.refused_unreadable += 1;
+            return Ok(());
+        }
         match self.view_of(from, &mut message.header) {
             Some(view) => self.read_message(now, from, lane, &message, view),
             None => self.read_own_changes(now, from, &message),
@@ -159,12 +173,18 @@ impl<S: Product> Engine<S> {
         }
         let header = Header { control: self.control(now, message), ..message.header };
         let has_data = message.lists.data().is_some();
+        if self.is_level_1() {
+            self.compare_with_peer(&mut reading.incoming, header.sum, now.at);
+        }
         let learned = self.gossip.learned(reading.incoming, lane, &header, has_data, &self.replica);
         self.stats.repairs += u64::from(learned.repair_begins);
         if let Some(over) = learned.is_without_row {
             self.replica.over_bound(over);
         }
         self.replica.join_watermark(GcWatermark { stamp_us: learned.floor_us });
+        if self.level1.is_some() {
+            self.learned_from_peer(from, now);
+        }
     }
 
     /// Reads a message that names members in a view which this node does not have: it was restarted, or others were. Its sender may be gone

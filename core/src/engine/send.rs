@@ -3,21 +3,27 @@
 use core::marker::PhantomData;
 
 use super::Engine;
+use super::level1::ANNOUNCEMENT;
 use crate::causality::{Causality, Entry, RowId};
 use crate::gossip::{Ended, Named, Outgoing, Page};
-use crate::header::{Control, Digits, GcRound, Header, Holders, Refuses};
+use crate::header::{Control, Digits, GcRound, Header, Holders, LevelHeader, Refuses};
 use crate::id::NodeIndex;
 use crate::output::{Sink, SinkFull};
 use crate::replicated::{Lane, Product, Replica};
 use crate::time::Now;
-use crate::wire::gossip::{Data, Form, Name, Room, RowName, Writer};
+use crate::wire::gossip::{Data, Form, Name, Note, Room, RowName, Writer};
 use crate::wire::{Kind, Out, Str};
 
 impl<S: Product> Engine<S> {
     /// Whether a message to a peer waits, and may leave.
     #[inline]
     pub(crate) fn has_message(&self) -> bool {
-        self.gossip.is_waiting() && !self.withholds_gossip()
+        (self.gossip.is_waiting() || self.next_probe().is_some()) && !self.withholds_gossip()
+    }
+
+    /// The receiver of the next message.
+    pub(crate) fn next_peer(&self) -> Option<NodeIndex> {
+        self.next_probe().or_else(|| self.gossip.next_peer())
     }
 
     /// Writes the next message to a peer, of at most `most` bytes, as the state is now. `None` if none waits. `head` is the beginning of each
@@ -33,13 +39,18 @@ impl<S: Product> Engine<S> {
         number: u64,
         sink: &mut W,
     ) -> Result<Option<NodeIndex>, SinkFull> {
+        let room = Room::<F>::new(most, &self.limits, self.config.strategy.says_control());
+        let room = if self.is_level_1() { room.with_level() } else { room };
+        if self.next_probe().is_some() {
+            return self.write_probe(now, room, head, number, sink);
+        }
+        let (level, announces) = (self.level_header(None, now), self.level1.is_some() && !self.is_level_1());
         let Some(plan) = self.gossip.plan(&self.replica, most, now.at) else { return Ok(None) };
         let (to, lane) = (plan.to(), plan.lane());
         let kind = match lane {
             Lane::Push => Kind::Gossip,
             Lane::Tick => Kind::Replicate,
         };
-        let room = Room::<F>::new(most, &self.limits, self.config.strategy.says_control());
         let mut out = Out::new(sink);
         let mut writer = Writer::new(&mut out, room, head, self.replica.causality.members.id(to), kind);
         let outgoing = self.gossip.outgoing(&plan, &self.replica);
@@ -47,7 +58,8 @@ impl<S: Product> Engine<S> {
         // Who has an entry about members that the disk lacks shows another view.
         let ranked = !F::IS_LINE && !is_unsaved && outgoing.shares_view();
         let (session, form) = (self.gossip.session(), PhantomData::<F>);
-        let draft = Draft { replica: &self.replica, outgoing, lane, session, is_unsaved, ranked, form };
+        let draft =
+            Draft { replica: &self.replica, outgoing, lane, session, level, announces, is_unsaved, ranked, form };
         if F::IS_LINE {
             draft.for_other_implementations(&mut writer);
         }
@@ -65,6 +77,9 @@ pub(super) struct Draft<'t, S: Product, F: Form> {
     pub(super) outgoing: Outgoing<'t, S>,
     pub(super) lane: Lane,
     session: u64,
+    level: Option<LevelHeader>,
+    /// Whether the digest announces support for a higher feature level.
+    announces: bool,
     /// Whether the disk lacks an entry about members.
     is_unsaved: bool,
     /// Whether members are named by their ranks.
@@ -84,11 +99,14 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         list.end();
         let mut list = writer.digest();
         let listed = outgoing.digest(|row, number| list.row(self.name(row), number));
+        if S::ADJUSTABLE && self.announces {
+            list.row(ANNOUNCEMENT, 0);
+        }
         list.end();
         if outgoing.control().is_some_and(|control| control.random) {
             writer.random();
         }
-        let ended = outgoing.entries(listed, &mut Sheet { draft: self, data: writer.data() });
+        let ended = outgoing.entries(listed, &mut Sheet { draft: self, data: writer.data(), seq: 0, horizon: 0 });
         (header.full, header.want, header.number) = (ended.full, ended.want, Some(number.cast_signed()));
         writer.finish(&header);
         (named, ended)
@@ -138,6 +156,7 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         Header {
             ranked: self.is_ranked(),
             session: self.session,
+            level: self.level.filter(|_| S::ADJUSTABLE),
             control: self.outgoing.control().map(acknowledged),
             echoed_session: receiver.unwrap_or(0),
             sum: Some(self.replica.sum()),
@@ -164,6 +183,25 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
 struct Sheet<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
     draft: &'n Draft<'n, S, F>,
     data: Data<'o, 'w, 'n, W, F>,
+    /// The last dot that the present chunk covers so far.
+    seq: u64,
+    /// The horizon of the chunk's row; 0 once a note has stated it.
+    horizon: u64,
+}
+
+impl<S: Product, W: Sink, F: Form> Sheet<'_, '_, '_, S, W, F> {
+    /// Writes a skip and an entry with the notes of feature level 1.
+    fn annotated(&mut self, superseded: u64, entry: Option<&Entry<'_>>) -> bool {
+        let map = &self.draft.replica.store.map;
+        let horizon = (superseded > 0 && self.seq < self.horizon).then_some(Note::Horizon(self.horizon));
+        let deadline_us = entry.and_then(|entry| map.deadline_of(entry));
+        let remaining = deadline_us.map(|deadline_us| deadline_us.saturating_sub(map.now_us()).div_ceil(1_000));
+        if horizon.is_some() {
+            self.horizon = 0;
+        }
+        self.seq += superseded + 1;
+        self.data.annotated([horizon, remaining.map(Note::Remaining)], superseded, entry)
+    }
 }
 
 impl<S: Product, W: Sink, F: Form> Page for Sheet<'_, '_, '_, S, W, F> {
@@ -172,16 +210,25 @@ impl<S: Product, W: Sink, F: Form> Page for Sheet<'_, '_, '_, S, W, F> {
     }
 
     fn begin(&mut self, row: RowId, from: u64) {
+        (self.seq, self.horizon) = (from, self.draft.replica.store.map.horizon(row));
         self.data.begin(self.draft.name(row), from);
     }
 
     #[inline]
     fn entry(&mut self, superseded: u64, entry: &Entry<'_>) -> bool {
-        self.data.entry(superseded, entry)
+        if self.draft.replica.store.map.is_level_1() {
+            self.annotated(superseded, Some(entry))
+        } else {
+            self.data.entry(superseded, entry)
+        }
     }
 
     fn skip(&mut self, superseded: u64) -> bool {
-        self.data.skip(superseded)
+        if self.draft.replica.store.map.is_level_1() {
+            self.annotated(superseded, None)
+        } else {
+            self.data.skip(superseded)
+        }
     }
 
     fn end(&mut self) -> bool {

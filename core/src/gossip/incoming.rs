@@ -8,7 +8,7 @@
 use super::outgoing::UNASKED_CHANGES;
 use super::{DotRange, Gossip, Observed, Rule, Session, Want};
 use crate::causality::{RowId, Rows, Sum};
-use crate::header::{GcRound, Header, Holders, Refuses};
+use crate::header::{Header, Holders, Refuses};
 use crate::id::NodeIndex;
 use crate::rare::{Rare, reached};
 use crate::replicated::{Lane, Outcome, Product, Replica};
@@ -34,6 +34,8 @@ pub struct Incoming {
     changes_before: u32,
     /// Some entries were refused.
     refused: bool,
+    /// Some entries were too far ahead to be merged, so the gap before them has to be requested.
+    has_gap: bool,
     /// Set if all entries of some chunk were known already: then the earliest version in which the row of such a chunk
     /// moved last.
     known: Option<u64>,
@@ -49,6 +51,8 @@ pub struct Incoming {
     sessions: bool,
     /// Whether the digest lists the row of this node's present epoch.
     lists_own: bool,
+    /// Whether equal vectors with different states may start a repair.
+    may_repair: bool,
 }
 
 impl Incoming {
@@ -63,6 +67,7 @@ impl Incoming {
             changes: 0,
             changes_before: 0,
             refused: false,
+            has_gap: false,
             known: None,
             lacking: false,
             rows_behind: 0,
@@ -70,6 +75,7 @@ impl Incoming {
             unknown: false,
             sessions: false,
             lists_own: false,
+            may_repair: true,
         }
     }
 
@@ -91,6 +97,21 @@ impl Incoming {
     #[must_use]
     pub const fn lists_own(&self) -> bool {
         self.lists_own
+    }
+
+    /// Whether the digest shows dots that this node is missing.
+    pub(crate) const fn is_behind(&self) -> bool {
+        self.rows_behind > 0
+    }
+
+    /// An entry was not merged because dots before it are missing.
+    pub(crate) const fn note_gap(&mut self) {
+        self.has_gap = true;
+    }
+
+    /// This message must not start a repair, which would send the whole state.
+    pub(crate) const fn forbid_repair(&mut self) {
+        self.may_repair = false;
     }
 
     /// The peer.
@@ -126,7 +147,7 @@ impl Incoming {
 
     /// Whether there were entries, and none changed anything.
     fn is_in_vain(&self) -> bool {
-        self.changes == 0 && (self.refused || self.known.is_some())
+        self.changes == 0 && (self.refused || self.known.is_some() && !self.has_gap)
     }
 }
 
@@ -317,7 +338,7 @@ impl<S: Product> Gossip<S> {
             self.shared.peers.catch_up(from);
         }
         let same_vector = theirs.is_some_and(|theirs| theirs.vector == mine.vector) && !agreed.equal;
-        let repair_begins = self.shared.peers.note_divergence(from, same_vector, mine.short());
+        let repair_begins = self.shared.peers.note_divergence(from, same_vector && incoming.may_repair, mine.short());
         reached(Rare::EqualVectorsDiffer, repair_begins);
         // The sender takes the session of this node for its epoch, which is wrong if a disk has kept an earlier one.
         let no_row = no_row && !incoming.lists_own;
@@ -344,7 +365,7 @@ impl<S: Product> Gossip<S> {
             full,
             control,
         };
-        let floor_us = if self.state(from, header, agreed.same_view, replica) { header.floor_us } else { 0 };
+        let floor_us = if self.join_gc_round(from, header, agreed.same_view, replica) { header.floor_us } else { 0 };
         self.received(observed, mine.short(), rows, now);
         Learned { repair_begins, is_without_row, floor_us }
     }
@@ -385,27 +406,6 @@ impl<S: Product> Gossip<S> {
             self.shared.peers.shows_same(from);
         }
         Agreed { equal, same_view, newest, by_all }
-    }
-
-    /// If this node holds all that the peer has shown, joins what the peer states about its round, and returns true. O(rows)
-    /// if anything was deleted, else O(1).
-    fn state(&mut self, from: NodeIndex, header: &Header<'_>, same_view: bool, replica: &Replica<S>) -> bool {
-        let Some((GcRound { round, epoch, reached }, theirs)) = header.gc_round.zip(header.sum) else { return false };
-        if self.shared.gc.is_none() {
-            return false;
-        }
-        self.shared.peers.set_stated_epoch(from, epoch);
-        let rows = &replica.causality.rows;
-        let shown = self.shared.peers.vector(from).unwrap_or(&[]);
-        let covers = theirs.vector == rows.vector_hash() || rows.cover(shown, theirs.vector);
-        if covers && same_view {
-            let (me, view) = (self.shared.me(), self.shared.view_name());
-            if let Some(gc) = self.shared.gc.as_deref_mut() {
-                gc.refresh(me, view);
-                gc.join(me, from, round, reached);
-            }
-        }
-        covers && self.keeps(Rule::FloorsJoin)
     }
 
     /// Decides which rows the next digest to the peer lists, besides those that moved.

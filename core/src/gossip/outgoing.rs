@@ -329,7 +329,8 @@ impl<'e, S: Product> Outgoing<'e, S> {
     pub fn gc_round(&self) -> Option<(u32, u64, &'e Agreement<S>)> {
         let map = &self.selection.replica.store.map;
         let (round, reached) = self.gossip.shared.gc.as_deref()?.stated();
-        (map.tombstones() > 0 || map.watermark().stamp_us > 0).then(|| (round, self.gossip.shared.own.epoch(), reached))
+        let is_needed = !map.is_level_1() && (map.tombstones() > 0 || map.watermark().stamp_us > 0);
+        is_needed.then(|| (round, self.gossip.shared.own.epoch(), reached))
     }
 
     /// Whether this node has to refuse some entries.

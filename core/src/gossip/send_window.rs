@@ -59,6 +59,8 @@ pub(super) struct SendWindow {
     expected_ms: u32,
     /// How many times in a row a whole window did not arrive.
     tries: u8,
+    /// The row of the last unreached goal, and the low bits of the peer's frontier in it.
+    shown: (RowId, u32),
     /// Before this moment there is no burst, and nothing is handed over.
     paused_until: Instant,
 }
@@ -76,6 +78,7 @@ impl SendWindow {
         window: WINDOW_FIRST,
         expected_ms: FIRST_MS,
         tries: 0,
+        shown: (RowId(0), 0),
         paused_until: Instant::ZERO,
     };
 
@@ -140,8 +143,9 @@ impl SendWindow {
         }
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         // News that go out meanwhile are much smaller than the parts. They may lie behind a gap, and must not put off the end of the wait.
+        // Neither must pushes into a full window: under constant writes they would keep it from ever timing out.
         // An ordinal is echoed in any case.
-        if self.goal.is_none() || cut || (last.ord == 0 && bytes >= self.part / SMALL) {
+        if self.goal.is_none() || cut || (last.ord == 0 && bytes >= self.part / SMALL && !self.is_full()) {
             (self.goal, self.at, self.part, self.after) = (Some(last), now, bytes, 0);
         } else if last.ord > 0 {
             self.after = self.after.saturating_add(bytes);
@@ -163,6 +167,15 @@ impl SendWindow {
             self.window = (self.window / 2).max(WINDOW_LEAST);
         }
         (self.goal, self.after) = (None, 0);
+    }
+
+    /// The peer has not reached the goal, and its frontier in the goal's row is `frontier`. If that has advanced, the peer
+    /// can take entries and some were merely lost, so the pauses stop growing.
+    pub(super) fn short_of_goal(&mut self, row: RowId, frontier: u64) {
+        if self.shown.0 == row && self.shown.1 != frontier as u32 {
+            self.tries = 0;
+        }
+        self.shown = (row, frontier as u32);
     }
 
     /// The goal has arrived, and all that was sent before it.
@@ -252,6 +265,28 @@ mod tests {
         flow.done();
         flow.sent(LAST, WINDOW, 1, false, MS(now));
         assert!(flow.may_go_on(MS(now + 1_900)), "the pauses begin anew");
+    }
+
+    #[test]
+    fn pushes_into_a_full_window_do_not_postpone_its_timeout() {
+        let mut flow = SendWindow::NEW;
+        flow.sent(LAST, WINDOW, 1, false, MS(0));
+        let timeout_ms = flow.patience_ms();
+        flow.sent(LAST, WINDOW, 1, false, MS(timeout_ms - 1));
+        assert!(flow.may_go_on(MS(timeout_ms)));
+    }
+
+    #[test]
+    fn the_timeout_stops_growing_when_part_of_a_window_arrives() {
+        let mut flow = SendWindow::NEW;
+        let first_ms = flow.patience_ms();
+        flow.sent(LAST, WINDOW, 1, false, MS(0));
+        flow.short_of_goal(LAST.row, 3);
+        flow.sent(LAST, WINDOW, 1, false, MS(first_ms));
+        flow.short_of_goal(LAST.row, 3);
+        assert_eq!(flow.patience_ms(), 2 * first_ms);
+        flow.short_of_goal(LAST.row, 4);
+        assert_eq!(flow.patience_ms(), first_ms);
     }
 
     #[test]

@@ -4,10 +4,10 @@ use rand_xorshift::XorShiftRng;
 
 use super::agreement::Agreement;
 use super::fanout::{Draw, Sampler, below};
+use super::level0::TombstoneGc;
 use super::peers::{Peers, Session};
 use super::rule::{Rule, Rules};
 use super::session::Own;
-use super::tombstone_gc::TombstoneGc;
 use super::view::View;
 use crate::causality::{RowId, Rows};
 use crate::id::{Members, NodeIndex, Ranks, mix2};

@@ -17,7 +17,7 @@ mod record;
 mod tests;
 
 use crate::causality::packed::pack;
-use crate::causality::{Entry, RowId, Rows};
+use crate::causality::{Causality, Entry, RowId, Rows};
 use crate::output::{Sink, SinkFull};
 use crate::replicated::{Product, Replica};
 use crate::storage::{Buf, Limits, Storage};
@@ -25,7 +25,7 @@ use crate::time::Instant;
 
 use places::Places;
 use record::Writer;
-pub use record::{Entries, Ids, Record, Records, RowName, Session, VERSION};
+pub use record::{Clock, Entries, Ids, Record, Records, RowName, Session, VERSION, VERSION_LEVEL_1};
 
 /// How long a change of a peer waits at most before it is written, in milliseconds. Changes of this node take it with them.
 const LAZY_MS: u64 = 250;
@@ -78,6 +78,8 @@ struct Progress {
     checkpoint: u64,
     /// Whether the checkpoint is incomplete.
     building: bool,
+    /// The log has all rows that were dormant at this [`Rows::dormancy_version`]; 0 if it may be missing some.
+    dormancy: u32,
     /// Bytes of all batches from the checkpoint on, and how many there were when it was complete.
     bytes: u64,
     whole_bytes: u64,
@@ -121,24 +123,22 @@ impl<S: Storage> Journal<S> {
     /// Begins a log that is empty.
     #[must_use]
     pub fn new(limits: &Limits) -> Self {
-        let mut saved = S::PerRow::with_limit(limits.rows);
-        saved.fill_to(limits.rows, 0);
-        let saved_before = saved.clone();
         Self {
             next: 1,
             nodes: 0,
             places: Places::ALL,
-            saved_before,
+            saved_before: S::PerRow::with_limit(limits.rows),
             under_way: None,
             session: Session::default(),
             begun: false,
-            saved,
+            saved: S::PerRow::with_limit(limits.rows),
             progress: Progress {
                 sealed: 0,
                 save_at: None,
                 first: 1,
                 checkpoint: 1,
                 building: true,
+                dormancy: 0,
                 bytes: 0,
                 whole_bytes: 0,
             },
@@ -250,14 +250,18 @@ impl<S: Storage> Journal<S> {
         self.under_way.is_none() && self.is_due_now(changes, session, now)
     }
 
+    /// Whether so many freed entries wait to be logged that a batch has to be written first.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.forgotten.len() > self.forgotten.limit() / 2
+    }
+
     fn is_due_now(&self, changes: bool, session: u64, now: Instant) -> bool {
         if let Some(retry_at) = self.retry_at {
             return retry_at <= now;
         }
         let changes = changes && self.unchecked_until.is_none_or(|until| until <= now);
-        let is_crowded = self.forgotten.len() > self.forgotten.limit() / 2;
         changes
-            || is_crowded
+            || self.is_crowded()
             || self.progress.building
             || self.withholds(session)
             || self.progress.save_at.is_some_and(|at| at <= now)
@@ -276,6 +280,11 @@ impl<S: Storage> Journal<S> {
         self.progress.save_at.get_or_insert(now.plus_ms(LAZY_MS));
     }
 
+    /// A dormant row has changed, so the next batch has to look at all rows.
+    pub(crate) fn touched_dormant(&mut self) {
+        self.progress.dormancy = 0;
+    }
+
     /// A tombstone is forgotten, and the log still has it or an older entry of its key. False if there is no room to note that: then the
     /// tombstone has to stay for now. (Without this note, a node that reads the log could need more keys than it has room for.)
     pub fn forgets(&mut self, tombstone: &Entry<'_>) -> bool {
@@ -289,7 +298,7 @@ impl<S: Storage> Journal<S> {
     }
 
     /// Writes the next batch: the session if it is new, the changes of this node, and of the state what the disk lacks and what
-    /// there is room for. O(length of the batch + rows).
+    /// there is room for. `clock` is present at feature level 1. O(length of the batch + rows that are not dormant).
     ///
     /// # Errors
     /// The sink did not take all of it. The batch was not written, and will be written again from the start.
@@ -297,6 +306,7 @@ impl<S: Storage> Journal<S> {
         &mut self,
         replica: &mut Replica<S>,
         (session, epoch): (u64, u64),
+        clock: Option<Clock>,
         now: Instant,
         sink: &mut W,
     ) -> Result<Batch, SinkFull>
@@ -312,12 +322,14 @@ impl<S: Storage> Journal<S> {
             // New nodes get their names at the beginning of a checkpoint.
             self.begin_checkpoint();
         }
-        self.saved_before.copy_from_slice(&self.saved);
+        self.saved_before.clear();
+        self.saved_before.extend_all(&self.saved);
         let before = self.progress;
         let mut writer = Writer::new(sink);
         if self.progress.building && self.next == self.progress.checkpoint {
             let members = &replica.causality.members;
-            writer.cluster(members.id(members.me()), members.listed(), members.all().take(members.listed()));
+            let version = if clock.is_some() { VERSION_LEVEL_1 } else { VERSION };
+            writer.cluster(version, members.id(members.me()), members.listed(), members.all().take(members.listed()));
             self.places = Places::of(replica);
             if members.known() > members.listed() {
                 let further = || self.places.further(&replica.causality);
@@ -326,6 +338,9 @@ impl<S: Storage> Journal<S> {
         }
         if session != self.session || self.next == self.progress.checkpoint {
             writer.session(session);
+        }
+        if let Some(clock) = clock {
+            writer.clock(clock);
         }
         if !self.forgotten.is_empty() {
             // The places of these keys may have been used again, so they come first.
@@ -371,7 +386,8 @@ impl<S: Storage> Journal<S> {
             return true;
         }
         let Replica { causality, store, .. } = replica;
-        for (id, row) in causality.rows.iter() {
+        let is_exact = store.map.is_level_1();
+        for (id, row) in causality.rows.awake(self.may_lack_dormant(&causality.rows)) {
             let saved = self.saved.get(id.at()).copied().unwrap_or(0);
             let mut cursor = store.seek(id, saved);
             if cursor.is_at_end() {
@@ -391,15 +407,24 @@ impl<S: Storage> Journal<S> {
                 } else {
                     writer.skip(seq - last - 1);
                 }
+                if let Some(deadline_us) = store.map.deadline_of(&entry) {
+                    writer.deadline(deadline_us);
+                }
                 writer.entry(&entry);
                 last = seq;
-                if writer.written() >= most && !cursor.is_at_end() {
-                    writer.end();
-                    self.set_saved(id, last);
-                    return false;
+                if writer.written() >= most {
+                    break;
                 }
             }
             writer.end();
+            if is_exact {
+                // An entry must never be recovered without its dot: once deleted, it could be accepted again.
+                self.write_marks(writer, causality, id, last);
+            }
+            if !cursor.is_at_end() {
+                self.set_saved(id, last);
+                return false;
+            }
             // Entries may stand beyond the frontier. One that comes between them is named by `touched`.
             self.set_saved(id, row.frontier.max(last));
         }
@@ -413,12 +438,30 @@ impl<S: Storage> Journal<S> {
         S: Product,
     {
         let rows = &replica.causality.rows;
-        for (id, row) in rows.iter() {
-            if row.moved > self.progress.sealed && row.frontier > 0 && (self.progress.building || !rows.is_immune(id)) {
+        let is_exact = replica.store.map.is_level_1();
+        for (id, row) in rows.awake(self.may_lack_dormant(rows)) {
+            if is_exact && row.highest() > row.frontier {
+                self.write_marks(writer, &replica.causality, id, u64::MAX);
+            } else if row.moved > self.progress.sealed
+                && row.frontier > 0
+                && (self.progress.building || !rows.is_immune(id))
+            {
                 writer.covered(self.places.name(&replica.causality, id), row.frontier);
             }
         }
+        self.progress.dormancy = rows.dormancy_version();
         self.progress.sealed = replica.causality.rows.seal();
+    }
+
+    /// Writes which dots of a row were applied, up to `last`.
+    fn write_marks<W: Sink>(&self, writer: &mut Writer<'_, W>, causality: &Causality<S>, id: RowId, last: u64) {
+        let (row, name) = (causality.rows.get(id), self.places.name(causality, id));
+        writer.covered(name, row.frontier.min(last));
+        row.beyond().take_while(|seq| *seq <= last).for_each(|seq| writer.marked(name, seq));
+    }
+
+    fn may_lack_dormant(&self, rows: &Rows<S>) -> bool {
+        self.progress.building || self.progress.dormancy != rows.dormancy_version()
     }
 
     /// A batch is durable. False if it is not the one under way.
@@ -442,7 +485,7 @@ impl<S: Storage> Journal<S> {
     pub fn merged_own(&mut self, row: RowId, from: u64, to: u64) {
         // A checkpoint that begins with the next batch does not have them: they are in the log before it.
         let is_empty = self.progress.building && self.next == self.progress.checkpoint;
-        if !is_empty && self.saved.get(row.at()).is_some_and(|saved| *saved >= from) {
+        if !is_empty && self.saved.get(row.at()).copied().unwrap_or(0) >= from {
             self.set_saved(row, to);
         }
     }
@@ -477,9 +520,10 @@ impl<S: Storage> Journal<S> {
     /// The disk has nothing of a batch. What it was to have is written with the next one, and a checkpoint goes on where it was.
     #[cold]
     fn undo(&mut self, before: Progress) {
-        self.saved.copy_from_slice(&self.saved_before);
+        self.saved.clear();
+        self.saved.extend_all(&self.saved_before);
         let save_at = before.save_at.or(self.progress.save_at);
-        self.progress = Progress { save_at, ..before };
+        self.progress = Progress { save_at, dormancy: 0, ..before };
     }
 
     /// Writes the whole state again with the next batches, unless that is being done. If a batch is under way, that begins after it,
@@ -506,11 +550,11 @@ impl<S: Storage> Journal<S> {
     fn begin_checkpoint(&mut self) {
         (self.progress.building, self.progress.checkpoint, self.progress.bytes, self.progress.sealed) =
             (true, self.next, 0, 0);
-        self.saved.fill(0);
+        self.saved.clear();
     }
 
     fn set_saved(&mut self, row: RowId, to: u64) {
-        if let Some(saved) = self.saved.get_mut(row.at()) {
+        if let Some(saved) = self.saved.grown_to(row.at(), 0) {
             *saved = to;
         }
     }

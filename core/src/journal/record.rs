@@ -7,8 +7,10 @@ use crate::causality::Entry;
 use crate::causality::packed::{Unpacker, VARINT_MAX, pack, varint};
 use crate::output::{Sink, SinkFull};
 
-/// The version of the form. A node refuses a log of another version.
+/// The record version at feature level 0. A node refuses a log whose version it does not support.
 pub const VERSION: u64 = 1;
+/// The record version at feature level 1. It adds clocks, deadlines and marks beyond the frontier.
+pub const VERSION_LEVEL_1: u64 = 2;
 
 /// The first byte of each record.
 const CLUSTER: u8 = 1;
@@ -19,6 +21,8 @@ const COVERED: u8 = 5;
 const WHOLE: u8 = 6;
 const FORGOTTEN: u8 = 7;
 const NODES: u8 = 8;
+const CLOCK: u8 = 9;
+const MARKED: u8 = 10;
 
 /// No number in a record is larger, but for stamps: that of a dot in a message is not.
 const NUMBER_MAX: u64 = (i64::MAX / 2) as u64;
@@ -27,6 +31,8 @@ const NUMBER_MAX: u64 = (i64::MAX / 2) as u64;
 const END: u8 = 0xff;
 /// Before the number of dots that have no entry.
 const SKIP: u8 = 0xfe;
+/// Precedes the deadline of the next entry.
+const DEADLINE: u8 = 0xfd;
 
 /// A row: a member, by its place among the sorted ids, and one of its epochs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +56,17 @@ pub struct Session {
     pub floor_us: u64,
 }
 
+/// The uptime clock on which deadlines are stored, and how it relates to wall time. All values are microseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Clock {
+    /// The uptime when the batch was written.
+    pub uptime_us: u64,
+    /// The latest uptime that does not rest on an unverified wall clock.
+    pub anchor_uptime_us: u64,
+    /// The latest wall clock among the node and its peers at that uptime; 0 if none had one.
+    pub anchor_wall_us: u64,
+}
+
 /// A record.
 #[derive(Clone, Copy, Debug)]
 pub enum Record<'r> {
@@ -66,6 +83,15 @@ pub enum Record<'r> {
     Nodes(Ids<'r>),
     /// A session began, or its clock has moved.
     Session(Session),
+    /// Part of every batch at feature level 1, before all entries.
+    Clock(Clock),
+    /// A dot beyond the frontier of its row was applied.
+    Marked {
+        /// The row.
+        row: RowName,
+        /// The dot.
+        seq: u64,
+    },
     /// Changes that this node made, under dots that follow each other.
     Changes(Entries<'r>),
     /// Entries of the state.
@@ -110,6 +136,7 @@ pub struct Entries<'r> {
     /// The row.
     pub row: RowName,
     next: u64,
+    deadline_us: Option<u64>,
     from: Unpacker<'r>,
 }
 
@@ -118,6 +145,12 @@ impl Entries<'_> {
     #[must_use]
     pub const fn next_seq(&self) -> u64 {
         self.next
+    }
+
+    /// The deadline of the entry that was returned last, on the uptime clock.
+    #[must_use]
+    pub const fn deadline_us(&self) -> Option<u64> {
+        self.deadline_us
     }
 }
 
@@ -131,6 +164,11 @@ impl<'r> Iterator for Entries<'r> {
         }
         if self.from.peek()? == END {
             return None;
+        }
+        self.deadline_us = None;
+        if self.from.peek()? == DEADLINE {
+            self.from.byte()?;
+            self.deadline_us = self.from.varint();
         }
         let Some(entry) = self.from.entry() else {
             // Nothing follows bytes that are no entry, not even an end.
@@ -167,6 +205,11 @@ impl<'r> Records<'r> {
                     [number(from)?, number(from)?, from.varint()?, from.varint()?];
                 Record::Session(Session { session, epoch, clock_us, floor_us })
             }
+            CLOCK => {
+                let [uptime_us, anchor_uptime_us, anchor_wall_us] = [number(from)?, number(from)?, from.varint()?];
+                Record::Clock(Clock { uptime_us, anchor_uptime_us, anchor_wall_us })
+            }
+            MARKED => Record::Marked { row: row(from)?, seq: number(from)? },
             CHANGES => Record::Changes(entries(from)?),
             STATE => Record::State(entries(from)?),
             FORGOTTEN => Record::Forgotten(up_to_end(from, RowName { node: 0, epoch: 0 }, 0)?),
@@ -218,7 +261,7 @@ fn entries<'r>(from: &mut Unpacker<'r>) -> Option<Entries<'r>> {
 }
 
 fn up_to_end<'r>(from: &mut Unpacker<'r>, row: RowName, next: u64) -> Option<Entries<'r>> {
-    let mut entries = Entries { row, next, from: *from };
+    let mut entries = Entries { row, next, deadline_us: None, from: *from };
     let found = entries;
     while entries.next().is_some() {}
     *from = entries.from;
@@ -270,8 +313,8 @@ impl<'s, W: Sink> Writer<'s, W> {
         self.raw(text.as_bytes());
     }
 
-    pub(super) fn cluster<'a>(&mut self, me: &str, count: usize, ids: impl Iterator<Item = &'a str>) {
-        self.head(CLUSTER, &[VERSION]);
+    pub(super) fn cluster<'a>(&mut self, version: u64, me: &str, count: usize, ids: impl Iterator<Item = &'a str>) {
+        self.head(CLUSTER, &[version]);
         self.text(me);
         self.ids(count, ids);
     }
@@ -289,6 +332,18 @@ impl<'s, W: Sink> Writer<'s, W> {
 
     pub(super) fn session(&mut self, session: Session) {
         self.head(SESSION, &[session.session, session.epoch, session.clock_us, session.floor_us]);
+    }
+
+    pub(super) fn clock(&mut self, clock: Clock) {
+        self.head(CLOCK, &[clock.uptime_us, clock.anchor_uptime_us, clock.anchor_wall_us]);
+    }
+
+    pub(super) fn deadline(&mut self, deadline_us: u64) {
+        self.head(DEADLINE, &[deadline_us]);
+    }
+
+    pub(super) fn marked(&mut self, row: RowName, seq: u64) {
+        self.head(MARKED, &[row.node.into(), row.epoch, seq]);
     }
 
     /// Changes that are packed already.

@@ -99,7 +99,7 @@ impl<S: Application> Member<S> {
 
     fn begin_request(&mut self, now: Now) {
         self.engine.stats.lines += 1;
-        self.engine.replica.causality.clock.set_wall(now.wall_us);
+        self.engine.begin_input(now);
         self.engine.start_if_first(now);
     }
 

@@ -95,8 +95,7 @@ impl<S: Application> Member<S> {
         ids: impl IntoIterator<Item = &'a str>,
         now: Now,
     ) -> Result<Self, JoinError> {
-        let limits = options.limits.unwrap_or(S::LIMITS);
-        waiting::check::<S>(&options.config, &limits)?;
+        let limits = waiting::check_options::<S>(&options)?;
         Self::join_around(Engine::unfilled(&limits), options, me, ids, now)
     }
 

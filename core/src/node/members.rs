@@ -55,12 +55,13 @@ impl<S: Application> Member<S> {
         self.engine.forget_member(id, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
-    /// Drops the names and rows of nodes that have gone, at all members, if there are 64 that had gone already at the call before. True if it
-    /// did. One member calls this every few seconds, and only while no member has version 0.1.0. `docs/replication.md` has the rules.
+    /// Drops the names and rows of 64 departed nodes at all members, and returns whether it did. Returns false at
+    /// feature level 1. `docs/level-0.md` has the rules.
     ///
     /// # Errors
-    /// A table has no room for the archive.
+    /// A table is too full for the archive.
     #[doc(hidden)]
+    #[deprecated(note = "archives can revive deleted keys; feature level 1 keeps departed nodes cheaply instead")]
     pub fn archive(&mut self, now: Now) -> Result<bool, UpdateError> {
         self.engine.archive(now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
@@ -89,10 +90,11 @@ impl<S: Application> Member<S> {
     }
 
     /// Whether this node has held, at some moment since its start, everything that a member held then. A driver that knows which members it
-    /// reaches can tell by that whether the node has caught up with its cluster.
+    /// reaches can tell by that whether the node has caught up with its cluster. At feature level 1 the node must also have dropped
+    /// the values that the member knew to be deleted.
     #[must_use]
     pub fn has_caught_up_with(&self, member: NodeIndex) -> bool {
-        self.engine.gossip.has_caught_up(member)
+        self.engine.has_caught_up(member)
     }
 
     /// Whether other members hold all that this node held when this was asked for the first time, which was at `since`, and its own later

@@ -21,13 +21,13 @@ impl<S: Application> Member<S> {
     }
 
     /// The value of a counter, as far as this node knows; `None` if nobody has counted. O(log counters) for up to 4,096 counters on the
-    /// heap, and else O(rows).
+    /// heap, O(parts) for further ones, and O(keys) on fixed storage.
     #[must_use]
     pub fn counter(&self, name: &str) -> Option<i128> {
         self.engine.counter(name)
     }
 
-    /// Deletes a counter. What other nodes add meanwhile stays, and brings back all that they had counted. Gives the dot of the last change,
+    /// Resets a counter. Concurrent additions survive; at feature level 0 they also bring back their writer's earlier total. Gives the dot of the last change,
     /// `None` if there was nothing to delete.
     ///
     /// # Errors
@@ -54,32 +54,27 @@ impl<S: Application> Member<S> {
         self.change_named(now, &named, |member, now| member.engine.delete_named(&named, now))
     }
 
-    /// Whether an element is in a set, as far as this node knows. O(rows).
+    /// Whether an element is in a set, as far as this node knows. O(log keys) on the heap, O(keys) on fixed storage.
     #[must_use]
     pub fn set_contains(&self, set: &str, element: &str) -> bool {
         self.engine.contains(set, element)
     }
 
-    /// Removes all elements that this node sees in a set. `None` if there are none. O(keys).
+    /// Removes all elements that this node sees in a set. `None` if there are none.
     ///
     /// # Errors
     /// As [`Member::update`]; a part may be deleted.
     pub fn delete_set(&mut self, now: Now, set: &str) -> Result<Option<Dot>, UpdateError> {
-        let named = Named::Element { set, element: "" };
-        self.change_named(now, &named, |member, now| {
-            let mut lent = member.engine.scratch.lend();
-            let [room, ..] = lent.as_mut();
-            let deleted = member.engine.delete_set(set, room, now);
-            member.engine.scratch.give_back(lent);
-            deleted
-        })
+        let named = Named::Set(set);
+        self.change_named(now, &named, |member, now| member.engine.delete_named(&named, now))
     }
 
     /// Writes a value under a key that is deleted after a time, unless it is written again. Programs that know nothing of times see an
     /// ordinary key.
     ///
-    /// No node deletes it earlier, counted from the moment in which it got the write, and no wall clock decides. It takes up to half a second
-    /// longer where it was written, and 2 to 6 seconds if that node is gone.
+    /// At feature level 1 the TTL is a deadline on all nodes, and survives restarts. At level 0 each node counts from the
+    /// moment it received the write or restarted; the key lasts up to half a second longer, or 2 to 6 seconds if its
+    /// writer is down.
     ///
     /// # Errors
     /// As [`Member::update`].
@@ -93,7 +88,7 @@ impl<S: Application> Member<S> {
         self.change_in_time(now, |member, now| {
             let mut lent = member.engine.scratch.lend();
             let [room, ..] = lent.as_mut();
-            let written = member.engine.write_with_ttl(key, value, ttl_s, room, now);
+            let written = member.engine.write_with_ttl(key, value, u64::from(ttl_s) * 1_000, room, now);
             member.engine.scratch.give_back(lent);
             written.map(|(made, _)| made)
         })
@@ -102,7 +97,7 @@ impl<S: Application> Member<S> {
     /// Deletes the keys whose time is over, for a member on fixed storage: call it every second. (On the heap
     /// [`Member::handle_timeout`] does this.) O(keys).
     pub fn expire(&mut self, now: Now, expiry: &mut Expiry<S>) {
-        self.engine.replica.causality.clock.set_wall(now.wall_us);
+        self.engine.begin_input(now);
         self.engine.expire_with(expiry, now.at);
         self.run_due(now);
     }
@@ -124,7 +119,7 @@ impl<S: Application> Member<S> {
         now: Now,
         change: impl FnOnce(&mut Self, Instant) -> Result<Option<Made>, Refused>,
     ) -> Result<Option<Dot>, UpdateError> {
-        self.engine.replica.causality.clock.set_wall(now.wall_us);
+        self.engine.begin_input(now);
         let made = change(self, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))?;
         self.run_due(now);
         Ok(made.map(|made| made.dot))

@@ -4,7 +4,7 @@
 
 use super::request;
 use super::{Node, Rejected};
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, Options};
 use crate::engine::Engine;
 use crate::output::{Sink, SinkFull, Transmit};
 use crate::service::{self, Answer, Application, Done, Problem};
@@ -21,6 +21,17 @@ pub(super) fn check<S: Application>(config: &Config, limits: &Limits) -> Result<
         return Err(ConfigError::NoStrategy);
     }
     config.check(limits)
+}
+
+/// Like [`check`], for all options. Returns the capacities of the tables.
+pub(super) fn check_options<S: Application>(options: &Options) -> Result<Limits, ConfigError> {
+    let limits = options.limits.unwrap_or(S::LIMITS);
+    let min = options.min_message_bytes(&limits);
+    if S::ADJUSTABLE && options.feature_level > 0 && options.config.max_message_bytes < min {
+        return Err(ConfigError::MessageBytes { min });
+    }
+    check::<S>(&options.config, &limits)?;
+    Ok(options.table_limits::<S>())
 }
 
 impl<S: Application> Node<S> {

@@ -73,6 +73,16 @@ pub trait Linked {
     fn link_mut(&mut self) -> &mut Link;
 }
 
+impl Linked for Link {
+    fn link(&self) -> &Link {
+        self
+    }
+
+    fn link_mut(&mut self) -> &mut Link {
+        self
+    }
+}
+
 /// The link of an entry; beyond the table, where no link leads, that of one that stands alone.
 #[cfg_attr(not(feature = "fast"), inline(never))]
 fn link_of<T: Linked>(items: &[T], at: u32) -> &Link {

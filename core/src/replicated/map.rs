@@ -17,11 +17,15 @@ use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 use crate::id::{Value, json_len, mix, mix2};
 use crate::storage::{Buf, Index, Limits, Part as _, Storage, Texts};
 
-mod archive;
+mod level0;
+mod lifetimes;
+mod names;
 mod reserved;
 mod slot;
 mod tombstones;
 mod totals;
+use lifetimes::Lifetimes;
+pub(crate) use lifetimes::Stage;
 use reserved::{Before, Reserved};
 use slot::{Kept, Line, NONE, Slot, hashes, owner, text_len};
 pub use tombstones::GcWatermark;
@@ -49,6 +53,18 @@ impl<'a> Said<'a> {
         };
         Some(Self { key: key.as_value()?, value, stamp_us: stamp.as_unsigned()? })
     }
+}
+
+/// See [`LwwMap::before`].
+#[derive(Clone, Copy)]
+struct Replaced {
+    term: u64,
+    visible: Before,
+    had_value: bool,
+}
+
+impl Replaced {
+    const NOTHING: Self = Self { term: 0, visible: Before::NOTHING, had_value: false };
 }
 
 /// What a handle of this storage is.
@@ -90,6 +106,8 @@ pub struct LwwMap<S: Storage> {
     free: Line,
     /// `None` on fixed storage: there reserved keys are counted like others.
     reserved: Option<S::Chosen<Reserved<S>>>,
+    /// Present at feature level 1.
+    lifetimes: Option<S::Chosen<Lifetimes<S>>>,
     /// The present era: see [`LwwMap::forget`].
     era: u32,
     watermark: GcWatermark,
@@ -106,7 +124,7 @@ impl<S: Storage> LwwMap<S> {
     #[must_use]
     pub fn len(&self) -> usize {
         let reserved = self.reserved.as_deref().map_or(0, |reserved| reserved.keys);
-        self.slots.len() - (self.tombstones.len + self.free.len + reserved) as usize
+        self.slots.len() - (self.tombstones.len + self.free.len + reserved) as usize - self.hidden()
     }
 
     /// Whether there are none.
@@ -159,7 +177,10 @@ impl<S: Storage> LwwMap<S> {
     #[doc(hidden)]
     /// The stamp of what a write of a key would replace. Of a key that is not there a deletion may have been forgotten.
     fn replaced_us(&self, found: Option<u32>) -> u64 {
-        found.and_then(|at| self.slots.get(at as usize)).map_or(self.watermark.stamp_us, |slot| slot.stamp_us)
+        let floor_us = self.watermark.stamp_us;
+        let stamp_us = found.and_then(|at| self.slots.get(at as usize)).map_or(floor_us, |slot| slot.stamp_us);
+        // At level 1 a node that missed a deletion still stores the old value, while others store the tombstone.
+        if self.is_level_1() { stamp_us.max(floor_us) } else { stamp_us }
     }
 
     #[doc(hidden)]
@@ -232,7 +253,7 @@ impl<S: Storage> LwwMap<S> {
         let is_shown = |slot: &Slot<_>| {
             slot.value.get(&self.texts).is_some() && slot.key.get(&self.texts).is_some_and(|key| !is_reserved(key))
         };
-        slots.iter().zip(first..).filter(move |(slot, _)| is_shown(slot)).map(|(_, at)| at)
+        slots.iter().zip(first..).filter(move |(slot, at)| is_shown(slot) && !self.is_gone(*at)).map(|(_, at)| at)
     }
 
     #[doc(hidden)]
@@ -248,9 +269,8 @@ impl<S: Storage> LwwMap<S> {
 
     /// As [`LwwMap::iter`], with the [reserved keys](crate::ReservedKey), and values as they are stored: see [`Expiring`](crate::Expiring).
     pub fn stored(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
-        self.slots
-            .iter()
-            .filter_map(|slot| Some((slot.key.get(&self.texts)?, slot.value.get(&self.texts)?, slot.stamp_us)))
+        let visible = self.slots.iter().zip(0..).filter(|(_, at)| !self.is_gone(*at));
+        visible.filter_map(|(slot, _)| Some((slot.key.get(&self.texts)?, slot.value.get(&self.texts)?, slot.stamp_us)))
     }
 
     #[doc(hidden)]
@@ -329,16 +349,49 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    /// Makes a tombstone of a write. It stands in no line yet.
+    /// Turns a write into a tombstone that is not queued yet.
     fn take_value(&mut self, causality: &Causality<S>, at: u32) {
+        let before = self.before(causality, at);
+        if let Some(slot) = self.slots.get_mut(at as usize) {
+            slot.value.release(&mut self.texts);
+        }
+        self.after(causality, at, before);
+    }
+
+    /// Frees a slot, whether it stores a value or a tombstone.
+    fn remove(&mut self, causality: &Causality<S>, at: u32) {
+        if self.slots.get(at as usize).is_some_and(Slot::is_tombstone) {
+            self.tombstones.take(&mut self.slots, at);
+        } else {
+            self.take_value(causality, at);
+        }
+        self.free(at);
+    }
+
+    /// Captures what a slot contributes to the derived state, before its value changes.
+    #[inline]
+    fn before(&self, causality: &Causality<S>, at: u32) -> Replaced {
+        let Some(slot) = self.slots.get(at as usize) else { return Replaced::NOTHING };
+        let visible = if self.is_hidden(at) { Before::NOTHING } else { Before::of(&slot.value) };
+        Replaced { term: self.term(at, causality), visible, had_value: !slot.is_tombstone() }
+    }
+
+    /// Updates the fingerprint, the deadline, the counter totals and the name index after a slot's value has changed.
+    #[inline]
+    fn after(&mut self, causality: &Causality<S>, at: u32, before: Replaced) {
+        self.restart_lifetime(at);
+        self.fingerprint = self.fingerprint.wrapping_sub(before.term).wrapping_add(self.term(at, causality));
         if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize))
             && let Some(key) = slot.key.get(&self.texts)
         {
-            reserved.note(key, self.key, Before::of(&slot.value), None);
-        }
-        self.fingerprint = self.fingerprint.wrapping_sub(self.term(at, causality));
-        if let Some(slot) = self.slots.get_mut(at as usize) {
-            slot.value.release(&mut self.texts);
+            let value = slot.value.get(&self.texts);
+            reserved.note(key, self.key, before.visible, value);
+            if is_reserved(key) {
+                if before.had_value != value.is_some() {
+                    reserved.names.update(at, key, self.key, value.is_some());
+                }
+                self.apply_offset(causality, at);
+            }
         }
     }
 
@@ -385,8 +438,8 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn term(&self, at: u32, causality: &Causality<S>) -> u64 {
-        // A tombstone counts as nothing: who has forgotten it and who has not hold the same.
-        let Some((key, Some(value), stamp_us)) = self.slot(at) else { return 0 };
+        // Tombstones and hidden entries count as nothing, so a node that has freed them equals one that has not.
+        let Some((key, Some(value), stamp_us)) = self.slot(at).filter(|_| !self.is_hidden(at)) else { return 0 };
         let row = self.slots.get(at as usize).map_or(0, |slot| causality.rows.get(slot.row()).hash);
         mix2(mix2(key.hash(), value.hash()), mix2(stamp_us, row))
     }
@@ -431,6 +484,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             tombstones: Line::EMPTY,
             free: Line::EMPTY,
             reserved: if S::ADJUSTABLE { S::Chosen::new(Reserved::new(limits.keys)) } else { None },
+            lifetimes: None,
             era: 1,
             watermark: GcWatermark::default(),
         }
@@ -453,30 +507,24 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             return Err(Refused::ClockAhead);
         }
         let found = self.find(key);
-        let mut had = Before::NOTHING;
-        let at = match found.and_then(|at| Some((at, self.slots.get(at as usize)?))) {
+        let (at, before) = match found.and_then(|at| Some((at, self.slots.get(at as usize)?))) {
             Some((at, slot)) => {
-                had = Before::of(&slot.value);
                 if Self::is_superseded(causality, dot, &said, slot) {
                     let _ = causality.clock.observe(stamp_us);
                     return Ok(Merged::Superseded);
                 }
-                let before = self.term(at, causality);
+                let before = self.before(causality, at);
                 self.overwrite(at, dot, value, stamp_us)?;
-                self.fingerprint = self.fingerprint.wrapping_sub(before);
-                at
+                (at, before)
             }
             None => {
                 if !self.fits(key) {
                     return Err(Refused::Unreadable);
                 }
-                self.insert(dot, key, value, stamp_us)?
+                (self.insert(dot, key, value, stamp_us)?, Replaced::NOTHING)
             }
         };
-        self.fingerprint = self.fingerprint.wrapping_add(self.term(at, causality));
-        if let Some(reserved) = self.reserved.as_deref_mut() {
-            reserved.note(key, self.key, had, value);
-        }
+        self.after(causality, at, before);
         // A stamp from far ahead is not followed.
         let _ = causality.clock.observe(stamp_us);
         Ok(Merged::Applied)

@@ -25,13 +25,13 @@ pub(crate) use archive::{archive_node, is_archive, is_archive_node, may_be_archi
 pub use chain::{Ends, Link, Linked};
 pub use change::Change;
 pub use counter::{Counter, Sign};
-pub(crate) use map::Known;
 pub use map::{GcWatermark, LwwMap, Needs};
+pub(crate) use map::{Known, Stage};
 pub use membership::{Membership, Status, forgotten_after, forgotten_session};
 pub use product::Product;
 pub use replica::{Made, Outcome, Replica};
 pub use reserved::{Expiring, NAMES_BYTES_MAX, ReservedKey};
-pub(crate) use reserved::{KeyText, Named, is_reserved};
+pub(crate) use reserved::{KeyText, Named, counterpart, is_reserved};
 pub use set::BroadcastSet;
 pub use staged::{Committed, Mark, Waiting};
 pub use store::{Cursor, Store};

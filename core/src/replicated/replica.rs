@@ -1,7 +1,7 @@
 //! State and version vector together: the one place where an entry is applied and its dot marked, in that order.
 
 use super::staged::Staged;
-use super::{Bound, GcWatermark, Lane, Membership, Merged, Product, Refused, Store, archive_node};
+use super::{Bound, GcWatermark, Lane, LwwMap, Membership, Merged, Product, Refused, Store, archive_node};
 use crate::causality::{Causality, Dot, Entry, HybridClock, Mark, RowId, RowRefused, Sum};
 use crate::id::NodeIndex;
 use crate::storage::Limits;
@@ -21,7 +21,7 @@ pub enum Outcome {
     Known,
     /// Not merged and not marked; the peer will offer it again.
     Refused(Refused),
-    /// Not marked: too far beyond the frontier of its row. An entry was merged all the same, which does no harm and lets a
+    /// Not marked: too far beyond the frontier of its row. Except for keys at feature level 1, an entry was merged all the same, which does no harm and lets a
     /// data type go on while entries of another one in the same row are refused.
     TooFarAhead {
         /// Whether the state changed.
@@ -263,8 +263,20 @@ impl<S: Product> Replica<S> {
     /// An entry from a peer. Joins it into the state and marks its dot, if both are possible.
     pub fn merge(&mut self, dot: Dot, entry: &Entry<'_>) -> Outcome {
         let row = self.causality.rows.get(dot.row);
-        if row.contains(dot.seq) && self.store.map.may_be_deleted(&self.causality, dot, entry) {
-            return Outcome::Forgotten;
+        let map = &self.store.map;
+        if !map.is_level_1() {
+            if row.contains(dot.seq) && map.may_be_deleted(&self.causality, dot, entry) {
+                return Outcome::Forgotten;
+            }
+        } else if let Some(stamp_us) = LwwMap::<S>::stamp_of(entry) {
+            // Seen is final: the entry is either stored or dead.
+            if row.contains(dot.seq) && stamp_us <= map.watermark().stamp_us {
+                return Outcome::Known;
+            }
+            // That rule needs the dot of every merged entry to be marked.
+            if !self.causality.rows.has_room_for(dot) && !self.causality.rows.is_immune(dot.row) {
+                return Outcome::TooFarAhead { news: false };
+            }
         }
         // An archive may have dropped an entry about a member that this memory made.
         let may_be_dropped = || {

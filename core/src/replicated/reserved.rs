@@ -6,10 +6,11 @@
 //! | | key | value |
 //! |---|---|---|
 //! | a counter | `¦c` name `¦` writer | what this writer has counted |
+//! | the offset of such a part | `¦r` name `¦` writer | what a reset has subtracted from it |
 //! | an element of a set | `¦s` set `¦` element `¦` writer | 1 |
-//! | a key that expires | the key itself | `¦x30s` and the text, or `¦x30i` and the integer |
+//! | a key that expires | the key itself | `¦x30s` and the text, or `¦x30i` and the integer; `¦x250ms…` in milliseconds |
 //!
-//! A writer is a row, as `n1@7`. Only the writer writes its key, so its last write is right, whatever the clocks say. This module knows the
+//! A writer is a row, as `n1@7`; at feature level 1 a counter's writer may end in `¦` and a number. Only the writer writes its key, so its last write is right, whatever the clocks say. This module knows the
 //! form, and not who writes or deletes.
 
 use core::fmt::Write as _;
@@ -25,7 +26,7 @@ pub(super) const MARK: &str = "\u{fdd0}";
 pub const NAMES_BYTES_MAX: usize = 160;
 
 /// A reserved key, while it is looked up.
-pub(crate) type KeyText = heapless::String<{ NAMES_BYTES_MAX + crate::storage::ID_BYTES_MAX + 32 }>;
+pub(crate) type KeyText = heapless::String<{ NAMES_BYTES_MAX + crate::storage::ID_BYTES_MAX + 48 }>;
 
 /// Whether a key, or a value, is reserved.
 #[inline]
@@ -56,6 +57,14 @@ pub enum ReservedKey<'a> {
     },
     /// Of a later version.
     Unknown,
+    /// What a reset has subtracted from the [`ReservedKey::Counter`] with the same name and writer. Exists at feature
+    /// level 1 only.
+    CounterOffset {
+        /// The name of the counter.
+        name: &'a str,
+        /// The writer of the part.
+        writer: &'a str,
+    },
 }
 
 impl<'a> ReservedKey<'a> {
@@ -68,8 +77,8 @@ impl<'a> ReservedKey<'a> {
     }
 
     fn counter(rest: &'a str) -> Option<Self> {
-        let (name, writer) = rest.strip_prefix('c')?.split_once(MARK)?;
-        Some(Self::Counter { name, writer })
+        let (name, writer) = rest.strip_prefix(['c', 'r'])?.split_once(MARK)?;
+        Some(if rest.starts_with('c') { Self::Counter { name, writer } } else { Self::CounterOffset { name, writer } })
     }
 
     fn element(rest: &'a str) -> Option<Self> {
@@ -79,31 +88,64 @@ impl<'a> ReservedKey<'a> {
     }
 }
 
-/// A counter or an element of a set, whoever writes it.
+/// The id of the node in the writer of a reserved key.
+pub(crate) fn writer_node(writer: &str) -> &str {
+    writer.rsplit_once('@').map_or(writer, |(node, _)| node)
+}
+
+/// The key of a counter part's offset, or of an offset's part. `None` for all other keys.
+pub(crate) fn counterpart(key: Value<'_>) -> Option<KeyText> {
+    let (kind, name, writer) = match ReservedKey::of(key)? {
+        ReservedKey::Counter { name, writer } => ("r", name, writer),
+        ReservedKey::CounterOffset { name, writer } => ("c", name, writer),
+        ReservedKey::Element { .. } | ReservedKey::Unknown => return None,
+    };
+    let mut other = KeyText::new();
+    [MARK, kind, name, MARK, writer].into_iter().try_for_each(|piece| other.push_str(piece)).ok()?;
+    Some(other)
+}
+
+/// A counter, a set or an element of a set, regardless of its writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Named<'a> {
     Counter(&'a str),
+    Set(&'a str),
     Element { set: &'a str, element: &'a str },
 }
 
 impl Named<'_> {
-    /// Whether names can be used: they are short, and have no mark in them.
+    /// Whether the names are short enough and free of the reserved character.
     pub(crate) fn is_allowed(&self) -> bool {
         let (one, other) = match *self {
-            Self::Counter(name) => (name, ""),
+            Self::Counter(name) | Self::Set(name) => (name, ""),
             Self::Element { set, element } => (set, element),
         };
         json_len(one) + json_len(other) <= NAMES_BYTES_MAX && !one.contains(MARK) && !other.contains(MARK)
     }
 
-    /// The key that a node writes in an epoch. For names that are allowed there is room.
-    pub(crate) fn key(&self, node: &str, epoch: u64) -> Option<KeyText> {
+    /// Whether a key is a part of this counter, or an entry of this set or element.
+    pub(crate) fn matches(&self, key: Value<'_>) -> bool {
+        match ReservedKey::of(key) {
+            Some(ReservedKey::Counter { name, .. }) => *self == Named::Counter(name),
+            Some(ReservedKey::Element { set, element, .. }) => {
+                *self == Named::Set(set) || *self == Named::Element { set, element }
+            }
+            Some(ReservedKey::CounterOffset { .. } | ReservedKey::Unknown) | None => false,
+        }
+    }
+
+    /// The key that a node writes in an epoch. A `generation` above 0 tells apart its parts of one counter.
+    pub(crate) fn key(&self, node: &str, epoch: u64, generation: u64) -> Option<KeyText> {
         let mut key = KeyText::new();
-        let written = match *self {
-            Self::Counter(name) => write!(key, "{MARK}c{name}{MARK}{node}@{epoch}"),
-            Self::Element { set, element } => write!(key, "{MARK}s{set}{MARK}{element}{MARK}{node}@{epoch}"),
-        };
-        written.is_ok().then_some(key)
+        match *self {
+            Self::Counter(name) => write!(key, "{MARK}c{name}{MARK}{node}@{epoch}").ok()?,
+            Self::Element { set, element } => write!(key, "{MARK}s{set}{MARK}{element}{MARK}{node}@{epoch}").ok()?,
+            Self::Set(_) => return None,
+        }
+        if generation > 0 {
+            write!(key, "{MARK}{generation}").ok()?;
+        }
+        Some(key)
     }
 }
 
@@ -113,32 +155,47 @@ impl Named<'_> {
 pub struct Expiring<'a> {
     /// The value without its time.
     pub value: Value<'a>,
-    /// The time in seconds, from the write on.
+    /// The TTL in seconds, rounded up.
     pub ttl_s: u32,
+    /// The TTL in milliseconds.
+    pub ttl_ms: u64,
 }
 
 impl<'a> Expiring<'a> {
-    /// A value with its time; `None` if it stays.
+    /// The longest TTL in milliseconds, about 136 years.
+    pub const TTL_MS_MAX: u64 = u32::MAX as u64 * 1_000;
+
+    /// A value with a TTL, which is limited to [`Expiring::TTL_MS_MAX`].
+    pub(crate) fn new(value: Value<'a>, ttl_ms: u64) -> Self {
+        let ttl_ms = ttl_ms.min(Self::TTL_MS_MAX);
+        Self { value, ttl_s: ttl_ms.div_ceil(1_000) as u32, ttl_ms }
+    }
+
+    /// Decodes a stored value; `None` if it has no TTL.
     #[must_use]
     pub fn of(value: Value<'a>) -> Option<Self> {
         let Value::Text(text) = value else { return None };
         let rest = text.strip_prefix(MARK)?.strip_prefix('x')?;
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let ttl_s = rest.get(..digits)?.parse().ok()?;
-        let value = rest.get(digits + 1..)?;
-        match rest.as_bytes().get(digits)? {
-            b's' => Some(Self { value: Value::Text(value), ttl_s }),
-            b'i' => Some(Self { value: Value::Int(value.parse().ok()?), ttl_s }),
-            _ => None,
-        }
+        let (digits, rest) = rest.split_at_checked(rest.bytes().take_while(u8::is_ascii_digit).count())?;
+        let (ttl_ms, rest) = match rest.strip_prefix('m') {
+            Some(rest) => (u64::try_from(digits.parse::<i64>().ok()?).ok()?, rest),
+            None => (u64::from(digits.parse::<u32>().ok()?) * 1_000, rest),
+        };
+        let value = match rest.split_at_checked(1)? {
+            ("s", text) => Value::Text(text),
+            ("i", digits) => Value::Int(digits.parse().ok()?),
+            _ => return None,
+        };
+        Some(Self::new(value, ttl_ms))
     }
 
-    /// Writes the value as it is stored. False if it does not fit.
+    /// Encodes the value as it is stored. Returns false if it does not fit.
     pub(crate) fn write(&self, text: &mut impl Text) -> bool {
-        let ttl_s = self.ttl_s;
+        let is_whole = self.ttl_ms == u64::from(self.ttl_s) * 1_000;
+        let (ttl, unit) = if is_whole { (self.ttl_s.into(), "") } else { (self.ttl_ms, "m") };
         match self.value {
-            Value::Text(value) => append(text, format_args!("{MARK}x{ttl_s}s{value}")),
-            Value::Int(int) => append(text, format_args!("{MARK}x{ttl_s}i{int}")),
+            Value::Text(value) => append(text, format_args!("{MARK}x{ttl}{unit}s{value}")),
+            Value::Int(int) => append(text, format_args!("{MARK}x{ttl}{unit}i{int}")),
         }
     }
 }
@@ -166,9 +223,9 @@ mod tests {
     use proptest::prelude::*;
     use std::string::String;
 
-    fn stored(value: Value<'_>, ttl_s: u32) -> String {
+    fn stored(value: Value<'_>, ttl_ms: u64) -> String {
         let mut text = heapless::String::<128>::new();
-        assert!(Expiring { value, ttl_s }.write(&mut text));
+        assert!(Expiring::new(value, ttl_ms).write(&mut text));
         text.as_str().into()
     }
 
@@ -176,20 +233,21 @@ mod tests {
         #[test]
         fn what_is_written_is_read_back(name in "[^\u{fdd0}]{0,12}", element in "[^\u{fdd0}]{0,12}", int: i64, ttl_s: u32, epoch in 0_u64..1 << 53) {
             let writer = std::format!("n1@{epoch}");
-            let key = Named::Counter(&name).key("n1", epoch).unwrap();
+            let key = Named::Counter(&name).key("n1", epoch, 0).unwrap();
             prop_assert_eq!(ReservedKey::of(Value::Text(&key)), Some(ReservedKey::Counter { name: &name, writer: &writer }));
-            let key = Named::Element { set: &name, element: &element }.key("n1", epoch).unwrap();
+            let key = Named::Element { set: &name, element: &element }.key("n1", epoch, 0).unwrap();
             let expected = ReservedKey::Element { set: &name, element: &element, writer: &writer };
             prop_assert_eq!(ReservedKey::of(Value::Text(&key)), Some(expected));
-            for value in [Value::Int(int), Value::Text(&name)] {
-                let text = stored(value, ttl_s);
-                prop_assert_eq!(Expiring::of(Value::Text(&text)), Some(Expiring { value, ttl_s }));
+            for (value, less_ms) in [(Value::Int(int), 0), (Value::Text(&name), 0), (Value::Int(int), 1), (Value::Text(&name), 999)] {
+                let ttl_ms = (u64::from(ttl_s) * 1_000).saturating_sub(less_ms);
+                let text = stored(value, ttl_ms);
+                prop_assert_eq!(Expiring::of(Value::Text(&text)), Some(Expiring { value, ttl_s, ttl_ms }));
                 prop_assert_eq!(plain(Value::Text(&text)), value);
             }
         }
 
         #[test]
-        fn any_text_is_read_without_a_panic(text in "\u{fdd0}?[csxi0-9]{0,4}\\PC{0,6}\u{fdd0}?\\PC{0,3}") {
+        fn any_text_is_read_without_a_panic(text in "\u{fdd0}?[crsxim0-9]{0,4}\\PC{0,6}\u{fdd0}?\\PC{0,3}") {
             let value = Value::Text(&text);
             prop_assert_eq!(ReservedKey::of(value).is_some(), is_reserved(value));
             prop_assert!(Expiring::of(value).is_none() || is_reserved(value));
@@ -203,7 +261,7 @@ mod tests {
         let (set, element) = name.split_at(40);
         for named in [Named::Counter(&name), Named::Element { set, element }] {
             assert!(named.is_allowed());
-            assert!(named.key(&id, crate::storage::INCARNATION_MAX).unwrap().len() <= 256);
+            assert!(named.key(&id, crate::storage::INCARNATION_MAX, 0).unwrap().len() <= 256);
         }
         let longer = "n".repeat(NAMES_BYTES_MAX + 1);
         assert!(!Named::Counter(&longer).is_allowed() && !Named::Element { set: &name, element: "e" }.is_allowed());

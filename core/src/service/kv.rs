@@ -81,7 +81,7 @@ fn write_with<S: Application>(
     let (key, new) = (message.scalar(Key::Key)?, message.scalar(Key::Value)?);
     let key = value(&key, Key::Key, &cx.engine.limits, for_key)?;
     let new = value(&new, Key::Value, &cx.engine.limits, for_value)?;
-    let done = execute(cx.engine, Operation::Put { key, value: new, ttl_s: None }, room, cx.now.at);
+    let done = execute(cx.engine, Operation::Put { key, value: new, ttl_ms: None }, room, cx.now.at);
     Ok(Answer::Written { stamp_us: done.map_err(|error| error.problem)?.stamp_us }.into())
 }
 
@@ -233,7 +233,7 @@ impl<S: Application> Service<S> {
         let key = value(&scalar, Key::Key, &cx.engine.limits, for_key)?;
         let found = cx.engine.read(key);
         let map = &cx.engine.replica.store.map;
-        let found = found.filter(|at| map.slot(*at).is_some_and(|(_, value, _)| value.is_some()));
+        let found = found.filter(|at| map.shown(*at).is_some());
         found.map(|at| Answer::Read(at).into()).ok_or(Problem::KeyNotFound)
     }
 
@@ -243,21 +243,22 @@ impl<S: Application> Service<S> {
         cx: &mut Context<'_, S>,
         [for_key, for_value, ..]: &mut Strings<S>,
     ) -> Answered {
-        let mut needs = Needs::default();
-        for offer in offers(message)? {
-            let offer = offer?;
-            let key = value(&offer.key, Key::Entries, &cx.engine.limits, for_key)?;
-            let new = value(&offer.value, Key::Entries, &cx.engine.limits, for_value)?;
-            let max_ms = cx.engine.config.max_clock_ahead_ms;
-            let ahead = BadField { key: Key::Entries, why: Why::ClockAhead { max_ms } };
-            cx.engine.replica.causality.clock.check(offer.stamp_us).map_err(|_| ahead)?;
-            let map = &cx.engine.replica.store.map;
-            if is_later(map.stamp_us(key), offer.stamp_us) {
-                // A key may come twice.
-                map.count(&mut needs, key, new, false);
+        make_space(cx, |cx, needs| {
+            for offer in offers(message)? {
+                let offer = offer?;
+                let key = value(&offer.key, Key::Entries, &cx.engine.limits, for_key)?;
+                let new = value(&offer.value, Key::Entries, &cx.engine.limits, for_value)?;
+                let max_ms = cx.engine.config.max_clock_ahead_ms;
+                let ahead = BadField { key: Key::Entries, why: Why::ClockAhead { max_ms } };
+                cx.engine.replica.causality.clock.check(offer.stamp_us).map_err(|_| ahead)?;
+                let map = &cx.engine.replica.store.map;
+                if is_later(map.stamp_us(key), offer.stamp_us) {
+                    // A key may come twice.
+                    map.count(needs, key, new, false);
+                }
             }
-        }
-        cx.engine.replica.store.map.has_room(&needs).map_err(Problem::Full)?;
+            Ok(())
+        })?;
         let mut updated = 0;
         for offer in offers(message)? {
             let offer = offer?;
@@ -300,11 +301,9 @@ impl<S: Application> Service<S> {
         cx: &mut Context<'_, S>,
         strings: &mut Strings<S>,
     ) -> Answered {
-        let mut needs = Needs::default();
-        for (key, new) in changes(ops.clone()) {
-            count(&key, &new, cx, &mut needs, strings)?;
-        }
-        cx.engine.replica.store.map.has_room(&needs).map_err(Problem::Full)?;
+        let needs = make_space(cx, |cx, needs| {
+            changes(ops.clone()).try_for_each(|(key, new)| Ok(count(&key, &new, cx, needs, strings)?))
+        })?;
         self.render(&ops, cx, strings)?;
         if changes(ops.clone()).next().is_some() {
             let stamp_us =
@@ -356,6 +355,25 @@ impl<S: Application> Service<S> {
         let too_long = BadField { key: Key::Txn, why: Why::TooLong { max, unit: "bytes" } };
         out.finish().map_err(|_| Problem::Field(too_long))?;
         Ok(())
+    }
+}
+
+/// Checks that several writes fit together, and evicts dead entries until they do. `count` adds up their needs.
+#[inline]
+fn make_space<S: Application>(
+    cx: &mut Context<'_, S>,
+    mut count: impl FnMut(&Context<'_, S>, &mut Needs) -> Result<(), Problem>,
+) -> Result<Needs, Problem> {
+    let mut attempt = 0;
+    // Each turn frees at least one entry, which may be one that a write would have replaced.
+    loop {
+        let mut needs = Needs::default();
+        count(cx, &mut needs)?;
+        match cx.engine.replica.store.map.has_room(&needs) {
+            Ok(()) => return Ok(needs),
+            Err(bound) if cx.engine.is_level_1() && cx.engine.evict(bound, attempt, cx.now.at) => attempt += 1,
+            Err(bound) => return Err(Problem::Full(bound)),
+        }
     }
 }
 

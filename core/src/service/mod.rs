@@ -211,7 +211,7 @@ impl<S: Application> Context<'_, S> {
     /// Why it cannot be made; nothing changed.
     #[inline(never)]
     fn apply(&mut self, entry: &Entry<'_>, key: Key) -> Result<bool, Problem> {
-        let made = self.engine.replica.apply(entry);
+        let made = self.engine.apply(entry, self.now.at);
         self.made(made, key)
     }
 

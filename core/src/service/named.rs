@@ -47,8 +47,8 @@ pub(super) fn handle<S: Application>(
         }
         "kv_write" => {
             let (key, value) = (request.value("key", one)?, request.value("value", two)?);
-            let ttl_s = Some(request.int("ttl", 1, u32::MAX.into())? as u32);
-            (Operation::Put { key, value, ttl_s }, "kv_write_ok")
+            let ttl_ms = Some(request.int("ttl", 1, u32::MAX.into())?.cast_unsigned() * 1_000);
+            (Operation::Put { key, value, ttl_ms }, "kv_write_ok")
         }
         _ => return Err(RequestError::UNKNOWN_TYPE),
     };

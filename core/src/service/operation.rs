@@ -16,6 +16,7 @@ const BAD_NAME: Problem = Problem::Own {
     code: 12,
     text: "the name of a counter, or those of a set and its element together, have at most 160 bytes and no U+FDD0",
 };
+const TOO_LONG_WITH_TTL: Problem = Problem::Own { code: 12, text: "no data type takes this change, or it is too long" };
 const OVERFLOW: Problem = Problem::Own { code: 12, text: "a number would leave the range of its integers" };
 pub(super) const RESERVED: Why = Why::Not("without U+FDD0 at the beginning, which is reserved");
 
@@ -29,8 +30,8 @@ pub enum Operation<'a> {
         key: Value<'a>,
         /// The value.
         value: Value<'a>,
-        /// Seconds until the key expires, or `None` to keep it.
-        ttl_s: Option<u32>,
+        /// Milliseconds until the key expires, or `None` to keep it. Feature level 0 rounds up to seconds.
+        ttl_ms: Option<u64>,
     },
     /// Deletes a key, whether or not it exists on this node.
     Delete {
@@ -179,17 +180,21 @@ pub(crate) fn execute<S: Product>(
     let limits = &*engine.limits;
     let stamped = |stamp_us| Executed { stamp_us, counter: 0 };
     let (field, done) = match operation {
-        Operation::Put { key, value, ttl_s: None } => {
+        Operation::Put { key, value, ttl_ms: None } => {
             check_plain(key, Key::Key, limits)?;
             check_plain(value, Key::Value, limits)?;
             ("value", engine.write_key(key, Some(value), now).map(stamped))
         }
-        Operation::Put { key, value, ttl_s: Some(ttl_s) } => {
+        Operation::Put { key, value, ttl_ms: Some(ttl_ms) } => {
             check_plain(key, Key::Key, limits)?;
             // The value is stored behind the TTL prefix, so it may itself start with U+FDD0.
             check_length(value, "value", limits)?;
-            let written = engine.write_with_ttl(key, value, ttl_s, room, now);
-            ("value with its ttl", written.map(|(_, stamp_us)| stamped(stamp_us)))
+            let written = engine.write_with_ttl(key, value, ttl_ms, room, now);
+            if written == Err(Refused::Unreadable) {
+                let kind = OperationErrorKind::TooLong { max_bytes: engine.limits.text_bytes };
+                return Err(OperationError { kind, problem: TOO_LONG_WITH_TTL });
+            }
+            ("value", written.map(|(_, stamp_us)| stamped(stamp_us)))
         }
         Operation::Delete { key } => {
             check_plain(key, Key::Key, limits)?;
@@ -216,7 +221,7 @@ pub(crate) fn execute<S: Product>(
         }
         Operation::SetDelete { set } => {
             check_length(Value::Text(set), "set", limits)?;
-            ("set", engine.delete_set(set, room, now).map(|_| Executed::default()))
+            ("set", engine.delete_named(&Named::Set(set), now).map(|_| Executed::default()))
         }
     };
     done.map_err(|refused| OperationError::refused(refused, field, engine))

@@ -3,15 +3,19 @@
 extern crate alloc;
 
 use super::arena::{Arena, HeapScratch};
-use super::heap_buf::HeapBuf;
+use super::heap_buf::{GrowingBuf, HeapBuf};
 use super::{ID_BYTES_MAX, Index, Limits, Storage};
+
+/// Tables with one item per row or node name reserve memory for at most this many, and grow beyond that. Rows and
+/// names accumulate over the lifetime of a cluster, so their limits can be far larger than what is ever used.
+const HISTORY_RESERVED: usize = 1 << 14;
 
 /// Storage for a server: its capacities are chosen at the start.
 ///
 /// By default it has room for 256 nodes, 2,048 rows, 1,048,576 values with 16 MiB of strings, 65,536 keys with 32 MiB
 /// of strings, and strings of 256 bytes. [`Member::join_with_limits`](crate::Member::join_with_limits) takes other
 /// capacities. Memory that is reserved is not touched before it is used, so a node with room for a million values that
-/// holds few of them takes little.
+/// holds few of them takes little. Only a node that has seen more than 16,384 rows or node names allocates again.
 #[derive(Clone, Copy, Debug)]
 pub struct Heap;
 
@@ -38,12 +42,12 @@ impl Storage for Heap {
     };
     const ADJUSTABLE: bool = true;
     type Chosen<T: Clone> = super::Present<T>;
-    type PerNode<T: Clone> = HeapBuf<T>;
-    type PerPeer<T: Copy + 'static> = HeapBuf<T>;
+    type PerNode<T: Clone> = GrowingBuf<T, HISTORY_RESERVED>;
+    type PerPeer<T: Copy + 'static> = GrowingBuf<T, HISTORY_RESERVED>;
     type NodeBits = HeapBuf<u64>;
-    type IdBytes = HeapBuf<u8>;
-    type PerRow<T: Clone> = HeapBuf<T>;
-    type PerCell<T: Clone> = HeapBuf<T>;
+    type IdBytes = GrowingBuf<u8, { ID_BYTES_MAX * HISTORY_RESERVED }>;
+    type PerRow<T: Clone> = GrowingBuf<T, HISTORY_RESERVED>;
+    type PerCell<T: Clone> = GrowingBuf<T, { 2 * HISTORY_RESERVED }>;
     type PerKnown<T: Clone> = HeapBuf<T>;
     type PerValue<T: Clone> = HeapBuf<T>;
     type ValueIndex = HeapIndex;
@@ -62,7 +66,7 @@ impl Storage for Heap {
     type Keyed<T: Clone> = super::Present<T>;
     type Clients<T: Clone> = super::Present<T>;
     type Relay<T: Clone> = super::Present<T>;
-    type Changing<T: Clone> = HeapBuf<T>;
+    type Changing<T: Clone> = GrowingBuf<T, HISTORY_RESERVED>;
     type Own = ();
 }
 

@@ -1,4 +1,4 @@
-//! A buffer on the heap that never grows beyond the memory that it took at the start.
+//! A bounded buffer on the heap that reserves its memory when it is created.
 
 extern crate alloc;
 
@@ -8,9 +8,13 @@ use core::ops::{Deref, DerefMut};
 
 use super::Buf;
 
-/// A `Vec` that never grows beyond the memory that it reserved when it was made.
+/// A `Vec` that never grows beyond the memory that it reserved when it was created.
+pub type HeapBuf<T> = GrowingBuf<T, { usize::MAX }>;
+
+/// A `Vec` with a limit. It reserves memory for its limit, but for at most `RESERVED` items, and allocates again only
+/// if it grows beyond that.
 #[derive(Debug)]
-pub struct HeapBuf<T> {
+pub struct GrowingBuf<T, const RESERVED: usize> {
     items: Vec<T>,
     limit: usize,
 }
@@ -21,16 +25,16 @@ impl<T> HeapBuf<T> {
     }
 }
 
-impl<T: Clone> Clone for HeapBuf<T> {
+impl<T: Clone, const RESERVED: usize> Clone for GrowingBuf<T, RESERVED> {
     /// The clone of a `Vec` has room only for the items in it. This clone reserves as much as the original did.
     fn clone(&self) -> Self {
-        let mut items = Vec::with_capacity(self.limit);
+        let mut items = Vec::with_capacity(self.limit.min(RESERVED));
         items.extend_from_slice(&self.items);
         Self { items, limit: self.limit }
     }
 }
 
-impl<T> Deref for HeapBuf<T> {
+impl<T, const RESERVED: usize> Deref for GrowingBuf<T, RESERVED> {
     type Target = [T];
 
     fn deref(&self) -> &[T] {
@@ -38,15 +42,15 @@ impl<T> Deref for HeapBuf<T> {
     }
 }
 
-impl<T> DerefMut for HeapBuf<T> {
+impl<T, const RESERVED: usize> DerefMut for GrowingBuf<T, RESERVED> {
     fn deref_mut(&mut self) -> &mut [T] {
         &mut self.items
     }
 }
 
-impl<T: Clone> Buf<T> for HeapBuf<T> {
+impl<T: Clone, const RESERVED: usize> Buf<T> for GrowingBuf<T, RESERVED> {
     fn with_limit(limit: usize) -> Self {
-        Self { items: Vec::with_capacity(limit), limit }
+        Self { items: Vec::with_capacity(limit.min(RESERVED)), limit }
     }
 
     fn fill_to(&mut self, len: usize, item: T) {

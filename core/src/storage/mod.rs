@@ -26,7 +26,7 @@ pub use fixed::{FixedIndex, Small, Tiny};
 #[cfg(feature = "alloc")]
 pub use heap::{Heap, HeapIndex};
 #[cfg(feature = "alloc")]
-pub use heap_buf::HeapBuf;
+pub use heap_buf::{GrowingBuf, HeapBuf};
 pub use part::{Part, Parts, Present, Whether};
 pub use table::PeerTable;
 pub(crate) use text::append;
@@ -140,6 +140,11 @@ impl Limits {
         clients: 1,
         relay: 1,
     };
+
+    /// These capacities, with space for all rows and node names that a cluster accumulates over its lifetime.
+    pub(crate) const fn with_history(&self) -> Self {
+        Self { nodes: Self::MOST.nodes, rows: Self::MOST.rows, ..*self }
+    }
 
     /// The first capacity that is outside of its bounds: its name, the smallest and the largest value.
     #[must_use]

@@ -70,6 +70,14 @@ impl<'a> RawEntry<'a> {
         }
     }
 
+    /// The arguments, if the entry has this tag and consists of two integers.
+    pub(super) fn integer_pair(&self, tag: Tag) -> Option<[i64; 2]> {
+        match self.args {
+            [Token::Int(first), Token::Int(second), _] if self.tag == tag && self.len == 2 => Some([first, second]),
+            _ => None,
+        }
+    }
+
     /// The entry, with escapes resolved in `scratch`. `None` if an argument is of the wrong kind or too long.
     #[must_use]
     pub fn resolve<'s>(&self, scratch: &'s mut [impl Text; ARGS_MAX]) -> Option<Entry<'s>>

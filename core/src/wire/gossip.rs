@@ -5,6 +5,7 @@
 
 mod compact;
 mod form;
+mod note;
 mod read;
 pub mod size;
 #[cfg(test)]
@@ -16,9 +17,10 @@ use super::json::Str;
 use super::names::Kind;
 use crate::output::Sink;
 
-pub use crate::header::{Ack, Control, Digits, GcRound, Header, Holders, Refuses, Want};
+pub use crate::header::{Ack, Control, Digits, GcRound, Header, Holders, LevelHeader, Probe, ProbeKind, Refuses, Want};
 pub use compact::{Compact, Packed};
 pub use form::{Form, Json, Name, RowName};
+pub use note::Note;
 pub use read::{Foreign, Letter, Line, Lists, ReadChunks, Received, Search};
 pub use writer::{Data, List, Room, Writer};
 
@@ -68,7 +70,10 @@ impl Header<'_> {
     /// before byte `until` of the message. The set of all members is one word, for which there is always room.
     pub fn encode<W: Sink>(&self, out: &mut Out<'_, W>, relay: Option<RowName<'_>>, until: usize) {
         out.str(INC);
-        out.unsigned(self.session);
+        match &self.level {
+            None => out.unsigned(self.session),
+            Some(level) => self.encode_level(out, level),
+        }
         if let Some(control) = &self.control {
             self.encode_control(out, control, relay);
         }
@@ -103,9 +108,21 @@ impl Header<'_> {
         self.encode_gc(out, until);
     }
 
+    /// Writes `inc` as an array, which nodes of earlier versions reject.
+    fn encode_level<W: Sink>(&self, out: &mut Out<'_, W>, level: &LevelHeader) {
+        out.raw(b"[");
+        out.unsigned(self.session);
+        let probe = level.probe.into_iter().flat_map(|probe| [probe.kind as u64, probe.id.into()]);
+        for number in [level.level.into(), level.wall_ms].into_iter().chain(probe) {
+            out.str(AND);
+            out.unsigned(number);
+        }
+        out.raw(b"]");
+    }
+
     /// Writes the fields that are about deleted keys, each if it ends before byte `until` of the message.
     fn encode_gc<W: Sink>(&self, out: &mut Out<'_, W>, until: usize) {
-        if self.floor_us > 0 && out.written() + size::FLOOR_FIELD <= until {
+        if self.floor_us > 0 && (self.level.is_some() || out.written() + size::FLOOR_FIELD <= until) {
             out.str(FLOOR);
             out.unsigned(self.floor_us);
         }

@@ -51,7 +51,7 @@ fn deletions_see_writes_that_still_wait_for_the_disk() {
 fn a_receipt_reports_durability_and_rollback() {
     let mut disk = Disk::default();
     let mut node = begun(roomy(), &mut disk, r#"["n1"]"#);
-    let put = |value| Operation::Put { key: KEY, value: Value::Int(value), ttl_s: None };
+    let put = |value| Operation::Put { key: KEY, value: Value::Int(value), ttl_ms: None };
     let first = member(&mut node).execute(at(1), put(1)).unwrap();
     assert_eq!(member(&mut node).is_committed(&first), Ok(false));
     sync(&mut node, &mut disk, at(1));
@@ -71,7 +71,7 @@ fn a_receipt_reports_durability_and_rollback() {
 fn clients_cannot_write_reserved_keys_with_or_without_a_ttl() {
     let mut member = diskless(&["n1"]);
     let key = Value::Text("\u{fdd0}cforged\u{fdd0}n1@0");
-    let put = |ttl_s| Operation::Put { key, value: Value::Int(1), ttl_s };
+    let put = |ttl_ms| Operation::Put { key, value: Value::Int(1), ttl_ms };
     for operation in [put(None), put(Some(30)), Operation::Delete { key }] {
         assert_eq!(member.execute(at(1), operation).unwrap_err().kind(), Kind::Reserved);
     }
@@ -83,7 +83,7 @@ fn the_string_limit_covers_the_ttl_prefix() {
     let mut member = diskless(&["n1"]);
     member.limit_texts(100);
     let text = "x".repeat(100);
-    let put = |bytes: usize, ttl_s| Operation::Put { key: KEY, value: Value::Text(&text[..bytes]), ttl_s };
+    let put = |bytes: usize, ttl_ms| Operation::Put { key: KEY, value: Value::Text(&text[..bytes]), ttl_ms };
     member.execute(at(1), put(100, None)).unwrap();
     member.execute(at(1), put(50, Some(30))).unwrap();
     assert_eq!(member.execute(at(1), put(100, Some(30))).unwrap_err().kind(), Kind::TooLong { max_bytes: 100 });

@@ -20,6 +20,7 @@ mod floors;
 mod latency;
 mod laws;
 mod layering;
+mod level1;
 mod local;
 mod long_texts;
 mod membership;

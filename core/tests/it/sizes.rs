@@ -29,8 +29,8 @@ macro_rules! assert_sizes {
 #[test]
 fn a_node_with_fixed_storage_takes_this_much_memory() {
     assert_sizes! {
-        Node<Tiny>: 23_104 + FAST,
-        Node<Small>: 300_976 + FAST,
+        Node<Tiny>: 23_168 + FAST,
+        Node<Small>: 301_232 + FAST,
     }
 }
 
@@ -40,12 +40,12 @@ fn the_parts_of_a_node_take_this_much_of_it() {
         Replica<Tiny>: 12_544,
         Store<Tiny>: 10_448,
         Causality<Tiny>: 2_064,
-        Gossip<Tiny>: 6_680,
+        Gossip<Tiny>: 6_744,
         Service<Tiny>: 920,
         Replica<Small>: 232_976,
         Store<Small>: 224_800,
         Causality<Small>: 8_144,
-        Gossip<Small>: 52_920,
+        Gossip<Small>: 53_176,
         Service<Small>: 4_440,
         Predictor: if cfg!(feature = "fast") { 760 } else { 0 },
         Config: 48,

@@ -143,7 +143,7 @@ impl<S: Storage> Relay<S> {
     }
 
     /// A local change, or news from a peer.
-    pub(super) fn changed(&mut self, shared: &mut Shared<S>, now: Instant) {
+    pub(in crate::gossip) fn changed(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.quiet.last_change = now;
         self.no_longer_stable(now);
         self.flush.dirty = true;

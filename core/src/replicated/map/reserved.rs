@@ -1,6 +1,7 @@
 //! What the map knows of reserved keys and of values that expire, and what others need to see of its slots to handle them.
 
 use super::LwwMap;
+use super::names::NameIndex;
 use super::slot::Kept;
 use super::totals::{self, Known, Totals};
 use crate::causality::RowId;
@@ -11,11 +12,14 @@ use crate::storage::Storage;
 /// What is known of the reserved keys.
 #[derive(Clone)]
 pub(super) struct Reserved<S: Storage> {
-    /// How many there are.
+    /// How many visible ones there are.
     pub(super) keys: u32,
     /// Whether a value that expires was written since that was last asked.
     has_expiring_news: bool,
     totals: Totals<S>,
+    pub(super) names: NameIndex<S>,
+    /// See [`LwwMap::part_generation`].
+    pub(super) part_generation: u64,
 }
 
 /// What a key had before a change, as far as it matters here.
@@ -40,10 +44,11 @@ impl Before {
 impl<S: Storage> Reserved<S> {
     /// For a store with room for so many keys.
     pub(super) fn new(keys: usize) -> Self {
-        Self { keys: 0, has_expiring_news: false, totals: Totals::new(keys) }
+        let (totals, names) = (Totals::new(keys), NameIndex::new(keys));
+        Self { keys: 0, has_expiring_news: false, totals, names, part_generation: 0 }
     }
 
-    /// A key, reserved or not, has this value now. `secret` is the key of the map's hashes.
+    /// A key, reserved or not, has this visible value now. `secret` is the key of the map's hashes.
     #[inline]
     pub(super) fn note(&mut self, key: Value<'_>, secret: u64, before: Before, value: Option<Value<'_>>) {
         self.has_expiring_news |= value.is_some_and(is_reserved);
@@ -52,9 +57,13 @@ impl<S: Storage> Reserved<S> {
         }
         self.keys = (self.keys + u32::from(value.is_some())).saturating_sub(before.has_value.into());
         let part = if let Some(Value::Int(part)) = value { Some(part) } else { None };
-        if let Some(ReservedKey::Counter { name, .. }) = ReservedKey::of(key) {
-            self.totals.note(totals::name(name, secret), before.int, part);
-        }
+        let (name, sign) = match ReservedKey::of(key) {
+            Some(ReservedKey::Counter { name, .. }) => (name, 1),
+            Some(ReservedKey::CounterOffset { name, .. }) => (name, -1),
+            Some(ReservedKey::Element { .. } | ReservedKey::Unknown) | None => return,
+        };
+        let signed = |int: Option<i64>| int.map(|int| sign * i128::from(int));
+        self.totals.note(totals::name(name, secret), signed(before.int), signed(part));
     }
 }
 
@@ -63,7 +72,7 @@ impl<S: Storage> LwwMap<S> {
     /// Key, value and stamp of a slot, as programs see them that know nothing of values that expire.
     #[must_use]
     pub fn shown(&self, at: u32) -> Option<(Value<'_>, Value<'_>, u64)> {
-        let (key, value, stamp_us) = self.slot(at)?;
+        let (key, value, stamp_us) = self.slot(at).filter(|_| !self.is_gone(at))?;
         Some((key, plain(value?), stamp_us))
     }
 

@@ -59,7 +59,7 @@ impl<S: Storage> Totals<S> {
     }
 
     /// A part of a counter has changed, come or gone. O(log counters), and O(counters) for its first and its last part.
-    pub(super) fn note(&mut self, name: Name, before: Option<i64>, after: Option<i64>) {
+    pub(super) fn note(&mut self, name: Name, before: Option<i128>, after: Option<i128>) {
         let moved = |parts: u32| (parts + u32::from(after.is_some())).saturating_sub(before.is_some().into());
         let at = match self.find(name) {
             Ok(at) => at,
@@ -70,7 +70,7 @@ impl<S: Storage> Totals<S> {
             Err(_) => return self.outside = moved(self.outside),
         };
         let total = &mut self.totals[at];
-        total.sum += i128::from(after.unwrap_or(0)) - i128::from(before.unwrap_or(0));
+        total.sum += after.unwrap_or(0) - before.unwrap_or(0);
         total.parts = moved(total.parts);
         if total.parts == 0 {
             self.totals[at..].rotate_left(1);
@@ -88,7 +88,7 @@ mod tests {
     fn a_counter_that_found_no_room_has_no_total_until_all_such_parts_are_gone() {
         let [a, b, c] = [[3, 0], [1, 0], [2, 0]];
         let mut totals = Totals::<Heap>::new(2);
-        totals.note(a, None, Some(i64::MAX));
+        totals.note(a, None, Some(i64::MAX.into()));
         totals.note(a, None, Some(1));
         totals.note(b, None, Some(5));
         totals.note(b, Some(5), Some(0));

@@ -8,7 +8,7 @@ mod read;
 mod tests;
 
 use super::form::{Form, Name, Part};
-use super::size::{Around, SESSION, Sizes};
+use super::size::{Around, LevelBytes, SESSION, Sizes};
 use super::{Digits, Header, Holders, Kind, Refuses, RowName, Want};
 use crate::causality::{Arg, Entry, Tag};
 use crate::output::Sink;
@@ -39,8 +39,9 @@ mod flag {
     pub(super) const CUT: u32 = 1 << 12;
     pub(super) const EPOCH: u32 = 1 << 13;
     pub(super) const REACHED: u32 = 1 << 14;
+    pub(super) const LEVEL: u32 = 1 << 15;
     /// A message with other bits is of a later version.
-    pub(super) const KNOWN: u32 = (1 << 15) - 1;
+    pub(super) const KNOWN: u32 = (1 << 16) - 1;
 }
 
 /// What stands in the place of a row.
@@ -115,6 +116,7 @@ impl Compact {
 impl Form for Compact {
     const IS_LINE: bool = false;
     const AROUND: Around = Around { session: 1, sessions: 0, late: 2, random: 1, chunk: 2, entry: 0, skip: 1 + LONG };
+    const LEVEL: LevelBytes = LevelBytes { header: 3 + 2 * LONGEST + SHORT, notes: 2 * (3 + LONGEST) };
 
     fn sizes(limits: &Limits, _: bool) -> Sizes {
         Self::room(limits)
@@ -126,7 +128,8 @@ impl Form for Compact {
 
     fn header<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowName<'_>>, until: usize) {
         let mut flags = flags(header, relay.is_some());
-        for may_be_left_out in [flag::CUT | flag::EPOCH | flag::REACHED, flag::FLOOR, flag::LISTED] {
+        let optional_floor = if header.level.is_some() { 0 } else { flag::FLOOR };
+        for may_be_left_out in [flag::CUT | flag::EPOCH | flag::REACHED, optional_floor, flag::LISTED] {
             if flags & may_be_left_out != 0
                 && out.written() + length(|out: &mut Out<'_, Count>| fields(out, header, relay, flags)) > until
             {
@@ -231,6 +234,7 @@ fn flags(header: &Header<'_>, has_relay: bool) -> u32 {
         (flag::REFUSES, header.refuses == Refuses::Something),
         (flag::NO_ROW, header.refuses == Refuses::Row),
         (flag::FLOOR, header.floor_us > 0),
+        (flag::LEVEL, header.level.is_some()),
         (flag::CUT, gc.is_some()),
         (flag::EPOCH, gc.is_some_and(|gc| gc.epoch != header.session)),
         (flag::REACHED, gc.is_some_and(|gc| listed(&gc.reached))),
@@ -245,6 +249,13 @@ fn fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowN
     varint(out, flags.into());
     if has(flag::FULL) {
         varint(out, header.session);
+    }
+    if let Some(level) = header.level {
+        varint(out, u64::from(level.level) << 3 | level.probe.map_or(0, |probe| probe.kind as u64));
+        varint(out, level.wall_ms);
+        if let Some(probe) = level.probe {
+            varint(out, probe.id.into());
+        }
     }
     if has(flag::ORD) {
         varint(out, control.ord.into());

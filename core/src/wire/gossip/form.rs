@@ -3,7 +3,7 @@
 //! [`Writer`](super::Writer) decides what fits into a message, and a form writes it: [`Json`] as one line, [`Compact`](super::Compact) in
 //! few bytes.
 
-use super::size::{self, Around, Sizes};
+use super::size::{self, Around, LevelBytes, Sizes};
 use super::{AND, DATA, DIGEST, Header, Kind, LIVES, OLD, Str, TYPE, TYPE_END};
 use crate::causality::{Arg, Entry, Tag};
 use crate::output::Sink;
@@ -57,6 +57,8 @@ pub trait Form {
     const IS_LINE: bool;
     /// How much room [`Writer`](super::Writer) leaves around the parts.
     const AROUND: Around;
+    /// The additional bytes of a message at feature level 1.
+    const LEVEL: LevelBytes;
 
     /// How long the parts can be for which a message must have room.
     fn sizes(limits: &Limits, relay: bool) -> Sizes;
@@ -96,6 +98,7 @@ pub struct Json;
 impl Form for Json {
     const IS_LINE: bool = true;
     const AROUND: Around = size::AROUND_JSON;
+    const LEVEL: LevelBytes = size::LEVEL_JSON;
 
     fn sizes(limits: &Limits, relay: bool) -> Sizes {
         Sizes::json(limits, relay)

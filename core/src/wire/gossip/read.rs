@@ -6,7 +6,7 @@ use super::super::iter::{Items, Pairs};
 use super::super::json::{Str, Token};
 use super::super::message::Message;
 use super::super::names::{Key, Kind};
-use super::{Ack, Control, Digits, GcRound, Header, Holders, Refuses, RowName, Want};
+use super::{Ack, Control, Digits, GcRound, Header, Holders, LevelHeader, Probe, ProbeKind, Refuses, RowName, Want};
 use crate::causality::Sum;
 use crate::storage::INCARNATION_MAX;
 
@@ -152,9 +152,9 @@ impl<'a> Letter<'a> {
     /// Reads a message of type `kind`. O(length of the line) for one of another implementation, else O(fields).
     #[must_use]
     pub fn decode(kind: Kind, message: &'a Message<'a>) -> Self {
-        match message.get(Key::Incarnation) {
-            Some(Token::Int(session)) if (0..=INCARNATION_MAX.cast_signed()).contains(&session) => {
-                Self::Ours(Received::decode(session.cast_unsigned(), message))
+        match message.get(Key::Incarnation).map(session_and_level) {
+            Some(Some((session, level))) if session <= INCARNATION_MAX => {
+                Self::Ours(Received::decode(session, level, message))
             }
             Some(_) => Self::Unreadable,
             None => Self::Foreign(Foreign::decode(kind, message)),
@@ -163,7 +163,7 @@ impl<'a> Letter<'a> {
 }
 
 impl<'a> Received<'a, Line<'a>> {
-    fn decode(session: u64, message: &'a Message<'a>) -> Self {
+    fn decode(session: u64, level: Option<LevelHeader>, message: &'a Message<'a>) -> Self {
         let (view, holders) = message.get(Key::Agree).map_or((None, Holders::Sender), agree);
         let flag = |key| message.get(key) == Some(Token::Bool(true));
         let ord = message.get(Key::Ordinal).and_then(small).filter(|ord| *ord > 0);
@@ -172,6 +172,7 @@ impl<'a> Received<'a, Line<'a>> {
             header: Header {
                 ranked: false,
                 session,
+                level,
                 control: ord.map(|ord| Control {
                     ord,
                     echoed: echoed.map(|(ack, _)| ack),
@@ -271,6 +272,19 @@ fn small(token: Token<'_>) -> Option<u32> {
     unsigned(token).and_then(|int| u32::try_from(int).ok())
 }
 
+/// Reads `inc`: a session, or `[session, level, wall]`, followed in a probe by its kind and id.
+fn session_and_level(token: Token<'_>) -> Option<(u64, Option<LevelHeader>)> {
+    let Token::Array(array) = token else { return Some((unsigned(token)?, None)) };
+    let mut numbers = Items::new(array).map(unsigned);
+    let (session, level, wall_ms) = (numbers.next()??, numbers.next()??, numbers.next()??);
+    let probe = match numbers.next() {
+        Some(kind) => Some(Probe { kind: ProbeKind::of(kind?)?, id: numbers.next()??.try_into().ok()? }),
+        None => None,
+    };
+    let level = u8::try_from(level).ok().filter(|level| *level > 0)?;
+    Some((session, Some(LevelHeader { level, wall_ms, probe })))
+}
+
 /// An acknowledgement, and the session that it belongs to.
 fn echoed(token: Token<'_>) -> Option<(Ack, u64)> {
     let Token::Array(array) = token else {
@@ -297,15 +311,21 @@ fn sum(token: Token<'_>) -> Option<Sum> {
 /// they are listed.
 fn gc_round(token: Token<'_>, session: u64) -> Option<GcRound<'_>> {
     let text = core::str::from_utf8(text(token)?.raw()).ok()?;
-    let (numbers, reached) = match text.split_once(':') {
+    let (numbers, reached) = match split_at_byte(text, b':') {
         Some((numbers, digits)) => (numbers, Holders::Listed(Digits::Text(digits))),
         None => (text, Holders::Sender),
     };
-    let (round, epoch) = match numbers.split_once('@') {
+    let (round, epoch) = match split_at_byte(numbers, b'@') {
         Some((round, epoch)) => (round, epoch.parse().ok()?),
         None => (numbers, session),
     };
     Some(GcRound { round: round.parse().ok()?, epoch, reached })
+}
+
+/// Like `str::split_once`, which can add a panic site to the firmware.
+fn split_at_byte(text: &str, separator: u8) -> Option<(&str, &str)> {
+    let at = text.bytes().position(|byte| byte == separator)?;
+    Some((text.get(..at)?, text.get(at + 1..)?))
 }
 
 /// Reads 16 hexadecimal digits that name the view, and after a colon the members, if they are listed.

@@ -65,6 +65,29 @@ pub struct Around {
     pub skip: usize,
 }
 
+/// The bytes that feature level 1 adds to a message at most.
+#[derive(Clone, Copy, Debug)]
+pub struct LevelBytes {
+    /// In the header, including the floor, which is mandatory.
+    pub header: usize,
+    /// The notes before one entry.
+    pub notes: usize,
+}
+
+impl LevelBytes {
+    /// Header and notes together.
+    #[must_use]
+    pub const fn total(self) -> usize {
+        self.header + self.notes
+    }
+}
+
+/// `inc` as `[session, level, wall, kind, id]`, and two notes of the form `["!", 1, n]`.
+pub(super) const LEVEL_JSON: LevelBytes = LevelBytes {
+    header: 2 * SIGN + 4 * AND.len() + 3 + LONG + 1 + SHORT + FLOOR_FIELD,
+    notes: 2 * (3 * AND.len() + 2 * SIGN + 3 + 1 + LONG),
+};
+
 /// What a message must have room for. All numbers are bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {

@@ -9,6 +9,7 @@ use super::super::encode::length;
 use super::super::message::Message;
 use super::*;
 use crate::causality::{Arg, Entry, Sum, Tag};
+use crate::header::{Probe, ProbeKind};
 use crate::id::Value;
 use crate::storage::{INCARNATION_MAX, Limits, Storage as _, Tiny};
 
@@ -25,6 +26,7 @@ type Read = Vec<(String, u64, Vec<(u64, Option<i64>)>)>;
 #[derive(Clone, Debug)]
 struct Owned {
     session: u64,
+    level: Option<LevelHeader>,
     control: Option<Control>,
     echoed_session: u64,
     relay: Option<String>,
@@ -60,6 +62,7 @@ impl Owned {
             floor_us: self.floor_us,
             gc_round,
             ranked: false,
+            level: self.level,
             session: self.session,
             control: self.control,
             echoed_session: self.echoed_session,
@@ -164,10 +167,14 @@ fn messages() -> impl Strategy<Value = Owned> {
     let entries = prop::collection::vec((0_u64..1 << 40, any::<i64>()), 0..4);
     let data = prop::collection::vec((id(), 0..=INCARNATION_MAX, 0_u64..1 << 60, entries), 0..3);
     let lists = (numbers(INCARNATION_MAX), numbers(1 << 61), data);
-    let all = (session(), control, state, deletion, closing, lists);
-    all.prop_map(
-        |(session, (ord, echoed, relay, turn, flush_ms, (stable, random)), state, deletion, closing, lists)| Owned {
-            session,
+    let probe = (1_u64..=7, some_u32()).prop_map(|(code, id)| Probe { kind: ProbeKind::of(code).unwrap(), id });
+    let level = (1..=u8::MAX, 0_u64..1 << 50, prop::option::of(probe));
+    let level = prop::option::of(level.prop_map(|(level, wall_ms, probe)| LevelHeader { level, wall_ms, probe }));
+    let all = ((session(), level), control, state, deletion, closing, lists);
+    all.prop_map(|(sender, (ord, echoed, relay, turn, flush_ms, (stable, random)), state, deletion, closing, lists)| {
+        Owned {
+            session: sender.0,
+            level: sender.1,
             floor_us: deletion.0,
             cut: deletion.1,
             control: ord.map(|ord| {
@@ -185,8 +192,8 @@ fn messages() -> impl Strategy<Value = Owned> {
             sessions: lists.0,
             digest: lists.1,
             data: lists.2,
-        },
-    )
+        }
+    })
 }
 
 fn decode<'a>(message: &'a Message<'a>) -> Received<'a, Line<'a>> {
@@ -283,6 +290,7 @@ fn entries(data: &Chunks) -> Read {
 fn longest(limits: &Limits) -> Owned {
     Owned {
         session: INCARNATION_MAX,
+        level: None,
         control: Some(Control {
             ord: u32::MAX,
             echoed: Some(Ack { ord: u32::MAX, held_ms: u32::MAX }),

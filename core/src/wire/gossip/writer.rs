@@ -9,7 +9,7 @@ use super::super::encode::{Count, Out, length};
 use super::super::names::Kind;
 use super::form::{Form, Name, Part, RowName};
 use super::size::Sizes;
-use super::{Header, VALUE};
+use super::{Header, Note, VALUE};
 use crate::causality::Entry;
 use crate::id::Value;
 use crate::output::Sink;
@@ -28,6 +28,14 @@ impl<F: Form> Room<F> {
     #[must_use]
     pub fn new(limit: usize, limits: &Limits, relay: bool) -> Self {
         Self { limit, sizes: F::sizes(limits, relay), form: PhantomData }
+    }
+
+    /// Also reserves space for the header fields and the notes of feature level 1.
+    #[must_use]
+    pub fn with_level(mut self) -> Self {
+        self.sizes.must += F::LEVEL.total();
+        self.sizes.entry += F::LEVEL.notes;
+        self
     }
 }
 
@@ -231,6 +239,27 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
             F::skip(self.out, superseded);
         }
         F::entry(self.out, entry);
+        true
+    }
+
+    /// Writes notes, then a skip, then an entry if there is one. Returns false and writes nothing unless all fit.
+    pub fn annotated(&mut self, notes: [Option<Note>; 2], superseded: u64, entry: Option<&Entry<'_>>) -> bool {
+        let notes = notes.map(|note| note.map(Note::entry));
+        let bytes = || {
+            let entries = notes.iter().flatten().chain(entry).map(|entry| F::entry_len(entry) + F::AROUND.entry);
+            entries.sum::<usize>() + if superseded == 0 { 0 } else { F::AROUND.skip }
+        };
+        if self.out.written() + self.longest > self.end && !self.fits(bytes()) {
+            return false;
+        }
+        self.open();
+        notes.iter().flatten().for_each(|note| F::entry(self.out, note));
+        if superseded > 0 {
+            F::skip(self.out, superseded);
+        }
+        if let Some(entry) = entry {
+            F::entry(self.out, entry);
+        }
         true
     }
 

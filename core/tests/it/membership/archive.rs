@@ -183,6 +183,7 @@ impl Turnover {
     }
 
     /// The first call only notes who has gone.
+    #[expect(deprecated, reason = "archives of earlier versions still have to be read")]
     fn archive(&mut self, at: usize) -> bool {
         (0..2).any(|_| self.with(at, Member::archive).unwrap())
     }

@@ -5,8 +5,8 @@ use crate::causality::{Sum, Tag};
 use crate::storage::INCARNATION_MAX;
 use crate::wire::chunks::{Item, RawEntry, SEQ_MAX};
 use crate::wire::gossip::{
-    Ack, Control, Digits, GcRound, Header, Holders, Kind, Lists, OF_VIEW, ReadChunks, Received, Refuses, RowName, Str,
-    Want,
+    Ack, Control, Digits, GcRound, Header, Holders, Kind, LevelHeader, Lists, OF_VIEW, Probe, ProbeKind, ReadChunks,
+    Received, Refuses, RowName, Str, Want,
 };
 use crate::wire::json::Token;
 
@@ -109,6 +109,7 @@ impl<'a> Cursor<'a> {
         let has = |flag| flags & flag != 0;
         let ranked = !has(flag::FULL);
         let session = if ranked { OF_VIEW } else { self.session()? };
+        let level = if has(flag::LEVEL) { Some(self.level()?) } else { None };
         let ord = if has(flag::ORD) { Some(self.small()?).filter(|ord| *ord > 0) } else { None };
         let (mut echoed, mut echoed_session) = (None, 0);
         if has(flag::ECHOED) {
@@ -149,6 +150,7 @@ impl<'a> Cursor<'a> {
         let header = Header {
             ranked,
             session,
+            level,
             control,
             echoed_session: if ord.is_some() { echoed_session } else { 0 },
             sum: Some(sum),
@@ -160,6 +162,15 @@ impl<'a> Cursor<'a> {
             ..Header::default()
         };
         Some((header, relay.filter(|_| ord.is_some())))
+    }
+
+    fn level(&mut self) -> Option<LevelHeader> {
+        let (bits, wall_ms) = (self.varint()?, self.varint()?);
+        let probe = match ProbeKind::of(bits & 7) {
+            Some(kind) => Some(Probe { kind, id: self.small()? }),
+            None => None,
+        };
+        Some(LevelHeader { level: u8::try_from(bits >> 3).ok().filter(|level| *level > 0)?, wall_ms, probe })
     }
 
     fn members(&mut self) -> Option<Holders<'a>> {

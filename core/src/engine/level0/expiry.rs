@@ -1,12 +1,12 @@
-//! Keys that expire: when each of them is deleted.
+//! Expiry at feature level 0, where an expired key is deleted like any other.
 //!
 //! Each node counts a key's time from the moment in which it saw the write, on its monotonic clock, so no wall clock matters. The node that
 //! wrote the key deletes it first, the others a second later, one after the other. Such a deletion has the stamp of the write that it saw: it
 //! deletes nothing newer, so no late deletion harms a key that was renewed.
 
 use super::Engine;
-use crate::id::{NodeIndex, Value, json_len};
-use crate::replicated::{Change, Expiring, LwwMap, Made, Product, Refused, Replica};
+use crate::id::{NodeIndex, Value};
+use crate::replicated::{Change, Expiring, LwwMap, Product, Replica};
 use crate::storage::{Buf, Limits, Scratch as _, Storage, Text};
 use crate::time::{Instant, Now};
 
@@ -94,7 +94,7 @@ fn turn_ms<S: Product>(replica: &Replica<S>, writer: NodeIndex) -> u64 {
 impl<S: Product> Engine<S> {
     /// Values that expire may have been written: they are looked for soon.
     #[inline]
-    pub(super) fn note_expiring(&mut self, now: Instant) {
+    pub(in crate::engine) fn note_expiring(&mut self, now: Instant) {
         if let Some(expiry) = self.expiry.as_deref_mut()
             && self.replica.store.map.take_expiring_news()
             && expiry.look_at.is_none()
@@ -104,28 +104,24 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Writes a value under a key that is deleted after a time. Gives the stamp besides, in microseconds.
-    pub(crate) fn write_with_ttl(
-        &mut self,
-        key: Value<'_>,
-        value: Value<'_>,
-        ttl_s: u32,
-        room: &mut impl Text,
-        now: Instant,
-    ) -> Result<(Option<Made>, u64), Refused> {
-        room.clear();
-        // Peers apply their string limit to the stored value, which includes the TTL prefix.
-        let fits = Expiring { value, ttl_s }.write(room) && json_len(room.as_str()) <= self.limits.text_bytes;
-        let written = if fits { self.replica.write(key, Value::Text(room.as_str())) } else { Err(Refused::Unreadable) };
-        if let Ok((Some(made), _)) = written {
-            self.made(made, None, now);
-            self.note_expiring(now);
+    /// The node has switched to level 1, where each value with a TTL keeps the deadline that this node was counting.
+    pub(in crate::engine) fn keep_level_0_deadlines(&mut self) {
+        let Some(expiry) = self.expiry.take() else { return };
+        for (seen, at) in expiry.seen.iter().zip(0..).filter(|(seen, _)| seen.due != NEVER) {
+            if let Some((row, _)) =
+                self.replica.store.map.written(at).filter(|(_, stamp_us)| *stamp_us == seen.stamp_us)
+            {
+                let turn_us = 1_000 * turn_ms(&self.replica, self.replica.causality.rows.get(row).node);
+                // The timer of level 1 hides an overdue value, and emits its event.
+                let deadline_us = seen.due.as_micros().saturating_sub(turn_us).max(self.replica.store.map.now_us() + 1);
+                self.replica.store.map.set_deadline(&self.replica.causality, at, deadline_us);
+            }
         }
-        written
+        self.gossip.call_at(NEVER);
     }
 
     /// Deletes the keys whose time is over, if this node has its own [`Expiry`] and something is due.
-    pub(crate) fn expire(&mut self, now: Now) {
+    pub(in crate::engine) fn delete_expired_keys(&mut self, now: Now) {
         if self.expiry.as_deref().is_none_or(|expiry| expiry.next() > now.at) {
             return;
         }
@@ -134,11 +130,14 @@ impl<S: Product> Engine<S> {
         self.gossip.call_at(expiry.next());
         self.expiry = Some(expiry);
         // A node without peers needs no tombstones.
-        self.forget_tombstones();
+        self.collect_tombstones();
     }
 
     /// Looks at what was written, and deletes the keys whose time is over. O(keys).
     pub(crate) fn expire_with(&mut self, expiry: &mut Expiry<S>, now: Instant) {
+        if self.is_level_1() {
+            return;
+        }
         (expiry.look_at, expiry.looked_at) = (None, now);
         expiry.look(&self.replica, now);
         if expiry.due > now {

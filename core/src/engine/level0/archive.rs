@@ -15,7 +15,8 @@ impl<S: Product> Engine<S> {
     /// See [`Member::archive`](crate::Member::archive).
     pub(crate) fn archive(&mut self, now: Instant) -> Result<bool, Refused> {
         // An event finds its entry by the dot.
-        if !S::ADJUSTABLE || self.replica.is_retired() || self.events.wait() || self.has_just_dropped(now) {
+        let is_allowed = S::ADJUSTABLE && !self.is_level_1() && !self.replica.is_retired();
+        if !is_allowed || self.events.wait() || self.has_just_dropped(now) {
             return Ok(false);
         }
         let me = hash_bytes(self.replica.causality.members.id_bytes(self.me()));
@@ -34,7 +35,7 @@ impl<S: Product> Engine<S> {
     /// A message has brought more of an archive. A node that is still catching up drops nothing: the markers may be old, and the members may
     /// hold these rows again.
     #[cold]
-    pub(super) fn archive_came(&mut self, archive: RowId, has_missed: bool, now: Instant) {
+    pub(in crate::engine) fn archive_came(&mut self, archive: RowId, has_missed: bool, now: Instant) {
         let has_caught_up = self.replica.causality.members.ranks().iter().any(|peer| self.gossip.has_caught_up(peer));
         if has_caught_up && has_missed {
             // This node was away, and cannot know which rows the others have dropped meanwhile.
@@ -45,7 +46,12 @@ impl<S: Product> Engine<S> {
 
     /// A peer's digest shows a row, and is about to be learned. If the peer has more of the last archive than before, it has dropped rows.
     #[inline]
-    pub(super) fn note_archive_of(&mut self, incoming: &Incoming, (node, epoch): (NodeIndex, u64), frontier: u64) {
+    pub(in crate::engine) fn note_archive_of(
+        &mut self,
+        incoming: &Incoming,
+        (node, epoch): (NodeIndex, u64),
+        frontier: u64,
+    ) {
         let causality = &self.replica.causality;
         if is_archive_node(causality, node)
             && let Some(archive) = causality.rows.find(node, epoch).filter(|row| causality.rows.is_newest(*row))
@@ -92,7 +98,7 @@ impl<S: Product> Engine<S> {
 
     /// Whether a row was dropped a moment ago.
     #[inline]
-    pub(super) fn is_ignored(&self, (node, epoch): (NodeIndex, u64), now: Instant) -> bool {
+    pub(in crate::engine) fn is_ignored(&self, (node, epoch): (NodeIndex, u64), now: Instant) -> bool {
         let Causality { members, rows, .. } = &self.replica.causality;
         self.has_just_dropped(now)
             && !members.ranks().contains(node)

@@ -1,4 +1,4 @@
-//! Which tombstones no node needs any more, while the state changes all the time and nobody is ever settled.
+//! GC rounds of feature level 0: which tombstones no node needs any more, while the state changes all the time and nobody is ever settled.
 //!
 //! All members go through *rounds* together. A node that begins a round states: what I hold now is what you have to hold
 //! before the next round. The members of which a node knows that it holds all that they held when they began the present
@@ -13,8 +13,10 @@
 //! Rounds belong to a view, as agreement does, and begin again with each view.
 
 use super::agreement::Agreement;
-use crate::header::Holders;
+use super::{Gossip, Rule};
+use crate::header::{GcRound, Header, Holders};
 use crate::id::{NodeIndex, Ranks};
+use crate::replicated::{Product, Replica};
 use crate::storage::Storage;
 
 /// The rounds of one node.
@@ -91,6 +93,63 @@ impl<S: Storage> TombstoneGc<S> {
     /// have begun since.
     pub(super) fn done(&self, rounds: u32) -> u32 {
         if self.round < rounds { 0 } else { self.era.saturating_sub(rounds + 1) }
+    }
+}
+
+impl<S: Storage> Gossip<S> {
+    /// The present era: tombstones that come now are of this era. To be asked after each change of the view.
+    pub fn era(&mut self) -> u32 {
+        let (me, view) = (self.shared.me(), self.shared.view_name());
+        self.shared.gc.as_deref_mut().map_or(0, |gc| {
+            gc.refresh(me, view);
+            gc.era()
+        })
+    }
+
+    /// The last era whose tombstones nobody needs any more. `sum` is this node's digest in short. If all members hold the same, this is
+    /// true for all of them.
+    pub fn done_era(&mut self, sum: u64) -> u32 {
+        self.shared.refresh(sum);
+        let rounds = if self.keeps(Rule::SecondRound) { 2 } else { 1 };
+        let gc = self.shared.gc.as_deref().filter(|_| !self.shared.is_settled() && self.keeps(Rule::Cut));
+        gc.map_or(u32::MAX, |gc| gc.done(rounds))
+    }
+
+    /// Whether an epoch of a member is over: the member has stated a higher one.
+    #[must_use]
+    pub fn is_past(&self, node: NodeIndex, epoch: u64) -> bool {
+        let is_me = node == self.shared.me();
+        let present = if is_me { self.shared.own.epoch() } else { self.shared.peers.stated_epoch(node) };
+        self.keeps(Rule::PastLives) && epoch < present
+    }
+}
+
+impl<S: Product> Gossip<S> {
+    /// If this node holds all that the peer has shown, joins what the peer states about its round, and returns true. O(rows)
+    /// if anything was deleted, else O(1).
+    pub(super) fn join_gc_round(
+        &mut self,
+        from: NodeIndex,
+        header: &Header<'_>,
+        same_view: bool,
+        replica: &Replica<S>,
+    ) -> bool {
+        let Some((GcRound { round, epoch, reached }, theirs)) = header.gc_round.zip(header.sum) else { return false };
+        if self.shared.gc.is_none() {
+            return false;
+        }
+        self.shared.peers.set_stated_epoch(from, epoch);
+        let rows = &replica.causality.rows;
+        let shown = self.shared.peers.vector(from).unwrap_or(&[]);
+        let covers = theirs.vector == rows.vector_hash() || rows.cover(shown, theirs.vector);
+        if covers && same_view {
+            let (me, view) = (self.shared.me(), self.shared.view_name());
+            if let Some(gc) = self.shared.gc.as_deref_mut() {
+                gc.refresh(me, view);
+                gc.join(me, from, round, reached);
+            }
+        }
+        covers && self.keeps(Rule::FloorsJoin)
     }
 }
 

@@ -1,0 +1,131 @@
+//! The deletion rules of feature level 0, which fixed storage and clusters with nodes of earlier versions use.
+//! `docs/level-0.md` has the rules.
+//!
+//! A tombstone is purged only when every member stores it, so one unreachable member blocks all purging. The GC rounds
+//! that establish this are in `gossip/level0.rs`, and the map's part is in `replicated/map/level0.rs`.
+
+mod archive;
+mod expiry;
+
+use super::Engine;
+use super::events::Queued;
+use super::receive::Reading;
+use crate::causality::{Arg, Dot, Entry, RowId};
+use crate::gossip::{DotRange, Rule};
+use crate::rare::{Rare, reached};
+use crate::replicated::{LwwMap, Outcome, Product, Replica};
+use crate::wire::gossip::Lists;
+pub use expiry::Expiry;
+
+impl<S: Product> Engine<S> {
+    /// Forgets the tombstones that nobody needs any more. O(1), and O(log keys) for each that is forgotten.
+    pub(super) fn collect_tombstones(&mut self) {
+        if self.is_level_1() || self.tells_deletions && self.events.wait() {
+            return;
+        }
+        let Self { replica, gossip, reads, journal, .. } = self;
+        let (era, done) = (gossip.era(), gossip.done_era(replica.sum().short()));
+        replica.store.map.begin_era(era);
+        if replica.store.map.tombstones() > 0 {
+            let mut journal = journal.as_deref_mut();
+            let since_us = replica.staged_since_us();
+            let has_lost = replica.causality.rows.len() > replica.causality.members.len();
+            let floor = replica.store.map.forget(done, |slot, tombstone| {
+                let is_older = tombstone.args().last().and_then(Arg::as_unsigned).is_some_and(|at_us| at_us < since_us);
+                let may_go = is_older && journal.as_mut().is_none_or(|journal| journal.forgets(tombstone));
+                if may_go {
+                    reached(Rare::TombstoneForgotten, true);
+                    reached(Rare::TombstoneForgottenAfterLoss, has_lost);
+                    if let Some(reads) = reads.as_deref_mut() {
+                        reads.freed(slot);
+                    }
+                }
+                may_go
+            });
+            if gossip.keeps(Rule::Floor) {
+                replica.store.map.raise_watermark(floor);
+            }
+        }
+    }
+
+    /// Merges an entry of a peer, unless it was deleted before.
+    #[inline]
+    pub(super) fn merge_at_level_0<'m, L: Lists<'m>>(
+        &mut self,
+        reading: &mut Reading<'_, 'm, L>,
+        dot: Dot,
+        entry: &Entry<'_>,
+    ) -> Outcome {
+        let Replica { causality, store, .. } = &self.replica;
+        if reading.is_late && store.map.may_be_deleted(causality, dot, entry) {
+            return self.drop_late(reading, dot, entry);
+        }
+        let only_moves = S::ADJUSTABLE && reading.may_only_move && store.map.holds(entry);
+        let outcome = match self.replica.merge(dot, entry) {
+            Outcome::News if only_moves => Outcome::Covered,
+            outcome => outcome,
+        };
+        if outcome == Outcome::Forgotten {
+            return self.delete_again(reading, dot, entry);
+        }
+        self.report_outcome(reading, DotRange::dot(dot, Some(reading.incoming.from())), outcome, Some(entry));
+        outcome
+    }
+
+    /// Deletes what a peer knows as deleted: see [`LwwMap::bury`]. Only a disk brings such values back: without one, a peer without an
+    /// entry may lack a newer write, which was lost with its author. The disk still has the values, and the tombstones may be forgotten
+    /// at once.
+    pub(super) fn bury<'m, L: Lists<'m>>(&mut self, reading: &Reading<'_, 'm, L>, row: RowId, from: u64, to: u64) {
+        let tell = |dot| {
+            if self.config.events {
+                self.events.push(Queued::Applied(dot));
+            }
+        };
+        if let Some(from) = self.replica.store.map.bury_each(&self.replica.causality, row, from, to, tell) {
+            self.disk_lacks(DotRange { row, from, to, source: None }, reading.now.at);
+        }
+    }
+
+    /// An entry may have been deleted, and nobody may hold it any more. It counts as lost on the way: a peer that holds
+    /// it sends it again.
+    #[cold]
+    fn drop_late<'m, L: Lists<'m>>(
+        &mut self,
+        reading: &mut Reading<'_, 'm, L>,
+        dot: Dot,
+        entry: &Entry<'_>,
+    ) -> Outcome {
+        if !self.gossip.keeps(Rule::LateOnly) {
+            return self.delete_again(reading, dot, entry);
+        }
+        self.count(Outcome::Forgotten);
+        Outcome::Forgotten
+    }
+
+    /// A write came that was deleted, and the tombstone is forgotten here. Whoever holds the write does not know of that, so the key is
+    /// deleted again, with the stamp of the write: this deletes nothing newer.
+    #[cold]
+    fn delete_again<'m, L: Lists<'m>>(
+        &mut self,
+        reading: &mut Reading<'_, 'm, L>,
+        dot: Dot,
+        entry: &Entry<'_>,
+    ) -> Outcome {
+        let deletion = LwwMap::<S>::deletion_of(entry).filter(|_| self.gossip.keeps(Rule::DeletedAgain));
+        match deletion.map(|deletion| self.replica.apply(&deletion)) {
+            Some(Err(refused)) => {
+                self.report_outcome(reading, DotRange::dot(dot, None), Outcome::Refused(refused), Some(entry));
+                return Outcome::Refused(refused);
+            }
+            Some(Ok(Some(made))) => {
+                self.stats.deleted_again += 1;
+                reached(Rare::DeletedAgain, true);
+                self.made(made, None, reading.now.at);
+            }
+            Some(Ok(None)) | None => {}
+        }
+        let outcome = self.replica.cover(dot);
+        self.report_outcome(reading, DotRange::dot(dot, None), outcome, Some(entry));
+        outcome
+    }
+}

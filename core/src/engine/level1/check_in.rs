@@ -1,0 +1,257 @@
+//! The check-in confirms that dead entries can be freed, also under constant writes and while members are unreachable.
+//!
+//! The node takes a snapshot of its version vector and sends it to every member. A member confirms once it has applied
+//! all of those dots and the writes that it had accepted before are durable; it responds with its own vector. When the
+//! node has caught up with these vectors, every responding member stores what was dead at the time of the snapshot, and
+//! none has an older write of those keys that is missing here.
+
+use super::probe::Target;
+use super::{Context, NEVER};
+use crate::causality::{Dot, RowId};
+use crate::header::ProbeKind;
+use crate::id::NodeIndex;
+use crate::replicated::{Product, Stage};
+use crate::storage::{Buf, Limits, Storage};
+use crate::time::Instant;
+use crate::wire::gossip::Lists;
+
+/// The shortest time between two check-ins, and what each member adds in a large cluster.
+const PERIOD_MS: u64 = 1_000;
+const PERIOD_PER_MEMBER_MS: u64 = 200;
+/// Time for gossip to spread the dots of a snapshot before the members are asked about them.
+const SPREAD_MS: u64 = 250;
+/// A member that has left this many requests unanswered is unreachable.
+const UNREACHABLE_AFTER: u8 = 3;
+/// While only unreachable members prevent purging, they are tried once in this many periods.
+const BLOCKED_PERIODS: u64 = 10;
+/// How often a wait for the disk or for missing dots is checked.
+const POLL_MS: u64 = 20;
+
+/// One member's part in check-ins.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Attendance {
+    /// Requests sent since the member was last heard.
+    unanswered: u8,
+    has_confirmed: bool,
+    /// The member's own request, which is confirmed once the commit index reaches this value.
+    deferred: Option<(u32, u64)>,
+}
+
+impl Attendance {
+    fn is_unreachable(&self) -> bool {
+        self.unanswered > UNREACHABLE_AFTER
+    }
+}
+
+/// The result of a check-in.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Confirmed {
+    /// Covers the tombstones up to this era.
+    pub(super) era: u32,
+    /// Covers the entries that were hidden before this uptime.
+    pub(super) before_us: u64,
+    /// No member was unreachable.
+    pub(super) by_all: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    covers: Confirmed,
+    /// When the members that have not confirmed are asked.
+    ask_at: Instant,
+    /// When the round is abandoned if the dots that the members reported have not arrived.
+    catch_up_until: Option<Instant>,
+}
+
+#[derive(Clone)]
+pub(super) struct CheckIn<S: Storage> {
+    round: Option<Round>,
+    id: u32,
+    pub(super) snapshot: S::Changing<(RowId, u64)>,
+    target: Target<S>,
+    /// When the last round ended, and whether a member was unreachable in it.
+    ended: Option<(Instant, bool)>,
+    /// The frontiers after the last change of reachability. An unreachable member can store only these dots.
+    shared: S::PerRow<u64>,
+    is_shared_current: bool,
+    /// When the round or a deferred confirmation has to be looked at.
+    poll_at: Instant,
+    /// What can be purged now.
+    pub(super) confirmed: Option<Confirmed>,
+}
+
+impl<S: Storage> CheckIn<S> {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self {
+            round: None,
+            id: 0,
+            snapshot: S::Changing::with_limit(limits.rows),
+            target: Target::new(limits),
+            ended: None,
+            shared: S::PerRow::with_limit(limits.rows),
+            is_shared_current: false,
+            poll_at: NEVER,
+            confirmed: None,
+        }
+    }
+
+    /// The members or their reachability have changed, or this process was suspended.
+    pub(super) fn restart(&mut self) {
+        (self.round, self.ended, self.is_shared_current) = (None, None, false);
+    }
+
+    /// The uptime clock was set back, so the times of earlier check-ins are meaningless.
+    pub(super) fn revoke(&mut self) {
+        self.restart();
+        self.confirmed = None;
+    }
+
+    /// Whether an unreachable member may store the entry with this dot.
+    pub(super) fn is_shared(&self, dot: Dot) -> bool {
+        !self.is_shared_current || self.shared.get(dot.row.at()).is_some_and(|shared| dot.seq <= *shared)
+    }
+}
+
+impl<S: Product> Context<'_, S> {
+    fn period_ms(&self) -> u64 {
+        PERIOD_MS.max(PERIOD_PER_MEMBER_MS * self.replica.causality.members.len() as u64)
+    }
+
+    /// When the next round should start. A node with nothing to free starts none.
+    fn next_round(&self) -> Instant {
+        let map = &self.replica.store.map;
+        if self.state.uptime.is_on_hold() {
+            return self.now;
+        }
+        if !self.gossip.has_peers() || map.tombstones() + map.hidden() == 0 {
+            return NEVER;
+        }
+        self.state.check_in.ended.map_or(self.now, |(at, was_blocked)| {
+            let is_blocked = was_blocked && map.queued(Stage::Hidden) == 0;
+            at.plus_ms(self.period_ms() * if is_blocked { BLOCKED_PERIODS } else { 1 })
+        })
+    }
+
+    pub(super) fn next_check_in(&self) -> Instant {
+        let check_in = &self.state.check_in;
+        check_in.round.map_or_else(|| self.next_round(), |round| round.ask_at).min(check_in.poll_at)
+    }
+
+    pub(super) fn advance_check_in(&mut self) {
+        self.state.check_in.poll_at = NEVER;
+        self.send_deferred();
+        let next_round = self.next_round();
+        if next_round == NEVER {
+            self.state.check_in.round = None;
+        } else if self.state.check_in.round.is_none() && next_round <= self.now {
+            self.start_round();
+        }
+        let Some(mut round) = self.state.check_in.round else { return };
+        if round.ask_at <= self.now {
+            round.ask_at = self.now.plus_ms(self.period_ms());
+            self.ask_members();
+        }
+        self.state.check_in.round = Some(round);
+        let attendances = || self.state.peers.all().iter().map(|peer| peer.attendance);
+        if !attendances().all(|attendance| attendance.has_confirmed || attendance.is_unreachable()) {
+            return;
+        }
+        if self.state.check_in.target.is_reached(&self.replica.causality.rows) {
+            let by_all = attendances().all(|attendance| attendance.has_confirmed);
+            self.end_round(Confirmed { by_all, ..round.covers });
+            return;
+        }
+        // The only member that stored the missing dots may have died since.
+        let until = *round.catch_up_until.get_or_insert(self.now.plus_ms(3 * self.period_ms()));
+        self.state.check_in.round = Some(round).filter(|_| self.now < until);
+        self.state.check_in.poll_at = self.now.plus_ms(POLL_MS);
+    }
+
+    fn start_round(&mut self) {
+        let map = &mut self.replica.store.map;
+        let covers = Confirmed { era: map.end_era(), before_us: map.now_us(), by_all: false };
+        let ask_at = if self.state.uptime.is_on_hold() { self.now } else { self.now.plus_ms(SPREAD_MS) };
+        let check_in = &mut self.state.check_in;
+        check_in.round = Some(Round { covers, ask_at, catch_up_until: None });
+        check_in.id = self.state.outbox.next_id(self.gossip.session());
+        check_in.target.clear();
+        check_in.snapshot.clear();
+        for (id, row) in self.replica.causality.rows.awake(false).filter(|(_, row)| row.frontier > 0) {
+            // The snapshot has a place for each row.
+            let _ = check_in.snapshot.push((id, row.frontier));
+        }
+        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.attendance.has_confirmed = false);
+    }
+
+    fn ask_members(&mut self) {
+        let check_in = &mut self.state.check_in;
+        for peer in self.state.peers.all_mut().iter_mut().filter(|peer| !peer.attendance.has_confirmed) {
+            let was_unreachable = peer.attendance.is_unreachable();
+            peer.attendance.unanswered = peer.attendance.unanswered.saturating_add(1);
+            check_in.is_shared_current &= was_unreachable == peer.attendance.is_unreachable();
+            self.state.outbox.push(peer.node, ProbeKind::CheckIn, check_in.id);
+        }
+    }
+
+    fn end_round(&mut self, confirmed: Confirmed) {
+        let check_in = &mut self.state.check_in;
+        if !confirmed.by_all && !core::mem::replace(&mut check_in.is_shared_current, true) {
+            check_in.shared.clear();
+            for (_, row) in self.replica.causality.rows.iter() {
+                // The table has a place for each row.
+                let _ = check_in.shared.push(row.highest());
+            }
+        }
+        (check_in.round, check_in.ended, check_in.confirmed) =
+            (None, Some((self.now, !confirmed.by_all)), Some(confirmed));
+        self.state.stats.check_ins += 1;
+        self.release_expiry();
+    }
+
+    /// Any message of a member shows that it is reachable.
+    pub(super) fn note_attendance(&mut self, from: NodeIndex) {
+        let Some(attendance) = self.state.peers.get_mut(from).map(|peer| &mut peer.attendance) else { return };
+        if attendance.is_unreachable() {
+            self.state.check_in.restart();
+        }
+        attendance.unanswered = 0;
+    }
+
+    /// Handles a member's request. `is_covered` tells whether this node has applied all dots of its snapshot.
+    pub(super) fn handle_check_in(&mut self, from: NodeIndex, id: u32, is_covered: bool) {
+        if !is_covered {
+            self.state.outbox.push(from, ProbeKind::Behind, id);
+        } else if let Some(peer) = self.state.peers.get_mut(from) {
+            let staged_index = self.replica.staged_index();
+            // A repeated request must not move the goal, or a slow disk under constant writes would never reach it.
+            peer.attendance.deferred =
+                peer.attendance.deferred.filter(|(open, _)| *open == id).or(Some((id, staged_index)));
+            self.send_deferred();
+        }
+    }
+
+    fn send_deferred(&mut self) {
+        let commit_index = self.replica.commit_index();
+        for peer in self.state.peers.all_mut() {
+            if let Some((id, _)) = peer.attendance.deferred.take_if(|(_, index)| *index <= commit_index) {
+                self.state.outbox.push(peer.node, ProbeKind::Confirm, id);
+            } else if peer.attendance.deferred.is_some() {
+                let poll_at = &mut self.state.check_in.poll_at;
+                *poll_at = self.now.plus_ms(POLL_MS).min(*poll_at);
+            }
+        }
+    }
+
+    /// Handles a member's confirmation, whose digest is its version vector.
+    pub(super) fn handle_confirm<'m>(&mut self, from: NodeIndex, id: u32, lists: &impl Lists<'m>) {
+        let check_in = &mut self.state.check_in;
+        if check_in.round.is_some()
+            && id == check_in.id
+            && check_in.target.extend(&self.replica.causality, lists)
+            && let Some(peer) = self.state.peers.get_mut(from)
+        {
+            peer.attendance.has_confirmed = true;
+            check_in.poll_at = self.now;
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Expires values, purges confirmed entries, and evicts dead entries when the store is full.
+
+use super::check_in::Confirmed;
+use super::{BATCH_SIZE, Context, Engine, NEVER};
+use crate::causality::{Dot, Entry};
+use crate::rare::{Rare, reached};
+use crate::replicated::{Bound, GcWatermark, LwwMap, Outcome, Product, Refused, ReservedKey, Stage};
+use crate::time::Instant;
+
+impl<S: Product> Context<'_, S> {
+    /// Hides a batch of values whose deadline has passed.
+    pub(super) fn expire(&mut self) {
+        for _ in 0..BATCH_SIZE {
+            if !self.expire_next() {
+                break;
+            }
+        }
+    }
+
+    fn expire_next(&mut self) -> bool {
+        let Some(dot) = self.replica.store.map.expire_next(&self.replica.causality) else { return false };
+        self.state.stats.expired += 1;
+        if let Some(events) = &mut self.events {
+            events.push_applied(dot);
+        }
+        true
+    }
+
+    /// The slot of the counter part if `at` is its offset and both are hidden; otherwise `at`.
+    fn spent_part(&self, at: u32) -> u32 {
+        let map = &self.replica.store.map;
+        let key = map.slot(at).and_then(|(key, ..)| ReservedKey::of(key));
+        let is_spent_offset = matches!(key, Some(ReservedKey::CounterOffset { .. })) && map.is_hidden(at);
+        if is_spent_offset { map.counterpart(at).unwrap_or(at) } else { at }
+    }
+
+    /// Frees a slot. Returns false if the log cannot record that until its next batch.
+    pub(super) fn free(&mut self, at: u32) -> bool {
+        // The part goes first, or it would count again without its offset.
+        let part = self.spent_part(at);
+        (part == at || self.free_slot(part)) && self.free_slot(at)
+    }
+
+    fn free_slot(&mut self, at: u32) -> bool {
+        let map = &self.replica.store.map;
+        let Some(((key, value, stamp_us), dot)) = map.slot(at).zip(map.dot(at)) else { return false };
+        if self.journal.as_mut().is_some_and(|journal| !journal.forgets(&LwwMap::<S>::delete(key, stamp_us))) {
+            return false;
+        }
+        let is_visible = value.is_some() && !map.is_hidden(at);
+        if let Some(events) = &mut self.events {
+            if is_visible {
+                events.push_removed(dot, key);
+            } else {
+                events.keep_key(dot, key);
+            }
+        }
+        if let Some(journal) = self.journal.as_mut().filter(|_| is_visible) {
+            journal.touched(dot.row, u64::MAX, self.now);
+        }
+        if let Some(reads) = &mut self.reads {
+            reads.freed(at);
+        }
+        self.replica.store.map.free_dead(&self.replica.causality, at);
+        true
+    }
+
+    /// Frees the oldest tombstone if it is from `era` or before.
+    fn purge_tombstone(&mut self, era: u32) -> bool {
+        let map = &self.replica.store.map;
+        let Some((at, _)) = map.oldest_tombstone().filter(|(_, since)| *since <= era) else { return false };
+        // A write that waits for the disk may be older than the deletion.
+        let is_needed = map.slot(at).is_none_or(|(.., stamp_us)| stamp_us >= self.replica.staged_since_us());
+        let is_purged = !is_needed && self.free(at);
+        reached(Rare::TombstoneForgotten, is_purged);
+        is_purged
+    }
+
+    /// Frees or parks one hidden entry that a check-in has confirmed.
+    fn purge_hidden(&mut self, confirmed: Confirmed) -> bool {
+        let map = &self.replica.store.map;
+        let parked = map.first_queued(Stage::Parked).filter(|_| confirmed.by_all);
+        let hidden = || map.first_queued(Stage::Hidden).filter(|(_, since_us)| *since_us < confirmed.before_us);
+        let Some((at, _)) = parked.or_else(hidden) else { return false };
+        if !confirmed.by_all && map.dot(self.spent_part(at)).is_some_and(|dot| self.state.check_in.is_shared(dot)) {
+            self.replica.store.map.park(at);
+            return true;
+        }
+        self.free(at)
+    }
+
+    /// What may be purged without a check-in: everything on a node without peers, and tombstones once all members agree.
+    fn unconfirmed(&self) -> Option<Confirmed> {
+        let map = &self.replica.store.map;
+        if self.gossip.has_peers() {
+            let tombstones = Confirmed { era: u32::MAX, before_us: 0, by_all: false };
+            (map.tombstones() > 0 && self.replica.staged() == 0 && self.is_settled()).then_some(tombstones)
+        } else {
+            let all = Confirmed { era: u32::MAX, before_us: u64::MAX, by_all: true };
+            (map.tombstones() + map.hidden() > 0 && self.replica.staged() == 0).then_some(all)
+        }
+    }
+
+    /// Frees a batch of the entries that no member needs any more.
+    pub(super) fn purge(&mut self) {
+        let Some(confirmed) = self.state.check_in.confirmed.or_else(|| self.unconfirmed()) else { return };
+        let purges_tombstones = confirmed.by_all || self.is_settled();
+        for _ in 0..BATCH_SIZE {
+            if !(purges_tombstones && self.purge_tombstone(confirmed.era) || self.purge_hidden(confirmed)) {
+                self.state.check_in.confirmed = None;
+                return;
+            }
+        }
+    }
+
+    pub(super) fn next_purge(&self) -> Instant {
+        let has_work = self.state.check_in.confirmed.is_some() || self.unconfirmed().is_some();
+        // Freed entries have to be logged. The end of the next batch schedules this timer again.
+        let is_log_full = self.journal.as_ref().is_some_and(|journal| journal.is_crowded());
+        if has_work && !is_log_full { self.now } else { NEVER }
+    }
+
+    /// Frees one dead entry that was not due yet.
+    fn evict(&mut self, is_short_of_text: bool) -> bool {
+        let map = &self.replica.store.map;
+        let tombstone = map.oldest_tombstone().map(|(at, _)| at);
+        let parked = map.first_queued(Stage::Parked).map(|(at, _)| at);
+        let prefers_parked = is_short_of_text || map.queued(Stage::Parked) > map.tombstones();
+        let oldest = if prefers_parked { parked.or(tombstone) } else { tombstone.or(parked) };
+        if oldest.is_none() && map.hidden() == 0 && self.expire_next() {
+            self.gossip.state_changed(self.now);
+        }
+        let hidden = || self.replica.store.map.first_queued(Stage::Hidden).map(|(at, _)| at);
+        let is_evicted = oldest.or_else(hidden).is_some_and(|at| self.free(at));
+        self.state.stats.evicted += u64::from(is_evicted);
+        is_evicted
+    }
+}
+
+impl<S: Product> Engine<S> {
+    /// Evicts dead entries because a table is full. `attempt` counts from 0: a long string may need the space of many
+    /// entries, so their number doubles. Returns false if there was nothing to evict.
+    #[cold]
+    pub(crate) fn evict(&mut self, full: Bound, attempt: u32, now: Instant) -> bool {
+        if !self.is_level_1() || !matches!(full, Bound::Keys(_) | Bound::StoreText(_)) {
+            return false;
+        }
+        let Some(mut cx) = self.context(now) else { return false };
+        let most = 1 << attempt.min(BATCH_SIZE.ilog2());
+        (0..most).take_while(|_| cx.evict(matches!(full, Bound::StoreText(_)))).count() > 0
+    }
+
+    /// Makes a change, and evicts dead entries for as long as it is refused for lack of space.
+    #[inline]
+    pub(crate) fn evicting<T>(
+        &mut self,
+        now: Instant,
+        mut change: impl FnMut(&mut Self) -> Result<T, Refused>,
+    ) -> Result<T, Refused> {
+        let mut attempt = 0;
+        // Each turn frees at least one entry.
+        loop {
+            match change(self) {
+                Err(Refused::Full(bound)) if self.is_level_1() && self.evict(bound, attempt, now) => attempt += 1,
+                done => return done,
+            }
+        }
+    }
+
+    /// Merges a peer's write or deletion at level 1. `remaining_ms` is the time that the peer says it has left.
+    pub(in crate::engine) fn merge_key(
+        &mut self,
+        dot: Dot,
+        entry: &Entry<'_>,
+        remaining_ms: Option<u64>,
+        now: Instant,
+    ) -> Outcome {
+        let merged = self.evicting(now, |engine| match engine.replica.merge(dot, entry) {
+            Outcome::Refused(refused) => Err(refused),
+            outcome => Ok(outcome),
+        });
+        let map = &mut self.replica.store.map;
+        match merged {
+            Ok(outcome) => {
+                if let Some(remaining_ms) = remaining_ms.filter(|_| outcome == Outcome::News)
+                    && let Some(at) = map.slot_of(dot)
+                {
+                    let deadline_us = map.now_us().saturating_add(remaining_ms.saturating_mul(1_000));
+                    map.set_deadline(&self.replica.causality, at, deadline_us);
+                }
+                outcome
+            }
+            Err(refused) => {
+                let is_dead = remaining_ms == Some(0) || LwwMap::<S>::deletion_of(entry).is_none();
+                let is_absent = entry.args().first().and_then(|key| map.find(key.as_value()?)).is_none();
+                let stamp_us = LwwMap::<S>::stamp_of(entry);
+                let Some(stamp_us) = stamp_us.filter(|_| matches!(refused, Refused::Full(_)) && is_dead && is_absent)
+                else {
+                    return Outcome::Refused(refused);
+                };
+                // It would be the first entry to be evicted, so it needs no slot.
+                map.raise_horizon(dot);
+                self.replica.restore_watermark(GcWatermark { stamp_us });
+                self.replica.cover(dot)
+            }
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Feature level 1: deletion by causal context, and deadlines. `docs/deletion.md` has the rules.
+//!
+//! A dot that a node has seen and does not store is dead, so tombstones and expired values can give way whenever space
+//! runs out. A node that may have missed a deletion resynchronizes with a peer.
+//!
+//! | module | job |
+//! |---|---|
+//! | `switch` | agrees on the level with the other members |
+//! | `uptime` | the clock of deadlines, across restarts and suspensions |
+//! | `freeing` | expires, purges and evicts entries |
+//! | `check_in` | confirms that all reachable members store what is about to be purged |
+//! | `resync` | finds and removes values that were deleted elsewhere |
+//! | `probe` | reads and writes the messages of `check_in` and `resync` |
+//! | `peers` | the state kept per member |
+
+mod check_in;
+mod freeing;
+mod peers;
+mod probe;
+mod resync;
+mod switch;
+mod uptime;
+
+use super::Engine;
+use super::events::Events;
+use super::reads::StaleReads;
+use crate::causality::Sum;
+use crate::gossip::{Gossip, Incoming};
+use crate::id::NodeIndex;
+use crate::journal::Journal;
+use crate::replicated::{Product, Replica};
+use crate::storage::{Limits, Storage};
+use crate::time::{Instant, Now};
+use check_in::CheckIn;
+use peers::Peers;
+use probe::Outbox;
+use resync::Resync;
+pub(super) use switch::{ANNOUNCEMENT, Disposition};
+use uptime::Uptime;
+
+/// The highest feature level that this version supports.
+pub const FEATURE_LEVEL_MAX: u8 = 1;
+
+const NEVER: Instant = Instant::from_micros(u64::MAX);
+/// The most entries that one timer step expires or frees. It is below the default capacity of the event queue.
+const BATCH_SIZE: usize = 512;
+
+/// Counters of the deletion protocol at feature level 1. They start at 0 with each process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeletionStats {
+    /// Values that reached their deadline.
+    pub expired: u64,
+    /// Tombstones and hidden entries that were freed early because the store was full.
+    pub evicted: u64,
+    /// Completed check-ins.
+    pub check_ins: u64,
+    /// Completed resync passes.
+    pub resyncs: u64,
+    /// Values that those passes removed.
+    pub removed_by_resync: u64,
+}
+
+/// The state of a node that is allowed to use feature level 1, whether or not it has switched yet.
+#[derive(Clone)]
+pub(super) struct Level1<S: Storage> {
+    peers: Peers<S>,
+    outbox: Outbox<S>,
+    uptime: Uptime,
+    check_in: CheckIn<S>,
+    resync: Resync<S>,
+    /// The driver has postponed the switch.
+    is_held: bool,
+    /// When members that have not announced their level are asked again.
+    survey_at: Instant,
+    /// See [`Engine::may_adopt_parts`].
+    adopts_parts: Option<bool>,
+    is_finished: bool,
+    wake_at: Instant,
+    stats: DeletionStats,
+}
+
+impl<S: Storage> Level1<S> {
+    /// `tables` are the capacities including the history of rows and names.
+    pub(super) fn new(tables: &Limits) -> Self {
+        Self {
+            peers: Peers::new(tables),
+            outbox: Outbox::new(tables),
+            uptime: Uptime::default(),
+            check_in: CheckIn::new(tables),
+            resync: Resync::new(tables),
+            is_held: false,
+            survey_at: Instant::ZERO,
+            adopts_parts: None,
+            is_finished: false,
+            wake_at: NEVER,
+            stats: DeletionStats::default(),
+        }
+    }
+}
+
+/// The parts of an [`Engine`] that the rules of level 1 work on.
+struct Context<'e, S: Product> {
+    state: &'e mut Level1<S>,
+    replica: &'e mut Replica<S>,
+    gossip: &'e mut Gossip<S>,
+    journal: Option<&'e mut Journal<S>>,
+    /// `None` if the driver wants no events.
+    events: Option<&'e mut Events<S>>,
+    reads: Option<&'e mut StaleReads<S>>,
+    now: Instant,
+}
+
+impl<S: Product> Context<'_, S> {
+    /// Brings the per-member state up to date with the members and their sessions.
+    fn refresh_peers(&mut self) {
+        if self.state.peers.refresh(&self.replica.causality.members, self.gossip) {
+            self.state.check_in.restart();
+            self.state.resync.wake(self.now);
+        }
+    }
+
+    /// Whether a peer is known to store exactly this node's state.
+    fn agrees(&self, peer: NodeIndex) -> bool {
+        self.gossip.is_about(self.replica.sum().short()) && self.gossip.agreement().contains(peer)
+    }
+
+    fn is_settled(&self) -> bool {
+        self.gossip.is_about(self.replica.sum().short()) && self.gossip.agreement().is_complete()
+    }
+
+    /// Computes when the next timer is due. O(1).
+    fn schedule(&mut self) {
+        let soonest = self.now.plus_ms(1);
+        let due = if self.replica.store.map.is_level_1() {
+            self.next_expiry().min(self.next_purge()).min(self.next_check_in()).min(self.state.resync.wake_at())
+        } else {
+            self.next_survey()
+        };
+        // A timer that is about to fire is kept, or a steady stream of inputs would postpone it forever.
+        if self.state.wake_at > soonest {
+            self.state.wake_at = due.max(soonest);
+        }
+    }
+
+    fn run_timers(&mut self) {
+        self.refresh_peers();
+        if self.replica.store.map.is_level_1() {
+            let before = self.replica.sum();
+            self.advance_check_in();
+            self.expire();
+            self.advance_resync();
+            self.purge();
+            if self.replica.sum() != before {
+                self.gossip.state_changed(self.now);
+            }
+        } else {
+            self.survey();
+        }
+        self.state.wake_at = NEVER;
+        self.schedule();
+    }
+}
+
+impl<S: Product> Engine<S> {
+    #[inline]
+    fn context(&mut self, now: Instant) -> Option<Context<'_, S>> {
+        Some(Context {
+            state: self.level1.as_deref_mut()?,
+            replica: &mut self.replica,
+            gossip: &mut self.gossip,
+            journal: self.journal.as_deref_mut(),
+            events: self.config.events.then_some(&mut self.events),
+            reads: self.reads.as_deref_mut(),
+            now,
+        })
+    }
+
+    /// Whether this node has switched to feature level 1.
+    #[inline(always)]
+    pub(crate) fn is_level_1(&self) -> bool {
+        self.replica.store.map.is_level_1()
+    }
+
+    /// Takes the time of an input. Called before the input is handled.
+    #[inline(always)]
+    pub(crate) fn begin_input(&mut self, now: Now) {
+        self.replica.causality.clock.set_wall(now.wall_us);
+        if self.is_level_1() {
+            self.advance_uptime(now.at);
+        }
+    }
+
+    /// Called after each input of a node that may use level 1.
+    #[inline(never)]
+    pub(super) fn end_input(&mut self, now: Now) {
+        if !self.is_level_1() && !self.gossip.has_peers() {
+            self.switch_if_all_support(now);
+        }
+        if let Some(mut cx) = self.context(now.at) {
+            cx.schedule();
+        }
+    }
+
+    /// Runs the timers of level 1, if they are due. Values may disappear, so no reply may be waiting.
+    pub(super) fn run_level_1_timers(&mut self, now: Now) {
+        if let Some(mut cx) = self.context(now.at).filter(|cx| cx.state.wake_at <= now.at && !cx.state.is_finished) {
+            cx.run_timers();
+            self.switch_if_all_support(now);
+            self.note_settled();
+        }
+    }
+
+    pub(super) fn next_level_1_timer(&self) -> Option<Instant> {
+        self.level1.as_deref().filter(|state| !state.is_finished && state.wake_at != NEVER).map(|state| state.wake_at)
+    }
+
+    pub(super) fn finish_level_1(&mut self) {
+        if let Some(state) = self.level1.as_deref_mut() {
+            state.is_finished = true;
+        }
+    }
+
+    /// The entries and the digest of a gossip message at level 1 were read. `theirs` is the sender's digest.
+    pub(super) fn compare_with_peer(&mut self, incoming: &mut Incoming, theirs: Option<Sum>, now: Instant) {
+        let (from, is_behind) = (incoming.from(), incoming.is_behind());
+        if let Some((mut cx, theirs)) = self.context(now).zip(theirs)
+            && !cx.compare(from, theirs, is_behind)
+        {
+            incoming.forbid_repair();
+        }
+    }
+
+    /// Gossip has learned from a message of a peer.
+    pub(super) fn learned_from_peer(&mut self, from: NodeIndex, now: Now) {
+        if !self.is_level_1() {
+            self.switch_if_all_support(now);
+        } else if let Some(mut cx) = self.context(now.at) {
+            cx.note_caught_up(from);
+        }
+    }
+
+    /// See [`Member::has_caught_up_with`](crate::Member::has_caught_up_with).
+    pub(crate) fn has_caught_up(&self, peer: NodeIndex) -> bool {
+        let is_resynced = |state: &Level1<S>| state.peers.get(peer).is_some_and(|peer| state.resync.is_synced(peer));
+        self.gossip.has_caught_up(peer) && (!self.is_level_1() || self.level1.as_deref().is_some_and(is_resynced))
+    }
+
+    /// Whether this node may keep adding to counter parts that it wrote before its restart. That is safe once every
+    /// member has shown that it knows no later total, which the disk might lack if it is an old copy.
+    pub(super) fn may_adopt_parts(&mut self, now: Instant) -> bool {
+        if let Some(decided) = self.level1.as_deref().and_then(|state| state.adopts_parts) {
+            return decided;
+        }
+        let (me, ranks) = (self.me(), self.replica.causality.members.ranks());
+        let is_safe = self.journal.is_some()
+            && ranks.iter().all(|peer| peer == me || self.has_caught_up(peer) || self.standing(peer, now).agrees);
+        if let Some(state) = self.level1.as_deref_mut().filter(|_| is_safe) {
+            state.adopts_parts = Some(true);
+        }
+        is_safe
+    }
+
+    /// Another process may be using this node's name, and with it the node's counter parts.
+    pub(super) fn stop_adopting_parts(&mut self) {
+        if let Some(state) = self.level1.as_deref_mut() {
+            state.adopts_parts = Some(false);
+        }
+    }
+
+    pub(crate) fn deletion_stats(&self) -> DeletionStats {
+        self.level1.as_deref().map(|state| state.stats).unwrap_or_default()
+    }
+}

@@ -1,0 +1,330 @@
+//! Probes: the messages of the check-in and of resync passes. They use the format of gossip messages, but bypass the
+//! gossip strategy, so they cause no retransmissions and do not count against its windows.
+//!
+//! A list of ranges is written as chunks of skips, which alternate between a range and the gap before the next one.
+
+use core::ops;
+
+use super::resync::Cursor;
+use super::{Context, Engine, FEATURE_LEVEL_MAX};
+use crate::causality::{Causality, Dot, RowId, Rows};
+use crate::header::{Header, LevelHeader, Probe, ProbeKind};
+use crate::id::{NodeIndex, mix};
+use crate::output::{Sink, SinkFull};
+use crate::replicated::{LwwMap, Product, Replica, Replicated as _};
+use crate::storage::{Buf, ID_BYTES_MAX, Limits, Storage};
+use crate::time::Now;
+use crate::wire::gossip::{Data, Form, Lists, Name, ReadChunks as _, Received, Room, RowName, Writer};
+use crate::wire::{Item, Kind, Out, SEQ_MAX};
+
+/// The most ranges in one response, and in all responses that wait to be sent.
+pub(super) const PAGE_RANGES: usize = 4_096;
+const QUEUED_RANGES: usize = 4 * PAGE_RANGES;
+/// The most entries and rows that one request covers.
+const PAGE_ENTRIES: usize = 16_384;
+/// The most bytes of ranges in one message.
+const PAGE_BYTES: usize = 32 << 10;
+
+/// The dots of a row in `(after, last]`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Range {
+    pub(super) row: RowId,
+    pub(super) after: u64,
+    pub(super) last: u64,
+}
+
+/// Frontiers that this node waits to reach. They are fixed, because a peer's current vector keeps moving under
+/// constant writes.
+#[derive(Clone)]
+pub(super) struct Target<S: Storage>(S::Changing<(RowId, u64)>);
+
+impl<S: Storage> Target<S> {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self(S::Changing::with_limit(limits.rows))
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    /// Adds the rows in which a digest is ahead. Returns false if it has a row that is unknown here.
+    pub(super) fn extend<'m>(&mut self, causality: &Causality<S>, lists: &impl Lists<'m>) -> bool {
+        lists.digest().all(|(name, frontier)| {
+            find_row(causality, name)
+                .is_some_and(|row| causality.rows.get(row).frontier >= frontier || self.0.push((row, frontier)).is_ok())
+        })
+    }
+
+    pub(super) fn is_reached(&self, rows: &Rows<S>) -> bool {
+        self.0.iter().all(|(row, frontier)| rows.get(*row).frontier >= *frontier)
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Queued {
+    to: NodeIndex,
+    probe: Probe,
+    /// For a response to `Holdings`: its part of [`Outbox::ranges`], and whether that answers the whole request.
+    page: (ops::Range<usize>, bool),
+}
+
+/// The probes that wait to be sent: at most one of each kind per peer.
+#[derive(Clone)]
+pub(super) struct Outbox<S: Storage> {
+    queued: S::Changing<Queued>,
+    ranges: S::Changing<Range>,
+    ids: u64,
+}
+
+impl<S: Storage> Outbox<S> {
+    pub(super) fn new(limits: &Limits) -> Self {
+        let kinds = ProbeKind::DeadSoFar as usize;
+        let queued = S::Changing::with_limit(limits.nodes.saturating_mul(kinds));
+        Self { queued, ranges: S::Changing::with_limit(QUEUED_RANGES), ids: 0 }
+    }
+
+    /// An id that a late response to this process, or to an earlier one, is unlikely to have.
+    pub(super) fn next_id(&mut self, session: u64) -> u32 {
+        self.ids += 2;
+        (mix(session) >> 40).wrapping_add(self.ids) as u32
+    }
+
+    pub(super) fn push(&mut self, to: NodeIndex, kind: ProbeKind, id: u32) {
+        self.push_page(to, Probe { kind, id }, (0..0, false));
+    }
+
+    fn push_page(&mut self, to: NodeIndex, probe: Probe, page: (ops::Range<usize>, bool)) {
+        let new = Queued { to, probe, page };
+        match self.queued.iter_mut().find(|queued| queued.to == to && queued.probe.kind == probe.kind) {
+            Some(queued) => *queued = new,
+            // There is a place for each kind and peer.
+            None => drop(self.queued.push(new)),
+        }
+    }
+
+    fn pop(&mut self) {
+        self.queued.truncate(self.queued.len().saturating_sub(1));
+        if self.queued.is_empty() {
+            self.ranges.clear();
+        }
+    }
+}
+
+fn find_row<S: Storage>(causality: &Causality<S>, name: RowName<'_>) -> Option<RowId> {
+    let RowName::Text(name) = name else { return None };
+    let mut scratch = heapless::String::<{ ID_BYTES_MAX + 20 }>::new();
+    causality.find_row(name.unescape(&mut scratch)?)
+}
+
+/// Passes the ranges of a probe to `each`, except those of rows that are unknown here, until it returns false.
+pub(super) fn ranges<'m, S: Storage>(
+    causality: &Causality<S>,
+    lists: &impl Lists<'m>,
+    mut each: impl FnMut(Range) -> bool,
+) -> bool {
+    let Some(mut chunks) = lists.data() else { return true };
+    // Bounded by the length of the message.
+    while let Some((name, mut after)) = chunks.chunk() {
+        let (row, mut is_range) = (find_row(causality, name), true);
+        while let Some(item) = chunks.item() {
+            let Item::Skip(count) = item else { return false };
+            let last = (after + count).min(SEQ_MAX);
+            if row.is_some_and(|row| is_range && !each(Range { row, after, last })) {
+                return false;
+            }
+            (after, is_range) = (last, !is_range);
+        }
+    }
+    true
+}
+
+/// Passes the dots of a range that were seen here and have no entry in the map to `each`, until it returns false.
+/// `budget` bounds the entries that are visited.
+fn dead_in<S: Product>(
+    replica: &Replica<S>,
+    range: Range,
+    budget: &mut usize,
+    mut each: impl FnMut(Range) -> bool,
+) -> bool {
+    let (map, row) = (&replica.store.map, replica.causality.rows.get(range.row));
+    let (mut after, last) = (range.after, range.last.min(row.frontier));
+    let mut next = map.seek(range.row, after);
+    while after < last {
+        let stored = next.map_or(u64::MAX, |at| map.seq(at)).min(last + 1);
+        if *budget == 0 || stored > after + 1 && !each(Range { after, last: stored - 1, ..range }) {
+            return false;
+        }
+        (after, next, *budget) = (stored, next.and_then(|at| map.next(at)), *budget - 1);
+    }
+    row.beyond()
+        .filter(|seq| {
+            *seq > range.after && *seq <= range.last && map.slot_of(Dot { row: range.row, seq: *seq }).is_none()
+        })
+        .all(|seq| each(Range { after: seq - 1, last: seq, ..range }))
+}
+
+/// Writes ranges that ascend within each row.
+struct RangeWriter<'o, 'w, 'n, S: Storage, W: Sink, F: Form> {
+    data: Data<'o, 'w, 'n, W, F>,
+    causality: &'n Causality<S>,
+    last: Option<Dot>,
+}
+
+impl<S: Storage, W: Sink, F: Form> RangeWriter<'_, '_, '_, S, W, F> {
+    /// Returns false if the range does not fit.
+    fn push(&mut self, Range { row, after, last }: Range) -> bool {
+        let is_positioned = match self.last.filter(|previous| previous.row == row && previous.seq < after) {
+            Some(previous) => self.data.skip(after - previous.seq),
+            None => {
+                self.data.end();
+                self.data.begin(name(self.causality, row), after);
+                true
+            }
+        };
+        let fits = is_positioned && self.data.skip(last - after);
+        if fits {
+            self.last = Some(Dot { row, seq: last });
+        }
+        fits
+    }
+
+    /// Lists the dots of the map's entries from `start` on, and returns where the next page starts.
+    fn holdings(&mut self, map: &LwwMap<S>, start: Dot) -> Cursor {
+        let mut budget = PAGE_ENTRIES;
+        for row in (start.row.0..self.causality.rows.len() as u32).map(RowId) {
+            let mut listed = Dot { row, seq: if row == start.row { start.seq } else { 0 } };
+            let mut next = map.seek(row, listed.seq);
+            budget = budget.saturating_sub(1);
+            while let Some(first) = next.filter(|_| budget > 0) {
+                let mut run = Range { row, after: map.seq(first) - 1, last: map.seq(first) - 1 };
+                while let Some(at) = next.filter(|at| map.seq(*at) <= run.last + 1 && budget > 0) {
+                    (run.last, next, budget) = (map.seq(at), map.next(at), budget - 1);
+                }
+                if !self.push(run) {
+                    return Cursor::After(listed);
+                }
+                listed.seq = run.last;
+            }
+            if budget == 0 {
+                return Cursor::After(listed);
+            }
+        }
+        Cursor::End
+    }
+}
+
+fn name<S: Storage>(causality: &Causality<S>, row: RowId) -> Name<'_> {
+    let (node, epoch) = causality.name(row);
+    Name::full(node, epoch)
+}
+
+impl<S: Product> Context<'_, S> {
+    pub(super) fn read_probe<'m, L: Lists<'m>>(
+        &mut self,
+        from: NodeIndex,
+        Probe { kind, id }: Probe,
+        message: &Received<'m, L>,
+    ) {
+        let causality = &self.replica.causality;
+        match kind {
+            // The message that caused the hello was dropped, so it has to be sent again.
+            ProbeKind::Hello => self.gossip.copy_to_one(from),
+            ProbeKind::Behind => {}
+            ProbeKind::CheckIn => {
+                let is_applied = |(name, frontier)| {
+                    find_row(causality, name).is_some_and(|row| causality.rows.get(row).frontier >= frontier)
+                };
+                let is_covered = message.lists.digest().all(is_applied);
+                self.handle_check_in(from, id, is_covered);
+            }
+            ProbeKind::Confirm => self.handle_confirm(from, id, &message.lists),
+            ProbeKind::Holdings => {
+                let kind = if self.has_debts() { ProbeKind::DeadSoFar } else { ProbeKind::Dead };
+                let (outbox, replica) = (&mut self.state.outbox, &*self.replica);
+                let (start, mut budget) = (outbox.ranges.len(), 2 * PAGE_ENTRIES);
+                let is_whole = ranges(causality, &message.lists, |held| {
+                    let push = |dead| outbox.ranges.len() < start + PAGE_RANGES && outbox.ranges.push(dead).is_ok();
+                    dead_in(replica, held, &mut budget, push)
+                });
+                outbox.push_page(from, Probe { kind, id }, (start..outbox.ranges.len(), is_whole));
+            }
+            ProbeKind::Dead | ProbeKind::DeadSoFar => self.handle_dead(from, id, kind == ProbeKind::Dead, message),
+        }
+    }
+
+    /// Writes the lists of a probe. Returns whether they are complete.
+    fn write_lists<W: Sink, F: Form>(&mut self, queued: &Queued, writer: &mut Writer<'_, '_, W, F>) -> bool {
+        let (causality, Probe { kind, id }) = (&self.replica.causality, queued.probe);
+        let mut digest = writer.digest();
+        let mut list = |(row, frontier)| frontier == 0 || digest.row(name(causality, row), frontier);
+        match kind {
+            ProbeKind::CheckIn => drop(self.state.check_in.snapshot.iter().copied().all(list)),
+            ProbeKind::Confirm | ProbeKind::Dead | ProbeKind::DeadSoFar => {
+                // This node's own row comes first, because a short message may have no space for the others.
+                let own = self.replica.own_row();
+                let with_dormant = kind != ProbeKind::Confirm && self.gossip.lacks_dormant(queued.to);
+                let others = causality.rows.awake(with_dormant).map(|(row, _)| row).filter(|row| Some(*row) != own);
+                own.into_iter().chain(others).all(|row| list((row, causality.rows.get(row).frontier)));
+            }
+            ProbeKind::Hello | ProbeKind::Behind | ProbeKind::Holdings => {}
+        }
+        digest.end();
+        let mut ranges = RangeWriter { data: writer.data(), causality, last: None };
+        ranges.data.bound(PAGE_BYTES);
+        match self.state.resync.cursor(id).filter(|_| kind == ProbeKind::Holdings) {
+            Some(Cursor::Start) => self.state.resync.listed(Cursor::FIRST),
+            Some(Cursor::After(start)) => self.state.resync.listed(ranges.holdings(&self.replica.store.map, start)),
+            Some(Cursor::End) | None => {}
+        }
+        let (page, is_whole) = queued.page.clone();
+        let fits = self.state.outbox.ranges.get(page).unwrap_or(&[]).iter().all(|range| ranges.push(*range));
+        ranges.data.end();
+        is_whole && fits
+    }
+}
+
+impl<S: Product> Engine<S> {
+    /// The fields that level 1 adds to a header; `None` at level 0.
+    pub(in crate::engine) fn level_header(&self, probe: Option<Probe>, now: Now) -> Option<LevelHeader> {
+        let wall_ms = now.wall_us.unwrap_or(0) / 1_000;
+        self.is_level_1().then_some(LevelHeader { level: FEATURE_LEVEL_MAX, wall_ms, probe })
+    }
+
+    /// The receiver of the next probe, if one waits.
+    #[inline]
+    pub(in crate::engine) fn next_probe(&self) -> Option<NodeIndex> {
+        self.level1.as_deref()?.outbox.queued.last().map(|queued| queued.to)
+    }
+
+    /// Writes the next probe, like [`Engine::write`].
+    pub(in crate::engine) fn write_probe<W: Sink, F: Form>(
+        &mut self,
+        now: Now,
+        room: Room<F>,
+        head: &[u8],
+        number: u64,
+        sink: &mut W,
+    ) -> Result<Option<NodeIndex>, SinkFull> {
+        let Some(queued) = self.level1.as_deref().and_then(|state| state.outbox.queued.last().cloned()) else {
+            return Ok(None);
+        };
+        let mut header = Header {
+            session: self.gossip.session(),
+            level: self.level_header(Some(queued.probe), now),
+            floor_us: self.replica.store.map.watermark().stamp_us,
+            number: Some(number.cast_signed()),
+            ..Header::default()
+        };
+        let mut out = Out::new(sink);
+        let mut writer = Writer::new(&mut out, room, head, self.replica.causality.members.id(queued.to), Kind::Gossip);
+        writer.header(&header, None);
+        writer.sessions().end();
+        if let Some(mut cx) = self.context(now.at) {
+            header.full = cx.write_lists(&queued, &mut writer);
+            cx.state.outbox.pop();
+        }
+        writer.finish(&header);
+        self.stats.gossip_messages_sent += 1;
+        out.finish().map(|_| Some(queued.to))
+    }
+}

@@ -1,0 +1,442 @@
+//! Resynchronization: removes values that were deleted while this node could not receive the tombstone.
+//!
+//! In a *pass* the node lists, page by page, the dots under which it stores values. The source responds with those
+//! that it has seen and does not store. Once the node has caught up with the source, so that it has whatever
+//! superseded these values, it frees the ones that remain. A response stays true forever, so lost, late and
+//! half-finished passes do no harm.
+//!
+//! A *debt* is a reason for a pass. Debts are numbered; a pass pays those that existed when it started.
+
+use super::peers::Peer;
+use super::probe::{PAGE_RANGES, Range, Target, ranges};
+use super::{BATCH_SIZE, Context, Engine, NEVER};
+use crate::causality::{Dot, RowId, Sum};
+use crate::header::ProbeKind;
+use crate::id::NodeIndex;
+use crate::replicated::{Product, Replicated as _};
+use crate::storage::{Buf, Limits, Storage};
+use crate::time::Instant;
+use crate::wire::gossip::{Lists, Received};
+
+/// A request is repeated after this time, multiplied by the number of attempts.
+const RETRY_INTERVAL_MS: u64 = 500;
+/// A source is given up after this many requests in a row without any message from it, or this many without a response.
+const SILENT_ATTEMPTS: u8 = 3;
+const ATTEMPTS_MAX: u8 = 10;
+/// How often a wait for the source's dots is checked, and after how long the source is asked again.
+const POLL_MS: u64 = 10;
+const CATCH_UP_TIMEOUT_MS: u64 = 3_000;
+/// The pause between two passes that no readiness waits for.
+const PASS_INTERVAL_MS: u64 = 1_000;
+/// The time between two passes from a peer whose entries this node has to refuse.
+const FULL_INTERVAL_MS: u64 = 5_000;
+/// A peer whose state has differed for this long is scrubbed.
+const SCRUB_AFTER_MS: u64 = 30_000;
+/// If version vectors are equal and states are not, a pass follows after the first time, and a repair after the second.
+const STUCK_PASS_AFTER_MS: u64 = 1_500;
+const STUCK_REPAIR_AFTER_MS: u64 = 4_000;
+/// Each interval between passes is 1 ms longer for this many keys, so that passes take a bounded share of the time.
+const KEYS_PER_MS: usize = 100;
+
+/// What this node owes one peer, in numbers of debts.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Debt {
+    /// The latest debt that only this peer can settle.
+    due: u64,
+    /// The latest debt that existed when a completed pass from this peer started.
+    paid: u64,
+    /// `due` and the latest of all debts when this node caught up with the peer. Readiness waits for these.
+    required: Option<(u64, u64)>,
+    /// Whether the peer was heard since it last failed to answer.
+    is_reachable: bool,
+    /// When the next pass is due because this node refuses the peer's entries.
+    full_pass_at: Option<Instant>,
+    differs_since: Option<Instant>,
+    stuck: Option<Stuck>,
+}
+
+/// The peer has the same version vector and a different state.
+#[derive(Clone, Copy, Debug)]
+struct Stuck {
+    /// This node's digest, which has not changed `since`.
+    sum: Sum,
+    since: Instant,
+    /// The debt that this has caused.
+    debt: Option<u64>,
+}
+
+impl Debt {
+    /// What remains when the peer restarts.
+    pub(super) fn carried_over(self) -> Self {
+        Self { due: self.due, paid: self.paid, ..Self::default() }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    /// Waiting for the response to request `id`.
+    Asking { id: u32, attempts: u8, silent: u8 },
+    /// Waiting for the dots that the source had when it responded.
+    CatchingUp { until: Instant },
+    /// Freeing the values in the dead ranges, from this index on.
+    Freeing { next: usize },
+}
+
+/// Where a page starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cursor {
+    /// The first page is empty and only fetches the source's vector. Until this node has caught up with it, a third
+    /// node could still deliver a dead value to a row that the pass has already covered.
+    Start,
+    After(Dot),
+    End,
+}
+
+impl Cursor {
+    pub(super) const FIRST: Self = Self::After(Dot { row: RowId(0), seq: 0 });
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Pass {
+    source: NodeIndex,
+    pays: u64,
+    phase: Phase,
+    cursor: Cursor,
+    /// Where the page after this one starts.
+    next: Cursor,
+    /// This node refuses entries of the source, so it can neither catch up nor expect the tombstones.
+    is_full: bool,
+    /// No response has said that the source has debts itself.
+    is_clean: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct Resync<S: Storage> {
+    /// The number of the latest debt.
+    latest: u64,
+    /// The latest debt that any peer can settle, and the latest one that a source without debts has settled.
+    due: u64,
+    paid: u64,
+    pass: Option<Pass>,
+    dead: S::Changing<Range>,
+    target: Target<S>,
+    /// The index of the peer that is considered first for the next pass.
+    turn: usize,
+    next_pass_at: Instant,
+    next_scrub_at: Instant,
+    wake_at: Instant,
+}
+
+impl<S: Storage> Resync<S> {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self {
+            latest: 0,
+            due: 0,
+            paid: 0,
+            pass: None,
+            dead: S::Changing::with_limit(PAGE_RANGES),
+            target: Target::new(limits),
+            turn: 0,
+            next_pass_at: Instant::ZERO,
+            next_scrub_at: Instant::ZERO,
+            wake_at: NEVER,
+        }
+    }
+
+    pub(super) fn wake_at(&self) -> Instant {
+        self.wake_at
+    }
+
+    /// Debts or peers have changed. A running pass has its own timer.
+    pub(super) fn wake(&mut self, now: Instant) {
+        if self.pass.is_none() {
+            self.wake_at = now;
+        }
+    }
+
+    fn owe(&mut self, debt: &mut Debt, now: Instant) {
+        self.latest += 1;
+        debt.due = self.latest;
+        self.wake(now);
+    }
+
+    /// Owes a pass from one peer without debts, or else from every peer.
+    pub(super) fn owe_anybody(&mut self, now: Instant) {
+        self.latest += 1;
+        self.due = self.latest;
+        self.wake(now);
+    }
+
+    fn has_paid(&self, debt: &Debt, (own, any): (u64, u64)) -> bool {
+        debt.paid >= own && debt.paid.max(self.paid) >= any
+    }
+
+    fn is_owed(&self, debt: &Debt) -> bool {
+        debt.is_reachable && !self.has_paid(debt, (debt.due, self.due))
+    }
+
+    /// Whether the debts are paid that existed when this node caught up with a peer.
+    pub(super) fn is_synced(&self, peer: &Peer) -> bool {
+        peer.debt.required.is_some_and(|required| self.has_paid(&peer.debt, required))
+    }
+
+    /// The page that request `id` has to list; `None` if the request is obsolete.
+    pub(super) fn cursor(&self, id: u32) -> Option<Cursor> {
+        let pass = self.pass?;
+        matches!(pass.phase, Phase::Asking { id: open, .. } if open == id).then_some(pass.cursor)
+    }
+
+    /// The request was written. It covers the dots before `next`.
+    pub(super) fn listed(&mut self, next: Cursor) {
+        if let Some(pass) = &mut self.pass {
+            pass.next = next;
+        }
+    }
+}
+
+impl<S: Product> Context<'_, S> {
+    fn interval_ms(&self, base_ms: u64) -> u64 {
+        base_ms + (self.replica.store.map.len() / KEYS_PER_MS) as u64 * (base_ms / PASS_INTERVAL_MS)
+    }
+
+    /// Whether this node may itself store values that were deleted.
+    pub(super) fn has_debts(&self) -> bool {
+        self.state.peers.all().iter().any(|peer| self.state.resync.is_owed(&peer.debt))
+    }
+
+    /// A level 1 message of a peer has arrived.
+    pub(super) fn note_heard(&mut self, from: NodeIndex) {
+        self.note_attendance(from);
+        let resync = &mut self.state.resync;
+        if self.state.peers.get_mut(from).is_some_and(|peer| !core::mem::replace(&mut peer.debt.is_reachable, true)) {
+            resync.wake(self.now);
+        }
+        if let Some(Pass { phase: Phase::Asking { silent, .. }, .. }) =
+            resync.pass.as_mut().filter(|pass| pass.source == from)
+        {
+            *silent = 0;
+        }
+    }
+
+    /// Compares a peer's digest with this node's after its entries were merged. Returns whether a repair may start.
+    pub(super) fn compare(&mut self, from: NodeIndex, theirs: Sum, is_behind: bool) -> bool {
+        let (ours, scrub_ms, now) = (self.replica.sum(), self.interval_ms(SCRUB_AFTER_MS), self.now);
+        let resync = &mut self.state.resync;
+        let Some(debt) = self.state.peers.get_mut(from).map(|peer| &mut peer.debt) else { return false };
+        if !is_behind {
+            debt.full_pass_at = None;
+        }
+        if theirs == ours {
+            (debt.paid, debt.differs_since, debt.stuck) = (resync.latest, None, None);
+            return false;
+        }
+        // Nothing announces an older concurrent write that some nodes accepted after they had evicted its tombstone.
+        if now.ms_since(*debt.differs_since.get_or_insert(now)) >= scrub_ms && resync.next_scrub_at <= now {
+            (debt.differs_since, resync.next_scrub_at) = (None, now.plus_ms(scrub_ms));
+            resync.owe(debt, now);
+        }
+        if theirs.vector != ours.vector {
+            debt.stuck = None;
+            return false;
+        }
+        let mut stuck =
+            debt.stuck.filter(|stuck| stuck.sum == ours).unwrap_or(Stuck { sum: ours, since: now, debt: None });
+        if stuck.debt.is_none() && now.ms_since(stuck.since) >= STUCK_PASS_AFTER_MS {
+            resync.owe(debt, now);
+            stuck.debt = Some(debt.due);
+        }
+        debt.stuck = Some(stuck);
+        stuck.debt.is_some_and(|due| debt.paid >= due) && now.ms_since(stuck.since) >= STUCK_REPAIR_AFTER_MS
+    }
+
+    /// Fixes the debts that readiness waits for, once this node has caught up with a peer.
+    pub(super) fn note_caught_up(&mut self, from: NodeIndex) {
+        let resync = &mut self.state.resync;
+        if let Some(debt) = self.state.peers.get_mut(from).map(|peer| &mut peer.debt)
+            && debt.required.is_none()
+            && self.gossip.has_caught_up(from)
+        {
+            debt.required = Some((debt.due, resync.due));
+            resync.wake(self.now);
+        }
+    }
+
+    pub(super) fn advance_resync(&mut self) {
+        if self.state.resync.wake_at > self.now {
+            return;
+        }
+        let pass = self.state.resync.pass.take().filter(|pass| self.state.peers.get(pass.source).is_some());
+        self.state.resync.pass = pass.and_then(|pass| self.advance_pass(pass));
+        if self.state.resync.pass.is_none() {
+            self.start_pass();
+        }
+    }
+
+    /// Starts the most urgent pass that is due, or sets the timer for it.
+    fn start_pass(&mut self) {
+        let is_settled = self.is_settled();
+        for at in 0..self.state.peers.all().len() {
+            if self.agrees(self.state.peers.all()[at].node) {
+                let debt = &mut self.state.peers.all_mut()[at].debt;
+                (debt.paid, debt.full_pass_at) = (self.state.resync.latest, None);
+            }
+        }
+        let (resync, peers) = (&mut self.state.resync, self.state.peers.all_mut());
+        if is_settled {
+            resync.paid = resync.latest;
+        }
+        let due_at = |peer: &Peer| {
+            let is_urgent = peer.debt.required.is_some() && !resync.is_synced(peer);
+            let for_debt = resync.is_owed(&peer.debt).then_some(if is_urgent { self.now } else { resync.next_pass_at });
+            for_debt.into_iter().chain(peer.debt.full_pass_at.filter(|_| peer.debt.is_reachable)).min()
+        };
+        let in_turn = (0..peers.len()).map(|step| (resync.turn + step) % peers.len());
+        let first = in_turn.filter_map(|at| Some((due_at(&peers[at])?.max(self.now), at))).min_by_key(|(due, _)| *due);
+        resync.wake_at = first.map_or(NEVER, |(due, _)| due);
+        let Some((_, at)) = first.filter(|(due, _)| *due <= self.now) else { return };
+        resync.turn = at + 1;
+        let (source, is_full) = (peers[at].node, peers[at].debt.full_pass_at.is_some());
+        let (cursor, phase) = (if is_full { Cursor::FIRST } else { Cursor::Start }, Phase::Freeing { next: 0 });
+        let pass = Pass { source, pays: resync.latest, phase, cursor, next: cursor, is_full, is_clean: !is_full };
+        self.state.resync.pass = Some(self.ask(pass, 0, 0));
+    }
+
+    fn ask(&mut self, pass: Pass, attempts: u8, silent: u8) -> Pass {
+        let id = self.state.outbox.next_id(self.gossip.session());
+        self.state.outbox.push(pass.source, ProbeKind::Holdings, id);
+        self.state.resync.wake_at = self.now.plus_ms(RETRY_INTERVAL_MS * u64::from(attempts + 1));
+        Pass { phase: Phase::Asking { id, attempts: attempts + 1, silent: silent + 1 }, ..pass }
+    }
+
+    /// Takes the next step of a pass whose timer has fired. Returns `None` when the pass is over.
+    fn advance_pass(&mut self, pass: Pass) -> Option<Pass> {
+        let debt = &mut self.state.peers.get_mut(pass.source)?.debt;
+        if debt.paid >= pass.pays && !pass.is_full {
+            // The source has shown an equal digest meanwhile.
+            return None;
+        }
+        match pass.phase {
+            Phase::Asking { attempts, silent, .. } if silent >= SILENT_ATTEMPTS || attempts >= ATTEMPTS_MAX => {
+                debt.is_reachable = false;
+                None
+            }
+            Phase::Asking { attempts, silent, .. } => Some(self.ask(pass, attempts, silent)),
+            Phase::CatchingUp { .. } if !pass.is_full && debt.full_pass_at.is_some() => None,
+            Phase::CatchingUp { .. } if self.state.resync.target.is_reached(&self.replica.causality.rows) => {
+                self.advance_pass(Pass { phase: Phase::Freeing { next: 0 }, ..pass })
+            }
+            Phase::CatchingUp { until } if until <= self.now => Some(self.ask(pass, 0, 0)),
+            Phase::CatchingUp { .. } => {
+                self.state.resync.wake_at = self.now.plus_ms(POLL_MS);
+                Some(pass)
+            }
+            Phase::Freeing { next } => match self.free_dead(next, pass.is_full) {
+                Some(next) => Some(Pass { phase: Phase::Freeing { next }, ..pass }),
+                None if pass.next == Cursor::End => {
+                    self.end_pass(&pass);
+                    None
+                }
+                None => Some(self.ask(Pass { cursor: pass.next, ..pass }, 0, 0)),
+            },
+        }
+    }
+
+    /// Frees a batch of values in the dead ranges. Returns the range to continue with, if any.
+    fn free_dead(&mut self, mut next: usize, ignores_floor: bool) -> Option<usize> {
+        self.state.resync.wake_at = self.now;
+        for _ in 0..BATCH_SIZE {
+            let Range { row, after, last } = *self.state.resync.dead.get(next)?;
+            let map = &self.replica.store.map;
+            let Some(at) = map.seek(row, after).filter(|at| map.seq(*at) <= last) else {
+                next += 1;
+                continue;
+            };
+            let seq = map.seq(at);
+            // A value above the floor was not deleted: its successor was lost with its author. A repair returns it.
+            let is_dead = map.slot(at.slot).is_some_and(|(_, value, stamp_us)| {
+                value.is_some() && (ignores_floor || stamp_us <= map.watermark().stamp_us)
+            });
+            if is_dead && !self.free(at.slot) {
+                self.state.resync.wake_at = self.now.plus_ms(POLL_MS);
+                break;
+            }
+            self.state.stats.removed_by_resync += u64::from(is_dead);
+            self.state.resync.dead[next].after = seq;
+        }
+        Some(next)
+    }
+
+    fn end_pass(&mut self, pass: &Pass) {
+        let [pause_ms, full_ms] = [PASS_INTERVAL_MS, FULL_INTERVAL_MS].map(|base_ms| self.interval_ms(base_ms));
+        let resync = &mut self.state.resync;
+        if let Some(debt) = self.state.peers.get_mut(pass.source).map(|peer| &mut peer.debt) {
+            debt.paid = debt.paid.max(pass.pays);
+            debt.full_pass_at = debt.full_pass_at.map(|_| self.now.plus_ms(full_ms));
+        }
+        if pass.is_clean {
+            resync.paid = resync.paid.max(pass.pays);
+        }
+        resync.next_pass_at = self.now.plus_ms(pause_ms);
+        self.state.stats.resyncs += 1;
+    }
+
+    /// Handles the source's response to a page.
+    pub(super) fn handle_dead<'m, L: Lists<'m>>(
+        &mut self,
+        from: NodeIndex,
+        id: u32,
+        is_clean: bool,
+        message: &Received<'m, L>,
+    ) {
+        let (resync, causality) = (&mut self.state.resync, &self.replica.causality);
+        let Some(mut pass) = resync.pass.filter(|pass| pass.source == from && resync.cursor(id).is_some()) else {
+            return;
+        };
+        resync.dead.clear();
+        let is_whole =
+            ranges(causality, &message.lists, |range| resync.dead.push(range).is_ok()) && message.header.full;
+        if !is_whole {
+            let last = resync.dead.last().map(|range| Cursor::After(Dot { row: range.row, seq: range.last }));
+            pass.next = last.unwrap_or(pass.cursor);
+        }
+        pass.is_clean &= is_clean;
+        resync.target.clear();
+        let must_wait = !pass.is_full && (pass.cursor == Cursor::Start || !resync.dead.is_empty());
+        let makes_progress = pass.next != pass.cursor;
+        if makes_progress && (!must_wait || resync.target.extend(causality, &message.lists)) {
+            pass.phase = Phase::CatchingUp { until: self.now.plus_ms(CATCH_UP_TIMEOUT_MS) };
+            resync.wake_at = self.now;
+        } else {
+            // The source has rows that have not arrived here yet, or it was busy. Ask again shortly.
+            pass.phase = Phase::Asking { id: id.wrapping_sub(1), attempts: 0, silent: 0 };
+            resync.wake_at = self.now.plus_ms(RETRY_INTERVAL_MS / 5);
+        }
+        resync.pass = Some(pass);
+    }
+}
+
+impl<S: Product> Engine<S> {
+    /// A peer's skip has covered new dots at or below its horizon, so it may have hidden a deletion.
+    #[cold]
+    pub(in crate::engine) fn missed_deletion(&mut self, from: NodeIndex, last: Dot, now: Instant) {
+        let Some(cx) = self.context(now) else { return };
+        cx.replica.store.map.raise_horizon(last);
+        // Another peer stands in if this one does not answer.
+        cx.state.resync.owe_anybody(now);
+        if let Some(peer) = cx.state.peers.get_mut(from) {
+            peer.debt.due = cx.state.resync.latest;
+        }
+    }
+
+    /// An entry of a peer was refused. The dots after it are blocked, so its deletions may never arrive.
+    #[cold]
+    pub(in crate::engine) fn refused_entry(&mut self, from: NodeIndex, now: Instant) {
+        if let Some(cx) = self.context(now)
+            && let Some(peer) = cx.state.peers.get_mut(from).filter(|peer| peer.debt.full_pass_at.is_none())
+        {
+            // The space may only be reserved for writes that wait for the disk, so the peer gets time to try again.
+            peer.debt.full_pass_at = Some(now.plus_ms(PASS_INTERVAL_MS));
+            cx.state.resync.wake(now);
+        }
+    }
+}

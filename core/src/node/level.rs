@@ -1,0 +1,42 @@
+//! The feature level of a member, and what only feature level 1 can report.
+
+use super::Member;
+use crate::engine::DeletionStats;
+use crate::id::{NodeIndex, Value};
+use crate::service::Application;
+use crate::time::{Instant, Now};
+
+impl<S: Application> Member<S> {
+    /// The feature level in force. See [`Options::feature_level`](crate::Options::feature_level).
+    #[must_use]
+    pub fn feature_level(&self) -> u8 {
+        self.engine.feature_level()
+    }
+
+    /// The highest feature level that a member allows. `None` if the member was not heard since it started, or if this
+    /// node is itself limited to level 0. The cluster cannot switch while a member's level is 0 or unknown.
+    #[must_use]
+    pub fn supported_level(&self, member: NodeIndex) -> Option<u8> {
+        self.engine.supported_level(member)
+    }
+
+    /// Keeps this node from initiating a switch of the feature level, or allows that again. A node that is still
+    /// trying to join a cluster holds the level, because that cluster may have older members. It still follows a
+    /// cluster that has switched.
+    pub fn hold_feature_level(&mut self, now: Now, is_held: bool) {
+        self.engine.hold_feature_level(is_held, now);
+        self.run_due(now);
+    }
+
+    /// The milliseconds until a key expires. `None` if the key does not exist or has no TTL, and at feature level 0.
+    #[must_use]
+    pub fn remaining_ms(&self, now: Instant, key: Value<'_>) -> Option<u64> {
+        self.engine.remaining_ms(key, now)
+    }
+
+    /// Counters of expiry, eviction and resynchronization. All are 0 at feature level 0.
+    #[must_use]
+    pub fn deletion_stats(&self) -> DeletionStats {
+        self.engine.deletion_stats()
+    }
+}

@@ -1,0 +1,271 @@
+//! Deadlines, hidden entries and horizons: the state that the map needs at feature level 1.
+//!
+//! An expired value, or a counter part that was reset, is *hidden*: it is still stored and replicated, but readers do
+//! not see it and it does not count in the fingerprint. Like a tombstone it can then be freed at different times on
+//! different nodes without making their digests differ. This module does not decide when an entry is freed.
+//!
+//! Times are microseconds on the node's uptime clock.
+
+use super::reserved::Before;
+use super::slot::Slot;
+use super::{LwwMap, Said};
+use crate::causality::{Causality, Dot, Entry, RowId};
+use crate::id::Value;
+use crate::replicated::chain::{Ends, Link};
+use crate::replicated::{Expiring, GcWatermark};
+use crate::storage::{Buf, Limits, Part as _, Storage};
+
+/// The queue in which a slot waits. Each queue is ordered by time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// Visible until its deadline.
+    Expiring,
+    /// Hidden since that time.
+    Hidden,
+    /// Hidden, and kept because an unreachable member may still be updating it.
+    Parked,
+}
+
+const STAGES: [Stage; 3] = [Stage::Expiring, Stage::Hidden, Stage::Parked];
+/// The link of a slot that is in no queue.
+const UNQUEUED: Link = Link::new(0, u32::MAX);
+
+#[derive(Clone)]
+pub(super) struct Lifetimes<S: Storage> {
+    /// Indexed by slot. `seq` is the time and `note` the stage.
+    links: S::PerKey<Link>,
+    queues: [Ends; STAGES.len()],
+    lens: [u32; STAGES.len()],
+    /// For each row, the highest dot that may have been a deletion which this node cannot pass on.
+    horizons: S::PerRow<u64>,
+    now_us: u64,
+    /// Deadlines up to this time have passed for readers. Lags behind `now_us` after the process was suspended.
+    expired_us: u64,
+}
+
+impl<S: Storage> Lifetimes<S> {
+    fn stage(&self, at: u32) -> Option<(Stage, u64)> {
+        let link = self.links.get(at as usize)?;
+        Some((*STAGES.get(link.note as usize)?, link.seq))
+    }
+
+    fn dequeue(&mut self, at: u32) {
+        let Some((stage, _)) = self.stage(at) else { return };
+        self.queues[stage as usize].remove(&mut self.links, at);
+        self.lens[stage as usize] -= 1;
+        self.links[at as usize] = UNQUEUED;
+    }
+
+    fn enqueue(&mut self, at: u32, stage: Stage, time_us: u64) {
+        self.dequeue(at);
+        let Some(link) = self.links.grown_to(at as usize, UNQUEUED) else { return };
+        *link = Link::new(time_us, stage as u32);
+        self.queues[stage as usize].insert(&mut self.links, at);
+        self.lens[stage as usize] += 1;
+    }
+}
+
+fn ttl_us(value: Value<'_>) -> Option<u64> {
+    Expiring::of(value).map(|expiring| expiring.ttl_ms.saturating_mul(1_000))
+}
+
+impl<S: Storage> LwwMap<S> {
+    /// Switches to feature level 1 at uptime `now_us`. Values with a TTL get their whole TTL. O(keys · log keys).
+    pub(crate) fn enable_level_1(&mut self, limits: &Limits, now_us: u64) {
+        self.lifetimes = S::Chosen::new(Lifetimes {
+            links: S::PerKey::with_limit(limits.keys),
+            queues: [const { Ends::empty() }; STAGES.len()],
+            lens: [0; STAGES.len()],
+            horizons: S::PerRow::with_limit(limits.rows),
+            now_us,
+            expired_us: 0,
+        });
+        (0..self.slots()).for_each(|at| self.restart_lifetime(at));
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_level_1(&self) -> bool {
+        self.lifetimes.is_some()
+    }
+
+    /// Sets the uptime. Deadlines pass for readers only if `expires` is true.
+    #[inline]
+    pub(crate) fn set_time(&mut self, now_us: u64, expires: bool) {
+        if let Some(lifetimes) = self.lifetimes.as_deref_mut() {
+            lifetimes.now_us = now_us;
+            if expires {
+                lifetimes.expired_us = now_us;
+            }
+        }
+    }
+
+    pub(crate) fn now_us(&self) -> u64 {
+        self.lifetimes.as_deref().map_or(0, |lifetimes| lifetimes.now_us)
+    }
+
+    fn stage(&self, at: u32) -> Option<(Stage, u64)> {
+        self.lifetimes.as_deref()?.stage(at)
+    }
+
+    /// The number of slots in a queue.
+    pub(crate) fn queued(&self, stage: Stage) -> usize {
+        self.lifetimes.as_deref().map_or(0, |lifetimes| lifetimes.lens[stage as usize] as usize)
+    }
+
+    /// The first slot of a queue, and its time.
+    pub(crate) fn first_queued(&self, stage: Stage) -> Option<(u32, u64)> {
+        let lifetimes = self.lifetimes.as_deref()?;
+        let at = lifetimes.queues[stage as usize].head()?;
+        Some((at, lifetimes.stage(at)?.1))
+    }
+
+    /// The number of entries that are stored but hidden from readers: expired values, and counter parts that were
+    /// reset. They give way when their space is needed. Always 0 at feature level 0.
+    #[must_use]
+    pub fn hidden(&self) -> usize {
+        self.queued(Stage::Hidden) + self.queued(Stage::Parked)
+    }
+
+    #[inline]
+    pub(crate) fn is_hidden(&self, at: u32) -> bool {
+        self.stage(at).is_some_and(|(stage, _)| stage != Stage::Expiring)
+    }
+
+    /// Whether readers must not see a slot. Unlike [`LwwMap::is_hidden`] this does not wait for the expiry timer.
+    #[inline]
+    pub(super) fn is_gone(&self, at: u32) -> bool {
+        self.lifetimes.as_deref().is_some_and(|lifetimes| {
+            lifetimes.stage(at).is_some_and(|(stage, time)| stage != Stage::Expiring || time <= lifetimes.expired_us)
+        })
+    }
+
+    /// A slot got a new value or lost its value: its TTL, if any, starts now.
+    pub(super) fn restart_lifetime(&mut self, at: u32) {
+        if !self.is_level_1() {
+            return;
+        }
+        let ttl_us = self.slot(at).and_then(|(_, value, _)| ttl_us(value?));
+        let Some(lifetimes) = self.lifetimes.as_deref_mut() else { return };
+        match ttl_us {
+            Some(ttl_us) => lifetimes.enqueue(at, Stage::Expiring, lifetimes.now_us.saturating_add(ttl_us)),
+            None => lifetimes.dequeue(at),
+        }
+    }
+
+    /// Moves a slot that has a value to another queue, or out of all, and updates what depends on its visibility.
+    pub(super) fn set_stage(&mut self, causality: &Causality<S>, at: u32, stage: Option<(Stage, u64)>) {
+        let (was_hidden, term) = (self.is_hidden(at), self.term(at, causality));
+        let Some(lifetimes) = self.lifetimes.as_deref_mut() else { return };
+        match stage {
+            Some((stage, time_us)) => lifetimes.enqueue(at, stage, time_us),
+            None => lifetimes.dequeue(at),
+        }
+        if was_hidden == self.is_hidden(at) {
+            return;
+        }
+        self.fingerprint = self.fingerprint.wrapping_sub(term).wrapping_add(self.term(at, causality));
+        if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize))
+            && let Some(key) = slot.key.get(&self.texts)
+        {
+            let (before, after) = if was_hidden {
+                (Before::NOTHING, slot.value.get(&self.texts))
+            } else {
+                (Before::of(&slot.value), None)
+            };
+            reserved.note(key, self.key, before, after);
+        }
+    }
+
+    /// Hides the value with the earliest deadline if that has passed, and returns its dot. O(log keys).
+    pub(crate) fn expire_next(&mut self, causality: &Causality<S>) -> Option<Dot> {
+        let (at, deadline_us) = self.first_queued(Stage::Expiring).filter(|(at, _)| self.is_gone(*at))?;
+        self.set_stage(causality, at, Some((Stage::Hidden, deadline_us)));
+        self.dot(at)
+    }
+
+    /// Moves a hidden slot to the parked queue.
+    pub(crate) fn park(&mut self, at: u32) {
+        if let Some(((_, time_us), lifetimes)) = self.stage(at).zip(self.lifetimes.as_deref_mut()) {
+            lifetimes.enqueue(at, Stage::Parked, time_us);
+        }
+    }
+
+    /// The deadline of the value in a slot.
+    pub(crate) fn deadline(&self, at: u32) -> Option<u64> {
+        let (_, time_us) = self.stage(at)?;
+        ttl_us(self.slot(at)?.1?).map(|_| time_us)
+    }
+
+    /// The deadline of a stored entry. Looks up the key only if the entry has a TTL.
+    #[inline]
+    pub(crate) fn deadline_of(&self, entry: &Entry<'_>) -> Option<u64> {
+        if !self.is_level_1() {
+            return None;
+        }
+        let Said { key, value, .. } = Said::of(entry)?;
+        Expiring::of(value?).and_then(|_| self.deadline(self.find(key)?))
+    }
+
+    /// Sets the deadline of the value in a slot, at most its whole TTL from now. Returns whether that hid the value or
+    /// made it visible again.
+    pub(crate) fn set_deadline(&mut self, causality: &Causality<S>, at: u32, deadline_us: u64) -> bool {
+        let Some(ttl_us) = self.slot(at).and_then(|(_, value, _)| ttl_us(value?)) else { return false };
+        let (now_us, was_hidden) = (self.now_us(), self.is_hidden(at));
+        let deadline_us = deadline_us.min(now_us.saturating_add(ttl_us));
+        let stage = if deadline_us <= now_us { Stage::Hidden } else { Stage::Expiring };
+        self.set_stage(causality, at, Some((stage, deadline_us)));
+        was_hidden != self.is_hidden(at)
+    }
+
+    /// Adapts all queues after the uptime clock was set back. `changed` receives the dot of each value whose
+    /// visibility changes. O(keys · log keys).
+    pub(crate) fn rewind(&mut self, causality: &Causality<S>, mut changed: impl FnMut(Dot)) {
+        for at in 0..self.slots() {
+            if let Some(deadline_us) = self.deadline(at) {
+                if self.set_deadline(causality, at, deadline_us) {
+                    self.dot(at).into_iter().for_each(&mut changed);
+                }
+            } else if self.is_hidden(at) {
+                self.set_stage(causality, at, Some((Stage::Hidden, self.now_us())));
+            }
+        }
+    }
+
+    /// The dot of the entry in a slot.
+    pub(crate) fn dot(&self, at: u32) -> Option<Dot> {
+        self.slots.get(at as usize).map(|slot| Dot { row: slot.row(), seq: slot.link.seq })
+    }
+
+    /// The slot of the entry with this dot. O(log keys).
+    pub(crate) fn slot_of(&self, dot: Dot) -> Option<u32> {
+        let at = self.ends.get(dot.row.at())?.floor(&self.slots, dot.seq)?;
+        (self.dot(at) == Some(dot)).then_some(at)
+    }
+
+    /// A skip of this row up to the returned dot may hide a deletion.
+    #[inline]
+    pub(crate) fn horizon(&self, row: RowId) -> u64 {
+        self.lifetimes.as_deref().and_then(|lifetimes| lifetimes.horizons.get(row.at()).copied()).unwrap_or(0)
+    }
+
+    pub(crate) fn raise_horizon(&mut self, dot: Dot) {
+        let lifetimes = self.lifetimes.as_deref_mut();
+        if let Some(horizon) = lifetimes.and_then(|lifetimes| lifetimes.horizons.grown_to(dot.row.at(), 0)) {
+            *horizon = dot.seq.max(*horizon);
+        }
+    }
+
+    /// Records that the entry with this dot and timestamp is dead, although no tombstone says so.
+    pub(crate) fn note_dead(&mut self, dot: Dot, stamp_us: u64) {
+        self.raise_watermark(GcWatermark { stamp_us });
+        self.raise_horizon(dot);
+    }
+
+    /// Frees the slot of a tombstone or a value. From then on the causal context is the only record of the deletion.
+    pub(crate) fn free_dead(&mut self, causality: &Causality<S>, at: u32) {
+        if let Some((dot, Slot { stamp_us, .. })) = self.dot(at).zip(self.slots.get(at as usize)) {
+            self.note_dead(dot, *stamp_us);
+            self.remove(causality, at);
+        }
+    }
+}

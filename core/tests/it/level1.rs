@@ -1,0 +1,279 @@
+//! Feature level 1: deletion by causal context, deadlines, counter resets, cheap restarts and the switch itself.
+//!
+//! This file has the cluster that the tests share. Its nodes have disks, and mirror their keys from events alone.
+
+mod counters;
+mod deadlines;
+mod resync;
+mod schedules;
+mod space;
+mod switch;
+mod turnover;
+
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
+
+use rumormill_core::storage::{Heap, Limits, Storage as _};
+use rumormill_core::{
+    Applied, Batch, Config, Event, Instant, Member, Node, NodeIndex, Now, Operation, OperationError, Options,
+    RecoveryError, Rejected, Strategy, Sum, Transmit, Value,
+};
+use rumormill_sim::{Cluster, Delay, Disk, Frame, Links, Machine};
+
+const LAN: Links = Links { delay: Delay::Uniform { least_us: 500, most_us: 3_000 }, ..crate::support::CALM };
+const DAY_US: i64 = 86_400_000_000;
+
+/// A node, and the keys that its events have reported.
+#[derive(Debug)]
+struct Watched {
+    node: Node<Heap>,
+    is_compact: bool,
+    mirror: BTreeMap<i64, i64>,
+}
+
+fn int(value: Value<'_>) -> Option<i64> {
+    if let Value::Int(int) = value { Some(int) } else { None }
+}
+
+fn keys_of(member: &Member<Heap>) -> BTreeMap<i64, i64> {
+    member.store().map.iter().filter_map(|(key, value, _)| int(key).zip(int(value))).collect()
+}
+
+impl Watched {
+    fn follow_events(&mut self) {
+        while let Some(event) = self.node.poll_event() {
+            match event {
+                Event::Changed { change: Applied::Written { key, value }, .. } => {
+                    self.mirror.extend(int(key).zip(int(value)));
+                }
+                Event::Changed { change: Applied::Deleted { key: Value::Int(key) }, .. } => {
+                    self.mirror.remove(&key);
+                }
+                Event::Lagged { .. } => self.mirror = keys_of(self.node.member().unwrap()),
+                _ => {}
+            }
+        }
+    }
+}
+
+impl Machine for Watched {
+    fn handle_line(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected> {
+        Machine::handle_line(&mut self.node, now, line)
+    }
+
+    fn handle_timeout(&mut self, now: Now) {
+        self.node.handle_timeout(now);
+    }
+
+    fn poll_transmit(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit> {
+        self.follow_events();
+        if !self.is_compact || self.node.next_peer().is_none() {
+            return Machine::poll_transmit(&mut self.node, now, line);
+        }
+        let (mut message, most) = (Vec::new(), self.max_message_bytes() - 16);
+        let to = self.node.poll_compact(now, most, &mut message).unwrap();
+        let member = self.node.member()?;
+        Frame::put(member.id(member.me()), &message, line);
+        to.map(Transmit::Gossip)
+    }
+
+    fn poll_timeout(&self) -> Option<Instant> {
+        Machine::poll_timeout(&self.node)
+    }
+
+    fn poll_persist(&mut self, now: Now, batch: &mut Vec<u8>) -> Option<Batch> {
+        Machine::poll_persist(&mut self.node, now, batch)
+    }
+
+    fn handle_persisted(&mut self, now: Now, number: u64) {
+        self.node.handle_persisted(now, number);
+    }
+
+    fn handle_disk_full(&mut self, now: Now, number: u64) {
+        self.node.handle_disk_full(now, number);
+    }
+
+    fn recover(&mut self, now: Now, batches: &mut dyn Iterator<Item = (u64, &[u8])>) -> Result<(), RecoveryError> {
+        Machine::recover(&mut self.node, now, batches)?;
+        self.mirror = self.node.member().map(keys_of).unwrap_or_default();
+        Ok(())
+    }
+
+    fn peer(&self, peer: NodeIndex, _: usize) -> Option<&str> {
+        Some(self.node.member()?.id(peer))
+    }
+
+    fn digest(&self) -> Sum {
+        Machine::digest(&self.node)
+    }
+
+    fn is_settled(&self) -> bool {
+        self.node.is_settled()
+    }
+
+    fn max_message_bytes(&self) -> usize {
+        self.node.config().max_message_bytes
+    }
+
+    fn summary(&self) -> String {
+        let member = self.node.member().unwrap();
+        let map = &member.store().map;
+        let (level, tombstones, hidden) = (member.feature_level(), map.tombstones(), map.hidden());
+        let stats = member.deletion_stats();
+        format!("{}, level {level}, {tombstones} tombstones, {hidden} hidden, {stats:?}", self.node.summary())
+    }
+}
+
+/// The options of a node that has a disk and space for `keys` keys, and may use level 1.
+fn options(strategy: Strategy, keys: usize) -> Options {
+    let mut options = Options::new(Config { strategy, durable: true, events: true, ..Config::default() });
+    let small = crate::support::limits(8);
+    let (staged_bytes, held_replies, store_text_bytes) = (1 << 20, 64, 1 << 14 | (keys * 64));
+    options.limits = Some(Limits {
+        keys,
+        text_bytes: 96,
+        events: Heap::LIMITS.events,
+        staged_bytes,
+        held_replies,
+        store_text_bytes,
+        ..small
+    });
+    (options.feature_level, options.adaptive_interval) = (1, true);
+    options
+}
+
+struct Sim {
+    cluster: Cluster<Watched>,
+    options: Vec<Options>,
+    is_compact: bool,
+}
+
+impl Deref for Sim {
+    type Target = Cluster<Watched>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.cluster
+    }
+}
+
+impl DerefMut for Sim {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.cluster
+    }
+}
+
+impl Sim {
+    /// Three nodes that have switched to level 1.
+    fn three(strategy: Strategy, keys: usize) -> Self {
+        let mut sim = Self::start_with(vec![options(strategy, keys); 3], LAN, 1, false);
+        sim.wait_for_level_1();
+        sim
+    }
+
+    fn start_with(options: Vec<Options>, links: Links, seed: u64, is_compact: bool) -> Self {
+        let cluster = Cluster::vacant((0..options.len()).map(|at| format!("n{at}")), links, seed);
+        let mut sim = Self { cluster, options, is_compact };
+        for at in 0..sim.len() {
+            sim.restore(at, Disk::new(2_000, seed ^ at as u64));
+        }
+        sim
+    }
+
+    fn wait_for_level_1(&mut self) {
+        self.run_until_true(60_000, "all switch", |sim| (0..sim.len()).all(|at| sim.member(at).feature_level() == 1));
+        self.run_for_ms(1_000);
+    }
+
+    /// Starts a node from its disk. A node that was running is killed.
+    fn restart(&mut self, at: usize) {
+        let (options, is_compact) = (self.options[at], self.is_compact);
+        self.cluster.crash(at);
+        self.cluster.start(at, |seat| Watched {
+            node: seat.node_with_options(options),
+            is_compact,
+            mirror: BTreeMap::new(),
+        });
+        // A Maelstrom node stays silent until its first request.
+        self.with(at, |watched, now| watched.node.member_mut().unwrap().read_key(now, Value::Int(0)).is_ok());
+    }
+
+    fn restore(&mut self, at: usize, disk: Disk) {
+        if self.options[at].config.durable {
+            self.set_disk(at, disk);
+        }
+        self.restart(at);
+    }
+
+    fn backup(&mut self, at: usize) -> Disk {
+        let mut copy = None;
+        self.with_disk(at, |disk| copy = Some(disk.clone()));
+        let mut copy = copy.unwrap();
+        copy.cut_power();
+        copy
+    }
+
+    fn member(&self, at: usize) -> &Member<Heap> {
+        self.node(at).node.member().unwrap()
+    }
+
+    fn execute(&mut self, at: usize, operation: Operation<'_>) -> Result<(), OperationError> {
+        self.with(at, |watched, now| watched.node.member_mut().unwrap().execute(now, operation).map(drop))
+    }
+
+    fn put(&mut self, at: usize, key: i64, ttl_ms: Option<u64>) {
+        self.execute(at, Operation::Put { key: Value::Int(key), value: Value::Int(key), ttl_ms }).unwrap();
+    }
+
+    fn delete(&mut self, at: usize, key: i64) {
+        self.execute(at, Operation::Delete { key: Value::Int(key) }).unwrap();
+    }
+
+    fn add(&mut self, at: usize, name: &str, delta: i64) {
+        self.execute(at, Operation::CounterAdd { name, delta }).unwrap();
+    }
+
+    fn has(&self, at: usize, key: i64) -> bool {
+        self.member(at).store().map.get(Value::Int(key)).is_some()
+    }
+
+    /// The slots in use: live keys, tombstones and hidden entries.
+    fn used(&self, at: usize) -> usize {
+        self.options[at].limits.unwrap().keys - self.member(at).store().map.room()
+    }
+
+    /// Whether a node has caught up with a peer, which is what the service's readiness requires.
+    fn is_ready(&self, at: usize, peer: usize) -> bool {
+        let member = self.member(at);
+        let peer = member.replica().causality.members.find(&self.ids()[peer]).unwrap();
+        member.has_caught_up_with(peer) || member.standing(peer, Instant::ZERO).agrees
+    }
+
+    /// Returns the milliseconds until the condition was true.
+    fn run_until_true(&mut self, within_ms: u64, what: &str, mut is_true: impl FnMut(&mut Self) -> bool) -> u64 {
+        let start_us = self.now_us();
+        while !is_true(self) {
+            assert!(
+                self.now_us() - start_us < within_ms * 1_000,
+                "not within {within_ms} ms: {what}: {}",
+                self.summary()
+            );
+            self.run_for_ms(5);
+        }
+        (self.now_us() - start_us) / 1_000
+    }
+
+    /// Every running node has exactly these keys, and its events have reported them.
+    fn assert_keys(&self, keys: impl IntoIterator<Item = i64>) {
+        let keys: Vec<i64> = keys.into_iter().collect();
+        for watched in self.nodes() {
+            let stored = keys_of(watched.node.member().unwrap());
+            assert_eq!(stored.keys().copied().collect::<Vec<_>>(), keys, "{}", self.summary());
+            assert_eq!(watched.mirror, stored, "the events differ from the store: {}", self.summary());
+        }
+    }
+}
+
+/// The value of an environment variable that scales a test up for a campaign.
+fn scale(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |number| number.parse().unwrap())
+}

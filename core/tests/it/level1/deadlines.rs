@@ -1,0 +1,136 @@
+//! A TTL is a deadline.
+
+use super::*;
+
+const HOUR_MS: u64 = 3_600_000;
+
+fn remaining_ms(sim: &mut Sim, at: usize, key: i64) -> Option<u64> {
+    sim.with(at, |watched, now| watched.node.member().unwrap().remaining_ms(now.at, Value::Int(key)))
+}
+
+#[test]
+fn a_key_expires_at_its_millisecond_and_its_copies_a_transit_time_later() {
+    let mut sim = Sim::three(Strategy::Relay, 100);
+    sim.put(0, 1, Some(1_250));
+    sim.run_for_ms(1_249);
+    assert!((0..3).all(|at| sim.has(at, 1)));
+    sim.run_for_ms(4);
+    assert!(!sim.has(0, 1));
+    sim.run_for_ms(10);
+    sim.assert_keys([]);
+}
+
+#[test]
+fn a_deadline_survives_restarts_of_all_nodes_and_a_copy_to_an_empty_one() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 100);
+        let deadline_us = sim.now_us() + 8_000 * HOUR_MS;
+        sim.put(0, 1, Some(8 * HOUR_MS));
+        for hour in 0..7 {
+            sim.run_for_ms(HOUR_MS / 2);
+            (0..3).for_each(|at| sim.crash(at));
+            sim.run_for_ms(HOUR_MS / 2);
+            (0..3).for_each(|at| sim.restart(at));
+            sim.restore(hour % 3, Disk::new(2_000, 1));
+        }
+        sim.run_until(deadline_us - 100_000);
+        sim.assert_keys([1]);
+        sim.run_for_ms(300);
+        sim.assert_keys([]);
+    }
+}
+
+#[test]
+fn a_lone_node_counts_its_downtime() {
+    let mut sim = Sim::start_with(vec![options(Strategy::Rumor, 10)], LAN, 1, false);
+    sim.put(0, 1, Some(10_000));
+    sim.put(0, 2, Some(100_000));
+    sim.run_for_ms(1_000);
+    sim.crash(0);
+    sim.run_for_ms(29_000);
+    sim.restart(0);
+    assert!(!sim.has(0, 1));
+    assert!((69_900..70_100).contains(&remaining_ms(&mut sim, 0, 2).unwrap()));
+}
+
+#[test]
+fn one_wrong_clock_expires_nothing_early() {
+    // The clock is wrong before the restart, after it, or all the time. The node may start without reaching anybody.
+    let clocks = [(0, 365 * DAY_US), (-365 * DAY_US, 0), (365 * DAY_US, 365 * DAY_US), (0, -365 * DAY_US)];
+    for ((before_us, after_us), alone_ms) in clocks.into_iter().flat_map(|clocks| [(clocks, 0), (clocks, 20_000)]) {
+        let mut sim = Sim::three(Strategy::Relay, 100);
+        sim.set_clock(2, Some(before_us));
+        sim.put(0, 1, Some(HOUR_MS));
+        sim.put(2, 2, Some(HOUR_MS));
+        sim.run_for_ms(5_000);
+        sim.set_clock(2, Some(after_us));
+        sim.partition(&[2]);
+        sim.restart(2);
+        sim.run_for_ms(alone_ms);
+        sim.heal();
+        sim.run_for_ms(HOUR_MS - 30_000);
+        sim.assert_keys([1, 2]);
+        sim.fall_silent(180_000);
+        sim.assert_keys([]);
+    }
+}
+
+#[test]
+fn a_node_that_wakes_up_does_not_report_a_renewed_key_as_expired() {
+    // The second suspension ends just after the deadline, so the expiry timer itself is hardly late.
+    for (strategy, suspended_ms) in
+        Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 30_000), (strategy, 9_200)])
+    {
+        let mut sim = Sim::three(strategy, 100);
+        sim.put(0, 1, Some(10_000));
+        sim.put(0, 2, Some(10_000));
+        sim.run_for_ms(1_000);
+        sim.partition(&[2]);
+        sim.pause(2);
+        for _ in 0..suspended_ms / 100 {
+            sim.put(0, 1, Some(10_000));
+            sim.run_for_ms(100);
+        }
+        sim.heal();
+        sim.resume(2);
+        for _ in 0..1_000 {
+            assert!(sim.has(2, 1) && sim.node(2).mirror.contains_key(&1), "{strategy:?}, {suspended_ms} ms");
+            sim.run_for_ms(5);
+        }
+        sim.assert_keys([1]);
+    }
+}
+
+#[test]
+fn an_expired_write_does_not_uncover_the_value_that_it_replaced() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 100);
+        sim.put(0, 1, None);
+        sim.fall_silent(10_000);
+        sim.crash(2);
+        sim.put(0, 2, Some(100));
+        sim.run_for_ms(10_000);
+        sim.put(0, 1, Some(100));
+        sim.run_for_ms(10_000);
+        assert_eq!(sim.used(0), 1, "only the key from before the member was found unreachable is kept");
+        sim.restart(2);
+        sim.fall_silent(60_000);
+        sim.assert_keys([]);
+    }
+}
+
+#[test]
+fn many_keys_expire_in_bounded_steps_without_losing_an_event() {
+    let mut sim = Sim::start_with(vec![options(Strategy::Rumor, 20_000)], LAN, 1, false);
+    sim.put(0, -1, None);
+    sim.run_for_ms(10);
+    (0..10_000).for_each(|key| sim.put(0, key, Some(1_000)));
+    sim.run_for_ms(900);
+    let until_us = sim.now_us() + 1_000_000;
+    while sim.step(until_us).is_some() {
+        let (expired, reported) = (sim.member(0).deletion_stats().expired, 10_001 - sim.node(0).mirror.len());
+        assert!(expired.abs_diff(reported as u64) <= 512, "an overflow would have replaced the mirror");
+    }
+    sim.assert_keys([-1]);
+    assert_eq!(sim.used(0), 1);
+}

@@ -1,0 +1,173 @@
+//! Deleted values stay gone and acknowledged writes stay, whoever returns.
+
+use super::*;
+
+/// Runs until node 2 is ready, while node 0 keeps writing. Returns the milliseconds that took.
+fn wait_under_load(sim: &mut Sim) -> u64 {
+    sim.run_until_true(30_000, "the node is ready", |sim| {
+        sim.put(0, -1, None);
+        sim.is_ready(2, 0) || sim.is_ready(2, 1)
+    })
+}
+
+#[test]
+fn a_node_with_an_old_disk_is_not_ready_until_it_has_dropped_deleted_keys() {
+    let stale = scale("RUMORMILL_STALE_KEYS", 3_000) as i64;
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 2 * stale as usize + 1_000);
+        for key in 0..2 * stale {
+            sim.put(key as usize % 3, key, None);
+            sim.run_for_ms(u64::from(key % 100 == 0) * 10);
+        }
+        sim.fall_silent(60_000);
+        let old = sim.backup(2);
+        for key in (0..2 * stale).step_by(2) {
+            sim.delete(0, key);
+            sim.run_for_ms(u64::from(key % 100 == 0) * 10);
+        }
+        sim.fall_silent(60_000);
+        assert_eq!(sim.member(0).store().map.tombstones(), 0);
+        sim.restore(2, old);
+        let took_ms = wait_under_load(&mut sim);
+        println!("{strategy:?}: ready after {took_ms} ms of simulated time with {stale} stale keys");
+        assert!((0..2 * stale).all(|key| sim.has(2, key) == (key % 2 == 1)), "{strategy:?}");
+        sim.fall_silent(60_000);
+        sim.assert_keys((-1..2 * stale).step_by(2));
+    }
+}
+
+#[test]
+fn a_node_that_returns_from_a_partition_drops_keys_whose_tombstones_were_evicted() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 40);
+        (0..20).for_each(|key| sim.put(2, key, None));
+        sim.fall_silent(10_000);
+        sim.partition(&[2]);
+        sim.put(2, 20, None);
+        for key in (0..10).chain(100..200) {
+            sim.delete(0, key);
+            sim.run_for_ms(20);
+        }
+        sim.heal();
+        let mut tick = 0;
+        sim.run_until_true(8_000, "the keys are dropped under constant writes", |sim| {
+            tick += 1;
+            sim.put(tick % 3, 10, None);
+            (0..10).all(|key| !sim.has(2, key))
+        });
+        sim.fall_silent(60_000);
+        sim.assert_keys(10..21);
+    }
+}
+
+#[test]
+fn a_removed_node_that_returns_with_its_disk_brings_no_deleted_key_back() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 100);
+        sim.let_members_change();
+        (0..5).for_each(|key| sim.put(2, key, None));
+        sim.fall_silent(10_000);
+        sim.crash(2);
+        sim.with(0, |watched, now| watched.node.member_mut().unwrap().expel(now, "n2")).unwrap();
+        (0..4).for_each(|key| sim.delete(0, key));
+        sim.fall_silent(60_000);
+        sim.restart(2);
+        sim.run_for_ms(1_000);
+        sim.fall_silent(60_000);
+        assert_eq!(sim.member(0).members().count(), 3);
+        sim.assert_keys([4]);
+    }
+}
+
+#[test]
+fn writes_survive_a_start_from_an_old_copy_while_their_only_other_holder_is_unreachable() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 100);
+        sim.put(0, 0, None);
+        sim.add(0, "orders", 10);
+        sim.fall_silent(10_000);
+        let old = sim.backup(0);
+        sim.partition(&[2]);
+        (1..11).for_each(|key| sim.put(0, key, None));
+        sim.add(0, "orders", 1_000);
+        sim.run_until_true(10_000, "n1 has them", |sim| sim.member(1).counter("orders") == Some(1_010));
+        sim.heal();
+        sim.partition(&[1]);
+        sim.restore(0, old);
+        sim.run_for_ms(3_000);
+        (11..21).for_each(|key| sim.put(0, key, None));
+        sim.add(0, "orders", 1);
+        sim.run_for_ms(1_000);
+        sim.heal();
+        sim.fall_silent(120_000);
+        sim.assert_keys(0..21);
+        assert_eq!([0, 1, 2].map(|at| sim.member(at).counter("orders")), [Some(1_011); 3]);
+        assert_eq!([0, 1, 2].map(|at| sim.member(at).stats().impostors), [0; 3], "no dot was used twice");
+    }
+}
+
+#[test]
+fn a_late_copy_does_not_revive_a_purged_key() {
+    let mut sim = Sim::three(Strategy::Rumor, 100);
+    sim.put(1, 7, None);
+    sim.fall_silent(10_000);
+    let (session, stamp_us) = (sim.member(1).session(), sim.member(1).store().map.get(Value::Int(7)).unwrap().1);
+    sim.delete(0, 7);
+    sim.fall_silent(10_000);
+    let data = format!(r#"[["n1@{session}", 0, ["w", 7, 7, {stamp_us}]]]"#);
+    let line = format!(r#"{{"src":"n1","dest":"n0","body":{{"type":"gossip","inc":[{session},1,0],"data":{data}}}}}"#);
+    let received = sim.member(0).stats().entries_known;
+    sim.deliver(0, line.as_bytes()).unwrap();
+    assert_eq!((sim.member(0).stats().entries_known, sim.has(0, 7)), (received + 1, false));
+}
+
+#[test]
+fn nodes_agree_when_an_older_write_meets_its_tombstone_at_only_some_of_them() {
+    for strategy in Strategy::ALL {
+        let mut options = vec![options(strategy, 1_000); 3];
+        options[0] = super::options(strategy, 20);
+        let mut sim = Sim::start_with(options, LAN, 1, false);
+        sim.wait_for_level_1();
+        sim.partition(&[2]);
+        sim.put(2, 1, None);
+        sim.run_for_ms(100);
+        for key in 1..100 {
+            sim.delete(1, key);
+            sim.run_for_ms(20);
+        }
+        sim.heal();
+        sim.cuts_mut().add(1, 2);
+        sim.cuts_mut().add(2, 1);
+        sim.run_until_true(40_000, "the write reaches the node without the tombstone", |sim| sim.has(0, 1));
+        sim.heal();
+        sim.fall_silent(120_000);
+        sim.assert_keys([]);
+    }
+}
+
+#[test]
+fn a_node_catches_up_through_short_lossy_messages_under_constant_writes() {
+    crate::support::for_seeds(scale("RUMORMILL_SEEDS", 4), |seed| {
+        for (strategy, level) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 0), (strategy, 1)]) {
+            let mut options = options(strategy, 5_000);
+            (options.config.max_message_bytes, options.config.durable, options.feature_level) = (1_400, false, level);
+            let links = Links { delay: Delay::Uniform { least_us: 5_000, most_us: 30_000 }, loss: 0.1, ..LAN };
+            let mut sim = Sim::start_with(vec![options; 3], links, seed, false);
+            sim.run_until_true(60_000, "all switch", |sim| (0..3).all(|at| sim.member(at).feature_level() == level));
+            sim.partition(&[2]);
+            for key in 0..2_000 {
+                sim.put(key as usize % 2, key, None);
+                sim.run_for_ms(20);
+            }
+            sim.heal();
+            let mut tick = 0;
+            let took_ms = sim.run_until_true(120_000, &format!("{strategy:?} catches up at level {level}"), |sim| {
+                tick += 1;
+                sim.put(tick as usize % 2, 2_000 + tick % 1_000, None);
+                sim.run_for_ms(15);
+                tick % 50 == 0 && (0..2_000).all(|key| sim.has(2, key))
+            });
+            println!("{strategy:?}, level {level}: {took_ms} ms");
+        }
+    });
+}

@@ -1,0 +1,207 @@
+//! Random schedules: members that stay down, kills, old and empty disks, partitions, suspensions, loss, a wrong clock,
+//! short-lived keys, and stores so small that tombstones are evicted all the time.
+//!
+//! A key is only overwritten or deleted by a node that shows its latest value, so there is exactly one correct result.
+//! Each addition to a counter is a distinct bit, so a total tells which additions it contains.
+
+use super::*;
+use crate::support::Rng;
+
+const LIVE_KEYS_MAX: usize = 12;
+const SHORT_TTL_MS: u64 = 400;
+const LONG_TTL_MS: u64 = 100_000_000;
+const COUNTERS: [&str; 2] = ["a", "b"];
+
+#[derive(Clone, Copy, PartialEq)]
+enum State {
+    Running,
+    Suspended,
+    Down,
+}
+
+struct Run {
+    sim: Sim,
+    rng: Rng,
+    states: Vec<State>,
+    backups: Vec<Option<Disk>>,
+    /// Evicting an offset can undo a reset, and evicting a value that a wrong clock has hidden can lose it. So counters
+    /// and wrong clocks are used only when nothing has to be evicted.
+    is_tight: bool,
+    live: BTreeMap<i64, i64>,
+    next: i64,
+    /// Per counter: how many additions were made, and the bits of those that no reset has seen.
+    counters: [(u32, i128); COUNTERS.len()],
+}
+
+impl Run {
+    fn new(seed: u64, strategy: Strategy) -> Self {
+        let mut rng = Rng(seed);
+        let (nodes, is_tight) = (2 + rng.below(4) as usize, rng.chance(600));
+        let mut options = options(strategy, if is_tight { 48 } else { 4_000 });
+        let mut limits = options.limits.unwrap();
+        if rng.chance(300) {
+            // Small batches make checkpoints span many of them.
+            limits.staged_bytes = 600;
+        }
+        if rng.chance(400) {
+            options.config.max_message_bytes = options.min_message_bytes(&limits) + 300;
+        }
+        options.limits = Some(limits);
+        let delay = Delay::Uniform { least_us: 500, most_us: [3_000, 60_000][rng.below(2) as usize] };
+        let links = Links { delay, loss: [0.0, 0.1][rng.below(2) as usize], duplicates: 0.05, ..LAN };
+        let mut sim = Sim::start_with(vec![options; nodes], links, seed, rng.chance(500));
+        sim.wait_for_level_1();
+        let (states, backups) = (vec![State::Running; nodes], vec![None; nodes]);
+        Self { sim, rng, states, backups, is_tight, live: BTreeMap::new(), next: 0, counters: Default::default() }
+    }
+
+    fn pick(&mut self, state: State) -> Option<usize> {
+        let nodes: Vec<usize> = (0..self.states.len()).filter(|at| self.states[*at] == state).collect();
+        nodes.get(self.rng.below(nodes.len().max(1) as u64) as usize).copied()
+    }
+
+    /// Makes a change and waits until it is acknowledged. A node may reject it while stale keys fill its store.
+    fn execute(&mut self, at: usize, operation: Operation<'_>) -> bool {
+        let done = self.sim.execute(at, operation);
+        assert!(done.is_ok() || self.is_tight, "{done:?}");
+        self.sim.run_until_true(5_000, "the write is durable", |sim| sim.member(at).stats().staged == 0);
+        done.is_ok()
+    }
+
+    fn put(&mut self, at: usize, key: i64, ttl_ms: Option<u64>) {
+        self.next += 1;
+        let value = self.next;
+        if self.execute(at, Operation::Put { key: Value::Int(key), value: Value::Int(value), ttl_ms }) {
+            self.live.insert(key, value);
+            self.live.retain(|other, _| *other != key || ttl_ms != Some(SHORT_TTL_MS));
+        }
+    }
+
+    fn client(&mut self) {
+        let Some(at) = self.pick(State::Running) else { return };
+        let shown = keys_of(self.sim.member(at));
+        let known: Vec<i64> =
+            self.live.iter().filter(|(key, value)| shown.get(key) == Some(value)).map(|(key, _)| *key).collect();
+        let known = known.get(self.rng.below(known.len().max(1) as u64) as usize).copied();
+        let ttl_ms = [None, None, Some(LONG_TTL_MS), Some(SHORT_TTL_MS)][self.rng.below(4) as usize];
+        let which = self.rng.below(COUNTERS.len() as u64) as usize;
+        let (name, (count, bits)) = (COUNTERS[which], self.counters[which]);
+        match (self.rng.below(10), known) {
+            (0..3, _) if self.live.len() < LIVE_KEYS_MAX => self.put(at, self.next + 1, ttl_ms),
+            (3, Some(key)) => self.put(at, key, ttl_ms),
+            (4 | 5, Some(key)) => {
+                if self.execute(at, Operation::Delete { key: Value::Int(key) }) {
+                    self.live.remove(&key);
+                }
+            }
+            (6, _) if !self.is_tight && count < 62 => {
+                self.execute(at, Operation::CounterAdd { name, delta: 1 << count });
+                self.counters[which] = (count + 1, bits | 1 << count);
+            }
+            (7, _) if !self.is_tight && self.rng.chance(300) => {
+                self.counters[which].1 &= !self.sim.member(at).counter(name).unwrap_or(0);
+                self.execute(at, Operation::CounterDelete { name });
+            }
+            (8, _) => drop(self.execute(at, Operation::Delete { key: Value::Int(-self.next) })),
+            _ => self.put(at, self.next + 1, Some(SHORT_TTL_MS)),
+        }
+    }
+
+    fn partition(&mut self) {
+        self.sim.heal();
+        let side: Vec<usize> = (0..self.states.len()).filter(|_| self.rng.chance(400)).collect();
+        self.sim.partition(&side);
+    }
+
+    /// Replaces a node's disk by an old or an empty one, once another node has everything that it stores.
+    fn lose_disk(&mut self, at: usize) {
+        let Some(other) = self.pick(State::Running).filter(|other| *other != at) else { return };
+        self.sim.heal();
+        self.sim.run_for_ms(2 * SHORT_TTL_MS);
+        self.sim.run_until_true(600_000, "two nodes agree", |sim| {
+            let is_saved = !sim.member(other).is_waiting_for_disk();
+            sim.member(at).digest() == sim.member(other).digest() && is_saved
+        });
+        self.partition();
+        let disk = self.backups[at].clone().unwrap_or_else(|| Disk::new(2_000, self.rng.next()));
+        self.sim.restore(at, disk);
+    }
+
+    fn fault(&mut self) {
+        let running = self.pick(State::Running);
+        match (self.rng.below(11), running) {
+            (0, Some(at)) => {
+                self.sim.crash(at);
+                self.states[at] = State::Down;
+            }
+            (1, Some(at)) => self.sim.restart(at),
+            (2, Some(at)) => {
+                self.sim.pause(at);
+                self.states[at] = State::Suspended;
+            }
+            (3, Some(at)) => self.backups[at] = Some(self.sim.backup(at)),
+            (4, Some(at)) => self.lose_disk(at),
+            (5, _) if !self.is_tight => self.sim.set_clock(0, Some([-DAY_US, 0, DAY_US][self.rng.below(3) as usize])),
+            (6 | 7, _) => self.partition(),
+            (8, _) => self.sim.heal(),
+            _ => {
+                let state = [State::Down, State::Suspended][self.rng.below(2) as usize];
+                self.pick(state).into_iter().for_each(|at| self.revive(at));
+            }
+        }
+    }
+
+    fn revive(&mut self, at: usize) {
+        match std::mem::replace(&mut self.states[at], State::Running) {
+            State::Running => {}
+            State::Suspended => self.sim.resume(at),
+            State::Down => self.sim.restart(at),
+        }
+    }
+
+    fn finish(mut self) {
+        self.sim.heal();
+        self.sim.links_mut().loss = 0.0;
+        (0..self.states.len()).for_each(|at| self.revive(at));
+        self.sim.run_until_true(600_000, "all converge and free what is dead", |sim| {
+            sim.run_for_ms(500);
+            (0..sim.len()).all(|at| {
+                let map = &sim.member(at).store().map;
+                sim.member(at).is_settled() && map.tombstones() + map.hidden() == 0
+            })
+        });
+        self.sim.run_for_ms(10_000);
+        self.sim.assert_keys(self.live.keys().copied());
+        for at in 0..self.states.len() {
+            let member = self.sim.member(at);
+            assert_eq!(keys_of(member), self.live);
+            assert_eq!(COUNTERS.map(|name| member.counter(name).unwrap_or(0)), self.counters.map(|(_, bits)| bits));
+            assert_eq!(member.stats().impostors, 0, "no dot was used twice");
+        }
+    }
+}
+
+fn run(seed: u64, strategy: Strategy) {
+    let mut run = Run::new(seed, strategy);
+    for _ in 0..16 {
+        run.fault();
+        let pause_ms = [20, 100, 600][run.rng.below(3) as usize];
+        for _ in 0..run.rng.below(40) {
+            run.client();
+            let ms = run.rng.below(pause_ms);
+            run.sim.run_for_ms(ms);
+        }
+    }
+    run.finish();
+}
+
+/// `RUMORMILL_SEEDS` sets how many seeds run with each strategy, from `RUMORMILL_FIRST_SEED` on.
+#[test]
+fn no_acknowledged_write_is_lost_and_no_deletion_is_undone() {
+    let first = scale("RUMORMILL_FIRST_SEED", 0);
+    let runs =
+        (first..first + scale("RUMORMILL_SEEDS", 30)).flat_map(|seed| Strategy::ALL.map(|strategy| (seed, strategy)));
+    let failed: Vec<_> =
+        runs.filter(|(seed, strategy)| std::panic::catch_unwind(|| run(*seed, *strategy)).is_err()).collect();
+    assert!(failed.is_empty(), "failing seeds: {failed:?}");
+}

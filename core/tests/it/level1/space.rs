@@ -1,0 +1,135 @@
+//! Space is proportional to live data, and a full store recovers.
+
+use super::*;
+
+#[test]
+fn short_lived_keys_pass_through_a_small_store_while_a_member_is_down() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 1_000);
+        sim.crash(2);
+        let mut peaks = [0; 2];
+        for key in 0..6_000 {
+            sim.put(key as usize % 2, key, Some(200));
+            sim.run_for_ms(10);
+            let peak = &mut peaks[key as usize / 3_000];
+            *peak = sim.used(0).max(*peak);
+        }
+        assert!(peaks[1] <= peaks[0] + 10, "{strategy:?}: the slots in use grow: {peaks:?}");
+        assert_eq!(sim.member(0).deletion_stats().evicted, 0, "{strategy:?}: the check-in frees them in time");
+    }
+}
+
+#[test]
+fn tombstones_give_way_to_new_keys_while_a_member_is_down() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 50);
+        sim.crash(2);
+        for key in 0..1_000 {
+            sim.put(0, key, None);
+            sim.run_for_ms(20);
+            if key % 100 != 0 {
+                sim.delete(0, key);
+            }
+        }
+        sim.restart(2);
+        sim.fall_silent(60_000);
+        sim.assert_keys((0..1_000).step_by(100));
+        assert_eq!([0, 1, 2].map(|at| sim.used(at)), [10; 3]);
+    }
+}
+
+#[test]
+fn dead_entries_give_way_to_a_long_string() {
+    let mut sim = Sim::three(Strategy::Rumor, 1_000);
+    sim.crash(2);
+    let text = "x".repeat(90);
+    for number in 0..2_000 {
+        let key = Value::Text(&format!("{number:090}"));
+        sim.execute(0, Operation::Put { key, value: Value::Text(&text), ttl_ms: None }).unwrap();
+        sim.execute(0, Operation::Delete { key }).unwrap();
+        sim.run_for_ms(5);
+    }
+    assert!(sim.member(0).store().map.tombstones() < 1_000, "the strings ran out before the slots");
+}
+
+#[test]
+fn tombstones_are_purged_under_constant_writes() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 10_000);
+        for key in 0..3_000 {
+            sim.put(key as usize % 3, key, None);
+            sim.delete(key as usize % 3, key);
+            sim.run_for_ms(5);
+            assert!(sim.used(0) < 1_000, "{strategy:?}: {}", sim.summary());
+        }
+        assert_eq!(sim.member(0).deletion_stats().removed_by_resync, 0, "no purge was premature");
+    }
+}
+
+#[test]
+fn a_tombstone_waits_for_an_unreachable_member_that_has_an_older_write() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 100);
+        sim.partition(&[2]);
+        sim.put(2, 1, None);
+        sim.run_for_ms(100);
+        sim.delete(0, 1);
+        sim.run_for_ms(60_000);
+        sim.heal();
+        sim.fall_silent(120_000);
+        sim.assert_keys([]);
+    }
+}
+
+/// Two nodes write 60 keys each into stores of 100.
+fn overfilled(strategy: Strategy, ttl_ms: Option<u64>) -> Sim {
+    let mut sim = Sim::three(strategy, 100);
+    for key in 0..120 {
+        sim.put(key as usize / 60, key, ttl_ms);
+    }
+    sim.run_for_ms(10_000);
+    assert!(!sim.is_converged());
+    sim
+}
+
+#[test]
+fn an_overfilled_cluster_recovers_when_its_keys_expire() {
+    for strategy in Strategy::ALL {
+        let mut sim = overfilled(strategy, Some(20_000));
+        sim.run_for_ms(10_100);
+        (0..3).for_each(|at| sim.put(at, 200 + at as i64, None));
+        sim.fall_silent(120_000);
+        sim.assert_keys(200..203);
+    }
+}
+
+#[test]
+fn a_full_node_learns_of_a_deletion_behind_the_entries_that_it_refuses() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 200);
+        sim.put(0, 0, None);
+        sim.fall_silent(10_000);
+        sim.partition(&[2]);
+        (1..190).for_each(|key| sim.put(0, key, None));
+        (200..390).for_each(|key| sim.put(2, key, None));
+        sim.run_for_ms(1_000);
+        sim.heal();
+        sim.run_for_ms(10_000);
+        sim.delete(0, 0);
+        sim.run_until_true(12_000, "the deletion arrives", |sim| !sim.has(2, 0));
+    }
+}
+
+#[test]
+fn a_converged_cluster_with_nothing_to_free_sends_nothing() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 100);
+        sim.put(0, 1, Some(3_600_000));
+        sim.put(1, 2, Some(100));
+        sim.delete(2, 3);
+        sim.run_for_ms(20_000);
+        let sent = sim.counts().sent;
+        sim.run_for_ms(3_000_000);
+        assert_eq!((sim.counts().sent, sim.used(0)), (sent, 1), "{strategy:?}");
+    }
+}

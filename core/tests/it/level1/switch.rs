@@ -1,0 +1,126 @@
+//! The switch from level 0 to level 1.
+
+use super::*;
+
+fn levels(sim: &Sim) -> Vec<u8> {
+    sim.nodes().map(|watched| watched.node.member().unwrap().feature_level()).collect()
+}
+
+/// Three nodes, of which the last is limited to level 0.
+fn mixed(strategy: Strategy, is_compact: bool) -> Sim {
+    let mut options = vec![options(strategy, 100); 3];
+    options[2].feature_level = 0;
+    let mut sim = Sim::start_with(options, LAN, 1, is_compact);
+    sim.fall_silent(60_000);
+    sim
+}
+
+#[test]
+fn the_cluster_switches_when_its_last_member_allows_it_and_keeps_its_data() {
+    for (strategy, is_compact) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, false), (strategy, true)]) {
+        let mut sim = mixed(strategy, is_compact);
+        (0..3).for_each(|at| sim.put(at, at as i64, None));
+        sim.put(0, 3, Some(60_000));
+        sim.add(2, "hits", 5);
+        sim.run_for_ms(30_000);
+        assert_eq!(levels(&sim), [0; 3]);
+        assert_eq!(sim.member(0).supported_level(NodeIndex(2)), Some(0));
+        sim.options[2].feature_level = 1;
+        sim.restart(2);
+        sim.delete(1, 1);
+        sim.wait_for_level_1();
+        sim.assert_keys([0, 2, 3]);
+        sim.run_for_ms(30_000);
+        assert!(!sim.has(0, 3), "a key keeps the deadline that its node was counting");
+        sim.fall_silent(60_000);
+        sim.assert_keys([0, 2]);
+        assert_eq!(sim.member(0).counter("hits"), Some(5));
+    }
+}
+
+#[test]
+fn a_member_that_is_down_blocks_the_switch_until_it_is_removed() {
+    let mut sim = mixed(Strategy::Relay, false);
+    sim.let_members_change();
+    sim.crash(2);
+    (0..2).for_each(|at| sim.restart(at));
+    sim.run_for_ms(60_000);
+    assert_eq!((levels(&sim), sim.member(0).supported_level(NodeIndex(2))), (vec![0; 2], None));
+    sim.with(0, |watched, now| watched.node.member_mut().unwrap().expel(now, "n2")).unwrap();
+    sim.run_for_ms(5_000);
+    assert_eq!(levels(&sim), [1; 2]);
+    sim.restart(2);
+    sim.run_for_ms(10_000);
+    assert_eq!(sim.member(0).members().count(), 2, "a node that cannot switch is not readmitted");
+}
+
+#[test]
+fn a_node_limited_to_level_0_refuses_the_log_and_the_messages_of_level_1() {
+    let mut sim = Sim::three(Strategy::Rumor, 100);
+    sim.put(0, 1, None);
+    sim.fall_silent(10_000);
+    let (disk, mut limited) = (sim.backup(2), sim.options[2]);
+    limited.feature_level = 0;
+    let mut node = Node::<Heap>::with_options(limited).unwrap();
+    let mut recovery = node.recover("n2", ["n0", "n1", "n2"]).unwrap();
+    let read = disk.batches().try_for_each(|(number, batch)| recovery.read(number, batch));
+    assert_eq!(read, Err(RecoveryError::Version { found: 2 }));
+
+    sim.options[2] = limited;
+    sim.restore(2, Disk::new(2_000, 1));
+    sim.put(2, 2, None);
+    sim.run_for_ms(10_000);
+    assert!(!sim.has(2, 1) && !sim.has(0, 2));
+    assert!(sim.member(2).stats().refused_unreadable > 0 && sim.member(0).stats().refused_unreadable > 0);
+}
+
+#[test]
+fn a_copy_from_before_the_switch_follows_the_cluster_and_drops_what_was_deleted() {
+    let mut sim = mixed(Strategy::Relay, true);
+    (0..2).for_each(|key| sim.put(2, key, None));
+    sim.fall_silent(10_000);
+    let old = sim.backup(2);
+    sim.options[2].feature_level = 1;
+    sim.restart(2);
+    sim.wait_for_level_1();
+    sim.delete(2, 0);
+    sim.fall_silent(10_000);
+    sim.restore(2, old);
+    sim.put(2, 2, None);
+    sim.fall_silent(60_000);
+    assert_eq!(levels(&sim), [1; 3]);
+    sim.assert_keys([1, 2]);
+}
+
+#[test]
+fn a_lone_node_switches_with_its_first_key_unless_the_driver_holds_the_level() {
+    let mut sim = Sim::start_with(vec![options(Strategy::Rumor, 10)], LAN, 1, false);
+    sim.run_for_ms(10_000);
+    assert_eq!(levels(&sim), [0]);
+    sim.with(0, |watched, now| watched.node.member_mut().unwrap().hold_feature_level(now, true));
+    sim.put(0, 1, None);
+    sim.run_for_ms(10_000);
+    assert_eq!(levels(&sim), [0]);
+    sim.with(0, |watched, now| watched.node.member_mut().unwrap().hold_feature_level(now, false));
+    assert_eq!(levels(&sim), [1]);
+}
+
+#[test]
+fn the_longest_entry_with_its_notes_fits_into_the_shortest_message() {
+    for (strategy, is_compact) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, false), (strategy, true)]) {
+        let mut options = options(strategy, 100);
+        options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap());
+        let mut sim = Sim::start_with(vec![options; 3], LAN, 1, is_compact);
+        sim.wait_for_level_1();
+        sim.delete(0, 1);
+        sim.fall_silent(60_000);
+        let (key, value) = ("k".repeat(96), "v".repeat(84));
+        let put = Operation::Put { key: Value::Text(&key), value: Value::Text(&value), ttl_ms: Some(100_000_000) };
+        sim.execute(0, put).unwrap();
+        sim.restore(2, Disk::new(2_000, 1));
+        sim.run_until_true(60_000, "the entry arrives", |sim| sim.member(2).store().map.len() == 1);
+
+        options.config.max_message_bytes -= 1;
+        assert!(Node::<Heap>::with_options(options).is_err());
+    }
+}

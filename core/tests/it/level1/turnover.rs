@@ -1,0 +1,131 @@
+//! Restarts and departed instances reach no limit. The tables of these nodes are configured for 8 names and 32 rows.
+
+use super::*;
+
+/// The resident memory of this process in KiB, where the system reports it.
+fn resident_kib() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    line.and_then(|line| line.trim().trim_end_matches(" kB").parse().ok()).unwrap_or(0)
+}
+
+/// Runs `join` and prints what it cost.
+fn report(sim: &mut Sim, what: &str, join: impl FnOnce(&mut Sim) -> u64) {
+    let bytes = |sim: &Sim| sim.traffic().iter().map(|node| node.sent_bytes).sum::<u64>();
+    let (before, started) = (bytes(sim), std::time::Instant::now());
+    let took_ms = join(sim);
+    let (sent, real_ms) = (bytes(sim) - before, started.elapsed().as_millis());
+    println!(
+        "{what}: ready after {took_ms} ms simulated, {real_ms} ms real, {sent} bytes; {} KiB resident",
+        resident_kib()
+    );
+}
+
+/// `RUMORMILL_STARTS` sets the number of starts.
+#[test]
+fn a_crash_loop_rejects_nothing() {
+    let starts = scale("RUMORMILL_STARTS", 100) as i64;
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 64);
+        for start in 1..=starts {
+            let restart = |sim: &mut Sim| {
+                sim.restart(2);
+                sim.run_until_true(10_000, "it is ready", |sim| sim.is_ready(2, 0) && sim.is_ready(2, 1))
+            };
+            if start == 1 || start == starts {
+                report(&mut sim, &format!("{strategy:?}, start {start}"), restart);
+            } else {
+                restart(&mut sim);
+            }
+            sim.add(2, "starts", 1);
+            sim.put(2, start % 10, None);
+            sim.run_for_ms(200);
+        }
+        sim.fall_silent(60_000);
+        assert_eq!((sim.member(0).counter("starts"), sim.used(0)), (Some(starts.into()), 11));
+        assert!(sim.member(0).stats().rows > starts as u64);
+    }
+}
+
+impl Sim {
+    /// Starts a diskless node that knows only itself, and lets `through` admit it.
+    fn join(&mut self, at: usize, through: usize) -> u64 {
+        let mut options = self.options[at];
+        self.cluster.start(at, |seat| {
+            options.config = seat.config(options.config);
+            let mut node = Node::with_options(options).unwrap();
+            node.join(seat.id, [seat.id], seat.now).unwrap();
+            Watched { node, is_compact: true, mirror: BTreeMap::new() }
+        });
+        let id = self.ids()[at].clone();
+        self.with(through, |watched, now| watched.node.member_mut().unwrap().add_member(now, &id)).unwrap();
+        self.run_until_true(30_000, "it joins", |sim| sim.member(at).members().count() > 1 && sim.is_ready(at, through))
+    }
+}
+
+/// A day is compressed to a minute. `RUMORMILL_DAYS` sets their number; one member is down for a twelfth of them.
+#[test]
+fn instances_that_are_replaced_daily_reject_nothing_while_one_is_unreachable() {
+    const INSTANCES: usize = 3;
+    let days = scale("RUMORMILL_DAYS", 24) as usize;
+    for strategy in Strategy::ALL {
+        let seats = INSTANCES * (days + 1) + 1;
+        let mut options = options(strategy, seats + 100);
+        options.config.durable = false;
+        let cluster = Cluster::vacant((0..seats).map(|at| format!("n{at}")), LAN, 1);
+        let mut sim = Sim { cluster, options: vec![options; seats], is_compact: true };
+        sim.let_members_change();
+        let absent = seats - 1;
+        sim.cluster.start(absent, |seat| {
+            let mut node = Node::with_options(options).unwrap();
+            node.join(seat.id, [seat.id], seat.now).unwrap();
+            Watched { node, is_compact: true, mirror: BTreeMap::new() }
+        });
+        sim.put(absent, -1, None);
+        for at in 0..INSTANCES {
+            sim.join(at, absent);
+        }
+        let mut key = 0;
+        for day in 1..=days {
+            if day == days / 2 {
+                sim.partition(&[absent]);
+                sim.delete(INSTANCES * day - 1, -1);
+            } else if day == days / 2 + days / 12 {
+                sim.heal();
+            }
+            for new in INSTANCES * day..INSTANCES * (day + 1) {
+                if new == INSTANCES || new == absent - 1 {
+                    report(&mut sim, &format!("{strategy:?}, day {day}"), |sim| sim.join(new, new - 1));
+                } else {
+                    sim.join(new, new - 1);
+                }
+                sim.add(new, "starts", 1);
+                let old = sim.ids()[new - INSTANCES].clone();
+                sim.crash(new - INSTANCES);
+                sim.with(new, |watched, now| watched.node.member_mut().unwrap().expel(now, &old)).unwrap();
+                for _ in 0..40 {
+                    key += 1;
+                    sim.put(new, key, Some(5_000));
+                    sim.run_for_ms(500);
+                }
+            }
+        }
+        sim.fall_silent(120_000);
+        sim.assert_keys([]);
+        assert_eq!(sim.member(absent).counter("starts"), Some((INSTANCES * days) as i128));
+        assert_eq!((sim.member(absent).members().count(), sim.used(absent)), (INSTANCES + 1, INSTANCES * days));
+    }
+}
+
+#[test]
+fn the_limit_on_nodes_applies_to_members() {
+    let mut sim = Sim::three(Strategy::Rumor, 10);
+    sim.let_members_change();
+    let mut add = |id: String| {
+        sim.with(0, |watched, now| watched.node.member_mut().unwrap().add_member(now, &id)).is_ok() && {
+            sim.run_for_ms(10);
+            true
+        }
+    };
+    assert_eq!((0..10).filter(|number| add(format!("x{number}"))).count(), 5);
+}
