@@ -1,10 +1,10 @@
-//! The configuration of a node, its bounds, and the errors of its check.
+//! A node's configuration, its bounds and its validation errors.
 
 pub use crate::gossip::Strategy;
 use crate::storage::{Limits, Storage};
 use crate::wire::gossip::{Compact, Form as _, Json, size};
 
-/// Makes the enum of workloads, each with its name on the command line.
+/// Defines the workload enum together with each variant's command-line name.
 macro_rules! workloads {
     ($(#[$attribute:meta])* pub enum $enum:ident { $($(#[$doc:meta])* $variant:ident = $name:literal,)+ }) => {
         $(#[$attribute])*
@@ -13,7 +13,7 @@ macro_rules! workloads {
         }
 
         impl $enum {
-            /// All of them.
+            /// All workloads.
             pub const ALL: [Self; [$($name),+].len()] = [$(Self::$variant),+];
 
             /// The name on the command line.
@@ -28,20 +28,20 @@ macro_rules! workloads {
 }
 
 workloads! {
-    /// The workload. It decides what the requests `read` and `add` mean.
+    /// The workload, which determines the meaning of `read` and `add` requests.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
     #[cfg_attr(feature = "serde", derive(serde::Serialize))]
     #[cfg_attr(feature = "serde", serde(rename_all = "kebab-case"))]
     pub enum Workload {
-        /// `broadcast` adds a value, and `read` answers with `messages`.
+        /// `broadcast` adds a value, and `read` returns `messages`.
         Broadcast = "broadcast",
-        /// `add` takes `element`, and `read` answers with a list.
+        /// `add` takes `element`, and `read` returns a list.
         GSet = "g-set",
-        /// `add` takes a `delta` that is not negative, and `read` answers with an integer.
+        /// `add` takes a non-negative `delta`, and `read` returns an integer.
         GCounter = "g-counter",
-        /// `add` takes `delta`, and `read` answers with an integer.
+        /// `add` takes `delta`, and `read` returns an integer.
         PnCounter = "pn-counter",
-        /// The key-value store. `kv_read` has the key; a `read` is refused.
+        /// The key-value store. Keys are read with `kv_read`; `read` is rejected.
         Kv = "kv",
         /// Only `echo` is used.
         Echo = "echo",
@@ -54,43 +54,43 @@ workloads! {
 
 /// The configuration of one node.
 ///
-/// `Config::default()` is right for Maelstrom. A program with a transport of its own sets at least `incarnation`,
-/// `seed` and `max_message_bytes`.
+/// `Config::default()` suits Maelstrom. A program with its own transport should set at least `incarnation`, `seed` and
+/// `max_message_bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Config {
-    /// Fixes the meaning of the clients' requests `read` and `add`. With `None`, the default, the latest typed request
-    /// decides. A program without JSON clients does not need it.
+    /// Determines the meaning of the client requests `read` and `add`. With `None` (the default), the workload is
+    /// inferred from the latest workload-specific request. A program without JSON clients does not need it.
     pub workload: Option<Workload>,
-    /// The strategy that spreads the state; `Rumor` by default.
+    /// The dissemination strategy; `Rumor` by default.
     pub strategy: Strategy,
-    /// The number of peers that a round of gossip goes to, from 1 to 255; 2 by default.
+    /// The number of peers contacted in each gossip round, from 1 to 255; 2 by default.
     pub fanout: u8,
     /// Milliseconds between two rounds, from 1 to 60,000; `None` for the defaults of the data types and of the
     /// strategy.
     pub gossip_interval_ms: Option<u32>,
-    /// The number of this start of the process, at most 2^53 − 1; 0 by default. It has to be larger than the numbers of
-    /// all starts before: microseconds of the wall clock will do. A node that starts with a number that is too small
-    /// learns that from its peers, and takes a larger one. [`Member::session`](crate::Member::session) is the one in
-    /// force.
+    /// Identifies this start of the process; at most 2^53 − 1, and 0 by default. It must be larger than that of every
+    /// earlier start; the wall clock in microseconds is a good choice. If the value is too small, the node finds out
+    /// from its peers and picks a larger one. [`Member::session`](crate::Member::session) returns the value in use.
     #[doc(alias = "generation")]
     pub incarnation: u64,
-    /// The seed of all randomness; 0 by default. It is mixed with the node's id, so nodes may have the same seed. A
-    /// peer that knows it can choose keys that make searches long.
+    /// The seed of all randomness; 0 by default. It is mixed with the node's id, so nodes may share a seed. A peer that
+    /// knows the seed can choose colliding keys that slow down lookups.
     pub seed: u64,
-    /// The largest size of a gossip message in bytes, newline included; 1,048,576 by default. A longer message is cut
-    /// at an entry boundary. The default is too long for UDP: a packet has room for 1,400 bytes in most networks. The
-    /// smallest value is [`Config::min_message_bytes`]: with the default capacities 555 for `Tiny`, 699 for `Small` and
-    /// 1,211 for `Heap`.
+    /// The maximum size of a gossip message in bytes, including the newline; 1,048,576 by default. A longer message is
+    /// truncated at an entry boundary. The default is too large for UDP, where a packet carries 1,400 bytes on most
+    /// networks. The minimum is [`Config::min_message_bytes`]: with default capacities, 555 for `Tiny`, 699 for `Small`
+    /// and 1,211 for `Heap`.
     pub max_message_bytes: usize,
-    /// This node's clock follows the stamps of others, unless they are further ahead of the local wall clock than this, in
-    /// milliseconds; 60,000 by default. A client's own stamp that is further ahead is refused.
+    /// The maximum clock skew in milliseconds; 60,000 by default. A peer's timestamp that is further ahead of the local
+    /// wall clock does not advance this node's clock. A client-supplied timestamp that is further ahead is rejected.
     pub max_clock_ahead_ms: u64,
     /// Whether [`Member::poll_event`](crate::Member::poll_event) reports events; false by default.
     pub events: bool,
-    /// Whether a disk keeps the changes of this node; false by default. A change is then part of the state, acknowledged and
-    /// sent only after the driver has said that it is durable: see [`Member::poll_persist`](crate::Member::poll_persist).
-    /// Needs a storage with [`Limits::staged_bytes`](crate::storage::Limits::staged_bytes).
+    /// Whether this node persists its changes to disk; false by default. If set, a change is applied, acknowledged and
+    /// gossiped only after the driver has confirmed that it is durable: see
+    /// [`Member::poll_persist`](crate::Member::poll_persist). Requires a storage with non-zero
+    /// [`Limits::staged_bytes`](crate::storage::Limits::staged_bytes).
     pub durable: bool,
 }
 
@@ -111,25 +111,28 @@ impl Default for Config {
     }
 }
 
-/// What a node can be told at its start: its configuration, its capacities, and the options that came later.
+/// All startup settings of a node: its configuration, its capacities and further options.
 ///
-/// Programs may list all fields of [`Config`] and [`Limits`], so these get no new ones. This struct does. A program takes it from
-/// [`Options::new`] and sets the fields that it needs, so a new field with its default changes nothing for it.
+/// [`Config`] and [`Limits`] cannot gain fields, because programs may list their fields exhaustively. New settings are
+/// added here instead. Start from [`Options::new`] and set the fields you need; the default of a new field never
+/// changes behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Options {
     /// The configuration.
     pub config: Config,
-    /// The capacities; `None`, the default, for those the storage comes with. Only storage on the heap takes others.
+    /// The capacities, or `None` (the default) for the storage's defaults. Only heap storage accepts other values.
     pub limits: Option<Limits>,
-    /// Whether the time between two flushes of strategy `relay` follows the round trip of the network, the number of members and the
-    /// load, from 2.5 to 100 ms; false by default. [`Config::gossip_interval_ms`] and the request `configure` go before it.
+    /// Whether the flush interval of strategy `relay` adapts to the round-trip time, the number of members and the
+    /// load, within 2.5 to 100 ms; false by default. [`Config::gossip_interval_ms`] and the `configure` request take
+    /// precedence.
     pub adaptive_interval: bool,
-    /// Whether a deletion is remembered until its event was polled; false by default. Otherwise it has no event if all members have it before
-    /// the driver asks.
+    /// Whether a tombstone is retained until its event has been polled; false by default. Otherwise a deletion produces
+    /// no event if it reaches all members before the driver polls.
     pub tells_deletions: bool,
-    /// Whether events tell of keys and values as they are stored: also of [reserved keys](crate::ReservedKey), which counters and sets by name
-    /// are made of, and of the time of a value that [expires](crate::Expiring); false by default.
+    /// Whether events report keys and values as stored; false by default. Raw events include the [reserved
+    /// keys](crate::ReservedKey) that implement named counters and sets, and the expiry time of an
+    /// [expiring](crate::Expiring) value.
     pub raw_events: bool,
     /// The highest feature level that this node may switch to, up to [`FEATURE_LEVEL_MAX`](crate::FEATURE_LEVEL_MAX);
     /// 0 by default. Fixed storage always stays at level 0.
@@ -141,7 +144,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The options of a node with this configuration.
+    /// Creates default options for this configuration.
     #[must_use]
     pub const fn new(config: Config) -> Self {
         Self {
@@ -160,22 +163,22 @@ impl Options {
         self.config.min_message_bytes(limits) + if self.feature_level > 0 { Json::LEVEL.total() } else { 0 }
     }
 
-    /// The capacities of the tables of a node with these options.
+    /// The table capacities that result from these options.
     pub(crate) fn table_limits<S: Storage>(&self) -> Limits {
         let limits = self.limits.unwrap_or(S::LIMITS);
         if S::ADJUSTABLE && self.feature_level > 0 { limits.with_history() } else { limits }
     }
 }
 
-/// Smallest and largest `fanout`.
+/// Minimum and maximum `fanout`.
 pub const FANOUT: (u32, u32) = (1, 255);
-/// Smallest and largest `gossip_interval_ms`.
+/// Minimum and maximum `gossip_interval_ms`.
 pub const INTERVAL_MS: (u32, u32) = (1, 60_000);
-/// Largest `max_message_bytes`.
+/// Maximum `max_message_bytes`.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
 pub use crate::storage::INCARNATION_MAX;
 
-/// Why a configuration is refused. The text of each error says what is allowed.
+/// Why a configuration is invalid. Each error message states the allowed values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigError {
     /// `fanout` is not from 1 to 255.
@@ -186,21 +189,21 @@ pub enum ConfigError {
     Incarnation,
     /// `max_message_bytes` is above 2^30, or too small for a header, one row of the digest and the largest entry.
     MessageBytes {
-        /// The smallest value with these limits.
+        /// The minimum for these limits.
         min: usize,
     },
-    /// A capacity is outside of its bounds.
+    /// A capacity is out of range.
     Capacity {
-        /// Its name in [`Limits`].
+        /// The field's name in [`Limits`].
         name: &'static str,
-        /// Smallest allowed.
+        /// The minimum allowed value.
         min: usize,
-        /// Largest allowed.
+        /// The maximum allowed value.
         max: usize,
     },
-    /// The storage has no room for the strategy: see [`Limits::relay`].
+    /// The storage does not support the strategy: see [`Limits::relay`].
     NoStrategy,
-    /// `durable` is on, and the storage has no room for changes that wait for a disk.
+    /// `durable` is set, but the storage has no capacity for staged changes.
     NoRoomToStage,
 }
 
@@ -224,13 +227,13 @@ impl core::fmt::Display for ConfigError {
 
 impl core::error::Error for ConfigError {}
 
-/// The smallest `max_message_bytes` with which the header, one row of the digest and every entry fit.
+/// The smallest `max_message_bytes` that fits the header, one digest row and any single entry.
 #[must_use]
 pub const fn min_message_bytes(limits: &Limits) -> usize {
     size::least(limits)
 }
 
-/// The smallest message in the compact form in which the header, one row of the digest and every entry fit.
+/// The smallest compact message size that fits the header, one digest row and any single entry.
 #[must_use]
 pub const fn min_compact_bytes(limits: &Limits, strategy: Strategy) -> usize {
     Compact::least(limits, strategy.says_control())
@@ -249,16 +252,16 @@ impl Config {
         min_message_bytes(limits) + if self.strategy.says_control() { control_bytes(limits) } else { 0 }
     }
 
-    /// The smallest length of a message in the compact form: see [`Member::poll_compact`](crate::Member::poll_compact).
+    /// The minimum size limit for compact messages: see [`Member::poll_compact`](crate::Member::poll_compact).
     #[must_use]
     pub const fn min_compact_bytes(&self, limits: &Limits) -> usize {
         min_compact_bytes(limits, self.strategy)
     }
 
-    /// Checks the configuration against its bounds and against the capacities.
+    /// Validates the configuration against its bounds and the capacities.
     ///
     /// # Errors
-    /// The first field that is outside of its bounds.
+    /// Reports the first field that is out of range.
     pub fn check(&self, limits: &Limits) -> Result<(), ConfigError> {
         if !(FANOUT.0..=FANOUT.1).contains(&u32::from(self.fanout)) {
             return Err(ConfigError::Fanout);
@@ -281,10 +284,10 @@ impl Config {
 }
 
 impl Limits {
-    /// Checks that tables of these sizes can be made and indexed.
+    /// Checks that tables of these sizes can be created and indexed.
     ///
     /// # Errors
-    /// The first capacity that is outside of its bounds.
+    /// Reports the first capacity that is out of range.
     pub const fn check(&self) -> Result<(), ConfigError> {
         match self.first_outside() {
             Some((name, min, max)) => Err(ConfigError::Capacity { name, min, max }),
@@ -299,7 +302,7 @@ mod tests {
     use std::string::ToString as _;
 
     #[test]
-    fn an_error_names_the_choice_and_what_it_may_be() {
+    fn errors_name_the_field_and_its_range() {
         for (error, parts) in [
             (ConfigError::Fanout, &["fanout must be from "][..]),
             (ConfigError::Interval, &["gossip_interval_ms must be from "]),

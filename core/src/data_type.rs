@@ -1,23 +1,23 @@
-//! What a data type of one's own is made of.
+//! Building blocks for custom data types.
 //!
-//! A node holds a set, a counter and a key-value store. A program can put a data type of its own beside them, without a
-//! change of this crate. Gossip, repair, events, silence and the bounds on messages are then those of the built-in types.
+//! A node stores a set, a counter and a key-value store. A program can add a custom data type without changing this
+//! crate. Gossip, repair, events, quiescence and message limits then work as they do for the built-in types.
 //!
-//! 1. Implement [`Replicated`] for the state: how two states join. The laws are below.
-//! 2. Implement [`Requests`]: what clients may ask. A type without requests takes the trait as it is.
-//! 3. Name the storage [`With<Tiny, MyType>`](With), or `With<Heap, MyType>`, where a node is made.
-//! 4. Make changes with [`Change::Entry`](crate::Change::Entry), read the state from [`Store::own`](crate::Store::own), and learn of changes from
-//!    [`Applied::Other`].
+//! 1. Implement [`Replicated`] for the state to define how states merge. Merging must obey the laws below.
+//! 2. Implement [`Requests`] to define the client requests. A type without requests uses an empty `impl`.
+//! 3. Create the node with the storage [`With<Tiny, MyType>`](With) or `With<Heap, MyType>`.
+//! 4. Make changes with [`Change::Entry`](crate::Change::Entry), read the state from [`Store::own`](crate::Store::own),
+//!    and observe changes through [`Applied::Other`].
 //!
-//! The example `max_register.rs` of `rumormill-sim` in the repository has requests besides, and that of `rumormill` makes a
-//! process of it. Here is the smallest type there is:
+//! In the repository, the `max_register.rs` example of `rumormill-sim` also handles requests, and the `rumormill`
+//! example of the same name runs it as a process. Here is a minimal type:
 //!
 //! ```
 //! use rumormill_core::data_type::*;
 //! use rumormill_core::storage::{Limits, Storage, Tiny};
 //! use rumormill_core::{Change, Config, Member, Now};
 //!
-//! /// A flag that somebody raised. Nobody can lower it.
+//! /// A flag that can be raised but never lowered.
 //! #[derive(Clone, Default)]
 //! struct Flag {
 //!     raised_by: Option<Dot>,
@@ -74,47 +74,52 @@
 //! # Ok::<(), Box<dyn core::error::Error>>(())
 //! ```
 //!
-//! # How a change travels
+//! # How a change is replicated
 //!
-//! A change is an [`Entry`]: a [`Tag`] that says which data type reads it, and up to [`Entry::ARGS_MAX`] integers and
-//! strings. A node gives each of its changes the next number in its [row](RowId); row and number are the [`Dot`] of the
-//! change. What a peer lacks is read from the state: all entries of a row above a number, in the order of their numbers.
-//! So a state has to find its entries by [`Dot`], with [`Replicated::seek`] and [`Replicated::next`]. A type with few entries can
-//! look at each; one with many keeps a tree for each row, which is [`Ends`] over items that are [`Linked`].
+//! A change is an [`Entry`]: a [`Tag`] that identifies the data type, and up to [`Entry::ARGS_MAX`] integers and
+//! strings. A node assigns each of its changes the next sequence number in its [row](RowId); the row and the number
+//! form the change's [`Dot`]. The entries that a peer is missing are read from the state: all entries of a row above a
+//! given sequence number, in order. The state must therefore find its entries by [`Dot`], with [`Replicated::seek`] and
+//! [`Replicated::next`]. A type with few entries can scan them all. A type with many keeps one tree per row, using
+//! [`Ends`] and items that implement [`Linked`].
 //!
 //! # Laws
 //!
-//! A state has to keep these laws, or nodes will differ, or will never fall silent. Debug builds check some of them.
+//! A data type must obey these laws, or nodes will diverge or never become quiescent. Debug builds check some of them.
 //!
 //! - Merging is commutative, associative and idempotent.
-//! - An entry that [`Replicated::merge`] calls [`Merged::Applied`] is in the state under its dot until another entry
-//!   supersedes it; that other entry is then in the state under its own dot. [`Merged::Superseded`] changes nothing.
-//! - [`Replicated::covers`] is true exactly if [`Replicated::merge`] would give [`Merged::Superseded`], and for an entry that cannot be
-//!   read. Otherwise a node takes the echo of its own change for the change of somebody else.
-//! - An entry that was refused changed nothing.
-//! - Two states have equal fingerprints if, and only if, they are equal. Make them with [`mix2`], so that they differ in all
-//!   bits. The fingerprint of the empty state is 0. A [`RowId`] is no part of a fingerprint, because each node numbers rows
-//!   in its own way. A dot is none either, unless all nodes keep the same one of several dots.
-//! - An entry has a tag of its own: a character of printable ASCII, but not `"`, `\` and `!`. `p` and `n` belong to the counter, `w` and `d` to
-//!   the store, and [`Tag::BARE`] to the set.
-//! - An entry has room in every message: each string has at most [`Limits::text_bytes`](crate::storage::Limits::text_bytes) bytes as JSON prints it, and the whole is
-//!   not longer than the write of a key and a value that are as long as that. A longer entry is refused where it is made.
-//! - An integer above the range of `i64` is made with [`Arg::unsigned`].
-//! - Work and memory have bounds: a peer chooses what it sends. A table that is full gives [`Refused::Full`] with [`Bound::Own`].
-//! - On a node with a disk a change is written first and merged later. So a type with a table that can be full says in
-//!   [`Replicated::check`] whether there will be room.
+//! - If [`Replicated::merge`] returns [`Merged::Applied`], the entry stays in the state under its dot until another
+//!   entry supersedes it. The superseding entry is then stored under its own dot. [`Merged::Superseded`] changes
+//!   nothing.
+//! - [`Replicated::covers`] returns true exactly when [`Replicated::merge`] would return [`Merged::Superseded`] or the
+//!   entry is unreadable. Otherwise a node mistakes an echo of its own change for another node's change.
+//! - A rejected entry leaves the state unchanged.
+//! - Two states have equal fingerprints if, and only if, they are equal. Compute fingerprints with [`mix2`], so that
+//!   any change affects all bits. The fingerprint of the empty state is 0. Do not hash a [`RowId`], because each node
+//!   numbers rows differently. Do not hash a dot either, unless all nodes choose the same dot among equivalent entries.
+//! - Entries use a unique tag: a printable ASCII character other than `"`, `\` and `!`. `p` and `n` belong to the
+//!   counter, `w` and `d` to the store, and [`Tag::BARE`] to the set.
+//! - An entry must fit in any message: each string has at most
+//!   [`Limits::text_bytes`](crate::storage::Limits::text_bytes) bytes in JSON, and the whole entry is no longer than a
+//!   write whose key and value both have that length. The node that creates a longer entry rejects it.
+//! - An integer above the range of `i64` is created with [`Arg::unsigned`].
+//! - Work and memory must be bounded, because peers control the input. A full table returns [`Refused::Full`] with
+//!   [`Bound::Own`].
+//! - A node with a disk writes a change first and merges it later. A type whose tables can fill up must therefore
+//!   report in [`Replicated::check`] whether the change will fit.
 //!
-//! All members of a cluster have to know the data type before one of them uses it. A member that does not know it refuses the entries
-//! and says so. It then takes no later change of that row either, the cluster does not settle, and the entries are offered
-//! again for ever, at pauses that grow to 30 s.
+//! Deploy the data type to all members before any member uses it. A member without the type rejects its entries and
+//! reports that. The member then accepts no later change of that row either, the cluster does not converge, and the
+//! entries are retried forever, with a backoff of up to 30 s.
 //!
-//! # What it cannot do
+//! # Limitations
 //!
-//! - A node has one data type of a user. Two are one that holds both, with two tags.
-//! - Capacities are constants of the type, or those of [`Storage`](crate::storage::Storage): a table in one of its containers is a field of
-//!   `MyType<S>`, and the storage of the node `With<S, MyType<S>>`.
-//! - There are no stamps: last-writer-wins is what the store is for.
-//! - Requests have integers and strings, no lists. Replies have lists of values, and no objects inside.
+//! - A node has at most one custom data type. For two, combine them into one type with two tags.
+//! - Capacities are constants of the type, or come from [`Storage`](crate::storage::Storage). To use a storage's
+//!   containers, make the type generic (`MyType<S>`) and give the node the storage `With<S, MyType<S>>`.
+//! - There are no timestamps. Use the key-value store for last-writer-wins.
+//! - Requests can contain integers and strings, but no lists. Replies can contain lists of values, but no nested
+//!   objects.
 
 pub use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 pub use crate::id::mix2;

@@ -1,7 +1,6 @@
-//! Names and values: ids of nodes and clients, members, hashes. `members.rs` has the table of the cluster's members,
-//! `hash.rs` the hash of names and values.
+//! Node and client ids, values, the member table (`members.rs`) and hashing (`hash.rs`).
 //!
-//! This module never knows what members send to each other.
+//! This module is independent of the messages that members exchange.
 
 mod hash;
 mod members;
@@ -17,16 +16,16 @@ pub(crate) use members::{id_of_row, is_fit};
 pub use ranks::Ranks;
 pub(crate) use sort::heap_sort;
 
-/// A node or client id, held in place.
+/// A node or client id, stored inline.
 pub type Id = heapless::String<ID_BYTES_MAX>;
 
-/// The number of a node in this process. It stays the same while the process runs, also when the node is no member any more. The first
-/// members have their places among the sorted ids as their numbers.
+/// A node's process-local index. It is stable while the process runs, even after the node has left the cluster. The
+/// initial members are indexed in the order of their ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeIndex(pub u32);
 
 impl NodeIndex {
-    /// The number as an index into tables with one entry per node.
+    /// Converts to an index into per-node tables.
     #[must_use]
     pub const fn at(self) -> usize {
         self.0 as usize
@@ -53,8 +52,8 @@ impl Value<'_> {
         }
     }
 
-    /// A hash for the tables of one process. A peer that does not know `key` cannot choose values that collide, and so
-    /// cannot make a search long.
+    /// A keyed hash for process-local tables. A peer that does not know `key` cannot choose colliding values to slow
+    /// down lookups.
     #[must_use]
     pub fn keyed_hash(&self, key: u64) -> u64 {
         match self {
@@ -64,14 +63,14 @@ impl Value<'_> {
     }
 }
 
-/// The bytes of `text` in JSON, without the quotes. The bounds on strings and ids count these bytes, so a bound on a
-/// string also bounds its part of a message.
+/// The length of `text` in JSON, in bytes and without the quotes. Limits on strings and ids use this length, so they
+/// also bound the space that a string takes in a message.
 #[must_use]
 pub fn json_len(text: &str) -> usize {
     text.bytes().map(|byte| escaped_len(byte) as usize).sum()
 }
 
-/// The bytes that `byte`, as part of a string, takes in JSON.
+/// The encoded length of `byte` inside a JSON string.
 #[must_use]
 pub(crate) const fn escaped_len(byte: u8) -> u8 {
     match byte {
@@ -86,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_chosen_to_collide_do_not_in_a_table_with_a_key() {
+    fn keyed_hash_spreads_colliding_values() {
         let crowded = |hash: u64| hash >> 52 == 0;
         let ints = (0..1 << 21).map(Value::Int).filter(|value| crowded(value.hash()));
         let texts: std::vec::Vec<_> = (0..1 << 21).map(|at| std::format!("{at}")).collect();

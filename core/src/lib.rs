@@ -4,15 +4,15 @@
 //!
 //! A cluster is a list of nodes, which can change while it runs. Each node has a full copy of three data types: a
 //! *broadcast set*, a *PN-counter* and a *last-writer-wins map*. A local change gets a *dot* (node, epoch, sequence
-//! number) and is applied at once; an *entry* carries it to the others. Merging entries is commutative, associative and idempotent, so lost, repeated and
-//! reordered messages cannot make two nodes disagree for good.
+//! number) and is applied immediately; an *entry* carries it to the other nodes. Merging entries is commutative,
+//! associative and idempotent, so lost, duplicated and reordered messages cannot make nodes diverge permanently.
 //!
-//! What a node has seen is its *version vector*: for each *row*, which is a node in one epoch, the sequence number up to
-//! which all changes were applied. Together with a hash of the state it is the node's *digest*. What to send to a peer is
-//! the state minus the peer's digest; there is no queue per peer.
+//! A node's *version vector* records what it has seen. For each *row* (one node in one epoch), it stores the sequence
+//! number up to which all changes were applied. The vector and a hash of the state form the node's *digest*. A node
+//! computes what a peer is missing from the peer's digest, so there is no per-peer queue.
 //!
-//! News is pushed to `fanout` random peers (*rumor mongering*); digests find and repair what that missed
-//! (*anti-entropy*). A node that knows that all members hold its state has converged, and sends nothing. (Demers et al.,
+//! New changes are pushed to `fanout` random peers (*rumor mongering*); digests find and repair what the pushes missed
+//! (*anti-entropy*). A node that knows that all members have its state has converged and sends nothing. (Demers et al.,
 //! "Epidemic algorithms for replicated database maintenance", 1987.)
 //!
 //! # Two nodes
@@ -21,7 +21,7 @@
 //! use rumormill_core::storage::Tiny;
 //! use rumormill_core::{Change, Config, Member, Now, Transmit, Value};
 //!
-//! // A real program reads its clocks; here time is a number that moves on.
+//! // A real program reads its clocks; this example advances time by hand.
 //! let mut now = Now::monotonic_ms(0);
 //! let config = Config { incarnation: 1, max_message_bytes: 1_024, ..Config::default() };
 //! let join = |me| Member::<Tiny>::join(config, me, ["ann", "bob"], now);
@@ -31,7 +31,7 @@
 //! bob.update(now, Change::Add(42))?;
 //!
 //! while !(ann.is_settled() && bob.is_settled()) {
-//!     // Messages of one are given to the other. A real program sends it over a network.
+//!     // Deliver each node's messages to the other. A real program sends them over a network.
 //!     let mut line = Vec::new();
 //!     while let Some(Transmit::Gossip(_)) = ann.poll_transmit(now, &mut line)? {
 //!         bob.handle_gossip(now, &line)?;
@@ -58,30 +58,34 @@
 //!
 //! # Driving a node
 //!
-//! 1. Call [`Member::handle_gossip`] for each datagram that arrives, [`Member::handle_timeout`] when the time of
-//!    [`Member::poll_timeout`] has come, and [`Member::update`] for each change of your own. ([`Member::handle_line`] also answers clients.)
-//! 2. After each of these, call [`Member::poll_transmit`] until it gives `None`, and send each message to the peer that it names.
-//! 3. Ask [`Member::poll_timeout`] when to come back at the latest.
-//! 4. Where [`Config::events`] is on, [`Member::poll_event`] says what changed and by whom.
-//! 5. With a disk ([`Config::durable`]), write what [`Member::poll_persist`] gives. [`Member::is_durable`] says when a change is safe.
+//! 1. Call [`Member::handle_gossip`] for each datagram that arrives, [`Member::handle_timeout`] when the deadline from
+//!    [`Member::poll_timeout`] is reached, and [`Member::update`] for each local change. ([`Member::handle_line`] also
+//!    answers clients.)
+//! 2. After each of these, call [`Member::poll_transmit`] until it returns `None`, and send each message to the peer
+//!    that it names.
+//! 3. Call [`Member::poll_timeout`] to get the next deadline.
+//! 4. If [`Config::events`] is set, [`Member::poll_event`] reports what changed and who changed it.
+//! 5. With a disk ([`Config::durable`]), write the batches that [`Member::poll_persist`] returns.
+//!    [`Member::is_durable`] reports whether a change is on disk.
 //!
-//! The example `service.rs` in the repository is a whole program: three nodes that gossip over UDP.
+//! The example `service.rs` in the repository is a complete program: three nodes that gossip over UDP.
 //!
-//! Messages may be lost, repeated and reordered: the node does not need a reliable transport. A message is one line of JSON of at most
-//! [`Config::max_message_bytes`]. [`Member::poll_compact`] writes the same in a sixth of the bytes, for radios. Each start of a process needs an [`Config::incarnation`] above those of all starts before it, or else
-//! the node has to find out from its peers that it needs one.
+//! Messages may be lost, duplicated and reordered: the node does not need a reliable transport. A message is one line
+//! of JSON of at most [`Config::max_message_bytes`]. [`Member::poll_compact`] encodes the same message in a sixth of
+//! the bytes, for radio links. Each process start needs a larger [`Config::incarnation`] than all earlier starts;
+//! otherwise the node must first learn from its peers that its incarnation is stale.
 //!
-//! [`Node`] is a node that waits for `init` and then becomes a member: the form for the Maelstrom protocol.
+//! [`Node`] waits for an `init` message and then becomes a member, as the Maelstrom protocol requires.
 //!
-//! Which storage: [`Heap`](storage::Heap) on a server (feature `alloc`), [`Tiny`](storage::Tiny), [`Small`](storage::Small) or one that
-//! [`fixed_storage!`] declares on a device.
+//! For storage, use [`Heap`](storage::Heap) on a server (feature `alloc`). On a device, use [`Tiny`](storage::Tiny),
+//! [`Small`](storage::Small) or a storage declared with [`fixed_storage!`].
 //!
-//! # Words
+//! # Terms
 //!
-//! | word | meaning |
+//! | term | meaning |
 //! |---|---|
 //! | incarnation | one start of a process, [`Config::incarnation`] |
-//! | epoch | one memory of a node. Without a disk each incarnation begins one |
+//! | epoch | the lifetime of a node's state. Without a disk, each incarnation starts a new epoch |
 //! | row | a node in one epoch |
 //! | timestamp | microseconds since 1970, from the hybrid logical clock of a node |
 //!
@@ -96,61 +100,61 @@
 //!                |               |                                    ^
 //!                |          replicated: update, merge                 | state as it is now
 //!                |               |                                    |
-//!                `------ gossip: who is told what, and when ----> intents (peer, reason)
+//!                `------ gossip: what to send to whom, when ----> intents (peer, reason)
 //!                                ^
 //!   Node::handle_timeout --------'   <---- Node::poll_timeout: when, and why
 //! ```
 //!
 //! Three rules: decoding touches no state; handlers write no messages; encoding changes no state of the store. A change
-//! that is superseded before its message leaves is never sent.
+//! that is superseded before it is encoded is never sent.
 //!
-//! # Names
+//! # Main types
 //!
-//! | for | names |
+//! | purpose | items |
 //! |---|---|
 //! | a node | [`Member`], [`Node`], [`Config`] with [`Strategy`] and [`Workload`] |
 //! | its capacities | [`storage`]: [`Storage`](storage::Storage), [`Limits`](storage::Limits), [`fixed_storage!`] |
 //! | inputs | [`Now`], [`Instant`], [`Change`], [`Value`] |
 //! | outputs | [`Sink`], [`Transmit`], [`NodeIndex`], [`Wakeup`], [`Timer`], [`Event`], [`OwnedEvent`], [`Applied`], [`Ticket`], [`Bound`] |
-//! | what it holds and how it stands | [`Store`] with [`BroadcastSet`], [`Counter`], [`LwwMap`] and [`Membership`]; [`Sum`], [`Stats`] with [`Skipped`], [`Standing`] of a member |
-//! | a data type of your own | [`data_type`]: [`Replicated`](data_type::Replicated), [`Requests`](data_type::Requests), [`With`](data_type::With) |
+//! | state and status | [`Store`] with [`BroadcastSet`], [`Counter`], [`LwwMap`] and [`Membership`]; [`Sum`], [`Stats`] with [`Skipped`], [`Standing`] of a member |
+//! | custom data types | [`data_type`]: [`Replicated`](data_type::Replicated), [`Requests`](data_type::Requests), [`With`](data_type::With) |
 //! | errors | [`ConfigError`], [`JoinError`], [`UpdateError`], [`Undone`], [`Rejected`], [`Malformed`], [`SinkFull`] |
 //!
 //! # Features
 //!
-//! | feature | on by default | gives |
+//! | feature | on by default | provides |
 //! |---|---|---|
-//! | `fast` | yes | ways of reading and writing lines that only save time, for 784 bytes in each node and 3.6 KB of code |
+//! | `fast` | yes | faster parsing and encoding, at a cost of 784 bytes per node and 3.6 KB of code |
 //! | `serde` | yes | `Serialize` for [`Config`], [`Limits`](storage::Limits) and [`Stats`], and the request `stats` |
 //! | `alloc` | no | [`Heap`](storage::Heap): storage whose capacities are chosen at start |
-//! | `ablation` | no | rules of gossip that can be switched off, for simulations |
-//! | `rare` | no | counts of how often nodes came to places to which few runs come, for simulations |
+//! | `ablation` | no | switches that disable individual gossip rules, for simulations |
+//! | `rare` | no | coverage counters for rarely executed code paths, for simulations |
 //!
-//! # Inside
+//! # Internals
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | `node` | [`Node`] and [`Member`], the public face |
+//! | `node` | [`Node`] and [`Member`], the public API |
 //! | `service` | the client protocol: request, change, reply |
 //! | `engine` | a member without its clients: the order of operations |
 //! | `wire` | bytes to messages and back |
 //! | `replicated` | data types and how they merge; local changes |
 //! | `gossip` | peers, fanout, rumor mongering, anti-entropy, relay, timers |
-//! | `header` | what a message between nodes says besides its lists |
+//! | `header` | the header fields of a gossip message |
 //! | `causality` | dots, version vectors, digests, hybrid logical clocks |
 //! | `storage` | containers and capacities: fixed, or on the heap |
-//! | `config`, `stats`, `time`, `id`, `output` | what their names say |
-//! | `data_type` | nothing: it shows what a data type of a user is made of |
+//! | `config`, `stats`, `time`, `id`, `output` | configuration, counters, time, ids, and output types |
+//! | `data_type` | re-exports for custom data types |
 //!
-//! These modules are open to the tests and tools of this project and hidden here, but for [`storage`] and [`data_type`]: their names may change in any
-//! version.
+//! Except for [`storage`] and [`data_type`], these modules are hidden. They are public only for this project's tests
+//! and tools, and may change in any version.
 
 #![no_std]
 
 #[cfg(test)]
 extern crate std;
 
-/// `Debug` for what is too large, or borrows too much, to be shown: its name.
+/// Implements `Debug` by printing only the type's name, for types that are too large or borrow too much to print.
 macro_rules! names_itself {
     ($(#[$attribute:meta])* impl[$($generics:tt)*] $type:ty, $name:literal) => {
         $(#[$attribute])*

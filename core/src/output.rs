@@ -1,9 +1,9 @@
-//! The sink for a node's bytes, and the time at which a node has to be called.
+//! A node's outputs: the byte sink, message destinations and timers.
 
 use crate::id::NodeIndex;
 use crate::time::Instant;
 
-/// The sink took no more bytes.
+/// The sink is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SinkFull;
 
@@ -17,23 +17,22 @@ impl core::error::Error for SinkFull {}
 
 /// The caller's writer. A node writes one message at a time, in one or more pieces.
 pub trait Sink {
-    /// Whether the sink lends memory: see [`Sink::room`].
+    /// Whether the sink exposes its spare capacity: see [`Sink::room`].
     const LENDS: bool = false;
 
-    /// Free memory after the bytes that the sink holds, of any length. If it is long enough, a message is written there
-    /// directly, and [`Sink::take`] says how many bytes it has. Then the message need not be gathered elsewhere and
-    /// copied.
+    /// Returns the spare capacity after the sink's contents, which may have any length. If it is large enough, the node
+    /// writes a message there directly and commits it with [`Sink::take`], which avoids a copy.
     fn room(&mut self) -> &mut [u8] {
         &mut []
     }
 
-    /// Appends the first `len` bytes of the room, which has at least that length.
+    /// Commits the first `len` bytes of [`Sink::room`]. `len` never exceeds that slice's length.
     fn take(&mut self, _len: usize) {}
 
     /// Appends all of `bytes`.
     ///
     /// # Errors
-    /// The sink is full. The message is lost then, and the caller has to discard the part of it that the sink holds.
+    /// The sink is full. The message is lost, and the caller must discard the part already written.
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull>;
 }
 
@@ -56,12 +55,13 @@ mod on_heap {
     }
 }
 
-/// A message that [`Member::poll_transmit`](crate::Member::poll_transmit) wrote, newline included.
+/// The destination of a message that [`Member::poll_transmit`](crate::Member::poll_transmit) wrote. The message
+/// includes its newline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 // The enum is exhaustive: a driver that does not know a variant would lose the message.
 pub enum Transmit {
-    /// The message is a reply. It goes to the sender of the line that was handled last, unless the node has a disk: then it may
-    /// answer an earlier line, and the client is the `dest` of the message.
+    /// The message is a reply to the sender of the most recently handled line. On a node with a disk it may answer an
+    /// earlier line, so route it by its `dest` field.
     Reply,
     /// The message goes to this peer.
     Gossip(NodeIndex),
@@ -77,11 +77,11 @@ pub enum Timer {
     Tick,
     /// The next exchange of digests.
     AntiEntropy,
-    /// The next action of strategy `relay`: an uplink, flush, acknowledgement, question or probe.
+    /// The next action of strategy `relay`: an uplink, flush, acknowledgement, request or probe.
     Relay,
-    /// The moment at which the node speaks by itself, or takes a larger session.
+    /// The node announces itself, or moves to a larger session number.
     Session,
-    /// A batch for the disk is due: [`Member::poll_persist`](crate::Member::poll_persist) has it.
+    /// A batch is due for the disk: call [`Member::poll_persist`](crate::Member::poll_persist).
     Persist,
 }
 
@@ -93,14 +93,14 @@ impl Timer {
 /// When and why [`Member::handle_timeout`](crate::Member::handle_timeout) has to be called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wakeup {
-    /// The moment. A call before it does nothing. A late call is allowed: each timer that was due runs once then.
+    /// The deadline. An early call does nothing. A late call is allowed and runs each overdue timer once.
     pub at: Instant,
-    /// What is due.
+    /// The timer that is due.
     pub why: Timer,
 }
 
 impl Wakeup {
-    /// The earlier of two; the first of them if they are equal.
+    /// Returns the earlier wakeup, or the first argument on a tie.
     #[cfg_attr(not(feature = "fast"), inline(never))]
     pub(crate) fn earlier(one: Option<Self>, other: Option<Self>) -> Option<Self> {
         match (one, other) {

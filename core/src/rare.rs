@@ -1,39 +1,39 @@
-//! Places in the code to which few runs come. A simulation counts how often nodes were there: a campaign that never came
-//! to a place has not tested it.
+//! Coverage counters for rarely executed code paths. Simulations use them to check that a campaign actually exercised
+//! each path.
 //!
-//! Only the feature `rare` counts. Without it, nothing of this is in the program.
+//! Without the feature `rare`, the counters are compiled out.
 
-/// A place that is counted.
+/// A counted code path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rare {
     /// Two states with equal version vectors differ. All entries are compared.
     EqualVectorsDiffer,
-    /// With strategy `relay`, a new session asks for what it lacks a second time.
+    /// With strategy `relay`, a new session repeats its request for missing entries.
     AsksAgain,
-    /// The peer that hands over a state is replaced by another one before it is done.
+    /// The source of a state transfer is replaced before the transfer completes.
     SourceReplaced,
-    /// As many bytes are on their way to a peer as may be.
+    /// The send window to a peer is full.
     WindowFull,
-    /// A whole window of bytes did not arrive in time.
+    /// A whole send window timed out.
     WindowLost,
-    /// With strategy `relay`, the first rank goes to the next member.
+    /// With strategy `relay`, the first rank passes to the next member.
     RankHandedOn,
-    /// The same, learned by a node that suspects a peer.
+    /// Like `RankHandedOn`, but observed by a node that suspects a peer.
     RankHandedOnInDoubt,
-    /// A tombstone is forgotten, because all members know of the deletion.
+    /// A tombstone is purged because all members have the deletion.
     TombstoneForgotten,
-    /// The same, after a member has lost its memory.
+    /// Like `TombstoneForgotten`, but after a member has lost its state.
     TombstoneForgottenAfterLoss,
-    /// An old write of a deleted key came, and the key was deleted again.
+    /// A stale write to a deleted key arrived, and the key was deleted again.
     DeletedAgain,
-    /// A node takes a larger session, because its own was known already.
+    /// A node moves to a larger session number, because its current number was already used.
     SessionTaken,
-    /// A row of this node is seen with changes that it has not made.
+    /// A peer reports changes in this node's row that this node did not make.
     OwnRowClaimed,
 }
 
 impl Rare {
-    /// All places.
+    /// All counted paths.
     pub const ALL: [Self; 12] = [
         Self::EqualVectorsDiffer,
         Self::AsksAgain,
@@ -49,20 +49,20 @@ impl Rare {
         Self::OwnRowClaimed,
     ];
 
-    /// How often nodes of this process were there.
+    /// How often the nodes in this process took the path.
     #[cfg(feature = "rare")]
     #[must_use]
     pub fn count(self) -> u32 {
-        counts::OF_EACH[self as usize].load(core::sync::atomic::Ordering::Relaxed)
+        counts::COUNTS[self as usize].load(core::sync::atomic::Ordering::Relaxed)
     }
 }
 
-/// A node is at this place if `is_there`.
+/// Counts one execution of the path if the condition is true.
 #[inline(always)]
 pub(crate) fn reached(place: Rare, is_there: bool) {
     #[cfg(feature = "rare")]
     if is_there {
-        counts::OF_EACH[place as usize].fetch_add(1, core::sync::atomic::Ordering::Relaxed);
+        counts::COUNTS[place as usize].fetch_add(1, core::sync::atomic::Ordering::Relaxed);
     }
     #[cfg(not(feature = "rare"))]
     let _ = (place, is_there);
@@ -72,6 +72,6 @@ pub(crate) fn reached(place: Rare, is_there: bool) {
 mod counts {
     use core::sync::atomic::AtomicU32;
 
-    pub(super) static OF_EACH: [AtomicU32; super::Rare::ALL.len()] =
+    pub(super) static COUNTS: [AtomicU32; super::Rare::ALL.len()] =
         [const { AtomicU32::new(0) }; super::Rare::ALL.len()];
 }

@@ -1,55 +1,56 @@
 //! The counters and gauges of a node.
 
-/// Why a driver did not hand a line over.
+/// Why a driver dropped an input line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Skipped {
-    /// It was longer than the driver's bound on lines.
+    /// The line exceeded the driver's length limit.
     TooLong,
-    /// It had waited while the process stood still, so its sender has given up.
+    /// The line was queued while the process was suspended, so its sender has timed out.
     Stale,
 }
 
-/// What a node knows of a member of its cluster, itself included. The reply to `members` has the same names.
+/// A node's view of one member, which may be the node itself. The reply to `members` uses the same field names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Standing {
-    /// The newest session known of it; `None` if none is known.
+    /// The member's newest known session, if any.
     pub session: Option<u64>,
-    /// Whether it is known to hold exactly this node's state. While this is false for any member, no node is settled.
+    /// Whether the member is known to have exactly this node's state. No node has converged while this is false for any
+    /// member.
     pub agrees: bool,
-    /// Messages that this node has sent to it since it was heard, at most 255. Not every message needs an answer, so a few are normal.
+    /// Messages sent to the member since it was last heard from, saturating at 255. Not every message needs a reply, so
+    /// a small count is normal.
     pub unanswered: u8,
-    /// Milliseconds since it was heard; `None` if it was not heard in its present session. In a settled cluster nobody speaks, so this
-    /// number grows.
+    /// Milliseconds since the member was last heard from; `None` if not yet in its current session. A converged cluster
+    /// sends no messages, so this value keeps growing there.
     pub heard_ms: Option<u64>,
 }
 
-/// Counters, which only grow, and a few gauges at the end. They begin with the process. The reply to `stats` has the
-/// same names.
+/// Monotonic counters since process start, followed by a few gauges. The reply to `stats` uses the same field names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Stats {
-    /// Lines handled, good and bad.
+    /// Lines handled, valid or not.
     pub lines: u64,
-    /// Lines that the driver skipped because they were longer than its bound. They do not count among `lines`.
+    /// Lines that the driver dropped for exceeding its length limit. Not included in `lines`.
     pub lines_too_long: u64,
-    /// Lines that the driver dropped because they had waited while the process stood still. They do not count among
-    /// `lines`.
+    /// Lines that the driver dropped because they were queued while the process was suspended. Not included in `lines`.
     pub lines_stale: u64,
-    /// Lines that were no message: not JSON, nested too deeply, or not an object with a body.
+    /// Lines that were not messages: invalid JSON, nested too deeply, or not an object with a body.
     pub malformed_lines: u64,
     /// Messages without a usable `src` or `msg_id`, which cannot be answered.
     pub unanswerable: u64,
     /// Messages for another node.
     pub misdelivered: u64,
-    /// Replies, which are never answered.
+    /// Replies received. They are never answered.
     pub replies_received: u64,
-    /// Node-to-node messages from ids outside of the cluster, or from this node itself, and other messages where only those are taken.
+    /// Gossip messages from non-members or from this node itself, and other messages received where only gossip is
+    /// accepted.
     pub strangers: u64,
-    /// Error replies.
+    /// Error replies sent.
     pub errors_sent: u64,
-    /// `broadcast` requests of clients that were accepted.
+    /// Client `broadcast` requests that were accepted.
     pub broadcasts_received: u64,
     /// `bench_write` requests that were accepted.
     pub bench_writes: u64,
@@ -59,56 +60,56 @@ pub struct Stats {
     pub gossip_messages_received: u64,
     /// Rounds of gossip: pushes, ticks and exchanges of digests, or flushes and uplinks.
     pub gossip_rounds: u64,
-    /// Entries from peers that were news.
+    /// Entries from peers that were new.
     pub entries_applied: u64,
     /// Entries from peers that were known already, or superseded.
     pub entries_known: u64,
-    /// Entries from peers that found a table full; they will be offered again.
+    /// Entries from peers rejected because a table was full. Peers will resend them.
     pub refused_full: u64,
-    /// Entries from peers whose stamp is more than 100 years ahead of the local clock; they will be offered again.
+    /// Entries from peers rejected because their timestamp is more than 100 years ahead. Peers will resend them.
     pub refused_clock_ahead: u64,
     /// Entries from peers that no data type can read.
     pub refused_unreadable: u64,
-    /// Entries and rows from peers for which there is no row: the pool is exhausted, or the node is no member.
+    /// Entries and rows from peers rejected because the row pool is exhausted or their node is not a member.
     pub refused_rows: u64,
-    /// Entries from peers that were too far beyond the frontier of their row; they will be offered again.
+    /// Entries from peers that were too far beyond their row's frontier. Peers will resend them.
     pub too_far_ahead: u64,
-    /// Claims of peers about changes in this node's own row that this node has not made.
+    /// Times a peer reported changes in this node's own row that this node did not make.
     pub impostors: u64,
-    /// Messages from an older session of their sender than the newest known.
+    /// Messages from a session older than the sender's newest known session.
     pub old_sessions: u64,
-    /// Compact messages that name members by their ranks in another view than the one of this node. They were not read.
+    /// Compact messages ignored because their ranks refer to a different view than this node's.
     pub other_views: u64,
-    /// Sessions that a peer named and that were more than 100 years ahead of the wall clock.
+    /// Session numbers from peers rejected for being more than 100 years ahead of the wall clock.
     pub refused_sessions: u64,
-    /// How often this node took a larger session, because its name was seen with a number above its own.
+    /// Times this node moved to a larger session number after seeing its id with a number above its own.
     pub sessions_taken: u64,
-    /// Rumors forgotten because too many waited; anti-entropy repairs that.
+    /// Rumors dropped because the queue was full. Anti-entropy delivers their entries instead.
     pub rumors_forgotten: u64,
-    /// Writes of keys that were deleted, and whose deletion was forgotten: the key was deleted again.
+    /// Stale writes to keys whose tombstones were already purged. Each such key was deleted again.
     pub deleted_again: u64,
-    /// How often a repair began: a peer with the same version vector held another state, and was sent all entries.
+    /// Repairs started: a peer had the same version vector but a different state, and was sent all entries.
     pub repairs: u64,
-    /// Messages for which the caller's sink had no room.
+    /// Messages that did not fit in the caller's sink.
     pub sink_full: u64,
-    /// Replies that were dropped because the disk took so long that their clients have given up.
+    /// Replies dropped because the disk was so slow that their clients had timed out.
     pub replies_late: u64,
     /// Batches of records that were written to the disk.
     pub batches: u64,
     /// Members of the cluster, this node included; 0 before it is known. This and the following numbers are gauges.
     pub members: u64,
-    /// Rows that this node has. A row is a node in one of its epochs.
+    /// Rows in this node's version vector. A row is one node in one epoch.
     pub rows: u64,
-    /// Deleted keys that are remembered until nobody needs that any more. Each takes the room of a key.
+    /// Deleted keys that are not yet purged. Each counts against the key capacity.
     pub tombstones: u64,
-    /// 1 while every member is known to hold exactly this node's state, else 0.
+    /// 1 while every member is known to have exactly this node's state, else 0.
     pub settled: u64,
-    /// Changes that wait for the disk.
+    /// Changes waiting for the disk.
     pub staged: u64,
 }
 
 impl Stats {
-    /// Counts lines that the driver did not hand over.
+    /// Counts lines that the driver dropped.
     pub(crate) fn skipped(&mut self, why: Skipped, lines: u64) {
         *match why {
             Skipped::TooLong => &mut self.lines_too_long,
@@ -116,7 +117,7 @@ impl Stats {
         } += lines;
     }
 
-    /// The largest length of the numbers as compact JSON, in bytes.
+    /// Maximum length of the statistics as compact JSON, in bytes.
     #[cfg(feature = "serde")]
     pub(crate) const JSON_BYTES_MAX: usize = 1_400;
 }
@@ -127,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_largest_counts_fit_the_reply() {
-        // All fields are 64-bit numbers, so each of them is one of the zeros.
+        // Every field is a `u64`, so each appears as one zero in the JSON.
         let fields = size_of::<Stats>() / size_of::<u64>();
         let written = std::format!("{:?}", serde_json::to_value(Stats::default()).expect("numbers"));
         assert_eq!(written.matches("Number(0)").count(), fields);

@@ -1,35 +1,35 @@
-//! Time as an argument: the core never asks what time it is.
+//! Time is passed in as an argument: the core never reads a clock.
 //!
-//! Timers run on a monotonic clock whose zero is the driver's choice. Stamps of the key-value store need wall time,
-//! which a device may lack: it then takes its time from the stamps of its peers.
+//! Timers use a monotonic clock whose origin the driver chooses. Timestamps in the key-value store need wall time. A
+//! device without a wall clock derives its time from its peers' timestamps.
 
-/// A point on the driver's monotonic clock, in microseconds since a moment of the driver's choice.
+/// A point on the driver's monotonic clock, in microseconds since an arbitrary origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
 
 impl Instant {
-    /// The moment from which the driver counts.
+    /// The origin of the clock.
     pub const ZERO: Self = Self(0);
 
-    /// The point `us` microseconds after the zero of the clock.
+    /// The instant `us` microseconds after the origin.
     #[must_use]
     pub const fn from_micros(us: u64) -> Self {
         Self(us)
     }
 
-    /// The point `ms` milliseconds after the zero of the clock.
+    /// The instant `ms` milliseconds after the origin.
     #[must_use]
     pub const fn from_millis(ms: u64) -> Self {
         Self(ms.saturating_mul(1_000))
     }
 
-    /// Microseconds since the zero of the clock.
+    /// Microseconds since the origin.
     #[must_use]
     pub const fn as_micros(self) -> u64 {
         self.0
     }
 
-    /// The point `ms` milliseconds after this one, or the largest one if that does not fit.
+    /// Adds `ms` milliseconds, saturating on overflow.
     #[must_use]
     #[cfg_attr(not(feature = "fast"), inline(never))]
     pub const fn plus_ms(self, ms: u64) -> Self {
@@ -47,7 +47,7 @@ impl Instant {
 /// The time of one input: both clocks, read together by the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Monotonic time, for timers. If it is earlier than that of the input before, it counts as equal to it.
+    /// Monotonic time, for timers. A value earlier than the previous input's is clamped to that input's time.
     pub at: Instant,
     /// Wall time in microseconds since the Unix epoch, or `None` on a device without a clock.
     pub wall_us: Option<u64>,

@@ -1,100 +1,101 @@
 //! Hybrid logical clock in integer microseconds (Kulkarni et al., "Logical Physical Clocks", 2014). The logical part is
-//! folded into the microseconds: a stamp is the wall time, or one more than the largest stamp seen if that is later.
+//! folded into the microseconds: a timestamp is the wall time, or the largest timestamp seen plus one if that is later.
 //!
-//! Wall clocks can be wrong by years. So a stamp from far ahead counts like any other, but this clock does not follow it:
-//! otherwise one wrong clock would put all of them wrong, for years. What is written over such a stamp gets a later one.
+//! Wall clocks can be wrong by years. A timestamp far in the future is ordered like any other, but does not advance
+//! this clock; otherwise one wrong clock would skew all the others for years. A write that replaces such a value still
+//! gets a later timestamp.
 
-/// No clock is so far ahead that a stamp is refused for it: a hundred years. (A limit is needed, because nothing could be
-/// written over the latest possible stamp.)
-const IMPOSSIBLE_US: u64 = 100 * 365 * 86_400 * 1_000_000;
-/// A clock that goes back by more than this was wrong before, and its stamps go back with it.
-const SET_BACK_US: u64 = 60_000_000;
+/// Timestamps more than 100 years ahead are rejected. A limit is needed because a value with the largest possible
+/// timestamp could never be overwritten.
+const MAX_PLAUSIBLE_SKEW_US: u64 = 100 * 365 * 86_400 * 1_000_000;
+/// If the wall clock jumps back by more than this, its earlier time is assumed wrong and timestamps jump back too.
+const RESET_THRESHOLD_US: u64 = 60_000_000;
 
-/// A stamp lies further ahead of the local wall clock than the limit allows. Nothing changed.
+/// A timestamp is further ahead of the local wall clock than the limit allows. The clock did not advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockAhead;
 
-/// A clock whose stamps never repeat, and are later than every stamp that it has seen and that was not far ahead. They go back
-/// only with a wall clock that was wrong and is put right.
+/// Issues unique timestamps that are later than every observed timestamp, except those too far in the future.
+/// Timestamps go backwards only when a wrong wall clock is corrected.
 #[derive(Clone, Debug)]
 pub struct HybridClock {
-    /// The largest stamp that it gave out or follows.
+    /// The largest timestamp issued or accepted.
     last_us: u64,
-    /// The largest stamp that it has seen at all.
+    /// The largest timestamp observed, including those too far ahead to accept.
     seen_us: u64,
     wall_us: Option<u64>,
     max_ahead_us: u64,
 }
 
 impl HybridClock {
-    /// All stamps are below this number of microseconds, so that each fits into an `i64`.
+    /// Exclusive upper bound on timestamps, in microseconds, so that each fits in an `i64`.
     pub const STAMP_MAX_US: u64 = i64::MAX as u64;
 
-    /// A clock that has seen nothing and does not follow stamps more than `max_ahead_us` ahead of the wall clock.
+    /// Creates a clock that is not advanced by timestamps more than `max_ahead_us` ahead of the wall clock.
     #[must_use]
     pub fn new(max_ahead_us: u64) -> Self {
         Self { last_us: 0, seen_us: 0, wall_us: None, max_ahead_us }
     }
 
-    /// Takes the wall time of the present input, in microseconds. A device without a wall clock passes `None`.
+    /// Sets the wall time of the current input, in microseconds. A device without a wall clock passes `None`.
     pub fn set_wall(&mut self, wall_us: Option<u64>) {
         self.wall_us = wall_us;
     }
 
-    /// The largest stamp that this clock gave out or follows.
+    /// The largest timestamp that this clock has issued or accepted.
     #[must_use]
     pub fn last(&self) -> u64 {
         self.last_us
     }
 
-    /// Goes on from a stamp that a clock of this node gave out or saw before: later stamps are larger.
+    /// Resumes from a timestamp that this node issued or saw earlier. All later timestamps are larger.
     pub fn restore(&mut self, last_us: u64) {
         self.last_us = self.last_us.max(last_us.min(Self::STAMP_MAX_US - 1));
     }
 
-    /// A new stamp in microseconds, or `None` if it would reach [`HybridClock::STAMP_MAX_US`].
+    /// Issues a timestamp in microseconds. Returns `None` if it would reach [`HybridClock::STAMP_MAX_US`].
     pub fn tick(&mut self) -> Option<u64> {
-        self.follow_wall();
+        self.reset_if_corrected();
         let stamp = self.wall_us.unwrap_or(0).max(self.last_us + 1);
         if stamp >= Self::STAMP_MAX_US {
-            // Peers refuse such a stamp, since their clocks could give no later one.
+            // Peers would reject this timestamp, because their clocks could not issue a later one.
             return None;
         }
         self.last_us = stamp;
         Some(stamp)
     }
 
-    /// As [`HybridClock::tick`], and later than the stamp of what is replaced. That one is asked for only if a stamp was seen that is later
-    /// than the present time.
+    /// Like [`HybridClock::tick`], but the result is also later than the timestamp of the value being replaced.
+    /// `replaced_us` is called only if the clock has seen a timestamp ahead of its current time.
     pub fn tick_after(&mut self, replaced_us: impl FnOnce() -> u64) -> Option<u64> {
         let stamp = self.tick()?;
         if stamp > self.seen_us || stamp > replaced_us() {
             return Some(stamp);
         }
-        // Changes that wait for a disk may have replaced it already, so the stamp has to be later than theirs.
+        // Staged changes may already have replaced the value, so the timestamp must also be later than theirs.
         self.seen_us = Some(self.seen_us + 1).filter(|later| *later < Self::STAMP_MAX_US)?;
         Some(self.seen_us)
     }
 
-    /// A wall clock that was far ahead may have been put right.
-    fn follow_wall(&mut self) {
-        let limit_us = self.max_ahead_us.max(SET_BACK_US);
+    /// Resets the clock if a wall clock that was far ahead has been corrected.
+    fn reset_if_corrected(&mut self) {
+        let limit_us = self.max_ahead_us.max(RESET_THRESHOLD_US);
         if self.wall_us.is_some_and(|wall| self.last_us > wall.saturating_add(limit_us)) {
             self.seen_us = self.seen_us.max(self.last_us);
             self.last_us = 0;
         }
     }
 
-    /// The present time of this clock in microseconds. No stamp is used up.
+    /// Returns the current time in microseconds without issuing a timestamp.
     #[must_use]
     pub fn read(&self) -> u64 {
         self.wall_us.unwrap_or(0).max(self.last_us)
     }
 
-    /// Notes a stamp that another node gave: later stamps of this clock are larger.
+    /// Observes another node's timestamp, so that later local timestamps are larger.
     ///
     /// # Errors
-    /// The stamp is too far ahead of the local wall clock to be followed.
+    /// The timestamp is too far ahead of the local wall clock to be accepted.
     pub fn observe(&mut self, stamp_us: u64) -> Result<(), ClockAhead> {
         if self.is_possible(stamp_us) {
             self.seen_us = self.seen_us.max(stamp_us);
@@ -104,24 +105,25 @@ impl HybridClock {
         Ok(())
     }
 
-    /// Whether a clock can have given this stamp, however wrong it is.
+    /// Whether the timestamp is plausible, even for a badly wrong clock.
     #[must_use]
     #[inline]
     pub fn is_possible(&self, stamp_us: u64) -> bool {
-        stamp_us < Self::STAMP_MAX_US && self.wall_us.is_none_or(|wall| stamp_us <= wall.saturating_add(IMPOSSIBLE_US))
+        stamp_us < Self::STAMP_MAX_US
+            && self.wall_us.is_none_or(|wall| stamp_us <= wall.saturating_add(MAX_PLAUSIBLE_SKEW_US))
     }
 
-    /// Checks whether [`HybridClock::observe`] would follow the stamp. The limit holds only for stamps that would move
-    /// this clock: the stamp at which it stands was given out or accepted before.
+    /// Checks whether [`HybridClock::observe`] would accept the timestamp. The clock's own latest timestamp is exempt
+    /// from the limit, because it was already issued or accepted.
     ///
     /// # Errors
-    /// The stamp is too far ahead of the local wall clock.
+    /// The timestamp is too far ahead of the local wall clock.
     #[inline]
     pub fn check(&self, stamp_us: u64) -> Result<(), ClockAhead> {
-        if stamp_us == self.last_us { Ok(()) } else { self.check_others(stamp_us) }
+        if stamp_us == self.last_us { Ok(()) } else { self.check_skew(stamp_us) }
     }
 
-    fn check_others(&self, stamp_us: u64) -> Result<(), ClockAhead> {
+    fn check_skew(&self, stamp_us: u64) -> Result<(), ClockAhead> {
         let limit = self.wall_us.map_or(Self::STAMP_MAX_US, |wall| wall.saturating_add(self.max_ahead_us));
         if stamp_us > limit.min(Self::STAMP_MAX_US - 1) { Err(ClockAhead) } else { Ok(()) }
     }
@@ -132,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_grow_when_the_wall_clock_stands_still_or_goes_back() {
+    fn timestamps_increase_when_the_wall_clock_stalls_or_goes_back() {
         let mut clock = HybridClock::new(1_000);
         clock.set_wall(Some(500));
         assert_eq!((clock.tick(), clock.tick()), (Some(500), Some(501)));
@@ -143,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_too_far_ahead_is_refused_and_does_not_move_the_clock() {
+    fn far_future_timestamp_does_not_advance_the_clock() {
         let mut clock = HybridClock::new(1_000);
         clock.set_wall(Some(500));
         assert_eq!(clock.observe(1_501), Err(ClockAhead));
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_not_for_stamps_of_this_clock() {
+    fn own_timestamps_are_exempt_from_the_skew_limit() {
         let mut clock = HybridClock::new(0);
         for wall_us in [100, 100, 100, 5, 0] {
             clock.set_wall(Some(wall_us));
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn every_stamp_that_is_given_out_is_taken_by_others() {
+    fn peers_accept_every_issued_timestamp() {
         let mut clock = HybridClock::new(0);
         assert_eq!(clock.observe(HybridClock::STAMP_MAX_US - 2), Ok(()));
         let last = clock.tick().unwrap();
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_the_clock_takes_no_stamp() {
+    fn reading_issues_no_timestamp() {
         let mut clock = HybridClock::new(1_000);
         clock.set_wall(Some(500));
         assert_eq!((clock.read(), clock.read(), clock.tick()), (500, 500, Some(500)));

@@ -1,10 +1,10 @@
-//! The short form of a digest, which two nodes compare to know whether they hold the same state.
+//! The hashes in a digest, which two nodes compare to find out whether they have the same state.
 
-/// Version vector and state, each as a hash that does not depend on order. Two nodes with equal sums hold the same
-/// state.
+/// Order-independent hashes of the version vector and the state. Two nodes with equal sums have the same state.
 ///
-/// The vector alone is not enough. Two nodes can have equal vectors and different states: an entry was merged out of
-/// order and its author died, or an entry was superseded and its successor never came. Then a repair is needed.
+/// The vector alone is not enough. Two nodes can have equal vectors but different states if an entry was merged out of
+/// order and its author crashed, or if an entry was superseded and its successor never arrived. Such nodes need a
+/// repair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Sum {
     /// Hash of all frontiers.
@@ -14,7 +14,7 @@ pub struct Sum {
 }
 
 impl Sum {
-    /// The digest in short: 64 bits that stand for the sum.
+    /// Combines both hashes into 64 bits.
     #[must_use]
     pub const fn short(&self) -> u64 {
         crate::id::mix2(self.vector, self.state)

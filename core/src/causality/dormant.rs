@@ -1,12 +1,12 @@
-//! *Dormant* rows: rows of past epochs that all members hold. Messages need not look at them, so what a message costs does not grow
-//! with the number of nodes that have left, or with the number of their lives.
+//! *Dormant* rows: rows of past epochs that all members have. Messages omit them, so the cost of a message does not
+//! grow with the number of departed nodes or past epochs.
 
 use crate::storage::{Buf, Storage};
 
-/// Which rows rest. It takes no memory before the first one.
+/// The set of dormant rows. It allocates nothing until the first row becomes dormant.
 #[derive(Clone)]
 pub(super) struct Dormant<S: Storage> {
-    /// A bit for each row, up to the last one that ever rested.
+    /// One bit per row, up to the last row that was ever dormant.
     words: S::Changing<u64>,
     count: usize,
     rows: u32,
@@ -20,7 +20,6 @@ impl<S: Storage> Dormant<S> {
         Self { words: S::Changing::with_limit(0), count: 0, rows: rows as u32, version: 1 }
     }
 
-    /// How many rows rest.
     pub(super) fn count(&self) -> usize {
         self.count
     }
@@ -29,12 +28,11 @@ impl<S: Storage> Dormant<S> {
         self.version
     }
 
-    /// Whether a row is dormant.
     pub(super) fn contains(&self, row: usize) -> bool {
         self.words.get(row / 64).is_some_and(|word| word & 1 << (row % 64) != 0)
     }
 
-    /// The first row from `at` on that does not rest.
+    /// Returns the first row at or after `at` that is not dormant.
     #[inline]
     pub(super) fn next_awake(&self, at: usize) -> usize {
         let mut word = at / 64;
@@ -49,7 +47,7 @@ impl<S: Storage> Dormant<S> {
         at.max(64 * word)
     }
 
-    /// Makes a row dormant that is awake.
+    /// Marks a row as dormant. The row must not be dormant already.
     pub(super) fn insert(&mut self, row: usize) {
         if self.words.is_empty() {
             self.words = S::Changing::with_limit(self.rows.div_ceil(64) as usize);
@@ -79,7 +77,7 @@ mod tests {
     use std::vec::Vec;
 
     #[test]
-    fn rows_that_rest_are_passed_over() {
+    fn dormant_rows_are_skipped() {
         let mut dormant = Dormant::<Heap>::new(300);
         let rest: Vec<usize> = (0..200).filter(|row| row % 67 > 2).collect();
         rest.iter().for_each(|row| dormant.insert(*row));

@@ -1,14 +1,14 @@
-//! The form of a change in a message: a tag that names the data type, and up to three arguments.
+//! The representation of a change in a message: a tag that identifies the data type, and up to three arguments.
 //!
-//! The module `wire` writes and reads this form without knowing data types. Data types make and take it without knowing
-//! JSON.
+//! It decouples `wire` from the data types: `wire` encodes entries without knowing their meaning, and data types create
+//! and consume entries without knowing JSON.
 
-/// The data type of an entry, and which kind of entry of that type it is.
+/// Identifies an entry's data type and its kind within that type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tag(pub u8);
 
 impl Tag {
-    /// An entry with this tag has one argument. In a message it is that argument alone.
+    /// The tag of entries that are encoded as their single argument, without a tag.
     pub const BARE: Self = Self(0);
 }
 
@@ -21,11 +21,11 @@ pub enum Arg<'a> {
     Big(u64),
     /// A string.
     Text(&'a str),
-    /// The name of a row. It is read as [`Arg::Text`].
+    /// The name of a row. It is decoded as [`Arg::Text`].
     Row {
         /// The node's id.
         node: &'a str,
-        /// Its epoch.
+        /// The row's epoch.
         incarnation: u64,
     },
 }
@@ -41,7 +41,7 @@ impl<'a> Arg<'a> {
         }
     }
 
-    /// An argument for an unsigned integer.
+    /// Creates an argument from an unsigned integer.
     #[must_use]
     pub fn unsigned(int: u64) -> Self {
         i64::try_from(int).map_or(Self::Big(int), Self::Int)
@@ -79,15 +79,15 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// The largest number of arguments.
+    /// The maximum number of arguments.
     pub const ARGS_MAX: usize = ARGS_MAX;
 
-    /// An entry that no data type reads. It stands for an entry that is missing because of a broken invariant: every
-    /// receiver refuses it.
+    /// Placeholder for an entry that is missing because of a broken invariant. No data type can read it, so every
+    /// receiver rejects it.
     pub const NOTHING: Self = Self { tag: Tag(b'!'), args: [Arg::Int(0); ARGS_MAX], len: 0 };
 
-    /// An entry with these arguments. `None` if there are more than [`Entry::ARGS_MAX`], or not exactly one for
-    /// [`Tag::BARE`].
+    /// Creates an entry. Returns `None` if there are more than [`Entry::ARGS_MAX`] arguments, or if the tag is
+    /// [`Tag::BARE`] and there is not exactly one.
     #[must_use]
     pub fn new(tag: Tag, args: &[Arg<'a>]) -> Option<Self> {
         let mut all = [Arg::Int(0); ARGS_MAX];
@@ -115,13 +115,13 @@ impl<'a> Entry<'a> {
         Self { tag, args, len: 3 }
     }
 
-    /// An entry that is a value alone, without a tag.
+    /// An entry that consists of a single untagged value.
     #[must_use]
     pub const fn bare(arg: Arg<'a>) -> Self {
         Self::one(Tag::BARE, arg)
     }
 
-    /// The same entry with other strings.
+    /// Copies the entry, mapping each string through `text`.
     #[cfg(feature = "alloc")]
     pub(crate) fn with_texts<'b>(&self, text: &mut impl FnMut(&'a str) -> &'b str) -> Entry<'b> {
         let args = self.args.map(|arg| match arg {

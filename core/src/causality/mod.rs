@@ -1,7 +1,7 @@
 //! The order of changes: dots, version vectors, digests, hybrid logical clocks.
 //!
-//! Every local change gets a *dot*: (node, epoch, sequence number). One node in one epoch is a
-//! *row*; the version vector has one frontier per row. This module never knows what change a dot stands for.
+//! Every local change gets a *dot*: (node, epoch, sequence number). One node in one epoch is a *row*; the version
+//! vector has one frontier per row. This module does not know which change a dot identifies.
 
 mod clock;
 mod digest;
@@ -19,16 +19,16 @@ pub use rows::{Mark, Row, RowId, RowRefused, Rows, WINDOW};
 use crate::id::Members;
 use crate::storage::{Limits, Storage};
 
-/// The name of a change: the `seq`-th change of a row, counted from 1.
+/// The id of a change: the `seq`-th change of a row, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Dot {
     /// The node and epoch that made the change.
     pub row: RowId,
-    /// Its number among the changes of that row.
+    /// The sequence number within the row.
     pub seq: u64,
 }
 
-/// Members, version vector and clock: all that a data type may look at when it merges an entry.
+/// Members, version vector and clock: the context available to a data type when it merges an entry.
 #[derive(Clone)]
 pub struct Causality<S: Storage> {
     #[doc(hidden)]
@@ -38,7 +38,7 @@ pub struct Causality<S: Storage> {
     /// The version vector.
     pub rows: Rows<S>,
     #[doc(hidden)]
-    /// Stamps for last-writer-wins.
+    /// Issues timestamps for last-writer-wins.
     pub clock: HybridClock,
 }
 
@@ -46,8 +46,8 @@ names_itself!(impl[S: Storage] Causality<S>, "Causality");
 
 impl<S: Storage> Causality<S> {
     #[doc(hidden)]
-    /// The causality of a node that knows nothing yet. Stamps more than `max_clock_ahead_us` ahead of the wall clock
-    /// are refused.
+    /// Creates the empty initial state. Timestamps more than `max_clock_ahead_us` ahead of the wall clock do not
+    /// advance the clock.
     #[inline(always)]
     #[must_use]
     pub fn new(limits: &Limits, max_clock_ahead_us: u64) -> Self {
@@ -58,14 +58,14 @@ impl<S: Storage> Causality<S> {
         }
     }
 
-    /// The row of this name (`n1` or `n1@7`), if there is one. No row is made. O(log members + log rows).
+    /// Looks up a row by name (`n1` or `n1@7`) without creating it. O(log members + log rows).
     #[must_use]
     pub fn find_row(&self, name: &str) -> Option<RowId> {
         let (node, incarnation) = self.members.find_row(name)?;
         self.rows.find(node, incarnation)
     }
 
-    /// Node id and incarnation of a row.
+    /// Returns the node id and epoch of a row.
     #[must_use]
     pub fn name(&self, row: RowId) -> (&str, u64) {
         let row = self.rows.get(row);

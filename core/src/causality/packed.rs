@@ -1,8 +1,9 @@
-//! The packed form of an entry: bytes in which a node keeps its changes for a disk.
+//! The packed encoding of an entry, used for changes that are written to disk.
 //!
-//! `tag | shape | arguments`. The shape has the number of arguments in its two highest bits, and two bits for the kind of
-//! each argument, the lowest ones for the first. Integers are varints (LEB128), signed ones in zigzag order; a string is its
-//! length and its bytes. `docs/records.md` specifies this form together with the records that hold it.
+//! The layout is `tag | shape | arguments`. The two highest bits of the shape byte are the number of arguments. The
+//! other bits give the kind of each argument, two bits each, starting at the lowest. Integers are varints (LEB128),
+//! zigzag-encoded if signed; strings are length-prefixed. `docs/records.md` specifies this encoding and the records
+//! that contain it.
 
 use super::{Arg, Entry, Tag};
 
@@ -12,20 +13,20 @@ const TEXT: u8 = 2;
 const ROW: u8 = 3;
 /// Bits for the kind of an argument.
 const KIND_BITS: usize = 2;
-/// The place of the number of arguments.
-const COUNT_AT: u32 = 6;
-/// The longest varint of 64 bits.
+/// Bit offset of the argument count in the shape byte.
+const COUNT_SHIFT: u32 = 6;
+/// Maximum length of a 64-bit varint, in bytes.
 pub const VARINT_MAX: usize = 10;
-/// Tag, shape and three integers.
-const SHORT: usize = 2 + Entry::ARGS_MAX * VARINT_MAX;
+/// Enough bytes for the tag, the shape and three integers.
+const BUFFER_BYTES: usize = 2 + Entry::ARGS_MAX * VARINT_MAX;
 
-/// Bytes that are gathered before they are put somewhere: most entries are put at once.
-struct Gathered {
-    bytes: [u8; SHORT],
+/// Buffers small writes, so that most entries are emitted in a single call.
+struct Buffer {
+    bytes: [u8; BUFFER_BYTES],
     len: usize,
 }
 
-impl Gathered {
+impl Buffer {
     fn push(&mut self, byte: u8) {
         if let Some(place) = self.bytes.get_mut(self.len) {
             *place = byte;
@@ -49,7 +50,7 @@ impl Gathered {
     }
 }
 
-/// A number as a varint, and how many bytes of the array it takes.
+/// Encodes a varint. Returns the buffer and the number of bytes used.
 #[must_use]
 pub fn varint(mut number: u64) -> ([u8; VARINT_MAX], usize) {
     let mut bytes = [0; VARINT_MAX];
@@ -66,29 +67,29 @@ pub fn varint(mut number: u64) -> ([u8; VARINT_MAX], usize) {
     (bytes, len)
 }
 
-/// Hands the packed form of an entry to `put`, in one piece or several. `put` says whether it took a piece; the result says
-/// whether it took all of them.
+/// Passes the packed entry to `put` in one or more pieces. `put` returns whether it accepted a piece. Returns whether
+/// all pieces were accepted.
 #[inline]
 pub fn pack(entry: &Entry<'_>, mut put: impl FnMut(&[u8]) -> bool) -> bool {
     let args = entry.args();
     let kinds = args.iter().rev().fold(0, |kinds, arg| kinds << KIND_BITS | kind(arg));
-    let mut gathered = Gathered { bytes: [0; SHORT], len: 0 };
-    gathered.push(entry.tag.0);
-    gathered.push((args.len() as u8) << COUNT_AT | kinds);
+    let mut buffer = Buffer { bytes: [0; BUFFER_BYTES], len: 0 };
+    buffer.push(entry.tag.0);
+    buffer.push((args.len() as u8) << COUNT_SHIFT | kinds);
     for arg in args {
         let taken = match *arg {
             Arg::Int(int) => {
-                gathered.varint(((int << 1) ^ (int >> 63)).cast_unsigned());
+                buffer.varint(((int << 1) ^ (int >> 63)).cast_unsigned());
                 true
             }
             Arg::Big(big) => {
-                gathered.varint(big);
+                buffer.varint(big);
                 true
             }
-            Arg::Text(text) => gathered.text(text, &mut put),
+            Arg::Text(text) => buffer.text(text, &mut put),
             Arg::Row { node, incarnation } => {
-                let taken = gathered.text(node, &mut put);
-                gathered.varint(incarnation);
+                let taken = buffer.text(node, &mut put);
+                buffer.varint(incarnation);
                 taken
             }
         };
@@ -96,7 +97,7 @@ pub fn pack(entry: &Entry<'_>, mut put: impl FnMut(&[u8]) -> bool) -> bool {
             return false;
         }
     }
-    gathered.flush(&mut put)
+    buffer.flush(&mut put)
 }
 
 const fn kind(arg: &Arg<'_>) -> u8 {
@@ -108,32 +109,32 @@ const fn kind(arg: &Arg<'_>) -> u8 {
     }
 }
 
-/// Reads packed entries and numbers, one after the other. Each function gives `None` where the bytes are not what it reads.
+/// Decodes packed entries and numbers in sequence. Each method returns `None` on malformed input.
 #[derive(Clone, Copy, Debug)]
 pub struct Unpacker<'b> {
     rest: &'b [u8],
 }
 
 impl<'b> Unpacker<'b> {
-    /// Reads these bytes.
+    /// Creates a decoder over `bytes`.
     #[must_use]
     pub const fn new(bytes: &'b [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    /// How many bytes are left.
+    /// The number of unread bytes.
     #[must_use]
     pub const fn left(&self) -> usize {
         self.rest.len()
     }
 
-    /// The next byte. It is not taken.
+    /// Returns the next byte without consuming it.
     #[must_use]
     pub fn peek(&self) -> Option<u8> {
         self.rest.first().copied()
     }
 
-    /// Takes the next byte.
+    /// Reads one byte.
     #[inline]
     pub fn byte(&mut self) -> Option<u8> {
         let (byte, rest) = self.rest.split_first()?;
@@ -141,7 +142,7 @@ impl<'b> Unpacker<'b> {
         Some(*byte)
     }
 
-    /// Takes a varint.
+    /// Reads a varint.
     #[inline]
     pub fn varint(&mut self) -> Option<u64> {
         let mut number = 0;
@@ -156,7 +157,7 @@ impl<'b> Unpacker<'b> {
         None
     }
 
-    /// Takes a string.
+    /// Reads a length-prefixed string.
     #[inline]
     pub fn text(&mut self) -> Option<&'b str> {
         let len = usize::try_from(self.varint()?).ok()?;
@@ -165,12 +166,12 @@ impl<'b> Unpacker<'b> {
         core::str::from_utf8(text).ok()
     }
 
-    /// Takes an entry.
+    /// Reads an entry.
     #[inline]
     pub fn entry(&mut self) -> Option<Entry<'b>> {
         let (tag, shape) = (Tag(self.byte()?), self.byte()?);
         let mut args = [Arg::Int(0); Entry::ARGS_MAX];
-        let count = usize::from(shape >> COUNT_AT);
+        let count = usize::from(shape >> COUNT_SHIFT);
         for (at, arg) in args.get_mut(..count)?.iter_mut().enumerate() {
             *arg = match shape >> (KIND_BITS * at) & ROW {
                 INT => {
@@ -203,7 +204,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_entry_is_unpacked_as_it_was_packed(
+        fn entries_round_trip(
             tag in prop::sample::select(&b"pnwx"[..]),
             args in prop::collection::vec((0_u8..4, any::<i64>(), 0_u32..64, ".{0,40}"), 1..=3),
             behind in prop::collection::vec(any::<u8>(), 0..3),
@@ -225,7 +226,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             let mut unpacker = Unpacker::new(&bytes);
             while unpacker.entry().is_some() {}
             let mut unpacker = Unpacker::new(&bytes);
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_that_is_not_taken_ends_it() {
+    fn packing_stops_at_a_rejected_piece() {
         let entry = Entry::bare(Arg::Text("abc"));
         for taken in 0..3 {
             let mut left = taken;

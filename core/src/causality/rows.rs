@@ -1,19 +1,19 @@
-//! The version vector: for each row the frontier up to which all dots were applied, and a small window of single dots
-//! beyond it.
+//! The version vector. Each row has a frontier, up to which all dots were applied, and a small window of individual
+//! dots beyond the frontier.
 //!
-//! The vector is exact and bounded: a dot is marked only after it was applied, and only an archive drops marks. All nodes
-//! take their rows from one pool, in which each node is guaranteed a quota. A row takes 52 bytes here, of which a
-//! [`Row`] has 48.
+//! The vector is exact and bounded: a dot is marked only after it was applied, and only archiving clears marks. All
+//! nodes share one pool of rows, in which each node is guaranteed a quota. A row costs 52 bytes here, 48 of them for
+//! the [`Row`].
 
 use super::dormant::Dormant;
 use crate::id::{NodeIndex, hash_bytes, mix2};
 use crate::storage::{Buf, Storage};
 
-/// How many dots beyond `frontier + 1` a row can mark singly. A dot further ahead is not marked; the peer offers its
-/// entry again once the gap has closed.
+/// How many dots beyond `frontier + 1` a row can mark individually. A dot further ahead is not marked; the peer resends
+/// its entry once the gap has closed.
 pub const WINDOW: u64 = 64;
 
-/// The index of a row in this node's table. It is never sent: another node has other indices.
+/// The index of a row in this node's table. It is never sent, because indices differ between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RowId(pub u32);
 
@@ -30,16 +30,16 @@ impl RowId {
 pub struct Row {
     /// The node.
     pub node: NodeIndex,
-    /// Only this process makes changes in it: see [`Rows::is_immune`].
+    /// Whether only this process may write to the row: see [`Rows::is_immune`].
     immune: bool,
-    /// No row of the same node has a higher epoch.
+    /// Whether this is the node's highest epoch.
     newest: bool,
-    /// Its epoch.
+    /// The node's epoch.
     pub epoch: u64,
     /// All dots up to this one were applied.
     pub frontier: u64,
-    /// Bit k says whether the dot `frontier + 2 + k` was applied. (The dot `frontier + 1` was not, or it would be part
-    /// of the frontier.)
+    /// Bit k is set if the dot `frontier + 2 + k` was applied. The dot `frontier + 1` needs no bit: applying it
+    /// advances the frontier.
     window: u64,
     /// Hash of node id and epoch. It is the same on every node.
     pub hash: u64,
@@ -48,7 +48,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// Whether no row of the same node has a higher epoch.
+    /// Whether this row has the highest epoch of its node.
     #[must_use]
     pub fn is_newest(&self) -> bool {
         self.newest
@@ -69,7 +69,7 @@ impl Row {
                 && self.window >> (seq - self.frontier - 2) & 1 == 1)
     }
 
-    /// The row's term in the hash of a vector in which it has this frontier.
+    /// The row's contribution to the vector hash, given this frontier.
     fn term(&self, frontier: u64) -> u64 {
         if frontier == 0 { 0 } else { mix2(self.hash, frontier) }
     }
@@ -85,23 +85,23 @@ impl Row {
     }
 }
 
-/// What marking a dot did.
+/// The result of marking a dot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// The dot was not marked before, and is marked now.
+    /// The dot is newly marked.
     New,
     /// The dot was marked before, or is too far ahead to be marked.
     Known,
 }
 
-/// Why there is no row for an epoch. Nothing changed.
+/// Why a row could not be created. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowRefused {
-    /// The node is no member of the cluster.
+    /// The node is not a member of the cluster.
     Stranger,
-    /// The pool has no room for one more epoch of this node: the rest of it is reserved for other nodes.
+    /// The pool has no free row for this node: the remaining rows are reserved for other nodes.
     Full,
-    /// The same node has a row here with an epoch at least as high. So a dot made in this epoch might be used twice.
+    /// The node already has a row with an equal or higher epoch, so dots of this epoch might be reused.
     Taken,
 }
 
@@ -111,35 +111,35 @@ const NONE: u32 = u32::MAX;
 ///
 /// # The pool
 ///
-/// Each of the n members is guaranteed `max(1, rows / 2 / n)` rows. The rows that members are guaranteed and do not
-/// have yet are held back. A node that has its quota takes more rows only from the rest. So a node that starts again
-/// and again cannot take the last row of another node. In a cluster with more members than rows not every member can be
-/// guaranteed a row: half of the pool is held back for nodes without one.
+/// Each of the n members is guaranteed `max(1, rows / 2 / n)` rows. The unused part of each quota is reserved, and a
+/// node that has reached its quota can take only unreserved rows. A node that restarts repeatedly therefore cannot
+/// starve another node. If there are more members than rows, not every member can be guaranteed a row; half of the pool
+/// is then reserved for nodes that have none.
 #[derive(Clone)]
 pub struct Rows<S: Storage> {
     rows: S::PerRow<Row>,
     /// All rows but the provisional one, sorted by node and epoch.
     sorted: S::PerRow<u32>,
-    /// The last row is provisional: it is not in `sorted` yet. See [`Rows::open`].
+    /// Whether the last row is provisional, and therefore not yet in `sorted`. See [`Rows::open`].
     provisional: bool,
     members: usize,
-    /// How many rows are guaranteed to nodes that do not have them yet, over all nodes.
+    /// The total unused quota of all nodes, in rows.
     reserved: usize,
     /// Counts the calls of [`Rows::seal`], from 1.
     version: u64,
-    /// The sum of [`Row::term`] over all rows. The row in `hashed` counts with the frontier that is kept there.
+    /// The sum of [`Row::term`] over all rows. For the row in `hashed`, the sum uses the frontier stored in `hashed`.
     vector_hash: u64,
-    /// The row that moved last, and its frontier in `vector_hash`. So a row that moves many times in a row is hashed
-    /// only when the hash is asked for.
+    /// The row that advanced last, and the frontier with which `vector_hash` includes it. This defers hashing while the
+    /// same row advances repeatedly.
     hashed: (RowId, u64),
-    /// Rows of past epochs that all members hold.
+    /// Rows of past epochs that all members have.
     dormant: Dormant<S>,
 }
 
 names_itself!(impl[S: Storage] Rows<S>, "Rows");
 
 impl<S: Storage> Rows<S> {
-    /// An empty vector with room for `rows` rows.
+    /// Creates an empty vector with capacity for `rows` rows.
     #[inline(always)]
     #[must_use]
     pub fn new(rows: usize) -> Self {
@@ -156,13 +156,14 @@ impl<S: Storage> Rows<S> {
         }
     }
 
-    /// Shares out the pool among `members` nodes. Called once, before a row is added.
+    /// Divides the pool among `members` nodes. Call once, before adding a row.
     pub fn set_nodes(&mut self, members: usize) {
         self.members = members;
         self.reserved = members.saturating_mul(self.quota());
     }
 
-    /// More nodes are known: the pool is shared out anew among `nodes`. O(1), and O(rows) if the share of each node changes.
+    /// Recomputes the reservations after the number of known nodes has grown to `nodes`. O(1), or O(rows) if the quota
+    /// changes.
     pub fn add_nodes(&mut self, nodes: usize) {
         let (known, before) = (self.members, self.quota());
         self.members = nodes;
@@ -189,12 +190,12 @@ impl<S: Storage> Rows<S> {
         self.rows.is_empty()
     }
 
-    /// All rows, in the order in which this node made them.
+    /// Iterates over all rows in creation order.
     pub fn iter(&self) -> impl Iterator<Item = (RowId, &Row)> {
         self.rows.iter().enumerate().map(|(at, row)| (RowId(at as u32), row))
     }
 
-    /// The rows that are not dormant; with `all`, the dormant ones as well. See [`Rows::make_dormant`].
+    /// Iterates over the non-dormant rows, or over all rows if `all` is set. See [`Rows::make_dormant`].
     #[inline]
     pub fn awake(&self, all: bool) -> impl Iterator<Item = (RowId, &Row)> {
         let mut next = 0;
@@ -205,7 +206,7 @@ impl<S: Storage> Rows<S> {
         })
     }
 
-    /// The first of these rows from the row `at` on. It can lie beyond the last row.
+    /// Returns the first index at or after `at` that [`Rows::awake`] would visit. The index may be past the last row.
     #[must_use]
     #[inline]
     pub fn next_awake(&self, all: bool, at: usize) -> usize {
@@ -218,7 +219,7 @@ impl<S: Storage> Rows<S> {
         S::MEMBERS_CHANGE && self.dormant.contains(row.at())
     }
 
-    /// How many rows rest.
+    /// The number of dormant rows.
     #[must_use]
     pub fn dormant(&self) -> usize {
         self.dormant.count()
@@ -229,8 +230,8 @@ impl<S: Storage> Rows<S> {
         self.dormant.version()
     }
 
-    /// Makes a row dormant until it changes. All members have to hold it, as far as is known: messages to them leave it out.
-    /// False if the row moved last, or has dots beyond its frontier: then it stays awake.
+    /// Makes a row dormant until it next changes. Messages omit dormant rows, so all members must be known to have the
+    /// row. Returns false, and leaves the row awake, if it was the last row to advance or has dots beyond its frontier.
     pub fn make_dormant(&mut self, row: RowId) -> bool {
         let may_sleep = S::MEMBERS_CHANGE
             && row != self.hashed.0
@@ -242,7 +243,7 @@ impl<S: Storage> Rows<S> {
         may_sleep
     }
 
-    /// Wakes the row of the newest epoch of each node that `is_member`: digests list them.
+    /// Wakes the newest row of each node for which `is_member` is true, because digests must list those rows.
     pub fn wake_newest(&mut self, is_member: impl Fn(NodeIndex) -> bool) {
         if self.dormant() == 0 {
             return;
@@ -254,14 +255,14 @@ impl<S: Storage> Rows<S> {
         }
     }
 
-    /// Wakes a row: some member holds more of it.
+    /// Wakes a row, because a member is known to have more of its dots.
     pub fn wake(&mut self, row: RowId) {
         if S::MEMBERS_CHANGE {
             self.dormant.wake(row.at());
         }
     }
 
-    /// A row. An id that is not from this table (a bug) gives a row of which no dot was applied.
+    /// Returns a row. An id from another table is a bug and yields an empty row.
     #[must_use]
     #[cfg_attr(not(feature = "fast"), inline(never))]
     pub fn get(&self, row: RowId) -> &Row {
@@ -290,8 +291,8 @@ impl<S: Storage> Rows<S> {
         self.vector_hash.wrapping_sub(row.term(before)).wrapping_add(row.term(row.frontier))
     }
 
-    /// Whether this vector covers another one, of which these frontiers are known and this hash. False if not all of its frontiers
-    /// are known. O(rows).
+    /// Whether this vector dominates the vector with the given frontiers and hash. Returns false if `frontiers` is
+    /// incomplete, which the hash reveals. O(rows).
     #[must_use]
     pub fn cover(&self, frontiers: &[u64], hash: u64) -> bool {
         let known = || self.rows.iter().zip(frontiers.iter().copied());
@@ -299,7 +300,7 @@ impl<S: Storage> Rows<S> {
             && known().fold(0, |all: u64, (row, frontier)| all.wrapping_add(row.term(frontier))) == hash
     }
 
-    /// The row of a node's epoch. O(log rows).
+    /// Looks up the row of a node's epoch. O(log rows).
     #[must_use]
     pub fn find(&self, node: NodeIndex, epoch: u64) -> Option<RowId> {
         match self.search(node, epoch) {
@@ -308,21 +309,21 @@ impl<S: Storage> Rows<S> {
         }
     }
 
-    /// The row of a node's epoch, which is made if there is none. O(log rows), and O(rows) if it is made.
+    /// Returns the row of a node's epoch, creating it if necessary. O(log rows), or O(rows) if the row is created.
     ///
     /// # Errors
-    /// The pool has no room for it; nothing changed.
+    /// The pool has no free row for the node. Nothing changed.
     pub fn find_or_add(&mut self, node: NodeIndex, epoch: u64, id: &str) -> Result<RowId, RowRefused> {
         let row = self.open(node, epoch, id)?;
         self.keep(row);
         Ok(row)
     }
 
-    /// The row of a node's epoch. If there is none, it is made provisionally, until [`Rows::close`] decides: so a
-    /// message that only names a row takes none from the pool. O(log rows).
+    /// Returns the row of a node's epoch, creating a provisional row if there is none. [`Rows::close`] later keeps or
+    /// discards it, so a message that merely mentions a row does not consume one. O(log rows).
     ///
     /// # Errors
-    /// The pool has no room for it; nothing changed.
+    /// The pool has no free row for the node. Nothing changed.
     pub fn open(&mut self, node: NodeIndex, epoch: u64, id: &str) -> Result<RowId, RowRefused> {
         if let Some(found) = self.find(node, epoch) {
             return Ok(found);
@@ -330,10 +331,10 @@ impl<S: Storage> Rows<S> {
         if node.at() >= self.members {
             return Err(RowRefused::Stranger);
         }
-        // At most one row is provisional. If another row is asked for, an entry of the first one is being applied
-        // (which may name that other row), so the first one is kept.
+        // At most one row is provisional. A second row is requested only while an entry of the first is being applied
+        // (the entry may refer to the second row), so the first row is kept.
         self.keep_provisional();
-        if !self.has_room(node) {
+        if !self.has_free_row(node) {
             return Err(RowRefused::Full);
         }
         let hash = mix2(hash_bytes(id.as_bytes()), epoch);
@@ -344,8 +345,8 @@ impl<S: Storage> Rows<S> {
         Ok(added)
     }
 
-    /// Decides about a row from [`Rows::open`]. A provisional row is kept if it is `used` or one of its dots is marked;
-    /// otherwise it is taken out again. Returns the row if it is still there. O(1), and O(rows) if a new row is kept.
+    /// Keeps or discards a row from [`Rows::open`]. A provisional row is kept if `used` is set or one of its dots is
+    /// marked. Returns the row if it still exists. O(1), or O(rows) if a new row is kept.
     pub fn close(&mut self, row: RowId, used: bool) -> Option<RowId> {
         if used || !self.is_provisional(row) || self.get(row).highest() > 0 {
             self.keep(row);
@@ -356,19 +357,19 @@ impl<S: Storage> Rows<S> {
         None
     }
 
-    /// Whether a row was made by [`Rows::open`], and [`Rows::close`] has not decided about it yet.
+    /// Whether the row was created by [`Rows::open`] and still awaits [`Rows::close`].
     #[must_use]
     pub fn is_provisional(&self, row: RowId) -> bool {
         self.provisional && row.at() + 1 == self.rows.len()
     }
 
-    /// Whether there is a row of a node's epoch, or could be made now. O(log rows).
+    /// Whether the row of a node's epoch exists or could be created now. O(log rows).
     #[must_use]
     pub fn has_room_for_epoch(&self, node: NodeIndex, epoch: u64) -> bool {
-        self.find(node, epoch).is_some() || (node.at() < self.members && self.has_room(node))
+        self.find(node, epoch).is_some() || (node.at() < self.members && self.has_free_row(node))
     }
 
-    /// The largest number of rows.
+    /// The maximum number of rows.
     #[must_use]
     pub fn limit(&self) -> usize {
         self.rows.limit()
@@ -380,7 +381,7 @@ impl<S: Storage> Rows<S> {
         (self.limit() / 2 / self.members.max(1)).max(1)
     }
 
-    /// Whether no row of the same node has a higher epoch. O(1).
+    /// Whether the row has the highest epoch of its node. O(1).
     #[must_use]
     pub fn is_newest(&self, row: RowId) -> bool {
         self.get(row).newest
@@ -394,13 +395,13 @@ impl<S: Storage> Rows<S> {
         (self.get(row).node == node).then_some(row)
     }
 
-    /// Whether only this process makes changes in a row. If a peer claims others, the claim is refused.
+    /// Whether only this process may write to the row. Changes that a peer claims for such a row are rejected.
     #[must_use]
     pub fn is_immune(&self, row: RowId) -> bool {
         self.get(row).immune
     }
 
-    /// From now on only this process makes changes in the row. The row is kept if it was provisional.
+    /// Reserves the row for writes by this process. A provisional row becomes permanent.
     pub fn make_immune(&mut self, row: RowId) {
         self.keep(row);
         if let Some(row) = self.rows.get_mut(row.at()) {
@@ -408,29 +409,28 @@ impl<S: Storage> Rows<S> {
         }
     }
 
-    /// Ends the immunity of a row, because another process makes changes in it as well. It is a row like any other from
-    /// now on.
+    /// Turns an immune row into an ordinary row, because another process also writes to it.
     pub fn give_up(&mut self, row: RowId) {
         if let Some(row) = self.rows.get_mut(row.at()) {
             row.immune = false;
         }
     }
 
-    /// Returns the present version of the vector, and begins the next one. A row whose frontier moves from now on has a
-    /// [`Row::moved`] above the version that was returned.
+    /// Returns the vector's current version and starts the next one. A row whose frontier advances afterwards has a
+    /// [`Row::moved`] greater than the returned version.
     pub fn seal(&mut self) -> u64 {
         let sealed = self.version;
         self.version += 1;
         sealed
     }
 
-    /// Whether a dot is not beyond the window, so that it can be marked now.
+    /// Whether the dot is close enough to the frontier to be marked now.
     #[must_use]
     pub fn has_room_for(&self, dot: super::Dot) -> bool {
         dot.seq <= self.get(dot.row).frontier + 1 + WINDOW
     }
 
-    /// Marks a dot as applied. It is called after the entry was applied, never before.
+    /// Marks a dot as applied. Call this only after applying the entry.
     ///
     /// A dot beyond the window is not marked: see [`Rows::has_room_for`].
     #[cfg_attr(feature = "fast", inline(always))]
@@ -487,7 +487,8 @@ impl<S: Storage> Rows<S> {
         if row.window == before { Mark::Known } else { Mark::New }
     }
 
-    /// Drops all marks of a row: it counts as nothing in the hash, and no peer is sent it. It keeps its place in the table.
+    /// Clears all marks of a row, so that it no longer contributes to the hash and is not sent to peers. The row keeps
+    /// its slot in the table.
     pub(crate) fn clear(&mut self, id: RowId) {
         let all = self.vector_hash();
         let Some(row) = self.rows.get_mut(id.at()) else { return };
@@ -496,7 +497,7 @@ impl<S: Storage> Rows<S> {
         self.hashed.1 = self.get(self.hashed.0).frontier;
     }
 
-    /// Moves the frontier to `to`, and further over dots that the window holds.
+    /// Advances the frontier to `to`, and then past any adjacent dots marked in the window.
     fn advance(&mut self, id: RowId, to: u64) {
         let Some(row) = self.rows.get_mut(id.at()) else { return };
         let before = row.frontier;
@@ -513,7 +514,7 @@ impl<S: Storage> Rows<S> {
         }
     }
 
-    /// The index in `sorted` of the row of a node's epoch, or the index at which it would be.
+    /// Binary search in `sorted`. Returns the row's index, or its insertion point as the error.
     fn search(&self, node: NodeIndex, epoch: u64) -> Result<usize, usize> {
         self.sorted.binary_search_by_key(&(node, epoch), |row| {
             let row = self.get(RowId(*row));
@@ -526,12 +527,12 @@ impl<S: Storage> Rows<S> {
         self.sorted.partition_point(|row| self.get(RowId(*row)).node <= node)
     }
 
-    /// Where the rows of a node are, for [`Rows::at_place`], until a row is added. O(log rows).
+    /// The positions of a node's rows, for [`Rows::at_place`]. Adding a row invalidates them. O(log rows).
     pub(crate) fn places_of(&self, node: NodeIndex) -> core::ops::Range<usize> {
         self.sorted.partition_point(|row| self.get(RowId(*row)).node < node)..self.end_of(node)
     }
 
-    /// The row at one of [`Rows::places_of`].
+    /// The row at a position returned by [`Rows::places_of`].
     pub(crate) fn at_place(&self, place: usize) -> RowId {
         RowId(self.sorted.get(place).copied().unwrap_or(NONE))
     }
@@ -541,15 +542,15 @@ impl<S: Storage> Rows<S> {
         ((last.node, last.epoch) == (node, epoch)).then(|| RowId(self.rows.len() as u32 - 1))
     }
 
-    /// Whether the pool has a row for one more epoch of a node. No row is provisional.
-    fn has_room(&self, node: NodeIndex) -> bool {
+    /// Whether the pool has a row for another epoch of the node. Requires that no row is provisional.
+    fn has_free_row(&self, node: NodeIndex) -> bool {
         let room = self.limit() - self.sorted.len();
         let quota = self.quota();
         if self.places_of(node).len() < quota {
             return room > 0;
         }
-        let held_back = if self.members > self.limit() { self.reserved.min(self.limit() / 2) } else { self.reserved };
-        room > held_back
+        let reserved = if self.members > self.limit() { self.reserved.min(self.limit() / 2) } else { self.reserved };
+        room > reserved
     }
 
     fn keep_provisional(&mut self) {
@@ -558,7 +559,7 @@ impl<S: Storage> Rows<S> {
         }
     }
 
-    /// Puts a provisional row into `sorted`.
+    /// Makes a provisional row permanent by inserting it into `sorted`.
     fn keep(&mut self, id: RowId) {
         if !self.is_provisional(id) {
             return;
@@ -568,7 +569,7 @@ impl<S: Storage> Rows<S> {
         let below_quota = self.places_of(node).len() < self.quota();
         self.reserved = self.reserved.saturating_sub(usize::from(below_quota));
         let Err(at) = self.search(node, epoch) else { return };
-        // There is a place for each row.
+        // Cannot fail: `sorted` has capacity for every row.
         let _ = self.sorted.push(id.0);
         if let Some(moved) = self.sorted.get_mut(at..) {
             moved.rotate_right(1);

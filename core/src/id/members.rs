@@ -1,39 +1,39 @@
-//! The table of the cluster's members, and the names of their rows.
+//! The member table, and the parsing of row names.
 
 use super::hash::{hash_bytes, mix2};
 use super::sort::heap_sort;
 use super::{NodeIndex, Ranks, json_len};
 use crate::storage::{Buf, INCARNATION_MAX, Storage};
 
-/// Why a list of node ids was refused.
+/// Why a list of node ids was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotACluster {
-    /// There are more ids than the storage has room for.
+    /// The number of ids exceeds the storage's capacity.
     TooMany,
-    /// An id is empty or longer than the bound, or it ends in `@` and digits, as the name of a row does.
+    /// An id is empty, too long, or ends in `@` and digits like a row name.
     BadId,
     /// An id is listed twice.
     Twice,
-    /// This node's own id is not among them.
+    /// This node's own id is not in the list.
     Absent,
 }
 
-/// The place of the bytes of an id.
+/// The location of an id in `Members::bytes`.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     start: u32,
     len: u16,
 }
 
-/// The ids of all nodes that this one knows, and which of them are members of the cluster. An id is found in O(log n).
+/// The ids of all known nodes, and which of those nodes are members. Lookup by id is O(log n).
 #[derive(Clone)]
 pub struct Members<S: Storage> {
     bytes: S::IdBytes,
-    /// By number. The first ones are those of the list, in the order of their ids.
+    /// Indexed by [`NodeIndex`]. The initial members come first, sorted by id.
     spans: S::PerNode<Span>,
     listed: usize,
     ranks: Ranks<S>,
-    /// All numbers in the order of their ids. Empty until another node is known than those of the list.
+    /// All node indices, sorted by id. Empty until a node outside the initial list becomes known.
     sorted: S::Changing<u32>,
     id_bytes: usize,
     me: NodeIndex,
@@ -47,7 +47,7 @@ impl<S: Storage> core::fmt::Debug for Members<S> {
 }
 
 impl<S: Storage> Members<S> {
-    /// An empty cluster with room for `nodes` ids of `id_bytes` bytes.
+    /// Creates an empty table with capacity for `nodes` ids of `id_bytes` bytes each.
     #[inline(always)]
     #[must_use]
     pub fn new(nodes: usize, id_bytes: usize) -> Self {
@@ -63,10 +63,10 @@ impl<S: Storage> Members<S> {
         }
     }
 
-    /// Sets the members, once. O(n log n).
+    /// Sets the initial members. Call once. O(n log n).
     ///
     /// # Errors
-    /// The first fault of the list. The table is empty then.
+    /// Reports the first problem with the list, and leaves the table empty.
     pub fn set<'a>(&mut self, me: &str, ids: impl Iterator<Item = &'a str>) -> Result<(), NotACluster> {
         self.clear();
         let done = self.fill(me, ids);
@@ -86,7 +86,7 @@ impl<S: Storage> Members<S> {
     /// Adds one id to the table under construction.
     ///
     /// # Errors
-    /// The id cannot be that of a node, or there is no room for it. [`Members::clear`] has to be called then.
+    /// The id is invalid, or the table is full. The caller must then call [`Members::clear`].
     pub fn add(&mut self, id: &str) -> Result<(), NotACluster> {
         if !is_fit(id, self.id_bytes) {
             return Err(NotACluster::BadId);
@@ -98,10 +98,10 @@ impl<S: Storage> Members<S> {
         Ok(())
     }
 
-    /// Sorts the ids that were added and looks up this node's own.
+    /// Sorts the added ids and looks up this node's own id.
     ///
     /// # Errors
-    /// The ids do not form a cluster. [`Members::clear`] has to be called then.
+    /// The ids do not form a valid cluster. The caller must then call [`Members::clear`].
     pub fn finish(&mut self, me: &str) -> Result<(), NotACluster> {
         let Self { bytes, spans, .. } = self;
         heap_sort(spans, |a, b| bytes_of(bytes, a) < bytes_of(bytes, b));
@@ -115,7 +115,7 @@ impl<S: Storage> Members<S> {
         Ok(())
     }
 
-    /// Forgets all ids.
+    /// Removes all ids.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.spans.clear();
@@ -138,25 +138,25 @@ impl<S: Storage> Members<S> {
         self.ranks.len()
     }
 
-    /// Number of nodes that have a number here, members or not.
+    /// Number of known nodes, including non-members.
     #[must_use]
     pub fn known(&self) -> usize {
         self.spans.len()
     }
 
-    /// The longest id in JSON, in bytes.
+    /// The maximum length of an id in JSON, in bytes.
     #[must_use]
     pub(crate) fn id_bytes_max(&self) -> usize {
         self.id_bytes
     }
 
-    /// How many nodes the list had with which the cluster began here. They have the first numbers.
+    /// Number of nodes in the initial member list. They have the lowest indices.
     #[must_use]
     pub fn listed(&self) -> usize {
         self.listed
     }
 
-    /// Who is a member, in which order.
+    /// The current members and their order.
     #[must_use]
     pub fn ranks(&self) -> &Ranks<S> {
         &self.ranks
@@ -180,30 +180,30 @@ impl<S: Storage> Members<S> {
         self.fingerprint
     }
 
-    /// The id of a member; empty for an index beyond the table.
+    /// The id of a node, or an empty string if the index is out of range.
     #[must_use]
     pub fn id(&self, node: NodeIndex) -> &str {
         self.spans.get(node.at()).and_then(|span| core::str::from_utf8(self.text(span)).ok()).unwrap_or("")
     }
 
-    /// The id of a member as bytes. It is not checked again to be UTF-8.
+    /// The id of a node as bytes, which skips UTF-8 validation.
     #[must_use]
     #[inline]
     pub(crate) fn id_bytes(&self, node: NodeIndex) -> &[u8] {
         self.spans.get(node.at()).map_or(&[], |span| self.text(span))
     }
 
-    /// The ids of all members, in the order of their bytes.
+    /// The ids of all members, in bytewise order.
     pub fn iter(&self) -> impl Iterator<Item = &str> {
         self.ranks.iter().map(|node| self.id(node))
     }
 
-    /// The ids of all nodes that have a number here, in the order of the numbers.
+    /// The ids of all known nodes, in index order.
     pub fn all(&self) -> impl Iterator<Item = &str> {
         (0..self.known()).map(|at| self.id(NodeIndex(at as u32)))
     }
 
-    /// The node with this id, whether it is a member or not.
+    /// Looks up a node by id, whether or not it is a member.
     #[must_use]
     pub fn find(&self, id: &str) -> Option<NodeIndex> {
         if S::MEMBERS_CHANGE && !self.sorted.is_empty() {
@@ -214,10 +214,10 @@ impl<S: Storage> Members<S> {
         Some(NodeIndex(found as u32))
     }
 
-    /// Gives a node a number, if it has none yet. It is no member by that. O(nodes).
+    /// Assigns an index to a node that has none yet. This does not make the node a member. O(nodes).
     ///
     /// # Errors
-    /// There is no room for it, or the id cannot be that of a node.
+    /// The table is full, or the id is invalid.
     pub fn add_node(&mut self, id: &str) -> Result<NodeIndex, NotACluster> {
         if let Some(known) = self.find(id) {
             return Ok(known);
@@ -230,7 +230,7 @@ impl<S: Storage> Members<S> {
         if self.sorted.is_empty() {
             self.sorted = S::Changing::with_limit(limit);
             for node in 0..known as u32 {
-                // There is a place for each node.
+                // Cannot fail: the table has capacity for every node.
                 let _ = self.sorted.push(node);
             }
         }
@@ -246,7 +246,7 @@ impl<S: Storage> Members<S> {
         Ok(NodeIndex(known as u32))
     }
 
-    /// Makes a node a member, or ends that. O(nodes).
+    /// Adds a node to the membership, or removes it. O(nodes).
     pub fn set_member(&mut self, node: NodeIndex, is_member: bool) {
         if self.ranks.contains(node) == is_member {
             return;
@@ -259,15 +259,14 @@ impl<S: Storage> Members<S> {
         ranks.set(node, is_member, |other| text(other) < text(node.0));
     }
 
-    /// The member with this id. Messages name members in order, so the member at `expected` is tried first.
+    /// Looks up a node by id, trying `expected` first because messages list members in order.
     #[must_use]
     pub fn find_at(&self, expected: NodeIndex, id: &str) -> Option<NodeIndex> {
         let is_there = self.spans.get(expected.at()).is_some_and(|span| self.text(span) == id.as_bytes());
         if is_there { Some(expected) } else { self.find(id) }
     }
 
-    /// Node and incarnation of the name of a row: `"n1"` is incarnation 0 of node `n1`, and `"n1@k"` is its incarnation
-    /// k.
+    /// Parses a row name into node and epoch: `"n1"` is epoch 0 of node `n1`, and `"n1@k"` is its epoch k.
     #[must_use]
     pub fn find_row(&self, name: &str) -> Option<(NodeIndex, u64)> {
         match split_row(name) {
@@ -286,7 +285,7 @@ fn bytes_of<'a>(bytes: &'a [u8], span: &Span) -> &'a [u8] {
     bytes.get(start..start + usize::from(span.len)).unwrap_or(&[])
 }
 
-/// The texts before and after the last `@`.
+/// Splits `name` at its last `@`.
 fn split_last(name: &str) -> Option<(&str, &str)> {
     let at = name.bytes().rposition(|byte| byte == b'@')?;
     Some((name.get(..at)?, name.get(at + 1..)?))
@@ -299,14 +298,13 @@ fn split_row(name: &str) -> Option<(&str, u64)> {
     Some((id, incarnation))
 }
 
-/// The id in the name of a row.
+/// Extracts the node id from a row name.
 #[must_use]
 pub(crate) fn id_of_row(name: &str) -> &str {
     split_row(name).map_or(name, |(id, _)| id)
 }
 
-/// Whether a string can be the id of a node: it is not empty, has at most `max` bytes in JSON, and does not end like
-/// the name of a row.
+/// Whether a string is a valid node id: not empty, at most `max` bytes in JSON, and not ending like a row name.
 #[must_use]
 pub(crate) fn is_fit(id: &str, max: usize) -> bool {
     !id.is_empty() && json_len(id) <= max && !ends_like_a_row(id)
@@ -334,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_that_are_no_cluster_leave_the_table_empty() {
+    fn invalid_lists_leave_the_table_empty() {
         let mut members = Members::<Tiny>::new(8, 16);
         for (me, ids, why) in [
             ("a", &["a", "b", "a"][..], NotACluster::Twice),

@@ -1,19 +1,20 @@
 //! The order of the members.
 //!
-//! A node has a *number* ([`NodeIndex`]), which stays the same while a process runs. A member also has a *rank*: its place among
-//! the ids of all members, which is the same on every node with the same members. Messages name members by their ranks.
+//! Every known node has an *index* ([`NodeIndex`]), which is stable while the process runs. A member also has a *rank*:
+//! its position among the sorted ids of all members. Nodes with the same members agree on ranks, so messages identify
+//! members by rank.
 
 use super::NodeIndex;
 use crate::storage::{Buf, Storage};
 
-/// No rank: the node is no member.
+/// The rank of a non-member.
 const NONE: u32 = u32::MAX;
 
-/// Which member has which rank. Until members come or go, numbers are ranks, and no memory is taken.
+/// Maps between node indices and ranks. Until membership changes, the two are equal and no memory is allocated.
 #[derive(Clone)]
 pub struct Ranks<S: Storage> {
     count: usize,
-    /// The member of each rank, and the rank of each node. Both are empty until members change.
+    /// `nodes` maps rank to index, and `ranks` maps index to rank. Both are empty until membership changes.
     nodes: S::Changing<u32>,
     ranks: S::Changing<u32>,
 }
@@ -21,20 +22,20 @@ pub struct Ranks<S: Storage> {
 names_itself!(impl[S: Storage] Ranks<S>, "Ranks");
 
 impl<S: Storage> Ranks<S> {
-    /// The ranks of `count` nodes that are members from the start.
+    /// Creates the ranks of `count` initial members.
     #[inline(always)]
     #[must_use]
     pub fn of(count: usize) -> Self {
         Self { count, nodes: S::Changing::with_limit(0), ranks: S::Changing::with_limit(0) }
     }
 
-    /// How many members there are.
+    /// The number of members.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there is no member.
+    /// Whether there are no members.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
@@ -51,7 +52,7 @@ impl<S: Storage> Ranks<S> {
     #[inline]
     pub fn rank(&self, node: NodeIndex) -> Option<u32> {
         if !S::MEMBERS_CHANGE {
-            // Every node that has a number is a member.
+            // With fixed membership, every known node is a member.
             return Some(node.0);
         }
         if self.ranks.is_empty() {
@@ -60,7 +61,7 @@ impl<S: Storage> Ranks<S> {
         self.ranks.get(node.at()).copied().filter(|rank| *rank != NONE)
     }
 
-    /// The member of a rank.
+    /// The member with this rank.
     #[must_use]
     #[inline]
     pub fn node(&self, rank: u32) -> Option<NodeIndex> {
@@ -78,28 +79,28 @@ impl<S: Storage> Ranks<S> {
         (0..self.count as u32).filter_map(|rank| self.node(rank))
     }
 
-    /// The members by rank, as numbers. Empty while numbers are ranks.
+    /// The members' indices, ordered by rank. Empty while indices equal ranks.
     #[must_use]
     pub fn numbers(&self) -> &[u32] {
         &self.nodes
     }
 
-    /// Makes tables for `limit` nodes, of which `known` are known.
+    /// Allocates the tables for `limit` nodes and fills in the first `known`.
     pub(super) fn begin(&mut self, known: usize, limit: usize) {
         (self.nodes, self.ranks) = (S::Changing::with_limit(limit), S::Changing::with_limit(limit));
         for node in 0..known as u32 {
-            // There is a place for each node.
+            // Cannot fail: the tables have capacity for every node.
             let _ = self.nodes.push(node);
             let _ = self.ranks.push(node);
         }
     }
 
-    /// One more node is known, which is no member.
+    /// Registers a new node as a non-member.
     pub(super) fn add_node(&mut self) {
         let _ = self.ranks.push(NONE);
     }
 
-    /// Makes a node a member, or ends that. `is_before`: whether a member is before it.
+    /// Adds a node to the membership, or removes it. `is_before` returns whether a given member sorts before `node`.
     pub(super) fn set(&mut self, node: NodeIndex, is_member: bool, is_before: impl Fn(u32) -> bool) {
         if is_member {
             let place = self.nodes.partition_point(|other| is_before(*other));

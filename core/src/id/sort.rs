@@ -1,7 +1,7 @@
-//! Sorting without the standard library's code.
+//! A sort with a small code size.
 
-/// Sorts in place in O(n log n) (Williams, "Algorithm 232: Heapsort", 1964). Equal items may change their order. The
-/// standard library's sort would be a good part of the program on a small device, for a list that is sorted once.
+/// Sorts in place in O(n log n) (Williams, "Algorithm 232: Heapsort", 1964). The sort is not stable. The standard
+/// library's sort would take a large share of a small device's flash, for a list that is sorted only once.
 pub(crate) fn heap_sort<T>(items: &mut [T], is_less: impl Fn(&T, &T) -> bool) {
     let len = items.len();
     (0..len / 2).rev().for_each(|root| sift_down(items, root, &is_less));
@@ -13,7 +13,7 @@ pub(crate) fn heap_sort<T>(items: &mut [T], is_less: impl Fn(&T, &T) -> bool) {
     }
 }
 
-/// Moves an item down until no item below it is larger. The items below it are a heap already.
+/// Moves an item down until no child is larger. The subtrees below the item must already be heaps.
 fn sift_down<T>(items: &mut [T], mut at: usize, is_less: &impl Fn(&T, &T) -> bool) {
     // The loop is bounded by the depth of the heap.
     while let Some(left) = items.get(2 * at + 1) {

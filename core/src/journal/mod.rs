@@ -1,15 +1,15 @@
-//! What the disk of a node has, and what it is to be written next.
+//! Tracks what is on a node's disk and decides what to write next.
 //!
-//! The state is kept as a *log*: batches of records, numbered from 1. A batch holds the changes that this node made since the
-//! batch before, and what else of the state the disk lacks. The disk is like a peer whose version vector is known exactly: what
-//! it lacks is the state minus that vector, so nothing is queued for it.
+//! The state is persisted as a *log*: batches of records, numbered from 1. A batch contains this node's changes since
+//! the previous batch, plus any other state that the disk is missing. The disk is treated like a peer whose version
+//! vector is known exactly: the missing entries are computed from that vector, so no queue is needed.
 //!
-//! Records are never changed, so the log collects entries that newer ones have superseded. When it has grown to a few times the
-//! size of the state, the journal takes the disk for empty and writes the state once more (a *checkpoint*), between the changes
-//! that are made meanwhile. Then the batches before the checkpoint are not needed any more. Merging entries is idempotent and
-//! commutative, so a log with half a checkpoint, and with entries that stand there twice, gives the same state.
+//! Records are immutable, so the log accumulates superseded entries. When the log reaches a few times the size of the
+//! state, the journal treats the disk as empty and rewrites the whole state (a *checkpoint*), interleaved with new
+//! changes. Batches before a completed checkpoint are obsolete. Merging is idempotent and commutative, so a log with a
+//! partial checkpoint or duplicate entries recovers to the same state.
 //!
-//! This module knows no files, no clients and no peers.
+//! This module does no I/O and is independent of clients and peers.
 
 mod places;
 mod record;
@@ -27,100 +27,107 @@ use places::Places;
 use record::Writer;
 pub use record::{Clock, Entries, Ids, Record, Records, RowName, Session, VERSION, VERSION_LEVEL_1};
 
-/// How long a change of a peer waits at most before it is written, in milliseconds. Changes of this node take it with them.
-const LAZY_MS: u64 = 250;
-/// A node that comes back writes no change for this time, or until all peers have said how much they know of the node, in milliseconds. If the
-/// data was a backup, the node can then begin another epoch before it uses a dot a second time.
-const CHECK_MS: u64 = 1_000;
-/// When one peer has answered, another one that needs this many times as long, and this many milliseconds, has probably died.
-const DEAD_TIMES: u64 = 4;
-const DEAD_MS: u64 = 50;
-/// After the disk had no room it is tried again after this time, in milliseconds.
-const RETRY_MS: u64 = 1_000;
-/// The most bytes of the state in one batch, besides the changes of this node, which have to wait for all of them.
+/// Maximum delay before a peer's change is written, in milliseconds. A local change causes an earlier write.
+const WRITE_DELAY_MS: u64 = 250;
+/// After recovery, local changes are not written for this many milliseconds, or until all peers have reported which of
+/// this node's dots they have. If the data came from a backup, the node can then start a new epoch instead of reusing a
+/// dot.
+const PEER_CHECK_TIMEOUT_MS: u64 = 1_000;
+/// Once one peer has responded, the others are presumed down after `PEER_TIMEOUT_FACTOR` times its response time, but
+/// no sooner than `MIN_PEER_TIMEOUT_MS` after its response.
+const PEER_TIMEOUT_FACTOR: u64 = 4;
+const MIN_PEER_TIMEOUT_MS: u64 = 50;
+/// Delay before a write is retried on a full disk, in milliseconds.
+const RETRY_INTERVAL_MS: u64 = 1_000;
+/// Maximum bytes of state per batch, excluding local changes. It bounds their latency, because they wait for the whole
+/// batch.
 const BATCH_BYTES: usize = 256 << 10;
-/// A log is written anew when it is this many times as long as after the last checkpoint, and longer by some batches.
-const GROWTH: u64 = 3;
-/// These batches.
-const SPARE_BATCHES: u64 = 4;
+/// A checkpoint starts when the log exceeds this multiple of its size after the last checkpoint, plus
+/// [`SLACK_BATCHES`].
+const GROWTH_FACTOR: u64 = 3;
+/// Additional log growth allowed before a checkpoint starts, in batches.
+const SLACK_BATCHES: u64 = 4;
 
 /// A batch that the driver has to write. See [`Member::poll_persist`](crate::Member::poll_persist).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// Its number: one above that of the batch before.
+    /// The batch number. Numbers are consecutive.
     pub number: u64,
-    /// When this batch is durable, batches with a smaller number than this are not needed any more. The driver may delete them,
-    /// now or later.
+    /// Once this batch is durable, batches numbered below this value are obsolete. The driver may delete them at any
+    /// time.
     pub forget_before: u64,
 }
 
-/// What was written and is not known to be durable.
+/// A batch that was handed to the driver and is not yet confirmed as durable.
 #[derive(Clone, Copy, Debug)]
-struct UnderWay {
+struct InFlight {
     batch: Batch,
     session: Session,
-    /// It has the last of the state that the disk lacked.
-    saves: bool,
-    /// How many nodes have names in the log when it is durable.
+    /// Whether the batch contains the last of the unsaved state.
+    completes_save: bool,
+    /// The number of nodes named in the log once the batch is durable.
     nodes: usize,
     before: Progress,
 }
 
-/// How far the log is. A batch changes it, and it goes back to what it was if the disk had no room for the batch.
+/// The log's progress. Writing a batch updates it, and it is rolled back if the disk is full.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
-    /// The version of the rows in which all frontiers were written.
+    /// The version of the vector up to which all frontiers were written.
     sealed: u64,
-    /// When the state has to be written that the disk lacks; `None` if it lacks nothing.
+    /// The deadline for writing unsaved state; `None` if everything is saved.
     save_at: Option<Instant>,
-    /// The first batch that is needed, and the one with which the present or last checkpoint began.
+    /// `first` is the oldest batch still needed. `checkpoint` is the first batch of the latest checkpoint.
     first: u64,
     checkpoint: u64,
     /// Whether the checkpoint is incomplete.
-    building: bool,
+    checkpointing: bool,
     /// The log has all rows that were dormant at this [`Rows::dormancy_version`]; 0 if it may be missing some.
     dormancy: u32,
-    /// Bytes of all batches from the checkpoint on, and how many there were when it was complete.
+    /// `bytes` is the size of all batches since the checkpoint started. `checkpoint_bytes` is that size at the moment
+    /// the checkpoint was completed.
     bytes: u64,
-    whole_bytes: u64,
+    checkpoint_bytes: u64,
 }
 
-/// The log of a node, as far as the node has to know it.
+/// The in-memory bookkeeping for a node's log.
 #[derive(Clone)]
 pub struct Journal<S: Storage> {
     /// The number of the next batch.
     next: u64,
-    under_way: Option<UnderWay>,
-    /// How many nodes were known when the log got its names. Its records name rows by the places of their nodes.
+    in_flight: Option<InFlight>,
+    /// The number of known nodes when node names were last logged. Records refer to nodes by their position among those
+    /// names.
     nodes: usize,
     places: Places<S>,
-    /// The session that the disk has. Its clock is the one that was written last.
+    /// The session on disk, with the clock value that was written last.
     session: Session,
-    /// Whether the disk has this session: before that nobody may hear of it.
+    /// Whether this process's session is on disk. Until then it must not be revealed to anyone.
     begun: bool,
-    /// For each row the dot up to which the log has the state, from batch `first` on.
+    /// For each row, the dot up to which the batches from `first` onwards contain the state.
     saved: S::PerRow<u64>,
-    /// The same without the batch under way.
+    /// The value of `saved` before the batch in flight, for rollback.
     saved_before: S::PerRow<u64>,
     progress: Progress,
-    /// The disk had no room, and is tried again at this time.
+    /// When to retry after the disk was full.
     retry_at: Option<Instant>,
-    /// Changes of this node are not written before this time: see [`CHECK_MS`].
+    /// Local changes are not written before this time: see [`PEER_CHECK_TIMEOUT_MS`].
     unchecked_until: Option<Instant>,
     batch_bytes: usize,
-    /// The driver has asked for a checkpoint while a batch was under way.
+    /// Whether the driver requested a checkpoint while a batch was in flight.
     wants_checkpoint: bool,
-    /// The same, and one that is being written does not count.
+    /// Like `wants_checkpoint`, but also restarts a checkpoint that is in progress.
     wants_restart: bool,
-    /// Tombstones that were forgotten and that the log still has, packed; and how many bytes of them are in the batch under way.
-    forgotten: S::StagedBytes,
-    forgotten_taken: usize,
+    /// Packed tombstones that were purged from memory but are still in the log. The first `purged_in_flight` bytes are
+    /// part of the batch in flight.
+    purged: S::StagedBytes,
+    purged_in_flight: usize,
 }
 
 names_itself!(impl[S: Storage] Journal<S>, "Journal");
 
 impl<S: Storage> Journal<S> {
-    /// Begins a log that is empty.
+    /// Creates the journal of an empty log.
     #[must_use]
     pub fn new(limits: &Limits) -> Self {
         Self {
@@ -128,7 +135,7 @@ impl<S: Storage> Journal<S> {
             nodes: 0,
             places: Places::ALL,
             saved_before: S::PerRow::with_limit(limits.rows),
-            under_way: None,
+            in_flight: None,
             session: Session::default(),
             begun: false,
             saved: S::PerRow::with_limit(limits.rows),
@@ -137,30 +144,37 @@ impl<S: Storage> Journal<S> {
                 save_at: None,
                 first: 1,
                 checkpoint: 1,
-                building: true,
+                checkpointing: true,
                 dormancy: 0,
                 bytes: 0,
-                whole_bytes: 0,
+                checkpoint_bytes: 0,
             },
             retry_at: None,
             unchecked_until: None,
             batch_bytes: BATCH_BYTES.min(limits.staged_bytes),
-            forgotten: S::StagedBytes::with_limit(limits.staged_bytes),
-            forgotten_taken: 0,
+            purged: S::StagedBytes::with_limit(limits.staged_bytes),
+            purged_in_flight: 0,
             wants_checkpoint: false,
             wants_restart: false,
         }
     }
 
-    /// Goes on with a log that was read: `next` is the number of the next batch, `whole` what the last checkpoint said, and
-    /// `bytes` are the bytes of all batches.
-    pub fn recovered(&mut self, rows: &Rows<S>, next: u64, (first, whole_bytes): (u64, u64), bytes: u64, nodes: usize) {
+    /// Resumes a recovered log. `next` is the number of the next batch, the pair comes from the last completed
+    /// checkpoint (its first batch and its size), and `bytes` is the total size of all batches.
+    pub fn recovered(
+        &mut self,
+        rows: &Rows<S>,
+        next: u64,
+        (first, checkpoint_bytes): (u64, u64),
+        bytes: u64,
+        nodes: usize,
+    ) {
         self.nodes = nodes;
         (self.next, self.progress.first, self.progress.checkpoint) = (next, first, first);
-        // Without a complete checkpoint another one begins.
-        self.progress.building = whole_bytes == 0;
-        (self.progress.bytes, self.progress.whole_bytes) = (bytes, whole_bytes);
-        if self.progress.building {
+        // If no checkpoint was completed, start a new one.
+        self.progress.checkpointing = checkpoint_bytes == 0;
+        (self.progress.bytes, self.progress.checkpoint_bytes) = (bytes, checkpoint_bytes);
+        if self.progress.checkpointing {
             self.begin_checkpoint();
         } else {
             for (id, row) in rows.iter() {
@@ -169,21 +183,21 @@ impl<S: Storage> Journal<S> {
         }
     }
 
-    /// Whether nobody may hear of this session yet, because a disk does not have it: after a crash it might begin again.
+    /// Whether `session` must not be revealed yet. Until it is on disk, a restart after a crash could reuse its number.
     #[inline(always)]
     #[must_use]
     pub fn withholds(&self, session: u64) -> bool {
         !(self.begun && self.session.session == session)
     }
 
-    /// How many nodes have names in the log.
+    /// The number of nodes named in the log.
     #[inline(always)]
     #[must_use]
     pub fn nodes(&self) -> usize {
         self.nodes
     }
 
-    /// The next batch is due now.
+    /// Makes the next batch due immediately.
     #[cold]
     pub fn hurry(&mut self, now: Instant) {
         self.progress.save_at = Some(now);
@@ -196,63 +210,65 @@ impl<S: Storage> Journal<S> {
         self.begun
     }
 
-    /// Whether the disk had no room when it was last tried.
+    /// Whether the last write failed because the disk was full.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.retry_at.is_some()
     }
 
-    /// Whether the driver is writing a batch, or has to write one now or later.
+    /// Whether a batch is in flight, due or scheduled.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        self.under_way.is_some() || self.progress.save_at.is_some() || !self.begun
+        self.in_flight.is_some() || self.progress.save_at.is_some() || !self.begun
     }
 
-    /// The node has come back with what a disk had: its peers may know more of it.
+    /// Delays local changes after recovery, because peers may have dots of this node that the disk is missing.
     pub fn wait_for_peers(&mut self, now: Instant) {
-        self.unchecked_until = Some(now.plus_ms(CHECK_MS));
+        self.unchecked_until = Some(now.plus_ms(PEER_CHECK_TIMEOUT_MS));
     }
 
-    /// Whether changes of this node wait because its peers may know more of it.
+    /// Whether local changes are delayed by [`Journal::wait_for_peers`].
     #[must_use]
     #[inline]
     pub fn waits_for_peers(&self) -> bool {
         self.unchecked_until.is_some()
     }
 
-    /// A peer has said how much it knows of this node.
+    /// Shortens the wait after a peer has reported which of this node's dots it has.
     pub fn heard_from_a_peer(&mut self, now: Instant) {
         if let Some(until) = self.unchecked_until {
-            let waited_ms = CHECK_MS.saturating_sub(until.ms_since(now));
-            self.unchecked_until = Some(until.min(now.plus_ms(((DEAD_TIMES - 1) * waited_ms).max(DEAD_MS))));
+            let waited_ms = PEER_CHECK_TIMEOUT_MS.saturating_sub(until.ms_since(now));
+            self.unchecked_until =
+                Some(until.min(now.plus_ms(((PEER_TIMEOUT_FACTOR - 1) * waited_ms).max(MIN_PEER_TIMEOUT_MS))));
         }
     }
 
-    /// All peers have said how much they know of this node.
+    /// Ends the wait after all peers have reported which of this node's dots they have.
     pub fn heard_from_peers(&mut self) {
         self.unchecked_until = None;
     }
 
-    /// When a batch is due, if no input comes before; `None` while one is being written. `changes`: whether changes of this node wait.
+    /// When the next batch is due if no input arrives; `None` while a batch is in flight. `changes` is whether local
+    /// changes are staged.
     #[must_use]
     pub fn next_timeout(&self, changes: bool) -> Option<Instant> {
-        if self.under_way.is_some() {
+        if self.in_flight.is_some() {
             return None;
         }
         let unchecked = self.unchecked_until.filter(|_| changes);
         self.retry_at.or([unchecked, self.progress.save_at].into_iter().flatten().min())
     }
 
-    /// Whether a batch is due. `changes`: whether changes of this node wait. `session`: its number now.
+    /// Whether a batch is due. `changes` is whether local changes are staged, and `session` is the current session.
     #[must_use]
     #[inline]
     pub fn is_due(&self, changes: bool, session: u64, now: Instant) -> bool {
-        self.under_way.is_none() && self.is_due_now(changes, session, now)
+        self.in_flight.is_none() && self.is_due_now(changes, session, now)
     }
 
     /// Whether so many freed entries wait to be logged that a batch has to be written first.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.forgotten.len() > self.forgotten.limit() / 2
+        self.purged.len() > self.purged.limit() / 2
     }
 
     fn is_due_now(&self, changes: bool, session: u64, now: Instant) -> bool {
@@ -262,46 +278,47 @@ impl<S: Storage> Journal<S> {
         let changes = changes && self.unchecked_until.is_none_or(|until| until <= now);
         changes
             || self.is_crowded()
-            || self.progress.building
+            || self.progress.checkpointing
             || self.withholds(session)
             || self.progress.save_at.is_some_and(|at| at <= now)
     }
 
-    /// The state has changed by an entry that this node did not make: the dots of `row` after `from`. It is written within
-    /// [`LAZY_MS`].
+    /// Records that a remote entry changed the state, affecting the dots of `row` after `from`. The change is written
+    /// within [`WRITE_DELAY_MS`].
     #[inline]
     pub fn touched(&mut self, row: RowId, from: u64, now: Instant) {
         for saved in [&mut self.saved, &mut self.saved_before] {
             if let Some(saved) = saved.get_mut(row.at()) {
-                // An entry may come for a dot that is known already: a repair.
+                // During a repair, an entry can arrive for a dot that is already saved.
                 *saved = (*saved).min(from);
             }
         }
-        self.progress.save_at.get_or_insert(now.plus_ms(LAZY_MS));
+        self.progress.save_at.get_or_insert(now.plus_ms(WRITE_DELAY_MS));
     }
 
-    /// A dormant row has changed, so the next batch has to look at all rows.
+    /// Records that a dormant row changed, so that the next batch scans all rows.
     pub(crate) fn touched_dormant(&mut self) {
         self.progress.dormancy = 0;
     }
 
-    /// A tombstone is forgotten, and the log still has it or an older entry of its key. False if there is no room to note that: then the
-    /// tombstone has to stay for now. (Without this note, a node that reads the log could need more keys than it has room for.)
+    /// Records that a tombstone is being purged while the log still contains it or an older entry of its key. Without
+    /// this record, recovery could exceed the key capacity. Returns false if the buffer is full; the caller must then
+    /// keep the tombstone for now.
     pub fn forgets(&mut self, tombstone: &Entry<'_>) -> bool {
-        let before = self.forgotten.len();
-        let forgotten = &mut self.forgotten;
-        let is_noted = pack(tombstone, |piece| forgotten.extend_all(piece));
-        if !is_noted {
-            self.forgotten.truncate(before);
+        let before = self.purged.len();
+        let purged = &mut self.purged;
+        let is_recorded = pack(tombstone, |piece| purged.extend_all(piece));
+        if !is_recorded {
+            self.purged.truncate(before);
         }
-        is_noted
+        is_recorded
     }
 
-    /// Writes the next batch: the session if it is new, the changes of this node, and of the state what the disk lacks and what
-    /// there is room for. `clock` is present at feature level 1. O(length of the batch + rows that are not dormant).
+    /// Writes the next batch: the session if it is new, the local changes, and as much unsaved state as fits. `clock`
+    /// is present at feature level 1. O(batch length + non-dormant rows).
     ///
     /// # Errors
-    /// The sink did not take all of it. The batch was not written, and will be written again from the start.
+    /// The sink is full. The batch counts as unwritten and will be rewritten from the start.
     pub fn write<W: Sink>(
         &mut self,
         replica: &mut Replica<S>,
@@ -316,17 +333,17 @@ impl<S: Storage> Journal<S> {
         let (clock_us, floor_us) = (replica.causality.clock.last(), replica.watermark().stamp_us);
         let session = Session { session, epoch, clock_us, floor_us };
         let nodes = replica.causality.members.known();
-        let has_state = self.progress.save_at.is_some() || self.progress.building;
-        let lacks_names = || nodes > self.nodes || has_state && self.places.lack_a_name(replica);
-        if self.next != self.progress.checkpoint && lacks_names() {
-            // New nodes get their names at the beginning of a checkpoint.
+        let has_state = self.progress.save_at.is_some() || self.progress.checkpointing;
+        let is_missing_names = || nodes > self.nodes || has_state && self.places.lack_a_name(replica);
+        if self.next != self.progress.checkpoint && is_missing_names() {
+            // Node names can only be written at the start of a checkpoint.
             self.begin_checkpoint();
         }
         self.saved_before.clear();
         self.saved_before.extend_all(&self.saved);
         let before = self.progress;
         let mut writer = Writer::new(sink);
-        if self.progress.building && self.next == self.progress.checkpoint {
+        if self.progress.checkpointing && self.next == self.progress.checkpoint {
             let members = &replica.causality.members;
             let version = if clock.is_some() { VERSION_LEVEL_1 } else { VERSION };
             writer.cluster(version, members.id(members.me()), members.listed(), members.all().take(members.listed()));
@@ -342,19 +359,19 @@ impl<S: Storage> Journal<S> {
         if let Some(clock) = clock {
             writer.clock(clock);
         }
-        if !self.forgotten.is_empty() {
-            // The places of these keys may have been used again, so they come first.
-            writer.forgotten(&self.forgotten);
+        if !self.purged.is_empty() {
+            // The slots of these keys may have been reused, so recovery must free them first.
+            writer.forgotten(&self.purged);
         }
-        let most = writer.written() + self.batch_bytes;
-        let complete = self.write_state(&mut writer, replica, most);
+        let max_bytes = writer.written() + self.batch_bytes;
+        let complete = self.write_state(&mut writer, replica, max_bytes);
         let is_checked = self.unchecked_until.is_none_or(|until| until <= now);
         if let Some(own) = replica.own_row().filter(|_| is_checked && replica.staged() > 0) {
             writer.changes(self.places.name(&replica.causality, own), replica.own_seq() + 1, replica.staged_bytes());
         }
         if complete {
             self.write_frontiers(&mut writer, replica);
-            if self.progress.building {
+            if self.progress.checkpointing {
                 writer.whole(self.progress.checkpoint, self.progress.bytes + writer.written() as u64);
             }
         }
@@ -362,45 +379,45 @@ impl<S: Storage> Journal<S> {
         if is_checked {
             replica.take_staged();
         }
-        self.forgotten_taken = self.forgotten.len();
+        self.purged_in_flight = self.purged.len();
         self.progress.bytes += written as u64;
-        let saves = complete && self.progress.save_at.is_some();
+        let completes_save = complete && self.progress.save_at.is_some();
         if complete {
             self.progress.save_at = None;
-            if core::mem::take(&mut self.progress.building) {
-                (self.progress.first, self.progress.whole_bytes) = (self.progress.checkpoint, self.progress.bytes);
+            if core::mem::take(&mut self.progress.checkpointing) {
+                (self.progress.first, self.progress.checkpoint_bytes) = (self.progress.checkpoint, self.progress.bytes);
             }
         }
         let batch = Batch { number: self.next, forget_before: self.progress.first };
         self.next += 1;
-        self.under_way = Some(UnderWay { batch, session, saves, nodes, before });
+        self.in_flight = Some(InFlight { batch, session, completes_save, nodes, before });
         Ok(batch)
     }
 
-    /// Writes entries that the disk lacks, row by row, until the batch has `most` bytes. True if none is left.
-    fn write_state<W: Sink>(&mut self, writer: &mut Writer<'_, W>, replica: &Replica<S>, most: usize) -> bool
+    /// Writes unsaved entries row by row until the batch reaches `max_bytes`. Returns true if none remain.
+    fn write_state<W: Sink>(&mut self, writer: &mut Writer<'_, W>, replica: &Replica<S>, max_bytes: usize) -> bool
     where
         S: Product,
     {
-        if self.progress.save_at.is_none() && !self.progress.building {
+        if self.progress.save_at.is_none() && !self.progress.checkpointing {
             return true;
         }
         let Replica { causality, store, .. } = replica;
         let is_exact = store.map.is_level_1();
-        for (id, row) in causality.rows.awake(self.may_lack_dormant(&causality.rows)) {
+        for (id, row) in causality.rows.awake(self.may_miss_dormant(&causality.rows)) {
             let saved = self.saved.get(id.at()).copied().unwrap_or(0);
             let mut cursor = store.seek(id, saved);
             if cursor.is_at_end() {
                 self.set_saved(id, row.frontier.max(saved));
                 continue;
             }
-            if writer.written() >= most {
+            if writer.written() >= max_bytes {
                 return false;
             }
             let mut last = saved;
             writer.state(self.places.name(causality, id), saved + 1);
             while let Some((seq, entry)) = store.next(&mut cursor, causality) {
-                // Two entries can stand under one dot, if a peer lied: the second one is written in a record of its own.
+                // A faulty peer can send two entries with the same dot. The second entry gets its own record.
                 if seq == last {
                     writer.end();
                     writer.state(self.places.name(causality, id), seq);
@@ -412,7 +429,7 @@ impl<S: Storage> Journal<S> {
                 }
                 writer.entry(&entry);
                 last = seq;
-                if writer.written() >= most {
+                if writer.written() >= max_bytes {
                     break;
                 }
             }
@@ -425,26 +442,27 @@ impl<S: Storage> Journal<S> {
                 self.set_saved(id, last);
                 return false;
             }
-            // Entries may stand beyond the frontier. One that comes between them is named by `touched`.
+            // Entries may lie beyond the frontier. If a gap between them is filled later, `touched` reports it.
             self.set_saved(id, row.frontier.max(last));
         }
         true
     }
 
-    /// Writes the frontiers that have moved. Only now does the log have everything that they stand for. Those of this node follow
-    /// from its changes, unless the records of these are about to be forgotten.
+    /// Writes the frontiers that have advanced. Call this only once the log contains all entries that they cover. This
+    /// node's own frontiers follow from its change records, so they are written only by a checkpoint, which makes those
+    /// records obsolete.
     fn write_frontiers<W: Sink>(&mut self, writer: &mut Writer<'_, W>, replica: &mut Replica<S>)
     where
         S: Product,
     {
         let rows = &replica.causality.rows;
         let is_exact = replica.store.map.is_level_1();
-        for (id, row) in rows.awake(self.may_lack_dormant(rows)) {
+        for (id, row) in rows.awake(self.may_miss_dormant(rows)) {
             if is_exact && row.highest() > row.frontier {
                 self.write_marks(writer, &replica.causality, id, u64::MAX);
             } else if row.moved > self.progress.sealed
                 && row.frontier > 0
-                && (self.progress.building || !rows.is_immune(id))
+                && (self.progress.checkpointing || !rows.is_immune(id))
             {
                 writer.covered(self.places.name(&replica.causality, id), row.frontier);
             }
@@ -460,31 +478,32 @@ impl<S: Storage> Journal<S> {
         row.beyond().take_while(|seq| *seq <= last).for_each(|seq| writer.marked(name, seq));
     }
 
-    fn may_lack_dormant(&self, rows: &Rows<S>) -> bool {
-        self.progress.building || self.progress.dormancy != rows.dormancy_version()
+    fn may_miss_dormant(&self, rows: &Rows<S>) -> bool {
+        self.progress.checkpointing || self.progress.dormancy != rows.dormancy_version()
     }
 
-    /// A batch is durable. False if it is not the one under way.
+    /// Confirms that a batch is durable. Returns false if `number` is not the batch in flight.
     pub fn confirm(&mut self, number: u64) -> bool {
-        let Some(UnderWay { session, nodes, .. }) =
-            self.under_way.take_if(|under_way| under_way.batch.number == number)
+        let Some(InFlight { session, nodes, .. }) =
+            self.in_flight.take_if(|in_flight| in_flight.batch.number == number)
         else {
             return false;
         };
         (self.session, self.begun, self.retry_at, self.nodes) = (session, true, None, nodes);
-        let (taken, len) = (core::mem::take(&mut self.forgotten_taken), self.forgotten.len());
-        self.forgotten.copy_within(taken..len, 0);
-        self.forgotten.truncate(len - taken);
-        let spare = SPARE_BATCHES * self.batch_bytes as u64;
-        self.wants_checkpoint |= self.progress.bytes > GROWTH * self.progress.whole_bytes + spare;
-        self.begin_wanted();
+        let (taken, len) = (core::mem::take(&mut self.purged_in_flight), self.purged.len());
+        self.purged.copy_within(taken..len, 0);
+        self.purged.truncate(len - taken);
+        let spare = SLACK_BATCHES * self.batch_bytes as u64;
+        self.wants_checkpoint |= self.progress.bytes > GROWTH_FACTOR * self.progress.checkpoint_bytes + spare;
+        self.begin_deferred_checkpoint();
         true
     }
 
-    /// The changes of this node after the dot `from`, up to `to`, are part of the state now. The log has them already.
+    /// Records that the local changes with dots in `(from, to]`, which are already in the log, were merged into the
+    /// state.
     pub fn merged_own(&mut self, row: RowId, from: u64, to: u64) {
-        // A checkpoint that begins with the next batch does not have them: they are in the log before it.
-        let is_empty = self.progress.building && self.next == self.progress.checkpoint;
+        // A checkpoint that starts with the next batch does not contain these changes: they were logged before it.
+        let is_empty = self.progress.checkpointing && self.next == self.progress.checkpoint;
         if !is_empty && self.saved.get(row.at()).copied().unwrap_or(0) >= from {
             self.set_saved(row, to);
         }
@@ -493,31 +512,31 @@ impl<S: Storage> Journal<S> {
     /// Whether the disk has all of the state.
     #[must_use]
     pub fn is_saved(&self) -> bool {
-        self.progress.save_at.is_none() && self.under_way.is_none_or(|under_way| !under_way.saves)
+        self.progress.save_at.is_none() && self.in_flight.is_none_or(|in_flight| !in_flight.completes_save)
     }
 
-    /// The disk had no room for the batch under way, so it has nothing of it. False if no such batch is under way.
+    /// Rolls back the batch in flight because the disk was full. Returns false if `number` is not the batch in flight.
     pub fn reject(&mut self, number: u64, now: Instant) -> bool {
-        let Some(UnderWay { before, .. }) = self.under_way.take_if(|under_way| under_way.batch.number == number) else {
+        let Some(InFlight { before, .. }) = self.in_flight.take_if(|in_flight| in_flight.batch.number == number) else {
             return false;
         };
         self.undo(before);
-        self.forgotten_taken = 0;
+        self.purged_in_flight = 0;
         self.next = number;
-        self.retry_at = Some(now.plus_ms(RETRY_MS));
-        self.begin_wanted();
+        self.retry_at = Some(now.plus_ms(RETRY_INTERVAL_MS));
+        self.begin_deferred_checkpoint();
         true
     }
 
-    /// Begins a checkpoint if one has waited for the batch that was under way.
-    fn begin_wanted(&mut self) {
-        let is_wanted = core::mem::take(&mut self.wants_checkpoint) && !self.progress.building;
+    /// Starts a checkpoint that was deferred while a batch was in flight.
+    fn begin_deferred_checkpoint(&mut self) {
+        let is_wanted = core::mem::take(&mut self.wants_checkpoint) && !self.progress.checkpointing;
         if core::mem::take(&mut self.wants_restart) || is_wanted {
             self.begin_checkpoint();
         }
     }
 
-    /// The disk has nothing of a batch. What it was to have is written with the next one, and a checkpoint goes on where it was.
+    /// Rolls back an unwritten batch. Its contents go into the next batch, and a checkpoint resumes where it was.
     #[cold]
     fn undo(&mut self, before: Progress) {
         self.saved.clear();
@@ -526,29 +545,30 @@ impl<S: Storage> Journal<S> {
         self.progress = Progress { save_at, dormancy: 0, ..before };
     }
 
-    /// Writes the whole state again with the next batches, unless that is being done. If a batch is under way, that begins after it,
-    /// whatever becomes of the batch.
+    /// Starts a checkpoint unless one is in progress. If a batch is in flight, the checkpoint starts once that batch is
+    /// confirmed or rejected.
     pub fn compact(&mut self) {
-        if self.under_way.is_some() {
+        if self.in_flight.is_some() {
             self.wants_checkpoint = true;
-        } else if !self.progress.building {
+        } else if !self.progress.checkpointing {
             self.begin_checkpoint();
         }
     }
 
-    /// Writes the whole state again from the next batch on, also if that is being done already. A batch that is under way is no part of that.
+    /// Starts a new checkpoint with the next batch, even if one is in progress. A batch in flight is not part of the
+    /// new checkpoint.
     pub fn restart(&mut self) {
-        if self.under_way.is_some() {
+        if self.in_flight.is_some() {
             self.wants_restart = true;
         } else {
             self.begin_checkpoint();
         }
     }
 
-    /// Takes the log for empty from here on, and writes the whole state again.
+    /// Treats the log as empty from here on, so that the whole state is rewritten.
     #[cold]
     fn begin_checkpoint(&mut self) {
-        (self.progress.building, self.progress.checkpoint, self.progress.bytes, self.progress.sealed) =
+        (self.progress.checkpointing, self.progress.checkpoint, self.progress.bytes, self.progress.sealed) =
             (true, self.next, 0, 0);
         self.saved.clear();
     }

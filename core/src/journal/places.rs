@@ -1,4 +1,4 @@
-//! The places of nodes in a log, by which its records name rows. A checkpoint leaves out the names that an archive has dropped.
+//! The positions by which log records refer to nodes. A checkpoint omits the node names that an archive has dropped.
 
 use super::RowName;
 use crate::causality::{Causality, RowId};
@@ -6,9 +6,9 @@ use crate::id::NodeIndex;
 use crate::replicated::{Product, Replica, Sign, archive_node};
 use crate::storage::{Buf, Part as _, Storage};
 
-const LEFT_OUT: u32 = u32::MAX;
+const OMITTED: u32 = u32::MAX;
 
-/// The place of each node. `None` if that is its number.
+/// The position of each node in the log. `None` if positions equal node indices.
 #[derive(Clone)]
 pub(super) struct Places<S: Storage>(Option<S::Chosen<S::Changing<u32>>>);
 
@@ -19,11 +19,11 @@ impl<S: Storage> Places<S> {
         self.0.as_deref().and_then(|places| places.get(node.at()).copied()).unwrap_or(node.0)
     }
 
-    /// The ids that the log has besides those of its list, in their order.
+    /// The logged ids beyond the initial member list, in order.
     pub(super) fn further<'c>(&'c self, causality: &'c Causality<S>) -> impl Iterator<Item = &'c str> {
         let members = &causality.members;
         let nodes = (members.listed() as u32..members.known() as u32).map(NodeIndex);
-        nodes.filter(|node| self.place(*node) != LEFT_OUT).map(|node| members.id(node))
+        nodes.filter(|node| self.place(*node) != OMITTED).map(|node| members.id(node))
     }
 
     /// The name of a row in a record.
@@ -34,7 +34,7 @@ impl<S: Storage> Places<S> {
 }
 
 impl<S: Product> Places<S> {
-    /// Those of a checkpoint that begins now. O(1) without archives, else O(nodes · log rows).
+    /// Computes the positions for a checkpoint that starts now. O(1) without archives, else O(nodes · log rows).
     pub(super) fn of(replica: &Replica<S>) -> Self {
         let Causality { members, rows, .. } = &replica.causality;
         if archive_node(&replica.causality).is_none() {
@@ -47,21 +47,21 @@ impl<S: Product> Places<S> {
                 || members.ranks().contains(node)
                 || replica.store.members.number(node) > 0
                 || rows.places_of(node).any(|place| is_used(replica, rows.at_place(place)));
-            // There is a place for each node.
-            let _ = places.push(if is_needed { next } else { LEFT_OUT });
+            // Cannot fail: the table has capacity for every node.
+            let _ = places.push(if is_needed { next } else { OMITTED });
             next += u32::from(is_needed);
         }
         Self(S::Chosen::new(places))
     }
 
-    /// Whether a name that was left out is needed again. O(1) without archives, else O(rows).
+    /// Whether an omitted node name is needed again. O(1) without archives, else O(rows).
     pub(super) fn lack_a_name(&self, replica: &Replica<S>) -> bool {
         self.0.is_some()
-            && replica.causality.rows.iter().any(|(id, row)| self.place(row.node) == LEFT_OUT && is_used(replica, id))
+            && replica.causality.rows.iter().any(|(id, row)| self.place(row.node) == OMITTED && is_used(replica, id))
     }
 }
 
-/// Whether a record may name a row.
+/// Whether a record may refer to the row.
 fn is_used<S: Product>(replica: &Replica<S>, row: RowId) -> bool {
     replica.causality.rows.get(row).highest() > 0
         || !replica.store.seek(row, 0).is_at_end()

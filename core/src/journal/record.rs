@@ -1,7 +1,7 @@
-//! The form of the records in which a node keeps its state on a disk, as `docs/records.md` specifies it.
+//! The on-disk record format, as specified in `docs/records.md`.
 //!
-//! A batch is a sequence of records, and a log is a sequence of batches. This module knows bytes and names, and neither what a
-//! node has nor what its disk lacks.
+//! A batch is a sequence of records, and a log is a sequence of batches. This module only encodes and decodes; it does
+//! not decide what is written.
 
 use crate::causality::Entry;
 use crate::causality::packed::{Unpacker, VARINT_MAX, pack, varint};
@@ -24,35 +24,35 @@ const NODES: u8 = 8;
 const CLOCK: u8 = 9;
 const MARKED: u8 = 10;
 
-/// No number in a record is larger, but for stamps: that of a dot in a message is not.
+/// Upper bound on the numbers in a record, except timestamps. Sequence numbers in messages have the same bound.
 const NUMBER_MAX: u64 = (i64::MAX / 2) as u64;
 
-/// After the entries of a record.
+/// Terminates the entries of a record.
 const END: u8 = 0xff;
-/// Before the number of dots that have no entry.
+/// Precedes a count of dots that have no entry.
 const SKIP: u8 = 0xfe;
 /// Precedes the deadline of the next entry.
 const DEADLINE: u8 = 0xfd;
 
-/// A row: a member, by its place among the sorted ids, and one of its epochs.
+/// Identifies a row by its node's position among the logged ids, and by its epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowName {
-    /// The place of the member.
+    /// The node's position.
     pub node: u32,
-    /// Its epoch.
+    /// The node's epoch.
     pub epoch: u64,
 }
 
-/// What a node has to know of its last session to begin the next one.
+/// The state of the last session that a node needs in order to start the next one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Session {
     /// The number of the session.
     pub session: u64,
-    /// The epoch in which its dots are made.
+    /// The epoch in which the session creates its dots.
     pub epoch: u64,
-    /// The largest stamp that its clock gave out or saw, in microseconds.
+    /// The largest timestamp that the node's clock issued or saw, in microseconds.
     pub clock_us: u64,
-    /// The largest stamp among the deletions that it has forgotten, in microseconds.
+    /// The GC watermark: the latest timestamp among purged tombstones, in microseconds.
     pub floor_us: u64,
 }
 
@@ -61,7 +61,7 @@ pub struct Session {
 pub struct Clock {
     /// The uptime when the batch was written.
     pub uptime_us: u64,
-    /// The latest uptime that does not rest on an unverified wall clock.
+    /// The latest uptime that does not depend on an unverified wall clock.
     pub anchor_uptime_us: u64,
     /// The latest wall clock among the node and its peers at that uptime; 0 if none had one.
     pub anchor_wall_us: u64,
@@ -72,16 +72,16 @@ pub struct Clock {
 pub enum Record<'r> {
     /// The first record of a log: the node and its cluster.
     Cluster {
-        /// The version of the form.
+        /// The format version.
         version: u64,
         /// This node.
         me: &'r str,
         /// All members, sorted.
         ids: Ids<'r>,
     },
-    /// The further nodes that this one knows, in the order of their places, after those of the cluster.
+    /// Additional known nodes. Their positions follow those of the cluster's members.
     Nodes(Ids<'r>),
-    /// A session began, or its clock has moved.
+    /// A session started, or its clock advanced.
     Session(Session),
     /// Part of every batch at feature level 1, before all entries.
     Clock(Clock),
@@ -92,24 +92,24 @@ pub enum Record<'r> {
         /// The dot.
         seq: u64,
     },
-    /// Changes that this node made, under dots that follow each other.
+    /// Local changes with consecutive dots.
     Changes(Entries<'r>),
     /// Entries of the state.
     State(Entries<'r>),
-    /// All dots of a row up to this one are covered by the records up to here.
+    /// The preceding records cover all dots of a row up to `frontier`.
     Covered {
         /// The row.
         row: RowName,
         /// The dot.
         frontier: u64,
     },
-    /// Tombstones that this node has forgotten: what the records up to here say of their keys is gone, if it is not newer.
+    /// Purged tombstones. Each removes the earlier records' entry for its key, unless that entry is newer.
     Forgotten(Entries<'r>),
-    /// The records from this number on hold all of the state.
+    /// Completes a checkpoint: the batches from `first` onwards contain the whole state.
     Whole {
         /// The number of the first batch that is needed.
         first: u64,
-        /// The bytes of all batches from there to here.
+        /// The total size of the batches from `first` up to this record.
         bytes: u64,
     },
 }
@@ -130,7 +130,7 @@ impl<'r> Iterator for Ids<'r> {
     }
 }
 
-/// Entries of one row, each with its number.
+/// The entries of one row, each with its sequence number.
 #[derive(Clone, Copy, Debug)]
 pub struct Entries<'r> {
     /// The row.
@@ -141,7 +141,7 @@ pub struct Entries<'r> {
 }
 
 impl Entries<'_> {
-    /// The number of the next entry; after the last one, one above its number.
+    /// The sequence number of the next entry. At the end, the last entry's number plus one.
     #[must_use]
     pub const fn next_seq(&self) -> u64 {
         self.next
@@ -171,7 +171,7 @@ impl<'r> Iterator for Entries<'r> {
             self.deadline_us = self.from.varint();
         }
         let Some(entry) = self.from.entry() else {
-            // Nothing follows bytes that are no entry, not even an end.
+            // Discard the rest after a malformed entry, so that no end marker is found.
             self.from = Unpacker::new(&[]);
             return None;
         };
@@ -186,7 +186,7 @@ impl<'r> Iterator for Entries<'r> {
 pub struct Records<'r>(Unpacker<'r>);
 
 impl<'r> Records<'r> {
-    /// The records in these bytes.
+    /// Iterates over the records in `batch`.
     #[must_use]
     pub const fn new(batch: &'r [u8]) -> Self {
         Self(Unpacker::new(batch))
@@ -221,7 +221,7 @@ impl<'r> Records<'r> {
 }
 
 impl<'r> Iterator for Records<'r> {
-    /// `None` for bytes that are no record. Nothing follows them.
+    /// `None` for a malformed record, which ends the iteration.
     type Item = Option<Record<'r>>;
 
     fn next(&mut self) -> Option<Option<Record<'r>>> {
@@ -240,7 +240,7 @@ fn ids<'r>(from: &mut Unpacker<'r>) -> Option<Ids<'r>> {
     let left = from.varint()?;
     let ids = Ids { left, from: *from };
     for _ in 0..left {
-        // Bounded by the length of the batch: each id takes a byte at least.
+        // Bounded by the length of the batch: each id takes at least one byte.
         from.text()?;
     }
     Some(ids)
@@ -254,7 +254,7 @@ fn row(from: &mut Unpacker<'_>) -> Option<RowName> {
     Some(RowName { node: u32::try_from(from.varint()?).ok()?, epoch: number(from)? })
 }
 
-/// Reads the entries of a record once, to find its end: what is wrong with them is seen here.
+/// Scans the entries of a record once, to validate them and find the record's end.
 fn entries<'r>(from: &mut Unpacker<'r>) -> Option<Entries<'r>> {
     let (row, next) = (row(from)?, number(from).filter(|next| *next > 0)?);
     up_to_end(from, row, next)
@@ -268,7 +268,7 @@ fn up_to_end<'r>(from: &mut Unpacker<'r>, row: RowName, next: u64) -> Option<Ent
     (from.byte()? == END).then_some(found)
 }
 
-/// Writes a batch. It gathers a few bytes at a time, and counts all of them.
+/// Encodes a batch and counts its bytes.
 pub(super) struct Writer<'s, W: Sink> {
     sink: &'s mut W,
     written: usize,
@@ -293,7 +293,7 @@ impl<'s, W: Sink> Writer<'s, W> {
         self.written += bytes.len();
     }
 
-    /// A kind and up to four numbers, at once.
+    /// Writes a record kind and up to four numbers in a single call to the sink.
     fn head(&mut self, kind: u8, numbers: &[u64]) {
         let mut head = [kind; 1 + 4 * VARINT_MAX];
         let mut len = 1;
@@ -346,21 +346,21 @@ impl<'s, W: Sink> Writer<'s, W> {
         self.head(MARKED, &[row.node.into(), row.epoch, seq]);
     }
 
-    /// Changes that are packed already.
+    /// Writes changes that are already packed.
     pub(super) fn changes(&mut self, row: RowName, first: u64, packed: &[u8]) {
         self.head(CHANGES, &[row.node.into(), row.epoch, first]);
         self.raw(packed);
         self.raw(&[END]);
     }
 
-    /// Tombstones that are packed already.
+    /// Writes purged tombstones that are already packed.
     pub(super) fn forgotten(&mut self, packed: &[u8]) {
         self.raw(&[FORGOTTEN]);
         self.raw(packed);
         self.raw(&[END]);
     }
 
-    /// Begins entries of the state. [`Writer::entry`], [`Writer::skip`] and [`Writer::end`] follow.
+    /// Starts a record of state entries. Continue with [`Writer::entry`], [`Writer::skip`] and [`Writer::end`].
     pub(super) fn state(&mut self, row: RowName, first: u64) {
         self.head(STATE, &[row.node.into(), row.epoch, first]);
     }

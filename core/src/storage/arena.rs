@@ -1,4 +1,4 @@
-//! Strings on the heap: an arena for the strings of the store, and buffers for the strings of a line.
+//! Heap storage for strings: an arena for the key-value store, and scratch buffers for decoding.
 
 extern crate alloc;
 
@@ -8,35 +8,33 @@ use alloc::string::String;
 use super::heap_buf::HeapBuf;
 use super::{Buf, Limits, Owners, Scratch, TEXTS, Text, Texts, longest_text};
 
-/// Bytes before each string: its owner and its length, of 32 bits each.
+/// Size of the header before each string: a 32-bit owner and a 32-bit length.
 const HEADER: usize = 8;
-/// How many bytes a pass looks at for each byte that is added.
-const PACE: usize = 8;
-/// A pass begins when the bytes that are no longer needed exceed a quarter of the needed ones plus this number (less in
-/// a small arena).
-const WASTE: usize = 64 << 10;
+/// Bytes that compaction scans for each byte added.
+const SCAN_RATIO: usize = 8;
+/// Compaction starts when garbage exceeds a quarter of the live bytes plus this amount (less in a small arena).
+const GARBAGE_SLACK: usize = 64 << 10;
 
-/// Strings that lie one after the other, each with its owner before it. New ones are added at the end.
+/// An append-only string arena with incremental compaction. Each string is prefixed with its owner.
 ///
-/// A string that is no longer needed stays where it is until a *pass* reaches it. A pass goes through the memory from
-/// the beginning to the end, and moves needed strings down over those that are not needed. It is made step by step, a
-/// few bytes for each byte that is added, so no write waits for a whole pass. The memory is half as large again as the
-/// strings that are promised room, so a pass is done before the end of the memory is reached. A string is refused only
-/// if the strings together would exceed the bound, and never because free memory lies in pieces.
+/// A released string stays in place until a compaction *pass* reaches it. A pass scans the memory from start to end and
+/// moves live strings down over the garbage. It scans a few bytes for each byte added, so no write waits for a whole
+/// pass. The memory is 1.5 times the guaranteed capacity, so a pass finishes before the memory runs out. A string is
+/// rejected only if the total would exceed the limit, never because of fragmentation.
 #[derive(Clone, Debug)]
 pub struct Arena {
     memory: HeapBuf<u8>,
-    /// How many bytes of strings are promised room.
+    /// The guaranteed capacity, in bytes of strings.
     limit: usize,
-    /// How many bytes the needed strings have.
+    /// Total bytes of the live strings.
     live: usize,
     strings: usize,
     pass: Option<Pass>,
     wide: bool,
 }
 
-/// A pass that is under way. Below `to` every string is needed. From `to` up to `from` none is. The strings from `from`
-/// on were not looked at.
+/// A compaction pass in progress. Memory below `to` is compacted, `to..from` is garbage, and memory from `from` onwards
+/// is not yet scanned.
 #[derive(Clone, Copy, Debug)]
 struct Pass {
     from: usize,
@@ -47,7 +45,7 @@ impl Pass {
     const START: Self = Self { from: 0, to: 0 };
 }
 
-/// The place of a string. It begins with the header.
+/// The location of a string. `start` is the offset of its header.
 #[derive(Clone, Copy, Debug)]
 pub struct Span {
     start: u32,
@@ -62,17 +60,17 @@ impl Span {
 }
 
 impl Arena {
-    /// How many bytes the needed strings take with their headers.
+    /// Total bytes of the live strings, including their headers.
     fn needed(&self) -> usize {
         self.live + HEADER * self.strings
     }
 
     fn is_pass_due(&self) -> bool {
         let needed = self.needed();
-        self.memory.len() - needed > needed / 4 + WASTE.min(self.memory.limit() / 24)
+        self.memory.len() - needed > needed / 4 + GARBAGE_SLACK.min(self.memory.limit() / 24)
     }
 
-    /// Continues the pass by one string. Returns how many bytes it looked at.
+    /// Advances the pass by one string. Returns the number of bytes scanned.
     fn step(&mut self, owners: &mut (impl Owners<Span> + ?Sized)) -> usize {
         let Some(Pass { from, to }) = self.pass else { return 0 };
         let Some((owner, end)) = self.header(from) else {
@@ -93,7 +91,7 @@ impl Arena {
         end - from
     }
 
-    /// The owner and the end of the string whose header is at the byte `at`; `None` at the end of the memory.
+    /// Returns the owner and end offset of the string whose header is at `at`; `None` at the end of the memory.
     fn header(&self, at: usize) -> Option<(u32, usize)> {
         let (owner, rest) = self.memory.get(at..)?.split_first_chunk()?;
         let (len, text) = rest.split_first_chunk()?;
@@ -101,10 +99,9 @@ impl Arena {
         (len <= text.len()).then_some((u32::from_le_bytes(*owner), at + HEADER + len))
     }
 
-    /// Does the rest of the pass that is under way, and then a whole one. Together they drop every string that is not
-    /// needed.
+    /// Finishes the current pass and runs another full pass, which together remove all garbage.
     #[cold]
-    fn pass_at_once(&mut self, added: usize, owners: &mut (impl Owners<Span> + ?Sized)) -> bool {
+    fn compact_fully(&mut self, added: usize, owners: &mut (impl Owners<Span> + ?Sized)) -> bool {
         while self.pass.is_some() {
             self.step(owners);
         }
@@ -122,8 +119,8 @@ impl Texts for Arena {
 
     fn with_limits(limits: &Limits) -> Self {
         let longest = HEADER + limits.text_bytes;
-        let promised = limits.store_text_bytes.saturating_add(2 * HEADER * limits.keys);
-        let memory = promised.saturating_add(promised / 2).saturating_add(8 * longest);
+        let guaranteed = limits.store_text_bytes.saturating_add(2 * HEADER * limits.keys);
+        let memory = guaranteed.saturating_add(guaranteed / 2).saturating_add(8 * longest);
         Self {
             memory: HeapBuf::<u8>::with_limit(memory),
             limit: limits.store_text_bytes,
@@ -140,7 +137,7 @@ impl Texts for Arena {
         }
         if wide {
             self.limit *= 2;
-            // The memory stays as wide: there may be more than the bound in it for a while.
+            // The memory limit is never reduced again, because the contents may exceed the smaller limit for a while.
             self.memory.double_limit();
         } else {
             self.limit /= 2;
@@ -164,13 +161,13 @@ impl Texts for Arena {
         if self.pass.is_none() && self.is_pass_due() {
             self.pass = Some(Pass::START);
         }
-        let mut pace = PACE * added;
+        let mut pace = SCAN_RATIO * added;
         while self.pass.is_some() && pace > 0 {
             pace = pace.saturating_sub(self.step(owners));
         }
         let fits = added <= self.memory.room();
         debug_assert!(fits, "a pass is done before the end of the memory is reached");
-        fits || self.pass_at_once(added, owners)
+        fits || self.compact_fully(added, owners)
     }
 
     fn append(&mut self, text: &str, owner: u32) -> Option<Span> {
@@ -202,7 +199,7 @@ impl Texts for Arena {
     }
 }
 
-/// A string that never grows beyond the memory that it reserved when it was made.
+/// A string that never grows beyond its initial allocation.
 #[derive(Debug, Default)]
 pub struct HeapText {
     text: String,
@@ -210,7 +207,7 @@ pub struct HeapText {
 }
 
 impl HeapText {
-    /// An empty string with room for `limit` bytes.
+    /// Creates an empty string with capacity for `limit` bytes.
     #[must_use]
     pub fn with_limit(limit: usize) -> Self {
         Self { text: String::with_capacity(limit), limit }
@@ -218,7 +215,7 @@ impl HeapText {
 }
 
 impl Clone for HeapText {
-    /// The clone reserves as much memory.
+    /// The clone reserves the same capacity.
     fn clone(&self) -> Self {
         let mut clone = Self::with_limit(self.limit);
         clone.text.push_str(&self.text);
@@ -244,7 +241,7 @@ impl Text for HeapText {
     }
 }
 
-/// Strings whose memory was reserved when the node was made. `None` while they are lent.
+/// Scratch strings that are allocated when the node is created. `None` while they are lent out.
 #[derive(Clone, Debug)]
 pub struct HeapScratch(Option<Box<[HeapText; TEXTS]>>);
 
@@ -276,12 +273,12 @@ mod tests {
     use std::string::ToString as _;
     use std::vec::Vec;
 
-    /// A table of strings, and a model of it.
+    /// A table of strings, with a reference model.
     struct Table {
         arena: Arena,
         handles: Handles,
         model: Vec<Option<String>>,
-        /// How many bytes were added in all.
+        /// Total bytes added.
         added: usize,
     }
 
@@ -304,7 +301,7 @@ mod tests {
             }
         }
 
-        /// Sets the string of an owner. True if there was room.
+        /// Sets an owner's string. Returns whether it fit.
         fn set(&mut self, owner: usize, text: &str) -> bool {
             let old = self.handles.0[owner];
             let freed = old.map_or(0, |span| span.len as usize);
@@ -312,7 +309,7 @@ mod tests {
                 return false;
             }
             let span = self.arena.append(text, owner as u32).expect("room was made");
-            // The old string may have moved while room was made.
+            // `make_room` may have moved the old string.
             if let Some(old) = self.handles.0[owner].replace(span) {
                 self.arena.release(&old);
             }
@@ -355,12 +352,12 @@ mod tests {
     }
 
     #[test]
-    fn the_room_of_overwritten_strings_is_used_again_and_nothing_is_reserved_after_the_start() {
+    fn overwritten_space_is_reused_without_allocating() {
         for (owners, bound, longest) in [(2, 131_072, 65_536), (64, 1 << 20, 65_536), (1_000, 40_000, 256)] {
             let mut table = Table::new(owners, bound, longest);
             let reserved = table.arena.memory.limit();
             let mut random = 1_u64;
-            // All of the memory is used, with strings of all sizes. Few of them are long.
+            // Fill the whole memory with strings of all sizes, mostly short.
             while table.added < 60 * bound {
                 random = crate::id::mix(random + 1);
                 let len = longest >> (random % 14);
@@ -372,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_string_is_added_without_looking_at_all_others() {
+    fn compaction_work_per_write_is_bounded() {
         let mut table = Table::new(4_000, 4 << 20, 1_024);
         (0..4_000).for_each(|owner| assert!(table.set(owner, &text(owner, 1_000))));
         let mut most = 0;
@@ -383,7 +380,7 @@ mod tests {
             most = most.max(after.saturating_sub(before));
         }
         table.check();
-        assert!(most <= PACE * (10 + 2 * HEADER) + HEADER + 1_000, "{most} bytes were looked at");
+        assert!(most <= SCAN_RATIO * (10 + 2 * HEADER) + HEADER + 1_000, "{most} bytes were looked at");
     }
 
     #[test]
@@ -392,6 +389,6 @@ mod tests {
         for round in 0..1_000_000 {
             assert!(table.set(round % 10, &text(round, 20)));
         }
-        assert!(table.arena.memory.len() < 2 * WASTE, "{} bytes", table.arena.memory.len());
+        assert!(table.arena.memory.len() < 2 * GARBAGE_SLACK, "{} bytes", table.arena.memory.len());
     }
 }

@@ -1,6 +1,6 @@
-//! Storage inside the node: heapless containers whose capacities are constants. No allocator is needed.
+//! Inline storage: heapless containers whose capacities are constants. No allocator is needed.
 //!
-//! Items that are public here and not exported by [`storage`](crate::storage) are for the macro
+//! Public items that are not re-exported by [`storage`](crate::storage) exist only for the macro
 //! [`fixed_storage!`](crate::fixed_storage).
 
 pub use super::text::longest_text;
@@ -8,24 +8,24 @@ pub use heapless::{String, Vec};
 
 use super::{Buf, ID_BYTES_MAX, Index, Limits, Owners, Scratch, TEXTS, Text, Texts};
 
-/// Declares a storage whose capacities are compile-time constants, by their names in
-/// [`Limits`](crate::storage::Limits).
+/// Declares a storage whose capacities are compile-time constants, named as in [`Limits`](crate::storage::Limits).
 ///
-/// All sizes that follow from these are derived: cells, words of bits, places of hash tables, bytes of all ids. A
-/// number that is not possible is a compile error, with a sentence that says why. Each capacity is named, or taken from
-/// other limits as in `..Tiny::LIMITS`. A device takes `..Limits::LEAST` for tables that it does not use.
+/// Dependent sizes are derived: counter cells, bitmap words, hash table buckets and id bytes. An invalid capacity is a
+/// compile error that states the reason. List every capacity, or inherit the rest as in `..Tiny::LIMITS`. Use
+/// `..Limits::LEAST` to minimize unused tables.
 ///
-/// A node with such a storage is one value. A debug build copies it while it is made, which takes a stack of seven times its
-/// size, and twice its size for each further node in the same function. A thread, a test and a task of Tokio have 2 MiB: that is
-/// just enough to make one node with [`Small`](crate::storage::Small). For more, take `Heap`, which needs less than 0.1 MB, build
-/// with `opt-level = 1`, or take a larger stack (`std::thread::Builder::stack_size`, for tests `RUST_MIN_STACK`).
+/// A node with such a storage is a single value. A debug build copies it during construction, which needs seven times
+/// its size in stack space, plus twice its size for each further node in the same function. Threads, tests and Tokio
+/// tasks have 2 MiB of stack, just enough to create one node with [`Small`](crate::storage::Small). For more, use
+/// `Heap` (which needs less than 0.1 MB), build with `opt-level = 1`, or use a larger stack
+/// (`std::thread::Builder::stack_size`, for tests `RUST_MIN_STACK`).
 ///
 /// ```
 /// use rumormill_core::storage::{Limits, Storage, Tiny};
 /// use rumormill_core::{Config, Node, fixed_storage};
 ///
 /// fixed_storage! {
-///     /// For a lamp post: 16 nodes that say little.
+///     /// For a lamp post: 16 nodes with little data.
 ///     pub struct LampPost {
 ///         nodes: 16,
 ///         rows: 48,
@@ -47,7 +47,7 @@ use super::{Buf, ID_BYTES_MAX, Index, Limits, Owners, Scratch, TEXTS, Text, Text
 ///     }
 /// }
 /// fixed_storage! {
-///     /// As `Tiny`, for more nodes.
+///     /// Like `Tiny`, for more nodes.
 ///     struct Street { nodes: 32, rows: 96, ..Tiny::LIMITS }
 /// }
 /// fixed_storage! {
@@ -61,14 +61,14 @@ use super::{Buf, ID_BYTES_MAX, Index, Limits, Owners, Scratch, TEXTS, Text, Text
 /// assert!(size_of::<Node<Meter>>() < size_of::<Node<Tiny>>());
 /// ```
 ///
-/// A node needs a row for its present epoch:
+/// A node needs a row for its current epoch:
 ///
 /// ```compile_fail,E0080
 /// # use rumormill_core::{fixed_storage, storage::{Storage, Tiny}};
 /// fixed_storage! { struct TooFewRows { nodes: 40, ..Tiny::LIMITS } }
 /// ```
 ///
-/// A capacity that is left out does not compile:
+/// Omitting a capacity is a compile error:
 ///
 /// ```compile_fail,E0063
 /// # use rumormill_core::{fixed_storage, storage::Storage};
@@ -90,7 +90,7 @@ macro_rules! fixed_storage {
 
         impl $crate::storage::Storage for $name {
             const LIMITS: $crate::storage::Limits = $crate::storage::fixed::checked($crate::storage::Limits {
-                // This capacity is derived, so it is not named by the user.
+                // This capacity is derived, so the user does not specify it.
                 store_text_bytes: 0,
                 $($capacities)*
             });
@@ -131,7 +131,7 @@ macro_rules! fixed_storage {
             $($($item)*)?
         }
 
-        // With this constant a wrong number is an error even if the storage is not used.
+        // Forces evaluation, so that an invalid capacity is an error even if the storage is unused.
         const _: $crate::storage::Limits = <$name as $crate::storage::Storage>::LIMITS;
     };
 }
@@ -140,8 +140,8 @@ fixed_storage! {
     /// For a sensor: 8 nodes, 128 values, 16 keys, strings of 24 bytes. A node takes 23,616 bytes on a 64-bit machine,
     /// and 784 more with the feature `fast`, as `core/tests/it/sizes.rs` asserts.
     ///
-    /// Its 32 rows guarantee two lives to each of 8 nodes; the other 16 rows go to the nodes that take them first. So
-    /// one node alone can have 18 lives. In a cluster of 3 nodes each is guaranteed 5 lives.
+    /// Its 32 rows guarantee two epochs to each of 8 nodes. The other 16 rows are first come, first served, so a single
+    /// node can have up to 18 epochs. In a cluster of 3 nodes, each is guaranteed 5 epochs.
     pub struct Tiny {
         nodes: 8,
         rows: 32,
@@ -167,8 +167,8 @@ fixed_storage! {
     /// For a gateway: 32 nodes, 4,096 values, 256 keys, strings of 64 bytes. A node takes 303,024 bytes on a 64-bit
     /// machine, and 784 more with the feature `fast`, as `core/tests/it/sizes.rs` asserts.
     ///
-    /// Its 128 rows guarantee two lives to each of 32 nodes; the other 64 rows go to the nodes that take them first. In
-    /// a cluster of 5 nodes each is guaranteed 12 lives.
+    /// Its 128 rows guarantee two epochs to each of 32 nodes. The other 64 rows are first come, first served. In a
+    /// cluster of 5 nodes, each is guaranteed 12 epochs.
     pub struct Small {
         nodes: 32,
         rows: 128,
@@ -190,11 +190,11 @@ fixed_storage! {
     }
 }
 
-/// The longest string value or key on fixed storage, in bytes of its JSON form without quotes. Strings are held in
-/// place and on the stack, so they have to be short.
+/// The longest string value or key on fixed storage, in bytes of its JSON form without quotes. Strings are stored
+/// inline and on the stack, so they must be short.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// Checks the capacities of a storage while it is compiled, and derives `store_text_bytes`.
+/// Validates a storage's capacities at compile time, and derives `store_text_bytes`.
 #[must_use]
 pub const fn checked(limits: Limits) -> Limits {
     assert!(limits.nodes >= 1, "nodes: there is at least one, the node itself");
@@ -226,10 +226,10 @@ pub const fn checked(limits: Limits) -> Limits {
     limits
 }
 
-/// A part of a node, if it is there.
+/// An optional part of a node, present only if `THERE` is true.
 pub type If<const THERE: bool, T> = <super::Whether<THERE> as super::Parts>::Part<T>;
 
-/// The items of a table of a cluster whose members come and go: one for each node or row, or none.
+/// The capacity of the tables for dynamic membership: one item per node or row, or 0 if membership is fixed.
 #[must_use]
 pub const fn changing(limits: &Limits) -> usize {
     match () {
@@ -239,20 +239,20 @@ pub const fn changing(limits: &Limits) -> usize {
     }
 }
 
-/// The places of a hash table: one and a half times the number of items, which keeps a search short.
+/// The number of buckets in a hash table: 1.5 per item, which keeps probe sequences short.
 #[must_use]
 pub const fn places(items: usize) -> usize {
     items + items.div_ceil(2)
 }
 
-/// Whether the slot numbers of `items` items need more than 16 bits. They are below twice the number of items.
+/// Whether slot numbers for `items` items need more than 16 bits. Slot numbers are below `2 * items`.
 #[must_use]
 pub const fn is_wide(items: usize) -> bool {
     2 * items > u16::VACANT as usize
 }
 
 impl<T: Clone, const N: usize> Buf<T> for heapless::Vec<T, N> {
-    // This is inlined so that the buffer is made where it stays in memory.
+    // Inlined so that the buffer is constructed in place.
     #[inline(always)]
     fn with_limit(_limit: usize) -> Self {
         Self::new()
@@ -293,7 +293,7 @@ impl<const N: usize> Text for heapless::String<N> {
     }
 }
 
-/// Strings that are held in place, each with room for `N` bytes.
+/// Strings stored inline, each with a capacity of `N` bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct InPlace<const N: usize>;
 
@@ -338,11 +338,11 @@ impl<const N: usize> Texts for InPlace<N> {
     }
 }
 
-/// Strings that lie on the stack while they are read, each with room for `N` bytes.
+/// Scratch strings on the stack, each with a capacity of `N` bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct OnStack<const N: usize>;
 
-/// The strings that are lent.
+/// The strings that [`OnStack`] lends out.
 #[derive(Debug, Default)]
 pub struct Lent<const N: usize>([heapless::String<N>; TEXTS]);
 
@@ -371,19 +371,19 @@ impl<const N: usize> Scratch for OnStack<N> {
     fn give_back(&mut self, _lent: Self::Lent) {}
 }
 
-/// A hash table with open addressing and linear probing over `N` places. A search looks at `N` places at most, and at
-/// few while the table is not nearly full.
+/// A hash table with open addressing and linear probing over `N` buckets. A lookup probes at most `N` buckets, and only
+/// a few unless the table is nearly full.
 #[derive(Clone, Debug)]
 pub struct FixedIndex<const N: usize, P = u16> {
     places: [P; N],
 }
 
-/// A table whose places have as many bits as its slot numbers need.
+/// A hash table whose buckets are just wide enough for its slot numbers.
 pub type Table<const N: usize, const WIDE: bool> = FixedIndex<N, <Width<WIDE> as Choose>::Place>;
 
-/// A place of a table: a slot number, or none.
+/// A hash table bucket: either a slot number or vacant.
 pub trait Place: Copy + PartialEq + Into<u32> + TryFrom<u32> + 'static {
-    /// No slot.
+    /// The value of an empty bucket.
     const VACANT: Self;
 }
 
@@ -395,13 +395,13 @@ impl Place for u32 {
     const VACANT: Self = Self::MAX;
 }
 
-/// Whether places have 32 bits, or 16.
+/// Selects 32-bit buckets if `WIDE` is true, else 16-bit buckets.
 #[derive(Clone, Copy, Debug)]
 pub struct Width<const WIDE: bool>;
 
-/// Chooses the integer for a width of places.
+/// Maps a [`Width`] to its bucket type.
 pub trait Choose {
-    /// An integer of that many bits.
+    /// The integer type of that width.
     type Place: Place;
 }
 
@@ -446,8 +446,8 @@ impl<const N: usize, P: Place> Index for FixedIndex<N, P> {
         true
     }
 
-    /// The slots behind the removed one move up where that brings them nearer to the place at which a search for them
-    /// begins. So a search never ends at a gap before it.
+    /// Uses backward-shift deletion: later slots move into the gap if that brings them closer to their home bucket, so
+    /// a lookup never stops early at a gap.
     fn remove(&mut self, hash: u64, slot: u32, hash_of: impl Fn(u32) -> u64) {
         let at = |from: usize, steps: usize| (from + steps) % N;
         let is_it = |place: usize| self.places.get(place).is_some_and(|place| (*place).into() == slot);
@@ -457,9 +457,9 @@ impl<const N: usize, P: Place> Index for FixedIndex<N, P> {
         let first = gap;
         for here in (1..N).map(|steps| at(first, steps)) {
             let Some(moved) = self.places.get(here).copied().filter(|place| *place != P::VACANT) else { break };
-            // How far a place lies behind the one at which the search for this slot begins.
-            let behind = |place: usize| at(place + N, N - start::<N>(hash_of(moved.into())));
-            if behind(gap) < behind(here) {
+            // The probe distance from the moved slot's home bucket to `place`.
+            let distance = |place: usize| at(place + N, N - start::<N>(hash_of(moved.into())));
+            if distance(gap) < distance(here) {
                 self.set(gap, moved);
                 gap = here;
             }
@@ -480,7 +480,7 @@ fn start<const N: usize>(hash: u64) -> usize {
     ((u128::from(hash) * N as u128) >> 64) as usize
 }
 
-/// All places, beginning with the one where a search for `hash` begins.
+/// Iterates over all buckets, starting at the home bucket of `hash`.
 fn probe<const N: usize, P>(places: &[P; N], hash: u64) -> impl Iterator<Item = &P> {
     let (before, after) = places.split_at_checked(start::<N>(hash)).unwrap_or((places, &[]));
     after.iter().chain(before)
@@ -494,7 +494,7 @@ mod tests {
     use std::boxed::Box;
 
     fixed_storage! {
-        /// Has more values than 16 bits can number.
+        /// Has more values than 16 bits can index.
         struct Wide { values: 40_000, dense_values: 0, ..Small::LIMITS }
     }
 
@@ -514,7 +514,7 @@ mod tests {
             steps in proptest::collection::vec((0_u32..12, proptest::bool::ANY), 0..200),
             spread in 1_u64..8,
         ) {
-            // Few different hashes, so that slots are often moved.
+            // Use few distinct hashes, so that removals often shift slots.
             let hash = |slot: u32| (u64::from(slot) % spread) * (u64::MAX / spread);
             let mut index = FixedIndex::<18>::with_limit(12);
             let mut heap = crate::storage::HeapIndex::<2>::with_limit(12);
@@ -537,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_follow_from_others_are_derived() {
+    fn dependent_sizes_are_derived() {
         fixed_storage! {
             struct Odd { nodes: 65, rows: 70, values: 3, keys: 5, id_bytes: 7, ..Small::LIMITS }
             impl {}

@@ -1,4 +1,4 @@
-//! Storage on the heap. Its capacities are chosen at the start, and all memory is reserved then.
+//! Heap storage. Capacities are chosen at startup, and all memory is reserved then.
 
 extern crate alloc;
 
@@ -10,12 +10,12 @@ use super::{ID_BYTES_MAX, Index, Limits, Storage};
 /// names accumulate over the lifetime of a cluster, so their limits can be far larger than what is ever used.
 const HISTORY_RESERVED: usize = 1 << 14;
 
-/// Storage for a server: its capacities are chosen at the start.
+/// Storage for a server, with capacities chosen at startup.
 ///
-/// By default it has room for 256 nodes, 2,048 rows, 1,048,576 values with 16 MiB of strings, 65,536 keys with 32 MiB
-/// of strings, and strings of 256 bytes. [`Member::join_with_limits`](crate::Member::join_with_limits) takes other
-/// capacities. Memory that is reserved is not touched before it is used, so a node with room for a million values that
-/// holds few of them takes little. Only a node that has seen more than 16,384 rows or node names allocates again.
+/// The defaults are 256 nodes, 2,048 rows, 1,048,576 values with 16 MiB of strings, 65,536 keys with 32 MiB of strings,
+/// and 256 bytes per string. [`Member::join_with_limits`](crate::Member::join_with_limits) accepts other capacities.
+/// Reserved memory is not touched until it is used, so a mostly empty node needs little physical memory even with
+/// capacity for a million values. A node allocates again only after it has seen more than 16,384 rows or node names.
 #[derive(Clone, Copy, Debug)]
 pub struct Heap;
 
@@ -70,11 +70,11 @@ impl Storage for Heap {
     type Own = ();
 }
 
-/// A table of slot numbers (`hashbrown`), with room for all slots from the start.
+/// A `hashbrown` table of slot numbers, preallocated for all slots.
 ///
-/// `TIMES` is 2 if slots are removed, and else 1. A removed slot may leave a mark in the table. When marks have taken all
-/// of the free room, a table with twice the room that it needs is put in order in place; a smaller one would take new
-/// memory for that.
+/// `TIMES` is the over-allocation factor: 2 if slots are ever removed, else 1. Removals can leave deletion markers.
+/// When the markers use up the free buckets, a table with twice the needed capacity rehashes in place, whereas a
+/// smaller table would reallocate.
 #[derive(Debug)]
 pub struct HeapIndex<const TIMES: usize = 1> {
     table: hashbrown::HashTable<u32>,
@@ -82,7 +82,7 @@ pub struct HeapIndex<const TIMES: usize = 1> {
 }
 
 impl<const TIMES: usize> Clone for HeapIndex<TIMES> {
-    /// The clone of a `HashTable` has as many places as the original, unless that was made without any.
+    /// A cloned `HashTable` has as many buckets as the original, unless the original was created with none.
     fn clone(&self) -> Self {
         let clone = Self { table: self.table.clone(), limit: self.limit };
         debug_assert!(clone.table.capacity() >= self.limit, "a cloned index has room for all its slots");
@@ -120,7 +120,7 @@ mod tests {
     use crate::id::mix2;
 
     #[test]
-    fn an_index_from_which_slots_are_removed_never_takes_new_memory() {
+    fn removals_never_cause_reallocation() {
         for limit in [1, 7, 56, 1_000, 14_336] {
             let hash = |slot| mix2(1, u64::from(slot));
             let mut index = HeapIndex::<2>::with_limit(limit);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cloned_index_has_room_for_as_many_slots_as_the_original() {
+    fn cloned_index_keeps_its_capacity() {
         let hash = |slot| mix2(1, u64::from(slot));
         let mut index = HeapIndex::<1>::with_limit(1_000);
         assert!(index.insert(hash(0), 0, hash));

@@ -11,8 +11,7 @@ use super::Buf;
 /// A `Vec` that never grows beyond the memory that it reserved when it was created.
 pub type HeapBuf<T> = GrowingBuf<T, { usize::MAX }>;
 
-/// A `Vec` with a limit. It reserves memory for its limit, but for at most `RESERVED` items, and allocates again only
-/// if it grows beyond that.
+/// A bounded `Vec`. It preallocates `min(limit, RESERVED)` items and reallocates only if it grows beyond that.
 #[derive(Debug)]
 pub struct GrowingBuf<T, const RESERVED: usize> {
     items: Vec<T>,
@@ -26,7 +25,7 @@ impl<T> HeapBuf<T> {
 }
 
 impl<T: Clone, const RESERVED: usize> Clone for GrowingBuf<T, RESERVED> {
-    /// The clone of a `Vec` has room only for the items in it. This clone reserves as much as the original did.
+    /// Preserves the reserved capacity, which `Vec::clone` would not.
     fn clone(&self) -> Self {
         let mut items = Vec::with_capacity(self.limit.min(RESERVED));
         items.extend_from_slice(&self.items);
@@ -54,8 +53,8 @@ impl<T: Clone, const RESERVED: usize> Buf<T> for GrowingBuf<T, RESERVED> {
     }
 
     fn fill_to(&mut self, len: usize, item: T) {
-        // `vec!` of zeros gets zeroed pages from the system, which stay untouched. The memory that it replaces was not
-        // touched either.
+        // A `vec!` of zeros gets untouched zero pages from the operating system. The allocation that it replaces was
+        // never touched either.
         self.items = vec![item; len.min(self.limit)];
     }
 

@@ -1,9 +1,9 @@
 //! The containers and capacities a node is built on.
 //!
-//! A [`Storage`] names one container per *class of capacity* (per node, per row, per value, …). So the bounds of all
-//! tables of a node are in one place. There are two kinds. A storage that [`fixed_storage!`](crate::fixed_storage)
-//! declares keeps everything inside the node and needs no allocator. [`Heap`] (feature `alloc`) takes its capacities at
-//! the start and reserves all memory then.
+//! A [`Storage`] names one container per *class of capacity* (per node, per row, per value, …). This keeps the bounds
+//! of all tables in one place. There are two kinds of storage. One declared with
+//! [`fixed_storage!`](crate::fixed_storage) stores everything inline and needs no allocator. [`Heap`] (feature `alloc`)
+//! takes its capacities at startup and reserves all memory then.
 
 #[cfg(feature = "alloc")]
 mod arena;
@@ -36,68 +36,68 @@ pub use with::With;
 /// The longest node or client id that any storage accepts, in bytes of its JSON form without quotes.
 pub const ID_BYTES_MAX: usize = 64;
 
-/// The largest incarnation, 2^53 − 1. Every JSON library reads integers up to it exactly, microseconds of a wall clock
-/// reach it in the year 2255, and the name of a row stays short.
+/// The largest incarnation, 2^53 − 1. Every JSON library reads integers up to this value exactly, and row names stay
+/// short. A wall clock in microseconds reaches it in the year 2255.
 pub const INCARNATION_MAX: u64 = (1 << 53) - 1;
-/// Sessions up to this number are counted, not taken from a clock.
+/// Session numbers up to this value come from a counter rather than a clock.
 pub(crate) const SESSIONS_COUNTED: u64 = 1 << 40;
 
 /// The longest string value or key that any storage accepts, in bytes of its JSON form without quotes.
 pub const TEXT_BYTES_MAX: usize = 1 << 16;
 
-/// The capacities of one node. [`Storage::LIMITS`] gives the defaults of a storage; only [`Heap`] can take others.
+/// The capacities of one node. [`Storage::LIMITS`] contains a storage's defaults; only [`Heap`] accepts other values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Limits {
     /// Nodes of the cluster, this node included.
     pub nodes: usize,
-    /// Rows over all nodes. A row is a node in one of its epochs. All rows are one pool, in which each of n nodes is
-    /// guaranteed `max(1, rows / 2 / n)`. A node takes a row for its own epoch, and one for each other epoch of which it
-    /// has applied a change; it never gives a row back. A cluster in which few nodes write can do with fewer rows than
+    /// Total rows, where a row is one node in one epoch. The rows form a shared pool in which each of n nodes is
+    /// guaranteed `max(1, rows / 2 / n)`. A node uses one row for its own epoch and one for every other epoch from
+    /// which it has applied a change; rows are never released. A cluster with few writers can have fewer rows than
     /// nodes.
     pub rows: usize,
-    /// Peers whose version vector is kept. Of other peers only the last digest in short is kept.
+    /// Peers whose version vector is stored. For other peers, only a hash of the last digest is stored.
     pub known_peers: usize,
     /// Values in the broadcast set. A fixed storage with 0 has neither memory nor code for the set.
     pub values: usize,
-    /// Bytes of all strings in the broadcast set together.
+    /// Total bytes of the strings in the broadcast set.
     pub set_text_bytes: usize,
-    /// Integers from 0 below this number are kept in a bitmap, all other values in a hash table.
+    /// Non-negative integers below this number are stored in a bitmap, and all other values in a hash table.
     pub dense_values: usize,
     /// Keys of the key-value store. A fixed storage with 0 has neither memory nor code for the store.
     pub keys: usize,
     /// Bytes of one string value or key in JSON, without the quotes.
     pub text_bytes: usize,
-    /// Bytes of all strings in the key-value store together, keys and values, without escapes. On fixed storage it
-    /// follows from `keys` and `text_bytes`.
+    /// Total bytes of the string keys and values in the key-value store, without escapes. Fixed storage derives it from
+    /// `keys` and `text_bytes`.
     pub store_text_bytes: usize,
     /// Bytes of a node or client id in JSON, without the quotes.
     pub id_bytes: usize,
-    /// Ranges of new dots that wait for their push.
+    /// Ranges of new dots waiting to be pushed.
     pub rumors: usize,
-    /// Events that can wait to be polled, if [`Config::events`](crate::Config::events) is on. With 0 every event is
-    /// missed, and counted.
+    /// Capacity of the event queue, used if [`Config::events`](crate::Config::events) is set. With 0, every event is
+    /// dropped and counted as missed.
     pub events: usize,
-    /// Bytes of the payload of a reply to `echo`, `txn`, or a request of a user's data type.
+    /// Bytes of the payload of a reply to `echo`, `txn`, or a request of a custom data type.
     pub payload_bytes: usize,
-    /// Bytes of this node's changes that can wait for a disk, if [`Config::durable`](crate::Config::durable) is on. A
-    /// storage with 0 bytes has no memory and no code for a disk.
+    /// Bytes of local changes that can wait for the disk, used if [`Config::durable`](crate::Config::durable) is set.
+    /// With 0, the storage has no memory or code for persistence.
     pub staged_bytes: usize,
-    /// Replies that can wait until a change is durable. 0 is right for a program without JSON clients.
+    /// Replies that can wait until a change is durable. Use 0 in a program without JSON clients.
     pub held_replies: usize,
-    /// 1 if members can come and go, 0 if the list of members is fixed. On fixed storage it decides whether there is memory and code for that:
-    /// some 50 bytes for each node and row. On the heap members can always come and go.
+    /// 1 for dynamic membership, 0 for a fixed member list. On fixed storage, 0 omits the code and saves about 50 bytes
+    /// per node and row. Heap storage always supports dynamic membership.
     pub changing_members: usize,
-    /// 1 if requests of clients are answered, 0 if the node speaks only with its peers. On fixed storage it decides whether there is memory and
-    /// code for requests. On the heap they are always answered.
+    /// 1 if the node serves client requests, 0 if it only talks to peers. On fixed storage, 0 omits the memory and code
+    /// for requests. Heap storage always serves them.
     pub clients: usize,
-    /// 1 if strategy `relay` can be chosen, 0 if there is only `rumor`. On fixed storage it decides whether there is memory and code for it. On
-    /// the heap it can always be chosen.
+    /// 1 if strategy `relay` is available, 0 if only `rumor` is. On fixed storage, 0 omits the memory and code for
+    /// `relay`. Heap storage always supports it.
     pub relay: usize,
 }
 
 impl Limits {
-    /// The smallest capacities. In [`fixed_storage!`](crate::fixed_storage) they stand for tables that are not used.
+    /// The minimum capacities. Use them in [`fixed_storage!`](crate::fixed_storage) for unused tables.
     pub const LEAST: Self = Self {
         nodes: 1,
         rows: 1,
@@ -118,14 +118,14 @@ impl Limits {
         clients: 0,
         relay: 0,
     };
-    /// The largest capacities.
+    /// The maximum capacities.
     pub const MOST: Self = Self {
         nodes: MILLION,
         rows: 16 * MILLION,
         known_peers: MILLION,
         values: 1_024 * MILLION,
         set_text_bytes: 2_048 * MILLION,
-        // More than 32 bits can count. There the bound is `usize::MAX`.
+        // Saturates at `usize::MAX` on 32-bit targets.
         dense_values: MILLION.saturating_mul(16_384),
         keys: 16 * MILLION,
         text_bytes: TEXT_BYTES_MAX,
@@ -146,12 +146,12 @@ impl Limits {
         Self { nodes: Self::MOST.nodes, rows: Self::MOST.rows, ..*self }
     }
 
-    /// The first capacity that is outside of its bounds: its name, the smallest and the largest value.
+    /// Returns the name, minimum and maximum of the first capacity that is out of range.
     #[must_use]
     pub const fn first_outside(&self) -> Option<(&'static str, usize, usize)> {
         macro_rules! check {
             ($($name:ident,)+) => {
-                // All capacities are named here, so a new one does not compile without a check.
+                // The pattern is exhaustive, so a new capacity does not compile without a check.
                 let Self { $($name,)+ } = *self;
                 $(
                     if $name < Self::LEAST.$name || $name > Self::MOST.$name {
@@ -168,7 +168,7 @@ impl Limits {
     }
 }
 
-/// The capacities of one node, as [`Limits`]: those of its storage, which take no memory, or those that were chosen at its start.
+/// A node's [`Limits`]: either the storage's constants, which take no memory, or the values chosen at startup.
 #[derive(Clone)]
 pub(crate) struct Capacities<S: Storage>(Option<S::Chosen<Limits>>);
 
@@ -180,7 +180,7 @@ impl<S: Storage> Capacities<S> {
 }
 
 impl<S: Storage> Capacities<S> {
-    /// Sets the longest string that clients write; only where capacities are chosen.
+    /// Sets the maximum length of strings that clients write. Has no effect on fixed storage.
     pub(crate) fn set_text_bytes(&mut self, bytes: usize) {
         if let Some(limits) = self.0.as_deref_mut() {
             limits.text_bytes = bytes;
@@ -198,49 +198,50 @@ impl<S: Storage> Deref for Capacities<S> {
 
 const MILLION: usize = 1 << 20;
 
-/// A bounded sequence: a slice that can grow up to the limit with which it was made. A clone has the same limit and
-/// reserves as much memory.
+/// A sequence that can grow up to the limit it was created with. A clone has the same limit and reserves the same
+/// amount of memory.
 pub trait Buf<T: Clone>: Clone + Deref<Target = [T]> + DerefMut {
-    /// An empty buffer for `limit` items. A fixed buffer takes the smaller of `limit` and its own size.
+    /// Creates an empty buffer for `limit` items. A fixed buffer cannot exceed its compile-time size.
     fn with_limit(limit: usize) -> Self;
-    /// Fills an empty buffer with `len` copies of `item`, or as many as fit. It is called once the buffer is where it
-    /// stays in memory: a value with filled buffers would be copied on its way there.
+    /// Fills an empty buffer with `len` copies of `item`, or as many as fit. Call this once the buffer is at its final
+    /// address, to avoid copying filled buffers.
     fn fill_to(&mut self, len: usize, item: T);
-    /// The item at a place. If the buffer is shorter, it first grows by copies of `filler`. `None` beyond its limit.
+    /// Returns the item at `at`, first extending the buffer with `filler` if necessary. Returns `None` if `at` is
+    /// beyond the limit.
     #[inline]
     fn grown_to(&mut self, at: usize, filler: T) -> Option<&mut T> {
         while self.len() <= at && self.push(filler.clone()).is_ok() {}
         self.get_mut(at)
     }
-    /// How many items fit.
+    /// The maximum number of items.
     fn limit(&self) -> usize;
-    /// Appends `item`, or gives it back if the buffer is full.
+    /// Appends `item`.
     ///
     /// # Errors
-    /// The item itself; nothing changed.
+    /// Returns the item if the buffer is full.
     fn push(&mut self, item: T) -> Result<(), T>;
     /// Drops all items beyond the first `len`.
     fn truncate(&mut self, len: usize);
-    /// Appends all of `items`, or none if they do not fit. True if they were appended.
+    /// Appends all of `items`, or none if they do not fit. Returns whether they were appended.
     fn extend_all(&mut self, items: &[T]) -> bool;
     /// Drops all items.
     fn clear(&mut self) {
         self.truncate(0);
     }
-    /// How many more items fit.
+    /// The remaining capacity, in items.
     fn room(&self) -> usize {
         self.limit() - self.len()
     }
 }
 
-/// A hash index over the slots of another table: it keeps slot numbers, and the caller keeps the keys. The numbers are
-/// below twice the limit. A clone has room for as many slots.
+/// A hash index over the slots of another table. The index stores slot numbers, which are below twice its limit; the
+/// caller stores the keys. A clone has the same capacity.
 pub trait Index: Clone {
     /// An empty index for `limit` slots.
     fn with_limit(limit: usize) -> Self;
-    /// The slot with this hash for which `is_it` holds.
+    /// Returns the slot with this hash for which `is_it` returns true.
     fn find(&self, hash: u64, is_it: impl FnMut(u32) -> bool) -> Option<u32>;
-    /// Adds a slot that is not in the index yet. `false` if the index is full.
+    /// Adds a slot that is not yet in the index. Returns `false` if the index is full.
     fn insert(&mut self, hash: u64, slot: u32, hash_of: impl Fn(u32) -> u64) -> bool;
     /// Removes a slot, if it is in the index.
     fn remove(&mut self, hash: u64, slot: u32, hash_of: impl Fn(u32) -> u64);
@@ -250,15 +251,15 @@ pub trait Index: Clone {
 pub trait Storage: Clone + 'static {
     /// The default capacities of the storage.
     const LIMITS: Limits;
-    /// Whether a node can have other capacities than [`Storage::LIMITS`].
+    /// Whether the capacities can differ from [`Storage::LIMITS`].
     const ADJUSTABLE: bool;
-    /// Whether members can come and go.
+    /// Whether membership is dynamic.
     const MEMBERS_CHANGE: bool = Self::ADJUSTABLE || Self::LIMITS.changing_members > 0;
-    /// What only a node with capacities of choice needs.
+    /// State that exists only if capacities are adjustable.
     type Chosen<T: Clone>: Part<T>;
     /// One item per node.
     type PerNode<T: Clone>: Buf<T>;
-    /// One item per node, of which a node changes few in a large cluster.
+    /// One item per node, for tables in which few items change in a large cluster.
     type PerPeer<T: Copy + 'static>: PeerTable<T>;
     /// One bit per node.
     type NodeBits: Buf<u64>;
@@ -272,7 +273,7 @@ pub trait Storage: Clone + 'static {
     type PerKnown<T: Clone>: Buf<T>;
     /// One item per value of the set.
     type PerValue<T: Clone>: Buf<T>;
-    /// Index of the values that the bitmap cannot hold.
+    /// Index of the values outside the bitmap's range.
     type ValueIndex: Index;
     /// One bit per dense value.
     type DenseBits: Buf<u64>;
@@ -282,31 +283,30 @@ pub trait Storage: Clone + 'static {
     type PerKey<T: Clone>: Buf<T>;
     /// Index of the keys.
     type KeyIndex: Index;
-    /// What only the key-value store needs.
+    /// State that exists only with a key-value store.
     type Keyed<T: Clone>: Part<T>;
-    /// The strings of the store, its keys and values.
+    /// The string keys and values of the store.
     type Texts: Texts;
-    /// The strings of a request or entry while it is read.
+    /// Scratch space for the strings of a request or entry during decoding.
     type Scratch: Scratch;
     /// One item per waiting rumor.
     type PerRumor<T: Clone>: Buf<T>;
     /// One item per waiting event.
     type PerEvent<T: Clone>: Buf<T>;
-    /// The payload of a reply to `echo`, `txn`, or a request of a user's data type.
+    /// The payload of a reply to `echo`, `txn`, or a request of a custom data type.
     type Payload: Buf<u8>;
-    /// The changes that wait for a disk, packed.
+    /// Packed changes waiting for the disk.
     type StagedBytes: Buf<u8>;
-    /// One item per reply that waits for a disk.
+    /// One item per reply waiting for the disk.
     type PerHeld<T: Clone>: Buf<T>;
-    /// What only a node with a disk needs.
+    /// State that exists only on a node with a disk.
     type Durable<T: Clone>: Part<T>;
-    /// The tables of a cluster whose members come and go, with one item per node or row. They have no room if members cannot change.
+    /// Tables for dynamic membership, with one item per node or row. Their capacity is 0 if membership is fixed.
     type Changing<T: Clone>: Buf<T>;
-    /// What only requests of clients need.
+    /// State that exists only if the node serves clients.
     type Clients<T: Clone>: Part<T>;
-    /// What only strategy `relay` needs.
+    /// State that exists only if strategy `relay` is available.
     type Relay<T: Clone>: Part<T>;
-    /// The data type of a user that a node holds besides the set, the counter and the map. `()` is no data type.
-    /// [`With`] has one.
+    /// The custom data type stored beside the set, the counter and the map, or `()` for none. [`With`] sets it.
     type Own: Clone;
 }

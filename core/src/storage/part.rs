@@ -1,21 +1,21 @@
-//! Parts of a node that its storage has, or does not have.
+//! Optional parts of a node, which a storage includes or omits at compile time.
 
 #[cfg(feature = "alloc")]
 extern crate alloc;
 
 use core::ops::{Deref, DerefMut};
 
-/// A part of a node, of type `T`, that a storage has ([`Present`]) or does not have.
+/// A part of type `T` that a storage either includes ([`Present`]) or omits.
 pub trait Part<T>: Clone + Deref<Target = T> + DerefMut {
-    /// The part; `None` if the storage does not have it.
+    /// Wraps the part. Returns `None` if the storage omits it.
     fn new(part: T) -> Option<Self>;
 }
 
-/// A part that is there.
+/// A part that the storage includes.
 #[derive(Clone, Debug)]
 pub struct Present<T>(T);
 
-/// A part that is not there. The type has no values, so the part takes no memory, and no code for it is linked.
+/// A part that the storage omits. The type is uninhabited, so the part takes no memory and its code is not linked.
 #[derive(Clone, Debug)]
 pub struct Absent<T>(core::convert::Infallible, core::marker::PhantomData<T>);
 
@@ -60,7 +60,7 @@ impl<T: Clone> Part<T> for Absent<T> {
     }
 }
 
-/// Whether a part is there: it chooses the type.
+/// Selects a present or absent part at compile time.
 #[derive(Clone, Copy, Debug)]
 pub struct Whether<const THERE: bool>;
 
@@ -78,7 +78,7 @@ impl Parts for Whether<false> {
     type Part<T: Clone> = Absent<T>;
 }
 
-/// A part on the heap takes no memory in the node before it is made.
+/// A boxed part takes no memory until it is created.
 #[cfg(feature = "alloc")]
 impl<T: Clone> Part<T> for alloc::boxed::Box<T> {
     fn new(part: T) -> Option<Self> {

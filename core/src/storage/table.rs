@@ -1,43 +1,42 @@
-//! Tables with an item for each member of the cluster.
+//! Tables with one item per member.
 
 use super::Buf;
 
-/// A table with an item for each member. In a large cluster a node changes few of the items, so a storage for many nodes
-/// in one process may keep only those. Every [`Buf`] is such a table, and keeps all of them.
+/// A table with one item per member. In a large cluster a node modifies few items, so a storage that runs many nodes in
+/// one process may store only the modified ones. Every [`Buf`] implements this trait by storing all items.
 pub trait PeerTable<T: Copy + 'static>: Clone {
     /// An empty table for `limit` items.
     fn for_items(limit: usize) -> Self;
     /// Fills an empty table with copies of `item`, once.
     fn fill_with(&mut self, len: usize, item: T);
-    /// Fills an empty table, once: `make` makes each item from `context` and the place of the item. It may be called
-    /// later, with a clone of `context`, and has to give the same item then.
+    /// Fills an empty table, once. `make` computes each item from `context` and the item's index. It may also be called
+    /// later with a clone of `context`, and must then return the same item.
     fn fill_from<C: Clone + 'static>(&mut self, len: usize, context: &C, make: impl Fn(&C, u32) -> T + Copy + 'static);
-    /// Appends an item, if there is room for it.
+    /// Appends an item unless the table is full.
     fn grow(&mut self, item: T);
-    /// How many items there are.
+    /// The number of items.
     fn count(&self) -> usize;
-    /// A copy of an item.
+    /// Returns a copy of an item.
     fn item(&self, at: usize) -> Option<T>;
-    /// An item. `untouched` is equal to the item with which the table was filled.
+    /// Returns an item. `untouched` must equal the item that the table was filled with.
     ///
     /// # Panics
-    /// There is no such item.
+    /// If `at` is out of range.
     fn item_or<'t>(&'t self, at: usize, untouched: &'t T) -> &'t T;
-    /// An item, to be changed.
+    /// Returns an item for modification.
     ///
     /// # Panics
-    /// There is no such item.
+    /// If `at` is out of range.
     fn item_mut(&mut self, at: usize) -> &mut T;
-    /// An item, to be changed. `None` also if it is known to be untouched.
+    /// Returns an item for modification, or `None` if it is out of range or known to be unmodified.
     fn touched_mut(&mut self, at: usize) -> Option<&mut T>;
     /// Swaps two items.
     fn swap_items(&mut self, one: usize, other: usize);
-    /// All items that may have been changed, each with its place. The order begins with the place `first` and goes on from
-    /// the last place to place 0.
+    /// Iterates over the possibly modified items with their indices, starting at `first` and wrapping around.
     fn touched_from(&self, first: u32) -> impl Iterator<Item = (u32, T)>;
-    /// All items that may have been changed.
+    /// Iterates over the possibly modified items.
     fn all_touched(&self) -> impl Iterator<Item = &T>;
-    /// The same, to be changed.
+    /// Iterates mutably over the possibly modified items.
     fn all_touched_mut(&mut self) -> impl Iterator<Item = &mut T>;
 }
 
@@ -55,13 +54,13 @@ impl<T: Copy + 'static, B: Buf<T>> PeerTable<T> for B {
     #[inline(always)]
     fn fill_from<C: Clone + 'static>(&mut self, len: usize, context: &C, make: impl Fn(&C, u32) -> T + Copy + 'static) {
         for at in 0..len as u32 {
-            // There is a place for each item.
+            // Cannot fail: the table has capacity for every item.
             let _ = self.push(make(context, at));
         }
     }
 
     fn grow(&mut self, item: T) {
-        // There is a place for each node.
+        // Cannot fail: the table has capacity for every node.
         let _ = self.push(item);
     }
 

@@ -1,4 +1,4 @@
-//! Where strings are kept: those of the key-value store, and those of a line while it is read.
+//! String storage for the key-value store, and scratch space for decoding.
 
 use core::fmt::Debug;
 
@@ -8,13 +8,13 @@ use super::Limits;
 pub trait Text: Clone + Default + Debug {
     /// The string.
     fn as_str(&self) -> &str;
-    /// Appends a character. `false` if it does not fit: then nothing changed.
+    /// Appends a character. Returns `false`, leaving the string unchanged, if it does not fit.
     fn push(&mut self, char: char) -> bool;
     /// Drops all characters.
     fn clear(&mut self);
 }
 
-/// Appends formatted text. `false` if it does not fit: then a part of it was appended.
+/// Appends formatted text. Returns `false` if it does not fit, in which case a prefix may have been appended.
 pub(crate) fn append(text: &mut impl Text, formatted: core::fmt::Arguments<'_>) -> bool {
     struct Pushed<'t, T>(&'t mut T);
     impl<T: Text> core::fmt::Write for Pushed<'_, T> {
@@ -25,25 +25,24 @@ pub(crate) fn append(text: &mut impl Text, formatted: core::fmt::Arguments<'_>) 
     core::fmt::write(&mut Pushed(text), formatted).is_ok()
 }
 
-/// The largest number of strings in one entry or request.
+/// The maximum number of strings in one entry or request.
 pub const TEXTS: usize = 3;
 
-/// Room for the strings of an entry or request while it is read. Only strings with escapes need it, for the text
-/// without escapes.
+/// Scratch space for unescaping the strings of an entry or request. Strings without escapes do not need it.
 pub trait Scratch: Clone {
     /// One string.
     type Text: Text;
-    /// The room while it is lent.
+    /// The buffers while they are lent out.
     type Lent: AsMut<[Self::Text; TEXTS]>;
-    /// Room for strings of these limits.
+    /// Creates buffers for the longest strings that `limits` allows.
     fn with_limits(limits: &Limits) -> Self;
-    /// Lends the room, which has to be given back.
+    /// Lends out the buffers. The caller must return them with [`Scratch::give_back`].
     fn lend(&mut self) -> Self::Lent;
-    /// Takes the room back.
+    /// Returns the buffers after use.
     fn give_back(&mut self, lent: Self::Lent);
 }
 
-/// The longest string that is read, in bytes: a string within the limits, or the name of a row.
+/// The length in bytes of the longest string to decode: a key, a value or a row name.
 #[must_use]
 pub const fn longest_text(limits: &Limits) -> usize {
     let name = limits.id_bytes + 20;
@@ -52,37 +51,37 @@ pub const fn longest_text(limits: &Limits) -> usize {
 
 /// The strings of a table. The table keeps a handle for each string, and `Texts` keeps the strings themselves.
 ///
-/// A string is added in two steps, [`Texts::make_room`] and [`Texts::append`]. Only the first step moves strings, so a
-/// string that was appended need not be in the table yet.
+/// A string is added in two steps, [`Texts::make_room`] and [`Texts::append`]. Only the first step moves strings, so
+/// the handle of an appended string need not be stored in the table immediately.
 pub trait Texts: Clone {
-    /// What the table keeps for a string.
+    /// The table's reference to a string.
     type Handle: Clone + Debug;
-    /// Whether all strings share one room, which can be used up before the table is full.
+    /// Whether all strings share one byte budget, which can run out before the table is full.
     const SHARED: bool;
-    /// Room for twice as many bytes, or for as many as at first.
+    /// Doubles the capacity if `wide` is true, or restores the original capacity.
     fn widen(&mut self, _wide: bool) {}
-    /// No string yet, with room for the strings that the limits allow.
+    /// Creates an empty container with the capacity that `limits` specifies.
     fn with_limits(limits: &Limits) -> Self;
-    /// The bound on the bytes of all strings together.
+    /// The maximum total size of the strings, in bytes.
     fn limit(&self) -> usize;
-    /// How many more bytes of strings fit.
+    /// The remaining capacity, in bytes.
     fn room(&self) -> usize;
-    /// Makes room for strings of `bytes` bytes together. The caller releases strings of `freed` bytes afterwards, so
-    /// these do not count. `false` if the strings do not fit: then nothing changed. Strings may move: then the handles
-    /// in `owners` are changed.
+    /// Prepares space for strings totalling `bytes` bytes. `freed` is the size of the strings that the caller will
+    /// release afterwards, and counts as free. Returns `false`, changing nothing, if the strings do not fit. Existing
+    /// strings may move, in which case their handles in `owners` are updated.
     fn make_room(&mut self, bytes: usize, freed: usize, owners: &mut (impl Owners<Self::Handle> + ?Sized)) -> bool;
-    /// Keeps a string for which room was made. `None` if it does not fit all the same: then nothing changed.
+    /// Stores a string after [`Texts::make_room`]. Returns `None`, changing nothing, if it still does not fit.
     fn append(&mut self, text: &str, owner: u32) -> Option<Self::Handle>;
-    /// The string is no longer needed, and its handle is dropped.
+    /// Frees a string. Its handle must not be used again.
     fn release(&mut self, handle: &Self::Handle);
-    /// The string.
+    /// Returns the string of a handle.
     fn get<'t>(&'t self, handle: &'t Self::Handle) -> &'t str;
-    /// Whether this is the string `text`.
+    /// Whether the handle's string equals `text`.
     fn is(&self, handle: &Self::Handle, text: &str) -> bool;
 }
 
-/// The table whose strings are kept.
+/// The table that owns the strings' handles.
 pub trait Owners<H> {
-    /// The handle that an owner has, if it has one.
+    /// Returns the owner's handle, if it has one.
     fn handle_mut(&mut self, owner: u32) -> Option<&mut H>;
 }

@@ -1,11 +1,11 @@
-//! A storage for a node with a data type of a user.
+//! Storage for a node with a custom data type.
 
 use core::marker::PhantomData;
 
 use super::{Limits, Storage};
 
-/// The storage of a node that holds the data type `T` besides the set, the counter and the map: see
-/// [`data_type`](crate::data_type). Capacities and containers are those of the storage `S`.
+/// Storage that adds the custom data type `T` to the set, the counter and the map: see [`data_type`](crate::data_type).
+/// Capacities and containers are those of the storage `S`.
 pub struct With<S, T>(PhantomData<(S, T)>);
 
 impl<S, T> Clone for With<S, T> {

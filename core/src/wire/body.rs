@@ -1,4 +1,4 @@
-//! Access to the body of a line by the names of its fields, for messages whose type this crate does not know.
+//! Looks up body fields by name, for message types that this crate does not know.
 
 use super::iter::Pairs;
 use super::json::{Str, Token};
@@ -10,11 +10,11 @@ pub struct Body<'a> {
 }
 
 impl<'a> Body<'a> {
-    /// The body of a line that was decoded before. `None` if the line has none. O(length of the line).
+    /// Finds the body of an already decoded line. Returns `None` if there is none. O(length of the line).
     #[must_use]
     pub fn of(line: &'a [u8]) -> Option<Self> {
         let line = core::str::from_utf8(line).ok()?;
-        // Of duplicate bodies the first one that is an object counts, as in `Message::decode`.
+        // If `body` is duplicated, the first one that is an object wins, as in `Message::decode`.
         let body = |(name, token): (Str<'_>, Token<'a>)| match token {
             Token::Object(object) if name.is("body") => Some(object),
             _ => None,
@@ -23,7 +23,7 @@ impl<'a> Body<'a> {
         Some(Self { fields: Pairs::new(object) })
     }
 
-    /// The field of this name, also if it is `null`; `None` if it is missing. O(length of the body).
+    /// Returns the named field, even if it is `null`, or `None` if it is missing. O(length of the body).
     ///
     /// # Errors
     /// The field occurs twice.

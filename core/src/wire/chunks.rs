@@ -1,14 +1,14 @@
-//! The entries in a message between nodes. A chunk covers a range of the dots of one row without gaps.
+//! Decodes the entries of a gossip message. A chunk covers a contiguous range of dots in one row.
 //!
 //! `["n1@7", 4, 10, "a", [2], ["w", "k", "v", 1700000000000001], ["p", 12]]` covers dots 5 to 10 of row `n1@7`: two
-//! values of the set, two dots that newer ones superseded, one write, and one cell of the counter. See `docs/wire.md`.
+//! values of the set, two superseded dots, one write, and one cell of the counter. See `docs/wire.md`.
 
 use super::fast::Kept;
 use super::json::{Scanner, Str, Token};
 use crate::causality::{Arg, Entry, Tag};
 use crate::storage::Text;
 
-/// The largest `seq` of a dot: half of the largest `i64`, so that no sum of two overflows.
+/// The largest sequence number: half of `i64::MAX`, so that adding two cannot overflow.
 pub const SEQ_MAX: u64 = (i64::MAX / 2) as u64;
 
 const ARGS_MAX: usize = Entry::ARGS_MAX;
@@ -17,11 +17,11 @@ const ARGS_MAX: usize = Entry::ARGS_MAX;
 #[derive(Clone, Debug)]
 pub struct Chunks<'a> {
     scanner: Scanner<'a>,
-    /// Integers that were kept when the line was checked.
+    /// Integers cached while the line was validated.
     kept: Kept<'a>,
 }
 
-/// The beginning of a chunk. [`Chunks::item`] then gives its items.
+/// The header of a chunk. [`Chunks::item`] returns the items that follow.
 #[derive(Clone, Copy, Debug)]
 pub struct Chunk<'a> {
     /// Name of the row.
@@ -33,15 +33,15 @@ pub struct Chunk<'a> {
 /// One item of a chunk.
 #[derive(Clone, Copy, Debug)]
 pub enum Item<'a> {
-    /// The entry of the next dot, which is a single integer. Most entries are.
+    /// The next dot's entry, if it is a single integer. This is the common case.
     Int(i64),
     /// The entry of the next dot.
     Entry(RawEntry<'a>),
-    /// This many dots that follow were superseded.
+    /// A count of consecutive dots that were superseded.
     Skip(u64),
 }
 
-/// An entry as it is written in the line.
+/// An entry whose strings are still escaped.
 #[derive(Clone, Copy, Debug)]
 pub struct RawEntry<'a> {
     tag: Tag,
@@ -49,11 +49,10 @@ pub struct RawEntry<'a> {
     len: usize,
 }
 
-/// Room for the strings of one entry, of up to 256 bytes each.
+/// Buffers for the strings of one entry, up to 256 bytes each.
 pub type Scratch = [heapless::String<256>; ARGS_MAX];
 
 impl<'a> RawEntry<'a> {
-    /// The largest number of arguments.
     pub(super) const ARGS_MAX: usize = ARGS_MAX;
 
     /// An entry with the first `len` of these arguments.
@@ -61,7 +60,7 @@ impl<'a> RawEntry<'a> {
         Self { tag, args, len }
     }
 
-    /// The value, if this is an entry of the set and an integer.
+    /// Returns the value if this entry adds an integer to the set.
     #[must_use]
     pub fn bare_int(&self) -> Option<i64> {
         match (self.tag == Tag::BARE && self.len == 1, self.args[0]) {
@@ -78,7 +77,8 @@ impl<'a> RawEntry<'a> {
         }
     }
 
-    /// The entry, with escapes resolved in `scratch`. `None` if an argument is of the wrong kind or too long.
+    /// Converts to an [`Entry`], unescaping strings into `scratch`. Returns `None` if an argument has the wrong type or
+    /// is too long.
     #[must_use]
     pub fn resolve<'s>(&self, scratch: &'s mut [impl Text; ARGS_MAX]) -> Option<Entry<'s>>
     where
@@ -98,22 +98,22 @@ impl<'a> RawEntry<'a> {
 }
 
 impl<'a> Chunks<'a> {
-    /// The chunks in `array`, which is the text of a JSON array that was checked before.
+    /// Reads the chunks in `array`, the text of an already validated JSON array.
     #[must_use]
     pub fn new(array: &'a str) -> Self {
         Self::kept(array, Kept::default())
     }
 
-    /// The chunks in `array`. Some of its integers were kept while it was checked.
+    /// Like [`Chunks::new`], with the integers that were cached during validation.
     pub(super) fn kept(array: &'a str, kept: Kept<'a>) -> Self {
         let mut scanner = Scanner::new(array.as_bytes());
         scanner.eat(b'[');
         Self { scanner, kept }
     }
 
-    /// The next chunk. All items of the chunk before have to be read first. Values that are no chunk are skipped.
+    /// Returns the next chunk, skipping values that are not chunks. Read all items of the previous chunk first.
     pub fn chunk(&mut self) -> Option<Chunk<'a>> {
-        // The loop is bounded by the length of the line: each turn reads a value or ends.
+        // Bounded by the length of the line: each iteration consumes a value or returns.
         loop {
             self.separator();
             let before = self.scanner.clone();
@@ -139,18 +139,18 @@ impl<'a> Chunks<'a> {
         Some(Chunk { row, from })
     }
 
-    /// The next item of the present chunk; `None` at its end. An item that this version does not know counts as the
-    /// entry of one dot, and [`RawEntry::resolve`] gives `None` for it.
+    /// Returns the next item of the current chunk, or `None` at its end. An unknown item counts as one dot, and
+    /// [`RawEntry::resolve`] returns `None` for it.
     #[inline]
     pub fn item(&mut self) -> Option<Item<'a>> {
         match self.kept.next() {
             Some(int) => Some(Item::Int(int)),
-            None => self.item_of_line(),
+            None => self.parse_item(),
         }
     }
 
-    /// The next item, read from the line, or the first of a run of integers that were kept.
-    fn item_of_line(&mut self) -> Option<Item<'a>> {
+    /// Starts a run of cached integers if one begins here; otherwise parses the next item from the line.
+    fn parse_item(&mut self) -> Option<Item<'a>> {
         if let Some(end) = self.kept.begin(self.scanner.position()) {
             self.scanner.advance_to(end);
             return self.kept.next().map(Item::Int);
@@ -175,7 +175,7 @@ impl<'a> Chunks<'a> {
         })
     }
 
-    /// The rest of `[n]` or `["tag", …]`.
+    /// Parses `[n]` or `["tag", …]` after the opening bracket.
     fn tagged(&mut self) -> Option<Item<'a>> {
         self.scanner.white();
         let item = match self.scanner.value(0).ok()? {
@@ -218,7 +218,7 @@ impl<'a> Chunks<'a> {
 mod tests {
     use super::*;
 
-    /// Row and start of each chunk, and for each item `Some(dots)`, or `None` if it cannot be read.
+    /// Returns each chunk's row, start and items. An item is `Some(dots)`, or `None` if it is unreadable.
     fn read(data: &str) -> std::vec::Vec<(std::string::String, u64, std::vec::Vec<Option<u64>>)> {
         let mut chunks = Chunks::new(data);
         let mut all = std::vec::Vec::new();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_costs_one_dot_and_nothing_that_follows() {
+    fn unreadable_item_takes_one_dot_and_parsing_continues() {
         let (a, b) = ("a".into(), "b".into());
         for item in
             ["1.5", "null", r#"{"a": 1}"#, r#"["long", 1]"#, r#"["w", 1, 2, 3, 4]"#, "[[1]]", "[]", r#"["a", 3, 4]"#]

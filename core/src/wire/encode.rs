@@ -1,5 +1,4 @@
-//! Messages to bytes, in the text form of the protocol: `, ` and `: ` are the separators, and there is no other white
-//! space.
+//! The JSON encoder. It uses `, ` and `: ` as separators and emits no other whitespace.
 
 use super::fast;
 use super::json::Str;
@@ -18,19 +17,19 @@ impl Sink for Count {
     }
 }
 
-/// The beginning of every message, and the text between the ids of its sender and its receiver.
+/// The literal text before the sender's id (`SRC`), and between the sender's and the receiver's ids (`DEST`).
 pub(super) const SRC: &str = "{\"src\": \"";
 pub(super) const DEST: &str = "\", \"dest\": \"";
 
-/// How many bytes are gathered before the sink gets them.
-const STAGE: usize = 256;
+/// Size of the write buffer, in bytes.
+const BUFFER_BYTES: usize = 256;
 
-/// Writes pieces of JSON to a sink, and remembers whether all of them fitted. Short pieces are gathered first, in
-/// memory that the sink lends or in `stage`, so that the sink gets a few long pieces.
+/// Writes JSON fragments to a sink and records whether all of them fit. Short fragments are buffered, in the sink's
+/// spare capacity or in `stage`, so that the sink receives few large writes.
 pub struct Out<'w, W: Sink> {
     sink: &'w mut W,
-    /// `None` for a sink that lends memory: then no stage is needed.
-    stage: Option<[u8; STAGE]>,
+    /// The write buffer; `None` if the sink lends its own memory.
+    stage: Option<[u8; BUFFER_BYTES]>,
     staged: usize,
     flushed: usize,
     full: bool,
@@ -39,10 +38,10 @@ pub struct Out<'w, W: Sink> {
 names_itself!(impl[W: Sink] Out<'_, W>, "Out");
 
 impl<'w, W: Sink> Out<'w, W> {
-    /// A writer to `sink`.
+    /// Creates a writer for `sink`.
     #[inline]
     pub fn new(sink: &'w mut W) -> Self {
-        let stage = if W::LENDS { None } else { Some([0; STAGE]) };
+        let stage = if W::LENDS { None } else { Some([0; BUFFER_BYTES]) };
         Self { sink, stage, staged: 0, flushed: 0, full: false }
     }
 
@@ -52,17 +51,17 @@ impl<'w, W: Sink> Out<'w, W> {
         self.flushed + self.staged
     }
 
-    /// Hands everything to the sink.
+    /// Flushes the buffer and returns the total number of bytes written.
     ///
     /// # Errors
-    /// The sink did not take all of it.
+    /// The sink is full.
     #[inline]
     pub fn finish(mut self) -> Result<usize, SinkFull> {
         self.flush();
         if self.full { Err(SinkFull) } else { Ok(self.flushed) }
     }
 
-    /// The memory in which pieces are gathered.
+    /// Returns the active write buffer.
     #[cfg_attr(feature = "fast", inline(always))]
     fn stage(&mut self) -> &mut [u8] {
         match &mut self.stage {
@@ -81,19 +80,19 @@ impl<'w, W: Sink> Out<'w, W> {
         self.staged = 0;
     }
 
-    /// Writes bytes that are JSON already.
+    /// Writes bytes that are already JSON-encoded.
     #[cfg_attr(feature = "fast", inline(always))]
     pub fn raw(&mut self, bytes: &[u8]) {
         let (start, end) = (self.staged, self.staged + bytes.len());
         let Some(place) = self.stage().get_mut(start..end) else {
             return self.raw_slow(bytes);
         };
-        // This is inlined so that the copy of a literal becomes a few moves.
+        // Inlined so that copying a literal compiles to a few moves.
         place.copy_from_slice(bytes);
         self.staged = end;
     }
 
-    /// As [`Out::raw`], for bytes that are probably short and whose length the compiler does not know.
+    /// Like [`Out::raw`], optimized for short slices whose length is unknown at compile time.
     #[inline]
     pub fn short(&mut self, bytes: &[u8]) {
         let (start, end) = (self.staged, self.staged + bytes.len());
@@ -117,7 +116,7 @@ impl<'w, W: Sink> Out<'w, W> {
         }
     }
 
-    /// Writes text that is JSON already.
+    /// Writes a string that is already JSON-encoded.
     #[cfg_attr(feature = "fast", inline(always))]
     pub fn str(&mut self, text: &str) {
         self.raw(text.as_bytes());
@@ -163,7 +162,7 @@ impl<'w, W: Sink> Out<'w, W> {
         self.unsigned(int.unsigned_abs());
     }
 
-    /// Writes an integer of any size that a counter can have.
+    /// Writes a 128-bit integer, such as a counter's value.
     pub fn wide(&mut self, int: i128) {
         if int < 0 {
             self.raw(b"-");
@@ -175,8 +174,8 @@ impl<'w, W: Sink> Out<'w, W> {
         }
     }
 
-    /// Writes an integer of more than 64 bits, digit by digit, in words of 32 bits: a microcontroller has no code for the division of such
-    /// integers, and would need two kilobytes of it.
+    /// Writes an integer wider than 64 bits by long division on 32-bit words. Native 128-bit division would add 2 KB of
+    /// code on a microcontroller.
     #[cold]
     fn long(&mut self, int: u128) {
         let mut words = [96, 64, 32, 0].map(|shift| (int >> shift) as u32);
@@ -197,7 +196,7 @@ impl<'w, W: Sink> Out<'w, W> {
         self.raw(text.get(start..).unwrap_or(&[]));
     }
 
-    /// Writes the last `width` digits of an integer, with zeros in front if it has fewer.
+    /// Writes the last `width` digits of an integer, padded with leading zeros.
     pub fn padded(&mut self, mut int: u64, width: usize) {
         let mut text = [b'0'; 20];
         let width = width.min(text.len());
@@ -213,9 +212,9 @@ impl<'w, W: Sink> Out<'w, W> {
         if below == 0 {
             return self.raw(b"0");
         }
-        // Of counts above 2^50 the lowest bits are in no decimal that is shown.
+        // For divisors above 2^50, the lowest bits do not affect the printed decimals.
         let spare = (u64::BITS - below.leading_zeros()).saturating_sub(50);
-        // `max` tells the compiler that nothing is divided by 0.
+        // `max` lets the compiler drop the check for division by zero.
         let (above, below) = (above >> spare, (below >> spare).max(1));
         let thousandths = (above % below * 1_000 + below / 2) / below;
         self.unsigned(above / below + thousandths / 1_000);
@@ -286,7 +285,7 @@ impl<'w, W: Sink> Out<'w, W> {
         }
     }
 
-    /// Writes a string without its quotes: with the escapes that it has, or else with those that it needs.
+    /// Writes a string without quotes. Existing escapes are preserved; an unescaped string is escaped as needed.
     pub(super) fn text(&mut self, text: Str<'_>) {
         if text.is_escaped() {
             self.raw(text.raw());
@@ -295,7 +294,7 @@ impl<'w, W: Sink> Out<'w, W> {
         }
     }
 
-    /// Writes the beginning of every message of the node `src`, up to the id of the receiver.
+    /// Writes the start of a message from node `src`, up to the receiver's id.
     pub fn head(&mut self, src: &str) {
         self.str(SRC);
         self.escaped(src);
@@ -346,7 +345,7 @@ impl<'w, W: Sink> Out<'w, W> {
     }
 }
 
-/// How many bytes `write` writes.
+/// Returns the number of bytes that `write` produces.
 #[must_use]
 pub fn length(write: impl FnOnce(&mut Out<'_, Count>)) -> usize {
     let mut count = Count(0);
@@ -442,7 +441,7 @@ mod tests {
         }
     }
 
-    /// A sink that lends the little memory it has, and grows when it is given more.
+    /// A sink that lends a small buffer and grows on `put`.
     #[derive(Default)]
     struct Lender {
         bytes: Vec<u8>,

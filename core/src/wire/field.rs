@@ -1,4 +1,4 @@
-//! Reads a field of the kind that a request needs, or says what is wrong with it.
+//! Typed access to request fields, with errors that explain what is wrong.
 
 use super::iter::{Items, Pairs};
 use super::json::{Str, Token};
@@ -10,51 +10,51 @@ use crate::storage::Text;
 /// What is wrong with a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// It is not there.
+    /// The field is missing.
     Missing,
-    /// It occurs twice.
+    /// The field occurs twice.
     Twice,
-    /// It is of another kind. The text says which kind is needed.
+    /// The field has the wrong type. The string names the expected type.
     Not(&'static str),
-    /// It is an integer outside of the range.
+    /// The integer is out of range.
     OutOfRange {
-        /// Smallest allowed.
+        /// The minimum allowed value.
         min: i64,
-        /// Largest allowed.
+        /// The maximum allowed value.
         max: i64,
     },
-    /// It is a string, list or payload that is too long.
+    /// The string, list or payload is too long.
     TooLong {
-        /// Largest allowed.
+        /// The maximum allowed length.
         max: usize,
         /// The unit, such as bytes.
         unit: &'static str,
     },
-    /// A string in it is too long.
+    /// A string inside the field is too long.
     TextTooLong {
-        /// The largest allowed number of bytes.
+        /// The maximum length in bytes.
         max: usize,
     },
-    /// An id in it cannot be the id of a node.
+    /// The field contains an invalid node id.
     NotAnId {
-        /// The largest allowed number of bytes.
+        /// The maximum length of an id in bytes.
         max: usize,
     },
-    /// Applied to the counter, it would leave the counter's range.
+    /// Adding the value would overflow the counter.
     Overflow,
-    /// The stamp is too far ahead of the local clock.
+    /// The timestamp is too far ahead of the local clock.
     ClockAhead {
         /// The limit in milliseconds.
         max_ms: u64,
     },
 }
 
-/// A field that a request needs and does not have in a usable form. Nothing changed.
+/// A required field is missing or invalid. The request changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadField {
     /// The field.
     pub key: Key,
-    /// What is wrong with it.
+    /// What is wrong with the field.
     pub why: Why,
 }
 
@@ -81,7 +81,7 @@ impl<'a> Scalar<'a> {
         }
     }
 
-    /// The value. Escapes are resolved in `scratch`; `None` if the string does not fit there.
+    /// Converts to a [`Value`], unescaping into `scratch`. Returns `None` if the string does not fit there.
     #[must_use]
     #[inline]
     pub fn value<'s>(&self, scratch: &'s mut impl Text) -> Option<Value<'s>>
@@ -95,10 +95,10 @@ impl<'a> Scalar<'a> {
     }
 }
 
-/// The token as an integer from `min` to `max`.
+/// Converts the token to an integer in `min..=max`.
 ///
 /// # Errors
-/// It is no integer, or outside of `min..=max`.
+/// The token is not an integer, or is out of range.
 pub fn integer(token: Token<'_>, min: i64, max: i64) -> Result<i64, Why> {
     match token {
         Token::Int(int) if (min..=max).contains(&int) => Ok(int),
@@ -113,37 +113,37 @@ pub fn integer(token: Token<'_>, min: i64, max: i64) -> Result<i64, Why> {
 }
 
 impl<'a> Message<'a> {
-    /// A field that has to be there. It may be `null`: a request like `echo` takes that as a value.
+    /// Returns a required field. It may be `null`, which requests such as `echo` accept as a value.
     ///
     /// # Errors
-    /// It is missing.
+    /// The field is missing.
     #[inline]
     pub fn need(&self, key: Key) -> Result<Token<'a>, BadField> {
         self.written(key).ok_or(BadField { key, why: Why::Missing })
     }
 
-    /// A field that has to be an integer or a string.
+    /// Returns a required integer or string field.
     ///
     /// # Errors
-    /// It is missing or something else.
+    /// The field is missing or has another type.
     #[inline]
     pub fn scalar(&self, key: Key) -> Result<Scalar<'a>, BadField> {
         Scalar::of(self.need(key)?)
             .ok_or(BadField { key, why: Why::Not("an integer in the range of 64 bits or a string") })
     }
 
-    /// A field that has to be an integer.
+    /// Returns a required integer field.
     ///
     /// # Errors
-    /// It is missing, no integer, or outside of `min..=max`.
+    /// The field is missing, not an integer, or outside `min..=max`.
     pub fn int(&self, key: Key, min: i64, max: i64) -> Result<i64, BadField> {
         integer(self.need(key)?, min, max).map_err(|why| BadField { key, why })
     }
 
-    /// A field that has to be a string.
+    /// Returns a required string field.
     ///
     /// # Errors
-    /// It is missing or something else.
+    /// The field is missing or has another type.
     pub fn text(&self, key: Key) -> Result<Str<'a>, BadField> {
         match self.need(key)? {
             Token::Text(text) => Ok(text),
@@ -151,10 +151,10 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// A field that has to be a list.
+    /// Returns a required array field.
     ///
     /// # Errors
-    /// It is missing or something else.
+    /// The field is missing or has another type.
     pub fn list(&self, key: Key) -> Result<Items<'a>, BadField> {
         match self.need(key)? {
             Token::Array(array) => Ok(Items::new(array)),
@@ -162,10 +162,10 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// A field that has to be an object.
+    /// Returns a required object field.
     ///
     /// # Errors
-    /// It is missing or something else.
+    /// The field is missing or has another type.
     pub fn object(&self, key: Key) -> Result<Pairs<'a>, BadField> {
         match self.need(key)? {
             Token::Object(object) => Ok(Pairs::new(object)),

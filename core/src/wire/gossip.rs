@@ -1,7 +1,7 @@
-//! The message between nodes, as `docs/wire.md` specifies it: its lists as iterators, how all of it is written, and how long it can be.
+//! The gossip message, as specified in `docs/wire.md`: decoding, encoding and size bounds.
 //!
-//! This module owns every text and every size of that message. It knows neither members nor rows, nor what a peer
-//! lacks: names of rows are text here, and the caller decides what goes into a list.
+//! This module defines all literals and sizes of the message. It is independent of members, rows and peer state: row
+//! names are plain strings here, and the caller chooses the contents of each list.
 
 mod compact;
 mod form;
@@ -24,7 +24,7 @@ pub use note::Note;
 pub use read::{Foreign, Letter, Line, Lists, ReadChunks, Received, Search};
 pub use writer::{Data, List, Room, Writer};
 
-/// In the place of a session: the one that the view names.
+/// Placeholder for a session that the message omits because the view determines it.
 const OF_VIEW: u64 = u64::MAX;
 
 const TYPE: &str = "\", \"body\": {\"type\": \"";
@@ -55,7 +55,7 @@ const END: &str = "}}\n";
 const AND: &str = ", ";
 
 impl Header<'_> {
-    /// Puts in the sessions that a message leaves to its view: those of its sender and of its receiver.
+    /// Fills in the sender's and receiver's sessions, which a message omits when the view determines them.
     pub fn name_sessions(&mut self, sender: u64, receiver: u64) {
         self.session = sender;
         if self.echoed_session == OF_VIEW {
@@ -66,8 +66,9 @@ impl Header<'_> {
         }
     }
 
-    /// Writes the fields that stand before the lists, with the name of the sender's `relay`. The set of members is written only if it ends
-    /// before byte `until` of the message. The set of all members is one word, for which there is always room.
+    /// Writes the fields before the lists, including the name of the sender's `relay`. An explicit member set is
+    /// written only if it ends before byte `until` of the message. The set of all members is a single word and always
+    /// fits.
     pub fn encode<W: Sink>(&self, out: &mut Out<'_, W>, relay: Option<RowName<'_>>, until: usize) {
         out.str(INC);
         match &self.level {
@@ -120,7 +121,7 @@ impl Header<'_> {
         out.raw(b"]");
     }
 
-    /// Writes the fields that are about deleted keys, each if it ends before byte `until` of the message.
+    /// Writes the tombstone GC fields, each only if it ends before byte `until` of the message.
     fn encode_gc<W: Sink>(&self, out: &mut Out<'_, W>, until: usize) {
         if self.floor_us > 0 && (self.level.is_some() || out.written() + size::FLOOR_FIELD <= until) {
             out.str(FLOOR);
@@ -131,7 +132,7 @@ impl Header<'_> {
         if out.written() + size::CUT_FIELD + digits.map_or(0, Digits::count) <= until {
             out.str(CUT);
             out.unsigned((*round).into());
-            // Only a disk keeps an epoch for more than one session.
+            // The epoch differs from the session only on a node with a disk.
             if *epoch != self.session {
                 out.raw(b"@");
                 out.unsigned(*epoch);
@@ -144,7 +145,7 @@ impl Header<'_> {
         }
     }
 
-    /// Writes the fields that are about messages and not about state.
+    /// Writes the delivery control fields of strategy `relay`.
     fn encode_control<W: Sink>(&self, out: &mut Out<'_, W>, control: &Control, relay: Option<RowName<'_>>) {
         out.str(ORD);
         out.unsigned(control.ord.into());
@@ -175,7 +176,7 @@ impl Header<'_> {
         }
     }
 
-    /// Writes the fields that stand after the lists, and the end of the line.
+    /// Writes the fields after the lists, and terminates the line.
     pub fn encode_end<W: Sink>(&self, out: &mut Out<'_, W>) {
         if self.full {
             out.str(FULL);

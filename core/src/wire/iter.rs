@@ -1,8 +1,8 @@
-//! The contents of arrays and objects that were checked to be JSON.
+//! Iterators over validated JSON arrays and objects.
 
 use super::json::{Scanner, Str, Token};
 
-/// The items of an array that was checked to be JSON.
+/// The items of a validated JSON array.
 #[derive(Clone, Debug)]
 pub struct Items<'a> {
     scanner: Scanner<'a>,
@@ -34,7 +34,7 @@ impl<'a> Iterator for Items<'a> {
     }
 }
 
-/// The keys and values of an object that was checked to be JSON.
+/// The keys and values of a validated JSON object.
 #[derive(Clone, Debug)]
 pub struct Pairs<'a> {
     scanner: Scanner<'a>,

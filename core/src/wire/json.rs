@@ -1,7 +1,7 @@
 //! A strict scanner for JSON (RFC 8259). It accepts exactly what `serde_json` accepts, up to a bound on depth.
 //!
-//! It is not recursive, and each input has a defined result. It copies nothing: a string stays escaped in the line
-//! until its text is needed.
+//! The scanner is not recursive and has a defined result for every input. It copies nothing: strings stay escaped in
+//! the line until they are needed.
 
 mod string;
 
@@ -10,25 +10,25 @@ use super::fast;
 
 pub use string::Str;
 
-/// Why a line cannot be read.
+/// Why a message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Malformed {
     /// The line is not JSON, or not UTF-8.
     Syntax {
-        /// The byte at which this was seen.
+        /// The byte offset at which the error was detected.
         at: usize,
     },
     /// Arrays and objects are nested more deeply than 32 levels.
     TooDeep,
     /// The line is JSON, but not a message: an object whose `body` is an object.
     NotAMessage,
-    /// It is not in the compact form, or in a later version of it.
+    /// The message is not in the compact encoding, or uses a later version of it.
     NotCompact,
 }
 
 impl Malformed {
-    /// The reason in words, for drivers that cannot format text.
+    /// A static description, for drivers that cannot format text.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -58,12 +58,12 @@ pub const DEPTH_MAX: u32 = 32;
 
 type Scanned<T> = Result<T, Malformed>;
 
-/// A value as it is written in the line. Arrays and objects were checked to be JSON, and are kept as text.
+/// A JSON value borrowed from the line. Arrays and objects are validated but left unparsed.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Token<'a> {
     /// An integer in the range of `i64`.
     Int(i64),
-    /// An integer above the range of `i64`, in that of `u64`.
+    /// An integer that fits in `u64` but not in `i64`.
     Big(u64),
     /// Any other number, as text.
     Number(&'a str),
@@ -79,17 +79,17 @@ pub enum Token<'a> {
     Object(&'a str),
 }
 
-/// Is told of the integers in an array or object while the scanner checks it.
+/// Receives the integers in an array or object while the scanner validates it.
 pub(super) trait Recorder {
-    /// A run of integers may begin after this byte of the line. Each has a comma before it.
+    /// Starts a possibly empty run of integers at offset `at`. Each integer is preceded by a comma.
     fn begin(&mut self, at: usize);
     /// The next integer of the run. It has at most seven digits and ends before byte `end`.
     fn push(&mut self, int: i64, end: usize);
-    /// The run has ended.
+    /// Ends the run.
     fn end(&mut self);
 }
 
-/// A recorder that keeps nothing.
+/// A recorder that discards everything.
 impl Recorder for () {
     #[inline(always)]
     fn begin(&mut self, _: usize) {}
@@ -115,19 +115,19 @@ impl<'a> Scanner<'a> {
         Self { bytes, at: 0 }
     }
 
-    /// How many bytes were read.
+    /// The number of bytes consumed.
     #[must_use]
     pub const fn position(&self) -> usize {
         self.at
     }
 
-    /// Skips text that was read before, up to the byte `at`. Never goes back.
+    /// Skips already validated text up to offset `at`. Never moves backwards.
     #[inline]
     pub(super) fn advance_to(&mut self, at: usize) {
         self.at = self.at.max(at);
     }
 
-    /// The next byte; 0 at the end. (A byte 0 is valid nowhere in JSON, so the two are not confused.)
+    /// Returns the next byte, or 0 at the end. This is unambiguous because a zero byte is never valid in JSON.
     #[inline]
     pub(super) fn peek(&self) -> u8 {
         match self.bytes.get(self.at) {
@@ -144,7 +144,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Skips `byte` if it is next. True if it was.
+    /// Consumes `byte` if it is next, and returns whether it was.
     #[inline]
     pub fn eat(&mut self, byte: u8) -> bool {
         let here = self.peek() == byte && byte != 0;
@@ -152,25 +152,25 @@ impl<'a> Scanner<'a> {
         here
     }
 
-    /// Skips `byte`.
+    /// Consumes `byte`.
     ///
     /// # Errors
-    /// Something else is next.
+    /// The next byte is different.
     #[inline]
     pub fn expect(&mut self, byte: u8) -> Scanned<()> {
-        if self.eat(byte) { Ok(()) } else { Err(self.wrong()) }
+        if self.eat(byte) { Ok(()) } else { Err(self.syntax_error()) }
     }
 
-    /// Skips white space up to the end of the line.
+    /// Skips whitespace up to the end of the line.
     ///
     /// # Errors
-    /// There is more.
+    /// Other characters remain.
     pub fn end(&mut self) -> Scanned<()> {
         self.white();
-        if self.at == self.bytes.len() { Ok(()) } else { Err(self.wrong()) }
+        if self.at == self.bytes.len() { Ok(()) } else { Err(self.syntax_error()) }
     }
 
-    fn wrong(&self) -> Malformed {
+    fn syntax_error(&self) -> Malformed {
         Malformed::Syntax { at: self.at }
     }
 
@@ -179,10 +179,10 @@ impl<'a> Scanner<'a> {
         core::str::from_utf8(bytes).map_err(|error| Malformed::Syntax { at: from + error.valid_up_to() })
     }
 
-    /// Reads a key and the colon after it, with the white space around.
+    /// Reads a key, its colon and the surrounding whitespace.
     ///
     /// # Errors
-    /// Something else is next.
+    /// The input does not continue with a key and a colon.
     #[inline]
     pub fn key(&mut self) -> Scanned<Str<'a>> {
         self.white();
@@ -196,7 +196,7 @@ impl<'a> Scanner<'a> {
     /// Reads a string.
     ///
     /// # Errors
-    /// Something else is next, or the string is not valid.
+    /// The input does not continue with a valid string.
     #[inline]
     pub fn string(&mut self) -> Scanned<Str<'a>> {
         self.expect(b'"')?;
@@ -215,7 +215,7 @@ impl<'a> Scanner<'a> {
                     escaped = true;
                     self.escape()?;
                 }
-                Byte::Refused => return Err(self.wrong()),
+                Byte::Refused => return Err(self.syntax_error()),
             }
         }
         let raw = self.bytes.get(start..self.at).unwrap_or(&[]);
@@ -239,39 +239,39 @@ impl<'a> Scanner<'a> {
                     0xd800..=0xdbff => {
                         self.expect(b'\\')?;
                         if self.peek() != b'u' || !(0xdc00..=0xdfff).contains(&self.unicode()?) {
-                            return Err(self.wrong());
+                            return Err(self.syntax_error());
                         }
                         Ok(())
                     }
-                    0xdc00..=0xdfff => Err(self.wrong()),
+                    0xdc00..=0xdfff => Err(self.syntax_error()),
                     _ => Ok(()),
                 }
             }
-            _ => Err(self.wrong()),
+            _ => Err(self.syntax_error()),
         }
     }
 
     /// Reads the `u` of an escape and its four hexadecimal digits.
     fn unicode(&mut self) -> Scanned<u32> {
-        let digits = self.bytes.get(self.at + 1..self.at + 5).ok_or(self.wrong())?;
+        let digits = self.bytes.get(self.at + 1..self.at + 5).ok_or(self.syntax_error())?;
         let mut code = 0;
         for digit in digits {
-            code = code * 16 + char::from(*digit).to_digit(16).ok_or(self.wrong())?;
+            code = code * 16 + char::from(*digit).to_digit(16).ok_or(self.syntax_error())?;
         }
         self.at += 5;
         Ok(code)
     }
 
-    /// Reads a value of any kind. `depth` counts the arrays and objects around it.
+    /// Reads any value. `depth` is the number of enclosing arrays and objects.
     ///
     /// # Errors
-    /// It is not JSON, or nested too deeply.
+    /// The value is invalid JSON or nested too deeply.
     #[inline]
     pub fn value(&mut self, depth: u32) -> Scanned<Token<'a>> {
         self.recorded_value(depth, &mut ())
     }
 
-    /// Reads a value as [`Scanner::value`] does, and tells `recorder` of its integers.
+    /// Reads a value like [`Scanner::value`], and reports its integers to `recorder`.
     ///
     /// # Errors
     /// As [`Scanner::value`].
@@ -299,7 +299,7 @@ impl<'a> Scanner<'a> {
                 return Ok(token);
             }
         }
-        Err(self.wrong())
+        Err(self.syntax_error())
     }
 
     #[inline]
@@ -310,8 +310,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Reads an integer of one to seven digits without a sign, the most common kind. For any other value `None`, and
-    /// nothing is read.
+    /// Fast path for an unsigned integer of one to seven digits. For any other value, returns `None` and consumes
+    /// nothing.
     #[inline]
     pub(super) fn short_integer(&mut self) -> Option<i64> {
         let (int, len) = fast::short_integer(self.bytes.get(self.at..)?)?;
@@ -330,7 +330,7 @@ impl<'a> Scanner<'a> {
         }
         let count = self.at - digits;
         if count == 0 || (count > 1 && self.bytes.get(digits) == Some(&b'0')) {
-            return Err(self.wrong());
+            return Err(self.syntax_error());
         }
         if matches!(self.peek(), b'.' | b'e' | b'E') || count > 18 || (negative && magnitude == 0) {
             return self.unusual_number(start, count);
@@ -360,7 +360,7 @@ impl<'a> Scanner<'a> {
         if let Ok(big) = text.parse::<u64>() {
             return Ok(Token::Big(big));
         }
-        // A number that overflows a double is refused, as `serde_json` does.
+        // Like `serde_json`, reject a number that overflows a double.
         let may_overflow = exponent || digits > 308;
         if may_overflow && overflows_a_double(text.as_bytes()) {
             return Err(Malformed::Syntax { at: start });
@@ -373,28 +373,28 @@ impl<'a> Scanner<'a> {
         while self.peek().is_ascii_digit() {
             self.at += 1;
         }
-        if self.at == start { Err(self.wrong()) } else { Ok(()) }
+        if self.at == start { Err(self.syntax_error()) } else { Ok(()) }
     }
 
-    /// Skips a run of integers, each after a comma: most of a gossip message is such runs. True if another value
-    /// follows a comma.
+    /// Skips a run of comma-prefixed integers, which make up most of a gossip message. Returns true if it stopped after
+    /// a comma, at another kind of value.
     #[inline]
     fn more_integers(&mut self, recorder: &mut impl Recorder) -> bool {
         recorder.begin(self.at);
-        let mut goes_on = false;
+        let mut has_more = false;
         while self.eat(b',') {
             self.white();
             let Some(int) = self.short_integer() else {
-                goes_on = true;
+                has_more = true;
                 break;
             };
             recorder.push(int, self.at);
         }
         recorder.end();
-        goes_on
+        has_more
     }
 
-    /// Skips an array or object, and checks all of it. `depth` counts the arrays and objects around it.
+    /// Validates and skips an array or object. `depth` is the number of enclosing arrays and objects.
     fn container(&mut self, depth: u32, recorder: &mut impl Recorder) -> Scanned<()> {
         let mut open = Open::default();
         loop {
@@ -446,7 +446,7 @@ impl<'a> Scanner<'a> {
                         self.white();
                         break;
                     }
-                    _ => return Err(self.wrong()),
+                    _ => return Err(self.syntax_error()),
                 }
                 self.at += 1;
                 if open.depth == 0 {
@@ -457,7 +457,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// The arrays and objects that are open, one bit each: 1 for an object.
+/// The stack of open containers, one bit each: 1 for an object, 0 for an array.
 #[derive(Default)]
 struct Open {
     objects: u64,
@@ -492,7 +492,7 @@ impl Open {
 #[derive(Clone, Copy)]
 enum Byte {
     Plain,
-    /// Part of a character beyond ASCII.
+    /// Part of a non-ASCII character.
     High,
     Quote,
     Escape,

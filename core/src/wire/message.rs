@@ -1,4 +1,4 @@
-//! One line as a message: the envelope, and the fields of the body by name.
+//! Decodes a line into a message: its envelope and its body fields.
 
 #[cfg(test)]
 mod tests;
@@ -8,26 +8,26 @@ use super::fast::Tape;
 use super::json::{Malformed, Scanner, Str, Token};
 use super::names::{Envelope, Key, Kind};
 
-/// A message as it is written in its line.
+/// A decoded message that borrows from its line.
 #[derive(Debug, Default)]
 pub struct Message<'a> {
-    /// The id of the sender; `None` if it is missing or no string.
+    /// The sender's id; `None` if it is missing or not a string.
     pub src: Option<Str<'a>>,
-    /// The id of the receiver; `None` if it is missing or no string.
+    /// The receiver's id; `None` if it is missing or not a string.
     pub dest: Option<Str<'a>>,
     /// `type`, as text.
     pub type_name: Option<Str<'a>>,
-    /// `type`, if it is one that this node takes.
+    /// `type`, if this node supports it.
     pub kind: Option<Kind>,
     /// `msg_id`, if it is an integer.
     pub msg_id: Option<i64>,
-    /// Whether it is an answer: it has an `in_reply_to` that is not `null`.
+    /// Whether the message has a non-null `in_reply_to`.
     pub is_reply: bool,
     /// The fields that occur twice in the body, one bit each.
     pub(super) twice: u64,
     pub(super) envelope_twice: Option<&'static str>,
     pub(super) fields: heapless::Vec<(Key, Token<'a>), { Key::ALL.len() }>,
-    /// Integers of `data`, if that is a list, kept for the code that reads its entries.
+    /// Integers cached from the `data` array, for decoding its entries.
     pub(super) tape: Tape,
 }
 
@@ -41,7 +41,7 @@ impl PartialEq for Message<'_> {
 }
 
 impl<'a> Message<'a> {
-    /// A message with nothing in it yet.
+    /// Creates an empty message.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -61,19 +61,19 @@ impl<'a> Message<'a> {
     /// Reads a line into this message, which is cleared first. O(length of the line).
     ///
     /// # Errors
-    /// The line is no JSON, is nested too deeply, or has no body. The contents of the message are then undefined.
+    /// The line is not JSON, is nested too deeply, or has no body. The contents of the message are then undefined.
     pub fn decode(&mut self, line: &'a [u8]) -> Result<(), Malformed> {
         self.clear();
         let mut scanner = Scanner::new(line);
         scanner.white();
         if !scanner.eat(b'{') {
-            // The line may still be JSON: the error tells the two cases apart.
+            // Scan the line anyway, to distinguish invalid JSON from JSON that is not a message.
             scanner.value(0)?;
             scanner.end()?;
             return Err(Malformed::NotAMessage);
         }
         let mut has_body = false;
-        // The first of two duplicate fields counts. Of duplicate bodies the first one that is an object counts.
+        // For duplicate fields the first wins. For duplicate bodies the first object wins.
         let mut seen: heapless::Vec<Envelope, 3> = heapless::Vec::new();
         scanner.white();
         if !scanner.eat(b'}') {
@@ -89,7 +89,7 @@ impl<'a> Message<'a> {
                         }
                     }
                     Some(part) => {
-                        // There is a place for each part.
+                        // Cannot fail: `seen` has capacity for every part.
                         let _ = seen.push(part);
                         has_body |= self.part(part, &mut scanner)?;
                     }
@@ -108,7 +108,6 @@ impl<'a> Message<'a> {
         if has_body { Ok(()) } else { Err(Malformed::NotAMessage) }
     }
 
-    /// Forgets everything.
     fn clear(&mut self) {
         self.src = None;
         self.dest = None;
@@ -121,7 +120,7 @@ impl<'a> Message<'a> {
         self.fields.clear();
     }
 
-    /// Reads a part of the envelope. True if it was a body that is an object.
+    /// Reads a part of the envelope. Returns true if it was `body` and its value is an object.
     fn part(&mut self, part: Envelope, scanner: &mut Scanner<'a>) -> Result<bool, Malformed> {
         if part == Envelope::Body && scanner.eat(b'{') {
             self.body(scanner)?;
@@ -187,12 +186,12 @@ impl<'a> Message<'a> {
         if known || self.written(key).is_some() {
             self.twice |= 1 << key as u64;
         } else {
-            // There is a place for each key.
+            // Cannot fail: `fields` has capacity for every key.
             let _ = self.fields.push((key, token));
         }
     }
 
-    /// A field of the body that may be left out. A field that is `null` counts as absent.
+    /// Returns an optional body field. A `null` field is treated as absent.
     #[must_use]
     #[inline]
     pub fn get(&self, key: Key) -> Option<Token<'a>> {
@@ -215,7 +214,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// A field of the body, also if it is `null`.
+    /// Returns a body field, even if it is `null`.
     #[inline]
     pub(super) fn written(&self, key: Key) -> Option<Token<'a>> {
         self.fields.iter().find(|field| field.0 == key).map(|field| field.1)
@@ -233,7 +232,7 @@ impl<'a> Message<'a> {
         self.envelope_twice
     }
 
-    /// A field that occurs twice and has a meaning in this message.
+    /// Returns a duplicated field that this message type uses, if any.
     #[must_use]
     pub fn known_field_twice(&self) -> Option<Key> {
         if self.twice == 0 {

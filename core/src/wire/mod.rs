@@ -1,10 +1,10 @@
-//! Bytes to messages and back. Each input, valid or not, has a defined result; no state is touched.
+//! Encoding and decoding of messages. Every input, valid or not, has a defined result, and decoding does not touch node
+//! state.
 //!
-//! A line is scanned once, strictly, by a scanner that neither recurses nor copies ([`json`]). The result is a
-//! [`Message`]: the envelope and the fields of the body by name, still borrowed from the line. Lines of a kind look
-//! alike, so the [`Predictor`] tries the layout of an earlier line before the scanner. The predictor, and all other
-//! code that only saves time, is in the folder `fast`; a build without the feature `fast` leaves it out. `docs/wire.md`
-//! specifies the messages between nodes.
+//! A strict scanner that neither recurses nor copies ([`json`]) reads each line once. The result is a [`Message`]: the
+//! envelope and the body fields, borrowed from the line. Lines of one type look alike, so the [`Predictor`] first tries
+//! the layout of an earlier line. The predictor and all other pure optimizations are in the module `fast`, which is
+//! compiled only with the feature `fast`. `docs/wire.md` specifies the gossip messages.
 
 mod body;
 mod chunks;

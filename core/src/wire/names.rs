@@ -2,7 +2,7 @@
 
 use super::json::Str;
 
-/// Makes an enum of names, with functions from variant to name and back.
+/// Defines an enum of names, with conversions between variants and strings.
 macro_rules! names {
     ($(#[$doc:meta])* $vis:vis $name:ident { $($variant:ident = $text:literal,)+ }) => {
         $(#[$doc])*
@@ -11,7 +11,7 @@ macro_rules! names {
             $variant,)+ }
 
         impl $name {
-            /// All of them.
+            /// All variants.
             $vis const ALL: &'static [Self] = &[$(Self::$variant),+];
 
             /// The name on the wire.
@@ -36,7 +36,7 @@ macro_rules! names {
 }
 
 names! {
-    /// The fields of a body that have a meaning in some message.
+    /// The body fields that at least one message type uses.
     pub Key {
         Type = "type",
         MsgId = "msg_id",
@@ -82,7 +82,7 @@ names! {
 }
 
 names! {
-    /// The types of message that a node takes.
+    /// The message types that a node accepts.
     pub Kind {
         Broadcast = "broadcast",
         Read = "read",
@@ -117,7 +117,7 @@ names! {
 }
 
 impl Kind {
-    /// The fields that have a meaning in such a message. Other fields of its body are ignored.
+    /// The body fields that this message type uses. Other fields are ignored.
     #[must_use]
     pub const fn fields(self) -> &'static [Key] {
         match self {
@@ -150,7 +150,7 @@ impl Kind {
         }
     }
 
-    /// Whether no message has this type.
+    /// Whether `name` is not a built-in message type.
     #[must_use]
     pub const fn is_free(name: &str) -> bool {
         let mut at = 0;
@@ -163,14 +163,14 @@ impl Kind {
         true
     }
 
-    /// Whether such a message is between nodes, so that it is never answered.
+    /// Whether this is a gossip message type, which is never answered.
     #[must_use]
     pub const fn is_unanswered(self) -> bool {
         matches!(self, Self::Gossip | Self::Replicate)
     }
 }
 
-/// Whether two names are equal, at compile time as well.
+/// Slice equality that can be used in `const` contexts.
 const fn same(one: &[u8], other: &[u8]) -> bool {
     let mut at = 0;
     while at < one.len() && at < other.len() && one[at] == other[at] {

@@ -1,4 +1,4 @@
-//! Short texts that are kept in place: ids as JSON prints them, and the text before them.
+//! Short inline strings, for JSON-encoded ids and message prefixes.
 
 use super::encode::Out;
 use super::fast::same;
@@ -6,8 +6,8 @@ use super::json::Str;
 use crate::id::{Id, json_len};
 use crate::output::{Sink, SinkFull};
 
-/// A short text at the beginning of a block of `N` bytes, all of which are initialised. So a copy of the whole block,
-/// whose size the compiler knows, copies the text whatever its length. `N` is at most 255.
+/// A short string at the start of a fully initialized block of `N` bytes, where `N` is at most 255. Copying the whole
+/// block copies the string with a fixed-size move, whatever its length.
 #[derive(Clone, Copy, Debug)]
 pub struct Short<const N: usize> {
     pub(super) block: [u8; N],
@@ -22,34 +22,34 @@ impl<const N: usize> Default for Short<N> {
 }
 
 impl<const N: usize> Short<N> {
-    /// The text.
+    /// The string's bytes.
     #[must_use]
     #[inline]
     pub fn bytes(&self) -> &[u8] {
         self.block.get(..self.len()).unwrap_or(&[])
     }
 
-    /// Its length.
+    /// The length in bytes.
     #[must_use]
     #[inline]
     pub fn len(&self) -> usize {
         usize::from(self.len)
     }
 
-    /// Whether it is empty.
+    /// Whether the string is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Takes a copy of a text. False if it is too long; then this text is empty.
+    /// Replaces the contents with `text`. Returns false, leaving the string empty, if `text` is too long.
     pub fn assign(&mut self, text: &[u8]) -> bool {
         self.clear();
         self.put(text).is_ok()
     }
 
-    /// Takes an id, as JSON prints it. False if it is empty or longer than `max` bytes; the contents are then
-    /// undefined.
+    /// Replaces the contents with the JSON encoding of `id`. Returns false if the id is empty or longer than `max`
+    /// bytes; the contents are then unspecified.
     #[cfg_attr(feature = "fast", inline(always))]
     pub fn assign_id(&mut self, id: &Str<'_>, max: usize) -> bool {
         if id.is_escaped() {
@@ -57,7 +57,7 @@ impl<const N: usize> Short<N> {
         }
         // An id that was read without escapes is also written without escapes.
         let raw = id.raw();
-        // The id is mostly the same as in the line before.
+        // The id is usually the same as in the previous line.
         (!raw.is_empty() && same(raw, self.bytes())) || self.assign_plain(raw, max)
     }
 
@@ -79,7 +79,7 @@ impl<const N: usize> Short<N> {
         out.finish().is_ok()
     }
 
-    /// Forgets the text.
+    /// Empties the string.
     pub fn clear(&mut self) {
         self.len = 0;
     }

@@ -1,4 +1,4 @@
-//! Tests of the version vector, against simple models and one rule each.
+//! Tests of the version vector: comparisons with simple models, and one test per rule.
 
 use super::super::Dot;
 use super::*;
@@ -53,17 +53,17 @@ fn equal_vectors_have_equal_hashes_whatever_the_order() {
     assert_ne!(a.vector_hash(), b.vector_hash());
 }
 
-/// 8 nodes share 32 rows: each is guaranteed 2, and 16 go to the first that ask.
+/// 8 nodes share 32 rows: each is guaranteed 2, and the other 16 are first come, first served.
 #[test]
-fn a_node_that_starts_again_and_again_takes_what_is_not_held_back_for_others() {
+fn restarting_node_takes_only_unreserved_rows() {
     let (mut rows, _) = rows();
-    let mut lives = 0;
+    let mut epochs = 0;
     for epoch in 8..100 {
         assert_eq!(rows.has_room_for_epoch(NodeIndex(1), epoch), rows.open(NodeIndex(1), epoch, "n1").is_ok());
-        lives += u64::from(rows.find_or_add(NodeIndex(1), epoch, "n1").is_ok());
+        epochs += u64::from(rows.find_or_add(NodeIndex(1), epoch, "n1").is_ok());
     }
-    // Its quota of 2 and the 16, less the one that it had.
-    assert_eq!(lives, 17);
+    // The node's quota of 2 plus the 16 unreserved rows, minus the row it already had.
+    assert_eq!(epochs, 17);
     assert_eq!(rows.find_or_add(NodeIndex(1), 100, "n1"), Err(RowRefused::Full));
     for node in (0..8).filter(|node| *node != 1) {
         let mut add = |epoch| rows.find_or_add(NodeIndex(node), epoch, "n").is_ok();
@@ -86,7 +86,7 @@ fn in_a_cluster_larger_than_the_pool_one_node_takes_half_of_it_at_most() {
 }
 
 #[test]
-fn a_cluster_of_as_many_nodes_as_rows_has_a_row_for_each_and_no_second_life() {
+fn one_row_per_node_allows_no_second_epoch() {
     let mut rows = Rows::<Tiny>::new(32);
     rows.set_nodes(32);
     let mut add = |node, epoch| rows.find_or_add(NodeIndex(node), epoch, "n").is_ok();
@@ -96,7 +96,7 @@ fn a_cluster_of_as_many_nodes_as_rows_has_a_row_for_each_and_no_second_life() {
 }
 
 #[test]
-fn a_stranger_has_no_room_even_in_an_empty_table() {
+fn non_member_gets_no_row_even_in_an_empty_table() {
     let mut rows = Rows::<Tiny>::new(32);
     rows.set_nodes(8);
     assert!(rows.is_empty() && rows.has_room_for_epoch(NodeIndex(7), 1));
@@ -106,7 +106,7 @@ fn a_stranger_has_no_room_even_in_an_empty_table() {
 }
 
 #[test]
-fn the_last_dot_of_the_window_counts_when_the_frontier_comes_up_to_it() {
+fn frontier_absorbs_the_last_dot_of_the_window() {
     for to in WINDOW - 2..=WINDOW + 2 {
         let (mut rows, row) = rows();
         rows.mark(Dot { row, seq: WINDOW + 1 });
@@ -160,7 +160,7 @@ proptest! {
 }
 
 #[test]
-fn a_row_that_is_asked_for_while_another_is_provisional_keeps_that_one() {
+fn opening_a_second_row_keeps_the_provisional_row() {
     let (mut rows, _) = rows();
     let first = rows.open(NodeIndex(2), 5, "n2").unwrap();
     let second = rows.find_or_add(NodeIndex(3), 5, "n3").unwrap();
@@ -170,7 +170,7 @@ fn a_row_that_is_asked_for_while_another_is_provisional_keeps_that_one() {
 }
 
 #[test]
-fn a_version_tells_which_frontiers_moved_after_it() {
+fn version_identifies_frontiers_that_advanced_since() {
     let (mut rows, row) = rows();
     let other = rows.find_or_add(NodeIndex(2), 7, "n2").unwrap();
     let moved = |rows: &Rows<Tiny>, since| [row, other].map(|row| rows.get(row).moved > since);
@@ -189,13 +189,13 @@ fn a_version_tells_which_frontiers_moved_after_it() {
 }
 
 #[test]
-fn when_more_nodes_are_known_each_is_guaranteed_what_it_lacks_of_the_new_quota() {
+fn adding_nodes_recomputes_reserved_rows() {
     let mut rows = Rows::<Tiny>::new(32);
     rows.set_nodes(3);
     for (node, epoch) in [(2, 1), (0, 1), (0, 2), (0, 3), (0, 4), (0, 5)] {
         rows.find_or_add(NodeIndex(node), epoch, "n").unwrap();
     }
-    // The quotas are 4, 3, 2 and 2. The first node has its own, and the third has one row.
+    // The quotas are 4, 3, 2 and 2. Node 0 has used its whole quota, and node 2 has one row.
     for (nodes, reserved) in [(4, 11), (5, 11), (6, 9), (8, 13)] {
         rows.add_nodes(nodes);
         assert_eq!(rows.reserved, reserved, "{nodes} nodes");

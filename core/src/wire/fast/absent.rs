@@ -1,4 +1,4 @@
-//! The names of the fast path in a build without it. Behind each of them is the plain way, or nothing.
+//! Fallbacks for builds without the feature `fast`. Each item is a plain implementation or a no-op.
 
 use core::convert::Infallible;
 use core::marker::PhantomData;
@@ -9,7 +9,7 @@ use super::super::message::Message;
 use super::super::short::Short;
 use crate::output::Sink;
 
-/// A predictor that remembers nothing.
+/// A predictor that always falls back to the scanner.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Predictor(());
 
@@ -23,7 +23,7 @@ impl Predictor {
     }
 }
 
-/// A tape that keeps nothing.
+/// A tape that caches nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tape;
 
@@ -42,7 +42,7 @@ impl Tape {
     }
 }
 
-/// Nothing was kept.
+/// An empty cache.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Kept<'t>(PhantomData<&'t ()>);
 
@@ -56,7 +56,7 @@ impl Kept<'_> {
     }
 }
 
-/// A block that cannot exist: every line is written piece by piece.
+/// An uninhabited block, so every line is written piece by piece.
 #[derive(Debug)]
 pub struct Block<'b>(Infallible, PhantomData<&'b ()>);
 
@@ -93,20 +93,20 @@ impl<'b> Block<'b> {
     }
 }
 
-/// A number that only counts up.
+/// A monotonic message counter.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Serial {
     number: u64,
 }
 
 impl Serial {
-    /// The number.
+    /// The current value.
     #[must_use]
     pub const fn number(&self) -> u64 {
         self.number
     }
 
-    /// Moves on to the next number, and from the largest to 0.
+    /// Increments the counter, wrapping to 0.
     pub const fn advance(&mut self) {
         self.number = self.number.wrapping_add(1);
     }
@@ -117,23 +117,23 @@ impl Serial {
     }
 }
 
-/// Whether two slices are the same.
+/// Whether two slices are equal.
 pub(crate) fn same(a: &[u8], b: &[u8]) -> bool {
     a == b
 }
 
-/// Copies a slice to another one of the same length.
+/// Copies between slices of equal length.
 pub(crate) fn copy(to: &mut [u8], from: &[u8]) {
-    // Unlike `copy_from_slice`, this leaves no check of the lengths and no panic in a small program.
+    // Unlike `copy_from_slice`, this adds no length check or panic path to the firmware.
     to.iter_mut().zip(from).for_each(|(to, from)| *to = *from);
 }
 
-/// Always `None`: the caller reads the integer in the plain way.
+/// Always `None`, so the caller uses the general parser.
 pub(crate) const fn short_integer(_chars: &[u8]) -> Option<(i64, usize)> {
     None
 }
 
-/// Always `None`: the caller writes the integer in the plain way.
+/// Always `None`, so the caller uses the general encoder.
 pub(crate) const fn digits(_int: u64) -> Option<([u8; 8], usize)> {
     None
 }

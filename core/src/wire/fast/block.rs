@@ -1,20 +1,19 @@
-//! Lines of a few short pieces, which are written into one block.
+//! Writes a line that consists of a few short pieces into one fixed-size block.
 //!
-//! All pieces together are shorter than the block. So each piece is written with a few moves of a size that the
-//! compiler knows; the bytes of a move that are not part of its piece are overwritten by the next one. Where the
-//! compiler can prove that a piece fits, there is no check.
+//! The block is larger than all pieces together, so each piece can be written with fixed-size moves. Surplus bytes from
+//! one move are overwritten by the next piece. The compiler omits bounds checks where it can prove that a piece fits.
 
 use super::super::short::Short;
 use super::integer::digits;
 use super::serial::Serial;
 
-/// Bytes of a block: more than four [`Short`] texts and the literals between them take.
+/// Size of a block in bytes: enough for four [`Short`] strings and the literals between them.
 const BLOCK: usize = 1_024;
 
-/// How many bytes are moved for a short text of up to this length.
+/// Strings up to this length are copied with one move of this many bytes.
 const MOVE: usize = 32;
 
-/// Writes a line into a block. Only the bytes that [`Block::finish`] reports are the line.
+/// Writes a line into a block. Only the length that [`Block::finish`] returns is valid.
 pub struct Block<'b> {
     block: &'b mut [u8; BLOCK],
     len: usize,
@@ -24,7 +23,7 @@ pub struct Block<'b> {
 names_itself!(impl[] Block<'_>, "Block");
 
 impl<'b> Block<'b> {
-    /// Writes to the start of `room`, if that is long enough for a block.
+    /// Places a block at the start of `room`. Returns `None` if `room` is too small.
     #[inline]
     pub fn within(room: &'b mut [u8]) -> Option<Self> {
         Some(Self { block: room.first_chunk_mut()?, len: 0, full: false })
@@ -37,13 +36,13 @@ impl<'b> Block<'b> {
         (!self.full).then_some(self.len)
     }
 
-    /// Writes all of `text`, which is JSON already.
+    /// Writes a literal that is already JSON-encoded.
     #[inline(always)]
     pub fn literal<const N: usize>(&mut self, text: &[u8; N]) {
         self.piece(text, N);
     }
 
-    /// Writes a text that is JSON already.
+    /// Writes a short string that is already JSON-encoded.
     #[inline(always)]
     pub fn short<const N: usize>(&mut self, text: &Short<N>) {
         match text.block.first_chunk::<MOVE>() {
@@ -52,7 +51,7 @@ impl<'b> Block<'b> {
         }
     }
 
-    /// Writes an integer of up to eight digits. A longer one counts as a piece that does not fit.
+    /// Writes an integer of up to eight digits. A longer integer makes [`Block::finish`] return `None`.
     #[inline(always)]
     pub fn unsigned(&mut self, int: u64) {
         match digits(int) {
@@ -61,7 +60,7 @@ impl<'b> Block<'b> {
         }
     }
 
-    /// Writes the number of a message.
+    /// Writes a message id.
     #[inline(always)]
     pub fn serial(&mut self, serial: &Serial) {
         self.short(serial.text());
@@ -111,12 +110,12 @@ mod tests {
     }
 
     #[test]
-    fn a_room_that_is_too_small_for_a_block_gets_none() {
+    fn block_needs_a_large_enough_buffer() {
         assert!(Block::within(&mut [0; BLOCK - 1]).is_none());
     }
 
     #[test]
-    fn a_line_that_may_not_fit_and_a_long_integer_are_left_to_others() {
+    fn long_lines_and_long_integers_fall_back() {
         let mut bytes = [0; BLOCK];
         let mut block = Block::within(&mut bytes).unwrap();
         (0..8).for_each(|_| block.short(&short(&"x".repeat(128))));

@@ -1,7 +1,6 @@
-//! Short slices of bytes are compared and copied here in words that overlap. A call into the library would cost more
-//! than the work itself.
+//! Compares and copies short byte slices using overlapping words. A library call would cost more than the work itself.
 
-/// Whether two slices are the same.
+/// Whether two slices are equal.
 #[inline]
 pub(crate) fn same(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
@@ -20,7 +19,7 @@ pub(crate) fn same(a: &[u8], b: &[u8]) -> bool {
     }
 }
 
-/// Copies a slice to another one of the same length.
+/// Copies between slices of equal length.
 #[inline]
 pub(crate) fn copy(to: &mut [u8], from: &[u8]) {
     match from.len() {
@@ -32,7 +31,7 @@ pub(crate) fn copy(to: &mut [u8], from: &[u8]) {
     }
 }
 
-/// Copies from `N` to `2 * N` bytes.
+/// Copies a slice whose length is between `N` and `2 * N`.
 #[inline]
 fn copy_ends<const N: usize>(to: &mut [u8], from: &[u8]) {
     if let (Some(to), Some(from)) = (to.first_chunk_mut::<N>(), from.first_chunk::<N>()) {
@@ -50,7 +49,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_same_is_what_the_standard_library_calls_equal(
+        fn same_agrees_with_slice_equality(
             a in prop::collection::vec(any::<u8>(), 0..70),
             at in any::<prop::sample::Index>(),
             bit in 0_u32..8,

@@ -1,11 +1,11 @@
-//! Digits to integers and back, eight digits at a time.
+//! Parses and formats integers eight digits at a time.
 
 const ONES: u64 = 0x0101_0101_0101_0101;
 const ASCII: u64 = 0x30 * ONES;
 pub(super) const EIGHT_DIGITS: u64 = 100_000_000;
 
-/// The integer at the start of `chars`, and the number of its digits, if it has one to seven digits and no sign. `None`
-/// for any other value, for a fraction, and if fewer than eight characters are left.
+/// Parses an unsigned integer of one to seven digits at the start of `chars`, and returns it with its digit count.
+/// Returns `None` for any other value, including fractions, or if fewer than eight bytes remain.
 #[inline]
 pub(crate) fn short_integer(chars: &[u8]) -> Option<(i64, usize)> {
     let eight = chars.first_chunk::<8>()?;
@@ -17,21 +17,20 @@ pub(crate) fn short_integer(chars: &[u8]) -> Option<(i64, usize)> {
     Some((number.cast_signed(), count))
 }
 
-/// The text of an integer of up to eight digits, and how many of the eight characters are its digits. `None` for a
-/// longer one.
+/// Formats an integer of up to eight digits. Returns the buffer and the digit count, or `None` for a longer integer.
 #[inline]
 pub(crate) const fn digits(int: u64) -> Option<([u8; 8], usize)> {
     if int >= EIGHT_DIGITS {
         return None;
     }
     let digits = eight_digits(int);
-    // A zero has one digit.
+    // The extra bit ensures that zero keeps one digit.
     let zeros = ((digits | 1 << 56).trailing_zeros() / 8) as usize;
     Some((((digits | ASCII) >> (8 * zeros)).to_le_bytes(), 8 - zeros))
 }
 
-/// The eight decimal digits of an integer below 10^8, one in each byte, the first one in the lowest byte. All lanes of
-/// a word are divided by 100 and by 10 at once, by multiplication.
+/// Splits an integer below 10^8 into eight decimal digits, one per byte, with the first digit in the lowest byte.
+/// Multiplication divides all lanes of the word by 100 and by 10 in parallel.
 #[inline]
 const fn eight_digits(int: u64) -> u64 {
     let fours = (int / 10_000) | ((int % 10_000) << 32);
@@ -41,24 +40,24 @@ const fn eight_digits(int: u64) -> u64 {
     tens | ((pairs - 10 * tens) << 8)
 }
 
-/// The number that the leading digits of eight characters make, and how many digits there are. The first character is
-/// in the lowest byte. All digits are converted at once in one word (Langdale and Lemire, "Parsing gigabytes of JSON
+/// Parses the leading digits of eight characters, and returns their value and count. The first character is in the
+/// lowest byte. All digits are converted in parallel within one word (Langdale and Lemire, "Parsing gigabytes of JSON
 /// per second", 2019).
 #[inline]
 fn up_to_eight(chars: u64) -> (u64, usize) {
     let digits = chars ^ ASCII;
-    // The high bit of each byte that is above 9, and of some after the first such one.
+    // Sets the high bit of each non-digit byte. Only the first such bit matters.
     let others = ((digits & (0x7f * ONES)).wrapping_add(0x76 * ONES) | digits) & (0x80 * ONES);
     let count = (others.trailing_zeros() / 8) as usize;
     if count == 0 {
         return (0, 0);
     }
-    // The digits are moved to the end of the word, with zeros before them.
+    // Shift the digits to the end of the word, which pads them with leading zeros.
     (number(digits << (64 - 8 * count)), count)
 }
 
-/// The number that the last `len` of eight characters make. The first character is in the lowest byte. `None` unless
-/// they are one to eight digits.
+/// Parses the last `len` of eight characters, with the first character in the lowest byte. Returns `None` unless they
+/// are one to eight digits.
 #[inline]
 pub(super) fn last_of_eight(chars: u64, len: usize) -> Option<u64> {
     if !(1..9).contains(&len) {
@@ -70,7 +69,7 @@ pub(super) fn last_of_eight(chars: u64, len: usize) -> Option<u64> {
     (others == 0).then(|| number(digits))
 }
 
-/// The number that eight decimal digits make, the first one in the lowest byte.
+/// Combines eight decimal digits into their value. The first digit is in the lowest byte.
 #[inline]
 fn number(digits: u64) -> u64 {
     let pairs = (digits.wrapping_mul(10).wrapping_add(digits >> 8)) & 0x00ff_00ff_00ff_00ff;
@@ -94,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_characters_as_are_asked_for_are_read_if_they_are_digits() {
+    fn last_of_eight_parses_exactly_len_digits() {
         for (chars, len, expected) in [
             (b"x,:12345", 5, Some(12_345)),
             (b"00000000", 8, Some(0)),

@@ -1,22 +1,20 @@
-//! The hand-tuned path: faster ways to do what the rest of [`crate::wire`] does. They only save time.
+//! The fast path: hand-tuned optimizations for [`crate::wire`] that never change a result.
 //!
-//! This folder owns the layouts of earlier lines, the integers that are kept while a line is checked, the line that is
-//! written as one block, the counter that is kept as text, and functions that read, write, compare and copy in whole
-//! words. It never knows what a request does or what a node holds. The meaning of a line and the bytes of an answer are
-//! decided elsewhere, and are the same without this folder.
+//! This module contains layout prediction, the integer cache, block writes, the preformatted message counter, and
+//! word-at-a-time helpers. It is independent of request semantics and node state. Lines are decoded and replies are
+//! encoded identically without it.
 //!
-//! Other code uses only the names in the list below. Without the feature `fast` the file `absent` has the same names;
-//! behind each of them is the plain way, or nothing. So no other code asks whether the feature is on, except in
-//! attributes about inlining.
+//! Other code uses only the items listed below. Without the feature `fast`, `absent.rs` provides the same items as
+//! plain implementations or no-ops, so other code checks the feature only in inlining attributes.
 //!
 //! | name | how it saves time |
 //! |---|---|
 //! | [`Predictor`] | a line that looks like an earlier one is compared with it, not scanned |
-//! | [`Tape`], [`Kept`] | integers among the entries of a message between nodes are read once, not twice |
-//! | [`Block`] | an answer that only acknowledges is written with a few moves of bytes |
-//! | [`Serial`] | the number of a message is kept as text, since the next number mostly differs in one digit |
+//! | [`Tape`], [`Kept`] | integers among the entries of a gossip message are parsed once instead of twice |
+//! | [`Block`] | a plain acknowledgement is written with a few fixed-size moves |
+//! | [`Serial`] | the message id is stored preformatted, because the next id usually differs in one digit |
 //! | [`short_integer`], [`digits`] | integers are read and written eight digits at a time |
-//! | [`same`], [`copy`] | short slices of bytes are compared and copied without a call |
+//! | [`same`], [`copy`] | short byte slices are compared and copied without a call |
 
 #[cfg(not(feature = "fast"))]
 mod absent;

@@ -1,9 +1,9 @@
-//! Prediction: the layout of an earlier line is tried on the next one.
+//! Layout prediction: decodes a line by matching it against the layout of an earlier line.
 //!
-//! All lines of a client come from one encoder, so two requests of a kind differ only in a few numbers and in the
-//! sender. A [`Layout`] is a line with holes for these parts. To read a line that fits, only the text between the holes
-//! is compared. A line that does not fit goes to the scanner. Both ways give the same message: the fuzz target `decode`
-//! compares them.
+//! A client's lines all come from one encoder, so two requests of the same type differ only in a few numbers and the
+//! sender. A [`Layout`] is a line with holes for those parts. Matching a line only requires comparing the text between
+//! the holes. A line that does not match goes to the scanner. Both paths produce the same message, which the fuzz
+//! target `decode` verifies.
 
 use super::super::json::{Malformed, Scanner, Str, Token};
 use super::super::message::Message;
@@ -11,7 +11,7 @@ use super::super::names::{Key, Kind};
 use super::bytes::same;
 use super::shape::{LINE, Place, Shape, integer_len, is_plain};
 
-/// Remembers the layouts of the last lines.
+/// Caches the two most recent line layouts.
 #[derive(Clone, Debug, Default)]
 pub struct Predictor {
     layouts: [Layout; 2],
@@ -19,23 +19,24 @@ pub struct Predictor {
 }
 
 impl Predictor {
-    /// Reads a line into `message`, by prediction if it fits, else by the scanner. O(length of the line).
+    /// Decodes a line into `message`, using a cached layout if one matches and the scanner otherwise. O(length of the
+    /// line).
     ///
     /// # Errors
     /// As [`Message::decode`].
     #[inline]
     pub fn decode<'a>(&mut self, line: &'a [u8], message: &mut Message<'a>) -> Result<(), Malformed> {
-        if self.layouts[self.last].read_alike(line, message) {
+        if self.layouts[self.last].read_by_shape(line, message) {
             return Ok(());
         }
-        self.decode_unlike(line, message)
+        self.decode_slow(line, message)
     }
 
-    /// Reads a line that differs from the last one in more than the contents of holes.
+    /// Decodes a line that does not match the shape of the previous line.
     #[inline(never)]
-    fn decode_unlike<'a>(&mut self, line: &'a [u8], message: &mut Message<'a>) -> Result<(), Malformed> {
+    fn decode_slow<'a>(&mut self, line: &'a [u8], message: &mut Message<'a>) -> Result<(), Malformed> {
         let other = 1 - self.last;
-        if self.layouts[other].read_alike(line, message) {
+        if self.layouts[other].read_by_shape(line, message) {
             self.last = other;
             return Ok(());
         }
@@ -57,7 +58,7 @@ impl Predictor {
 }
 
 impl<'a> Message<'a> {
-    /// Makes the message hold exactly these parts. The line has no duplicate field.
+    /// Replaces the message's contents with these parts. The line must have no duplicate fields.
     #[inline]
     fn set_all(
         &mut self,
@@ -73,7 +74,7 @@ impl<'a> Message<'a> {
         (self.twice, self.envelope_twice) = (0, None);
         self.fields.clear();
         if let Some(field) = field {
-            // There is a place for each key.
+            // Cannot fail: `fields` has capacity for every key.
             let _ = self.fields.push(field);
         }
     }
@@ -88,41 +89,40 @@ impl<'a> Message<'a> {
     }
 }
 
-/// The part of a line that fills a hole.
+/// The part of the message that a hole contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Hole {
-    /// Nothing: the line ends here.
+    /// No hole: the line ends here.
     End,
-    /// A number of the envelope, or of a key that no message knows.
+    /// An integer in the envelope, or the integer value of an unknown key.
     Ignored,
-    /// The number of `msg_id`.
+    /// The value of `msg_id`.
     MsgId,
-    /// The number of the layout's field.
+    /// The value of [`Layout::field`].
     Field,
-    /// The text of `src`.
+    /// The value of `src`.
     Src,
 }
 
 /// A piece of literal text and the hole after it.
 #[derive(Clone, Copy, Debug)]
-struct Stretch {
-    /// The place of the text in the line that the layout remembers.
+struct Segment {
+    /// The position of the literal text in the cached line.
     text: Place,
     hole: Hole,
 }
 
-const STRETCHES: usize = 6;
+const MAX_SEGMENTS: usize = 6;
 
 /// A string that is part of the literal text.
 #[derive(Clone, Copy, Debug, Default)]
 struct Fixed {
-    stretch: u8,
+    segment: u8,
     offset: u8,
     len: u8,
 }
 
-/// The places of the parts of a line that a message is made of. The place of a part that the line does not have is
-/// empty.
+/// The positions of a message's parts within a line. A missing part has an empty range.
 #[derive(Clone, Copy, Debug, Default)]
 struct Parts {
     src: Place,
@@ -132,41 +132,41 @@ struct Parts {
     field: Place,
 }
 
-/// Where the stretches of a line begin.
-type Starts = [u8; STRETCHES];
+/// The start offset of each segment in a line.
+type Starts = [u8; MAX_SEGMENTS];
 
 /// A line with holes.
 #[derive(Clone, Debug, Default)]
 struct Layout {
-    stretches: heapless::Vec<Stretch, STRETCHES>,
+    segments: heapless::Vec<Segment, MAX_SEGMENTS>,
     kind: Option<Kind>,
     /// The known field of the body besides `type` and `msg_id`, if there is one.
     field: Option<Key>,
     dest: Fixed,
     type_name: Fixed,
-    /// The shape of the last line, and the places of its parts.
+    /// The shape of the cached line; `parts` has the positions of its parts.
     shape: Shape,
     parts: Parts,
-    /// The length of the last line that fitted the layout and not the shape.
+    /// The length of the last line that matched the layout but not the shape.
     missed: u8,
 }
 
 impl Layout {
-    /// Reads the line if it differs from the last one only inside of holes, and each hole is as long as there.
+    /// Decodes the line if it matches the cached shape: the same literal text, and holes of the same lengths.
     #[inline]
-    fn read_alike<'a>(&self, line: &'a [u8], message: &mut Message<'a>) -> bool {
+    fn read_by_shape<'a>(&self, line: &'a [u8], message: &mut Message<'a>) -> bool {
         self.shape.fits(line) && self.set(line, self.parts, message)
     }
 
-    /// Reads the line if it fits.
+    /// Decodes the line if it matches the layout. Holes may have any length.
     fn read<'a>(&mut self, line: &'a [u8], message: &mut Message<'a>) -> bool {
         let Some(starts) = self.starts(line) else { return false };
         let parts = self.parts(&starts);
         if !self.set(line, parts, message) {
             return false;
         }
-        // The first line of another length does not change the shape: if two lengths took turns, a new shape each time
-        // would cost more than it saves.
+        // Update the shape only after two consecutive misses with the same length. If two lengths alternated,
+        // rebuilding the shape each time would cost more than it saves.
         let len = line.len() as u8;
         if core::mem::replace(&mut self.missed, len) == len {
             self.remember(line, &starts);
@@ -174,7 +174,7 @@ impl Layout {
         true
     }
 
-    /// Makes the message from a line that fits and has its parts at these places.
+    /// Fills `message` from a matching line whose parts are at the given positions.
     #[inline]
     fn set<'a>(&self, line: &'a [u8], parts: Parts, message: &mut Message<'a>) -> bool {
         let text = |place: Place| place.of(line).map(|raw| Str { raw, escaped: false });
@@ -188,25 +188,25 @@ impl Layout {
         true
     }
 
-    /// The bytes at which the stretches begin, if the line fits.
+    /// Returns the start offset of each segment, or `None` if the line does not match.
     fn starts(&self, line: &[u8]) -> Option<Starts> {
         if line.len() > LINE {
             return None;
         }
         let mut starts = Starts::default();
         let mut rest = line;
-        for (stretch, start) in self.stretches.iter().zip(&mut starts) {
+        for (segment, start) in self.segments.iter().zip(&mut starts) {
             *start = (line.len() - rest.len()) as u8;
-            let literal = self.shape.literal(stretch.text)?;
+            let literal = self.shape.literal(segment.text)?;
             let (text, after) = rest.split_at_checked(literal.len())?;
             if !same(text, literal) {
                 return None;
             }
-            let hole = match stretch.hole {
+            let hole = match segment.hole {
                 Hole::End => return after.is_empty().then_some(starts),
-                // An empty `src` would be taken for an absent one.
+                // An empty `src` would be mistaken for a missing one.
                 Hole::Src => after.iter().position(|byte| !is_plain(*byte)).filter(|len| *len > 0)?,
-                // A fraction or an exponent does not fit the literal text that follows.
+                // A fraction or exponent is rejected later, because it does not match the next literal.
                 Hole::Ignored | Hole::MsgId | Hole::Field => integer_len(after)?,
             };
             rest = after.get(hole..)?;
@@ -214,10 +214,10 @@ impl Layout {
         None
     }
 
-    /// The places of the parts in a line whose stretches begin at `starts`.
+    /// Locates the parts of a line whose segments start at `starts`.
     fn parts(&self, starts: &Starts) -> Parts {
         let fixed = |fixed: Fixed| {
-            let start = starts.get(usize::from(fixed.stretch)).map_or(0, |start| start + fixed.offset);
+            let start = starts.get(usize::from(fixed.segment)).map_or(0, |start| start + fixed.offset);
             Place::new(usize::from(start), usize::from(start) + usize::from(fixed.len))
         };
         let mut parts = Parts { dest: fixed(self.dest), type_name: fixed(self.type_name), ..Parts::default() };
@@ -232,19 +232,19 @@ impl Layout {
         parts
     }
 
-    /// The holes of a line whose stretches begin at `starts`.
+    /// Locates the holes of a line whose segments start at `starts`.
     fn holes(&self, starts: &Starts) -> impl Iterator<Item = (Hole, Place)> {
-        let between = self.stretches.iter().zip(starts.windows(2)).take_while(|(stretch, _)| stretch.hole != Hole::End);
-        between.map(|(stretch, ends)| {
-            let start = usize::from(ends[0]) + stretch.text.len();
-            (stretch.hole, Place::new(start, usize::from(ends[1])))
+        let between = self.segments.iter().zip(starts.windows(2)).take_while(|(segment, _)| segment.hole != Hole::End);
+        between.map(|(segment, ends)| {
+            let start = usize::from(ends[0]) + segment.text.len();
+            (segment.hole, Place::new(start, usize::from(ends[1])))
         })
     }
 
-    /// Remembers the shape of a line that fits. Its stretches begin at `starts`.
+    /// Caches the shape of a matching line whose segments start at `starts`.
     fn remember(&mut self, line: &[u8], starts: &Starts) {
         self.parts = self.parts(starts);
-        let holes: heapless::Vec<(Hole, Place), STRETCHES> = self.holes(starts).collect();
+        let holes: heapless::Vec<(Hole, Place), MAX_SEGMENTS> = self.holes(starts).collect();
         self.shape.take(line);
         for (hole, place) in holes {
             match hole {
@@ -253,13 +253,13 @@ impl Layout {
                 Hole::End => {}
             }
         }
-        for (stretch, start) in self.stretches.iter_mut().zip(starts) {
-            stretch.text = stretch.text.moved_to(*start);
+        for (segment, start) in self.segments.iter_mut().zip(starts) {
+            segment.text = segment.text.moved_to(*start);
         }
     }
 
-    /// The layout of a line that was read into `message`, if such a line can be predicted: an object with a body, whose
-    /// values are integers and plain strings.
+    /// Derives a layout from a line that was decoded into `message`. Returns `None` unless the line is an object with a
+    /// body and all other values are integers or plain strings.
     fn learn(line: &[u8], message: &Message<'_>) -> Option<Self> {
         if line.len() > LINE {
             return None;
@@ -278,12 +278,12 @@ impl Layout {
     }
 }
 
-/// Cuts a line that is known to be JSON, and no longer than [`LINE`], into stretches and holes.
+/// Splits a line into segments and holes. The line must be valid JSON of at most [`LINE`] bytes.
 struct Lexer<'a, 'l> {
     scanner: Scanner<'a>,
     layout: &'l mut Layout,
     starts: Starts,
-    /// Everything before this byte is in the layout.
+    /// The offset up to which the line has been added to the layout.
     done: usize,
 }
 
@@ -321,8 +321,8 @@ impl Lexer<'_, '_> {
             },
             Token::Int(_) => self.hole(start, end, Hole::Ignored),
             Token::Text(text) if text.raw().iter().copied().all(is_plain) && !text.raw().is_empty() => {
-                let stretch = self.layout.stretches.len() as u8;
-                let fixed = Fixed { stretch, offset: (start + 1 - self.done) as u8, len: text.raw().len() as u8 };
+                let segment = self.layout.segments.len() as u8;
+                let fixed = Fixed { segment, offset: (start + 1 - self.done) as u8, len: text.raw().len() as u8 };
                 match (body, key.raw()) {
                     (false, b"src") => self.hole(start + 1, end - 1, Hole::Src),
                     (false, b"dest") => {
@@ -341,8 +341,8 @@ impl Lexer<'_, '_> {
     }
 
     fn hole(&mut self, start: usize, end: usize, hole: Hole) -> Option<()> {
-        *self.starts.get_mut(self.layout.stretches.len())? = self.done as u8;
-        self.layout.stretches.push(Stretch { text: Place::new(self.done, start), hole }).ok()?;
+        *self.starts.get_mut(self.layout.segments.len())? = self.done as u8;
+        self.layout.segments.push(Segment { text: Place::new(self.done, start), hole }).ok()?;
         self.done = end;
         Some(())
     }
@@ -376,7 +376,7 @@ mod tests {
         }
 
         #[test]
-        fn lines_with_and_without_a_part_are_told_apart(
+        fn optional_parts_are_distinguished(
             parts in prop::collection::vec((0_u8..3, any::<bool>(), any::<bool>(), 0_u8..20), 1..12),
         ) {
             let mut predictor = Predictor::default();
@@ -407,7 +407,7 @@ mod tests {
             for (at, byte) in changes {
                 let mut changed = line.clone().into_bytes();
                 changed[at.index(line.len())] = byte;
-                // The line comes three times: it is learned, and then read as one piece.
+                // Send the line three times, so that it is learned and then matched by shape.
                 for line in [line.as_bytes(), line.as_bytes(), line.as_bytes(), &changed] {
                     let (mut predicted, mut scanned) = (Message::new(), Message::new());
                     let outcome = predictor.decode(line, &mut predicted);
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_line_with_one_integer_at_most_and_nothing_twice_is_a_layout_to_be_learned() {
+    fn predictable_lines_have_at_most_one_integer_field_and_no_duplicates() {
         for (fields, is_predictable) in [
             (r#""type":"read","msg_id":1"#, true),
             (r#""type":"add","msg_id":1,"delta":5"#, true),

@@ -1,10 +1,10 @@
-//! A number that only counts up, and its text.
+//! A message counter that is stored preformatted.
 
 use super::super::encode::Out;
 use super::super::short::Short;
 use crate::output::Sink;
 
-/// A number that only counts up. It is kept as text as well, since the next number mostly differs in one digit.
+/// A monotonic counter that also stores its decimal text, because an increment usually changes only one digit.
 #[derive(Clone, Copy, Debug)]
 pub struct Serial {
     number: u64,
@@ -14,22 +14,22 @@ pub struct Serial {
 impl Default for Serial {
     fn default() -> Self {
         let mut serial = Self { number: 0, text: Short::default() };
-        serial.spell();
+        serial.reformat();
         serial
     }
 }
 
 impl Serial {
-    /// Digits of the largest number.
+    /// The number of digits in `u64::MAX`.
     const DIGITS: usize = 20;
 
-    /// The number.
+    /// The current value.
     #[must_use]
     pub const fn number(&self) -> u64 {
         self.number
     }
 
-    /// Its digits.
+    /// The current value in decimal.
     #[inline]
     pub(super) fn text(&self) -> &Short<{ Serial::DIGITS }> {
         &self.text
@@ -41,7 +41,7 @@ impl Serial {
         out.short(self.text.bytes());
     }
 
-    /// Moves on to the next number, and from the largest to 0. O(digits), mostly O(1).
+    /// Increments the counter, wrapping to 0. O(digits) at worst, amortized O(1).
     #[inline]
     pub fn advance(&mut self) {
         self.number = self.number.wrapping_add(1);
@@ -55,16 +55,16 @@ impl Serial {
                 *digit = b'0';
             }
         }
-        // All digits were 9, or the number is 0: the text has another length.
-        self.spell();
+        // All digits were 9, or the counter wrapped, so the length changes.
+        self.reformat();
     }
 
     #[cold]
-    fn spell(&mut self) {
+    fn reformat(&mut self) {
         self.text.clear();
         let mut out = Out::new(&mut self.text);
         out.unsigned(self.number);
-        // There is room for the largest number.
+        // Cannot fail: the buffer fits any `u64`.
         let _ = out.finish();
     }
 }
@@ -81,7 +81,7 @@ mod tests {
             serial.advance();
         }
         let mut last = Serial { number: u64::MAX - 1, ..serial };
-        last.spell();
+        last.reformat();
         last.advance();
         assert_eq!(last.text().bytes(), std::format!("{}", u64::MAX).as_bytes());
         last.advance();

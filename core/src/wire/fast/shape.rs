@@ -1,9 +1,9 @@
-//! The shape of a line: the range of values that each of its bytes may have.
+//! The shape of a line: the allowed range for each of its bytes.
 //!
-//! A number mostly has as many digits as the one before, and a client sends many requests. So most lines of a kind
-//! differ only inside of holes that stay at their places. Each byte of such a line lies in a range: outside of holes it
-//! is the same byte as before, and in a hole for a number it is a digit. One loop over all bytes checks that, whatever
-//! the bytes mean.
+//! A client sends many requests, and a number usually has as many digits as in the previous request. Most lines of one
+//! type therefore differ only inside holes at fixed positions. Each byte of such a line has a known range: outside the
+//! holes it equals the previous line's byte, and in a numeric hole it is a digit. A single loop checks all ranges
+//! without parsing.
 
 use super::integer::last_of_eight;
 
@@ -11,7 +11,7 @@ use super::integer::last_of_eight;
 pub(super) const LINE: usize = 160;
 const BLOCK: usize = 16;
 
-/// A part of a line that has a shape.
+/// A byte range within a line of at most [`LINE`] bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Place {
     start: u8,
@@ -19,7 +19,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// The place from `start` to `end`, which are at most [`LINE`].
+    /// Creates the range `start..end`. Both bounds must be at most [`LINE`].
     pub(super) fn new(start: usize, end: usize) -> Self {
         Self { start: start as u8, end: end as u8 }
     }
@@ -32,7 +32,7 @@ impl Place {
         usize::from(self.end - self.start)
     }
 
-    /// A place of the same length that begins at `start`.
+    /// Returns a range of the same length that begins at `start`.
     pub(super) fn moved_to(self, start: u8) -> Self {
         Self { start, end: start + (self.end - self.start) }
     }
@@ -42,7 +42,7 @@ impl Place {
         line.get(usize::from(self.start)..usize::from(self.end))
     }
 
-    /// The integer of up to 18 digits that fills this place.
+    /// Parses the integer of up to 18 digits that fills this range.
     #[inline]
     pub(super) fn integer(self, line: &[u8]) -> Option<i64> {
         let chars = line.get(..usize::from(self.end))?.last_chunk::<8>()?;
@@ -68,7 +68,7 @@ impl Place {
     }
 }
 
-/// The longest integer that is read from a place, in digits. It cannot overflow an `i64`.
+/// The maximum number of digits that are parsed. Such an integer cannot overflow an `i64`.
 const DIGITS_MAX: usize = 18;
 
 /// The length of the JSON integer of up to 18 digits at the start of `rest`, if there is one. The bytes after it are
@@ -82,7 +82,7 @@ pub(super) fn integer_len(rest: &[u8]) -> Option<usize> {
     ((1..=DIGITS_MAX).contains(&digits) && canonical).then_some(sign + digits)
 }
 
-/// Whether a byte of a string is a character of ASCII by itself, without an escape.
+/// Whether a byte is printable ASCII that needs no escape in a JSON string.
 #[inline]
 pub(super) const fn is_plain(byte: u8) -> bool {
     matches!(byte, 0x20..=0x7e) && byte != b'"' && byte != b'\\'
@@ -91,10 +91,10 @@ pub(super) const fn is_plain(byte: u8) -> bool {
 /// The ranges of plain bytes.
 const PLAIN: [(u8, u8); 3] = [(b' ', b'!'), (b'#', b'['), (b']', b'~')];
 
-/// A line, and the range in which each byte of another line may lie.
+/// The allowed range of each byte in a line.
 #[derive(Clone, Debug)]
 pub(super) struct Shape {
-    /// The length of the line in bytes; 0 while there is none.
+    /// The length of the line in bytes; 0 until a line is cached.
     len: u8,
     lowest: [u8; LINE],
     highest: [u8; LINE],
@@ -107,7 +107,7 @@ impl Default for Shape {
 }
 
 impl Shape {
-    /// Takes the shape of a line of up to [`LINE`] bytes. It has no holes yet.
+    /// Resets the shape to match exactly `line`, which has at most [`LINE`] bytes.
     pub(super) fn take(&mut self, line: &[u8]) {
         let len = line.len();
         if let (Some(lowest), Some(highest)) = (self.lowest.get_mut(..len), self.highest.get_mut(..len)) {
@@ -117,20 +117,20 @@ impl Shape {
         }
     }
 
-    /// Makes a hole for any integer that has as many digits and the same sign as the one at this place.
+    /// Opens a hole that matches any integer with the same sign and digit count as the integer at `place`.
     pub(super) fn open_integer(&mut self, place: Place) {
         let negative = self.literal(place).and_then(<[u8]>::first) == Some(&b'-');
         let first = usize::from(place.start) + usize::from(negative);
         for at in first..usize::from(place.end) {
             self.open(at, (b'0', b'9'));
         }
-        // A number with zeros in front is no JSON, and a negative zero is no integer.
+        // Leading zeros are invalid JSON, and negative zero is not an integer.
         if negative || first + 1 < usize::from(place.end) {
             self.open(first, (b'1', b'9'));
         }
     }
 
-    /// Makes a hole for other plain text. Each byte may be any byte of the range in [`PLAIN`] in which it lies.
+    /// Opens a hole for plain text. Each byte may vary within the [`PLAIN`] range that contains its current value.
     pub(super) fn open_text(&mut self, place: Place) {
         for at in usize::from(place.start)..usize::from(place.end) {
             let here = self.lowest.get(at).copied().unwrap_or(0);
@@ -146,7 +146,7 @@ impl Shape {
         }
     }
 
-    /// The text at a place outside of holes.
+    /// Returns the literal text at `place`, which must lie outside the holes.
     #[inline]
     pub(super) fn literal(&self, place: Place) -> Option<&[u8]> {
         place.of(&self.lowest)
@@ -177,7 +177,7 @@ impl Shape {
     }
 }
 
-/// Collects in `outside` by how much each byte lies outside of its range: all zeros if none does.
+/// Accumulates in `outside` how far each byte is out of range. `outside` stays zero if all bytes are in range.
 #[inline]
 fn collect(outside: &mut [u8; BLOCK], block: &[u8; BLOCK], lowest: &[u8; BLOCK], highest: &[u8; BLOCK]) {
     for (((outside, byte), lowest), highest) in outside.iter_mut().zip(block).zip(lowest).zip(highest) {

@@ -1,60 +1,60 @@
-//! Integers of a list that are kept while the line is checked. So most entries of a message between nodes are read only
-//! once.
+//! Caches the integers of an array while the line is validated, so that most entries of a gossip message are parsed
+//! only once.
 //!
-//! An item that is not kept, because it is no short integer or because there is no room, is read from the line again.
-//! The entries are the same either way.
+//! An item that is not cached, because it is not a short integer or the cache is full, is parsed from the line again.
+//! The result is the same either way.
 
 use super::super::json::{Malformed, Recorder, Scanner, Token};
 
-/// How many integers of one list are kept: as many as a message of the usual size has.
-const INTEGERS: usize = 128;
-/// How many runs of integers of one list are kept.
-const RUNS: usize = 8;
+/// Maximum number of cached integers, enough for a typical message.
+const MAX_INTEGERS: usize = 128;
+/// Maximum number of cached runs.
+const MAX_RUNS: usize = 8;
 
-/// Integers with nothing but commas between them.
+/// Consecutive integers separated only by commas.
 #[derive(Clone, Copy, Debug, Default)]
 struct Run {
-    /// The byte of the list at which the comma before the first integer is, and the byte after the last one.
+    /// The run's byte range within the array, from the comma before its first integer to the end of its last.
     start: usize,
     end: usize,
-    /// The range of its integers on the tape.
+    /// The range of the run's integers on the tape.
     from: u16,
     to: u16,
 }
 
-/// The integers of the list that was read last, if one was.
+/// The cached integers of the most recently read array, if any.
 ///
-/// The compiler notes `None` in the flag of [`List`], so that a line without a list writes one byte here. If the mark
-/// were a zero, the compiler would set it together with the zeros around it, and all of the room between them, for
-/// every line.
+/// The compiler stores `None` in the niche of the flag in [`List`], so a line without an array writes only one byte
+/// here. If the discriminant were zero, the compiler would merge that write with neighbouring zero writes and clear the
+/// whole buffer for every line.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tape(Option<List>);
 
-/// The integers of one list.
+/// The cached integers of one array.
 #[derive(Clone, Debug, Default)]
 struct List {
-    integers: heapless::Vec<u32, INTEGERS>,
-    runs: heapless::Vec<Run, RUNS>,
-    /// An integer found no room. No other one is kept after it.
+    integers: heapless::Vec<u32, MAX_INTEGERS>,
+    runs: heapless::Vec<Run, MAX_RUNS>,
+    /// Set once an integer did not fit. No later integer is cached.
     is_full: bool,
 }
 
-/// A list that is being read and kept.
+/// Records an array's integers while it is scanned.
 struct Recording<'t> {
     list: &'t mut List,
     run: Run,
-    /// The byte of the line at which the list begins.
+    /// The offset of the array in the line.
     base: usize,
 }
 
 impl Tape {
-    /// A tape that holds nothing yet.
+    /// Creates an empty tape.
     #[inline(always)]
     pub(crate) const fn new() -> Self {
         Self(None)
     }
 
-    /// Reads a value as [`Scanner::value`] does. If it is a list, its integers replace those that were kept before.
+    /// Reads a value like [`Scanner::value`]. If it is an array, its integers replace the cached ones.
     #[inline(never)]
     pub(crate) fn value<'a>(&mut self, scanner: &mut Scanner<'a>, depth: u32) -> Result<Token<'a>, Malformed> {
         let list = self.0.insert(List::default());
@@ -62,7 +62,7 @@ impl Tape {
         scanner.recorded_value(depth, &mut Recording { list, run: Run::default(), base })
     }
 
-    /// The integers of the list that was read last.
+    /// Returns the cached integers of the most recently read array.
     pub(crate) fn kept(&self) -> Kept<'_> {
         match &self.0 {
             Some(list) => Kept { integers: &list.integers, runs: &list.runs, run: [].iter() },
@@ -97,31 +97,31 @@ impl Recorder for Recording<'_> {
     }
 }
 
-/// The integers on a tape, while the list is read a second time.
+/// A cursor over the cached integers, used while the array is read a second time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Kept<'a> {
     integers: &'a [u32],
     runs: &'a [Run],
-    /// The integers of the present run that were not given yet.
+    /// The remaining integers of the current run.
     run: core::slice::Iter<'a, u32>,
 }
 
 impl Kept<'_> {
-    /// How many integers are kept.
+    /// The number of cached integers.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.runs.iter().map(|run| usize::from(run.to - run.from)).sum()
     }
 
-    /// The next integer of the present run.
+    /// Returns the next integer of the current run.
     #[inline]
     pub(crate) fn next(&mut self) -> Option<i64> {
         self.run.next().map(|int| i64::from(*int))
     }
 
-    /// Begins the run that starts at this byte of the list, if there is one. Returns the byte at which the run ends.
+    /// Enters the run that starts at offset `at` of the array, if there is one. Returns the run's end offset.
     pub(crate) fn begin(&mut self, at: usize) -> Option<usize> {
-        // The loop is bounded by the number of runs: each turn drops one.
+        // Bounded by the number of runs: each iteration consumes one.
         while let Some((run, rest)) = self.runs.split_first() {
             if run.start > at {
                 return None;
@@ -159,8 +159,7 @@ mod tests {
         all
     }
 
-    /// Reads `data` with the integers that were kept and without them. Returns the items, and how many integers were
-    /// kept.
+    /// Reads `data` with and without the cache. Returns the items and the number of cached integers.
     fn read(data: &str) -> (Vec<String>, usize) {
         let line = format!("{{\"body\":{{\"x\":[1,2,3],\"data\":{data},\"data\":[[\"b\",0,1,2]],\"y\":[4,5]}}}}");
         let mut message = Message::new();
@@ -172,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_what_stands_in_the_line() {
+    fn cached_integers_match_the_line() {
         let long = |ints: usize| (0..ints).map(|int| format!(",{int}")).collect::<String>();
         for (data, kept) in [
             ("[]".into(), 0),
@@ -213,7 +212,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn entries_are_the_same_whether_they_were_kept_or_not(chunks in prop::collection::vec(chunk(), 0..6)) {
+        fn caching_does_not_change_entries(chunks in prop::collection::vec(chunk(), 0..6)) {
             read(&format!("[{}]", chunks.join(", ")));
         }
     }

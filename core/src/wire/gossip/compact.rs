@@ -1,7 +1,7 @@
-//! The compact form of a message between nodes, as the chapter "Compact form" of `docs/wire.md` specifies it.
+//! The compact encoding of a gossip message, as specified under "Compact form" in `docs/wire.md`.
 //!
-//! It is for radios and datagrams: integers have as many bytes as they need, members are named by their ranks in the view that both
-//! nodes have, and sessions that the view names are left out. A peer that may have another view gets full names.
+//! It is meant for radio links and datagrams. Integers are varints, members are identified by rank in the shared view,
+//! and sessions that the view determines are omitted. A peer that may have a different view receives full names.
 
 mod read;
 #[cfg(test)]
@@ -17,13 +17,14 @@ use crate::wire::encode::{Count, Out, length};
 
 pub use read::Packed;
 
-/// The first byte of a message: the version of the form, and its type. No line begins with one of them.
+/// The first byte of a message, which encodes the format version and message type. No JSON line starts with these
+/// bytes.
 const GOSSIP: u8 = 0x10;
 const REPLICATE: u8 = 0x11;
 
-/// The bits that say which fields a header has, or what they are.
+/// Header flags: which fields are present, and some of their values.
 mod flag {
-    /// Nodes are named by their ids, and sessions are written.
+    /// Nodes are identified by id, and sessions are explicit.
     pub(super) const FULL: u32 = 1;
     pub(super) const ALL: u32 = 1 << 1;
     pub(super) const LISTED: u32 = 1 << 2;
@@ -40,61 +41,61 @@ mod flag {
     pub(super) const EPOCH: u32 = 1 << 13;
     pub(super) const REACHED: u32 = 1 << 14;
     pub(super) const LEVEL: u32 = 1 << 15;
-    /// A message with other bits is of a later version.
+    /// All known flags. A message with any other flag comes from a later version.
     pub(super) const KNOWN: u32 = (1 << 16) - 1;
 }
 
-/// What stands in the place of a row.
+/// Codes that appear where a row name is expected.
 mod row {
     /// The message ends.
     pub(super) const END: u64 = 0;
     /// The entries follow.
     pub(super) const DATA: u64 = 1;
-    /// The digest goes to a random peer. Nodes of version 0.1.0 add rows, which are passed.
+    /// The digest is sent to a random peer. Version 0.1.0 appends rows here, which are skipped.
     pub(super) const OLD: u64 = 2;
-    /// The name of a row as text follows.
+    /// A row name follows as a string.
     pub(super) const TEXT: u64 = 3;
     /// An epoch of the sender follows.
     pub(super) const OWN: u64 = 4;
-    /// The first rank. Two numbers belong to each: with the second one the epoch follows.
+    /// The first code for a rank. Each rank has two codes; the second means that an explicit epoch follows.
     pub(super) const RANK: u64 = 5;
 }
 
-/// What stands in the place of an item, if it is no integer of the set.
+/// Codes for chunk items other than integers of the set.
 mod item {
     /// The chunk ends.
     pub(super) const END: u64 = 0;
-    /// The number of dots that were superseded follows.
+    /// The number of superseded dots follows.
     pub(super) const SKIP: u64 = 1;
-    /// From here on: an entry of one byte, of two bytes, and so on.
+    /// The code for a one-byte entry. Each higher code adds one byte to the entry's length.
     pub(super) const ENTRY: u64 = 2;
 }
 
-/// What an argument is, in the two lowest bits of its number.
+/// An argument's type, stored in the two lowest bits of its varint.
 mod arg {
     pub(super) const INT: u64 = 0;
-    /// A string of so many bytes.
+    /// A string; the higher bits are its length in bytes.
     pub(super) const TEXT: u64 = 1;
-    /// Eight bytes follow: a signed integer, or with a 1 an unsigned one.
+    /// Eight bytes follow: a signed integer if the higher bits are 0, or an unsigned integer if they are 1.
     pub(super) const WIDE: u64 = 2;
 }
 
-/// Bytes of the longest integer below 2^63, of the longest one below 2^32, and of the longest one.
+/// Maximum varint lengths for 63-bit, 32-bit and 64-bit integers.
 const LONG: usize = 9;
 const SHORT: usize = 5;
-const LONGEST: usize = 10;
-/// The length of a string, with two bits that say what it is.
+const VARINT_MAX: usize = 10;
+/// Maximum size of a string's length prefix, including its two type bits.
 const LENGTH: usize = 3;
-/// 16 bytes of digests, and 8 of the view.
+/// Sizes of the digest hashes and the view hash, in bytes.
 const SUM: usize = 16;
 const VIEW: usize = 8;
 
-/// Few bytes.
+/// The compact binary encoding.
 #[derive(Clone, Copy, Debug)]
 pub struct Compact;
 
 impl Compact {
-    /// The fewest bytes in which the header, one row of the digest and every entry fit.
+    /// The smallest message size that fits the header, one digest row and any single entry.
     #[must_use]
     pub const fn least(limits: &Limits, relay: bool) -> usize {
         let control = if relay { 4 * SHORT + SHORT + LONG + limits.id_bytes + 1 } else { 0 };
@@ -104,11 +105,11 @@ impl Compact {
     const fn room(limits: &Limits) -> Sizes {
         let name = 2 + limits.id_bytes + 1 + SESSION;
         let digest_row = name + LONG;
-        // A write has two strings and a stamp. The cell of another row has the name of that row.
-        let write = 2 * (LENGTH + limits.text_bytes) + LONGEST;
-        let cell = name + LONGEST;
+        // A write contains two strings and a timestamp. A counter cell of another row contains that row's name.
+        let write = 2 * (LENGTH + limits.text_bytes) + VARINT_MAX;
+        let cell = name + VARINT_MAX;
         let entry = 1 + name + LONG + LENGTH + 1 + if write > cell { write } else { cell };
-        let tail = 2 + LONGEST;
+        let tail = 2 + VARINT_MAX;
         Sizes { must: digest_row + 1 + entry + tail, tail, digest_row, entry }
     }
 }
@@ -116,7 +117,7 @@ impl Compact {
 impl Form for Compact {
     const IS_LINE: bool = false;
     const AROUND: Around = Around { session: 1, sessions: 0, late: 2, random: 1, chunk: 2, entry: 0, skip: 1 + LONG };
-    const LEVEL: LevelBytes = LevelBytes { header: 3 + 2 * LONGEST + SHORT, notes: 2 * (3 + LONGEST) };
+    const LEVEL: LevelBytes = LevelBytes { header: 3 + 2 * VARINT_MAX + SHORT, notes: 2 * (3 + VARINT_MAX) };
 
     fn sizes(limits: &Limits, _: bool) -> Sizes {
         Self::room(limits)
@@ -129,11 +130,11 @@ impl Form for Compact {
     fn header<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowName<'_>>, until: usize) {
         let mut flags = flags(header, relay.is_some());
         let optional_floor = if header.level.is_some() { 0 } else { flag::FLOOR };
-        for may_be_left_out in [flag::CUT | flag::EPOCH | flag::REACHED, optional_floor, flag::LISTED] {
-            if flags & may_be_left_out != 0
+        for optional in [flag::CUT | flag::EPOCH | flag::REACHED, optional_floor, flag::LISTED] {
+            if flags & optional != 0
                 && out.written() + length(|out: &mut Out<'_, Count>| fields(out, header, relay, flags)) > until
             {
-                flags &= !may_be_left_out;
+                flags &= !optional;
             }
         }
         fields(out, header, relay, flags);
@@ -155,7 +156,7 @@ impl Form for Compact {
         varint(out, session);
     }
 
-    /// Of the three lists only the first one has an end of its own. It is there if names are full.
+    /// Only the session list has a terminator, and only in messages with full names.
     fn end<W: Sink>(out: &mut Out<'_, W>, part: Part, _: bool, ranked: bool) {
         if part == Part::Sessions && !ranked {
             varint(out, 0);
@@ -212,7 +213,7 @@ impl Form for Compact {
             Want::Reply => 1,
             Want::Gap => 2,
         };
-        // 0 stands for no number. None is ever so large.
+        // 0 encodes "no message id". Real ids never reach 2^60.
         let number = header.number.and_then(|id| u64::try_from(id).ok()).filter(|id| *id < 1 << 60);
         varint(out, number.map_or(0, |number| number + 1) << 3 | u64::from(header.full) << 2 | want);
     }
@@ -242,7 +243,7 @@ fn flags(header: &Header<'_>, has_relay: bool) -> u32 {
     of.iter().fold(0, |flags, (flag, is_set)| flags | if *is_set { *flag } else { 0 })
 }
 
-/// Writes the fields of the header that the flags name.
+/// Writes the header fields that `flags` selects.
 fn fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowName<'_>>, flags: u32) {
     let has = |flag| flags & flag != 0;
     let control = header.control.unwrap_or_default();
@@ -303,7 +304,7 @@ fn fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowN
     }
 }
 
-/// Writes a set of members: the number of its bytes, and two digits for each byte.
+/// Writes a member set: its length in bytes, then two hexadecimal digits per byte.
 fn digits<W: Sink>(out: &mut Out<'_, W>, digits: &Digits<'_>) {
     varint(out, digits.count().div_ceil(2) as u64);
     let mut all = digits.iter();
@@ -313,9 +314,9 @@ fn digits<W: Sink>(out: &mut Out<'_, W>, digits: &Digits<'_>) {
     }
 }
 
-/// Writes an integer, seven bits to a byte, the lowest ones first (LEB128).
+/// Writes a varint (LEB128): seven bits per byte, least significant first.
 fn varint<W: Sink>(out: &mut Out<'_, W>, mut int: u64) {
-    let mut bytes = [0; LONGEST];
+    let mut bytes = [0; VARINT_MAX];
     let len = varint_len(int);
     for byte in bytes.iter_mut().take(len) {
         *byte = int as u8 | 0x80;
@@ -331,12 +332,12 @@ const fn varint_len(int: u64) -> usize {
     (int | 1).ilog2() as usize / 7 + 1
 }
 
-/// Maps integers near 0 to small ones: 0, −1, 1, −2 to 0, 1, 2, 3.
+/// Zigzag encoding: maps 0, −1, 1, −2 to 0, 1, 2, 3.
 const fn zigzag(int: i64) -> u64 {
     (int << 1 ^ int >> 63).cast_unsigned()
 }
 
-/// The value of an entry that is an integer of the set, if it is below 2^61.
+/// Returns the zigzag-encoded value of an entry that adds an integer to the set, if its magnitude is below 2^61.
 fn bare(entry: &Entry<'_>) -> Option<u64> {
     match entry.args() {
         [Arg::Int(int)] if entry.tag == Tag::BARE => Some(zigzag(*int)).filter(|int| int >> 62 == 0),
@@ -344,7 +345,7 @@ fn bare(entry: &Entry<'_>) -> Option<u64> {
     }
 }
 
-/// Writes a string with its length.
+/// Writes a length-prefixed string.
 fn text<W: Sink>(out: &mut Out<'_, W>, text: &str) {
     varint(out, text.len() as u64);
     out.short(text.as_bytes());
@@ -365,7 +366,7 @@ fn row_name<W: Sink>(out: &mut Out<'_, W>, name: Name<'_>) {
     }
 }
 
-/// Writes the name of a row as text, and before it its length and the kind of argument that it is.
+/// Writes a row name as a string, prefixed with its length and argument type.
 fn row_text<W: Sink>(out: &mut Out<'_, W>, node: &str, epoch: u64, kind: u64) {
     let digits = if epoch == 0 { 0 } else { 2 + epoch.ilog10() as usize };
     let len = (node.len() + digits) as u64;
@@ -377,7 +378,7 @@ fn row_text<W: Sink>(out: &mut Out<'_, W>, node: &str, epoch: u64, kind: u64) {
     }
 }
 
-/// Writes tag and arguments of an entry.
+/// Writes an entry's tag and arguments.
 fn body<W: Sink>(out: &mut Out<'_, W>, entry: &Entry<'_>) {
     out.raw(&[entry.tag.0]);
     for argument in entry.args() {

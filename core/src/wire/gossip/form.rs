@@ -1,7 +1,7 @@
-//! The forms of a message between nodes, and how they name rows.
+//! The encodings of a gossip message, and how they identify rows.
 //!
-//! [`Writer`](super::Writer) decides what fits into a message, and a form writes it: [`Json`] as one line, [`Compact`](super::Compact) in
-//! few bytes.
+//! [`Writer`](super::Writer) decides what fits in a message, and a [`Form`] encodes it: [`Json`] as one line, or
+//! [`Compact`](super::Compact) in binary.
 
 use super::size::{self, Around, LevelBytes, Sizes};
 use super::{AND, DATA, DIGEST, Header, Kind, LIVES, OLD, Str, TYPE, TYPE_END};
@@ -10,35 +10,37 @@ use crate::output::Sink;
 use crate::storage::Limits;
 use crate::wire::encode::{Count, Out, length};
 
-/// A row, as the writer of a message names it.
+/// A row's name, for encoding.
 #[derive(Clone, Copy, Debug)]
 pub struct Name<'a> {
-    /// The id of its node.
+    /// The node's id.
     pub node: &'a str,
-    /// Its epoch.
+    /// The node's epoch.
     pub epoch: u64,
-    /// The rank of the node, and whether the epoch is the session that the view names. `None` if the node has to be named by its id.
+    /// The node's rank, and whether the epoch equals the node's session in the view. `None` if the node must be
+    /// identified by id.
     pub rank: Option<(u32, bool)>,
-    /// Whether it is the row in which the sender makes its changes. A receiver that does not have the view can read entries of this row.
+    /// Whether this is the sender's current row. A receiver can decode this row's entries even without the sender's
+    /// view.
     pub is_own: bool,
 }
 
 impl<'a> Name<'a> {
-    /// A row by the id of its node.
+    /// Names a row by its node's id.
     #[must_use]
     pub const fn full(node: &'a str, epoch: u64) -> Self {
         Self { node, epoch, rank: None, is_own: false }
     }
 }
 
-/// A row, as a message that was read names it.
+/// A row's name, as decoded from a message.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum RowName<'a> {
     /// Node and epoch as text: `n1` or `n1@7`.
     Text(Str<'a>),
     /// An epoch of the sender.
     Own(u64),
-    /// The rank of the node in the view that the message names, and the epoch if it is not the session that the view names.
+    /// The node's rank in the message's view, and the epoch if it differs from the node's session in that view.
     Rank(u32, Option<u64>),
 }
 
@@ -51,39 +53,40 @@ pub enum Part {
     Digest,
 }
 
-/// How the parts of a message are written.
+/// An encoding of the parts of a message.
 pub trait Form {
-    /// Whether messages are lines, with fields for other implementations as well. Other forms name members by their ranks where they can.
+    /// Whether messages are JSON lines, which also carry fields for other implementations. Other encodings identify
+    /// members by rank where possible.
     const IS_LINE: bool;
-    /// How much room [`Writer`](super::Writer) leaves around the parts.
+    /// The framing overhead that [`Writer`](super::Writer) reserves for each part.
     const AROUND: Around;
     /// The additional bytes of a message at feature level 1.
     const LEVEL: LevelBytes;
 
-    /// How long the parts can be for which a message must have room.
+    /// The maximum sizes of the mandatory parts.
     fn sizes(limits: &Limits, relay: bool) -> Sizes;
-    /// Begins a message. `head` is the text of a line up to the id of the receiver, which is `to`.
+    /// Starts a message to `to`. `head` is the text of a line up to the receiver's id.
     fn open<W: Sink>(out: &mut Out<'_, W>, head: &[u8], to: &str, kind: Kind);
-    /// Writes the header up to the lists, with the name of the sender's relay. What may be left out is written only if it ends before byte `until`
-    /// of the message.
+    /// Writes the header up to the lists, with the name of the sender's relay. Optional fields are written only if they
+    /// end before byte `until` of the message.
     fn header<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowName<'_>>, until: usize);
-    /// Begins the digest.
+    /// Starts the digest.
     fn begin<W: Sink>(out: &mut Out<'_, W>);
-    /// Says that the digest goes to a random peer.
+    /// Marks the digest as sent to a random peer.
     fn random<W: Sink>(out: &mut Out<'_, W>);
     /// Writes a row of a digest with its frontier.
     fn row<W: Sink>(out: &mut Out<'_, W>, name: Name<'_>, frontier: u64, is_first: bool);
     /// Writes a node with its session.
     fn session<W: Sink>(out: &mut Out<'_, W>, node: &str, session: u64, is_first: bool);
-    /// Ends a list. `ranked` is that of the header.
+    /// Ends a list. `ranked` is the header's flag of that name.
     fn end<W: Sink>(out: &mut Out<'_, W>, part: Part, is_empty: bool, ranked: bool);
-    /// Begins a chunk: the dots of a row after `from`.
+    /// Starts a chunk: the dots of a row after `from`.
     fn chunk<W: Sink>(out: &mut Out<'_, W>, name: Name<'_>, from: u64, is_first: bool);
-    /// Writes how many dots were superseded.
+    /// Writes a count of superseded dots.
     fn skip<W: Sink>(out: &mut Out<'_, W>, dots: u64);
     /// Writes an entry.
     fn entry<W: Sink>(out: &mut Out<'_, W>, entry: &Entry<'_>);
-    /// How many bytes an entry takes, without the room around it.
+    /// The encoded size of an entry in bytes, without framing.
     fn entry_len(entry: &Entry<'_>) -> usize;
     /// Ends a chunk.
     fn end_chunk<W: Sink>(out: &mut Out<'_, W>);
@@ -133,7 +136,7 @@ impl Form for Json {
         out.unsigned(frontier);
     }
 
-    /// The list is left out when it is empty.
+    /// The list is opened by its first item, so an empty list is omitted.
     fn session<W: Sink>(out: &mut Out<'_, W>, node: &str, session: u64, is_first: bool) {
         out.str(if is_first { LIVES } else { AND });
         out.quoted(node);
@@ -167,7 +170,7 @@ impl Form for Json {
         out.entry(entry);
     }
 
-    /// The encoder itself counts, except for an integer of the set, the most common entry: its digits and a sign are computed.
+    /// Measures an entry by encoding it. The common case, an integer of the set, is computed as its digits plus a sign.
     #[inline]
     fn entry_len(entry: &Entry<'_>) -> usize {
         match entry.args() {
@@ -188,6 +191,6 @@ impl Form for Json {
     }
 }
 
-/// The text that begins the list of entries and its first chunk.
+/// The literal that opens the entry list and its first chunk.
 const DATA_FIRST: &str = ", \"data\": [[";
 const _: () = assert!(DATA_FIRST.len() == DATA.len() + 1);

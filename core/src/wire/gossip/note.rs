@@ -3,7 +3,7 @@
 use super::super::chunks::RawEntry;
 use crate::causality::{Arg, Entry};
 
-/// See the module documentation.
+/// An annotation on the items that follow it in a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Note {
     /// The next entry expires after this many milliseconds.

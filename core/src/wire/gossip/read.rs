@@ -1,4 +1,4 @@
-//! A message between nodes as it was read. In a line, a field that is not of the form that `docs/wire.md` gives counts as absent.
+//! Decodes gossip messages. In a JSON line, a field that does not conform to `docs/wire.md` is treated as absent.
 
 use super::super::chunks::{Chunks, Item, SEQ_MAX};
 use super::super::field::Scalar;
@@ -10,51 +10,51 @@ use super::{Ack, Control, Digits, GcRound, Header, Holders, LevelHeader, Probe, 
 use crate::causality::Sum;
 use crate::storage::INCARNATION_MAX;
 
-/// A message between nodes.
+/// A decoded gossip message.
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a letter lies on the stack while it is read, and most are large")]
 pub enum Letter<'a> {
-    /// A message of this implementation: it has a session.
+    /// A message from this implementation, recognized by its session.
     Ours(Received<'a, Line<'a>>),
-    /// A message of another implementation.
+    /// A message from another implementation.
     Foreign(Foreign<'a>),
-    /// Its `inc` is no session.
+    /// The `inc` field is not a valid session.
     Unreadable,
 }
 
-/// A message of this implementation.
+/// A message from this implementation.
 #[derive(Clone, Debug)]
 pub struct Received<'a, L> {
-    /// All but the lists.
+    /// All fields except the lists.
     pub header: Header<'a>,
     /// The name of the sender's relay.
     pub relay: Option<RowName<'a>>,
-    /// The lists, in the form in which they came.
+    /// The lists, still in their wire encoding.
     pub lists: L,
 }
 
-/// The lists of a message that was read.
+/// The lists of a decoded message.
 pub trait Lists<'a>: Clone {
     /// Whether names can be ranks.
     const RANKED: bool;
-    /// How entries are read.
+    /// The reader for entries.
     type Chunks: ReadChunks<'a>;
-    /// How the digest is read.
+    /// The iterator over the digest.
     type Rows: Iterator<Item = (RowName<'a>, u64)> + Clone;
 
-    /// The sessions that the sender names.
+    /// The sessions that the sender reports.
     fn sessions(&self) -> impl Iterator<Item = (Str<'a>, u64)>;
     /// The digest, row by row.
     fn rows(&self) -> Self::Rows;
-    /// The entries, if the message has some.
+    /// The entries, if any.
     fn data(&self) -> Option<Self::Chunks>;
 
-    /// The frontiers that the sender has applied. Those that are 0 are left out.
+    /// The sender's non-zero frontiers.
     fn digest(&self) -> impl Iterator<Item = (RowName<'a>, u64)> {
         self.rows().map(|(name, frontier)| (name, frontier.min(SEQ_MAX))).filter(|(_, frontier)| *frontier > 0)
     }
 
-    /// Searches the digest for one row after the other.
+    /// Returns a cursor for looking up successive rows in the digest.
     fn search(&self) -> Search<Self::Rows> {
         Search { digest: self.rows(), rest: self.rows() }
     }
@@ -62,9 +62,9 @@ pub trait Lists<'a>: Clone {
 
 /// The entries of a message, chunk by chunk.
 pub trait ReadChunks<'a> {
-    /// Row and first dot of the next chunk. All items of the chunk before have to be read first.
+    /// Returns the next chunk's row and the dot after which it starts. Read all items of the previous chunk first.
     fn chunk(&mut self) -> Option<(RowName<'a>, u64)>;
-    /// The next item of the present chunk; `None` at its end.
+    /// Returns the next item of the current chunk, or `None` at its end.
     fn item(&mut self) -> Option<Item<'a>>;
 }
 
@@ -80,8 +80,8 @@ impl<'a> ReadChunks<'a> for Chunks<'a> {
     }
 }
 
-/// A search of a digest for rows by their names. Entries come in nearly the order of the digest, so each search goes on where the last one
-/// has ended.
+/// Looks up rows in a digest by name. Entries arrive in nearly the same order as the digest, so each lookup resumes
+/// where the previous one ended.
 #[derive(Clone, Debug)]
 pub struct Search<R> {
     digest: R,
@@ -89,8 +89,8 @@ pub struct Search<R> {
 }
 
 impl<'a, R: Iterator<Item = (RowName<'a>, u64)> + Clone> Search<R> {
-    /// The frontier that the digest shows for the row with exactly this name; 0 if it shows none. `may_begin_again` says whether the search may
-    /// go on at the beginning, which costs O(length of the digest).
+    /// Returns the digest's frontier for the row with exactly this name, or 0 if there is none. `may_begin_again`
+    /// decides whether the lookup may restart from the beginning, which costs O(length of the digest).
     pub fn find(&mut self, row: RowName<'_>, may_begin_again: impl FnOnce() -> bool) -> u64 {
         let mut found = self.rest.find(|(name, _)| name.is(row));
         if found.is_none() && may_begin_again() {
@@ -102,7 +102,7 @@ impl<'a, R: Iterator<Item = (RowName<'a>, u64)> + Clone> Search<R> {
 }
 
 impl RowName<'_> {
-    /// Whether both are written alike.
+    /// Whether both names have the same encoding.
     fn is(&self, other: RowName<'_>) -> bool {
         match (self, other) {
             (Self::Text(one), RowName::Text(other)) => one.raw() == other.raw(),
@@ -118,11 +118,11 @@ impl RowName<'_> {
 pub struct Line<'a> {
     sessions: &'a str,
     digest: &'a str,
-    /// The message, for its entries.
+    /// The message that contains the entries.
     message: &'a Message<'a>,
 }
 
-/// The rows of a digest in a line. A number that is none counts as 0.
+/// The rows of a digest in a JSON line. An invalid frontier is read as 0.
 #[derive(Clone, Debug)]
 pub struct LineRows<'a>(Pairs<'a>);
 
@@ -135,7 +135,7 @@ impl<'a> Iterator for LineRows<'a> {
     }
 }
 
-/// The contents of a message of another implementation of the same exercise.
+/// The contents of a message from another implementation of the same Maelstrom workload.
 #[derive(Clone, Debug)]
 pub enum Foreign<'a> {
     /// A value of the set.
@@ -144,12 +144,12 @@ pub enum Foreign<'a> {
     Vectors(Pairs<'a>, Pairs<'a>),
     /// No value.
     Nothing,
-    /// A vector is missing, or one of its numbers is none.
+    /// A vector is missing or contains an invalid number.
     Unreadable,
 }
 
 impl<'a> Letter<'a> {
-    /// Reads a message of type `kind`. O(length of the line) for one of another implementation, else O(fields).
+    /// Decodes a message of type `kind`. O(fields), or O(length of the line) for a message from another implementation.
     #[must_use]
     pub fn decode(kind: Kind, message: &'a Message<'a>) -> Self {
         match message.get(Key::Incarnation).map(session_and_level) {
@@ -285,7 +285,7 @@ fn session_and_level(token: Token<'_>) -> Option<(u64, Option<LevelHeader>)> {
     Some((session, Some(LevelHeader { level, wall_ms, probe })))
 }
 
-/// An acknowledgement, and the session that it belongs to.
+/// Parses an acknowledgement and the session that it belongs to.
 fn echoed(token: Token<'_>) -> Option<(Ack, u64)> {
     let Token::Array(array) = token else {
         return None;
@@ -307,8 +307,7 @@ fn sum(token: Token<'_>) -> Option<Sum> {
     Some(Sum { vector: hex(vector)?, state: hex(state)? })
 }
 
-/// Reads the number of a round, after an `@` the epoch of the sender, if that is not its session, and after a colon members, if
-/// they are listed.
+/// Parses `round[@epoch][:members]`. The epoch defaults to the sender's session.
 fn gc_round(token: Token<'_>, session: u64) -> Option<GcRound<'_>> {
     let text = core::str::from_utf8(text(token)?.raw()).ok()?;
     let (numbers, reached) = match split_at_byte(text, b':') {
@@ -322,13 +321,13 @@ fn gc_round(token: Token<'_>, session: u64) -> Option<GcRound<'_>> {
     Some(GcRound { round: round.parse().ok()?, epoch, reached })
 }
 
-/// Like `str::split_once`, which can add a panic site to the firmware.
+/// Replaces `str::split_once`, which can add a panic site to the firmware.
 fn split_at_byte(text: &str, separator: u8) -> Option<(&str, &str)> {
     let at = text.bytes().position(|byte| byte == separator)?;
     Some((text.get(..at)?, text.get(at + 1..)?))
 }
 
-/// Reads 16 hexadecimal digits that name the view, and after a colon the members, if they are listed.
+/// Parses `view[:members]`, where `view` is 16 hexadecimal digits.
 fn agree(token: Token<'_>) -> (Option<u64>, Holders<'_>) {
     let nothing = (None, Holders::Sender);
     let Some(text) = text(token).and_then(|text| core::str::from_utf8(text.raw()).ok()) else { return nothing };

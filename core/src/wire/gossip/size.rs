@@ -1,7 +1,6 @@
-//! How long the parts of a message between nodes can be. All other sizes of that message are sums of these.
+//! Upper bounds on the parts of a gossip message. All other message sizes are sums of these.
 //!
-//! Each bound is the sum of its parts and of a few spare bytes. With the spare bytes messages are cut at the same
-//! places as before these sums replaced fixed numbers.
+//! Each bound includes a few spare bytes, which keep truncation points the same as in earlier versions.
 
 use super::super::encode::{Count, DEST, Out, SRC, length};
 use super::super::names::{Key, Kind};
@@ -17,58 +16,67 @@ use crate::storage::{INCARNATION_MAX, Limits};
 pub(super) const SESSION: usize = INCARNATION_MAX.ilog10() as usize + 1;
 /// Digits of the largest ordinal, time or turn.
 const SHORT: usize = u32::MAX.ilog10() as usize + 1;
-/// Digits of the largest number of a dot, cell or message.
+/// Digits of the largest sequence number, counter cell or message id.
 const LONG: usize = u64::MAX.ilog10() as usize + 1;
 /// Hexadecimal digits of 64 bits.
 const HEX: usize = 16;
 /// A bracket, a brace or a quote.
-const SIGN: usize = 1;
+const DELIMITER: usize = 1;
 /// The separator between a key and its value.
 const COLON: usize = 2;
 
 /// `inc`, `sum`, `agree` with all members, and `refuses`.
-const HEADER: usize =
-    INC.len() + SESSION + SUM.len() + 2 * HEX + SIGN + AGREE.len() + HEX + ALL.len() + SIGN + REFUSES.len() + SIGN;
+const HEADER: usize = INC.len()
+    + SESSION
+    + SUM.len()
+    + 2 * HEX
+    + DELIMITER
+    + AGREE.len()
+    + HEX
+    + ALL.len()
+    + DELIMITER
+    + REFUSES.len()
+    + DELIMITER;
 /// The fields after the lists, as strategy `rumor` writes them.
-const CLOSING: usize = WANT.len() + SIGN + MSG_ID.len() + LONG + END.len();
+const CLOSING: usize = WANT.len() + DELIMITER + MSG_ID.len() + LONG + END.len();
 /// The longest `floor`.
 pub(super) const FLOOR_FIELD: usize = FLOOR.len() + LONG;
 /// The longest `cut`, without its members.
-pub(super) const CUT_FIELD: usize = CUT.len() + SHORT + SIGN + SESSION + 2 * SIGN;
+pub(super) const CUT_FIELD: usize = CUT.len() + SHORT + DELIMITER + SESSION + 2 * DELIMITER;
 /// An empty digest.
-const EMPTY_DIGEST: usize = DIGEST.len() + SIGN;
+const EMPTY_DIGEST: usize = DIGEST.len() + DELIMITER;
 /// The beginning of a message, without the two ids.
 const ENVELOPE: usize = SRC.len() + DEST.len() + TYPE.len() + Kind::Replicate.name().len() + TYPE_END.len();
 /// The two vectors of the counter, if they are empty.
 const EMPTY_VECTORS: usize = vector(Key::PCounters) + vector(Key::NCounters);
 
 const fn vector(key: Key) -> usize {
-    AND.len() + SIGN + key.name().len() + SIGN + COLON + 2 * SIGN
+    AND.len() + DELIMITER + key.name().len() + DELIMITER + COLON + 2 * DELIMITER
 }
 
-/// The room left around the parts of a message, in bytes.
+/// The framing overhead of each part of a message, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Around {
-    /// Around a session.
+    /// The separators around a session.
     pub session: usize,
-    /// What begins the list of sessions.
+    /// The opening of the session list.
     pub sessions: usize,
-    /// Around a digest and the first entry.
+    /// The framing of the digest and the first entry.
     pub late: usize,
-    /// The sign that the digest goes to a random peer.
+    /// The marker for a digest that is sent to a random peer.
     pub random: usize,
-    /// Around the items of a chunk, without its row and its first dot.
+    /// The framing of a chunk, excluding its row name and starting dot.
     pub chunk: usize,
-    /// Around an entry.
+    /// The separators around an entry.
     pub entry: usize,
-    /// The number of dots that were superseded.
+    /// A count of superseded dots.
     pub skip: usize,
 }
 
-/// The bytes that feature level 1 adds to a message at most.
+/// The maximum number of bytes that feature level 1 adds to a message.
 #[derive(Clone, Copy, Debug)]
 pub struct LevelBytes {
-    /// In the header, including the floor, which is mandatory.
+    /// The additional header bytes, including the GC watermark, which is mandatory at this level.
     pub header: usize,
     /// The notes before one entry.
     pub notes: usize,
@@ -84,14 +92,15 @@ impl LevelBytes {
 
 /// `inc` as `[session, level, wall, kind, id]`, and two notes of the form `["!", 1, n]`.
 pub(super) const LEVEL_JSON: LevelBytes = LevelBytes {
-    header: 2 * SIGN + 4 * AND.len() + 3 + LONG + 1 + SHORT + FLOOR_FIELD,
-    notes: 2 * (3 * AND.len() + 2 * SIGN + 3 + 1 + LONG),
+    header: 2 * DELIMITER + 4 * AND.len() + 3 + LONG + 1 + SHORT + FLOOR_FIELD,
+    notes: 2 * (3 * AND.len() + 2 * DELIMITER + 3 + 1 + LONG),
 };
 
-/// What a message must have room for. All numbers are bytes.
+/// The space that a message must reserve, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// The parts that must follow what may be left out: in a line after the vectors, else in the header.
+    /// The mandatory parts that follow the optional ones: the vectors in a JSON line, or the optional header fields
+    /// otherwise.
     pub must: usize,
     /// The parts after the entries.
     pub tail: usize,
@@ -102,7 +111,7 @@ pub struct Sizes {
 }
 
 impl Sizes {
-    /// Those of a line, with the fields of strategy `relay` or without.
+    /// The sizes for a JSON line, with or without the fields of strategy `relay`.
     #[must_use]
     pub const fn json(limits: &Limits, relay: bool) -> Self {
         let (digest_row, entry) = (digest_row(limits), largest_entry(limits));
@@ -111,41 +120,42 @@ impl Sizes {
     }
 }
 
-/// The room around the parts of a line. A chunk is measured with the separators of its name and its first dot.
+/// The framing overhead in a JSON line. `chunk` excludes the separators that are measured with the chunk's name and
+/// starting dot.
 pub(super) const AROUND_JSON: Around = Around {
-    session: AROUND_SESSION - 2 * SIGN - COLON,
+    session: AROUND_SESSION - 2 * DELIMITER - COLON,
     sessions: LIVES.len(),
     late: LATE,
     random: EMPTY_OLD,
-    chunk: CHUNK - AND.len() - SIGN - AND.len(),
+    chunk: CHUNK - AND.len() - DELIMITER - AND.len(),
     entry: AROUND_ENTRY,
     skip: SKIP,
 };
 
 /// Fixed text and numbers after the vectors, without the fields that strategy `relay` adds.
-pub(super) const REST: usize = HEADER + EMPTY_DIGEST + DATA.len() + SIGN + CLOSING + 29;
+pub(super) const REST: usize = HEADER + EMPTY_DIGEST + DATA.len() + DELIMITER + CLOSING + 29;
 /// The longest text after the entries: the bracket that ends them, and the closing fields.
-pub(super) const TAIL: usize = SIGN + CLOSING + 9;
-/// The text that strategy `relay` adds to that.
+pub(super) const TAIL: usize = DELIMITER + CLOSING + 9;
+/// The bytes that strategy `relay` adds to [`TAIL`].
 pub(super) const TAIL_RELAY: usize = FULL.len();
 /// Fixed text around a digest and the first entry.
 pub(super) const LATE: usize = EMPTY_DIGEST + DATA.len() + 23;
-/// The empty `old`, which says that the digest goes to a random peer.
+/// The empty `old` field, which marks a digest that is sent to a random peer.
 pub(super) const EMPTY_OLD: usize = OLD.len() + 5;
 /// The separators of a row in a list: a comma before it, and a colon.
 pub(super) const AROUND_ROW: usize = AND.len() + COLON;
 /// The separators of a session in a list, with the brace that ends the list.
-pub(super) const AROUND_SESSION: usize = AND.len() + 2 * SIGN + COLON + SIGN + 1;
+pub(super) const AROUND_SESSION: usize = AND.len() + 2 * DELIMITER + COLON + DELIMITER + 1;
 /// The text that opens and closes a chunk, without its row and its first dot. The first chunk also opens the list.
-pub(super) const CHUNK: usize = DATA.len() + SIGN + AND.len() + SIGN + 1;
-/// An item that says how many dots were superseded.
-pub(super) const SKIP: usize = AND.len() + SIGN + LONG + SIGN;
+pub(super) const CHUNK: usize = DATA.len() + DELIMITER + AND.len() + DELIMITER + 1;
+/// A count of superseded dots.
+pub(super) const SKIP: usize = AND.len() + DELIMITER + LONG + DELIMITER;
 /// The separator before an entry.
 pub(super) const AROUND_ENTRY: usize = AND.len();
 
 /// The longest name of a row, with quotes and `@`.
 const fn row_name(limits: &Limits) -> usize {
-    SIGN + limits.id_bytes + SIGN + SESSION + SIGN
+    DELIMITER + limits.id_bytes + DELIMITER + SESSION + DELIMITER
 }
 
 /// The longest row of a digest.
@@ -154,24 +164,23 @@ pub const fn digest_row(limits: &Limits) -> usize {
     row_name(limits) + LONG + AROUND_ROW
 }
 
-/// A chunk that holds only the largest entry.
+/// A chunk that contains only the largest entry.
 #[must_use]
 pub const fn largest_entry(limits: &Limits) -> usize {
     row_name(limits) + LONG + CHUNK + entry(limits)
 }
 
-/// The largest entry of the data types that every node has.
+/// The largest entry of the built-in data types.
 const fn entry(limits: &Limits) -> usize {
-    // `["w", key, value, µs]`: a stamp has at most 17 digits until the year 5138.
-    let write = SIGN + 3 + 2 * (AND.len() + 2 * SIGN + limits.text_bytes) + AND.len() + 17 + SIGN;
+    // `["w", key, value, µs]`: a timestamp has at most 17 digits until the year 5138.
+    let write = DELIMITER + 3 + 2 * (AND.len() + 2 * DELIMITER + limits.text_bytes) + AND.len() + 17 + DELIMITER;
     // `["p", row, n]`: a cell is below 2^63.
-    let cell = SIGN + 3 + AND.len() + row_name(limits) + AND.len() + 19 + SIGN;
+    let cell = DELIMITER + 3 + AND.len() + row_name(limits) + AND.len() + 19 + DELIMITER;
     if write > cell { write } else { cell }
 }
 
-/// Whether an entry of a user's data type can travel: its tag is a character that JSON writes as it is, each of its
-/// strings is within the bound on strings, and the whole is not longer than the largest entry that every message has
-/// room for.
+/// Whether an entry of a custom data type can be sent. Its tag must need no JSON escape, each string must be within the
+/// string limit, and the entry must be no longer than the largest built-in entry.
 #[must_use]
 pub fn can_travel(of_user: &Entry<'_>, limits: &Limits) -> bool {
     let tag = of_user.tag.0;
@@ -186,7 +195,7 @@ pub fn can_travel(of_user: &Entry<'_>, limits: &Limits) -> bool {
         && length(|out: &mut Out<'_, Count>| out.entry(of_user)) <= entry(limits)
 }
 
-/// The smallest bound on messages with which the header, one row of the digest and every entry fit.
+/// The smallest message size that fits the header, one digest row and any single entry.
 #[must_use]
 pub const fn least(limits: &Limits) -> usize {
     ENVELOPE + 2 * limits.id_bytes + EMPTY_VECTORS + REST + digest_row(limits) + largest_entry(limits) + 9
@@ -195,8 +204,8 @@ pub const fn least(limits: &Limits) -> usize {
 /// The bytes that strategy `relay` adds: `ord`, `echoed`, `relay`, `turn`, `flush`, `stable` and `full`.
 #[must_use]
 pub const fn control(limits: &Limits) -> usize {
-    let echoed = ECHOED.len() + SHORT + AND.len() + SESSION + AND.len() + SHORT + SIGN;
-    let relay = RELAY.len() + limits.id_bytes + SIGN;
+    let echoed = ECHOED.len() + SHORT + AND.len() + SESSION + AND.len() + SHORT + DELIMITER;
+    let relay = RELAY.len() + limits.id_bytes + DELIMITER;
     let numbers = ORD.len() + TURN.len() + FLUSH.len() + 3 * SHORT;
     echoed + relay + numbers + STABLE.len() + FULL.len() + 4
 }

@@ -1,4 +1,4 @@
-//! Tests: a message that was written is read as the same values, and is never longer than the sizes say.
+//! Tests that messages round-trip and stay within their size bounds.
 
 use proptest::prelude::*;
 use std::string::String;
@@ -15,14 +15,12 @@ use crate::storage::{INCARNATION_MAX, Limits, Storage as _, Tiny};
 
 /// Node, epoch and number of each row or session.
 type Numbers = Vec<(String, u64, u64)>;
-/// Chunks: row, epoch, the dot before the first one, and for each entry the number of dots superseded before it, and an
-/// integer.
+/// Chunks to encode: node, epoch, starting dot, and entries as (superseded dots before the entry, integer).
 type Chunks = Vec<(String, u64, u64, Vec<(u64, i64)>)>;
-/// Chunks as they are read: row, the dot before the first one, and for each item the number of dots that it covers, and
-/// the integer if it is one.
+/// Decoded chunks: row, starting dot, and items as (dots covered, integer if any).
 type Read = Vec<(String, u64, Vec<(u64, Option<i64>)>)>;
 
-/// A message with all that it borrows.
+/// A message that owns all of its data.
 #[derive(Clone, Debug)]
 struct Owned {
     session: u64,
@@ -80,12 +78,12 @@ impl Owned {
         self.relay.as_deref().map(|relay| RowName::Text(Str::literal(relay)))
     }
 
-    /// How long the header is up to the lists, if there is room for `until` bytes.
+    /// The length of the header before the lists, given a limit of `until` bytes.
     fn header_len(&self, until: usize) -> usize {
         length(|out| self.header().encode(out, self.relay(), until))
     }
 
-    /// Writes the message, of at most `limit` bytes.
+    /// Encodes the message in at most `limit` bytes.
     fn write<F: Form>(&self, limit: usize, limits: &Limits, kind: Kind) -> Vec<u8> {
         let mut message: Vec<u8> = Vec::new();
         let mut sink = Growing(&mut message);
@@ -142,8 +140,8 @@ fn id() -> impl Strategy<Value = String> {
     "[a-z\"\\\\\n\u{e9}]{1,8}"
 }
 
-fn numbers(most: u64) -> impl Strategy<Value = Numbers> {
-    prop::collection::vec((id(), 0..=INCARNATION_MAX, 1..=most), 0..4)
+fn numbers(max: u64) -> impl Strategy<Value = Numbers> {
+    prop::collection::vec((id(), 0..=INCARNATION_MAX, 1..=max), 0..4)
 }
 
 fn messages() -> impl Strategy<Value = Owned> {
@@ -205,7 +203,7 @@ fn decode<'a>(message: &'a Message<'a>) -> Received<'a, Line<'a>> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_as_it_was_meant(owned in messages(), tick: bool) {
+    fn messages_round_trip(owned in messages(), tick: bool) {
         let kind = if tick { Kind::Replicate } else { Kind::Gossip };
         let line = owned.write::<Json>(1 << 20, &Tiny::LIMITS, kind);
         let mut message = Message::new();
@@ -227,7 +225,7 @@ proptest! {
 
     #[test]
     fn a_message_is_the_same_in_both_forms(mut owned in messages(), tick: bool) {
-        // A node always writes both.
+        // A real node always sends both fields.
         owned.sum.get_or_insert((1, 2));
         owned.agree.get_or_insert((3, None));
         let kind = if tick { Kind::Replicate } else { Kind::Gossip };
@@ -276,7 +274,7 @@ fn chunks<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Read {
     all
 }
 
-/// The chunks that should be read. A chunk without entries is not written.
+/// The chunks that decoding should return. Empty chunks are not encoded.
 fn entries(data: &Chunks) -> Read {
     let written = data.iter().filter(|chunk| !chunk.3.is_empty());
     let items = |entries: &[(u64, i64)]| {
@@ -286,7 +284,7 @@ fn entries(data: &Chunks) -> Read {
     written.map(|(node, epoch, from, entries)| (row_name(node, *epoch), *from, items(entries))).collect()
 }
 
-/// A message whose fields are as long as they can be, with ids of `limits` and no lists.
+/// A message without lists, in which every field has its maximum length under `limits`.
 fn longest(limits: &Limits) -> Owned {
     Owned {
         session: INCARNATION_MAX,
@@ -317,7 +315,7 @@ fn longest(limits: &Limits) -> Owned {
 }
 
 #[test]
-fn the_smallest_bound_has_room_for_the_longest_header_a_row_and_any_entry() {
+fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
     let limits = Tiny::LIMITS;
     let (id, text) = ("i".repeat(limits.id_bytes), "t".repeat(limits.text_bytes));
     let written = Arg::Int(99_999_999_999_999_999);
@@ -353,7 +351,7 @@ fn the_smallest_bound_has_room_for_the_longest_header_a_row_and_any_entry() {
 }
 
 #[test]
-fn an_entry_that_is_longer_than_the_bound_goes_alone() {
+fn oversized_entry_is_sent_alone() {
     let limits = Tiny::LIMITS;
     let text = "t".repeat(limits.text_bytes);
     let long = Entry::bare(Arg::Text(&text));
@@ -373,7 +371,7 @@ fn an_entry_that_is_longer_than_the_bound_goes_alone() {
 }
 
 #[test]
-fn members_that_do_not_fit_are_not_listed_and_all_of_them_always_are() {
+fn member_list_is_omitted_if_too_long_but_all_always_fits() {
     let mut owned = longest(&Tiny::LIMITS);
     owned.agree = Some((7, Some(Some(std::vec![5; 64]))));
     let all = owned.header_len(usize::MAX);
@@ -386,12 +384,12 @@ fn members_that_do_not_fit_are_not_listed_and_all_of_them_always_are() {
 }
 
 #[test]
-fn what_is_said_about_deleted_keys_is_left_out_where_there_is_no_room() {
+fn gc_fields_are_omitted_if_they_do_not_fit() {
     let mut owned = longest(&Tiny::LIMITS);
     let least = owned.header_len(usize::MAX);
     (owned.floor_us, owned.cut) = (u64::MAX, Some((u32::MAX, 0, Some(std::vec![5]))));
     let all = least + size::FLOOR_FIELD + size::CUT_FIELD + 8;
-    // The epoch of this test is a short one.
+    // This test's epoch is 15 digits shorter than the maximum.
     let written = all - 15;
     for (until, expected) in [(all, written), (all - 1, least + size::FLOOR_FIELD), (least, least)] {
         assert_eq!(owned.header_len(until), expected, "{until}");
@@ -399,7 +397,7 @@ fn what_is_said_about_deleted_keys_is_left_out_where_there_is_no_room() {
 }
 
 #[test]
-fn the_sizes_are_those_by_which_messages_were_always_cut() {
+fn truncation_sizes_are_stable() {
     let limits = Limits { id_bytes: 10, text_bytes: 100, ..Tiny::LIMITS };
     assert_eq!((size::REST, size::TAIL, size::LATE, size::CHUNK, size::SKIP), (216, 56, 48, 16, 24));
     assert_eq!((size::EMPTY_OLD, size::AROUND_SESSION, size::AROUND_ROW), (16, 8, 4));
@@ -410,7 +408,7 @@ fn the_sizes_are_those_by_which_messages_were_always_cut() {
 }
 
 #[test]
-fn what_has_no_session_is_foreign_and_what_has_none_that_can_be_is_unreadable() {
+fn missing_session_is_foreign_and_invalid_session_is_unreadable() {
     for (inc, readable) in [("0", true), ("9007199254740991", true), ("9007199254740992", false), ("-1", false)] {
         let line = std::format!("{{\"body\":{{\"type\":\"gossip\",\"inc\":{inc},\"value\":1}}}}");
         let mut message = Message::new();
@@ -441,7 +439,7 @@ fn what_has_no_session_is_foreign_and_what_has_none_that_can_be_is_unreadable() 
 }
 
 #[test]
-fn a_digest_is_searched_in_its_order_and_from_the_beginning_only_with_leave() {
+fn digest_search_restarts_only_if_allowed() {
     let line = br#"{"src":"a","dest":"b","body":{"type":"gossip","inc":1,"digest":{"a@1":1,"b@1":2,"c@1":3,"d@1":4}}}"#;
     let mut message = Message::new();
     message.decode(line).unwrap();

@@ -1,7 +1,7 @@
-//! Writes a message between nodes, one part per call, and says when a part does not fit any more.
+//! Writes a gossip message part by part, and reports when a part no longer fits.
 //!
-//! The writer knows how much room is free, and how much has to be kept for the parts that must follow. The caller
-//! decides what goes into a list, and in which order.
+//! The writer tracks the free space and reserves enough for the mandatory parts that follow. The caller chooses the
+//! contents and order of each list.
 
 use core::marker::PhantomData;
 
@@ -15,7 +15,7 @@ use crate::id::Value;
 use crate::output::Sink;
 use crate::storage::Limits;
 
-/// How long a message may be, and how much of it has to be kept free. All numbers are bytes.
+/// A message's size limit and the space reserved for mandatory parts, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Room<F> {
     limit: usize,
@@ -24,7 +24,8 @@ pub struct Room<F> {
 }
 
 impl<F: Form> Room<F> {
-    /// A message of at most `limit` bytes, newline included, with the fields of strategy `relay` or without.
+    /// Creates the budget for a message of at most `limit` bytes, including the newline. `relay` reserves space for
+    /// that strategy's fields.
     #[must_use]
     pub fn new(limit: usize, limits: &Limits, relay: bool) -> Self {
         Self { limit, sizes: F::sizes(limits, relay), form: PhantomData }
@@ -39,8 +40,7 @@ impl<F: Form> Room<F> {
     }
 }
 
-/// A message that is being written. Its parts have to be written in the order of these functions. Each part may be left
-/// out.
+/// A message being written. Call the methods in the order they are declared; any part may be omitted.
 pub struct Writer<'o, 'w, W: Sink, F: Form> {
     out: &'o mut Out<'w, W>,
     room: Room<F>,
@@ -51,13 +51,13 @@ pub struct Writer<'o, 'w, W: Sink, F: Form> {
 names_itself!(impl[W: Sink, F: Form] Writer<'_, '_, W, F>, "Writer");
 
 impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
-    /// Begins a message: see [`Form::open`].
+    /// Starts a message: see [`Form::open`].
     pub fn new(out: &'o mut Out<'w, W>, room: Room<F>, head: &[u8], to: &str, kind: Kind) -> Self {
         F::open(out, head, to, kind);
         Self { out, room, ranked: false, has_data: false }
     }
 
-    /// Writes `value`, the single value for other implementations, into a line, if it fits.
+    /// Writes the `value` field that other implementations read, if it fits. JSON lines only.
     pub fn value(&mut self, value: Value<'_>) {
         if length(|out: &mut Out<'_, Count>| out.value(value)) + VALUE.len() <= self.spare() {
             self.out.str(VALUE);
@@ -65,13 +65,13 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         }
     }
 
-    /// The byte before which all vectors have to end: they get half of the free room.
+    /// The offset before which all counter vectors must end. They get half of the free space.
     #[must_use]
     pub fn end_of_vectors(&self) -> usize {
         self.out.written() + self.spare() / 2
     }
 
-    /// Begins a vector of numbers in a line, which is cut before byte `end`.
+    /// Starts a counter vector in a JSON line. The vector is truncated before offset `end`.
     pub fn vector(&mut self, name: &str, end: usize) -> List<'_, 'w, W, F> {
         self.out.str(", \"");
         self.out.str(name);
@@ -85,7 +85,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         F::header(self.out, header, relay, self.room.limit.saturating_sub(self.room.sizes.must));
     }
 
-    /// Begins the list of sessions. The first session may take the room of the entries, but a row of the digest has to
+    /// Starts the session list. The first session may use the space reserved for entries, but one digest row must still
     /// fit after it.
     pub fn sessions(&mut self) -> List<'_, 'w, W, F> {
         let Sizes { digest_row, entry, .. } = self.room.sizes;
@@ -95,7 +95,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         List::begun(self.out, Part::Sessions, end, &self.room.sizes, self.ranked)
     }
 
-    /// Begins the digest. It gets half of the free room, and there is always room for one row.
+    /// Starts the digest. It gets half of the free space, and always enough for one row.
     pub fn digest(&mut self) -> List<'_, 'w, W, F> {
         let budget = (self.late_spare() / 2).max(self.room.sizes.digest_row);
         F::begin(self.out);
@@ -103,14 +103,14 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         List::begun(self.out, Part::Digest, end, &self.room.sizes, self.ranked)
     }
 
-    /// Says that the digest goes to a random peer, if there is room for that.
+    /// Marks the digest as sent to a random peer, if the marker fits.
     pub fn random(&mut self) {
         if self.late_spare() >= self.room.sizes.digest_row + F::AROUND.random {
             F::random(self.out);
         }
     }
 
-    /// Begins the entries.
+    /// Starts the entries.
     pub fn data<'n>(&mut self) -> Data<'_, 'w, 'n, W, F> {
         let end = self.room.limit.saturating_sub(self.room.sizes.tail);
         let chunk = (Name::full("", 0), 0);
@@ -118,7 +118,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         Data {
             out: self.out,
             end,
-            most: end,
+            hard_end: end,
             longest,
             has_data: &mut self.has_data,
             chunk,
@@ -133,12 +133,12 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         debug_assert!(self.out.written() <= self.room.limit, "a message is as long as it may be at most");
     }
 
-    /// How many bytes are free for parts that may be left out.
+    /// The bytes available for optional parts.
     fn spare(&self) -> usize {
         self.room.limit.saturating_sub(self.out.written() + self.room.sizes.must)
     }
 
-    /// How many bytes are free once only digests and entries are left to write.
+    /// The bytes available once only the digest and entries remain to be written.
     fn late_spare(&self) -> usize {
         let Sizes { tail, entry, .. } = self.room.sizes;
         self.room.limit.saturating_sub(self.out.written() + tail + entry + F::AROUND.late)
@@ -149,9 +149,9 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
 pub struct List<'l, 'w, W: Sink, F: Form> {
     out: &'l mut Out<'w, W>,
     part: Part,
-    /// The byte before which the last number ends.
+    /// The offset before which the list's items must end.
     end: usize,
-    /// The longest row.
+    /// The maximum size of a row.
     longest: usize,
     ranked: bool,
     is_empty: bool,
@@ -165,10 +165,10 @@ impl<'l, 'w, W: Sink, F: Form> List<'l, 'w, W, F> {
         Self { out, part, end, longest: sizes.digest_row, ranked, is_empty: true, form: PhantomData }
     }
 
-    /// Writes a row with its number, if it fits. True if it does.
+    /// Writes a row with its number. Returns false if it does not fit.
     #[inline(never)]
     pub fn row(&mut self, name: Name<'_>, number: u64) -> bool {
-        // A row is measured only where the longest one would not fit.
+        // Measure the row only if a maximum-size row would not fit.
         let piece = || length(|out: &mut Out<'_, Count>| F::row(out, name, number, false));
         if self.out.written() + self.longest > self.end && self.out.written() + piece() > self.end {
             return false;
@@ -178,7 +178,7 @@ impl<'l, 'w, W: Sink, F: Form> List<'l, 'w, W, F> {
         true
     }
 
-    /// Writes a node with its session, if it fits. True if it does.
+    /// Writes a node with its session. Returns false if it does not fit.
     pub fn session(&mut self, node: &str, session: u64) -> bool {
         let piece = length(|out: &mut Out<'_, Count>| F::session(out, node, session, true));
         if self.out.written() + piece + F::AROUND.session > self.end {
@@ -195,18 +195,18 @@ impl<'l, 'w, W: Sink, F: Form> List<'l, 'w, W, F> {
     }
 }
 
-/// The entries, chunk by chunk. A chunk of which no item fits is left out.
+/// Writes the entries, chunk by chunk. A chunk is omitted if none of its items fit.
 pub struct Data<'o, 'w, 'n, W: Sink, F: Form> {
     out: &'o mut Out<'w, W>,
-    /// The byte before which every entry has to end, and the same for the first one.
+    /// Entries must end before offset `end`, except the first entry, which may extend to `hard_end`.
     end: usize,
-    most: usize,
-    /// The longest entry, with all that can stand before it.
+    hard_end: usize,
+    /// The maximum size of an entry, including everything that can precede it.
     longest: usize,
     has_data: &'o mut bool,
-    /// The row of the present chunk and the dot after which it begins.
+    /// The current chunk's row, and the dot after which the chunk starts.
     chunk: (Name<'n>, u64),
-    /// Whether anything of the present chunk was written.
+    /// Whether any part of the current chunk was written.
     open: bool,
     form: PhantomData<F>,
 }
@@ -214,23 +214,23 @@ pub struct Data<'o, 'w, 'n, W: Sink, F: Form> {
 names_itself!(impl[W: Sink, F: Form] Data<'_, '_, '_, W, F>, "Data");
 
 impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
-    /// From here on at most `bytes` bytes of entries follow. One entry may be longer than that.
+    /// Limits the remaining entries to `bytes` bytes. The message's first entry may exceed this limit.
     pub fn bound(&mut self, bytes: usize) {
         self.end = self.end.min(self.out.written().saturating_add(bytes));
     }
 
-    /// Begins a chunk: the dots of a row after `from`.
+    /// Starts a chunk: the dots of a row after `from`.
     #[inline]
     pub fn begin(&mut self, name: Name<'n>, from: u64) {
         debug_assert!(!self.open, "a chunk ends before the next one begins");
         self.chunk = (name, from);
     }
 
-    /// Writes an entry, and before it the number of dots that were superseded, if both fit. True if they do.
+    /// Writes a count of superseded dots followed by an entry. Returns false, writing nothing, unless both fit.
     #[inline]
     pub fn entry(&mut self, superseded: u64, entry: &Entry<'_>) -> bool {
         let skip = if superseded == 0 { 0 } else { F::AROUND.skip };
-        // An entry is measured only where the longest one would not fit.
+        // Measure the entry only if a maximum-size entry would not fit.
         if self.out.written() + self.longest > self.end && !self.fits(skip + F::entry_len(entry) + F::AROUND.entry) {
             return false;
         }
@@ -263,7 +263,7 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
         true
     }
 
-    /// Writes the number of dots that were superseded, if it fits. True if it does.
+    /// Writes a count of superseded dots. Returns false if it does not fit.
     pub fn skip(&mut self, superseded: u64) -> bool {
         let fits = self.fits(F::AROUND.skip);
         if fits {
@@ -275,7 +275,7 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
         fits
     }
 
-    /// Ends the chunk. True if anything of it was written.
+    /// Ends the chunk. Returns whether any part of it was written.
     pub fn end(&mut self) -> bool {
         if self.open {
             F::end_chunk(self.out);
@@ -286,11 +286,11 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
     #[inline]
     fn fits(&self, piece: usize) -> bool {
         let head = if self.open { 0 } else { self.head_len() };
-        let end = if *self.has_data { self.end } else { self.most };
+        let end = if *self.has_data { self.end } else { self.hard_end };
         self.out.written() + head + piece <= end
     }
 
-    /// How many bytes open and close the chunk.
+    /// The bytes needed to open and close the chunk.
     #[inline(never)]
     fn head_len(&self) -> usize {
         let (name, from) = self.chunk;

@@ -1,11 +1,11 @@
-//! A string of a line, and the text that it stands for.
+//! JSON strings borrowed from a line, and their unescaping.
 
 use crate::storage::Text;
 
 /// A string as it is written in the line: without its quotes, but with its escapes.
 #[derive(Clone, Copy, Debug)]
 pub struct Str<'a> {
-    /// The text. It is valid UTF-8, but kept as bytes, since most strings are only compared and copied.
+    /// Valid UTF-8, stored as bytes because most strings are only compared and copied.
     pub(in crate::wire) raw: &'a [u8],
     pub(in crate::wire) escaped: bool,
 }
@@ -17,7 +17,7 @@ impl PartialEq for Str<'_> {
 }
 
 impl<'a> Str<'a> {
-    /// The string `text`. A backslash in it is no escape.
+    /// Wraps unescaped text. Backslashes in `text` are literal.
     #[must_use]
     pub const fn literal(text: &'a str) -> Self {
         Self { raw: text.as_bytes(), escaped: false }
@@ -29,13 +29,13 @@ impl<'a> Str<'a> {
         self.raw
     }
 
-    /// Whether there are escapes in it.
+    /// Whether the string contains escapes.
     #[must_use]
     pub const fn is_escaped(&self) -> bool {
         self.escaped
     }
 
-    /// Whether this is the string `text`.
+    /// Whether the unescaped string equals `text`.
     #[must_use]
     #[inline]
     pub fn is(&self, text: &str) -> bool {
@@ -43,11 +43,12 @@ impl<'a> Str<'a> {
     }
 
     fn text(&self) -> &'a str {
-        // It was checked when it was read.
+        // The scanner has already validated the UTF-8.
         core::str::from_utf8(self.raw).unwrap_or("")
     }
 
-    /// The string without escapes: borrowed from the line, or written to `scratch`. `None` if it does not fit there.
+    /// Returns the unescaped string, borrowed from the line or written to `scratch`. Returns `None` if it does not fit
+    /// in `scratch`.
     #[must_use]
     pub fn unescape<'s>(&self, scratch: &'s mut impl Text) -> Option<&'s str>
     where

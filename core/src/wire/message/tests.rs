@@ -1,4 +1,4 @@
-//! Tests: what is read from a line.
+//! Tests of message decoding.
 
 use super::*;
 use crate::wire::field::{BadField, Why};
@@ -6,7 +6,6 @@ use crate::wire::json::DEPTH_MAX;
 use std::format;
 use std::string::String;
 
-/// The message that is read from a line.
 #[track_caller]
 fn read(line: &str) -> Message<'_> {
     let mut message = Message::new();
@@ -28,7 +27,7 @@ fn text(str: Option<Str<'_>>) -> Option<String> {
 }
 
 #[test]
-fn what_is_json_but_no_object_with_a_body_is_no_message_and_what_is_no_json_is_something_else() {
+fn non_messages_and_invalid_json_have_different_errors() {
     for line in ["5", "null", "[]", r#""text""#, "{}", r#"{"src":"c1"}"#, r#"{"body":5}"#, r#"{"body":[{}]}"#] {
         assert_eq!(refusal(line), Some(Malformed::NotAMessage), "{line}");
     }
@@ -39,7 +38,7 @@ fn what_is_json_but_no_object_with_a_body_is_no_message_and_what_is_no_json_is_s
 }
 
 #[test]
-fn white_space_may_stand_between_any_two_pieces() {
+fn whitespace_is_allowed_between_tokens() {
     let line = r#" { "src" : "c1" , "body" : { "type" : "read" , "msg_id" : 7 } , "dest" : "n1" } "#;
     let message = read(line);
     assert_eq!((message.kind, message.msg_id), (Some(Kind::Read), Some(7)));
@@ -49,7 +48,7 @@ fn white_space_may_stand_between_any_two_pieces() {
 #[test]
 fn the_depth_of_a_line_is_counted_from_its_outermost_object() {
     let nested = |depth: u32| format!("{}1{}", "[".repeat(depth as usize), "]".repeat(depth as usize));
-    // Beside the body there is one object around a value, in the body there are two.
+    // A value in the envelope is nested in one object, and a value in the body in two.
     for (around, line) in
         [(1, r#"{"x":VALUE,"body":{}}"#), (2, r#"{"body":{"x":VALUE}}"#), (2, r#"{"body":{"echo":VALUE}}"#)]
     {
@@ -69,7 +68,7 @@ fn src_and_dest_are_strings_or_absent() {
 }
 
 #[test]
-fn what_stands_twice_in_the_envelope_counts_as_it_stood_first_and_is_named() {
+fn duplicate_envelope_field_is_reported_and_the_first_wins() {
     for (line, part) in [
         (r#"{"src":"a","src":"b","body":{}}"#, Some("src")),
         (r#"{"src":"a","body":{},"dest":"x","dest":"y"}"#, Some("dest")),
@@ -85,13 +84,13 @@ fn what_stands_twice_in_the_envelope_counts_as_it_stood_first_and_is_named() {
 }
 
 #[test]
-fn of_several_bodies_the_first_that_is_an_object_is_read() {
+fn first_object_body_wins() {
     let message = read(r#"{"body":5,"body":{"msg_id":1},"body":{"msg_id":2}}"#);
     assert_eq!((message.msg_id, message.envelope_twice()), (Some(1), Some("body")));
 }
 
 #[test]
-fn of_a_field_that_stands_twice_the_first_is_read() {
+fn first_duplicate_field_wins() {
     for (fields, kind, msg_id) in [
         (r#""type":"read","type":"echo","msg_id":1,"msg_id":2"#, Some(Kind::Read), Some(1)),
         (r#""type":5,"type":"echo","msg_id":"1","msg_id":2"#, None, None),
@@ -107,7 +106,7 @@ fn of_a_field_that_stands_twice_the_first_is_read() {
 }
 
 #[test]
-fn a_field_twice_is_named_only_by_a_message_to_which_it_means_something() {
+fn duplicate_field_is_reported_only_if_the_type_uses_it() {
     let twice = r#""delta":1,"delta":1,"x":1,"x":1"#;
     for (kind, key) in [("add", Some(Key::Delta)), ("echo", None), ("nonsense", None)] {
         let line = with_body(&format!(r#""type":"{kind}",{twice}"#));
@@ -120,7 +119,7 @@ fn a_field_twice_is_named_only_by_a_message_to_which_it_means_something() {
 }
 
 #[test]
-fn a_message_is_a_reply_by_whatever_stands_in_in_reply_to_but_null() {
+fn any_non_null_in_reply_to_marks_a_reply() {
     for (value, is_reply) in [
         ("null", false),
         ("0", true),
@@ -140,7 +139,7 @@ fn a_message_is_a_reply_by_whatever_stands_in_in_reply_to_but_null() {
 }
 
 #[test]
-fn the_number_of_a_message_is_an_integer_of_64_bits_or_absent() {
+fn msg_id_is_an_i64_or_absent() {
     for (value, number) in [
         ("0", Some(0)),
         ("-7", Some(-7)),
@@ -155,7 +154,7 @@ fn the_number_of_a_message_is_an_integer_of_64_bits_or_absent() {
 }
 
 #[test]
-fn a_field_that_is_null_is_absent_to_those_who_can_do_without_it() {
+fn null_optional_field_is_absent() {
     let line = with_body(r#""echo":null,"fanout":null"#);
     let message = read(&line);
     assert_eq!((message.get(Key::Echo), message.get(Key::Fanout), message.get(Key::Delta)), (None, None, None));
@@ -179,14 +178,14 @@ fn names_are_known_however_they_are_escaped() {
 }
 
 #[test]
-fn a_type_that_no_message_has_is_kept_by_name() {
+fn unknown_type_keeps_its_name() {
     let line = with_body(r#""type":"frob\u006eicate""#);
     let message = read(&line);
     assert_eq!((text(message.type_name).as_deref(), message.kind), (Some("frobnicate"), None));
 }
 
 #[test]
-fn nothing_of_one_line_is_left_in_the_next() {
+fn decode_clears_the_previous_message() {
     let full =
         r#"{"src":"c1","src":"c1","dest":"n1","body":{"type":"add","msg_id":1,"in_reply_to":1,"delta":1,"delta":1}}"#;
     let mut message = Message::new();
@@ -198,7 +197,7 @@ fn nothing_of_one_line_is_left_in_the_next() {
 }
 
 #[test]
-fn an_integer_outside_of_its_range_and_what_is_no_integer_are_told_apart() {
+fn out_of_range_and_non_integer_have_different_errors() {
     let range = Why::OutOfRange { min: -5, max: 5 };
     let kind = Why::Not("an integer");
     for (value, why) in [
@@ -222,7 +221,7 @@ fn an_integer_outside_of_its_range_and_what_is_no_integer_are_told_apart() {
 }
 
 #[test]
-fn a_field_of_another_kind_is_named_with_the_kind_it_has_to_be() {
+fn type_error_names_the_expected_type() {
     for (value, fits) in [("5", 0), ("\"a\"", 1), ("[]", 2), ("{}", 3), ("1.5", 4), ("null", 4), ("true", 4)] {
         let line = with_body(&format!(r#""key":{value}"#));
         let message = read(&line);

@@ -1,4 +1,4 @@
-//! A message in the compact form as it was read. It is checked as a whole first: what is damaged changes nothing.
+//! Decodes compact messages. The whole message is validated first, so a corrupt message changes nothing.
 
 use super::{Compact, GOSSIP, REPLICATE, arg, flag, item, row};
 use crate::causality::{Sum, Tag};
@@ -10,7 +10,7 @@ use crate::wire::gossip::{
 };
 use crate::wire::json::Token;
 
-/// The bytes that are not read yet.
+/// The unread bytes of a message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cursor<'a>(&'a [u8]);
 
@@ -32,7 +32,7 @@ impl<'a> Cursor<'a> {
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
             let bits = u64::from(byte & 0x7f);
-            // The last byte has room for one bit. No integer has more bytes than it needs.
+            // Reject overflow (the tenth byte carries only one bit) and non-minimal encodings.
             if bits << shift >> shift != bits || byte == 0 && shift > 0 {
                 return None;
             }
@@ -61,7 +61,7 @@ impl<'a> Cursor<'a> {
         core::str::from_utf8(self.take(len)?).ok().map(Str::literal)
     }
 
-    /// The name of a row, or what stands in its place.
+    /// Reads a row name, or returns the marker found in its place as `Err`.
     fn row(&mut self) -> Option<Result<RowName<'a>, u64>> {
         Some(match self.varint()? {
             mark @ (row::END | row::DATA | row::OLD) => Err(mark),
@@ -75,10 +75,10 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// Reads up to what satisfies `next`, and gives the bytes before it.
+    /// Calls `next` until it returns true, and returns the bytes consumed before that last call.
     fn until(&mut self, mut next: impl FnMut(&mut Self) -> Option<bool>) -> Option<Cursor<'a>> {
         let begin = self.0;
-        // Bounded by the length of the message: each turn reads at least a byte.
+        // Bounded by the length of the message: each iteration reads at least one byte.
         loop {
             let len = begin.len() - self.0.len();
             if next(self)? {
@@ -87,8 +87,8 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Reads the rows of a digest, and what follows them. `ranked` is that of the header: ranks mean something only in the view that the message
-    /// names.
+    /// Reads the rows of a digest and the marker after them. Ranks are valid only if the header is `ranked`, because
+    /// they refer to the message's view.
     fn rows(&mut self, ranked: bool) -> Option<(Cursor<'a>, u64)> {
         let mut mark = row::END;
         let rows = self.until(|cursor| match cursor.row()? {
@@ -103,7 +103,7 @@ impl<'a> Cursor<'a> {
         Some((rows, mark))
     }
 
-    /// Reads the header up to the lists, if it is of this version, and the name of the sender's relay.
+    /// Reads the header up to the lists, and the name of the sender's relay. Returns `None` for an unknown version.
     fn header(&mut self) -> Option<(Header<'a>, Option<RowName<'a>>)> {
         let flags = self.small().filter(|flags| flags & !flag::KNOWN == 0)?;
         let has = |flag| flags & flag != 0;
@@ -178,7 +178,7 @@ impl<'a> Cursor<'a> {
         self.take(len).map(|bytes| Holders::Listed(Digits::Packed(bytes)))
     }
 
-    /// Reads the rest of the header.
+    /// Reads the header fields that follow the lists.
     fn end(&mut self, header: &mut Header<'_>) -> Option<()> {
         let bits = self.varint()?;
         header.want = match bits & 3 {
@@ -192,8 +192,8 @@ impl<'a> Cursor<'a> {
         Some(())
     }
 
-    /// Passes an item. True for the end of a chunk.
-    fn pass_item(&mut self) -> Option<bool> {
+    /// Skips an item. Returns true at the end of a chunk.
+    fn skip_item(&mut self) -> Option<bool> {
         let bits = self.varint()?;
         match bits >> 1 {
             _ if bits & 1 == 0 => {}
@@ -205,7 +205,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// The lists of a message in the compact form.
+/// The lists of a compact message.
 #[derive(Clone, Copy, Debug)]
 pub struct Packed<'a> {
     sessions: Cursor<'a>,
@@ -214,7 +214,8 @@ pub struct Packed<'a> {
 }
 
 impl Compact {
-    /// Reads a message and its type. `None` if it is none, or one of a later version. O(length of the message).
+    /// Decodes a message and its type. Returns `None` if it is malformed or from a later version. O(length of the
+    /// message).
     #[must_use]
     pub fn decode(message: &[u8]) -> Option<(Kind, Received<'_, Packed<'_>>)> {
         let mut cursor = Cursor(message);
@@ -244,7 +245,7 @@ impl Compact {
             data = Some(cursor.until(|cursor| match cursor.row()? {
                 Ok(name) if header.ranked || !matches!(name, RowName::Rank(..)) => {
                     cursor.varint().filter(|from| *from < SEQ_MAX)?;
-                    cursor.until(Cursor::pass_item).map(|_| false)
+                    cursor.until(Cursor::skip_item).map(|_| false)
                 }
                 Err(row::END) => Some(true),
                 Ok(_) | Err(_) => None,
@@ -259,7 +260,7 @@ impl Compact {
     }
 }
 
-/// The rows of a digest that was checked.
+/// The rows of a validated digest.
 #[derive(Clone, Copy, Debug)]
 pub struct PackedRows<'a>(Cursor<'a>);
 
@@ -290,7 +291,7 @@ impl<'a> Lists<'a> for Packed<'a> {
     }
 }
 
-/// The entries of a message that was checked.
+/// The entries of a validated message.
 #[derive(Clone, Copy, Debug)]
 pub struct PackedChunks<'a>(Cursor<'a>);
 
@@ -314,7 +315,7 @@ const fn unzigzag(int: u64) -> i64 {
     (int >> 1).cast_signed() ^ -((int & 1).cast_signed())
 }
 
-/// An entry, or one that nobody can read in place of an entry that this version does not know.
+/// Decodes an entry. An entry that this version cannot decode becomes a placeholder that every data type rejects.
 fn entry(mut cursor: Cursor<'_>) -> RawEntry<'_> {
     let mut args = [Token::Null; RawEntry::ARGS_MAX];
     let tag = cursor.byte().unwrap_or(0);

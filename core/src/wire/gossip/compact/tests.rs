@@ -1,4 +1,4 @@
-//! Tests: names by rank, bounds, and messages that are damaged. That a message means the same in both forms is tested beside the other form.
+//! Tests of ranked names, size bounds and corrupt messages. The parent module tests that both encodings are equivalent.
 
 use proptest::prelude::*;
 use std::vec::Vec;
@@ -9,7 +9,7 @@ use crate::causality::Sum;
 use crate::storage::{INCARNATION_MAX, Storage as _, Tiny};
 use crate::wire::gossip::{Ack, Control, GcRound, Lists, ReadChunks as _, Str};
 
-/// A message with names by rank, written with at most `limit` bytes.
+/// Encodes a message with ranked names in at most `limit` bytes.
 fn ranked(
     limit: usize,
     (header, relay): (&Header<'_>, Option<RowName<'_>>),
@@ -40,7 +40,7 @@ const fn name(rank: u32, epoch: u64, is_present: bool) -> Name<'static> {
 }
 
 #[test]
-fn what_the_view_names_is_not_written() {
+fn sessions_in_the_view_are_omitted() {
     let gc_round = Some(GcRound { round: 3, epoch: 70, reached: Holders::Sender });
     let control = Some(Control { ord: 4, echoed: Some(Ack { ord: 5, held_ms: 6 }), ..Control::default() });
     let relay = Some(RowName::Rank(1, None));
@@ -65,7 +65,7 @@ fn what_the_view_names_is_not_written() {
     assert!(
         matches!(data.item(), Some(crate::wire::Item::Int(-42))) && data.item().is_none() && data.chunk().is_none()
     );
-    // Another epoch of the sender is written.
+    // An epoch that differs from the sender's session is encoded explicitly.
     let header = Header { gc_round: Some(GcRound { round: 3, epoch: 69, reached: Holders::Sender }), ..header };
     let message = ranked(1_000, (&header, None), &[], &[]);
     let (_, mut read) = Compact::decode(&message).expect("it was written");
@@ -83,7 +83,7 @@ fn a_value_among_three_nodes_takes_37_bytes() {
 }
 
 #[test]
-fn the_smallest_bound_has_room_for_the_longest_header_a_row_and_any_entry() {
+fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
     let limits = Tiny::LIMITS;
     let (id, text) = ("i".repeat(limits.id_bytes), "t".repeat(limits.text_bytes));
     let all = u32::MAX;
@@ -150,7 +150,7 @@ fn read_all(message: &[u8]) -> Option<usize> {
 }
 
 #[test]
-fn an_entry_that_this_version_does_not_know_is_passed_by_its_length() {
+fn unknown_entry_is_skipped_by_length() {
     let header = Header { ranked: true, ..Header::default() };
     let known = Entry::bare(Arg::Int(5));
     let message = ranked(
@@ -159,7 +159,7 @@ fn an_entry_that_this_version_does_not_know_is_passed_by_its_length() {
         &[],
         &[(name(0, 0, true), Entry::two(Tag(b'?'), [Arg::Int(1), Arg::Int(2)])), (name(1, 0, true), known)],
     );
-    // Its second argument becomes one of a kind that does not exist yet.
+    // Change the entry's second argument to an unknown type.
     let at = message.windows(3).position(|bytes| bytes == [b'?', 8, 16]).expect("tag and arguments");
     let mut later = message;
     later[at + 2] = 3;
