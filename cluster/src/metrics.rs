@@ -13,7 +13,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Stats};
+use rumormill_core::{DeletionStats, Member, Stats};
 
 use crate::counts::Counts;
 use crate::handle::Handle;
@@ -44,6 +44,37 @@ pub struct Table {
     pub size: usize,
 }
 
+/// The feature level, and what the node has done to free space.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Deletion {
+    feature_level: u8,
+    stats: DeletionStats,
+}
+
+impl Deletion {
+    fn of(member: &Member<Heap>) -> Self {
+        Self { feature_level: member.feature_level(), stats: member.deletion_stats() }
+    }
+
+    fn register(self, registry: &mut Registry) {
+        let stats = self.stats;
+        registry.register(
+            "feature_level",
+            "The feature level in force",
+            ConstGauge::new(i64::from(self.feature_level)),
+        );
+        for (name, help, count) in [
+            ("expired", "Keys that reached their deadline", stats.expired),
+            ("tombstones_evicted", "Tombstones freed early because the store was full", stats.evicted),
+            ("check_ins", "Completed check-ins, which allow tombstones to be freed", stats.check_ins),
+            ("resyncs", "Completed searches for missed deletions", stats.resyncs),
+            ("removed_by_resync", "Keys that those searches removed", stats.removed_by_resync),
+        ] {
+            registry.register(name, help, ConstCounter::new(count));
+        }
+    }
+}
+
 /// The tables that clients fill.
 pub fn tables(member: &Member<Heap>) -> Vec<Table> {
     let (set, map, limits) = (&member.store().set, &member.store().map, member.limits());
@@ -62,13 +93,14 @@ pub fn tables(member: &Member<Heap>) -> Vec<Table> {
 /// # Errors
 /// The replica task did not answer.
 pub async fn render(handle: &Handle) -> Result<String, OpError> {
-    let (stats, tables, sizes) =
-        handle.query_index(|index, member| (member.stats(), tables(member), index.sizes())).await?;
+    let (stats, tables, sizes, deletion) = handle
+        .query_index(|index, member| (member.stats(), tables(member), index.sizes(), Deletion::of(member)))
+        .await?;
     let (connections, health) = (handle.connections().await?.len(), handle.health().await);
     let unreplicated = handle.status().replica().unreplicated_since.map_or(Duration::ZERO, |since| since.elapsed());
     let labels = handle.status().process().labels.clone();
     let text = encode(
-        (&stats, tables, sizes),
+        (&stats, tables, sizes, deletion),
         (connections, unreplicated),
         (health.problem.is_none(), health.clock_ahead_s),
         (handle.name(), &labels),
@@ -82,7 +114,7 @@ pub async fn render(handle: &Handle) -> Result<String, OpError> {
 /// # Errors
 /// None in practice, since writing to a `String` cannot fail.
 pub fn encode(
-    (stats, tables, sizes): (&Stats, Vec<Table>, Sizes),
+    (stats, tables, sizes, deletion): (&Stats, Vec<Table>, Sizes, Deletion),
     (links, unshared): (usize, Duration),
     health: (bool, i64),
     (name, labels): (&str, &BTreeMap<String, String>),
@@ -111,6 +143,7 @@ pub fn encode(
     let mut registry = Registry::with_prefix("rumormill");
     registry.register("build", "The version of the program", Info::new([("version", env!("CARGO_PKG_VERSION"))]));
     registry.register("node", "Name and labels of this node", Info::new(info(name, labels)));
+    deletion.register(&mut registry);
     registry.register_collector(Box::new(Snapshot { core, runner: counts.all().collect(), gauges, tables }));
     let mut text = String::new();
     encode_text(&mut text, &registry)?;
@@ -198,6 +231,7 @@ mod tests {
                 &stats,
                 vec![Table { name: "store_keys", free: 9, size: 10 }],
                 Sizes { counters: 1, sets: 2, expiring: 3 },
+                Deletion::default(),
             ),
             (4, Duration::from_secs(7)),
             (true, 0),
@@ -225,6 +259,6 @@ mod tests {
         let helped = text.lines().filter(|line| line.starts_with("# HELP") && line.len() > 30).count();
         let types = text.lines().filter(|line| line.starts_with("# TYPE")).count();
         assert_eq!(helped, types);
-        assert_eq!(series, 2 + 7 + 1 + size_of::<Stats>() / 8 + counts.all().count());
+        assert_eq!(series, 2 + 6 + 7 + 1 + size_of::<Stats>() / 8 + counts.all().count());
     }
 }

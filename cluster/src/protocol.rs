@@ -48,6 +48,13 @@ pub struct NodeMetadata {
     /// The smallest such limit among the node's peers.
     #[serde(default, rename = "others_take")]
     pub peers_text_bytes: usize,
+    /// The highest feature level that the node allows.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allowed_level: u8,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Parses labels of the form `name=value`.

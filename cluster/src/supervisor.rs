@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill_core::Node;
-use rumormill_core::storage::{Heap, Limits};
+use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_store::node::Disk;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::{JoinError, JoinHandle};
@@ -25,9 +25,9 @@ use crate::replica::{self, Command, OpenBatches, Replica};
 use crate::status::{PeerStatus, Phase, ProcessStatus, Status};
 use crate::transport::Transport;
 
-/// With eviction every new instance has a new name, and the core keeps them all. Memory is used only as they appear.
+/// With eviction every new instance has a new name, and at feature level 0 all of them count against the limit of nodes.
 const NAMES_WITH_EVICTION: usize = 1 << 16;
-/// The number of peer version vectors kept with eviction. Each has room for all names.
+/// The number of peer version vectors kept with eviction. Each grows with the number of names.
 const VECTORS_WITH_EVICTION: usize = 64;
 /// Events that the core can queue for one message.
 const CORE_EVENTS: usize = 16_384;
@@ -68,6 +68,13 @@ impl Config {
                 ..limits
             },
         });
+        // Level 1 has a longer header. A message size that was valid before has to remain so.
+        let message_bytes = options.min_message_bytes(&options.limits.unwrap_or(Heap::LIMITS));
+        if options.feature_level > 0 && options.config.max_message_bytes < message_bytes {
+            tracing::warn!("staying at feature level 0: level 1 needs a max-message-bytes of at least {message_bytes}");
+            options.feature_level = 0;
+        }
+        self.core.feature_level = options.feature_level;
         let mut node = Node::with_options(options).map_err(|why| invalid(&why))?;
         let (mut disk, members) = (std::mem::replace(&mut self.disk, Disk::new(None)), [&*self.name]);
         if disk.is_on() {
@@ -118,11 +125,12 @@ impl Supervisor {
 
         // A node with seeds must not look like a complete cluster before the peer manager has published its view.
         let joining = config.seeds.iter().any(|seed| seed.name != config.name).then(|| "the node is starting".into());
-        let (replica_status, peer_status) =
-            (watch::Sender::default(), watch::Sender::new(PeerStatus { joining, ..PeerStatus::default() }));
+        let peers = PeerStatus { is_seeking_cluster: joining.is_some(), joining, ..PeerStatus::default() };
+        let (replica_status, peer_status) = (watch::Sender::default(), watch::Sender::new(peers));
         let process = watch::Sender::new(ProcessStatus { labels: config.labels.clone(), ..ProcessStatus::default() });
         let limits = *member.limits();
-        let status = Status::new(Arc::clone(&config.name), limits.text_bytes, &replica_status, &peer_status, &process);
+        let (name, allowed_level) = (Arc::clone(&config.name), config.core.feature_level);
+        let status = Status::new(name, limits.text_bytes, allowed_level, &replica_status, &peer_status, &process);
 
         let shared = Shared {
             status: status.clone(),

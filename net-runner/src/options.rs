@@ -34,7 +34,16 @@ const SECTIONS: [(&str, &[&str]); 6] = [
     ("Node", &["name", "data-dir", "config", "label", "threads", "log", "log-format"]),
     (
         "Cluster",
-        &["join", "listen", "advertise", "expect-members", "forget-after", "drain-seconds", "hand-over-seconds"],
+        &[
+            "join",
+            "listen",
+            "advertise",
+            "expect-members",
+            "forget-after",
+            "feature-level",
+            "drain-seconds",
+            "hand-over-seconds",
+        ],
     ),
     ("Authentication between nodes", &["secret-file", "key-file", "peer"]),
     ("Clients", &["http", "http-name", "tokens-file", "tls-cert-file", "tls-key-file", "socket"]),

@@ -13,6 +13,7 @@ use rumormill_cluster::runner::identity::Identity;
 use rumormill_cluster::runner::protocol::labels;
 use rumormill_cluster::runner::transport::quic::Quic;
 use rumormill_cluster::runner::{Config, Handle, NotReady, Shutdown, Supervisor};
+use rumormill_core::FEATURE_LEVEL_MAX;
 use rumormill_core::storage::Heap;
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
@@ -73,7 +74,8 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
     };
     // This validates the core's options, with error messages that name the flags.
     drop(options.core.node::<Heap>()?);
-    let (core, negotiate_text_limit) = options.core.of_node_that_asks();
+    let (mut core, negotiate_text_limit) = options.core.of_node_that_asks();
+    core.feature_level = options.core.feature_level().unwrap_or(FEATURE_LEVEL_MAX);
     let config = Config {
         disk: options.core.disk(),
         seeds: targets,
@@ -223,7 +225,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use rumormill_cluster::runner::Sizes;
-    use rumormill_cluster::runner::metrics::{Table, encode};
+    use rumormill_cluster::runner::metrics::{Deletion, Table, encode};
     use rumormill_core::Stats;
 
     use super::*;
@@ -231,7 +233,7 @@ mod tests {
     #[test]
     fn the_rules_for_alerts_ask_for_metrics_that_there_are() {
         let tables = vec![Table { name: "store_keys", free: 9, size: 10 }];
-        let state = (&Stats::default(), tables, Sizes::default());
+        let state = (&Stats::default(), tables, Sizes::default(), Deletion::default());
         let text = encode(state, (4, Duration::ZERO), (true, 0), ("n1", &BTreeMap::new()), &Counts::default()).unwrap();
         let rules = include_str!("../alerts.yml").split(|one: char| !one.is_ascii_alphanumeric() && one != '_');
         let asked: Vec<_> = rules.filter(|word| word.starts_with("rumormill_")).collect();

@@ -7,10 +7,10 @@ use crate::disk::Disk;
 use crate::log::Log;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Parser, ValueEnum};
-use rumormill_core::Node;
 use rumormill_core::config::{Config, ConfigError, INCARNATION_MAX, MESSAGE_BYTES_MAX, Strategy, Workload};
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Heap, Limits, Small, Storage, TEXT_BYTES_MAX, Tiny};
+use rumormill_core::{FEATURE_LEVEL_MAX, Node};
 use tracing_subscriber::filter::LevelFilter;
 
 /// Help heading for the capacity options.
@@ -51,6 +51,13 @@ pub struct Options {
     #[arg(display_order = 4, short, long, env = "RUMORMILL_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
+    /// Highest feature level to switch to, 0 or 1. At level 1, a member that is down does not block the purging of
+    /// deleted keys, and TTLs survive restarts. The cluster switches once all members allow it, and cannot switch back
+    /// [default: 1 in the service, 0 in the Maelstrom node]
+    #[arg(long, env = "RUMORMILL_FEATURE_LEVEL", value_name = "LEVEL",
+        value_parser = clap::value_parser!(u8).range(0..=i64::from(FEATURE_LEVEL_MAX)))]
+    feature_level: Option<u8>,
+
     /// Random seed, 0 to 18446744073709551615 [default: from the clock]
     #[arg(long, env = "RUMORMILL_SEED", value_name = "N")]
     seed: Option<u64>,
@@ -90,12 +97,12 @@ pub struct Options {
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_ID_BYTES", value_name = "BYTES")]
     max_id_bytes: Option<usize>,
 
-    /// Maximum number of nodes, including former members, 1 to 1048576 [default: large 256, small 32, tiny 8]
+    /// Maximum number of nodes, 1 to 1048576. With --feature-level 0, former members count too [default: large 256, small 32, tiny 8]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_NODES", value_name = "N")]
     max_nodes: Option<usize>,
 
-    /// Maximum number of version vector entries, 1 to 16777216. A diskless node that writes uses a new one after each
-    /// restart [default: large 2048, small 128, tiny 32]
+    /// Maximum number of version vector entries with --feature-level 0, 1 to 16777216. A diskless node that writes uses
+    /// a new one after each restart [default: large 2048, small 128, tiny 32]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_ROWS", value_name = "N")]
     max_rows: Option<usize>,
 
@@ -224,6 +231,7 @@ impl Options {
         let mut options = rumormill_core::Options::new(self.config());
         options.limits = Some(self.limits());
         options.adaptive_interval = matches!(self.profile, Some(Purpose::Adaptive));
+        options.feature_level = self.feature_level.unwrap_or(0);
         options
     }
 
@@ -242,6 +250,12 @@ impl Options {
             options.limits = Some(longest);
         }
         (options, takes_longest)
+    }
+
+    /// Returns the level set by `--feature-level`.
+    #[must_use]
+    pub fn feature_level(&self) -> Option<u8> {
+        self.feature_level
     }
 
     /// Returns the node's disk, which is disabled without `--data-dir`.

@@ -106,8 +106,7 @@ impl Builder {
     /// An evicted member that is still running rejoins when it reaches the cluster, and brings its data. A node evicts
     /// nobody while it misses as many members as it reaches, because that could be a partition.
     ///
-    /// The names of departed members are dropped after a while. Their writes remain, as does one key for each counter
-    /// that they added to.
+    /// The writes of departed members remain, as does one key for each counter that they added to.
     pub fn forget_after(self, unreachable: Duration) -> Self {
         self.set("FORGET_AFTER", unreachable.as_secs().to_string())
     }
@@ -179,6 +178,12 @@ impl Builder {
     numeric_options! {
         /// The node has not [joined](Node::joined) until this many members have been connected, including itself.
         expect_members(members: usize) = "EXPECT_MEMBERS";
+        /// The highest feature level that the cluster may switch to. The default is 1. The cluster switches when all
+        /// members allow it, and cannot switch back: version 0.1.1 and earlier can then neither join nor open the data
+        /// directory. Use 0 on any one member to postpone the switch.
+        ///
+        /// At level 0, deleted keys take up space until every member has seen the deletion, and restarts reset TTLs.
+        feature_level(level: u8) = "FEATURE_LEVEL";
         /// The number of peers per round of the `rumor` strategy.
         fanout(peers: usize) = "FANOUT";
         /// The time between two gossip rounds. It overrides the [profile](Self::profile).
@@ -190,9 +195,10 @@ impl Builder {
         max_text_bytes(bytes: usize) = "MAX_TEXT_BYTES";
         /// The total size of all keys and values. The default is 512 bytes per key, and at least 32 MiB.
         max_store_text_bytes(bytes: usize) = "MAX_STORE_TEXT_BYTES";
-        /// The number of members, including former ones.
+        /// The number of members. At [feature level](Self::feature_level) 0, former members count too.
         max_nodes(nodes: usize) = "MAX_NODES";
-        /// The number of entries in the version vector: one per node and epoch.
+        /// The number of entries in the version vector, one per node and epoch. Only limited with
+        /// [`feature_level(0)`](Self::feature_level).
         max_rows(rows: usize) = "MAX_ROWS";
         /// The number of peers whose version vectors are remembered.
         max_known_peers(peers: usize) = "MAX_KNOWN_PEERS";

@@ -48,8 +48,10 @@ impl Counter {
         PendingWrite::submitted(handle, handle.add_to_counter(&self.name, delta))
     }
 
-    /// Sets the counter to 0. Do this while no other member is adding: a concurrent addition can bring back everything
-    /// that its member had added before.
+    /// Removes all additions that this node has seen. Concurrent additions on other members remain.
+    ///
+    /// While the cluster is at [feature level](crate::Builder::feature_level) 0, a concurrent addition can also bring
+    /// back everything that its member had added before.
     #[must_use = "await it, or `detach` it"]
     pub fn reset(&self) -> PendingWrite {
         PendingWrite::submit(self.node.handle(), Op::CounterDelete { name: Arc::clone(&self.name) })

@@ -83,24 +83,26 @@ impl<V> Map<V> {
     }
 
     /// Like [`insert`](Self::insert), but the key expires after `ttl` unless it is written again. The TTL is rounded up to
-    /// whole seconds. If this process is gone by then, another member removes the key one to five seconds later.
+    /// whole milliseconds.
     ///
-    /// Wall clocks play no part: each member counts from when it received the key, and from zero again after a restart.
-    /// A key therefore stays while all members restart more often than `ttl`. For days or weeks, store the deadline in
-    /// the value and check it when reading.
+    /// The deadline survives restarts and is copied to new members. Each member expires the key by itself, so neither a
+    /// wrong clock nor the writer's crash affects the others.
+    ///
+    /// While the cluster is at [feature level](crate::Builder::feature_level) 0, the TTL is rounded up to whole seconds
+    /// and starts again whenever a member restarts or joins.
     #[must_use = "await it, or `detach` it"]
     pub fn insert_with_ttl<Q: Serialize + ?Sized>(&self, key: &str, value: &Q, ttl: Duration) -> PendingWrite
     where
         V: Borrow<Q>,
     {
-        let seconds = u32::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(u32::MAX);
-        self.put(key, value, Some(seconds.max(1)))
+        let ttl_ms = u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        self.put(key, value, Some(ttl_ms.max(1)))
     }
 
-    fn put<Q: Serialize + ?Sized>(&self, key: &str, value: &Q, ttl_s: Option<u32>) -> PendingWrite {
+    fn put<Q: Serialize + ?Sized>(&self, key: &str, value: &Q, ttl_ms: Option<u64>) -> PendingWrite {
         let handle = self.node.handle();
         match encode(value) {
-            Ok(value) => PendingWrite::submit(handle, Op::Put { key: self.full_key(key), value, ttl_s }),
+            Ok(value) => PendingWrite::submit(handle, Op::Put { key: self.full_key(key), value, ttl_ms }),
             Err(source) => PendingWrite::rejected(handle, Error::Serde { key: key.into(), source: Arc::new(source) }),
         }
     }

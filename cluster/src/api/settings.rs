@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use rumormill_core::storage::{Heap, Limits, Storage as _};
-use rumormill_core::{Options, Strategy};
+use rumormill_core::{FEATURE_LEVEL_MAX, Options, Strategy};
 use rumormill_store::node::Disk;
 
 use crate::address::{PORT, target};
@@ -171,6 +171,7 @@ impl Settings {
         });
         options.limits = Some(self.limits()?);
         options.adaptive_interval = profile_interval_ms.is_none();
+        options.feature_level = self.number("FEATURE_LEVEL")?.unwrap_or(FEATURE_LEVEL_MAX);
         Ok(options)
     }
 }

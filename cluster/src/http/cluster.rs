@@ -30,7 +30,9 @@ pub(super) async fn members(State(app): State<App>) -> Reply {
         member["version"] =
             link.map_or_else(|| is_me.then_some(env!("CARGO_PKG_VERSION")), |link| link.version.as_deref()).into();
         member["secret"] = link.map_or_else(|| is_me.then_some(1), |link| Some(link.secret)).into();
+        member["allowed_level"] = app.handle.status().level_allowed_by(name).into();
     }
+    reply["feature_level"] = app.handle.status().replica().feature_level.into();
     Ok(json(&reply))
 }
 

@@ -71,7 +71,8 @@ async fn get(app: &App, key: String) -> Reply {
 
 async fn put(app: &App, key: String, query: &[(String, String)], request: Request<impl RequestBody>) -> Reply {
     let [members, integer, ttl] = parameters(query, ["members", "integer_value", "ttl"])?;
-    let ttl_s = ttl.map(|ttl| number("ttl", Some(ttl), 0, 1..=u32::MAX as usize)).transpose()?.map(|ttl| ttl as u32);
+    let ttl_s = ttl.map(|ttl| number("ttl", Some(ttl), 0, 1..=u32::MAX as usize)).transpose()?;
+    let ttl_ms = ttl_s.map(|ttl_s| ttl_s as u64 * 1_000);
     let (is_integer, copies) = (flag("integer_value", integer)?, required_copies(app, members)?);
     if key.is_empty() {
         return Err(Problem::bad("there is no key after /keys/"));
@@ -84,7 +85,7 @@ async fn put(app: &App, key: String, query: &[(String, String)], request: Reques
         ),
         false => Stored::Text(value.into()),
     };
-    match app.handle.execute(Op::Put { key, value, ttl_s }).await {
+    match app.handle.execute(Op::Put { key, value, ttl_ms }).await {
         Ok(receipt) => written(app, receipt, copies).await,
         Err(OpError::Rejected(error)) if matches!(error.kind(), Kind::TooLong { .. }) => {
             let detail = match &app.handle.status().peers().text_limit {

@@ -55,7 +55,9 @@ fn decode<'a>(key: Value<'a>, stored: Option<Value<'a>>) -> Option<Update<'a>> {
             let value = expiring.map(|expiring| expiring.value).or(stored);
             return Some(Update::Key { key, value, expires: expiring.is_some() });
         }
-        Some(ReservedKey::Counter { name, .. }) => Aggregate::Counter(name.into()),
+        Some(ReservedKey::Counter { name, .. } | ReservedKey::CounterOffset { name, .. }) => {
+            Aggregate::Counter(name.into())
+        }
         Some(ReservedKey::Element { set, element, .. }) => {
             Aggregate::Element { set: set.into(), element: element.into() }
         }

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::PeerManager;
 use crate::protocol::ControlMessage;
 use crate::replica::Command;
-use crate::status::{CatchUp, Names};
+use crate::status::Names;
 use crate::transport::Transport;
 
 /// All connections across a partition have timed out after this time.
@@ -31,8 +31,6 @@ const SUSPEND_THRESHOLD: Duration = Duration::from_secs(5);
 const PROPOSAL_INTERVAL: Duration = Duration::from_secs(5);
 /// Members propose in name order, this far apart, so that usually only the first has to.
 const TURN_DELAY: Duration = Duration::from_secs(2);
-/// How often the first member tries to archive. Every member has heard of a departure after this time.
-const ARCHIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The most members in one proposal.
 const PROPOSAL_NAMES_MAX: usize = 64;
 /// The most members whose downtime is exchanged with peers.
@@ -61,7 +59,6 @@ pub(super) struct Eviction {
     /// The monotonic and the wall time of the last tick.
     last_tick: (Instant, u64),
     proposed_at: Option<Instant>,
-    archived_at: Option<Instant>,
     /// The candidates of the current proposal, each with the members that agree.
     votes: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
 }
@@ -69,18 +66,8 @@ pub(super) struct Eviction {
 impl Eviction {
     pub(super) fn new(evict_after: Option<Duration>, wall_us: u64) -> Self {
         let (reported, last_tick) = ((Instant::now(), BTreeMap::new()), (Instant::now(), wall_us));
-        let (initial_members, connected, unreachable, proposed_at, archived_at, votes) = Default::default();
-        Self {
-            evict_after,
-            initial_members,
-            connected,
-            unreachable,
-            reported,
-            last_tick,
-            proposed_at,
-            archived_at,
-            votes,
-        }
+        let (initial_members, connected, unreachable, proposed_at, votes) = Default::default();
+        Self { evict_after, initial_members, connected, unreachable, reported, last_tick, proposed_at, votes }
     }
 
     pub(super) fn note_members(&mut self, members: &Names) {
@@ -182,18 +169,6 @@ impl Eviction {
         Some((due, after)).filter(|(due, _)| !due.is_empty())
     }
 
-    /// Whether this node should archive now. The minority side of a partition never does.
-    fn should_archive(&mut self, me: &str) -> bool {
-        let is_due = self.evict_after.is_some()
-            && self.archived_at.is_none_or(|at| at.elapsed() >= ARCHIVE_INTERVAL)
-            && self.connected.first().is_none_or(|first| *me < **first)
-            && self.has_majority(|_| true);
-        if is_due {
-            self.archived_at = Some(Instant::now());
-        }
-        is_due
-    }
-
     /// Whether this node has not reached a member for `after`, and can rule out that it is the minority of a partition.
     fn agrees(&self, name: &str, after: Duration) -> bool {
         !self.connected.contains(name)
@@ -224,13 +199,6 @@ impl<T: Transport> PeerManager<T> {
         self.eviction.tick(others, self.clock.wall_us());
         if wiring.status.replica().is_retired || wiring.status.joining().is_some() {
             return;
-        }
-        // Version 0.1.0 does not know archives, and would send all archived entries again.
-        let all_support_archives = connections.values().all(|peer| !peer.is_legacy());
-        let has_caught_up = wiring.status.replica().catch_up == CatchUp::Done;
-        // If the command queue is full, a later tick tries again.
-        if all_support_archives && has_caught_up && self.eviction.should_archive(me) {
-            let _ = wiring.commands.try_send(Command::Archive);
         }
         if let Some((names, after)) = self.eviction.propose(me) {
             let proposal = ControlMessage::ProposeEviction { names, seconds: after.as_secs() };

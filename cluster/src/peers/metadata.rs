@@ -129,6 +129,7 @@ impl<T: Transport> PeerManager<T> {
             labels: status.process().labels.clone(),
             text_bytes: status.text_bytes,
             peers_text_bytes: text_limit.as_ref().map_or(TEXT_BYTES_MAX, |(bytes, _)| *bytes),
+            allowed_level: status.allowed_level,
         };
         if *directory.own != own {
             (directory.own, directory.own_revision) = (Arc::new(own), directory.own_revision + 1);

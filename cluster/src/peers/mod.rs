@@ -219,13 +219,20 @@ impl<T: Transport> PeerManager<T> {
                 self.send_unless_legacy(name, &ControlMessage::NotAMember);
             }
         }
-        let joining = self.joiner.progress(&replica);
-        self.wiring
-            .publisher
-            .send_if_modified(|status| std::mem::replace(&mut status.joining, joining) != status.joining);
+        let (joining, is_seeking) = (self.joiner.progress(&replica), self.joiner.is_joining(&replica));
+        self.wiring.publisher.send_if_modified(|status| {
+            status.is_seeking_cluster = is_seeking;
+            std::mem::replace(&mut status.joining, joining) != status.joining
+        });
         self.exchange_metadata();
         if let Some((peer, request)) = self.joiner.next_request(&replica, |name| self.connections.contains_key(name)) {
-            self.send(&peer, &request);
+            match self.wiring.status.check_level_of(&peer) {
+                Ok(()) => self.send(&peer, &request),
+                Err(why) => {
+                    tracing::warn!("cannot join {peer}: {why}");
+                    self.joiner.on_refused(&peer, &why);
+                }
+            }
         }
         // A joining node dials the members as soon as it learns their addresses.
         let learned = self.address_book.names().filter(|_| self.joiner.is_joining(&replica));

@@ -18,6 +18,7 @@ impl Replica {
     /// Admits a node that knows no other member. If it is already a member, it has lost its data. Its old incarnation is
     /// then removed first, because the other members assume that it still stores what it acknowledged.
     pub(super) fn admit(&mut self, peer: &Arc<str>, session: u64, now: Now) -> Result<(), String> {
+        self.status.check_level_of(peer)?;
         let is_member = self.is_member(peer);
         let member = self.node.member_mut().filter(|member| !member.replica().is_retired());
         let member = member.ok_or("this node is leaving, or is no longer a member")?;
@@ -32,7 +33,7 @@ impl Replica {
         if !is_member {
             tracing::info!("{peer} joins");
         }
-        member.admit(now, peer).map_err(|why| why.to_string())
+        member.admit_session(now, peer, session).map_err(|why| why.to_string())
     }
 
     pub(super) fn continue_readmissions(&mut self, now: Now) {

@@ -14,7 +14,7 @@ use crate::transport::Bytes;
 /// A write, from any front end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    Put { key: String, value: Stored, ttl_s: Option<u32> },
+    Put { key: String, value: Stored, ttl_ms: Option<u64> },
     Delete { key: String },
     CounterAdd { name: Arc<str>, delta: i64 },
     CounterDelete { name: Arc<str> },
@@ -29,11 +29,9 @@ impl Op {
     pub(super) fn execute(&self, member: &mut Member<Heap>, now: Now) -> Result<Receipt, OperationError> {
         use rumormill_core::Value::Text;
         let operation = match self {
-            Self::Put { key, value, ttl_s } => Operation::Put {
-                key: Text(key),
-                value: value.as_value(),
-                ttl_ms: ttl_s.map(|ttl_s| u64::from(ttl_s) * 1_000),
-            },
+            Self::Put { key, value, ttl_ms } => {
+                Operation::Put { key: Text(key), value: value.as_value(), ttl_ms: *ttl_ms }
+            }
             Self::Delete { key } => Operation::Delete { key: Text(key) },
             Self::CounterAdd { name, delta } => Operation::CounterAdd { name, delta: *delta },
             Self::CounterDelete { name } => Operation::CounterDelete { name },
@@ -131,8 +129,6 @@ pub(crate) enum Command {
     Evict {
         peer: Arc<str>,
     },
-    /// It is this node's turn to archive the names of departed members.
-    Archive,
     /// Hand the data over and shut down.
     Stop,
 }

@@ -7,6 +7,7 @@ mod admission;
 mod catch_up;
 mod command;
 mod counters;
+mod level;
 mod lines;
 mod outbox;
 mod pending;
@@ -85,6 +86,7 @@ pub(crate) struct Replica {
     outbox: outbox::Outbox,
     /// Members that came back without their data, and are being removed and admitted again.
     readmissions: HashMap<Arc<str>, admission::Readmission>,
+    holds_level: bool,
     needs_gossip_round: bool,
     next_tick: Instant,
     /// The sequence number whose replication is being timed.
@@ -119,11 +121,13 @@ impl Replica {
             lines: lines::Lines::new(&config.name, &wiring.line_tag),
             outbox: outbox::Outbox::default(),
             readmissions: HashMap::new(),
+            holds_level: false,
             needs_gossip_round: false,
             next_tick: Instant::now() + TICK,
             timed_seq: 0,
             is_handed_over: false,
         };
+        replica.hold_level_while_alone(replica.clock.now());
         replica.publish_status(false);
         replica
     }
@@ -196,12 +200,6 @@ impl Replica {
                     tracing::warn!("cannot evict {peer} yet: {why}");
                 }
             }
-            #[expect(deprecated, reason = "needed until the service uses feature level 1")]
-            Command::Archive => match self.node.member_mut().map(|member| member.archive(now)) {
-                Some(Ok(true)) => tracing::info!("archived the names of 64 departed members"),
-                Some(Err(why)) => tracing::debug!("cannot archive the names of departed members yet: {why}"),
-                Some(Ok(false)) | None => {}
-            },
             // Handled by `run`.
             Command::Stop => {}
         }
@@ -214,6 +212,7 @@ impl Replica {
         if is_tick {
             self.tick();
         }
+        self.hold_level_while_alone(now);
         // During a disk write, additions could only wait in the core, so their batches stay open and grow instead.
         if self.disk_write.is_none() {
             self.flush_counters(now);

@@ -143,6 +143,7 @@ mod tests {
         let status = Status::new(
             name.into(),
             256,
+            0,
             &publisher,
             &watch::Sender::new(PeerStatus::default()),
             &watch::Sender::default(),

@@ -40,7 +40,7 @@ impl Replica {
         let before = self.status.replica().clone();
         let mut status = before.clone();
         (status.session, status.is_retired) = (member.session(), member.replica().is_retired());
-        status.is_disk_full = self.disk.is_full();
+        (status.is_disk_full, status.feature_level) = (self.disk.is_full(), member.feature_level());
         if !status.members.iter().map(|name| &**name).eq(member.members()) {
             status.members = Arc::new(member.members().map(Arc::from).collect());
         }
@@ -71,6 +71,9 @@ impl Replica {
                 Ok(()) => tracing::info!("the node has caught up and is ready for clients"),
                 Err(why) => tracing::warn!("the node is not ready for clients: {why}"),
             }
+        }
+        if status.feature_level != before.feature_level {
+            tracing::info!("the cluster is at feature level {}", status.feature_level);
         }
         if before.members.len() <= 1 && status.members.len() > 1 {
             tracing::info!("this node is one of {} members", status.members.len());

@@ -34,6 +34,8 @@ pub struct ReplicaStatus {
     /// This node is leaving, has left or was removed.
     pub is_retired: bool,
     pub session: u64,
+    /// The feature level in force.
+    pub feature_level: u8,
     /// The last disk write failed for lack of space.
     pub is_disk_full: bool,
     pub catch_up: CatchUp,
@@ -48,6 +50,8 @@ pub struct ReplicaStatus {
 pub struct PeerStatus {
     /// While this node is trying to join its cluster: a description of the progress.
     pub joining: Option<Arc<str>>,
+    /// This node is alone and knows of a cluster to join. Unlike `joining`, this lasts while the node serves on its own.
+    pub is_seeking_cluster: bool,
     /// Seconds by which the local clock is ahead of most members' clocks; 0 within the tolerance.
     pub clock_ahead_s: i64,
     /// A newer process with this node's name has taken over its connections.
@@ -75,6 +79,11 @@ impl Peer {
     /// A peer that this process has never connected to.
     pub(crate) fn unknown(since: Instant) -> Self {
         Self { is_connected: false, since, address: None, round_trip_us: None, metadata: None, reported_text_bytes: 0 }
+    }
+
+    /// The highest feature level that the peer allows; `None` if it is unknown.
+    pub(crate) fn allowed_level(&self) -> Option<u8> {
+        self.metadata.as_ref().map(|metadata| metadata.allowed_level).or(self.is_connected.then_some(0))
     }
 
     /// Whether the peer is connected and reports that it is ready.
@@ -114,9 +123,11 @@ impl Default for ProcessStatus {
 #[derive(Clone, Debug)]
 pub struct Status {
     pub(crate) name: Arc<str>,
-    started: Instant,
+    pub(crate) started: Instant,
     /// This node's own string limit.
     pub(crate) text_bytes: usize,
+    /// The highest feature level that this node allows.
+    pub(crate) allowed_level: u8,
     pub(crate) unobserved: Arc<UnobservedErrors>,
     pub(crate) replica: watch::Receiver<ReplicaStatus>,
     peers: watch::Receiver<PeerStatus>,
@@ -127,12 +138,14 @@ impl Status {
     pub(crate) fn new(
         name: Arc<str>,
         text_bytes: usize,
+        allowed_level: u8,
         replica: &watch::Sender<ReplicaStatus>,
         peers: &watch::Sender<PeerStatus>,
         process: &watch::Sender<ProcessStatus>,
     ) -> Self {
         let (replica, peers, process) = (replica.subscribe(), peers.subscribe(), process.subscribe());
-        Self { name, started: Instant::now(), text_bytes, unobserved: Arc::default(), replica, peers, process }
+        let (started, unobserved) = (Instant::now(), Arc::default());
+        Self { name, started, text_bytes, allowed_level, unobserved, replica, peers, process }
     }
 
     pub fn replica(&self) -> watch::Ref<'_, ReplicaStatus> {
@@ -150,6 +163,24 @@ impl Status {
     /// See [`PeerStatus::joining`].
     pub fn joining(&self) -> Option<Arc<str>> {
         self.peers().joining.clone()
+    }
+
+    /// The highest feature level that a node allows; `None` if it is unknown.
+    pub(crate) fn level_allowed_by(&self, name: &str) -> Option<u8> {
+        if name == &*self.name { Some(self.allowed_level) } else { self.peers().peers.get(name)?.allowed_level() }
+    }
+
+    /// Checks that a peer can be in one cluster with this node.
+    pub(crate) fn check_level_of(&self, peer: &str) -> Result<(), String> {
+        let level = self.replica().feature_level;
+        match self.level_allowed_by(peer) {
+            Some(allowed) if allowed < level => Err(format!(
+                "{} is at feature level {level}, and {peer} allows only level {allowed}; upgrade {peer} or raise its \
+                 --feature-level",
+                self.name
+            )),
+            _ => Ok(()),
+        }
     }
 
     pub fn has_stopped(&self) -> bool {

@@ -118,8 +118,8 @@ impl Display for NotReady {
             }
             Self::Behind => "the node does not hold all that the other members hold yet",
             Self::MissingEntries => {
-                "a table is full here and not at other members, so this node lacks entries: all nodes need the same \
-                 capacities"
+                "a table is full, so this node is missing entries that other members store; delete keys, wait until \
+                 they expire, or raise the capacities on all nodes"
             }
             Self::Application => "the application has reported that it is not ready",
         })

@@ -131,16 +131,8 @@ async fn a_member_without_the_option_forgets_nobody_but_lets_others_do_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_whose_name_was_dropped_meanwhile_comes_back_with_what_only_it_has() {
-    comes_back_after(64).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn one_that_has_missed_two_archives_comes_back_too() {
-    comes_back_after(130).await;
-}
-
-async fn comes_back_after(instances: i64) {
+async fn an_evicted_member_returns_with_its_own_writes_after_many_instances_have_left() {
+    let instances = 130;
     let network = Network::new();
     let [one, two, three] = start_all(&network, ["one", "two", "three"]).await;
     three.counter("requests").add(1).copies(3).await.unwrap();
@@ -157,7 +149,6 @@ async fn comes_back_after(instances: i64) {
     }
     sleep(MINUTE).await;
     let four = start(&network, "four").await;
-    assert!(super::turnover::rows(&four).await < 16);
     network.heal(&three);
     for node in [&one, &two, &three, &four] {
         until(node, &["four", "one", "three", "two"]).await;

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
+mod deletion;
 mod faults;
 mod forgotten;
 mod layering;

@@ -37,7 +37,7 @@ fn resident() -> usize {
 }
 
 /// The number of rows in a node's version vector.
-pub(crate) async fn rows(node: &Node) -> u64 {
+async fn rows(node: &Node) -> u64 {
     let metrics = node.metrics().await.unwrap();
     metrics.lines().find_map(|line| line.strip_prefix("rumormill_rows ")?.parse().ok()).expect(&metrics)
 }
@@ -131,6 +131,5 @@ async fn however_many_instances_have_come_and_gone_nothing_is_lost_and_the_clust
     let what = if orders > 0 { "one counter and one order" } else { "one counter" };
     println!("{each} bytes at each member for each instance of the second half, with {what}");
     let rows = rows(&start(&network, count).await).await;
-    // One batch may be waiting for its archive, and the rows of nodes that added to the set remain.
-    assert!(rows <= 64 + count / 64 + 6 * AT_ONCE as u64, "a node that joins now learns {rows} rows");
+    assert!(rows <= count + 1, "each instance leaves one row, but a node that joins now learns {rows}");
 }

@@ -55,8 +55,8 @@ impl<S: Product> Engine<S> {
     ///
     /// # Errors
     /// There is no room for the change.
-    pub(crate) fn change_member(&mut self, id: &str, joins: bool, now: Instant) -> Result<(), Refused> {
-        self.set_member(id, joins, now)?;
+    pub(crate) fn change_member(&mut self, id: &str, joins: bool, session: u64, now: Instant) -> Result<(), Refused> {
+        self.set_member(id, joins, session, now)?;
         self.follow_members(now);
         self.go_on_leaving(now);
         Ok(())
@@ -201,7 +201,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Makes the entry that makes a node a member or ends that, unless that is so already.
-    fn set_member(&mut self, id: &str, joins: bool, now: Instant) -> Result<(), Refused> {
+    fn set_member(&mut self, id: &str, joins: bool, session: u64, now: Instant) -> Result<(), Refused> {
         let members = &self.replica.causality.members;
         let node = members.find(id);
         // A change that waits for the disk counts: the number of the next one has to be larger.
@@ -227,7 +227,8 @@ impl<S: Product> Engine<S> {
         self.name_all(now)?;
         let status = if joins { Status::In } else { Status::Out };
         let before = node.map_or(0, |node| self.replica.store.members.number(node)).max(staged);
-        let session = node.and_then(|node| self.gossip.session_of(node)).unwrap_or(0);
+        let session = if self.is_impossible(session) { 0 } else { session };
+        let session = node.and_then(|node| self.gossip.session_of(node)).unwrap_or(0).max(session);
         let number = status.after(before.max(status.number(session) - 1));
         // The only change that a leaving node makes: it stays.
         let stays = node == Some(self.me()) && self.departure.step != Step::Stays;

@@ -51,7 +51,7 @@ impl<S: Application> Member<S> {
     pub fn execute_removal(&mut self, now: Now, id: &str) -> Result<Receipt, OperationError> {
         self.client_write(now, |member| {
             if S::MEMBERS_CHANGE && is_fit(id, member.engine.limits.id_bytes) && id != member.id(member.me()) {
-                let removed: Result<(), Refused> = member.engine.change_member(id, false, now.at);
+                let removed: Result<(), Refused> = member.engine.change_member(id, false, 0, now.at);
                 removed.map_err(|refused| OperationError::refused(refused, "node_id", &member.engine))?;
             }
             Ok(Executed::default())

@@ -19,7 +19,7 @@ impl<S: Application> Member<S> {
     /// [`UpdateError::FixedMembers`] on fixed storage, [`UpdateError::BadId`] for what cannot be the id of a node, and [`UpdateError::Full`] if
     /// there is no room for another one.
     pub fn add_member(&mut self, now: Now, id: &str) -> Result<(), UpdateError> {
-        self.change_member(now, id, true)
+        self.change_member(now, id, true, 0)
     }
 
     /// As [`Member::add_member`], with [`UpdateError::Unreadable`] for the first two errors.
@@ -27,7 +27,16 @@ impl<S: Application> Member<S> {
     /// # Errors
     /// The id cannot be that of a node, there is no room for another one, or the members of this storage cannot change.
     pub fn admit(&mut self, now: Now, id: &str) -> Result<(), UpdateError> {
-        self.change_member(now, id, true).map_err(as_released)
+        self.admit_session(now, id, 0)
+    }
+
+    /// Like [`Member::admit`], for a node whose [session](Member::session) is known. A removal then covers that session
+    /// even before the node has gossiped, so a message that is still in flight cannot undo the removal.
+    ///
+    /// # Errors
+    /// The same as for [`Member::admit`].
+    pub fn admit_session(&mut self, now: Now, id: &str, session: u64) -> Result<(), UpdateError> {
+        self.change_member(now, id, true, session).map_err(as_released)
     }
 
     /// Ends the membership of a node, as the request `remove` does: for one that is gone for good. What only that node holds is lost. If it
@@ -39,7 +48,7 @@ impl<S: Application> Member<S> {
         if id == self.id(self.me()) {
             return Err(UpdateError::Unreadable);
         }
-        self.change_member(now, id, false).map_err(as_released)
+        self.change_member(now, id, false, 0).map_err(as_released)
     }
 
     /// Ends the membership of a node that nobody has reached for a long time. If it still lives, it is a member again as soon as it reaches one,
@@ -78,7 +87,7 @@ impl<S: Application> Member<S> {
         self.engine.leave(now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
-    fn change_member(&mut self, now: Now, id: &str, joins: bool) -> Result<(), UpdateError> {
+    fn change_member(&mut self, now: Now, id: &str, joins: bool, session: u64) -> Result<(), UpdateError> {
         let max_bytes = self.engine.limits.id_bytes;
         if !S::MEMBERS_CHANGE {
             return Err(UpdateError::FixedMembers);
@@ -86,7 +95,9 @@ impl<S: Application> Member<S> {
         if !is_fit(id, max_bytes) {
             return Err(UpdateError::BadId { max_bytes });
         }
-        self.engine.change_member(id, joins, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
+        self.engine
+            .change_member(id, joins, session, now.at)
+            .map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
     /// Whether this node has held, at some moment since its start, everything that a member held then. A driver that knows which members it

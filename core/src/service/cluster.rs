@@ -132,7 +132,7 @@ pub(super) fn change_members<S: Application>(kind: Kind, message: &Message<'_>, 
     if !joins && id == engine.replica.causality.members.id(engine.me()) {
         return Err(unfit(Why::Not("the id of another node")));
     }
-    engine.change_member(id, joins, now.at).map_err(no_room)?;
+    engine.change_member(id, joins, 0, now.at).map_err(no_room)?;
     Ok(if joins { Done::Join } else { Done::Remove }.into())
 }
 

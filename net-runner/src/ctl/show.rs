@@ -82,7 +82,22 @@ fn members(answer: &Value) -> String {
             known(&member["secret"]),
         ]);
     }
-    lines(table, 3)
+    lines(table, 3) + &feature_level(answer)
+}
+
+/// Names the members that keep the cluster at feature level 0. Empty at any other level.
+fn feature_level(answer: &Value) -> String {
+    let members = answer["members"].as_object().into_iter().flatten();
+    let blocker = |(name, member): (&String, &Value)| match member["allowed_level"].as_u64() {
+        Some(0) => Some(format!("{name} (older than 0.1.2, or --feature-level 0)")),
+        None => Some(format!("{name} (not reached yet)")),
+        Some(_) => None,
+    };
+    let blockers: Vec<_> = members.filter_map(blocker).collect();
+    if answer["feature_level"] != 0 || blockers.is_empty() {
+        return String::new();
+    }
+    format!("feature level 0; level 1 is held back by {}\n", blockers.join(", "))
 }
 
 fn links(answer: &Value) -> String {

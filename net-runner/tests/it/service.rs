@@ -350,7 +350,7 @@ fn a_node_with_smaller_tables_is_not_ready_when_it_lacks_entries() {
     let two = Node::start("n2", &["--max-keys", "10", &one.join("n1")]);
     until("both are members", || two.ask("GET", "/ready", "").0 == 200);
     (0..40).for_each(|key| assert_eq!(one.ask("PUT", &format!("/keys/{key}"), "x").0, 200));
-    until("it says what it lacks", || two.ask("GET", "/ready", "").1.contains("this node lacks entries"));
+    until("it says what it lacks", || two.ask("GET", "/ready", "").1.contains("this node is missing entries"));
     assert_eq!((two.ask("GET", "/live", "").0, one.ask("GET", "/ready", "").0), (200, 200));
 }
 

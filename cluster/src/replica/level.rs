@@ -1,0 +1,24 @@
+//! Decides when this node must not initiate a switch of the feature level.
+//!
+//! The core switches when all members support the level, which is trivially true for a node that is alone. If that node
+//! then found a cluster with older members, it could not join them.
+
+use std::time::Duration;
+
+use rumormill_core::Now;
+
+use super::Replica;
+
+/// A diskless node that has restarted does not know its cluster until a member dials it. This covers two dial backoffs.
+const REDIAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Replica {
+    pub(super) fn hold_level_while_alone(&mut self, now: Now) {
+        let Some(member) = self.node.member_mut().filter(|member| member.feature_level() == 0) else { return };
+        let may_be_dialed = !self.disk.is_on() && self.status.started.elapsed() < REDIAL_TIMEOUT;
+        let is_held = member.members().nth(1).is_none() && (may_be_dialed || self.status.peers().is_seeking_cluster);
+        if std::mem::replace(&mut self.holds_level, is_held) != is_held {
+            member.hold_feature_level(now, is_held);
+        }
+    }
+}

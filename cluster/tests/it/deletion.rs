@@ -1,0 +1,201 @@
+//! Feature level 1 through the library: the switch, freeing space, deadlines and counter resets.
+
+use std::time::Duration;
+
+use rumormill_cluster::test_util::Network;
+use rumormill_cluster::{Builder, Node};
+use tokio::time::sleep;
+
+use super::{Folder, MINUTE};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn joined(builder: Builder) -> Node {
+    let node = builder.start().await.unwrap();
+    node.joined(MINUTE).await.unwrap();
+    node
+}
+
+/// The sum of all series of a metric.
+async fn metric(node: &Node, name: &str) -> u64 {
+    let metrics = node.metrics().await.unwrap();
+    let series = metrics.lines().filter_map(|line| line.strip_prefix("rumormill_")?.strip_prefix(name));
+    let values: Vec<u64> = series
+        .filter(|rest| rest.starts_with([' ', '{']))
+        .filter_map(|rest| rest.rsplit(' ').next()?.parse().ok())
+        .collect();
+    assert!(!values.is_empty(), "{name} is not in\n{metrics}");
+    values.iter().sum()
+}
+
+/// Three members at level 1, each with capacity for 100 keys.
+async fn small_cluster(network: &Network) -> [Node; 3] {
+    let start = async |name| joined(network.builder(name).max_keys(100)).await;
+    let nodes = [start("a").await, start("b").await, start("c").await];
+    sleep(5 * SECOND).await;
+    for node in &nodes {
+        assert_eq!(metric(node, "feature_level").await, 1);
+    }
+    nodes
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_member_postpones_the_switch_until_it_allows_it() {
+    let network = Network::new();
+    let old = joined(network.builder("old").feature_level(0)).await;
+    let new = joined(network.builder("new")).await;
+    new.map::<u8>("map").insert("key", &1).copies(2).await.unwrap();
+    sleep(MINUTE).await;
+    assert_eq!(metric(&new, "feature_level").await, 0);
+    old.stop().await.unwrap();
+    let upgraded = joined(network.builder("old")).await;
+    sleep(5 * SECOND).await;
+    assert_eq!((metric(&new, "feature_level").await, metric(&upgraded, "feature_level").await), (1, 1));
+    assert_eq!(upgraded.map::<u8>("map").get("key").unwrap(), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_limited_to_level_0_is_told_why_it_cannot_join() {
+    let network = Network::new();
+    let [a, ..] = &small_cluster(&network).await;
+    let old = network.builder("old").feature_level(0).start().await.unwrap();
+    let why = old.joined(10 * SECOND).await.unwrap_err().to_string();
+    assert!(why.contains("is at feature level 1, and old allows only level 0"), "{why}");
+    assert_eq!(a.members().len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_diskless_node_waits_for_former_peers_before_it_switches() {
+    let node = joined(Network::new().builder("restarted")).await;
+    node.map::<u8>("map").insert("key", &1).await.unwrap();
+    sleep(29 * SECOND).await;
+    assert_eq!(metric(&node, "feature_level").await, 0);
+    sleep(2 * SECOND).await;
+    assert_eq!(metric(&node, "feature_level").await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_lived_keys_pass_through_a_small_store_while_a_member_is_down() {
+    let network = Network::new();
+    let [a, b, c] = small_cluster(&network).await;
+    let sessions = a.map::<u8>("sessions");
+    sessions.insert("logged out", &1).copies(3).await.unwrap();
+    let mut changes = c.map::<u8>("sessions").watch();
+    assert_eq!(changes.next().await.unwrap().value.unwrap(), Some(1));
+    network.cut_off(&c);
+    sessions.remove("logged out").await.unwrap();
+    for key in 0..1_000 {
+        sessions.insert_with_ttl(&key.to_string(), &1, SECOND).await.unwrap();
+        sleep(SECOND / 20).await;
+    }
+    sessions.insert("live", &1).await.unwrap();
+    network.heal(&c);
+    let deleted = async { while changes.next().await.unwrap().key != "logged out" {} };
+    tokio::time::timeout(MINUTE, deleted).await.expect("the watch reports the deletion");
+    sleep(MINUTE).await;
+    for node in [a, b, c] {
+        let keys: Vec<_> = node.map::<u8>("sessions").iter().map(|entry| entry.unwrap().0).collect();
+        assert_eq!(keys, ["live"], "{}", node.name());
+    }
+}
+
+/// Two members write 60 keys each at the same time.
+async fn overfill(nodes: &[Node; 3], ttl: Duration) {
+    for node in &nodes[..2] {
+        for key in 0..60 {
+            node.map::<u8>("sessions").insert_with_ttl(&format!("{} {key}", node.name()), &1, ttl).detach();
+        }
+    }
+    sleep(10 * SECOND).await;
+    assert!(nodes.iter().all(|node| node.map::<u8>("sessions").len() == 100));
+}
+
+async fn assert_empty_and_writable(nodes: &[Node; 3]) {
+    for node in nodes {
+        node.map::<u8>("new").insert(node.name(), &1).await.unwrap();
+        assert_eq!((node.map::<u8>("sessions").len(), node.is_ready()), (0, true), "{}", node.name());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_overfilled_cluster_recovers_when_all_keys_have_expired() {
+    let network = Network::new();
+    let nodes = small_cluster(&network).await;
+    overfill(&nodes, MINUTE).await;
+    sleep(2 * MINUTE).await;
+    assert_empty_and_writable(&nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_overfilled_cluster_recovers_when_all_keys_are_removed() {
+    let network = Network::new();
+    let nodes = small_cluster(&network).await;
+    overfill(&nodes, 1_000 * MINUTE).await;
+    for node in &nodes {
+        let map = node.map::<u8>("sessions");
+        for entry in map.iter() {
+            map.remove(&entry.unwrap().0).await.unwrap();
+        }
+    }
+    sleep(MINUTE).await;
+    assert_empty_and_writable(&nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_has_millisecond_resolution_and_survives_restarts_and_joins() {
+    let (network, folder) = (Network::new(), Folder::new("deadline"));
+    let start = async || joined(network.builder("one").data_dir(&folder.0)).await;
+    let one = start().await;
+    let map = one.map::<u8>("map");
+    map.insert_with_ttl("long", &1, MINUTE).await.unwrap();
+    map.insert_with_ttl("short", &1, SECOND / 4).await.unwrap();
+    sleep(Duration::from_millis(240)).await;
+    assert!(map.contains_key("short"));
+    sleep(Duration::from_millis(20)).await;
+    assert!(!map.contains_key("short"));
+    sleep(30 * SECOND).await;
+    one.stop().await.unwrap();
+    let nodes = [start().await, joined(network.builder("two")).await];
+    sleep(25 * SECOND).await;
+    assert!(nodes.iter().all(|node| node.map::<u8>("map").contains_key("long")));
+    sleep(10 * SECOND).await;
+    assert!(!nodes.iter().any(|node| node.map::<u8>("map").contains_key("long")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reset_removes_what_it_has_seen_while_another_member_counts() {
+    let network = Network::new();
+    let nodes = small_cluster(&network).await;
+    let [a, b, _] = &nodes;
+    b.counter("hits").add(100).copies(3).await.unwrap();
+    network.cut_off(b);
+    b.counter("hits").add(1).await.unwrap();
+    a.counter("hits").reset().await.unwrap();
+    assert_eq!(a.counter("hits").get(), 0);
+    network.heal(b);
+    network.settled().await;
+    assert_eq!(nodes.each_ref().map(|node| node.counter("hits").get()), [1; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn departed_instances_add_little_to_the_cost_of_a_join() {
+    async fn entries_of_join_after(instances: u32) -> u64 {
+        let network = Network::new();
+        let start = async |name: &str| joined(network.builder(name).forget_after(MINUTE)).await;
+        let first = start("first").await;
+        for instance in 0..instances {
+            let node = start(&format!("web-{instance}")).await;
+            node.counter("starts").add(1).await.unwrap();
+            node.leave().await.unwrap();
+        }
+        sleep(5 * MINUTE).await;
+        for user in 0..7_000 {
+            first.counter(&format!("user {user}")).add(1).await.unwrap();
+        }
+        let new = start("new").await;
+        assert_eq!(new.counter("user 6999").get(), 1);
+        metric(&new, "entries_applied_total").await + metric(&new, "entries_known_total").await
+    }
+    let (before, after) = (entries_of_join_after(0).await, entries_of_join_after(70).await);
+    assert!(after < before + before / 4, "{before} entries before, {after} after");
+}
