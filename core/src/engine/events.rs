@@ -1,7 +1,7 @@
-//! What a node tells its user: changes of the state, and that all members agree.
+//! Events that a node reports to its driver: state changes and convergence.
 //!
-//! Owns the queue of what is to be told. A change waits as its dot, and is shown as it is in the state when it is polled: so a long value
-//! is kept once, and a change that was superseded meanwhile is not shown.
+//! This module owns the event queue. A change is queued as its dot and looked up in the state when it is polled. A long
+//! value is therefore stored only once, and a change that was superseded in the meantime is not reported.
 
 use super::Engine;
 use crate::causality::packed::{Unpacker, pack};
@@ -10,37 +10,40 @@ use crate::id::Value;
 use crate::replicated::{Applied, Product};
 use crate::storage::{Buf, Limits, Part as _, Storage};
 
-/// Something that happened; kept only while [`Config::events`](crate::Config::events) is on.
+/// A notification from the node. Events are queued only if [`Config::events`](crate::Config::events) is on.
 ///
 /// # Catching up
 ///
-/// The first [`Limits::events`] events wait, then events are dropped and counted until somebody polls. [`Event::Lagged`] says how many
-/// events are not told of. All of them are in the state: read what you follow from [`Member::store`](crate::Member::store), and go on with the events
-/// that come after. A change that another one superseded before it was polled is not told of either: a key that was written twice shows
-/// its last value, the counter its last sum.
+/// The queue stores up to [`Limits::events`] events. When it is full, further events are dropped until the driver
+/// polls, and [`Event::Lagged`] reports how many. The dropped changes are all in the state: read the data you need from
+/// [`Member::store`](crate::Member::store), then continue with the next event.
+///
+/// A change that was superseded before it was polled is not reported either. A key that was written twice reports its
+/// last value, and the counter reports its last sum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event<'n> {
-    /// A change was applied to the state: one that was made here, or one of another member.
+    /// A local change or a change from another member was applied to the state.
     Changed {
-        /// The id of the member that made it.
+        /// The id of the member that made the change.
         by: &'n str,
-        /// What it did.
+        /// The effect of the change.
         change: Applied<'n>,
     },
-    /// Every member is known to hold exactly this state. Until the next change the node is silent.
+    /// The cluster has converged: every member is known to have exactly this state. The node sends nothing until the
+    /// next change.
     Settled,
-    /// Events were dropped because nobody polled: see [catching up](Event#catching-up).
+    /// Events were dropped because the queue was full: see [catching up](Event#catching-up).
     Lagged {
-        /// How many.
+        /// The number of dropped events.
         missed: u64,
     },
 }
 
-/// The most bytes of keys that waiting events can refer to after their entries were freed.
+/// Capacity in bytes of the buffer for keys that queued events still need after their entries were freed.
 const REMOVED_KEYS_BYTES: usize = 1 << 20;
 
-/// What waits to be told.
+/// An event in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Queued {
     Applied(Dot),
@@ -55,11 +58,12 @@ pub(super) enum Queued {
     },
 }
 
-/// Events that wait to be polled: as many as there is room for, then how many were missed, then those that come after.
+/// The event queue. After an overflow it returns the queued events, then the number of dropped events, then newer
+/// events.
 #[derive(Clone)]
 pub(super) struct Events<S: Storage> {
-    /// A ring.
-    places: S::PerEvent<Queued>,
+    /// A ring buffer.
+    slots: S::PerEvent<Queued>,
     first: usize,
     waiting: usize,
     missed: u64,
@@ -70,28 +74,28 @@ pub(super) struct Events<S: Storage> {
 names_itself!(impl[S: Storage] Events<S>, "Events");
 
 impl<S: Storage> Events<S> {
-    /// No event. Before [`Events::fill`].
+    /// Creates a queue without slots. Call [`Events::fill`] next.
     #[inline(always)]
     pub(super) fn unfilled(limits: &Limits) -> Self {
-        Self { places: S::PerEvent::with_limit(limits.events), first: 0, waiting: 0, missed: 0, removed_keys: None }
+        Self { slots: S::PerEvent::with_limit(limits.events), first: 0, waiting: 0, missed: 0, removed_keys: None }
     }
 
-    /// Makes the places, where they are to stay. Without this each event is missed.
+    /// Allocates the slots in place. Without this call, every event is dropped.
     pub(super) fn fill(&mut self, limits: &Limits) {
-        self.places.fill_to(limits.events, Queued::Settled);
+        self.slots.fill_to(limits.events, Queued::Settled);
         self.removed_keys = S::Chosen::new(S::StagedBytes::with_limit(REMOVED_KEYS_BYTES));
     }
 
-    /// Whether events wait for a driver that polls them: none was missed.
+    /// Whether events are queued and none was dropped, which suggests that the driver is polling them.
     pub(super) fn wait(&self) -> bool {
         self.waiting > 0 && self.missed == 0
     }
 
     pub(super) fn push(&mut self, event: Queued) {
-        // After an event was missed, no event is kept until `pop` has reported the gap: events are told in their order.
-        let has_room = self.missed == 0 && self.waiting < self.places.len();
+        // To preserve order, every event after a dropped one is dropped too, until `pop` has reported the gap.
+        let has_space = self.missed == 0 && self.waiting < self.slots.len();
         let at = self.place(self.waiting);
-        match self.places.get_mut(at).filter(|_| has_room) {
+        match self.slots.get_mut(at).filter(|_| has_space) {
             Some(place) => {
                 *place = event;
                 self.waiting += 1;
@@ -112,13 +116,13 @@ impl<S: Storage> Events<S> {
         }
     }
 
-    /// A dead entry is about to be freed. If its event still waits, the event gets its own copy of the key.
-    /// O(events that wait).
+    /// Called before a dead entry is freed. If the entry's event is still queued, gives the event its own copy of the
+    /// key. O(queued events).
     pub(super) fn keep_key(&mut self, dot: Dot, key: Value<'_>) {
-        let mut places = (0..self.waiting).map(|behind| self.place(behind));
-        let Some(at) = places.find(|at| self.places.get(*at) == Some(&Queued::Applied(dot))) else { return };
+        let mut slots = (0..self.waiting).map(|behind| self.place(behind));
+        let Some(at) = slots.find(|at| self.slots.get(*at) == Some(&Queued::Applied(dot))) else { return };
         match self.removed(dot, key) {
-            Some(event) => self.places[at] = event,
+            Some(event) => self.slots[at] = event,
             None => self.missed += 1,
         }
     }
@@ -138,7 +142,7 @@ impl<S: Storage> Events<S> {
 
     pub(super) fn pop(&mut self) -> Option<Queued> {
         if self.waiting > 0 {
-            let event = self.places.get(self.first).copied();
+            let event = self.slots.get(self.first).copied();
             (self.first, self.waiting) = (self.place(1), self.waiting - 1);
             return event;
         }
@@ -146,11 +150,11 @@ impl<S: Storage> Events<S> {
         (missed > 0).then_some(Queued::Lagged { missed })
     }
 
-    /// The place of the event that is so many behind the first.
+    /// The ring index of the event that is `behind` positions after the first.
     fn place(&self, behind: usize) -> usize {
         let at = self.first + behind;
-        // `first` is below the number of places, and `behind` not above it, unless there is no place at all.
-        if at < self.places.len() { at } else { at.saturating_sub(self.places.len()) }
+        // One subtraction is enough: `first < len` and `behind <= len`, unless the ring has no slots.
+        if at < self.slots.len() { at } else { at.saturating_sub(self.slots.len()) }
     }
 }
 
@@ -160,7 +164,7 @@ impl<S: Product> Engine<S> {
         // Bounded by the length of the queue.
         let event = loop {
             let Some(event) = self.events.pop() else {
-                // Those that waited for their events can go now.
+                // Tombstones that were kept for their events can be purged now.
                 if self.tells_deletions && self.replica.store.map.tombstones() > 0 {
                     self.collect_tombstones();
                 }
@@ -172,7 +176,7 @@ impl<S: Product> Engine<S> {
                     self.replica.store.members.tell_all();
                     return Some(Event::Lagged { missed });
                 }
-                Queued::Applied(_) | Queued::Removed { .. } if self.is_news(event) => break event,
+                Queued::Applied(_) | Queued::Removed { .. } if self.should_report(event) => break event,
                 Queued::Applied(_) | Queued::Removed { .. } => {}
             }
         };
@@ -180,9 +184,9 @@ impl<S: Product> Engine<S> {
         Some(Event::Changed { by: self.replica.causality.name(row).0, change })
     }
 
-    /// Whether there is something to tell about a change. Entries about members also say what all know: who was a member before, and in which
-    /// session a node is one.
-    fn is_news(&mut self, event: Queued) -> bool {
+    /// Whether a change is worth reporting. A membership entry is not if it only confirms an existing member or updates
+    /// the member's incarnation.
+    fn should_report(&mut self, event: Queued) -> bool {
         let member = match self.applied(event).map(|(_, change)| change) {
             Some(Applied::Member { node, .. }) if S::MEMBERS_CHANGE => self.replica.causality.members.find(node),
             Some(_) => None,

@@ -1,19 +1,19 @@
-//! Which tables were found full: each is told to the driver once, so that a log can name it.
+//! Tracks which tables have been full. Each table is reported to the driver once, so that it can be logged.
 
 use crate::replicated::Bound;
 use crate::storage::Limits;
 
-/// The tables that were found full, one bit each.
+/// The tables that have been full, one bit each.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FullTables {
     seen: u8,
-    told: u8,
-    /// What the user's data type says of its table. It counts as one table, and the first text is told.
+    reported: u8,
+    /// The first error message from the custom data type, which counts as a single table.
     own: Option<&'static &'static str>,
 }
 
 impl FullTables {
-    /// A table was found full.
+    /// Records that a table is full.
     #[inline]
     pub(crate) fn note(&mut self, bound: Bound) {
         if let Bound::Own(text) = bound {
@@ -22,14 +22,15 @@ impl FullTables {
         self.seen |= bit(bound);
     }
 
-    /// The next one that was not told before.
+    /// Returns the next full table that has not been reported yet.
     pub(crate) fn pop(&mut self, limits: &Limits) -> Option<Bound> {
-        if self.seen == self.told {
+        if self.seen == self.reported {
             return None;
         }
-        let next =
-            all(limits, self.own.unwrap_or(&"")).into_iter().find(|bound| self.seen & !self.told & bit(*bound) != 0);
-        self.told |= next.map_or(0, bit);
+        let next = all(limits, self.own.unwrap_or(&""))
+            .into_iter()
+            .find(|bound| self.seen & !self.reported & bit(*bound) != 0);
+        self.reported |= next.map_or(0, bit);
         next
     }
 }
@@ -44,12 +45,12 @@ const fn bit(bound: Bound) -> u8 {
         Bound::StoreText(_) => 32,
         Bound::Own(_) => 64,
         Bound::NotThere => 128,
-        // The driver knows its disk.
+        // The driver already knows when its disk is full.
         Bound::Disk(_) => 0,
     }
 }
 
-/// All of them.
+/// The bounds of all tracked tables.
 fn all(limits: &Limits, own: &'static &'static str) -> [Bound; 8] {
     [
         Bound::Values(limits.values),
@@ -69,7 +70,7 @@ mod tests {
     use crate::storage::{Storage as _, Tiny};
 
     #[test]
-    fn each_table_is_told_once_however_often_it_was_found_full() {
+    fn each_full_table_is_reported_once() {
         let mut tables = FullTables::default();
         assert_eq!(tables.pop(&Tiny::LIMITS), None);
         for bound in all(&Tiny::LIMITS, &"full").into_iter().rev() {
@@ -82,10 +83,10 @@ mod tests {
     }
 
     #[test]
-    fn tables_that_were_found_full_at_once_are_told_one_by_one() {
+    fn several_full_tables_are_reported_one_by_one() {
         let mut tables = FullTables::default();
         all(&Tiny::LIMITS, &"full").into_iter().for_each(|bound| tables.note(bound));
-        let told: std::vec::Vec<Bound> = core::iter::from_fn(|| tables.pop(&Tiny::LIMITS)).collect();
-        assert_eq!(told, all(&Tiny::LIMITS, &"full"));
+        let reported: std::vec::Vec<Bound> = core::iter::from_fn(|| tables.pop(&Tiny::LIMITS)).collect();
+        assert_eq!(reported, all(&Tiny::LIMITS, &"full"));
     }
 }

@@ -1,6 +1,7 @@
-//! Messages of other implementations of the same exercise, and the fields for them in messages of this one.
+//! Interoperability with other implementations of the Maelstrom workloads: reads their messages, and adds the fields
+//! they expect to outgoing messages.
 //!
-//! They have no header, and what they bring is a local change here.
+//! Their messages have no header, and their data is applied as local changes.
 
 use super::Engine;
 use super::receive::Stranger;
@@ -15,8 +16,8 @@ use crate::wire::Str;
 use crate::wire::gossip::{Foreign, Form, Writer};
 
 impl<S: Product> Engine<S> {
-    /// Handles a message of another implementation that came from the node `src`: a bare value, or vectors by node name. What changes the state
-    /// is a local change, with this node's next dot.
+    /// Handles a message from `src`, a node of another implementation: either a bare value, or vectors keyed by node
+    /// name. Data that changes the state becomes a local change with this node's next dot.
     pub(crate) fn receive_foreign(&mut self, now: Now, src: &str, message: Foreign<'_>) -> Result<(), Stranger> {
         let Some(from) = self.peer(src) else { return Err(self.refuse_stranger(src, now)) };
         self.stats.gossip_messages_received += 1;
@@ -51,26 +52,26 @@ impl<S: Product> Engine<S> {
                 cells += u64::from(self.foreign_cell(now, from, sign, name, number));
             }
         }
-        // Numbers that were refused are no data.
+        // Rejected numbers do not count as received data.
         if cells > 0 {
             self.data_from_peer(Sign::P.tag());
         }
         let mine = self.replica.store.counter.cells();
         let only_a_counter = self.replica.store.fingerprint() == self.replica.store.counter.fingerprint();
-        // It showed every number that this node has, and none that is larger is left.
+        // The peer listed every cell of this node with the same number, so both have the same state.
         if cells == mine && cells > 0 && only_a_counter {
             self.gossip.holds_the_same(from, self.replica.sum().short());
         }
     }
 
-    /// Joins one number of a foreign vector. Says whether it is this node's number now.
+    /// Merges one element of a foreign vector. Returns whether this node's cell now has that number.
     fn foreign_cell(&mut self, now: Now, from: NodeIndex, sign: Sign, name: Str<'_>, number: u64) -> bool {
         let Some((node, incarnation)) = self.row_name(name) else {
             self.stats.refused_rows += 1;
             return false;
         };
         let mut id = Id::new();
-        // Ids of members fit.
+        // A member's id always fits.
         let _ = id.push_str(self.replica.causality.members.id(node));
         let args = [Arg::Row { node: &id, incarnation }, Arg::unsigned(number)];
         self.foreign_change(now, from, &Entry::two(sign.tag(), args));
@@ -80,7 +81,7 @@ impl<S: Product> Engine<S> {
 
     fn foreign_change(&mut self, now: Now, from: NodeIndex, entry: &Entry<'_>) {
         if self.replica.is_staging() && self.replica.includes(entry) {
-            // Nobody waits for an answer, so it need not be durable here.
+            // No client is waiting for a reply, so an entry that is already known need not be made durable.
             self.stats.entries_known += 1;
             return;
         }
@@ -97,7 +98,7 @@ impl<S: Product> Engine<S> {
 }
 
 impl<S: Product, F: Form> Draft<'_, S, F> {
-    /// Writes the beginning of a line, which is for other implementations.
+    /// Writes the fields at the start of a line that only other implementations read.
     pub(super) fn for_other_implementations<W: Sink>(&self, writer: &mut Writer<'_, '_, W, F>) {
         if self.lane == Lane::Push
             && let Some(value) = self.outgoing.only_value()
@@ -107,8 +108,8 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         self.vectors(writer);
     }
 
-    /// The vectors of the lane's data types, as other implementations read them; cut where the budget ends. One of ours does not read
-    /// them: for it those of past epochs are left out.
+    /// Writes the vectors of the lane's data types for other implementations, truncated to the size budget. A rumormill
+    /// peer ignores them, so rows of past epochs are omitted for such a peer.
     fn vectors<W: Sink>(&self, writer: &mut Writer<'_, '_, W, F>) {
         let end = writer.end_of_vectors();
         let Replica { store, causality, .. } = self.replica;

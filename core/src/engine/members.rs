@@ -1,4 +1,5 @@
-//! Members come and go: what operators ask for, and what follows from the entries of the members.
+//! Membership changes: joining, leaving, removal and eviction, whether requested locally or learned from membership
+//! entries.
 
 use super::Engine;
 use crate::causality::{Causality, Entry, RowId};
@@ -13,22 +14,22 @@ use crate::time::{Instant, Now};
 use crate::wire::Item;
 use crate::wire::gossip::{Lists, ReadChunks as _, Received};
 
-/// How this node leaves its cluster.
+/// The state of this node's departure from the cluster.
 #[derive(Clone)]
 pub(super) struct Departure<S: Storage> {
     step: Step,
-    /// For each row the last dot that this node held when it began to hand over.
+    /// For each row, the highest dot that this node stored when the handover began.
     frontiers: S::Changing<u64>,
 }
 
 impl<S: Storage> Default for Departure<S> {
     fn default() -> Self {
-        Self { step: Step::Stays, frontiers: S::Changing::with_limit(0) }
+        Self { step: Step::Staying, frontiers: S::Changing::with_limit(0) }
     }
 }
 
 impl<S: Storage> Departure<S> {
-    /// A row was dropped: nobody has to hold it.
+    /// Excludes a dropped row from the handover.
     pub(super) fn forget_row(&mut self, row: RowId) {
         if let Some(frontier) = self.frontiers.get_mut(row.at()) {
             *frontier = 0;
@@ -36,67 +37,69 @@ impl<S: Storage> Departure<S> {
     }
 }
 
-/// How far this node is with leaving its cluster.
+/// The phases of leaving the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// It stays.
-    Stays,
-    /// It makes no change any more, and waits since this time until members that stay hold what it held when it began to leave.
-    HandsOver(Instant),
-    /// It has said with its change of this number that it is gone, and waits until a member that stays has that. Nobody relies on it any
-    /// more: who hears from it also hears that it leaves.
-    Said(u64),
-    /// A member has said that this node is gone.
-    Known,
+    /// The node is not leaving.
+    Staying,
+    /// Since the given time, the node has rejected changes and waited for remaining members to store everything it had
+    /// when it began to leave.
+    HandingOver(Instant),
+    /// The node has announced its departure in the change with this sequence number, and waits for a remaining member
+    /// to store that change. No peer relies on the node any more, because its messages also carry the announcement.
+    Announced(u64),
+    /// A member has confirmed this node's departure.
+    Confirmed,
 }
 
 impl<S: Product> Engine<S> {
-    /// Makes a node a member, or ends its membership.
+    /// Adds or removes a member.
     ///
     /// # Errors
-    /// There is no room for the change.
+    /// A table or the disk is full.
     pub(crate) fn change_member(&mut self, id: &str, joins: bool, session: u64, now: Instant) -> Result<(), Refused> {
         self.set_member(id, joins, session, now)?;
-        self.follow_members(now);
-        self.go_on_leaving(now);
+        self.sync_membership(now);
+        self.advance_departure(now);
         Ok(())
     }
 
-    /// Ends the membership of a node that nobody reaches. If it lives, it comes back by itself: see [`Engine::members_changed`].
+    /// Evicts an unreachable member. If the member is still running, it rejoins automatically: see
+    /// [`Engine::members_changed`].
     ///
     /// # Errors
-    /// There is no room for the change.
+    /// A table or the disk is full.
     pub(crate) fn forget_member(&mut self, id: &str, now: Instant) -> Result<(), Refused> {
-        // A change that waits for the disk counts.
+        // Take staged changes into account.
         let staged = self.replica.staged_member(id);
         let Some(node) = self.peer(id).filter(|_| Status::of(staged) != Some(Status::Out)) else { return Ok(()) };
-        self.name_all(now)?;
+        self.write_missing_entries(now)?;
         let session = self.gossip.session_of(node).unwrap_or(0);
         let before = self.replica.store.members.number(node).max(staged).max(Status::In.number(session));
-        self.say_number(node, forgotten_after(before), now)?;
-        self.follow_members(now);
-        self.go_on_leaving(now);
+        self.write_member_number(node, forgotten_after(before), now)?;
+        self.sync_membership(now);
+        self.advance_departure(now);
         Ok(())
     }
 
-    /// Whether there is another member that is not about to leave.
-    pub(crate) fn somebody_stays(&self) -> bool {
+    /// Whether there is another member that is not leaving.
+    pub(crate) fn has_remaining_peer(&self) -> bool {
         let stays = |node| self.replica.store.members.status(node) != Some(Status::Leaving);
         self.replica.causality.members.ranks().iter().any(|node| node != self.me() && stays(node))
     }
 
-    /// Begins to leave the cluster. From now on this node makes no change.
+    /// Starts leaving the cluster. From now on this node rejects changes.
     ///
     /// # Errors
-    /// There is no room for the change that says so.
+    /// The announcement cannot be stored because a table or the disk is full.
     pub(crate) fn leave(&mut self, now: Instant) -> Result<(), Refused> {
-        if self.departure.step == Step::Stays {
-            self.departure.step = Step::HandsOver(now);
-            self.say_own(Status::Leaving, now).inspect_err(|_| self.departure.step = Step::Stays)?;
+        if self.departure.step == Step::Staying {
+            self.departure.step = Step::HandingOver(now);
+            self.write_own_status(Status::Leaving, now).inspect_err(|_| self.departure.step = Step::Staying)?;
             self.departure.frontiers.clear();
             self.gossip.begin_hand_over();
             self.replica.retire(true);
-            self.go_on_leaving(now);
+            self.advance_departure(now);
         }
         Ok(())
     }
@@ -106,63 +109,62 @@ impl<S: Product> Engine<S> {
         if !S::MEMBERS_CHANGE || self.replica.staged() > 0 {
             return !S::MEMBERS_CHANGE;
         }
-        // Nobody else has what this node has changed meanwhile, as when it admits a member.
+        // Changes made since the handover began, such as admitting a member, must be handed over too.
         let noted = self.replica.own_row().and_then(|row| self.departure.frontiers.get(row.at())).copied();
         let has_changed = !self.is_leaving() && self.replica.own_seq() > noted.unwrap_or(0);
         if self.departure.frontiers.is_empty() || has_changed {
             self.gossip.begin_hand_over();
-            self.note_held();
+            self.record_handover_frontiers();
         }
         let (sum, rows) = (self.replica.sum().short(), &self.replica.causality.rows);
         !self.gossip.has_peers()
             || self.gossip.is_handed_over((sum, now.at), since, rows, &self.departure.frontiers, |_| true)
     }
 
-    /// Notes what this node holds now. What comes later is held by those from whom it comes.
-    fn note_held(&mut self) {
+    /// Records the frontiers to hand over. Entries received later need no handover, because their senders store them.
+    fn record_handover_frontiers(&mut self) {
         let rows = &self.replica.causality.rows;
         self.departure.frontiers = S::Changing::with_limit(rows.len());
         for (_, row) in rows.iter() {
-            // There is a place for each row.
+            // The table was sized for all rows.
             let _ = self.departure.frontiers.push(row.highest());
         }
     }
 
-    /// Whether this node is leaving its cluster.
     #[inline]
     pub(super) fn is_leaving(&self) -> bool {
-        self.departure.step != Step::Stays
+        self.departure.step != Step::Staying
     }
 
-    /// If this node is leaving, does the next step if its time has come. O(nodes · rows).
+    /// If this node is leaving, advances to the next phase when possible. O(nodes · rows).
     #[inline]
-    pub(super) fn go_on_leaving(&mut self, now: Instant) {
-        if S::MEMBERS_CHANGE && self.departure.step != Step::Stays {
-            self.leave_further(now);
+    pub(super) fn advance_departure(&mut self, now: Instant) {
+        if S::MEMBERS_CHANGE && self.departure.step != Step::Staying {
+            self.step_departure(now);
         }
     }
 
     #[cold]
-    fn leave_further(&mut self, now: Instant) {
+    fn step_departure(&mut self, now: Instant) {
         if self.replica.staged() > 0 {
             return;
         }
-        if self.departure.frontiers.is_empty() && matches!(self.departure.step, Step::HandsOver(_)) {
-            self.note_held();
+        if self.departure.frontiers.is_empty() && matches!(self.departure.step, Step::HandingOver(_)) {
+            self.record_handover_frontiers();
         }
         let sum = self.replica.sum().short();
         let own = self.replica.store.members.status(self.me());
         let members = &self.replica.store.members;
         let stays = |peer| members.status(peer) != Some(Status::Leaving);
         match self.departure.step {
-            Step::Stays => {}
-            Step::HandsOver(_) if own != Some(Status::Leaving) => {
-                // It was asked to stay or was removed, or its disk had no room for the entry.
-                self.departure.step = Step::Stays;
+            Step::Staying => {}
+            Step::HandingOver(_) if own != Some(Status::Leaving) => {
+                // The node was asked to stay, was removed, or could not write the entry because its disk was full.
+                self.departure.step = Step::Staying;
                 self.replica.retire(false);
                 self.members_changed(now);
             }
-            Step::HandsOver(since) => {
+            Step::HandingOver(since) => {
                 let rows = &self.replica.causality.rows;
                 let hands_over = self.gossip.keeps(Rule::HandOver);
                 if hands_over && !self.gossip.is_handed_over((sum, now), since, rows, &self.departure.frontiers, stays)
@@ -170,52 +172,54 @@ impl<S: Product> Engine<S> {
                     return;
                 }
                 self.replica.retire(false);
-                // If there is no room for the entry, the next call tries again.
-                if self.say_own(Status::Out, now).is_ok() {
-                    self.departure.step = Step::Said(self.replica.last_seq());
+                // If the entry cannot be stored, the next call retries.
+                if self.write_own_status(Status::Out, now).is_ok() {
+                    self.departure.step = Step::Announced(self.replica.last_seq());
                 }
                 self.replica.retire(true);
-                self.follow_members(now);
+                self.sync_membership(now);
             }
-            // The disk had no room for the entry, or a member was asked to let this node stay.
-            Step::Said(_) if own != Some(Status::Out) => self.departure.step = Step::HandsOver(now),
-            Step::Known => {
-                self.departure.step = Step::Stays;
+            // The entry was rolled back because the disk was full, or a member was asked to keep this node.
+            Step::Announced(_) if own != Some(Status::Out) => self.departure.step = Step::HandingOver(now),
+            Step::Confirmed => {
+                self.departure.step = Step::Staying;
                 self.members_changed(now);
             }
-            Step::Said(seq) => {
-                // All else was handed over before it said so. If the members that it knew are gone, nobody is left who could tell.
+            Step::Announced(seq) => {
+                // All data was handed over before the announcement. If no known member responds, no confirmation will
+                // come, so stop waiting.
                 if self.gossip.holders(sum, seq).any(stays) || self.gossip.nobody_answers(now) {
-                    self.departure.step = Step::Stays;
+                    self.departure.step = Step::Staying;
                     self.members_changed(now);
                 }
             }
         }
     }
 
-    fn say_own(&mut self, status: Status, now: Instant) -> Result<(), Refused> {
-        self.name_all(now)?;
+    fn write_own_status(&mut self, status: Status, now: Instant) -> Result<(), Refused> {
+        self.write_missing_entries(now)?;
         let me = self.me();
         let before = self.replica.store.members.number(me).max(status.number(self.gossip.session()) - 1);
-        self.say_number(me, status.after(before), now)
+        self.write_member_number(me, status.after(before), now)
     }
 
-    /// Makes the entry that makes a node a member or ends that, unless that is so already.
+    /// Writes the membership entry that adds or removes a node, unless the node already has that status.
     fn set_member(&mut self, id: &str, joins: bool, session: u64, now: Instant) -> Result<(), Refused> {
         let members = &self.replica.causality.members;
         let node = members.find(id);
-        // A change that waits for the disk counts: the number of the next one has to be larger.
+        // The new number must also exceed that of any staged change.
         let staged = self.replica.staged_member(id);
         let status = node.and_then(|node| self.replica.store.members.status(node));
-        // A node that is about to leave can be asked to stay.
-        let is_so = |status: Status| if joins { status == Status::In } else { !status.is_in() };
-        // Another member may have a node in its list of which this one has never heard. So a removal without an entry is made in any case.
-        if staged == 0 && status.map_or(joins && node.is_some_and(|node| members.ranks().contains(node)), is_so) {
-            // Who asks again may have started it again, with a list that names only itself.
+        // Adding a node that is leaving cancels its departure.
+        let has_status = |status: Status| if joins { status == Status::In } else { !status.is_in() };
+        // A node without an entry is always removed explicitly: it may be in another member's initial list even if this
+        // node has never heard of it.
+        if staged == 0 && status.map_or(joins && node.is_some_and(|node| members.ranks().contains(node)), has_status) {
+            // A repeated join may mean that the node was restarted with only itself in its member list.
             if let Some(node) = node.filter(|node| joins && *node != self.me()) {
                 if status.is_none() {
-                    // It is told of its membership by its entry, and members of a list have none.
-                    self.name_all(now)?;
+                    // The node learns of its membership from its entry, and initial members have none yet.
+                    self.write_missing_entries(now)?;
                 }
                 self.gossip.tell_member(node);
             }
@@ -224,18 +228,18 @@ impl<S: Product> Engine<S> {
         if joins && self.is_cluster_full(node) {
             return Err(Refused::Full(Bound::Nodes(self.limits.nodes)));
         }
-        self.name_all(now)?;
+        self.write_missing_entries(now)?;
         let status = if joins { Status::In } else { Status::Out };
         let before = node.map_or(0, |node| self.replica.store.members.number(node)).max(staged);
         let session = if self.is_impossible(session) { 0 } else { session };
         let session = node.and_then(|node| self.gossip.session_of(node)).unwrap_or(0).max(session);
         let number = status.after(before.max(status.number(session) - 1));
-        // The only change that a leaving node makes: it stays.
-        let stays = node == Some(self.me()) && self.departure.step != Step::Stays;
+        // Cancelling its own departure is the only change that a leaving node may make.
+        let stays = node == Some(self.me()) && self.departure.step != Step::Staying;
         if stays {
             self.replica.retire(false);
         }
-        let said = self.say(id, number, now);
+        let said = self.write_member_entry(id, number, now);
         if stays {
             self.replica.retire(true);
         }
@@ -254,74 +258,76 @@ impl<S: Product> Engine<S> {
         self.supports_level_1() && is_new && used >= self.limits.nodes
     }
 
-    /// Nodes can have begun with different lists. If members have changed, each of them names those of its list that have no entry, so that all
-    /// have the same view. O(1) in a cluster in which members never changed, else O(nodes).
-    pub(super) fn name_unnamed(&mut self, now: Instant) {
+    /// Once the membership has changed, writes entries for the initial members that have none. Nodes may have started
+    /// with different lists, and this makes their views converge. O(1) if the membership has never changed, otherwise
+    /// O(nodes).
+    pub(super) fn publish_initial_members(&mut self, now: Instant) {
         if S::MEMBERS_CHANGE
             && self.replica.store.members.has_entries()
             && self.replica.staged() == 0
             && !self.replica.is_retired()
         {
-            // If there is no room for an entry, the next call tries again.
-            let _ = self.name_all(now);
-            self.follow_members(now);
+            // If an entry cannot be stored, the next call retries.
+            let _ = self.write_missing_entries(now);
+            self.sync_membership(now);
         }
     }
 
-    /// A member has changes of a node that is unknown here, and nobody has said who is a member: the two were started with different lists.
-    /// This node names those in its list, and the other one adds whom it misses.
+    /// Called when a peer sends changes from an unknown node although no membership entries exist, which means that the
+    /// two nodes started with different lists. Publishes this node's list, so that the peer adds the missing members.
     #[cold]
     pub(super) fn compare_lists(&mut self, now: Instant) {
         if self.replica.staged() == 0 && !self.replica.is_retired() {
-            // If there is no room for an entry, the next message tries again.
-            let _ = self.name_all(now);
+            // If an entry cannot be stored, the next message triggers a retry.
+            let _ = self.write_missing_entries(now);
         }
     }
 
-    /// The first change names all members, so that a node that joins learns them.
-    fn name_all(&mut self, now: Instant) -> Result<(), Refused> {
+    /// Writes an entry for each member that has none, so that joining nodes learn the full membership.
+    fn write_missing_entries(&mut self, now: Instant) -> Result<(), Refused> {
         for rank in 0..self.replica.causality.members.len() as u32 {
             let Some(node) = self.replica.causality.members.ranks().node(rank) else { continue };
             if self.replica.store.members.number(node) == 0 {
-                self.say_number(node, Status::In.number(0), now)?;
+                self.write_member_number(node, Status::In.number(0), now)?;
             }
         }
         Ok(())
     }
 
-    fn say_number(&mut self, node: NodeIndex, number: u64, now: Instant) -> Result<(), Refused> {
+    fn write_member_number(&mut self, node: NodeIndex, number: u64, now: Instant) -> Result<(), Refused> {
         let mut id = Id::new();
-        // Ids of nodes fit.
+        // A node's id always fits.
         let _ = id.push_str(self.replica.causality.members.id(node));
-        self.say(&id, number, now)
+        self.write_member_entry(&id, number, now)
     }
 
-    /// Makes the entry that gives the node with this id a number.
-    fn say(&mut self, id: &str, number: u64, now: Instant) -> Result<(), Refused> {
+    /// Writes a membership entry that assigns `number` to the node `id`.
+    fn write_member_entry(&mut self, id: &str, number: u64, now: Instant) -> Result<(), Refused> {
         if let Some(made) = self.replica.apply(&Membership::<S>::entry_of(id, number))? {
             self.made(made, None, now);
         }
         Ok(())
     }
 
-    /// If entries of the members have changed, gossip follows. O(nodes · log rows).
+    /// Updates gossip if membership entries have changed. O(nodes · log rows).
     #[inline]
-    pub(crate) fn follow_members(&mut self, now: Instant) {
+    pub(crate) fn sync_membership(&mut self, now: Instant) {
         if !S::MEMBERS_CHANGE {
             return;
         }
         if self.replica.store.members.take_changed() {
             self.members_changed(now);
         } else if self.replica.causality.members.known() > self.gossip.known_nodes() {
-            // A row has named a node that is new here.
-            self.gossip_follows(now);
+            // A row has introduced a previously unknown node.
+            self.update_gossip_view(now);
         }
     }
 
-    /// The disk was read. A node that began alone, and whose disk does not say yet who is a member, takes all nodes that it knows for members:
-    /// they tell it the rest. Those that it was `asked` to meet are members too, unless the disk says that they have left.
+    /// Restores the membership after recovery. A node that started alone, and whose log has no membership entry for it
+    /// yet, treats all known nodes as members and learns the rest from them. The nodes in `asked` are members too,
+    /// unless the log records that they left.
     #[cold]
-    pub(crate) fn go_on_with_nodes(&mut self, asked: &[u32], now: Instant) {
+    pub(crate) fn restore_membership(&mut self, asked: &[u32], now: Instant) {
         if !S::MEMBERS_CHANGE {
             return;
         }
@@ -331,20 +337,20 @@ impl<S: Product> Engine<S> {
         if members.listed() == 1 && members.known() > 1 && self.replica.store.members.number(me) == 0 {
             let nodes = (0..members.known() as u32).map(NodeIndex);
             nodes.filter(|node| Some(*node) != archive).for_each(|node| members.set_member(node, true));
-            self.gossip_follows(now);
+            self.update_gossip_view(now);
         } else if !asked.is_empty() {
             let entries = &self.replica.store.members;
             let unknown = |node: &NodeIndex| entries.status(*node).is_none();
             asked.iter().map(|node| NodeIndex(*node)).filter(unknown).for_each(|node| members.set_member(node, true));
-            self.gossip_follows(now);
-            // Members have changed, and the others may have been started with yet another list. If there is no room for the entries, it is
-            // tried again with the next change.
-            let _ = self.name_all(now);
+            self.update_gossip_view(now);
+            // The membership has changed, and other nodes may have started with yet another list. If the entries cannot
+            // be stored, the next change triggers a retry.
+            let _ = self.write_missing_entries(now);
         }
-        self.follow_members(now);
+        self.sync_membership(now);
     }
 
-    /// A batch is durable. If the disk has all members now, the others may count on this node again.
+    /// Called when a batch is durable. Once all membership entries are on disk, peers may rely on this node again.
     pub(super) fn members_saved(&mut self, now: Instant) {
         let is_saved = self.journal.as_deref().is_some_and(Journal::is_saved);
         if S::MEMBERS_CHANGE && self.replica.store.members.is_unsaved() && is_saved {
@@ -353,8 +359,8 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Members have come or gone. Who agreed with this node agreed in another view.
-    fn gossip_follows(&mut self, now: Instant) {
+    /// Passes a new view to gossip. Agreement from the previous view no longer counts.
+    fn update_gossip_view(&mut self, now: Instant) {
         self.gossip.set_members(&mut self.replica.causality, now);
         if let Some(journal) = self.journal.as_deref_mut() {
             journal.hurry(now);
@@ -369,15 +375,17 @@ impl<S: Product> Engine<S> {
         for node in (0..self.replica.causality.members.known() as u32).map(NodeIndex) {
             let number = self.replica.store.members.number(node);
             let session = if node == me { Some(self.gossip.session()) } else { self.gossip.session_of(node) };
-            // A removal or a departure covers the sessions up to one. A later session of the same node stays, and the others have to hear that.
+            // A removal or departure applies only up to a given incarnation. A later incarnation of the node remains a
+            // member, and the other members must be informed.
             let Some(status) = Status::of(number) else { continue };
             let later = session.map(|session| Status::In.number(session)).filter(|later| *later > number);
             let stays = later.filter(|_| status != Status::In);
             if let Some(later) = stays {
-                // If there is no room for the entry now, somebody else makes it, or this node does with the next change.
-                let _ = self.say_number(node, later, now);
+                // If the entry cannot be stored now, another member writes it, or this node retries with the next
+                // change.
+                let _ = self.write_member_number(node, later, now);
             }
-            // This node was forgotten, and lives. In a later session it is a member again.
+            // This node was evicted but is still running. It rejoins with a higher incarnation.
             let forgotten = forgotten_session(number).filter(|_| node == me && stays.is_none());
             if let Some(session) = forgotten {
                 self.gossip.want_session_above(session, now);
@@ -386,21 +394,26 @@ impl<S: Product> Engine<S> {
             is_in &= node != me || is_member;
             self.replica.causality.members.set_member(node, is_member || node == me);
         }
-        if is_in && self.departure.step == Step::Stays {
+        if is_in && self.departure.step == Step::Staying {
             self.replica.retire(false);
-        } else if self.departure.step == Step::Stays {
-            // Nobody listens to this node any more.
+        } else if self.departure.step == Step::Staying {
+            // This node is no longer a member, and its peers ignore it.
             self.replica.retire(true);
             for node in (0..self.replica.causality.members.known() as u32).map(NodeIndex) {
                 self.replica.causality.members.set_member(node, node == me);
             }
         }
-        self.gossip_follows(now);
+        self.update_gossip_view(now);
     }
 
-    /// A message came from a node that is no member. If the sender names this node as a member, it is one itself: a
-    /// node that began alone, or without its disk, joins its cluster, and one whose cluster has changed learns of it. A
-    /// node that has left or was removed is a member again when it was started after that. O(length of the message).
+    /// Handles a message from a non-member, and returns the sender if it is accepted as a member. That happens in two
+    /// cases:
+    ///
+    /// - The message names this node as a member. This is how a node that started alone or lost its disk joins its
+    ///   cluster, and how a node learns that its cluster has changed.
+    /// - The sender left or was removed, and has been restarted since.
+    ///
+    /// O(length of the message).
     #[cold]
     pub(super) fn joined_by<'m, L: Lists<'m>>(
         &mut self,
@@ -411,15 +424,15 @@ impl<S: Product> Engine<S> {
         if !S::MEMBERS_CHANGE {
             return None;
         }
-        if matches!(self.departure.step, Step::Said(_) | Step::Known) {
+        if matches!(self.departure.step, Step::Announced(_) | Step::Confirmed) {
             return None;
         }
         let node = self.replica.causality.members.find(src);
         let is_out = |node| self.replica.store.members.status(node) == Some(Status::Out);
         if let Some(node) = node.filter(|node| is_out(*node) && !is_out(self.me())) {
-            return self.returned(node, message.header.session, now);
+            return self.readmit(node, message.header.session, now);
         }
-        // A node that was removed can be joined again, and then it cannot know who else was.
+        // Even a removed node can be added again. It then cannot know which other nodes were added meanwhile.
         if !self.names_member(message, Some(self.me())) {
             return None;
         }
@@ -427,13 +440,14 @@ impl<S: Product> Engine<S> {
         let node = members.add_node(src).ok()?;
         rows.add_nodes(members.known());
         members.set_member(node, true);
-        self.gossip_follows(now.at);
+        self.update_gossip_view(now.at);
         Some(node)
     }
 
-    /// A node that has left or was removed writes in this session.
-    fn returned(&mut self, node: NodeIndex, session: u64, now: Now) -> Option<NodeIndex> {
-        // A compact message may leave its session to a view that this node does not have. That counts as one that cannot be.
+    /// Readmits a node that left or was removed, if `session` is a later incarnation.
+    fn readmit(&mut self, node: NodeIndex, session: u64, now: Now) -> Option<NodeIndex> {
+        // A compact message may give its incarnation only through a view that this node does not have. Such an
+        // incarnation also counts as impossible.
         if self.is_impossible(session) {
             return None;
         }
@@ -441,14 +455,14 @@ impl<S: Product> Engine<S> {
         if number <= self.replica.store.members.number(node) {
             return None;
         }
-        // If there is no room for the entry now, the next message tries again.
-        self.say_number(node, number, now.at).ok()?;
-        self.follow_members(now.at);
+        // If the entry cannot be stored now, the next message triggers a retry.
+        self.write_member_number(node, number, now.at).ok()?;
+        self.sync_membership(now.at);
         Some(node).filter(|node| self.replica.causality.members.ranks().contains(*node))
     }
 
-    /// Whether a message has an entry that makes a node a member, and is newer than what is known of it; if no node is given, whether it has any
-    /// entry about members. O(length of the message).
+    /// Whether the message has an entry that makes `node` a member and is not older than a known removal. If `node` is
+    /// `None`, whether the message has any membership entry. O(length of the message).
     pub(super) fn names_member<'m, L: Lists<'m>>(
         &mut self,
         message: &Received<'m, L>,
@@ -456,12 +470,12 @@ impl<S: Product> Engine<S> {
     ) -> bool {
         let Some(mut chunks) = message.lists.data() else { return false };
         let mut scratch = self.scratch.lend();
-        // If it is out, only a newer entry makes it a member again.
+        // Only a newer entry can readmit a node that is out.
         let members = &self.replica.store.members;
         let least = |node| if members.status(node) == Some(Status::Out) { members.number(node) } else { 0 };
         let named = node.map(|node| (self.replica.causality.members.id(node), least(node)));
         let is_in = |number| Status::of(number).is_some_and(Status::is_in);
-        let is_it = |(id, number): (&str, u64)| {
+        let is_match = |(id, number): (&str, u64)| {
             named.is_none_or(|(named, least)| id == named && number >= least && is_in(number))
         };
         let mut is_named = false;
@@ -471,7 +485,7 @@ impl<S: Product> Engine<S> {
                 if let Item::Entry(raw) = item
                     && let Some(entry) = raw.resolve(scratch.as_mut())
                 {
-                    is_named |= Membership::<S>::said(&entry).is_some_and(is_it);
+                    is_named |= Membership::<S>::said(&entry).is_some_and(is_match);
                 }
             }
         }
@@ -479,41 +493,45 @@ impl<S: Product> Engine<S> {
         is_named
     }
 
-    /// A member sends an entry. Whoever knows that this node is gone does not listen to it any more: so this node has to see that it is known.
+    /// Checks whether a peer's entry confirms this node's departure. A peer that knows of the departure ignores this
+    /// node's messages, so the confirmation has to be read from the entries that the peer sends.
     #[cold]
-    pub(super) fn hear_of_departure(&mut self, from: NodeIndex, entry: &Entry<'_>) {
+    pub(super) fn check_departure_confirmed(&mut self, from: NodeIndex, entry: &Entry<'_>) {
         let me = self.me();
         let known = Membership::<S>::said(entry).filter(|(id, _)| *id == self.replica.causality.members.id(me));
-        // While the disk writes that this node is gone, its entry still says that it is about to leave.
-        let says_so =
+        // While the announcement is being written to disk, this node's own entry still says `Leaving`.
+        let confirms_departure =
             |number| Status::of(number) == Some(Status::Out) && number >= self.replica.store.members.number(me);
-        // All else was handed over before this node said so. One that is about to leave as well may tell nobody.
+        // All data was handed over before the announcement. A peer that is also leaving does not count, because it may
+        // never pass the announcement on.
         let stays = self.replica.store.members.status(from) != Some(Status::Leaving);
-        if stays && matches!(self.departure.step, Step::Said(_)) && known.is_some_and(|(_, number)| says_so(number)) {
-            self.departure.step = Step::Known;
+        if stays
+            && matches!(self.departure.step, Step::Announced(_))
+            && known.is_some_and(|(_, number)| confirms_departure(number))
+        {
+            self.departure.step = Step::Confirmed;
         }
     }
 
-    /// This node has said that it is gone, and a node that it does not know takes it for a member: the members that it
-    /// told may be gone. The node gets a number here, so that it can be told.
+    /// Called when an unknown node still treats this node as a member after it announced its departure. The members
+    /// that received the announcement may be gone, so the sender is given an index in order to be notified.
     #[cold]
     pub(super) fn meet_while_leaving(&mut self, src: &str, now: Instant) -> Option<NodeIndex> {
-        if !S::MEMBERS_CHANGE || !matches!(self.departure.step, Step::Said(_)) {
+        if !S::MEMBERS_CHANGE || !matches!(self.departure.step, Step::Announced(_)) {
             return None;
         }
         let Causality { members, rows, .. } = &mut self.replica.causality;
         let node = members.add_node(src).ok()?;
         rows.add_nodes(members.known());
-        self.gossip_follows(now);
+        self.update_gossip_view(now);
         Some(node)
     }
 
-    /// A message came from a node that is no member. If it was one, it is told that it was removed. If this node is none any more, the other
-    /// one is told that.
+    /// Replies to a non-member if either it or this node has been removed, so that the sender learns of the removal.
     #[cold]
     pub(super) fn answer_stranger(&mut self, node: NodeIndex, now: Instant) {
         let is_out = |node| self.replica.store.members.status(node) == Some(Status::Out);
-        // What the disk does not have yet may be forgotten, and a node that leaves relies on it.
+        // A leaving node relies on the reply, so wait until the membership entries are durable.
         let is_unsaved = self.journal.is_some() && self.replica.store.members.is_unsaved();
         if S::MEMBERS_CHANGE && !is_unsaved && (is_out(node) || is_out(self.me())) {
             self.gossip.answer_stranger(node, now);

@@ -1,4 +1,4 @@
-//! The entries of a message: each is merged into the state, and what it changed is news for gossip.
+//! Merges the entries of a received message into the state, and passes the resulting changes to gossip.
 
 use super::Engine;
 use super::events::Queued;
@@ -13,32 +13,33 @@ use crate::wire::gossip::{Lists, Note, ReadChunks as _, RowName};
 use crate::wire::{Item, RawEntry, SEQ_MAX};
 
 impl<S: Product> Engine<S> {
-    /// Merges the entries of a message, by which the members may change. False if it has none.
+    /// Merges the entries of a message, which may change the membership. Returns false if the message has no entries.
     pub(super) fn merge_entries<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>) -> bool {
         if !self.is_level_1() {
             self.replica.store.map.begin_era(self.gossip.era());
         }
         let Some(chunks) = reading.message.lists.data() else { return false };
         self.merge_chunks(reading, chunks);
-        self.follow_members(reading.now.at);
+        self.sync_membership(reading.now.at);
         self.note_expiring(reading.now.at);
         true
     }
 
     fn merge_chunks<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, mut chunks: L::Chunks) {
-        // An event that waits would not find its entry after a move to an archive, so the move has to be told.
-        let is_all_told = !self.events.wait();
+        // A queued event cannot find an entry that has moved to an archive, so in that case the move is reported as an
+        // event.
+        let no_events_queued = !self.events.wait();
         let (mut archive, mut has_missed) = (None, false);
         // Bounded by the length of the line.
         while let Some((name, from)) = chunks.chunk() {
             let row = self.open_row(reading, name);
-            // The number of the row before may be given to this one.
+            // This row may reuse the index of the previous chunk's row.
             reading.found = None;
             reading.incoming.begin_chunk();
             let mut seq = from;
             let causality = &self.replica.causality;
             let archived = row.filter(|row| is_archive(causality, *row)).map(|row| causality.rows.get(row).frontier);
-            reading.may_only_move = archived.is_some() && is_all_told;
+            reading.may_only_move = archived.is_some() && no_events_queued;
             let mut horizon = 0;
             while let Some(item) = chunks.item() {
                 if let Item::Entry(raw) = &item
@@ -52,7 +53,8 @@ impl<S: Product> Engine<S> {
                 }
                 let before = seq;
                 seq = (seq + if let Item::Skip(count) = item { count } else { 1 }).min(SEQ_MAX);
-                // An archive has no gaps: peers are only sent what is below a frontier, and its maker may end before it has filled one.
+                // Never accept a gap in an archive: peers only send what is below a frontier, and the archive's author
+                // may exit before filling the gap.
                 let rows = &self.replica.causality.rows;
                 let Some(row) = row.filter(|row| archived.is_none() || before <= rows.get(*row).frontier) else {
                     reading.remaining_ms = None;
@@ -75,13 +77,13 @@ impl<S: Product> Engine<S> {
                 has_missed |= self.replica.has_missed_markers(row);
             }
         }
-        // Markers can change the ranks, by which the chunks name rows.
+        // Applied last, because markers can change the ranks that chunks use to name rows.
         if let Some((_, row)) = archive {
-            self.archive_came(RowId(row), has_missed, reading.now.at);
+            self.archive_received(RowId(row), has_missed, reading.now.at);
         }
     }
 
-    /// Marks the dots after `after` up to `last` as superseded. `horizon` is the sender's in this row.
+    /// Marks the dots after `after` up to `last` as superseded. `horizon` is the sender's horizon for this row.
     fn merge_skip<'m, L: Lists<'m>>(
         &mut self,
         reading: &mut Reading<'_, 'm, L>,
@@ -104,7 +106,8 @@ impl<S: Product> Engine<S> {
         self.report_outcome(reading, range, outcome, None);
     }
 
-    /// The row in which the entries of a chunk are merged, `None` when it cannot be had.
+    /// Opens the row into which a chunk's entries are merged. Returns `None` if the row is ignored, unknown, or does
+    /// not fit.
     fn open_row<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, name: RowName<'_>) -> Option<RowId> {
         let name = self.find_name(reading, name).or_else(|| self.new_row_name(reading, name));
         if name.is_some_and(|name| self.is_ignored(name, reading.now.at)) {
@@ -133,10 +136,10 @@ impl<S: Product> Engine<S> {
         match raw.resolve(scratch.as_mut()) {
             Some(entry) if !Store::<S>::is_own(entry.tag) || can_travel(&entry, &self.limits) => {
                 if S::MEMBERS_CHANGE && self.is_leaving() {
-                    self.hear_of_departure(reading.incoming.from(), &entry);
+                    self.check_departure_confirmed(reading.incoming.from(), &entry);
                 }
                 if self.merge(reading, dot, &entry).is_included() {
-                    self.judge_reads(&entry);
+                    self.detect_stale_reads(&entry);
                 }
             }
             Some(_) | None => {
@@ -148,14 +151,15 @@ impl<S: Product> Engine<S> {
         self.scratch.give_back(scratch);
     }
 
-    /// The last dot of a row up to which a skip is believed: what the sender's digest shows of it. Else a skip to the end of all numbers
-    /// would end the row for its author.
+    /// The highest dot up to which a skip is trusted: the row's frontier in the sender's digest. Without this bound, a
+    /// skip to the maximum sequence number would leave the row's author with no usable dots.
     fn skip_bound<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, row: RowId, name: RowName<'_>) -> u64 {
         if reading.incoming.has_to_learn_digest() {
             self.learn_frontiers(reading);
         }
         let shown = self.gossip.shown(&reading.incoming, row);
-        // Of a row that was not there when the digest was learned, and of an older session, the digest itself has to tell.
+        // No frontier is recorded for a row that was unknown when the digest was read, or for an older incarnation of
+        // the sender. In those cases the digest is searched directly.
         if shown > 0 {
             return shown;
         }
@@ -164,7 +168,7 @@ impl<S: Product> Engine<S> {
         *found.get_or_insert_with(|| search.find(name, || incoming.may_search_digest()))
     }
 
-    /// How the digest of a message names a row that a chunk names. It names that of the sender by rank, like all others.
+    /// Converts a chunk's row name to the form used in the digest, which names even the sender's own row by rank.
     fn in_digest<'m, 'n, L: Lists<'m>>(&self, reading: &Reading<'_, 'm, L>, name: RowName<'n>) -> RowName<'n> {
         let (RowName::Own(epoch), Some(view), true) = (name, reading.view, L::RANKED) else { return name };
         let from = reading.incoming.from();
@@ -192,7 +196,8 @@ impl<S: Product> Engine<S> {
         outcome
     }
 
-    /// Takes note of what became of entries: what changed state or vector is news.
+    /// Records the outcome of a merge. A change to the state or version vector is passed to the journal, gossip and
+    /// events.
     #[inline]
     pub(super) fn report_outcome<'m, L: Lists<'m>>(
         &mut self,
@@ -207,7 +212,8 @@ impl<S: Product> Engine<S> {
                 reading.incoming.refuse();
             } else if matches!(outcome, Outcome::Impostor) {
                 let claimed = self.claimed_row(range.row, entry);
-                // An entry of another row that names this one is offered again, and taken when the row is given up.
+                // An entry from another row that refers to this node's row will be resent, and is accepted once this
+                // node has given up the row.
                 if claimed != range.row {
                     reading.incoming.refuse();
                 }
@@ -215,7 +221,7 @@ impl<S: Product> Engine<S> {
             }
             return;
         }
-        self.disk_lacks(range, reading.now.at);
+        self.mark_unsaved(range, reading.now.at);
         let lane = entry.map_or(Lane::Push, Replica::<S>::lane);
         self.gossip.merged(&mut reading.incoming, outcome, lane, range);
         if matches!(outcome, Outcome::News | Outcome::TooFarAhead { .. })
@@ -223,13 +229,13 @@ impl<S: Product> Engine<S> {
         {
             self.data_from_peer(entry.tag);
         }
-        // An entry that is too far ahead changes the state now, and nothing when it comes again.
+        // An entry that is too far ahead is reported now, because it changes nothing when it is resent.
         if self.config.events && matches!(outcome, Outcome::News | Outcome::TooFarAhead { .. }) {
             self.events.push(Queued::Applied(Dot { row: range.row, seq: range.to }));
         }
     }
 
-    /// A peer has brought data.
+    /// Records the tag of the first entry received from a peer.
     pub(super) fn data_from_peer(&mut self, tag: Tag) {
         self.first_tag.get_or_insert(tag);
     }
@@ -252,7 +258,7 @@ impl<S: Product> Engine<S> {
         } += 1;
     }
 
-    /// The row for which an entry in `row` claims what its maker has not made: that one, or the one that the entry names.
+    /// The row that an impostor entry in `row` claims: `row` itself, or the row that the entry refers to.
     #[cold]
     fn claimed_row(&self, row: RowId, entry: Option<&Entry<'_>>) -> RowId {
         let Causality { members, rows, .. } = &self.replica.causality;
@@ -267,8 +273,8 @@ impl<S: Product> Engine<S> {
         named.and_then(|(node, epoch)| rows.find(node, epoch)).unwrap_or(row)
     }
 
-    /// A row that this memory made is seen with changes that it has not made. In the present epoch that makes it begin another one; a row of
-    /// an earlier epoch is no longer its own.
+    /// Handles changes that appear in one of this node's own rows although this node did not make them. For the current
+    /// epoch, the node starts a new epoch. For an earlier epoch, it gives up ownership of the row.
     pub(super) fn own_row_claimed(&mut self, now: Now, row: RowId) {
         if self.replica.own_row() == Some(row) {
             self.gossip.want_session_above(self.gossip.session(), now.at);

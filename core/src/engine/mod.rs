@@ -1,16 +1,18 @@
-//! A member without its clients: the state that it holds, what it knows of its peers, and the order in which each input passes through both.
+//! A member without the client protocol: its state, its knowledge of peers, and the order in which each input updates
+//! both.
 //!
-//! | input or output | function | what it does |
+//! | input or output | function | effect |
 //! |---|---|---|
-//! | a change of this node | `Engine::change`; for a client's request `Replica::apply`, then `Engine::made` | it is merged or, with a disk, staged; gossip and events learn of it |
-//! | a message of a peer | `Engine::receive` | its entries are merged, and gossip learns what it shows |
-//! | a message to a peer | `Engine::write` | it is made from the state as it is now |
-//! | a batch for the disk | `Engine::write_batch` | it has what the disk lacks |
-//! | a batch is durable | `Engine::handle_persisted` | its changes become part of the state |
-//! | a timer | `Engine::handle_timeout` | what is due happens once |
+//! | local change | `Engine::change`, or `Replica::apply` and `Engine::made` | merged, or staged for the disk |
+//! | message from a peer | `Engine::receive` | its entries are merged, and gossip records its digest |
+//! | message to a peer | `Engine::write` | built from the current state |
+//! | batch for the disk | `Engine::write_batch` | contains what the disk is missing |
+//! | batch is durable | `Engine::handle_persisted` | its changes are merged into the state |
+//! | timer | `Engine::handle_timeout` | each due timer fires once |
 //!
-//! This module knows no requests and no replies: `service` stands above it. A change that waits for the disk has an *index* in the log, as in
-//! any replicated log. Whoever waits for a change waits until `Engine::commit_index` has reached its index.
+//! Gossip and events learn of a local change when it is merged. Requests and replies belong to `service`, the layer
+//! above. As in any replicated log, a staged change has an *index*, and it is committed once `Engine::commit_index`
+//! reaches that index.
 
 mod events;
 mod full_tables;
@@ -55,31 +57,31 @@ pub use owned::OwnedEvent;
 pub use reads::StaleReads;
 pub(crate) use receive::Stranger;
 
-/// A larger session waits for the batch that is being written, and is tried again after this time, in milliseconds.
-const BATCH_MS: u64 = 10;
+/// Retry interval for an incarnation change that has to wait for the batch in flight.
+const INCARNATION_RETRY_INTERVAL_MS: u64 = 10;
 
-/// See the module.
+/// A member's state, gossip and journal. See the module documentation.
 #[derive(Clone)]
 pub struct Engine<S: Product> {
     pub(crate) config: Config,
     pub(crate) limits: Capacities<S>,
     /// State, members and version vector.
     pub(crate) replica: Replica<S>,
-    /// What is known of the peers, and who is sent what, and when.
+    /// Tracks the peers, and decides what to send to whom and when.
     pub(crate) gossip: Gossip<S>,
-    /// What the disk has and lacks; `None` without a disk.
+    /// Tracks what is on disk; `None` without a disk.
     pub(crate) journal: Option<S::Durable<Journal<S>>>,
     pub(crate) stats: Stats,
     pub(crate) full_tables: FullTables,
-    /// Reads of the store; `None` where nobody reads.
+    /// Stale-read tracking; `None` on storage without clients.
     pub(crate) reads: Option<S::Clients<StaleReads<S>>>,
-    /// For the strings of the message that is read.
+    /// Scratch space for the strings of the message being read.
     pub(crate) scratch: S::Scratch,
     events: Events<S>,
     departure: Departure<S>,
-    /// The tag of the first entry that a peer has brought.
+    /// The tag of the first entry received from a peer.
     first_tag: Option<Tag>,
-    /// Whether all members were known to hold this state when that was last looked at.
+    /// Whether the cluster had converged at the last check.
     settled: bool,
     /// See [`Options::adaptive_interval`].
     adaptive_interval: bool,
@@ -91,14 +93,14 @@ pub struct Engine<S: Product> {
     level1: Option<S::Chosen<Level1<S>>>,
     /// Keys that expire at feature level 0; `None` on fixed storage and at level 1.
     expiry: Option<S::Chosen<Expiry<S>>>,
-    /// Until when rows that an archive has replaced are ignored.
+    /// Until this time, rows that an archive has replaced are ignored.
     ignores_until: Option<S::Chosen<Instant>>,
 }
 
 names_itself!(impl[S: Product] Engine<S>, "Engine");
 
 impl<S: Product> Engine<S> {
-    /// That of a member of no cluster, whose tables are empty: nothing of them goes over the stack.
+    /// Creates an engine with no cluster and empty tables, so that no table is copied over the stack.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn unfilled(limits: &Limits) -> Self {
         Self {
@@ -124,7 +126,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Fills the tables that are never empty, in place.
+    /// Initializes the preallocated tables in place.
     pub(crate) fn fill(&mut self, options: Options) {
         let Options { config, adaptive_interval, tells_deletions, raw_events, .. } = options;
         self.expiry = S::Chosen::new(Expiry::new(&self.limits));
@@ -135,7 +137,7 @@ impl<S: Product> Engine<S> {
         }
         self.raw_events = raw_events;
         self.replica.causality.clock = HybridClock::new(config.max_clock_ahead_ms.saturating_mul(1_000));
-        // The seed itself shows in whom this node speaks to.
+        // Derive a separate hash key, because peers could infer the seed from this node's choice of peers.
         self.replica.store.fill(&self.limits, mix2(config.seed, u64::from_be_bytes(*b"hashkeys")));
         if let Some(reads) = self.reads.as_deref_mut() {
             reads.fill(&self.limits);
@@ -160,7 +162,7 @@ impl<S: Product> Engine<S> {
         self.level1.is_some()
     }
 
-    /// The cluster is known: a session begins, in an `epoch` that goes on or in a new one.
+    /// Starts an incarnation once the cluster is known. Continues `epoch` if given, otherwise starts a new epoch.
     #[cold]
     #[inline(never)]
     pub(crate) fn begin(&mut self, now: Now, epoch: Option<u64>) {
@@ -182,14 +184,14 @@ impl<S: Product> Engine<S> {
         self.settled = nodes == 1;
     }
 
-    /// The strategy, the fanout and the interval of the configuration are in force from now on.
+    /// Applies the configured strategy, fanout and interval.
     pub(crate) fn configure(&mut self, now: Instant) {
         let Self { config, gossip, .. } = self;
         gossip.use_strategy(config.strategy, now);
         gossip.configure(config.fanout, config.gossip_interval_ms, now);
     }
 
-    /// The first message after the cluster was made known: from now on peers may be written to.
+    /// Allows sending to peers. Called for the first message after the cluster became known; later calls do nothing.
     #[inline]
     pub(crate) fn start_if_first(&mut self, now: Now) {
         if !self.gossip.is_started() {
@@ -197,11 +199,11 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Makes a local change. `None` when the state includes it already. An entry that a program made itself has to be one that can travel:
-    /// else it would be in the way of all later changes of this node.
+    /// Makes a local change. Returns `None` if the state already includes it. An entry of a custom data type must fit
+    /// into a message, or it would block all later changes of this node.
     ///
     /// # Errors
-    /// Why it cannot be made; nothing changed.
+    /// The change was rejected, and nothing changed.
     pub(crate) fn change(&mut self, change: &Change<'_>, now: Instant) -> Result<Option<Made>, Refused> {
         if let Change::Entry(entry) = change
             && Store::<S>::is_own(entry.tag)
@@ -266,8 +268,8 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// A local change was made. If it was only staged, gossip and events learn of it when it is durable. `source`: the peer that asked for it,
-    /// which need not be told.
+    /// Announces a local change to gossip and events. A staged change is announced later, when it is durable. `source`
+    /// is the peer that supplied the change and therefore need not receive it.
     #[cfg_attr(feature = "fast", inline(always))]
     pub(crate) fn made(&mut self, made: Made, source: Option<NodeIndex>, now: Instant) {
         if !self.replica.is_staging() {
@@ -275,7 +277,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// A local change is part of the state: the one place from which gossip and events learn of it.
+    /// The only place where gossip and events learn that a local change has been merged.
     #[cfg_attr(feature = "fast", inline(always))]
     fn announce(&mut self, made: Made, source: Option<NodeIndex>, now: Instant) {
         self.gossip.news(made.lane, DotRange::dot(made.dot, source), now);
@@ -284,7 +286,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Runs the timers that are due. If changes that waited for the disk were undone, gives the commit index before them.
+    /// Runs the timers that are due. If staged changes were rolled back, returns the commit index that precedes them.
     #[inline]
     #[must_use = "whoever waits for these changes has to be told"]
     pub(crate) fn handle_timeout(&mut self, now: Now) -> Option<u64> {
@@ -302,18 +304,18 @@ impl<S: Product> Engine<S> {
     fn run_timers(&mut self, now: Now) -> Option<u64> {
         let undone_after = self.take_session(now);
         self.gossip.timeout(self.replica.sum().short(), &self.replica.causality.rows, now.at);
-        self.go_on_leaving(now.at);
-        self.name_unnamed(now.at);
+        self.advance_departure(now.at);
+        self.publish_initial_members(now.at);
         self.note_settled();
         undone_after
     }
 
-    /// Takes a larger session, and an epoch with it, if that is wanted and its time has come. Changes that wait for the disk have dots of the
-    /// epoch before, so they are undone.
+    /// Switches to a higher incarnation and a new epoch, if a switch was requested and is due. Staged changes are
+    /// rolled back, because their dots belong to the previous epoch.
     fn take_session(&mut self, now: Now) -> Option<u64> {
         if self.replica.is_being_written() {
-            // The changes in the batch have their dots in the present epoch.
-            self.gossip.postpone_session(now.at.plus_ms(BATCH_MS));
+            // The batch in flight has dots of the current epoch.
+            self.gossip.postpone_session(now.at.plus_ms(INCARNATION_RETRY_INTERVAL_MS));
             return None;
         }
         let epoch = self.gossip.take_session(now.at)?;
@@ -322,34 +324,34 @@ impl<S: Product> Engine<S> {
         self.stop_adopting_parts();
         reached(Rare::SessionTaken, true);
         if self.replica.take_epoch(epoch).is_err() {
-            // No room for a further epoch: the changes that are made now could not be told from others.
+            // The row table is full. Reject changes, because their dots could collide with existing dots.
             self.replica.over_bound(true);
-            // The disk must not be told of an epoch that has no row.
+            // The log must not record an epoch that has no row.
             if let Some(own) = self.replica.own_row() {
                 self.gossip.go_on_in(self.replica.causality.rows.get(own).epoch);
             }
         }
         if S::MEMBERS_CHANGE && forgotten_session(self.replica.store.members.number(self.me())).is_some() {
-            // It was forgotten, and is a member in this session.
+            // This node was evicted, and the new incarnation makes it a member again.
             self.members_changed(now.at);
         }
         undone_after
     }
 
-    /// When [`Engine::handle_timeout`] is to be called.
+    /// When to call [`Engine::handle_timeout`].
     pub(crate) fn next_timeout(&self) -> Option<Wakeup> {
         let level_1 = self.next_level_1_timer().map(|at| Wakeup { at, why: Timer::Session });
         Wakeup::earlier(Wakeup::earlier(self.gossip.next_timeout(), self.next_batch()), level_1)
     }
 
-    /// The end: everything that waits for its push is queued for one, and no timer runs any more.
+    /// Shuts down: queues all pending pushes and stops the timers.
     pub(crate) fn finish(&mut self, now: Now) {
         let sum = self.replica.sum().short();
         self.finish_level_1();
         self.gossip.finish(sum, &self.replica.causality.rows, now.at);
     }
 
-    /// Notes whether all members are known to hold this state, and says so once.
+    /// Checks for convergence, and emits one event each time it is reached.
     fn note_settled(&mut self) {
         let sum = self.replica.sum().short();
         let settled = self.gossip.settle(sum);
@@ -369,7 +371,7 @@ impl<S: Product> Engine<S> {
         self.replica.staged() == 0 && self.gossip.is_about(sum) && self.gossip.agreement().is_complete()
     }
 
-    /// What was counted, and how this node stands.
+    /// The node's counters and gauges.
     pub(crate) fn stats(&self) -> Stats {
         Stats {
             gossip_rounds: self.gossip.rounds(),
@@ -394,29 +396,29 @@ impl<S: Product> Engine<S> {
         Standing { session: self.gossip.session_of(member), agrees, unanswered, heard_ms }
     }
 
-    /// This node among the members.
+    /// This node's index.
     pub(crate) fn me(&self) -> NodeIndex {
         self.replica.causality.members.me()
     }
 
-    /// How many of this node's changes every member is known to hold. O(peers).
+    /// How many of this node's changes every member is known to store. O(peers).
     pub(crate) fn everybody_has(&mut self) -> u64 {
         let own = self.replica.own_seq();
         self.gossip.everybody_has(self.replica.sum().short(), own)
     }
 
-    /// Does at once what the next round would do: the number of peers chosen, and of messages that will leave.
+    /// Runs the next gossip round immediately. Returns the number of peers chosen and of messages queued.
     pub(crate) fn round_now(&mut self, now: Instant) -> (u64, u64) {
         let Self { replica, gossip, .. } = self;
         gossip.round_now(replica.sum().short(), &replica.causality.rows, now)
     }
 
-    /// How many peers are known to hold this node's state.
+    /// How many peers are known to have this node's state.
     pub(crate) fn peers_that_agree(&mut self) -> u64 {
         self.gossip.peers_that_agree(self.replica.sum().short()) as u64
     }
 
-    /// The tag of the first entry that a peer has brought.
+    /// The tag of the first entry received from a peer.
     pub(crate) fn first_tag(&self) -> Option<Tag> {
         self.first_tag
     }

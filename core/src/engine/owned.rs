@@ -1,4 +1,4 @@
-//! Events that borrow nothing.
+//! Events that own their strings.
 
 extern crate alloc;
 
@@ -9,18 +9,18 @@ use super::Event;
 use crate::id::Value;
 use crate::replicated::Applied;
 
-/// An [`Event`] that can be kept, and sent to other threads. [`Event::to_owned`] makes it, and [`OwnedEvent::as_event`] shows what it says.
-/// (Feature `alloc`.)
+/// An [`Event`] that can be stored and sent to other threads. Create it with [`Event::to_owned`] and read it with
+/// [`OwnedEvent::as_event`]. Requires the feature `alloc`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct OwnedEvent {
-    /// The event with other strings.
+    /// The event with empty placeholder strings.
     event: Event<'static>,
-    /// Its strings, in the order in which [`Event::with_texts`] comes to them.
+    /// The event's strings, in the order in which [`Event::with_texts`] visits them.
     texts: Box<[Box<str>]>,
 }
 
 impl OwnedEvent {
-    /// The event.
+    /// Borrows the event.
     #[must_use]
     pub fn as_event(&self) -> Event<'_> {
         let mut texts = self.texts.iter();
@@ -35,7 +35,7 @@ impl core::fmt::Debug for OwnedEvent {
 }
 
 impl<'n> Event<'n> {
-    /// The event with strings of its own, so that it outlives the next call of the member. (Feature `alloc`.)
+    /// Copies the event and its strings, so that it outlives the next call to the member. Requires the feature `alloc`.
     #[must_use]
     pub fn to_owned(&self) -> OwnedEvent {
         let mut texts = Vec::new();
@@ -46,7 +46,7 @@ impl<'n> Event<'n> {
         OwnedEvent { event, texts: texts.into() }
     }
 
-    /// The same event with other strings.
+    /// Returns the event with each string mapped through `text`.
     fn with_texts<'b>(&self, text: &mut impl FnMut(&'n str) -> &'b str) -> Event<'b> {
         match *self {
             Self::Changed { by, change } => Event::Changed { by: text(by), change: applied(change, text) },

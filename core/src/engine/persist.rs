@@ -1,7 +1,7 @@
-//! What the disk of a member is to be written, and what follows when it has it.
+//! Writes batches for the disk, and commits their changes once they are durable.
 //!
-//! *Durable, then visible.* A change of this node is staged, written by the driver, and merged into the state when the driver confirms it.
-//! Then gossip hears of it. A driver that never confirms sees nothing of it.
+//! *Durable, then visible.* A local change is staged, written by the driver, and merged into the state when the driver
+//! confirms the write. Only then is it gossiped. An unconfirmed change is never visible.
 
 use super::Engine;
 use crate::gossip::DotRange;
@@ -10,8 +10,8 @@ use crate::output::{Sink, SinkFull, Timer, Wakeup};
 use crate::replicated::{Bound, Committed, Made, Merged, Product, Refused};
 use crate::time::{Instant, Now};
 
-/// What clients are told while the disk is full.
-const NO_ROOM: &str = "the disk of this node has no room: it takes changes again when there is some";
+/// The error message for clients while the disk is full.
+const DISK_FULL: &str = "the disk of this node has no room: it takes changes again when there is some";
 
 impl<S: Product> Engine<S> {
     /// Writes the next batch for the disk, if one is due: see [`Member::poll_persist`](crate::Member::poll_persist).
@@ -27,8 +27,8 @@ impl<S: Product> Engine<S> {
         batch.map(Some)
     }
 
-    /// The batch with this number is durable: its changes become part of the state, one after the other, and `committed` is told the index of
-    /// each and what merging it did. False if it is not the batch that is under way.
+    /// Commits the batch with this number: merges its changes in order, and calls `committed` with the index and merge
+    /// result of each. Returns false if this is not the batch in flight.
     pub(crate) fn handle_persisted(
         &mut self,
         now: Now,
@@ -51,36 +51,37 @@ impl<S: Product> Engine<S> {
             replica.close_to_changes(None);
             replica.set_saved(journal.is_saved());
         }
-        self.follow_members(now.at);
+        self.sync_membership(now.at);
         self.note_expiring(now.at);
         self.members_saved(now.at);
-        if self.lacks_names()
+        if self.has_unsaved_peer_names()
             && let Some(journal) = self.journal.as_deref_mut()
         {
             journal.hurry(now.at);
         }
-        self.go_on_leaving(now.at);
+        self.advance_departure(now.at);
         self.note_settled();
-        // A larger session may have waited for this. Before the next batch there is nothing that holds it up.
+        // An incarnation change may have been waiting for this batch. It can proceed before the next batch starts.
         self.gossip.postpone_session(Instant::ZERO);
         true
     }
 
-    /// The disk has no room for the batch with this number, and surely has nothing of it. All changes that wait are undone, and no further one
-    /// is taken until a batch is durable again. Gives the commit index before them, and why they were undone.
+    /// Handles a batch that was not written at all because the disk is full. Rolls back all staged changes, and rejects
+    /// new changes until a batch is durable again. Returns the commit index before the rolled-back changes, and the
+    /// error to report.
     pub(crate) fn handle_disk_full(&mut self, now: Now, number: u64) -> Option<(u64, Bound)> {
-        const FULL: Bound = Bound::Disk(&NO_ROOM);
+        const FULL: Bound = Bound::Disk(&DISK_FULL);
         if !self.journal.as_deref_mut().is_some_and(|journal| journal.reject(number, now.at)) {
             return None;
         }
         let undone_after = self.undo_staged();
         self.replica.close_to_changes(Some(FULL));
         self.replica.set_saved(false);
-        self.go_on_leaving(now.at);
+        self.advance_departure(now.at);
         undone_after.map(|index| (index, FULL))
     }
 
-    /// The changes that no disk has are undone. Gives the commit index before them, if there were any.
+    /// Rolls back all staged changes. Returns the commit index before them, or `None` if there were none.
     pub(super) fn undo_staged(&mut self) -> Option<u64> {
         let commit_index = self.replica.commit_index();
         let is_any = self.replica.staged() > 0;
@@ -90,7 +91,7 @@ impl<S: Product> Engine<S> {
         is_any.then_some(commit_index)
     }
 
-    /// Takes changes or not, for as long as the disk or `other` is full.
+    /// Rejects changes while the disk is full or `other` reports a full table, and accepts them otherwise.
     pub(crate) fn close_if_full(&mut self, other: impl FnOnce() -> Option<Bound>) {
         if self.journal.is_some() {
             self.replica.close_to_changes(self.full_disk().or_else(other));
@@ -99,22 +100,22 @@ impl<S: Product> Engine<S> {
 
     /// The error for clients while the disk is full.
     pub(crate) fn full_disk(&self) -> Option<Bound> {
-        self.journal.as_deref().is_some_and(Journal::is_full).then_some(Bound::Disk(&NO_ROOM))
+        self.journal.as_deref().is_some_and(Journal::is_full).then_some(Bound::Disk(&DISK_FULL))
     }
 
-    /// Whether the disk knows of this process.
+    /// Whether the log has recorded the start of this process.
     #[inline]
     pub(crate) fn has_begun(&self) -> bool {
         self.journal.as_deref().is_none_or(Journal::has_begun)
     }
 
-    /// Whether something waits for the disk: a batch that was polled, or one that has to be.
+    /// Whether a batch is in flight or still has to be written.
     pub(crate) fn is_waiting_for_disk(&self) -> bool {
         self.replica.staged() > 0 || self.journal.as_deref().is_some_and(Journal::is_waiting)
     }
 
-    /// The log of the disk was read: see [`Journal::recovered`].
-    pub(crate) fn go_on_with_log(&mut self, next: u64, whole: (u64, u64), bytes: u64, nodes: usize, now: Now) {
+    /// Resumes the log after recovery: see [`Journal::recovered`].
+    pub(crate) fn resume_log(&mut self, next: u64, whole: (u64, u64), bytes: u64, nodes: usize, now: Now) {
         let Self { journal, replica, gossip, .. } = self;
         let Some(journal) = journal.as_deref_mut() else { return };
         journal.recovered(&replica.causality.rows, next, whole, bytes, nodes);
@@ -124,9 +125,10 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// A peer has said how much it knows of this node. When all have, a node that has come back may write its changes.
+    /// Called when a peer has reported its frontier for this node's row. A restarted node may write its changes once
+    /// all peers have reported.
     #[inline]
-    pub(super) fn heard_of_own_row(&mut self, now: Instant) {
+    pub(super) fn own_frontier_reported(&mut self, now: Instant) {
         let Self { journal, gossip, .. } = self;
         if let Some(journal) = journal.as_deref_mut().filter(|journal| journal.waits_for_peers()) {
             if gossip.everybody_lists_own() {
@@ -137,9 +139,9 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// The disk lacks what a peer has brought.
+    /// Marks a range of dots as not yet written to disk.
     #[inline]
-    pub(super) fn disk_lacks(&mut self, range: DotRange, now: Instant) {
+    pub(super) fn mark_unsaved(&mut self, range: DotRange, now: Instant) {
         if let Some(journal) = self.journal.as_deref_mut() {
             journal.touched(range.row, range.from, now);
             if self.replica.causality.rows.is_dormant(range.row) {
@@ -149,20 +151,21 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Whether peers may have heard of this session. Before a disk has it they may not.
+    /// Whether this incarnation is durable. Peers must not see it before that.
     pub(crate) fn is_session_saved(&self) -> bool {
         self.journal.as_deref().is_none_or(|journal| !journal.withholds(self.gossip.session()))
     }
 
-    /// Whether no peer may hear of this session yet; or of a node that began alone, before its disk has the names of others. Else it could be
-    /// killed and start again alone, while the others take it for one that knows everything.
+    /// Whether gossip must be withheld: the incarnation is not durable yet, or this node started alone and its peers'
+    /// names are not durable yet. Otherwise it could crash and restart alone while its peers assume that it is up to
+    /// date.
     #[inline]
     pub(crate) fn withholds_gossip(&self) -> bool {
-        self.lacks_names() || !self.is_session_saved()
+        self.has_unsaved_peer_names() || !self.is_session_saved()
     }
 
-    /// Whether this node began alone, and its disk does not have the names of others yet.
-    fn lacks_names(&self) -> bool {
+    /// Whether this node started alone and has not written its peers' names to disk yet.
+    fn has_unsaved_peer_names(&self) -> bool {
         let members = &self.replica.causality.members;
         members.listed() == 1
             && members.known() > 1

@@ -1,6 +1,7 @@
-//! Whether reads of the key-value store were stale: that shows when a write arrives which was made before them.
+//! Detects stale reads of the key-value store. A read turns out to be stale when a write arrives that was made before
+//! it.
 //!
-//! Owns the reads that are watched. Must never change what the store holds.
+//! This module only tracks recent reads. It must never modify the store.
 
 use super::Engine;
 use crate::causality::Entry;
@@ -8,20 +9,20 @@ use crate::id::Value;
 use crate::replicated::{LwwMap, Product, Replicated as _};
 use crate::storage::{Buf, Limits, Part as _, Storage};
 
-/// Reads of one key that are watched.
-const PER_KEY: usize = 2;
-/// Reads of keys that were not there, watched over all keys.
-const MISSES: usize = 32;
+/// Number of reads tracked per key.
+const READS_PER_KEY: usize = 2;
+/// Number of reads of missing keys that are tracked, over all keys.
+const TRACKED_MISSES: usize = 32;
 
-/// A read that may yet turn out to have been stale. A read of zeros never does. The table begins with zeros, because the system
-/// gives memory of zeros without touching it.
+/// A read that may still turn out to be stale. All zeros means an unused record, because the operating system provides
+/// zeroed memory without touching it.
 type Read = [u64; 2];
-/// When it happened, in microseconds on the hybrid clock.
+/// Index of the read's time, in microseconds on the hybrid clock.
 const AT_US: usize = 0;
-/// Stamp of what it saw, 0 for nothing.
+/// Index of the timestamp of the value that was read; 0 if the key was missing.
 const SAW_US: usize = 1;
 
-/// A write of `stamp_us` has arrived: was this read older than it? Counts once.
+/// Whether the read should have seen a write with timestamp `stamp_us`. Returns true at most once per read.
 fn turns_out_stale(read: &mut Read, stamp_us: u64) -> bool {
     let stale = read[SAW_US] < stamp_us && stamp_us < read[AT_US];
     if stale {
@@ -30,14 +31,14 @@ fn turns_out_stale(read: &mut Read, stamp_us: u64) -> bool {
     stale
 }
 
-/// Reads of the store, and how many of them were stale. Watched are the last 2 of each key and the last 32 of keys that were not
-/// there.
+/// Counts reads of the store and how many were stale. Tracks the last 2 reads of each key and the last 32 reads of
+/// missing keys.
 #[derive(Clone)]
 pub struct StaleReads<S: Storage> {
-    /// Of each slot of the store, the latest first.
-    kept: S::PerKey<[Read; PER_KEY]>,
-    /// Of keys that were not there: their hashes, and the reads.
-    misses: Option<S::Keyed<[(u64, Read); MISSES]>>,
+    /// The reads of each slot of the store, latest first.
+    kept: S::PerKey<[Read; READS_PER_KEY]>,
+    /// Reads of missing keys, each with the key's hash.
+    misses: Option<S::Keyed<[(u64, Read); TRACKED_MISSES]>>,
     missed: usize,
     reads: u64,
     stale: u64,
@@ -46,8 +47,8 @@ pub struct StaleReads<S: Storage> {
 names_itself!(impl[S: Storage] StaleReads<S>, "StaleReads");
 
 impl<S: Product> Engine<S> {
-    /// The slot of a key that is read now. If a write arrives that was made before this moment and is newer than what the slot holds, the
-    /// read was stale.
+    /// Returns a key's slot and tracks the read. The read counts as stale if a write arrives later that was made before
+    /// the read and is newer than the value in the slot.
     pub(crate) fn read(&mut self, key: Value<'_>) -> Option<u32> {
         let map = &self.replica.store.map;
         let found = map.find(key);
@@ -57,9 +58,9 @@ impl<S: Product> Engine<S> {
         found
     }
 
-    /// An entry was merged that was made elsewhere, or that was made before: see [`StaleReads::arrived`].
+    /// Checks tracked reads against a merged entry that was made elsewhere or earlier: see [`StaleReads::arrived`].
     #[inline]
-    pub(crate) fn judge_reads(&mut self, entry: &Entry<'_>) {
+    pub(crate) fn detect_stale_reads(&mut self, entry: &Entry<'_>) {
         if let Some(reads) = self.reads.as_deref_mut() {
             reads.arrived(&self.replica.store.map, entry);
         }
@@ -67,46 +68,45 @@ impl<S: Product> Engine<S> {
 }
 
 impl<S: Storage> StaleReads<S> {
-    /// Nothing was read yet. Before [`StaleReads::fill`].
+    /// Creates an empty tracker. Call [`StaleReads::fill`] next.
     #[inline(always)]
     pub(super) fn unfilled(limits: &Limits) -> Self {
-        const NOTHING: [(u64, Read); MISSES] = [(0, [0; 2]); MISSES];
+        const NOTHING: [(u64, Read); TRACKED_MISSES] = [(0, [0; 2]); TRACKED_MISSES];
         Self { kept: S::PerKey::with_limit(limits.keys), misses: S::Keyed::new(NOTHING), missed: 0, reads: 0, stale: 0 }
     }
 
-    /// Fills the table of slots, where it is to stay.
+    /// Initializes the per-slot table in place.
     pub(super) fn fill(&mut self, limits: &Limits) {
-        self.kept.fill_to(limits.keys, [[0; 2]; PER_KEY]);
+        self.kept.fill_to(limits.keys, [[0; 2]; READS_PER_KEY]);
     }
 
-    /// A key was read at `now_us` on the hybrid clock, and was shown what `slot` holds. O(1).
+    /// Tracks a read of `slot` at `now_us` on the hybrid clock. O(1).
     fn read(&mut self, map: &LwwMap<S>, key: Value<'_>, slot: Option<u32>, now_us: u64) {
         self.reads += 1;
         let shown = slot.and_then(|at| Some((self.kept.get_mut(at as usize)?, map.slot(at)?)));
         match shown {
-            // The oldest of them is forgotten.
+            // Drop the older of the two reads.
             Some(([latest, before], (_, _, stamp_us))) => *before = core::mem::replace(latest, [now_us, stamp_us]),
             None => {
                 if let Some(misses) = &mut self.misses {
-                    misses[self.missed % MISSES] = (key.hash(), [now_us, 0]);
+                    misses[self.missed % TRACKED_MISSES] = (key.hash(), [now_us, 0]);
                 }
                 self.missed += 1;
             }
         }
     }
 
-    /// An entry was merged that somebody else made, or that was made elsewhere before: a write shows which reads were older
-    /// than it. O(1), and nothing is looked up while nobody reads.
+    /// Counts the reads that a merged write makes stale. O(1), with no lookup if there have been no reads.
     #[inline]
     fn arrived(&mut self, map: &LwwMap<S>, entry: &Entry<'_>) {
         if LwwMap::<S>::IS_THERE && self.reads > 0 && LwwMap::<S>::owns(entry.tag) {
-            self.judge(map, entry);
+            self.count_stale(map, entry);
         }
     }
 
     #[inline(never)]
-    fn judge(&mut self, map: &LwwMap<S>, entry: &Entry<'_>) {
-        // A write or a deletion: its key comes first, and its stamp last.
+    fn count_stale(&mut self, map: &LwwMap<S>, entry: &Entry<'_>) {
+        // In both writes and deletions, the key is the first argument and the timestamp is the last.
         let [key, .., stamp] = entry.args() else { return };
         let Some((key, stamp_us)) = key.as_value().zip(stamp.as_unsigned()) else { return };
         let hash = key.hash();
@@ -122,14 +122,14 @@ impl<S: Storage> StaleReads<S> {
         self.stale += stale.count() as u64;
     }
 
-    /// A slot of the store is free, and another key may get it.
+    /// Clears the reads of a freed slot, which another key may reuse.
     pub(super) fn freed(&mut self, slot: u32) {
         if let Some(reads) = self.kept.get_mut(slot as usize) {
-            *reads = [[0; 2]; PER_KEY];
+            *reads = [[0; 2]; READS_PER_KEY];
         }
     }
 
-    /// Reads here, and how many of them are known to have been older than a write made before them elsewhere.
+    /// The number of reads, and how many of them are known to have been stale.
     #[must_use]
     pub(crate) fn counts(&self) -> (u64, u64) {
         (self.reads, self.stale)
@@ -164,7 +164,7 @@ mod tests {
             Self { replica, reads, other, seq: 0 }
         }
 
-        /// A write arrives.
+        /// Merges a write from the other node.
         fn write(&mut self, key: i64, stamp_us: u64) -> Outcome {
             self.seq += 1;
             let entry = LwwMap::<Tiny>::write(Value::Int(key), Value::Int(self.seq.cast_signed()), stamp_us);
@@ -173,7 +173,7 @@ mod tests {
             outcome
         }
 
-        /// A client reads; whether the key is there.
+        /// Reads a key as a client. Returns whether the key exists.
         fn read(&mut self, key: i64, now_us: u64) -> bool {
             let map = &self.replica.store.map;
             let found = map.find(Value::Int(key));
@@ -183,9 +183,9 @@ mod tests {
     }
 
     #[test]
-    fn reads_that_turn_out_older_than_a_write_are_counted_once() {
+    fn stale_reads_are_counted_once() {
         let mut reader = Reader::new();
-        // Keys that are not there yet.
+        // Reads of missing keys.
         assert!(!reader.read(1, 100) && !reader.read(1, 100) && !reader.read(2, 100));
         assert_eq!(reader.write(1, 100), Outcome::News);
         assert_eq!(reader.reads.counts(), (3, 0), "a write of the same moment");
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(reader.reads.counts(), (3, 2));
         assert_eq!(reader.write(1, 50), Outcome::Covered);
         assert_eq!(reader.reads.counts(), (3, 2), "each read counts once");
-        // Keys that are there: the last two reads are watched.
+        // For an existing key, the last two reads are tracked.
         assert!([200, 210, 220].map(|now| reader.read(1, now)).iter().all(|found| *found));
         assert_eq!(reader.write(1, 100), Outcome::Covered);
         assert_eq!(reader.reads.counts(), (6, 2), "a write that is not newer than what was seen");
@@ -208,13 +208,13 @@ mod tests {
     }
 
     #[test]
-    fn of_the_keys_that_were_not_there_the_last_32_reads_are_watched() {
+    fn last_32_reads_of_missing_keys_are_tracked() {
         let mut reader = Reader::new();
         assert!(!reader.read(2, 1_000));
         for key in 10..43 {
             assert!(!reader.read(key, 1_000));
         }
-        // Not that of key 2 any more, nor the first of the others.
+        // The reads of keys 2 and 10 are no longer tracked.
         let counted: Vec<_> = [2, 10, 11, 12, 41].map(|key| (reader.write(key, 60), reader.reads.counts().1)).into();
         assert_eq!(counted, [0, 0, 1, 2, 3].map(|stale| (Outcome::News, stale)));
         assert_eq!(reader.reads.counts().0, 34);

@@ -1,4 +1,5 @@
-//! A message of a peer, from its sender to what follows from it. `merge.rs` has what becomes of its entries.
+//! Handles a message from a peer: checks the sender, then reads its incarnations, digest and header. Entries are merged
+//! in `merge.rs`.
 
 use super::Engine;
 use super::level1::Disposition;
@@ -13,28 +14,28 @@ use crate::time::Now;
 use crate::wire::Str;
 use crate::wire::gossip::{Lists, Received, RowName, Search};
 
-/// The sender of a message is no other member.
+/// Error: the sender of a message is not a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stranger;
 
-/// A message of this implementation, while it is read.
+/// The state of reading one rumormill message.
 pub(super) struct Reading<'r, 'm, L: Lists<'m>> {
     pub(super) now: Now,
     pub(super) message: &'r Received<'m, L>,
-    /// The view in which it names members by their ranks. `None` if this node does not have it.
+    /// The view that the message's ranks refer to; `None` if this node does not have that view.
     pub(super) view: Option<PastView>,
     pub(super) incoming: Incoming,
     /// Whether the sender has the same version vector.
     pub(super) same_vector: bool,
     pub(super) search: Search<L::Rows>,
-    /// What the digest shows of the row of the present chunk, once it was searched for.
+    /// Cached result of searching the digest for the current chunk's row.
     pub(super) found: Option<u64>,
-    /// Whether the message is late, and the present chunk is of an epoch that is over: nobody may hold its entries any
-    /// more.
+    /// Whether the message is delayed and the current chunk belongs to a past epoch. Its entries may then have been
+    /// deleted on all members.
     pub(super) is_late: bool,
-    /// Whether the present chunk is of an archive: an entry of it that this node holds already is no event.
+    /// Whether the current chunk belongs to an archive, so that an entry which is already stored causes no event.
     pub(super) may_only_move: bool,
-    /// The time that the next entry has left, if a note has stated it.
+    /// The remaining TTL of the next entry, if a note has stated it.
     pub(super) remaining_ms: Option<u64>,
 }
 
@@ -57,12 +58,12 @@ impl<'r, 'm, L: Lists<'m>> Reading<'r, 'm, L> {
 }
 
 impl<S: Product> Engine<S> {
-    /// Handles a message of this implementation that came from the node `src`. O(length of the message).
+    /// Handles a rumormill message from the node `src`. O(length of the message).
     ///
-    /// 1. The sender has to be another member, or becomes one by this message.
-    /// 2. The entries are merged. Each that changes something is news for gossip.
-    /// 3. Sessions and digest are learned, and gossip decides whom to write to.
-    /// 4. What follows from that is done: a departure goes on, and all members may be known to agree.
+    /// 1. Checks that the sender is a peer, or becomes one through this message.
+    /// 2. Merges the entries, and passes each resulting change to gossip.
+    /// 3. Records the incarnations and the digest. Gossip then decides whom to send to.
+    /// 4. Advances a departure in progress, and checks for convergence.
     #[inline(never)]
     pub(crate) fn receive<'m, L: Lists<'m>>(
         &mut self,
@@ -93,13 +94,13 @@ impl<S: Product> Engine<S> {
         Ok(())
     }
 
-    /// The node with this id, if it is another member.
+    /// Looks up a member other than this node by id.
     pub(super) fn peer(&self, id: &str) -> Option<NodeIndex> {
         let members = &self.replica.causality.members;
         members.find(id).filter(|node| *node != members.me() && members.ranks().contains(*node))
     }
 
-    /// A message came from a node that is no other member. It may have been one.
+    /// Rejects a message from a non-member, and notifies the sender if it is a former member.
     pub(super) fn refuse_stranger(&mut self, src: &str, now: Now) -> Stranger {
         let node = self.replica.causality.members.find(src);
         if let Some(node) = node.or_else(|| self.meet_while_leaving(src, now.at)) {
@@ -110,18 +111,18 @@ impl<S: Product> Engine<S> {
         Stranger
     }
 
-    /// What follows from a message of a peer.
+    /// Advances a departure and checks for convergence after a peer's message.
     pub(super) fn after_message(&mut self, now: Now, from: NodeIndex) {
         if S::MEMBERS_CHANGE && !self.replica.causality.members.ranks().contains(from) {
-            // It has just said that it leaves, and waits until a member knows that.
+            // The sender has just announced its departure and is waiting for a confirmation.
             self.answer_stranger(from, now.at);
         }
-        self.go_on_leaving(now.at);
+        self.advance_departure(now.at);
         self.note_settled();
     }
 
-    /// The view in which a message names members and sessions, if this node has it or has had it a moment ago. The sessions are put into the
-    /// header. A message that names everybody by id needs no view.
+    /// Finds the view that the message's ranks refer to, among the current and recent views, and fills in the header's
+    /// incarnations from it. A message that names all nodes by id needs no view.
     fn view_of(&self, peer: NodeIndex, header: &mut Header<'_>) -> Option<PastView> {
         if !header.ranked {
             return Some(PastView::default());
@@ -132,7 +133,7 @@ impl<S: Product> Engine<S> {
         Some(view)
     }
 
-    /// Reads a message whose names are known: entries, sessions, digest, and what the header says.
+    /// Reads the entries, incarnations, digest and header of a message whose view is known.
     fn read_message<'m, L: Lists<'m>>(
         &mut self,
         now: Now,
@@ -152,12 +153,12 @@ impl<S: Product> Engine<S> {
         reading.same_vector = !reading.incoming.is_old() && message.header.sum.is_some_and(|sum| sum.vector == vector);
         if self.merge_entries(&mut reading) {
             if S::MEMBERS_CHANGE && !self.replica.causality.members.ranks().contains(from) {
-                // Its last message said that it leaves.
+                // This message announced the sender's departure.
                 return;
             }
             let named = message.header.view.unwrap_or(0);
             if L::RANKED && message.header.ranked && self.gossip.view_named(named) != Some(view) {
-                // The entries have changed the members, so the ranks in what follows belong to others now.
+                // The entries changed the membership, so the ranks in the rest of the message now refer to other nodes.
                 return;
             }
         }
@@ -169,7 +170,7 @@ impl<S: Product> Engine<S> {
         }
         self.learn_digest(&mut reading);
         if reading.incoming.lists_own() {
-            self.heard_of_own_row(now.at);
+            self.own_frontier_reported(now.at);
         }
         let header = Header { control: self.control(now, message), ..message.header };
         let has_data = message.lists.data().is_some();
@@ -187,8 +188,8 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Reads a message that names members in a view which this node does not have: it was restarted, or others were. Its sender may be gone
-    /// before it can say the same again. So the changes that the sender has made itself are taken: they are named without the view.
+    /// Reads a message from a view that this node does not have, for example after a restart. Merges only the sender's
+    /// own changes, which are named without the view. The sender may exit before it can resend them.
     #[cold]
     fn read_own_changes<'m, L: Lists<'m>>(&mut self, now: Now, from: NodeIndex, message: &Received<'m, L>) {
         self.stats.other_views += 1;
@@ -197,14 +198,15 @@ impl<S: Product> Engine<S> {
         self.gossip.unread(from, now.at);
     }
 
-    /// Whether no clock can have given a session, however wrong it is. (Drivers number sessions by their clocks, or from 0.) If any were
-    /// believed, a node could be told that its name has had the last one.
+    /// Whether an incarnation is too large to have come from any clock, however inaccurate. Drivers number incarnations
+    /// by their clock or from 0. Without this check, a peer could use up a node's name by claiming the maximum
+    /// incarnation.
     #[cfg_attr(not(feature = "fast"), inline(never))]
     pub(super) fn is_impossible(&self, session: u64) -> bool {
         session > INCARNATION_MAX || session > SESSIONS_COUNTED && !self.replica.causality.clock.is_possible(session)
     }
 
-    /// Learns the sessions that a peer names.
+    /// Records the incarnations that a peer lists.
     fn learn_sessions<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>) {
         let mut scratch = Id::new();
         let mut next = NodeIndex(0);
@@ -223,7 +225,8 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// This node's name is seen with a number: one above its own makes it take one above that.
+    /// Handles an incarnation seen for this node's name. If it is higher than the current one, this node switches to an
+    /// even higher incarnation.
     pub(super) fn own_name_seen(&mut self, now: Now, number: u64) {
         let me = self.replica.causality.members.me();
         if self.is_impossible(number) {
@@ -233,7 +236,8 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Learns the frontiers in a peer's digest, of rows that are here to stay. O(its rows · log of the rows here).
+    /// Records the frontiers in a peer's digest for known rows that are not provisional.
+    /// O(digest rows · log local rows).
     pub(super) fn learn_frontiers<'m, L: Lists<'m>>(&mut self, reading: &Reading<'_, 'm, L>) {
         for (name, frontier) in reading.message.lists.digest() {
             if let Some((node, epoch)) = self.find_name(reading, name)
@@ -247,7 +251,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Learns the rows of a peer's digest, and in how many of them the peer has dots that this node lacks.
+    /// Records a peer's digest, and counts the rows in which the peer has dots that this node is missing.
     fn learn_digest<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>) {
         for (name, frontier) in reading.message.lists.digest() {
             let Some(row) = self.find_name(reading, name) else {
@@ -269,7 +273,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Node and epoch of a row that a message names.
+    /// Resolves a row name in a message to its node and epoch.
     pub(super) fn find_name<'m, L: Lists<'m>>(
         &self,
         reading: &Reading<'_, 'm, L>,
@@ -292,7 +296,8 @@ impl<S: Product> Engine<S> {
         self.replica.causality.members.find_row(name)
     }
 
-    /// The name of a row of a node that is new here, if members have changed. A node that joins learns of them from such rows.
+    /// Registers the unknown node that a row name refers to, if the membership has ever changed. This is how a joining
+    /// node learns of other nodes.
     #[cold]
     pub(super) fn new_row_name<'m, L: Lists<'m>>(
         &mut self,
@@ -316,7 +321,7 @@ impl<S: Product> Engine<S> {
         members.find_row(name)
     }
 
-    /// What strategy `relay` says in a header. An acknowledgement counts if it is for this session.
+    /// Resolves the header fields of the `relay` strategy. Ignores an acknowledgement meant for another incarnation.
     fn control<'m, L: Lists<'m>>(&mut self, now: Now, message: &Received<'m, L>) -> Option<Control> {
         let Header { control, echoed_session, .. } = message.header;
         let control = control?;

@@ -1,4 +1,4 @@
-//! A message to a peer: what gossip plans to tell it, written from the state as it is now.
+//! Writes the message that gossip has planned for a peer, from the current state.
 
 use core::marker::PhantomData;
 
@@ -15,7 +15,7 @@ use crate::wire::gossip::{Data, Form, Name, Note, Room, RowName, Writer};
 use crate::wire::{Kind, Out, Str};
 
 impl<S: Product> Engine<S> {
-    /// Whether a message to a peer waits, and may leave.
+    /// Whether a message to a peer is ready to be sent.
     #[inline]
     pub(crate) fn has_message(&self) -> bool {
         (self.gossip.is_waiting() || self.next_probe().is_some()) && !self.withholds_gossip()
@@ -26,10 +26,10 @@ impl<S: Product> Engine<S> {
         self.next_probe().or_else(|| self.gossip.next_peer())
     }
 
-    /// Writes the next message to a peer, of at most `most` bytes, as the state is now. `None` if none waits. `head` is the beginning of each
-    /// line of this node, and `number` that of the message.
+    /// Writes the next message to a peer from the current state, in at most `most` bytes. Returns the peer, or `None`
+    /// if no message is pending. `head` is the prefix of this node's lines, and `number` is the message id.
     ///
-    /// Gossip plans the message, chooses what is in it, and learns in the end where it was cut.
+    /// Gossip plans the message and selects its contents. Afterwards gossip records where the message was truncated.
     #[inline(never)]
     pub(crate) fn write<W: Sink, F: Form>(
         &mut self,
@@ -55,7 +55,7 @@ impl<S: Product> Engine<S> {
         let mut writer = Writer::new(&mut out, room, head, self.replica.causality.members.id(to), kind);
         let outgoing = self.gossip.outgoing(&plan, &self.replica);
         let is_unsaved = S::MEMBERS_CHANGE && self.journal.is_some() && self.replica.store.members.is_unsaved();
-        // Who has an entry about members that the disk lacks shows another view.
+        // While a membership entry is not durable, the header advertises a different view, so ranks cannot be used.
         let ranked = !F::IS_LINE && !is_unsaved && outgoing.shares_view();
         let (session, form) = (self.gossip.session(), PhantomData::<F>);
         let draft =
@@ -80,7 +80,7 @@ pub(super) struct Draft<'t, S: Product, F: Form> {
     level: Option<LevelHeader>,
     /// Whether the digest announces support for a higher feature level.
     announces: bool,
-    /// Whether the disk lacks an entry about members.
+    /// Whether some membership entry is not durable yet.
     is_unsaved: bool,
     /// Whether members are named by their ranks.
     ranked: bool,
@@ -106,13 +106,13 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         if outgoing.control().is_some_and(|control| control.random) {
             writer.random();
         }
-        let ended = outgoing.entries(listed, &mut Sheet { draft: self, data: writer.data(), seq: 0, horizon: 0 });
+        let ended = outgoing.entries(listed, &mut EntryWriter { draft: self, data: writer.data(), seq: 0, horizon: 0 });
         (header.full, header.want, header.number) = (ended.full, ended.want, Some(number.cast_signed()));
         writer.finish(&header);
         (named, ended)
     }
 
-    /// Lines name everybody by id.
+    /// JSON lines always name nodes by id.
     const fn is_ranked(&self) -> bool {
         !F::IS_LINE && self.ranked
     }
@@ -127,7 +127,7 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         Name { node: members.id(row.node), epoch: row.epoch, rank, is_own }
     }
 
-    /// The header, but for what is known only when the lists are written.
+    /// Builds the header, except for the fields that depend on the lists written later.
     fn header(&self) -> Header<'_> {
         let agreement = self.outgoing.agreement();
         let holders = if agreement.is_complete() {
@@ -149,7 +149,7 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
             let reached = if reached.count() > 1 { Holders::Listed(digits) } else { Holders::Sender };
             GcRound { round, epoch, reached }
         });
-        // An acknowledgement is for the session that the peer is known to have.
+        // An acknowledgement is only valid for a known incarnation of the peer.
         let receiver = self.outgoing.session_of_peer();
         let acknowledged =
             |control: Control| Control { echoed: control.echoed.filter(|_| receiver.is_some()), ..control };
@@ -160,7 +160,8 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
             control: self.outgoing.control().map(acknowledged),
             echoed_session: receiver.unwrap_or(0),
             sum: Some(self.replica.sum()),
-            // A member that dies now would not know the members any more when it comes back: so it does not agree yet.
+            // After a crash this node would lose unsaved membership entries, so it advertises a different view and does
+            // not count as agreeing yet.
             view: Some(agreement.view() ^ u64::from(self.is_unsaved)),
             holders,
             refuses,
@@ -179,17 +180,17 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
     }
 }
 
-/// The entries of a message, row by row, under the names that rows have on the wire.
-struct Sheet<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
+/// Writes the entries of a message row by row, with the rows' wire names.
+struct EntryWriter<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
     draft: &'n Draft<'n, S, F>,
     data: Data<'o, 'w, 'n, W, F>,
-    /// The last dot that the present chunk covers so far.
+    /// The last dot that the current chunk covers so far.
     seq: u64,
     /// The horizon of the chunk's row; 0 once a note has stated it.
     horizon: u64,
 }
 
-impl<S: Product, W: Sink, F: Form> Sheet<'_, '_, '_, S, W, F> {
+impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
     /// Writes a skip and an entry with the notes of feature level 1.
     fn annotated(&mut self, superseded: u64, entry: Option<&Entry<'_>>) -> bool {
         let map = &self.draft.replica.store.map;
@@ -204,7 +205,7 @@ impl<S: Product, W: Sink, F: Form> Sheet<'_, '_, '_, S, W, F> {
     }
 }
 
-impl<S: Product, W: Sink, F: Form> Page for Sheet<'_, '_, '_, S, W, F> {
+impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
     fn bound(&mut self, bytes: usize) {
         self.data.bound(bytes);
     }

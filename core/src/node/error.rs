@@ -1,4 +1,4 @@
-//! Why a line is not answered, a node does not join, or a change cannot be made.
+//! Errors for rejected lines, failed joins and rejected changes.
 
 use crate::config::ConfigError;
 use crate::id::NotACluster;
@@ -6,28 +6,28 @@ use crate::replicated::{Bound, Refused};
 use crate::storage::Limits;
 use crate::wire::Malformed;
 
-/// Why a line got no reply. Nothing changed but a counter in [`Stats`](crate::Stats), and the next line is read normally.
+/// Why a line got no reply. Only a counter in [`Stats`](crate::Stats) changed, and the next line is read normally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rejected {
-    /// Hostile, or a bug elsewhere: the line is no message.
+    /// The line is not a valid message. The sender is faulty or hostile.
     Malformed(Malformed),
-    /// A bug elsewhere: no usable `src` or `msg_id`, so there is nobody to answer.
+    /// The request has no usable `src` or `msg_id`, so it cannot be answered. The sender is faulty.
     Unanswerable,
-    /// A bug elsewhere: the message is for another node.
+    /// The message is addressed to another node. The sender or the transport is faulty.
     Misdelivered,
-    /// Hostile or misconfigured: a node-to-node message from outside of the cluster.
+    /// Gossip arrived from a node outside the cluster. The sender is misconfigured or hostile.
     Stranger,
-    /// Hostile, or a bug elsewhere: a request or a reply, where only messages between members are taken.
+    /// A request or reply arrived where only gossip is accepted. The sender is faulty or hostile.
     NotGossip,
-    /// A bug of the driver: the reply to the line before was not polled. The line was not read.
+    /// Driver bug: the reply to the previous line has not been polled. The line was not read.
     ReplyPending,
-    /// A bug of the driver: the node waits for what its disk has, see [`Node::recovery`](crate::Node::recovery). The line was not read.
+    /// Driver bug: the node is waiting for [`Node::recovery`](crate::Node::recovery). The line was not read.
     Recovering,
 }
 
 impl Rejected {
-    /// The reason in words, for drivers that write no formatted text.
+    /// The reason as a static string, for drivers that do not use formatting.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -62,25 +62,26 @@ impl core::error::Error for Rejected {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// A choice is outside of its bounds.
+    /// A setting is out of range.
     Config(ConfigError),
-    /// More ids than the storage has room for.
+    /// The list has more ids than the storage can hold.
     TooManyNodes {
-        /// Members that a cluster may have.
+        /// The maximum number of members.
         max: usize,
     },
-    /// An id is empty, too long, or ends in `@` and digits, which is how rows of past epochs are written.
+    /// An id is empty, too long, or ends in `@` and digits, a form reserved for rows of past epochs.
     BadId {
-        /// Bytes that an id may have, as JSON prints it.
+        /// The maximum length of an id in bytes, measured as JSON.
         max_bytes: usize,
     },
     /// An id is listed twice.
     DuplicateId,
     /// This node's own id is not in the list.
     Absent,
-    /// The node is a member of a cluster already.
+    /// The node is already a member of a cluster.
     JoinedAlready,
-    /// A node without [`Config::durable`](crate::Config::durable) was to go on with what a disk has kept. It would not write to that disk.
+    /// Recovery was requested without [`Config::durable`](crate::Config::durable), so the node would never write to the
+    /// disk it recovered from.
     NotDurable,
 }
 
@@ -139,32 +140,33 @@ fn bad_id(max_bytes: usize, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Resu
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UpdateError {
-    /// A bug of the caller: a string is longer than [`Limits::text_bytes`].
+    /// Caller bug: a string is longer than [`Limits::text_bytes`].
     TooLong {
-        /// Bytes that a string may have, as JSON prints it.
+        /// The maximum length of a string in bytes, measured as JSON.
         max_bytes: usize,
     },
-    /// Weather: a table is full.
+    /// A table is full. This can happen in normal operation.
     Full(Bound),
-    /// The counter, or one of its cells, would leave the range of its integers.
+    /// The counter or one of its cells would overflow.
     Overflow,
-    /// A bug of the caller: no data type takes the entry of [`Change::Entry`](crate::Change::Entry), or it is too long to travel.
+    /// Caller bug: no data type accepts the entry of [`Change::Entry`](crate::Change::Entry), or the entry is too long
+    /// for a message.
     Unreadable,
-    /// The clock has no later stamp.
+    /// The clock has no later timestamp.
     EndOfTime,
-    /// Weather or misconfiguration: this node has no row to make changes in.
+    /// This node has no row for its changes. This can happen in normal operation or through misconfiguration.
     NoRow,
-    /// A bug of the caller: members come and go only on storage whose
-    /// [`MEMBERS_CHANGE`](crate::storage::Storage::MEMBERS_CHANGE) is true, as with `Heap`.
+    /// Caller bug: the membership can only change on storage whose
+    /// [`MEMBERS_CHANGE`](crate::storage::Storage::MEMBERS_CHANGE) is true, such as `Heap`.
     FixedMembers,
-    /// A bug of the caller: an id is empty, too long, or ends in `@` and digits, which is how rows of past epochs are written.
+    /// Caller bug: an id is empty, too long, or ends in `@` and digits, a form reserved for rows of past epochs.
     BadId {
-        /// Bytes that an id may have, as JSON prints it.
+        /// The maximum length of an id in bytes, measured as JSON.
         max_bytes: usize,
     },
-    /// A bug of the caller: the name of a counter, or those of a set and its element together, are too long, or have a U+FDD0 in them.
+    /// Caller bug: the name of a counter, or of a set and its element together, is too long or contains U+FDD0.
     BadName {
-        /// Bytes that the names may have together, as JSON prints them.
+        /// The maximum combined length of the names in bytes, measured as JSON.
         max_bytes: usize,
     },
 }
@@ -175,7 +177,7 @@ impl UpdateError {
             Refused::Full(bound) => Self::Full(bound),
             Refused::ClockAhead | Refused::EndOfTime => Self::EndOfTime,
             Refused::Overflow => Self::Overflow,
-            // Of the changes that this crate makes entries of, only strings that are too long are refused in this way.
+            // For built-in changes, `Unreadable` can only mean that a string is too long.
             Refused::Unreadable => Self::TooLong { max_bytes: limits.text_bytes },
             // A local change goes to this node's own row.
             Refused::Row(_) | Refused::Impostor => Self::NoRow,
@@ -203,8 +205,8 @@ impl core::fmt::Display for UpdateError {
 
 impl core::error::Error for UpdateError {}
 
-/// A change that waited for the disk was undone: the disk had no room for it, or others knew newer data of this node. It may be made again. See
-/// [`Member::is_durable`](crate::Member::is_durable).
+/// A staged change was rolled back, because the disk was full or peers had newer data from this node. It is safe to
+/// retry. See [`Member::is_durable`](crate::Member::is_durable).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Undone;
 

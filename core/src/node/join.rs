@@ -1,10 +1,10 @@
-//! How a member is made, and how it joins its cluster.
+//! Constructs a member and joins it to its cluster.
 //!
-//! A member with fixed storage is one large value. Without optimization each function that passes a part of it on keeps a copy on the
-//! stack. So the engine is made first, and its frames are gone before a second function puts the member around it. For the same
-//! reason the large constructors are not inlined in a debug build.
+//! A member with fixed storage is one large value, and without optimization every function that passes part of it along
+//! keeps a copy on the stack. The engine is therefore built first, and its stack frames are gone before a second
+//! function wraps it in a member. For the same reason, the large constructors are not inlined in debug builds.
 //!
-//! This test stands here because examples are compiled without optimization:
+//! The stack usage is checked in a doctest, because doctests are compiled without optimization:
 //!
 //! ```
 //! use rumormill_core::{Config, Member, Node, Now, storage::Small};
@@ -30,7 +30,7 @@ use crate::storage::{Limits, Part as _};
 use crate::time::Now;
 use crate::wire::{Out, Serial};
 
-/// A member with these fields that has handled no line yet. A function would take one more copy of the engine.
+/// Builds a new member from the given fields. This is a macro because a function would copy the engine once more.
 macro_rules! member {
     ($($fields:tt)+) => {
         Member {
@@ -45,7 +45,8 @@ macro_rules! member {
 }
 
 impl<S: Application> Node<S> {
-    /// The second half of [`Node::with_options`]. It cannot fail, but an `Ok` in the caller would take one more copy.
+    /// The second half of [`Node::with_options`]. It cannot fail, but wrapping the result in `Ok` in the caller would
+    /// copy the node once more.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn around(mut engine: Engine<S>, options: Options) -> Result<Self, ConfigError> {
         let mut service = S::Clients::new(Service::unfilled(&engine.limits));
@@ -55,13 +56,13 @@ impl<S: Application> Node<S> {
 }
 
 impl<S: Application> Member<S> {
-    /// Joins the cluster of `ids` as `me`, with the capacities the storage comes with, and speaks to peers from then on.
+    /// Joins the cluster `ids` as `me`, with the default capacities of the storage, and starts talking to peers.
     ///
-    /// A member with fixed storage is one value, and [`fixed_storage!`](crate::fixed_storage) says what stack it needs. On a server take
-    /// `Heap`, and for static memory [`Node::new_in`](crate::Node::new_in).
+    /// A member with fixed storage is one large value; see [`fixed_storage!`](crate::fixed_storage) for the stack size
+    /// required. Use `Heap` on a server, and [`Node::new_in`](crate::Node::new_in) for static memory.
     ///
     /// # Errors
-    /// A choice outside of its bounds, or what is wrong with the list.
+    /// A setting is out of range, or the list is invalid.
     pub fn join<'a>(
         config: Config,
         me: &str,
@@ -71,10 +72,10 @@ impl<S: Application> Member<S> {
         Self::join_with_limits(config, S::LIMITS, me, ids, now)
     }
 
-    /// As [`Member::join`], with capacities of choice. Only the storage on the heap takes other capacities than its own.
+    /// Like [`Member::join`], with custom capacities. Only heap storage supports capacities other than its defaults.
     ///
     /// # Errors
-    /// As [`Member::join`], or capacities that the storage cannot have.
+    /// As [`Member::join`], or the storage does not support the capacities.
     pub fn join_with_limits<'a>(
         config: Config,
         limits: Limits,
@@ -85,7 +86,7 @@ impl<S: Application> Member<S> {
         Self::join_with_options(Options { limits: Some(limits), ..Options::new(config) }, me, ids, now)
     }
 
-    /// As [`Member::join`], with any [`Options`].
+    /// Like [`Member::join`], with the given [`Options`].
     ///
     /// # Errors
     /// As [`Member::join_with_limits`].
@@ -118,8 +119,8 @@ impl<S: Application> Member<S> {
         Ok(member! { engine, service, head, joined: true })
     }
 
-    /// Joins the cluster of another member as `me`, with the same capacities. It is the same as [`Member::join_with_limits`]
-    /// with the ids of that member, but they are copied, and not read and sorted again: for simulations of many nodes.
+    /// Joins the cluster of `other` as `me`, with the same capacities. Equivalent to [`Member::join_with_limits`], but
+    /// copies the member list instead of parsing and sorting it, which speeds up large simulations.
     ///
     /// # Errors
     /// As [`Member::join_with_limits`].
@@ -136,7 +137,7 @@ impl<S: Application> Member<S> {
         Ok(member)
     }
 
-    /// One of no cluster, whose tables are empty: nothing of them goes over the stack.
+    /// Creates a member with no cluster and empty tables, so that no table is copied over the stack.
     #[inline(always)]
     pub(super) fn unfilled(limits: &Limits) -> Self {
         member! {
@@ -147,12 +148,12 @@ impl<S: Application> Member<S> {
         }
     }
 
-    /// Fills the tables that are never empty, in place.
+    /// Initializes the preallocated tables in place.
     pub(super) fn fill(&mut self, options: Options) {
         fill(&mut self.engine, self.service.as_deref_mut(), options);
     }
 
-    /// Sets the members of the cluster, and begins.
+    /// Sets the member list and starts an incarnation.
     pub(super) fn join_as<'a>(
         &mut self,
         me: &str,
@@ -166,7 +167,7 @@ impl<S: Application> Member<S> {
         Ok(())
     }
 
-    /// The cluster is known: a session begins, in an `epoch` that goes on or in a new one.
+    /// Starts an incarnation once the cluster is known. Continues `epoch` if given, otherwise starts a new epoch.
     #[cold]
     #[inline(never)]
     pub(super) fn begin(&mut self, now: Now, epoch: Option<u64>) {
@@ -183,7 +184,7 @@ fn fill<S: Application>(engine: &mut Engine<S>, service: Option<&mut Service<S>>
     }
 }
 
-/// The beginning of every line of this node.
+/// The common prefix of all lines that this node sends.
 fn head_of<S: Application>(engine: &Engine<S>) -> Head {
     let mut head = Head::default();
     let mut out = Out::new(&mut head);

@@ -1,4 +1,4 @@
-//! Members come and go, as a program asks for it.
+//! The API for changing the membership and for tracking how far changes have replicated.
 
 use super::{Member, UpdateError};
 use crate::engine::Engine;
@@ -6,26 +6,26 @@ use crate::id::{NodeIndex, is_fit};
 use crate::service::Application;
 use crate::time::{Instant, Now};
 
-/// The error as programs know it from version 0.1.0.
+/// Maps an error to the variant that version 0.1.0 returned.
 fn as_released(why: UpdateError) -> UpdateError {
     if matches!(why, UpdateError::FixedMembers | UpdateError::BadId { .. }) { UpdateError::Unreadable } else { why }
 }
 
 impl<S: Application> Member<S> {
-    /// Makes a node a member of the cluster, as the request `join` does. The node may have started alone, with a list of members that names
-    /// only itself: then it joins when a member writes to it. If it is a member already, it is only written to: it may have started again alone.
+    /// Adds a member, like the `join` request. The new node may have started with only itself in its member list; it
+    /// joins when a member contacts it. An existing member is only contacted, in case it has restarted alone.
     ///
     /// # Errors
-    /// [`UpdateError::FixedMembers`] on fixed storage, [`UpdateError::BadId`] for what cannot be the id of a node, and [`UpdateError::Full`] if
-    /// there is no room for another one.
+    /// [`UpdateError::FixedMembers`] on fixed storage, [`UpdateError::BadId`] for an invalid id, and
+    /// [`UpdateError::Full`] if the member table is full.
     pub fn add_member(&mut self, now: Now, id: &str) -> Result<(), UpdateError> {
         self.change_member(now, id, true, 0)
     }
 
-    /// As [`Member::add_member`], with [`UpdateError::Unreadable`] for the first two errors.
+    /// Like [`Member::add_member`], but returns [`UpdateError::Unreadable`] in place of the first two errors.
     ///
     /// # Errors
-    /// The id cannot be that of a node, there is no room for another one, or the members of this storage cannot change.
+    /// The id is invalid, the member table is full, or the storage has a fixed membership.
     pub fn admit(&mut self, now: Now, id: &str) -> Result<(), UpdateError> {
         self.admit_session(now, id, 0)
     }
@@ -39,11 +39,12 @@ impl<S: Application> Member<S> {
         self.change_member(now, id, true, session).map_err(as_released)
     }
 
-    /// Ends the membership of a node, as the request `remove` does: for one that is gone for good. What only that node holds is lost. If it
-    /// still runs, it learns of its removal when it writes to a member, and makes no change from then on. If it is no member, nothing happens.
+    /// Removes a member that is permanently gone, like the `remove` request. Data stored only on that node is lost. If
+    /// the node is still running, it learns of its removal when it contacts a member, and then rejects changes.
+    /// Removing a non-member has no effect.
     ///
     /// # Errors
-    /// As [`Member::admit`], or the id is that of this node: see [`Member::leave`].
+    /// As [`Member::admit`], or `id` is this node's own id: use [`Member::leave`] instead.
     pub fn expel(&mut self, now: Now, id: &str) -> Result<(), UpdateError> {
         if id == self.id(self.me()) {
             return Err(UpdateError::Unreadable);
@@ -51,12 +52,12 @@ impl<S: Application> Member<S> {
         self.change_member(now, id, false, 0).map_err(as_released)
     }
 
-    /// Ends the membership of a node that nobody has reached for a long time. If it still lives, it is a member again as soon as it reaches one,
-    /// and brings what only it holds. Two halves of a cluster that have forgotten each other do not look for each other any more: they become one
-    /// again with the first [`Member::admit`].
+    /// Evicts a member that has been unreachable for a long time. If the node is still running, it rejoins with its
+    /// data as soon as it reaches a member. Two sides of a partition that have evicted each other stop trying to
+    /// reconnect; one call to [`Member::admit`] merges them again.
     ///
     /// # Errors
-    /// There is no room for the change, or the members of this storage cannot change.
+    /// A table or the disk is full, or the storage has a fixed membership.
     pub fn forget(&mut self, now: Now, id: &str) -> Result<(), UpdateError> {
         if !S::MEMBERS_CHANGE {
             return Err(UpdateError::Unreadable);
@@ -75,13 +76,13 @@ impl<S: Application> Member<S> {
         self.engine.archive(now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
-    /// Leaves the cluster, as the request `leave` does. From now on this node makes no change. When a member that stays holds all that this
-    /// node holds, the node has no other member any more: then it can end.
+    /// Leaves the cluster, like the `leave` request. From now on this node rejects changes. Once a remaining member
+    /// stores all of its data, this node's member list shrinks to itself and the process can exit.
     ///
     /// # Errors
-    /// No other member stays, or the members of this storage cannot change.
+    /// No other member would remain, or the storage has a fixed membership.
     pub fn leave(&mut self, now: Now) -> Result<(), UpdateError> {
-        if !S::MEMBERS_CHANGE || !self.engine.somebody_stays() {
+        if !S::MEMBERS_CHANGE || !self.engine.has_remaining_peer() {
             return Err(UpdateError::NoRow);
         }
         self.engine.leave(now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
@@ -100,55 +101,60 @@ impl<S: Application> Member<S> {
             .map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
-    /// Whether this node has held, at some moment since its start, everything that a member held then. A driver that knows which members it
-    /// reaches can tell by that whether the node has caught up with its cluster. At feature level 1 the node must also have dropped
-    /// the values that the member knew to be deleted.
+    /// Whether, at some point since it started, this node stored everything that `member` stored at that point. A
+    /// driver that knows which members are reachable can use this to tell whether the node has caught up. At feature
+    /// level 1 the node must also have dropped the values that the member knew to be deleted.
     #[must_use]
     pub fn has_caught_up_with(&self, member: NodeIndex) -> bool {
         self.engine.has_caught_up(member)
     }
 
-    /// Whether other members hold all that this node held when this was asked for the first time, which was at `since`, and its own later
-    /// changes: two of them, or one if no other answers. Then the process can end, and nothing is lost with it. While this is false, it asks
-    /// them. Without other members it is true. O(members · rows).
+    /// Whether the process can exit without losing data. `since` is the time of the first call.
+    ///
+    /// Returns true once two other members (or one, if no other responds) store everything this node had at the first
+    /// call, plus its own later changes. Until then, each call queries the members. Always true for a node without
+    /// peers. O(members · rows).
     #[must_use]
     pub fn is_handed_over(&mut self, now: Now, since: Instant) -> bool {
         self.engine.is_handed_over(now, since)
     }
 
-    /// How many changes of this node no other member is known to have.
+    /// The number of this node's changes that no other member is known to store.
     #[must_use]
     pub fn changes_only_here(&self) -> u64 {
         let Engine { replica, gossip, .. } = &self.engine;
-        // A member that is known to hold the same state need not have acknowledged each change.
+        // A member with the same state has all changes, even if it has not acknowledged each one.
         let is_held = gossip.is_about(replica.sum().short()) && gossip.agreement().count() > 1;
         if is_held { replica.staged() } else { replica.last_seq().saturating_sub(gossip.most_own_acked()) }
     }
 
-    /// The number of this node's latest change, for [`Member::copies`]. One that waits for the disk counts as well.
+    /// The sequence number of this node's latest change, including staged changes. Pass it to [`Member::copies`].
     #[must_use]
     pub fn latest_change(&self) -> u64 {
         self.engine.replica.last_seq()
     }
 
-    /// How many members are known to hold this node's changes up to the one with this number, this node included. O(members).
+    /// How many members, including this node, are known to store this node's changes up to the sequence number
+    /// `change`. O(members).
     #[must_use]
     pub fn copies(&mut self, change: u64) -> usize {
         let Engine { replica, gossip, .. } = &mut self.engine;
-        // A change that waits for the disk is no part of the state that others are known to hold.
+        // A staged change is not in the state yet, so no peer can have it.
         let is_staged = change > replica.own_seq() && change <= replica.last_seq();
         1 + if is_staged { 0 } else { gossip.holders(replica.sum().short(), change).count() }
     }
 
-    /// Sends so many other members now what they lack, and asks them what they hold then. So [`Member::copies`] grows within a round trip, and
-    /// does not wait for the next round of gossip. One more than needed is a good choice: with strategy `relay` one member answers only with its
-    /// next flush. What is lost on the way has to be asked for again. O(members²).
+    /// Immediately sends `members` peers the changes they are missing, and asks them to acknowledge. [`Member::copies`]
+    /// then increases within one round trip instead of waiting for the next gossip round.
+    ///
+    /// Ask for one more peer than needed: with the `relay` strategy, one member only replies with its next flush. Lost
+    /// messages are not retried, so call this again if necessary. O(members²).
     pub fn copy_now(&mut self, members: usize) {
         self.engine.gossip.copy_to(members, &self.engine.replica.causality.rows);
     }
 
-    /// As [`Member::copy_now`] for one member, also one that has not answered for long: call it when a link to it is back. Nothing happens for
-    /// this node, or for an index that no member has.
+    /// Like [`Member::copy_now`] for a single member, even one that has long been unresponsive. Call it when a
+    /// connection to the member is restored. Does nothing for this node itself or for an unknown index.
     pub fn copy_now_to(&mut self, member: NodeIndex) {
         self.engine.gossip.copy_to_one(member);
     }

@@ -1,4 +1,4 @@
-//! Counters and sets by name, and keys that expire, for programs that drive a member. `engine/named.rs` says how they are kept.
+//! The API for named counters, named sets and expiring keys. See `engine/named.rs` for how they are stored.
 
 use super::{Member, UpdateError};
 use crate::causality::Dot;
@@ -10,7 +10,7 @@ use crate::storage::Scratch as _;
 use crate::time::{Instant, Now};
 
 impl<S: Application> Member<S> {
-    /// Adds to a counter, which begins at 0. Gives the dot of the change; `None` if there is nothing to add.
+    /// Adds to a counter, which starts at 0. Returns the dot of the change, or `None` if nothing changed.
     ///
     /// # Errors
     /// As [`Member::update`].
@@ -20,24 +20,24 @@ impl<S: Application> Member<S> {
         })
     }
 
-    /// The value of a counter, as far as this node knows; `None` if nobody has counted. O(log counters) for up to 4,096 counters on the
-    /// heap, O(parts) for further ones, and O(keys) on fixed storage.
+    /// The value of a counter on this node; `None` if the counter does not exist. O(log counters) for up to 4,096
+    /// counters on the heap, O(parts) for further counters, and O(keys) on fixed storage.
     #[must_use]
     pub fn counter(&self, name: &str) -> Option<i128> {
         self.engine.counter(name)
     }
 
-    /// Resets a counter. Concurrent additions survive; at feature level 0 they also bring back their writer's earlier total. Gives the dot of the last change,
-    /// `None` if there was nothing to delete.
+    /// Resets a counter. Concurrent additions survive; at feature level 0 they also bring back their writer's earlier
+    /// total. Returns the dot of the last change, or `None` if there was nothing to delete.
     ///
     /// # Errors
-    /// As [`Member::update`]; a part may be deleted.
+    /// As [`Member::update`]. The counter may be partly deleted.
     pub fn delete_counter(&mut self, now: Now, name: &str) -> Result<Option<Dot>, UpdateError> {
         let named = Named::Counter(name);
         self.change_named(now, &named, |member, now| member.engine.delete_named(&named, now))
     }
 
-    /// Adds an element to a set. If another node removes it meanwhile, it stays.
+    /// Adds an element to a set. The addition wins over a concurrent removal.
     ///
     /// # Errors
     /// As [`Member::update`].
@@ -45,36 +45,37 @@ impl<S: Application> Member<S> {
         self.change_named(now, &Named::Element { set, element }, |member, now| member.engine.insert(set, element, now))
     }
 
-    /// Removes an element from a set, as this node sees it. `None` if it is not there.
+    /// Removes an element from a set, cancelling the additions that this node has seen. Returns `None` if the element
+    /// is absent.
     ///
     /// # Errors
-    /// As [`Member::update`]; a part may be deleted.
+    /// As [`Member::update`]. Some of the additions may have been cancelled.
     pub fn remove_from_set(&mut self, now: Now, set: &str, element: &str) -> Result<Option<Dot>, UpdateError> {
         let named = Named::Element { set, element };
         self.change_named(now, &named, |member, now| member.engine.delete_named(&named, now))
     }
 
-    /// Whether an element is in a set, as far as this node knows. O(log keys) on the heap, O(keys) on fixed storage.
+    /// Whether a set contains an element on this node. O(log keys) on the heap, O(keys) on fixed storage.
     #[must_use]
     pub fn set_contains(&self, set: &str, element: &str) -> bool {
         self.engine.contains(set, element)
     }
 
-    /// Removes all elements that this node sees in a set. `None` if there are none.
+    /// Removes all elements that this node has seen in a set. Returns `None` if the set is empty.
     ///
     /// # Errors
-    /// As [`Member::update`]; a part may be deleted.
+    /// As [`Member::update`]. The set may be partly deleted.
     pub fn delete_set(&mut self, now: Now, set: &str) -> Result<Option<Dot>, UpdateError> {
         let named = Named::Set(set);
         self.change_named(now, &named, |member, now| member.engine.delete_named(&named, now))
     }
 
-    /// Writes a value under a key that is deleted after a time, unless it is written again. Programs that know nothing of times see an
-    /// ordinary key.
+    /// Writes a key that expires after `ttl_s` seconds unless it is written again. Readers that are unaware of TTLs see
+    /// an ordinary key.
     ///
-    /// At feature level 1 the TTL is a deadline on all nodes, and survives restarts. At level 0 each node counts from the
-    /// moment it received the write or restarted; the key lasts up to half a second longer, or 2 to 6 seconds if its
-    /// writer is down.
+    /// At feature level 1 the TTL is a deadline on all nodes, and survives restarts. At level 0 each node counts from
+    /// the moment it received the write or restarted; the key lasts up to half a second longer, or 2 to 6 seconds if
+    /// its writer is down.
     ///
     /// # Errors
     /// As [`Member::update`].
@@ -94,8 +95,8 @@ impl<S: Application> Member<S> {
         })
     }
 
-    /// Deletes the keys whose time is over, for a member on fixed storage: call it every second. (On the heap
-    /// [`Member::handle_timeout`] does this.) O(keys).
+    /// Deletes expired keys on fixed storage. Call it every second. On the heap, [`Member::handle_timeout`] does this
+    /// automatically. O(keys).
     pub fn expire(&mut self, now: Now, expiry: &mut Expiry<S>) {
         self.engine.begin_input(now);
         self.engine.expire_with(expiry, now.at);

@@ -1,6 +1,6 @@
-//! The node with [`Heap`], compiled once for all programs that use it. Otherwise each of them compiles all of it again.
+//! Instantiates the node with [`Heap`] once, so that dependent crates do not each compile it again.
 //!
-//! Only builds at optimization level 0 and 1 share code of generic functions, so a release build has nothing of this.
+//! Generic code is only shared between crates at optimization levels 0 and 1, so release builds omit this module.
 
 extern crate alloc;
 
@@ -13,10 +13,10 @@ use crate::service::Application;
 use crate::storage::{Heap, Limits};
 use crate::time::Now;
 
-/// Names what programs call. It is never called itself.
+/// References the methods that programs use, to force their instantiation. Never called.
 pub fn compile(node: &mut Node<Heap>, config: Config, limits: Limits, now: Now, line: &[u8], sink: &mut Vec<u8>) {
     calls(node, config, limits, now, line, sink);
-    // Many tests and examples have this storage.
+    // Many tests and examples use this storage.
     #[cfg(feature = "ablation")]
     if let Ok(mut node) = Node::<crate::storage::Tiny>::new(config) {
         calls(&mut node, config, limits, now, line, sink);

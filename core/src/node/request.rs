@@ -1,4 +1,4 @@
-//! What a line becomes: a message of a peer for the engine, or a request of a client and the reply to it.
+//! Dispatches a line: a peer's message goes to the engine, and a client's request goes to the service.
 
 use super::{Member, Rejected};
 use crate::engine::Stranger;
@@ -36,7 +36,7 @@ impl<S: Application> Member<S> {
         Ok(())
     }
 
-    /// A line of a peer: `gossip` or `replicate`.
+    /// Handles a `gossip` or `replicate` line from a peer.
     #[inline(never)]
     fn receive_line(&mut self, now: Now, kind: Kind, message: &Message<'_>) -> Result<(), Rejected> {
         let mut room = Id::new();
@@ -54,7 +54,7 @@ impl<S: Application> Member<S> {
         Ok(())
     }
 
-    /// A message of this implementation, in either form.
+    /// Handles a rumormill message in either format.
     pub(super) fn receive<'m, L: Lists<'m>>(
         &mut self,
         now: Now,
@@ -68,24 +68,24 @@ impl<S: Application> Member<S> {
         Ok(())
     }
 
-    /// Carries out a request of a node with a disk. Its reply may have to wait.
-    // Apart from the other way, so that a node without a disk has nothing to ask.
+    /// Executes a request on a node with a disk, and queues the reply if it has to wait.
+    // Separate from `answer`, so that a node without a disk skips these checks.
     #[inline(never)]
     fn answer_when_durable(&mut self, now: Now, line: &[u8], message: &Message<'_>, in_reply_to: i64) {
         let (staged_index, mark) = (self.engine.replica.staged_index(), self.engine.replica.staged_mark());
         self.prepare_to_wait();
         self.answer(now, line, message, in_reply_to);
         if matches!(self.reply.answer, Answer::Error(_)) {
-            // Of a request with several changes, some may have been staged before one was refused.
+            // A request with several changes may have staged some of them before it failed.
             self.engine.replica.unstage(mark);
         }
         self.wait_for_disk(staged_index, now.at);
     }
 
-    /// Carries out a request. The reply to it is polled next.
+    /// Executes a request and prepares its reply for the next poll.
     #[inline(always)]
     fn answer(&mut self, now: Now, line: &[u8], message: &Message<'_>, in_reply_to: i64) {
-        match self.carry_out(now, line, message) {
+        match self.call_service(now, line, message) {
             Ok(answer) => self.reply.answer = answer,
             Err(problem) => self.refuse(problem, message),
         }
@@ -93,9 +93,9 @@ impl<S: Application> Member<S> {
         self.reply_waits = true;
     }
 
-    /// A request that can be answered.
+    /// Passes a request to its handler in the service.
     #[inline(always)]
-    fn carry_out(&mut self, now: Now, line: &[u8], message: &Message<'_>) -> Result<Answer, Problem> {
+    fn call_service(&mut self, now: Now, line: &[u8], message: &Message<'_>) -> Result<Answer, Problem> {
         check_twice(message)?;
         let Self { engine, service, .. } = self;
         let Some(service) = service.as_deref_mut() else { return Err(Problem::UnknownType) };
@@ -118,7 +118,7 @@ impl<S: Application> Member<S> {
         message.src.as_ref().is_some_and(|src| self.reply.to.assign_id(src, self.engine.limits.id_bytes))
     }
 
-    /// The next reply is an error.
+    /// Makes the next reply an error.
     #[cold]
     pub(super) fn refuse(&mut self, problem: Problem, message: &Message<'_>) {
         self.engine.stats.errors_sent += 1;
@@ -128,12 +128,12 @@ impl<S: Application> Member<S> {
         self.reply.answer = Answer::Error(problem);
         self.reply.name.clear();
         if let (Problem::UnknownType, Some(type_name)) = (problem, message.type_name) {
-            // As much of it as fits.
+            // The name is truncated if it does not fit.
             let _ = type_name.chars().try_for_each(|char| self.reply.name.push(char).map_err(drop));
         }
     }
 
-    /// A request that nobody can be answered to.
+    /// Counts and rejects a request that has no usable reply address.
     pub(super) fn unanswerable<T>(&mut self) -> Result<T, Rejected> {
         self.engine.stats.unanswerable += 1;
         Err(Rejected::Unanswerable)
@@ -151,11 +151,11 @@ impl<S: Application> Member<S> {
 
 #[inline]
 pub(super) fn check_twice(message: &Message<'_>) -> Result<(), Problem> {
-    if message.has_twice() { what_stands_twice(message) } else { Ok(()) }
+    if message.has_twice() { duplicate_field_error(message) } else { Ok(()) }
 }
 
 #[cold]
-fn what_stands_twice(message: &Message<'_>) -> Result<(), Problem> {
+fn duplicate_field_error(message: &Message<'_>) -> Result<(), Problem> {
     if let Some(part) = message.envelope_twice() {
         return Err(Problem::EnvelopeTwice(part));
     }
@@ -165,7 +165,7 @@ fn what_stands_twice(message: &Message<'_>) -> Result<(), Problem> {
     }
 }
 
-/// What is wrong with a message that has no type.
+/// The error for a message whose type is missing or not a string.
 #[cold]
 fn no_type(message: &Message<'_>) -> Problem {
     let why = if message.need(Key::Type).is_ok() { Why::Not("a string") } else { Why::Missing };

@@ -1,6 +1,7 @@
-//! A node before its cluster is known: it refuses every request but `init`, which makes it a member.
+//! A node before its cluster is known. It rejects every request except `init`, which makes it a member.
 //!
-//! Must never touch state or gossip. What a member needs is reserved already, so that a process that cannot have it ends at its start.
+//! This module must never touch the state or gossip. The member's memory is already reserved, so a memory shortage
+//! fails at startup.
 
 use super::request;
 use super::{Node, Rejected};
@@ -12,7 +13,7 @@ use crate::storage::Limits;
 use crate::time::Now;
 use crate::wire::{Kind, Message, Out};
 
-/// Whether a node with these choices and capacities can be.
+/// Validates a configuration and its capacities.
 pub(super) fn check<S: Application>(config: &Config, limits: &Limits) -> Result<(), ConfigError> {
     if !S::ADJUSTABLE && *limits != S::LIMITS {
         return Err(ConfigError::Capacity { name: "capacities of fixed storage", min: 0, max: 0 });
@@ -35,7 +36,7 @@ pub(super) fn check_options<S: Application>(options: &Options) -> Result<Limits,
 }
 
 impl<S: Application> Node<S> {
-    /// A line before the cluster is known.
+    /// Handles a line while the cluster is unknown.
     #[cold]
     #[inline(never)]
     pub(super) fn handle_first_lines(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected> {
@@ -75,14 +76,14 @@ impl<S: Application> Node<S> {
         member.reply.in_reply_to = in_reply_to;
         member.reply_waits = true;
         if self.is_recovering() {
-            // The reply leaves when the disk was read and knows of this session.
+            // The reply is sent once recovery has finished and this incarnation is durable.
             let member = &mut self.member;
             member.init_waits = core::mem::take(&mut member.reply_waits);
         }
         Ok(())
     }
 
-    /// The request that makes the cluster known.
+    /// Handles `init`, and rejects any other request.
     fn init(&mut self, now: Now, message: &Message<'_>) -> Result<(), Problem> {
         if message.kind != Some(Kind::Init) {
             return Err(Problem::NotInitialised);
@@ -96,7 +97,7 @@ impl<S: Application> Node<S> {
         Ok(())
     }
 
-    /// Writes the reply that waits: an error.
+    /// Writes the pending reply, which is always an error before `init`.
     #[cold]
     #[inline(never)]
     pub(super) fn poll_refused<W: Sink>(&mut self, sink: &mut W) -> Result<Option<Transmit>, SinkFull> {

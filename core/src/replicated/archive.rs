@@ -1,14 +1,16 @@
-//! Archives: rows that take over the entries of nodes that have gone, so that the names and rows of these nodes can be dropped.
+//! Archives: rows that take over the entries of departed nodes, so that those nodes' names and rows can be dropped.
 //!
-//! An archive is a row of the node [`ARCHIVE`], which is never a member. One node makes it, at once, and it never grows. It has
+//! An archive is a row of the node [`ARCHIVE`], which is never a member. One node creates it in a single step, and it
+//! never grows. It contains:
 //!
-//! 1. a *marker* for each of [`BATCH`] nodes: key `¦a` and a number below [`BATCH`], value the number of the node's entry and its id. A
-//!    replica that applies a marker drops that entry or an older one, and the rows of the node that are empty. The next archive overwrites
-//!    the markers;
-//! 2. the entries of the small rows of these nodes, unchanged. The name of the archive is above theirs, so each supersedes its original.
+//! 1. A *marker* for each of [`BATCH`] nodes. The key is `¦a` and a number below [`BATCH`]; the value is the node's
+//!    membership number and id. Applying a marker drops that membership entry (or an older one) and the node's empty
+//!    rows. The next archive overwrites the markers.
+//! 2. The unchanged entries of those nodes' small rows. The archive's name sorts after theirs, so each entry supersedes
+//!    its original.
 //!
-//! A replica that misses the markers sends the rows to the others again, and a later archive has them once more. This module does not know
-//! when an archive is made. `docs/replication.md` has the rules.
+//! A replica that misses the markers resends the rows to its peers, and a later archive takes them over again. The
+//! caller decides when to create an archive. `docs/replication.md` has the rules.
 
 use core::fmt::Write as _;
 
@@ -18,18 +20,19 @@ use crate::causality::{Arg, Causality, Dot, Entry, Row, RowId};
 use crate::id::{NodeIndex, Value, json_len};
 use crate::storage::{INCARNATION_MAX, Storage};
 
-/// The node of all archives. Its id is above all ids of letters and digits.
+/// The node id of all archives. It sorts after all alphanumeric ids.
 const ARCHIVE: &str = "~archive";
-/// So many nodes are archived at once.
+/// Number of nodes per archive.
 const BATCH: usize = 64;
-/// A row whose entries take more bytes than this stays: beside them it costs little.
+/// Rows with more bytes of entries are not archived, because the row's own overhead is small by comparison.
 const ROW_BYTES_MAX: usize = 8 << 10;
-/// What an entry takes besides its strings.
+/// Estimated size of an entry, excluding its strings.
 const ENTRY_BYTES: usize = 64;
-/// The bits of an archive's epoch above these are its generation. Archives of one generation may have taken over the same rows.
-const GENERATION_AT: u32 = 32;
-/// So many bits of the epoch are chance: they tell archives apart that were made at the same time.
-const CHANCE_BITS: u32 = 24;
+/// The bits of an archive's epoch from this position up are its generation. Archives of one generation may have taken
+/// over the same rows.
+const GENERATION_SHIFT: u32 = 32;
+/// Number of random bits in the epoch, which distinguish archives created concurrently.
+const RANDOM_BITS: u32 = 24;
 
 type Batch = heapless::Vec<NodeIndex, BATCH>;
 
@@ -51,13 +54,14 @@ pub(crate) fn archive_node<S: Storage>(causality: &Causality<S>) -> Option<NodeI
 
 fn marker_key(place: usize) -> KeyText {
     let mut key = KeyText::new();
-    // It is short.
+    // The key is short enough to fit.
     let _ = write!(key, "{MARK}a{place}");
     key
 }
 
-/// Whether an entry of a row may be superseded by an archive that a peer `lacks`. Then the peer must not be sent a skip of the row: if it
-/// counted that dot as applied, it would take the original for deleted. O(1) for the row of a member, else O(archives).
+/// Whether an entry of the row may be superseded by an archive that a peer `lacks`. If so, the peer must not be sent a
+/// skip for the row: it would mark the dot as applied and treat the original as deleted. O(1) for a member's row,
+/// otherwise O(archives).
 pub(crate) fn may_be_archived<S: Storage>(causality: &Causality<S>, id: RowId, lacks: impl Fn(RowId) -> bool) -> bool {
     let Causality { members, rows, .. } = causality;
     let row = rows.get(id);
@@ -73,16 +77,16 @@ pub(crate) fn may_be_archived<S: Storage>(causality: &Causality<S>, id: RowId, l
 }
 
 fn generation(archive: &Row) -> u64 {
-    archive.epoch >> GENERATION_AT
+    archive.epoch >> GENERATION_SHIFT
 }
 
 impl<S: Product> Replica<S> {
-    /// Makes an archive, if there are enough nodes that had gone already at the call before. `chance` differs between nodes. The markers are
-    /// not applied yet. O(nodes + rows), and O(entries · log entries) for the entries that are moved.
+    /// Creates an archive if enough nodes had already departed at the previous call. `random` must differ between
+    /// nodes. Does not apply the markers. O(nodes + rows), plus O(entries · log entries) for the moved entries.
     ///
     /// # Errors
-    /// A table has no room for it, or a marker is too long. No entry has changed.
-    pub(crate) fn archive(&mut self, chance: u64) -> Result<Option<RowId>, Refused> {
+    /// A table is full, or a marker is too long. No entry has changed.
+    pub(crate) fn archive(&mut self, random: u64) -> Result<Option<RowId>, Refused> {
         let batch = self.gone();
         self.store.members.age();
         if !batch.is_full() {
@@ -96,14 +100,14 @@ impl<S: Product> Replica<S> {
             return Err(Refused::Unreadable);
         }
         self.store.map.has_room(&needs).map_err(Refused::Full)?;
-        let archive = self.open_archive(&batch, chance)?;
+        let archive = self.open_archive(&batch, random)?;
         let mut last = Dot { row: archive, seq: 0 };
         for (place, node) in batch.iter().enumerate() {
             let (key, marker) = (marker_key(place), self.marker(*node));
             let stamp_us = self.store.map.before_us(Value::Text(&key)).saturating_add(1);
             let entry = LwwMap::<S>::write(Value::Text(&key), Value::Text(&marker), stamp_us);
             last.seq += 1;
-            // Without its marker a node stays known, and is in the next archive.
+            // If the marker is rejected, the node stays known and goes into the next archive.
             let _ = self.store.merge(&mut self.causality, last, &entry);
         }
         for at in 0..self.causality.rows.len() as u32 {
@@ -116,13 +120,13 @@ impl<S: Product> Replica<S> {
         Ok(Some(archive))
     }
 
-    /// Nodes that are no members, and of which something can be dropped: at most one batch.
+    /// Up to one batch of departed nodes that have something to drop.
     fn gone(&self) -> Batch {
         let (Causality { members, rows, .. }, entries) = (&self.causality, &self.store.members);
         let can_go = |node: &NodeIndex| !members.ranks().contains(*node) && members.id(*node) <= ARCHIVE;
         let nodes = (0..members.known() as u32).map(NodeIndex);
         let mut batch: Batch = nodes.filter(|node| entries.is_long_out(*node)).filter(can_go).take(BATCH).collect();
-        // Rows without an entry of their node: empty archives, and rows that have become small or were sent again.
+        // Add rows whose node has no membership entry: empty archives, and rows that have shrunk or were resent.
         for (id, row) in rows.iter().filter(|(_, row)| row.frontier > 0 && entries.number(row.node) == 0) {
             if can_go(&row.node)
                 && !batch.contains(&row.node)
@@ -135,7 +139,7 @@ impl<S: Product> Replica<S> {
         batch
     }
 
-    /// Whether a row is small, and all its entries can be moved. What is in an archive stays there.
+    /// Whether a row is small and all its entries can be moved. Entries are never moved out of an archive.
     fn can_move(&self, row: RowId, batch: &Batch) -> bool {
         let mut cursor = self.store.seek(row, 0);
         if is_archive(&self.causality, row) {
@@ -154,24 +158,25 @@ impl<S: Product> Replica<S> {
 
     fn is_movable(&self, entry: &Entry<'_>, batch: &Batch) -> bool {
         if let Some((id, number)) = Membership::<S>::said(entry) {
-            // A node that is out is sent only the entry that says so, and would not merge that of an archive out of order.
+            // A removed node is sent only its removal entry, which it would not merge out of order from an archive.
             let is_dropped = || self.causality.members.find(id).is_some_and(|node| batch.contains(&node));
             return Status::of(number) != Some(Status::Out) || is_dropped();
         }
-        // The writers of elements are found by their rows.
+        // Set elements cannot move, because their writers are identified by row.
         let written = LwwMap::<S>::deletion_of(entry).and_then(|deletion| deletion.args().first()?.as_value());
         LwwMap::<S>::owns(entry.tag) && !matches!(written.and_then(ReservedKey::of), Some(ReservedKey::Element { .. }))
     }
 
     fn marker(&self, node: NodeIndex) -> KeyText {
         let mut text = KeyText::new();
-        // Ids of nodes fit.
+        // A node's id always fits.
         let _ = write!(text, "{} {}", self.store.members.number(node), self.causality.members.id(node));
         text
     }
 
-    /// A new row, above all archives that are known here. If the last one has named a node of the batch, it is of the same generation.
-    fn open_archive(&mut self, batch: &Batch, chance: u64) -> Result<RowId, Refused> {
+    /// Adds an archive row that sorts after all known archives. It shares the latest archive's generation if that
+    /// archive names a node of the batch.
+    fn open_archive(&mut self, batch: &Batch, random: u64) -> Result<RowId, Refused> {
         let last = archive_node(&self.causality).and_then(|node| self.causality.rows.newest_of(node));
         let is_again = last.is_some_and(|last| {
             self.named_by(last).iter().any(|node| batch.contains(node) && *node != self.causality.rows.get(last).node)
@@ -181,18 +186,18 @@ impl<S: Product> Replica<S> {
         rows.add_nodes(members.known());
         let above = match last.map(|last| rows.get(last)) {
             Some(last) if is_again => last.epoch,
-            last => (last.map_or(0, generation) + 1) << GENERATION_AT,
+            last => (last.map_or(0, generation) + 1) << GENERATION_SHIFT,
         };
-        let epoch = above + 1 + (chance >> (u64::BITS - CHANCE_BITS));
+        let epoch = above + 1 + (random >> (u64::BITS - RANDOM_BITS));
         if epoch > INCARNATION_MAX || members.ranks().contains(node) {
             return Err(Refused::Overflow);
         }
         rows.find_or_add(node, epoch, ARCHIVE).map_err(Refused::Row)
     }
 
-    /// Gives the entries of a row the dots after `last`.
+    /// Moves a row's entries to the dots after `last`.
     fn move_entries(&mut self, row: RowId, last: &mut Dot) {
-        // Each turn takes one entry out of the row.
+        // Each iteration removes one entry from the row.
         while let Some(at) = self.store.map.seek(row, 0) {
             last.seq += 1;
             self.store.map.move_to(&self.causality, at.slot, *last);
@@ -203,10 +208,10 @@ impl<S: Product> Replica<S> {
         }
     }
 
-    /// Applies the markers of an archive. False if nothing was dropped.
+    /// Applies the markers of an archive. Returns whether anything was dropped.
     pub(crate) fn apply_markers(&mut self, archive: RowId) -> bool {
         let mut is_any = false;
-        // The entries go first: they may be in rows of other nodes that are named.
+        // Drop the membership entries first, because they may be in the rows of other archived nodes.
         for place in 0..BATCH {
             if let Some((node, number)) = self.marked(archive, place)
                 && (1..=number).contains(&self.store.members.number(node))
@@ -228,26 +233,26 @@ impl<S: Product> Replica<S> {
         is_any
     }
 
-    /// The nodes that the markers of an archive name, unless a later one has overwritten them.
+    /// The nodes named by an archive's markers, except for markers that a later archive has overwritten.
     pub(crate) fn named_by(&self, archive: RowId) -> Batch {
         (0..BATCH).filter_map(|place| Some(self.marked(archive, place)?.0)).collect()
     }
 
-    /// Whether others may have dropped rows for an archive that [`Replica::named_by`] does not name: its markers were overwritten, or one is
-    /// about this node.
+    /// Whether peers may have dropped rows that [`Replica::named_by`] does not report, because the archive's markers
+    /// were overwritten or a marker names this node.
     pub(crate) fn has_missed_markers(&self, archive: RowId) -> bool {
         let me = self.causality.members.id(self.causality.members.me());
         self.read_marker(archive, 0).is_none()
             || (0..BATCH).any(|place| self.read_marker(archive, place).is_some_and(|(id, _)| id == me))
     }
 
-    /// The node and the number that a marker names, if that is another node.
+    /// The node and membership number in a marker, unless the marker names this node.
     fn marked(&self, archive: RowId, place: usize) -> Option<(NodeIndex, u64)> {
         let (members, (id, number)) = (&self.causality.members, self.read_marker(archive, place)?);
         Some((members.find(id).filter(|node| *node != members.me())?, number))
     }
 
-    /// Id and number of a marker, if it is of this archive.
+    /// The id and membership number in a marker, if the marker belongs to this archive.
     fn read_marker(&self, archive: RowId, place: usize) -> Option<(&str, u64)> {
         let map = &self.store.map;
         let at = map.find(Value::Text(&marker_key(place)))?;

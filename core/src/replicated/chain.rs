@@ -1,28 +1,29 @@
-//! Entries of one row, in the order of their dots.
+//! The entries of one row, ordered by dot.
 //!
-//! An AVL tree (Adelson-Velsky and Landis, "An algorithm for the organization of information", 1962) whose links lie inside
-//! the entries, so that "all of row r above s" needs no second table and no memory. Its height is at most 1.45 log2 of the
-//! number of entries, whatever their order: a peer chooses the dots, and no choice makes a search long.
+//! This is an intrusive AVL tree (Adelson-Velsky and Landis, "An algorithm for the organization of information", 1962).
+//! Its links are stored inside the entries, so a range query over a row needs no second table and no allocation. The
+//! height is at most 1.45 log2(entries) for any insertion order, so a peer cannot slow down searches through its choice
+//! of dots.
 
-/// No entry.
+/// The null link.
 const NONE: u32 = u32::MAX >> 1;
-/// A mark on the link to a child: the subtree there is one level taller than that on the other side.
+/// Flag on a child link: this subtree is one level taller than its sibling.
 const TALLER: u32 = 1 << 31;
 
 /// The part of an entry that links it into the tree of its row.
 #[derive(Clone, Copy, Debug)]
 pub struct Link {
-    /// The number of the entry in its row. It is not to be changed while the entry is linked.
+    /// The entry's sequence number in its row. It must not change while the entry is linked.
     pub seq: u64,
-    /// For the data type to use. The data types of this crate keep the row here.
+    /// Free for the data type to use. The built-in data types store the row here.
     pub note: u32,
     parent: u32,
-    /// Before and after this entry, with [`TALLER`].
+    /// The left and right child, each with its [`TALLER`] flag.
     children: [u32; 2],
 }
 
 impl Link {
-    /// The link of an entry that is in no tree.
+    /// Creates the link of an entry that is not in a tree yet.
     #[must_use]
     pub const fn new(seq: u64, note: u32) -> Self {
         Self { seq, note, parent: NONE, children: [NONE; 2] }
@@ -37,7 +38,7 @@ impl Link {
         *link = child | (*link & TALLER);
     }
 
-    /// The side on which the subtree is taller, if one is.
+    /// The side with the taller subtree; `None` if both are equally tall.
     fn taller(&self) -> Option<Side> {
         [Side::Before, Side::After].into_iter().find(|side| self.children[*side as usize] & TALLER != 0)
     }
@@ -65,11 +66,11 @@ impl Side {
     }
 }
 
-/// An entry that can be linked: an item of the table of a data type that has a [`Link`] inside.
+/// An item in a data type's table that contains a [`Link`].
 pub trait Linked {
     /// The link.
     fn link(&self) -> &Link;
-    /// The link, to be changed by [`Ends`] alone.
+    /// The link, which only [`Ends`] may modify.
     fn link_mut(&mut self) -> &mut Link;
 }
 
@@ -83,21 +84,20 @@ impl Linked for Link {
     }
 }
 
-/// The link of an entry; beyond the table, where no link leads, that of one that stands alone.
+/// The link of an entry. An out-of-range index, such as [`NONE`], yields a detached link.
 #[cfg_attr(not(feature = "fast"), inline(never))]
 fn link_of<T: Linked>(items: &[T], at: u32) -> &Link {
     const ALONE: Link = Link::new(0, 0);
     items.get(at as usize).map_or(&ALONE, Linked::link)
 }
 
-/// Changes the link of an entry.
 fn relink<T: Linked>(items: &mut [T], at: u32, change: impl FnOnce(&mut Link)) {
     if let Some(item) = items.get_mut(at as usize) {
         change(item.link_mut());
     }
 }
 
-/// The last entry of a subtree on one side. O(log entries).
+/// The leftmost or rightmost entry of a subtree. O(log entries).
 fn outermost<T: Linked>(items: &[T], mut at: u32, side: Side) -> u32 {
     // Bounded by the height of the tree.
     loop {
@@ -109,7 +109,7 @@ fn outermost<T: Linked>(items: &[T], mut at: u32, side: Side) -> u32 {
     }
 }
 
-/// The entry beside `at` on one side, or [`NONE`]. O(1) on average over a walk, O(log entries) at worst.
+/// The predecessor or successor of `at`, or [`NONE`]. Amortized O(1) over a traversal, O(log entries) at worst.
 fn neighbour<T: Linked>(items: &[T], mut at: u32, side: Side) -> u32 {
     let link = link_of(items, at);
     let child = link.child(side);
@@ -128,14 +128,15 @@ fn neighbour<T: Linked>(items: &[T], mut at: u32, side: Side) -> u32 {
     NONE
 }
 
-/// The entry after `at` in its row. O(1) on average over a walk, O(log entries) at worst.
+/// The successor of `at` in its row. Amortized O(1) over a traversal, O(log entries) at worst.
 fn next<T: Linked>(items: &[T], at: u32) -> Option<u32> {
     let next = neighbour(items, at, Side::After);
     (next != NONE).then_some(next)
 }
 
-/// The tree of one row: its root, its first and its last entry. A data type has one `Ends` for each row, as in
-/// `S::PerRow<Ends>`, and one table of items for all rows. `items` is that table in each of the methods, and `at` a place in it.
+/// The tree of one row: its root, first entry and last entry. A data type has one `Ends` per row, as in
+/// `S::PerRow<Ends>`, and a single table of items for all rows. In each method, `items` is that table and `at` is an
+/// index into it.
 #[derive(Clone, Debug)]
 pub struct Ends {
     root: u32,
@@ -150,13 +151,13 @@ impl Ends {
         Self { root: NONE, head: NONE, tail: NONE }
     }
 
-    /// The entry after `at` in its row. O(1) on average over a walk, O(log entries) at worst.
+    /// The successor of `at` in its row. Amortized O(1) over a traversal, O(log entries) at worst.
     #[must_use]
     pub fn next<T: Linked>(items: &[T], at: u32) -> Option<u32> {
         next(items, at)
     }
 
-    /// The first entry above `after`. O(log entries), and O(1) where all or none are.
+    /// The first entry with a sequence number above `after`. O(log entries), or O(1) if all entries or none qualify.
     #[must_use]
     pub fn seek<T: Linked>(&self, items: &[T], after: u64) -> Option<u32> {
         let found = if self.tail == NONE || link_of(items, self.tail).seq <= after {
@@ -169,7 +170,7 @@ impl Ends {
         (found != NONE).then_some(found)
     }
 
-    /// The last entry up to `limit`. O(log entries), and O(1) where all or none are.
+    /// The last entry with a sequence number up to `limit`. O(log entries), or O(1) if all entries or none qualify.
     #[must_use]
     pub fn floor<T: Linked>(&self, items: &[T], limit: u64) -> Option<u32> {
         let found = if self.tail == NONE || link_of(items, self.head).seq > limit {
@@ -194,14 +195,15 @@ impl Ends {
         self.tail == at
     }
 
-    /// Links the entry at `at` where its number belongs, behind those of the same number. O(log entries), and O(1) on average
-    /// where it is the last one.
+    /// Inserts the entry at `at` in sequence order, after any entries with the same number. O(log entries), or
+    /// amortized O(1) when appending.
     pub fn insert<T: Linked>(&mut self, items: &mut [T], at: u32) {
         let before = self.floor(items, link_of(items, at).seq);
         self.insert_after(items, before, at);
     }
 
-    /// Links the entry at `at` behind `before`, or in front of all others. Same bound as [`Ends::insert`].
+    /// Inserts the entry at `at` directly after `before`, or first if `before` is `None`. Costs the same as
+    /// [`Ends::insert`].
     pub fn insert_after<T: Linked>(&mut self, items: &mut [T], before: Option<u32>, at: u32) {
         let (parent, side) = match before {
             None => (self.head, Side::Before),
@@ -225,7 +227,7 @@ impl Ends {
         self.has_grown(items, parent, side);
     }
 
-    /// Takes the entry at `at` out of the tree. O(log entries).
+    /// Removes the entry at `at` from the tree. O(log entries).
     pub fn remove<T: Linked>(&mut self, items: &mut [T], at: u32) {
         if self.head == at {
             self.head = neighbour(items, at, Side::After);
@@ -239,21 +241,21 @@ impl Ends {
             let side = self.replace(items, at, if before == NONE { after } else { before });
             (link.parent, side)
         } else {
-            // The next entry takes its place.
-            let heir = outermost(items, after, Side::Before);
-            let old = *link_of(items, heir);
-            let below = if heir == after {
-                (heir, Side::After)
+            // The successor replaces the removed entry.
+            let successor = outermost(items, after, Side::Before);
+            let old = *link_of(items, successor);
+            let below = if successor == after {
+                (successor, Side::After)
             } else {
-                self.replace(items, heir, old.child(Side::After));
+                self.replace(items, successor, old.child(Side::After));
                 (old.parent, Side::Before)
             };
-            self.replace(items, at, heir);
-            let after = if heir == after { old.child(Side::After) } else { after };
-            relink(items, heir, |heir| heir.children = link.children);
-            relink(items, heir, |heir| heir.set_child(Side::After, after));
-            relink(items, before, |before| before.parent = heir);
-            relink(items, after, |after| after.parent = heir);
+            self.replace(items, at, successor);
+            let after = if successor == after { old.child(Side::After) } else { after };
+            relink(items, successor, |successor| successor.children = link.children);
+            relink(items, successor, |successor| successor.set_child(Side::After, after));
+            relink(items, before, |before| before.parent = successor);
+            relink(items, after, |after| after.parent = successor);
             below
         };
         self.has_shrunk(items, shrunk, side);
@@ -274,7 +276,7 @@ impl Ends {
         around
     }
 
-    /// Puts `new`, or nothing, where `old` hangs. Gives the side of the parent on which that is.
+    /// Attaches `new`, which may be [`NONE`], to the parent of `old`. Returns the side of the parent that changed.
     fn replace<T: Linked>(&mut self, items: &mut [T], old: u32, new: u32) -> Side {
         let parent = link_of(items, old).parent;
         relink(items, new, |new| new.parent = parent);
@@ -308,7 +310,7 @@ impl Ends {
         }
     }
 
-    /// Restores the balance after the subtree on one side of `at` has become one level lower.
+    /// Restores the balance after the subtree on one side of `at` has become one level shorter.
     fn has_shrunk<T: Linked>(&mut self, items: &mut [T], mut at: u32, mut side: Side) {
         // Bounded by the height of the tree.
         while at != NONE {
@@ -333,7 +335,7 @@ impl Ends {
         }
     }
 
-    /// Makes a subtree that is two levels taller on one side balanced again. Gives its new root.
+    /// Rebalances a subtree that is two levels taller on `side`. Returns its new root.
     fn rotate<T: Linked>(&mut self, items: &mut [T], at: u32, side: Side) -> u32 {
         let child = link_of(items, at).child(side);
         let other = side.other();
@@ -355,7 +357,7 @@ impl Ends {
         grandchild
     }
 
-    /// Rotates `child`, which hangs on one side of `parent`, into the place of that.
+    /// Rotates `child`, which is on `side` of `parent`, into the parent's position.
     fn lift<T: Linked>(&mut self, items: &mut [T], child: u32, parent: u32, side: Side) {
         let between = link_of(items, child).child(side.other());
         self.replace(items, parent, child);
@@ -368,7 +370,7 @@ impl Ends {
     }
 }
 
-/// The side of `parent` on which `at` hangs.
+/// Whether `at` is the left or right child of `parent`.
 fn side_of<T: Linked>(items: &[T], at: u32, parent: u32) -> Side {
     if link_of(items, parent).child(Side::Before) == at { Side::Before } else { Side::After }
 }
@@ -388,7 +390,7 @@ mod tests {
         STEPS.with(|steps| steps.set(steps.get() + 1));
     }
 
-    /// Links that were looked at or changed by this thread so far.
+    /// How many links this thread has accessed so far.
     fn steps() -> u64 {
         STEPS.with(Cell::get)
     }
@@ -416,7 +418,7 @@ mod tests {
         found
     }
 
-    /// The height of a subtree, of which every part is checked.
+    /// Checks a subtree's parent links and balance flags, and returns its height.
     fn height(items: &[Item], at: u32, parent: u32) -> u32 {
         if at == NONE {
             return 0;
@@ -445,7 +447,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_chain_is_the_sorted_list_of_what_is_in_it(
+        fn chain_matches_a_sorted_list(
             ops in prop::collection::vec((1_u64..60, any::<bool>(), any::<prop::sample::Index>()), 1..120),
             searched in prop::collection::vec(0_u64..64, 1..20),
         ) {
@@ -474,7 +476,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_put_behind_an_entry_stands_there(
+        fn insert_after_keeps_the_given_position(
             places in prop::collection::vec(any::<prop::sample::Index>(), 1..80),
         ) {
             let mut ends = Ends::empty();
@@ -494,10 +496,10 @@ mod tests {
 
     const MANY: u32 = 100_000;
 
-    /// The number of the n-th entry.
+    /// Maps an insertion index to a sequence number.
     type Order = fn(u32) -> u64;
 
-    /// Inserts [`MANY`] entries with these numbers; gives the steps that one takes on average and at most.
+    /// Inserts [`MANY`] entries with these sequence numbers. Also returns the mean and maximum steps per insertion.
     fn fill(seq: impl Fn(u32) -> u64) -> (Ends, Vec<Item>, f64, u64) {
         let mut ends = Ends::empty();
         let mut items: Vec<Item> = Vec::new();
@@ -517,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_at_a_random_dot_costs_a_few_steps_per_level_whatever_the_order() {
+    fn insert_and_remove_are_logarithmic_in_any_order() {
         let log = f64::from(MANY).log2();
         let orders: [(&str, Order); 5] = [
             ("random", random),
@@ -542,13 +544,13 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_at_the_end_costs_a_few_steps_however_many_there_are() {
+    fn append_takes_amortized_constant_steps() {
         let (_, _, mean, _) = fill(u64::from);
         assert!(mean <= 26.0, "{mean}");
     }
 
     #[test]
-    fn a_walk_costs_a_few_steps_per_entry_and_a_search_few_per_level() {
+    fn traversal_is_linear_and_seek_is_logarithmic() {
         let (ends, items, ..) = fill(random);
         let before = steps();
         assert_eq!(all(&ends, &items).len(), MANY as usize);

@@ -1,7 +1,7 @@
-//! A local change: what can be asked for, and the one way in which it gets into the state.
+//! Local changes, and the single path by which they enter the state.
 //!
-//! Requests of clients, [`crate::Node`]'s own users and other implementations come here. A change becomes an entry, the entry is
-//! merged under this node's next dot, and whoever asked tells gossip of it. Knows neither who asked nor who is told.
+//! Client requests, calls to [`crate::Node`] and data from other implementations all end here. A change becomes an
+//! entry, which is merged under this node's next dot. The caller is responsible for notifying gossip.
 
 use super::{LwwMap, Made, Product, Refused, Replica, Sign};
 use crate::causality::{Arg, Entry};
@@ -15,27 +15,28 @@ pub enum Change<'a> {
     Broadcast(Value<'a>),
     /// Adds to the counter.
     Add(i64),
-    /// Writes a value under a key, stamped now.
+    /// Writes a value under a key, with the current timestamp.
     Write {
         /// The key.
         key: Value<'a>,
         /// The value.
         value: Value<'a>,
     },
-    /// Deletes a key, stamped now, whether it has a value here or not: the deletion may meet an older write elsewhere.
+    /// Deletes a key, with the current timestamp. The key need not exist on this node, because another node may store
+    /// an older write.
     Delete {
         /// The key.
         key: Value<'a>,
     },
-    /// An entry of the data type that its tag names, as that data type makes it: for data types of one's own.
+    /// An entry for a custom data type, which is selected by the entry's tag.
     Entry(Entry<'a>),
 }
 
 impl<S: Product> Replica<S> {
-    /// Makes a local change. `None` when the state included it already; then no dot is used up.
+    /// Makes a local change. Returns `None`, and uses no dot, if the state already includes the change.
     ///
     /// # Errors
-    /// Why the change cannot be made; nothing changed, the clock included, and no dot is used up.
+    /// The change was rejected. Nothing changed, not even the clock, and no dot was used.
     pub fn change(&mut self, change: &Change<'_>) -> Result<Option<Made>, Refused> {
         match *change {
             Change::Broadcast(value) => self.apply(&Entry::bare(value.into())),
@@ -62,7 +63,7 @@ impl<S: Product> Replica<S> {
         Ok(made)
     }
 
-    /// Writes a value under a key, stamped now. Gives the stamp besides, in microseconds.
+    /// Writes a value under a key with a new timestamp. Also returns that timestamp in microseconds.
     ///
     /// # Errors
     /// As [`Replica::change`].
@@ -70,7 +71,7 @@ impl<S: Product> Replica<S> {
         self.stamped(key, |stamp_us| LwwMap::<S>::write(key, value, stamp_us))
     }
 
-    /// Deletes a key, stamped now. Gives the stamp besides, in microseconds.
+    /// Deletes a key with a new timestamp. Also returns that timestamp in microseconds.
     ///
     /// # Errors
     /// As [`Replica::change`].
@@ -78,7 +79,7 @@ impl<S: Product> Replica<S> {
         self.stamped(key, |stamp_us| LwwMap::<S>::delete(key, stamp_us))
     }
 
-    /// Merges an entry with a new stamp as a local change of a key.
+    /// Applies a local change to a key with a new timestamp. Restores the clock if the change is rejected.
     fn stamped<'a>(
         &mut self,
         key: Value<'_>,

@@ -1,8 +1,8 @@
-//! The PN-counter: per row one cell of increments (P) and one of decrements (N); the value is ΣP − ΣN.
+//! The PN-counter. Each row has one cell for increments (P) and one for decrements (N), and the value is ΣP − ΣN.
 //!
-//! The entry of a dot is one *cell* with its absolute number, and the larger number supersedes the smaller one. P and N
-//! of a row are separate entries, so that two numbers for a cell are always comparable: with both in one entry, input
-//! from implementations that keep no dots could make pairs of which neither covers the other.
+//! An entry carries the absolute number of one *cell*, and a larger number supersedes a smaller one. P and N are
+//! separate entries so that any two values of a cell are comparable. If they shared an entry, implementations without
+//! dots could produce two pairs of which neither supersedes the other.
 
 use super::chain::{Ends, Link, Linked};
 use super::{Applied, At, Lane, Merged, Refused, Replicated, Waiting};
@@ -20,10 +20,10 @@ pub enum Sign {
 }
 
 impl Sign {
-    /// Both.
+    /// Both signs.
     pub const ALL: [Self; 2] = [Self::P, Self::N];
 
-    /// The tag of its entries.
+    /// The tag of entries with this sign.
     #[must_use]
     pub const fn tag(self) -> Tag {
         match self {
@@ -40,7 +40,7 @@ impl Sign {
 #[derive(Clone, Copy, Debug)]
 struct Cell {
     number: u64,
-    /// The note is the row of the dot under which the number came.
+    /// `link.note` is the row of the entry's dot.
     link: Link,
 }
 
@@ -62,14 +62,14 @@ impl Linked for Cell {
     }
 }
 
-/// A counter that can be incremented and decremented everywhere at once (Shapiro et al., "A comprehensive study of
+/// A counter that all nodes can increment and decrement concurrently (Shapiro et al., "A comprehensive study of
 /// Convergent and Commutative Replicated Data Types", 2011, section 3.1.3).
 #[derive(Clone)]
 pub struct Counter<S: Storage> {
-    /// Two per row: P, then N. It ends with the last one that was counted in.
+    /// Two cells per row: P, then N. The table ends at the last cell in use.
     cells: S::PerCell<Cell>,
     ends: S::PerRow<Ends>,
-    /// Cells that have a number.
+    /// The number of nonzero cells.
     filled: u64,
     totals: [u128; 2],
     fingerprint: u64,
@@ -97,22 +97,22 @@ impl<S: Storage> Counter<S> {
     }
 
     #[doc(hidden)]
-    /// How many cells have a number.
+    /// The number of nonzero cells.
     #[must_use]
     pub fn cells(&self) -> u64 {
         self.filled
     }
 
     #[doc(hidden)]
-    /// The number that this row's cell takes when it changes by `delta`, or `None` when the cell, or the value as a
-    /// 64-bit integer, would overflow.
+    /// The cell that changes when `row` adds `delta`, and its new number. Returns `None` if the cell would overflow, or
+    /// if the counter's value would overflow 64 bits.
     #[must_use]
     pub fn after(&self, row: RowId, delta: i64) -> Option<(Sign, u64)> {
         self.after_others(row, Sign::ALL.map(|sign| self.cell(row, sign)), delta)
     }
 
     #[doc(hidden)]
-    /// The same after changes that are not part of the state yet and give these numbers to the cells.
+    /// Like [`Counter::after`], but starts from `numbers`, the row's cells after its staged changes.
     #[must_use]
     pub fn after_others(&self, row: RowId, numbers: [u64; 2], delta: i64) -> Option<(Sign, u64)> {
         let sign = if delta < 0 { Sign::N } else { Sign::P };
@@ -131,17 +131,17 @@ fn place(row: RowId, sign: Sign) -> usize {
     2 * row.at() + sign as usize
 }
 
-/// A cell and its number, as an entry names them.
-struct Named {
+/// A decoded counter entry.
+struct CellEntry {
     sign: Sign,
     number: u64,
-    /// Whose cell it is, if not that of the entry's own row; or why that cannot be said.
+    /// The row that owns the cell; `None` for the entry's own row, and an error if the name cannot be resolved.
     row: Result<Option<(NodeIndex, u64)>, Refused>,
 }
 
-/// Reads an entry; `None` when it names no cell.
+/// Decodes an entry; `None` if it is not a valid counter entry.
 #[inline(always)]
-fn read<S: Storage>(members: &Members<S>, entry: &Entry<'_>) -> Option<Named> {
+fn read<S: Storage>(members: &Members<S>, entry: &Entry<'_>) -> Option<CellEntry> {
     let sign = Sign::of(entry.tag)?;
     let (number, named) = entry.args().split_last()?;
     let number = number.as_unsigned()?;
@@ -153,7 +153,7 @@ fn read<S: Storage>(members: &Members<S>, entry: &Entry<'_>) -> Option<Named> {
         }
         _ => return None,
     };
-    Some(Named { sign, number, row })
+    Some(CellEntry { sign, number, row })
 }
 
 impl<S: Storage> Replicated<S> for Counter<S> {
@@ -177,7 +177,7 @@ impl<S: Storage> Replicated<S> for Counter<S> {
 
     #[inline(never)]
     fn merge(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
-        let Named { sign, number, row: named } = read(&causality.members, entry).ok_or(Refused::Unreadable)?;
+        let CellEntry { sign, number, row: named } = read(&causality.members, entry).ok_or(Refused::Unreadable)?;
         let row = match named? {
             None => dot.row,
             Some((node, incarnation)) => match causality.rows.find(node, incarnation) {
@@ -186,7 +186,7 @@ impl<S: Storage> Replicated<S> for Counter<S> {
                 }
                 Some(row) => row,
                 None if number == 0 => return Ok(Merged::Superseded),
-                // A row that is new has no number, so this one will be applied.
+                // A new row's cells are 0, so the entry will be applied and the row is not added in vain.
                 None => {
                     let id = causality.members.id(node);
                     causality.rows.find_or_add(node, incarnation, id).map_err(Refused::Row)?
@@ -221,7 +221,7 @@ impl<S: Storage> Replicated<S> for Counter<S> {
     }
 
     fn covers(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>) -> bool {
-        let Some(Named { sign, number, row }) = read(&causality.members, entry) else { return true };
+        let Some(CellEntry { sign, number, row }) = read(&causality.members, entry) else { return true };
         let row = match row {
             Ok(None) => Some(dot.row),
             Ok(Some((node, incarnation))) => causality.rows.find(node, incarnation),
@@ -231,7 +231,7 @@ impl<S: Storage> Replicated<S> for Counter<S> {
     }
 
     fn check(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>, _: Waiting) -> Result<Merged, Refused> {
-        let Named { sign, number, row } = read(&causality.members, entry).ok_or(Refused::Unreadable)?;
+        let CellEntry { sign, number, row } = read(&causality.members, entry).ok_or(Refused::Unreadable)?;
         let rows = &causality.rows;
         let row = match row? {
             None => Some(dot.row),
@@ -284,7 +284,7 @@ impl<S: Storage> Replicated<S> for Counter<S> {
 
     fn vector(&self, which: usize, row: RowId) -> Option<u64> {
         let sign = *Sign::ALL.get(which)?;
-        // A row that has either number shows both, as implementations without dots expect.
+        // If either cell of a row is nonzero, list both, as implementations without dots expect.
         let either = Sign::ALL.into_iter().any(|sign| self.cell(row, sign) > 0);
         either.then(|| self.cell(row, sign))
     }

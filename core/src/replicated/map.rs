@@ -1,12 +1,11 @@
-//! The key-value store: the last writer of a key wins.
+//! The key-value store: a last-writer-wins map.
 //!
-//! The entry of a dot is key, value and stamp. The larger (stamp, node, incarnation) wins: a total order, so there are
-//! no ties and every replica ends with the same winner. Nodes compare by their ids.
+//! An entry consists of a key, a value and a timestamp. The entry with the larger (timestamp, node id, epoch) wins.
+//! This order is total, so all replicas choose the same winner.
 //!
-//! A deletion is a write of nothing, a *tombstone*: it has a stamp and a dot as a write has, and of a write and a deletion
-//! with one stamp the deletion wins. Whoever reads the store sees no key there, and it counts as nothing in the
-//! fingerprint. A tombstone is forgotten when no older write of the key can turn up any more; who decides that is not
-//! known here ([`LwwMap::forget`]).
+//! A deletion leaves a *tombstone*, which has a timestamp and a dot like a write. On equal timestamps, a deletion wins
+//! over a write. Tombstones are invisible to readers and do not affect the fingerprint. A tombstone is purged once no
+//! older write of its key can arrive; the caller of [`LwwMap::forget`] decides when that is.
 
 use core::cmp::Ordering;
 
@@ -27,7 +26,7 @@ mod totals;
 use lifetimes::Lifetimes;
 pub(crate) use lifetimes::Stage;
 use reserved::{Before, Reserved};
-use slot::{Kept, Line, NONE, Slot, hashes, owner, text_len};
+use slot::{NONE, Slot, SlotQueue, Stored, hashes, owner, text_len};
 pub use tombstones::GcWatermark;
 pub(crate) use totals::Known;
 
@@ -36,7 +35,7 @@ const WRITE: Tag = Tag(b'w');
 /// Tag of a deletion.
 const DELETE: Tag = Tag(b'd');
 
-/// What an entry says.
+/// A decoded write or deletion.
 struct Said<'a> {
     key: Value<'a>,
     /// `None`: the key is deleted.
@@ -67,24 +66,24 @@ impl Replaced {
     const NOTHING: Self = Self { term: 0, visible: Before::NOTHING, had_value: false };
 }
 
-/// What a handle of this storage is.
+/// The string handle type of a storage.
 type Handle<S> = <<S as Storage>::Texts as Texts>::Handle;
 
-/// What changes take, counted before the first of them is made.
+/// The space that a group of writes needs, computed before any of them is applied.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Needs {
     keys: usize,
-    /// Bytes of strings that are added, and of those that are overwritten.
+    /// Bytes of strings that the writes add. `freed` counts the bytes they overwrite.
     added: usize,
     freed: usize,
-    /// The largest difference between them.
+    /// The peak of `added - freed`.
     most: usize,
-    /// The latest stamp of what is replaced.
+    /// The latest timestamp among the replaced entries.
     latest_us: u64,
 }
 
 impl Needs {
-    /// The latest stamp of what is replaced.
+    /// The latest timestamp among the replaced entries.
     #[must_use]
     pub fn latest_us(&self) -> u64 {
         self.latest_us
@@ -97,18 +96,18 @@ pub struct LwwMap<S: Storage> {
     slots: S::PerKey<Slot<Handle<S>>>,
     texts: S::Texts,
     index: S::KeyIndex,
-    /// Of the hashes in `index`.
+    /// The secret key of the hashes in `index`.
     key: u64,
     ends: S::PerRow<Ends>,
     fingerprint: u64,
     text_bytes: usize,
-    tombstones: Line,
-    free: Line,
-    /// `None` on fixed storage: there reserved keys are counted like others.
+    tombstones: SlotQueue,
+    free: SlotQueue,
+    /// `None` on fixed storage, where reserved keys are counted like ordinary keys.
     reserved: Option<S::Chosen<Reserved<S>>>,
     /// Present at feature level 1.
     lifetimes: Option<S::Chosen<Lifetimes<S>>>,
-    /// The present era: see [`LwwMap::forget`].
+    /// The current era: see [`LwwMap::forget`].
     era: u32,
     watermark: GcWatermark,
 }
@@ -120,14 +119,15 @@ impl<S: Storage> core::fmt::Debug for LwwMap<S> {
 }
 
 impl<S: Storage> LwwMap<S> {
-    /// How many keys there are. [Reserved keys](crate::ReservedKey) do not count; they take [room](LwwMap::room) all the same.
+    /// The number of keys. [Reserved keys](crate::ReservedKey) are not counted, although they use
+    /// [capacity](LwwMap::room).
     #[must_use]
     pub fn len(&self) -> usize {
         let reserved = self.reserved.as_deref().map_or(0, |reserved| reserved.keys);
         self.slots.len() - (self.tombstones.len + self.free.len + reserved) as usize - self.hidden()
     }
 
-    /// Whether there are none.
+    /// Whether the map has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -140,7 +140,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// The longest string that is merged, as JSON prints it.
+    /// The maximum length of a string in bytes, measured as JSON.
     #[must_use]
     pub fn text_bytes(&self) -> usize {
         self.text_bytes
@@ -152,15 +152,15 @@ impl<S: Storage> LwwMap<S> {
         self.texts.room()
     }
 
-    /// How many deleted keys are remembered. Each takes the room of a key.
+    /// The number of tombstones. Each occupies the slot of one key.
     #[must_use]
     pub fn tombstones(&self) -> usize {
         if Self::IS_THERE { self.tombstones.len as usize } else { 0 }
     }
 
     #[doc(hidden)]
-    /// Adds what a write takes to what is counted. Of several writes under one key only the last may say that it `frees`
-    /// what it overwrites.
+    /// Adds the space that a write needs to `needs`. `frees` credits the overwritten value; if a key is written several
+    /// times, only the last write may set it.
     pub fn count(&self, needs: &mut Needs, key: Value<'_>, value: Value<'_>, frees: bool) {
         let found = self.find(key);
         needs.keys += usize::from(found.is_none());
@@ -175,7 +175,8 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// The stamp of what a write of a key would replace. Of a key that is not there a deletion may have been forgotten.
+    /// The timestamp that a write must exceed. For a missing key this is the GC watermark, because its tombstone may
+    /// have been purged.
     fn replaced_us(&self, found: Option<u32>) -> u64 {
         let floor_us = self.watermark.stamp_us;
         let stamp_us = found.and_then(|at| self.slots.get(at as usize)).map_or(floor_us, |slot| slot.stamp_us);
@@ -184,17 +185,17 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// The stamp after which a key can be written: that of its last write or deletion, or the floor.
+    /// The timestamp that a write of `key` must exceed: that of its last write or deletion, or the GC watermark.
     #[must_use]
     pub fn before_us(&self, key: Value<'_>) -> u64 {
         self.replaced_us(self.find(key))
     }
 
     #[doc(hidden)]
-    /// Whether there is room for what was counted.
+    /// Checks that the writes counted in `needs` fit.
     ///
     /// # Errors
-    /// The bound that would be passed.
+    /// The limit that would be exceeded.
     pub fn has_room(&self, needs: &Needs) -> Result<(), Bound> {
         if needs.keys > self.room() {
             return Err(Bound::Keys(self.slots.limit()));
@@ -206,7 +207,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// While a log is read, there is room for twice as many bytes of strings.
+    /// Doubles the capacity for strings while the log is replayed, or restores it.
     pub fn widen(&mut self, wide: bool) {
         self.texts.widen(wide);
     }
@@ -216,7 +217,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// Where a key is kept, or its tombstone.
+    /// The slot of a key or of its tombstone.
     #[must_use]
     pub fn find(&self, key: Value<'_>) -> Option<u32> {
         self.index.find(key.keyed_hash(self.key), |at| {
@@ -225,14 +226,14 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// Key, value and stamp of a slot from [`LwwMap::find`]. A deleted key has no value.
+    /// The key, value and timestamp in a slot from [`LwwMap::find`]. A tombstone has no value.
     #[must_use]
     pub fn slot(&self, at: u32) -> Option<(Value<'_>, Option<Value<'_>>, u64)> {
         let slot = self.slots.get(at as usize)?;
         Some((slot.key.get(&self.texts)?, slot.value.get(&self.texts), slot.stamp_us))
     }
 
-    /// Value and stamp of a key.
+    /// The value and timestamp of a key.
     #[must_use]
     pub fn get(&self, key: Value<'_>) -> Option<(Value<'_>, u64)> {
         let (_, value, stamp_us) = self.shown(self.find(key)?)?;
@@ -240,14 +241,14 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// The stamp of the last write or deletion of a key that is known here.
+    /// The timestamp of the last known write or deletion of a key.
     #[must_use]
     pub fn stamp_us(&self, key: Value<'_>) -> Option<u64> {
         Some(self.slot(self.find(key)?)?.2)
     }
 
     #[doc(hidden)]
-    /// The slots of all keys, from one on, without the reserved ones. A key keeps its slot until it is deleted.
+    /// The slots of all keys from slot `first` on, excluding reserved keys. A key keeps its slot until it is deleted.
     pub fn places_from(&self, first: u32) -> impl Iterator<Item = u32> {
         let slots = self.slots.get(first as usize..).unwrap_or(&[]);
         let is_shown = |slot: &Slot<_>| {
@@ -262,12 +263,14 @@ impl<S: Storage> LwwMap<S> {
         self.places_from(0)
     }
 
-    /// All keys with values and stamps, in no particular order, without the [reserved keys](crate::ReservedKey).
+    /// All keys with their values and timestamps, in no particular order, excluding [reserved
+    /// keys](crate::ReservedKey).
     pub fn iter(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
         self.stored().filter(|(key, ..)| !is_reserved(*key)).map(|(key, value, stamp_us)| (key, plain(value), stamp_us))
     }
 
-    /// As [`LwwMap::iter`], with the [reserved keys](crate::ReservedKey), and values as they are stored: see [`Expiring`](crate::Expiring).
+    /// Like [`LwwMap::iter`], but includes [reserved keys](crate::ReservedKey) and returns values in their stored form:
+    /// see [`Expiring`](crate::Expiring).
     pub fn stored(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
         let visible = self.slots.iter().zip(0..).filter(|(_, at)| !self.is_gone(*at));
         visible.filter_map(|(slot, _)| Some((slot.key.get(&self.texts)?, slot.value.get(&self.texts)?, slot.stamp_us)))
@@ -327,7 +330,7 @@ impl<S: Storage> LwwMap<S> {
         Ok(at)
     }
 
-    /// Takes a slot out of the entries of its row, and a tombstone out of the line of them.
+    /// Removes a slot from its row's tree and, if it is a tombstone, from the tombstone queue.
     #[inline]
     fn unlink(&mut self, at: u32) {
         let old = self.slots.get(at as usize).map(Slot::row);
@@ -339,7 +342,7 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    /// Links a slot that has got another entry into the entries of its row, and a tombstone into the line of them.
+    /// Inserts a slot into its row's tree and, if it is a tombstone, into the tombstone queue.
     fn link(&mut self, at: u32, dot: Dot) {
         if let Some(ends) = self.ends.grown_to(dot.row.at(), Ends::empty()) {
             ends.insert(&mut self.slots, at);
@@ -395,7 +398,7 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    /// Frees the slot of a tombstone that stands in no line any more.
+    /// Frees the slot of a tombstone that has already been removed from the queue.
     fn free(&mut self, at: u32) {
         let Self { slots, texts, index, .. } = self;
         let Some((row, key)) = slots.get(at as usize).and_then(|slot| Some((slot.row(), slot.key.get(texts)?))) else {
@@ -411,7 +414,7 @@ impl<S: Storage> LwwMap<S> {
         self.free.add(&mut self.slots, at, 0);
     }
 
-    /// Whether a string is within the bound on one.
+    /// Whether a value is within the string limit.
     fn fits(&self, value: Value<'_>) -> bool {
         match value {
             Value::Text(text) => json_len(text) <= self.text_bytes,
@@ -424,33 +427,33 @@ impl<S: Storage> LwwMap<S> {
         if fits { Ok(()) } else { Err(Refused::Full(self.texts_full())) }
     }
 
-    /// Keeps a value for which room was made.
-    fn keep(&mut self, value: Option<Value<'_>>, owner: u32) -> Result<Kept<Handle<S>>, Refused> {
+    /// Stores a value. The caller must have called `make_room`.
+    fn keep(&mut self, value: Option<Value<'_>>, owner: u32) -> Result<Stored<Handle<S>>, Refused> {
         match value {
-            None => Ok(Kept::NOTHING),
-            Some(Value::Int(int)) => Ok(Kept::Int(int)),
+            None => Ok(Stored::NOTHING),
+            Some(Value::Int(int)) => Ok(Stored::Int(int)),
             Some(Value::Text(text)) => {
                 let kept = self.texts.append(text, owner);
                 debug_assert!(kept.is_some(), "room was made for the string");
-                kept.map(Kept::Text).ok_or(Refused::Full(self.texts_full()))
+                kept.map(Stored::Text).ok_or(Refused::Full(self.texts_full()))
             }
         }
     }
 
     fn term(&self, at: u32, causality: &Causality<S>) -> u64 {
-        // Tombstones and hidden entries count as nothing, so a node that has freed them equals one that has not.
+        // Tombstones and hidden entries contribute 0, so freeing them does not change the fingerprint.
         let Some((key, Some(value), stamp_us)) = self.slot(at).filter(|_| !self.is_hidden(at)) else { return 0 };
         let row = self.slots.get(at as usize).map_or(0, |slot| causality.rows.get(slot.row()).hash);
         mix2(mix2(key.hash(), value.hash()), mix2(stamp_us, row))
     }
 }
 
-/// The order of two entries with the same stamp, of which both write or both delete. It is a total order, so there are no ties.
+/// Breaks the tie between two writes, or two deletions, with the same timestamp. The order is total.
 #[cold]
 pub(super) fn order<S: Storage>(causality: &Causality<S>, one: RowId, other: RowId) -> Ordering {
     let Causality { members, rows, .. } = causality;
     let (one, other) = (rows.get(one), rows.get(other));
-    // The first numbers are in the order of the ids, and there are no others if members cannot change.
+    // The indices of the initial members are sorted by id, and a fixed membership has no other indices.
     let ids = if S::MEMBERS_CHANGE {
         members.id_bytes(one.node).cmp(members.id_bytes(other.node))
     } else {
@@ -460,7 +463,7 @@ pub(super) fn order<S: Storage>(causality: &Causality<S>, one: RowId, other: Row
 }
 
 impl<S: Storage> LwwMap<S> {
-    /// Whether what an entry says is not newer than what a slot holds.
+    /// Whether the slot's entry is at least as new as `said`.
     fn is_superseded(causality: &Causality<S>, dot: Dot, said: &Said<'_>, slot: &Slot<Handle<S>>) -> bool {
         let stamps = (said.stamp_us, said.value.is_none()).cmp(&(slot.stamp_us, slot.is_tombstone()));
         stamps.then_with(|| order(causality, dot.row, slot.row())).is_le()
@@ -481,8 +484,8 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             ends: S::PerRow::with_limit(limits.rows),
             fingerprint: 0,
             text_bytes: limits.text_bytes,
-            tombstones: Line::EMPTY,
-            free: Line::EMPTY,
+            tombstones: SlotQueue::EMPTY,
+            free: SlotQueue::EMPTY,
             reserved: if S::ADJUSTABLE { S::Chosen::new(Reserved::new(limits.keys)) } else { None },
             lifetimes: None,
             era: 1,
@@ -525,7 +528,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             }
         };
         self.after(causality, at, before);
-        // A stamp from far ahead is not followed.
+        // The clock ignores a timestamp that is far ahead.
         let _ = causality.clock.observe(stamp_us);
         Ok(Merged::Applied)
     }
@@ -554,7 +557,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             return Ok(Merged::Superseded);
         }
         let mut needs = Needs::default();
-        // A tombstone has no text, which an integer has neither.
+        // An integer stands in for a tombstone, since neither uses string space.
         self.count(&mut needs, key, value.unwrap_or(Value::Int(0)), true);
         needs.most += waiting.bytes;
         if needs.keys > 0 {

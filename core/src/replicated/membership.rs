@@ -1,10 +1,11 @@
-//! Who has joined the cluster, and who was removed from it.
+//! The replicated membership: which nodes have joined the cluster, and which have been removed.
 //!
-//! The entry of a dot is the id of a node and a number, of which the larger supersedes the smaller. The number is 4 (s + 1) + k for
-//! the session s of the node, where k is its [`Status`], or 3 if it is out because nobody has reached it. So a removal covers the session
-//! that it names and those before it, and a later session of the same node may be a member.
+//! An entry consists of a node id and a number, and a larger number supersedes a smaller one. The number is 4 (s + 1) +
+//! k, where s is the node's incarnation and k is its [`Status`], or 3 if it was evicted as unreachable. A removal
+//! therefore applies up to the incarnation it names, and a later incarnation of the node may be a member.
 //!
-//! The members with which a cluster begins need no entries. The first change names all of them, so that a node that joins learns them.
+//! The initial members need no entries. The first membership change writes entries for all of them, so that joining
+//! nodes learn the full membership.
 
 use super::chain::{Ends, Link, Linked};
 use super::map::order;
@@ -13,22 +14,22 @@ use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 use crate::id::{NodeIndex, NotACluster, hash_bytes, is_fit, mix, mix2};
 use crate::storage::{Buf, INCARNATION_MAX, Limits, SESSIONS_COUNTED, Storage};
 
-/// The tag of its entries.
+/// The tag of membership entries.
 pub(super) const MEMBER: Tag = Tag(b'@');
 
-/// How a node stands to the cluster. The discriminants are those of the wire.
+/// A node's membership status. The discriminants are part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// It is a member.
+    /// The node is a member.
     In = 0,
-    /// It is a member, and is about to leave: what only it holds is not safe.
+    /// The node is still a member but is leaving, so data stored only there is not safe.
     Leaving = 1,
-    /// It has left, or was removed.
+    /// The node has left or was removed.
     Out = 2,
 }
 
 impl Status {
-    /// What a number says; `None` if there is no entry.
+    /// Decodes the status from a membership number; `None` if the number means "no entry".
     #[must_use]
     pub const fn of(number: u64) -> Option<Self> {
         match number {
@@ -39,13 +40,13 @@ impl Status {
         }
     }
 
-    /// The number that says this of a session.
+    /// The membership number for this status in the given incarnation.
     #[must_use]
     pub const fn number(self, session: u64) -> u64 {
         4 * (session + 1) + self as u64
     }
 
-    /// The smallest number above `before` that says this.
+    /// The smallest membership number above `before` that has this status.
     #[must_use]
     pub const fn after(self, before: u64) -> u64 {
         let same = before - before % 4 + self as u64;
@@ -59,14 +60,14 @@ impl Status {
     }
 }
 
-/// The smallest number above `before` that says [`Status::Out`] of a node that may still live. Such a node begins a later session when it
-/// learns that it was forgotten.
+/// The membership number above `before` that marks a node as evicted. It decodes as [`Status::Out`], but the node may
+/// still be running, and starts a new incarnation when it learns of the eviction.
 #[must_use]
 pub const fn forgotten_after(before: u64) -> u64 {
     Status::Out.after(before) + 1
 }
 
-/// The session that a node has to exceed to be a member again, if this number says that it was forgotten.
+/// If `number` marks an eviction, the incarnation that the node must exceed to rejoin.
 #[must_use]
 pub const fn forgotten_session(number: u64) -> Option<u64> {
     if number > 4 && number % 4 == 3 { Some(session(number)) } else { None }
@@ -76,16 +77,16 @@ pub const fn forgotten_session(number: u64) -> Option<u64> {
 struct Record {
     /// 0 if the node has no entry.
     number: u64,
-    /// Whether the driver takes the node for a member.
-    told: bool,
-    /// The entry was there at the last call of `Membership::age`.
+    /// Whether the node was last reported to the driver as a member.
+    reported: bool,
+    /// Whether the entry already existed at the last call of `Membership::age`.
     aged: bool,
-    /// The note is the row of the dot.
+    /// `link.note` is the row of the entry's dot.
     link: Link,
 }
 
 impl Record {
-    const NOTHING: Self = Self { number: 0, told: false, aged: false, link: Link::new(0, 0) };
+    const NOTHING: Self = Self { number: 0, reported: false, aged: false, link: Link::new(0, 0) };
 
     fn row(&self) -> RowId {
         RowId(self.link.note)
@@ -93,7 +94,7 @@ impl Record {
 
     fn tell(&mut self) -> bool {
         let is_in = Status::of(self.number).is_some_and(Status::is_in);
-        core::mem::replace(&mut self.told, is_in) != is_in
+        core::mem::replace(&mut self.reported, is_in) != is_in
     }
 }
 
@@ -107,7 +108,7 @@ impl Linked for Record {
     }
 }
 
-/// The entries of the members, by the numbers of the nodes. It takes no memory before the first entry.
+/// The membership entries, by node index. Allocates nothing until the first entry.
 #[derive(Clone)]
 pub struct Membership<S: Storage> {
     records: S::Changing<Record>,
@@ -116,7 +117,7 @@ pub struct Membership<S: Storage> {
     rows: usize,
     sum: u64,
     changed: bool,
-    /// Some entry came after the disk had all of them last.
+    /// Whether some entry has not been written to disk yet.
     unsaved: bool,
 }
 
@@ -124,28 +125,28 @@ names_itself!(impl[S: Storage] Membership<S>, "Membership");
 
 impl<S: Storage> Membership<S> {
     #[doc(hidden)]
-    /// The entry that gives a node a number.
+    /// Builds the entry that assigns a membership number to a node.
     #[must_use]
     pub fn entry_of(id: &str, number: u64) -> Entry<'_> {
         Entry::two(MEMBER, [Arg::Text(id), Arg::unsigned(number)])
     }
 
     #[doc(hidden)]
-    /// The node that an entry is about, and its number; `None` if the entry is of another type.
+    /// Decodes the node id and number of a membership entry; `None` for other entries.
     #[must_use]
     pub fn said<'e>(entry: &Entry<'e>) -> Option<(&'e str, u64)> {
         if entry.tag == MEMBER { read(entry) } else { None }
     }
 
     #[doc(hidden)]
-    /// The number of a node; 0 if it has no entry.
+    /// A node's membership number; 0 if it has no entry.
     #[must_use]
     pub fn number(&self, node: NodeIndex) -> u64 {
         self.records.get(node.at()).map_or(0, |record| record.number)
     }
 
     #[doc(hidden)]
-    /// How a node stands to the cluster; `None` if it has no entry.
+    /// A node's membership status; `None` if it has no entry.
     #[must_use]
     pub fn status(&self, node: NodeIndex) -> Option<Status> {
         Status::of(self.number(node))
@@ -160,7 +161,7 @@ impl<S: Storage> Membership<S> {
     }
 
     #[doc(hidden)]
-    /// Whether members have ever changed.
+    /// Whether the membership has ever changed.
     #[must_use]
     #[inline]
     pub fn has_entries(&self) -> bool {
@@ -174,13 +175,13 @@ impl<S: Storage> Membership<S> {
     }
 
     #[doc(hidden)]
-    /// The driver is told how a node stands now. False if it knows that already.
+    /// Marks a node's status as reported to the driver. Returns false if the driver already knew it.
     pub fn tell(&mut self, node: NodeIndex) -> bool {
         self.records.get_mut(node.at()).is_some_and(Record::tell)
     }
 
     #[doc(hidden)]
-    /// The driver reads the state, so it knows of all nodes.
+    /// Marks the status of all nodes as reported, because the driver is about to read the state.
     pub fn tell_all(&mut self) {
         for record in self.records.iter_mut() {
             record.tell();
@@ -188,31 +189,31 @@ impl<S: Storage> Membership<S> {
     }
 
     #[doc(hidden)]
-    /// Whether an entry came since the last call of [`Membership::saved`].
+    /// Whether an entry was merged since the last call of [`Membership::saved`].
     #[must_use]
     pub fn is_unsaved(&self) -> bool {
         self.unsaved
     }
 
     #[doc(hidden)]
-    /// The disk has all entries. True if it lacked one before.
+    /// Marks all entries as durable. Returns whether any entry was unsaved.
     pub fn saved(&mut self) -> bool {
         core::mem::take(&mut self.unsaved)
     }
 
-    /// Notes which entries are there now. O(nodes).
+    /// Marks all current entries as aged. O(nodes).
     pub(super) fn age(&mut self) {
         self.records.iter_mut().for_each(|record| record.aged = true);
     }
 
-    /// Whether a node is out, and was so at the last call of [`Membership::age`].
+    /// Whether a node is out, and already was at the last call of [`Membership::age`].
     pub(super) fn is_long_out(&self, node: NodeIndex) -> bool {
         self.records.get(node.at()).is_some_and(|record| record.aged && Status::of(record.number) == Some(Status::Out))
     }
 
-    /// Gives the entry of a node another dot.
+    /// Moves a node's entry to another dot.
     pub(super) fn move_to(&mut self, node: NodeIndex, dot: Dot) {
-        self.make_place(node, dot.row);
+        self.grow_tables(node, dot.row);
         self.unlink(node);
         let Self { records, ends, .. } = self;
         if let Some(record) = records.get_mut(node.at()) {
@@ -223,7 +224,8 @@ impl<S: Storage> Membership<S> {
         }
     }
 
-    /// Drops the entry of another node that has one. The node is no member then, also if this replica has missed the entry that said so.
+    /// Drops another node's entry, which must exist. The node stops being a member, even if this replica missed its
+    /// removal.
     pub(super) fn drop_entry(&mut self, causality: &mut Causality<S>, node: NodeIndex) {
         self.changed |= causality.members.ranks().contains(node);
         causality.members.set_member(node, false);
@@ -234,20 +236,20 @@ impl<S: Storage> Membership<S> {
         }
     }
 
-    /// Takes the entry of a node, if it has one, out of the entries of its row.
+    /// Removes a node's entry, if any, from its row's tree.
     fn unlink(&mut self, node: NodeIndex) {
         if let Some(ends) = self.dot(node).and_then(|dot| self.ends.get_mut(dot.row.at())) {
             ends.remove(&mut self.records, node.0);
         }
     }
 
-    /// Makes place for the entry of a node in a row. The memory is taken with the first entry.
-    fn make_place(&mut self, node: NodeIndex, row: RowId) {
+    /// Grows the tables to cover `node` and `row`. The first call allocates them.
+    fn grow_tables(&mut self, node: NodeIndex, row: RowId) {
         if self.ends.is_empty() {
             self.records = S::Changing::with_limit(self.nodes);
             self.ends = S::Changing::with_limit(self.rows);
         }
-        // There is a place for each node and for each row.
+        // The tables have capacity for every node and row.
         self.records.grown_to(node.at(), Record::NOTHING);
         self.ends.grown_to(row.at(), Ends::empty());
     }
@@ -259,12 +261,13 @@ fn read<'a>(entry: &Entry<'a>) -> Option<(&'a str, u64)> {
     Some((id, number.as_unsigned().filter(is_number)?))
 }
 
-/// The session that a number covers.
+/// The incarnation encoded in a membership number.
 const fn session(number: u64) -> u64 {
     number / 4 - 1
 }
 
-/// A session that no clock can have given is refused: no operator could undo the removal of such a one.
+/// Rejects an incarnation too large to have come from a clock, because no operator could undo a removal with that
+/// number.
 fn check_session<S: Storage>(causality: &Causality<S>, number: u64) -> Result<(), Refused> {
     let session = session(number);
     if session <= SESSIONS_COUNTED || causality.clock.is_possible(session) { Ok(()) } else { Err(Refused::ClockAhead) }
@@ -314,10 +317,10 @@ impl<S: Storage> Replicated<S> for Membership<S> {
             return Ok(Merged::Superseded);
         }
         self.move_to(node, dot);
-        // The members with which the cluster began have no entry at first.
-        let told = if old.number > 0 { old.told } else { node.at() < causality.members.listed() };
+        // The initial members have no entry at first, but the driver already knows them.
+        let reported = if old.number > 0 { old.reported } else { node.at() < causality.members.listed() };
         if let Some(record) = self.records.get_mut(node.at()) {
-            (record.number, record.told, record.aged) = (number, told, false);
+            (record.number, record.reported, record.aged) = (number, reported, false);
         }
         let hash = hash_bytes(id.as_bytes());
         let before = if old.number > 0 { mix2(hash, old.number) } else { 0 };

@@ -1,8 +1,8 @@
-//! The data types: broadcast set, PN-counter, last-writer-wins map, and their product.
+//! The replicated data types (broadcast set, PN-counter, last-writer-wins map) and their product.
 //!
-//! A data type decides how entries merge and how its traffic is paced ([`Lane`]), and nothing else: it knows no peers,
-//! rounds or timers. A fourth one is a file beside these and a line in [`Store`]; one of a user is [`Storage::Own`] and needs neither. The
-//! laws that every type must keep are in `core/tests/it/laws.rs`.
+//! A data type only defines how its entries merge and which [`Lane`] sends them. It knows nothing of peers, rounds or
+//! timers. A new built-in type needs a file here and a line in [`Store`]; a custom type is set as [`Storage::Own`] and
+//! needs neither. The laws that every type must satisfy are tested in `core/tests/it/laws.rs`.
 
 mod archive;
 mod chain;
@@ -36,13 +36,13 @@ pub use set::BroadcastSet;
 pub use staged::{Committed, Mark, Waiting};
 pub use store::{Cursor, Store};
 
-/// How the changes of a data type travel when the strategy is `rumor`.
+/// How the changes of a data type are sent under the `rumor` strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Lane {
-    /// Pushed at once after a quiet interval, gathered under load, as `gossip`. Every 200 ms by default.
+    /// Sent as `gossip`: immediately after an idle interval, and batched under load. The default interval is 200 ms.
     Push,
-    /// On a tick, never in the moment of the change, as `replicate` with the whole vectors of the data type beside the
-    /// entries. Every 100 ms by default.
+    /// Sent as `replicate` on the next tick, never immediately, together with the data type's full vectors. The default
+    /// interval is 100 ms.
     Tick,
 }
 
@@ -56,7 +56,7 @@ impl Lane {
         self as usize
     }
 
-    /// Time between two rounds unless configured otherwise.
+    /// The default interval between two rounds.
     #[must_use]
     pub const fn default_interval_ms(self) -> u32 {
         match self {
@@ -66,36 +66,36 @@ impl Lane {
     }
 }
 
-/// A place in the entries of one row, as the data type counts them.
+/// The position of an entry in a data type's tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct At {
-    /// The slot of the entry, or of the run that it is part of.
+    /// The slot of the entry, or of the run that contains it.
     pub slot: u32,
-    /// Its place in the run; 0 in a data type that keeps no runs.
+    /// The entry's offset in the run; 0 if the data type has no runs.
     pub step: u32,
 }
 
 impl At {
-    /// The entry in a slot, or the first one of its run.
+    /// The position of the entry in a slot, or of the first entry of the slot's run.
     #[must_use]
     pub const fn slot(slot: u32) -> Self {
         Self { slot, step: 0 }
     }
 }
 
-/// What an applied change did, in the terms of its data type.
+/// The effect of an applied change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Applied<'a> {
-    /// A value is in the set that was not there before.
+    /// A new value was added to the set.
     Inserted(Value<'a>),
-    /// The counter has another value: this one, all changes so far included.
+    /// The counter changed. Carries its current value, including all changes so far.
     Counted(i128),
-    /// A key has another value.
+    /// A key was written.
     Written {
         /// The key.
         key: Value<'a>,
-        /// Its value.
+        /// The new value.
         value: Value<'a>,
     },
     /// A key was deleted. It may have had no value before.
@@ -105,30 +105,30 @@ pub enum Applied<'a> {
     },
     /// A node has become a member of the cluster, or has been removed from it.
     Member {
-        /// Its id.
+        /// The node's id.
         node: &'a str,
-        /// Whether it is a member now.
+        /// Whether the node is now a member.
         is_in: bool,
     },
-    /// A data type of one's own changed: its entry.
+    /// An entry of a custom data type was applied.
     Other(Entry<'a>),
 }
 
-/// What merging an entry did.
+/// The result of merging an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merged {
-    /// The state changed and the entry is kept under its dot.
+    /// The state changed, and the entry is stored under its dot.
     Applied,
-    /// The state included it, or something newer, already; nothing changed.
+    /// The state already included the entry or a newer one; nothing changed.
     Superseded,
 }
 
 /// Which table was full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bound {
-    /// The values of the set. For good: the set only grows.
+    /// The values of the set. This is permanent, because the set only grows.
     Values(usize),
-    /// The bytes of all strings in the set. For good.
+    /// The bytes of all strings in the set. This is permanent too.
     SetText(usize),
     /// The keys of the store.
     Keys(usize),
@@ -136,14 +136,15 @@ pub enum Bound {
     StoreText(usize),
     /// The members of the cluster.
     Nodes(usize),
-    /// The lives of all nodes that are told apart, of which each node is guaranteed a share. For good: rows stay.
+    /// The rows, one per node and epoch. Each node is guaranteed a share. This is permanent, because rows are kept.
     Rows(usize),
-    /// Nothing: this node does not have the data type of the change.
+    /// No table: this node's storage does not include the change's data type.
     NotThere,
-    /// The disk of this node, or the memory in which changes and replies wait for it, and what clients are told.
+    /// The disk, or the buffers for changes and replies that wait for it. Carries the error message for clients.
     Disk(&'static &'static str),
-    /// A table of a user's data type, and what clients are told, as in `Bound::Own(&"scores full: at most 8 names")`. (The
-    /// text is behind one more reference, because a bound is returned with each entry and has to be small.)
+    /// A table of a custom data type. Carries the error message for clients, as in
+    /// `Bound::Own(&"scores full: at most 8 names")`. The double reference keeps `Bound` small, because it is part of
+    /// every merge result.
     Own(&'static &'static str),
 }
 
@@ -171,69 +172,71 @@ impl core::fmt::Display for Bound {
 /// Why an entry was not merged. Nothing changed, and its dot must not be marked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// Weather: a table is full.
+    /// A table is full. This can happen in normal operation.
     Full(Bound),
-    /// Weather or a bug elsewhere: the stamp is too far ahead of the local wall clock. It will fit later.
+    /// The timestamp is too far ahead of the local wall clock, through clock skew or a faulty sender. The entry will be
+    /// accepted later.
     ClockAhead,
-    /// The counter, or one of its cells, would leave the range of its integers.
+    /// The counter or one of its cells would overflow.
     Overflow,
-    /// The clock has no later stamp for a local write.
+    /// The clock has no later timestamp for a local write.
     EndOfTime,
-    /// Hostile, a bug, or a newer version: no data type reads this entry.
+    /// No data type can decode the entry. The sender is a newer version, faulty or hostile.
     Unreadable,
     #[doc(hidden)]
-    /// Weather or misconfiguration: the row it names cannot be had.
+    /// The row that the entry names is unknown or does not fit.
     Row(crate::causality::RowRefused),
-    /// Hostile, a bug, or two processes of one name: it claims for a row that only this memory makes changes in what this
-    /// memory has not made.
+    /// The entry claims a change in one of this node's own rows that this node did not make. Two processes share a
+    /// name, or the sender is faulty or hostile.
     Impostor,
 }
 
-/// A state that is the join of entries: merging is commutative, associative and idempotent.
+/// A replicated data type, whose state is the join of its entries. Merging must be commutative, associative and
+/// idempotent.
 ///
-/// Work per call is O(1) expected, and O(log entries of a row) where an entry is not the last of its row, unless said
-/// otherwise.
+/// Unless stated otherwise, each call takes expected O(1), or O(log entries in the row) if the entry is not the last in
+/// its row.
 pub trait Replicated<S: Storage>: Sized {
-    /// How its changes travel.
+    /// How this type's changes are sent.
     const LANE: Lane;
-    /// Whether nodes with this storage have the data type. One that they do not have takes no change, and nothing of it is linked.
+    /// Whether the storage includes this data type. If not, its changes are rejected and its code is not linked.
     const IS_THERE: bool = true;
     #[doc(hidden)]
-    /// Names of the vectors that a [`Lane::Tick`] message carries in full, in the order of the message. Other implementations
-    /// read them. A data type of a user has none.
+    /// The names of the vectors that a [`Lane::Tick`] message carries in full for other implementations, in message
+    /// order. A custom data type has none.
     const VECTORS: &'static [&'static str] = &[];
 
-    /// The empty state, with room as given.
+    /// Creates the empty state with the given capacities.
     #[must_use]
     fn new(limits: &Limits) -> Self {
         let mut new = Self::unfilled(limits);
         new.fill(limits, 0);
         new
     }
-    /// The empty state, before [`Replicated::fill`].
+    /// Creates the empty state without initializing its tables. Call [`Replicated::fill`] next.
     #[must_use]
     fn unfilled(limits: &Limits) -> Self;
-    /// Fills the tables that are never empty, where the state is to stay. Hash tables use `key`, which peers cannot know.
-    /// A type without such tables has nothing to do.
+    /// Initializes preallocated tables in place; a type without such tables does nothing. `key` is a secret for hash
+    /// tables that peers cannot know.
     fn fill(&mut self, limits: &Limits, key: u64) {
         let _ = (limits, key);
     }
-    /// Whether entries with this tag are its own.
+    /// Whether entries with this tag belong to this type.
     fn owns(tag: Tag) -> bool;
-    /// Joins an entry into the state, whether its dot is known or not.
+    /// Merges an entry into the state, whether or not its dot is already known.
     ///
     /// # Errors
-    /// Why it cannot be; nothing changed.
+    /// The entry was rejected; nothing changed.
     fn merge(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused>;
-    /// Whether the state includes what an entry of a dot says, so that merging it would change nothing. True for an entry that cannot be
-    /// read.
+    /// Whether the state already includes an entry, so that merging it would change nothing. True for an entry that
+    /// cannot be decoded.
     fn covers(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>) -> bool;
-    /// What [`Replicated::merge`] would do with an entry, if the changes that wait for a disk were merged before it. Nothing
-    /// changes. A node with a disk asks this before it writes a change, so a type with a table that can be full has to answer for
-    /// it: a change that passes this check is merged in any case.
+    /// Predicts the result of [`Replicated::merge`] after all staged changes have been merged, without changing
+    /// anything. A node with a disk calls this before it logs a change, and then merges every change that passed. A
+    /// type whose tables can fill up must therefore check their capacity here.
     ///
     /// # Errors
-    /// Why the entry could not be merged.
+    /// The entry would be rejected.
     fn check(
         &self,
         causality: &Causality<S>,
@@ -244,22 +247,22 @@ pub trait Replicated<S: Storage>: Sized {
         let _ = waiting;
         Ok(if self.covers(causality, dot, entry) { Merged::Superseded } else { Merged::Applied })
     }
-    /// Where the entries of `row` above `after` begin.
+    /// The first entry of `row` with a sequence number above `after`.
     fn seek(&self, row: RowId, after: u64) -> Option<At>;
     /// The entry of the same row with the next higher dot.
     fn next(&self, at: At) -> Option<At>;
-    /// The number of an entry within its row.
+    /// The sequence number of an entry within its row.
     fn seq(&self, at: At) -> u64;
-    /// The entry in the form in which it travels.
+    /// The entry as it is sent to peers.
     fn entry<'a>(&'a self, at: At, causality: &'a Causality<S>) -> Entry<'a>;
-    /// What an entry of the state did.
+    /// Describes the effect of a stored entry, for events.
     fn applied<'a>(&self, entry: &Entry<'a>) -> Applied<'a> {
         Applied::Other(*entry)
     }
-    /// Hash of the state: equal states have equal fingerprints, whatever order they came about in.
+    /// A hash of the state. Equal states must have equal fingerprints, regardless of merge order.
     fn fingerprint(&self) -> u64;
     #[doc(hidden)]
-    /// The number in one of the [`Replicated::VECTORS`], `None` where it has none.
+    /// A row's element in one of the [`Replicated::VECTORS`]; `None` if the row has none.
     fn vector(&self, _which: usize, _row: RowId) -> Option<u64> {
         None
     }

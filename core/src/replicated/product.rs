@@ -1,19 +1,18 @@
-//! What a product holds beside the set, the counter and the map: nothing, or a data type of a user.
+//! The optional custom data type that a storage has in addition to the set, the counter and the map.
 
 use super::{At, Lane, Merged, Refused, Replicated};
 use crate::causality::{Causality, Dot, Entry, RowId, Tag};
 use crate::storage::{Limits, Storage};
 
-/// A storage whose data type of the user, if it has one, is [`Replicated`]. The trait is implemented for every such
-/// storage.
+/// A storage whose custom data type, if any, is [`Replicated`]. The trait is implemented for every such storage.
 ///
-/// [`Heap`](crate::storage::Heap) and what [`fixed_storage!`](crate::fixed_storage) declares have none, which is `()`.
-/// [`With`](crate::storage::With) has one.
+/// [`Heap`](crate::storage::Heap) and storages declared with [`fixed_storage!`](crate::fixed_storage) use `()`, meaning
+/// no custom type. [`With`](crate::storage::With) adds one.
 pub trait Product: Storage<Own: Replicated<Self>> {}
 
 impl<S: Storage<Own: Replicated<Self>>> Product for S {}
 
-/// No data type: no entry is its own, and it takes no memory.
+/// The absence of a custom data type: owns no entries and uses no memory.
 impl<S: Storage> Replicated<S> for () {
     const LANE: Lane = Lane::Push;
 

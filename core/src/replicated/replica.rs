@@ -1,4 +1,5 @@
-//! State and version vector together: the one place where an entry is applied and its dot marked, in that order.
+//! The state together with its version vector. This is the only place where an entry is applied and then its dot is
+//! marked.
 
 use super::staged::Staged;
 use super::{Bound, GcWatermark, Lane, LwwMap, Membership, Merged, Product, Refused, Store, archive_node};
@@ -6,41 +7,43 @@ use crate::causality::{Causality, Dot, Entry, HybridClock, Mark, RowId, RowRefus
 use crate::id::NodeIndex;
 use crate::storage::Limits;
 
-/// What clients are told by a node that was removed from its cluster.
+/// The error message for clients of a node that is leaving or was removed.
 const REMOVED: &str =
     "this node is leaving, or is no member any more: it takes changes again when it was joined or started again";
 
-/// What became of an entry, or of a skip, from a peer.
+/// The result of merging an entry or a skip from a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// An entry that was applied. The state changed, and its dot is marked.
+    /// The entry changed the state, and its dot is marked.
     News,
-    /// Dots are marked that were not before, and the state did not change: an entry that is superseded already, or a skip.
+    /// New dots were marked, but the state did not change: the input was a superseded entry or a skip.
     Covered,
-    /// Known already: neither state nor vector changed.
+    /// Already known: neither the state nor the version vector changed.
     Known,
-    /// Not merged and not marked; the peer will offer it again.
+    /// Not merged and not marked; the peer will resend the entry.
     Refused(Refused),
-    /// Not marked: too far beyond the frontier of its row. Except for keys at feature level 1, an entry was merged all the same, which does no harm and lets a
-    /// data type go on while entries of another one in the same row are refused.
+    /// Not marked, because the dot is too far beyond its row's frontier. Except for keys at feature level 1, the entry
+    /// is still merged. This is harmless, and lets one data type make progress while another type's entries in the same
+    /// row are rejected.
     TooFarAhead {
         /// Whether the state changed.
         news: bool,
     },
-    /// Not merged and not marked: it claims for a row that only this memory makes changes in what this memory has not made: a further change,
-    /// or another one under a dot that is used.
+    /// Not merged and not marked: the entry claims a change in one of this node's own rows that this node did not make,
+    /// under either a new or a used dot.
     Impostor,
-    /// Not merged and not marked: a write, or a deletion, that is older than a deletion which was forgotten here.
+    /// Not merged and not marked: a write or deletion that is older than a tombstone this node has purged.
     Forgotten,
-    /// A skip beyond what the row's author is known to have made. The part up to there counts, the rest does not.
+    /// A skip that extends beyond the last dot the row's author is known to have made. Only the part up to that dot is
+    /// accepted.
     SkipTooFar {
-        /// Whether dots are marked that were not before.
+        /// Whether new dots were marked.
         marked: bool,
     },
 }
 
 impl Outcome {
-    /// Whether state or vector changed, which is news to others.
+    /// Whether the state or the version vector changed, so that peers must be informed.
     #[must_use]
     pub const fn is_news(self) -> bool {
         match self {
@@ -56,7 +59,7 @@ impl Outcome {
 }
 
 impl Outcome {
-    /// Whether the state includes what the entry says.
+    /// Whether the state now includes the entry.
     #[must_use]
     pub const fn is_included(self) -> bool {
         match self {
@@ -66,31 +69,31 @@ impl Outcome {
     }
 }
 
-/// A node's replica of everything.
+/// A node's copy of all replicated data.
 #[derive(Clone)]
 pub struct Replica<S: Product> {
     /// Members, version vector, clock.
     pub causality: Causality<S>,
     /// The state of all data types.
     pub store: Store<S>,
-    /// This node in this epoch; set when the cluster is known.
+    /// This node's row in the current epoch; set when the cluster is known.
     pub(super) own: Option<RowId>,
-    /// The row of the next change: none while changes are refused.
+    /// The row for the next change; `None` while changes are rejected.
     open: Option<RowId>,
-    /// This node leaves its cluster, or was removed from it: changes are refused.
+    /// Whether this node is leaving or was removed, and therefore rejects changes.
     removed: bool,
-    /// Changes of this node that are not part of the state yet, because they wait for a disk.
+    /// Local changes that are waiting for the disk and are not visible yet.
     pub(super) staged: Option<S::Durable<Staged<S>>>,
 }
 
 names_itself!(impl[S: Product] Replica<S>, "Replica");
 
-/// A local change that was made.
+/// An accepted local change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Made {
-    /// Its dot.
+    /// The change's dot.
     pub dot: Dot,
-    /// How it travels.
+    /// How the change is sent.
     pub lane: Lane,
 }
 
@@ -104,7 +107,7 @@ impl<S: Product> Replica<S> {
         new
     }
 
-    /// An empty replica, before the store is filled.
+    /// Creates an empty replica whose store still has to be filled.
     #[cfg_attr(not(debug_assertions), inline(always))]
     #[must_use]
     pub fn unfilled(limits: &Limits) -> Self {
@@ -118,17 +121,17 @@ impl<S: Product> Replica<S> {
         }
     }
 
-    /// Shares out the rows among the members. Called when the members are set, before there is a row.
+    /// Divides the row capacity among the members. Call this after setting the members and before adding any row.
     pub fn share_rows(&mut self) {
         let Causality { members, rows, .. } = &mut self.causality;
         rows.set_nodes(members.len());
         rows.add_nodes(members.known());
     }
 
-    /// Begins this epoch, or goes on with it. Called once, when the members are set.
+    /// Starts or continues an epoch. Call this once, after setting the members.
     ///
     /// # Errors
-    /// No room for a row, which an empty table has.
+    /// The row table is full, which cannot happen if it was empty.
     pub fn begin(&mut self, incarnation: u64) -> Result<(), RowRefused> {
         if self.causality.rows.is_empty() {
             self.share_rows();
@@ -141,11 +144,11 @@ impl<S: Product> Replica<S> {
         Ok(())
     }
 
-    /// From now on this node makes its changes in another epoch, which must be higher than all that are known of it. The
-    /// rows of its epochs before stay immune until they are given up, see [`Rows::give_up`](crate::causality::Rows::give_up).
+    /// Switches to a new epoch, which must be higher than all known epochs of this node. The rows of earlier epochs
+    /// stay immune until they are given up: see [`Rows::give_up`](crate::causality::Rows::give_up).
     ///
     /// # Errors
-    /// No room in the pool, or an epoch that is known already or is not the highest; nothing changed.
+    /// The row pool is full, or the epoch is not higher than all known epochs; nothing changed.
     pub fn take_epoch(&mut self, epoch: u64) -> Result<RowId, RowRefused> {
         let Causality { members, rows, .. } = &mut self.causality;
         let me = members.me();
@@ -158,18 +161,18 @@ impl<S: Product> Replica<S> {
         Ok(own)
     }
 
-    /// The row in which entries of a message are to be merged. When it is new it takes nothing from the pool unless one of
-    /// them is applied: [`Replica::close`] says. One row is open at a time.
+    /// Opens the row into which a message's entries will be merged. A new row only uses pool capacity if an entry is
+    /// applied before [`Replica::close`]. Only one row can be open at a time.
     ///
     /// # Errors
-    /// No such member, or no room in the pool; nothing changed.
+    /// The node is unknown or the row pool is full; nothing changed.
     pub fn open(&mut self, node: NodeIndex, epoch: u64) -> Result<RowId, RowRefused> {
         let Causality { members, rows, .. } = &mut self.causality;
         rows.open(node, epoch, members.id(node))
     }
 
-    /// The entries for an open row were merged. Gives the row, or `None` when it was new and nothing in it was applied: then
-    /// it is no longer there.
+    /// Closes the open row and returns it. A new row in which nothing was applied is discarded, and the result is
+    /// `None`.
     pub fn close(&mut self, row: RowId) -> Option<RowId> {
         let rows = &mut self.causality.rows;
         let used = rows.is_provisional(row) && !self.store.seek(row, 0).is_at_end();
@@ -192,14 +195,14 @@ impl<S: Product> Replica<S> {
     ///
     /// # Errors
     /// As [`Replica::change`].
-    // In place: where the tag is known, the compiler leaves nothing of an entry that was made only to be merged.
+    // Inlined so that the compiler can avoid building the entry when the tag is a constant.
     #[cfg_attr(feature = "fast", inline(always))]
     pub fn apply_inline(&mut self, entry: &Entry<'_>) -> Result<Option<Made>, Refused> {
         let dot = self.update(entry)?;
         Ok(dot.map(|dot| Made { dot, lane: Self::lane(entry) }))
     }
 
-    /// As [`Replica::apply_inline`], out of line.
+    /// Like [`Replica::apply_inline`], but not inlined.
     ///
     /// # Errors
     /// As [`Replica::change`].
@@ -208,13 +211,13 @@ impl<S: Product> Replica<S> {
         self.apply_inline(entry)
     }
 
-    /// A local change: mints this node's next dot for it. `None` when the state included it already; then no dot is
-    /// used up. This is the only place where a dot is made. With a disk the change is only staged, and merged when it is
-    /// durable: see [`Replica::merge_staged`].
+    /// Applies a local change under this node's next dot. This is the only place where dots are assigned. Returns
+    /// `None`, and uses no dot, if the state already includes the change. With a disk, the change is only staged, and
+    /// merged once it is durable: see [`Replica::merge_staged`].
     ///
     /// # Errors
-    /// Why the change cannot be made; nothing changed and no dot is used up.
-    // In place: where the compiler knows the tag, it leaves only the call of one data type.
+    /// The change was rejected; nothing changed and no dot was used.
+    // Inlined so that a constant tag compiles to a direct call of one data type.
     #[inline(always)]
     pub fn update(&mut self, entry: &Entry<'_>) -> Result<Option<Dot>, Refused> {
         let Some(row) = self.open else {
@@ -234,7 +237,8 @@ impl<S: Product> Replica<S> {
         }
     }
 
-    /// Takes note whether a peer has no room for this node's row: then changes are refused, because nobody would take them.
+    /// Records whether some peer has no capacity for this node's row. If so, local changes are rejected, because they
+    /// could not be replicated.
     pub fn over_bound(&mut self, over: bool) {
         self.open = self.own.filter(|_| !over && !self.removed);
     }
@@ -245,7 +249,7 @@ impl<S: Product> Replica<S> {
         self.removed
     }
 
-    /// This node leaves its cluster, or was removed from it: from now on it makes no change. With `false` it may.
+    /// Rejects local changes because this node is leaving or was removed. Passing `false` accepts them again.
     pub fn retire(&mut self, removed: bool) {
         self.removed = removed;
         self.over_bound(false);
@@ -260,7 +264,7 @@ impl<S: Product> Replica<S> {
         }
     }
 
-    /// An entry from a peer. Joins it into the state and marks its dot, if both are possible.
+    /// Merges a peer's entry into the state and marks its dot, if both are possible.
     pub fn merge(&mut self, dot: Dot, entry: &Entry<'_>) -> Outcome {
         let row = self.causality.rows.get(dot.row);
         let map = &self.store.map;
@@ -269,21 +273,21 @@ impl<S: Product> Replica<S> {
                 return Outcome::Forgotten;
             }
         } else if let Some(stamp_us) = LwwMap::<S>::stamp_of(entry) {
-            // Seen is final: the entry is either stored or dead.
+            // A dot that was seen is final: its entry is either stored or dead.
             if row.contains(dot.seq) && stamp_us <= map.watermark().stamp_us {
                 return Outcome::Known;
             }
-            // That rule needs the dot of every merged entry to be marked.
+            // The rule above requires that the dot of every merged entry is marked.
             if !self.causality.rows.has_room_for(dot) && !self.causality.rows.is_immune(dot.row) {
                 return Outcome::TooFarAhead { news: false };
             }
         }
-        // An archive may have dropped an entry about a member that this memory made.
+        // An archive may have dropped a membership entry that this node made.
         let may_be_dropped = || {
             dot.seq <= row.frontier && Membership::<S>::said(entry).is_some() && archive_node(&self.causality).is_some()
         };
         if self.causality.rows.is_immune(dot.row) && !(S::ADJUSTABLE && may_be_dropped()) {
-            // What this memory made it still holds, or something newer. Anything else was made by somebody else.
+            // This node still stores each of its own changes, or a newer one. Any other entry in its row was forged.
             let is_own = dot.seq <= row.frontier && self.store.covers(&self.causality, dot, entry);
             return if is_own { Outcome::Known } else { Outcome::Impostor };
         }
@@ -307,7 +311,7 @@ impl<S: Product> Replica<S> {
         }
     }
 
-    /// An entry counts as applied although it is not: what it says was deleted.
+    /// Marks a dot as applied without merging its entry, because the entry has been deleted.
     pub fn cover(&mut self, dot: Dot) -> Outcome {
         if self.causality.rows.is_immune(dot.row) {
             return Outcome::Known;
@@ -318,28 +322,28 @@ impl<S: Product> Replica<S> {
         }
     }
 
-    /// What has to survive a restart so that forgotten deletions stay in force.
+    /// The GC watermark. It must survive a restart so that purged deletions stay in effect.
     #[must_use]
     pub fn watermark(&self) -> GcWatermark {
         self.store.map.watermark()
     }
 
-    /// Takes the floor that this memory had before a restart. A lower floor than the present one changes nothing.
+    /// Restores the GC watermark after a restart. A value below the current watermark is ignored.
     pub fn restore_watermark(&mut self, floor: GcWatermark) {
-        // A floor that the clock refuses, because it went back, counts all the same.
+        // The watermark applies even if the clock has gone back and rejects it.
         let _ = self.causality.clock.observe(floor.stamp_us);
         self.store.map.raise_watermark(floor);
     }
 
-    /// Takes the floor of a peer of which this node holds everything. Later stamps of this node are above it.
+    /// Adopts the GC watermark of a peer whose data this node has in full. This node's later timestamps will exceed it.
     pub fn join_watermark(&mut self, floor: GcWatermark) {
         if self.causality.clock.observe(floor.stamp_us).is_ok() {
             self.store.map.raise_watermark(floor);
         }
     }
 
-    /// A peer says that the dots of `(from, to]` were superseded. It is believed up to `bound`, the last dot that the row's
-    /// author is known to have made. O(1).
+    /// Marks the dots in `(from, to]`, which a peer reports as superseded. The skip is trusted only up to `bound`, the
+    /// last dot that the row's author is known to have made. O(1).
     pub fn skip(&mut self, row: RowId, from: u64, to: u64, bound: u64) -> Outcome {
         let before = *self.causality.rows.get(row);
         if to <= before.frontier {
@@ -360,7 +364,7 @@ impl<S: Product> Replica<S> {
         }
     }
 
-    /// In debug builds: a data type of a user keeps an entry that it applied under its dot.
+    /// In debug builds, checks that a custom data type stores an applied entry under its dot.
     #[inline(always)]
     fn check_law(&self, dot: Dot, entry: &Entry<'_>) {
         debug_assert!(
@@ -369,7 +373,7 @@ impl<S: Product> Replica<S> {
         );
     }
 
-    /// The digest in short.
+    /// The hashes of the version vector and the state.
     #[must_use]
     pub fn sum(&self) -> Sum {
         Sum { vector: self.causality.rows.vector_hash(), state: self.store.fingerprint() }

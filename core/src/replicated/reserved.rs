@@ -1,7 +1,7 @@
-//! Reserved keys of the store: counters and sets by name, and keys that expire.
+//! The encoding of named counters, named sets and expiring keys in the store.
 //!
-//! All of these are entries of the store, so every version keeps them and passes them on, also one that does not know what they mean. A
-//! reserved key, and the value of a key that expires, begins with U+FDD0, which Unicode keeps for internal use. Here it is written `¦`.
+//! All three are ordinary entries of the store, so even versions that do not understand them store and replicate them.
+//! Reserved keys and expiring values start with U+FDD0, a Unicode noncharacter, written here as `¦`.
 //!
 //! | | key | value |
 //! |---|---|---|
@@ -10,8 +10,9 @@
 //! | an element of a set | `¦s` set `¦` element `¦` writer | 1 |
 //! | a key that expires | the key itself | `¦x30s` and the text, or `¦x30i` and the integer; `¦x250ms…` in milliseconds |
 //!
-//! A writer is a row, as `n1@7`; at feature level 1 a counter's writer may end in `¦` and a number. Only the writer writes its key, so its last write is right, whatever the clocks say. This module knows the
-//! form, and not who writes or deletes.
+//! A writer is a row name, such as `n1@7`. At feature level 1, a counter's writer may end in `¦` and a number. Each key
+//! has a single writer, so its last write is correct regardless of clocks. This module only defines the format; the
+//! engine writes and deletes the keys.
 
 use core::fmt::Write as _;
 
@@ -19,13 +20,13 @@ use super::Applied;
 use crate::id::{Value, json_len};
 use crate::storage::{Text, append};
 
-/// How a reserved key begins.
+/// The prefix of reserved keys.
 pub(super) const MARK: &str = "\u{fdd0}";
 
-/// The bytes of the name of a counter, or of the names of a set and an element together, as JSON prints them.
+/// The maximum length in bytes of a counter's name, or of a set's name and an element together, measured as JSON.
 pub const NAMES_BYTES_MAX: usize = 160;
 
-/// A reserved key, while it is looked up.
+/// A buffer for building a reserved key.
 pub(crate) type KeyText = heapless::String<{ NAMES_BYTES_MAX + crate::storage::ID_BYTES_MAX + 48 }>;
 
 /// Whether a key, or a value, is reserved.
@@ -34,28 +35,28 @@ pub(crate) fn is_reserved(value: Value<'_>) -> bool {
     matches!(value, Value::Text(text) if text.as_bytes().starts_with(MARK.as_bytes()))
 }
 
-/// What a reserved key of the store stands for. [`Options::raw_events`](crate::Options::raw_events) and
-/// [`LwwMap::stored`](crate::LwwMap::stored) show such keys.
+/// A decoded reserved key. Such keys appear in [`Options::raw_events`](crate::Options::raw_events) and
+/// [`LwwMap::stored`](crate::LwwMap::stored).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReservedKey<'a> {
-    /// The part of a counter that one writer has counted: an integer.
+    /// One writer's part of a counter. The value is an integer.
     Counter {
         /// The name of the counter.
         name: &'a str,
-        /// Who has counted it.
+        /// The writer of the part.
         writer: &'a str,
     },
-    /// An element of a set is there while it has such a key.
+    /// One writer's addition of an element. The element is in the set while any such key exists.
     Element {
         /// The name of the set.
         set: &'a str,
         /// The element.
         element: &'a str,
-        /// Who has added it.
+        /// The writer that added the element.
         writer: &'a str,
     },
-    /// Of a later version.
+    /// A reserved key that this version does not know.
     Unknown,
     /// What a reset has subtracted from the [`ReservedKey::Counter`] with the same name and writer. Exists at feature
     /// level 1 only.
@@ -68,7 +69,7 @@ pub enum ReservedKey<'a> {
 }
 
 impl<'a> ReservedKey<'a> {
-    /// What a key stands for; `None` if it is an ordinary one.
+    /// Decodes a key; `None` if it is not reserved.
     #[must_use]
     pub fn of(key: Value<'a>) -> Option<Self> {
         let Value::Text(text) = key else { return None };
@@ -149,11 +150,11 @@ impl Named<'_> {
     }
 }
 
-/// A value that was written for a time: [`LwwMap::stored`](crate::LwwMap::stored) shows it.
+/// A value with a TTL, decoded from the form that [`LwwMap::stored`](crate::LwwMap::stored) returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Expiring<'a> {
-    /// The value without its time.
+    /// The value without its TTL prefix.
     pub value: Value<'a>,
     /// The TTL in seconds, rounded up.
     pub ttl_s: u32,
@@ -200,14 +201,14 @@ impl<'a> Expiring<'a> {
     }
 }
 
-/// A value as programs see it that know nothing of times.
+/// Strips the TTL prefix from a value, if it has one.
 #[inline]
 pub(crate) fn plain(value: Value<'_>) -> Value<'_> {
     if is_reserved(value) { Expiring::of(value).map_or(value, |expiring| expiring.value) } else { value }
 }
 
 impl<'a> Applied<'a> {
-    /// A change as programs see it that know nothing of reserved keys: `None` if it is one of them.
+    /// Strips the TTL prefix from a change's value. Returns `None` for a change to a reserved key.
     pub(crate) fn plain(self) -> Option<Self> {
         match self {
             Self::Written { key, .. } | Self::Deleted { key } if is_reserved(key) => None,
@@ -231,7 +232,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_back(name in "[^\u{fdd0}]{0,12}", element in "[^\u{fdd0}]{0,12}", int: i64, ttl_s: u32, epoch in 0_u64..1 << 53) {
+        fn keys_and_values_round_trip(name in "[^\u{fdd0}]{0,12}", element in "[^\u{fdd0}]{0,12}", int: i64, ttl_s: u32, epoch in 0_u64..1 << 53) {
             let writer = std::format!("n1@{epoch}");
             let key = Named::Counter(&name).key("n1", epoch, 0).unwrap();
             prop_assert_eq!(ReservedKey::of(Value::Text(&key)), Some(ReservedKey::Counter { name: &name, writer: &writer }));
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_names_of_the_longest_node_have_room_in_a_string_of_256_bytes() {
+    fn longest_reserved_key_fits_in_256_bytes() {
         let name = "n".repeat(NAMES_BYTES_MAX);
         let id = "i".repeat(crate::storage::ID_BYTES_MAX);
         let (set, element) = name.split_at(40);

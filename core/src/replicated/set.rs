@@ -1,10 +1,10 @@
-//! The broadcast set: values that were said once, in the order in which they arrived here.
+//! The broadcast set: a grow-only set that keeps values in order of arrival.
 //!
-//! A grow-only set. The entry of a dot is its value; nothing supersedes it; a value said under several dots is kept
-//! once, and all its dots count as applied.
+//! An entry is a bare value, and is never superseded. A value that arrives under several dots is stored once, and all
+//! its dots count as applied.
 //!
-//! Values mostly arrive in the order of their dots, so the dots are kept once for a whole run of values, and a value
-//! takes eight bytes: what a set of a million costs is mostly the memory that it touches for the first time.
+//! Values mostly arrive in dot order, so one dot is stored per run of values and each value takes only eight bytes.
+//! This matters because the cost of a set with a million values is dominated by touching new memory.
 
 use super::chain::{Ends, Link, Linked};
 use super::{Applied, At, Bound, Lane, Merged, Refused, Replicated, Waiting};
@@ -12,11 +12,11 @@ use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 use crate::id::{Value, json_len, mix};
 use crate::storage::{Buf, Index, Limits, Storage, TEXT_BYTES_MAX};
 
-/// Values of one row and of one kind that arrived one after the other under dots that follow each other. A run ends
-/// where the next one begins; the link has the dot of its first value.
+/// Values of one row and one kind (integer or string) that arrived consecutively with consecutive dots. A run ends
+/// where the next run starts. The link has the dot of the first value.
 #[derive(Clone, Copy, Debug)]
 struct Run {
-    /// The note is the place of the first value in the log, see [`Place`].
+    /// `link.note` is the [`Place`] of the first value in the log.
     link: Link,
 }
 
@@ -36,7 +36,7 @@ impl Linked for Run {
     }
 }
 
-/// Where a value lies in the log, and in the lowest bit whether it is a string. (Limits keep the log below 2^30.)
+/// A value's index in the log, with the lowest bit set for strings. The limits keep the log below 2^30 values.
 #[derive(Clone, Copy, Debug)]
 struct Place(u32);
 
@@ -57,10 +57,10 @@ impl Place {
 /// Bits that hold the length of a string.
 const LEN_BITS: u32 = TEXT_BYTES_MAX.ilog2() + 1;
 
-/// The dot with which the last run goes on.
+/// The dot that would extend the last run.
 #[derive(Clone, Copy, Debug)]
 struct Open {
-    /// `None` while it cannot.
+    /// `None` if the run cannot be extended.
     row: Option<RowId>,
     seq: u64,
     is_text: bool,
@@ -69,7 +69,7 @@ struct Open {
 /// A set of values that only grows. Dense non-negative integers are looked up in a bitmap, all others in a hash table.
 #[derive(Clone)]
 pub struct BroadcastSet<S: Storage> {
-    /// Integers, and for strings where their text begins and in the lowest [`LEN_BITS`] how long it is.
+    /// One word per value: the integer itself, or a string's offset with its length in the lowest [`LEN_BITS`] bits.
     log: S::PerValue<i64>,
     runs: S::PerValue<Run>,
     open: Open,
@@ -87,13 +87,13 @@ impl<S: Storage> core::fmt::Debug for BroadcastSet<S> {
 }
 
 impl<S: Storage> BroadcastSet<S> {
-    /// How many values there are.
+    /// The number of values.
     #[must_use]
     pub fn len(&self) -> usize {
         self.log.len()
     }
 
-    /// Whether there are none.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.log.is_empty()
@@ -129,7 +129,7 @@ impl<S: Storage> BroadcastSet<S> {
         self.values_from(0)
     }
 
-    /// As [`BroadcastSet::values`], without the first `skipped` of them. To find the next one takes O(log values).
+    /// Like [`BroadcastSet::values`], but skips the first `skipped` values in O(log values).
     pub fn values_from(&self, skipped: usize) -> impl Iterator<Item = Value<'_>> {
         let first = self.runs.partition_point(|run| run.start().at() <= skipped).saturating_sub(1);
         self.runs.iter().enumerate().skip(first).flat_map(move |(slot, run)| {
@@ -155,7 +155,7 @@ impl<S: Storage> BroadcastSet<S> {
         word.unwrap_or(0)
     }
 
-    /// How many values a run has; one at least.
+    /// The number of values in a run, which is at least one.
     fn run_len(&self, slot: usize) -> usize {
         let end = self.runs.get(slot + 1).map_or(self.log.len(), |next| next.start().at());
         end - self.runs.get(slot).map_or(end, |run| run.start().at())
@@ -174,7 +174,7 @@ impl<S: Storage> BroadcastSet<S> {
         }
     }
 
-    /// An integer that the bitmap holds: most are.
+    /// Inserts an integer within the range of the bitmap, which is the common case.
     #[cfg_attr(feature = "fast", inline(always))]
     fn insert_dense(&mut self, dot: Dot, int: i64, bit: usize) -> Result<Merged, Refused> {
         let (Some(word), mask) = (self.seen.dense.get_mut(bit / 64), 1 << (bit % 64)) else {
@@ -211,7 +211,7 @@ impl<S: Storage> BroadcastSet<S> {
         Ok(Merged::Applied)
     }
 
-    /// Adds a value to the index, and its string to the text.
+    /// Adds a value to the hash index, and stores its string if it has one.
     fn index(&mut self, place: Place, value: Value<'_>) -> Result<(), Refused> {
         let Self { log, text, seen, .. } = self;
         if let Value::Text(string) = value
@@ -231,7 +231,7 @@ impl<S: Storage> BroadcastSet<S> {
         Ok(())
     }
 
-    /// Adds a value to the log, for which there is room, and to the last run, or begins one.
+    /// Appends a value to the log, and extends the last run or starts a new one. The log must not be full.
     #[cfg_attr(feature = "fast", inline(always))]
     fn append(&mut self, dot: Dot, word: i64, is_text: bool) {
         let open = &mut self.open;
@@ -240,25 +240,25 @@ impl<S: Storage> BroadcastSet<S> {
         } else {
             self.begin_run(dot, is_text);
         }
-        // The caller has checked that there is room.
+        // The caller has checked the capacity.
         let _ = self.log.push(word);
     }
 
-    /// Begins a run with the value that the log gets next.
+    /// Starts a run at the next value of the log.
     ///
-    /// A dot that falls inside a run comes a second time, with another value, which no honest node sends. It is counted
-    /// as one of the last dot of that run, so that runs need never be split and the dots of a row stay in order.
+    /// A dot inside an existing run is a duplicate with a different value, which no correct node sends. It is stored
+    /// under the last dot of that run, so that runs never need splitting and a row's dots stay sorted.
     #[inline(never)]
     fn begin_run(&mut self, dot: Dot, is_text: bool) {
         let slot = self.runs.len() as u32;
         let before = self.ends.get(dot.row.at()).and_then(|ends| ends.floor(&self.runs, dot.seq));
         let seq = before.map_or(dot.seq, |before| dot.seq.max(self.last_seq(before)));
         let start = Place::new(self.log.len(), is_text);
-        // As many places as there are values.
+        // The table has capacity for one run per value.
         let _ = self.runs.push(Run { link: Link::new(seq, start.0) });
         let Some(ends) = self.ends.grown_to(dot.row.at(), Ends::empty()) else { return };
         ends.insert_after(&mut self.runs, before, slot);
-        // In front of other runs of its row it stays as it is: they may have the dots that follow.
+        // Only the last run of a row can be extended, because later runs may already have the following dots.
         let row = ends.is_tail(slot).then_some(dot.row);
         self.open = Open { row, seq: seq.saturating_add(1), is_text };
     }
@@ -280,12 +280,12 @@ fn read(word: i64, is_text: bool, text: &[u8]) -> Value<'_> {
     Value::Text(text.unwrap_or(""))
 }
 
-/// The values that were seen: exact, and bounded.
+/// An exact, bounded index of the values in the set.
 #[derive(Clone)]
 struct Seen<S: Storage> {
     dense: S::DenseBits,
     sparse: S::ValueIndex,
-    /// Of the hashes in `sparse`.
+    /// The secret key of the hashes in `sparse`.
     key: u64,
 }
 
@@ -411,7 +411,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_entries_of_a_row_are_in_the_order_of_their_dots_however_they_arrive(
+        fn entries_are_sorted_by_dot_for_any_arrival_order(
             arrivals in prop::collection::vec((0_u32..2, 1_u64..12, 1_u64..6, any::<bool>()), 0..20),
         ) {
             let limits = Tiny::LIMITS;
@@ -426,7 +426,7 @@ mod tests {
                     let value = if is_text { Value::Text(&text) } else { Value::Int(value) };
                     let dot = Dot { row: RowId(row), seq };
                     let owned = std::format!("{value:?}");
-                    // A dot that came before comes again with another value: the first of them counts.
+                    // If a dot arrives again with a different value, the first value counts.
                     if set.merge(&mut causality, dot, &Entry::bare(value.into())) == Ok(Merged::Applied) {
                         model.entry((row, seq)).or_insert(owned.clone());
                         arrived.push(owned);

@@ -6,7 +6,7 @@ use super::{
 use crate::causality::{Causality, Dot, Entry, RowId, Tag};
 use crate::storage::Limits;
 
-/// A place in the entries of one row, over all data types.
+/// A position in the entries of one row, across all data types.
 #[derive(Clone, Copy, Debug)]
 pub struct Cursor([Option<At>; TYPES]);
 
@@ -18,14 +18,14 @@ impl Cursor {
     }
 }
 
-/// Why a change of a data type is refused that this storage does not have. To a peer it is as if a table were full.
+/// The error for a data type that the storage does not include. Peers see it as a full table.
 const NOT_THERE: Refused = Refused::Full(Bound::NotThere);
 
-/// Makes the product of the data types, in the order of their dots. A further data type is a further line below.
+/// Defines [`Store`], the product of the data types. To add a data type, add a line to the invocation below.
 macro_rules! product {
     ($($(#[$doc:meta])* $name:ident: $type:ty = $at:literal,)+) => {
         const TYPES: usize = [$($at),+].len();
-        /// The place of the data type of the user: the last.
+        /// The index of the custom data type, which comes last.
         const OWN: usize = TYPES - 1;
 
         /// The state of a node: all data types side by side.
@@ -36,7 +36,7 @@ macro_rules! product {
 
         impl<S: Product> Store<S> {
             #[doc(hidden)]
-            /// The empty state, before [`Store::fill`].
+            /// Creates the empty state without initializing its tables. Call [`Store::fill`] next.
             #[must_use]
             #[inline(always)]
             pub fn unfilled(limits: &Limits) -> Self {
@@ -44,15 +44,13 @@ macro_rules! product {
             }
 
             #[doc(hidden)]
-            /// Fills the tables that are never empty, where the state is to stay.
-            ///
-            /// The key of the hash tables is one that peers cannot know.
+            /// Initializes the preallocated tables in place. `key` is a secret for hash tables that peers cannot know.
             pub fn fill(&mut self, limits: &Limits, key: u64) {
                 $(self.$name.fill(limits, key);)+
             }
 
             #[doc(hidden)]
-            /// How changes of this tag travel; `None` when no data type owns it.
+            /// How changes with this tag are sent; `None` if no data type owns the tag.
             #[must_use]
             #[inline]
             pub fn lane(tag: Tag) -> Option<Lane> {
@@ -61,7 +59,7 @@ macro_rules! product {
             }
 
             #[doc(hidden)]
-            /// Whether entries of this tag belong to the data type of the user.
+            /// Whether entries with this tag belong to the custom data type.
             #[must_use]
             #[inline(always)]
             pub fn is_own(tag: Tag) -> bool {
@@ -73,7 +71,7 @@ macro_rules! product {
             ///
             /// # Errors
             /// As [`Replicated::merge`].
-            // In place: where the compiler knows the tag, it leaves only the call of one data type.
+            // Inlined so that a constant tag compiles to a direct call of one data type.
             #[cfg_attr(feature = "fast", inline(always))]
             pub fn merge(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
                 $(if <$type as Replicated<S>>::owns(entry.tag) {
@@ -87,7 +85,7 @@ macro_rules! product {
             }
 
             #[doc(hidden)]
-            /// Whether the state includes what an entry of a dot says: see [`Replicated::covers`].
+            /// Whether the state already includes an entry: see [`Replicated::covers`].
             #[must_use]
             pub fn covers(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>) -> bool {
                 $(if <$type as Replicated<S>>::IS_THERE && <$type as Replicated<S>>::owns(entry.tag) { return self.$name.covers(causality, dot, entry); })+
@@ -95,10 +93,10 @@ macro_rules! product {
             }
 
             #[doc(hidden)]
-            /// What merging an entry would do: see [`Replicated::check`].
+            /// Predicts the result of merging an entry: see [`Replicated::check`].
             ///
             /// # Errors
-            /// Why it could not be merged.
+            /// The entry would be rejected.
             pub fn check(
                 &self,
                 causality: &Causality<S>,
@@ -117,14 +115,14 @@ macro_rules! product {
             }
 
             #[doc(hidden)]
-            /// Where the entries of `row` above `after` begin.
+            /// A cursor at the first entry of `row` with a sequence number above `after`.
             #[must_use]
             pub fn seek(&self, row: RowId, after: u64) -> Cursor {
                 Cursor([$(if <$type as Replicated<S>>::IS_THERE { self.$name.seek(row, after) } else { None }),+])
             }
 
             #[doc(hidden)]
-            /// The entry at the cursor, and the cursor moved past it.
+            /// Returns the entry at the cursor with its sequence number, and advances the cursor.
             pub fn next<'a>(&'a self, cursor: &mut Cursor, causality: &'a Causality<S>) -> Option<(u64, Entry<'a>)> {
                 let there = [$(<$type as Replicated<S>>::IS_THERE),+];
                 let seqs = [$(cursor.0[$at].filter(|_| there[$at]).map(|at| self.$name.seq(at))),+];
@@ -137,7 +135,7 @@ macro_rules! product {
             }
 
             #[doc(hidden)]
-            /// What the change of a dot did, as it stands in the state; `None` when it was superseded.
+            /// The effect of the change with this dot, read from the current state; `None` if it has been superseded.
             #[must_use]
             pub fn applied<'a>(&'a self, dot: Dot, causality: &'a Causality<S>) -> Option<Applied<'a>> {
                 let (seq, entry) = self.next(&mut self.seek(dot.row, dot.seq.checked_sub(1)?), causality)?;
@@ -175,8 +173,8 @@ product! {
     counter: Counter<S> = 1,
     /// The last-writer-wins key-value store.
     map: LwwMap<S> = 2,
-    /// Who has joined the cluster, and who was removed from it.
+    /// The cluster's membership.
     members: Membership<S> = 3,
-    /// The data type of the user, if there is one: see [`data_type`](crate::data_type).
+    /// The custom data type, if there is one: see [`data_type`](crate::data_type).
     own: S::Own = 4,
 }

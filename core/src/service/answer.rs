@@ -1,17 +1,17 @@
-//! What all answers are written from, and those that say nothing of their own.
+//! Helpers for writing replies, and the plain acknowledgements.
 
 use super::{Application, Service};
 use crate::engine::Engine;
 use crate::output::Sink;
 use crate::wire::Out;
 
-/// Where a reply is written from.
+/// The state that a reply is rendered from.
 pub(crate) struct Source<'s, S: Application> {
     pub(crate) engine: &'s Engine<S>,
     pub(crate) service: &'s Service<S>,
 }
 
-/// Writes integers, each behind its text.
+/// Writes each integer after its literal prefix.
 pub(super) fn fields<W: Sink>(out: &mut Out<'_, W>, fields: &[(&str, u64)]) {
     for (before, number) in fields {
         out.str(before);
@@ -19,7 +19,7 @@ pub(super) fn fields<W: Sink>(out: &mut Out<'_, W>, fields: &[(&str, u64)]) {
     }
 }
 
-/// Replies that say nothing but that the request was carried out.
+/// Replies that only acknowledge the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Done {
     /// `init_ok`

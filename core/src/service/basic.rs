@@ -1,4 +1,4 @@
-//! `topology`, `echo`, `generate`.
+//! The requests `topology`, `echo` and `generate`.
 
 use super::answer::{Source, fields};
 use super::payload::{PayloadSink, write_token};
@@ -7,7 +7,7 @@ use crate::output::Sink;
 use crate::storage::Buf;
 use crate::wire::{BadField, Items, Key, Message, Out, Pairs, Token, Why};
 
-/// What the requests answer that no data type owns.
+/// Replies to requests that involve no data type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// `echo_ok`, from the payload
@@ -70,7 +70,7 @@ impl<S: Application> Service<S> {
     }
 }
 
-/// The keys and values of an object inside a list or object that was checked before.
+/// Iterates over the keys and values of a nested object that has already been validated.
 pub(super) fn pairs(token: Token<'_>) -> Option<Pairs<'_>> {
     if let Token::Object(object) = token { Some(Pairs::new(object)) } else { None }
 }

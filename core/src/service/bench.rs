@@ -1,4 +1,4 @@
-//! Measurements on the node itself: `bench_report`, `bench_stats`, and how long changes took to reach everybody.
+//! The node's own measurements: `bench_report`, `bench_stats`, and the convergence time of changes.
 
 use super::answer::{Source, fields};
 use super::{Answered, Application, Context, Service, kv};
@@ -8,7 +8,7 @@ use crate::storage::{Buf, Limits};
 use crate::time::Instant;
 use crate::wire::{Message, Out};
 
-/// What the measurements answer.
+/// Replies to the benchmark requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// `bench_write_ok`
@@ -17,13 +17,13 @@ pub enum Answer {
     Report,
     /// `bench_stats_ok`
     Stats {
-        /// Reads.
+        /// The number of reads.
         reads: u64,
-        /// Stale ones among them.
+        /// How many of the reads were stale.
         stale_reads: u64,
-        /// Median convergence.
+        /// The median convergence time.
         median_ms: u64,
-        /// Longest convergence.
+        /// The longest convergence time.
         max_ms: u64,
     },
 }
@@ -58,56 +58,56 @@ fn report<S: Application, W: Sink>(out: &mut Out<'_, W>, name: &str, source: &So
     fields(out, &[(", \"keys_stored\": ", source.engine.replica.store.map.len() as u64)]);
 }
 
-/// Writes whose convergence is kept, at most; as many as there may be rumors, if that is less.
+/// Maximum number of writes whose convergence time is tracked. A lower limit on rumors reduces it.
 pub const WRITES_KEPT: usize = 256;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Watched {
-    /// This node's change; 0 when there is none.
+struct TrackedChange {
+    /// The sequence number of the local change; 0 if the record is unused.
     seq: u64,
     at: Instant,
     took_ms: Option<u64>,
 }
 
-/// How long this node's changes took until every peer was known to hold them.
+/// Measures how long this node's changes take until every peer is known to store them.
 #[derive(Clone)]
 pub struct Bench<S: Application> {
-    writes: S::PerRumor<Watched>,
+    writes: S::PerRumor<TrackedChange>,
     written: u64,
     waiting: u32,
-    counter: Watched,
+    counter: TrackedChange,
 }
 
 names_itself!(impl[S: Application] Bench<S>, "Bench");
 
 impl<S: Application> Bench<S> {
-    /// Nothing was changed yet. Before [`Bench::fill`].
+    /// Creates an empty tracker. Call [`Bench::fill`] next.
     #[inline(always)]
     #[must_use]
     pub fn unfilled(limits: &Limits) -> Self {
         let writes = S::PerRumor::with_limit(limits.rumors.min(WRITES_KEPT));
-        Self { writes, written: 0, waiting: 0, counter: Watched::default() }
+        Self { writes, written: 0, waiting: 0, counter: TrackedChange::default() }
     }
 
-    /// Fills the table of writes, where it is to stay.
+    /// Initializes the table of writes in place.
     pub fn fill(&mut self) {
-        self.writes.fill_to(self.writes.limit().min(WRITES_KEPT), Watched::default());
+        self.writes.fill_to(self.writes.limit().min(WRITES_KEPT), TrackedChange::default());
     }
 
-    /// Whether a change waits to be known by all.
+    /// Whether some tracked change has not converged yet.
     #[must_use]
     #[inline]
     pub fn is_waiting(&self) -> bool {
         self.waiting > 0 || (self.counter.seq > 0 && self.counter.took_ms.is_none())
     }
 
-    /// All peers are known to hold this node's changes up to `seq`.
+    /// Records that all peers store this node's changes up to `seq`.
     pub fn everybody_has(&mut self, seq: u64, now: Instant) {
-        let known = |watched: &&mut Watched| watched.seq > 0 && watched.seq <= seq && watched.took_ms.is_none();
+        let known = |watched: &&mut TrackedChange| watched.seq > 0 && watched.seq <= seq && watched.took_ms.is_none();
         if let Some(counter) = Some(&mut self.counter).filter(known) {
             counter.took_ms = Some(now.ms_since(counter.at));
         }
-        // Without this, a change of the counter costs as much as all writes that are watched.
+        // Without this check, every counter change would scan all tracked writes.
         if self.waiting > 0 {
             for write in self.writes.iter_mut().filter(known) {
                 write.took_ms = Some(now.ms_since(write.at));
@@ -116,38 +116,38 @@ impl<S: Application> Bench<S> {
         }
     }
 
-    /// The counter changed here.
+    /// Starts tracking a local change of the counter.
     pub fn counter_changed(&mut self, seq: u64, now: Instant) {
-        self.counter = Watched { seq, at: now, took_ms: None };
+        self.counter = TrackedChange { seq, at: now, took_ms: None };
     }
 
-    /// A `bench_write` was made here; its number.
+    /// Starts tracking a `bench_write`, and returns its id.
     fn written(&mut self, seq: u64, now: Instant) -> u64 {
         let kept = self.writes.len().max(1) as u64;
         if let Some(place) = self.writes.get_mut((self.written % kept) as usize) {
             self.waiting += u32::from(place.seq == 0 || place.took_ms.is_some());
-            *place = Watched { seq, at: now, took_ms: None };
+            *place = TrackedChange { seq, at: now, took_ms: None };
         }
         self.written += 1;
         self.written
     }
 
-    /// Milliseconds from the last change of the counter here until every peer was known to hold it; the time so far
-    /// while that is not so; 0 when it never changed.
+    /// Milliseconds from the last local counter change until every peer was known to store it. Returns the elapsed time
+    /// if it has not converged yet, and 0 if there was no change.
     #[must_use]
     pub fn counter_convergence_ms(&self, now: Instant) -> u64 {
         match self.counter {
-            Watched { seq: 0, .. } => 0,
-            Watched { took_ms: Some(ms), .. } => ms,
-            Watched { at, took_ms: None, .. } => now.ms_since(at),
+            TrackedChange { seq: 0, .. } => 0,
+            TrackedChange { took_ms: Some(ms), .. } => ms,
+            TrackedChange { at, took_ms: None, .. } => now.ms_since(at),
         }
     }
 
-    /// Median and maximum over the last [`WRITES_KEPT`] writes that every peer is known to hold.
+    /// The median and maximum convergence time, over those of the last [`WRITES_KEPT`] writes that have converged.
     fn convergence_ms(&self) -> (u64, u64) {
         let took = || self.writes.iter().filter_map(|write| write.took_ms);
         let middle = took().count() / 2;
-        // Few and seldom asked for: to count is shorter than to sort, and takes no memory.
+        // The table is small and rarely queried. Counting needs less code than sorting, and no memory.
         let is_median = |ms: &u64| {
             let below = took().filter(|other| other < ms).count();
             below <= middle && middle < below + took().filter(|other| other == ms).count()

@@ -8,22 +8,22 @@ use crate::output::Sink;
 use crate::replicated::Bound;
 use crate::wire::{BadField, Items, Key, Message, Out, Scalar, Token, Why};
 
-/// What the set answers.
+/// Replies to requests on the broadcast set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// `read_ok` with `messages`
     Messages,
     /// `read_ok` with a list as `value`
     Elements,
-    /// `gossip_sync_ok`: values that were new here
+    /// `gossip_sync_ok`, with the number of new values
     Merged(u64),
     /// `digest_ok`
     Digest,
     /// `digest_sync_ok` on equal digests
     DigestsMatch,
-    /// `digest_sync_ok` on different ones
+    /// `digest_sync_ok` on different digests
     DigestsDiffer {
-        /// Values that were new here.
+        /// The number of new values.
         transferred: u64,
     },
 }
@@ -126,7 +126,7 @@ pub(super) fn digest_sync<S: Application>(message: &Message<'_>, cx: &mut Contex
     Ok(Answer::DigestsDiffer { transferred }.into())
 }
 
-/// Merges a list of values, all or none of them. A list that holds a new value twice is counted as if both needed room.
+/// Merges all values of a list, or none. The capacity check counts a new value twice if the list contains it twice.
 fn merge<S: Application>(list: Items<'_>, key: Key, cx: &mut Context<'_, S>) -> Result<u64, Problem> {
     cx.with_scratch(|cx, strings| merge_with(list, key, cx, strings))
 }
@@ -157,7 +157,7 @@ fn merge_with<S: Application>(
     for token in list {
         let scalar = Scalar::of(token).ok_or(not_values)?;
         let value = value(&scalar, key, &cx.engine.limits, scratch)?;
-        // With a disk a value that is known may become a change of this node. In a list that would be many.
+        // Skip known values. With a disk each could be staged as a local change, and a list may contain many.
         if !cx.engine.replica.store.set.contains(value) {
             merged += u64::from(cx.apply(&Entry::bare(value.into()), key)?);
         }

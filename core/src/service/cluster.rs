@@ -1,4 +1,4 @@
-//! Who is in the cluster: `init`, `join`, `leave`, `remove`.
+//! The membership requests: `init`, `join`, `leave` and `remove`.
 
 use super::{Answered, Application, Context, Done, Problem, Service};
 use crate::id::{Id, Members, NotACluster, hash_bytes, heap_sort, is_fit};
@@ -6,15 +6,15 @@ use crate::replicated::{Bound, Refused};
 use crate::storage::{Buf, Limits};
 use crate::wire::{BadField, Key, Kind, Message, Token, Why};
 
-/// What a client is told if the members of this node cannot change.
+/// The error for a membership change on storage with a fixed membership.
 const FIXED: Problem = Problem::Own { code: 10, text: "the members cannot change" };
-/// What a client is told whose node has no other member to leave behind.
+/// The error for `leave` when no other member would remain.
 const ALONE: Problem = Problem::Own { code: 11, text: "no other member stays to which this node could hand over" };
 
 /// Sets the members of the cluster from the first `init`.
 ///
 /// # Errors
-/// What is wrong with the request; the members are then unknown as before.
+/// The request is invalid, and the members remain unset.
 pub fn init<S: Application>(message: &Message<'_>, members: &mut Members<S>, limits: &Limits) -> Result<(), Problem> {
     let done = fill(message, members, limits);
     if done.is_err() {
@@ -31,7 +31,7 @@ fn fill<S: Application>(message: &Message<'_>, members: &mut Members<S>, limits:
     members.finish(me).map_err(|why| not_a_cluster(why, limits))
 }
 
-/// Shows each of the `node_ids`.
+/// Calls `show` for each id in `node_ids`.
 fn each_id(
     message: &Message<'_>,
     limits: &Limits,
@@ -67,19 +67,19 @@ fn not_a_cluster(why: NotACluster, limits: &Limits) -> Problem {
 }
 
 impl<S: Application> Service<S> {
-    /// An `init` that is not the first.
+    /// Handles a repeated `init`.
     #[cold]
-    pub(super) fn another_init(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
+    pub(super) fn repeated_init(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
         let members = &cx.engine.replica.causality.members;
         let same = is_same_cluster(message, members, &cx.engine.limits, &mut self.ids)?;
         if same { Ok(Done::Init.into()) } else { Err(Problem::OtherCluster) }
     }
 }
 
-/// Whether a further `init` says the same as the first. O(n log n) for n ids.
+/// Whether a repeated `init` describes the same cluster as the first. O(n log n) for n ids.
 ///
 /// # Errors
-/// It would have been no good as the first one either.
+/// The request would also have been invalid as the first `init`.
 fn is_same_cluster<S: Application>(
     message: &Message<'_>,
     members: &Members<S>,
@@ -105,7 +105,7 @@ fn is_same_cluster<S: Application>(
     if fits && hashes.binary_search(&hash_bytes(me.as_bytes())).is_err() {
         return Err(not_a_cluster(NotACluster::Absent, limits));
     }
-    // In the same order or another: no id is a duplicate.
+    // There are no duplicates, so equal lengths mean equal sets, in any order.
     Ok(only_members && fits && hashes.len() == members.listed() && me == members.id(members.me()))
 }
 
@@ -117,10 +117,10 @@ pub(super) fn change_members<S: Application>(kind: Kind, message: &Message<'_>, 
         return Err(FIXED);
     }
     if kind == Kind::Leave {
-        if !engine.somebody_stays() {
+        if !engine.has_remaining_peer() {
             return Err(ALONE);
         }
-        engine.leave(now.at).map_err(no_room)?;
+        engine.leave(now.at).map_err(rejection)?;
         return Ok(Done::Leave.into());
     }
     let joins = kind == Kind::Join;
@@ -132,11 +132,11 @@ pub(super) fn change_members<S: Application>(kind: Kind, message: &Message<'_>, 
     if !joins && id == engine.replica.causality.members.id(engine.me()) {
         return Err(unfit(Why::Not("the id of another node")));
     }
-    engine.change_member(id, joins, 0, now.at).map_err(no_room)?;
+    engine.change_member(id, joins, 0, now.at).map_err(rejection)?;
     Ok(if joins { Done::Join } else { Done::Remove }.into())
 }
 
-fn no_room(refused: Refused) -> Problem {
+fn rejection(refused: Refused) -> Problem {
     match refused {
         Refused::Full(bound) => Problem::Full(bound),
         _ => Problem::Full(Bound::Own(&"this node cannot make the change now")),

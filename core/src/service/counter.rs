@@ -6,18 +6,18 @@ use crate::config::Workload;
 use crate::output::Sink;
 use crate::wire::{Key, Message, Out};
 
-/// What the counter answers.
+/// Replies to requests on the counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// `read_ok`
     Value(i128),
     /// `gossip_status_ok`
     Status {
-        /// The counter here.
+        /// The counter's value on this node.
         local_value: i128,
-        /// Rounds run.
+        /// The number of gossip rounds so far.
         gossip_rounds: u64,
-        /// Peers known to hold the same.
+        /// The number of peers known to have the same state.
         peers_synced: u64,
         /// See [`super::Bench::counter_convergence_ms`].
         convergence_ms: u64,

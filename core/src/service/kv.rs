@@ -11,25 +11,25 @@ use crate::replicated::{LwwMap, Needs};
 use crate::storage::Buf;
 use crate::wire::{BadField, Items, Key, Message, Out, Scalar, Token, Why};
 
-/// Operations of one transaction.
+/// Maximum number of operations in a transaction.
 pub const TXN_OPS_MAX: usize = 64;
 
-/// What the key-value store answers.
+/// Replies to requests on the key-value store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// `write_ok`
     Written {
-        /// Its stamp.
+        /// The timestamp of the write.
         stamp_us: u64,
     },
     /// `kv_delete_ok`
     Deleted {
-        /// Its stamp.
+        /// The timestamp of the deletion.
         stamp_us: u64,
     },
     /// `kv_read_ok`, from this slot of the store
     Read(u32),
-    /// `kv_merge_ok`: keys that changed
+    /// `kv_merge_ok`, with the number of changed keys
     Updated(u64),
     /// `txn_ok`, from the payload
     Txn,
@@ -101,7 +101,7 @@ struct Offer<'a> {
     stamp_us: u64,
 }
 
-/// The entries of a `kv_merge`; the first thing wrong with them ends the iteration.
+/// Iterates over the entries of a `kv_merge`. Callers stop at the first invalid entry.
 fn offers<'a>(message: &Message<'a>) -> Result<impl Iterator<Item = Result<Offer<'a>, BadField>>, BadField> {
     let entries = message.object(Key::Entries)?;
     Ok(entries
@@ -127,12 +127,12 @@ fn offer(entry: Token<'_>) -> Result<(Scalar<'_>, u64), BadField> {
     value.zip(stamp).ok_or(form)
 }
 
-/// Only a strictly later stamp changes anything; among equal ones the first stays.
+/// Only a strictly later timestamp replaces a value; on a tie the stored value wins.
 fn is_later(stored_us: Option<u64>, stamp_us: u64) -> bool {
     stored_us.is_none_or(|stored_us| stamp_us > stored_us)
 }
 
-/// A time in seconds as microseconds, rounded to the nearest; `None` when it is negative, too large or no number.
+/// Converts seconds to the nearest microsecond; `None` if the token is negative, too large or not a number.
 fn micros(token: Token<'_>) -> Option<u64> {
     let text = match token {
         Token::Int(seconds) => {
@@ -154,7 +154,7 @@ fn micros(token: Token<'_>) -> Option<u64> {
             continue;
         }
         if units > u128::MAX / 100 {
-            // Further digits are far below a microsecond, or the number is far beyond all times.
+            // The remaining digits are either far below a microsecond or belong to a number that is out of range.
             scale = scale.checked_add(1)?;
         } else {
             units = units * 10 + u128::from(digit - b'0');
@@ -180,7 +180,7 @@ fn micros(token: Token<'_>) -> Option<u64> {
     u64::try_from(units).ok().filter(|us| *us <= HybridClock::STAMP_MAX_US)
 }
 
-/// What stands before and after the first byte of a kind, which is ASCII.
+/// Splits at the first separator, which must be an ASCII byte.
 fn split(text: &str, is_separator: impl Fn(u8) -> bool) -> Option<(&str, &str)> {
     let at = text.bytes().position(is_separator)?;
     Some((text.get(..at)?, text.get(at + 1..)?))
@@ -194,8 +194,8 @@ struct Op<'a> {
     write: Option<Scalar<'a>>,
 }
 
-/// The operations of a transaction that was checked, read from its line again: a table of them is the largest thing that a
-/// device would have on its stack.
+/// Parses the operations of a validated transaction again from its line. This avoids a table of operations, which would
+/// be the largest stack allocation on a microcontroller.
 #[derive(Clone)]
 struct Reread<'a>(Items<'a>);
 
@@ -207,7 +207,7 @@ impl<'a> Iterator for Reread<'a> {
     }
 }
 
-/// The writes that no later one of the same key replaces.
+/// The last write of each key.
 fn changes<'a>(ops: impl Iterator<Item = Op<'a>> + Clone) -> impl Iterator<Item = (Scalar<'a>, Scalar<'a>)> {
     let mut rest = ops;
     core::iter::from_fn(move || {
@@ -253,7 +253,7 @@ impl<S: Application> Service<S> {
                 cx.engine.replica.causality.clock.check(offer.stamp_us).map_err(|_| ahead)?;
                 let map = &cx.engine.replica.store.map;
                 if is_later(map.stamp_us(key), offer.stamp_us) {
-                    // A key may come twice.
+                    // Do not credit the overwritten value, because a key may appear twice.
                     map.count(needs, key, new, false);
                 }
             }
@@ -267,14 +267,14 @@ impl<S: Application> Service<S> {
             if is_later(cx.engine.replica.store.map.stamp_us(key), offer.stamp_us) {
                 let entry = LwwMap::<S>::write(key, new, offer.stamp_us);
                 updated += u64::from(cx.apply(&entry, Key::Entries)?);
-                cx.engine.judge_reads(&entry);
+                cx.engine.detect_stale_reads(&entry);
             }
         }
         Ok(Answer::Updated(updated).into())
     }
 
-    /// All operations in order on the local state, all or nothing; then the last write of each key is a change, and all
-    /// of them share one stamp.
+    /// Runs a transaction atomically on the local state, in order. The last write of each key becomes a change, and all
+    /// these changes share one timestamp.
     #[inline(never)]
     pub(super) fn txn(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>, strings: &mut Strings<S>) -> Answered {
         if S::ADJUSTABLE {
@@ -284,11 +284,11 @@ impl<S: Application> Service<S> {
         self.run(Reread(message.list(Key::Txn)?), cx, strings)
     }
 
-    /// With the operations in a table: where there is a stack for it, that is faster.
+    /// Runs a transaction from a table of parsed operations, which is faster but needs more stack.
     fn txn_in_table(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>, strings: &mut Strings<S>) -> Answered {
         let mut table = heapless::Vec::<Op<'_>, TXN_OPS_MAX>::new();
         check_ops(message, cx, strings, |op| {
-            // There are no more of them, as is checked before.
+            // `check_ops` has already enforced the limit.
             let _ = table.push(op);
         })?;
         self.run(table.iter().copied(), cx, strings)
@@ -318,8 +318,8 @@ impl<S: Application> Service<S> {
         Ok(Answer::Txn.into())
     }
 
-    /// Writes the operations with their results to the payload: a read gives the last write before it in the same
-    /// transaction, else what is stored.
+    /// Writes the operations and their results to the payload. A read returns the last preceding write in the
+    /// transaction, or else the stored value.
     #[inline(never)]
     fn render<'a>(
         &mut self,
@@ -377,7 +377,7 @@ fn make_space<S: Application>(
     }
 }
 
-/// Adds what a write takes to what is counted.
+/// Adds the space that a write needs to `needs`.
 #[inline(never)]
 fn count<S: Application>(
     key: &Scalar<'_>,
@@ -392,7 +392,7 @@ fn count<S: Application>(
     Ok(())
 }
 
-/// One operation, if it has the form of one.
+/// Parses one operation; `None` if it is malformed.
 fn op(token: Token<'_>) -> Option<Op<'_>> {
     let Token::Array(array) = token else {
         return None;
@@ -412,7 +412,7 @@ fn op(token: Token<'_>) -> Option<Op<'_>> {
     Some(Op { key, write })
 }
 
-/// Checks the operations, in their order, and gives each one that is right; says the first thing that is wrong with them.
+/// Validates the operations in order and passes each to `each`. Stops at the first error.
 fn check_ops<'a, S: Application>(
     message: &Message<'a>,
     cx: &Context<'_, S>,

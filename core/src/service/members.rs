@@ -1,4 +1,4 @@
-//! `members`: what the node knows of each member of its cluster.
+//! The `members` request, which reports this node's knowledge of each member.
 
 use super::Application;
 use super::answer::Source;

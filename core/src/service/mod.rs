@@ -1,7 +1,7 @@
-//! The client protocol: request, change of the engine, reply. One file per data type.
+//! The client protocol: turns requests into engine calls and replies. Each data type has its own file.
 //!
-//! A reply is an [`Answer`], data that is written as text only when it is polled. What a reply gives back of the client's own data waits in a
-//! payload buffer. With a disk, the reply to a change waits in the [`ReplyQueue`] until the change is durable.
+//! A reply is stored as an [`Answer`] and only rendered when it is polled. Client data that the reply echoes is kept in
+//! a payload buffer. With a disk, the reply to a change waits in the [`ReplyQueue`] until the change is durable.
 
 mod answer;
 mod basic;
@@ -44,7 +44,7 @@ pub use queue::ReplyQueue;
 pub use reply::{Answer, Head, JsonId, Reply};
 pub use requests::{Application, Fields, Replied, Request, RequestContext, RequestError, Requests, Strings};
 
-/// What a bare `read` means.
+/// The form of the reply to a `read` without a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// `messages`: a list, as in the workload `broadcast`.
@@ -53,20 +53,20 @@ pub enum Shape {
     Elements,
     /// `value`: an integer, as in the counters.
     Count,
-    /// Nothing: the workload has no bare `read`.
+    /// An error: the workload does not support `read`.
     Refused,
 }
 
 /// State of the client protocol that is not replicated.
 #[derive(Clone)]
 pub struct Service<S: Application> {
-    /// Payload of the reply under way.
+    /// The payload of the pending reply.
     pub payload: S::Payload,
     /// Measurements of writes and of the counter.
     pub bench: Bench<S>,
     /// Replies that wait for the disk, if there is one.
     pub queue: Option<S::Durable<ReplyQueue<S>>>,
-    /// Hashes of the ids of an `init` that is not the first.
+    /// Scratch space for the id hashes of a repeated `init`.
     ids: S::PerNode<u64>,
     shape: Option<Shape>,
     generated: u64,
@@ -74,7 +74,7 @@ pub struct Service<S: Application> {
 
 names_itself!(impl[S: Application] Service<S>, "Service");
 
-/// What a request works with, besides the service itself.
+/// The engine and the time, as passed to each request handler.
 pub struct Context<'c, S: Application> {
     /// The member that the clients talk to.
     pub engine: &'c mut Engine<S>,
@@ -84,11 +84,11 @@ pub struct Context<'c, S: Application> {
 
 names_itself!(impl[S: Application] Context<'_, S>, "Context");
 
-/// What a request comes to.
+/// The result of a request.
 pub type Answered = Result<Answer, Problem>;
 
 impl<S: Application> Service<S> {
-    /// A service that has answered nothing yet, before [`Service::fill`].
+    /// Creates a service without initializing its tables. Call [`Service::fill`] next.
     #[inline(always)]
     #[must_use]
     pub fn unfilled(limits: &Limits) -> Self {
@@ -103,7 +103,7 @@ impl<S: Application> Service<S> {
         }
     }
 
-    /// Fills the tables that are never empty, where they are to stay. Replies can wait for a disk if the node is `durable`.
+    /// Initializes the preallocated tables in place. If the node is `durable`, also creates the reply queue.
     pub fn fill(&mut self, limits: &Limits, durable: bool) {
         self.bench.fill();
         if durable {
@@ -111,11 +111,11 @@ impl<S: Application> Service<S> {
         }
     }
 
-    /// Handles a request of a client, or of a node that asks like one. O(length of the request), but for replies that
-    /// list everything.
+    /// Handles a request from a client, or from a node that acts as one. O(length of the request), except for replies
+    /// that list all values.
     ///
     /// # Errors
-    /// What is wrong with the request; nothing changed.
+    /// The request was rejected; nothing changed.
     #[inline(always)]
     pub fn handle(&mut self, kind: Kind, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
         // Broadcasts dominate, so they bypass `handle_other` and its larger stack frame.
@@ -151,14 +151,15 @@ impl<S: Application> Service<S> {
             #[cfg(not(feature = "serde"))]
             Kind::Stats | Kind::Members => Err(Problem::NotInThisBuild),
             Kind::Txn => cx.with_scratch(|cx, strings| self.txn(message, cx, strings)),
-            Kind::Init => self.another_init(message, cx),
+            Kind::Init => self.repeated_init(message, cx),
             Kind::Join | Kind::Leave | Kind::Remove => cluster::change_members(kind, message, cx),
-            // Handled before.
+            // The callers have already handled these kinds.
             Kind::Gossip | Kind::Replicate | Kind::Broadcast => Err(Problem::UnknownType),
         }
     }
 
-    /// What a bare `read` means. Unless the configuration says it, the last change does or, before any, the first entry of a peer.
+    /// Chooses the form of a `read` reply: by the configured workload, else by the last local change, else by the first
+    /// entry received from a peer.
     fn shape(&self, engine: &Engine<S>) -> Shape {
         match engine.config.workload {
             Some(Workload::Broadcast) => Shape::Messages,
@@ -196,7 +197,7 @@ impl<S: Application> Service<S> {
 }
 
 impl<S: Application> Context<'_, S> {
-    /// Does something that needs room for strings. Not in place: only this needs the stack for them.
+    /// Runs `act` with scratch space for strings. Not inlined, so that other requests do not reserve that stack space.
     #[inline(never)]
     fn with_scratch<R>(&mut self, act: impl FnOnce(&mut Self, &mut Strings<S>) -> R) -> R {
         let mut lent = self.engine.scratch.lend();
@@ -205,27 +206,27 @@ impl<S: Application> Context<'_, S> {
         done
     }
 
-    /// Makes a local change of an entry and tells gossip. Says whether the state changed.
+    /// Applies an entry as a local change and notifies gossip. Returns whether the state changed.
     ///
     /// # Errors
-    /// Why it cannot be made; nothing changed.
+    /// The change was rejected; nothing changed.
     #[inline(never)]
     fn apply(&mut self, entry: &Entry<'_>, key: Key) -> Result<bool, Problem> {
         let made = self.engine.apply(entry, self.now.at);
         self.made(made, key)
     }
 
-    /// As [`Context::apply`], in place.
+    /// Like [`Context::apply`], but inlined.
     #[cfg_attr(feature = "fast", inline(always))]
     fn apply_inline(&mut self, entry: &Entry<'_>, key: Key) -> Result<bool, Problem> {
         let made = self.engine.replica.apply_inline(entry);
         self.made(made, key)
     }
 
-    /// Tells gossip of a local change, if it was made. Says whether the state changed.
+    /// Notifies gossip of an accepted local change. Returns whether the state changed.
     ///
     /// # Errors
-    /// Why it could not be made.
+    /// The change was rejected.
     #[cfg_attr(feature = "fast", inline(always))]
     fn made(&mut self, made: Result<Option<Made>, Refused>, key: Key) -> Result<bool, Problem> {
         match made {
@@ -259,7 +260,7 @@ fn too_long(limits: &Limits) -> Why {
     Why::TextTooLong { max: limits.text_bytes }
 }
 
-/// The value that a scalar is, within the bounds on strings.
+/// Converts a scalar to a value, and checks the string limit and the reserved prefix.
 #[inline]
 fn value<'s>(
     scalar: &Scalar<'s>,
@@ -275,7 +276,7 @@ fn value<'s>(
     within_bounds(value, limits).map_err(|why| BadField { key, why })
 }
 
-/// A value, if it is within the bounds on strings.
+/// Checks a value against the string limit.
 #[inline]
 fn within_bounds<'s>(value: Value<'s>, limits: &Limits) -> Result<Value<'s>, Why> {
     match value {

@@ -1,5 +1,5 @@
-//! Counters and sets by name, and keys that expire: `counter_add`, `counter_read`, `counter_delete`, `set_add`, `set_remove`, `set_read`,
-//! `set_delete`, `kv_write`.
+//! Requests on named counters, named sets and expiring keys: `counter_add`, `counter_read`, `counter_delete`,
+//! `set_add`, `set_remove`, `set_read`, `set_delete`, `kv_write`.
 
 use super::Problem;
 use super::operation::{Operation, execute};
@@ -7,11 +7,11 @@ use super::requests::{Application, Replied, Request, RequestContext, RequestErro
 use crate::id::Value;
 use crate::storage::{Text, append};
 
-/// The types of these messages.
+/// The request types that this module handles.
 pub(super) const NAMES: &[&str] =
     &["counter_add", "counter_read", "counter_delete", "set_add", "set_remove", "set_read", "set_delete", "kv_write"];
 
-/// Handles one of them.
+/// Handles a request whose type is in [`NAMES`].
 pub(super) fn handle<S: Application>(
     name: &'static str,
     request: &Request<'_>,
@@ -60,11 +60,11 @@ pub(super) fn handle<S: Application>(
     })
 }
 
-/// A name, or an element. An integer is its digits.
+/// Reads a name or an element. An integer is converted to its decimal string.
 fn text<'s>(request: &Request<'s>, field: &'static str, room: &'s mut impl Text) -> Result<&'s str, RequestError> {
     if let Ok(int) = request.int(field, i64::MIN, i64::MAX) {
         room.clear();
-        // There is room for the name of a row.
+        // The buffer is large enough for a row name, so any integer fits.
         let _ = append(room, format_args!("{int}"));
         return Ok(room.as_str());
     }

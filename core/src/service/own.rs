@@ -1,5 +1,5 @@
-//! Requests of a data type of the user, and those of counters and sets by name: they are looked up by name, and the line is read again for
-//! their fields.
+//! Dispatches requests for the custom data type and for named counters and sets. The handler is looked up by type name,
+//! and parses the line again for its fields.
 
 use super::answer::Source;
 use super::requests::{Application, Replied, Request, RequestContext, RequestError, Requests, Strings};
@@ -17,21 +17,21 @@ impl Answer {
     }
 }
 
-/// What handles a request: see [`Requests::handle`].
+/// A request handler: see [`Requests::handle`].
 type Handle<S> =
     fn(&'static str, &Request<'_>, &mut Strings<S>, RequestContext<'_, S>) -> Result<Replied, RequestError>;
 
 impl<S: Application> Service<S> {
-    /// Handles a request of the data type of the user.
+    /// Handles a request for the custom data type, or for a named counter or set.
     ///
     /// # Errors
-    /// What the handler says is wrong with it, or that it has no request of this type.
+    /// The handler rejected the request, or no handler has this type.
     #[inline]
     pub fn handle_own(&mut self, kind: Str<'_>, line: &[u8], cx: &mut Context<'_, S>) -> Answered {
         let names = <S::Own as Requests<S>>::NAMES;
         const { check_names(<S::Own as Requests<S>>::NAMES) }
         let own = names.iter().find(|name| kind.is(name));
-        // On fixed storage these requests would take flash from programs that have no use for them.
+        // Omitted on fixed storage, where these handlers would take flash from programs that do not use them.
         let of_named = named::NAMES.iter().find(|name| S::ADJUSTABLE && kind.is(name));
         let (handle, name): (Handle<S>, _) = match (own, of_named) {
             (Some(name), _) => (<S::Own as Requests<S>>::handle, name),
@@ -41,10 +41,10 @@ impl<S: Application> Service<S> {
         let body = Body::of(line).ok_or(Problem::UnknownType)?;
         let limits = *cx.engine.limits;
         let request = Request { body, limits: &limits };
-        cx.with_scratch(|cx, texts| self.carry_out(handle, name, &request, cx, texts))
+        cx.with_scratch(|cx, texts| self.call_handler(handle, name, &request, cx, texts))
     }
 
-    fn carry_out(
+    fn call_handler(
         &mut self,
         handle: Handle<S>,
         name: &'static str,
@@ -60,7 +60,7 @@ impl<S: Application> Service<S> {
     }
 }
 
-/// A data type of a user cannot take over a message of this crate.
+/// Fails compilation if a custom data type claims a built-in message type.
 const fn check_names(names: &[&str]) {
     let mut at = 0;
     while at < names.len() {

@@ -1,4 +1,5 @@
-//! What a reply gives back of the client's own data. It waits in a buffer, because the line of the request is gone when the reply is polled.
+//! Client data that a reply echoes. It is copied to a buffer, because the request line is gone by the time the reply is
+//! polled.
 
 use crate::output::{Sink, SinkFull};
 use crate::storage::Buf;
@@ -14,7 +15,7 @@ impl<B: Buf<u8>> Sink for PayloadSink<'_, B> {
     }
 }
 
-/// Writes a value of the client as it was given, but for the white space, which is that of all replies.
+/// Writes a client's JSON value unchanged, except for normalizing its whitespace.
 pub(super) fn write_token<W: Sink>(out: &mut Out<'_, W>, token: Token<'_>) {
     match token {
         Token::Int(int) => out.int(int),
@@ -34,7 +35,7 @@ fn write_raw_string<W: Sink>(out: &mut Out<'_, W>, raw: &[u8]) {
     out.raw(b"\"");
 }
 
-/// Writes JSON that was checked, with white space after each comma and colon and nowhere else.
+/// Writes validated JSON with one space after each comma and colon, and no other whitespace.
 fn write_respaced<W: Sink>(out: &mut Out<'_, W>, text: &str) {
     let mut rest = text.as_bytes();
     while let Some((byte, after)) = rest.split_first() {

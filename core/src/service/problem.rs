@@ -1,4 +1,4 @@
-//! Why a request fails, as data and as the sentence that a client is told.
+//! Request errors, with their codes and messages.
 
 use crate::replicated::Bound;
 use crate::wire::{BadField, Why};
@@ -6,22 +6,22 @@ use crate::wire::{BadField, Why};
 /// Why a request fails. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Problem {
-    /// A type that no message has. Its name is in the reply.
+    /// The message type is unknown. The reply names it.
     UnknownType,
     /// A field is missing or unusable.
     Field(BadField),
-    /// A field of a request of the user's data type is missing or unusable.
+    /// A field of a request for the custom data type is missing or unusable.
     OwnField {
         /// The field.
         name: &'static str,
         /// What is wrong with it.
         why: Why,
     },
-    /// What a handler of the user's data type says.
+    /// An error with its own code and message, as returned by a custom handler.
     Own {
         /// The code of the Maelstrom protocol.
         code: u64,
-        /// The sentence.
+        /// The error message.
         text: &'static str,
     },
     /// The envelope has a field twice.
@@ -33,19 +33,19 @@ pub enum Problem {
     NotInThisBuild,
     /// A request before `init`.
     NotInitialised,
-    /// `init` with another content than the first.
+    /// A repeated `init` differs from the first.
     OtherCluster,
     /// No such key.
     KeyNotFound,
-    /// A bare `read` where the workload has none.
+    /// The workload does not support `read`.
     NoBareRead,
-    /// `add` with both.
+    /// `add` has both `element` and `delta`.
     ElementAndDelta,
-    /// `add` with neither.
+    /// `add` has neither `element` nor `delta`.
     ElementOrDelta,
-    /// `configure` with neither.
+    /// `configure` has none of `fanout`, `gossip_interval_ms` and `strategy`.
     FanoutOrInterval,
-    /// The clock has no later stamp.
+    /// The clock has no later timestamp.
     EndOfTime,
 }
 
@@ -71,10 +71,10 @@ impl Problem {
     }
 }
 
-/// A problem as a sentence.
+/// Formats a problem as an error message.
 pub(super) struct Sentence<'a> {
     pub(super) problem: Problem,
-    /// The type that is not known.
+    /// The message type, for [`Problem::UnknownType`].
     pub(super) name: &'a str,
 }
 

@@ -1,6 +1,7 @@
-//! Replies: data until they are polled, then text in the form of the protocol.
+//! Replies, which are stored as data and rendered when they are polled.
 //!
-//! Owns the envelope, acknowledgements and errors. What else a reply says is in the file of the data type that says it.
+//! This module writes the envelope, acknowledgements and errors. Each data type's file writes the bodies of its own
+//! replies.
 
 use core::fmt::Write as _;
 
@@ -14,10 +15,10 @@ use crate::output::Sink;
 use crate::storage::ID_BYTES_MAX;
 use crate::wire::{Block, Out, Serial, Short};
 
-/// Makes the enum of answers: each names the type of the file that says it, which writes it too.
+/// Defines [`Answer`]. Each variant wraps the reply type of one module, which also renders it.
 macro_rules! answers {
     ($($(#[doc = $doc:literal])+ $(#[cfg($cfg:meta)])? $variant:ident($answer:ty),)+) => {
-        /// What a request comes to.
+        /// The body of a reply.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Answer {
             $($(#[doc = $doc])+ $(#[cfg($cfg)])? $variant($answer),)+
@@ -32,7 +33,7 @@ macro_rules! answers {
         })+
 
         impl Reply {
-            /// Writes the type of the reply and what it says.
+            /// Writes the reply's type and fields.
             #[inline(always)]
             fn body<S: Application, W: Sink>(&self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
                 match self.answer {
@@ -45,21 +46,21 @@ macro_rules! answers {
 }
 
 answers! {
-    /// It was carried out, and there is nothing else to say.
+    /// A plain acknowledgement.
     Done(Done),
     /// `echo_ok`, `generate_ok`.
     Basic(basic::Answer),
-    /// Of the set.
+    /// A reply about the broadcast set.
     Set(broadcast::Answer),
-    /// Of the counter.
+    /// A reply about the counter.
     Counter(counter::Answer),
-    /// Of the key-value store.
+    /// A reply about the key-value store.
     Kv(kv::Answer),
-    /// Of the measurements.
+    /// A reply to a benchmark request.
     Bench(bench::Answer),
-    /// Of gossip.
+    /// A reply about gossip.
     Tuning(tuning::Answer),
-    /// Of a data type of the user, from the payload.
+    /// A reply from a custom handler, stored in the payload.
     Own(own::Answer),
     /// `stats_ok`.
     #[cfg(feature = "serde")]
@@ -70,19 +71,19 @@ answers! {
 }
 
 impl Answer {
-    /// Whether what it says is in the payload.
+    /// Whether the reply's content is in the payload buffer.
     #[must_use]
     pub const fn has_payload(&self) -> bool {
         matches!(self, Self::Own(_) | Self::Kv(kv::Answer::Txn) | Self::Basic(basic::Answer::Echo))
     }
 
-    /// Whether it has the number of this session in it, which may not be used again.
+    /// Whether the reply contains this node's incarnation, which must then never be reused.
     #[must_use]
     pub const fn names_session(&self) -> bool {
         matches!(self, Self::Basic(basic::Answer::Generated(_)))
     }
 
-    /// The same answer, where one of the changes that it counts turned out to change nothing.
+    /// Decrements the reply's count of changes, for a change that turned out to have no effect.
     #[must_use]
     pub const fn with_one_change_less(self) -> Self {
         if let Self::Set(broadcast::Answer::Merged(count)) = self {
@@ -107,26 +108,26 @@ impl Default for Answer {
 /// A reply that waits to be polled.
 #[derive(Clone, Debug, Default)]
 pub struct Reply {
-    /// To whom, as JSON between the quotes.
+    /// The recipient's id, JSON-escaped and without quotes.
     pub to: JsonId,
     /// `msg_id` of the request.
     pub in_reply_to: i64,
-    /// What it says.
+    /// The body.
     pub answer: Answer,
-    /// In whose name, when the cluster is not known yet.
+    /// The sender id to use while the cluster is unknown.
     pub from: JsonId,
-    /// The type that is not known.
+    /// The message type, for an unknown-type error.
     pub name: Id,
 }
 
-/// An id in the form in which JSON prints it: most come and go without ever being read.
+/// A JSON-escaped id. Most ids are copied from request to reply without being decoded.
 pub type JsonId = Short<ID_BYTES_MAX>;
 
 /// `{"src": "…", "dest": "`, the beginning of every message of a node.
 pub type Head = Short<{ 2 * ID_BYTES_MAX }>;
 
 impl Reply {
-    /// Writes the reply of a member as one line. `head`: the beginning of every message of this node.
+    /// Writes a member's reply as one line. `head` is the common prefix of this node's messages.
     pub(crate) fn write<S: Application, W: Sink>(
         &self,
         out: &mut Out<'_, W>,
@@ -138,7 +139,7 @@ impl Reply {
         self.rest(out, msg_id, |out| self.body(out, source));
     }
 
-    /// Writes the reply of a node that does not know its cluster yet, in whose name it was asked: an error.
+    /// Writes the error reply of a node that has not joined a cluster. The sender id is the request's `dest`.
     pub(crate) fn write_refusal<W: Sink>(&self, out: &mut Out<'_, W>, msg_id: &Serial) {
         out.str("{\"src\": \"");
         out.raw(self.from.bytes());
@@ -150,7 +151,7 @@ impl Reply {
         self.rest(out, msg_id, |out| self.error(out, problem));
     }
 
-    /// All that follows the beginning of a message; `body` writes type and payload.
+    /// Writes everything after the message prefix; `body` writes the type and fields.
     #[inline(always)]
     fn rest<'w, W: Sink>(&self, out: &mut Out<'w, W>, msg_id: &Serial, body: impl FnOnce(&mut Out<'w, W>)) {
         out.short(self.to.bytes());
@@ -163,8 +164,8 @@ impl Reply {
         out.str("}}\n");
     }
 
-    /// As [`Reply::write`], at once, for the replies that acknowledge a change, as most do. `None` for all others. Gives the length of
-    /// the line.
+    /// A fast path of [`Reply::write`] for `broadcast_ok` and `add_ok`, the most common replies. Returns the length of
+    /// the line, or `None` for other replies.
     #[inline]
     pub(crate) fn write_acknowledgement(&self, mut block: Block<'_>, head: &Head, msg_id: &Serial) -> Option<usize> {
         block.short(head);
@@ -187,13 +188,13 @@ impl Reply {
         fields(out, &[("error\", \"code\": ", problem.code())]);
         out.str(", \"text\": \"");
         let name = &self.name;
-        // An `Out` takes everything.
+        // Writing to an `Out` cannot fail; overflow is reported by `finish`.
         let _ = write!(Escaped(out), "{}", Sentence { problem, name });
         out.raw(b"\"");
     }
 }
 
-/// Text that is written into a JSON string.
+/// A writer that escapes its input for a JSON string.
 struct Escaped<'o, 'w, W: Sink>(&'o mut Out<'w, W>);
 
 impl<W: Sink> core::fmt::Write for Escaped<'_, '_, W> {
@@ -213,7 +214,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_reply_written_at_once_is_the_one_that_is_written_piece_by_piece(
+        fn fast_path_matches_the_general_writer(
             (head, to) in ("[ -~]{0,128}", "[ -~]{0,64}"),
             in_reply_to in prop_oneof![0_i64..1_000, 0_i64..200_000_000, any::<i64>()],
             before in 0_u32..200,
@@ -227,11 +228,11 @@ mod tests {
             (0..before).for_each(|_| msg_id.advance());
 
             let mut room = [0; 1_024];
-            // There is none in a build without the fast path.
+            // Builds without the fast path have no block.
             let Some(block) = Block::within(&mut room) else { return Ok(()) };
-            let at_once = reply.write_acknowledgement(block, &source_head, &msg_id);
+            let fast = reply.write_acknowledgement(block, &source_head, &msg_id);
             let acknowledges = done != Done::Init;
-            prop_assert_eq!(at_once.is_some(), acknowledges && (0..100_000_000).contains(&in_reply_to));
+            prop_assert_eq!(fast.is_some(), acknowledges && (0..100_000_000).contains(&in_reply_to));
 
             let engine = Engine::<Tiny>::unfilled(&Tiny::LIMITS);
             let service = Service::unfilled(&Tiny::LIMITS);
@@ -240,7 +241,7 @@ mod tests {
             let mut out = Out::new(&mut sink);
             reply.write(&mut out, &source_head, &source, &msg_id);
             prop_assert!(out.finish().is_ok());
-            if let Some(len) = at_once {
+            if let Some(len) = fast {
                 prop_assert_eq!(&room[..len], &sink[..]);
             }
         }

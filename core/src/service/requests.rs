@@ -1,4 +1,4 @@
-//! Requests of a data type of the user: what it may see and do, and how it answers.
+//! The API for handling client requests of a custom data type.
 
 use super::payload::PayloadSink;
 use super::{Problem, too_long, within_bounds};
@@ -10,22 +10,20 @@ use crate::storage::{Buf, Limits, Scratch, Storage, TEXTS, Text};
 use crate::time::Now;
 use crate::wire::{Body, Out, Scalar, Why, integer};
 
-/// Room for the strings of a request whose escapes have to be resolved.
+/// Scratch space for unescaping the strings of a request.
 pub type Strings<S> = [<<S as Storage>::Scratch as Scratch>::Text; TEXTS];
 
-/// The requests of a data type, which clients send as they send those of the set, the counter and the map.
+/// The client requests of a custom data type. Clients send them like the requests of the built-in types.
 ///
-/// A data type that clients do not speak to has none: `impl<S: Product<Own = Self>> Requests<S> for MyType {}`.
+/// A data type without requests uses the defaults: `impl<S: Product<Own = Self>> Requests<S> for MyType {}`.
 pub trait Requests<S: Product>: Replicated<S> {
-    /// The types of the messages that [`Requests::handle`] is given. A type that this crate knows cannot be taken over: it is a
-    /// compile error.
+    /// The message types that are passed to [`Requests::handle`]. Listing a built-in type is a compile error.
     const NAMES: &'static [&'static str] = &[];
 
-    /// Handles a request. `name` is one of [`Requests::NAMES`]. `texts` is room for the strings of the request.
+    /// Handles a request. `name` is one of [`Requests::NAMES`], and `texts` is scratch space for the request's strings.
     ///
     /// # Errors
-    /// Why it cannot be carried out: the reply to the client is this error. What was changed before stays changed, so a
-    /// handler checks first and changes then.
+    /// The error is sent to the client. Changes already made are not rolled back, so validate before changing anything.
     fn handle(
         name: &'static str,
         request: &Request<'_>,
@@ -39,13 +37,13 @@ pub trait Requests<S: Product>: Replicated<S> {
 
 impl<S: Product> Requests<S> for () {}
 
-/// A storage with a data type whose requests a node can answer: what [`Node`](crate::Node) and
-/// [`Member`](crate::Member) are generic over. It is implemented for every such storage.
+/// A storage whose custom data type implements [`Requests`]. [`Node`](crate::Node) and [`Member`](crate::Member) are
+/// generic over this trait, which is implemented for every such storage.
 pub trait Application: Storage<Own: Requests<Self>> {}
 
 impl<S: Storage<Own: Requests<Self>>> Application for S {}
 
-/// A request, field by field.
+/// Access to the fields of a request.
 #[derive(Clone, Debug)]
 pub struct Request<'m> {
     pub(super) body: Body<'m>,
@@ -53,27 +51,27 @@ pub struct Request<'m> {
 }
 
 impl<'m> Request<'m> {
-    /// Whether a field is there. One that is `null` counts as absent.
+    /// Whether a field is present. A `null` field counts as absent.
     ///
     /// # Errors
-    /// It is there twice.
+    /// The field appears twice.
     pub fn has(&self, field: &'static str) -> Result<bool, RequestError> {
         let token = self.body.get(field).map_err(|_| bad(field, Why::Twice))?;
         Ok(token.is_some_and(|token| token != crate::wire::Token::Null))
     }
 
-    /// A field that has to be an integer from `min` to `max`.
+    /// Reads an integer field in the range `min..=max`.
     ///
     /// # Errors
-    /// It is missing, there twice, no integer, or outside of the range.
+    /// The field is missing, duplicated, not an integer, or out of range.
     pub fn int(&self, field: &'static str, min: i64, max: i64) -> Result<i64, RequestError> {
         integer(self.token(field)?, min, max).map_err(|why| bad(field, why))
     }
 
-    /// A field that has to be an integer or a string. `text` is room for a string that has escapes.
+    /// Reads an integer or string field. `text` is scratch space for unescaping a string.
     ///
     /// # Errors
-    /// It is missing, there twice, something else, or longer than [`Limits::text_bytes`].
+    /// The field is missing, duplicated, of another type, or longer than [`Limits::text_bytes`].
     pub fn value<'s>(&self, field: &'static str, text: &'s mut impl Text) -> Result<Value<'s>, RequestError>
     where
         'm: 's,
@@ -94,15 +92,15 @@ const fn bad(name: &'static str, why: Why) -> RequestError {
     RequestError(Problem::OwnField { name, why })
 }
 
-/// Why a request is not carried out: an error of the Maelstrom protocol.
+/// Why a request failed, as an error of the Maelstrom protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestError(pub(super) Problem);
 
 impl RequestError {
-    /// Error 10: no message has this type.
+    /// Error 10: the message type is unknown.
     pub const UNKNOWN_TYPE: Self = Self(Problem::UnknownType);
 
-    /// An error with a code of the Maelstrom protocol, or one above 1,000 that is one's own, and a sentence.
+    /// Creates an error from a message and a code: either a Maelstrom code, or a custom code above 1,000.
     #[must_use]
     pub const fn new(code: u64, text: &'static str) -> Self {
         Self(Problem::Own { code, text })
@@ -113,7 +111,7 @@ impl RequestError {
 #[derive(Debug)]
 pub struct Replied(pub(super) ());
 
-/// What a handler of requests may see and do.
+/// A request handler's access to the node.
 pub struct RequestContext<'c, S: Product> {
     pub(super) engine: &'c mut Engine<S>,
     pub(super) payload: &'c mut S::Payload,
@@ -123,7 +121,7 @@ pub struct RequestContext<'c, S: Product> {
 names_itself!(impl[S: Product] RequestContext<'_, S>, "RequestContext");
 
 impl<S: Product> RequestContext<'_, S> {
-    /// The state: the data type itself is [`Store::own`].
+    /// The replicated state. The custom data type is [`Store::own`].
     #[must_use]
     pub fn store(&self) -> &Store<S> {
         &self.engine.replica.store
@@ -141,7 +139,7 @@ impl<S: Product> RequestContext<'_, S> {
         &self.engine.limits
     }
 
-    /// The ids of all members, in the order of their bytes.
+    /// The ids of all members, sorted bytewise.
     pub fn members(&self) -> impl Iterator<Item = &str> {
         self.engine.replica.causality.members.iter()
     }
@@ -153,16 +151,17 @@ impl<S: Product> RequestContext<'_, S> {
         members.id(members.me())
     }
 
-    /// The choices of the node.
+    /// The configuration of the node.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.engine.config
     }
 
-    /// Makes a local change, as [`Member::update`](crate::Member::update) does. False when the state included it already.
+    /// Makes a local change, like [`Member::update`](crate::Member::update). Returns false if the state already
+    /// includes it.
     ///
     /// # Errors
-    /// Why it cannot be made; nothing changed.
+    /// The change was rejected; nothing changed.
     pub fn change(&mut self, made: Change<'_>) -> Result<bool, RequestError> {
         let changed = self.engine.change(&made, self.now.at);
         changed.map(|made| made.is_some()).map_err(|refused| RequestError(self.problem(refused)))
@@ -181,10 +180,11 @@ impl<S: Product> RequestContext<'_, S> {
         }
     }
 
-    /// Writes the reply: its type, and its fields as `fields` adds them.
+    /// Writes a reply of type `kind`, with the fields that `fields` adds.
     ///
     /// # Errors
-    /// The reply is longer than [`Limits::payload_bytes`]: error 13, because the changes of the request were made.
+    /// The reply is longer than [`Limits::payload_bytes`]. The code is 13 (indefinite), because the request's changes
+    /// were made.
     pub fn reply(self, kind: &str, fields: impl FnOnce(&mut Fields<'_, '_, S>)) -> Result<Replied, RequestError> {
         reply::<S>(self.payload, kind, fields)
     }
@@ -217,21 +217,21 @@ pub struct Fields<'o, 'b, S: Storage> {
 names_itself!(impl[S: Storage] Fields<'_, '_, S>, "Fields");
 
 impl<S: Storage> Fields<'_, '_, S> {
-    /// A field with an integer.
+    /// Adds an integer field.
     pub fn int(&mut self, name: &str, int: i64) -> &mut Self {
         self.name(name);
         self.out.int(int);
         self
     }
 
-    /// A field with a value.
+    /// Adds an integer or string field.
     pub fn value(&mut self, name: &str, value: Value<'_>) -> &mut Self {
         self.name(name);
         self.out.value(value);
         self
     }
 
-    /// A field with a list of values.
+    /// Adds a field with a list of values.
     pub fn list<'v>(&mut self, name: &str, values: impl IntoIterator<Item = Value<'v>>) -> &mut Self {
         self.name(name);
         self.out.raw(b"[");
@@ -253,7 +253,7 @@ impl<S: Storage> Fields<'_, '_, S> {
         self.out.seconds(us);
     }
 
-    /// A field with `null`.
+    /// Adds a `null` field.
     pub fn null(&mut self, name: &str) -> &mut Self {
         self.name(name);
         self.out.raw(b"null");

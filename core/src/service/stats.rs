@@ -1,4 +1,4 @@
-//! `stats`: the counts of the node, as serde-json-core writes them.
+//! The `stats` request: the node's counters, serialized with serde-json-core.
 
 use super::Application;
 use super::answer::Source;
@@ -11,7 +11,7 @@ use crate::wire::Out;
 pub struct Answer;
 
 impl Answer {
-    // Out of line, because of the memory that it takes on the stack.
+    // Not inlined, because of its large stack buffer.
     #[inline(never)]
     pub(super) fn write<S: Application, W: Sink>(self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
         let mut text = [0; Stats::JSON_BYTES_MAX];

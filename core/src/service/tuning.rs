@@ -1,4 +1,4 @@
-//! Gossip as clients see it: `configure`, `gossip_stats`, `gossip_round`.
+//! Requests that configure and inspect gossip: `configure`, `gossip_stats` and `gossip_round`.
 
 use super::answer::{Source, fields};
 use super::{Answered, Application, Context, Done, Problem};
@@ -6,16 +6,16 @@ use crate::config::{Config, FANOUT, INTERVAL_MS, Strategy};
 use crate::output::Sink;
 use crate::wire::{BadField, Key, Message, Out, Why};
 
-/// What gossip answers.
+/// Replies to the gossip requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// `gossip_stats_ok`
     Stats,
     /// `gossip_round_ok`
     Round {
-        /// Peers chosen.
+        /// The number of peers chosen.
         peers_contacted: u64,
-        /// Messages that leave.
+        /// The number of messages queued.
         messages_sent: u64,
     },
 }
@@ -65,7 +65,7 @@ pub(super) fn configure<S: Application>(message: &Message<'_>, cx: &mut Context<
         return Err(BadField { key: Key::Strategy, why: Why::Not("possible with so small a max_message_bytes") }.into());
     }
     cx.engine.config.strategy = changed.strategy;
-    // Both are inside their ranges.
+    // Both values were range-checked above, so the conversions succeed.
     cx.engine.config.fanout = fanout.and_then(|fanout| u8::try_from(fanout).ok()).unwrap_or(cx.engine.config.fanout);
     cx.engine.config.gossip_interval_ms =
         interval_ms.and_then(|ms| u32::try_from(ms).ok()).or(cx.engine.config.gossip_interval_ms);

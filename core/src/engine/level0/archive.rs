@@ -1,4 +1,4 @@
-//! What follows for gossip and the disk when an archive is made, or comes: see `replicated/archive.rs`.
+//! Updates gossip and the journal when an archive is created or received. See `replicated/archive.rs`.
 
 use super::Engine;
 use crate::causality::{Causality, RowId};
@@ -8,13 +8,14 @@ use crate::replicated::{Lane, Product, Refused, is_archive_node};
 use crate::storage::Part as _;
 use crate::time::Instant;
 
-/// For this time, in milliseconds, a node ignores the rows that it has dropped: peers that do not have the markers yet still show them.
-const IGNORED_MS: u64 = 5_000;
+/// How long a node ignores rows after dropping them. Peers that have not received the markers yet still list these
+/// rows.
+const IGNORE_DROPPED_ROWS_MS: u64 = 5_000;
 
 impl<S: Product> Engine<S> {
     /// See [`Member::archive`](crate::Member::archive).
     pub(crate) fn archive(&mut self, now: Instant) -> Result<bool, Refused> {
-        // An event finds its entry by the dot.
+        // A queued event finds its entry by dot, and archiving changes dots.
         let is_allowed = S::ADJUSTABLE && !self.is_level_1() && !self.replica.is_retired();
         if !is_allowed || self.events.wait() || self.has_just_dropped(now) {
             return Ok(false);
@@ -22,29 +23,30 @@ impl<S: Product> Engine<S> {
         let me = hash_bytes(self.replica.causality.members.id_bytes(self.me()));
         self.replica.store.map.begin_era(self.gossip.era());
         let made = self.replica.archive(mix2(mix2(me, self.gossip.session()), now.as_micros()));
-        self.follow_members(now);
+        self.sync_membership(now);
         let Some(row) = made? else { return Ok(false) };
         let range = DotRange { row, from: 0, to: self.replica.causality.rows.get(row).frontier, source: None };
-        self.disk_lacks(range, now);
-        self.follow_markers(row, true, now);
+        self.mark_unsaved(range, now);
+        self.process_markers(row, true, now);
         self.gossip.news(Lane::Push, range, now);
         self.note_settled();
         Ok(true)
     }
 
-    /// A message has brought more of an archive. A node that is still catching up drops nothing: the markers may be old, and the members may
-    /// hold these rows again.
+    /// Called when a message has extended an archive. A node that is still catching up drops no rows, because the
+    /// markers may be outdated and the members may store those rows again.
     #[cold]
-    pub(in crate::engine) fn archive_came(&mut self, archive: RowId, has_missed: bool, now: Instant) {
+    pub(in crate::engine) fn archive_received(&mut self, archive: RowId, has_missed: bool, now: Instant) {
         let has_caught_up = self.replica.causality.members.ranks().iter().any(|peer| self.gossip.has_caught_up(peer));
         if has_caught_up && has_missed {
-            // This node was away, and cannot know which rows the others have dropped meanwhile.
+            // This node missed markers, so it cannot know which rows its peers have dropped.
             self.replica.causality.members.ranks().iter().for_each(|peer| self.gossip.forget_vector(peer));
         }
-        self.follow_markers(archive, has_caught_up, now);
+        self.process_markers(archive, has_caught_up, now);
     }
 
-    /// A peer's digest shows a row, and is about to be learned. If the peer has more of the last archive than before, it has dropped rows.
+    /// Called for each row of a peer's digest, before the frontier is recorded. If the peer's frontier in the latest
+    /// archive has advanced, the peer has dropped rows.
     #[inline]
     pub(in crate::engine) fn note_archive_of(
         &mut self,
@@ -57,24 +59,25 @@ impl<S: Product> Engine<S> {
             && let Some(archive) = causality.rows.find(node, epoch).filter(|row| causality.rows.is_newest(*row))
             && frontier > self.gossip.shown(incoming, archive)
         {
-            self.forget_named(archive);
+            self.reset_archived_rows(archive);
         }
     }
 
-    fn follow_markers(&mut self, archive: RowId, drops: bool, now: Instant) {
+    fn process_markers(&mut self, archive: RowId, drops: bool, now: Instant) {
         if drops && self.replica.apply_markers(archive) {
-            self.ignores_until = S::Chosen::new(now.plus_ms(IGNORED_MS));
+            self.ignores_until = S::Chosen::new(now.plus_ms(IGNORE_DROPPED_ROWS_MS));
             if let Some(journal) = self.journal.as_deref_mut() {
-                // The log has the rows until it is written anew.
+                // The log keeps the dropped rows until it is rewritten.
                 journal.restart();
             }
         }
-        self.forget_named(archive);
+        self.reset_archived_rows(archive);
     }
 
-    /// Peers drop the rows that an archive names, so nothing is known of them any more. Those that stay here are sent again.
+    /// Discards the peers' known frontiers for the rows that an archive names, because peers drop those rows. Rows that
+    /// remain on this node are sent again.
     #[cold]
-    fn forget_named(&mut self, archive: RowId) {
+    fn reset_archived_rows(&mut self, archive: RowId) {
         for node in self.replica.named_by(archive) {
             let rows = &mut self.replica.causality.rows;
             for place in rows.places_of(node) {
@@ -90,13 +93,13 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Whether an archive may still be on its way to some member.
+    /// Whether rows were dropped so recently that some members may not have the archive yet.
     #[inline]
     fn has_just_dropped(&self, now: Instant) -> bool {
         self.ignores_until.as_deref().is_some_and(|until| now < *until)
     }
 
-    /// Whether a row was dropped a moment ago.
+    /// Whether the row was dropped recently, so that peers' references to it must be ignored.
     #[inline]
     pub(in crate::engine) fn is_ignored(&self, (node, epoch): (NodeIndex, u64), now: Instant) -> bool {
         let Causality { members, rows, .. } = &self.replica.causality;

@@ -18,7 +18,7 @@ use crate::wire::gossip::Lists;
 pub use expiry::Expiry;
 
 impl<S: Product> Engine<S> {
-    /// Forgets the tombstones that nobody needs any more. O(1), and O(log keys) for each that is forgotten.
+    /// Purges the tombstones that no member needs any more. O(1), plus O(log keys) per purged tombstone.
     pub(super) fn collect_tombstones(&mut self) {
         if self.is_level_1() || self.tells_deletions && self.events.wait() {
             return;
@@ -48,7 +48,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Merges an entry of a peer, unless it was deleted before.
+    /// Merges a peer's entry, unless the entry has already been deleted.
     #[inline]
     pub(super) fn merge_at_level_0<'m, L: Lists<'m>>(
         &mut self,
@@ -72,9 +72,11 @@ impl<S: Product> Engine<S> {
         outcome
     }
 
-    /// Deletes what a peer knows as deleted: see [`LwwMap::bury`]. Only a disk brings such values back: without one, a peer without an
-    /// entry may lack a newer write, which was lost with its author. The disk still has the values, and the tombstones may be forgotten
-    /// at once.
+    /// Deletes values that a peer knows to be deleted: see [`LwwMap::bury`]. Only needed with a disk, which can restore
+    /// such values. Without a disk, the peer may instead be missing a newer write that was lost with its author.
+    ///
+    /// The range is marked as unsaved, because the log still has the values and the tombstones may be purged
+    /// immediately.
     pub(super) fn bury<'m, L: Lists<'m>>(&mut self, reading: &Reading<'_, 'm, L>, row: RowId, from: u64, to: u64) {
         let tell = |dot| {
             if self.config.events {
@@ -82,12 +84,12 @@ impl<S: Product> Engine<S> {
             }
         };
         if let Some(from) = self.replica.store.map.bury_each(&self.replica.causality, row, from, to, tell) {
-            self.disk_lacks(DotRange { row, from, to, source: None }, reading.now.at);
+            self.mark_unsaved(DotRange { row, from, to, source: None }, reading.now.at);
         }
     }
 
-    /// An entry may have been deleted, and nobody may hold it any more. It counts as lost on the way: a peer that holds
-    /// it sends it again.
+    /// Drops a delayed entry that may have been deleted on all members, as if the network had lost it. A peer that
+    /// still stores the entry will resend it.
     #[cold]
     fn drop_late<'m, L: Lists<'m>>(
         &mut self,
@@ -102,8 +104,9 @@ impl<S: Product> Engine<S> {
         Outcome::Forgotten
     }
 
-    /// A write came that was deleted, and the tombstone is forgotten here. Whoever holds the write does not know of that, so the key is
-    /// deleted again, with the stamp of the write: this deletes nothing newer.
+    /// Handles a write that was deleted and whose tombstone this node has purged. The nodes that store the write missed
+    /// the deletion, so the key is deleted again. The new tombstone has the write's timestamp and cannot remove a newer
+    /// value.
     #[cold]
     fn delete_again<'m, L: Lists<'m>>(
         &mut self,

@@ -8,12 +8,14 @@ use crate::storage::Storage;
 
 impl<S: Storage> LwwMap<S> {
     #[doc(hidden)]
-    /// Forgets the tombstones of all eras up to `era`: their keys' places are free. No write that is older than one of them may turn up
-    /// afterwards. An era is a number that only the caller gives a meaning. `may_go` is told each slot and its entry, and ends it with
-    /// false. Returns the largest stamp among them. O(tombstones forgotten), each as an entry that is superseded.
+    /// Purges the tombstones of all eras up to `era` and frees their slots. The caller defines what an era is, and must
+    /// ensure that no write older than these tombstones arrives afterwards.
+    ///
+    /// `may_go` is called with each slot and its entry, and stops the purge by returning false. Returns the latest
+    /// purged timestamp. Each purged tombstone costs as much as superseding an entry.
     pub fn forget(&mut self, era: u32, mut may_go: impl FnMut(u32, &Entry<'_>) -> bool) -> GcWatermark {
         let mut watermark = GcWatermark::default();
-        // Bounded by the number of tombstones: each turn takes one out of the line.
+        // Bounded by the number of tombstones: each iteration removes one from the queue.
         while let Some(slot) = self.slots.get_mut(self.tombstones.first as usize) {
             if slot.place_mut().is_none_or(|place| place.era > era) {
                 break;
@@ -30,29 +32,30 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// Whether an entry may be older than a deletion that was forgotten here: it is not above the floor, and nothing
-    /// newer of its key is here. O(1) while nothing was forgotten.
+    /// Whether an entry may be older than a purged tombstone: its timestamp is at or below the GC watermark, and the
+    /// map has nothing newer for its key. O(1) if nothing has been purged.
     #[must_use]
     pub fn may_be_deleted(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>) -> bool {
         if !Self::IS_THERE || self.watermark.stamp_us == 0 || !<Self as Replicated<S>>::owns(entry.tag) {
             return false;
         }
         let Some(said) = Said::of(entry).filter(|said| said.stamp_us <= self.watermark.stamp_us) else { return false };
-        // A tombstone that stands may be older than the forgotten one: it may be that of another write that turned up. A value that
-        // is older than the entry proves nothing, unless this node itself has made the entry: then it has held it.
+        // A stored tombstone may be older than the purged one, because it may stem from another resurrected write. A
+        // stored older value proves nothing, unless this node made the entry and so must once have stored it.
         let proves = |slot: &Slot<_>| slot.is_tombstone() || causality.rows.is_immune(dot.row);
         let slot = self.find(said.key).and_then(|at| self.slots.get(at as usize));
         slot.is_none_or(|slot| proves(slot) && !Self::is_superseded(causality, dot, &said, slot))
     }
 
     #[doc(hidden)]
-    /// A peer with the same version vector has no entries for the dots of `(from, to]`. So what this node holds there, at or below its
-    /// floor, was deleted: a tombstone takes its place. O(log entries) for each. Gives the dot before the first of them, if there is one.
+    /// Replaces the values in `(from, to]` that are at or below the GC watermark with tombstones. Called when a peer
+    /// with the same version vector has no entries in that range, which proves that they were deleted. Returns the
+    /// sequence number before the first replaced value, if any. O(log entries) per value.
     pub fn bury(&mut self, causality: &Causality<S>, row: RowId, from: u64, to: u64) -> Option<u64> {
         self.bury_each(causality, row, from, to, |_| {})
     }
 
-    /// As [`LwwMap::bury`]. `buried` is told the dot of each value, which its tombstone has now.
+    /// Like [`LwwMap::bury`], and calls `buried` with the dot of each replaced value. The tombstone keeps that dot.
     pub(crate) fn bury_each(
         &mut self,
         causality: &Causality<S>,
@@ -76,7 +79,7 @@ impl<S: Storage> LwwMap<S> {
         before_first
     }
 
-    /// Gives the entry in a slot another dot. A tombstone counts as one that has just come.
+    /// Moves the entry in a slot to another dot. A tombstone is queued again as if it were new.
     pub(crate) fn move_to(&mut self, causality: &Causality<S>, at: u32, dot: Dot) {
         let before = self.term(at, causality);
         self.unlink(at);
@@ -87,7 +90,7 @@ impl<S: Storage> LwwMap<S> {
         self.fingerprint = self.fingerprint.wrapping_sub(before).wrapping_add(self.term(at, causality));
     }
 
-    /// Whether the map holds just what an entry says, under whichever dot.
+    /// Whether the map stores exactly this key, value and timestamp, under any dot.
     pub(crate) fn holds(&self, entry: &Entry<'_>) -> bool {
         let Some(Said { key, value, stamp_us }) = Said::of(entry) else { return false };
         self.find(key).and_then(|at| self.slot(at)) == Some((key, value, stamp_us))

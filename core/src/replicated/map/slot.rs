@@ -1,47 +1,48 @@
-//! A slot of the map: a key with its value, a tombstone, or free. Slots without a value stand in lines.
+//! A slot of the map stores a key and its value, stores a tombstone, or is free. Tombstones and free slots are linked
+//! into queues.
 
 use crate::causality::RowId;
 use crate::id::Value;
 use crate::replicated::chain::{Link, Linked};
 use crate::storage::{Owners, Texts};
 
-/// A value or key: of a string its handle.
+/// A stored key or value. A string is stored as its handle.
 #[derive(Clone, Debug)]
-pub(super) enum Kept<H> {
+pub(super) enum Stored<H> {
     Int(i64),
     Text(H),
     /// As a value: the key was deleted. As a key: the slot is free.
     Nothing(Place),
 }
 
-/// The place of a slot in a [`Line`].
+/// A slot's links in a [`SlotQueue`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub(super) before: u32,
     pub(super) after: u32,
-    /// Of a tombstone: the era in which it came. See `LwwMap::forget`.
+    /// For a tombstone, the era in which it was stored. See `LwwMap::forget`.
     pub(super) era: u32,
 }
 
-/// No slot.
+/// The null link.
 pub(super) const NONE: u32 = u32::MAX;
 
-/// Slots without a value, in the order in which they came: the tombstones, or the free slots.
+/// A doubly linked FIFO queue of tombstones or of free slots.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Line {
+pub(super) struct SlotQueue {
     pub(super) first: u32,
     pub(super) last: u32,
     pub(super) len: u32,
 }
 
-impl Line {
+impl SlotQueue {
     pub(super) const EMPTY: Self = Self { first: NONE, last: NONE, len: 0 };
 }
 
-impl<H> Kept<H> {
+impl<H> Stored<H> {
     pub(super) const NOTHING: Self = Self::Nothing(Place { before: NONE, after: NONE, era: 0 });
 
-    /// The value; `None` if there is nothing.
+    /// The value; `None` for a tombstone or free slot.
     pub(super) fn get<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> Option<Value<'a>> {
         match self {
             Self::Int(int) => Some(Value::Int(*int)),
@@ -72,7 +73,7 @@ impl<H> Kept<H> {
         }
     }
 
-    /// Gives the room of a string back. Nothing is left here.
+    /// Clears the value and frees its string, if it has one.
     pub(super) fn release(&mut self, texts: &mut impl Texts<Handle = H>) {
         if let Self::Text(handle) = core::mem::replace(self, Self::NOTHING) {
             texts.release(&handle);
@@ -80,7 +81,7 @@ impl<H> Kept<H> {
     }
 }
 
-/// Bytes that a key or value takes of the room for strings.
+/// The bytes of string space that a key or value uses.
 pub(super) fn text_len(value: Option<Value<'_>>) -> usize {
     match value {
         None | Some(Value::Int(_)) => 0,
@@ -88,17 +89,17 @@ pub(super) fn text_len(value: Option<Value<'_>>) -> usize {
     }
 }
 
-/// What a string belongs to: the key or the value of a slot.
+/// Encodes the owner of a string: the key or the value of a slot.
 pub(super) fn owner(slot: u32, is_value: bool) -> u32 {
     slot << 1 | u32::from(is_value)
 }
 
 #[derive(Clone)]
 pub(super) struct Slot<H> {
-    pub(super) key: Kept<H>,
-    pub(super) value: Kept<H>,
+    pub(super) key: Stored<H>,
+    pub(super) value: Stored<H>,
     pub(super) stamp_us: u64,
-    /// The note is the row of the dot.
+    /// `link.note` is the row of the entry's dot.
     pub(super) link: Link,
 }
 
@@ -108,10 +109,10 @@ impl<H> Slot<H> {
     }
 
     pub(super) fn is_tombstone(&self) -> bool {
-        matches!(self.value, Kept::Nothing(_))
+        matches!(self.value, Stored::Nothing(_))
     }
 
-    /// The place in the line in which the slot stands, if it has no value or is free.
+    /// The slot's queue links, if it is a tombstone or free.
     pub(super) fn place_mut(&mut self) -> Option<&mut Place> {
         let Self { key, value, .. } = self;
         key.place_mut().or_else(|| value.place_mut())
@@ -135,13 +136,13 @@ impl<H> Owners<H> for [Slot<H>] {
     }
 }
 
-/// The hash of the key in a slot.
+/// Returns a function that hashes the key in a given slot.
 pub(super) fn hashes<H>(slots: &[Slot<H>], texts: &impl Texts<Handle = H>, by: u64) -> impl Fn(u32) -> u64 {
     move |at| slots.get(at as usize).and_then(|slot| slot.key.get(texts)).map_or(0, |key| key.keyed_hash(by))
 }
 
-impl Line {
-    /// Puts a slot without a value at the end.
+impl SlotQueue {
+    /// Appends a tombstone or free slot.
     pub(super) fn add<H>(&mut self, slots: &mut [Slot<H>], at: u32, era: u32) {
         let place = |slots: &mut [Slot<H>], at: u32, change: &dyn Fn(&mut Place)| {
             if let Some(place) = slots.get_mut(at as usize).and_then(Slot::place_mut) {
@@ -158,7 +159,7 @@ impl Line {
         self.len += 1;
     }
 
-    /// Takes a slot out.
+    /// Removes a slot from the queue.
     pub(super) fn take<H>(&mut self, slots: &mut [Slot<H>], at: u32) {
         let Some(Place { before, after, .. }) = slots.get_mut(at as usize).and_then(Slot::place_mut).copied() else {
             return;

@@ -20,7 +20,7 @@ fn key(number: u32) -> String {
     key
 }
 
-/// Writes, deletes and forgets, beside a model.
+/// Runs writes, deletions and purges, and compares the map with a model.
 fn run<S: crate::replicated::Product>(limits: &Limits, steps: &[(u8, u32)]) -> Result<(), TestCaseError> {
     let mut replica = replica::<S>(limits);
     // The value of a key, or the era in which it was deleted.
@@ -72,14 +72,14 @@ fn run<S: crate::replicated::Product>(limits: &Limits, steps: &[(u8, u32)]) -> R
 
 proptest! {
     #[test]
-    fn keys_come_and_go_and_their_places_are_used_again(steps in prop::collection::vec((0_u8..10, 0_u32..24), 0..300)) {
+    fn map_matches_a_model_and_reuses_slots(steps in prop::collection::vec((0_u8..10, 0_u32..24), 0..300)) {
         run::<Tiny>(&Tiny::LIMITS, &steps)?;
         run::<Heap>(&Limits { keys: 9, store_text_bytes: 100, ..Heap::LIMITS }, &steps)?;
     }
 }
 
 #[test]
-fn a_store_takes_new_keys_for_ever_while_old_ones_are_deleted_and_forgotten() {
+fn purging_tombstones_frees_slots_indefinitely() {
     let mut replica = replica::<Small>(&Small::LIMITS);
     for number in 0..100_000 {
         let text = key(number);

@@ -1,21 +1,21 @@
-//! The queue of tombstones, and the floor that remains when they are purged.
+//! The tombstone queue, and the GC watermark that remains after tombstones are purged.
 
-use super::{Kept, LwwMap, Said};
+use super::{LwwMap, Said, Stored};
 use crate::causality::{Causality, Entry};
 use crate::storage::Storage;
 
-/// What is left of all tombstones that were forgotten: the largest stamp among them.
+/// The GC watermark: the latest timestamp among purged tombstones.
 ///
-/// An entry at or below the floor whose key is not there was deleted, if its dot counts as applied.
+/// An entry at or below the watermark has been deleted if its dot is marked as applied but its key is missing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GcWatermark {
-    /// In microseconds; 0 if no tombstone was forgotten.
+    /// In microseconds; 0 if no tombstone has been purged.
     pub stamp_us: u64,
 }
 
 impl<S: Storage> LwwMap<S> {
     #[doc(hidden)]
-    /// Forgets a key as this node did before a restart: the entry is the tombstone that it forgot. A newer entry of the key stays.
+    /// Replays the purge of `tombstone` during recovery. A newer entry for the key is kept.
     pub fn forget_again(&mut self, causality: &Causality<S>, tombstone: &Entry<'_>) {
         let Some(said) = Said::of(tombstone) else { return };
         let Some(at) = self.find(said.key) else { return };
@@ -27,11 +27,11 @@ impl<S: Storage> LwwMap<S> {
     /// The slot of the oldest tombstone, and its era.
     pub(crate) fn oldest_tombstone(&self) -> Option<(u32, u32)> {
         let at = self.tombstones.first;
-        let Kept::Nothing(place) = self.slots.get(at as usize)?.value else { return None };
+        let Stored::Nothing(place) = self.slots.get(at as usize)?.value else { return None };
         Some((at, place.era))
     }
 
-    /// Ends the present era, and returns it.
+    /// Ends the current era, and returns it.
     pub(crate) fn end_era(&mut self) -> u32 {
         self.era = self.era.saturating_add(1);
         self.era - 1
@@ -51,13 +51,13 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// Takes a floor, if it is higher than the present one.
+    /// Raises the GC watermark. A lower value is ignored.
     pub fn raise_watermark(&mut self, watermark: GcWatermark) {
         self.watermark = self.watermark.max(watermark);
     }
 
     #[doc(hidden)]
-    /// The deletion of what an entry writes, with the same stamp. `None` if it writes nothing.
+    /// The deletion that cancels a write, with the same timestamp. `None` if the entry is not a write.
     #[must_use]
     pub fn deletion_of<'a>(entry: &Entry<'a>) -> Option<Entry<'a>> {
         let Said { key, value, stamp_us } = Said::of(entry)?;
@@ -65,7 +65,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// From now on tombstones are of this era. Eras only grow.
+    /// Assigns new tombstones to `era`. Eras must not decrease.
     pub fn begin_era(&mut self, era: u32) {
         self.era = era;
     }

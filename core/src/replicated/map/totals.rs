@@ -1,12 +1,13 @@
-//! The totals of counters by name. They follow each change of a part, so that a read costs the same however many nodes have counted.
+//! Cached totals of named counters. They are updated whenever a part changes, so the cost of a read does not depend on
+//! the number of writers.
 
 use crate::id::Value;
 use crate::storage::{Buf, Storage};
 
-/// The most counters whose totals are kept.
+/// Maximum number of cached totals.
 const TOTALS_MAX: usize = 4_096;
 
-/// Two hashes that stand for the name of a counter. Peers cannot compute the first one.
+/// Two hashes that identify a counter's name. The first is keyed, so peers cannot compute it.
 pub(super) type Name = [u64; 2];
 
 pub(super) fn name(text: &str, secret: u64) -> Name {
@@ -20,29 +21,29 @@ struct Total {
     parts: u32,
 }
 
-/// What the table knows of a counter.
+/// The result of looking up a counter's total.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Known {
     Sum(i128),
-    /// Nobody has counted.
+    /// The counter does not exist.
     Absent,
-    /// There were too many counters: its parts have to be added up.
+    /// The total is not cached, so the caller must add up the parts.
     Unknown,
 }
 
-/// See the module.
 #[derive(Clone)]
 pub(super) struct Totals<S: Storage> {
-    /// In the order of the names.
+    /// Sorted by name.
     totals: S::PerKey<Total>,
-    /// The parts of counters that found no room. While there are any, no counter is added: it might have one of them.
-    outside: u32,
+    /// The number of parts whose counters did not fit. While it is nonzero no counter is added, because its total could
+    /// miss one of those parts.
+    uncached_parts: u32,
 }
 
 impl<S: Storage> Totals<S> {
-    /// A table for a store with room for so many keys.
+    /// Creates a table for a store with capacity for `keys` keys.
     pub(super) fn new(keys: usize) -> Self {
-        Self { totals: S::PerKey::with_limit(keys.min(TOTALS_MAX)), outside: 0 }
+        Self { totals: S::PerKey::with_limit(keys.min(TOTALS_MAX)), uncached_parts: 0 }
     }
 
     fn find(&self, name: Name) -> Result<usize, usize> {
@@ -53,21 +54,22 @@ impl<S: Storage> Totals<S> {
     pub(super) fn get(&self, name: Name) -> Known {
         match self.find(name).ok().and_then(|at| self.totals.get(at)) {
             Some(total) => Known::Sum(total.sum),
-            None if self.outside == 0 => Known::Absent,
+            None if self.uncached_parts == 0 => Known::Absent,
             None => Known::Unknown,
         }
     }
 
-    /// A part of a counter has changed, come or gone. O(log counters), and O(counters) for its first and its last part.
+    /// Records that a part was added, changed or removed. O(log counters), or O(counters) for a counter's first and
+    /// last part.
     pub(super) fn note(&mut self, name: Name, before: Option<i128>, after: Option<i128>) {
         let moved = |parts: u32| (parts + u32::from(after.is_some())).saturating_sub(before.is_some().into());
         let at = match self.find(name) {
             Ok(at) => at,
-            Err(at) if self.outside == 0 && self.totals.push(Total { name, sum: 0, parts: 0 }).is_ok() => {
+            Err(at) if self.uncached_parts == 0 && self.totals.push(Total { name, sum: 0, parts: 0 }).is_ok() => {
                 self.totals[at..].rotate_right(1);
                 at
             }
-            Err(_) => return self.outside = moved(self.outside),
+            Err(_) => return self.uncached_parts = moved(self.uncached_parts),
         };
         let total = &mut self.totals[at];
         total.sum += after.unwrap_or(0) - before.unwrap_or(0);
@@ -85,7 +87,7 @@ mod tests {
     use crate::storage::Heap;
 
     #[test]
-    fn a_counter_that_found_no_room_has_no_total_until_all_such_parts_are_gone() {
+    fn no_total_is_added_while_uncached_parts_exist() {
         let [a, b, c] = [[3, 0], [1, 0], [2, 0]];
         let mut totals = Totals::<Heap>::new(2);
         totals.note(a, None, Some(i64::MAX.into()));
@@ -95,7 +97,7 @@ mod tests {
         assert_eq!([a, b, c].map(|name| totals.get(name)), [Known::Sum(1 << 63), Known::Sum(0), Known::Absent]);
         totals.note(c, None, Some(7));
         totals.note(b, Some(0), None);
-        // There is room now, but the first part would be missing.
+        // The table has space now, but the total would miss the first part.
         totals.note(c, None, Some(8));
         assert_eq!([a, b, c].map(|name| totals.get(name)), [Known::Sum(1 << 63), Known::Unknown, Known::Unknown]);
         totals.note(c, Some(7), None);
