@@ -1,5 +1,4 @@
-//! The loop of a driver, for two nodes at once. There are no sockets, and time is a number that moves on to the next
-//! timer.
+//! A minimal driver loop for two nodes. It uses no sockets, and simulated time jumps to the next timer.
 
 use rumormill_core::storage::Tiny;
 use rumormill_core::{Change, Config, Member, Now, Value};

@@ -177,7 +177,7 @@ impl<S: Product> Engine<S> {
         let epoch = epoch.unwrap_or(config.incarnation);
         gossip.go_on_in(epoch);
         let begun = replica.begin(epoch);
-        debug_assert!(begun.is_ok(), "an empty table has room for a row, and a full one has that of this node");
+        debug_assert!(begun.is_ok(), "the row table has space for the row of this node, or already contains it");
         gossip.adapt_interval(self.adaptive_interval);
         self.configure(Instant::ZERO);
         self.note_expiring(now.at);
@@ -288,7 +288,7 @@ impl<S: Product> Engine<S> {
 
     /// Runs the timers that are due. If staged changes were rolled back, returns the commit index that precedes them.
     #[inline]
-    #[must_use = "whoever waits for these changes has to be told"]
+    #[must_use = "requests that wait for the rolled-back changes must be failed"]
     pub(crate) fn handle_timeout(&mut self, now: Now) -> Option<u64> {
         let undone_after = if self.gossip.is_due(now.at) { self.run_timers(now) } else { None };
         if self.replica.store.map.tombstones() > 0 && !self.gossip.has_peers() {

@@ -13,7 +13,7 @@ use crate::replicated::{
 };
 use crate::time::Instant;
 
-/// The most entries of a set that are sorted on the stack.
+/// Sets with up to this many entries are sorted on the stack.
 const SMALL_SET: usize = 64;
 
 /// A copy of an entry of a counter or set.

@@ -190,6 +190,6 @@ fn head_of<S: Application>(engine: &Engine<S>) -> Head {
     let mut out = Out::new(&mut head);
     out.head(engine.replica.causality.members.id(engine.me()));
     let fits = out.finish();
-    debug_assert!(fits.is_ok(), "an id is at most half as long as the room for the head");
+    debug_assert!(fits.is_ok(), "the head buffer is twice the maximum length of an id");
     head
 }

@@ -1,5 +1,5 @@
-//! Attacks of a member that lies, and their bounds. Each row of docs/attacks.md has a test here. The table is one page,
-//! so its tests are one file, although it is long.
+//! Attacks by a malicious member, and the limits on their effects. Each row of docs/attacks.md has a test here. The
+//! file is long because it mirrors that single page.
 
 use rumormill_core::config::INCARNATION_MAX;
 use rumormill_core::gossip::Rule;
@@ -199,7 +199,7 @@ fn own_cells_and_dots_that_others_claim_change_nothing_here() {
             one.ask(r#""type":"add","delta":1"#);
             assert_eq!(one.ask(r#""type":"read""#)["value"], 6, "{strategy:?}: {claim}");
             assert!(one.node().stats().impostors > 0);
-            // It goes on in a life of which nobody claims more.
+            // The node continues in a new epoch, for which nobody has claimed changes.
             assert_eq!((one.session(), one.frontier("n0", 101)), (101, 1), "{strategy:?}: {claim}");
         }
     }
@@ -461,7 +461,7 @@ fn replayed_messages_of_an_older_session_are_merged_and_not_believed() {
             forge(&mut sim, 1, 0, &old);
             sim.run_for_ms(10);
         }
-        // In ten seconds it is told twice per second.
+        // The node sends at most two notifications per second over ten seconds.
         assert!(sim.traffic()[0].sent - sent <= 22, "{strategy:?}: {} messages", sim.traffic()[0].sent - sent);
         assert_eq!((hex_view(&sim, 0), sim.node(0).stats().impostors), (view, 0), "{strategy:?}");
         assert!(sim.node(0).is_settled(), "{strategy:?}");
@@ -640,7 +640,8 @@ fn changes_reach_a_member_that_is_said_to_hold_them() {
     for strategy in Strategy::ALL {
         let reaches = |nodes: usize| {
             let mut sim = cluster(strategy, nodes);
-            // The first value leaves at once. Before the second one leaves, n1 is told that n0 holds it.
+            // The first value is sent immediately. Before the second is sent, n1 receives a claim that n0 already
+            // stores it.
             broadcast(&mut sim, 1, 1);
             broadcast(&mut sim, 1, 2);
             forge(&mut sim, 0, 1, r#""inc":1000000,"digest":{"n1@1000001":50}"#);

@@ -1,4 +1,4 @@
-//! What happens when a structure of the core is full. ARCHITECTURE.md has the table of all bounds.
+//! Behavior when a structure of the core is full. ARCHITECTURE.md lists all limits.
 
 use rumormill_core::data_type::Application;
 use std::collections::BTreeSet;
@@ -54,7 +54,7 @@ fn a_local_change_that_finds_no_room_is_an_error_and_takes_no_dot() {
     let refused = node.update(NOW, Change::Write { key: Value::Int(16), value: Value::Int(1) });
     assert_eq!(refused, Err(UpdateError::Full(Bound::Keys(16))));
     assert_eq!(before, (node.digest(), node.replica().own_seq()));
-    // A change that needs no room is accepted, and takes the next dot.
+    // A change that needs no additional space is accepted, and gets the next dot.
     let dot = node.update(NOW, Change::Write { key: Value::Int(3), value: Value::Int(2) });
     assert_eq!(dot.map(|dot| dot.map(|dot| dot.seq)), Ok(Some(145)));
     assert_eq!(ask(&mut node, json!({"type": "broadcast", "message": 5}))["type"], "broadcast_ok");
@@ -96,7 +96,7 @@ fn an_entry_of_a_peer_that_finds_no_room_is_not_marked_is_counted_and_is_offered
     assert!(net.get("small").values().contains("127"), "what came first is kept");
     let refused = net.get("small").stats().refused_full;
     assert!(refused >= 12, "{refused} were counted");
-    // Changes that need no room still arrive, in both directions.
+    // Changes that need no additional space still replicate in both directions.
     net.update("roomy", Change::Add(5)).expect("a counter has room");
     net.run_for(5_000);
     assert!(ids.iter().all(|id| net.get(id).count() == 12));
@@ -228,7 +228,7 @@ fn a_message_is_cut_at_an_entry_and_the_rest_follows() {
     let mut net = Net::new(ids);
     ids.iter().for_each(|id| net.add::<Tiny>(id, config));
     let text = |at: i64| format!("{at:024}");
-    // A past life with a very large dot, as after many years.
+    // A past epoch with a very large sequence number, as after many years of use.
     let past = format!("{}@{}", ids[0], INCARNATION_MAX - 1);
     let write = json!(["w", text(0), text(1), WALL_US]);
     let digest = json!({&*past: SEQ_MAX - 1});

@@ -1,5 +1,5 @@
-//! Wall clocks that are wrong by an hour, a year or decades: whatever a node acknowledges reaches all others, and no clock
-//! follows a wrong one. With disks, `lab/tests/it/clocks.rs` tests the same.
+//! Wall clocks that are wrong by an hour, a year or decades. Every acknowledged write must reach all nodes, and no node
+//! may adopt a wrong clock. `lab/tests/it/clocks.rs` tests the same with disks.
 
 use rumormill_core::{Change, Config, Strategy, Value};
 use rumormill_sim::EPOCH_US;

@@ -1,4 +1,4 @@
-//! Clusters whose nodes speak the compact form.
+//! Clusters whose nodes use the compact message format.
 
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Change, Config, Member, Now, Strategy, Transmit, Value};
@@ -55,7 +55,8 @@ fn ends_equal(cluster: &mut Sim, seed: u64, silent_within_ms: u64) {
     assert!(cluster.nodes().all(|node| node.is_settled() && node.stats().malformed_lines == 0), "seed {seed}");
 }
 
-/// Changes, restarts and a cut while messages are lost, and then quiet. Gives how many messages were not read.
+/// Runs changes, restarts and a partition under message loss, until the cluster is quiescent. Returns the number of
+/// messages that could not be read.
 fn survive(seed: u64, strategy: Strategy, loss: f64, most: usize) -> u64 {
     let make = |seat: Seat<'_>| speaker(seat, strategy, most);
     let mut cluster = Sim::new(5, links(loss), seed, make);
@@ -193,10 +194,10 @@ impl Calm {
         }
     }
 
-    /// Delivers what waits, and what follows from it. Gives the messages.
+    /// Delivers all pending messages and those they trigger. Returns the messages.
     fn pass(&mut self) -> Vec<(usize, usize, Vec<u8>)> {
         let mut all = Vec::new();
-        // Who speaks first here is heard first.
+        // Messages are delivered in the order in which they were sent.
         while let Some((from, to, message)) = self.next() {
             let id = self.members[from].id(self.members[from].me()).to_owned();
             self.members[to].handle_compact(self.now, &id, &message).unwrap();
@@ -252,7 +253,7 @@ fn messages_are_written_as_the_document_shows() {
     calm.change(1, Change::Add(300));
     assert_golden("compact uplink", &[calm.next().unwrap()]);
 
-    // Who has heard nobody names everybody by id.
+    // A node that has not heard from any peer names all nodes by id.
     let mut first = Calm { members: Vec::new(), now: Now::monotonic_ms(0) };
     let config = Config { incarnation: 7, seed: 1, ..Config::default() };
     first.members.push(Member::join(config, "n1", ["n1", "n2", "n3"], first.now).unwrap());

@@ -1,5 +1,6 @@
-//! Deleted keys stay deleted, and are forgotten when nobody needs to remember them. Each rule of `docs/replication.md` is
-//! also switched off here, to see what it is for. `deletion_model.rs` has the same rules in a small model.
+//! Deleted keys stay deleted, and their tombstones are purged once no member needs them. Each rule of
+//! `docs/replication.md` is also disabled once, to show why it is needed. `deletion_model.rs` checks the same rules in
+//! a small model.
 
 use rumormill_core::gossip::Rule;
 use rumormill_core::storage::Limits;
@@ -129,7 +130,8 @@ fn under_constant_load_the_number_of_tombstones_levels_off() {
     }
 }
 
-/// A write of `n0` is under way for long. Meanwhile the key is deleted, and everybody forgets that. `meanwhile` happens then.
+/// Delays a write from `n0` until the key has been deleted and all nodes have purged the tombstone. `meanwhile` runs at
+/// that point.
 fn late(strategy: Strategy, without: &[Rule], meanwhile: impl Fn(&mut Sim)) -> bool {
     let mut sim = cluster(strategy, without);
     let late = write_and_copy(&mut sim, 0);
@@ -219,8 +221,8 @@ fn a_member_that_was_away_learns_of_the_deletion() {
     }
 }
 
-/// `n1` deletes a key that `n3` has written before, in a message that is still under way. `n2` has seen the deletion. Returns whether the
-/// key is there when the message has come.
+/// `n1` deletes a key while an earlier write from `n3` is still in flight. `n2` has seen the deletion. Returns whether
+/// the key exists after the write has arrived.
 fn overtaken(without: &[Rule]) -> bool {
     let mut one = One::new(config(1, Strategy::Rumor), without);
     one.join("n1", &["n1", "n2", "n3"]);

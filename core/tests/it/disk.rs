@@ -1,4 +1,4 @@
-//! A node with a disk: nothing is visible before it is durable, and a node comes back with what it had.
+//! A node with a disk: no change is visible before it is durable, and a restarted node recovers its state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -171,7 +171,7 @@ fn a_log_stays_within_a_few_times_the_state() {
 
 #[test]
 fn a_disk_that_is_full_at_the_end_of_a_checkpoint_keeps_the_log_before_it() {
-    // The state takes several batches, and the log is written anew every few changes.
+    // The state spans several batches, and the log is rewritten every few changes.
     let (mut disk, mut now, mut refused) = (Disk::default(), 0, 0);
     let read = |disk: &Disk, now| node_with(Limits { staged_bytes: 256, ..limits() }, disk, 5, r#"["n1"]"#, at(now));
     let mut node = read(&disk, now);
@@ -263,7 +263,7 @@ fn a_node_with_the_data_of_a_backup_begins_another_life_before_it_uses_a_number_
     assert!(restored.is_settled() && peer.is_settled());
 }
 
-/// What clients were told, and what a node must therefore hold after any crash.
+/// The acknowledged changes, which the node must still have after any crash.
 #[derive(Debug, Default)]
 struct Acknowledged {
     values: BTreeSet<u64>,
@@ -412,7 +412,7 @@ impl Crashes {
         node.handle_line(at(self.ms), line.as_bytes()).unwrap();
     }
 
-    /// The batch under way is refused or becomes durable, or the next one is polled.
+    /// Rejects or commits the batch in flight, or polls the next batch.
     fn write(&mut self, node: &mut Node<Heap>) {
         match self.under_way.take() {
             Some((batch, _)) if self.rng.chance(100) => node.handle_disk_full(at(self.ms), batch.number),
@@ -472,7 +472,7 @@ impl Crashes {
         }
     }
 
-    /// The power is cut: the batch under way is on the disk, or it is not.
+    /// Simulates a power failure, which the batch in flight may or may not survive.
     fn cut(&mut self) {
         if let Some((batch, bytes)) = self.under_way.take().filter(|_| self.rng.chance(500)) {
             self.disk.keep(batch, bytes);

@@ -1,4 +1,4 @@
-//! A node with a disk, and orders of events that a review found: each of them broke a rule once.
+//! Regression tests for a node with a disk. Each order of events here once violated a rule.
 
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Applied, Change, Config, Event, JoinError, Node, Options, RecoveryError, Value};
@@ -18,7 +18,7 @@ fn a_transaction_is_made_as_a_whole_or_not_at_all_with_a_disk() {
     let mut disk = Disk::default();
     let mut node = begun(Limits { keys: 4, ..limits() }, &mut disk, r#"["n1"]"#);
     let keys = |node: &Node<Heap>| node.member().unwrap().store().map.len();
-    // Two changes wait, each of which may need a key, so there is room for two of the three that follow.
+    // Two changes are staged and each may need a key, so only two of the next three fit.
     assert!(ask(&mut node, at(1), r#""type":"write","key":1,"value":1"#).is_empty());
     assert!(ask(&mut node, at(1), r#""type":"write","key":1,"value":2"#).is_empty());
     let three = r#""type":"txn","txn":[["w",2,2],["w",3,3],["w",4,4]]"#;
@@ -93,7 +93,7 @@ fn record(kind: u8, numbers: &[u64], rest: &[u8]) -> Vec<u8> {
     [kind].into_iter().chain(numbers).chain(rest.iter().copied()).collect()
 }
 
-/// Reads a log that ends with these records. If the node takes it, it goes on with it for a while.
+/// Recovers from a log that ends with these records. If the node accepts the log, runs the node for a while.
 fn live_on(records: &[u8]) {
     let mut disk = Disk::default();
     drop(begun(limits(), &mut disk, r#"["n1","n2","n3"]"#));
@@ -166,7 +166,7 @@ fn the_log_of_a_store_that_is_nearly_full_can_be_read() {
     write(1, "n2", 0, 1, 80, 0);
     write(1, "n3", 0, 2, 80, 0);
     write(1, "n2", 1, 3, 5, 1);
-    // Key 2 becomes short, and then there is room for a long value of key 3. The log has the row of `n2` first.
+    // Key 2 shrinks, which makes space for a long value of key 3. The log has the row of `n2` first.
     hear(&mut node, at(400), "n3", 1, &format!(r#"["w",2,"xxxxx",{}]"#, WALL_US + 2));
     hear(&mut node, at(400), "n2", 2, &format!(r#"["w",3,"{}",{}]"#, "x".repeat(80), WALL_US + 3));
     sync(&mut node, &mut disk, at(700));
@@ -216,7 +216,7 @@ fn strings_that_were_allowed_to_be_longer_are_not_damage() {
     assert_eq!(read, Err(RecoveryError::TooLong));
 }
 
-/// Makes a change every 100 ms, with a disk that takes so many bytes. Gives how many were made.
+/// Makes a change every 100 ms, on a disk of `capacity` bytes. Returns the number of accepted changes.
 fn fill(node: &mut Node<Heap>, disk: &mut Disk, capacity: usize, ms: &mut u64) -> usize {
     let before = node.member().unwrap().store().set.len();
     for _ in 0..3_000 {
@@ -324,7 +324,7 @@ fn entries_beyond_a_frontier_are_written_once() {
     let mut disk = Disk::default();
     let mut node = begun(Limits { keys: 1, ..limits() }, &mut disk, r#"["n1","n2"]"#);
     hear(&mut node, at(1), "n2", 0, &format!(r#"["w",1,1,{WALL_US}]"#));
-    // There is no room for a second key, so the frontier stays below it. The values after it are taken.
+    // The second key does not fit, so the frontier stays below it. The values after it are accepted.
     hear(&mut node, at(1), "n2", 1, &format!(r#"["w",2,1,{WALL_US}]"#));
     for seq in 2..500 {
         hear(&mut node, at(1), "n2", seq, &seq.to_string());
@@ -352,7 +352,7 @@ fn a_deletion_that_was_forgotten_before_it_was_durable_is_made_again() {
         }
         assert!(peer.store().map.len() == 1 && peer.is_settled());
         peer.update(at(3_000), Change::Delete { key: Value::Int(1) }).unwrap();
-        // The disk stands still while both nodes delete the key and forget that.
+        // The disk stalls while both nodes delete the key and purge its tombstone.
         (3_000..3_000 + crash_at).for_each(|ms| talk_once(&mut first, &mut peer, ms));
         let mut node = node(&disk, 900, ids, at(4_000));
         assert_eq!(keys(&node), 1);
@@ -377,7 +377,7 @@ fn a_value_that_a_peer_knows_as_deleted_is_deleted_on_the_disk_too() {
         talk_once(&mut first, &mut peer, ms);
         sync(&mut first, &mut disk, at(ms));
     }
-    // The disk stands still while both nodes delete the key and forget that.
+    // The disk stalls while both nodes delete the key and purge its tombstone.
     peer.update(at(3_000), Change::Delete { key: Value::Int(1) }).unwrap();
     (3_000..3_200).for_each(|ms| talk_once(&mut first, &mut peer, ms));
     let mut options = Options::new(Config { incarnation: 900, events: true, ..DURABLE });

@@ -1,4 +1,4 @@
-//! What a program finds that drives a member itself.
+//! The API as seen by a program that drives a member directly.
 
 use rumormill_core::storage::{Heap, Limits, Tiny};
 use rumormill_core::{Applied, Change, Config, Event, Member, Node, OwnedEvent, Rejected, Undone, UpdateError, Value};

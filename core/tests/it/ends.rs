@@ -1,4 +1,5 @@
-//! What a node does at its end, and what it knows at its start: that others hold what it holds, and that it holds what they hold.
+//! Handover and catch-up: at shutdown a node verifies that its peers store its data, and at startup that it stores
+//! theirs.
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Change, Config, Instant, Member, Strategy, Value};
@@ -120,7 +121,7 @@ fn a_change_is_at_so_many_members_after_a_round_trip() {
             assert!(copies > members as usize, "{strategy:?}: {copies} with {members}");
             sim.run_for_ms(1_000);
         }
-        // Who is cut off has no copy.
+        // A partitioned node has no copy.
         sim.partition(&[1]);
         sim.with(1, |node, now| node.update(now, Change::Broadcast(Value::Int(9)))).unwrap();
         let change = sim.node(1).latest_change();

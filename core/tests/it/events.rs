@@ -1,4 +1,4 @@
-//! A program that follows the events knows what the store holds.
+//! A program can mirror the store by consuming events.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,8 @@ fn stored(member: &Member<Heap>) -> Keys {
     member.store().map.iter().map(|(key, value, _)| (int(key), int(value))).collect()
 }
 
-/// So many changes are in one message that those after a lost one are too far ahead for their dots to be marked.
+/// A message has so many changes that, after one message is lost, the following changes are too far ahead for their
+/// dots to be marked.
 #[test]
 fn events_tell_of_each_change_also_behind_a_lost_message() {
     for strategy in Strategy::ALL {

@@ -1,7 +1,7 @@
-//! Faults that were seen with one node and a few lines. Each test has the lines of the fault, and also runs without the
-//! rule that mended it, if a rule can be switched off.
+//! Regression tests for faults that one node and a few input lines reproduce. Where the rule that fixed a fault can be
+//! disabled, the test also runs without it.
 //!
-//! Lines that name a view have today's names of views, with sixteen digits instead of eight.
+//! View names in the lines use the current format, with sixteen digits instead of eight.
 
 use rumormill_core::gossip::Rule;
 use rumormill_core::{Change, Strategy, Value};
@@ -160,7 +160,7 @@ fn who_writes_from_a_lower_session_is_told_of_the_higher_one() {
     one.hear("n1", &lower);
     assert_eq!(one.sent.len(), before + 1);
     assert_eq!(one.sent[before].body["lives"]["n1"], 9);
-    // However often the old session writes, it is told once in half a second.
+    // However often the old incarnation sends, it is notified at most once per half second.
     for _ in 0..400 {
         one.hear("n1", &lower);
     }

@@ -1,5 +1,5 @@
-//! Faults that were seen in whole clusters, in simulated time. Each test also runs without the rule that mended the
-//! fault, if a rule can be switched off.
+//! Regression tests for faults of whole clusters, in simulated time. Where the rule that fixed a fault can be disabled,
+//! the test also runs without it.
 
 use rumormill_core::config::{control_bytes, min_message_bytes};
 use rumormill_core::gossip::Rule;
@@ -19,7 +19,7 @@ fn many_rows(nodes: usize) -> Limits {
     Limits { rows: 2_048, ..limits(nodes) }
 }
 
-/// Gives the second node `values` values at once.
+/// Adds `values` values to the second node in one step.
 fn fill(sim: &mut Sim, values: i64) {
     sim.with(1, |node, now| {
         for value in 0..values {
@@ -147,7 +147,7 @@ fn a_node_that_is_killed_64_times_loses_nothing_that_it_had_sent() {
             eprintln!(
                 "{strategy:?}, {nodes} nodes, n{victim} killed: lines of {killed} bytes, {before} where nobody was"
             );
-            // Four rows of past lives, in turn.
+            // The digest rotates through the rows of past epochs, four at a time.
             assert!(
                 killed <= before + 4 * r#", "n0@1000000": 1"#.len() + 8,
                 "{strategy:?}, {nodes}: {killed}, {before}"
@@ -195,7 +195,7 @@ fn a_node_that_has_used_up_its_rows_refuses_what_nobody_would_take() {
 
 #[test]
 fn a_relay_that_is_full_stops_nobody_else() {
-    // The sizes after a minute, while n1 goes on writing. The first rank was not handed on yet.
+    // The sizes after a minute in which n1 keeps writing. The first rank has not been handed on yet.
     let sizes = |small: usize, without: &[Rule]| {
         let mut sim = Sim::new(5, 3, CALM, config(Strategy::Relay));
         sim.switch_off(without);

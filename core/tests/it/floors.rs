@@ -1,6 +1,6 @@
-//! A deletion deletes no other key, also if the members that forgot its tombstone were not all that there are now.
+//! A deletion never removes another key, even if the membership has changed since its tombstone was purged.
 //!
-//! Each case ends with all keys, and loses some of them without [`Rule::LateOnly`]. Random runs look for further cases.
+//! Each case must end with all keys, and loses some without [`Rule::LateOnly`]. Random runs search for further cases.
 
 use std::collections::BTreeMap;
 

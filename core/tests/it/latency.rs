@@ -1,7 +1,7 @@
-//! How long changes take under load that lasts, in simulated time: with strategy `relay`, on good links and on bad ones.
+//! Replication latency of the `relay` strategy under sustained load, on good and bad links, in simulated time.
 //!
-//! Texts are written all the time, and the first rank moves on many times meanwhile. The *lag* of a change at a node is the time until
-//! that node holds all changes up to it. After a fault it counts from the end of the fault.
+//! Strings are written continuously while the first rank moves many times. The *lag* of a change at a node is the time
+//! until that node has all changes up to it. After a fault, the lag is measured from the end of the fault.
 
 use rumormill_core::storage::Limits;
 use rumormill_core::{Change, Config, NodeIndex, Options, Strategy, Value};
@@ -220,7 +220,8 @@ fn adaptive_cluster() -> Sim {
 fn a_light_load_waits_for_no_flush_and_a_heavy_one_shares_its_messages() {
     let mut sim = adaptive_cluster();
     let mut values = 0;
-    // Gives for a second of writes how many were at all nodes a millisecond later, and the messages.
+    // Writes for one second. Returns how many writes had reached all nodes a millisecond later, and the number of
+    // messages.
     let mut load = |rate: u64| {
         let (mut soon, sent) = (0, sim.counts().sent);
         for _ in 0..rate {

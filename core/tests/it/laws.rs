@@ -1,8 +1,8 @@
-//! The laws that every data type, and their product, must keep: whatever the order, repetition and grouping in which
-//! entries arrive, replicas that have the same dots hold the same state.
+//! The laws that every data type and their product must satisfy: replicas with the same dots have the same state,
+//! regardless of the order, duplication and grouping of entries.
 //!
-//! A further data type is an implementation of [`Subject`] and a name in `together!`, both in `laws/subjects.rs`, and one
-//! line in `laws!`.
+//! To add a data type, implement [`Subject`] and add its name to `together!`, both in `laws/subjects.rs`, and add a
+//! line to `laws!`.
 
 mod cases;
 mod lives;
@@ -255,7 +255,7 @@ fn fingerprints_are_equal_exactly_when_states_are<T: Subject, S: Product>(
     Ok(())
 }
 
-/// A change that finds no room changes nothing and takes no dot, and neither does an entry of a peer.
+/// When the store is full, neither a local change nor a peer's entry changes anything or uses a dot.
 fn a_full_store_changes_nothing<T: Subject>(history: &[Dotted], local: &[Change]) -> Result<(), TestCaseError> {
     let mut replica = observer::<Cramped>();
     let mut local = local.iter();

@@ -1,6 +1,6 @@
-//! Who may know whom: compares the table of ARCHITECTURE.md with every path in the sources that leads out of a module.
+//! Enforces the module layers: checks every cross-module path in the sources against the table in ARCHITECTURE.md.
 //!
-//! Unit tests inside the sources are left out: they may use whatever they need.
+//! Unit tests inside the sources are exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,4 @@
-//! Local changes, by a client or by the program around the node: what they need, and the state after a refusal.
+//! Local changes from clients and from the embedding program: their requirements, and the state after a rejection.
 
 use rumormill_core::replicated::Bound;
 use rumormill_core::storage::{Heap, Limits, Storage, Tiny};

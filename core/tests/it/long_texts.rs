@@ -1,5 +1,5 @@
-//! Strings of up to 65,536 bytes, which only the storage on the heap holds: with both strategies, with escapes,
-//! overwritten again and again, and without room for them.
+//! Strings of up to 65,536 bytes, which only heap storage supports: with both strategies, with escapes, repeatedly
+//! overwritten, and with a full store.
 #![cfg(feature = "alloc")]
 
 use rumormill_core::storage::{Heap, Limits, Storage as _, TEXT_BYTES_MAX};
@@ -152,8 +152,8 @@ fn a_string_that_is_longer_than_the_window_is_handed_over_all_the_same() {
         sim.converge(400_000);
         sim.fall_silent(600_000);
         sim.assert_equal_states();
-        // The nodes are sent twice the state, and further copies: an entry is under way for longer than the first pause
-        // after which it is offered again. A faster link stays below 3 times the state (`faults.rs`).
+        // The nodes receive twice the state plus duplicates, because an entry is in flight for longer than the first
+        // retry interval. A faster link stays below 3 times the state (`faults.rs`).
         let state: u64 = longest_texts().iter().map(|_| 3 * TEXT_BYTES_MAX as u64).sum();
         let times = match strategy {
             Strategy::Rumor => 4,
@@ -226,7 +226,7 @@ fn a_local_change_that_finds_no_room_for_its_strings_is_an_error_and_takes_no_do
     let refused = sim.with(0, |node, now| node.update(now, write));
     assert!(matches!(refused, Err(UpdateError::Full(_))), "{refused:?}");
     assert_eq!(before, (State::of(sim.node(0)).map, sim.node(0).replica().own_seq(), sim.node(0).digest()));
-    // A value that is not longer than the one it replaces has room, and room that is freed can be used.
+    // A value that is no longer than the one it replaces always fits, and freed space can be reused.
     ok(&ask(&mut sim, 0, &format!(r#""type":"write","key":0,"value":"{}""#, long("c"))), "write_ok");
     ok(&ask(&mut sim, 0, &format!(r#""type":"txn","txn":[["w",1,1],["w","k","{}"]]"#, &long("d")[1..])), "txn_ok");
     assert_eq!(ask(&mut sim, 0, r#""type":"write","key":3,"value":"b""#)["code"], 11);

@@ -1,5 +1,5 @@
-//! The tests of the core from outside. They are one program, with a module for each subject, because every program
-//! compiles the whole node anew.
+//! Integration tests of the core. They form one binary with a module per subject, because each binary would compile the
+//! whole node again.
 #![allow(clippy::unwrap_used)]
 
 mod attacks;

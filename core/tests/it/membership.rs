@@ -1,4 +1,4 @@
-//! Members come and go while the cluster works.
+//! Membership changes in a running cluster.
 
 mod archive;
 mod churn;
@@ -137,7 +137,7 @@ fn a_removed_node_learns_it_and_makes_no_change_any_more_and_comes_back_when_it_
             (0..10).for_each(|value| broadcast(&mut cluster, value as usize % 5, value));
             cluster.converge(30_000);
             assert_eq!(ask(&mut cluster, 1, json!({"type": "remove", "node_id": "n3"}))["type"], "remove_ok");
-            // It writes to a member, and is told.
+            // The node contacts a member and learns of its removal.
             broadcast(&mut cluster, 3, 10);
             cluster.run_for_ms(20_000);
             let refused = ask(&mut cluster, 3, json!({"type": "broadcast", "message": 11}));
@@ -271,7 +271,7 @@ fn who_was_started_again_stays_when_its_former_process_is_removed() {
     }
 }
 
-/// A line in the name of n1, whoever wrote it, that n2 is gone and that there is another member.
+/// A line, possibly forged, in which n1 claims that n2 has left and that there is another member.
 #[test]
 fn who_removes_others_can_be_undone() {
     for strategy in Strategy::ALL {

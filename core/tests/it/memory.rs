@@ -1,4 +1,4 @@
-//! How much memory a name takes that was a member once.
+//! The memory that a former member's name uses.
 #![cfg(target_os = "linux")]
 
 use std::process::Command;

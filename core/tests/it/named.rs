@@ -1,4 +1,4 @@
-//! Counters and sets by name, and keys that expire.
+//! Named counters, named sets and expiring keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -122,7 +122,8 @@ fn additions_that_wait_for_the_disk_are_all_counted() {
         sync(&mut node, &mut disk, at(turn));
         assert_eq!(value(&node, "a"), Some(15 * i128::from(turn + 1)));
     }
-    // What was deleted begins at 0, also while the deletion waits, and what the disk had no room for was never counted.
+    // A deleted counter restarts at 0, even while the deletion is staged. An addition rejected by a full disk is not
+    // counted.
     node.member_mut().unwrap().delete_counter(at(9), "b").unwrap();
     add(&mut node, 9, "b", 4);
     sync(&mut node, &mut disk, at(9));
@@ -172,7 +173,7 @@ fn old_programs_see_expiring_keys_as_plain_ones_and_nothing_else() {
     let plain = told(false);
     assert_eq!(plain, [(false, None, r#"Text("host")"#.to_owned()), (false, None, "Int(-80)".to_owned())]);
     let raw = told(true);
-    // The element was gone before anybody asked, so only its deletion is told.
+    // The element was removed before events were polled, so only its deletion is reported.
     assert_eq!(raw.iter().filter(|event| event.0).count(), 2, "{raw:?}");
     assert_eq!(raw.iter().filter(|event| event.1 == Some(30)).count(), 2, "{raw:?}");
 }

@@ -1,5 +1,5 @@
-//! A data type of a user with a table: names and the largest number that was written for each. It has strings, a tree
-//! for each row, a bound of its own, and travels on the tick.
+//! A custom data type with a table, which maps each name to the largest number written for it. It uses strings, one
+//! tree per row, its own limit, and the tick lane.
 
 use rumormill_core::data_type::{
     Applied, Arg, At, Bound, Causality, Dot, Ends, Entry, Lane, Link, Linked, Merged, Refused, Replicated, Replied,
@@ -9,7 +9,7 @@ use rumormill_core::storage::{Buf as _, Heap, Limits, Storage, Tiny};
 use rumormill_core::{Change, Config, Event, Instant, Member, Node, Now, Strategy, Transmit, UpdateError, Value};
 use rumormill_sim::{Cluster, Delay, Links, Seat};
 
-/// Names that a node has room for.
+/// Maximum number of names per node.
 const NAMES_MAX: usize = 8;
 const FULL: Bound = Bound::Own(&"scores full: there are at most 8 names");
 const SCORE: Tag = Tag(b's');
@@ -218,7 +218,7 @@ fn a_table_of_a_user_converges_on_either_storage_under_both_strategies() {
     }
 }
 
-/// A node that was told of its cluster by a client.
+/// A node that a client has initialized.
 struct Alone {
     node: Node<Own<Tiny>>,
     now: Now,

@@ -1,4 +1,4 @@
-//! A node has the parts that its storage names, and no others.
+//! A node includes only the components that its storage declares.
 
 use rumormill_core::storage::{Heap, Limits, Storage, Tiny};
 use rumormill_core::{
@@ -20,7 +20,7 @@ fn config() -> Config {
     Config { incarnation: 1, max_message_bytes: 1_024, ..Config::default() }
 }
 
-/// Hands all messages of one node to the other. Gives how many there were.
+/// Delivers all pending messages from one node to the other. Returns their number.
 fn deliver<S: rumormill_core::data_type::Application, T: rumormill_core::data_type::Application>(
     from: &mut Member<S>,
     to: &mut Member<T>,
@@ -76,7 +76,7 @@ fn what_a_node_does_not_have_it_refuses_and_goes_on() {
         let refused = small.update(now, change).unwrap_err();
         assert_eq!(refused.to_string(), "this node does not have the data type of the change");
     }
-    // What a peer has counts as an entry for which there is no room.
+    // A peer's entry for a missing data type is treated like an entry for a full table.
     let mut whole = Member::<Tiny>::join(config(), "b", ["a", "b"], now).unwrap();
     whole.update(now, Change::Broadcast(Value::Int(1))).unwrap();
     whole.update(now, Change::Add(3)).unwrap();

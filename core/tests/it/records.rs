@@ -1,4 +1,5 @@
-//! Compares the golden vectors of `docs/records.md` with the batches that a node writes for its disk, and reads logs that are damaged.
+//! Compares the golden vectors of `docs/records.md` with the batches that a node writes, and tests recovery from
+//! corrupt logs.
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Change, Config, Member, Node, Now, RecoveryError, Value};

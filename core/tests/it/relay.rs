@@ -1,4 +1,4 @@
-//! Strategy `relay` in simulated time: it survives the same faults as `rumor`, and sends no storms.
+//! The `relay` strategy in simulated time: it survives the same faults as `rumor`, and causes no message storms.
 
 use rumormill_core::config::control_bytes;
 use rumormill_core::storage::Limits;

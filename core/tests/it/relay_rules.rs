@@ -1,4 +1,4 @@
-//! What happens without each rule of strategy `relay`, in simulated time.
+//! Shows what fails when each rule of the `relay` strategy is disabled, in simulated time.
 
 use rumormill_core::gossip::Rule;
 use rumormill_core::{Config, Strategy};

@@ -1,7 +1,7 @@
-//! Rules of a node that show in its messages, with one node, and neighbours that exist only as lines of text. The
-//! tests are in the files below `rules`; this file has what they share.
+//! Protocol rules that are observable in the messages of a single node, whose peers are scripted lines. The tests are
+//! in `rules/`; this file has their shared helpers.
 //!
-//! Decisions of a scheduler are tested beside the scheduler, and faults that were seen are in `faults.rs`.
+//! Scheduler decisions are tested next to the scheduler, and regression tests are in `faults.rs`.
 
 mod beliefs;
 mod counts;

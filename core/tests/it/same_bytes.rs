@@ -1,9 +1,8 @@
-//! Every message and every batch for the disk, byte for byte, of 200 small clusters: a change of the code that is to change
-//! no behaviour leaves these hashes as they are.
+//! Hashes every message and every log batch of 200 small clusters. A refactoring must leave these hashes unchanged.
 //!
-//! Each run has requests of clients, lost messages, partitions and restarts. Its seed says which strategies its nodes have,
-//! whether they have disks, whether members come and go, and who writes the compact form. If the behaviour of a node changes on
-//! purpose, the new hashes are in the message of the failed test.
+//! Each run has client requests, message loss, partitions and restarts. Its seed determines the nodes' strategies,
+//! whether they have disks, whether the membership changes, and which nodes use the compact format. After an intended
+//! change of behavior, copy the new hashes from the failure message.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -186,7 +185,7 @@ impl Run {
         });
     }
 
-    /// A client asks. What it is told is in the hash.
+    /// Sends a client request, and adds the reply to the hash.
     fn ask(&mut self, at: usize, body: &str) {
         self.asked += 1;
         let line = format!(r#"{{"src":"c1","dest":"n{at}","body":{{{body},"msg_id":{}}}}}"#, self.asked);

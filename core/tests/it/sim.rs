@@ -1,4 +1,4 @@
-//! Simulated nodes on a network with faults: all seeds end with equal state.
+//! Simulated nodes on a faulty network must converge for every seed.
 
 use rumormill_core::config::min_message_bytes;
 use rumormill_core::{Config, Instant, Now, Strategy};
@@ -6,7 +6,8 @@ use rumormill_sim::{Delay, Links, State};
 
 use crate::support::{CALM, HOSTILE, Rng, Sim, abuse, for_seeds, limits};
 
-/// Runs operations under faults, heals, and checks: convergence while loss goes on, equal states, silence.
+/// Runs operations under faults and heals the network. Then checks convergence under continued message loss, equal
+/// states, and quiescence.
 fn survive(nodes: usize, seed: u64, links: Links, config: Config, ops: u64) {
     let mut sim = Sim::new(nodes, seed, links, config);
     let total = abuse(&mut sim, ops, 40_000, |rng| u64::from(rng.chance(600)));
@@ -285,7 +286,7 @@ fn a_member_that_cannot_take_what_the_others_have_is_offered_it_ever_more_rarely
     assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 30));
 }
 
-/// Each node holds values that the other has no room for, and offers them only at growing intervals.
+/// Each node stores values that do not fit on the other, and resends them only with increasing backoff.
 #[test]
 fn two_full_members_that_lack_what_the_other_has_do_not_ask_without_a_pause() {
     let links = Links { delay: Delay::Constant(1_000), ..CALM };

@@ -1,4 +1,4 @@
-//! Single cases of data types and rows, each with the entries that show it.
+//! Individual cases for data types and rows, each with the entries that reproduce it.
 
 use super::*;
 

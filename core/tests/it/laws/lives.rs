@@ -1,4 +1,4 @@
-//! Why each memory of a node has a life of its own: what a life that reuses dots would lose.
+//! Shows why a node that has lost its state needs a new epoch: reusing dots would lose data.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Archives: the names and rows of nodes that have gone are dropped, and what they wrote stays.
+//! Archives: the names and rows of departed nodes are dropped, while their data is kept.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,7 +8,7 @@ use rumormill_core::{Applied, Event, Member, Now};
 
 use super::*;
 
-/// So many nodes are archived at once.
+/// Number of nodes per archive.
 const BATCH: usize = 64;
 /// With batches of this size a disk gets an archive in parts.
 const BATCH_BYTES: usize = 4 << 10;

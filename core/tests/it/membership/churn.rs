@@ -1,4 +1,4 @@
-//! Nodes join, leave, die, start again and are removed at random.
+//! Nodes join, leave, crash, restart and are removed at random.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Members with much data, and links that are slow.
+//! Membership changes with large states and slow links.
 
 use super::*;
 

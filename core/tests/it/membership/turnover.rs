@@ -74,7 +74,7 @@ fn messages_stay_as_few_and_as_short_however_many_nodes_have_left() {
                 let each = began.elapsed().as_micros() as f64 / now as f64;
                 println!("{strategy:?}, {joined} joined and left: {now} messages, {long} bytes, {each:.1} µs for each");
                 assert!(now * 10 <= messages * 11, "{strategy:?}: {now} messages instead of {messages}");
-                // A digest lists a few rows of past lives in turn.
+                // A digest rotates through the rows of past epochs, a few at a time.
                 assert!(long / now <= bytes / messages + 100, "{strategy:?}: {} bytes each", long / now);
             }
         }

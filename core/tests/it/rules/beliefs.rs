@@ -1,4 +1,4 @@
-//! What a node believes of a message, and what it refuses.
+//! Which parts of a message a node trusts, and which it rejects.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What a node counts, and what it loses.
+//! The node's statistics, and the data that it drops.
 
 use rumormill_core::{Sink, SinkFull};
 

@@ -1,4 +1,4 @@
-//! What a node says to those who are about to be members, who may have forgotten it, or who are members no longer.
+//! Messages to nodes that are joining, that may have evicted this node, or that are no longer members.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What a node sends: cut messages, the contents of messages, and acknowledgements.
+//! Outgoing messages: truncation, contents and acknowledgements.
 
 use super::*;
 
@@ -210,7 +210,7 @@ fn a_repair_that_does_not_fit_goes_on_where_it_was_cut() {
 
 // What a node sends.
 
-/// Node n0, which knows 30 past lives of n2 and has listed all of them to n1.
+/// Node n0, which knows 30 past epochs of n2 and has listed all of them to n1.
 fn with_past_lives() -> One {
     let mut one = joined(Strategy::Rumor, &["n0", "n1", "n2"]);
     for life in 1..=31 {

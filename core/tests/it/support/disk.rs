@@ -1,4 +1,4 @@
-//! A node with a disk, and the disk itself, which a test holds in its hands: batches by their numbers.
+//! A node with a simulated disk, which is a map from batch number to bytes that the test controls.
 
 use std::collections::BTreeMap;
 
@@ -80,7 +80,7 @@ pub(crate) fn peer() -> Member<Heap> {
     Member::join_with_limits(config, limits(), "n2", ["n1", "n2"], at(0)).unwrap()
 }
 
-/// Writes the batch that is due, if one is. Gives its number.
+/// Writes the next batch if one is due, and returns its number.
 pub(crate) fn write(node: &mut Node<Heap>, disk: &mut Disk, now: Now) -> Option<u64> {
     let mut bytes = Vec::new();
     let batch = node.poll_persist(now, &mut bytes).unwrap()?;
@@ -111,7 +111,7 @@ pub(crate) fn ask(node: &mut Node<Heap>, now: Now, body: &str) -> Vec<String> {
     said(node, now)
 }
 
-/// A peer brings one entry of its own: the dot `seq + 1` of its life 7.
+/// Delivers one entry from a peer, with the sequence number `seq + 1` in that peer's epoch 7.
 pub(crate) fn hear(node: &mut Node<Heap>, now: Now, from: &str, seq: u64, entry: &str) {
     let (digest, data) = (format!(r#"{{"{from}@7":{}}}"#, seq + 1), format!(r#"[["{from}@7",{seq},{entry}]]"#));
     let body = format!(r#"{{"type":"gossip","inc":7,"digest":{digest},"data":{data}}}"#);

@@ -1,5 +1,5 @@
-//! Clusters of nodes on the heap, with the operations of clients and the questions of these tests. Nodes, network and
-//! time are those of `rumormill-sim`.
+//! Clusters of heap nodes, with helpers for client operations and assertions. `rumormill-sim` provides the nodes,
+//! network and time.
 
 pub(crate) mod disk;
 pub(crate) mod one;
@@ -135,7 +135,7 @@ impl Sim {
         }
     }
 
-    /// The process dies and starts again. Its memory is lost, and its life is a new one unless `incarnation` says
+    /// Crashes and restarts the process. Its state is lost, and it starts a new epoch unless `incarnation` says
     /// otherwise.
     pub(crate) fn restart(&mut self, at: usize, incarnation: Option<u64>) {
         let before = &mut self.options[at].config.incarnation;

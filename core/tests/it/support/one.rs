@@ -1,4 +1,4 @@
-//! One node in the virtual time of `rumormill-sim`, with neighbours that exist only as lines of text.
+//! One node in the virtual time of `rumormill-sim`, whose peers are scripted lines.
 
 use rumormill_core::gossip::Rule;
 use rumormill_core::id::{hash_bytes, mix2};
@@ -83,7 +83,7 @@ impl One {
         self.nodes.with(self.now_us, 0, change).unwrap()
     }
 
-    /// Gives the device a wall clock that showed this time when the test began.
+    /// Sets the device's wall clock, given as its time at the start of the test.
     pub(crate) fn set_wall(&mut self, wall_us: u64) {
         self.nodes.set_clock(0, Some(wall_us as i64 - EPOCH_US as i64));
     }
