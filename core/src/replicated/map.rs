@@ -77,7 +77,7 @@ pub struct Needs {
     added: usize,
     freed: usize,
     /// The peak of `added - freed`.
-    most: usize,
+    peak_bytes: usize,
     /// The latest timestamp among the replaced entries.
     latest_us: u64,
 }
@@ -171,7 +171,7 @@ impl<S: Storage> LwwMap<S> {
         needs.added += text_len(Some(value)) + if found.is_none() { text_len(Some(key)) } else { 0 };
         let old = found.filter(|_| frees).and_then(|at| self.slot(at));
         needs.freed += old.map_or(0, |(_, old, _)| text_len(old));
-        needs.most = needs.most.max(needs.added.saturating_sub(needs.freed));
+        needs.peak_bytes = needs.peak_bytes.max(needs.added.saturating_sub(needs.freed));
     }
 
     #[doc(hidden)]
@@ -200,7 +200,7 @@ impl<S: Storage> LwwMap<S> {
         if needs.keys > self.room() {
             return Err(Bound::Keys(self.slots.limit()));
         }
-        if needs.most > self.texts.room() {
+        if needs.peak_bytes > self.texts.room() {
             return Err(self.texts_full());
         }
         Ok(())
@@ -559,7 +559,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
         let mut needs = Needs::default();
         // An integer stands in for a tombstone, since neither uses string space.
         self.count(&mut needs, key, value.unwrap_or(Value::Int(0)), true);
-        needs.most += waiting.bytes;
+        needs.peak_bytes += waiting.bytes;
         if needs.keys > 0 {
             needs.keys += waiting.entries;
         }
