@@ -1,41 +1,43 @@
-//! The header of a message between nodes, as values: `wire` reads and writes it, `gossip` says and learns it.
+//! The header of a message between nodes. `wire` encodes and decodes it; `gossip` produces and consumes it.
 //!
-//! This module knows no bytes and no state. Fields have the names that they have on the wire; docs/wire.md specifies them.
+//! This module contains only plain values. Fields are named as on the wire unless their comment gives another name.
+//! docs/wire.md specifies them.
 
 use crate::causality::Sum;
 use crate::id::NodeIndex;
 
-/// All that a message says besides its lists. A field that is `None`, 0 or false is not written.
+/// All fields of a message except its lists. A field that is `None`, 0 or false is omitted on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Header<'a> {
-    /// Whether the message names members by their ranks in the view `view`. Then its sessions are those that the view names, and are not
-    /// written. A line never does.
+    /// Whether the message identifies members by their ranks in the view `view`. Incarnations are then implied by the
+    /// view and omitted. Always false for a JSON line.
     pub ranked: bool,
-    /// `inc`: the sender's session.
+    /// `inc`: the sender's incarnation.
     pub session: u64,
     /// Present in messages of feature level 1 or higher.
     pub level: Option<LevelHeader>,
-    /// What strategy `relay` says.
+    /// The delivery control fields of strategy `relay`.
     pub control: Option<Control>,
-    /// The session in which the receiver sent the message that `control` acknowledges.
+    /// The receiver's incarnation that sent the message acknowledged in `control`.
     pub echoed_session: u64,
-    /// `sum`: the sender's digest in short form.
+    /// `sum`: the hashes of the sender's version vector and state.
     pub sum: Option<Sum>,
-    /// The first part of `agree`: the name of the sender's view.
+    /// The first part of `agree`: the hash of the sender's view.
     pub view: Option<u64>,
-    /// The second part of `agree`: the members that the sender knows to hold its state in its view.
+    /// The second part of `agree`: the members that the sender knows to have its state and view.
     pub holders: Holders<'a>,
-    /// What the sender has to refuse.
+    /// What the sender currently refuses to store.
     pub refuses: Refuses,
-    /// `floor`: the GC watermark, which is the largest stamp among the tombstones that the sender has forgotten, in microseconds; 0 for none.
+    /// `floor`: the GC watermark, which is the latest timestamp among the sender's purged tombstones, in microseconds;
+    /// 0 for none.
     pub floor_us: u64,
-    /// `cut`: how far the sender is with what all members have to hold before tombstones are forgotten.
+    /// `cut`: the sender's progress in the current GC round.
     pub gc_round: Option<GcRound<'a>>,
-    /// `full`: digest and entries are all that the sender has for the receiver.
+    /// `full`: the digest and entries are everything the sender has for the receiver.
     pub full: bool,
-    /// `want`: what the message asks for.
+    /// `want`: what the sender requests.
     pub want: Want,
-    /// `msg_id`: the number of the message among all that the sender has written.
+    /// `msg_id`: the sequence number of the message among all that the sender has sent.
     pub number: Option<i64>,
 }
 
@@ -72,7 +74,7 @@ pub enum ProbeKind {
     Behind = 4,
     /// The chunks list dots under which the sender stores values.
     Holdings = 5,
-    /// Response to `Holdings`: the chunks list those dots that the responder has seen and does not store.
+    /// Response to `Holdings`: the chunks list the dots that the responder has seen but does not store.
     Dead = 6,
     /// Like `Dead`, from a responder that may have missed deletions itself.
     DeadSoFar = 7,
@@ -95,71 +97,71 @@ impl ProbeKind {
     }
 }
 
-/// The part of a header that only strategy `relay` writes and reads. It is about messages, not about state.
+/// The delivery control fields, used only by strategy `relay`. They describe messages rather than state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Control {
-    /// The ordinal: the number of this message among those from its sender to its receiver, counted from 1.
+    /// The ordinal: the number of this message among those from this sender to this receiver, starting at 1.
     pub ord: u32,
-    /// The newest message that the sender has from the receiver's present session.
+    /// Acknowledges the newest message that the sender has received from the receiver's current incarnation.
     pub echoed: Option<Ack>,
-    /// The sender's relay. The header has its number; on the wire it has a name, which stands beside the header.
+    /// The sender's relay, as an index. On the wire it is a name, which is passed separately from the header.
     pub relay: Option<NodeIndex>,
-    /// How often the first rank was handed on to the next node.
+    /// The number of times the relay role has rotated.
     pub turn: u32,
-    /// `flush`: milliseconds until the sender's next flush. Only a message of a flush has it.
+    /// `flush`: milliseconds until the sender's next flush. Present only in the messages of a flush.
     pub flush_ms: Option<u32>,
-    /// The sender knows that all members hold its state.
+    /// The sender knows that all members have its state.
     pub stable: bool,
-    /// `old`: the digest goes to a peer that was chosen at random. The field is an empty list; nodes of version 0.1.0 also write the
-    /// sender's vector of some time ago into it.
+    /// `old`: the digest is sent to a randomly chosen peer. On the wire the field is an empty list; version 0.1.0 fills
+    /// it with an earlier version vector of the sender.
     pub random: bool,
 }
 
-/// An acknowledgement: the highest ordinal that was received, and how long ago that was.
+/// An acknowledgement (echo): the highest ordinal received, and how long ago it arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
-    /// The ordinal.
+    /// The acknowledged ordinal.
     pub ord: u32,
-    /// Milliseconds from the receipt of that message to the message that carries this acknowledgement.
+    /// Milliseconds between receiving that message and sending this acknowledgement.
     pub held_ms: u32,
 }
 
-/// What the sender has to refuse.
+/// What the sender currently refuses to store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Refuses {
-    /// It refuses nothing.
+    /// The sender accepts all entries.
     #[default]
     Nothing,
-    /// It refused an entry lately: a table is full, or a stamp is too far ahead of its clock.
+    /// The sender recently refused an entry, because a table is full or a timestamp is too far ahead of its clock.
     Something,
-    /// It has no room for a row of the receiver's present epoch.
+    /// The sender has no space for the row of the receiver's current epoch.
     Row,
 }
 
-/// What a message asks of its receiver.
+/// What a message requests from its receiver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Want {
-    /// Nothing.
+    /// No response is required.
     #[default]
     Nothing,
-    /// An answer, whatever it holds.
+    /// Any reply.
     Reply,
-    /// The entries that the sender lacks.
+    /// The entries that the sender is missing.
     Gap,
 }
 
-/// A round of the garbage collection of tombstones.
+/// The sender's progress in a round of tombstone garbage collection.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct GcRound<'a> {
-    /// The number of the round that the sender is in.
+    /// The sender's current round.
     pub round: u32,
-    /// The epoch in which it makes its changes.
+    /// The epoch in which the sender creates dots.
     pub epoch: u64,
-    /// The members that it has reached in this round.
+    /// The members whose data from the start of this round the sender has.
     pub reached: Holders<'a>,
 }
 
-/// Members that are known to hold a state.
+/// The members known to have a state.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Holders<'a> {
     /// Only the sender itself.
@@ -171,14 +173,14 @@ pub enum Holders<'a> {
     All,
 }
 
-/// A set of members as hexadecimal digits. A digit stands for four members, its lowest bit for the first of them.
+/// A set of members as hexadecimal digits. Each digit covers four members, lowest bit first.
 #[derive(Clone, Copy, Debug)]
 pub enum Digits<'a> {
-    /// The digits of a line that was read.
+    /// Digits parsed from a JSON line.
     Text(&'a str),
-    /// The digits of a compact message that was read, two in each byte.
+    /// Digits parsed from a compact message, two per byte.
     Packed(&'a [u8]),
-    /// Digits that are to be written.
+    /// Digits to be encoded.
     Bits {
         /// The set as bits: the first member is the lowest bit of the first word.
         words: &'a [u64],
@@ -188,7 +190,7 @@ pub enum Digits<'a> {
 }
 
 impl<'a> Digits<'a> {
-    /// The digits. A character that is no hexadecimal digit counts as 0.
+    /// Iterates over the digit values. An invalid character counts as 0.
     pub fn iter(&self) -> impl Iterator<Item = u8> + use<'a> {
         let (mut text, packed, words, count) = match *self {
             Self::Text(text) => (text.chars(), &[][..], &[][..], 0),
@@ -204,7 +206,7 @@ impl<'a> Digits<'a> {
         })
     }
 
-    /// How many digits there are.
+    /// The number of digits.
     #[must_use]
     pub fn count(&self) -> usize {
         match self {

@@ -1,13 +1,13 @@
-//! Which members are known to hold exactly this node's state.
+//! Tracks which members are known to have exactly this node's state.
 //!
-//! A node may fall silent only when it knows that all members hold its state. To ask each of them would cost n messages
-//! per node. So this knowledge spreads as rumors do: each message carries the set of members that are known to hold the
-//! sender's digest, and a receiver with the same digest joins that set to its own. All know of all after O(log n)
-//! rounds.
+//! A node may become quiescent only when it knows that all members have its state. Asking each member would cost n
+//! messages per node, so this knowledge is gossiped instead. Every message carries the set of members known to have the
+//! sender's digest, and a receiver with the same digest merges that set into its own. Every node has the complete set
+//! after O(log n) rounds.
 //!
-//! A member holds a state in one session of its process: after a restart its memory is empty. So a set belongs to one
-//! digest *and* one view. A bit says that the process of that member, in the session that the view names, showed this
-//! digest together with this view. Sets are joined only if digest and view are equal.
+//! A restarted member may have lost its state, so a set is valid for one digest *and* one view. A set bit means that
+//! the member, in the incarnation listed in the view, reported this digest together with this view. Two sets are merged
+//! only if both digest and view are equal.
 
 use crate::id::{NodeIndex, Ranks};
 use crate::storage::{Buf, Storage};
@@ -15,40 +15,40 @@ use crate::storage::{Buf, Storage};
 /// A set of members, valid for one digest in one view.
 #[derive(Clone)]
 pub struct Agreement<S: Storage> {
-    /// By rank.
+    /// One bit per member, indexed by rank.
     bits: S::NodeBits,
     ranks: Ranks<S>,
     agreed: usize,
-    /// The digest in short that these members hold.
+    /// The short digest that the members in the set have.
     sum: u64,
-    /// The name of the view in which they hold it.
+    /// The hash of the view for which the set is valid.
     view: u64,
 }
 
 names_itself!(impl[S: Storage] Agreement<S>, "Agreement");
 
 impl<S: Storage> Agreement<S> {
-    /// An empty set for a cluster of `nodes` and the digest `sum`. [`Agreement::fill`] has to follow.
+    /// Creates an empty set for a cluster of `nodes` and the digest `sum`. Call [`Agreement::fill`] before use.
     #[must_use]
     #[inline(always)]
     pub(super) fn unfilled(nodes: usize, sum: u64) -> Self {
         Self { bits: S::NodeBits::with_limit(nodes.div_ceil(64)), ranks: Ranks::of(nodes), agreed: 0, sum, view: 0 }
     }
 
-    /// Members have come or gone: begins again with `me` alone.
+    /// Resets the set to only `me` after a membership change.
     pub(super) fn set_members(&mut self, ranks: &Ranks<S>, me: NodeIndex) {
         self.bits = S::NodeBits::with_limit(ranks.len().div_ceil(64));
         (self.ranks, self.agreed) = (ranks.clone(), 0);
         self.fill(me);
     }
 
-    /// Makes it the set of `me` alone.
+    /// Allocates the bits and inserts `me`.
     pub(super) fn fill(&mut self, me: NodeIndex) {
         self.bits.fill_to(self.nodes().div_ceil(64), 0);
         self.insert(me);
     }
 
-    /// If digest or view have changed, starts again with the set of `me` alone. True if they have.
+    /// Resets the set to only `me` if the digest or the view has changed. Returns true if the set was reset.
     pub(super) fn refresh(&mut self, me: NodeIndex, sum: u64, view: u64) -> bool {
         if self.sum == sum && self.view == view {
             return false;
@@ -61,7 +61,6 @@ impl<S: Storage> Agreement<S> {
         true
     }
 
-    /// Adds a member.
     pub(super) fn insert(&mut self, node: NodeIndex) {
         if let Some(rank) = self.ranks.rank(node) {
             self.insert_rank(rank);
@@ -76,7 +75,7 @@ impl<S: Storage> Agreement<S> {
         }
     }
 
-    /// Takes out a member that has shown another digest or view.
+    /// Removes a member that has reported a different digest or view.
     pub(super) fn remove(&mut self, node: NodeIndex) {
         let Some(rank) = self.ranks.rank(node) else { return };
         if let Some(word) = self.bits.get_mut(rank as usize / 64) {
@@ -86,32 +85,32 @@ impl<S: Storage> Agreement<S> {
         }
     }
 
-    /// Whether a member is known to hold the state.
+    /// Whether a member is known to have this node's state.
     #[must_use]
     pub fn contains(&self, node: NodeIndex) -> bool {
         let Some(rank) = self.ranks.rank(node) else { return false };
         self.bits.get(rank as usize / 64).is_some_and(|word| word >> (rank % 64) & 1 == 1)
     }
 
-    /// The digest in short that the members of the set are known to hold.
+    /// The short digest that the members in the set are known to have.
     #[must_use]
     pub(super) fn sum(&self) -> u64 {
         self.sum
     }
 
-    /// The name of the view in which they hold it.
+    /// The hash of the view for which the set is valid.
     #[must_use]
     pub fn view(&self) -> u64 {
         self.view
     }
 
-    /// How many members are known to hold the state, own node included.
+    /// The number of members known to have the state, including this node.
     #[must_use]
     pub fn count(&self) -> usize {
         self.agreed
     }
 
-    /// How many members there are.
+    /// The number of members in the cluster.
     #[must_use]
     pub fn nodes(&self) -> usize {
         self.ranks.len()
@@ -123,7 +122,7 @@ impl<S: Storage> Agreement<S> {
         self.agreed == self.nodes()
     }
 
-    /// A peer with the same digest and view says that all members hold it.
+    /// Inserts all members. Called when a peer with the same digest and view reports that it has converged.
     pub(super) fn join_all(&mut self) {
         (0..self.nodes() as u32).for_each(|rank| self.insert_rank(rank));
     }
@@ -134,15 +133,15 @@ impl<S: Storage> Agreement<S> {
         &self.bits
     }
 
-    /// Number of hexadecimal digits of the set in a message. A digit stands for four members, its lowest bit for the
-    /// first of them.
+    /// The number of hexadecimal digits that encode the set in a message. Each digit covers four members, lowest bit
+    /// first.
     #[must_use]
     pub fn digits(&self) -> usize {
         self.nodes().div_ceil(4)
     }
 
-    /// Joins a set that a peer with the same digest and view sent, as its hexadecimal digits. Digits beyond the cluster
-    /// are ignored.
+    /// Merges a set, given as hexadecimal digits, from a peer with the same digest and view. Bits beyond the cluster
+    /// size are ignored.
     pub(super) fn join(&mut self, digits: impl Iterator<Item = u8>) {
         for (at, digit) in digits.take(self.digits()).enumerate() {
             for bit in (0..4).filter(|bit| digit >> bit & 1 == 1) {
@@ -162,7 +161,7 @@ mod tests {
     use std::vec::Vec;
 
     #[test]
-    fn joining_the_digits_of_a_set_gives_that_set() {
+    fn a_set_round_trips_through_its_digits() {
         let mut a = Agreement::<Small>::unfilled(30, 1);
         a.fill(NodeIndex(3));
         a.insert(NodeIndex(29));
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_showed_something_else_is_taken_out_once() {
+    fn removing_a_member_is_idempotent() {
         let mut agreement = of_three();
         agreement.join_all();
         (0..2).for_each(|_| agreement.remove(NodeIndex(1)));
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_outside_of_the_cluster_is_a_member() {
+    fn bits_beyond_the_cluster_are_ignored() {
         let mut agreement = of_three();
         agreement.join([8, 15, 15].into_iter());
         assert_eq!((agreement.count(), agreement.is_complete()), (1, false));
@@ -223,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_large_cluster_each_member_counts_for_itself() {
+    fn members_are_independent_across_words() {
         let nodes = 130;
         let mut agreement = Agreement::<Heap>::unfilled(nodes, 1);
         agreement.fill(NodeIndex(129));

@@ -1,7 +1,7 @@
-//! The bench for tests of one rule: one strategy, and neighbours that exist only as messages.
+//! A test harness that runs one strategy against peers simulated by hand-written messages.
 //!
-//! Time passes when a test says so. Each message that the strategy queues is written at once, and the test gets a list
-//! of them.
+//! Time advances only when the test advances it. Every message that the strategy queues is sent immediately and
+//! returned to the test.
 
 use rand_core::SeedableRng;
 use rand_xorshift::XorShiftRng;
@@ -10,7 +10,7 @@ use std::string::String;
 use std::vec::Vec;
 
 use super::peers::Peers;
-use super::policy::{Began, DotRange, Observed, Offer, Policy, Sent};
+use super::policy::{DotRange, Observed, Offer, Policy, Sent, StartReason};
 use super::rule::Rule;
 use super::shared::Shared;
 use crate::causality::{Dot, RowId, Rows};
@@ -20,36 +20,36 @@ use crate::replicated::Lane;
 use crate::storage::{Small, Storage};
 use crate::time::Instant;
 
-/// The session in which every node begins.
+/// The initial incarnation of every node.
 pub(super) const SESSION: u64 = 1;
 
-/// One strategy and what it works with.
+/// The strategy under test and its environment.
 pub(super) struct Bench<T> {
     pub(super) policy: T,
     pub(super) shared: Shared<Small>,
     pub(super) rows: Rows<Small>,
     pub(super) now: Instant,
-    /// The digest in short: a new number for each state.
+    /// Stands in for the short digest. Incremented on every state change.
     pub(super) sum: u64,
 }
 
-/// A message as it was queued and written.
+/// A message sent by the strategy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Message {
     pub(super) at_ms: u64,
     pub(super) to: u32,
     pub(super) lane: Option<Lane>,
     pub(super) want: Want,
-    /// Whether it carries waiting rumors.
+    /// Whether the message carries pending rumors.
     pub(super) rumors: bool,
-    /// Whether it is to hold all that the peer lacks.
+    /// Whether the message is meant to carry everything the peer is missing.
     pub(super) full: bool,
-    /// Whether there was anything that the peer was not known to hold.
+    /// Whether the message carries entries that the peer was not known to have.
     pub(super) data: bool,
     pub(super) control: Option<Control>,
 }
 
-/// A message that shows another state in the same view, and nothing else.
+/// An otherwise empty message from a peer with a different state and the same view.
 pub(super) const fn message(from: u32) -> Observed {
     Observed {
         from: NodeIndex(from),
@@ -61,7 +61,7 @@ pub(super) const fn message(from: u32) -> Observed {
         news: false,
         truncated: false,
         peer_settled: false,
-        lacking: false,
+        can_pull: false,
         want: Want::Nothing,
         data: false,
         behind: false,
@@ -80,7 +80,7 @@ pub(super) fn members(nodes: usize, me: u32) -> Members<Small> {
     members
 }
 
-/// The `Shared` of a node, all of whose peers are in their first session. The rules in `off` are switched off.
+/// Creates a `Shared` in which all peers are in their first incarnation and the rules in `off` are disabled.
 pub(super) fn shared(nodes: usize, me: u32, off: &[Rule]) -> Shared<Small> {
     let rng = XorShiftRng::seed_from_u64(1);
     let mut shared = Shared::unfilled(nodes, NodeIndex(me), &Small::LIMITS, rng, SESSION);
@@ -98,7 +98,7 @@ pub(super) fn peers(nodes: usize) -> Peers<Small> {
     peers
 }
 
-/// A table in which every node has the row of its first session: the row of node k is row k.
+/// Creates a row table with one row per node, for its first incarnation. Node k has row k.
 pub(super) fn rows(nodes: usize) -> Rows<Small> {
     let mut rows = Rows::new(Small::LIMITS.rows);
     rows.set_nodes(nodes);
@@ -116,16 +116,16 @@ impl<T: Policy<Small>> Bench<T> {
         Self { policy: make(&shared), shared, rows: rows(nodes), now, sum: 1 }
     }
 
-    /// Milliseconds since the beginning.
+    /// Milliseconds since the start of the test.
     pub(super) fn ms(&self) -> u64 {
         self.now.ms_since(Instant::from_millis(1_000_000))
     }
 
     pub(super) fn start(&mut self) {
-        self.policy.start(&mut self.shared, Began::Heard, self.now);
+        self.policy.start(&mut self.shared, StartReason::Heard, self.now);
     }
 
-    /// Node `of` makes a change: this node itself, or a peer (`source` says who told this node of it).
+    /// Applies a change made by node `of`. `source` is the peer that delivered it, or `None` for a local change.
     pub(super) fn change(&mut self, of: u32, source: Option<u32>, lane: Lane) {
         let row = RowId(of);
         let seq = self.rows.get(row).frontier + 1;
@@ -136,24 +136,24 @@ impl<T: Policy<Small>> Bench<T> {
         self.policy.news(&mut self.shared, lane, range, self.now);
     }
 
-    /// A client changes something here.
+    /// Applies a local write.
     pub(super) fn write(&mut self) {
         self.change(self.shared.me().0, None, Lane::Push);
     }
 
-    /// A peer shows that it holds all dots of a row up to `frontier`.
+    /// Records that `peer` has all dots of `row` up to `frontier`.
     pub(super) fn shows(&mut self, peer: u32, row: u32, frontier: u64) {
         self.shared.peers.learn(NodeIndex(peer), RowId(row), frontier);
     }
 
-    /// A message arrives, and is taken in as a node does it. Returns what is written at once.
+    /// Processes an incoming message as a node would. Returns the messages sent in immediate response.
     pub(super) fn hear(&mut self, observed: Observed) -> Vec<Message> {
         let from = observed.from;
         let view = self.shared.view_name();
         self.shared.peers.hear(from, self.now);
         self.shared.peers.remember(from);
         if observed.same_view {
-            self.shared.peers.showed_view(from, view, (view, self.shared.view.version()), 0, self.now);
+            self.shared.peers.record_peer_view(from, view, (view, self.shared.view.version()), 0, self.now);
         }
         if observed.equal && observed.same_view {
             self.shared.agreement.insert(from);
@@ -168,7 +168,7 @@ impl<T: Policy<Small>> Bench<T> {
         self.drain()
     }
 
-    /// `ms` pass, and timers run. Returns what is written until then.
+    /// Advances time by `ms` and runs the timers that expire. Returns the messages sent meanwhile.
     pub(super) fn run(&mut self, ms: u64) -> Vec<Message> {
         let end = self.now.plus_ms(ms);
         let mut written = self.drain();
@@ -184,19 +184,19 @@ impl<T: Policy<Small>> Bench<T> {
         written
     }
 
-    /// Writes what is queued.
+    /// Sends and returns all queued messages.
     pub(super) fn drain(&mut self) -> Vec<Message> {
         let mut written = Vec::new();
         while let Some((to, why)) = self.shared.peers.first() {
             let vector = self.shared.peers.vector(to).unwrap_or(&[]);
             let Offer { assumed, control, .. } = self.policy.offer(&self.shared, to, self.now);
-            let lacks = self.rows.iter().any(|(id, row)| {
+            let is_missing_data = self.rows.iter().any(|(id, row)| {
                 row.frontier > vector.get(id.at()).copied().unwrap_or(0)
                     && assumed.is_none_or(|assumed| row.frontier > assumed.frontier(to, id, row))
             });
-            let data = lacks && (why.rumors || why.delta);
+            let data = is_missing_data && (why.rumors || why.delta);
             let Self { shared, policy, rows, now, sum, .. } = self;
-            shared.peers.told_view(to, shared.view_name(), *now);
+            shared.peers.record_view_sent(to, shared.view_name(), *now);
             shared.peers.sent(to, shared.key(), *now);
             let last = shared.peers.done();
             let sent = Sent { to, data, delta: why.delta, full: why.delta, want: why.want, sum: *sum, last };
@@ -223,7 +223,7 @@ pub(super) fn receivers(messages: &[Message]) -> Vec<u32> {
     receivers
 }
 
-/// When messages left, in milliseconds since the beginning.
+/// The send times of `messages`, in milliseconds since the start of the test.
 pub(super) fn times(messages: &[Message]) -> Vec<u64> {
     messages.iter().map(|message| message.at_ms).collect()
 }

@@ -1,11 +1,11 @@
-//! Random choice of peers, without replacement. One draw is O(1).
+//! Random sampling of peers without replacement, in O(1) per draw.
 
 use rand_core::Rng;
 
 use crate::id::NodeIndex;
 use crate::storage::{PeerTable as _, Storage};
 
-/// All peers in an order that is shuffled as they are drawn (Fisher and Yates, in the form of Durstenfeld, 1964).
+/// A permutation of all peers, shuffled incrementally as peers are drawn (Fisher-Yates, as given by Durstenfeld, 1964).
 #[derive(Clone)]
 pub struct Sampler<S: Storage> {
     order: S::PerPeer<u32>,
@@ -13,24 +13,24 @@ pub struct Sampler<S: Storage> {
 
 names_itself!(impl[S: Storage] Sampler<S>, "Sampler");
 
-/// One drawing: how many peers it has drawn so far.
+/// The state of one sampling pass: the number of peers drawn so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Draw(usize);
 
 impl<S: Storage> Sampler<S> {
-    /// A sampler with room for `nodes`.
+    /// Creates an empty sampler with capacity for `nodes`.
     #[must_use]
     #[inline(always)]
     pub fn unfilled(nodes: usize) -> Self {
         Self { order: S::PerPeer::for_items(nodes) }
     }
 
-    /// Puts all of `nodes` but `me` into it. Called once.
+    /// Adds all `nodes` except `me`. Call once.
     pub fn fill(&mut self, nodes: usize, me: NodeIndex) {
         self.order.fill_from(nodes.saturating_sub(1), &me, |me, at| at + u32::from(at >= me.0));
     }
 
-    /// Puts these peers into it, in place of the others.
+    /// Replaces the peers to sample from.
     pub(super) fn set(&mut self, peers: impl Iterator<Item = NodeIndex>) {
         for (at, peer) in peers.enumerate() {
             if at < self.order.count() {
@@ -41,7 +41,8 @@ impl<S: Storage> Sampler<S> {
         }
     }
 
-    /// The next of the `peers` in it, or `None` once this drawing had all of them. Each peer that is left is equally likely.
+    /// Draws uniformly from those of the `peers` peers that this pass has not drawn yet. Returns `None` when none is
+    /// left.
     pub fn draw(&mut self, drawn: &mut Draw, peers: usize, rng: &mut impl Rng) -> Option<NodeIndex> {
         let left = peers.checked_sub(drawn.0).filter(|left| *left > 0)?;
         let pick = drawn.0 + below(rng, left as u32) as usize;
@@ -52,8 +53,8 @@ impl<S: Storage> Sampler<S> {
     }
 }
 
-/// A random number below `bound`, by multiplication (Lemire, 2019, without the correction: the bias is below 2^-12 for
-/// the sizes of clusters).
+/// Returns a random number below `bound`, using Lemire's multiplication method (2019). The rejection step is omitted
+/// because the bias is below 2^-12 for supported cluster sizes.
 pub(super) fn below(rng: &mut impl Rng, bound: u32) -> u32 {
     ((u64::from(rng.next_u32()) * u64::from(bound)) >> 32) as u32
 }
@@ -66,7 +67,7 @@ mod tests {
     use rand_xorshift::XorShiftRng;
 
     #[test]
-    fn a_drawing_gives_every_peer_once_and_never_this_node() {
+    fn a_pass_draws_every_peer_once_and_never_this_node() {
         let mut rng = XorShiftRng::seed_from_u64(1);
         let mut sampler = Sampler::<Small>::unfilled(25);
         sampler.fill(25, NodeIndex(7));

@@ -1,11 +1,10 @@
-//! What this node learns from a message of a peer: from its entries, and from what it shows of the peer's vector, state
-//! and view.
+//! Updates what this node knows about a peer from an incoming message: its entries, version vector, state and view.
 //!
-//! A message is read in this order: [`Gossip::meet`], entries, sessions, digest, [`Gossip::learned`]. An [`Incoming`]
-//! keeps what these steps found for the last one. This module knows neither bytes nor names: rows and members are
-//! numbers here.
+//! A message is processed in this order: [`Gossip::meet`], entries, incarnations, digest, [`Gossip::learned`].
+//! [`Incoming`] collects the results of the earlier steps for the last one. This module does no parsing, and identifies
+//! rows and members by index only.
 
-use super::outgoing::UNASKED_CHANGES;
+use super::outgoing::MAX_UNREQUESTED_CHANGES;
 use super::{DotRange, Gossip, Observed, Rule, Session, Want};
 use crate::causality::{RowId, Rows, Sum};
 use crate::header::{Header, Holders, Refuses};
@@ -14,42 +13,44 @@ use crate::rare::{Rare, reached};
 use crate::replicated::{Lane, Outcome, Product, Replica};
 use crate::time::Instant;
 
-/// How often one message may search its digest for a row that is new here. Without this bound a line of many chunks
-/// would cost more than O(its length).
-const SCANS_MOST: u32 = 32;
+/// The maximum number of times that one message's digest is searched for an unknown row. Without this limit, the cost
+/// of a message with many chunks would not be linear in its length.
+const MAX_DIGEST_SCANS: u32 = 32;
 
-/// A message that is being read.
+/// The state of a message that is being processed.
 #[derive(Debug)]
 pub struct Incoming {
     from: NodeIndex,
-    /// The session of the sender that wrote it, and how this session compares with the newest known.
+    /// The incarnation of the sender. `met` compares it with the newest known incarnation.
     session: u64,
     met: Session,
     now: Instant,
-    /// The frontiers in its digest were learned already.
+    /// Whether the frontiers in the digest have already been recorded.
     digest_learned: bool,
     scans: u32,
-    /// How many of its entries changed state or vector, in all and before the present chunk.
+    /// The number of entries that changed the state or the version vector. `changes_before` is its value at the start
+    /// of the current chunk.
     changes: u32,
     changes_before: u32,
     /// Some entries were refused.
     refused: bool,
     /// Some entries were too far ahead to be merged, so the gap before them has to be requested.
     has_gap: bool,
-    /// Set if all entries of some chunk were known already: then the earliest version in which the row of such a chunk
-    /// moved last.
+    /// Set if some chunk contained only known entries: the lowest version at which the row of such a chunk last
+    /// advanced.
     known: Option<u64>,
-    /// Whether it makes sense to ask the peer for dots that this node lacks. A row that is new here has to have room.
-    lacking: bool,
-    /// In how many rows the peer is ahead.
+    /// Whether the peer has dots that this node is missing and can store. An unknown row counts only if the row table
+    /// has space for it.
+    can_pull: bool,
+    /// The number of rows in which the peer is ahead.
     rows_behind: usize,
-    /// How many changes the peer has in these rows that this node lacks.
+    /// The number of changes in those rows that this node is missing.
     missing: u64,
-    /// Whether the peer has rows that are new here and for which there is room.
+    /// Whether the peer has unknown rows that fit into this node's row table.
     unknown: bool,
-    /// Whether the message named sessions.
+    /// Whether the message listed incarnations of members.
     sessions: bool,
-    /// Whether the digest lists the row of this node's present epoch.
+    /// Whether the digest lists the row of this node's current epoch.
     lists_own: bool,
     /// Whether equal vectors with different states may start a repair.
     may_repair: bool,
@@ -69,7 +70,7 @@ impl Incoming {
             refused: false,
             has_gap: false,
             known: None,
-            lacking: false,
+            can_pull: false,
             rows_behind: 0,
             missing: 0,
             unknown: false,
@@ -79,21 +80,21 @@ impl Incoming {
         }
     }
 
-    /// Whether the message is from the newest session known of its sender, or from an older one. A message from an
-    /// older session counts only for its entries and the sessions that it names.
+    /// How the sender's incarnation compares with the newest known one. From a stale incarnation, only the entries and
+    /// the listed incarnations are used.
     #[must_use]
     pub const fn met(&self) -> Session {
         self.met
     }
 
-    /// Whether the message is from an older session than the newest known.
+    /// Whether the message comes from a stale incarnation of its sender.
     #[must_use]
     pub fn is_old(&self) -> bool {
         self.met == Session::Old
     }
 
-    /// Whether the digest of the message lists the row of this node's present epoch: then the sender can say whether it has more of it
-    /// than this node.
+    /// Whether the digest lists the row of this node's current epoch, and so shows whether the sender has more of that
+    /// row than this node.
     #[must_use]
     pub const fn lists_own(&self) -> bool {
         self.lists_own
@@ -114,83 +115,83 @@ impl Incoming {
         self.may_repair = false;
     }
 
-    /// The peer.
+    /// The sender.
     #[must_use]
     pub const fn from(&self) -> NodeIndex {
         self.from
     }
 
-    /// The entries of a chunk follow.
+    /// Marks the start of a chunk of entries.
     #[inline]
     pub fn begin_chunk(&mut self) {
         self.changes_before = self.changes;
     }
 
-    /// Entries could not be taken: they will be offered again.
+    /// Records that entries were refused. The peer will offer them again.
     #[inline]
     pub fn refuse(&mut self) {
         self.refused = true;
     }
 
-    /// Whether the frontiers of the digest have to be learned now: a skip is believed only up to what the sender has
-    /// shown. True once per message, and never in a message of an older session.
+    /// Whether the caller must record the digest's frontiers now. They are needed because a skip is accepted only up to
+    /// the frontier that the sender has reported. Returns true once per message, and never for a stale incarnation.
     pub fn has_to_learn_digest(&mut self) -> bool {
         !core::mem::replace(&mut self.digest_learned, true)
     }
 
-    /// Whether the digest may be searched for one more row.
+    /// Counts one search of the digest for a row. Returns false once the limit per message is reached.
     pub fn may_search_digest(&mut self) -> bool {
-        let may = self.scans < SCANS_MOST;
+        let may = self.scans < MAX_DIGEST_SCANS;
         self.scans += u32::from(may);
         may
     }
 
-    /// Whether there were entries, and none changed anything.
-    fn is_in_vain(&self) -> bool {
+    /// Whether the message had entries but none of them changed anything.
+    fn made_no_progress(&self) -> bool {
         self.changes == 0 && (self.refused || self.known.is_some() && !self.has_gap)
     }
 }
 
-/// What the node has to do or to say after a message.
+/// The results of a message that the engine must act on or report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Learned {
-    /// A repair begins: the peer is sent all entries from now on, until states are equal.
+    /// A repair starts: the peer is sent all entries until both states are equal.
     pub repair_begins: bool,
-    /// Whether some peer has no room for a row of this node; `None` if that has not changed.
+    /// Whether some peer has no space for this node's row; `None` if unchanged.
     pub is_without_row: Option<bool>,
-    /// The floor of a peer that holds nothing which this node lacks; 0 for none.
+    /// The peer's GC watermark if this node has everything the peer has; otherwise 0.
     pub floor_us: u64,
 }
 
-/// How digest and view of a message compare with those here.
+/// How the digest and view of a message compare with this node's.
 #[derive(Clone, Copy)]
-struct Agreed {
+struct Comparison {
     equal: bool,
     same_view: bool,
-    /// The message is newer than all that came before it from its sender.
+    /// The message is newer than all earlier messages from its sender.
     newest: bool,
-    /// The sender knows that all members hold its state.
+    /// The sender knows that all members have its state.
     by_all: bool,
 }
 
 impl<S: Product> Gossip<S> {
-    /// A message of another implementation came. It shows only that the peer is alive.
+    /// Records a message from another implementation, which only proves that the peer is alive.
     pub fn hear(&mut self, peer: NodeIndex, now: Instant) {
         self.shared.peers.hear(peer, now);
     }
 
-    /// A peer has shown that its state is equal to this node's, whose digest in short is `sum`.
+    /// Records that a peer has the same state as this node. `sum` is this node's short digest.
     pub fn holds_the_same(&mut self, peer: NodeIndex, sum: u64) {
         self.shared.refresh(sum);
         self.shared.agreement.insert(peer);
     }
 
-    /// Begins to read a message from a session of a peer. If the session is newer than the one known, all knowledge of
-    /// what the peer holds is dropped, and the view changes.
+    /// Starts processing a message from incarnation `session` of `peer`. If that incarnation is newer than the known
+    /// one, everything known about the peer's state is discarded and the view changes.
     pub fn meet(&mut self, peer: NodeIndex, session: u64, now: Instant) -> Incoming {
         let met = self.shared.meet(peer, session, now);
         match met {
-            Session::New => self.reborn(peer, now),
+            Session::New => self.on_new_incarnation(peer, now),
             Session::Old | Session::Present => {}
         }
         let old = met == Session::Old;
@@ -200,28 +201,29 @@ impl<S: Product> Gossip<S> {
         Incoming::new(peer, session, met, now)
     }
 
-    /// Begins to read a message that names another view. Of it only entries count, as of one from an older session.
+    /// Starts processing a message that refers to a different view. As with a stale incarnation, only its entries are
+    /// used.
     pub fn overhear(&mut self, peer: NodeIndex, now: Instant) -> Incoming {
         Incoming::new(peer, 0, Session::Old, now)
     }
 
-    /// Notes that an entry of the message, or a range of superseded dots, changed state or vector.
+    /// Records that an entry or a range of superseded dots changed the state or the version vector.
     #[inline]
     pub fn merged(&mut self, incoming: &mut Incoming, outcome: Outcome, lane: Lane, range: DotRange) {
-        debug_assert!(outcome.is_news(), "what changed nothing is no news");
+        debug_assert!(outcome.is_news(), "only changes may be reported");
         incoming.changes += 1;
         if matches!(outcome, Outcome::News) || self.keeps(Rule::EveryChange) {
             self.news(lane, range, incoming.now);
         }
     }
 
-    /// All entries of a chunk were merged, up to the dot `to`. `row` is `None` if this node has no such row.
+    /// Ends a chunk whose entries were merged up to sequence number `to`. `row` is `None` if this node has no such row.
     pub fn end_chunk(&mut self, incoming: &mut Incoming, rows: &Rows<S>, row: Option<RowId>, to: u64) {
         if incoming.changes == incoming.changes_before {
             let moved = row.map(|row| rows.get(row).moved).filter(|moved| *moved > 0).unwrap_or(u64::MAX);
             incoming.known = Some(incoming.known.unwrap_or(u64::MAX).min(moved));
         }
-        // A peer that sends a change of its own, made in its present epoch, has made all changes before it.
+        // A peer that sends a change from its own current epoch also has all earlier changes of that epoch.
         if let Some(id) = row
             && rows.get(id).node == incoming.from
             && rows.get(id).epoch == incoming.session
@@ -231,24 +233,24 @@ impl<S: Product> Gossip<S> {
         }
     }
 
-    /// The peer holds a row up to `frontier`.
+    /// Records that the sender has `row` up to `frontier`.
     pub fn frontier_shown(&mut self, incoming: &Incoming, row: RowId, frontier: u64) {
         self.shared.peers.learn(incoming.from, row, frontier);
     }
 
-    /// A peer may have dropped any row: only what it shows from now on counts.
+    /// Discards the recorded version vector of a peer that may have dropped rows. Later digests rebuild it.
     pub(crate) fn forget_vector(&mut self, peer: NodeIndex) {
         if peer != self.shared.me() {
-            self.shared.peers.doubt(peer);
+            self.shared.peers.reset_vector(peer);
         }
     }
 
-    /// The peers are about to drop a row. O(peers).
+    /// Clears the recorded frontiers of a row that the peers are about to drop. O(peers).
     pub(crate) fn forget_row(&mut self, row: RowId) {
         self.shared.peers.forget_row(row);
     }
 
-    /// The frontier of a row that the peer has shown, in the session of the message.
+    /// The frontier of `row` that the sender has reported in the message's incarnation.
     #[must_use]
     pub fn shown(&self, incoming: &Incoming, row: RowId) -> u64 {
         if incoming.is_old() { 0 } else { self.known(incoming.from, row) }
@@ -258,19 +260,19 @@ impl<S: Product> Gossip<S> {
         self.shared.peers.vector(peer).and_then(|known| known.get(row.at())).copied().unwrap_or(0)
     }
 
-    /// The message names a session of a member: see [`Gossip::named`].
+    /// Records a member's incarnation listed in the message. See [`Gossip::named`].
     pub fn session_named(&mut self, incoming: &mut Incoming, node: NodeIndex, session: u64) {
         incoming.sessions = true;
         self.named(node, session, incoming.now);
     }
 
-    /// The message is of an older session. Its sender is told so, at most once in half a second.
+    /// Ends a message from a stale incarnation. The sender is notified at most once per 500 ms.
     pub fn learned_from_old_session(&mut self, incoming: &Incoming) {
         self.answer_old_session(incoming.from, incoming.now);
     }
 
-    /// The digest names the frontier of an epoch of a member. Returns the row if it is this node's own and this node has
-    /// not made so many changes: the claim is then ignored.
+    /// Records one frontier from the digest. If the digest claims more changes in one of this node's own rows than this
+    /// node has made, the claim is ignored and the row is returned.
     pub fn digest_shown(
         &mut self,
         incoming: &mut Incoming,
@@ -280,9 +282,9 @@ impl<S: Product> Gossip<S> {
     ) -> Option<RowId> {
         let rows = &mut replica.causality.rows;
         let Some(row) = rows.find(node, epoch) else {
-            // No memory is taken for a row that is only named.
+            // Do not allocate a row just because a digest mentions it.
             let fits = rows.has_room_for_epoch(node, epoch);
-            incoming.lacking |= fits;
+            incoming.can_pull |= fits;
             incoming.unknown |= fits;
             incoming.rows_behind += 1;
             incoming.missing = incoming.missing.saturating_add(frontier);
@@ -294,7 +296,7 @@ impl<S: Product> Gossip<S> {
         if !claimed && frontier > mine {
             incoming.rows_behind += 1;
             incoming.missing = incoming.missing.saturating_add(frontier - mine);
-            incoming.lacking = true;
+            incoming.can_pull = true;
             rows.wake(row);
         }
         if replica.own_row() == Some(row) {
@@ -305,8 +307,8 @@ impl<S: Product> Gossip<S> {
         claimed.then_some(row)
     }
 
-    /// All of a message was read; `data` says whether it had entries. Digests and views are compared; if they are equal, the two sets of members that agree
-    /// are joined. Then the strategy decides what follows. O(rows).
+    /// Finishes processing a message; `data` is true if it had entries. Compares digests and views, merges the
+    /// agreement sets if both are equal, and then passes the result to the strategy. O(rows).
     #[expect(clippy::needless_pass_by_value, reason = "a message is learned from once")]
     pub fn learned(
         &mut self,
@@ -316,20 +318,20 @@ impl<S: Product> Gossip<S> {
         data: bool,
         replica: &Replica<S>,
     ) -> Learned {
-        debug_assert!(!incoming.is_old(), "of an older session entries and sessions count, and nothing else");
+        debug_assert!(!incoming.is_old(), "the digest of a stale incarnation must be ignored");
         let Incoming { from, now, .. } = incoming;
         let mine = replica.sum();
         let rows = &replica.causality.rows;
-        // If no entry of the message could be taken, its sender is not asked for entries at once: that would never end.
-        let lacking = incoming.lacking && !incoming.is_in_vain();
+        // If no entry could be applied, do not request more immediately: the exchange would never end.
+        let can_pull = incoming.can_pull && !incoming.made_no_progress();
         let Header { sum: theirs, want, full, control, .. } = *header;
         let (refuses, no_row) = (header.refuses != Refuses::Nothing, header.refuses == Refuses::Row);
         let agreed = self.agree(&incoming, header, replica);
-        self.tell_rows(&incoming, theirs, mine, rows);
-        // What a peer refuses has not arrived, although it was read.
+        self.select_digest_rows(&incoming, theirs, mine, rows);
+        // An echo does not acknowledge entries that the peer refused.
         let echoed =
             control.and_then(|control| control.echoed).filter(|_| !refuses && !no_row).map_or(0, |echo| echo.ord);
-        self.shared.peers.look_at_flow(from, echoed, now);
+        self.shared.peers.check_acknowledgement(from, echoed, now);
         self.shared.note_refusals(incoming.refused, agreed.equal, now);
         if !self.shared.peers.has_caught_up(from)
             && let Some(Sum { vector, .. }) = theirs
@@ -340,7 +342,8 @@ impl<S: Product> Gossip<S> {
         let same_vector = theirs.is_some_and(|theirs| theirs.vector == mine.vector) && !agreed.equal;
         let repair_begins = self.shared.peers.note_divergence(from, same_vector && incoming.may_repair, mine.short());
         reached(Rare::EqualVectorsDiffer, repair_begins);
-        // The sender takes the session of this node for its epoch, which is wrong if a disk has kept an earlier one.
+        // The sender assumes that this node's epoch equals its incarnation, which is wrong if an earlier epoch was
+        // loaded from disk.
         let no_row = no_row && !incoming.lists_own;
         let changed = agreed.newest && self.shared.peers.set_no_row(from, no_row);
         let is_without_row = changed.then(|| self.shared.peers.any_without_row());
@@ -352,15 +355,16 @@ impl<S: Product> Gossip<S> {
             newest: agreed.newest,
             refuses,
             news: incoming.changes > 0,
-            // A node that was sent all that it lacked is not behind afterwards. So the message was cut.
+            // A complete delta would have brought this node up to date. If it is still behind, the message was
+            // truncated.
             truncated: data && want == Want::Reply && incoming.rows_behind > 0,
             peer_settled: agreed.by_all,
-            lacking,
+            can_pull,
             want,
             data,
             sessions: incoming.sessions,
             unknown: incoming.unknown,
-            far_behind: incoming.missing > UNASKED_CHANGES,
+            far_behind: incoming.missing > MAX_UNREQUESTED_CHANGES,
             behind: incoming.rows_behind > 0,
             full,
             control,
@@ -370,10 +374,9 @@ impl<S: Product> Gossip<S> {
         Learned { repair_begins, is_without_row, floor_us }
     }
 
-    /// Compares digest and view of a message with those of this node. If both are equal, the two sets of members that
-    /// agree are joined. If not, the peer is taken out of the set, unless the message is older than another one from
-    /// it.
-    fn agree(&mut self, incoming: &Incoming, header: &Header<'_>, replica: &Replica<S>) -> Agreed {
+    /// Compares the digest and view of a message with this node's. If both are equal, merges the agreement sets.
+    /// Otherwise removes the peer from the set, unless a newer message from that peer has already arrived.
+    fn agree(&mut self, incoming: &Incoming, header: &Header<'_>, replica: &Replica<S>) -> Comparison {
         let Incoming { from, now, .. } = *incoming;
         let mine = replica.sum();
         self.shared.refresh(mine.short());
@@ -382,8 +385,8 @@ impl<S: Product> Gossip<S> {
         let newest = self.shared.peers.is_newest(from, header.number);
         if newest && let Some(shown) = shown {
             let mine = (view, self.shared.view.version());
-            let patience_us = self.patience_us(from);
-            self.shared.peers.showed_view(from, shown, mine, patience_us, now);
+            let loss_timeout_us = self.loss_timeout_us(from);
+            self.shared.peers.record_peer_view(from, shown, mine, loss_timeout_us, now);
         }
         let (equal, same_view) = (header.sum == Some(mine), shown == Some(view));
         let by_all = equal && same_view && matches!(header.holders, Holders::All);
@@ -403,27 +406,27 @@ impl<S: Product> Gossip<S> {
             self.shared.agreement.remove(from);
         }
         if equal {
-            self.shared.peers.shows_same(from);
+            self.shared.peers.record_same_state(from);
         }
-        Agreed { equal, same_view, newest, by_all }
+        Comparison { equal, same_view, newest, by_all }
     }
 
-    /// Decides which rows the next digest to the peer lists, besides those that moved.
-    fn tell_rows(&mut self, incoming: &Incoming, theirs: Option<Sum>, mine: Sum, rows: &Rows<S>) {
+    /// Decides which rows the next digest to the peer lists in addition to those that have advanced.
+    fn select_digest_rows(&mut self, incoming: &Incoming, theirs: Option<Sum>, mine: Sum, rows: &Rows<S>) {
         let from = incoming.from;
         if let Some(moved) = incoming.known {
-            // The peer sent entries that this node has, so it does not know this node's frontier.
+            // The peer sent entries that this node already has, so it does not know this node's frontier.
             self.shared.peers.list_again(from, moved - 1);
         }
         let differs = theirs.is_some_and(|theirs| theirs.vector != mine.vector) && incoming.rows_behind == 0;
-        let lacks = differs && self.shared.lacks(from, rows);
-        let is_odd = differs && !lacks;
-        let (_, was_odd, _) = self.shared.peers.listed(from);
-        if is_odd && was_odd {
-            // The difference is in no row that is listed. So it is in a dormant one.
-            self.shared.peers.doubt(from);
+        let is_missing_data = differs && self.shared.is_missing_data(from, rows);
+        let is_unexplained = differs && !is_missing_data;
+        let (_, was_unexplained, _) = self.shared.peers.listed(from);
+        if is_unexplained && was_unexplained {
+            // No listed row explains the difference, so it must be in a dormant row.
+            self.shared.peers.reset_vector(from);
         }
-        self.shared.peers.set_list_all(from, is_odd);
+        self.shared.peers.set_list_all(from, is_unexplained);
     }
 }
 

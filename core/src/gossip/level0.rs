@@ -1,16 +1,17 @@
-//! GC rounds of feature level 0: which tombstones no node needs any more, while the state changes all the time and nobody is ever settled.
+//! GC rounds at feature level 0. They determine which tombstones can be purged while continuous writes keep the cluster
+//! from converging.
 //!
-//! All members go through *rounds* together. A node that begins a round states: what I hold now is what you have to hold
-//! before the next round. The members of which a node knows that it holds all that they held when they began the present
-//! round are a set. It is sent with messages, and spreads as [`Agreement`] does: a receiver that holds everything that the
-//! sender has shown also holds what the sender holds, and joins the two sets. When the set is complete, the next round begins.
+//! All members go through *rounds* together. A node finishes a round when it has everything that each member had at the
+//! start of that round. It tracks the members for which this is true in a set, which is gossiped like [`Agreement`]: a
+//! receiver that has all of the sender's data merges the sender's set into its own. When the set is complete, the next
+//! round starts.
 //!
-//! So a node that begins round r + 1 holds what anybody held when round r began. And a node that begins round r + 2 knows that
-//! *all* hold what it held itself when round r began, and that it holds every write that a member made before it saw
-//! that. A tombstone that was here when round r began can go when round r + 2 begins. `docs/replication.md` has the rules
-//! of deletion.
+//! A node that starts round r + 1 therefore has everything that any member had at the start of round r. A node that
+//! starts round r + 2 knows that *all* members have what it had at the start of round r, and that it has every write
+//! that a member made before receiving that data. A tombstone that existed at the start of round r can thus be purged
+//! at the start of round r + 2. See `docs/replication.md` for the deletion rules.
 //!
-//! Rounds belong to a view, as agreement does, and begin again with each view.
+//! Like agreement, rounds are valid for one view and restart when the view changes.
 
 use super::agreement::Agreement;
 use super::{Gossip, Rule};
@@ -19,35 +20,35 @@ use crate::id::{NodeIndex, Ranks};
 use crate::replicated::{Product, Replica};
 use crate::storage::Storage;
 
-/// The rounds of one node.
+/// The GC round state of one node.
 #[derive(Clone)]
 pub(super) struct TombstoneGc<S: Storage> {
-    /// The members whose holdings at the beginning of this round this node holds. Its sum is the number of the round.
+    /// The members whose data from the start of this round this node has. The set's `sum` is the round number.
     reached: Agreement<S>,
     round: u32,
-    /// Counts the beginnings of rounds over all views.
+    /// The number of rounds started, across all views.
     era: u32,
 }
 
 impl<S: Storage> TombstoneGc<S> {
-    /// Rounds among `nodes`. [`TombstoneGc::fill`] has to follow.
+    /// Creates the state for a cluster of `nodes`. Call [`TombstoneGc::fill`] before use.
     #[inline(always)]
     pub(super) fn unfilled(nodes: usize) -> Self {
         Self { reached: Agreement::unfilled(nodes, 0), round: 0, era: 1 }
     }
 
-    /// Begins with `me` alone.
+    /// Initializes the set of reached members to only `me`.
     pub(super) fn fill(&mut self, me: NodeIndex) {
         self.reached.fill(me);
     }
 
-    /// Members have come or gone: rounds begin again, since the view has changed.
+    /// Restarts at round 0 after a membership change, which changes the view.
     pub(super) fn set_members(&mut self, ranks: &Ranks<S>, me: NodeIndex, view: u64) {
         self.reached.set_members(ranks, me);
         self.begin(me, 0, view);
     }
 
-    /// If the view has changed, rounds begin again.
+    /// Restarts at round 0 if the view has changed.
     pub(super) fn refresh(&mut self, me: NodeIndex, view: u64) {
         if self.reached.view() != view {
             self.begin(me, 0, view);
@@ -59,11 +60,13 @@ impl<S: Storage> TombstoneGc<S> {
         self.reached.refresh(me, round.into(), view);
     }
 
-    /// This node holds all that a peer in the same view has, and the peer has stated this.
+    /// Merges the round state reported by peer `from`. The peer must have the same view, and this node must have all of
+    /// its data.
     pub(super) fn join(&mut self, me: NodeIndex, from: NodeIndex, round: u32, holders: Holders<'_>) {
         let view = self.reached.view();
         if round.checked_sub(1) == Some(self.round) {
-            // The peer holds what all held when the present round began, and this node holds what the peer holds.
+            // The peer has finished the current round and this node has all of its data, so this node has finished it
+            // too.
             self.begin(me, round, view);
         }
         if round != self.round {
@@ -79,25 +82,25 @@ impl<S: Storage> TombstoneGc<S> {
         }
     }
 
-    /// The present round, and the members that have been reached in it.
+    /// The current round and the members reached in it.
     pub(super) fn stated(&self) -> (u32, &Agreement<S>) {
         (self.round, &self.reached)
     }
 
-    /// The present era. Tombstones that come now are of this era.
+    /// The current era, with which new tombstones are tagged.
     pub(super) fn era(&self) -> u32 {
         self.era
     }
 
-    /// The last era whose tombstones nobody needs any more; 0 for none. They were here when a round began, and `rounds` rounds
-    /// have begun since.
+    /// The latest era whose tombstones can be purged, or 0 if there is none. Such tombstones existed at the start of a
+    /// round that was followed by `rounds` more rounds.
     pub(super) fn done(&self, rounds: u32) -> u32 {
         if self.round < rounds { 0 } else { self.era.saturating_sub(rounds + 1) }
     }
 }
 
 impl<S: Storage> Gossip<S> {
-    /// The present era: tombstones that come now are of this era. To be asked after each change of the view.
+    /// The current era, with which new tombstones are tagged. Query it again after every view change.
     pub fn era(&mut self) -> u32 {
         let (me, view) = (self.shared.me(), self.shared.view_name());
         self.shared.gc.as_deref_mut().map_or(0, |gc| {
@@ -106,8 +109,8 @@ impl<S: Storage> Gossip<S> {
         })
     }
 
-    /// The last era whose tombstones nobody needs any more. `sum` is this node's digest in short. If all members hold the same, this is
-    /// true for all of them.
+    /// The latest era whose tombstones can be purged. Once the cluster has converged, those of all eras can. `sum` is
+    /// this node's short digest.
     pub fn done_era(&mut self, sum: u64) -> u32 {
         self.shared.refresh(sum);
         let rounds = if self.keeps(Rule::SecondRound) { 2 } else { 1 };
@@ -115,7 +118,7 @@ impl<S: Storage> Gossip<S> {
         gc.map_or(u32::MAX, |gc| gc.done(rounds))
     }
 
-    /// Whether an epoch of a member is over: the member has stated a higher one.
+    /// Whether `epoch` has ended, because the member has reported a higher epoch.
     #[must_use]
     pub fn is_past(&self, node: NodeIndex, epoch: u64) -> bool {
         let is_me = node == self.shared.me();
@@ -125,8 +128,8 @@ impl<S: Storage> Gossip<S> {
 }
 
 impl<S: Product> Gossip<S> {
-    /// If this node holds all that the peer has shown, joins what the peer states about its round, and returns true. O(rows)
-    /// if anything was deleted, else O(1).
+    /// If this node has everything the peer has reported, merges the peer's round state and returns true. O(rows) if
+    /// anything was ever deleted, otherwise O(1).
     pub(super) fn join_gc_round(
         &mut self,
         from: NodeIndex,
@@ -179,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_one_round_ahead_takes_this_node_along_and_no_other_round_counts() {
+    fn only_a_peer_exactly_one_round_ahead_advances_this_node() {
         let mut gc = gc();
         gc.join(NodeIndex(0), NodeIndex(1), 1, NOBODY);
         assert_eq!((gc.stated().0, gc.stated().1.count()), (1, 2));
@@ -190,9 +193,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_here_when_a_round_began_is_done_when_the_second_round_after_it_begins() {
+    fn tombstones_can_be_purged_two_rounds_later() {
         let mut gc = gc();
-        // The era in which a tombstone comes before round 0 of this view, and before round 1.
+        // The eras of tombstones created before round 0 and before round 1 of this view.
         let eras = [gc.era() - 1, gc.era()];
         let ahead = |gc: &mut TombstoneGc<Small>, round| gc.join(NodeIndex(0), NodeIndex(1), round, NOBODY);
         assert_eq!(gc.done(2), 0);

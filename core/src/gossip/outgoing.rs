@@ -1,8 +1,8 @@
-//! What a peer is sent: which rumors, rows, sessions and entries, in which order, and where the next message continues
-//! if one was cut.
+//! Selects the rumors, rows, incarnations and entries to send to a peer, their order, and where to resume after a
+//! truncated message.
 //!
-//! A message is made in this order: [`Gossip::plan`], [`Gossip::outgoing`], the lists and entries of the [`Outgoing`],
-//! [`Gossip::written`]. This module knows no bytes: the writer says what does not fit any more.
+//! A message is built in this order: [`Gossip::plan`], [`Gossip::outgoing`], the lists and entries of [`Outgoing`],
+//! [`Gossip::written`]. This module does no encoding; the writer reports when the message is full.
 
 mod selection;
 
@@ -16,116 +16,117 @@ use crate::storage::Storage;
 use crate::time::Instant;
 
 pub use selection::Page;
-use selection::{Phase, Place, Selection};
+use selection::{Phase, Position, Selection};
 
-/// A push to a peer that was heard within this time, in milliseconds, carries all that the peer lacks, not only rumors.
-const FRESH_MS: u64 = 5_000;
-/// A push carries all that the peer lacks only up to this number of changes. A peer that lacks more asks one node for
-/// them; if every node that pushed sent them too, each change would arrive many times.
-pub(super) const UNASKED_CHANGES: u64 = 1_024;
-/// A member that has left this many messages unanswered may have started again, and know nobody.
-const UNANSWERED: u8 = 2;
-/// The same, in milliseconds since it was heard. Answers to a relay may take a second and a half.
-const UNANSWERED_MS: u64 = 2_000;
-/// How many rows of past epochs a digest lists, in turn, besides the rows that moved. So restarts do not make messages
-/// longer.
-const PAST_ROWS: u32 = 4;
+/// A push to a peer heard within this time carries everything the peer is missing, not only the rumors.
+const RECENTLY_HEARD_MS: u64 = 5_000;
+/// A push carries the other changes that the peer is missing only up to this number. A peer that is further behind
+/// pulls from one node; if every push carried them, each change would arrive many times.
+pub(super) const MAX_UNREQUESTED_CHANGES: u64 = 1_024;
+/// After this many unanswered messages, a member may have restarted without knowing the cluster.
+const RESTART_AFTER_UNANSWERED: u8 = 2;
+/// How long the member must also have been silent. Replies to a relay can take 1.5 s.
+const RESTART_AFTER_SILENCE_MS: u64 = 2_000;
+/// The number of past-epoch rows that a digest lists in rotation, in addition to the rows that have advanced. The limit
+/// keeps restarts from making messages longer.
+const PAST_ROWS_PER_DIGEST: u32 = 4;
 
-/// Where the message after one that was cut continues.
+/// The progress of the current burst, including where to resume after a truncated message.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sending {
-    place: Option<Place>,
-    /// Messages that went to the present peer at once before this one, and the bytes of those that hand something over.
+    place: Option<Position>,
+    /// The number of messages already sent in this burst. `bytes` is the total size of those with entries.
     burst: u8,
     bytes: usize,
 }
 
-/// The next message: its receiver and its reasons.
+/// The receiver and purpose of the next message.
 #[derive(Debug)]
 #[must_use = "the peer waits until the message was written"]
 pub struct Plan {
     to: NodeIndex,
     reasons: Reasons,
-    /// Whether this is the last message to the peer for now.
+    /// Whether this is the last message of the burst.
     last: bool,
-    /// Bytes that the peer may be handed.
+    /// The bytes left in the peer's send window.
     window: usize,
-    /// This node's digest in short.
+    /// This node's short digest.
     sum: u64,
     now: Instant,
-    /// Whether the peer is a member.
     is_member: bool,
     /// See [`Gossip::notice`].
     notice: Option<DotRange>,
 }
 
 impl Plan {
-    /// The peer.
+    /// The receiver.
     #[must_use]
     pub const fn to(&self) -> NodeIndex {
         self.to
     }
 
-    /// The lane whose message it is.
+    /// The lane of the message.
     #[must_use]
     pub fn lane(&self) -> Lane {
         self.reasons.lane.unwrap_or(Lane::Push)
     }
 }
 
-/// What one peer is sent, made from the state as it is now.
+/// The contents of a message to one peer, selected from the current state.
 pub struct Outgoing<'e, S: Product> {
     gossip: &'e Gossip<S>,
     plan: &'e Plan,
     control: Option<Control>,
-    start: Place,
+    start: Position,
     selection: Selection<'e, S>,
 }
 
 names_itself!(impl[S: Product] Outgoing<'_, S>, "Outgoing");
 
-/// Whether all sessions that the peer may lack were named; if not, the member with which the next list begins.
+/// `Ok` if the message lists all incarnations that the peer may be missing; otherwise the member at which the next list
+/// starts.
 #[derive(Clone, Copy, Debug)]
 pub struct Named(Result<(), u32>);
 
 /// Which rows a digest lists.
 #[derive(Clone, Copy, Debug)]
 pub struct Listed {
-    /// `Ok` if the digest lists all rows that moved and all of the newest epochs; else the step at which it was cut.
+    /// `Ok` if the digest lists all rows that have advanced and all rows of current epochs; otherwise the step at which
+    /// it was truncated.
     rows: Result<(), u32>,
-    /// The row of a past epoch with which the next digest continues.
+    /// The past-epoch row at which the next digest resumes.
     past_from: u32,
 }
 
 /// Where the entries of a message ended.
 #[derive(Clone, Copy, Debug)]
 pub struct Ended {
-    end: Place,
-    /// The row at which the message ended, and the row with which the walk over the rows begins.
+    end: Position,
+    /// The row at which the message ended. `first` is the row at which the scan started.
     row: u32,
     first: u32,
     /// The last dot that was written.
     last: Option<(RowId, u64)>,
     listed: Listed,
-    /// The ordinal of the message; 0 without one.
+    /// The ordinal of the message, or 0 if it has none.
     ord: u32,
     /// Whether the message is part of a repair.
     repairs: bool,
-    /// Whether the message holds all that the sender has for the peer. Only strategy `relay` says so.
+    /// Whether the message contains everything the sender has for the peer. Set only by strategy `relay`.
     pub full: bool,
     /// What the message asks for.
     pub want: Want,
 }
 
 impl<S: Product> Gossip<S> {
-    /// Whether a message to any peer waits.
+    /// Whether any message is queued.
     #[must_use]
     #[inline]
     pub fn is_waiting(&self) -> bool {
         self.shared.peers.is_waiting()
     }
 
-    /// The next message, if a peer waits for one. It may have `most` bytes.
+    /// Plans the next queued message, if there is one. `most` is the maximum message size in bytes.
     pub fn plan(&mut self, replica: &Replica<S>, most: usize, now: Instant) -> Option<Plan> {
         let (to, reasons) = self.shared.peers.first()?;
         let sum = replica.sum().short();
@@ -139,20 +140,25 @@ impl<S: Product> Gossip<S> {
         Some(Plan { to, reasons, last, window, sum, now, is_member, notice })
     }
 
-    /// The entry that says whether a peer is a member, or that this node is none. Between two of which one is none, only that is said. A new
-    /// member may know nobody yet, and lets itself be joined by who sends it; so may a member that was restarted and has not answered. One
-    /// whose session is known has answered another member.
+    /// Returns the membership entry that must be sent to `to`, if any. The entry states whether `to` is a member, or
+    /// that this node has left.
+    ///
+    /// If either node is not a member, only this entry is sent. A new member may not know the cluster yet, and joins
+    /// when it receives the entry. The same applies to a member that has restarted and stopped responding. A member
+    /// with a known incarnation counts as heard, because it has responded to some other member.
     fn notice(&self, to: NodeIndex, is_member: bool, replica: &Replica<S>, now: Instant) -> Option<DotRange> {
         let members = &replica.store.members;
         let has_left = !is_member && members.status(self.shared.me()) == Some(Status::Out);
         let dot = members.dot(if has_left { self.shared.me() } else { to })?;
         let peers = &self.shared.peers;
         let was_heard = peers.was_heard(to) || self.shared.view.session(to).is_some();
-        let answers = was_heard && (peers.unheard(to) < UNANSWERED || peers.is_fresh(to, now, UNANSWERED_MS));
+        let answers = was_heard
+            && (peers.unanswered_count(to) < RESTART_AFTER_UNANSWERED
+                || peers.is_fresh(to, now, RESTART_AFTER_SILENCE_MS));
         (!is_member || !answers).then(|| DotRange::dot(dot, None))
     }
 
-    /// What the message of a plan holds.
+    /// Selects the contents of the planned message.
     pub fn outgoing<'e>(&'e self, plan: &'e Plan, replica: &'e Replica<S>) -> Outgoing<'e, S> {
         let offer = self.offer(plan.to, plan.now);
         let selection = self.select(plan, &offer, replica);
@@ -164,29 +170,31 @@ impl<S: Product> Gossip<S> {
         let Plan { to: peer, reasons, window, now, is_member, .. } = *plan;
         let settled = !is_member || self.shared.agreement.contains(peer);
         let vector = self.shared.peers.vector(peer);
-        let fresh = self.shared.peers.is_fresh(peer, now, FRESH_MS);
+        let fresh = self.shared.peers.is_fresh(peer, now, RECENTLY_HEARD_MS);
         let resume = self.shared.peers.resume(peer);
         let assumed = offer.assumed;
         let bounded = self.keeps(Rule::Window);
         let on_top = assumed.as_ref().is_some_and(|assumed| assumed.at.is_some());
         let bounded = bounded && !assumed.as_ref().is_some_and(Assumed::is_stuck);
-        // A strategy that makes assumptions (`relay`) decides by itself when it answers a peer that lacks much.
+        // A strategy that assumes delivery (`relay`) decides for itself when to answer a peer that is far behind.
         let peers = &self.shared.peers;
-        let has_room =
-            !bounded || if assumed.is_some() { peers.has_room(peer, now) } else { peers.may_fill(peer, now) };
+        let window_is_open = !bounded
+            || if assumed.is_some() { peers.window_is_open(peer, now) } else { peers.may_send_entries(peer, now) };
         let all = plan.notice.is_some() || self.shared.peers.lacks_dormant(peer);
-        let unasked =
-            || changes_lacking(&replica.causality.rows, vector.unwrap_or(&[]), all) <= UNASKED_CHANGES || !bounded;
+        let fits_unrequested = || {
+            count_missing_changes(&replica.causality.rows, vector.unwrap_or(&[]), all) <= MAX_UNREQUESTED_CHANGES
+                || !bounded
+        };
         let is_lost = plan.notice.is_some() && self.shared.peers.was_heard(peer);
         let heard = vector.is_some() || !self.shared.peers.was_heard(peer);
-        // If nothing is known of the peer, it may hold all that this node holds: so it is asked first. One that never answered is handed a part
-        // at a time.
-        let asks_first = if plan.notice.is_some() { !has_room } else { vector.is_none() && !unasked() };
-        let blind = assumed.is_some() && ((!on_top && asks_first) || !has_room);
+        // A peer with an unknown version vector may already have everything, so ask for its digest first. A peer that
+        // has never responded is sent one window at a time.
+        let asks_first = if plan.notice.is_some() { !window_is_open } else { vector.is_none() && !fits_unrequested() };
+        let digest_first = assumed.is_some() && ((!on_top && asks_first) || !window_is_open);
         Selection {
             replica,
             peer,
-            // What a peer was known to hold does not count if it may have started again.
+            // Ignore the recorded vector of a peer that may have restarted.
             vector: vector.filter(|_| plan.notice.is_none()).unwrap_or(&[]),
             all,
             rumors: match &plan.notice {
@@ -194,28 +202,28 @@ impl<S: Product> Gossip<S> {
                 None if settled || !reasons.rumors => &[],
                 None => offer.rumors,
             },
-            blind: blind && reasons.delta && !settled,
-            // A push to a peer that was heard lately also carries all that it lacks, up to a bound.
+            digest_first: digest_first && reasons.delta && !settled,
+            // A push to a recently heard peer also carries the other changes that the peer is missing, up to a limit.
             rows: !settled
                 && !is_lost
-                && !blind
-                && has_room
-                && (reasons.delta || (assumed.is_none() && fresh && heard && unasked())),
+                && !digest_first
+                && window_is_open
+                && (reasons.delta || (assumed.is_none() && fresh && heard && fits_unrequested())),
             assumed: assumed.filter(|_| plan.notice.is_none()),
             window: if bounded { window } else { usize::MAX },
-            repair_from: (!settled && has_room && reasons.delta && self.shared.peers.is_diverged(peer))
+            repair_from: (!settled && window_is_open && reasons.delta && self.shared.peers.is_diverged(peer))
                 .then_some(resume.repaired_to),
             first_row: resume.row,
         }
     }
 
-    /// A message of `bytes` bytes was written. The next one to the peer begins where this one ended.
+    /// Records that a message of `bytes` bytes was written. The next message to the peer resumes where this one ended.
     #[expect(clippy::needless_pass_by_value, reason = "a plan is used up")]
     pub fn written(&mut self, plan: Plan, named: Named, ended: Ended, bytes: usize, replica: &mut Replica<S>) {
         let Plan { to, reasons, last, sum, now, .. } = plan;
         let is_end = last || ended.end.phase == Phase::Done;
         match named {
-            Named(Ok(())) => self.shared.peers.told_view(to, self.shared.view_name(), now),
+            Named(Ok(())) => self.shared.peers.record_view_sent(to, self.shared.view_name(), now),
             Named(Err(from)) => self.shared.peers.set_sessions_from(to, from),
         }
         let rows = &mut replica.causality.rows;
@@ -244,8 +252,8 @@ impl<S: Product> Gossip<S> {
             && let Some(last) = ended.last
         {
             let last = Goal { row: last.0, seq: last.1, ord: ended.ord };
-            let cut = ended.ord > 0 && ended.end.phase != Phase::Done;
-            self.shared.peers.filled(to, last, bytes, burst + 1, cut, now);
+            let truncated = ended.ord > 0 && ended.end.phase != Phase::Done;
+            self.shared.peers.record_entries_sent(to, last, bytes, burst + 1, truncated, now);
         }
         self.shared.peers.burst(to, burst + 1, now);
         (self.sending.burst, self.sending.bytes) = (0, 0);
@@ -256,20 +264,20 @@ impl<S: Product> Gossip<S> {
 }
 
 impl Ended {
-    /// Where the next message to the peer begins. This one began at `before`.
+    /// Where the next message to the peer starts, given that this one started at `before`.
     fn resume(&self, before: Resume) -> Option<Resume> {
         match self.end.phase {
             Phase::Repair => Some(Resume { row: self.row, repaired_to: self.end.seq }),
             Phase::Rows => {
-                // The next message begins with the next row, so that a peer which cannot take the entries of a long row
-                // gets those of the others.
+                // Start the next message at the next row, so that a peer that refuses the entries of a long row still
+                // gets the other rows.
                 let next = self.row.wrapping_add(u32::from(self.row == self.first));
                 Some(Resume { row: next, repaired_to: 0 })
             }
             Phase::Done => {
-                // A digest that was cut continues where it was cut.
+                // Resume a truncated digest at the first row that did not fit.
                 let step = self.listed.rows.err().unwrap_or(0);
-                // A message that was not part of a repair does not move the place where the repair continues.
+                // A message that was not part of a repair leaves the repair position unchanged.
                 let repaired_to = if self.repairs || step > 0 { 0 } else { before.repaired_to };
                 Some(Resume { row: self.first.wrapping_add(step), repaired_to })
             }
@@ -279,20 +287,21 @@ impl Ended {
 }
 
 impl<'e, S: Product> Outgoing<'e, S> {
-    /// The value, if the message will hold exactly one entry and that entry is a value of the set.
+    /// If the message has exactly one entry and that entry is a value of the set, returns the value.
     #[must_use]
     pub fn only_value(&self) -> Option<Value<'e>> {
         self.selection.only_value(self.start)
     }
 
-    /// The session of the peer, if it is of this implementation.
+    /// The peer's incarnation, if the peer runs this implementation.
     #[must_use]
     pub fn session_of_peer(&self) -> Option<u64> {
         self.gossip.shared.view.session(self.plan.to)
     }
 
-    /// Whether the peer is known to have this node's view, and to have read its messages lately. Then members can be named by their ranks. A
-    /// view that lacks sessions changes many times within a moment, and a message in such a view might not be read any more.
+    /// Whether members can be identified by rank, which requires that the peer has this node's view and has been
+    /// decoding its messages. The view must also be complete: while incarnations are missing it changes so quickly that
+    /// the peer might no longer recognize it.
     #[must_use]
     pub fn shares_view(&self) -> bool {
         let Plan { to, is_member, notice, .. } = self.plan;
@@ -304,27 +313,28 @@ impl<'e, S: Product> Outgoing<'e, S> {
             && !shared.peers.is_old_session(*to)
     }
 
-    /// The rank of the node of a row, and whether the epoch of the row is the newest session known of the node. `None` if it is no member.
+    /// The rank of the row's node, and whether the row's epoch equals that node's newest known incarnation. `None` if
+    /// the node is not a member.
     #[must_use]
     pub fn rank(&self, row: &Row) -> Option<(u32, bool)> {
         let shared = &self.gossip.shared;
         Some((shared.ranks.rank(row.node)?, shared.view.session(row.node) == Some(row.epoch)))
     }
 
-    /// The part of the header that is about messages, with strategy `relay`.
+    /// The delivery control fields of the header, if the strategy is `relay`.
     #[must_use]
     pub const fn control(&self) -> Option<Control> {
         self.control
     }
 
-    /// The members that are known to hold this node's state.
+    /// The members known to have this node's state.
     #[must_use]
     pub const fn agreement(&self) -> &'e Agreement<S> {
         &self.gossip.shared.agreement
     }
 
-    /// This node's round and epoch, and the members that it has reached in this round. `None` if nothing was ever deleted, as far as this
-    /// node knows.
+    /// This node's GC round, its epoch, and the members it has reached in that round. `None` if this node knows of no
+    /// deletion.
     #[must_use]
     pub fn gc_round(&self) -> Option<(u32, u64, &'e Agreement<S>)> {
         let map = &self.selection.replica.store.map;
@@ -333,13 +343,13 @@ impl<'e, S: Product> Outgoing<'e, S> {
         is_needed.then(|| (round, self.gossip.shared.own.epoch(), reached))
     }
 
-    /// Whether this node has to refuse some entries.
+    /// Whether this node has recently refused entries.
     #[must_use]
     pub fn refuses(&self) -> bool {
         self.gossip.shared.refuses(self.plan.now)
     }
 
-    /// Whether this node has no room for a row of the peer's present epoch.
+    /// Whether the row table has no space for the peer's current epoch.
     #[must_use]
     pub fn has_no_row(&self) -> bool {
         let to = self.plan.to;
@@ -347,8 +357,8 @@ impl<'e, S: Product> Outgoing<'e, S> {
         epoch.is_some_and(|epoch| !self.selection.replica.causality.rows.has_room_for_epoch(to, epoch))
     }
 
-    /// Lists the sessions that the peer may lack: those that became known after the view that it is known to have.
-    /// `write` says whether one fits. If not all fit, the next message begins with the first one that did not.
+    /// Lists the incarnations learned since the view that the peer is known to have. `write` returns false if an item
+    /// does not fit; the next message then starts with that item.
     pub fn sessions(&self, mut write: impl FnMut(NodeIndex, u64) -> bool) -> Named {
         let to = self.plan.to;
         let shared = &self.gossip.shared;
@@ -369,42 +379,46 @@ impl<'e, S: Product> Outgoing<'e, S> {
         Named(Ok(()))
     }
 
-    /// Lists the rows of the digest, beginning with the row of the first entry: the rows that moved since they were
-    /// listed to the peer, those that the peer lacks, and those of the newest epochs of members. After them it lists some
-    /// of the others, which are past epochs, in turn. `write` says whether one fits; the first one always does.
+    /// Lists the rows of the digest, starting with the row of the first entry.
+    ///
+    /// First come the rows that have advanced since they were last listed to the peer, the rows in which the peer is
+    /// behind, and the rows of the members' current epochs. A few past-epoch rows follow, in rotation. `write` returns
+    /// false if a row does not fit; the first row always fits.
     pub fn digest(&self, mut write: impl FnMut(RowId, u64) -> bool) -> Listed {
         let rows = &self.selection.replica.causality.rows;
         let (before, all, past_from) = self.gossip.shared.peers.listed(self.plan.to);
         let Plan { is_member, notice, .. } = self.plan;
         let (ranks, me) = (&self.gossip.shared.ranks, self.gossip.shared.me());
         let first = |id: RowId, row: &Row| {
-            // Who is no member needs no other row than that of the notice.
+            // A non-member needs only this node's row and the row of the membership notice.
             let is_needed = match is_member {
                 true => {
-                    row.is_newest() && ranks.contains(row.node) || row.moved > before || self.selection.lacks(id, row)
+                    row.is_newest() && ranks.contains(row.node)
+                        || row.moved > before
+                        || self.selection.is_missing_data(id, row)
                 }
                 false => row.is_newest() && row.node == me || notice.as_ref().is_some_and(|notice| notice.row == id),
             };
             row.frontier > 0 && is_needed
         };
-        // There is always the node's own row. `max` tells the compiler that nothing is divided by 0.
+        // This node's own row always exists. `max` only lets the compiler rule out a division by zero.
         let count = rows.len().max(1) as u32;
         let from = self.start.step_of_rows();
-        let mut cut = Ok(());
+        let mut truncated = Ok(());
         for step in self.selection.steps(from, from + count) {
             let id = self.selection.row_at(step);
             let row = rows.get(id);
             if first(id, row) && !write(id, row.frontier) {
-                cut = Err(step);
+                truncated = Err(step);
                 break;
             }
         }
         let mut next = past_from;
-        let mut left = PAST_ROWS;
-        for step in 0..if cut.is_ok() && *is_member { count } else { 0 } {
+        let mut left = PAST_ROWS_PER_DIGEST;
+        for step in 0..if truncated.is_ok() && *is_member { count } else { 0 } {
             let id = RowId((past_from % count + step) % count);
             let row = rows.get(id);
-            // What the peer lacks or has besides is not in the dormant rows.
+            // Skip dormant rows unless the peer may be missing them: they cannot explain the difference.
             let all = all && (self.selection.all || !rows.is_dormant(id));
             if row.frontier == 0 || first(id, row) {
                 continue;
@@ -416,18 +430,18 @@ impl<'e, S: Product> Outgoing<'e, S> {
             next = id.0 + 1;
             left = left.saturating_sub(1);
         }
-        Listed { rows: cut, past_from: next }
+        Listed { rows: truncated, past_from: next }
     }
 
-    /// Writes entries until the page takes no more. After the rumors it takes entries only from rows that the digest
-    /// lists.
+    /// Writes entries until the page is full. Apart from rumors, only rows listed in the digest are included.
     pub fn entries(&self, listed: Listed, page: &mut impl Page) -> Ended {
         let (end, last) = self.selection.write(self.start, listed.rows.err(), page);
         let done = end.phase == Phase::Done;
-        // If the message was cut, the peer is asked what it holds, and the rest follows its answer.
+        // After a truncated message, ask for the peer's digest. The rest is sent when it replies.
         let Reasons { want, delta, .. } = self.plan.reasons;
         let is_half_full = self.gossip.shared.peers.is_half_full(self.plan.to);
-        let is_open = self.selection.blind || (self.plan.last && !done) || (self.control.is_some() && is_half_full);
+        let is_open =
+            self.selection.digest_first || (self.plan.last && !done) || (self.control.is_some() && is_half_full);
         let want = if is_open { want.max(Want::Reply) } else { want };
         Ended {
             end,
@@ -437,15 +451,15 @@ impl<'e, S: Product> Outgoing<'e, S> {
             listed,
             ord: self.control.map_or(0, |control| control.ord),
             repairs: self.selection.repair_from.is_some(),
-            full: delta && self.control.is_some() && done && !self.selection.blind,
+            full: delta && self.control.is_some() && done && !self.selection.digest_first,
             want,
         }
     }
 }
 
-/// How many of the changes in these rows a peer with this vector lacks. O(rows).
+/// Counts the changes in `rows` that a peer with this version vector is missing. O(rows).
 #[inline(never)]
-pub(super) fn changes_lacking<S: Storage>(rows: &Rows<S>, vector: &[u64], all: bool) -> u64 {
+pub(super) fn count_missing_changes<S: Storage>(rows: &Rows<S>, vector: &[u64], all: bool) -> u64 {
     let known = |id: RowId| vector.get(id.at()).copied().unwrap_or(0);
     rows.awake(all).fold(0, |sum: u64, (id, row)| sum.saturating_add(row.frontier.saturating_sub(known(id))))
 }

@@ -1,4 +1,4 @@
-//! The interface of a strategy, and what goes through it.
+//! The interface that a strategy implements, and its argument types.
 
 use super::shared::Shared;
 use crate::causality::{Dot, Row, RowId, Rows};
@@ -9,103 +9,101 @@ use crate::replicated::Lane;
 use crate::storage::Storage;
 use crate::time::Instant;
 
-/// A range of new dots of one row that waits for its push.
+/// A range of new dots in one row, waiting to be pushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DotRange {
     /// The row.
     pub row: RowId,
-    /// The range begins after this dot.
+    /// The range starts after this sequence number.
     pub from: u64,
-    /// The last dot of the range.
+    /// The last sequence number in the range.
     pub to: u64,
-    /// The peer that sent it; `None` for a local change.
+    /// The peer that sent the range; `None` for a local change.
     pub source: Option<NodeIndex>,
 }
 
 impl DotRange {
-    /// A single change.
+    /// The range of a single change.
     #[must_use]
     pub const fn dot(dot: Dot, source: Option<NodeIndex>) -> Self {
         Self { row: dot.row, from: dot.seq - 1, to: dot.seq, source }
     }
 
-    /// Whether it is news to a peer: the peer did not send it, and is not known to hold it.
+    /// Whether the range may be new to a peer: the peer did not send it and is not known to have it.
     #[must_use]
     pub(super) fn is_news_to(&self, peer: NodeIndex, vector: &[u64]) -> bool {
         self.source != Some(peer) && vector.get(self.row.at()).is_none_or(|known| *known < self.to)
     }
 }
 
-/// A message as it was written.
+/// Describes a message that was just sent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
-    /// To whom.
     pub to: NodeIndex,
-    /// Whether it holds entries.
+    /// Whether the message has entries.
     pub data: bool,
-    /// Whether it is the last of the messages that were to hold all that the peer was believed to lack.
+    /// Whether the message is the last of a delta: a burst meant to carry everything the peer is believed to be
+    /// missing.
     pub delta: bool,
-    /// Whether they did hold all of that. If something did not fit, it follows when the peer has answered.
+    /// Whether the whole delta fit. If not, the rest is sent after the peer replies.
     pub full: bool,
-    /// What it asks for.
+    /// What the message requests.
     pub want: Want,
-    /// This node's digest in short.
+    /// This node's short digest.
     pub sum: u64,
-    /// Whether no other message waits.
+    /// Whether the send queue is now empty.
     pub last: bool,
 }
 
-/// What a message from a peer showed, after its entries were merged.
+/// Describes a received message, after its entries were merged.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Observed {
-    /// The peer.
     pub from: NodeIndex,
-    /// The lane of the message.
     pub lane: Lane,
-    /// Whether both hold the same state now.
+    /// Whether both nodes now have the same state.
     pub equal: bool,
-    /// Whether both have the same view.
+    /// Whether both nodes have the same view.
     pub same_view: bool,
-    /// Whether the message is newer than all that came before it from its sender.
+    /// Whether the message is newer than all earlier messages from its sender.
     pub newest: bool,
-    /// Whether the sender has to refuse some entries.
+    /// Whether the sender is refusing entries.
     pub refuses: bool,
-    /// Whether entries in the message were news here.
+    /// Whether the message had entries that were new to this node.
     pub news: bool,
-    /// Whether the message was cut: more follows when this node has answered.
+    /// Whether the message was truncated. The rest follows after this node replies.
     pub truncated: bool,
-    /// Whether the peer knows that all members hold its state.
+    /// Whether the peer knows that all members have its state.
     pub peer_settled: bool,
-    /// Whether the peer has dots that this node lacks and may get by asking.
-    pub lacking: bool,
-    /// What the peer asks for.
+    /// Whether the peer has dots that this node is missing and could store if it requested them.
+    pub can_pull: bool,
+    /// What the peer requests.
     pub want: Want,
-    /// Whether the message held entries.
+    /// Whether the message had entries.
     pub data: bool,
-    /// Whether the peer's digest has dots that this node lacks, whether or not this node can take them.
+    /// Whether the peer's digest has dots that this node is missing, even if this node cannot store them.
     pub behind: bool,
-    /// Whether these dots are too many for one message.
+    /// Whether too many dots are missing for one message.
     pub far_behind: bool,
-    /// Whether the message named sessions.
+    /// Whether the message listed incarnations of members.
     pub sessions: bool,
-    /// Whether the peer has rows of which this node has no entry.
+    /// Whether the peer has rows in which this node has no entry.
     pub unknown: bool,
-    /// Whether the message held all that the peer believes this node lacks.
+    /// Whether the message had everything that the peer believes this node is missing.
     pub full: bool,
-    /// The part of the header that is about messages, if the peer uses strategy `relay`.
+    /// The delivery control fields of the header, if the peer uses strategy `relay`.
     pub control: Option<Control>,
 }
 
-/// What a peer is assumed to hold because this node sent it: a snapshot of this node's version vector.
+/// The data that a peer is assumed to have because this node sent it, as a snapshot of this node's version vector.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Assumed<'a> {
     /// For each row, its frontier in each snapshot.
     pub frontiers: &'a [[u64; SNAPSHOTS]],
-    /// Which of the snapshots; `None` if nothing is assumed.
+    /// The index of the peer's snapshot; `None` if nothing is assumed.
     pub at: Option<usize>,
-    /// The peer's present epoch. The peer holds all changes that it made in it.
+    /// The peer's current epoch. The peer has all of its own changes from that epoch.
     pub epoch: Option<u64>,
-    /// The peer refuses entries. What it was sent may never arrive, so what comes after that does not wait for it.
+    /// The peer refuses entries. Earlier data may never be acknowledged, so later data must not wait for it.
     pub refuses: bool,
 }
 
@@ -113,13 +111,13 @@ pub(super) struct Assumed<'a> {
 pub(super) const SNAPSHOTS: usize = 4;
 
 impl Assumed<'_> {
-    /// Whether the peer is sent what is new although it does not take what it was sent before.
+    /// Whether the peer refuses data that it was sent earlier. It is still sent newer changes.
     #[must_use]
     pub(super) fn is_stuck(&self) -> bool {
         self.refuses && self.at.is_some()
     }
 
-    /// The frontier up to which the peer is assumed to hold a row.
+    /// The frontier up to which the peer is assumed to have a row.
     #[must_use]
     pub(super) fn frontier(&self, peer: NodeIndex, id: RowId, row: &Row) -> u64 {
         if row.node == peer && Some(row.epoch) == self.epoch {
@@ -132,69 +130,70 @@ impl Assumed<'_> {
 /// What a strategy adds to a message to a peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Offer<'a> {
-    /// The rumors of the push under way, for a strategy that sends some entries before all others.
-    /// A strategy that neither has these nor makes assumptions is stuck with a peer that is full: what the peer refuses
-    /// is offered first in each message, and the newer changes that make room for it never leave.
+    /// The rumors of the current push, which are sent before all other entries.
+    ///
+    /// A strategy needs either these or `assumed` to make progress with a peer whose store is full. Otherwise every
+    /// message starts with the refused entries, and the newer changes that would free space are never sent.
     pub rumors: &'a [DotRange],
-    /// What the peer is assumed to hold because this node sent it, beyond what the peer has shown. `None` if the strategy
-    /// never assumes anything: then a push also carries what else the peer lacks.
+    /// What the peer is assumed to have received in addition to what it has reported. `None` if the strategy never
+    /// assumes delivery; a push then also carries the other changes that the peer is missing.
     pub assumed: Option<Assumed<'a>>,
-    /// The part of the header that is about messages, not about state.
+    /// The delivery control fields of the header.
     pub control: Option<Control>,
 }
 
-/// What a strategy has counted.
+/// The statistics of a strategy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
-    /// Rounds that have run.
+    /// The number of rounds run.
     pub rounds: u64,
-    /// Rumors that were forgotten because too many waited.
+    /// The number of rumors dropped because the queue was full.
     pub forgotten: u64,
 }
 
-/// A strategy. It is told what happened, and marks peers in [`Shared::peers`] with reasons to write to them. It sees no
-/// entry and writes no byte.
+/// A dissemination strategy. It reacts to events by queuing messages in [`Shared::peers`], and never handles entries or
+/// bytes.
 pub(super) trait Policy<S: Storage> {
-    /// The strategy is in charge of a node from now on, and may write to peers.
-    fn start(&mut self, shared: &mut Shared<S>, began: Began, now: Instant);
-    /// Fanout or interval changed. Timers that run are shortened at once.
+    /// Activates the strategy. From now on it may send to peers.
+    fn start(&mut self, shared: &mut Shared<S>, reason: StartReason, now: Instant);
+    /// Called when the fanout or interval has changed. Shortens armed timers immediately.
     fn reconfigured(&mut self, shared: &Shared<S>, now: Instant);
-    /// State or vector changed, by a local change or by an entry of a peer. Others may lack these dots. O(1).
+    /// Called when a local change or a peer's entry has changed the state or version vector. Peers may be missing
+    /// `range`. O(1).
     fn news(&mut self, shared: &mut Shared<S>, lane: Lane, range: DotRange, now: Instant);
-    /// A message from a peer was merged. O(1) for `rumor`; O(rows) for `relay`, which compares vectors.
+    /// Called after a peer's message was merged. O(1) for `rumor`; O(rows) for `relay`, which compares version vectors.
     fn received(&mut self, shared: &mut Shared<S>, observed: Observed, rows: &Rows<S>, now: Instant);
-    /// A newer session of a member became known, so the view has changed. The member may be this node.
+    /// Called when a new incarnation of `member` has changed the view. The member may be this node.
     fn view_changed(&mut self, shared: &mut Shared<S>, member: NodeIndex, now: Instant);
-    /// What a message to a peer has that is written now.
+    /// Returns the strategy's contribution to the message being built for `to`.
     fn offer(&self, shared: &Shared<S>, to: NodeIndex, now: Instant) -> Offer<'_>;
-    /// A message was written.
+    /// Called after a message was written.
     fn sent(&mut self, shared: &mut Shared<S>, sent: Sent, rows: &Rows<S>, now: Instant);
-    /// A message that shows no effect within this time counts as lost, in microseconds.
-    fn patience_us(&self, peer: NodeIndex) -> u64;
+    /// The time after which a message that has had no visible effect counts as lost.
+    fn loss_timeout_us(&self, peer: NodeIndex) -> u64;
     /// When the next timer is due.
     fn next_timeout(&self) -> Option<Wakeup>;
-    /// Whether a timer is due. It is called for every line, so it has to be fast.
+    /// Whether a timer is due. Must be fast, because it is called for every input line.
     fn is_due(&self, now: Instant) -> bool;
-    /// Runs the timers that are due, each once. O(peers), and O(peers * rows) for the flush of a relay.
+    /// Runs each due timer once. O(peers), or O(peers · rows) for a relay's flush.
     fn timeout(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant);
-    /// Stops all timers if all members are known to hold this node's state. True if they are.
+    /// If all members are known to have this node's state, stops all timers and returns true.
     fn settle(&mut self, shared: &Shared<S>) -> bool;
-    /// Does at once what the next round would do: `fanout` random peers are chosen, and each is sent what it lacks.
-    /// Returns the number of peers chosen and the number of messages that will leave.
+    /// Runs a round immediately: chooses `fanout` random peers and sends each what it is missing. Returns the number of
+    /// peers chosen and the number of messages queued.
     fn round_now(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) -> (u64, u64);
-    /// The input has ended. Everything that waits leaves now, once, and no timer runs any more.
+    /// Called at the end of input. Sends everything pending once and stops all timers.
     fn finish(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant);
-    /// What was counted.
     fn counts(&self) -> Counts;
 }
 
 /// Why a strategy starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Began {
+pub(super) enum StartReason {
     /// The first message after `init` has arrived.
     Heard,
-    /// No message came for a long time, so the node speaks by itself.
-    ByItself,
-    /// The strategy of a running node was changed. Each peer may lack anything that the node holds.
+    /// No message arrived within the startup timeout, so the node initiates gossip.
+    Timeout,
+    /// A running node switched strategies. Any peer may be missing any of its data.
     Replaced,
 }

@@ -1,16 +1,16 @@
-//! Strategy `relay`: one node, the relay, gathers changes from all and sends them to all. Any node can be the relay.
+//! Strategy `relay`: one node collects changes from all nodes and forwards them to all nodes. Any node can be the
+//! relay.
 //!
-//! - The *relay* of a node is the lowest-ranked member that it does not suspect, itself included. A node that is its
-//!   own relay is a *root*. A node sends up to its relay (*uplink*), and down (*flush*) to its *children*, the peers
-//!   whose latest message named it as their relay. A root sends down to all peers that it does not suspect.
-//! - Flushes are an interval apart. Uplinks are timed to arrive just before a flush. Both carry acknowledgements.
-//! - *Suspicion*: a peer that does not acknowledge entries is asked, and then suspected. Probes and random digests find
-//!   out when it can be reached again.
-//! - *Silence*: a node that knows that all members hold its state says so once to each peer that it sends down to. Then
-//!   no node has anything left to say. A new session asks until it knows that.
+//! - A node's *relay* is the lowest-ranked member that it does not suspect, possibly itself. A node that is its own
+//!   relay is a *root*. A node sends *uplinks* to its relay and *flushes* to its *children*, the peers whose latest
+//!   message named it as their relay. A root flushes to all peers that it does not suspect.
+//! - Flushes are one interval apart. Uplinks are timed to arrive just before a flush. Both carry acknowledgements.
+//! - *Suspicion*: a peer that does not acknowledge entries is asked for a reply, and is suspected if none arrives.
+//!   Probes and random digests detect when it is reachable again.
+//! - *Quiescence*: a node that knows that all members have its state announces this once to each peer that it flushes
+//!   to. After that, no node sends anything. A new incarnation keeps polling peers until it has converged.
 //!
-//! The parts: `tree` has the rules of a cluster without faults, `watch` those that faults need, `quiet` those for the
-//! end of traffic.
+//! `tree` implements fault-free operation, `watch` failure handling, and `quiet` quiescence.
 
 mod delivery;
 mod pace;
@@ -21,9 +21,9 @@ mod watch;
 
 use super::fanout::Draw;
 use super::peers::Reasons;
-use super::policy::{Assumed, Began, Counts, DotRange, Observed, Offer, Policy, Sent};
+use super::policy::{Assumed, Counts, DotRange, Observed, Offer, Policy, Sent, StartReason};
 use super::rule::{Rule, Rules};
-use super::shared::{SOURCE_MS, Shared, room};
+use super::shared::{SOURCE_TIMEOUT_MS, Shared, node_capacity};
 use super::sparse_table::SparseTable;
 use crate::causality::{RowId, Rows};
 use crate::header::{Control, Want};
@@ -34,26 +34,25 @@ use crate::replicated::Lane;
 use crate::storage::{Limits, Storage};
 use crate::time::Instant;
 
-use delivery::{Delivery, NEVER, Path, after, since};
+use delivery::{Delivery, NEVER, RttEstimator, after, since};
 use snapshots::Snapshots;
 
-/// Milliseconds between two flushes, unless the configuration has a value.
+/// The default flush interval.
 const INTERVAL_MS: u32 = 460;
-/// How much longer than an interval the acknowledgement of a flush may take, in microseconds.
-const PATIENCE_US: u64 = 1_000_000;
-/// How long a node waits after the first message that follows `init` before it asks a peer for anything, in
-/// microseconds.
-const FIRST_ASK_US: u64 = 1_000_000;
-/// `SOURCE_MS`, in microseconds.
-const SOURCE_US: u64 = SOURCE_MS * 1_000;
-/// The longest pause between two attempts of any kind, in microseconds.
-const LONGEST_US: u64 = 30_000_000;
-/// A root hands the first rank on after this many flushes.
+/// How much longer than one interval the acknowledgement of a flush may take.
+const ACK_GRACE_US: u64 = 1_000_000;
+/// The delay between the first message after `init` and this node's first pull request.
+const FIRST_PULL_DELAY_US: u64 = 1_000_000;
+/// [`SOURCE_TIMEOUT_MS`] in microseconds.
+const SOURCE_TIMEOUT_US: u64 = SOURCE_TIMEOUT_MS * 1_000;
+/// The maximum interval between retries of any kind.
+const MAX_RETRY_INTERVAL_US: u64 = 30_000_000;
+/// A root passes the relay role to the next member after this many flushes.
 const FLUSHES_PER_TURN: u32 = 64;
-/// How many messages may be sent at once, when one after the other is cut.
-const BURST: u8 = 6;
+/// The maximum number of messages sent back to back if the data does not fit into one.
+const MAX_BURST: u8 = 6;
 
-/// Strategy `relay`.
+/// The state of strategy `relay`.
 #[derive(Clone)]
 pub(super) struct Relay<S: Storage> {
     deliveries: SparseTable<S, Delivery>,
@@ -61,29 +60,29 @@ pub(super) struct Relay<S: Storage> {
     snapshots: Snapshots<S>,
     me: NodeIndex,
     interval_us: u64,
-    /// Whether nobody has chosen the interval: it follows the network.
+    /// Whether the interval adapts to the network, which requires that none is configured.
     is_adapted: bool,
-    /// The load as a leaky bucket: when it is empty if no change comes.
+    /// The load as a leaky bucket: the time at which the bucket is empty unless more changes arrive.
     drained_at: Instant,
-    /// Whether the interval is adapted, and changes are too few to wait for each other.
+    /// Whether the interval is adaptive and changes are too rare to be worth batching.
     is_light: bool,
-    /// How often the first rank was handed on.
+    /// The number of times the relay role has rotated.
     turn: u32,
-    /// The first rank was handed on just now: the change of relay that follows is planned.
-    handed_on: bool,
-    /// This node's relay: for a root it is the node itself.
+    /// The relay role has just rotated, so the next change of relay is planned rather than a failover.
+    rotated: bool,
+    /// This node's relay. A root is its own relay.
     relay: NodeIndex,
     uplink: Uplink,
     flush: Flush,
     watch: Watch,
     quiet: Quiet,
-    /// The round trip over all peers. It stands for that of peers without samples.
-    path: Path,
-    /// When [`Relay::look`] has to run because something happened.
-    look_at: Instant,
-    /// A lower bound of the deadlines of all links: before it no link has to be looked at.
+    /// The RTT estimate across all peers, used for peers without samples of their own.
+    path: RttEstimator,
+    /// When [`Relay::poll`] must run to handle an event.
+    poll_at: Instant,
+    /// A lower bound on all per-peer deadlines. No peer needs to be checked before this time.
     deliveries_at: Instant,
-    /// When a new session asks a peer for what it lacks, and the pause before it asks again.
+    /// When a new incarnation next pulls from a random peer. `ask_pause_us` is the retry interval.
     ask_at: Instant,
     ask_pause_us: u64,
     rounds: u64,
@@ -91,74 +90,74 @@ pub(super) struct Relay<S: Storage> {
     finished: bool,
 }
 
-/// Messages up to the relay.
+/// The schedule of messages to the relay.
 #[derive(Clone)]
 struct Uplink {
-    /// When the next message to the relay leaves.
+    /// When the next uplink is sent.
     slot: Instant,
-    /// Whether there may be something to send up.
+    /// Whether there may be data to send to the relay.
     dirty: bool,
-    /// The relay is new: the uplink does not wait for its flush.
+    /// The relay has changed, so the next uplink does not wait for its flush.
     urgent: bool,
-    /// When the last uplink left, with entries or without.
-    left_at: Instant,
-    /// The slot is for an uplink without entries: the relay lacks the session of some member.
+    /// When the last uplink was sent, with or without entries.
+    last_sent_at: Instant,
+    /// The scheduled uplink has no entries and only updates the relay's view.
     only_view: bool,
-    /// When the last flush of the relay came.
+    /// When the relay's last flush arrived.
     down_at: Option<Instant>,
-    /// The time from that flush to its next one, as the relay said.
+    /// The time from that flush to the next one, as announced by the relay.
     next_us: u64,
 }
 
-/// Messages down to children, or from a root to all.
+/// The schedule of messages to children or, on a root, to all peers.
 #[derive(Clone)]
 struct Flush {
-    /// When the next flush leaves.
+    /// When the next flush is sent.
     at: Instant,
-    /// Whether some peer may lack something.
+    /// Whether some peer may be missing data.
     dirty: bool,
     last: Option<Instant>,
     /// Flushes since this node became the root.
     count: u32,
 }
 
-/// Suspected peers, and when they are probed.
+/// The number of suspected peers, and the schedule of probes and random digests.
 #[derive(Clone)]
 struct Watch {
     suspects: usize,
     last_suspicion: Instant,
     probe_at: Instant,
     probe_pause_us: u64,
-    /// The peer that was probed last.
+    /// The rank of the last peer probed.
     cursor: u32,
-    /// When all suspects were probed at once.
+    /// When all suspects were last probed together.
     all_at: Instant,
-    /// All suspects are to be probed at once again, as soon as that is allowed.
+    /// All suspects must be probed together as soon as the rate limit allows.
     all_wanted: bool,
     digest_at: Instant,
     digest_pause_us: u64,
-    /// The peers that have had a random digest since all of them had one.
+    /// The sampling pass that gives each peer one random digest before any peer gets a second.
     digest_round: Draw,
 }
 
-/// Knowledge about the end of traffic.
+/// The state of quiescence detection.
 #[derive(Clone)]
 struct Quiet {
     last_change: Instant,
     stable: bool,
-    /// Some peer may have to be told that all members agree.
+    /// Some peer may still need to be notified that the cluster has converged.
     tell: bool,
     ask_at: Instant,
     ask_pause_us: u64,
 }
 
 impl<S: Storage> Relay<S> {
-    /// A strategy for a cluster of `nodes`, to which nothing has happened yet. [`Relay::fill`] has to follow.
+    /// Creates the initial state for a cluster of `nodes`. Call [`Relay::fill`] before use.
     #[must_use]
     #[inline(always)]
     pub(super) fn unfilled(nodes: usize, me: NodeIndex, limits: &Limits, rules: Rules) -> Self {
         Self {
-            deliveries: SparseTable::unfilled(room(nodes, limits)),
+            deliveries: SparseTable::unfilled(node_capacity(nodes, limits)),
             ranks: Ranks::of(nodes),
             snapshots: Snapshots::new(limits.rows),
             me,
@@ -167,13 +166,13 @@ impl<S: Storage> Relay<S> {
             drained_at: Instant::ZERO,
             is_light: false,
             turn: 0,
-            handed_on: false,
+            rotated: false,
             relay: NodeIndex(0),
             uplink: Uplink {
                 slot: NEVER,
                 dirty: false,
                 urgent: false,
-                left_at: Instant::ZERO,
+                last_sent_at: Instant::ZERO,
                 only_view: false,
                 down_at: None,
                 next_us: 0,
@@ -192,23 +191,23 @@ impl<S: Storage> Relay<S> {
                 digest_round: Draw::default(),
             },
             quiet: Quiet { last_change: Instant::ZERO, stable: false, tell: false, ask_at: NEVER, ask_pause_us: 0 },
-            path: Path::default(),
-            look_at: NEVER,
+            path: RttEstimator::default(),
+            poll_at: NEVER,
             deliveries_at: NEVER,
             ask_at: NEVER,
-            ask_pause_us: FIRST_ASK_US,
+            ask_pause_us: FIRST_PULL_DELAY_US,
             rounds: 0,
             rules,
             finished: false,
         }
     }
 
-    /// Fills the table of peers. Called once the node is where it stays in memory.
+    /// Initializes the peer table. Call once, after the node has reached its final location in memory.
     pub(super) fn fill(&mut self, nodes: usize) {
         self.deliveries.fill(nodes);
     }
 
-    /// Members have come or gone. O(nodes).
+    /// Applies a membership change. O(nodes).
     pub(super) fn set_members(&mut self, ranks: &Ranks<S>, known: usize) {
         self.deliveries.grow(known);
         for node in (0..known as u32).map(NodeIndex).filter(|node| !ranks.contains(*node)) {
@@ -221,7 +220,6 @@ impl<S: Storage> Relay<S> {
         self.ranks = ranks.clone();
     }
 
-    /// Switches a rule off.
     #[cfg(any(test, feature = "ablation"))]
     pub(super) fn switch_off(&mut self, rule: Rule) {
         self.rules.switch_off(rule);
@@ -236,7 +234,7 @@ impl<S: Storage> Relay<S> {
         self.ranks.iter().filter(|peer| *peer != self.me)
     }
 
-    /// The member at a place in the list, unless it is this node.
+    /// The member at index `at` of the member list, unless it is this node.
     fn peer(&self, at: u32) -> Option<NodeIndex> {
         self.ranks.node(at).filter(|peer| *peer != self.me)
     }
@@ -249,53 +247,54 @@ impl<S: Storage> Relay<S> {
         self.deliveries.get_mut(peer)
     }
 
-    /// The round trip to a peer.
-    fn path(&self, peer: NodeIndex) -> Path {
+    /// The RTT estimate for a peer, or the estimate across all peers if it has no samples.
+    fn path(&self, peer: NodeIndex) -> RttEstimator {
         let path = self.delivery(peer).path;
         if path.is_measured() { path } else { self.path }
     }
 
-    /// How long the acknowledgement of a flush may take, in microseconds.
-    fn acknowledged_us(&self) -> u64 {
-        self.interval_us + PATIENCE_US
+    /// How long the acknowledgement of a flush may take.
+    fn ack_timeout_us(&self) -> u64 {
+        self.interval_us + ACK_GRACE_US
     }
 
     fn is_root(&self) -> bool {
         self.relay == self.me
     }
 
-    /// Looks at what has happened, and decides what follows. O(1) if there is nothing to decide, but O(peers) under a light load.
-    fn look(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
-        self.look_at = NEVER;
+    /// Re-evaluates the choice of relay and all schedules after an event. O(1) if there is nothing to do, but O(peers)
+    /// under light load.
+    fn poll(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
+        self.poll_at = NEVER;
         self.choose_relay(shared, now);
-        self.look_down(shared, rows, now);
-        self.look_up(shared, rows, now);
-        self.look_for_suspects(shared, now);
-        self.look_for_silence(shared, now);
+        self.poll_flush(shared, rows, now);
+        self.poll_uplink(shared, rows, now);
+        self.poll_suspects(shared, now);
+        self.poll_quiescence(shared, now);
         if self.is_light {
-            // Most deadlines are met. To wake for one that is gone would cost as much as a message.
+            // Most deadlines are cancelled in time, and a spurious wakeup would cost as much as a message.
             self.deliveries_at = self.peers().map(|peer| self.delivery(peer).next()).min().unwrap_or(NEVER);
         }
     }
 
     /// Queues a message without entries.
     fn write(shared: &mut Shared<S>, to: NodeIndex, want: Want) {
-        shared.peers.want_to_send(to, Reasons { want, lane: Some(Lane::Push), ..Reasons::default() });
+        shared.peers.enqueue(to, Reasons { want, lane: Some(Lane::Push), ..Reasons::default() });
     }
 
-    /// Queues a message with all that the peer is believed to lack.
+    /// Queues a message with everything the peer is believed to be missing.
     fn write_full(shared: &mut Shared<S>, to: NodeIndex, want: Want) {
-        let why = Reasons { want, lane: Some(Lane::Push), delta: true, burst: BURST, ..Reasons::default() };
-        shared.peers.want_to_send(to, why);
+        let why = Reasons { want, lane: Some(Lane::Push), delta: true, burst: MAX_BURST, ..Reasons::default() };
+        shared.peers.enqueue(to, why);
     }
 
-    /// Whether a peer is believed to lack an entry, or only the session of some member. O(rows).
-    fn lacks(&self, shared: &Shared<S>, rows: &Rows<S>, peer: NodeIndex) -> bool {
-        shared.peers.is_untold(peer, shared.view_name()) || self.lacks_entry(shared, rows, peer)
+    /// Whether a peer is believed to be missing an entry or a member's incarnation. O(rows).
+    fn is_missing_data(&self, shared: &Shared<S>, rows: &Rows<S>, peer: NodeIndex) -> bool {
+        shared.peers.is_untold(peer, shared.view_name()) || self.is_missing_entry(shared, rows, peer)
     }
 
-    /// Whether a peer is believed to lack an entry. O(rows).
-    fn lacks_entry(&self, shared: &Shared<S>, rows: &Rows<S>, peer: NodeIndex) -> bool {
+    /// Whether a peer is believed to be missing an entry. O(rows).
+    fn is_missing_entry(&self, shared: &Shared<S>, rows: &Rows<S>, peer: NodeIndex) -> bool {
         let sum = shared.agreement.sum();
         if shared.agreement.contains(peer) || self.snapshots.is_of(self.delivery(peer).snapshot, sum) {
             return false;
@@ -316,40 +315,42 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    /// A new session asks random peers that do not agree with it for what it lacks, at growing intervals, until it is
-    /// settled. It does not ask while it is in touch with its relay, which knows of it and sends what it lacks, nor
-    /// while it sends random digests, which ask as well.
-    fn ask_anybody(&mut self, shared: &mut Shared<S>, now: Instant) {
+    /// Pulls from a random peer that is not known to agree. A new incarnation repeats this with exponential backoff
+    /// until it has converged.
+    ///
+    /// The pull is skipped while this node is in contact with its relay, which sends the missing data anyway, and while
+    /// it sends random digests, which serve the same purpose.
+    fn pull_from_random_peer(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.ask_at = NEVER;
         if shared.is_settled() {
             return;
         }
-        if !self.is_in_touch(now) && self.watch.digest_at == NEVER && shared.source(now).is_none() {
+        if !self.is_in_contact(now) && self.watch.digest_at == NEVER && shared.source(now).is_none() {
             let mut draw = Draw::default();
             while let Some(peer) = shared.draw(&mut draw) {
                 if !shared.agreement.contains(peer) {
-                    reached(Rare::AsksAgain, self.ask_pause_us > FIRST_ASK_US);
+                    reached(Rare::AsksAgain, self.ask_pause_us > FIRST_PULL_DELAY_US);
                     Self::write(shared, peer, Want::Gap);
                     break;
                 }
             }
-            self.ask_pause_us = (2 * self.ask_pause_us).min(LONGEST_US);
+            self.ask_pause_us = (2 * self.ask_pause_us).min(MAX_RETRY_INTERVAL_US);
         }
         self.ask_at = after(now, self.ask_pause_us);
     }
 
-    /// Whether this node exchanges messages with its relay, or is about to; for a root, with any peer.
-    fn is_in_touch(&self, now: Instant) -> bool {
-        // A peer that has nothing else to say answers within the time for an acknowledgement.
-        let lately =
-            |delivery: &Delivery| delivery.heard_ord > 0 && since(now, delivery.heard_at) <= 2 * self.acknowledged_us();
+    /// Whether this node is exchanging messages with its relay, or is about to. For a root, any peer counts.
+    fn is_in_contact(&self, now: Instant) -> bool {
+        // Even an idle peer responds within the acknowledgement timeout.
+        let heard_recently =
+            |delivery: &Delivery| delivery.heard_ord > 0 && since(now, delivery.heard_at) <= 2 * self.ack_timeout_us();
         if self.is_root() {
-            return self.flush.at != NEVER || self.deliveries.all().any(lately);
+            return self.flush.at != NEVER || self.deliveries.all().any(heard_recently);
         }
-        self.uplink.slot != NEVER || lately(self.delivery(self.relay))
+        self.uplink.slot != NEVER || heard_recently(self.delivery(self.relay))
     }
 
-    /// The part of the header of a message to a peer that is about messages.
+    /// Builds the delivery control fields for a message to `to`.
     fn control(&self, to: NodeIndex, now: Instant) -> Control {
         let delivery = self.delivery(to);
         let next_flush = self.flush.last.map_or(NEVER, |last| after(last, self.interval_us));
@@ -367,7 +368,7 @@ impl<S: Storage> Relay<S> {
 
     fn timers(&self) -> [Instant; 8] {
         [
-            self.look_at,
+            self.poll_at,
             self.deliveries_at,
             self.ask_at,
             self.uplink.slot,
@@ -380,14 +381,14 @@ impl<S: Storage> Relay<S> {
 }
 
 impl<S: Storage> Policy<S> for Relay<S> {
-    fn start(&mut self, shared: &mut Shared<S>, began: Began, now: Instant) {
+    fn start(&mut self, shared: &mut Shared<S>, reason: StartReason, now: Instant) {
         self.reconfigured(shared, now);
         if !shared.has_peers() {
             return;
         }
-        self.no_longer_stable(now);
-        self.ask_at = if began == Began::ByItself { now } else { after(now, FIRST_ASK_US) };
-        if began == Began::Replaced {
+        self.clear_stable(now);
+        self.ask_at = if reason == StartReason::Timeout { now } else { after(now, FIRST_PULL_DELAY_US) };
+        if reason == StartReason::Replaced {
             self.changed(shared, now);
         }
     }
@@ -407,8 +408,8 @@ impl<S: Storage> Policy<S> for Relay<S> {
         if self.is_adapted {
             self.count_load(shared, now);
         }
-        // If the strategy is to look already, nothing is left to arrange.
-        let arranged = !self.quiet.stable && now <= self.quiet.last_change && self.look_at != NEVER;
+        // Nothing more needs to be done if a poll is already scheduled for this change.
+        let arranged = !self.quiet.stable && now <= self.quiet.last_change && self.poll_at != NEVER;
         if !arranged && shared.has_peers() {
             self.changed(shared, now);
         }
@@ -419,37 +420,37 @@ impl<S: Storage> Policy<S> for Relay<S> {
             self.ask_at = NEVER;
         }
         if observed.news && observed.truncated {
-            shared.handed_over(observed.from, now);
+            shared.record_transfer_from(observed.from, now);
         }
         if observed.newest {
             let unfit = observed.refuses && self.keeps(Rule::FitRelay);
             self.delivery_mut(observed.from).unfit = unfit;
         }
         self.clear_suspicion(shared, observed.from, now);
-        self.hear_control(shared, &observed, rows, now);
-        // The relay is chosen before the message is read further: its word `stable` counts only from the relay.
+        self.handle_control(shared, &observed, rows, now);
+        // Choose the relay first, because the `stable` flag is accepted only from the relay.
         self.choose_relay(shared, now);
-        self.hear_data(&observed, now);
-        self.hear_stable(shared, &observed);
-        self.hear_gaps(shared, &observed, rows, now);
-        self.hear_questions(shared, &observed, now);
-        self.look(shared, rows, now);
+        self.handle_data(&observed, now);
+        self.handle_stable(shared, &observed);
+        self.handle_gaps(shared, &observed, rows, now);
+        self.handle_reply_request(shared, &observed, now);
+        self.poll(shared, rows, now);
     }
 
     fn view_changed(&mut self, shared: &mut Shared<S>, member: NodeIndex, now: Instant) {
         if member == shared.me() {
-            // Echoes that were meant for the session before do not count any more.
+            // Echoes addressed to the previous incarnation no longer count.
             self.deliveries.all_mut().for_each(Delivery::forget_echoes);
             self.changed(shared, now);
         } else {
             if let Some(delivery) = self.deliveries.find_mut(member) {
-                delivery.reborn();
+                delivery.on_new_incarnation();
             }
             self.flush.dirty = true;
             self.uplink.dirty = true;
-            self.no_longer_stable(now);
+            self.clear_stable(now);
         }
-        self.look_at = now;
+        self.poll_at = now;
     }
 
     #[inline]
@@ -468,7 +469,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
             self.deliveries_due(shared, rows, now);
         }
         if self.ask_at <= now {
-            self.ask_anybody(shared, now);
+            self.pull_from_random_peer(shared, now);
         }
         if self.watch.probe_at <= now {
             self.probe(shared, now);
@@ -477,9 +478,9 @@ impl<S: Storage> Policy<S> for Relay<S> {
             self.random_digest(shared, now);
         }
         if self.quiet.ask_at <= now {
-            self.ask_for_silence(shared, now);
+            self.request_agreement(shared, now);
         }
-        self.look(shared, rows, now);
+        self.poll(shared, rows, now);
     }
 
     fn settle(&mut self, shared: &Shared<S>) -> bool {
@@ -493,25 +494,25 @@ impl<S: Storage> Policy<S> for Relay<S> {
             let Some(peer) = self.peer(at) else { continue };
             if self.is_target(peer) || peer == self.relay {
                 chosen += 1;
-                sent += u64::from(self.lacks(shared, rows, peer));
+                sent += u64::from(self.is_missing_data(shared, rows, peer));
             }
         }
-        self.leave_now(shared, rows, now);
+        self.send_now(shared, rows, now);
         (chosen, sent)
     }
 
     fn finish(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
-        // What was sent and not acknowledged may be lost, and nobody will say so.
+        // Unacknowledged data may have been lost, and this node will not be running to find out.
         for at in 0..self.members() {
             if let Some(peer) = self.peer(at) {
                 self.delivery_mut(peer).assume_nothing();
             }
         }
-        self.leave_now(shared, rows, now);
+        self.send_now(shared, rows, now);
         self.finished = true;
     }
 
-    fn patience_us(&self, peer: NodeIndex) -> u64 {
+    fn loss_timeout_us(&self, peer: NodeIndex) -> u64 {
         let path = self.path(peer);
         path.rtt_us() + 2 * path.var_us()
     }
@@ -522,7 +523,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
 
     fn sent(&mut self, shared: &mut Shared<S>, sent: Sent, rows: &Rows<S>, now: Instant) {
         let Sent { to, data, delta, full, want, sum, .. } = sent;
-        // What a peer refuses is offered again as entries that were lost.
+        // Refused entries are retransmitted in the same way as lost ones.
         let full = full || (delta && self.delivery(to).unfit);
         let snapshot = if full { self.snapshots.take(sum, rows, shared.peers.lacks_dormant(to)) } else { 0 };
         let hold_us = if want == Want::Nothing { self.hold_us(to) } else { 0 };
@@ -530,7 +531,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         let watched = self.is_watched(to);
         let told = self.quiet.stable && self.is_target(to);
         let delivery = self.delivery_mut(to);
-        delivery.leaves(now);
+        delivery.record_send(now);
         delivery.ack_due = NEVER;
         delivery.unanswered = false;
         delivery.flushed = false;
@@ -551,7 +552,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         if to == self.relay && delta {
             self.uplink.slot = NEVER;
             self.uplink.urgent = false;
-            self.uplink.left_at = now;
+            self.uplink.last_sent_at = now;
         }
     }
 

@@ -1,22 +1,22 @@
-//! Strategy `rumor`: changes are pushed to a few random peers, exchanges of digests repair what the pushes missed, then
-//! there is silence.
+//! Strategy `rumor`: changes are pushed to a few random peers, digest exchanges repair what the pushes missed, and then
+//! traffic stops.
 //!
-//! - *Push* (rumor mongering): each new dot goes to `fanout` random peers, once. The first push after a quiet interval
-//!   leaves at once. Under load rumors are gathered, and a push leaves once per interval.
-//! - *Tick*: while some peers are not known to hold this node's counter, `fanout` of them get it in each interval.
-//! - *Anti-entropy*: while some peers are not known to hold this node's state in this node's view, one of them is sent
-//!   the digest and asked for its own, and each of the two sends what the other lacks. This happens in every fifth
-//!   interval under load, and in the next interval once there is no more news. So a new session asks until it is
-//!   settled, whichever peers it has heard.
-//! - *Silence*: when all members are known to hold this digest in this view, no timer runs. A silent node answers peers
-//!   that are not silent.
+//! - *Push* (rumor mongering): each new dot is sent once to `fanout` random peers. The first push after an idle
+//!   interval is sent immediately. Under load, rumors are batched into one push per interval.
+//! - *Tick*: while some peers are not known to have this node's counter, it is sent to `fanout` of them per interval.
+//! - *Anti-entropy*: while some peers are not known to have this node's state and view, this node exchanges digests
+//!   with one of them, and each side sends what the other is missing. This happens every fifth interval under load, and
+//!   in the next interval once changes stop. A new incarnation thus keeps polling until it has converged, whichever
+//!   peers it has heard.
+//! - *Quiescence*: no timer runs once all members are known to have this digest and view. A quiescent node still
+//!   responds to its peers.
 
 use super::fanout::Draw;
-use super::outgoing::{UNASKED_CHANGES, changes_lacking};
+use super::outgoing::{MAX_UNREQUESTED_CHANGES, count_missing_changes};
 use super::peers::Reasons;
-use super::policy::{Began, Counts, DotRange, Observed, Offer, Policy, Sent};
+use super::policy::{Counts, DotRange, Observed, Offer, Policy, Sent, StartReason};
 use super::rule::Rule;
-use super::shared::{SOURCE_MS, Shared};
+use super::shared::{SOURCE_TIMEOUT_MS, Shared};
 use crate::causality::Rows;
 use crate::header::Want;
 use crate::id::NodeIndex;
@@ -25,34 +25,35 @@ use crate::replicated::Lane;
 use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
 
-/// The timers of this strategy, in the order of their numbers.
+/// The timers of this strategy, in discriminant order.
 const TIMERS: [Timer; 3] = [Timer::Push, Timer::Tick, Timer::AntiEntropy];
-/// How many messages may be sent at once if the answer to a peer does not fit into one.
-const BURST: u8 = 6;
-/// Under load digests are exchanged once in this many intervals.
+/// The maximum number of messages sent back to back if a response does not fit into one.
+const MAX_BURST: u8 = 6;
+/// Under load, digests are exchanged once per this many intervals.
 const BUSY_INTERVALS: u64 = 5;
-/// Without news the pause between two exchanges of digests is the time since the last change, divided by this.
-const QUIET_SHARE: u64 = 8;
-/// The longest time between two exchanges of digests, in milliseconds.
-const LONGEST_MS: u64 = 30_000;
-/// When there was no news for so long, in milliseconds, those that agree are asked as well: see [`Rumor::ask_who_agrees`].
-const ASKS_OTHERS_AFTER_MS: u64 = 2_000;
-/// After [`LONGEST_MS`] without news they are asked once in so many times: a member may be dead for ever.
-const ASKS_OTHERS_ONCE_IN: u32 = 4;
-/// A tick looks again after this time, in milliseconds, whether a peer that was sent this digest needs it once more.
-/// Equal to `REPEAT_MS` of the peers.
-const REPEAT_TICK_MS: u64 = 500;
-/// A message that shows no effect within this time counts as lost, in microseconds.
-const PATIENCE_US: u64 = 500_000;
-/// How many peers beyond the fanout a push may draw in search of those that lack something. The bound keeps a round at
-/// O(fanout).
+/// When idle, the interval between digest exchanges is the time since the last change divided by this.
+const IDLE_BACKOFF_DIVISOR: u64 = 8;
+/// The maximum interval between digest exchanges.
+const MAX_RETRY_INTERVAL_MS: u64 = 30_000;
+/// After this long without a change, peers that already agree are polled too. See [`Rumor::ask_agreeing_peer`].
+const POLL_AGREEING_AFTER_MS: u64 = 2_000;
+/// After [`MAX_RETRY_INTERVAL_MS`] without a change, agreeing peers are polled only in one of this many rounds, because
+/// a member may be permanently down.
+const POLL_AGREEING_ONE_IN: u32 = 4;
+/// The delay before a tick rechecks a peer that was already sent this digest. Equal to `DIGEST_RETRY_INTERVAL_MS` in
+/// `peers.rs`.
+const TICK_RETRY_INTERVAL_MS: u64 = 500;
+/// A message that has had no visible effect within this time counts as lost.
+const LOSS_TIMEOUT_US: u64 = 500_000;
+/// How many peers beyond the fanout a push may sample to find peers that are missing a rumor. The limit keeps a round
+/// at O(fanout).
 const SPARE_DRAWS: usize = 32;
 
-/// Strategy `rumor`.
+/// The state of strategy `rumor`.
 #[derive(Clone)]
 pub(super) struct Rumor<S: Storage> {
     rumors: S::PerRumor<DotRange>,
-    /// The first `sealed` elements of `rumors` belong to the push under way.
+    /// The first `sealed` elements of `rumors` belong to the push in progress.
     sealed: usize,
     forgotten: u64,
     rounds: u64,
@@ -64,7 +65,6 @@ pub(super) struct Rumor<S: Storage> {
 }
 
 impl<S: Storage> Rumor<S> {
-    /// A strategy to which nothing has happened yet.
     #[must_use]
     #[inline(always)]
     pub(super) fn new(limits: &Limits) -> Self {
@@ -92,15 +92,15 @@ impl<S: Storage> Policy<S> for Rumor<S> {
         }
     }
 
-    fn start(&mut self, shared: &mut Shared<S>, began: Began, now: Instant) {
+    fn start(&mut self, shared: &mut Shared<S>, reason: StartReason, now: Instant) {
         self.last_change = now;
         self.started = true;
         self.arm_anti_entropy(shared, now);
-        match began {
-            Began::Heard => {}
-            Began::ByItself if shared.has_peers() => self.set(Timer::AntiEntropy, now),
-            Began::ByItself => {}
-            Began::Replaced => self.arm_tick(shared, now),
+        match reason {
+            StartReason::Heard => {}
+            StartReason::Timeout if shared.has_peers() => self.set(Timer::AntiEntropy, now),
+            StartReason::Timeout => {}
+            StartReason::Replaced => self.arm_tick(shared, now),
         }
     }
 
@@ -118,8 +118,8 @@ impl<S: Storage> Policy<S> for Rumor<S> {
         }
     }
 
-    fn patience_us(&self, _: NodeIndex) -> u64 {
-        PATIENCE_US
+    fn loss_timeout_us(&self, _: NodeIndex) -> u64 {
+        LOSS_TIMEOUT_US
     }
 
     #[inline]
@@ -139,7 +139,7 @@ impl<S: Storage> Policy<S> for Rumor<S> {
                 }
             }
             Lane::Tick => {
-                // The next tick is an interval after the last one, and never in the moment of a change.
+                // The next tick is one interval after the last, and never coincides with a change.
                 let interval = shared.interval(Lane::Tick);
                 let at = self.last_tick.map(|last| last.plus_ms(interval)).filter(|at| *at > now);
                 let at = at.unwrap_or_else(|| now.plus_ms(interval));
@@ -153,43 +153,43 @@ impl<S: Storage> Policy<S> for Rumor<S> {
     }
 
     fn received(&mut self, shared: &mut Shared<S>, observed: Observed, rows: &Rows<S>, now: Instant) {
-        let Observed { from, lane, equal, same_view, peer_settled, lacking, want, .. } = observed;
-        if observed.news && observed.truncated && shared.handed_over(from, now) && shared.keeps(Rule::Window) {
-            self.forget_handed(from);
+        let Observed { from, lane, equal, same_view, peer_settled, can_pull, want, .. } = observed;
+        if observed.news && observed.truncated && shared.record_transfer_from(from, now) && shared.keeps(Rule::Window) {
+            self.drop_transferred_rumors(from);
         }
-        let answer = Reasons { lane: Some(lane), rumors: false, delta: true, want: Want::Nothing, burst: BURST };
+        let answer = Reasons { lane: Some(lane), rumors: false, delta: true, want: Want::Nothing, burst: MAX_BURST };
         if equal && same_view {
-            // The peer is told once that all agree. If it still does not know, it will ask.
+            // Notify the peer of convergence only once. If that message is lost, the peer will ask.
             let peer_may_settle = shared.is_settled() && !peer_settled && !shared.peers.was_sent(from, shared.key());
             if want != Want::Nothing || peer_may_settle {
-                shared.peers.want_to_send(from, answer);
+                shared.peers.enqueue(from, answer);
             }
             if !self.settle(shared) {
-                self.go_on_asking(shared, now);
+                self.keep_polling(shared, now);
             }
             return;
         }
         if want != Want::Nothing {
             let elsewhere = shared.source(now).is_some_and(|source| source != from) && shared.keeps(Rule::Window);
-            // Two nodes that are full lack each other's entries for ever. If each answered the other's question with a
-            // question of its own, they would talk without a pause. So a message that asks for entries and brings no
-            // news is not answered with a question.
+            // Two nodes with full stores miss each other's entries forever. If each answered a request with another
+            // request, they would exchange messages nonstop. So do not answer a gap request with a request unless it
+            // brought new entries.
             let gains = want == Want::Reply || observed.news;
-            let want = if lacking && gains && !elsewhere { Want::Gap } else { Want::Nothing };
+            let want = if can_pull && gains && !elsewhere { Want::Gap } else { Want::Nothing };
             if want == Want::Gap && observed.far_behind && shared.keeps(Rule::Window) {
-                shared.asks_for_much(from, now);
+                shared.record_transfer_request(from, now);
             }
-            // Another peer may be handing over already what this one lacks. So it is asked whether it wants that, but only once about the same
-            // state: two nodes without room would ask each other for ever.
+            // A peer that is far behind may already be receiving the data from another node, so offer it first. Offer
+            // only once per state, or two nodes with full stores would keep offering to each other forever.
             let vector = shared.peers.vector(from).unwrap_or(&[]);
             let offers = observed.want == Want::Reply
                 && want == Want::Nothing
                 && shared.keeps(Rule::Window)
                 && !shared.peers.was_sent(from, shared.key())
-                && changes_lacking(rows, vector, shared.peers.lacks_dormant(from)) > UNASKED_CHANGES;
+                && count_missing_changes(rows, vector, shared.peers.lacks_dormant(from)) > MAX_UNREQUESTED_CHANGES;
             let answer =
                 if offers { Reasons { delta: false, want: Want::Reply, ..answer } } else { Reasons { want, ..answer } };
-            shared.peers.want_to_send(from, answer);
+            shared.peers.enqueue(from, answer);
         }
         if !equal && lane == Lane::Tick {
             self.arm_tick(shared, now);
@@ -204,7 +204,7 @@ impl<S: Storage> Policy<S> for Rumor<S> {
         if member == shared.me() {
             self.arm_anti_entropy(shared, now);
         } else {
-            self.go_on_asking(shared, now);
+            self.keep_polling(shared, now);
         }
     }
 
@@ -240,7 +240,7 @@ impl<S: Storage> Policy<S> for Rumor<S> {
                 Timer::Push => self.push(shared, now),
                 Timer::Tick => self.tick(shared, now),
                 Timer::AntiEntropy => self.anti_entropy(shared, now),
-                // This strategy does not have these timers.
+                // This strategy never arms these timers.
                 Timer::Relay | Timer::Session | Timer::Persist => {}
             }
         }
@@ -257,9 +257,9 @@ impl<S: Storage> Policy<S> for Rumor<S> {
             && let Some(peer) = shared.draw(&mut draw)
         {
             chosen += 1;
-            if shared.lacks(peer, rows) {
+            if shared.is_missing_data(peer, rows) {
                 let why = Reasons { lane: None, rumors: true, delta: true, want: Want::Nothing, burst: 0 };
-                shared.peers.want_to_send(peer, why);
+                shared.peers.enqueue(peer, why);
                 sent += 1;
             }
         }
@@ -282,19 +282,19 @@ impl<S: Storage> Policy<S> for Rumor<S> {
 }
 
 impl<S: Storage> Rumor<S> {
-    /// The rumors of the push under way.
+    /// The rumors of the push in progress.
     fn rumors(&self) -> &[DotRange] {
         self.rumors.get(..self.sealed).unwrap_or(&self.rumors)
     }
 
-    /// All messages of the push were written: its rumors wait no more.
+    /// Removes the rumors of the push in progress, after all of its messages were written.
     fn all_sent(&mut self) {
         let told = core::mem::take(&mut self.sealed);
         self.rumors.rotate_left(told);
         self.rumors.truncate(self.rumors.len() - told);
     }
 
-    /// Whether a range follows the newest rumor directly. Then that rumor, which waits already, is made longer.
+    /// Appends `range` to the newest pending rumor if the two are contiguous. Returns true if it did.
     #[inline]
     fn extends_rumor(&mut self, range: DotRange) -> bool {
         let waiting = self.rumors.len() > self.sealed;
@@ -312,7 +312,7 @@ impl<S: Storage> Rumor<S> {
 
     fn add_rumor(&mut self, range: DotRange) {
         if self.rumors.room() == 0 {
-            // The oldest is forgotten; anti-entropy repairs.
+            // Drop the oldest rumor. Anti-entropy will deliver its entries.
             self.rumors.rotate_left(1);
             self.rumors.truncate(self.rumors.limit() - 1);
             self.sealed = self.sealed.saturating_sub(1);
@@ -321,9 +321,9 @@ impl<S: Storage> Rumor<S> {
         let _ = self.rumors.push(range);
     }
 
-    /// Forgets rumors that came from a peer which hands over, in parts, what this node lacked. These entries are old:
-    /// other nodes that lack them ask for them, as this node does.
-    fn forget_handed(&mut self, from: NodeIndex) {
+    /// Drops the pending rumors that came from a bulk transfer by `from`. These entries are old, and other nodes that
+    /// are missing them will pull them too.
+    fn drop_transferred_rumors(&mut self, from: NodeIndex) {
         let mut kept = self.sealed;
         for at in self.sealed..self.rumors.len() {
             let Some(range) = self.rumors.get(at).copied().filter(|range| range.source != Some(from)) else { continue };
@@ -342,8 +342,8 @@ impl<S: Storage> Rumor<S> {
         }
     }
 
-    /// Makes sure that a node which is not settled goes on exchanging digests.
-    fn go_on_asking(&mut self, shared: &mut Shared<S>, now: Instant) {
+    /// Keeps anti-entropy running on a node that has not converged.
+    fn keep_polling(&mut self, shared: &mut Shared<S>, now: Instant) {
         if self.started && shared.keeps(Rule::Asking) {
             self.arm_anti_entropy(shared, now);
         } else {
@@ -351,7 +351,7 @@ impl<S: Storage> Rumor<S> {
         }
     }
 
-    /// Makes sure that digests are exchanged soon: see [`Rumor::pause_ms`].
+    /// Schedules a digest exchange unless an earlier one is scheduled. See [`Rumor::pause_ms`].
     fn arm_anti_entropy(&mut self, shared: &mut Shared<S>, now: Instant) {
         if !shared.has_peers() {
             return;
@@ -362,19 +362,21 @@ impl<S: Storage> Rumor<S> {
         self.set(Timer::AntiEntropy, armed.map_or(at, |armed| armed.min(at)));
     }
 
-    /// Time between two exchanges of digests, in milliseconds. While there is news it is [`BUSY_INTERVALS`] intervals,
-    /// since pushes bring most of it. Then it is one interval, and grows with the time since the last change: a peer
-    /// that still differs then cannot take what it lacks, or cannot be reached.
+    /// The interval between digest exchanges.
+    ///
+    /// While changes arrive, it is [`BUSY_INTERVALS`] intervals because pushes deliver most of them. It then drops to
+    /// one interval and grows with the time since the last change, because a peer that still differs is either
+    /// unreachable or unable to store the missing data.
     fn pause_ms(&self, shared: &Shared<S>, lane: Lane, now: Instant) -> u64 {
         let interval = shared.interval(lane);
         let quiet = now.ms_since(self.last_change);
         if lane == Lane::Push && quiet < 2 * interval {
             return BUSY_INTERVALS * interval;
         }
-        interval.max((quiet / QUIET_SHARE).min(LONGEST_MS))
+        interval.max((quiet / IDLE_BACKOFF_DIVISOR).min(MAX_RETRY_INTERVAL_MS))
     }
 
-    /// Pushes all waiting rumors to `fanout` random peers that lack some of them.
+    /// Pushes all pending rumors to `fanout` random peers that may be missing some of them.
     fn push(&mut self, shared: &mut Shared<S>, now: Instant) {
         if self.rumors.is_empty() {
             return;
@@ -388,10 +390,10 @@ impl<S: Storage> Rumor<S> {
             let Some(peer) = shared.draw(&mut draw) else {
                 break;
             };
-            if shared.peers.next_push(peer, self.last_change) <= now && self.lacks_rumors(shared, peer) {
-                let want = if shared.peers.unheard(peer) >= 2 { Want::Reply } else { Want::Nothing };
-                let why = Reasons { lane: Some(Lane::Push), rumors: true, delta: false, want, burst: BURST };
-                shared.peers.want_to_send(peer, why);
+            if shared.peers.next_push(peer, self.last_change) <= now && self.is_missing_rumors(shared, peer) {
+                let want = if shared.peers.unanswered_count(peer) >= 2 { Want::Reply } else { Want::Nothing };
+                let why = Reasons { lane: Some(Lane::Push), rumors: true, delta: false, want, burst: MAX_BURST };
+                shared.peers.enqueue(peer, why);
                 chosen += 1;
                 if chosen == shared.fanout {
                     break;
@@ -403,9 +405,9 @@ impl<S: Storage> Rumor<S> {
         }
     }
 
-    /// Whether a peer is not known to hold all rumors of this push.
+    /// Whether a peer may be missing a rumor of the push in progress.
     #[must_use]
-    fn lacks_rumors(&self, shared: &Shared<S>, peer: NodeIndex) -> bool {
+    fn is_missing_rumors(&self, shared: &Shared<S>, peer: NodeIndex) -> bool {
         if shared.agreement.contains(peer) {
             return false;
         }
@@ -413,7 +415,7 @@ impl<S: Storage> Rumor<S> {
         self.rumors[..self.sealed].iter().any(|range| range.is_news_to(peer, vector))
     }
 
-    /// Runs one tick: `fanout` random peers that are not known to hold this node's counter get it.
+    /// Sends this node's counter to `fanout` random peers that are not known to have it.
     fn tick(&mut self, shared: &mut Shared<S>, now: Instant) {
         if self.settle(shared) {
             return;
@@ -421,7 +423,7 @@ impl<S: Storage> Rumor<S> {
         self.rounds += 1;
         self.last_tick = Some(now);
         let pause = self.pause_ms(shared, Lane::Tick, now);
-        let mut next = now.plus_ms(LONGEST_MS);
+        let mut next = now.plus_ms(MAX_RETRY_INTERVAL_MS);
         let mut chosen = 0;
         let mut draw = Draw::default();
         while let Some(peer) = shared.draw(&mut draw) {
@@ -429,7 +431,7 @@ impl<S: Storage> Rumor<S> {
                 continue;
             }
             let digest_at = shared.peers.next_digest(peer, shared.key(), self.last_change);
-            // A message that it was sent less than an interval ago held the counter as well.
+            // Any message sent to the peer within the last interval also carried the counter.
             let spaced_at =
                 shared.peers.sent_at(peer).map_or(Instant::ZERO, |at| at.plus_ms(shared.interval(Lane::Tick)));
             let at = digest_at.max(spaced_at);
@@ -441,26 +443,26 @@ impl<S: Storage> Rumor<S> {
                 next = now;
                 break;
             }
-            let want = if shared.peers.unheard(peer) >= 1 { Want::Reply } else { Want::Nothing };
+            let want = if shared.peers.unanswered_count(peer) >= 1 { Want::Reply } else { Want::Nothing };
             let why = Reasons { lane: Some(Lane::Tick), rumors: false, delta: false, want, burst: 0 };
-            shared.peers.want_to_send(peer, why);
-            next = next.min(now.plus_ms(REPEAT_TICK_MS));
+            shared.peers.enqueue(peer, why);
+            next = next.min(now.plus_ms(TICK_RETRY_INTERVAL_MS));
             chosen += 1;
         }
         self.set(Timer::Tick, next.max(now.plus_ms(pause)));
     }
 
-    /// One exchange of digests with a peer that is not known to hold this node's state.
+    /// Starts a digest exchange with one peer that is not known to have this node's state.
     fn anti_entropy(&mut self, shared: &mut Shared<S>, now: Instant) {
         if self.settle(shared) {
             return;
         }
-        let mut earliest = now.plus_ms(LONGEST_MS);
+        let mut earliest = now.plus_ms(MAX_RETRY_INTERVAL_MS);
         let mut draw = Draw::default();
         let mut asked = false;
         if let Some(source) = shared.source(now).filter(|_| shared.keeps(Rule::Window)) {
             self.ask(shared, source);
-            let next = now.plus_ms(shared.jittered(SOURCE_MS / 4));
+            let next = now.plus_ms(shared.jittered(SOURCE_TIMEOUT_MS / 4));
             self.set(Timer::AntiEntropy, next);
             return;
         }
@@ -477,21 +479,21 @@ impl<S: Storage> Rumor<S> {
             earliest = earliest.min(at);
         }
         let pause = self.pause_ms(shared, Lane::Push, now);
-        asked |= self.ask_who_agrees(shared, now);
+        asked |= self.ask_agreeing_peer(shared, now);
         let next = now.plus_ms(shared.jittered(pause));
         self.set(Timer::AntiEntropy, if asked { next } else { next.max(earliest) });
     }
 
-    /// If none of those answers that do not agree, one that agrees is asked: it may know that all do. Where links are missing for good, as between
-    /// a sensor and a process behind a gateway, this node would look for the others for ever. True if the next one is to be asked after the same
-    /// pause.
-    fn ask_who_agrees(&mut self, shared: &mut Shared<S>, now: Instant) -> bool {
+    /// Polls a peer that agrees if all peers that do not are silent, because it may know that the cluster has
+    /// converged. Otherwise a node with no direct link to some members, such as a sensor behind a gateway, would poll
+    /// them forever. Returns true if the next poll should follow after the normal interval.
+    fn ask_agreeing_peer(&mut self, shared: &mut Shared<S>, now: Instant) -> bool {
         let answers = |peer| !shared.agreement.contains(peer) && !shared.peers.is_silent(peer);
         let quiet = now.ms_since(self.last_change);
-        let is_rare = quiet >= LONGEST_MS;
-        if quiet < ASKS_OTHERS_AFTER_MS
+        let is_rare = quiet >= MAX_RETRY_INTERVAL_MS;
+        if quiet < POLL_AGREEING_AFTER_MS
             || shared.peers_by_rank().any(answers)
-            || is_rare && !shared.once_in(ASKS_OTHERS_ONCE_IN)
+            || is_rare && !shared.once_in(POLL_AGREEING_ONE_IN)
         {
             return false;
         }
@@ -508,7 +510,7 @@ impl<S: Storage> Rumor<S> {
     fn ask(&mut self, shared: &mut Shared<S>, peer: NodeIndex) {
         self.rounds += 1;
         let why = Reasons { lane: Some(Lane::Push), rumors: false, delta: false, want: Want::Reply, burst: 0 };
-        shared.peers.want_to_send(peer, why);
+        shared.peers.enqueue(peer, why);
     }
 
     fn set(&mut self, timer: Timer, at: Instant) {

@@ -1,37 +1,39 @@
-//! This node's own session, and the epoch in which its dots are made.
+//! This node's incarnation (`session`), and the epoch in which it creates dots.
 //!
-//! The driver gives the number of the session, which is larger at every start. If a clock went back, or if two
-//! processes have one name, the number is not larger. Then the node sees its name with a larger number than its own,
-//! and takes a number above that one. An epoch is the first session of a memory. Without a disk each session begins with
-//! an empty memory, so the two numbers are equal; the code keeps them apart because they mean different things.
+//! The driver supplies an incarnation number that should increase with every start. It may not if the clock went
+//! backwards or two processes share a name. The node then sees its name with a higher number than its own, and bumps
+//! its incarnation above that number.
+//!
+//! An epoch is numbered after the incarnation that created the state. Without a disk, every incarnation starts empty,
+//! so the two numbers are equal.
 
 use crate::id::mix2;
 use crate::storage::{INCARNATION_MAX, SESSIONS_COUNTED};
 use crate::time::Instant;
 
-/// The pause before a session is taken a second time, in milliseconds. It doubles each time, up to the longest.
-const PAUSE_FIRST_MS: u64 = 1_000;
-const PAUSE_MOST_MS: u64 = 300_000;
-/// A session that is taken lies up to this far above the one that was seen, in microseconds. Two processes of a node may have been told of
-/// the same one, by a peer that had not heard of the first process yet.
-const SPREAD_US: u64 = 1 << 20;
+/// The delay before the second incarnation bump. It doubles with each bump, up to `MAX_BUMP_BACKOFF_MS`.
+const INITIAL_BUMP_BACKOFF_MS: u64 = 1_000;
+const MAX_BUMP_BACKOFF_MS: u64 = 300_000;
+/// The range of the pseudorandom offset added to a bumped incarnation. It separates two processes of one node that were
+/// told the same number, by a peer that had not yet heard of the first process.
+const BUMP_JITTER_US: u64 = 1 << 20;
 
-/// This node's session and epoch.
+/// This node's incarnation and epoch, and any pending bump.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Own {
+pub(super) struct OwnIncarnation {
     session: u64,
     epoch: u64,
-    /// The next session has to be above this number, and may be taken at this time.
+    /// A pending bump: the number that the next incarnation must exceed, and the earliest time for the bump.
     wanted: Option<(u64, Instant)>,
     taken_at: Option<Instant>,
     pause_ms: u64,
-    /// Something holds it up until then at most.
+    /// No bump happens before this time. Set by [`OwnIncarnation::postpone`].
     held_until: Instant,
     exhausted: bool,
 }
 
-impl Own {
-    /// A node in the session that the driver began.
+impl OwnIncarnation {
+    /// Starts in the incarnation supplied by the driver, with an epoch of the same number.
     #[must_use]
     pub(super) const fn new(session: u64) -> Self {
         Self {
@@ -39,38 +41,37 @@ impl Own {
             epoch: session,
             wanted: None,
             taken_at: None,
-            pause_ms: PAUSE_FIRST_MS,
+            pause_ms: INITIAL_BUMP_BACKOFF_MS,
             held_until: Instant::ZERO,
             exhausted: false,
         }
     }
 
-    /// The number of this session, which is in every message.
+    /// The incarnation number, which every message carries.
     #[must_use]
     pub(super) const fn session(&self) -> u64 {
         self.session
     }
 
-    /// The epoch in which dots are made.
+    /// The epoch in which dots are created.
     #[must_use]
     pub(super) const fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Dots are made in the epoch of an earlier session, which a disk has kept.
+    /// Continues an earlier epoch whose state was loaded from disk.
     pub(super) const fn go_on_in(&mut self, epoch: u64) {
         self.epoch = epoch;
     }
 
-    /// Whether the next session would have to be above the highest possible number. Then the node cannot go on under
-    /// its name.
+    /// Whether the next incarnation would exceed the maximum. The node then cannot continue under its name.
     #[must_use]
     pub(super) const fn is_exhausted(&self) -> bool {
         self.exhausted
     }
 
-    /// This node's name was seen with the number `seen`, which this process did not take. So a session above it is
-    /// wanted: the first time at once, then after 1 s, doubling up to 5 min.
+    /// Schedules a bump above `seen`, an incarnation of this node's name that this process did not use. The first bump
+    /// is immediate; later ones back off from 1 s to 5 min.
     pub(super) fn want_above(&mut self, seen: u64, now: Instant) {
         let at = match self.wanted {
             Some((_, at)) => at,
@@ -80,19 +81,19 @@ impl Own {
         self.wanted = Some((above, at));
     }
 
-    /// The session that is wanted is not taken before this time.
+    /// Delays any bump until `until`.
     pub(super) fn postpone(&mut self, until: Instant) {
         self.held_until = until;
     }
 
-    /// When the next session is taken.
+    /// When the pending bump is due.
     #[must_use]
     pub(super) fn due(&self) -> Option<Instant> {
         self.wanted.map(|(_, at)| at.max(self.held_until))
     }
 
-    /// Takes the session that is wanted, and an epoch of the same number. `None` if none is wanted, if its time has not
-    /// come, or if no number is left.
+    /// Performs the pending bump and starts an epoch with the same number. Returns `None` if no bump is due or the
+    /// numbers are exhausted.
     pub(super) fn take(&mut self, now: Instant) -> Option<u64> {
         let (above, at) = self.wanted.filter(|(_, at)| *at <= now && self.held_until <= now)?;
         self.wanted = None;
@@ -101,10 +102,10 @@ impl Own {
             return None;
         }
         if self.taken_at.is_some() {
-            self.pause_ms = (2 * self.pause_ms).min(PAUSE_MOST_MS);
+            self.pause_ms = (2 * self.pause_ms).min(MAX_BUMP_BACKOFF_MS);
         }
         self.taken_at = Some(at.max(now));
-        let spread = if above > SESSIONS_COUNTED { mix2(self.session, now.as_micros()) % SPREAD_US } else { 0 };
+        let spread = if above > SESSIONS_COUNTED { mix2(self.session, now.as_micros()) % BUMP_JITTER_US } else { 0 };
         self.session = (above + 1 + spread).min(INCARNATION_MAX);
         self.epoch = self.session;
         Some(self.session)
@@ -118,8 +119,8 @@ mod tests {
     const MS: fn(u64) -> Instant = Instant::from_millis;
 
     #[test]
-    fn the_first_is_taken_at_once_and_further_ones_ever_more_rarely() {
-        let mut own = Own::new(5);
+    fn the_first_bump_is_immediate_and_later_ones_back_off() {
+        let mut own = OwnIncarnation::new(5);
         let mut now = 1_000;
         let mut pauses = std::vec::Vec::new();
         for _ in 0..12 {
@@ -135,8 +136,8 @@ mod tests {
     }
 
     #[test]
-    fn one_above_the_highest_that_was_seen_is_taken() {
-        let mut own = Own::new(5);
+    fn a_bump_exceeds_the_highest_incarnation_seen() {
+        let mut own = OwnIncarnation::new(5);
         own.want_above(9, MS(0));
         own.want_above(7, MS(0));
         assert_eq!((own.take(MS(0)), own.session(), own.epoch()), (Some(10), 10, 10));
@@ -144,20 +145,20 @@ mod tests {
     }
 
     #[test]
-    fn two_processes_that_were_told_of_the_same_session_take_different_ones() {
+    fn two_processes_bumping_above_the_same_number_get_different_incarnations() {
         const SEEN: u64 = 1_700_000_000_000_000;
         let taken = [(5, 0), (SEEN - 9, 0), (SEEN - 9, 1)].map(|(first, ms)| {
-            let mut own = Own::new(first);
+            let mut own = OwnIncarnation::new(first);
             own.want_above(SEEN, MS(ms));
             own.take(MS(ms)).unwrap()
         });
         assert!(taken[0] != taken[1] && taken[1] != taken[2], "{taken:?}");
-        assert!(taken.iter().all(|taken| (SEEN + 1..=SEEN + SPREAD_US).contains(taken)), "{taken:?}");
+        assert!(taken.iter().all(|taken| (SEEN + 1..=SEEN + BUMP_JITTER_US).contains(taken)), "{taken:?}");
     }
 
     #[test]
-    fn there_is_none_above_the_maximum() {
-        let mut own = Own::new(5);
+    fn no_bump_exceeds_the_maximum() {
+        let mut own = OwnIncarnation::new(5);
         own.want_above(INCARNATION_MAX, MS(0));
         assert_eq!((own.take(MS(0)), own.is_exhausted(), own.session()), (None, true, 5));
         assert_eq!(INCARNATION_MAX, (1 << 53) - 1, "what every implementation of JSON reads exactly");

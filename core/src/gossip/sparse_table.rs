@@ -1,86 +1,85 @@
-//! A record of each peer of which there is something to note.
+//! A per-peer table that stores records only for the peers that need one.
 
 use crate::id::NodeIndex;
 use crate::storage::{Buf, PeerTable as _, Storage};
 
-/// What a record says before anything is noted.
+/// A record type with a default value.
 pub(super) trait Unknown: Copy + 'static {
-    /// The record of a peer of which nothing is known.
+    /// The record of a peer about which nothing is known.
     const UNKNOWN: &'static Self;
 }
 
-/// A record for each peer that has one; the others share [`Unknown::UNKNOWN`]. So a node pays memory only for the peers that it meets, and
-/// not for those that have left.
+/// Maps peers to records. Peers without a record share [`Unknown::UNKNOWN`], so records take memory only for peers that
+/// this node has contact with and that have not left.
 #[derive(Clone)]
 pub(super) struct SparseTable<S: Storage, T: Unknown> {
-    places: S::PerPeer<u32>,
+    indices: S::PerPeer<u32>,
     records: S::PerNode<T>,
 }
 
-/// The place of a peer that has no record.
-const NOWHERE: u32 = u32::MAX;
+/// The record index of a peer without a record.
+const NO_RECORD: u32 = u32::MAX;
 
 impl<S: Storage, T: Unknown> SparseTable<S, T> {
     #[inline(always)]
     pub(super) fn unfilled(nodes: usize) -> Self {
-        Self { places: S::PerPeer::for_items(nodes), records: S::PerNode::with_limit(nodes) }
+        Self { indices: S::PerPeer::for_items(nodes), records: S::PerNode::with_limit(nodes) }
     }
 
-    /// Makes place for the records of `nodes`. Called once.
+    /// Initializes the index for `nodes` nodes. Call once.
     pub(super) fn fill(&mut self, nodes: usize) {
-        self.places.fill_with(nodes, NOWHERE);
+        self.indices.fill_with(nodes, NO_RECORD);
     }
 
-    /// Makes place for all nodes up to `known`.
+    /// Grows the index to cover `known` nodes.
     pub(super) fn grow(&mut self, known: usize) {
-        while self.places.count() < known {
-            self.places.grow(NOWHERE);
+        while self.indices.count() < known {
+            self.indices.grow(NO_RECORD);
         }
     }
 
     pub(super) fn get(&self, peer: NodeIndex) -> &T {
-        self.places.item(peer.at()).and_then(|place| self.records.get(place as usize)).unwrap_or(T::UNKNOWN)
+        self.indices.item(peer.at()).and_then(|index| self.records.get(index as usize)).unwrap_or(T::UNKNOWN)
     }
 
-    /// The record of a peer, which is made if there is none.
+    /// The record of a peer, created if necessary.
     pub(super) fn get_mut(&mut self, peer: NodeIndex) -> &mut T {
-        let place = self.places.item_mut(peer.at());
-        if *place == NOWHERE {
-            *place = self.records.len() as u32;
-            // There is room for every node.
+        let index = self.indices.item_mut(peer.at());
+        if *index == NO_RECORD {
+            *index = self.records.len() as u32;
+            // Cannot fail: `records` has capacity for every node.
             let _ = self.records.push(*T::UNKNOWN);
         }
-        &mut self.records[*place as usize]
+        &mut self.records[*index as usize]
     }
 
     /// The record of a peer, if it has one.
     pub(super) fn find_mut(&mut self, peer: NodeIndex) -> Option<&mut T> {
-        let place = self.places.item(peer.at())?;
-        self.records.get_mut(place as usize)
+        let index = self.indices.item(peer.at())?;
+        self.records.get_mut(index as usize)
     }
 
-    /// Drops the record of a peer. O(nodes).
+    /// Removes the record of a peer. O(nodes).
     pub(super) fn forget(&mut self, peer: NodeIndex) {
-        let Some(place) = self.places.item(peer.at()).filter(|place| *place != NOWHERE) else { return };
-        *self.places.item_mut(peer.at()) = NOWHERE;
+        let Some(index) = self.indices.item(peer.at()).filter(|index| *index != NO_RECORD) else { return };
+        *self.indices.item_mut(peer.at()) = NO_RECORD;
         let Some((last, others)) = self.records.split_last_mut() else { return };
-        // The last record takes the free place.
-        if let Some(freed) = others.get_mut(place as usize) {
+        // Move the last record into the freed slot.
+        if let Some(freed) = others.get_mut(index as usize) {
             *freed = *last;
-            let moved = (0..self.places.count()).find(|at| self.places.item(*at) == Some(others.len() as u32));
+            let moved = (0..self.indices.count()).find(|at| self.indices.item(*at) == Some(others.len() as u32));
             if let Some(moved) = moved {
-                *self.places.item_mut(moved) = place;
+                *self.indices.item_mut(moved) = index;
             }
         }
         self.records.truncate(self.records.len() - 1);
     }
 
-    /// All records, in no order.
+    /// All records, in unspecified order.
     pub(super) fn all(&self) -> impl Iterator<Item = &T> {
         self.records.iter()
     }
 
-    /// All records, to be changed.
     pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.records.iter_mut()
     }
@@ -97,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_is_dropped_leaves_the_others_as_they_were() {
+    fn removing_a_record_preserves_the_others() {
         for dropped in 0..5 {
             let mut table = SparseTable::<Heap, u64>::unfilled(8);
             table.fill(4);

@@ -1,4 +1,4 @@
-//! Tests of the rules that do not depend on the strategy: when a node begins to speak, and what it does about sessions.
+//! Tests of strategy-independent rules: when a node starts gossiping, and how it handles incarnations.
 
 use rand_core::SeedableRng;
 
@@ -35,7 +35,7 @@ fn nothing() -> Rows<Small> {
 }
 
 #[test]
-fn a_node_that_nobody_speaks_to_speaks_after_12_s() {
+fn an_uncontacted_node_starts_after_12_s() {
     for strategy in Strategy::ALL {
         let mut gossip = gossip(&[]);
         gossip.use_strategy(strategy, MS(0));
@@ -48,7 +48,7 @@ fn a_node_that_nobody_speaks_to_speaks_after_12_s() {
 }
 
 #[test]
-fn a_node_that_was_spoken_to_does_not_ask_at_once() {
+fn a_contacted_node_does_not_poll_immediately() {
     for strategy in Strategy::ALL {
         let mut gossip = gossip(&[]);
         gossip.use_strategy(strategy, MS(0));
@@ -61,7 +61,7 @@ fn a_node_that_was_spoken_to_does_not_ask_at_once() {
 }
 
 #[test]
-fn who_sees_a_number_above_its_own_with_its_name_takes_one_above_that() {
+fn a_higher_incarnation_of_the_own_name_triggers_a_bump() {
     for (off, session) in [(&[][..], 10), (&[Rule::HigherSession][..], SESSION)] {
         let mut gossip = gossip(off);
         gossip.named(ME, 9, MS(100));
@@ -73,7 +73,7 @@ fn who_sees_a_number_above_its_own_with_its_name_takes_one_above_that() {
 }
 
 #[test]
-fn who_sees_its_own_number_or_one_below_keeps_it() {
+fn an_equal_or_lower_own_incarnation_triggers_no_bump() {
     let mut gossip = gossip(&[]);
     gossip.named(ME, SESSION, MS(100));
     gossip.named(ME, SESSION - 1, MS(100));
@@ -81,7 +81,7 @@ fn who_sees_its_own_number_or_one_below_keeps_it() {
 }
 
 #[test]
-fn a_larger_session_has_a_row_of_its_own_that_nobody_has_acknowledged() {
+fn a_bump_starts_a_new_unacknowledged_row() {
     let mut gossip = gossip(&[]);
     gossip.shared.peers.learn_own(PEER, 7);
     gossip.named(ME, 9, MS(100));
@@ -90,7 +90,7 @@ fn a_larger_session_has_a_row_of_its_own_that_nobody_has_acknowledged() {
 }
 
 #[test]
-fn a_session_that_somebody_names_voids_what_was_known_of_that_member() {
+fn a_listed_new_incarnation_resets_that_members_state() {
     let mut gossip = gossip(&[]);
     gossip.start(MS(0));
     gossip.meet(OTHER, 3, MS(0));
@@ -102,7 +102,7 @@ fn a_session_that_somebody_names_voids_what_was_known_of_that_member() {
 }
 
 #[test]
-fn a_settled_node_is_settled_no_more_when_a_newer_session_is_known() {
+fn a_new_incarnation_ends_convergence() {
     for strategy in Strategy::ALL {
         let mut gossip = gossip(&[]);
         gossip.use_strategy(strategy, MS(0));
@@ -117,13 +117,13 @@ fn a_settled_node_is_settled_no_more_when_a_newer_session_is_known() {
 }
 
 #[test]
-fn a_peer_in_an_older_session_is_told_once_in_half_a_second() {
+fn a_peer_with_a_stale_incarnation_is_notified_once_per_500_ms() {
     let mut gossip = gossip(&[]);
     gossip.answer_old_session(PEER, MS(0));
     let (_, why) = gossip.shared.peers.first().unwrap();
     assert_eq!(why.lane, Some(Lane::Push), "whatever is to be said later");
     assert_eq!(written(&mut gossip), [(PEER, Want::Nothing)]);
-    gossip.shared.peers.told_view(PEER, 7, MS(0));
+    gossip.shared.peers.record_view_sent(PEER, 7, MS(0));
     gossip.answer_old_session(PEER, MS(499));
     assert!(written(&mut gossip).is_empty());
     gossip.answer_old_session(PEER, MS(500));
@@ -131,7 +131,7 @@ fn a_peer_in_an_older_session_is_told_once_in_half_a_second() {
 }
 
 #[test]
-fn another_strategy_goes_on_telling_what_this_node_holds() {
+fn a_new_strategy_keeps_disseminating_existing_state() {
     let pairs = Strategy::ALL.map(|strategy| Strategy::ALL.map(|other| (strategy, other)));
     for (strategy, other) in pairs.into_iter().flatten().filter(|(strategy, other)| strategy != other) {
         let mut gossip = gossip(&[]);
@@ -147,7 +147,7 @@ fn another_strategy_goes_on_telling_what_this_node_holds() {
 }
 
 #[test]
-fn a_node_alone_has_nobody_to_tell() {
+fn a_single_node_sends_nothing() {
     let rng = XorShiftRng::seed_from_u64(1);
     let mut gossip = Gossip::<Small>::unfilled(1, ME, &Small::LIMITS, rng, SESSION);
     gossip.fill(&members(1, ME.0), MS(0));
@@ -159,7 +159,7 @@ fn a_node_alone_has_nobody_to_tell() {
 }
 
 #[test]
-fn an_equal_peer_that_does_not_know_that_all_agree_is_told() {
+fn an_equal_peer_is_notified_of_convergence() {
     let mut gossip = gossip(&[]);
     gossip.start(MS(0));
     gossip.shared.refresh(1);

@@ -1,4 +1,4 @@
-//! Tests of what a node learns from a message, one rule each.
+//! Tests of incoming message processing, one rule per test.
 
 use rand_core::SeedableRng;
 use rand_xorshift::XorShiftRng;
@@ -28,13 +28,13 @@ fn change(replica: &mut Replica<Small>, value: i64) {
     replica.update(&Entry::bare(Arg::Int(value))).unwrap().unwrap();
 }
 
-/// A message that shows a digest, in this node's view, and nothing else.
+/// A header with only a digest and this node's view.
 fn said(gossip: &Gossip<Small>, sum: Sum, number: i64) -> Header<'static> {
     Header { sum: Some(sum), view: Some(gossip.view_name()), number: Some(number), ..Header::default() }
 }
 
 #[test]
-fn who_shows_the_same_state_in_the_same_view_agrees_and_holds_all_of_it() {
+fn a_peer_with_equal_state_and_view_agrees_and_has_all_rows() {
     let (mut gossip, mut replica) = cluster();
     change(&mut replica, 1);
     let incoming = gossip.meet(PEER, SESSION, NOW);
@@ -45,7 +45,7 @@ fn who_shows_the_same_state_in_the_same_view_agrees_and_holds_all_of_it() {
 }
 
 #[test]
-fn who_shows_another_state_since_agrees_no_more_and_an_older_message_does_not_matter() {
+fn a_different_state_revokes_agreement_unless_the_message_is_older() {
     let (mut gossip, mut replica) = cluster();
     let nothing = replica.sum();
     change(&mut replica, 1);
@@ -58,7 +58,7 @@ fn who_shows_another_state_since_agrees_no_more_and_an_older_message_does_not_ma
 }
 
 #[test]
-fn who_agreed_on_a_state_before_a_change_does_not_agree_on_the_one_after_it() {
+fn a_state_change_resets_agreement() {
     let (mut gossip, mut replica) = cluster();
     let before = replica.sum();
     gossip.holds_the_same(OTHER, before.short());
@@ -73,39 +73,39 @@ fn who_agreed_on_a_state_before_a_change_does_not_agree_on_the_one_after_it() {
 }
 
 #[test]
-fn what_is_claimed_for_this_node_is_handed_back_and_not_learned() {
+fn an_excessive_claim_on_an_own_row_is_returned_and_not_recorded() {
     let (mut gossip, mut replica) = cluster();
     change(&mut replica, 1);
     let mut incoming = gossip.meet(PEER, SESSION, NOW);
     assert_eq!(gossip.digest_shown(&mut incoming, &mut replica, (ME, SESSION), 9), Some(OWN_ROW));
     assert_eq!(gossip.known(PEER, OWN_ROW), 1, "what was made it may hold");
-    assert_eq!((incoming.rows_behind, incoming.lacking), (0, false));
+    assert_eq!((incoming.rows_behind, incoming.can_pull), (0, false));
 }
 
 #[test]
-fn rows_that_are_longer_or_new_at_a_peer_are_what_this_node_lacks() {
+fn longer_or_unknown_rows_of_a_peer_count_as_missing() {
     let (mut gossip, mut replica) = cluster();
     let row = replica.open(OTHER, SESSION).unwrap();
     replica.merge(Dot { row, seq: 1 }, &Entry::bare(Arg::Int(1)));
     replica.close(row);
     let mut incoming = gossip.meet(PEER, SESSION, NOW);
     assert_eq!(gossip.digest_shown(&mut incoming, &mut replica, (OTHER, SESSION), 1), None);
-    assert_eq!((incoming.rows_behind, incoming.lacking), (0, false));
+    assert_eq!((incoming.rows_behind, incoming.can_pull), (0, false));
     gossip.digest_shown(&mut incoming, &mut replica, (OTHER, SESSION), 2);
-    assert_eq!((incoming.rows_behind, incoming.lacking, incoming.unknown), (1, true, false));
+    assert_eq!((incoming.rows_behind, incoming.can_pull, incoming.unknown), (1, true, false));
     gossip.digest_shown(&mut incoming, &mut replica, (PEER, SESSION), 2);
     assert_eq!((incoming.rows_behind, incoming.unknown), (2, true));
 }
 
 #[test]
-fn entries_of_which_none_was_news_are_not_asked_for_again() {
+fn a_message_with_only_known_entries_makes_no_progress() {
     let (mut gossip, replica) = cluster();
     let rows = &replica.causality.rows;
     let mut incoming = gossip.meet(PEER, SESSION, NOW);
-    assert!(!incoming.is_in_vain(), "there were none");
+    assert!(!incoming.made_no_progress(), "there were none");
     incoming.begin_chunk();
     gossip.end_chunk(&mut incoming, rows, None, 3);
-    assert!(incoming.is_in_vain());
+    assert!(incoming.made_no_progress());
     let mut incoming = gossip.meet(PEER, SESSION, NOW);
     incoming.begin_chunk();
     gossip.merged(
@@ -116,11 +116,11 @@ fn entries_of_which_none_was_news_are_not_asked_for_again() {
     );
     gossip.end_chunk(&mut incoming, rows, None, 3);
     incoming.refuse();
-    assert!(!incoming.is_in_vain());
+    assert!(!incoming.made_no_progress());
 }
 
 #[test]
-fn whoever_sends_changes_of_its_present_life_has_made_those_before_them() {
+fn a_change_from_the_senders_current_epoch_implies_all_earlier_ones() {
     let (mut gossip, mut replica) = cluster();
     let mut row = |node, epoch| {
         let row = replica.open(node, epoch).unwrap();
@@ -137,7 +137,7 @@ fn whoever_sends_changes_of_its_present_life_has_made_those_before_them() {
 }
 
 #[test]
-fn of_an_older_session_nothing_is_believed_that_it_shows() {
+fn frontiers_from_a_stale_incarnation_are_ignored() {
     let (mut gossip, replica) = cluster();
     let present = gossip.meet(PEER, SESSION, NOW);
     gossip.frontier_shown(&present, OWN_ROW, 4);
@@ -148,7 +148,7 @@ fn of_an_older_session_nothing_is_believed_that_it_shows() {
     gossip.end_chunk(&mut old, &replica.causality.rows, Some(OWN_ROW), 9);
     assert_eq!(gossip.known(PEER, OWN_ROW), 4);
     gossip.learned_from_old_session(&old);
-    assert!(gossip.is_waiting(), "it is told");
+    assert!(gossip.is_waiting(), "the peer is notified");
 }
 
 #[test]
@@ -156,11 +156,11 @@ fn a_digest_is_learned_once_and_searched_32_times() {
     let (mut gossip, _) = cluster();
     let mut incoming = gossip.meet(PEER, SESSION, NOW);
     assert!(incoming.has_to_learn_digest() && !incoming.has_to_learn_digest());
-    assert_eq!((0..100).filter(|_| incoming.may_search_digest()).count(), SCANS_MOST as usize);
+    assert_eq!((0..100).filter(|_| incoming.may_search_digest()).count(), MAX_DIGEST_SCANS as usize);
 }
 
 #[test]
-fn equal_vectors_with_unequal_states_begin_a_repair_when_shown_twice() {
+fn a_repair_starts_on_the_second_state_mismatch() {
     let (mut gossip, mut replica) = cluster();
     change(&mut replica, 1);
     let other = Sum { state: 7, ..replica.sum() };
@@ -173,7 +173,7 @@ fn equal_vectors_with_unequal_states_begin_a_repair_when_shown_twice() {
 }
 
 #[test]
-fn a_peer_without_room_for_a_row_is_told_of_when_that_changes() {
+fn a_peers_full_row_table_is_reported_only_on_change() {
     let (mut gossip, replica) = cluster();
     let changes = [(1, true), (2, true), (3, false)].map(|(number, no_row)| {
         let incoming = gossip.meet(PEER, SESSION, NOW);
@@ -187,7 +187,7 @@ fn a_peer_without_room_for_a_row_is_told_of_when_that_changes() {
 }
 
 #[test]
-fn who_shows_an_equal_state_in_another_view_agrees_no_more() {
+fn a_different_view_revokes_agreement() {
     for (view, sum, agrees) in
         [(Some(7), true, false), (None, true, true), (None, false, false), (Some(7), false, false)]
     {
@@ -206,13 +206,13 @@ fn who_shows_an_equal_state_in_another_view_agrees_no_more() {
 }
 
 #[test]
-fn a_view_that_was_told_counts_as_lost_when_it_does_not_show_after_half_a_second() {
+fn an_unconfirmed_view_counts_as_lost_after_500_ms() {
     let (mut gossip, replica) = cluster();
     let incoming = gossip.meet(PEER, SESSION, NOW);
     let first = said(&gossip, replica.sum(), 1);
     gossip.learned(incoming, Lane::Push, &first, false, &replica);
     gossip.named(OTHER, 9, NOW);
-    gossip.shared.peers.told_view(PEER, gossip.view_name(), NOW);
+    gossip.shared.peers.record_view_sent(PEER, gossip.view_name(), NOW);
     for (number, later_ms, untold) in [(2, 500, false), (3, 501, true)] {
         let incoming = gossip.meet(PEER, SESSION, NOW.plus_ms(later_ms));
         let other = Header { view: Some(7), ..said(&gossip, replica.sum(), number) };
@@ -222,7 +222,7 @@ fn a_view_that_was_told_counts_as_lost_when_it_does_not_show_after_half_a_second
 }
 
 #[test]
-fn each_chunk_counts_for_itself_as_known_or_new() {
+fn each_chunk_is_classified_as_known_or_new_separately() {
     let (mut gossip, replica) = cluster();
     let rows = &replica.causality.rows;
     let mut incoming = gossip.meet(PEER, SESSION, NOW);
@@ -241,7 +241,7 @@ fn each_chunk_counts_for_itself_as_known_or_new() {
 }
 
 #[test]
-fn a_vector_is_kept_for_whoever_writes_from_its_present_session() {
+fn a_vector_is_kept_only_for_the_current_incarnation() {
     let (mut gossip, _) = cluster();
     gossip.named(PEER, SESSION, NOW);
     assert!(gossip.meet(PEER, SESSION - 1, NOW).is_old());
@@ -250,9 +250,9 @@ fn a_vector_is_kept_for_whoever_writes_from_its_present_session() {
     assert_eq!(gossip.shared.peers.vector(PEER), Some(&[][..]));
 }
 
-/// The difference is in a row that is not listed, because all seemed to hold it.
+/// The difference is in a row that digests omit because all members seemed to have it.
 #[test]
-fn who_seems_to_lack_nothing_and_shows_another_vector_twice_is_believed_only_what_it_shows() {
+fn two_unexplained_vector_mismatches_reset_the_recorded_vector() {
     let (mut gossip, mut replica) = cluster();
     change(&mut replica, 1);
     let other = Sum { vector: 7, ..replica.sum() };

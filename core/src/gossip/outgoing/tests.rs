@@ -1,4 +1,4 @@
-//! Tests of what a peer is sent. The page takes as many entries as the test says.
+//! Tests of outgoing message selection. Each test sets how many entries fit into a message.
 
 use rand_core::SeedableRng;
 use rand_xorshift::XorShiftRng;
@@ -15,37 +15,37 @@ const PEER: NodeIndex = NodeIndex(1);
 const OTHER: NodeIndex = NodeIndex(2);
 const OWN_ROW: RowId = RowId(0);
 const NOW: Instant = Instant::from_millis(1_000);
-/// The size of a message, in bytes: far less than a window.
-const MOST: usize = 1_000;
+/// The maximum message size in bytes, far below the send window.
+const MAX_BYTES: usize = 1_000;
 
-/// A node, and what it says to its peers.
-struct Talk {
+/// A node whose outgoing messages are inspected.
+struct Sender {
     gossip: Gossip<Small>,
     replica: Replica<Small>,
-    /// How long its messages are.
+    /// The size reported for each message.
     bytes: usize,
 }
 
-/// A message as it was written.
+/// A message sent by the node.
 #[derive(Debug, PartialEq, Eq)]
 struct Message {
     to: NodeIndex,
-    /// Rows that the digest listed.
+    /// The rows listed in the digest.
     digest: Vec<u32>,
-    /// Row and dot of each entry.
+    /// The row and sequence number of each entry.
     entries: Vec<(u32, u64)>,
     want: Want,
 }
 
-/// A page that takes a given number of entries.
-struct Sheet {
+/// A page with capacity for a fixed number of entries.
+struct TestPage {
     room: usize,
     chunk: (u32, u64),
     entries: Vec<(u32, u64)>,
     begun: bool,
 }
 
-impl Page for Sheet {
+impl Page for TestPage {
     fn bound(&mut self, _: usize) {}
 
     fn begin(&mut self, row: RowId, from: u64) {
@@ -76,8 +76,8 @@ impl Page for Sheet {
     }
 }
 
-impl Talk {
-    /// A node of a cluster of `nodes` nodes, which has made `changes` changes.
+impl Sender {
+    /// Creates a node that has made `changes` changes, in a cluster of `nodes`.
     fn new(nodes: usize, changes: i64) -> Self {
         let mut replica = Replica::<Small>::new(&Small::LIMITS, 0);
         replica.causality.members = members(nodes, ME.0);
@@ -86,9 +86,9 @@ impl Talk {
         let mut gossip = Gossip::unfilled(nodes, ME, &Small::LIMITS, rng, SESSION);
         gossip.fill(&replica.causality.members, NOW);
         gossip.start(NOW);
-        let mut talk = Self { gossip, replica, bytes: 100 };
-        (0..changes).for_each(|value| talk.change(value));
-        talk
+        let mut sender = Self { gossip, replica, bytes: 100 };
+        (0..changes).for_each(|value| sender.change(value));
+        sender
     }
 
     fn change(&mut self, value: i64) {
@@ -96,7 +96,7 @@ impl Talk {
         self.gossip.news(Lane::Push, DotRange::dot(dot, None), NOW);
     }
 
-    /// Merges changes that another node has made.
+    /// Merges `changes` changes made by `node`.
     fn merge(&mut self, node: NodeIndex, changes: u64) {
         let row = self.replica.open(node, SESSION).unwrap();
         for seq in 1..=changes {
@@ -106,12 +106,12 @@ impl Talk {
     }
 
     fn send(&mut self, peer: NodeIndex, delta: bool, burst: u8) {
-        self.gossip.shared.peers.want_to_send(peer, Reasons { delta, burst, rumors: !delta, ..Reasons::default() });
+        self.gossip.shared.peers.enqueue(peer, Reasons { delta, burst, rumors: !delta, ..Reasons::default() });
     }
 
-    /// The next message, with room for `room` entries and a digest of `rows` rows.
+    /// Writes the next message, limited to `room` entries and `rows` digest rows.
     fn write(&mut self, room: usize, rows: usize) -> Option<Message> {
-        let plan = self.gossip.plan(&self.replica, MOST, NOW)?;
+        let plan = self.gossip.plan(&self.replica, MAX_BYTES, NOW)?;
         let delta = self.gossip.outgoing(&plan, &self.replica);
         let named = delta.sessions(|_, _| true);
         let mut digest = Vec::new();
@@ -120,9 +120,9 @@ impl Talk {
             digest.extend(fits.then_some(row.0));
             fits
         });
-        let mut sheet = Sheet { room, chunk: (0, 0), entries: Vec::new(), begun: false };
-        let ended = delta.entries(listed, &mut sheet);
-        let message = Message { to: plan.to(), digest, entries: sheet.entries, want: ended.want };
+        let mut page = TestPage { room, chunk: (0, 0), entries: Vec::new(), begun: false };
+        let ended = delta.entries(listed, &mut page);
+        let message = Message { to: plan.to(), digest, entries: page.entries, want: ended.want };
         self.gossip.written(plan, named, ended, self.bytes, &mut self.replica);
         Some(message)
     }
@@ -133,110 +133,110 @@ impl Talk {
 }
 
 #[test]
-fn where_nobody_waits_nothing_is_planned() {
-    let mut talk = Talk::new(3, 1);
-    assert_eq!(talk.write(9, 9), None);
+fn an_empty_queue_yields_no_plan() {
+    let mut sender = Sender::new(3, 1);
+    assert_eq!(sender.write(9, 9), None);
 }
 
 #[test]
-fn what_was_cut_goes_on_behind_its_last_entry() {
-    let mut talk = Talk::new(3, 5);
-    talk.send(PEER, true, 6);
-    assert_eq!(talk.entries(2), [&[(0, 1), (0, 2)][..], &[(0, 3), (0, 4)], &[(0, 5)]]);
+fn a_truncated_message_resumes_after_its_last_entry() {
+    let mut sender = Sender::new(3, 5);
+    sender.send(PEER, true, 6);
+    assert_eq!(sender.entries(2), [&[(0, 1), (0, 2)][..], &[(0, 3), (0, 4)], &[(0, 5)]]);
 }
 
 #[test]
-fn the_last_message_that_was_cut_asks_where_to_go_on() {
-    let mut talk = Talk::new(3, 5);
-    talk.send(PEER, true, 2);
-    assert_eq!(talk.write(2, 9).unwrap().want, Want::Nothing);
-    assert_eq!(talk.write(2, 9).unwrap().want, Want::Reply);
-    assert_eq!(talk.write(2, 9), None);
+fn the_last_truncated_message_of_a_burst_requests_a_reply() {
+    let mut sender = Sender::new(3, 5);
+    sender.send(PEER, true, 2);
+    assert_eq!(sender.write(2, 9).unwrap().want, Want::Nothing);
+    assert_eq!(sender.write(2, 9).unwrap().want, Want::Reply);
+    assert_eq!(sender.write(2, 9), None);
 }
 
 #[test]
-fn a_peer_that_has_shown_dots_is_sent_those_behind_them() {
-    let mut talk = Talk::new(3, 5);
-    talk.gossip.shared.peers.learn(PEER, OWN_ROW, 3);
-    talk.send(PEER, true, 1);
-    assert_eq!(talk.entries(9), [[(0, 4), (0, 5)]]);
+fn only_dots_after_the_peers_frontier_are_sent() {
+    let mut sender = Sender::new(3, 5);
+    sender.gossip.shared.peers.learn(PEER, OWN_ROW, 3);
+    sender.send(PEER, true, 1);
+    assert_eq!(sender.entries(9), [[(0, 4), (0, 5)]]);
 }
 
 #[test]
 fn a_peer_that_agrees_is_sent_a_digest_only() {
-    let mut talk = Talk::new(3, 5);
-    let sum = talk.replica.sum().short();
-    talk.gossip.holds_the_same(PEER, sum);
-    talk.send(PEER, true, 1);
-    talk.send(OTHER, true, 1);
-    assert_eq!(talk.entries(1), [&[][..], &[(0, 1)]]);
+    let mut sender = Sender::new(3, 5);
+    let sum = sender.replica.sum().short();
+    sender.gossip.holds_the_same(PEER, sum);
+    sender.send(PEER, true, 1);
+    sender.send(OTHER, true, 1);
+    assert_eq!(sender.entries(1), [&[][..], &[(0, 1)]]);
 }
 
 #[test]
-fn who_agreed_before_a_change_is_sent_the_change() {
-    let mut talk = Talk::new(3, 1);
-    let sum = talk.replica.sum().short();
-    talk.gossip.holds_the_same(PEER, sum);
-    talk.gossip.shared.peers.learn(PEER, OWN_ROW, 1);
-    talk.change(7);
-    talk.send(PEER, true, 1);
-    assert_eq!(talk.entries(9), [[(0, 2)]]);
+fn a_peer_that_agreed_before_a_change_is_sent_the_change() {
+    let mut sender = Sender::new(3, 1);
+    let sum = sender.replica.sum().short();
+    sender.gossip.holds_the_same(PEER, sum);
+    sender.gossip.shared.peers.learn(PEER, OWN_ROW, 1);
+    sender.change(7);
+    sender.send(PEER, true, 1);
+    assert_eq!(sender.entries(9), [[(0, 2)]]);
 }
 
 #[test]
 fn entries_of_a_row_that_the_digest_does_not_list_wait_for_the_next_message() {
-    let mut talk = Talk::new(3, 1);
-    talk.merge(OTHER, 2);
-    talk.send(PEER, true, 6);
-    let first = talk.write(9, 1).unwrap();
+    let mut sender = Sender::new(3, 1);
+    sender.merge(OTHER, 2);
+    sender.send(PEER, true, 6);
+    let first = sender.write(9, 1).unwrap();
     assert_eq!((first.digest, first.entries), (std::vec![0], std::vec![(0, 1)]));
-    let second = talk.write(9, 9).unwrap();
+    let second = sender.write(9, 9).unwrap();
     assert_eq!((second.digest, second.entries), (std::vec![1, 0], std::vec![(1, 1), (1, 2)]));
 }
 
 #[test]
-fn a_row_that_takes_all_the_room_does_not_keep_the_others_from_a_peer() {
-    let mut talk = Talk::new(3, 5);
-    talk.merge(OTHER, 1);
+fn a_long_row_does_not_starve_other_rows() {
+    let mut sender = Sender::new(3, 5);
+    sender.merge(OTHER, 1);
     let mut rows = Vec::new();
     for _ in 0..2 {
-        talk.send(PEER, true, 1);
-        rows.push(talk.write(1, 9).unwrap().entries);
+        sender.send(PEER, true, 1);
+        rows.push(sender.write(1, 9).unwrap().entries);
     }
     assert_eq!(rows, [[(0, 1)], [(1, 1)]]);
 }
 
 #[test]
-fn two_entries_under_one_dot_both_travel() {
-    let mut talk = Talk::new(3, 0);
-    talk.merge(OTHER, 2);
-    // A liar names another change under the first dot, of another data type.
-    let row = talk.replica.open(OTHER, SESSION).unwrap();
-    let _ = talk.replica.merge(Dot { row, seq: 1 }, &Entry::one(crate::replicated::Sign::P.tag(), Arg::Int(9)));
-    assert_eq!(talk.replica.close(row), Some(row));
-    talk.send(PEER, true, 0);
-    assert_eq!(talk.entries(9), [[(row.0, 1), (row.0, 1), (row.0, 2)]]);
+fn two_entries_with_the_same_dot_are_both_sent() {
+    let mut sender = Sender::new(3, 0);
+    sender.merge(OTHER, 2);
+    // A malicious peer sends a change of another data type with the same first dot.
+    let row = sender.replica.open(OTHER, SESSION).unwrap();
+    let _ = sender.replica.merge(Dot { row, seq: 1 }, &Entry::one(crate::replicated::Sign::P.tag(), Arg::Int(9)));
+    assert_eq!(sender.replica.close(row), Some(row));
+    sender.send(PEER, true, 0);
+    assert_eq!(sender.entries(9), [[(row.0, 1), (row.0, 1), (row.0, 2)]]);
 }
 
 #[test]
-fn a_single_value_is_told_apart() {
+fn a_single_value_is_detected() {
     for (changes, value) in [(0, None), (1, Some(Value::Int(0))), (2, None)] {
-        let mut talk = Talk::new(3, changes);
-        talk.send(PEER, true, 1);
-        let plan = talk.gossip.plan(&talk.replica, MOST, NOW).unwrap();
-        assert_eq!(talk.gossip.outgoing(&plan, &talk.replica).only_value(), value, "{changes}");
+        let mut sender = Sender::new(3, changes);
+        sender.send(PEER, true, 1);
+        let plan = sender.gossip.plan(&sender.replica, MAX_BYTES, NOW).unwrap();
+        assert_eq!(sender.gossip.outgoing(&plan, &sender.replica).only_value(), value, "{changes}");
     }
 }
 
 #[test]
-fn sessions_that_did_not_fit_come_first_in_the_next_message() {
-    let mut talk = Talk::new(5, 0);
-    (1..5).for_each(|node| talk.gossip.named(NodeIndex(node), 9, NOW));
-    let mut told = Vec::new();
+fn incarnations_that_did_not_fit_come_first_in_the_next_message() {
+    let mut sender = Sender::new(5, 0);
+    (1..5).for_each(|node| sender.gossip.named(NodeIndex(node), 9, NOW));
+    let mut first_rumor = Vec::new();
     for _ in 0..2 {
-        talk.send(PEER, true, 1);
-        let plan = talk.gossip.plan(&talk.replica, MOST, NOW).unwrap();
-        let delta = talk.gossip.outgoing(&plan, &talk.replica);
+        sender.send(PEER, true, 1);
+        let plan = sender.gossip.plan(&sender.replica, MAX_BYTES, NOW).unwrap();
+        let delta = sender.gossip.outgoing(&plan, &sender.replica);
         let mut nodes = Vec::new();
         let named = delta.sessions(|node, _| {
             let fits = nodes.len() < 2;
@@ -244,83 +244,83 @@ fn sessions_that_did_not_fit_come_first_in_the_next_message() {
             fits
         });
         let listed = delta.digest(|_, _| true);
-        let mut sheet = Sheet { room: 9, chunk: (0, 0), entries: Vec::new(), begun: false };
-        let ended = delta.entries(listed, &mut sheet);
-        talk.gossip.written(plan, named, ended, 100, &mut talk.replica);
-        told.push(nodes);
+        let mut page = TestPage { room: 9, chunk: (0, 0), entries: Vec::new(), begun: false };
+        let ended = delta.entries(listed, &mut page);
+        sender.gossip.written(plan, named, ended, 100, &mut sender.replica);
+        first_rumor.push(nodes);
     }
-    assert_eq!(told, [[2, 3], [4, 2]]);
+    assert_eq!(first_rumor, [[2, 3], [4, 2]]);
 }
 
 #[test]
-fn rows_of_past_lives_are_listed_when_they_moved_and_then_four_at_a_time() {
-    let mut talk = Talk::new(3, 1);
+fn past_epoch_rows_are_listed_when_they_advance_and_then_four_at_a_time() {
+    let mut sender = Sender::new(3, 1);
     for epoch in 1..=6 {
-        talk.replica.take_epoch(SESSION + epoch).unwrap();
-        talk.change(epoch as i64);
+        sender.replica.take_epoch(SESSION + epoch).unwrap();
+        sender.change(epoch as i64);
     }
-    (0..7).for_each(|row| talk.gossip.shared.peers.learn(OTHER, RowId(row), 1));
+    (0..7).for_each(|row| sender.gossip.shared.peers.learn(OTHER, RowId(row), 1));
     let digests: Vec<Vec<u32>> = (0..3)
         .map(|_| {
-            talk.send(OTHER, true, 1);
-            talk.write(9, 9).unwrap().digest
+            sender.send(OTHER, true, 1);
+            sender.write(9, 9).unwrap().digest
         })
         .collect();
     assert_eq!(digests, [&[0, 1, 2, 3, 4, 5, 6][..], &[6, 0, 1, 2, 3], &[6, 4, 5, 0, 1]]);
 }
 
-/// A node with five changes of its own and three of another, all of which a peer shows with another state.
-fn with_a_diverged_peer() -> Talk {
-    let mut talk = Talk::new(3, 5);
-    talk.merge(OTHER, 3);
-    talk.gossip.shared.peers.learn(PEER, OWN_ROW, 5);
-    talk.gossip.shared.peers.learn(PEER, RowId(1), 3);
-    (0..2).for_each(|_| _ = talk.gossip.shared.peers.note_divergence(PEER, true, 7));
-    talk
+/// A node with five own changes and three of another node. A peer reports all of them, but a different state.
+fn with_a_diverged_peer() -> Sender {
+    let mut sender = Sender::new(3, 5);
+    sender.merge(OTHER, 3);
+    sender.gossip.shared.peers.learn(PEER, OWN_ROW, 5);
+    sender.gossip.shared.peers.learn(PEER, RowId(1), 3);
+    (0..2).for_each(|_| _ = sender.gossip.shared.peers.note_divergence(PEER, true, 7));
+    sender
 }
 
 #[test]
-fn a_repair_that_was_done_begins_anew_with_the_first_dot() {
-    let mut talk = with_a_diverged_peer();
+fn a_completed_repair_restarts_at_the_first_dot() {
+    let mut sender = with_a_diverged_peer();
     let rooms = [2, 9, 2].map(|room| {
-        talk.send(PEER, true, 1);
-        talk.entries(room).concat()
+        sender.send(PEER, true, 1);
+        sender.entries(room).concat()
     });
     let rest = [(0, 3), (0, 4), (0, 5), (1, 1), (1, 2), (1, 3)];
     assert_eq!(rooms, [&[(0, 1), (0, 2)][..], &rest, &[(0, 1), (0, 2)]]);
 }
 
 #[test]
-fn a_message_that_is_no_part_of_a_repair_does_not_move_the_place_where_it_goes_on() {
-    let mut talk = with_a_diverged_peer();
-    talk.send(PEER, true, 1);
-    assert_eq!(talk.entries(2).concat(), [(0, 1), (0, 2)]);
-    talk.send(PEER, false, 1);
-    assert_eq!(talk.entries(9).concat(), []);
-    talk.send(PEER, true, 1);
-    assert_eq!(talk.entries(2).concat(), [(0, 3), (0, 4)]);
+fn other_messages_do_not_move_the_repair_position() {
+    let mut sender = with_a_diverged_peer();
+    sender.send(PEER, true, 1);
+    assert_eq!(sender.entries(2).concat(), [(0, 1), (0, 2)]);
+    sender.send(PEER, false, 1);
+    assert_eq!(sender.entries(9).concat(), []);
+    sender.send(PEER, true, 1);
+    assert_eq!(sender.entries(2).concat(), [(0, 3), (0, 4)]);
 }
 
 #[test]
-fn where_a_digest_was_cut_at_another_row_the_repair_goes_on_with_that_row_from_its_first_dot() {
-    let mut talk = with_a_diverged_peer();
-    talk.send(PEER, true, 1);
-    assert_eq!(talk.entries(2).concat(), [(0, 1), (0, 2)]);
-    talk.send(PEER, false, 1);
-    let message = talk.write(9, 1).unwrap();
-    assert_eq!((message.digest, message.want), (std::vec![0], Want::Nothing), "all that the peer lacks is in it");
-    talk.send(PEER, true, 1);
-    assert_eq!(talk.entries(3).concat(), [(1, 1), (1, 2), (1, 3)]);
+fn a_digest_truncated_at_another_row_moves_the_repair_to_the_start_of_that_row() {
+    let mut sender = with_a_diverged_peer();
+    sender.send(PEER, true, 1);
+    assert_eq!(sender.entries(2).concat(), [(0, 1), (0, 2)]);
+    sender.send(PEER, false, 1);
+    let message = sender.write(9, 1).unwrap();
+    assert_eq!((message.digest, message.want), (std::vec![0], Want::Nothing), "the peer is missing nothing else");
+    sender.send(PEER, true, 1);
+    assert_eq!(sender.entries(3).concat(), [(1, 1), (1, 2), (1, 3)]);
 }
 
 #[test]
-fn a_relay_asks_a_peer_that_it_never_heard_before_it_hands_over_much() {
-    let few = UNASKED_CHANGES as usize;
+fn a_relay_asks_an_unknown_peer_for_its_digest_before_a_bulk_transfer() {
+    let few = MAX_UNREQUESTED_CHANGES as usize;
     for (changes, entries, want) in [(few, few, Want::Nothing), (few + 1, 0, Want::Reply)] {
-        let mut talk = Talk::new(3, changes as i64);
-        talk.gossip.use_strategy(Strategy::Relay, NOW);
-        talk.send(PEER, true, 1);
-        let message = talk.write(usize::MAX, 9).unwrap();
+        let mut sender = Sender::new(3, changes as i64);
+        sender.gossip.use_strategy(Strategy::Relay, NOW);
+        sender.send(PEER, true, 1);
+        let message = sender.write(usize::MAX, 9).unwrap();
         assert_eq!((message.entries.len(), message.want), (entries, want));
     }
 }
@@ -328,216 +328,223 @@ fn a_relay_asks_a_peer_that_it_never_heard_before_it_hands_over_much() {
 #[test]
 fn a_full_window_holds_back_entries() {
     for strategy in Strategy::ALL {
-        let mut talk = Talk::new(3, 2);
-        talk.gossip.use_strategy(strategy, NOW);
-        let window = talk.gossip.shared.peers.window(PEER);
-        talk.gossip.shared.peers.filled(PEER, Goal { row: OWN_ROW, seq: 1, ord: 0 }, window, 1, false, NOW);
-        talk.send(PEER, true, 1);
-        assert_eq!(talk.entries(9).concat(), [], "{strategy:?}");
+        let mut sender = Sender::new(3, 2);
+        sender.gossip.use_strategy(strategy, NOW);
+        let window = sender.gossip.shared.peers.window(PEER);
+        sender.gossip.shared.peers.record_entries_sent(
+            PEER,
+            Goal { row: OWN_ROW, seq: 1, ord: 0 },
+            window,
+            1,
+            false,
+            NOW,
+        );
+        sender.send(PEER, true, 1);
+        assert_eq!(sender.entries(9).concat(), [], "{strategy:?}");
     }
 }
 
 #[test]
-fn a_peer_that_was_heard_and_whose_vector_is_not_kept_is_sent_what_it_asks_for() {
+fn a_peer_without_a_recorded_vector_is_sent_what_it_requests() {
     for (heard, delta, entries) in [(true, false, 0), (true, true, 2), (false, false, 2), (false, true, 2)] {
-        let mut talk = Talk::new(3, 2);
+        let mut sender = Sender::new(3, 2);
         if heard {
-            talk.gossip.shared.peers.hear(PEER, NOW);
+            sender.gossip.shared.peers.hear(PEER, NOW);
         }
-        talk.send(PEER, delta, 1);
-        assert_eq!(talk.entries(9).concat().len(), entries, "{heard} {delta}");
+        sender.send(PEER, delta, 1);
+        assert_eq!(sender.entries(9).concat().len(), entries, "{heard} {delta}");
     }
 }
 
 #[test]
 fn a_row_without_a_frontier_is_not_listed() {
-    let mut talk = Talk::new(3, 1);
-    let row = talk.replica.open(OTHER, SESSION).unwrap();
-    talk.replica.merge(Dot { row, seq: 2 }, &Entry::bare(Arg::Int(7)));
-    assert_eq!(talk.replica.close(row), Some(row));
-    talk.send(PEER, true, 1);
-    let message = talk.write(9, 9).unwrap();
+    let mut sender = Sender::new(3, 1);
+    let row = sender.replica.open(OTHER, SESSION).unwrap();
+    sender.replica.merge(Dot { row, seq: 2 }, &Entry::bare(Arg::Int(7)));
+    assert_eq!(sender.replica.close(row), Some(row));
+    sender.send(PEER, true, 1);
+    let message = sender.write(9, 9).unwrap();
     assert_eq!((message.digest, message.entries), (std::vec![0], std::vec![(0, 1), (1, 2)]));
 }
 
 #[test]
-fn rows_are_listed_in_their_order_from_the_one_on_at_which_the_last_message_was_cut() {
-    let mut talk = Talk::new(5, 1);
-    (1..5).for_each(|node| talk.merge(NodeIndex(node), 1));
+fn a_digest_resumes_at_the_row_where_it_was_truncated() {
+    let mut sender = Sender::new(5, 1);
+    (1..5).for_each(|node| sender.merge(NodeIndex(node), 1));
     let digests = [2, 9].map(|rows| {
-        talk.send(PEER, true, 1);
-        talk.write(9, rows).unwrap().digest
+        sender.send(PEER, true, 1);
+        sender.write(9, rows).unwrap().digest
     });
     assert_eq!(digests, [&[0, 1][..], &[2, 3, 4, 0, 1]]);
 }
 
-/// Merges single changes of another node, beyond those that are missing.
-fn merge_beyond(talk: &mut Talk, node: NodeIndex, seqs: &[u64]) -> RowId {
-    let row = talk.replica.open(node, SESSION).unwrap();
+/// Merges individual changes of `node`, leaving gaps before them.
+fn merge_beyond(sender: &mut Sender, node: NodeIndex, seqs: &[u64]) -> RowId {
+    let row = sender.replica.open(node, SESSION).unwrap();
     for seq in seqs {
-        talk.replica.merge(Dot { row, seq: *seq }, &Entry::bare(Arg::Int(-(*seq as i64))));
+        sender.replica.merge(Dot { row, seq: *seq }, &Entry::bare(Arg::Int(-(*seq as i64))));
     }
-    talk.replica.close(row).unwrap()
+    sender.replica.close(row).unwrap()
 }
 
-/// The push that is due: what the peer is sent.
-fn pushed(talk: &mut Talk) -> Vec<(u32, u64)> {
-    let sum = talk.replica.sum().short();
-    talk.gossip.timeout(sum, &talk.replica.causality.rows, NOW);
+/// Runs the pending push and returns the entries sent to `PEER`.
+fn pushed(sender: &mut Sender) -> Vec<(u32, u64)> {
+    let sum = sender.replica.sum().short();
+    sender.gossip.timeout(sum, &sender.replica.causality.rows, NOW);
     let mut entries = Vec::new();
-    while let Some(message) = talk.write(99, 99) {
+    while let Some(message) = sender.write(99, 99) {
         entries.extend(message.entries.into_iter().filter(|_| message.to == PEER));
     }
     entries
 }
 
 #[test]
-fn what_was_cut_beyond_a_gap_goes_on_behind_its_last_entry() {
-    let mut talk = Talk::new(3, 0);
-    merge_beyond(&mut talk, OTHER, &[2, 3, 4, 6]);
-    talk.send(PEER, true, 6);
-    assert_eq!(talk.entries(2), [[(1, 2), (1, 3)], [(1, 4), (1, 6)]]);
+fn a_message_truncated_beyond_a_gap_resumes_after_its_last_entry() {
+    let mut sender = Sender::new(3, 0);
+    merge_beyond(&mut sender, OTHER, &[2, 3, 4, 6]);
+    sender.send(PEER, true, 6);
+    assert_eq!(sender.entries(2), [[(1, 2), (1, 3)], [(1, 4), (1, 6)]]);
 }
 
 #[test]
-fn a_push_to_a_peer_that_was_heard_holds_what_it_lacks_of_other_rows() {
-    let mut talk = Talk::new(3, 0);
-    talk.merge(OTHER, 2);
-    talk.gossip.shared.peers.hear(PEER, NOW);
-    talk.gossip.shared.peers.remember(PEER);
-    talk.change(7);
-    assert_eq!(pushed(&mut talk), [(0, 1), (1, 1), (1, 2)]);
+fn a_push_to_a_responsive_peer_includes_missing_entries_of_other_rows() {
+    let mut sender = Sender::new(3, 0);
+    sender.merge(OTHER, 2);
+    sender.gossip.shared.peers.hear(PEER, NOW);
+    sender.gossip.shared.peers.remember(PEER);
+    sender.change(7);
+    assert_eq!(pushed(&mut sender), [(0, 1), (1, 1), (1, 2)]);
 }
 
 #[test]
-fn a_rumor_from_beyond_a_gap_is_sent_once_beside_what_lies_before_it() {
-    let mut talk = Talk::new(3, 0);
-    let row = merge_beyond(&mut talk, OTHER, &[3, 5]);
-    talk.gossip.shared.peers.hear(PEER, NOW);
-    talk.gossip.shared.peers.remember(PEER);
-    talk.gossip.news(Lane::Push, DotRange { row, from: 4, to: 5, source: None }, NOW);
-    assert_eq!(pushed(&mut talk), [(1, 5), (1, 3)]);
+fn a_rumor_beyond_a_gap_is_sent_once_along_with_earlier_entries() {
+    let mut sender = Sender::new(3, 0);
+    let row = merge_beyond(&mut sender, OTHER, &[3, 5]);
+    sender.gossip.shared.peers.hear(PEER, NOW);
+    sender.gossip.shared.peers.remember(PEER);
+    sender.gossip.news(Lane::Push, DotRange { row, from: 4, to: 5, source: None }, NOW);
+    assert_eq!(pushed(&mut sender), [(1, 5), (1, 3)]);
 }
 
 #[test]
-fn a_peer_that_agrees_meanwhile_is_not_sent_the_rumors_for_which_it_was_chosen() {
-    let mut talk = Talk::new(3, 1);
-    let sum = talk.replica.sum().short();
-    talk.gossip.timeout(sum, &talk.replica.causality.rows, NOW);
-    talk.gossip.holds_the_same(PEER, sum);
-    let entries = pushed(&mut talk);
+fn queued_rumors_are_not_sent_to_a_peer_that_now_agrees() {
+    let mut sender = Sender::new(3, 1);
+    let sum = sender.replica.sum().short();
+    sender.gossip.timeout(sum, &sender.replica.causality.rows, NOW);
+    sender.gossip.holds_the_same(PEER, sum);
+    let entries = pushed(&mut sender);
     assert_eq!(entries, []);
 }
 
 #[test]
-fn after_a_message_that_was_cut_a_relay_sends_nothing_more_before_its_echo() {
+fn a_relay_waits_for_the_echo_of_a_truncated_message() {
     for (strategy, then) in [(Strategy::Rumor, &[(0, 2), (0, 3)][..]), (Strategy::Relay, &[][..])] {
-        let mut talk = Talk::new(3, 3);
-        talk.gossip.use_strategy(strategy, NOW);
-        talk.gossip.shared.peers.remember(PEER);
-        talk.send(PEER, true, 1);
-        let first = talk.write(1, 9).unwrap();
+        let mut sender = Sender::new(3, 3);
+        sender.gossip.use_strategy(strategy, NOW);
+        sender.gossip.shared.peers.remember(PEER);
+        sender.send(PEER, true, 1);
+        let first = sender.write(1, 9).unwrap();
         assert_eq!((first.entries, first.want), (std::vec![(0, 1)], Want::Reply));
-        talk.gossip.shared.peers.learn(PEER, OWN_ROW, 1);
-        talk.send(PEER, true, 1);
-        assert_eq!(talk.entries(9).concat(), then, "{strategy:?}");
-        talk.gossip.shared.peers.look_at_flow(PEER, 1, NOW);
-        talk.send(PEER, true, 1);
-        assert_eq!(talk.entries(9).concat(), [(0, 2), (0, 3)], "{strategy:?}");
+        sender.gossip.shared.peers.learn(PEER, OWN_ROW, 1);
+        sender.send(PEER, true, 1);
+        assert_eq!(sender.entries(9).concat(), then, "{strategy:?}");
+        sender.gossip.shared.peers.check_acknowledgement(PEER, 1, NOW);
+        sender.send(PEER, true, 1);
+        assert_eq!(sender.entries(9).concat(), [(0, 2), (0, 3)], "{strategy:?}");
     }
 }
 
 #[test]
 fn a_full_window_holds_back_a_repair() {
-    let mut talk = with_a_diverged_peer();
-    let window = talk.gossip.shared.peers.window(PEER);
-    talk.gossip.shared.peers.filled(PEER, Goal { row: OWN_ROW, seq: 9, ord: 0 }, window, 1, false, NOW);
-    talk.send(PEER, true, 1);
-    assert_eq!(talk.entries(9).concat(), []);
+    let mut sender = with_a_diverged_peer();
+    let window = sender.gossip.shared.peers.window(PEER);
+    sender.gossip.shared.peers.record_entries_sent(PEER, Goal { row: OWN_ROW, seq: 9, ord: 0 }, window, 1, false, NOW);
+    sender.send(PEER, true, 1);
+    assert_eq!(sender.entries(9).concat(), []);
 }
 
 #[test]
 fn sixteen_messages_with_entries_fill_a_window_and_those_without_do_not() {
-    let mut talk = Talk::new(3, 1);
+    let mut sender = Sender::new(3, 1);
     for at in 1..=16 {
-        assert!(talk.gossip.shared.peers.may_fill(PEER, NOW), "{at}");
-        talk.change(at);
-        talk.send(PEER, true, 1);
-        assert!(!talk.write(99, 9).unwrap().entries.is_empty());
-        talk.gossip.shared.peers.learn(PEER, OWN_ROW, at as u64 + 1);
-        // A digest only.
-        talk.send(PEER, false, 1);
-        assert_eq!(talk.write(99, 9).unwrap().entries, []);
+        assert!(sender.gossip.shared.peers.may_send_entries(PEER, NOW), "{at}");
+        sender.change(at);
+        sender.send(PEER, true, 1);
+        assert!(!sender.write(99, 9).unwrap().entries.is_empty());
+        sender.gossip.shared.peers.learn(PEER, OWN_ROW, at as u64 + 1);
+        // This message has only a digest.
+        sender.send(PEER, false, 1);
+        assert_eq!(sender.write(99, 9).unwrap().entries, []);
     }
-    assert!(!talk.gossip.shared.peers.may_fill(PEER, NOW));
+    assert!(!sender.gossip.shared.peers.may_send_entries(PEER, NOW));
 }
 
 #[test]
-fn after_several_messages_at_once_there_is_a_pause_for_each_of_them() {
-    let mut talk = Talk::new(3, 5);
-    talk.send(PEER, true, 6);
-    assert_eq!(talk.entries(2).len(), 3);
-    let may_burst = |ms| talk.gossip.shared.peers.may_burst(PEER, NOW.plus_ms(ms));
+fn the_pause_after_a_burst_is_proportional_to_its_length() {
+    let mut sender = Sender::new(3, 5);
+    sender.send(PEER, true, 6);
+    assert_eq!(sender.entries(2).len(), 3);
+    let may_burst = |ms| sender.gossip.shared.peers.may_burst(PEER, NOW.plus_ms(ms));
     assert_eq!([299, 300].map(may_burst), [false, true]);
 }
 
 #[test]
-fn a_message_without_entries_takes_nothing_of_the_window() {
-    let mut talk = Talk::new(3, 3);
-    talk.send(PEER, true, 6);
-    let window = talk.gossip.shared.peers.window(PEER);
+fn a_message_without_entries_does_not_use_the_window() {
+    let mut sender = Sender::new(3, 3);
+    sender.send(PEER, true, 6);
+    let window = sender.gossip.shared.peers.window(PEER);
     for (room, bytes, want) in [(0, window, Want::Nothing), (1, 100, Want::Nothing), (9, 100, Want::Nothing)] {
-        talk.bytes = bytes;
-        assert_eq!(talk.write(room, 9).unwrap().want, want);
+        sender.bytes = bytes;
+        assert_eq!(sender.write(room, 9).unwrap().want, want);
     }
 }
 
 #[test]
-fn rumors_are_under_way_as_other_entries_are() {
-    let mut talk = Talk::new(3, 0);
-    // Its vector is not kept.
-    talk.gossip.shared.peers.hear(PEER, NOW);
-    talk.bytes = talk.gossip.shared.peers.window(PEER);
-    talk.change(7);
-    assert_eq!(pushed(&mut talk), [(0, 1)]);
-    assert!(!talk.gossip.shared.peers.may_fill(PEER, NOW));
+fn rumors_count_against_the_window() {
+    let mut sender = Sender::new(3, 0);
+    // No version vector is kept for the peer.
+    sender.gossip.shared.peers.hear(PEER, NOW);
+    sender.bytes = sender.gossip.shared.peers.window(PEER);
+    sender.change(7);
+    assert_eq!(pushed(&mut sender), [(0, 1)]);
+    assert!(!sender.gossip.shared.peers.may_send_entries(PEER, NOW));
 }
 
 #[test]
-fn entries_beyond_a_gap_in_a_row_after_the_cut_of_the_digest_wait_unless_the_peer_has_them() {
+fn missing_entries_beyond_a_gap_wait_if_their_row_did_not_fit_into_the_digest() {
     for (shown, entries, want) in
         [(0, &[(0, 1)][..], Want::Reply), (2, &[(0, 1)], Want::Nothing), (5, &[(0, 1)], Want::Nothing)]
     {
-        let mut talk = Talk::new(4, 1);
-        talk.merge(NodeIndex(3), 1);
-        merge_beyond(&mut talk, OTHER, &[2]);
-        talk.gossip.shared.peers.learn(PEER, RowId(1), 1);
-        talk.gossip.shared.peers.learn(PEER, RowId(2), shown);
-        talk.send(PEER, true, 1);
-        let message = talk.write(9, 1).unwrap();
+        let mut sender = Sender::new(4, 1);
+        sender.merge(NodeIndex(3), 1);
+        merge_beyond(&mut sender, OTHER, &[2]);
+        sender.gossip.shared.peers.learn(PEER, RowId(1), 1);
+        sender.gossip.shared.peers.learn(PEER, RowId(2), shown);
+        sender.send(PEER, true, 1);
+        let message = sender.write(9, 1).unwrap();
         assert_eq!((&message.entries[..], message.want), (entries, want), "{shown}");
     }
 }
 
 #[test]
-fn a_row_of_a_past_life_that_the_peer_lacks_is_listed() {
-    let mut talk = Talk::new(3, 1);
+fn a_past_epoch_row_that_the_peer_is_missing_is_listed() {
+    let mut sender = Sender::new(3, 1);
     for epoch in 1..=12 {
-        talk.replica.take_epoch(SESSION + epoch).unwrap();
-        talk.change(epoch as i64);
+        sender.replica.take_epoch(SESSION + epoch).unwrap();
+        sender.change(epoch as i64);
     }
-    (0..13).filter(|row| *row != 7).for_each(|row| talk.gossip.shared.peers.learn(OTHER, RowId(row), 1));
+    (0..13).filter(|row| *row != 7).for_each(|row| sender.gossip.shared.peers.learn(OTHER, RowId(row), 1));
     for _ in 0..4 {
-        talk.send(OTHER, true, 1);
-        let message = talk.write(9, 99).unwrap();
+        sender.send(OTHER, true, 1);
+        let message = sender.write(9, 99).unwrap();
         assert!(message.digest.contains(&7) && message.entries == [(7, 1)], "{message:?}");
     }
 }
 
 #[test]
-fn a_message_that_its_last_entry_fills_was_not_cut() {
-    let mut talk = Talk::new(3, 2);
-    talk.send(PEER, true, 1);
-    let message = talk.write(2, 9).unwrap();
+fn an_exactly_full_message_is_not_truncated() {
+    let mut sender = Sender::new(3, 2);
+    sender.send(PEER, true, 1);
+    let message = sender.write(2, 9).unwrap();
     assert_eq!((message.entries.len(), message.want), (2, Want::Nothing));
 }

@@ -1,4 +1,4 @@
-//! Which peers hold the dormant rows, and which rows may become dormant. See [`Rows::make_dormant`].
+//! Tracks which peers have the dormant rows, and decides which rows may become dormant. See [`Rows::make_dormant`].
 
 use super::record::Peer;
 use super::{Known, Peers, SILENT_AFTER};
@@ -7,14 +7,14 @@ use crate::id::{NodeIndex, Ranks};
 use crate::storage::Storage;
 
 impl<S: Storage> Peers<S> {
-    /// Whether a peer may lack dormant rows.
+    /// Whether a peer may be missing dormant rows.
     #[must_use]
     pub(in crate::gossip) fn lacks_dormant(&self, peer: NodeIndex) -> bool {
         S::MEMBERS_CHANGE && !self.peers.get(peer).holds_dormant
     }
 
-    /// A peer lacks something, although it seemed to hold everything. So only what it shows from now on counts.
-    pub(in crate::gossip) fn doubt(&mut self, peer: NodeIndex) {
+    /// Discards a peer's recorded version vector, because the peer is missing data that it seemed to have.
+    pub(in crate::gossip) fn reset_vector(&mut self, peer: NodeIndex) {
         let record = self.peers.get_mut(peer);
         record.holds_dormant = false;
         if let Some(known) = record.known.and_then(|slot| self.known.get_mut(slot as usize)) {
@@ -22,13 +22,14 @@ impl<S: Storage> Peers<S> {
         }
     }
 
-    /// No peer is known to hold anything of a row.
+    /// Resets every peer's recorded frontier in `row` to 0.
     pub(in crate::gossip) fn forget_row(&mut self, row: RowId) {
         self.known.iter_mut().filter_map(|known| known.frontiers.get_mut(row.at())).for_each(|frontier| *frontier = 0);
     }
 
-    /// Notes which of the `others` hold all dormant rows. `agrees` says who holds all that this node holds. False if one that is heard may
-    /// lack some. O(peers), and O(rows) for each peer of which that was not known.
+    /// Records which of `others` have all dormant rows. `agrees` returns whether a peer has this node's whole state.
+    /// Returns false if a responsive peer may be missing a dormant row. O(peers), plus O(rows) for each peer not yet
+    /// known to have them.
     pub(in crate::gossip) fn hold_dormant(
         &mut self,
         rows: &Rows<S>,
@@ -38,7 +39,7 @@ impl<S: Storage> Peers<S> {
         let dormant = || rows.iter().filter(|(id, _)| rows.is_dormant(*id));
         let mut all = true;
         for peer in others {
-            let Peer { holds_dormant, known, unheard, .. } = *self.peers.get(peer);
+            let Peer { holds_dormant, known, unanswered_count, .. } = *self.peers.get(peer);
             if holds_dormant {
                 continue;
             }
@@ -48,7 +49,7 @@ impl<S: Storage> Peers<S> {
                 true
             } else {
                 let holds = known.as_ref().is_some_and(|known| dormant().all(|(id, row)| known.holds(id, row)));
-                all &= holds || known.is_none() || unheard >= SILENT_AFTER;
+                all &= holds || known.is_none() || unanswered_count >= SILENT_AFTER;
                 holds
             };
             if holds {
@@ -58,7 +59,7 @@ impl<S: Storage> Peers<S> {
         all
     }
 
-    /// Makes rows of past epochs dormant that all members hold. A member that is silent does not matter. O(peers · rows).
+    /// Marks past-epoch rows as dormant if all members have them. Silent members are ignored. O(peers · rows).
     pub(in crate::gossip) fn make_dormant(
         &mut self,
         rows: &mut Rows<S>,
@@ -68,7 +69,7 @@ impl<S: Storage> Peers<S> {
     ) {
         let Self { peers, known, .. } = self;
         let is_live = |known: &Known<S>| {
-            known.peer.is_some_and(|peer| ranks.contains(peer) && peers.get(peer).unheard < SILENT_AFTER)
+            known.peer.is_some_and(|peer| ranks.contains(peer) && peers.get(peer).unanswered_count < SILENT_AFTER)
         };
         let before = rows.dormant();
         let mut at = rows.next_awake(false, 0);
@@ -84,8 +85,8 @@ impl<S: Storage> Peers<S> {
         }
         if rows.dormant() > before {
             for peer in others {
-                let Peer { holds_dormant, known, unheard, .. } = *peers.get(peer);
-                if holds_dormant && !agrees(peer) && (known.is_none() || unheard >= SILENT_AFTER) {
+                let Peer { holds_dormant, known, unanswered_count, .. } = *peers.get(peer);
+                if holds_dormant && !agrees(peer) && (known.is_none() || unanswered_count >= SILENT_AFTER) {
                     peers.get_mut(peer).holds_dormant = false;
                 }
             }

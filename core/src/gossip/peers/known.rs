@@ -1,10 +1,10 @@
-//! What is known of the version vector of one peer.
+//! The known part of one peer's version vector.
 
 use crate::causality::{Row, RowId};
 use crate::id::NodeIndex;
 use crate::storage::{Buf, Storage};
 
-/// A slot for the version vector of one peer, as far as it is known.
+/// A cache slot for one peer's version vector. `used` orders the slots for LRU eviction.
 #[derive(Clone)]
 pub(super) struct Known<S: Storage> {
     pub(super) peer: Option<NodeIndex>,

@@ -1,4 +1,4 @@
-//! Tests of what is known about a peer, one rule each.
+//! Tests of the per-peer state, one rule per test.
 
 use std::vec::Vec;
 
@@ -15,10 +15,10 @@ fn goal(row: RowId, seq: u64) -> Goal {
 
 const ROW: RowId = RowId(0);
 const MS: fn(u64) -> Instant = Instant::from_millis;
-const PATIENCE_US: u64 = 500_000;
+const LOSS_TIMEOUT_US: u64 = 500_000;
 
 #[test]
-fn a_newer_session_voids_all_that_was_known_of_a_peer() {
+fn a_new_incarnation_resets_the_peer_state() {
     let mut peers = peers(3);
     peers.begin_session(A);
     peers.hear(A, MS(10));
@@ -26,28 +26,28 @@ fn a_newer_session_voids_all_that_was_known_of_a_peer() {
     peers.learn(A, ROW, 9);
     peers.learn_own(A, 9);
     peers.is_newest(A, Some(50));
-    peers.showed_view(A, 3, (3, 4), PATIENCE_US, MS(20));
+    peers.record_peer_view(A, 3, (3, 4), LOSS_TIMEOUT_US, MS(20));
     peers.set_listed(A, Some(6), 2);
     peers.set_resume(A, Resume { row: 5, repaired_to: 5 });
     peers.set_no_row(A, true);
     peers.note_divergence(A, true, 7);
     peers.note_divergence(A, true, 7);
-    peers.filled(A, goal(ROW, 12), 1 << 20, 1, false, MS(20));
+    peers.record_entries_sent(A, goal(ROW, 12), 1 << 20, 1, false, MS(20));
 
     peers.begin_session(A);
     assert!(!peers.was_heard(A), "heard");
-    assert!(!peers.was_sent(A, 7) && peers.sent_at(A).is_none() && peers.unheard(A) == 0, "sent");
+    assert!(!peers.was_sent(A, 7) && peers.sent_at(A).is_none() && peers.unanswered_count(A) == 0, "sent");
     assert_eq!((peers.vector(A), peers.own_acked(A)), (Some(&[][..]), 0), "held");
     assert!(peers.is_newest(A, Some(1)), "numbers of messages");
     assert_eq!((peers.lacks_view(A, 3), peers.view_version(A)), (true, 0), "view");
     assert_eq!((peers.listed(A), peers.resume(A)), ((0, false, 0), Resume::default()), "listed");
-    assert!(!peers.any_without_row() && !peers.is_diverged(A) && peers.may_fill(A, MS(21)), "the rest");
+    assert!(!peers.any_without_row() && !peers.is_diverged(A) && peers.may_send_entries(A, MS(21)), "the rest");
 }
 
 #[test]
-fn a_reason_to_write_outlives_the_session_of_the_peer() {
+fn a_queued_message_survives_a_new_incarnation() {
     let mut peers = peers(3);
-    peers.want_to_send(A, Reasons { want: Want::Gap, ..Reasons::default() });
+    peers.enqueue(A, Reasons { want: Want::Gap, ..Reasons::default() });
     peers.begin_session(A);
     assert_eq!(peers.first(), Some((A, Reasons { want: Want::Gap, ..Reasons::default() })));
 }
@@ -62,52 +62,52 @@ fn a_message_is_newest_when_its_number_is_above_all_before_it() {
 }
 
 #[test]
-fn a_peer_is_told_a_view_once() {
+fn a_view_is_sent_to_a_peer_once() {
     let mut peers = peers(3);
     assert!(peers.is_untold(A, 7));
-    peers.told_view(A, 7, MS(0));
+    peers.record_view_sent(A, 7, MS(0));
     assert!(!peers.is_untold(A, 7) && peers.lacks_view(A, 7), "told, but it has not shown the view");
     assert!(peers.is_untold(A, 8), "another view");
 }
 
 #[test]
-fn a_peer_that_shows_the_view_is_not_told_it() {
+fn a_view_is_not_sent_to_a_peer_that_has_it() {
     let mut peers = peers(3);
-    peers.showed_view(A, 7, (7, 4), PATIENCE_US, MS(0));
+    peers.record_peer_view(A, 7, (7, 4), LOSS_TIMEOUT_US, MS(0));
     assert!(!peers.is_untold(A, 7) && !peers.lacks_view(A, 7));
     assert_eq!(peers.view_version(A), 4);
 }
 
 #[test]
-fn a_view_that_was_told_and_does_not_show_in_time_was_lost() {
+fn an_unconfirmed_view_counts_as_lost_after_the_timeout() {
     let mut peers = peers(3);
-    peers.told_view(A, 7, MS(0));
-    peers.showed_view(A, 3, (7, 4), PATIENCE_US, MS(500));
-    assert!(!peers.is_untold(A, 7), "it may be under way");
-    peers.showed_view(A, 3, (7, 4), PATIENCE_US, MS(501));
+    peers.record_view_sent(A, 7, MS(0));
+    peers.record_peer_view(A, 3, (7, 4), LOSS_TIMEOUT_US, MS(500));
+    assert!(!peers.is_untold(A, 7), "it may be in flight");
+    peers.record_peer_view(A, 3, (7, 4), LOSS_TIMEOUT_US, MS(501));
     assert!(peers.is_untold(A, 7));
 }
 
 #[test]
-fn a_peer_that_shows_another_view_still_includes_what_it_showed_before() {
+fn a_peer_with_a_different_view_keeps_its_confirmed_view_version() {
     let mut peers = peers(3);
-    peers.showed_view(A, 7, (7, 4), PATIENCE_US, MS(0));
-    peers.showed_view(A, 3, (8, 5), PATIENCE_US, MS(0));
+    peers.record_peer_view(A, 7, (7, 4), LOSS_TIMEOUT_US, MS(0));
+    peers.record_peer_view(A, 3, (8, 5), LOSS_TIMEOUT_US, MS(0));
     assert_eq!((peers.view_version(A), peers.lacks_view(A, 8)), (4, true));
 }
 
 #[test]
-fn whoever_writes_from_an_old_session_is_told_so_once_in_half_a_second() {
+fn a_stale_incarnation_is_notified_once_per_500_ms() {
     let mut peers = peers(3);
-    assert!(peers.wrote_from_old_session(A, MS(0)) && peers.is_old_session(A));
-    peers.told_view(A, 7, MS(10));
-    assert!(!peers.is_old_session(A), "it was told");
-    assert!(!peers.wrote_from_old_session(A, MS(509)) && !peers.is_old_session(A));
-    assert!(peers.wrote_from_old_session(A, MS(510)) && peers.is_old_session(A));
+    assert!(peers.record_stale_message(A, MS(0)) && peers.is_old_session(A));
+    peers.record_view_sent(A, 7, MS(10));
+    assert!(!peers.is_old_session(A), "the peer was notified");
+    assert!(!peers.record_stale_message(A, MS(509)) && !peers.is_old_session(A));
+    assert!(peers.record_stale_message(A, MS(510)) && peers.is_old_session(A));
 }
 
 #[test]
-fn what_was_listed_in_part_only_is_listed_again() {
+fn a_truncated_digest_does_not_advance_the_listed_version() {
     let mut peers = peers(3);
     peers.set_listed(A, Some(5), 3);
     peers.set_listed(A, None, 4);
@@ -120,7 +120,7 @@ fn what_was_listed_in_part_only_is_listed_again() {
 }
 
 #[test]
-fn equal_vectors_with_unequal_states_call_for_repair_when_seen_twice_in_a_row() {
+fn two_consecutive_state_mismatches_start_a_repair() {
     let mut peers = peers(3);
     assert!(!peers.note_divergence(A, true, 1) && !peers.is_diverged(A), "a message may have crossed another");
     assert!(!peers.note_divergence(A, true, 2) && !peers.is_diverged(A), "something changed in between");
@@ -130,7 +130,7 @@ fn equal_vectors_with_unequal_states_call_for_repair_when_seen_twice_in_a_row() 
 }
 
 #[test]
-fn what_a_peer_holds_never_shrinks_within_a_session() {
+fn recorded_frontiers_never_decrease_within_an_incarnation() {
     let mut peers = peers(3);
     peers.learn(A, RowId(2), 9);
     peers.learn(A, RowId(2), 5);
@@ -141,7 +141,7 @@ fn what_a_peer_holds_never_shrinks_within_a_session() {
 }
 
 #[test]
-fn a_new_row_of_this_node_was_acknowledged_by_nobody() {
+fn a_new_own_row_starts_unacknowledged() {
     let mut peers = peers(3);
     peers.learn_own(A, 9);
     peers.forget_own();
@@ -149,7 +149,7 @@ fn a_new_row_of_this_node_was_acknowledged_by_nobody() {
 }
 
 #[test]
-fn the_vector_of_the_peer_that_was_used_longest_ago_makes_room() {
+fn the_least_recently_used_vector_is_evicted() {
     let mut peers = Peers::<Small>::unfilled(4, &Limits { known_peers: 2, ..Small::LIMITS });
     peers.fill(4, &Limits { known_peers: 2, ..Small::LIMITS });
     peers.learn(A, ROW, 1);
@@ -163,7 +163,7 @@ fn the_vector_of_the_peer_that_was_used_longest_ago_makes_room() {
 }
 
 #[test]
-fn a_peer_without_room_for_a_row_is_news_when_it_says_so_first_and_last() {
+fn set_no_row_reports_only_changes() {
     let mut peers = peers(3);
     let said: Vec<bool> = [true, true, false, false].into_iter().map(|no_row| peers.set_no_row(A, no_row)).collect();
     assert_eq!(said, [true, false, true, false]);
@@ -172,29 +172,29 @@ fn a_peer_without_room_for_a_row_is_news_when_it_says_so_first_and_last() {
 }
 
 #[test]
-fn a_peer_is_handed_no_more_than_a_window_before_it_shows_the_last_of_it() {
+fn at_most_one_window_is_sent_before_it_is_acknowledged() {
     let mut peers = peers(3);
     let window = peers.window(A);
     peers.learn(A, ROW, 3);
-    peers.filled(A, goal(ROW, 9), window, 1, false, MS(0));
-    peers.look_at_flow(A, 0, MS(100));
-    assert!(!peers.may_fill(A, MS(100)) && peers.may_fill(B, MS(100)));
+    peers.record_entries_sent(A, goal(ROW, 9), window, 1, false, MS(0));
+    peers.check_acknowledgement(A, 0, MS(100));
+    assert!(!peers.may_send_entries(A, MS(100)) && peers.may_send_entries(B, MS(100)));
     peers.learn(A, ROW, 9);
-    peers.look_at_flow(A, 0, MS(100));
-    assert!(peers.may_fill(A, MS(100)));
+    peers.check_acknowledgement(A, 0, MS(100));
+    assert!(peers.may_send_entries(A, MS(100)));
     assert_eq!(peers.window(A), 2 * window, "it arrived quickly");
 }
 
 #[test]
-fn a_peer_that_is_known_to_hold_all_has_nothing_under_way() {
+fn a_peer_that_has_everything_has_nothing_in_flight() {
     let mut peers = peers(3);
-    peers.filled(A, goal(ROW, 9), peers.window(A), 1, false, MS(0));
+    peers.record_entries_sent(A, goal(ROW, 9), peers.window(A), 1, false, MS(0));
     peers.learn_all(A, &rows(3));
-    assert!(peers.may_fill(A, MS(1)));
+    assert!(peers.may_send_entries(A, MS(1)));
 }
 
 #[test]
-fn a_silent_peer_is_written_to_at_times_that_double() {
+fn a_silent_peer_gets_exponential_backoff() {
     let mut peers = peers(3);
     let mut pauses = Vec::new();
     for _ in 0..12 {
@@ -206,7 +206,7 @@ fn a_silent_peer_is_written_to_at_times_that_double() {
 }
 
 #[test]
-fn the_pause_of_a_silent_peer_is_bounded_by_the_time_from_the_last_news_to_the_last_message() {
+fn backoff_is_capped_by_the_time_from_the_last_change_to_the_last_message() {
     let mut peers = peers(3);
     (0..20).for_each(|_| peers.sent(A, 7, MS(100_000)));
     let pause = |last_change| peers.next_push(A, MS(last_change)).ms_since(MS(100_000));
@@ -215,7 +215,7 @@ fn the_pause_of_a_silent_peer_is_bounded_by_the_time_from_the_last_news_to_the_l
 }
 
 #[test]
-fn when_a_silent_peer_is_heard_the_other_silent_ones_get_another_chance() {
+fn hearing_a_silent_peer_resets_the_backoff_of_other_silent_peers() {
     let mut peers = peers(3);
     for _ in 0..10 {
         peers.sent(A, 7, MS(100_000));
@@ -226,7 +226,7 @@ fn when_a_silent_peer_is_heard_the_other_silent_ones_get_another_chance() {
 }
 
 #[test]
-fn a_peer_that_was_not_silent_says_nothing_about_the_others() {
+fn hearing_a_responsive_peer_does_not_reset_the_backoff_of_others() {
     let mut peers = peers(3);
     peers.sent(A, 7, MS(0));
     (0..10).for_each(|_| peers.sent(B, 7, MS(100_000)));
@@ -235,7 +235,7 @@ fn a_peer_that_was_not_silent_says_nothing_about_the_others() {
 }
 
 #[test]
-fn the_same_digest_does_not_go_to_a_peer_twice_in_half_a_second_unless_it_was_heard() {
+fn an_unanswered_digest_is_not_repeated_within_500_ms() {
     let mut peers = peers(3);
     peers.sent(A, 7, MS(1_000));
     assert_eq!(peers.next_digest(A, 7, MS(0)), MS(1_500));
@@ -245,7 +245,7 @@ fn the_same_digest_does_not_go_to_a_peer_twice_in_half_a_second_unless_it_was_he
 }
 
 #[test]
-fn a_peer_is_fresh_while_it_was_heard_lately_or_had_no_time_to_answer() {
+fn a_peer_is_fresh_if_recently_heard_or_not_yet_overdue() {
     let mut peers = peers(3);
     (0..3).for_each(|_| peers.sent(A, 7, MS(0)));
     assert!(peers.is_fresh(A, MS(90_000), 1_000), "three messages are no proof");
@@ -256,11 +256,11 @@ fn a_peer_is_fresh_while_it_was_heard_lately_or_had_no_time_to_answer() {
 }
 
 #[test]
-fn reasons_to_write_are_collected_and_one_message_answers_all() {
+fn queued_requests_for_a_peer_merge_into_one_message() {
     let mut peers = peers(3);
-    peers.want_to_send(A, Reasons { rumors: true, lane: Some(Lane::Tick), want: Want::Gap, ..Reasons::default() });
-    peers.want_to_send(B, Reasons::default());
-    peers.want_to_send(A, Reasons { delta: true, lane: Some(Lane::Push), burst: 3, ..Reasons::default() });
+    peers.enqueue(A, Reasons { rumors: true, lane: Some(Lane::Tick), want: Want::Gap, ..Reasons::default() });
+    peers.enqueue(B, Reasons::default());
+    peers.enqueue(A, Reasons { delta: true, lane: Some(Lane::Push), burst: 3, ..Reasons::default() });
     let all = Reasons { lane: Some(Lane::Tick), rumors: true, delta: true, want: Want::Gap, burst: 3 };
     assert_eq!(peers.first(), Some((A, all)));
     assert!(!peers.done());
@@ -269,16 +269,16 @@ fn reasons_to_write_are_collected_and_one_message_answers_all() {
 }
 
 #[test]
-fn a_peer_whose_pauses_are_still_short_gets_no_other_chance() {
+fn the_shortest_backoff_is_not_reset() {
     let mut peers = peers(3);
     (0..10).for_each(|_| peers.sent(A, 7, MS(100_000)));
     (0..SILENT_AFTER).for_each(|_| peers.sent(B, 7, MS(100_000)));
     peers.hear(A, MS(100_000));
-    assert_eq!(peers.unheard(B), SILENT_AFTER);
+    assert_eq!(peers.unanswered_count(B), SILENT_AFTER);
 }
 
 #[test]
-fn what_a_peer_was_sent_last_counts() {
+fn was_sent_matches_only_the_last_digest() {
     let mut peers = peers(3);
     assert!(!peers.was_sent(A, 0));
     peers.sent(A, 7, MS(0));

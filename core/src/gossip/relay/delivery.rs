@@ -1,18 +1,18 @@
-//! What strategy `relay` remembers about one peer: messages and their echoes, delays, deadlines.
+//! The per-peer state of strategy `relay`: ordinals and their echoes, round-trip time (RTT) and deadlines.
 
 use crate::gossip::sparse_table::Unknown;
 use crate::header::Ack;
 use crate::id::NodeIndex;
 use crate::time::Instant;
 
-/// A deadline that is not set.
+/// The value of a deadline that is not set.
 pub(super) const NEVER: Instant = Instant::from_micros(u64::MAX);
-/// The round trip that is assumed before one was measured, in microseconds.
-const FIRST_RTT_US: u64 = 300_000;
-/// The time that is added wherever an answer is expected, in microseconds.
+/// The RTT assumed until the first sample.
+const INITIAL_RTT_US: u64 = 300_000;
+/// The margin added to every response timeout.
 const SLACK_US: u64 = 100_000;
 
-/// This point and `us` microseconds more.
+/// Returns `at` plus `us` microseconds, saturating.
 #[cfg_attr(not(feature = "fast"), inline(never))]
 pub(super) const fn after(at: Instant, us: u64) -> Instant {
     Instant::from_micros(at.as_micros().saturating_add(us))
@@ -24,60 +24,61 @@ pub(super) const fn since(now: Instant, earlier: Instant) -> u64 {
     now.as_micros().saturating_sub(earlier.as_micros())
 }
 
-/// A sample longer than this many times [`Path::rto_us`] counts as a standstill of a process, unless all samples have
-/// been so long for [`STANDSTILL_MS`], in milliseconds.
-const STANDSTILL: u64 = 4;
-const STANDSTILL_MS: u32 = 2_000;
-/// A first sample above this counts as a standstill as well, in microseconds.
-const FIRST_MOST_US: u64 = 5_000_000;
-/// The departures of this many latest messages are remembered: of more than can be under way before the round trip is
+/// An RTT sample above this multiple of [`RttEstimator::rto_us`] is discarded as an outlier caused by a suspended
+/// process, unless all samples have been that high for [`OUTLIER_PERIOD_MS`].
+const OUTLIER_FACTOR: u64 = 4;
+const OUTLIER_PERIOD_MS: u32 = 2_000;
+/// The outlier threshold for the first sample.
+const MAX_FIRST_SAMPLE_US: u64 = 5_000_000;
+/// The number of recent send times kept. It exceeds the number of messages that can be in flight before the RTT is
 /// known.
-const TIMED: usize = 8;
-/// A departure is kept in 32 bits, in units of 2^4 microseconds. It wraps after 19 hours.
-const TIMED_SHIFT: u32 = 4;
-/// After a pause this long without a message, earlier departures are forgotten, in microseconds. `TIMED` such pauses
-/// fit into the 19 hours, so no departure that wrapped is used.
-const TIMED_US: u64 = 3_600_000_000;
+const SEND_TIMES: usize = 8;
+/// Send times are stored as 32 bits in units of 2^4 microseconds, and wrap after 19 hours.
+const SEND_TIME_SHIFT: u32 = 4;
+/// Stored send times are discarded after this long without a message. `SEND_TIMES` such pauses fit into 19 hours, so a
+/// wrapped value is never used.
+const SEND_TIME_EXPIRY_US: u64 = 3_600_000_000;
 
 /// The smoothed round trip to a peer and its mean deviation, in microseconds (Jacobson, "Congestion avoidance and
 /// control", 1988).
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Path {
+pub(super) struct RttEstimator {
     rtt_us: u32,
     var_us: u32,
-    /// When the first came of the samples in a row that were taken for a standstill, in milliseconds; 0 for none.
-    standstill_ms: u32,
+    /// When the current run of outliers started, or 0 if there is none.
+    outliers_since_ms: u32,
 }
 
-impl Path {
+impl RttEstimator {
     pub(super) fn is_measured(self) -> bool {
         self.rtt_us > 0
     }
 
     pub(super) fn rtt_us(self) -> u64 {
-        if self.is_measured() { u64::from(self.rtt_us) } else { FIRST_RTT_US }
+        if self.is_measured() { u64::from(self.rtt_us) } else { INITIAL_RTT_US }
     }
 
     pub(super) fn var_us(self) -> u64 {
-        if self.is_measured() { u64::from(self.var_us) } else { FIRST_RTT_US / 16 }
+        if self.is_measured() { u64::from(self.var_us) } else { INITIAL_RTT_US / 16 }
     }
 
-    /// The time after which an answer is overdue, in microseconds.
+    /// The retransmission timeout: the time after which a response is overdue.
     pub(super) fn rto_us(self) -> u64 {
         self.rtt_us() + 4 * self.var_us() + SLACK_US
     }
 
-    /// Takes a sample of the round trip. True if it counts. A sample that is far longer than expected is taken for a
-    /// standstill of a process and does not count, unless all samples have been so long for [`STANDSTILL_MS`]. (That
-    /// there are many of them proves nothing: a process that goes on after a standstill reads many messages at once,
-    /// and all their echoes are as old as the standstill.)
+    /// Adds an RTT sample. Returns false if it was discarded as an outlier.
+    ///
+    /// A sample far above the estimate is attributed to a suspended process, unless all samples have been that high for
+    /// [`OUTLIER_PERIOD_MS`]. The number of outliers proves nothing: a resumed process reads many messages together,
+    /// and all their echoes are delayed by the suspension.
     pub(super) fn sample(&mut self, sample_us: u64, now: Instant) -> bool {
-        let most_us = if self.is_measured() { STANDSTILL * self.rto_us() } else { FIRST_MOST_US };
-        let since_ms = core::mem::take(&mut self.standstill_ms);
-        if sample_us > most_us {
+        let max_us = if self.is_measured() { OUTLIER_FACTOR * self.rto_us() } else { MAX_FIRST_SAMPLE_US };
+        let since_ms = core::mem::take(&mut self.outliers_since_ms);
+        if sample_us > max_us {
             let now_ms = ((now.as_micros() / 1_000) as u32).max(1);
-            if since_ms == 0 || now_ms.wrapping_sub(since_ms) < STANDSTILL_MS {
-                self.standstill_ms = if since_ms == 0 { now_ms } else { since_ms };
+            if since_ms == 0 || now_ms.wrapping_sub(since_ms) < OUTLIER_PERIOD_MS {
+                self.outliers_since_ms = if since_ms == 0 { now_ms } else { since_ms };
                 return false;
             }
             (self.rtt_us, self.var_us) = (0, 0);
@@ -95,24 +96,24 @@ impl Path {
     }
 }
 
-/// What is remembered about one peer.
+/// The delivery state for one peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delivery {
-    /// When the last message left.
+    /// When the last message was sent.
     pub(super) sent_at: Instant,
     /// When the message with the highest ordinal arrived.
     pub(super) heard_at: Instant,
-    /// When the last message with entries left.
+    /// When the last message with entries was sent.
     pub(super) data_at: Instant,
-    /// When the peer is asked for an answer, or suspected if it was asked before.
+    /// When the peer is asked for a reply or, if it was already asked, becomes suspected.
     pub(super) deadline: Instant,
-    /// When this node has to acknowledge entries.
+    /// When this node must acknowledge the peer's entries.
     pub(super) ack_due: Instant,
-    /// When this node asks the peer for entries that it lacks.
+    /// When this node requests its missing entries from the peer.
     pub(super) gap_due: Instant,
-    /// When the peer was last sent entries that it had asked for, or had lacked for long.
+    /// When the peer was last sent entries that it had requested or had long been missing.
     pub(super) filled_at: Instant,
-    /// The ordinal of the first message of that answer.
+    /// The ordinal of the first message sent at `filled_at`.
     pub(super) filled_ord: u32,
     /// Ordinal of the last message to the peer.
     pub(super) sent_ord: u32,
@@ -120,42 +121,42 @@ pub(super) struct Delivery {
     pub(super) heard_ord: u32,
     /// Ordinal of the last message with entries, until it is echoed; then 0.
     pub(super) data_ord: u32,
-    /// The ordinal whose echo has to come before the deadline.
+    /// The ordinal that must be echoed before `deadline`.
     pub(super) awaited_ord: u32,
-    /// The number of the snapshot that the peer was sent in full; 0 for none.
+    /// The number of the last snapshot that the peer was sent completely, or 0 for none.
     pub(super) snapshot: u32,
-    /// The relay that its latest message named.
+    /// The relay named in the peer's latest message.
     pub(super) relay: Option<NodeIndex>,
-    pub(super) path: Path,
-    /// When the latest messages left. The place of a message is its ordinal modulo `TIMED`.
-    timed: [u32; TIMED],
-    /// Departures of messages before this ordinal are not known.
-    timed_from: u32,
-    /// From when on entries that were sent may be taken for lost again.
-    pub(super) refill_at: Instant,
-    /// How many times in a row entries were taken for lost.
-    pub(super) refills: u8,
-    /// How many times in a row this node has asked for a gap.
+    pub(super) path: RttEstimator,
+    /// The send times of the latest messages, indexed by ordinal modulo `SEND_TIMES`.
+    send_times: [u32; SEND_TIMES],
+    /// The lowest ordinal whose send time is valid.
+    first_timed_ord: u32,
+    /// The earliest time of the next retransmission.
+    pub(super) retransmit_at: Instant,
+    /// The number of consecutive retransmissions.
+    pub(super) retransmissions: u8,
+    /// The number of consecutive gap requests sent to the peer.
     pub(super) gap_tries: u8,
-    /// The peer was asked for the gap that it shows.
+    /// This node has requested the missing entries that the peer's digest shows.
     pub(super) gap_asked: bool,
-    /// The peer was asked for an answer when the deadline passed.
+    /// The deadline has passed once, and the peer was asked for a reply.
     pub(super) asked: bool,
-    /// The peer did not answer, and counts as unreachable.
+    /// The peer did not reply and is considered unreachable.
     pub(super) suspected: bool,
-    /// The peer sent entries, and has not been written to since.
+    /// The peer sent entries and has not been sent a message since.
     pub(super) unanswered: bool,
-    /// The message that waits is part of a flush.
+    /// The queued message is part of a flush.
     pub(super) flushed: bool,
-    /// The message that waits is a random digest.
+    /// The queued message is a random digest.
     pub(super) random: bool,
-    /// The peer refuses entries, so it is no relay.
+    /// The peer refuses entries, so it cannot be the relay.
     pub(super) unfit: bool,
-    /// The peer has rows of which this node has no entry.
+    /// The peer has rows in which this node has no entry.
     pub(super) unknown: bool,
-    /// The peer was told that all members agree.
+    /// The peer was notified that the cluster has converged.
     pub(super) told: bool,
-    /// Its messages have no ordinals: the peer uses another strategy.
+    /// The peer's messages have no ordinals because it uses another strategy.
     pub(super) unordered: bool,
 }
 
@@ -175,11 +176,11 @@ impl Unknown for Delivery {
         awaited_ord: 0,
         snapshot: 0,
         relay: None,
-        path: Path { rtt_us: 0, var_us: 0, standstill_ms: 0 },
-        timed: [0; TIMED],
-        timed_from: 1,
-        refill_at: Instant::ZERO,
-        refills: 0,
+        path: RttEstimator { rtt_us: 0, var_us: 0, outliers_since_ms: 0 },
+        send_times: [0; SEND_TIMES],
+        first_timed_ord: 1,
+        retransmit_at: Instant::ZERO,
+        retransmissions: 0,
         gap_tries: 0,
         gap_asked: false,
         asked: false,
@@ -195,21 +196,20 @@ impl Unknown for Delivery {
 }
 
 impl Delivery {
-    /// The earliest of its deadlines.
+    /// The earliest deadline for this peer.
     pub(super) fn next(&self) -> Instant {
         self.deadline.min(self.ack_due).min(self.gap_due)
     }
 
-    /// The acknowledgement that this node owes.
+    /// The acknowledgement to include in the next message to the peer.
     pub(super) fn echo(&self, now: Instant) -> Option<Ack> {
         let held_ms = u32::try_from(since(now, self.heard_at) / 1_000).unwrap_or(u32::MAX);
         (self.heard_ord > 0).then_some(Ack { ord: self.heard_ord, held_ms })
     }
 
-    /// Takes an echo. The message that it acknowledges is no longer waited for; entries that were sent since are waited
-    /// for during another `patience_us`. Returns a sample of the round trip, in microseconds, if the departure of the
-    /// message is remembered.
-    pub(super) fn echoed(&mut self, echo: Ack, acknowledges: bool, now: Instant, patience_us: u64) -> Option<u64> {
+    /// Processes an echo and stops waiting for the message that it acknowledges. Entries sent after that message get
+    /// another `loss_timeout_us`. Returns an RTT sample in microseconds if the message's send time is still known.
+    pub(super) fn echoed(&mut self, echo: Ack, acknowledges: bool, now: Instant, loss_timeout_us: u64) -> Option<u64> {
         if echo.ord > self.sent_ord {
             return None;
         }
@@ -221,18 +221,20 @@ impl Delivery {
             self.deadline = NEVER;
             if self.data_ord > 0 {
                 self.awaited_ord = self.data_ord;
-                self.deadline = after(self.data_at.max(now), patience_us);
+                self.deadline = after(self.data_at.max(now), loss_timeout_us);
             }
         }
-        self.since_departure(echo.ord, now)?.checked_sub(u64::from(echo.held_ms) * 1_000)
+        self.since_send(echo.ord, now)?.checked_sub(u64::from(echo.held_ms) * 1_000)
     }
 
-    /// How long ago the message with this ordinal left, in microseconds, if that is remembered.
-    fn since_departure(&self, ord: u32, now: Instant) -> Option<u64> {
-        let is_known = ord >= self.timed_from
-            && self.sent_ord.checked_sub(ord).is_some_and(|age| (age as usize) < TIMED)
-            && since(now, self.sent_at) <= TIMED_US;
-        is_known.then(|| u64::from(departure(now).wrapping_sub(self.timed[ord as usize % TIMED])) << TIMED_SHIFT)
+    /// Microseconds since the message with this ordinal was sent, if its send time is still known.
+    fn since_send(&self, ord: u32, now: Instant) -> Option<u64> {
+        let is_known = ord >= self.first_timed_ord
+            && self.sent_ord.checked_sub(ord).is_some_and(|age| (age as usize) < SEND_TIMES)
+            && since(now, self.sent_at) <= SEND_TIME_EXPIRY_US;
+        is_known.then(|| {
+            u64::from(encode_send_time(now).wrapping_sub(self.send_times[ord as usize % SEND_TIMES])) << SEND_TIME_SHIFT
+        })
     }
 
     /// The ordinal of the next message to the peer.
@@ -240,48 +242,48 @@ impl Delivery {
         self.sent_ord.saturating_add(1)
     }
 
-    /// A message leaves, and takes the next ordinal.
-    pub(super) fn leaves(&mut self, now: Instant) {
-        if since(now, self.sent_at) > TIMED_US {
-            self.timed_from = self.next_ord();
+    /// Assigns the next ordinal to an outgoing message and records its send time.
+    pub(super) fn record_send(&mut self, now: Instant) {
+        if since(now, self.sent_at) > SEND_TIME_EXPIRY_US {
+            self.first_timed_ord = self.next_ord();
         }
         self.sent_ord = self.next_ord();
         self.sent_at = now;
-        self.timed[self.sent_ord as usize % TIMED] = departure(now);
+        self.send_times[self.sent_ord as usize % SEND_TIMES] = encode_send_time(now);
     }
 
-    /// Whether entries that were sent may be taken for lost now, and sent once more. The intervals grow from `least_us`
-    /// to 30 s while that shows no effect.
-    pub(super) fn refill(&mut self, least_us: u64, now: Instant) -> bool {
-        if now < self.refill_at {
+    /// Marks sent entries for retransmission and returns true, unless the backoff has not expired. The backoff doubles
+    /// from `min_us` up to 30 s while retransmissions have no effect.
+    pub(super) fn retransmit(&mut self, min_us: u64, now: Instant) -> bool {
+        if now < self.retransmit_at {
             return false;
         }
-        self.refill_at = after(now, (least_us << self.refills.min(6)).min(30_000_000));
-        self.refills = self.refills.saturating_add(1);
+        self.retransmit_at = after(now, (min_us << self.retransmissions.min(6)).min(30_000_000));
+        self.retransmissions = self.retransmissions.saturating_add(1);
         self.snapshot = 0;
         true
     }
 
-    /// Forgets the echoes that this node's former session waited for.
+    /// Stops waiting for echoes of messages sent by this node's previous incarnation.
     pub(super) fn forget_echoes(&mut self) {
         self.deadline = NEVER;
         self.data_ord = 0;
         self.asked = false;
-        self.timed_from = self.next_ord();
+        self.first_timed_ord = self.next_ord();
     }
 
-    /// Whether the last entries may still be under way to the peer, or their echo on its way back.
-    pub(super) fn in_flight(&self, path: Path, now: Instant) -> bool {
+    /// Whether the last entries or their echo may still be in flight.
+    pub(super) fn in_flight(&self, path: RttEstimator, now: Instant) -> bool {
         self.data_ord > 0 && since(now, self.data_at) <= path.rtt_us() + 2 * path.var_us()
     }
 
-    /// The peer is no longer assumed to hold what it was sent.
+    /// Stops assuming that the peer has received what it was sent.
     pub(super) fn assume_nothing(&mut self) {
         (self.data_ord, self.snapshot) = (0, 0);
     }
 
-    /// The peer is taken for unreachable. It is no longer assumed to hold what it was sent, and is owed no
-    /// acknowledgement.
+    /// Marks the peer as unreachable. Stops assuming that it has received what it was sent, and cancels pending
+    /// acknowledgements to it.
     pub(super) fn suspect(&mut self) {
         self.deadline = NEVER;
         self.ack_due = NEVER;
@@ -293,16 +295,16 @@ impl Delivery {
         self.unanswered = false;
     }
 
-    /// The peer began a new session. Its ordinals, round trip and suspicion stay.
-    pub(super) fn reborn(&mut self) {
+    /// Resets the state for a new incarnation of the peer. Keeps outgoing ordinals, the RTT estimate and any suspicion.
+    pub(super) fn on_new_incarnation(&mut self) {
         let Self { sent_at, sent_ord, path, suspected, .. } = *self;
-        *self = Self { sent_at, sent_ord, timed_from: self.next_ord(), path, suspected, ..*Self::UNKNOWN };
+        *self = Self { sent_at, sent_ord, first_timed_ord: self.next_ord(), path, suspected, ..*Self::UNKNOWN };
     }
 }
 
-/// `now` in units of 2^4 microseconds, in 32 bits.
-const fn departure(now: Instant) -> u32 {
-    (now.as_micros() >> TIMED_SHIFT) as u32
+/// Encodes `now` as 32 bits in units of 2^4 microseconds.
+const fn encode_send_time(now: Instant) -> u32 {
+    (now.as_micros() >> SEND_TIME_SHIFT) as u32
 }
 
 #[cfg(test)]
@@ -311,15 +313,15 @@ mod tests {
 
     const MS: fn(u64) -> Instant = Instant::from_millis;
 
-    fn measured(rtt_ms: u64) -> Path {
-        let mut path = Path::default();
+    fn measured(rtt_ms: u64) -> RttEstimator {
+        let mut path = RttEstimator::default();
         (0..40).for_each(|_| assert!(path.sample(rtt_ms * 1_000, MS(0))));
         path
     }
 
     #[test]
     fn before_any_sample_a_long_round_trip_is_assumed() {
-        let path = Path::default();
+        let path = RttEstimator::default();
         assert_eq!((path.rtt_us(), path.var_us(), path.rto_us()), (300_000, 18_750, 475_000));
     }
 
@@ -333,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standstill_is_no_sample_of_the_round_trip() {
+    fn outliers_from_a_suspension_are_discarded() {
         let mut path = measured(200);
         (0..9).for_each(|ms| assert!(!path.sample(15_000_000, MS(1_000 + ms)), "the echoes that waited are many"));
         assert_eq!(path.rtt_us(), 200_000);
@@ -343,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_long_for_a_while_is_the_round_trip() {
+    fn persistent_outliers_become_the_new_rtt() {
         let mut path = measured(200);
         assert!(!path.sample(15_000_000, MS(1_000)) && !path.sample(15_000_000, MS(2_999)));
         assert!(path.sample(15_000_000, MS(3_000)));
@@ -353,63 +355,63 @@ mod tests {
     }
 
     #[test]
-    fn a_first_sample_of_more_than_five_seconds_is_a_standstill() {
-        let mut path = Path::default();
+    fn a_first_sample_above_five_seconds_is_an_outlier() {
+        let mut path = RttEstimator::default();
         path.sample(5_000_001, MS(1));
         assert!(!path.is_measured());
         path.sample(5_000_000, MS(1));
         assert_eq!(path.rtt_us(), 5_000_000);
     }
 
-    /// A link to which two messages with entries left, at 0 and 100 ms.
+    /// The state after sending two messages with entries, at 0 and 100 ms.
     fn delivery() -> Delivery {
         let mut delivery = Delivery { deadline: MS(900), awaited_ord: 1, ..*Delivery::UNKNOWN };
         for (ord, ms) in [(1, 0), (2, 100)] {
-            delivery.leaves(MS(ms));
+            delivery.record_send(MS(ms));
             (delivery.data_ord, delivery.data_at) = (ord, MS(ms));
         }
         delivery
     }
 
     #[test]
-    fn an_echo_gives_the_time_without_that_in_which_the_peer_held_it() {
+    fn an_rtt_sample_excludes_the_peers_hold_time() {
         let sample = |ord| delivery().echoed(Ack { ord, held_ms: 50 }, true, MS(350), 0);
         assert_eq!([sample(1), sample(2)], [Some(300_000), Some(200_000)]);
     }
 
     #[test]
-    fn the_latest_eight_departures_are_known_unless_there_was_a_pause_of_an_hour() {
+    fn the_last_eight_send_times_are_kept_until_an_hour_of_inactivity() {
         let sample = |delivery: &mut Delivery, ord, ms| delivery.echoed(Ack { ord, held_ms: 0 }, true, MS(ms), 0);
         let mut delivery = *Delivery::UNKNOWN;
-        (1..=9).for_each(|ord| delivery.leaves(MS(100 * ord)));
+        (1..=9).for_each(|ord| delivery.record_send(MS(100 * ord)));
         let samples = [1, 2, 9].map(|ord| sample(&mut delivery, ord, 1_000));
         assert_eq!(samples, [None, Some(800_000), Some(100_000)]);
         let hour = 3_600_000;
         assert_eq!(sample(&mut delivery, 9, 900 + hour), Some(hour * 1_000));
         assert_eq!(sample(&mut delivery, 9, 901 + hour), None);
         let mut other = delivery;
-        other.leaves(MS(900 + hour));
+        other.record_send(MS(900 + hour));
         assert!(sample(&mut other, 9, 901 + hour).is_some(), "a pause of an hour is not too long");
-        delivery.leaves(MS(1_000 + hour));
+        delivery.record_send(MS(1_000 + hour));
         let samples = [9, 10].map(|ord| sample(&mut delivery, ord, 1_200 + hour));
         assert_eq!(samples, [None, Some(200_000)]);
-        // A new session of either side waits for nothing that was sent before.
+        // After either side restarts, earlier messages yield no samples.
         delivery.forget_echoes();
         assert_eq!(sample(&mut delivery, 10, 1_200 + hour), None);
-        delivery.leaves(MS(1_300 + hour));
-        delivery.reborn();
+        delivery.record_send(MS(1_300 + hour));
+        delivery.on_new_incarnation();
         assert_eq!(sample(&mut delivery, 11, 1_400 + hour), None);
     }
 
     #[test]
-    fn an_echo_of_what_was_never_sent_is_ignored() {
+    fn an_echo_of_an_unsent_message_is_ignored() {
         let mut delivery = delivery();
         assert_eq!(delivery.echoed(Ack { ord: 3, held_ms: 0 }, true, MS(200), 0), None);
         assert_eq!((delivery.deadline, delivery.data_ord), (MS(900), 2));
     }
 
     #[test]
-    fn an_echo_of_an_earlier_message_begins_to_wait_for_the_later_one() {
+    fn an_earlier_echo_moves_the_deadline_to_the_later_message() {
         let mut delivery = delivery();
         delivery.echoed(Ack { ord: 1, held_ms: 0 }, true, MS(200), 700_000);
         assert_eq!((delivery.deadline, delivery.awaited_ord, delivery.data_ord), (MS(900), 2, 2));
@@ -420,13 +422,16 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_under_way_for_a_round_trip_and_two_deviations() {
+    fn entries_are_in_flight_for_a_round_trip_and_two_deviations() {
         let delivery = delivery();
-        assert!(delivery.in_flight(Path::default(), MS(437)) && !delivery.in_flight(Path::default(), MS(438)));
+        assert!(
+            delivery.in_flight(RttEstimator::default(), MS(437))
+                && !delivery.in_flight(RttEstimator::default(), MS(438))
+        );
     }
 
     #[test]
-    fn a_suspect_is_owed_nothing_and_assumed_to_hold_nothing() {
+    fn suspicion_cancels_acknowledgements_and_assumptions() {
         let mut delivery = Delivery { snapshot: 3, unanswered: true, ack_due: MS(1), gap_due: MS(1), ..delivery() };
         delivery.suspect();
         assert_eq!(
@@ -436,10 +441,10 @@ mod tests {
     }
 
     #[test]
-    fn a_new_session_of_a_peer_keeps_ordinals_and_round_trip_and_nothing_else() {
+    fn a_new_incarnation_of_a_peer_keeps_ordinals_and_round_trip_and_nothing_else() {
         let mut delivery =
             Delivery { heard_ord: 9, snapshot: 3, told: true, unfit: true, path: measured(200), ..delivery() };
-        delivery.reborn();
+        delivery.on_new_incarnation();
         assert_eq!((delivery.sent_ord, delivery.sent_at, delivery.path.rtt_us()), (2, MS(100), 200_000));
         assert_eq!(
             (delivery.heard_ord, delivery.snapshot, delivery.told, delivery.unfit, delivery.next()),
@@ -448,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_of_up_to_four_times_what_is_overdue_counts() {
+    fn a_sample_of_up_to_four_times_the_rto_is_accepted() {
         let most = 4 * measured(200).rto_us();
         assert!(measured(200).sample(most, MS(0)));
         assert!(!measured(200).sample(most + 1, MS(0)));
@@ -456,14 +461,14 @@ mod tests {
 
     #[test]
     fn after_the_first_sample_the_deviation_is_a_sixteenth_of_it() {
-        let mut path = Path::default();
+        let mut path = RttEstimator::default();
         path.sample(160_000, MS(0));
         assert_eq!((path.rtt_us(), path.var_us(), path.rto_us()), (160_000, 10_000, 300_000));
     }
 
     #[test]
-    fn where_no_entries_were_sent_none_are_under_way() {
+    fn nothing_is_in_flight_before_entries_are_sent() {
         let delivery = Delivery { data_at: MS(100), ..*Delivery::UNKNOWN };
-        assert!(!delivery.in_flight(Path::default(), MS(100)));
+        assert!(!delivery.in_flight(RttEstimator::default(), MS(100)));
     }
 }

@@ -1,4 +1,4 @@
-//! The time between two flushes, where nobody has chosen one: it follows the network, the number of members and the load.
+//! Adapts the flush interval to the round-trip time, cluster size and load when no interval is configured.
 
 use super::delivery::{after, since};
 use super::{INTERVAL_MS, Relay};
@@ -6,50 +6,50 @@ use crate::gossip::shared::Shared;
 use crate::storage::Storage;
 use crate::time::Instant;
 
-/// A flush adds half of the time to the next one to the delay of a change, so it is worth little to have more flushes than
-/// this in a round trip.
-const FLUSHES_PER_TRIP: u64 = 4;
-/// The shortest and the longest time between two flushes under load, in microseconds. Shorter ones cost more than they bring,
-/// because processes need some time to wake up.
-const LEAST_US: u64 = 8_000;
-const MOST_US: u64 = 100_000;
-/// A flush is a message to each peer: with many peers there are fewer flushes. In microseconds.
+/// Batching delays a change by half an interval on average, so more flushes than this per round trip gain little.
+const FLUSHES_PER_RTT: u64 = 4;
+/// The minimum flush interval under load; the maximum follows. Shorter intervals cost more than they gain, because
+/// processes take time to wake up.
+const MIN_INTERVAL_US: u64 = 8_000;
+const MAX_INTERVAL_US: u64 = 100_000;
+/// The minimum interval per peer. A flush sends one message to each peer, so larger clusters flush less often.
 const PER_PEER_US: u64 = 500;
-/// Up to five changes in four intervals are a light load. To wait for a flush then gathers almost nothing, and costs a timer at two
-/// nodes. So the interval is this many times shorter.
-const SHORTER: u64 = 4;
-/// So many changes may come faster than that before the load counts as heavy. Twice as many are remembered.
+/// Under light load (at most five changes in four intervals) the interval is divided by this. Waiting for a flush would
+/// batch almost nothing and cost a timer on two nodes.
+const LIGHT_LOAD_DIVISOR: u64 = 4;
+/// The number of changes that may exceed the light rate before the load counts as heavy. The leaky bucket holds twice
+/// as many.
 const BURST_CHANGES: u64 = 16;
 
-/// The time between two flushes under load in a network with this round trip, in microseconds.
+/// The flush interval under load for the given round-trip time and number of peers.
 fn adapted_us(rtt_us: u64, peers: usize) -> u64 {
-    (rtt_us / FLUSHES_PER_TRIP).max(PER_PEER_US * peers as u64).clamp(LEAST_US, MOST_US)
+    (rtt_us / FLUSHES_PER_RTT).max(PER_PEER_US * peers as u64).clamp(MIN_INTERVAL_US, MAX_INTERVAL_US)
 }
 
-/// The mean time between two changes of the heaviest load that is light, in microseconds.
+/// The mean time between changes at the upper limit of light load.
 fn light_us(adapted_us: u64) -> u64 {
     adapted_us * 4 / 5
 }
 
 impl<S: Storage> Relay<S> {
-    /// Sets the time between two flushes: the chosen one, that of network and load, or the default.
+    /// Sets the flush interval to the configured value, the adaptive value or the default.
     pub(super) fn pace(&mut self, shared: &Shared<S>, now: Instant) {
-        self.is_adapted = shared.adaptive_interval && shared.chosen_interval().is_none();
+        self.is_adapted = shared.adaptive_interval && shared.configured_interval().is_none();
         self.pace_with(self.adapted_us(shared), shared, now);
     }
 
     fn pace_with(&mut self, adapted_us: u64, shared: &Shared<S>, now: Instant) {
         self.is_light = self.is_adapted && since(self.drained_at, now) <= BURST_CHANGES * light_us(adapted_us);
         self.interval_us = if self.is_light {
-            adapted_us / SHORTER
+            adapted_us / LIGHT_LOAD_DIVISOR
         } else if self.is_adapted {
             adapted_us
         } else {
-            u64::from(shared.chosen_interval().unwrap_or(INTERVAL_MS)) * 1_000
+            u64::from(shared.configured_interval().unwrap_or(INTERVAL_MS)) * 1_000
         };
     }
 
-    /// Counts a change of any member as load. Each member sees all changes, so all come to the same interval.
+    /// Adds a change by any member to the load. Every member sees all changes, so all compute the same interval.
     #[inline(never)]
     pub(super) fn count_load(&mut self, shared: &Shared<S>, now: Instant) {
         let adapted_us = self.adapted_us(shared);
@@ -59,7 +59,7 @@ impl<S: Storage> Relay<S> {
     }
 
     fn adapted_us(&self, shared: &Shared<S>) -> u64 {
-        // The first flushes find out what the round trip is.
+        // Use the shortest interval until the first flushes have measured the RTT.
         let rtt_us = if self.path.is_measured() { self.path.rtt_us() } else { 0 };
         adapted_us(rtt_us, shared.ranks.len().saturating_sub(1))
     }

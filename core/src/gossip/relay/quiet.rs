@@ -1,32 +1,32 @@
-//! The end of traffic: each node is told that all members hold the same state, and then no node sends anything.
+//! Quiescence: every node is notified that all members have the same state, and then traffic stops.
 //!
-//! A node says `stable` only when it knows that all members hold its state in one view. If it said so while one member
-//! was cut off, it would stop the timers of the others; if the relay died then, that member would lack a value for
-//! ever.
+//! A node announces `stable` only when it knows that all members have its state in the same view. Announcing it while a
+//! member is partitioned would stop the other nodes' timers. If the relay then crashed, that member would miss a value
+//! permanently.
 
 use super::delivery::{NEVER, after};
-use super::{LONGEST_US, PATIENCE_US, Relay, Rule, Want};
+use super::{ACK_GRACE_US, MAX_RETRY_INTERVAL_US, Relay, Rule, Want};
 use crate::gossip::policy::Observed;
 use crate::gossip::shared::Shared;
 use crate::storage::Storage;
 use crate::time::Instant;
 
 impl<S: Storage> Relay<S> {
-    /// Something has changed: it is no longer known that all members agree.
-    pub(super) fn no_longer_stable(&mut self, now: Instant) {
-        self.quiet.ask_pause_us = 4 * self.acknowledged_us();
+    /// Leaves the stable state after a change, because the members may no longer agree.
+    pub(super) fn clear_stable(&mut self, now: Instant) {
+        self.quiet.ask_pause_us = 4 * self.ack_timeout_us();
         if !self.keeps(Rule::StableWord) {
             return;
         }
-        self.quiet.ask_at = after(now, 3 * self.acknowledged_us() + PATIENCE_US);
+        self.quiet.ask_at = after(now, 3 * self.ack_timeout_us() + ACK_GRACE_US);
         if core::mem::take(&mut self.quiet.stable) {
             self.deliveries.all_mut().for_each(|delivery| delivery.told = false);
         }
     }
 
-    /// The relay says `stable`, and this node passes that on. It does so only if it has the same digest and view as the
-    /// relay, and so has learned itself that all members agree.
-    pub(super) fn hear_stable(&mut self, shared: &Shared<S>, observed: &Observed) {
+    /// Adopts and forwards the relay's `stable` flag. This requires the same digest and view as the relay, so that this
+    /// node itself knows that all members agree.
+    pub(super) fn handle_stable(&mut self, shared: &Shared<S>, observed: &Observed) {
         let said = observed.control.is_some_and(|control| control.stable);
         let known = shared.is_settled() || !self.keeps(Rule::StableByAll);
         if said && observed.from == self.relay && observed.equal && known && !self.quiet.stable {
@@ -35,7 +35,7 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    pub(super) fn look_for_silence(&mut self, shared: &mut Shared<S>, now: Instant) {
+    pub(super) fn poll_quiescence(&mut self, shared: &mut Shared<S>, now: Instant) {
         let busy = self.flush.at != NEVER || self.flush.dirty;
         if self.is_root() && !self.quiet.stable && !busy && !self.keeps(Rule::StableByAll) {
             let mut targets = self.peers().filter(|peer| !self.delivery(*peer).suspected);
@@ -48,8 +48,8 @@ impl<S: Storage> Relay<S> {
             self.quiet.tell = true;
             self.ask_at = NEVER;
         } else if self.quiet.stable && !shared.is_settled() && self.keeps(Rule::StableByAll) {
-            // Some member has shown another digest or view since.
-            self.no_longer_stable(now);
+            // Some member has since reported a different digest or view.
+            self.clear_stable(now);
         }
         if self.quiet.stable {
             self.quiet.ask_at = NEVER;
@@ -64,13 +64,14 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    /// Traffic has ended, but nobody has said `stable`: asks for what is missing.
-    pub(super) fn ask_for_silence(&mut self, shared: &mut Shared<S>, now: Instant) {
+    /// Polls the relay, or on a root the peers that do not agree, when traffic has stopped without a `stable`
+    /// announcement.
+    pub(super) fn request_agreement(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.quiet.ask_at = after(now, self.quiet.ask_pause_us);
-        self.quiet.ask_pause_us = (2 * self.quiet.ask_pause_us).min(LONGEST_US);
+        self.quiet.ask_pause_us = (2 * self.quiet.ask_pause_us).min(MAX_RETRY_INTERVAL_US);
         if !self.is_root() {
-            // A relay that agrees with this node waits for another member. It is not asked while this node asks others
-            // already: whether the relay is still alive matters only at the next change.
+            // A relay that agrees with this node is waiting for another member. Skip it if this node is already polling
+            // other peers: whether the relay is alive matters only at the next change.
             let asks_others = self.watch.digest_at != NEVER || self.ask_at != NEVER;
             if !shared.agreement.contains(self.relay) || !asks_others {
                 Self::write_full(shared, self.relay, Want::Reply);

@@ -1,20 +1,20 @@
-//! Snapshots of this node's own version vector at a few earlier moments.
+//! A few recent snapshots of this node's version vector.
 //!
-//! A peer that was sent everything is assumed to hold what this node held at that moment. All peers of a flush share
-//! one snapshot. So a root keeps a few vectors and one number per peer, not one vector per peer.
+//! A peer that was sent a complete delta is assumed to have everything this node had at that time. All receivers of a
+//! flush share one snapshot, so a root stores a few vectors and one number per peer instead of one vector per peer.
 
 use crate::causality::Rows;
 use crate::gossip::policy::SNAPSHOTS;
 use crate::storage::{Buf, Storage};
 
-/// The latest few snapshots. When the snapshot of a peer is forgotten, the peer is assumed to hold only what it has
-/// shown, and is sent some entries twice.
+/// A ring of the latest snapshots. Once a peer's snapshot is overwritten, the peer is assumed to have only what it has
+/// reported, and may receive some entries twice.
 #[derive(Clone)]
 pub(super) struct Snapshots<S: Storage> {
     frontiers: S::PerRow<[u64; SNAPSHOTS]>,
-    /// The digest in short of each snapshot.
+    /// The short digest of each snapshot.
     sums: [u64; SNAPSHOTS],
-    /// Which snapshots have the dormant rows as well.
+    /// Whether each snapshot includes the dormant rows.
     all: [bool; SNAPSHOTS],
     /// The number of the latest snapshot, counted from 1.
     latest: u32,
@@ -30,19 +30,19 @@ impl<S: Storage> Snapshots<S> {
         &self.frontiers
     }
 
-    /// The place at which a snapshot is kept, or `None` if it is forgotten.
+    /// The index of a snapshot in the ring, or `None` if it has been overwritten.
     pub(super) fn place(&self, number: u32) -> Option<usize> {
         let kept = number > 0 && number <= self.latest && self.latest - number < SNAPSHOTS as u32;
         kept.then_some(number as usize % SNAPSHOTS)
     }
 
-    /// Whether a snapshot is of the digest `sum`.
+    /// Whether snapshot `number` has the short digest `sum`.
     pub(super) fn is_of(&self, number: u32, sum: u64) -> bool {
         self.place(number).is_some_and(|at| self.sums[at] == sum)
     }
 
-    /// The number of the snapshot of the present vector. It is taken if there is none. Rows that rest are in it if `all` says so: a peer that
-    /// holds them needs no assumption about them. O(rows).
+    /// Returns the number of the snapshot of the current vector, creating the snapshot if necessary. Dormant rows are
+    /// included only if `all` is true, because a peer that has them needs no assumption about them. O(rows).
     pub(super) fn take(&mut self, sum: u64, rows: &Rows<S>, all: bool) -> u32 {
         let oldest = self.latest.saturating_sub(SNAPSHOTS as u32 - 1).max(1);
         let taken = (oldest..=self.latest).rev().find(|number| self.is_of(*number, sum));
@@ -57,7 +57,7 @@ impl<S: Storage> Snapshots<S> {
         number
     }
 
-    /// Takes a snapshot of a vector that a peer has shown. Returns its number.
+    /// Stores a vector reported by a peer as a snapshot, and returns its number.
     pub(super) fn take_over(&mut self, vector: &[u64]) -> u32 {
         let number = self.begin(0);
         let at = number as usize % SNAPSHOTS;
@@ -71,7 +71,7 @@ impl<S: Storage> Snapshots<S> {
         number
     }
 
-    /// Begins a snapshot in place of the oldest one. Returns its number.
+    /// Reuses the oldest slot for a new snapshot, and returns its number.
     fn begin(&mut self, sum: u64) -> u32 {
         self.latest = self.latest.wrapping_add(1).max(1);
         self.sums[self.latest as usize % SNAPSHOTS] = sum;
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_what_a_peer_has_shown_is_of_no_state() {
+    fn a_snapshot_of_a_peers_vector_matches_no_digest() {
         let mut snapshots = Snapshots::<Small>::new(Small::LIMITS.rows);
         snapshots.take(7, &rows(3), false);
         let number = snapshots.take_over(&[4, 7]);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_holds_nothing_of_the_one_that_it_replaces() {
+    fn a_reused_snapshot_slot_is_cleared() {
         let mut snapshots = Snapshots::<Small>::new(Small::LIMITS.rows);
         for _ in 0..SNAPSHOTS {
             snapshots.take_over(&[4, 7]);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn however_many_were_taken_the_latest_four_are_kept() {
+    fn the_latest_four_snapshots_are_kept() {
         let mut snapshots = Snapshots::<Small>::new(Small::LIMITS.rows);
         for latest in 0..20_u32 {
             let kept: std::vec::Vec<u32> = (0..25).filter(|number| snapshots.place(*number).is_some()).collect();

@@ -1,7 +1,7 @@
-//! Tests of strategy `relay`, one rule each, with one strategy and neighbours that exist only as messages. This file
-//! has the neighbours; each file below it has one group of rules.
+//! Tests of strategy `relay` against simulated peers, one rule per test. This file has the helpers, and each submodule
+//! covers one group of rules.
 //!
-//! Unless a test says otherwise, no round trip is known, so that each counts as 300 ms, and flushes are 460 ms apart.
+//! Unless a test states otherwise, the RTT is unmeasured (assumed to be 300 ms) and flushes are 460 ms apart.
 
 mod acknowledgements;
 mod commands;
@@ -19,12 +19,11 @@ use crate::header::Ack;
 use crate::storage::Small;
 
 const T: u64 = 460;
-/// The time for the acknowledgement of a flush, and the time for an answer while no round trip is known, in
-/// milliseconds.
+/// The acknowledgement timeout of a flush, in milliseconds. `RTO` is the retransmission timeout for an unmeasured RTT.
 const A: u64 = T + 1_000;
 const RTO: u64 = 475;
 
-/// Node `me` among `nodes` nodes in one view. All of them name node 0 as their relay.
+/// Creates node `me` in a cluster of `nodes`. All nodes share one view and use node 0 as their relay.
 fn bench(nodes: usize, me: u32, off: &[Rule]) -> Bench<Relay<Small>> {
     let mut bench = Bench::new(nodes, me, off, |shared| {
         let mut relay = Relay::unfilled(nodes, NodeIndex(me), &Small::LIMITS, shared.rules);
@@ -33,13 +32,13 @@ fn bench(nodes: usize, me: u32, off: &[Rule]) -> Bench<Relay<Small>> {
     });
     let view = bench.shared.view_name();
     for peer in bench.policy.peers() {
-        bench.shared.peers.showed_view(peer, view, (view, bench.shared.view.version()), 0, bench.now);
+        bench.shared.peers.record_peer_view(peer, view, (view, bench.shared.view.version()), 0, bench.now);
     }
     bench.start();
     bench
 }
 
-/// The next message of a peer, which names node 0 as its relay and echoes all that it was sent.
+/// The next message from a peer. It names node 0 as the relay and echoes the last message sent to that peer.
 fn next(bench: &Bench<Relay<Small>>, from: u32) -> Observed {
     let delivery = bench.policy.delivery(NodeIndex(from));
     let echoed = (delivery.sent_ord > 0).then_some(Ack { ord: delivery.sent_ord, held_ms: 0 });
@@ -47,7 +46,7 @@ fn next(bench: &Bench<Relay<Small>>, from: u32) -> Observed {
     Observed { control: Some(control), ..message(from) }
 }
 
-/// The same message, with changes to its `Control`.
+/// Like `next`, with `change` applied to the message's `Control`.
 fn next_with(bench: &Bench<Relay<Small>>, from: u32, change: impl FnOnce(&mut Control)) -> Observed {
     let mut observed = next(bench, from);
     change(observed.control.as_mut().unwrap());
@@ -58,7 +57,7 @@ fn flush(bench: &Bench<Relay<Small>>, from: u32) -> Observed {
     next_with(bench, from, |control| control.flush_ms = Some(T as u32))
 }
 
-/// `ms` pass. Each peer in `alive` shows within 10 ms that it holds what it was sent.
+/// Advances time by `ms`. Each peer in `alive` acknowledges every message within 10 ms.
 fn run_with(bench: &mut Bench<Relay<Small>>, alive: &[u32], ms: u64) -> Vec<Message> {
     let mut written = Vec::new();
     for _ in 0..ms / 10 {
@@ -76,14 +75,14 @@ fn run_with(bench: &mut Bench<Relay<Small>>, alive: &[u32], ms: u64) -> Vec<Mess
     written
 }
 
-/// The round trip to a peer was measured as the same so often that its deviation is below 1 ms.
+/// Feeds identical RTT samples for a peer until the deviation is below 1 ms.
 fn measure(bench: &mut Bench<Relay<Small>>, peer: u32, rtt_ms: u64) {
     for _ in 0..40 {
         bench.policy.delivery_mut(NodeIndex(peer)).path.sample(rtt_ms * 1_000, Instant::ZERO);
     }
 }
 
-/// The round trip to a peer was measured as each of these two equally often.
+/// Feeds RTT samples for a peer that alternate between two values.
 fn vary(bench: &mut Bench<Relay<Small>>, peer: u32, rtts_ms: [u64; 2]) {
     for rtt_ms in (0..20).flat_map(|_| rtts_ms) {
         bench.policy.delivery_mut(NodeIndex(peer)).path.sample(rtt_ms * 1_000, Instant::ZERO);

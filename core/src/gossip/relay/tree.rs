@@ -1,5 +1,4 @@
-//! The rules of a cluster without faults: which node is the relay, when an uplink leaves, when a flush leaves and to
-//! which peers.
+//! Fault-free operation: choosing the relay, and scheduling uplinks and flushes.
 
 use super::delivery::{NEVER, after};
 use super::{FLUSHES_PER_TURN, Relay, Rule, Want};
@@ -11,22 +10,22 @@ use crate::rare::{Rare, reached};
 use crate::storage::Storage;
 use crate::time::Instant;
 
-/// An uplink is timed to arrive at least this long before the flush that it is meant for, in microseconds.
+/// The margin by which an uplink is timed to arrive before its flush.
 const GUARD_US: u64 = 15_000;
-/// An uplink is timed only if there is at least this much time for it, in microseconds.
+/// Uplinks are aligned with flushes only if the interval leaves at least this much spare time.
 const SPARE_US: u64 = 20_000;
-/// The longest time to its next flush that a relay is believed, in intervals of this node. Without a bound a relay
-/// could hold back the values of this node for ever.
-const FLUSHES_WAITED: u64 = 4;
-/// How much later than expected a flush may arrive before it is no longer waited for, in microseconds.
-const LATE_US: u64 = 10_000;
-/// How many uplinks may leave within the assumed round trip while no round trip was measured.
-const UNMEASURED: u64 = 5;
-/// The shortest time before entries are taken for lost again, in microseconds.
-const REFILL_US: u64 = 500_000;
+/// The cap on the time to the next flush that a relay may announce, in local intervals. Without it, a relay could delay
+/// this node's writes forever.
+const MAX_FLUSH_WAIT_INTERVALS: u64 = 4;
+/// How late a flush may be before this node stops waiting for it.
+const FLUSH_GRACE_US: u64 = 10_000;
+/// The number of uplinks allowed per assumed round trip until the RTT is measured.
+const UPLINKS_PER_ASSUMED_RTT: u64 = 5;
+/// The minimum interval between retransmissions.
+const MIN_RETRANSMIT_INTERVAL_US: u64 = 500_000;
 
 impl<S: Storage> Relay<S> {
-    /// The rank of a node among those that may be the relay. Rank 0 is first.
+    /// A node's position in the current order of relay candidates. Rank 0 is preferred.
     pub(super) fn rank(&self, node: NodeIndex) -> u32 {
         let members = self.members();
         (self.ranks.rank(node).unwrap_or(0) + members - self.turn % members) % members
@@ -40,7 +39,7 @@ impl<S: Storage> Relay<S> {
         self.ranks.len().max(1) as u32
     }
 
-    /// The lowest-ranked node that is not suspected, uses this strategy and refuses nothing.
+    /// The lowest-ranked node that is not suspected, uses this strategy and does not refuse entries.
     fn lowest(&self, refuses: bool) -> NodeIndex {
         let fit = |node: &NodeIndex| {
             if *node == self.me {
@@ -53,19 +52,19 @@ impl<S: Storage> Relay<S> {
     }
 
     pub(super) fn choose_relay(&mut self, shared: &mut Shared<S>, now: Instant) {
-        let planned = core::mem::take(&mut self.handed_on);
+        let planned = core::mem::take(&mut self.rotated);
         let lowest = self.lowest(shared.refuses(now) && self.keeps(Rule::FitRelay));
         if lowest == self.relay {
             return;
         }
         let before = core::mem::replace(&mut self.relay, lowest);
         let rank = self.rank(lowest);
-        // Suspicions of nodes ranked behind the new relay are dropped: such a node may be silent only because it is, or
+        // Clear the suspicion of nodes ranked after the new relay. Such a node may be silent only because it is, or
         // was, the child of another relay.
         for at in 0..self.members() {
             let Some(peer) = self.peer(at) else { continue };
             if self.delivery(peer).suspected && self.rank(peer) > rank {
-                self.forgive(peer);
+                self.unsuspect(peer);
             }
         }
         if before != self.me && self.keeps(Rule::TakeOver) {
@@ -76,7 +75,7 @@ impl<S: Storage> Relay<S> {
             self.uplink.slot = NEVER;
             self.uplink.urgent = lowest != self.me;
         } else if lowest == self.me {
-            // This node continues the flushes of the old relay, at the same times.
+            // Continue the previous relay's flush schedule.
             let flushed_us = now.as_micros().saturating_sub(self.path(before).rtt_us() / 2);
             self.flush.last = Some(Instant::from_micros(flushed_us));
             self.flush.at = NEVER;
@@ -84,17 +83,17 @@ impl<S: Storage> Relay<S> {
         self.uplink.dirty = true;
         self.flush.dirty = true;
         self.flush.count = 0;
-        self.no_longer_stable(now);
+        self.clear_stable(now);
     }
 
-    /// The old relay has sent all that it held to all peers. So a new root assumes that all peers hold it, and any
-    /// other node assumes it of its new relay.
+    /// Assumes that the previous relay has sent all of its data to all peers. A new root assumes this of every peer;
+    /// any other node assumes it only of its new relay.
     fn take_over(&mut self, shared: &Shared<S>, before: NodeIndex) {
         let number = self.snapshots.take_over(shared.peers.vector(before).unwrap_or(&[]));
         let (root, relay) = (self.is_root(), self.relay);
         for at in 0..self.members() {
             let Some(peer) = self.peer(at).filter(|peer| root || *peer == relay) else { continue };
-            // A snapshot that is forgotten says nothing.
+            // An overwritten snapshot carries no information, so it can be replaced.
             let is_open = self.snapshots.place(self.delivery(peer).snapshot).is_none();
             let delivery = self.delivery_mut(peer);
             if is_open && !delivery.suspected {
@@ -103,16 +102,16 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    /// After enough flushes the first rank moves on to the next node, which continues the flushes at the same times. It
-    /// does not move while any peer is suspected, since that peer might be the next relay.
-    fn hand_on(&mut self, shared: &mut Shared<S>, now: Instant) {
+    /// Counts a flush, and after enough flushes passes the relay role to the next member, which continues the flush
+    /// schedule. The role does not rotate while any peer is suspected, because that peer might be the next relay.
+    fn rotate_relay(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.flush.count += 1;
         if self.flush.count < FLUSHES_PER_TURN || self.watch.suspects > 0 || self.turn == u32::MAX {
             return;
         }
         self.turn += 1;
         reached(Rare::RankHandedOn, true);
-        self.handed_on = true;
+        self.rotated = true;
         self.choose_relay(shared, now);
         let relay = self.relay;
         for at in 0..self.members() {
@@ -124,39 +123,39 @@ impl<S: Storage> Relay<S> {
         self.uplink.next_us = self.interval_us;
     }
 
-    /// Whether this node sends down to a peer.
+    /// Whether this node flushes to a peer.
     pub(super) fn is_target(&self, peer: NodeIndex) -> bool {
         let delivery = self.delivery(peer);
         let below = self.is_root() || delivery.relay == Some(self.me) || !self.keeps(Rule::Tree);
         !delivery.suspected && self.ranks.contains(peer) && peer != self.me && peer != self.relay && below
     }
 
-    /// Whether a peer has to acknowledge entries, and is suspected if it does not.
+    /// Whether a peer must acknowledge entries, and becomes suspected if it does not.
     pub(super) fn is_watched(&self, peer: NodeIndex) -> bool {
         let delivery = self.delivery(peer);
         !delivery.suspected && !delivery.unordered && (peer == self.relay || self.is_target(peer))
     }
 
-    /// How long a peer may keep back its acknowledgement, in microseconds.
+    /// How long a peer may delay its acknowledgement.
     pub(super) fn hold_us(&self, peer: NodeIndex) -> u64 {
-        if peer == self.relay { self.interval_us } else { self.acknowledged_us() }
+        if peer == self.relay { self.interval_us } else { self.ack_timeout_us() }
     }
 
-    /// A local change, or news from a peer.
+    /// Schedules an uplink and a flush after a local or replicated change.
     pub(in crate::gossip) fn changed(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.quiet.last_change = now;
-        self.no_longer_stable(now);
+        self.clear_stable(now);
         self.flush.dirty = true;
         self.uplink.dirty = true;
-        self.hurry_digests(shared, now);
-        if self.look_at == NEVER && (self.flush.at == NEVER || self.uplink.slot == NEVER) {
-            self.look_at = now;
+        self.reset_digest_backoff(shared, now);
+        if self.poll_at == NEVER && (self.flush.at == NEVER || self.uplink.slot == NEVER) {
+            self.poll_at = now;
         }
     }
 
-    /// Learns from the part of a header that is about messages: from each peer its relay, ordinal and echo, and from
-    /// this node's relay the time of its next flush.
-    pub(super) fn hear_control(&mut self, shared: &Shared<S>, observed: &Observed, rows: &Rows<S>, now: Instant) {
+    /// Processes the delivery control fields of a message: the sender's relay, ordinal and echo and, if the sender is
+    /// this node's relay, the time of its next flush.
+    pub(super) fn handle_control(&mut self, shared: &Shared<S>, observed: &Observed, rows: &Rows<S>, now: Instant) {
         let from = observed.from;
         let acknowledged = self.keeps(Rule::Echo) || self.covers(shared, rows, from);
         let hold_us = self.hold_us(from);
@@ -164,7 +163,7 @@ impl<S: Storage> Relay<S> {
         let (path, turn) = (self.path(from), self.turn);
         let delivery = self.delivery_mut(from);
         let Some(control) = observed.control else {
-            // The peer acknowledges nothing, so it is assumed to hold only what it has shown.
+            // The peer sends no acknowledgements, so assume that it has only what its digests show.
             delivery.unordered = true;
             delivery.relay = None;
             delivery.deadline = NEVER;
@@ -176,7 +175,7 @@ impl<S: Storage> Relay<S> {
         if control.ord > delivery.heard_ord {
             delivery.heard_ord = control.ord;
             delivery.heard_at = now;
-            // A message that left before its sender heard that the first rank has moved on names the relay before.
+            // A message sent before its sender learned of the rotation still names the previous relay.
             if control.turn >= turn {
                 delivery.relay = control.relay;
             }
@@ -184,14 +183,14 @@ impl<S: Storage> Relay<S> {
         let later = control.echoed.is_some_and(|echo| delivery.data_ord > 0 && echo.ord > delivery.data_ord);
         let sample = control.echoed.and_then(|echo| delivery.echoed(echo, acknowledged, now, hold_us + rto_us));
         let counts = sample.is_some_and(|sample| delivery.path.sample(sample, now));
-        // Entries count as lost if the peer answers after a round trip without having shown them, or if it echoes a
-        // later message and its digest does not show them.
+        // Entries count as lost if the peer's digest is missing them although a round trip has passed, or although the
+        // peer echoes a later message.
         let overdue = delivery.data_ord > 0 && !delivery.in_flight(path, now);
         let shown = self.has_shown(shared, rows, from);
         if shown {
-            self.delivery_mut(from).refills = 0;
-            self.delivery_mut(from).refill_at = now;
-        } else if (overdue || (later && self.keeps(Rule::HiddenLoss))) && self.refill(from, now) {
+            self.delivery_mut(from).retransmissions = 0;
+            self.delivery_mut(from).retransmit_at = now;
+        } else if (overdue || (later && self.keeps(Rule::HiddenLoss))) && self.retransmit(from, now) {
             self.flush.dirty = true;
             self.uplink.dirty = true;
         }
@@ -203,7 +202,7 @@ impl<S: Storage> Relay<S> {
         if control.turn > self.turn {
             reached(Rare::RankHandedOnInDoubt, self.watch.suspects > 0);
             self.turn = control.turn;
-            self.handed_on = true;
+            self.rotated = true;
         }
         if from == self.relay
             && let Some(flush_ms) = control.flush_ms
@@ -211,7 +210,7 @@ impl<S: Storage> Relay<S> {
             let waited = self.uplink.slot != NEVER
                 && self.uplink.down_at.is_none_or(|down_at| self.uplink.slot > after(down_at, self.uplink.next_us));
             self.uplink.down_at = Some(now);
-            self.uplink.next_us = (u64::from(flush_ms) * 1_000).min(FLUSHES_WAITED * self.interval_us);
+            self.uplink.next_us = (u64::from(flush_ms) * 1_000).min(MAX_FLUSH_WAIT_INTERVALS * self.interval_us);
             if waited {
                 self.uplink.slot = NEVER;
                 self.uplink.dirty = true;
@@ -219,18 +218,17 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    /// Takes entries for lost that a peer was sent and has not shown, so that they are sent again. The intervals grow
-    /// while that has no effect.
-    pub(super) fn refill(&mut self, peer: NodeIndex, now: Instant) -> bool {
-        let least_us = if self.keeps(Rule::Window) { REFILL_US } else { 0 };
-        self.delivery_mut(peer).refill(least_us, now)
+    /// Marks unacknowledged entries for retransmission, with exponential backoff. Returns false while backing off.
+    pub(super) fn retransmit(&mut self, peer: NodeIndex, now: Instant) -> bool {
+        let min_us = if self.keeps(Rule::Window) { MIN_RETRANSMIT_INTERVAL_US } else { 0 };
+        self.delivery_mut(peer).retransmit(min_us, now)
     }
 
-    pub(super) fn look_down(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
+    pub(super) fn poll_flush(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         if self.flush.dirty && self.flush.at == NEVER {
             self.flush.dirty = false;
             let needs = |peer: NodeIndex| {
-                self.is_target(peer) && (self.delivery(peer).unanswered || self.lacks(shared, rows, peer))
+                self.is_target(peer) && (self.delivery(peer).unanswered || self.is_missing_data(shared, rows, peer))
             };
             if self.peers().any(needs) {
                 self.flush.at = self.flush.last.map_or(now, |last| after(last, self.interval_us).max(now));
@@ -241,8 +239,8 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    /// Sends a flush to exactly those children (or, as a root, peers) that lack something or wait for an answer. Peers
-    /// that another relay serves may wait for the next flush.
+    /// Flushes to those children (on a root, peers) that are missing data or waiting for an acknowledgement. Peers
+    /// served by another relay may wait for the next flush.
     fn flush(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         self.flush.at = NEVER;
         self.flush.dirty = false;
@@ -250,10 +248,10 @@ impl<S: Storage> Relay<S> {
         self.rounds += 1;
         for at in 0..self.members() {
             let Some(peer) = self.peer(at) else { continue };
-            if !self.is_target(peer) || !(self.delivery(peer).unanswered || self.lacks(shared, rows, peer)) {
+            if !self.is_target(peer) || !(self.delivery(peer).unanswered || self.is_missing_data(shared, rows, peer)) {
                 continue;
             }
-            if !self.has_room(shared, peer, now) {
+            if !self.window_is_open(shared, peer, now) {
                 self.flush.dirty = true;
                 if self.delivery(peer).unanswered {
                     Self::write(shared, peer, Want::Nothing);
@@ -264,27 +262,27 @@ impl<S: Storage> Relay<S> {
             }
         }
         if self.is_root() {
-            self.hand_on(shared, now);
+            self.rotate_relay(shared, now);
         }
     }
 
-    pub(super) fn look_up(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
+    pub(super) fn poll_uplink(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         if self.is_root() {
             self.uplink.slot = NEVER;
             return;
         }
         if self.uplink.dirty && (self.uplink.slot == NEVER || self.uplink.only_view) {
             self.uplink.dirty = false;
-            let lacks_entry = self.lacks_entry(shared, rows, self.relay);
+            let is_missing_entry = self.is_missing_entry(shared, rows, self.relay);
             let lacks_view = shared.peers.is_untold(self.relay, shared.view_name());
-            if lacks_entry || self.uplink.slot == NEVER && (self.uplink.urgent || lacks_view) {
-                self.uplink.only_view = !lacks_entry;
+            if is_missing_entry || self.uplink.slot == NEVER && (self.uplink.urgent || lacks_view) {
+                self.uplink.only_view = !is_missing_entry;
                 self.uplink.slot = self.slot(now);
             }
         }
         if self.uplink.slot <= now {
             self.uplink.slot = NEVER;
-            self.uplink.dirty = !self.has_room(shared, self.relay, now);
+            self.uplink.dirty = !self.window_is_open(shared, self.relay, now);
             if !self.uplink.dirty {
                 self.rounds += 1;
                 Self::write_full(shared, self.relay, Want::Nothing);
@@ -292,19 +290,19 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    /// Whether a peer may be sent entries: if so much is under way that it may not, it answers soon.
-    fn has_room(&self, shared: &Shared<S>, peer: NodeIndex, now: Instant) -> bool {
-        shared.peers.has_room(peer, now) || !self.keeps(Rule::Window) || self.assumed_of(shared, peer).is_stuck()
+    /// Whether a peer may be sent entries. If its send window is full, it will reply soon and reopen the window.
+    fn window_is_open(&self, shared: &Shared<S>, peer: NodeIndex, now: Instant) -> bool {
+        shared.peers.window_is_open(peer, now) || !self.keeps(Rule::Window) || self.assumed_of(shared, peer).is_stuck()
     }
 
-    /// When an uplink leaves for which there is a reason now: just in time for the next flush.
+    /// The send time for a newly needed uplink: just in time for the next flush, if possible.
     fn slot(&self, now: Instant) -> Instant {
-        // While no round trip is measured, a long one is assumed, and the uplink does not wait beyond the next flush.
+        // Until the RTT is measured, a long one is assumed and the uplink does not wait beyond the next flush.
         let path = self.path(self.relay);
         let Some(down_at) = self.uplink.down_at.filter(|_| !self.uplink.urgent && self.keeps(Rule::Alignment)) else {
             return self.paced(now);
         };
-        // Both shrink with a short interval, or no uplink would be timed.
+        // Scale both margins down for short intervals, or no uplink could ever be aligned.
         let (guard_us, spare_us) = (GUARD_US.min(self.interval_us / 8), SPARE_US.min(self.interval_us / 4));
         let guard_us = guard_us.max(path.var_us() * 5 / 2);
         let early_us = path.rtt_us() + guard_us;
@@ -312,7 +310,7 @@ impl<S: Storage> Relay<S> {
             return self.paced(now);
         }
         let next_down = after(down_at, self.uplink.next_us);
-        let late = after(next_down, guard_us + LATE_US.min(spare_us));
+        let late = after(next_down, guard_us + FLUSH_GRACE_US.min(spare_us));
         let truncated = Instant::from_micros(next_down.as_micros().saturating_sub(early_us));
         if now <= truncated {
             truncated
@@ -323,42 +321,43 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    /// When an uplink leaves that is not timed to a flush: at once in general. While the flush of the relay is overdue,
-    /// one uplink per interval is enough, since the relay may be unreachable. If the relay has not flushed yet, the
-    /// next uplink waits a round trip for an answer to the last one.
+    /// The send time for an uplink that is not aligned with a flush, normally immediately.
+    ///
+    /// While the relay's flush is overdue, one uplink per interval is enough because the relay may be unreachable. If
+    /// the relay has never flushed, each uplink waits one round trip for a response to the previous one.
     fn paced(&self, now: Instant) -> Instant {
         let delivery = self.delivery(self.relay);
         let path = self.path(self.relay);
         let (due, pause_us) = match self.uplink.down_at {
-            // While no round trip is measured, the last moment for an uplink to be in time for the next flush is not
-            // known. So a few uplinks leave before it. The flush then echoes the last of them, which measures the round
-            // trip.
+            // Without an RTT, the latest send time that still makes the next flush is unknown, so send several uplinks.
+            // The flush echoes the last one to arrive, which provides an RTT sample.
             Some(down_at) if !path.is_measured() => {
                 let awaited = now < after(down_at, self.uplink.next_us);
-                (now, if awaited { path.rtt_us() / UNMEASURED } else { self.interval_us })
+                (now, if awaited { path.rtt_us() / UPLINKS_PER_ASSUMED_RTT } else { self.interval_us })
             }
             Some(down_at) => (after(down_at, self.uplink.next_us), self.interval_us),
             None => (now, path.rtt_us().min(self.interval_us)),
         };
-        // If delays vary too much to time uplinks, there is still a pause between two of them.
-        let longest_us = self.interval_us / 3;
-        let apart_us = path.rtt_us().min(longest_us);
-        let apart_us = apart_us.max(longest_us / 2);
-        // Entries wait for the pause since the last entries. Sessions of members wait for the pause since anything.
-        let last = if self.uplink.only_view { delivery.data_at.max(self.uplink.left_at) } else { delivery.data_at };
+        // Keep a minimum gap between uplinks even when jitter prevents alignment.
+        let max_gap_us = self.interval_us / 3;
+        let gap_us = path.rtt_us().min(max_gap_us);
+        let gap_us = gap_us.max(max_gap_us / 2);
+        // An uplink with entries is spaced from the last entries; a view-only uplink is spaced from any uplink.
+        let last =
+            if self.uplink.only_view { delivery.data_at.max(self.uplink.last_sent_at) } else { delivery.data_at };
         let overdue = delivery.asked || (due <= now && delivery.data_ord > 0);
         if overdue && !self.uplink.urgent && self.keeps(Rule::Pacing) {
             now.max(after(last, pause_us))
         } else if delivery.sent_ord > 0 && !self.uplink.urgent && self.keeps(Rule::Pacing) {
-            now.max(after(last, apart_us))
+            now.max(after(last, gap_us))
         } else {
             now
         }
     }
 
-    /// Sends everything that waits now.
-    pub(super) fn leave_now(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
-        if !self.is_root() && self.lacks(shared, rows, self.relay) {
+    /// Sends the pending uplink and flush immediately.
+    pub(super) fn send_now(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
+        if !self.is_root() && self.is_missing_data(shared, rows, self.relay) {
             self.uplink.slot = NEVER;
             self.rounds += 1;
             Self::write_full(shared, self.relay, Want::Nothing);

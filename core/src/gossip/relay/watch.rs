@@ -1,7 +1,7 @@
-//! The rules that faults need: acknowledgements, questions, suspicion, probes, random digests, gaps.
+//! Failure handling: acknowledgements, reply requests, suspicion, probes, random digests and gap requests.
 
 use super::delivery::{NEVER, after, since};
-use super::{LONGEST_US, Relay, Rule, SOURCE_US, Want};
+use super::{MAX_RETRY_INTERVAL_US, Relay, Rule, SOURCE_TIMEOUT_US, Want};
 use crate::causality::Rows;
 use crate::gossip::fanout::Draw;
 use crate::gossip::policy::Observed;
@@ -10,39 +10,39 @@ use crate::id::NodeIndex;
 use crate::storage::Storage;
 use crate::time::Instant;
 
-/// A root probes its suspects in turn. The pause between two probes, in microseconds, is `PROBE_ONE_US` divided by the
-/// number of suspects, and at least `PROBE_LEAST_US`.
-const PROBE_ONE_US: u64 = 500_000;
-const PROBE_LEAST_US: u64 = 250_000;
-/// Other nodes probe the suspects that are ranked before their relay. This is the first pause, in microseconds.
-const PROBE_UP_US: u64 = 2_000_000;
-/// When a suspect answers, all others are probed at once, but at most once in this time, in microseconds.
-const PROBE_ALL_US: u64 = 500_000;
-/// The first pause between two random digests, in microseconds.
-const DIGEST_US: u64 = 1_500_000;
-/// If delays vary more than this, in microseconds, a gap is not asked for at once: it may close by itself.
-const JITTER_US: u64 = 30_000;
-/// After this many questions for a gap that stays open, the pause between two of them doubles each time.
-const GAP_TRIES: u8 = 4;
-/// The least time between two answers to one peer, in microseconds, unless the interval follows the network. Answers that would leave
-/// sooner become one.
-const APART_US: u64 = 100_000;
-/// How long the acknowledgement of an uplink waits for another change under a light load, in microseconds. Its sender allows twice that
-/// beyond the round trip.
+/// A root probes its suspects in turn. The interval between probes is this value divided by the number of suspects, but
+/// at least `MIN_ROOT_PROBE_INTERVAL_US`.
+const ROOT_PROBE_INTERVAL_US: u64 = 500_000;
+const MIN_ROOT_PROBE_INTERVAL_US: u64 = 250_000;
+/// The initial interval at which a non-root node probes the suspects ranked before its relay.
+const UPSTREAM_PROBE_INTERVAL_US: u64 = 2_000_000;
+/// When one suspect responds, all others are probed immediately, but at most once per this interval.
+const PROBE_ALL_INTERVAL_US: u64 = 500_000;
+/// The initial interval between random digests.
+const DIGEST_INTERVAL_US: u64 = 1_500_000;
+/// Above this RTT deviation a gap request is delayed, because reordered messages may still close the gap.
+const JITTER_THRESHOLD_US: u64 = 30_000;
+/// After this many requests for a gap that stays open, the retry interval starts doubling.
+const GAP_RETRIES_BEFORE_BACKOFF: u8 = 4;
+/// The minimum interval between replies to one peer, unless the flush interval is adaptive. Earlier replies are
+/// coalesced.
+const MIN_REPLY_INTERVAL_US: u64 = 100_000;
+/// Under light load, how long the acknowledgement of an uplink waits to be piggybacked on another change. The sender
+/// allows twice this on top of the round trip.
 const DELAYED_ACK_US: u64 = 50_000;
-/// How much longer than the time for an answer a node waits before it asks for a gap again, in microseconds.
+/// The margin added to the retransmission timeout before a gap request is repeated.
 const GAP_SLACK_US: u64 = 100_000;
 
 impl<S: Storage> Relay<S> {
-    /// Notes that entries or sessions came, which have to be acknowledged.
-    pub(super) fn hear_data(&mut self, observed: &Observed, now: Instant) {
+    /// Schedules an acknowledgement if the message had entries or incarnations.
+    pub(super) fn handle_data(&mut self, observed: &Observed, now: Instant) {
         if !observed.data && !observed.sessions {
             return;
         }
         let from = observed.from;
         if self.is_target(from) {
             if self.is_light && observed.want == Want::Nothing {
-                // The flush leaves at once, and has nothing new for this peer. A later one can carry the acknowledgement.
+                // The immediate flush has nothing new for this peer, so let a later one carry the acknowledgement.
                 self.acknowledge_by(from, after(now, DELAYED_ACK_US));
             } else {
                 self.delivery_mut(from).unanswered = true;
@@ -51,26 +51,26 @@ impl<S: Storage> Relay<S> {
             return;
         }
         let flushed = observed.control.is_some_and(|control| control.flush_ms.is_some());
-        // The flush with which a relay hands its rank on names the next relay. It is acknowledged to that one.
-        let handed_on = flushed && observed.control.is_some_and(|control| control.relay == Some(self.relay));
-        let to = if handed_on { self.relay } else { from };
-        let hold_us = if to == self.relay && flushed { self.acknowledged_us() } else { self.interval_us };
+        // The flush that rotates the relay role names the next relay, which then gets the acknowledgement.
+        let rotated = flushed && observed.control.is_some_and(|control| control.relay == Some(self.relay));
+        let to = if rotated { self.relay } else { from };
+        let hold_us = if to == self.relay && flushed { self.ack_timeout_us() } else { self.interval_us };
         self.acknowledge_by(to, after(now, hold_us));
     }
 
-    /// A peer is written to at this time, unless a message leaves for it earlier.
+    /// Ensures that a message is sent to `peer` no later than `at`.
     fn acknowledge_by(&mut self, peer: NodeIndex, at: Instant) {
         let delivery = self.delivery_mut(peer);
         delivery.ack_due = delivery.ack_due.min(at);
         self.deliveries_at = self.deliveries_at.min(self.delivery(peer).ack_due);
     }
 
-    /// Looks for entries that are missing here, or at the peer.
-    pub(super) fn hear_gaps(&mut self, shared: &mut Shared<S>, observed: &Observed, rows: &Rows<S>, now: Instant) {
+    /// Detects entries that this node or the sender is missing, and schedules a request or a response.
+    pub(super) fn handle_gaps(&mut self, shared: &mut Shared<S>, observed: &Observed, rows: &Rows<S>, now: Instant) {
         let from = observed.from;
         let path = self.path(from);
-        let acknowledged_us = self.acknowledged_us();
-        // What is little is asked for at once, also while another peer hands over much.
+        let ack_timeout_us = self.ack_timeout_us();
+        // Request a small gap immediately, even during a bulk transfer from another peer.
         let elsewhere = observed.far_behind && shared.source(now).is_some_and(|source| source != from);
         let delivery = self.delivery_mut(from);
         delivery.unknown = observed.unknown;
@@ -82,18 +82,21 @@ impl<S: Storage> Relay<S> {
             delivery.gap_tries = 0;
             delivery.gap_asked = false;
         } else if observed.truncated && observed.news {
-            // The rest comes only when it is asked for, and one peer is enough.
-            delivery.gap_due =
-                if elsewhere { after(now, SOURCE_US) } else { now.max(after(delivery.sent_at, APART_US)) };
+            // The rest is sent only on request, and one source is enough.
+            delivery.gap_due = if elsewhere {
+                after(now, SOURCE_TIMEOUT_US)
+            } else {
+                now.max(after(delivery.sent_at, MIN_REPLY_INTERVAL_US))
+            };
         } else if !delivery.gap_asked {
             let told = observed.control.is_some_and(|control| control.stable);
             let wait_us = if observed.full && !elsewhere {
-                if path.var_us() > JITTER_US { 4 * path.var_us() } else { 0 }
+                if path.var_us() > JITTER_THRESHOLD_US { 4 * path.var_us() } else { 0 }
             } else if told || observed.control.is_some_and(|control| control.random) {
                 0
             } else {
-                // The missing entries may still come from the relay.
-                acknowledged_us
+                // The missing entries may still arrive from the relay.
+                ack_timeout_us
             };
             delivery.gap_due = delivery.gap_due.min(after(now, wait_us));
         }
@@ -104,24 +107,25 @@ impl<S: Storage> Relay<S> {
         self.fill_gaps(shared, observed, rows, now);
     }
 
-    /// Sends a peer what it lacks, if it asked for that or shows it in a random digest.
+    /// Sends a peer its missing entries if it requested them or its random digest shows a gap.
     fn fill_gaps(&mut self, shared: &mut Shared<S>, observed: &Observed, rows: &Rows<S>, now: Instant) {
         let from = observed.from;
         let path = self.path(from);
-        let may_fill = shared.peers.may_fill(from, now) || !self.keeps(Rule::Window);
+        let may_send_entries = shared.peers.may_send_entries(from, now) || !self.keeps(Rule::Window);
         let random = observed.control.is_some_and(|control| control.random);
         let delivery = self.delivery(from);
-        // A peer sees a gap by a message that has arrived, so only an earlier answer under way can fill it. If that
-        // answer was cut, the peer asks for the next part.
+        // The peer detected the gap from a message that has already arrived, so only an earlier response still in
+        // flight can fill it. If that response was truncated, the peer requests the next part.
         let has_arrived =
             observed.control.and_then(|control| control.echoed).is_some_and(|echo| echo.ord >= delivery.filled_ord);
         let answered = !has_arrived
             && since(now, delivery.filled_at) <= path.rtt_us() + 2 * path.var_us()
             && delivery.data_ord > 0;
         let gap = observed.want == Want::Gap && !answered;
-        let lacks = random && !delivery.in_flight(path, now) && self.lacks_shown(shared, from, rows);
+        let is_missing_data =
+            random && !delivery.in_flight(path, now) && self.digest_is_missing_data(shared, from, rows);
         let repair = shared.peers.is_diverged(from);
-        if may_fill && (gap || lacks || repair) {
+        if may_send_entries && (gap || is_missing_data || repair) {
             let delivery = self.delivery_mut(from);
             delivery.snapshot = 0;
             (delivery.filled_at, delivery.filled_ord) = (now, delivery.next_ord());
@@ -131,10 +135,10 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    /// Answers with a message that has a digest and no entries.
+    /// Replies with a digest and no entries.
     fn answer(&mut self, shared: &mut Shared<S>, to: NodeIndex, now: Instant) {
         let delivery = self.delivery(to);
-        let at = after(delivery.sent_at, if self.is_adapted { self.interval_us } else { APART_US });
+        let at = after(delivery.sent_at, if self.is_adapted { self.interval_us } else { MIN_REPLY_INTERVAL_US });
         if delivery.sent_ord > 0 && at > now {
             self.acknowledge_by(to, at);
         } else {
@@ -143,19 +147,19 @@ impl<S: Storage> Relay<S> {
     }
 
     fn ask_for_gap(&mut self, shared: &mut Shared<S>, peer: NodeIndex, now: Instant) {
-        let pause_us =
-            (self.path(peer).rto_us() + GAP_SLACK_US) << self.delivery(peer).gap_tries.saturating_sub(GAP_TRIES).min(6);
+        let pause_us = (self.path(peer).rto_us() + GAP_SLACK_US)
+            << self.delivery(peer).gap_tries.saturating_sub(GAP_RETRIES_BEFORE_BACKOFF).min(6);
         let delivery = self.delivery_mut(peer);
         delivery.gap_tries = delivery.gap_tries.saturating_add(1);
         delivery.gap_asked = true;
-        delivery.gap_due = after(now, pause_us.min(LONGEST_US));
+        delivery.gap_due = after(now, pause_us.min(MAX_RETRY_INTERVAL_US));
         if self.keeps(Rule::Gaps) {
             Self::write(shared, peer, Want::Gap);
         }
     }
 
-    /// Whether a peer has shown all that it is assumed to hold. True also if its vector is not kept, since then nobody
-    /// can tell.
+    /// Whether a peer's digests confirm everything it is assumed to have. Also true if its vector is not kept, because
+    /// there is then no evidence of loss.
     pub(super) fn has_shown(&self, shared: &Shared<S>, rows: &Rows<S>, peer: NodeIndex) -> bool {
         let assumed = self.assumed_of(shared, peer);
         let Some(vector) = shared.peers.vector(peer) else { return true };
@@ -165,15 +169,15 @@ impl<S: Storage> Relay<S> {
         })
     }
 
-    /// Whether a peer has shown all that this node holds.
+    /// Whether a peer's digests show everything this node has.
     pub(super) fn covers(&self, shared: &Shared<S>, rows: &Rows<S>, peer: NodeIndex) -> bool {
         let vector = shared.peers.vector(peer).unwrap_or(&[]);
         rows.awake(shared.peers.lacks_dormant(peer))
             .all(|(id, row)| row.frontier <= vector.get(id.at()).copied().unwrap_or(0))
     }
 
-    /// Whether a peer has not shown all that this node holds, its own changes aside.
-    fn lacks_shown(&self, shared: &Shared<S>, peer: NodeIndex, rows: &Rows<S>) -> bool {
+    /// Whether a peer's digests are missing any of this node's data, apart from the peer's own changes.
+    fn digest_is_missing_data(&self, shared: &Shared<S>, peer: NodeIndex, rows: &Rows<S>) -> bool {
         let vector = shared.peers.vector(peer).unwrap_or(&[]);
         let epoch = shared.epoch(peer);
         !shared.agreement.contains(peer)
@@ -183,34 +187,34 @@ impl<S: Storage> Relay<S> {
             })
     }
 
-    /// Answers a peer that asks for a reply. Questions for a gap are answered in `fill_gaps`.
-    pub(super) fn hear_questions(&mut self, shared: &mut Shared<S>, observed: &Observed, now: Instant) {
+    /// Responds to a reply request. Gap requests are handled in `fill_gaps`.
+    pub(super) fn handle_reply_request(&mut self, shared: &mut Shared<S>, observed: &Observed, now: Instant) {
         if observed.want != Want::Reply {
             return;
         }
-        // While there is traffic, entries take the usual way, with uplinks and flushes.
-        let quiet = since(now, self.quiet.last_change) > self.acknowledged_us();
+        // While there is traffic, entries travel in the regular uplinks and flushes.
+        let quiet = since(now, self.quiet.last_change) > self.ack_timeout_us();
         let in_flight = self.delivery(observed.from).in_flight(self.path(observed.from), now);
-        if quiet && !observed.equal && !in_flight && self.refill(observed.from, now) {
+        if quiet && !observed.equal && !in_flight && self.retransmit(observed.from, now) {
             Self::write_full(shared, observed.from, Want::Nothing);
         } else {
             self.answer(shared, observed.from, now);
         }
     }
 
-    /// Runs the deadlines of links that are due. O(peers).
+    /// Handles the per-peer deadlines that have expired. O(peers).
     pub(super) fn deliveries_due(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         self.deliveries_at = NEVER;
         for at in 0..self.members() {
             let Some(peer) = self.peer(at) else { continue };
             if self.delivery(peer).next() <= now {
-                self.link_due(shared, rows, peer, now);
+                self.handle_deadlines(shared, rows, peer, now);
             }
             self.deliveries_at = self.deliveries_at.min(self.delivery(peer).next());
         }
     }
 
-    fn link_due(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, peer: NodeIndex, now: Instant) {
+    fn handle_deadlines(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, peer: NodeIndex, now: Instant) {
         let rto_us = self.path(peer).rto_us();
         let watched = self.is_watched(peer);
         let full = peer == self.relay || !self.keeps(Rule::EmptyAcknowledgements);
@@ -231,11 +235,11 @@ impl<S: Storage> Relay<S> {
             } else if delivery.asked || !asks {
                 self.suspect(shared, peer, now);
             } else {
-                // The entries may be lost, so the question carries them again.
+                // The entries may have been lost, so retransmit them with the reply request.
                 delivery.asked = true;
                 delivery.deadline = after(now, rto_us);
                 shared.peers.lost(peer);
-                if self.refill(peer, now) {
+                if self.retransmit(peer, now) {
                     Self::write_full(shared, peer, Want::Reply);
                 } else {
                     Self::write(shared, peer, Want::Reply);
@@ -260,13 +264,13 @@ impl<S: Storage> Relay<S> {
         self.delivery_mut(peer).suspect();
         self.watch.suspects += 1;
         self.watch.last_suspicion = now;
-        self.watch.probe_pause_us = PROBE_UP_US;
+        self.watch.probe_pause_us = UPSTREAM_PROBE_INTERVAL_US;
         self.flush.dirty = true;
         self.uplink.dirty = true;
-        self.hurry_digests(shared, now);
+        self.reset_digest_backoff(shared, now);
     }
 
-    pub(super) fn forgive(&mut self, peer: NodeIndex) {
+    pub(super) fn unsuspect(&mut self, peer: NodeIndex) {
         if core::mem::take(&mut self.delivery_mut(peer).suspected) {
             self.watch.suspects -= 1;
             self.flush.dirty = true;
@@ -275,16 +279,16 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    /// Any message from a suspect clears the suspicion. The fault may be over for other suspects too, so a root probes
-    /// them.
+    /// Clears the suspicion of the sender of any message. A root then probes the other suspects, which may have
+    /// recovered too.
     pub(super) fn clear_suspicion(&mut self, shared: &mut Shared<S>, from: NodeIndex, now: Instant) {
         if !self.delivery(from).suspected {
             return;
         }
-        self.forgive(from);
+        self.unsuspect(from);
         if self.is_root() {
             self.quiet.stable = false;
-            let next = after(self.watch.all_at, PROBE_ALL_US);
+            let next = after(self.watch.all_at, PROBE_ALL_INTERVAL_US);
             if next <= now {
                 self.probe_all(shared, now);
             } else if self.watch.suspects > 0 {
@@ -303,8 +307,8 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    /// Asks a suspect for an answer. One that was never heard may not have this node in its list yet, and listens once it is told that both are
-    /// members.
+    /// Asks a suspect for a reply. A suspect that has never been heard may not have this node in its member list yet,
+    /// so it is also sent the membership notice.
     fn ask_suspect(shared: &mut Shared<S>, peer: NodeIndex) {
         if !shared.peers.was_heard(peer) {
             shared.peers.suspect(peer);
@@ -312,14 +316,14 @@ impl<S: Storage> Relay<S> {
         Self::write(shared, peer, Want::Reply);
     }
 
-    /// Whether a peer is suspected and this node needs it: a root needs all peers, another node those ranked before its
-    /// relay.
+    /// Whether a peer is suspected and needed by this node. A root needs all peers; any other node needs those ranked
+    /// before its relay.
     fn is_relevant(&self, peer: NodeIndex) -> bool {
         self.delivery(peer).suspected && (self.is_root() || self.rank(peer) < self.rank(self.relay))
     }
 
-    /// Sets or clears the timers of probes and random digests.
-    pub(super) fn look_for_suspects(&mut self, shared: &mut Shared<S>, now: Instant) {
+    /// Arms or cancels the timers for probes and random digests.
+    pub(super) fn poll_suspects(&mut self, shared: &mut Shared<S>, now: Instant) {
         let relevant = self.watch.suspects > 0 && self.peers().any(|peer| self.is_relevant(peer));
         if !relevant {
             self.watch.probe_at = NEVER;
@@ -330,20 +334,20 @@ impl<S: Storage> Relay<S> {
             self.watch.probe_at = after(now, self.probe_pause_us(shared, now));
         }
         if self.watch.digest_at == NEVER && self.keeps(Rule::RandomDigests) {
-            self.watch.digest_pause_us = DIGEST_US;
-            self.watch.digest_at = after(now, jittered(shared, DIGEST_US));
+            self.watch.digest_pause_us = DIGEST_INTERVAL_US;
+            self.watch.digest_at = after(now, jittered(shared, DIGEST_INTERVAL_US));
         }
     }
 
     fn probe_pause_us(&mut self, shared: &mut Shared<S>, now: Instant) -> u64 {
         if !self.is_root() {
-            let pause = self.watch.probe_pause_us.max(PROBE_UP_US);
-            self.watch.probe_pause_us = (2 * pause).min(LONGEST_US);
+            let pause = self.watch.probe_pause_us.max(UPSTREAM_PROBE_INTERVAL_US);
+            self.watch.probe_pause_us = (2 * pause).min(MAX_RETRY_INTERVAL_US);
             return pause;
         }
-        let base = (PROBE_ONE_US / self.watch.suspects.max(1) as u64).max(PROBE_LEAST_US);
+        let base = (ROOT_PROBE_INTERVAL_US / self.watch.suspects.max(1) as u64).max(MIN_ROOT_PROBE_INTERVAL_US);
         let quiet = since(now, self.quiet.last_change.max(self.watch.last_suspicion));
-        jittered(shared, base.max((quiet / 2).min(LONGEST_US)))
+        jittered(shared, base.max((quiet / 2).min(MAX_RETRY_INTERVAL_US)))
     }
 
     pub(super) fn probe(&mut self, shared: &mut Shared<S>, now: Instant) {
@@ -361,15 +365,16 @@ impl<S: Storage> Relay<S> {
         self.watch.probe_at = after(now, self.probe_pause_us(shared, now));
     }
 
-    /// After a change, random digests are sent at short intervals again.
-    pub(super) fn hurry_digests(&mut self, shared: &mut Shared<S>, now: Instant) {
-        self.watch.digest_pause_us = DIGEST_US;
-        if self.watch.digest_at != NEVER && self.watch.digest_at > after(now, DIGEST_US * 5 / 4) {
-            self.watch.digest_at = after(now, jittered(shared, DIGEST_US));
+    /// Resets the backoff of random digests after a change.
+    pub(super) fn reset_digest_backoff(&mut self, shared: &mut Shared<S>, now: Instant) {
+        self.watch.digest_pause_us = DIGEST_INTERVAL_US;
+        if self.watch.digest_at != NEVER && self.watch.digest_at > after(now, DIGEST_INTERVAL_US * 5 / 4) {
+            self.watch.digest_at = after(now, jittered(shared, DIGEST_INTERVAL_US));
         }
     }
 
-    /// A peer that is not suspected, and has had no random digest in this round. The next round begins when all have had one.
+    /// Picks an unsuspected peer that has had no random digest in this pass. A new pass starts when all peers have had
+    /// one.
     fn next_for_digest(&mut self, shared: &mut Shared<S>) -> Option<NodeIndex> {
         for _ in 0..2 {
             while let Some(peer) = shared.draw(&mut self.watch.digest_round) {
@@ -388,7 +393,7 @@ impl<S: Storage> Relay<S> {
             Self::write(shared, peer, Want::Nothing);
         }
         let pause = self.watch.digest_pause_us;
-        self.watch.digest_pause_us = (pause * 3 / 2).min(LONGEST_US);
+        self.watch.digest_pause_us = (pause * 3 / 2).min(MAX_RETRY_INTERVAL_US);
         self.watch.digest_at = after(now, jittered(shared, pause));
     }
 }

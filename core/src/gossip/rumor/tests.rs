@@ -1,4 +1,4 @@
-//! Tests of strategy `rumor`, one rule each, with one strategy and neighbours that exist only as messages.
+//! Tests of strategy `rumor` against simulated peers, one rule per test.
 
 mod anti_entropy;
 
@@ -24,7 +24,7 @@ fn questions(messages: Vec<Message>) -> Vec<Message> {
 // Push.
 
 #[test]
-fn the_first_push_after_a_quiet_interval_leaves_at_once_and_goes_to_fanout_peers() {
+fn the_first_push_after_an_idle_interval_goes_to_fanout_peers_immediately() {
     let mut bench = bench(9, &[]);
     bench.write();
     let pushed = pushes(bench.run(0));
@@ -36,7 +36,7 @@ fn the_first_push_after_a_quiet_interval_leaves_at_once_and_goes_to_fanout_peers
 }
 
 #[test]
-fn under_load_news_is_gathered_and_leaves_once_per_interval() {
+fn under_load_rumors_are_batched_into_one_push_per_interval() {
     let mut bench = bench(9, &[]);
     let mut pushed = Vec::new();
     for _ in 0..59 {
@@ -57,7 +57,7 @@ fn a_rumor_does_not_go_back_to_the_peer_it_came_from() {
 }
 
 #[test]
-fn a_rumor_does_not_go_to_a_peer_that_shows_it() {
+fn a_rumor_does_not_go_to_a_peer_that_has_it() {
     let mut bench = bench(3, &[]);
     bench.shows(1, 0, 1);
     bench.write();
@@ -81,7 +81,7 @@ fn a_rumor_is_pushed_once() {
 }
 
 #[test]
-fn a_peer_that_was_pushed_to_twice_and_is_not_heard_is_asked_for_an_answer() {
+fn two_unanswered_pushes_trigger_a_reply_request() {
     let mut bench = bench(2, &[]);
     let mut wants = Vec::new();
     for _ in 0..3 {
@@ -92,7 +92,7 @@ fn a_peer_that_was_pushed_to_twice_and_is_not_heard_is_asked_for_an_answer() {
 }
 
 #[test]
-fn a_silent_peer_is_pushed_to_ever_more_rarely_until_it_is_heard() {
+fn pushes_to_a_silent_peer_back_off_until_it_is_heard() {
     let mut bench = bench(2, &[]);
     let mut pushed = Vec::new();
     for _ in 0..30 {
@@ -108,7 +108,7 @@ fn a_silent_peer_is_pushed_to_ever_more_rarely_until_it_is_heard() {
 }
 
 #[test]
-fn dots_that_follow_each_other_wait_as_one_rumor() {
+fn consecutive_dots_merge_into_one_rumor() {
     let mut bench = bench(3, &[]);
     (0..3).for_each(|_| bench.write());
     bench.change(1, Some(1), Lane::Push);
@@ -123,13 +123,13 @@ fn a_rumor_that_joins_during_a_push_waits_for_the_next_one() {
     let now = bench.now;
     bench.policy.timeout(&mut bench.shared, &bench.rows, now);
     bench.write();
-    assert_eq!(bench.policy.rumors().len(), 1, "the push under way is as it was");
+    assert_eq!(bench.policy.rumors().len(), 1, "the push in progress is unchanged");
     assert_eq!(times(&pushes(bench.drain())), [0, 0]);
     assert_eq!(times(&pushes(bench.run(200))), [200, 200]);
 }
 
 #[test]
-fn when_too_many_rumors_wait_the_oldest_is_forgotten() {
+fn a_full_rumor_queue_drops_the_oldest() {
     let mut bench = bench(3, &[]);
     let limit = Small::LIMITS.rumors as u32;
     for at in 0..=limit {
@@ -143,7 +143,7 @@ fn when_too_many_rumors_wait_the_oldest_is_forgotten() {
 }
 
 #[test]
-fn a_rumor_that_is_forgotten_during_a_push_is_no_part_of_it_any_more() {
+fn a_dropped_rumor_is_removed_from_the_push_in_progress() {
     let mut bench = bench(3, &[]);
     bench.write();
     let now = bench.now;
@@ -158,7 +158,7 @@ fn a_rumor_that_is_forgotten_during_a_push_is_no_part_of_it_any_more() {
 }
 
 #[test]
-fn a_round_on_command_takes_the_rumors_that_wait_with_it() {
+fn a_manual_round_includes_pending_rumors() {
     let mut bench = bench(3, &[]);
     bench.write();
     bench.run(0);
@@ -203,7 +203,7 @@ fn a_tick_goes_only_to_peers_that_are_not_known_to_agree() {
 }
 
 #[test]
-fn a_peer_that_was_ticked_the_same_is_not_ticked_again_for_half_a_second_and_then_asked() {
+fn an_identical_tick_is_repeated_after_500_ms_with_a_reply_request() {
     let mut bench = bench(2, &[]);
     bench.change(0, None, Lane::Tick);
     let ticked: Vec<_> = bench.run(700).into_iter().filter(|message| message.lane == Some(Lane::Tick)).collect();
@@ -224,7 +224,7 @@ fn after_a_tick_the_next_one_is_timed_from_it_and_not_from_the_change() {
 }
 
 #[test]
-fn ticks_that_follow_each_other_go_to_peers_that_had_none() {
+fn consecutive_ticks_go_to_different_peers() {
     let mut bench = bench(4, &[]);
     bench.change(0, None, Lane::Tick);
     let mut ticked = bench.run(400);
@@ -233,16 +233,16 @@ fn ticks_that_follow_each_other_go_to_peers_that_had_none() {
 }
 
 #[test]
-fn a_counter_that_differs_at_a_peer_is_ticked_without_a_change_here() {
+fn a_differing_counter_triggers_a_tick_without_a_local_change() {
     let mut bench = bench(2, &[]);
     bench.hear(Observed { lane: Lane::Tick, ..message(1) });
     assert_eq!(bench.run(100).iter().filter(|message| message.lane == Some(Lane::Tick)).count(), 1);
 }
 
-// Silence and answers.
+// Quiescence and responses.
 
 #[test]
-fn a_node_that_knows_all_to_agree_has_no_timer_and_no_rumors() {
+fn a_converged_node_has_no_timers_and_no_rumors() {
     let mut bench = bench(3, &[]);
     bench.start();
     bench.write();
@@ -255,7 +255,7 @@ fn a_node_that_knows_all_to_agree_has_no_timer_and_no_rumors() {
 }
 
 #[test]
-fn a_push_that_is_under_way_keeps_its_rumors_when_the_node_settles() {
+fn a_push_in_progress_keeps_its_rumors_on_convergence() {
     let mut bench = bench(3, &[]);
     bench.write();
     let now = bench.now;
@@ -266,7 +266,7 @@ fn a_push_that_is_under_way_keeps_its_rumors_when_the_node_settles() {
 }
 
 #[test]
-fn a_settled_node_tells_a_peer_that_does_not_know_once() {
+fn a_converged_node_notifies_an_unconverged_peer_once() {
     let mut bench = bench(3, &[]);
     bench.shared.agreement.join_all();
     let unsettled = Observed { equal: true, ..message(1) };
@@ -275,20 +275,20 @@ fn a_settled_node_tells_a_peer_that_does_not_know_once() {
 }
 
 #[test]
-fn a_settled_node_says_nothing_to_a_peer_that_knows() {
+fn a_converged_node_sends_nothing_to_a_converged_peer() {
     let mut bench = bench(3, &[]);
     bench.shared.agreement.join_all();
     assert!(bench.hear(Observed { equal: true, peer_settled: true, ..message(1) }).is_empty());
 }
 
 #[test]
-fn a_node_that_is_not_settled_says_nothing_to_a_peer_that_agrees() {
+fn an_unconverged_node_sends_nothing_to_a_peer_that_agrees() {
     let mut bench = bench(3, &[]);
     assert!(bench.hear(Observed { equal: true, ..message(1) }).is_empty());
 }
 
 #[test]
-fn whoever_asks_is_answered_with_what_it_lacks() {
+fn a_request_is_answered_with_the_missing_entries() {
     let mut bench = bench(3, &[]);
     for (equal, want) in [(false, Want::Reply), (false, Want::Gap), (true, Want::Reply)] {
         let answers = bench.hear(Observed { equal, want, ..message(1) });
@@ -298,14 +298,14 @@ fn whoever_asks_is_answered_with_what_it_lacks() {
 }
 
 #[test]
-fn an_answer_asks_for_what_is_lacking_here() {
+fn a_response_requests_locally_missing_entries() {
     let mut bench = bench(3, &[]);
-    let asked = Observed { want: Want::Reply, lacking: true, ..message(1) };
+    let asked = Observed { want: Want::Reply, can_pull: true, ..message(1) };
     assert_eq!(bench.hear(asked)[0].want, Want::Gap);
 }
 
 #[test]
-fn a_newer_session_of_a_peer_makes_a_silent_node_ask_again() {
+fn a_peers_new_incarnation_ends_quiescence() {
     for (off, asks) in [(&[][..], true), (&[Rule::Asking][..], false)] {
         let mut bench = bench(3, off);
         bench.start();
@@ -319,17 +319,17 @@ fn a_newer_session_of_a_peer_makes_a_silent_node_ask_again() {
 }
 
 #[test]
-fn a_session_that_was_taken_makes_a_silent_node_ask_again() {
+fn an_incarnation_bump_ends_quiescence() {
     let mut bench = bench(3, &[]);
     let me = bench.shared.me();
     bench.policy.view_changed(&mut bench.shared, me, bench.now);
     assert!(!questions(bench.run(3_000)).is_empty());
 }
 
-// Choices and commands.
+// Configuration and commands.
 
 #[test]
-fn a_shorter_interval_shortens_timers_that_run() {
+fn a_shorter_interval_shortens_armed_timers() {
     let mut bench = bench(3, &[]);
     bench.shared.configure(2, Some(5_000));
     bench.write();
@@ -341,7 +341,7 @@ fn a_shorter_interval_shortens_timers_that_run() {
 }
 
 #[test]
-fn a_longer_interval_leaves_timers_that_run_as_they_are() {
+fn a_longer_interval_does_not_change_armed_timers() {
     let mut bench = bench(3, &[]);
     bench.write();
     bench.run(0);
@@ -352,7 +352,7 @@ fn a_longer_interval_leaves_timers_that_run_as_they_are() {
 }
 
 #[test]
-fn a_round_on_command_sends_what_is_lacking_to_fanout_peers_and_nothing_else() {
+fn a_manual_round_sends_only_missing_data_to_fanout_peers() {
     let mut bench = bench(9, &[]);
     let now = bench.now;
     assert_eq!(bench.policy.round_now(&mut bench.shared, &bench.rows, now), (2, 0));
@@ -363,7 +363,7 @@ fn a_round_on_command_sends_what_is_lacking_to_fanout_peers_and_nothing_else() {
 }
 
 #[test]
-fn after_a_round_on_command_the_next_push_is_an_interval_later() {
+fn a_manual_round_delays_the_next_push_by_an_interval() {
     let mut bench = bench(9, &[]);
     bench.write();
     bench.policy.round_now(&mut bench.shared, &bench.rows, bench.now);
@@ -373,7 +373,7 @@ fn after_a_round_on_command_the_next_push_is_an_interval_later() {
 }
 
 #[test]
-fn at_the_end_of_input_what_waits_leaves_once_and_no_timer_runs() {
+fn end_of_input_sends_pending_data_once_and_stops_timers() {
     let mut bench = bench(9, &[]);
     bench.start();
     bench.write();
@@ -389,9 +389,9 @@ fn at_the_end_of_input_what_waits_leaves_once_and_no_timer_runs() {
 }
 
 #[test]
-fn a_node_alone_has_no_timer() {
+fn a_single_node_arms_no_timer() {
     let mut bench = bench(1, &[]);
-    bench.policy.start(&mut bench.shared, crate::gossip::policy::Began::ByItself, bench.now);
+    bench.policy.start(&mut bench.shared, crate::gossip::policy::StartReason::Timeout, bench.now);
     bench.write();
     bench.change(0, None, Lane::Tick);
     assert_eq!(bench.policy.next_timeout(), None);
@@ -415,7 +415,7 @@ fn rounds_are_pushes_ticks_and_exchanges_of_digests() {
 }
 
 #[test]
-fn a_change_in_the_moment_of_a_tick_waits_for_the_next_one() {
+fn a_change_at_the_time_of_a_tick_waits_for_the_next_tick() {
     let mut bench = bench(3, &[]);
     bench.change(0, None, Lane::Tick);
     bench.run(100);
@@ -427,7 +427,7 @@ fn a_change_in_the_moment_of_a_tick_waits_for_the_next_one() {
 }
 
 #[test]
-fn a_push_of_a_peer_that_differs_is_no_reason_for_a_tick() {
+fn a_push_from_a_differing_peer_does_not_trigger_a_tick() {
     let mut bench = bench(3, &[]);
     bench.hear(message(1));
     bench.hear(Observed { lane: Lane::Tick, equal: true, same_view: false, ..message(2) });
@@ -435,7 +435,7 @@ fn a_push_of_a_peer_that_differs_is_no_reason_for_a_tick() {
 }
 
 #[test]
-fn the_pause_between_two_exchanges_follows_from_the_time_since_the_last_change() {
+fn the_digest_interval_depends_on_the_idle_time() {
     let mut bench = bench(3, &[]);
     bench.write();
     let pause = |bench: &Bench<Rumor<Small>>, lane, quiet_ms| {
@@ -447,18 +447,18 @@ fn the_pause_between_two_exchanges_follows_from_the_time_since_the_last_change()
 }
 
 #[test]
-fn a_push_finds_the_one_peer_of_32_that_lacks_the_rumor() {
+fn a_push_finds_the_only_peer_of_32_that_is_missing_the_rumor() {
     let nodes = Small::LIMITS.nodes;
     let mut bench = bench(nodes, &[]);
     bench.shared.configure(1, None);
-    // All but one hold the value.
+    // All peers but one have the value.
     (1..nodes as u32 - 1).for_each(|peer| bench.shows(peer, 0, 1));
     bench.write();
     assert_eq!(receivers(&pushes(bench.run(0))), [nodes as u32 - 1]);
 }
 
 #[test]
-fn a_peer_that_was_written_to_less_than_an_interval_ago_is_not_ticked() {
+fn a_tick_skips_peers_contacted_within_the_last_interval() {
     let mut bench = bench(2, &[]);
     bench.change(0, None, Lane::Tick);
     bench.run(50);

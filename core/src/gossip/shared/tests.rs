@@ -1,4 +1,4 @@
-//! Tests of `Shared`, one rule each.
+//! Tests of `Shared`, one rule per test.
 
 use rand_core::SeedableRng as _;
 
@@ -21,7 +21,7 @@ fn holding(nodes: usize, node: u32, seqs: u64) -> Rows<Small> {
 }
 
 #[test]
-fn who_agrees_agrees_in_one_view() {
+fn agreement_is_valid_for_one_view() {
     for (off, agrees) in [(&[][..], false), (&[Rule::Views][..], true)] {
         let mut shared = shared(3, 0, off);
         shared.refresh(1);
@@ -32,9 +32,10 @@ fn who_agrees_agrees_in_one_view() {
     }
 }
 
-/// A silent one would be told, and acknowledge that when all should be quiet. It holds also for a node whose own list was right from its start.
+/// Otherwise a silent member would be sent a membership notice, and would acknowledge it when the cluster should be
+/// quiescent. This also applies to a node whose initial member list was already correct.
 #[test]
-fn a_member_that_is_known_to_agree_is_not_told_that_it_is_one() {
+fn an_agreeing_member_is_not_sent_a_membership_notice() {
     let mut members = Members::<Heap>::new(8, 16);
     members.set("n0", ["n0", "n1", "n2"].into_iter()).unwrap();
     let mut shared = Shared::unfilled(3, members.me(), &Heap::LIMITS, XorShiftRng::seed_from_u64(1), SESSION);
@@ -47,7 +48,7 @@ fn a_member_that_is_known_to_agree_is_not_told_that_it_is_one() {
 }
 
 #[test]
-fn who_agrees_agrees_on_one_state() {
+fn agreement_is_valid_for_one_state() {
     let mut shared = shared(3, 0, &[]);
     shared.refresh(1);
     shared.agreement.join_all();
@@ -58,7 +59,7 @@ fn who_agrees_agrees_on_one_state() {
 }
 
 #[test]
-fn a_message_of_an_older_session_is_known_as_such_and_makes_nobody_heard() {
+fn a_stale_message_does_not_mark_the_peer_as_heard() {
     let mut shared = shared(3, 0, &[]);
     assert_eq!(shared.meet(PEER, SESSION - 1, MS(0)), Session::Old);
     assert!(!shared.peers.was_heard(PEER));
@@ -67,7 +68,7 @@ fn a_message_of_an_older_session_is_known_as_such_and_makes_nobody_heard() {
 }
 
 #[test]
-fn a_message_of_a_newer_session_voids_what_was_known_and_is_heard() {
+fn a_new_incarnation_resets_the_peer_and_marks_it_as_heard() {
     let mut shared = shared(3, 0, &[]);
     shared.peers.learn_own(PEER, 9);
     let before = shared.view_name();
@@ -77,7 +78,7 @@ fn a_message_of_a_newer_session_voids_what_was_known_and_is_heard() {
 }
 
 #[test]
-fn a_session_of_this_node_is_learned_from_nobody() {
+fn the_own_incarnation_is_never_learned_from_peers() {
     let mut shared = shared(3, 0, &[]);
     let before = shared.view_name();
     assert!(!shared.learn_session(NodeIndex(0), SESSION + 5));
@@ -85,7 +86,7 @@ fn a_session_of_this_node_is_learned_from_nobody() {
 }
 
 #[test]
-fn what_stands_for_digest_and_view_changes_with_each_of_them() {
+fn the_key_depends_on_both_digest_and_view() {
     let mut shared = shared(3, 0, &[]);
     shared.refresh(1);
     let first = shared.key();
@@ -97,7 +98,7 @@ fn what_stands_for_digest_and_view_changes_with_each_of_them() {
 }
 
 #[test]
-fn a_node_that_refused_entries_says_so_for_a_minute_or_until_it_has_all() {
+fn a_refusal_is_reported_for_a_minute_or_until_states_are_equal() {
     let mut shared = shared(3, 0, &[]);
     assert!(!shared.refuses(MS(0)));
     shared.note_refusals(true, false, MS(0));
@@ -110,28 +111,28 @@ fn a_node_that_refused_entries_says_so_for_a_minute_or_until_it_has_all() {
 }
 
 #[test]
-fn a_peer_lacks_what_it_has_not_shown_unless_it_agrees() {
+fn a_peer_is_missing_unreported_data_unless_it_agrees() {
     let mut shared = shared(3, 0, &[]);
     let rows = holding(3, 0, 4);
-    assert!(shared.lacks(PEER, &rows));
+    assert!(shared.is_missing_data(PEER, &rows));
     shared.peers.learn(PEER, RowId(0), 3);
-    assert!(shared.lacks(PEER, &rows));
+    assert!(shared.is_missing_data(PEER, &rows));
     shared.peers.learn(PEER, RowId(0), 4);
-    assert!(!shared.lacks(PEER, &rows));
+    assert!(!shared.is_missing_data(PEER, &rows));
     shared.agreement.insert(OTHER);
-    assert!(!shared.lacks(OTHER, &rows));
+    assert!(!shared.is_missing_data(OTHER, &rows));
 }
 
 #[test]
-fn a_dot_beyond_the_frontier_is_lacking_too() {
+fn a_dot_beyond_the_frontier_also_counts_as_missing() {
     let shared = shared(3, 0, &[]);
     let mut rows = rows(3);
     rows.mark(Dot { row: RowId(0), seq: 2 });
-    assert!(shared.lacks(PEER, &rows));
+    assert!(shared.is_missing_data(PEER, &rows));
 }
 
 #[test]
-fn a_rumor_is_news_to_whoever_did_not_send_or_show_it() {
+fn a_rumor_is_new_to_peers_that_neither_sent_nor_reported_it() {
     let range = DotRange { row: RowId(1), from: 2, to: 4, source: Some(PEER) };
     assert!(!range.is_news_to(PEER, &[]));
     assert!(range.is_news_to(OTHER, &[]) && range.is_news_to(OTHER, &[9, 3]));
@@ -139,7 +140,7 @@ fn a_rumor_is_news_to_whoever_did_not_send_or_show_it() {
 }
 
 #[test]
-fn everybody_has_what_the_peer_with_the_least_has() {
+fn everybody_has_returns_the_minimum_over_peers() {
     let mut shared = shared(3, 0, &[]);
     shared.peers.learn_own(PEER, 7);
     assert_eq!(shared.everybody_has(9), 0);
@@ -150,7 +151,7 @@ fn everybody_has_what_the_peer_with_the_least_has() {
 }
 
 #[test]
-fn a_peer_is_assumed_to_hold_what_it_made_in_its_present_life() {
+fn a_peer_is_assumed_to_have_its_own_current_epoch() {
     let rows = holding(3, 1, 4);
     let row = rows.get(RowId(1));
     let assumed = |epoch| Assumed { frontiers: &[[0; SNAPSHOTS], [3; SNAPSHOTS]], at: Some(0), epoch, refuses: false };
@@ -169,17 +170,17 @@ fn jitter_is_a_quarter_either_way() {
 }
 
 #[test]
-fn no_pause_is_too_long_to_be_drawn() {
+fn jitter_handles_very_long_intervals() {
     let mut shared = shared(3, 0, &[]);
     let ms = u64::MAX / 2;
     assert!(shared.jittered(ms) >= ms - ms / 4);
 }
 
 #[test]
-fn the_source_is_the_same_peer_for_five_seconds_after_its_last_part() {
+fn the_source_expires_five_seconds_after_its_last_part() {
     let mut shared = shared(4, 0, &[]);
-    assert!(shared.handed_over(PEER, MS(0)));
-    assert!(!shared.handed_over(OTHER, MS(1_000)) && shared.handed_over(PEER, MS(1_000)));
+    assert!(shared.record_transfer_from(PEER, MS(0)));
+    assert!(!shared.record_transfer_from(OTHER, MS(1_000)) && shared.record_transfer_from(PEER, MS(1_000)));
     assert_eq!([5_999, 6_000].map(|ms| shared.source(MS(ms))), [Some(PEER), None]);
-    assert!(shared.handed_over(OTHER, MS(6_000)));
+    assert!(shared.record_transfer_from(OTHER, MS(6_000)));
 }

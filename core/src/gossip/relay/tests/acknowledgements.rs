@@ -1,9 +1,9 @@
-//! Tests: what counts as an acknowledgement, which peer owes one, and what is sent again if none comes.
+//! Tests of acknowledgements and retransmission.
 
 use super::*;
 
 #[test]
-fn an_echo_acknowledges_whatever_else_the_peer_lacks_by_then() {
+fn an_echo_acknowledges_even_if_the_peer_is_missing_newer_changes() {
     for (off, asked) in [(&[][..], 0), (&[Rule::Echo][..], 1)] {
         let mut bench = bench(2, 0, off);
         bench.write();
@@ -29,7 +29,7 @@ fn entries_from_a_peer_are_acknowledged_within_an_interval_by_an_empty_message()
 }
 
 #[test]
-fn an_acknowledgement_that_is_due_is_not_put_off_by_further_entries() {
+fn further_entries_do_not_postpone_an_acknowledgement() {
     let mut bench = bench(5, 2, &[]);
     let data = |bench: &Bench<_>| Observed { data: true, ..next(bench, 4) };
     let first = data(&bench);
@@ -50,7 +50,7 @@ fn a_flush_is_acknowledged_by_a_full_message_within_an_interval_and_a_second() {
 }
 
 #[test]
-fn sessions_are_acknowledged_like_entries() {
+fn incarnations_are_acknowledged_like_entries() {
     let mut bench = bench(5, 2, &[]);
     let named = Observed { sessions: true, ..next(&bench, 4) };
     bench.hear(named);
@@ -58,7 +58,7 @@ fn sessions_are_acknowledged_like_entries() {
 }
 
 #[test]
-fn whatever_else_is_written_acknowledges() {
+fn any_message_carries_the_acknowledgement() {
     let mut bench = bench(5, 2, &[]);
     let data = Observed { data: true, ..next(&bench, 4) };
     bench.hear(data);
@@ -86,12 +86,12 @@ fn the_echo_of_a_later_message_shows_that_entries_were_lost() {
 }
 
 #[test]
-fn what_was_taken_for_lost_is_sent_again_at_growing_intervals() {
+fn retransmissions_back_off_exponentially() {
     for (off, expected) in [(&[][..], &[0, 500, 1_500, 3_500][..]), (&[Rule::Window][..], &[0, 10, 20, 30][..])] {
         let mut bench = bench(2, 0, off);
         let mut refilled = Vec::new();
         while refilled.len() < 4 {
-            if bench.policy.refill(NodeIndex(1), bench.now) {
+            if bench.policy.retransmit(NodeIndex(1), bench.now) {
                 refilled.push(bench.ms());
             }
             bench.now = bench.now.plus_ms(10);
@@ -101,24 +101,24 @@ fn what_was_taken_for_lost_is_sent_again_at_growing_intervals() {
 }
 
 #[test]
-fn a_peer_that_shows_all_it_was_sent_begins_the_intervals_anew() {
+fn a_full_confirmation_resets_the_retransmission_backoff() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(0);
     assert!((0..3).all(|_| {
         bench.now = bench.now.plus_ms(5_000);
-        bench.policy.refill(NodeIndex(1), bench.now)
+        bench.policy.retransmit(NodeIndex(1), bench.now)
     }));
     bench.shows(1, 0, 1);
     let shown = next(&bench, 1);
     bench.hear(shown);
-    assert!(bench.policy.refill(NodeIndex(1), bench.now));
+    assert!(bench.policy.retransmit(NodeIndex(1), bench.now));
     bench.now = bench.now.plus_ms(500);
-    assert!(bench.policy.refill(NodeIndex(1), bench.now));
+    assert!(bench.policy.retransmit(NodeIndex(1), bench.now));
 }
 
 #[test]
-fn an_echo_of_entries_that_the_digest_does_not_show_is_no_reason_to_send_them_again() {
+fn an_echo_without_a_matching_digest_does_not_trigger_retransmission() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(10);
@@ -130,16 +130,16 @@ fn an_echo_of_entries_that_the_digest_does_not_show_is_no_reason_to_send_them_ag
 }
 
 #[test]
-fn a_view_that_was_told_may_take_a_round_trip_and_two_deviations_to_show() {
+fn the_view_timeout_is_one_rtt_plus_two_deviations() {
     let mut bench = bench(2, 0, &[]);
-    let patience_us = |bench: &Bench<Relay<Small>>| Policy::<Small>::patience_us(&bench.policy, NodeIndex(1));
-    assert_eq!(patience_us(&bench), 337_500);
+    let loss_timeout_us = |bench: &Bench<Relay<Small>>| Policy::<Small>::loss_timeout_us(&bench.policy, NodeIndex(1));
+    assert_eq!(loss_timeout_us(&bench), 337_500);
     bench.policy.delivery_mut(NodeIndex(1)).path.sample(160_000, Instant::ZERO);
-    assert_eq!(patience_us(&bench), 180_000);
+    assert_eq!(loss_timeout_us(&bench), 180_000);
 }
 
 #[test]
-fn a_flush_of_another_relay_and_entries_of_the_own_one_are_acknowledged_within_an_interval() {
+fn foreign_flushes_and_non_flush_entries_are_acknowledged_within_an_interval() {
     for (from, relay, flush_ms) in [(4, 4, Some(T as u32)), (0, 0, None)] {
         let mut bench = bench(5, 2, &[]);
         let observed = next_with(&bench, from, |control| {
@@ -151,7 +151,7 @@ fn a_flush_of_another_relay_and_entries_of_the_own_one_are_acknowledged_within_a
 }
 
 #[test]
-fn what_a_peer_does_not_show_a_round_trip_later_is_sent_again() {
+fn entries_unconfirmed_after_one_rtt_are_retransmitted() {
     for (ms, again) in [(330, 0), (340, 1)] {
         let mut bench = bench(2, 0, &[]);
         bench.write();
@@ -164,7 +164,7 @@ fn what_a_peer_does_not_show_a_round_trip_later_is_sent_again() {
 }
 
 #[test]
-fn an_echo_of_an_earlier_message_gives_the_later_one_its_own_time() {
+fn an_earlier_echo_gives_the_later_message_its_own_deadline() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(10);

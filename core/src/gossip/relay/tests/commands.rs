@@ -1,9 +1,9 @@
-//! Tests: configuration while a node runs, rounds on command, and the end of input.
+//! Tests of runtime configuration, manually triggered rounds and the end of input.
 
 use super::*;
 
 #[test]
-fn a_shorter_interval_shortens_timers_that_run() {
+fn a_shorter_interval_shortens_armed_timers() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(0);
@@ -15,7 +15,7 @@ fn a_shorter_interval_shortens_timers_that_run() {
 }
 
 #[test]
-fn a_round_on_command_sends_what_is_lacking_and_nothing_else() {
+fn a_manual_round_sends_only_missing_data() {
     let mut bench = bench(5, 2, &[]);
     let now = bench.now;
     assert_eq!(bench.policy.round_now(&mut bench.shared, &bench.rows, now), (1, 0));
@@ -26,7 +26,7 @@ fn a_round_on_command_sends_what_is_lacking_and_nothing_else() {
 }
 
 #[test]
-fn at_the_end_of_input_what_waits_leaves_once_and_no_timer_runs() {
+fn end_of_input_sends_pending_data_once_and_stops_timers() {
     let mut bench = bench(3, 0, &[]);
     bench.write();
     bench.run(0);

@@ -1,10 +1,10 @@
-//! Tests: what a node asks for when it sees that it lacks entries, and what the answer to such a question holds.
+//! Tests of gap requests and their responses.
 
 use super::*;
 use crate::gossip::send_window::Goal;
 
 #[test]
-fn what_a_full_message_does_not_fill_is_asked_for_at_once() {
+fn a_gap_after_a_full_message_is_requested_immediately() {
     for (off, asked) in [(&[][..], 1), (&[Rule::Gaps][..], 0)] {
         let mut bench = bench(3, 2, off);
         bench.shows(0, 0, 5);
@@ -14,7 +14,7 @@ fn what_a_full_message_does_not_fill_is_asked_for_at_once() {
 }
 
 #[test]
-fn where_delays_vary_much_a_gap_may_close_by_itself_first() {
+fn high_jitter_delays_a_gap_request() {
     let mut bench = bench(3, 2, &[]);
     vary(&mut bench, 0, [100, 300]);
     bench.shows(0, 0, 5);
@@ -24,7 +24,7 @@ fn where_delays_vary_much_a_gap_may_close_by_itself_first() {
 }
 
 #[test]
-fn what_a_message_that_is_not_full_does_not_fill_may_come_from_the_relay_in_time() {
+fn a_gap_after_a_partial_message_waits_for_the_relay() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
     let gap = Observed { behind: true, data: true, ..next(&bench, 4) };
@@ -33,7 +33,7 @@ fn what_a_message_that_is_not_full_does_not_fill_may_come_from_the_relay_in_time
 }
 
 #[test]
-fn a_gap_that_stays_open_is_asked_for_ever_more_rarely() {
+fn gap_requests_back_off() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
     let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 4) };
@@ -53,7 +53,7 @@ fn a_gap_that_has_closed_is_not_asked_for_again() {
 }
 
 #[test]
-fn the_rest_of_a_message_that_was_cut_is_asked_for_but_not_within_100_ms_of_the_last_message() {
+fn the_rest_of_a_truncated_message_is_requested_at_most_every_100_ms() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
     let part = |bench: &Bench<_>| Observed { behind: true, data: true, news: true, truncated: true, ..next(bench, 4) };
@@ -66,7 +66,7 @@ fn the_rest_of_a_message_that_was_cut_is_asked_for_but_not_within_100_ms_of_the_
 }
 
 #[test]
-fn while_one_peer_hands_over_in_parts_no_other_is_asked_for_much() {
+fn no_second_bulk_transfer_is_requested_during_the_first() {
     for (far_behind, questions) in [(true, 0), (false, 1)] {
         let mut bench = bench(5, 2, &[]);
         bench.shows(4, 0, 5);
@@ -79,7 +79,7 @@ fn while_one_peer_hands_over_in_parts_no_other_is_asked_for_much() {
 }
 
 #[test]
-fn a_full_message_that_shows_a_gap_hurries_a_question_that_was_to_come_later() {
+fn a_full_message_with_a_gap_advances_a_scheduled_request() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
     let shown = Observed { behind: true, ..next(&bench, 4) };
@@ -87,11 +87,11 @@ fn a_full_message_that_shows_a_gap_hurries_a_question_that_was_to_come_later() {
     let full = Observed { full: true, behind: true, ..next(&bench, 4) };
     assert_eq!(asking(&bench.hear(full), Want::Gap).len(), 1);
     let again = Observed { full: true, behind: true, ..next(&bench, 4) };
-    assert!(bench.hear(again).is_empty(), "the answer may be under way");
+    assert!(bench.hear(again).is_empty(), "the answer may be in flight");
 }
 
 #[test]
-fn the_first_who_hands_over_goes_on_with_it_although_another_does_the_same() {
+fn the_first_source_of_a_bulk_transfer_is_kept() {
     let mut bench = bench(5, 2, &[]);
     for peer in [4, 3] {
         bench.shows(peer, 0, 5);
@@ -103,7 +103,7 @@ fn the_first_who_hands_over_goes_on_with_it_although_another_does_the_same() {
 }
 
 #[test]
-fn a_question_for_a_gap_is_answered_unless_an_answer_may_be_under_way() {
+fn a_gap_request_is_answered_unless_a_response_is_in_flight() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     bench.shows(0, 2, 1);
@@ -120,7 +120,7 @@ fn a_question_for_a_gap_is_answered_unless_an_answer_may_be_under_way() {
 }
 
 #[test]
-fn answers_to_one_peer_are_100_ms_apart_and_those_that_come_sooner_become_one() {
+fn replies_within_100_ms_are_coalesced() {
     let mut bench = bench(5, 2, &[]);
     let question = |bench: &Bench<_>| Observed { want: Want::Reply, equal: true, ..next(bench, 4) };
     let first = question(&bench);
@@ -134,7 +134,7 @@ fn answers_to_one_peer_are_100_ms_apart_and_those_that_come_sooner_become_one() 
 }
 
 #[test]
-fn a_question_of_a_peer_that_differs_is_answered_in_full_when_there_is_no_traffic() {
+fn an_idle_node_answers_a_differing_peer_with_a_delta() {
     let mut bench = bench(5, 2, &[]);
     let question = |bench: &Bench<_>| Observed { want: Want::Reply, ..next(bench, 4) };
     let busy = question(&bench);
@@ -158,19 +158,26 @@ fn a_peer_that_diverged_is_sent_everything() {
 }
 
 #[test]
-fn a_peer_is_handed_nothing_while_a_window_is_under_way() {
+fn no_entries_are_sent_while_the_window_is_full() {
     for (off, full) in [(&[][..], false), (&[Rule::Window][..], true)] {
         let mut bench = bench(5, 2, off);
         bench.write();
         let window = bench.shared.peers.window(NodeIndex(4));
-        bench.shared.peers.filled(NodeIndex(4), Goal { row: RowId(2), seq: 1, ord: 0 }, window, 1, false, bench.now);
+        bench.shared.peers.record_entries_sent(
+            NodeIndex(4),
+            Goal { row: RowId(2), seq: 1, ord: 0 },
+            window,
+            1,
+            false,
+            bench.now,
+        );
         let question = Observed { want: Want::Gap, ..next(&bench, 4) };
         assert_eq!(to(&bench.hear(question), 4)[0].full, full, "{off:?}");
     }
 }
 
 #[test]
-fn a_change_that_comes_with_a_new_session_is_traffic_as_any_other() {
+fn a_change_that_comes_with_a_new_incarnation_counts_as_traffic() {
     let mut bench = bench(5, 2, &[]);
     bench.run(10_000);
     bench.shared.learn_session(NodeIndex(4), SESSION + 1);
@@ -181,8 +188,8 @@ fn a_change_that_comes_with_a_new_session_is_traffic_as_any_other() {
 }
 
 #[test]
-fn a_gap_is_waited_for_during_four_deviations_if_these_are_above_30_ms() {
-    // The deviation is a sixteenth of a single sample.
+fn a_gap_request_waits_four_deviations_if_the_deviation_exceeds_30_ms() {
+    // After a single sample, the deviation is one sixteenth of that sample.
     for (sample_us, at) in [(480_000, 0), (496_000, 124)] {
         let mut bench = bench(3, 2, &[]);
         bench.policy.delivery_mut(NodeIndex(0)).path.sample(sample_us, Instant::ZERO);
@@ -196,7 +203,7 @@ fn a_gap_is_waited_for_during_four_deviations_if_these_are_above_30_ms() {
 }
 
 #[test]
-fn an_answer_to_a_question_is_under_way_for_a_round_trip_and_two_deviations_or_until_its_echo() {
+fn a_response_is_in_flight_for_one_rtt_plus_two_deviations_or_until_echoed() {
     for (ms, echoes, answered) in [(337, false, false), (338, false, true), (50, true, true)] {
         let mut bench = bench(4, 2, &[]);
         bench.write();
@@ -222,7 +229,7 @@ fn answers_to_one_peer_may_be_exactly_100_ms_apart() {
 }
 
 #[test]
-fn there_is_traffic_until_a_change_may_be_acknowledged() {
+fn a_node_is_busy_until_the_acknowledgement_timeout_after_a_change() {
     for (ms, full) in [(A, false), (A + 1, true)] {
         let mut bench = bench(5, 2, &[]);
         bench.write();
@@ -233,7 +240,7 @@ fn there_is_traffic_until_a_change_may_be_acknowledged() {
 }
 
 #[test]
-fn what_a_cut_message_without_news_and_news_without_a_cut_leave_open_is_not_asked_for_at_once() {
+fn an_immediate_gap_request_needs_both_truncation_and_new_entries() {
     for (truncated, news) in [(true, false), (false, true)] {
         let mut bench = bench(5, 2, &[]);
         bench.shows(4, 0, 5);

@@ -1,8 +1,8 @@
-//! Tests: how all nodes learn that all members agree, and what ends that.
+//! Tests of entering and leaving quiescence.
 
 use super::*;
 
-/// All `peers` show that they hold what this node holds.
+/// Each of `peers` reports the same state as this node.
 fn settle(bench: &mut Bench<Relay<Small>>, peers: &[u32]) -> Vec<Message> {
     let mut written = Vec::new();
     for peer in peers {
@@ -13,7 +13,7 @@ fn settle(bench: &mut Bench<Relay<Small>>, peers: &[u32]) -> Vec<Message> {
 }
 
 #[test]
-fn a_root_that_is_settled_says_so_once_to_each_and_then_nothing() {
+fn a_converged_root_announces_stable_once_per_peer() {
     let mut bench = bench(3, 0, &[]);
     bench.write();
     bench.run(0);
@@ -26,7 +26,7 @@ fn a_root_that_is_settled_says_so_once_to_each_and_then_nothing() {
 }
 
 #[test]
-fn a_suspect_that_comes_back_is_told_that_all_is_well_and_nobody_else_is_told_again() {
+fn only_a_recovered_suspect_is_sent_stable_again() {
     let mut bench = bench(3, 0, &[]);
     bench.write();
     run_with(&mut bench, &[1], A + 2 * RTO);
@@ -38,7 +38,7 @@ fn a_suspect_that_comes_back_is_told_that_all_is_well_and_nobody_else_is_told_ag
 }
 
 #[test]
-fn a_change_ends_the_word_that_all_is_well() {
+fn a_change_clears_stable() {
     let mut bench = bench(3, 0, &[]);
     settle(&mut bench, &[1, 2]);
     assert!(bench.policy.quiet.stable);
@@ -48,7 +48,7 @@ fn a_change_ends_the_word_that_all_is_well() {
 }
 
 #[test]
-fn a_peer_that_shows_another_state_ends_the_word_that_all_is_well() {
+fn a_peer_with_a_different_state_clears_stable() {
     let mut bench = bench(3, 0, &[]);
     settle(&mut bench, &[1, 2]);
     let other = next(&bench, 2);
@@ -57,7 +57,7 @@ fn a_peer_that_shows_another_state_ends_the_word_that_all_is_well() {
 }
 
 #[test]
-fn a_root_says_that_all_is_well_only_when_all_members_agree() {
+fn a_root_announces_stable_only_when_all_members_agree() {
     for (off, says) in [(&[][..], false), (&[Rule::StableByAll][..], true)] {
         let mut bench = bench(3, 0, off);
         bench.write();
@@ -69,17 +69,17 @@ fn a_root_says_that_all_is_well_only_when_all_members_agree() {
 }
 
 #[test]
-fn the_word_of_the_relay_counts_when_all_members_agree() {
+fn stable_from_the_relay_is_accepted_when_all_members_agree() {
     for (off, counts) in [(&[][..], false), (&[Rule::StableByAll][..], true)] {
         let mut bench = bench(3, 2, off);
         let word = next_with(&bench, 0, |control| control.stable = true);
-        bench.policy.hear_stable(&bench.shared, &Observed { equal: true, ..word });
+        bench.policy.handle_stable(&bench.shared, &Observed { equal: true, ..word });
         assert_eq!(bench.policy.quiet.stable, counts, "{off:?}");
     }
 }
 
 #[test]
-fn the_word_of_a_relay_that_differs_does_not_count() {
+fn stable_from_a_differing_relay_is_ignored() {
     let mut bench = bench(3, 2, &[Rule::StableByAll]);
     let word = next_with(&bench, 0, |control| control.stable = true);
     bench.hear(word);
@@ -87,7 +87,7 @@ fn the_word_of_a_relay_that_differs_does_not_count() {
 }
 
 #[test]
-fn who_has_not_heard_that_all_is_well_asks_its_relay() {
+fn a_node_without_a_stable_announcement_polls_its_relay() {
     for (off, asks) in [(&[][..], true), (&[Rule::StableWord][..], false)] {
         let mut bench = bench(3, 2, off);
         bench.write();
@@ -101,7 +101,7 @@ fn who_has_not_heard_that_all_is_well_asks_its_relay() {
 }
 
 #[test]
-fn a_node_passes_the_word_on_to_its_children() {
+fn a_node_forwards_stable_to_its_children() {
     let mut bench = bench(4, 2, &[]);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
     bench.hear(child);
@@ -112,7 +112,7 @@ fn a_node_passes_the_word_on_to_its_children() {
 }
 
 #[test]
-fn a_root_asks_those_that_do_not_agree_at_pauses_that_double_to_half_a_minute() {
+fn a_root_polls_differing_peers_with_backoff_up_to_30_s() {
     let mut bench = bench(3, 0, &[]);
     bench.shared.agreement.insert(NodeIndex(1));
     let asked = asking(&run_with(&mut bench, &[1, 2], 100_000), Want::Reply);
@@ -121,7 +121,7 @@ fn a_root_asks_those_that_do_not_agree_at_pauses_that_double_to_half_a_minute() 
 }
 
 #[test]
-fn what_a_peer_knows_to_be_everywhere_and_is_not_here_is_asked_for_at_once() {
+fn a_gap_in_a_stable_message_is_requested_immediately() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(0, 0, 5);
     let word = next_with(&bench, 0, |control| control.stable = true);
@@ -129,7 +129,7 @@ fn what_a_peer_knows_to_be_everywhere_and_is_not_here_is_asked_for_at_once() {
 }
 
 #[test]
-fn what_the_sender_of_a_random_digest_has_is_asked_for_at_once() {
+fn a_gap_in_a_random_digest_is_requested_immediately() {
     for (is_random, asked) in [(true, 1), (false, 0)] {
         let mut bench = bench(5, 2, &[]);
         bench.shows(4, 0, 5);
@@ -140,7 +140,7 @@ fn what_the_sender_of_a_random_digest_has_is_asked_for_at_once() {
 }
 
 #[test]
-fn a_gap_in_rows_that_are_unknown_here_is_asked_for_again() {
+fn a_gap_in_unknown_rows_is_requested_again() {
     let mut bench = bench(5, 2, &[]);
     let gap = Observed { full: true, behind: true, unknown: true, ..next(&bench, 4) };
     bench.hear(gap);
@@ -148,7 +148,7 @@ fn a_gap_in_rows_that_are_unknown_here_is_asked_for_again() {
 }
 
 #[test]
-fn the_flush_with_which_a_relay_hands_on_is_acknowledged_to_the_next_one() {
+fn a_rotating_flush_is_acknowledged_to_the_next_relay() {
     let mut bench = bench(4, 3, &[]);
     let last = next_with(&bench, 0, |control| {
         (control.turn, control.relay, control.flush_ms) = (1, Some(NodeIndex(1)), Some(T as u32));
@@ -159,7 +159,7 @@ fn the_flush_with_which_a_relay_hands_on_is_acknowledged_to_the_next_one() {
 }
 
 #[test]
-fn news_makes_random_digests_worth_their_price_again() {
+fn a_change_resets_the_backoff_of_random_digests() {
     let mut bench = bench(4, 0, &[]);
     bench.write();
     run_with(&mut bench, &[2, 3], 40_000);
@@ -170,7 +170,7 @@ fn news_makes_random_digests_worth_their_price_again() {
     let soon = run_with(&mut bench, &[2, 3], 1_900);
     assert!(soon.iter().any(is_random));
     let next = run_with(&mut bench, &[2, 3], 3_000);
-    assert!(next.iter().any(is_random), "the pauses begin anew");
+    assert!(next.iter().any(is_random), "the backoff is reset");
     let last = next.iter().rfind(|message| is_random(message)).unwrap().to;
     let question = Observed { want: Want::Reply, equal: true, ..self::next(&bench, last) };
     bench.run(200);
@@ -178,19 +178,19 @@ fn news_makes_random_digests_worth_their_price_again() {
 }
 
 #[test]
-fn only_the_relay_has_the_word_and_only_when_it_says_it() {
+fn stable_is_accepted_only_from_the_relay() {
     for (from, said, equal, counts) in
         [(0, true, true, true), (0, false, true, false), (1, true, true, false), (0, true, false, false)]
     {
         let mut bench = bench(3, 2, &[Rule::StableByAll]);
         let word = next_with(&bench, from, |control| control.stable = said);
-        bench.policy.hear_stable(&bench.shared, &Observed { equal, ..word });
+        bench.policy.handle_stable(&bench.shared, &Observed { equal, ..word });
         assert_eq!(bench.policy.quiet.stable, counts, "{from} {said} {equal}");
     }
 }
 
 #[test]
-fn a_relay_that_agrees_is_asked_only_by_a_node_that_asks_nobody_else() {
+fn an_agreeing_relay_is_polled_only_if_no_other_peer_is() {
     for (agrees, asks_anybody, sends_digests, asked) in
         [(true, false, false, 1), (true, true, false, 0), (true, false, true, 0), (false, true, true, 1)]
     {
@@ -201,7 +201,7 @@ fn a_relay_that_agrees_is_asked_only_by_a_node_that_asks_nobody_else() {
         let later = bench.now.plus_ms(1_000);
         bench.policy.ask_at = if asks_anybody { later } else { NEVER };
         bench.policy.watch.digest_at = if sends_digests { later } else { NEVER };
-        bench.policy.ask_for_silence(&mut bench.shared, bench.now);
+        bench.policy.request_agreement(&mut bench.shared, bench.now);
         assert_eq!(to(&bench.drain(), 0).len(), asked, "{agrees} {asks_anybody} {sends_digests}");
     }
 }

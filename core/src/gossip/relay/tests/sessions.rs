@@ -1,9 +1,9 @@
-//! Tests: what a new session of this node or of a peer changes.
+//! Tests of new incarnations of this node or of a peer.
 
 use super::*;
 
 #[test]
-fn a_new_session_asks_whoever_does_not_agree_until_it_is_settled() {
+fn a_new_incarnation_polls_differing_peers_until_it_converges() {
     let mut bench = bench(9, 8, &[]);
     (0..9).filter(|peer| *peer != 5).for_each(|peer| bench.shared.agreement.insert(NodeIndex(peer)));
     let asked = asking(&bench.run(5_000), Want::Gap);
@@ -13,7 +13,7 @@ fn a_new_session_asks_whoever_does_not_agree_until_it_is_settled() {
 }
 
 #[test]
-fn a_new_session_goes_on_asking_although_somebody_was_heard() {
+fn a_new_incarnation_keeps_polling_after_hearing_a_peer() {
     for (off, asks) in [(&[][..], true), (&[Rule::Asking][..], false)] {
         let mut bench = bench(5, 2, off);
         bench.run(100);
@@ -24,7 +24,7 @@ fn a_new_session_goes_on_asking_although_somebody_was_heard() {
 }
 
 #[test]
-fn a_new_session_that_is_in_touch_with_its_relay_asks_nobody_else() {
+fn a_new_incarnation_in_contact_with_its_relay_polls_no_other_peer() {
     let mut bench = bench(5, 2, &[]);
     bench.run(100);
     let observed = next(&bench, 0);
@@ -33,7 +33,7 @@ fn a_new_session_that_is_in_touch_with_its_relay_asks_nobody_else() {
 }
 
 #[test]
-fn a_new_session_that_is_handed_over_what_it_lacks_in_parts_asks_nobody_else() {
+fn a_new_incarnation_polls_no_other_peer_during_a_bulk_transfer() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
     let part = Observed { behind: true, data: true, news: true, truncated: true, ..next(&bench, 4) };
@@ -44,14 +44,14 @@ fn a_new_session_that_is_handed_over_what_it_lacks_in_parts_asks_nobody_else() {
 }
 
 #[test]
-fn a_node_that_speaks_by_itself_asks_at_once() {
+fn a_node_that_starts_on_timeout_polls_immediately() {
     let mut bench = bench(5, 2, &[]);
-    bench.policy.start(&mut bench.shared, crate::gossip::policy::Began::ByItself, bench.now);
+    bench.policy.start(&mut bench.shared, crate::gossip::policy::StartReason::Timeout, bench.now);
     assert_eq!(times(&asking(&bench.run(10), Want::Gap)), [0]);
 }
 
 #[test]
-fn a_newer_session_of_a_peer_is_sent_everything_again() {
+fn a_newer_incarnation_of_a_peer_is_sent_everything_again() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     run_with(&mut bench, &[1], T);
@@ -65,7 +65,7 @@ fn a_newer_session_of_a_peer_is_sent_everything_again() {
 }
 
 #[test]
-fn a_view_that_a_peer_was_not_told_is_a_reason_to_write_to_it() {
+fn an_unsent_view_triggers_a_message() {
     let mut bench = bench(3, 0, &[]);
     bench.write();
     run_with(&mut bench, &[1, 2], 2 * T);
@@ -73,11 +73,11 @@ fn a_view_that_a_peer_was_not_told_is_a_reason_to_write_to_it() {
     bench.policy.view_changed(&mut bench.shared, NodeIndex(2), bench.now);
     let written = bench.run(T);
     assert_eq!(receivers(&written), [1, 2]);
-    assert!(!to(&written, 1)[0].data, "it lacks nothing else");
+    assert!(!to(&written, 1)[0].data, "the peer is missing nothing else");
 }
 
 #[test]
-fn after_a_larger_session_no_answer_to_the_former_one_is_waited_for() {
+fn an_incarnation_bump_cancels_pending_deadlines() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(A);

@@ -1,10 +1,9 @@
-//! Tests: which node sends down to which peers and when, when a node sends up to its relay, and which node is the
-//! relay.
+//! Tests of relay selection, and of the timing and receivers of flushes and uplinks.
 
 use super::*;
 
 #[test]
-fn only_a_root_sends_down_to_everybody_and_others_to_their_children() {
+fn a_root_flushes_to_all_peers_and_other_nodes_to_their_children() {
     for (off, receive) in [(&[][..], &[0, 3][..]), (&[Rule::Tree][..], &[0, 1, 3, 4][..])] {
         let mut bench = bench(5, 2, off);
         let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
@@ -20,7 +19,7 @@ fn only_a_root_sends_down_to_everybody_and_others_to_their_children() {
 }
 
 #[test]
-fn flushes_are_an_interval_apart_and_the_first_leaves_at_once() {
+fn flushes_are_an_interval_apart_and_the_first_is_sent_immediately() {
     let mut bench = bench(2, 0, &[]);
     let mut flushes = Vec::new();
     for _ in 0..100 {
@@ -32,7 +31,7 @@ fn flushes_are_an_interval_apart_and_the_first_leaves_at_once() {
 }
 
 #[test]
-fn a_flush_goes_to_those_that_lack_something_or_wait_for_an_echo() {
+fn a_flush_goes_to_peers_that_are_missing_data_or_await_an_echo() {
     let mut bench = bench(4, 0, &[]);
     bench.shows(1, 0, 1);
     bench.shows(2, 0, 1);
@@ -42,7 +41,7 @@ fn a_flush_goes_to_those_that_lack_something_or_wait_for_an_echo() {
 }
 
 #[test]
-fn an_uplink_leaves_so_that_it_arrives_just_before_the_flush() {
+fn an_uplink_is_timed_to_arrive_just_before_the_flush() {
     for (off, at) in [(&[][..], T - 200 - 15), (&[Rule::Alignment][..], 10)] {
         let mut bench = bench(3, 2, off);
         measure(&mut bench, 0, 200);
@@ -55,7 +54,7 @@ fn an_uplink_leaves_so_that_it_arrives_just_before_the_flush() {
 }
 
 #[test]
-fn what_comes_too_late_for_a_flush_waits_for_it_and_is_timed_to_the_next() {
+fn a_change_that_misses_a_flush_is_timed_to_the_next_one() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
@@ -80,7 +79,7 @@ fn a_flush_that_does_not_come_is_not_waited_for() {
 }
 
 #[test]
-fn where_delays_vary_much_an_uplink_leaves_at_once() {
+fn high_jitter_sends_an_uplink_immediately() {
     let mut bench = bench(3, 2, &[]);
     vary(&mut bench, 0, [20, 80]);
     let down = flush(&bench, 0);
@@ -91,7 +90,7 @@ fn where_delays_vary_much_an_uplink_leaves_at_once() {
 }
 
 #[test]
-fn where_delays_vary_much_uplinks_are_a_third_of_an_interval_apart() {
+fn high_jitter_spaces_uplinks_by_a_third_of_an_interval() {
     for (off, expected) in [(&[][..], &[10, 163, 316][..]), (&[Rule::Pacing][..], &[10, 20, 30][..])] {
         let mut bench = bench(3, 2, off);
         vary(&mut bench, 0, [100, 300]);
@@ -107,7 +106,7 @@ fn where_delays_vary_much_uplinks_are_a_third_of_an_interval_apart() {
 }
 
 #[test]
-fn while_the_relay_is_overdue_one_uplink_leaves_in_an_interval() {
+fn an_overdue_relay_gets_one_uplink_per_interval() {
     for (off, most) in [(&[][..], 3), (&[Rule::Pacing][..], 100)] {
         let mut bench = bench(3, 2, off);
         measure(&mut bench, 0, 200);
@@ -126,7 +125,7 @@ fn while_the_relay_is_overdue_one_uplink_leaves_in_an_interval() {
 }
 
 #[test]
-fn while_the_round_trip_is_unknown_a_few_uplinks_go_for_the_next_flush_and_then_one_waits_for_its_echo() {
+fn without_an_rtt_a_few_uplinks_precede_the_flush_and_the_next_awaits_an_echo() {
     for (off, least) in [(&[][..], 7), (&[Rule::Pacing][..], 60)] {
         let mut bench = bench(3, 2, off);
         let down = flush(&bench, 0);
@@ -137,7 +136,7 @@ fn while_the_round_trip_is_unknown_a_few_uplinks_go_for_the_next_flush_and_then_
             uplinks.extend(asking(&bench.run(10), Want::Nothing));
         }
         if off.is_empty() {
-            // 300 ms and a deviation of 18.75 ms are assumed.
+            // An RTT of 300 ms and a deviation of 18.75 ms are assumed.
             assert_eq!(times(&uplinks)[0], 113);
             assert_eq!(pauses(&uplinks), [60; 6]);
         }
@@ -146,7 +145,7 @@ fn while_the_round_trip_is_unknown_a_few_uplinks_go_for_the_next_flush_and_then_
 }
 
 #[test]
-fn a_relay_is_told_of_many_new_sessions_in_one_message() {
+fn new_incarnations_are_batched_into_one_uplink() {
     let mut bench = bench(12, 11, &[]);
     vary(&mut bench, 0, [100, 300]);
     let mut uplinks = Vec::new();
@@ -161,7 +160,7 @@ fn a_relay_is_told_of_many_new_sessions_in_one_message() {
 }
 
 #[test]
-fn whichever_of_those_uplinks_the_flush_echoes_the_round_trip_is_measured() {
+fn the_echo_of_any_recent_uplink_yields_an_rtt_sample() {
     for echoed in 1..=8 {
         let mut bench = bench(3, 2, &[]);
         let down = flush(&bench, 0);
@@ -195,7 +194,7 @@ fn a_relay_that_has_not_flushed_yet_gets_one_uplink_in_a_round_trip() {
 }
 
 #[test]
-fn a_node_that_hears_its_relay_sends_up_nothing_that_the_relay_shows() {
+fn entries_that_the_relay_has_are_not_sent_up() {
     let mut bench = bench(3, 2, &[]);
     bench.change(0, Some(0), Lane::Push);
     bench.shows(0, 0, 1);
@@ -203,7 +202,7 @@ fn a_node_that_hears_its_relay_sends_up_nothing_that_the_relay_shows() {
 }
 
 #[test]
-fn a_message_that_comes_twice_is_held_since_it_came_first() {
+fn a_duplicate_does_not_reset_the_hold_time() {
     let mut bench = bench(4, 2, &[]);
     let first = next_with(&bench, 3, |control| control.ord = 7);
     bench.hear(first);
@@ -214,7 +213,7 @@ fn a_message_that_comes_twice_is_held_since_it_came_first() {
 }
 
 #[test]
-fn only_the_messages_of_a_flush_say_when_the_next_one_leaves() {
+fn only_flushes_announce_the_next_flush() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     assert!(bench.run(0)[0].control.unwrap().flush_ms.is_some());
@@ -224,7 +223,7 @@ fn only_the_messages_of_a_flush_say_when_the_next_one_leaves() {
 }
 
 #[test]
-fn whoever_was_written_to_waits_for_no_echo() {
+fn an_answered_peer_needs_no_further_echo() {
     let mut bench = bench(2, 0, &[]);
     let uplink = Observed { data: true, ..next(&bench, 1) };
     assert_eq!(bench.hear(uplink).len(), 1);
@@ -234,7 +233,7 @@ fn whoever_was_written_to_waits_for_no_echo() {
 }
 
 #[test]
-fn an_empty_answer_to_the_relay_is_no_uplink() {
+fn an_empty_reply_to_the_relay_is_not_an_uplink() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
@@ -246,7 +245,7 @@ fn an_empty_answer_to_the_relay_is_no_uplink() {
 }
 
 #[test]
-fn with_a_new_relay_those_ranked_behind_it_are_suspected_no_more() {
+fn a_new_relay_clears_suspicion_of_nodes_ranked_after_it() {
     let mut bench = bench(4, 1, &[]);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(1)));
     bench.hear(child);
@@ -272,7 +271,7 @@ fn a_message_that_comes_out_of_order_changes_neither_echo_nor_child() {
 }
 
 #[test]
-fn a_peer_of_another_strategy_is_nobodys_relay() {
+fn a_peer_with_another_strategy_cannot_be_the_relay() {
     let mut bench = bench(3, 2, &[]);
     bench.hear(message(0));
     assert_eq!(bench.policy.relay, NodeIndex(1));
@@ -282,7 +281,7 @@ fn a_peer_of_another_strategy_is_nobodys_relay() {
 }
 
 #[test]
-fn who_cannot_take_everything_is_nobodys_relay() {
+fn a_peer_that_refuses_entries_cannot_be_the_relay() {
     for (off, relay) in [(&[][..], 1), (&[Rule::FitRelay][..], 0)] {
         let mut bench = bench(3, 2, off);
         let unfit = Observed { refuses: true, ..next(&bench, 0) };
@@ -295,7 +294,7 @@ fn who_cannot_take_everything_is_nobodys_relay() {
 }
 
 #[test]
-fn a_node_that_cannot_take_everything_is_not_its_own_relay() {
+fn a_node_that_refuses_entries_is_not_its_own_relay() {
     for (off, relay) in [(&[][..], 1), (&[Rule::FitRelay][..], 0)] {
         let mut bench = bench(3, 0, off);
         bench.shared.note_refusals(true, false, bench.now);
@@ -306,7 +305,7 @@ fn a_node_that_cannot_take_everything_is_not_its_own_relay() {
 }
 
 #[test]
-fn after_many_flushes_a_root_hands_its_rank_on() {
+fn a_root_rotates_the_relay_role_after_many_flushes() {
     let mut bench = bench(3, 0, &[]);
     for _ in 1..FLUSHES_PER_TURN {
         bench.write();
@@ -320,14 +319,14 @@ fn after_many_flushes_a_root_hands_its_rank_on() {
 }
 
 #[test]
-fn a_message_that_crosses_the_flush_that_hands_the_rank_on_makes_its_sender_no_child() {
+fn a_message_from_before_the_rotation_does_not_make_its_sender_a_child() {
     let mut bench = bench(3, 0, &[]);
     for _ in 0..FLUSHES_PER_TURN {
         bench.write();
         run_with(&mut bench, &[1, 2], T);
     }
     let turn = bench.policy.turn;
-    // It still names this node as its relay.
+    // The message still names this node as the relay.
     let crossing = next_with(&bench, 2, |control| control.turn = turn - 1);
     bench.hear(crossing);
     assert!(!bench.policy.is_target(NodeIndex(2)));
@@ -337,7 +336,7 @@ fn a_message_that_crosses_the_flush_that_hands_the_rank_on_makes_its_sender_no_c
 }
 
 #[test]
-fn a_root_that_is_one_again_counts_its_flushes_from_the_start() {
+fn a_returning_root_restarts_its_flush_count() {
     let mut bench = bench(2, 0, &[]);
     for _ in 0..FLUSHES_PER_TURN {
         bench.write();
@@ -355,7 +354,7 @@ fn a_root_that_is_one_again_counts_its_flushes_from_the_start() {
 }
 
 #[test]
-fn a_root_that_suspects_somebody_keeps_its_rank() {
+fn a_root_with_suspects_does_not_rotate() {
     let mut bench = bench(3, 0, &[]);
     for _ in 0..2 * FLUSHES_PER_TURN {
         bench.write();
@@ -365,10 +364,10 @@ fn a_root_that_suspects_somebody_keeps_its_rank() {
 }
 
 #[test]
-fn a_rank_that_was_handed_on_is_taken_over_with_the_message_that_says_so() {
+fn a_rotation_is_adopted_from_the_message_that_announces_it() {
     let mut bench = bench(3, 2, &[]);
-    let handed_on = next_with(&bench, 0, |control| (control.turn, control.relay) = (1, Some(NodeIndex(1))));
-    bench.hear(handed_on);
+    let rotated = next_with(&bench, 0, |control| (control.turn, control.relay) = (1, Some(NodeIndex(1))));
+    bench.hear(rotated);
     assert_eq!(bench.policy.relay, NodeIndex(1));
     let late = next(&bench, 0);
     bench.hear(late);
@@ -376,7 +375,7 @@ fn a_rank_that_was_handed_on_is_taken_over_with_the_message_that_says_so() {
 }
 
 #[test]
-fn a_flush_to_a_child_is_no_uplink() {
+fn a_flush_to_a_child_is_not_an_uplink() {
     let mut bench = bench(4, 2, &[]);
     measure(&mut bench, 0, 200);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
@@ -391,7 +390,7 @@ fn a_flush_to_a_child_is_no_uplink() {
 }
 
 #[test]
-fn what_was_sent_is_not_sent_again_when_the_peer_changes_something_itself() {
+fn a_peers_own_change_does_not_trigger_retransmission() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     assert_eq!(bench.run(10).len(), 1);
@@ -400,7 +399,7 @@ fn what_was_sent_is_not_sent_again_when_the_peer_changes_something_itself() {
 }
 
 #[test]
-fn the_next_root_continues_the_flushes_of_the_one_before_at_the_same_times() {
+fn the_next_root_continues_the_flush_schedule() {
     let mut bench = bench(3, 1, &[]);
     measure(&mut bench, 0, 200);
     let last = next_with(&bench, 0, |control| (control.turn, control.relay) = (1, Some(NodeIndex(1))));
@@ -412,7 +411,7 @@ fn the_next_root_continues_the_flushes_of_the_one_before_at_the_same_times() {
 }
 
 #[test]
-fn a_root_that_has_handed_on_times_its_uplinks_to_the_flushes_of_the_next_one() {
+fn a_former_root_aligns_uplinks_with_the_next_roots_flushes() {
     let mut bench = bench(3, 0, &[]);
     for _ in 1..FLUSHES_PER_TURN {
         bench.write();
@@ -423,12 +422,12 @@ fn a_root_that_has_handed_on_times_its_uplinks_to_the_flushes_of_the_next_one() 
     run_with(&mut bench, &[1, 2], 100);
     assert_eq!(bench.policy.relay, NodeIndex(1));
     bench.write();
-    // The round trip is 10 ms: the next root has the flush 5 ms later.
+    // With an RTT of 10 ms, the flush reaches the next root after 5 ms.
     assert_eq!(times(&to(&bench.run(T), 1)), [handed_on_at + 5 + T - 10 - 15]);
 }
 
 #[test]
-fn a_node_that_was_the_root_assumes_nothing_of_the_relay_that_is_back() {
+fn a_former_root_assumes_nothing_about_a_recovered_relay() {
     let mut bench = bench(3, 1, &[]);
     bench.policy.relay = NodeIndex(1);
     bench.policy.choose_relay(&mut bench.shared, bench.now);
@@ -436,7 +435,7 @@ fn a_node_that_was_the_root_assumes_nothing_of_the_relay_that_is_back() {
 }
 
 #[test]
-fn a_relay_that_is_chosen_because_the_one_before_refuses_entries_hears_at_once() {
+fn the_successor_of_a_refusing_relay_is_contacted_immediately() {
     let mut bench = bench(3, 2, &[]);
     let down = flush(&bench, 0);
     bench.hear(down);
@@ -462,7 +461,7 @@ fn rounds_are_flushes_and_uplinks() {
 }
 
 #[test]
-fn whatever_a_relay_says_is_of_the_lane_of_pushes() {
+fn all_relay_messages_use_the_push_lane() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     let mut written = bench.run(0);
@@ -476,7 +475,7 @@ fn whatever_a_relay_says_is_of_the_lane_of_pushes() {
 }
 
 #[test]
-fn the_first_rank_moves_on_with_each_turn() {
+fn ranks_rotate_with_each_turn() {
     let mut bench = bench(4, 3, &[]);
     for (turn, ranks) in [(0, [0, 1, 2, 3]), (1, [3, 0, 1, 2]), (7, [1, 2, 3, 0]), (u32::MAX, [1, 2, 3, 0])] {
         bench.policy.turn = turn;
@@ -487,7 +486,7 @@ fn the_first_rank_moves_on_with_each_turn() {
 }
 
 #[test]
-fn a_change_that_only_the_children_lack_does_not_wait_for_the_uplink() {
+fn a_change_missing_only_on_children_does_not_wait_for_the_uplink() {
     let mut bench = bench(4, 2, &[]);
     measure(&mut bench, 0, 200);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
@@ -503,7 +502,7 @@ fn a_change_that_only_the_children_lack_does_not_wait_for_the_uplink() {
 }
 
 #[test]
-fn a_change_that_only_the_relay_lacks_does_not_wait_for_the_flush() {
+fn a_change_missing_only_on_the_relay_does_not_wait_for_the_flush() {
     let mut bench = bench(4, 2, &[]);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
     bench.hear(child);
@@ -517,7 +516,7 @@ fn a_change_that_only_the_relay_lacks_does_not_wait_for_the_flush() {
 }
 
 #[test]
-fn an_uplink_that_is_in_time_for_the_next_flush_is_not_put_off_by_one_that_comes_early() {
+fn an_early_flush_does_not_postpone_a_scheduled_uplink() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
@@ -531,7 +530,7 @@ fn an_uplink_that_is_in_time_for_the_next_flush_is_not_put_off_by_one_that_comes
 }
 
 #[test]
-fn an_uplink_that_is_due_when_the_flush_comes_leaves() {
+fn a_due_uplink_is_sent_when_the_flush_arrives() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
@@ -544,7 +543,7 @@ fn an_uplink_that_is_due_when_the_flush_comes_leaves() {
 }
 
 #[test]
-fn a_relay_is_believed_that_its_next_flush_is_up_to_four_intervals_away() {
+fn the_announced_flush_time_is_capped_at_four_intervals() {
     for (said, waited) in [(3, 3), (4, 4), (10, 4)] {
         let mut bench = bench(3, 2, &[]);
         measure(&mut bench, 0, 200);
@@ -557,7 +556,7 @@ fn a_relay_is_believed_that_its_next_flush_is_up_to_four_intervals_away() {
 }
 
 #[test]
-fn the_child_of_another_relay_was_served_by_a_flush_within_one_and_a_half_intervals() {
+fn the_child_of_another_relay_is_flushed_to_within_one_and_a_half_intervals() {
     let mut bench = bench(2, 0, &[]);
     let elsewhere = next_with(&bench, 1, |control| control.relay = Some(NodeIndex(1)));
     bench.hear(elsewhere);
@@ -568,7 +567,7 @@ fn the_child_of_another_relay_was_served_by_a_flush_within_one_and_a_half_interv
 }
 
 #[test]
-fn an_uplink_is_timed_where_the_round_trip_leaves_room_for_it_in_an_interval() {
+fn an_uplink_is_aligned_only_if_the_rtt_fits_into_the_interval() {
     for (rtt_ms, at) in [(410, T - 410 - 15), (411, 10)] {
         let mut bench = bench(3, 2, &[]);
         measure(&mut bench, 0, rtt_ms);
@@ -581,7 +580,7 @@ fn an_uplink_is_timed_where_the_round_trip_leaves_room_for_it_in_an_interval() {
 }
 
 #[test]
-fn while_the_round_trip_is_unknown_a_flush_is_overdue_from_the_moment_on_at_which_it_was_to_leave() {
+fn without_an_rtt_a_flush_is_overdue_at_its_announced_time() {
     for (ms, at) in [(459, 460), (460, 860)] {
         let mut bench = bench(3, 2, &[]);
         let down = flush(&bench, 0);
@@ -595,7 +594,7 @@ fn while_the_round_trip_is_unknown_a_flush_is_overdue_from_the_moment_on_at_whic
 }
 
 #[test]
-fn uplinks_are_at_least_a_sixth_of_an_interval_apart_where_delays_vary_much() {
+fn high_jitter_spaces_uplinks_by_at_least_a_sixth_of_an_interval() {
     let mut bench = bench(3, 2, &[]);
     vary(&mut bench, 0, [20, 80]);
     let down = flush(&bench, 0);
@@ -609,7 +608,7 @@ fn uplinks_are_at_least_a_sixth_of_an_interval_apart_where_delays_vary_much() {
 }
 
 #[test]
-fn an_overdue_flush_holds_up_nothing_while_all_uplinks_were_acknowledged() {
+fn an_overdue_flush_delays_nothing_if_all_uplinks_are_acknowledged() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
@@ -625,7 +624,7 @@ fn an_overdue_flush_holds_up_nothing_while_all_uplinks_were_acknowledged() {
 }
 
 #[test]
-fn a_new_relay_hears_at_once_although_it_was_written_to_just_now() {
+fn a_new_relay_is_contacted_immediately_despite_a_recent_message() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     bench.shows(0, 2, 1);
@@ -645,14 +644,14 @@ fn a_flush_does_not_go_to_a_peer_that_agrees() {
 }
 
 #[test]
-fn a_node_alone_has_no_timer() {
+fn a_single_node_arms_no_timer() {
     let mut bench = bench(1, 0, &[]);
     bench.write();
     assert_eq!(bench.policy.next_timeout(), None);
 }
 
 #[test]
-fn a_flush_is_waited_for_until_it_is_late_and_then_one_uplink_leaves_in_an_interval() {
+fn a_late_flush_limits_uplinks_to_one_per_interval() {
     for (ms, at) in [(484, 485), (485, T - 215 + T)] {
         let mut bench = bench(3, 2, &[]);
         measure(&mut bench, 0, 200);
@@ -667,8 +666,9 @@ fn a_flush_is_waited_for_until_it_is_late_and_then_one_uplink_leaves_in_an_inter
 }
 
 #[test]
-fn an_uplink_is_timed_where_delays_vary_by_up_to_an_eighth_of_an_interval() {
-    // The guard is 15 ms, or an eighth of the interval. The last interval is too short for a round trip, two guards and 20 ms.
+fn uplinks_are_aligned_while_jitter_is_within_an_eighth_of_the_interval() {
+    // The guard is 15 ms, or at most an eighth of the interval. The last interval is too short for a round trip, two
+    // guards and 20 ms.
     for (interval_ms, at) in [(128, 128 - 50 - 15), (120, 120 - 50 - 15), (96, 96 - 50 - 12), (93, 10)] {
         let mut bench = bench(3, 2, &[]);
         bench.shared.configure(2, Some(interval_ms));

@@ -1,4 +1,4 @@
-//! Tests: which peers a node suspects, which it asks before that, and how it probes suspects.
+//! Tests of reply requests, suspicion and probing.
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn a_peer_that_does_not_acknowledge_is_asked_before_it_is_suspected() {
 }
 
 #[test]
-fn further_entries_do_not_put_the_question_off() {
+fn further_entries_do_not_postpone_the_reply_request() {
     let mut bench = bench(2, 0, &[]);
     let mut written = Vec::new();
     for _ in 0..8 {
@@ -28,7 +28,7 @@ fn further_entries_do_not_put_the_question_off() {
 }
 
 #[test]
-fn an_answer_to_the_question_ends_it() {
+fn a_reply_cancels_the_deadline() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(A + RTO);
@@ -39,9 +39,9 @@ fn an_answer_to_the_question_ends_it() {
 }
 
 #[test]
-fn an_answer_to_a_question_has_no_time_beyond_that_of_the_way() {
+fn a_reply_request_allows_no_hold_time() {
     let mut bench = bench(2, 0, &[]);
-    // A new session asks after 1 s.
+    // A new incarnation sends its first request after 1 s.
     assert_eq!(times(&asking(&bench.run(1_000 + 2 * RTO - 1), Want::Gap)), [1_000]);
     assert!(!is_suspected(&bench, 1));
     bench.run(1);
@@ -49,7 +49,7 @@ fn an_answer_to_a_question_has_no_time_beyond_that_of_the_way() {
 }
 
 #[test]
-fn who_is_neither_relay_nor_child_is_not_suspected() {
+fn a_peer_that_is_neither_relay_nor_child_is_not_suspected() {
     let mut bench = bench(4, 2, &[]);
     let question = Observed { want: Want::Gap, ..next(&bench, 3) };
     bench.write();
@@ -61,7 +61,7 @@ fn who_is_neither_relay_nor_child_is_not_suspected() {
 }
 
 #[test]
-fn who_is_no_child_any_more_is_not_suspected() {
+fn a_former_child_is_not_suspected() {
     let mut bench = bench(4, 2, &[]);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
     bench.hear(child);
@@ -75,7 +75,7 @@ fn who_is_no_child_any_more_is_not_suspected() {
 }
 
 #[test]
-fn a_newer_session_that_others_name_leaves_a_suspect_one() {
+fn a_new_incarnation_reported_by_others_does_not_clear_suspicion() {
     let mut bench = bench(3, 0, &[]);
     bench.write();
     bench.run(A + 2 * RTO);
@@ -86,7 +86,7 @@ fn a_newer_session_that_others_name_leaves_a_suspect_one() {
 }
 
 #[test]
-fn any_message_of_a_suspect_clears_it() {
+fn any_message_from_a_suspect_clears_the_suspicion() {
     let mut bench = bench(3, 0, &[]);
     bench.write();
     bench.run(A + 2 * RTO);
@@ -98,7 +98,7 @@ fn any_message_of_a_suspect_clears_it() {
 }
 
 #[test]
-fn a_relay_that_is_suspected_is_followed_by_the_next_rank_which_hears_at_once() {
+fn a_suspected_relay_fails_over_to_the_next_rank_immediately() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     let before = bench.run(T + 2 * RTO - 1);
@@ -108,7 +108,7 @@ fn a_relay_that_is_suspected_is_followed_by_the_next_rank_which_hears_at_once() 
 }
 
 #[test]
-fn a_new_relay_hears_at_once_although_it_lacks_nothing() {
+fn a_new_relay_is_contacted_immediately_even_if_it_is_missing_nothing() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     bench.shows(1, 2, 1);
@@ -132,7 +132,7 @@ fn only_the_first_message_to_a_new_relay_is_urgent() {
 }
 
 #[test]
-fn a_new_relay_is_assumed_to_have_sent_what_the_old_one_held() {
+fn a_new_relay_is_assumed_to_have_the_old_relays_data() {
     for (off, assumed) in [(&[][..], 5), (&[Rule::TakeOver][..], 0)] {
         let mut bench = bench(3, 1, off);
         (0..5).for_each(|_| bench.change(0, Some(0), Lane::Push));
@@ -149,7 +149,7 @@ fn a_new_relay_is_assumed_to_have_sent_what_the_old_one_held() {
 }
 
 #[test]
-fn of_a_suspect_nothing_is_assumed_when_the_relay_changes() {
+fn a_relay_change_assumes_nothing_about_suspects() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     run_with(&mut bench, &[1], T + 2 * RTO + 100);
@@ -165,7 +165,7 @@ fn of_a_suspect_nothing_is_assumed_when_the_relay_changes() {
 }
 
 #[test]
-fn a_root_looks_for_its_suspects_in_turn_and_ever_more_rarely() {
+fn a_root_probes_suspects_in_turn_with_backoff() {
     for (off, probes) in [(&[][..], true), (&[Rule::Probes][..], false)] {
         let mut bench = bench(3, 0, off);
         bench.write();
@@ -184,7 +184,7 @@ fn a_root_looks_for_its_suspects_in_turn_and_ever_more_rarely() {
 }
 
 #[test]
-fn when_one_suspect_answers_all_others_are_probed_at_once_but_not_twice_in_half_a_second() {
+fn a_recovered_suspect_triggers_probes_of_all_others_at_most_every_500_ms() {
     let mut bench = bench(5, 0, &[]);
     bench.write();
     bench.run(A + 2 * RTO);
@@ -201,7 +201,7 @@ fn when_one_suspect_answers_all_others_are_probed_at_once_but_not_twice_in_half_
 }
 
 #[test]
-fn others_look_for_those_ranked_before_their_relay_at_pauses_that_double() {
+fn a_non_root_probes_suspects_ranked_before_its_relay_with_backoff() {
     for (off, expected) in [(&[][..], &[2_000, 4_000, 8_000][..]), (&[Rule::Probes][..], &[][..])] {
         let mut bench = bench(3, 2, off);
         bench.write();
@@ -215,7 +215,7 @@ fn others_look_for_those_ranked_before_their_relay_at_pauses_that_double() {
 }
 
 #[test]
-fn whoever_suspects_somebody_it_needs_sends_digests_to_random_peers() {
+fn a_node_that_suspects_a_needed_peer_sends_random_digests() {
     for (off, digests) in [(&[][..], true), (&[Rule::RandomDigests][..], false)] {
         let mut bench = bench(4, 0, off);
         bench.write();
@@ -247,31 +247,31 @@ fn no_peer_gets_a_second_random_digest_before_all_have_had_one() {
 }
 
 #[test]
-fn a_random_digest_is_answered_with_what_the_peer_lacks() {
+fn a_random_digest_is_answered_with_the_missing_entries() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     let random = next_with(&bench, 3, |control| control.random = true);
     assert!(to(&bench.hear(random), 3)[0].data);
 }
 
-/// A random digest of node 3 comes, which echoes nothing.
+/// Delivers a random digest without an echo from node 3.
 fn hear_random(bench: &mut Bench<Relay<Small>>) -> Vec<Message> {
     let random = next_with(bench, 3, |control| (control.random, control.echoed) = (true, None));
     to(&bench.hear(random), 3)
 }
 
-/// What this node holds now it has held for long.
+/// Makes this node's current data old.
 fn age(bench: &mut Bench<Relay<Small>>) {
     run_with(bench, &[0], 4_000);
 }
 
 #[test]
-fn a_random_digest_is_answered_once_while_the_answer_may_be_under_way() {
+fn a_random_digest_is_answered_once_while_the_answer_may_be_in_flight() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     age(&mut bench);
     assert!(hear_random(&mut bench)[0].data);
-    // The round trip over all peers is 10 ms.
+    // The RTT across all peers is 10 ms.
     bench.run(5);
     assert!(hear_random(&mut bench).is_empty());
     bench.run(50);
@@ -279,7 +279,7 @@ fn a_random_digest_is_answered_once_while_the_answer_may_be_under_way() {
 }
 
 #[test]
-fn who_lacks_only_changes_that_it_made_in_its_present_life_lacks_nothing() {
+fn a_peer_is_never_missing_changes_from_its_own_current_epoch() {
     for (epoch, answered) in [(SESSION, false), (SESSION + 1, true)] {
         let mut bench = bench(4, 2, &[]);
         bench.change(3, Some(0), Lane::Push);
@@ -290,7 +290,7 @@ fn who_lacks_only_changes_that_it_made_in_its_present_life_lacks_nothing() {
 }
 
 #[test]
-fn who_shows_all_that_is_here_is_sent_nothing_for_its_random_digest() {
+fn an_up_to_date_random_digest_gets_no_response() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     age(&mut bench);
@@ -299,7 +299,7 @@ fn who_shows_all_that_is_here_is_sent_nothing_for_its_random_digest() {
 }
 
 #[test]
-fn a_suspect_that_this_node_does_not_need_is_left_alone() {
+fn an_unneeded_suspect_is_not_probed() {
     let mut bench = bench(4, 1, &[]);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(1)));
     bench.hear(child);
@@ -310,7 +310,7 @@ fn a_suspect_that_this_node_does_not_need_is_left_alone() {
 }
 
 #[test]
-fn when_the_last_suspect_is_heard_nobody_is_left_to_be_probed() {
+fn probing_stops_when_the_last_suspect_recovers() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(A + 2 * RTO);
@@ -322,7 +322,7 @@ fn when_the_last_suspect_is_heard_nobody_is_left_to_be_probed() {
 }
 
 #[test]
-fn a_single_suspect_is_probed_twice_a_second_and_later_after_half_the_time_since_the_last_change() {
+fn a_single_suspect_is_probed_every_500_ms_and_then_after_half_the_idle_time() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(A + 2 * RTO);
@@ -333,7 +333,7 @@ fn a_single_suspect_is_probed_twice_a_second_and_later_after_half_the_time_since
         bench.policy.watch.last_suspicion = bench.now;
         let now = bench.now.plus_ms(quiet_ms);
         bench.policy.watch.probe_at = NEVER;
-        bench.policy.look_for_suspects(&mut bench.shared, now);
+        bench.policy.poll_suspects(&mut bench.shared, now);
         bench.policy.watch.probe_at.ms_since(now)
     };
     for _ in 0..20 {
@@ -344,18 +344,18 @@ fn a_single_suspect_is_probed_twice_a_second_and_later_after_half_the_time_since
 }
 
 #[test]
-fn a_change_puts_off_no_random_digest_that_is_due_soon() {
+fn a_change_does_not_postpone_an_imminent_random_digest() {
     for (left_us, stays) in [(1_800_000, true), (1_875_000, true), (1_875_001, false)] {
         let mut bench = bench(4, 0, &[]);
         let at = after(bench.now, left_us);
         bench.policy.watch.digest_at = at;
-        bench.policy.hurry_digests(&mut bench.shared, bench.now);
+        bench.policy.reset_digest_backoff(&mut bench.shared, bench.now);
         assert_eq!(bench.policy.watch.digest_at == at, stays, "{left_us}");
     }
 }
 
 #[test]
-fn the_pauses_between_random_digests_grow_by_a_half_to_half_a_minute() {
+fn random_digests_back_off_by_half_up_to_30_s() {
     let mut bench = bench(4, 0, &[]);
     bench.policy.watch.digest_pause_us = 1_500_000;
     let pauses: Vec<u64> = (0..10)
@@ -368,7 +368,7 @@ fn the_pauses_between_random_digests_grow_by_a_half_to_half_a_minute() {
 }
 
 #[test]
-fn who_lacks_what_this_node_has_had_for_long_and_does_not_ask_is_sent_nothing() {
+fn old_missing_data_is_not_sent_without_a_request() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     age(&mut bench);
@@ -397,7 +397,7 @@ fn a_peer_of_another_strategy_is_not_suspected() {
 }
 
 #[test]
-fn only_of_its_new_relay_a_node_assumes_that_it_holds_what_the_old_one_held() {
+fn a_non_root_assumes_the_old_relays_data_only_of_its_new_relay() {
     let mut bench = bench(4, 2, &[]);
     bench.shows(0, 0, 5);
     bench.policy.delivery_mut(NodeIndex(0)).suspected = true;

@@ -1,4 +1,4 @@
-//! Whom a node asks what it holds, and when.
+//! Tests of when digests are exchanged, and with which peer.
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn under_load_digests_are_exchanged_every_fifth_interval() {
 }
 
 #[test]
-fn once_the_news_has_ceased_digests_are_exchanged_every_interval() {
+fn after_changes_stop_digests_are_exchanged_every_interval() {
     let mut bench = bench(9, &[]);
     bench.write();
     bench.run(1_400);
@@ -26,7 +26,7 @@ fn once_the_news_has_ceased_digests_are_exchanged_every_interval() {
 }
 
 #[test]
-fn the_longer_nothing_has_changed_the_rarer_digests_are_exchanged() {
+fn digest_exchanges_back_off_while_idle() {
     let mut bench = bench(9, &[]);
     bench.write();
     bench.run(80_000);
@@ -39,7 +39,7 @@ fn the_longer_nothing_has_changed_the_rarer_digests_are_exchanged() {
 }
 
 #[test]
-fn only_peers_that_are_not_known_to_agree_are_asked_until_they_do_not_answer() {
+fn agreeing_peers_are_polled_only_when_all_others_are_silent() {
     for answers in [true, false] {
         let mut bench = bench(5, &[]);
         bench.start();
@@ -55,7 +55,7 @@ fn only_peers_that_are_not_known_to_agree_are_asked_until_they_do_not_answer() {
             }
             asked.extend(questions(bench.run(500)));
         }
-        // Another one may know that all agree.
+        // A peer that agrees may know that the cluster has converged.
         let others = asked.iter().filter(|question| question.to != 3).count();
         assert_eq!(others == 0, answers, "{asked:?}");
         assert!(others < 16, "{asked:?}");
@@ -63,7 +63,7 @@ fn only_peers_that_are_not_known_to_agree_are_asked_until_they_do_not_answer() {
 }
 
 #[test]
-fn a_peer_that_hands_over_what_is_missing_in_parts_is_the_only_one_to_be_asked() {
+fn only_the_source_is_polled_during_a_bulk_transfer() {
     for (off, alone) in [(&[][..], true), (&[Rule::Window][..], false)] {
         let mut bench = bench(9, off);
         bench.start();
@@ -78,7 +78,7 @@ fn a_peer_that_hands_over_what_is_missing_in_parts_is_the_only_one_to_be_asked()
 }
 
 #[test]
-fn the_first_who_hands_over_goes_on_with_it_although_another_does_the_same() {
+fn the_first_source_of_a_bulk_transfer_is_kept() {
     let mut bench = bench(9, &[]);
     bench.start();
     for peer in [3, 5] {
@@ -90,7 +90,7 @@ fn the_first_who_hands_over_goes_on_with_it_although_another_does_the_same() {
 }
 
 #[test]
-fn what_is_handed_over_in_parts_is_no_rumor_and_what_others_sent_is() {
+fn bulk_transfer_entries_are_not_pushed_but_other_entries_are() {
     for (off, sources) in
         [(&[][..], &[Some(NodeIndex(5))][..]), (&[Rule::Window][..], &[Some(NodeIndex(3)), Some(NodeIndex(5))][..])]
     {
@@ -104,7 +104,7 @@ fn what_is_handed_over_in_parts_is_no_rumor_and_what_others_sent_is() {
 }
 
 #[test]
-fn what_is_handed_over_in_parts_takes_no_rumor_out_of_the_push_under_way() {
+fn a_bulk_transfer_does_not_affect_the_push_in_progress() {
     let mut bench = bench(9, &[]);
     bench.change(3, Some(3), Lane::Push);
     let now = bench.now;
@@ -116,9 +116,9 @@ fn what_is_handed_over_in_parts_takes_no_rumor_out_of_the_push_under_way() {
 }
 
 #[test]
-fn a_question_that_brings_nothing_is_not_answered_with_one() {
+fn a_request_without_new_entries_is_not_answered_with_a_request() {
     let mut bench = bench(3, &[]);
-    let asks = |want, news| Observed { want, news, lacking: true, ..message(1) };
+    let asks = |want, news| Observed { want, news, can_pull: true, ..message(1) };
     for (want, news, asked) in
         [(Want::Reply, false, Want::Gap), (Want::Gap, true, Want::Gap), (Want::Gap, false, Want::Nothing)]
     {
@@ -127,12 +127,12 @@ fn a_question_that_brings_nothing_is_not_answered_with_one() {
 }
 
 #[test]
-fn who_may_be_asked_first_is_asked_first() {
+fn the_peer_with_the_earliest_backoff_expiry_is_polled_first() {
     for lately in 1..9 {
         let mut bench = bench(9, &[]);
         bench.start();
         bench.now = bench.now.plus_ms(100_000);
-        // All peers are silent, but for one that was written to just now.
+        // All peers are silent, except one that was just sent a message.
         for peer in 1..9 {
             let times = if peer == lately { 1 } else { 20 };
             (0..times).for_each(|_| bench.shared.peers.sent(NodeIndex(peer), bench.shared.key(), bench.now));
@@ -144,26 +144,26 @@ fn who_may_be_asked_first_is_asked_first() {
 }
 
 #[test]
-fn while_one_peer_hands_over_no_other_is_asked_for_the_same_in_an_answer() {
+fn a_response_requests_nothing_from_other_peers_during_a_bulk_transfer() {
     for (off, want) in [(&[][..], Want::Nothing), (&[Rule::Window][..], Want::Gap)] {
         let mut bench = bench(9, off);
         bench.change(3, Some(3), Lane::Push);
         bench.hear(Observed { news: true, truncated: true, data: true, ..message(3) });
-        let asks = |peer| Observed { want: Want::Reply, lacking: true, ..message(peer) };
+        let asks = |peer| Observed { want: Want::Reply, can_pull: true, ..message(peer) };
         assert_eq!(bench.hear(asks(5))[0].want, want, "{off:?}");
         assert_eq!(bench.hear(asks(3))[0].want, Want::Gap);
     }
 }
 
 #[test]
-fn a_node_that_speaks_by_itself_asks_at_once() {
+fn a_node_that_starts_on_timeout_polls_immediately() {
     let mut bench = bench(5, &[]);
-    bench.policy.start(&mut bench.shared, crate::gossip::policy::Began::ByItself, bench.now);
+    bench.policy.start(&mut bench.shared, crate::gossip::policy::StartReason::Timeout, bench.now);
     assert_eq!(questions(bench.run(0)).len(), 1);
 }
 
 #[test]
-fn a_node_that_starts_asks_after_five_intervals_give_or_take_a_quarter() {
+fn the_first_poll_comes_after_five_intervals_with_jitter() {
     let mut bench = bench(5, &[]);
     bench.start();
     assert!(bench.run(749).is_empty());
@@ -171,7 +171,7 @@ fn a_node_that_starts_asks_after_five_intervals_give_or_take_a_quarter() {
 }
 
 #[test]
-fn a_new_session_goes_on_asking_until_it_is_settled_whoever_it_has_heard() {
+fn a_new_incarnation_polls_until_it_converges_whichever_peers_it_has_heard() {
     for (off, asks) in [(&[][..], true), (&[Rule::Asking][..], false)] {
         let mut bench = bench(5, off);
         bench.start();
@@ -181,7 +181,7 @@ fn a_new_session_goes_on_asking_until_it_is_settled_whoever_it_has_heard() {
 }
 
 #[test]
-fn an_equal_state_in_another_view_is_no_reason_to_stop_asking() {
+fn an_equal_state_in_another_view_does_not_stop_polling() {
     for (off, asks) in [(&[][..], true), (&[Rule::Asking][..], false)] {
         let mut bench = bench(2, off);
         bench.hear(Observed { equal: true, same_view: false, ..message(1) });
