@@ -70,7 +70,7 @@ pub enum ProbeKind {
     CheckIn = 2,
     /// Positive response to a check-in. The digest is the responder's version vector.
     Confirm = 3,
-    /// Negative response to a check-in.
+    /// Negative response to a check-in: the responder has not applied all dots in the request's digest.
     Behind = 4,
     /// The chunks list dots under which the sender stores values.
     Holdings = 5,
@@ -157,7 +157,7 @@ pub struct GcRound<'a> {
     pub round: u32,
     /// The epoch in which the sender creates dots.
     pub epoch: u64,
-    /// The members whose data from the start of this round the sender has.
+    /// The members that the sender has caught up with: it has everything that they had at the start of this round.
     pub reached: Holders<'a>,
 }
 

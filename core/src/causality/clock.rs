@@ -31,7 +31,7 @@ impl HybridClock {
     /// Exclusive upper bound on timestamps, in microseconds, so that each fits in an `i64`.
     pub const STAMP_MAX_US: u64 = i64::MAX as u64;
 
-    /// Creates a clock that is not advanced by timestamps more than `max_ahead_us` ahead of the wall clock.
+    /// Creates a clock. A timestamp that is more than `max_ahead_us` ahead of the wall clock does not advance it.
     #[must_use]
     pub fn new(max_ahead_us: u64) -> Self {
         Self { last_us: 0, seen_us: 0, wall_us: None, max_ahead_us }

@@ -14,7 +14,7 @@ pub struct Sum {
 }
 
 impl Sum {
-    /// Combines both hashes into 64 bits.
+    /// The *short digest*: both hashes combined into 64 bits.
     #[must_use]
     pub const fn short(&self) -> u64 {
         crate::id::mix2(self.vector, self.state)

@@ -127,7 +127,7 @@ pub struct Rows<S: Storage> {
     reserved: usize,
     /// Counts the calls of [`Rows::seal`], from 1.
     version: u64,
-    /// The sum of [`Row::term`] over all rows. For the row in `hashed`, the sum uses the frontier stored in `hashed`.
+    /// The sum of [`Row::term`] over all rows. The term of one row may be out of date: see `hashed`.
     vector_hash: u64,
     /// The row that advanced last, and the frontier with which `vector_hash` includes it. This defers hashing while the
     /// same row advances repeatedly.
@@ -331,8 +331,8 @@ impl<S: Storage> Rows<S> {
         if node.at() >= self.members {
             return Err(RowRefused::Stranger);
         }
-        // At most one row is provisional. A second row is requested only while an entry of the first is being applied
-        // (the entry may refer to the second row), so the first row is kept.
+        // Only one row can be provisional, so make the current one permanent. That row is in use: this point is reached
+        // with a provisional row only while one of its entries is being applied and refers to another row.
         self.keep_provisional();
         if !self.has_free_row(node) {
             return Err(RowRefused::Full);

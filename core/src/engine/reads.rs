@@ -144,7 +144,7 @@ mod tests {
     use crate::storage::Tiny;
     use std::vec::Vec;
 
-    /// A replica with the row of another node, and the reads of its clients.
+    /// A test node that tracks its clients' reads, and receives a peer's writes in the row `other`.
     struct Reader {
         replica: Replica<Tiny>,
         reads: StaleReads<Tiny>,

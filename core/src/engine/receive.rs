@@ -111,7 +111,8 @@ impl<S: Product> Engine<S> {
         Stranger
     }
 
-    /// Advances a departure and checks for convergence after a peer's message.
+    /// Runs after each peer message. If this node is leaving, moves to the next phase when possible. Then checks for
+    /// convergence.
     pub(super) fn after_message(&mut self, now: Now, from: NodeIndex) {
         if S::MEMBERS_CHANGE && !self.replica.causality.members.ranks().contains(from) {
             // The sender has just announced its departure and is waiting for a confirmation.

@@ -45,8 +45,8 @@ const POLL_AGREEING_ONE_IN: u32 = 4;
 const TICK_RETRY_INTERVAL_MS: u64 = 500;
 /// A message that has had no visible effect within this time counts as lost.
 const LOSS_TIMEOUT_US: u64 = 500_000;
-/// How many peers beyond the fanout a push may sample to find peers that are missing a rumor. The limit keeps a round
-/// at O(fanout).
+/// A push samples at most `fanout + SPARE_DRAWS` peers while looking for those that are missing a rumor. The limit
+/// keeps a round at O(fanout).
 const SPARE_DRAWS: usize = 32;
 
 /// The state of strategy `rumor`.

@@ -14,8 +14,9 @@ use crate::time::Instant;
 /// The delay before the second incarnation bump. It doubles with each bump, up to `MAX_BUMP_BACKOFF_MS`.
 const INITIAL_BUMP_BACKOFF_MS: u64 = 1_000;
 const MAX_BUMP_BACKOFF_MS: u64 = 300_000;
-/// The range of the pseudorandom offset added to a bumped incarnation. It separates two processes of one node that were
-/// told the same number, by a peer that had not yet heard of the first process.
+/// The range of the pseudorandom offset added to a bumped incarnation. Two processes of one node may bump above the
+/// same number, if the peer that reports it has not heard of the first bump. The offset keeps their incarnations
+/// distinct.
 const BUMP_JITTER_US: u64 = 1 << 20;
 
 /// This node's incarnation and epoch, and any pending bump.

@@ -184,8 +184,8 @@ impl<S: Storage> Shared<S> {
         is_source
     }
 
-    /// Records that this node requested a bulk transfer from `from`, which briefly becomes the source unless there is
-    /// one.
+    /// Records that this node requested a bulk transfer from `from`. If no other transfer is in progress, `from` counts
+    /// as the source for `SOURCE_REQUEST_TIMEOUT_MS`.
     pub(super) fn record_transfer_request(&mut self, from: NodeIndex, now: Instant) {
         if self.source(now).is_none() {
             self.source = Some((from, now.plus_ms(SOURCE_REQUEST_TIMEOUT_MS)));

@@ -502,7 +502,8 @@ impl<S: Storage> Journal<S> {
     /// Records that the local changes with dots in `(from, to]`, which are already in the log, were merged into the
     /// state.
     pub fn merged_own(&mut self, row: RowId, from: u64, to: u64) {
-        // A checkpoint that starts with the next batch does not contain these changes: they were logged before it.
+        // If a checkpoint starts with the next batch, it replaces the part of the log that contains these changes.
+        // Leave them marked as unsaved, so that the checkpoint writes them again.
         let is_empty = self.progress.checkpointing && self.next == self.progress.checkpoint;
         if !is_empty && self.saved.get(row.at()).copied().unwrap_or(0) >= from {
             self.set_saved(row, to);

@@ -34,7 +34,7 @@ impl<S: Storage> Places<S> {
 }
 
 impl<S: Product> Places<S> {
-    /// Computes the positions for a checkpoint that starts now. O(1) without archives, else O(nodes · log rows).
+    /// Computes each node's position in a checkpoint that starts now. O(1) without archives, else O(nodes · log rows).
     pub(super) fn of(replica: &Replica<S>) -> Self {
         let Causality { members, rows, .. } = &replica.causality;
         if archive_node(&replica.causality).is_none() {

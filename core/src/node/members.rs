@@ -30,8 +30,8 @@ impl<S: Application> Member<S> {
         self.admit_session(now, id, 0)
     }
 
-    /// Like [`Member::admit`], for a node whose [session](Member::session) is known. A removal then covers that session
-    /// even before the node has gossiped, so a message that is still in flight cannot undo the removal.
+    /// Like [`Member::admit`], for a node whose [session](Member::session) is known. If the node is later removed, a
+    /// delayed message from that session cannot add it back, even if the node had not gossiped before its removal.
     ///
     /// # Errors
     /// The same as for [`Member::admit`].

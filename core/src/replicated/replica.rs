@@ -14,7 +14,7 @@ const REMOVED: &str =
 /// The result of merging an entry or a skip from a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The entry changed the state, and its dot is marked.
+    /// The entry changed the state, and its dot was *marked*: recorded as applied in the version vector.
     News,
     /// New dots were marked, but the state did not change: the input was a superseded entry or a skip.
     Covered,

@@ -5,7 +5,8 @@
 //! superseded these values, it frees the ones that remain. A response stays true forever, so lost, late and
 //! half-finished passes do no harm.
 //!
-//! A *debt* is a reason for a pass. Debts are numbered; a pass pays those that existed when it started.
+//! A *debt* records that this node may have missed a deletion and needs a pass. Debts are numbered in order. A
+//! completed pass *pays* (clears) the debts that existed when it started.
 
 use super::peers::Peer;
 use super::probe::{PAGE_RANGES, Range, Target, ranges};
@@ -26,19 +27,20 @@ const ATTEMPTS_MAX: u8 = 10;
 /// How often a wait for the source's dots is checked, and after how long the source is asked again.
 const POLL_MS: u64 = 10;
 const CATCH_UP_TIMEOUT_MS: u64 = 3_000;
-/// The pause between two passes that no readiness waits for.
+/// The pause between two passes, unless readiness depends on the next one.
 const PASS_INTERVAL_MS: u64 = 1_000;
 /// The time between two passes from a peer whose entries this node has to refuse.
 const FULL_INTERVAL_MS: u64 = 5_000;
-/// A peer whose state has differed for this long is scrubbed.
+/// If a peer's state has differed from this node's for this long, a pass is scheduled as a precaution (a *scrub*).
 const SCRUB_AFTER_MS: u64 = 30_000;
-/// If version vectors are equal and states are not, a pass follows after the first time, and a repair after the second.
+/// How long a peer may have the same version vector but a different state before a pass is scheduled.
 const STUCK_PASS_AFTER_MS: u64 = 1_500;
+/// How long that mismatch must last before a repair may start. The pass must also have completed.
 const STUCK_REPAIR_AFTER_MS: u64 = 4_000;
 /// Each interval between passes is 1 ms longer for this many keys, so that passes take a bounded share of the time.
 const KEYS_PER_MS: usize = 100;
 
-/// What this node owes one peer, in numbers of debts.
+/// Tracks whether this node needs a pass with one peer. Debts are identified by their numbers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Debt {
     /// The latest debt that only this peer can settle.
@@ -160,7 +162,8 @@ impl<S: Storage> Resync<S> {
         self.wake(now);
     }
 
-    /// Owes a pass from one peer without debts, or else from every peer.
+    /// Records a debt that is not tied to one peer. One pass pays it if the source has no debts of its own. Otherwise a
+    /// pass with every reachable peer is needed.
     pub(super) fn owe_anybody(&mut self, now: Instant) {
         self.latest += 1;
         self.due = self.latest;
@@ -175,7 +178,7 @@ impl<S: Storage> Resync<S> {
         debt.is_reachable && !self.has_paid(debt, (debt.due, self.due))
     }
 
-    /// Whether the debts are paid that existed when this node caught up with a peer.
+    /// Whether this node has paid the debts that it had when it caught up with `peer`.
     pub(super) fn is_synced(&self, peer: &Peer) -> bool {
         peer.debt.required.is_some_and(|required| self.has_paid(&peer.debt, required))
     }
@@ -249,7 +252,7 @@ impl<S: Product> Context<'_, S> {
         stuck.debt.is_some_and(|due| debt.paid >= due) && now.ms_since(stuck.since) >= STUCK_REPAIR_AFTER_MS
     }
 
-    /// Fixes the debts that readiness waits for, once this node has caught up with a peer.
+    /// Once this node has caught up with a peer, records which debts must be paid before the node is ready.
     pub(super) fn note_caught_up(&mut self, from: NodeIndex) {
         let resync = &mut self.state.resync;
         if let Some(debt) = self.state.peers.get_mut(from).map(|peer| &mut peer.debt)

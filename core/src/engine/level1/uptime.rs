@@ -1,8 +1,9 @@
 //! The uptime clock on which deadlines are kept.
 //!
-//! While the process runs, it follows the monotonic clock. Only the downtime between two processes comes from wall
-//! clocks, and each choice there errs towards expiring late: a batch records the latest wall clock in the cluster, and
-//! a restart uses the earlier of this node's and its first peer's.
+//! While the process runs, the uptime follows the monotonic clock. Only the downtime before a restart is measured with
+//! wall clocks. The downtime is estimated low, so that values expire late rather than early. Its start is the latest
+//! wall time known in the cluster, which is saved with each log batch. Its end is this node's wall time, or that of the
+//! first peer it hears from, whichever is earlier.
 
 use super::{Context, Engine, NEVER};
 use crate::id::{NodeIndex, Value};
@@ -10,7 +11,7 @@ use crate::journal::Clock;
 use crate::replicated::{Product, Stage};
 use crate::time::{Instant, Now};
 
-/// A timer that fires this much too late shows that the process was suspended.
+/// If a timer fires more than this late, the process is assumed to have been suspended.
 const SUSPENSION_MS: u64 = 500;
 /// A timer runs this long before a deadline, so that a suspension which ends just after the deadline is noticed.
 const LOOKOUT_MS: u64 = 1_000;
@@ -120,7 +121,7 @@ impl<S: Product> Engine<S> {
             Some(_) | None => {}
         }
         if was_suspended {
-            // One suspension is noticed once.
+            // Reset the expected wake-up time, so that the next call does not detect the same suspension again.
             cx.state.wake_at = now;
         }
         cx.set_map_time();

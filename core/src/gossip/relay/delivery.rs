@@ -1,4 +1,5 @@
-//! The per-peer state of strategy `relay`: ordinals and their echoes, round-trip time (RTT) and deadlines.
+//! The per-peer state of strategy `relay`: message sequence numbers (*ordinals*), their acknowledgements (*echoes*),
+//! round-trip time (RTT) and deadlines.
 
 use crate::gossip::sparse_table::Unknown;
 use crate::header::Ack;

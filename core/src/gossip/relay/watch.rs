@@ -24,8 +24,8 @@ const DIGEST_INTERVAL_US: u64 = 1_500_000;
 const JITTER_THRESHOLD_US: u64 = 30_000;
 /// After this many requests for a gap that stays open, the retry interval starts doubling.
 const GAP_RETRIES_BEFORE_BACKOFF: u8 = 4;
-/// The minimum interval between replies to one peer, unless the flush interval is adaptive. Earlier replies are
-/// coalesced.
+/// The minimum interval between replies to one peer, unless the flush interval is adaptive. Replies that become due
+/// within the interval are delayed and coalesced into one.
 const MIN_REPLY_INTERVAL_US: u64 = 100_000;
 /// Under light load, how long the acknowledgement of an uplink waits to be piggybacked on another change. The sender
 /// allows twice this on top of the round trip.

@@ -78,7 +78,7 @@ pub trait Form {
     fn row<W: Sink>(out: &mut Out<'_, W>, name: Name<'_>, frontier: u64, is_first: bool);
     /// Writes a node with its session.
     fn session<W: Sink>(out: &mut Out<'_, W>, node: &str, session: u64, is_first: bool);
-    /// Ends a list. `ranked` is the header's flag of that name.
+    /// Ends a list. `ranked` is the value of [`Header::ranked`] for this message.
     fn end<W: Sink>(out: &mut Out<'_, W>, part: Part, is_empty: bool, ranked: bool);
     /// Starts a chunk: the dots of a row after `from`.
     fn chunk<W: Sink>(out: &mut Out<'_, W>, name: Name<'_>, from: u64, is_first: bool);

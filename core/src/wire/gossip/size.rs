@@ -120,8 +120,8 @@ impl Sizes {
     }
 }
 
-/// The framing overhead in a JSON line. `chunk` excludes the separators that are measured with the chunk's name and
-/// starting dot.
+/// The framing overhead in a JSON line. The writer measures the start of each chunk (row name, starting dot and their
+/// separators) itself, so those separators are subtracted from `chunk`.
 pub(super) const AROUND_JSON: Around = Around {
     session: AROUND_SESSION - 2 * DELIMITER - COLON,
     sessions: LIVES.len(),
