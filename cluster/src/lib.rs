@@ -124,6 +124,8 @@ mod error;
 
 mod clock;
 
+mod duration;
+
 mod counts;
 
 mod transport;

@@ -19,6 +19,7 @@ macro_rules! export {
 export!(
     address,
     counts,
+    duration,
     identity,
     protocol,
     transport,

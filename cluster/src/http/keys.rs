@@ -5,7 +5,7 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use rumormill_core::{OperationErrorKind as Kind, Value};
 
 use super::problem::Problem;
-use super::request::{Parameters, body, decoded, flag, number, parameters, query, reject_conditions, required_copies};
+use super::request::{Parameters, body, decoded, flag, parameters, query, reject_conditions, required_copies, ttl_ms};
 use super::response::{method_not_allowed, text, written};
 use super::scan::Detail;
 use super::{App, Reply, Request, RequestBody, list, watch};
@@ -71,8 +71,7 @@ async fn get(app: &App, key: String) -> Reply {
 
 async fn put(app: &App, key: String, query: &[(String, String)], request: Request<impl RequestBody>) -> Reply {
     let [members, integer, ttl] = parameters(query, ["members", "integer_value", "ttl"])?;
-    let ttl_s = ttl.map(|ttl| number("ttl", Some(ttl), 0, 1..=u32::MAX as usize)).transpose()?;
-    let ttl_ms = ttl_s.map(|ttl_s| ttl_s as u64 * 1_000);
+    let ttl_ms = ttl.map(ttl_ms).transpose()?;
     let (is_integer, copies) = (flag("integer_value", integer)?, required_copies(app, members)?);
     if key.is_empty() {
         return Err(Problem::bad("there is no key after /keys/"));

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use axum::extract::Query;
 use axum::http::header::{HeaderMap, IF_MATCH, IF_NONE_MATCH};
@@ -12,6 +13,7 @@ use tokio::time::timeout;
 
 use super::problem::Problem;
 use super::{App, REQUEST_TIMEOUT, Request, RequestBody};
+use crate::duration::parse_duration;
 
 /// The default and the largest number of entries in one page of a list.
 pub(super) const PAGE: usize = 1_000;
@@ -69,6 +71,15 @@ pub(super) fn number(
         Some(Ok(number)) if allowed.contains(&number) => Ok(number),
         Some(_) => Err(Problem::bad(format!("{name} must be from {} to {}", allowed.start(), allowed.end()))),
     }
+}
+
+/// The parameter `ttl`, in milliseconds.
+pub(super) fn ttl_ms(text: &str) -> Result<u64, Problem> {
+    let ttl = parse_duration(text).map_err(|why| Problem::bad(format!("ttl: {why}")))?;
+    if !(Duration::from_millis(1)..=Duration::from_secs(u32::MAX.into())).contains(&ttl) {
+        return Err(Problem::bad(format!("ttl must be from 1 ms to {} seconds", u32::MAX)));
+    }
+    Ok(ttl.as_millis() as u64)
 }
 
 /// The parameter `members`: how many members have to store a write before the response. Too large a number is rejected
