@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// Each kind of unobserved error is logged at most once in this interval.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Why an operation failed. [`Error::nothing_changed`] tells whether a failed write may still have been applied.
+/// Why an operation failed. A failed write may still have been applied, unless [`Error::nothing_changed`] is true.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
@@ -36,10 +36,10 @@ pub enum Error {
         /// The member that imposes the limit.
         member: String,
     },
-    /// A table or the disk is full.
+    /// A capacity limit was reached, or the disk is full.
     #[non_exhaustive]
     Full {
-        /// What is full: `keys`, `text`, `members`, `disk` or another table.
+        /// What is full: `keys`, `text` (the total size of keys and values), `members`, `disk` or an internal limit.
         table: &'static str,
     },
     /// The node cannot take the write right now, usually because too many are queued. It is safe to retry.
@@ -51,7 +51,7 @@ pub enum Error {
     /// The write may have been applied, but fewer members than requested have confirmed it.
     #[non_exhaustive]
     Unconfirmed {
-        /// The members known to store the write, including this node. 0 means that even this node may not.
+        /// The number of members known to store the write, including this node. If 0, not even this node confirmed it.
         copies: usize,
     },
     /// One of the node's tasks ended unexpectedly, which is a bug. The node has stopped, and the write may have been

@@ -45,8 +45,8 @@
 //!
 //! **Durability.** With a [`data_dir`](Builder::data_dir), a completed write is on this node's disk. Without one it is
 //! only in this process, and [`copies(2)`](PendingWrite::copies) waits until another member has it too. A write starts
-//! when its method returns, so a timeout does not cancel it. [`Error::nothing_changed`] tells whether a failed write may
-//! have been applied.
+//! when its method returns, so a timeout does not cancel it. A failed write may still have been applied, unless
+//! [`Error::nothing_changed`] is true.
 //!
 //! **Ordering.** The writes of one caller apply in call order, whether or not they are awaited.
 //!
@@ -56,8 +56,9 @@
 //! **Watches.** [`Map::watch`] has no queue: a slow reader skips intermediate values, but always sees the latest one.
 //! [`Map::reconcile`] reports what changed while your program was down. If every event matters, give each its own key.
 //!
-//! **Readiness.** [`Node::joined`] waits until the node has the cluster's data, and [`Node::set_ready`] declares the state
-//! of your program. Other members see the node as ready when both hold, so bind your listener before starting the node.
+//! **Readiness.** [`Node::joined`] waits until the node has the cluster's data, and [`Node::set_ready`] declares the
+//! state of your program. Other members see the node as ready when both hold. Your program counts as ready by default,
+//! so bind your listener before starting the node.
 //!
 //! **Membership.** If every instance has a new name, start all of them with [`Builder::forget_after`]. Otherwise an
 //! instance that exits without [`Node::leave`] remains an unreachable member.
@@ -79,12 +80,13 @@
 //!
 //! # Limits
 //!
-//! By default, a cluster stores up to 65,536 keys ([`Builder::max_keys`]), 64 KiB of JSON per value, and 32 MiB of
-//! strings in total. If a member accepts only shorter values, as version 0.1.0 does, all members reject longer ones.
+//! By default, a cluster stores up to 65,536 keys ([`Builder::max_keys`]), 64 KiB of JSON per value, and 32 MiB of keys
+//! and values in total. The lowest value size limit of any member applies to the whole cluster; version 0.1.0 has a
+//! lower limit.
 //!
 //! Each map entry and set element uses one key. A counter uses one key per writer until it is [reset](Counter::reset),
-//! and a diskless node is a new writer after each restart. A counter's name may have 160 bytes, and so may a set's name
-//! and an element together.
+//! and a diskless node is a new writer after each restart. A counter's name is limited to 160 bytes. The same limit
+//! applies to a set's name plus one element.
 //!
 //! Values are stored as JSON, so `curl` and other languages can read them: entry `beta` of the map `flags` is the key
 //! `flags/beta`. Floats read back exactly. NaN and the infinities are rejected.
@@ -118,6 +120,10 @@
 #[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
 compile_error!("rumormill-cluster needs a TLS provider: enable the feature `ring` or `aws-lc-rs`");
 
+// A write starts in `api/map.rs` or `http/keys.rs` as an `Op`. `handle/mod.rs` queues it for the replica task, where
+// `replica/writes.rs` calls `Op::execute` (`replica/command.rs`), which calls `rumormill_core::Member::execute`. The
+// core's `Node` and `Member` are the local state machine, not the types that this crate exports under those names.
+//
 // From the bottom layer to the top. A module may only use those before it, which `tests/it/layering.rs` checks.
 #[warn(missing_docs)]
 mod error;

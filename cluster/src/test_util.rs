@@ -116,7 +116,8 @@ impl Network {
         Node::builder(name).network(self)
     }
 
-    /// Waits until all members that can reach each other have the same state, including all writes started before.
+    /// Waits until all members that can reach each other have the same state. That state includes all writes that were
+    /// started before this call.
     ///
     /// # Panics
     /// They do not converge within two minutes.

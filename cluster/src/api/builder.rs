@@ -33,7 +33,7 @@ pub(crate) trait Launcher: Send + Sync + std::panic::RefUnwindSafe {
 /// RUMORMILL_JOIN=n1@10.0.0.1:7117,n2@10.0.0.2:7117 RUMORMILL_LABEL=zone=a,role=web RUMORMILL_FORGET_AFTER=600
 /// ```
 ///
-/// The service's variables for logging and clients are ignored, as are `RUMORMILL_MAX_LINE_BYTES`,
+/// The `rumormill-net` variables for logging and clients are ignored, as are `RUMORMILL_MAX_LINE_BYTES`,
 /// `RUMORMILL_CAPACITY_PROFILE`, `RUMORMILL_SEED` and `RUMORMILL_INCARNATION`.
 #[derive(Clone, Default)]
 #[must_use = "`start` starts the node"]
@@ -104,7 +104,7 @@ impl Builder {
     /// least a minute, and the same on all members. `Duration::MAX` never evicts.
     ///
     /// An evicted member that is still running rejoins when it reaches the cluster, and brings its data. A node evicts
-    /// nobody while it misses as many members as it reaches, because that could be a partition.
+    /// members only while it reaches a majority, so that the two sides of a partition do not evict each other.
     ///
     /// The writes of departed members remain, as does one key for each counter that they added to.
     pub fn forget_after(self, unreachable: Duration) -> Self {
@@ -121,7 +121,8 @@ impl Builder {
         self.set_list("LISTEN", addresses.into_iter().map(|address| address.to_string()))
     }
 
-    /// The address at which others reach this node, if the node cannot find it out, as behind port forwarding.
+    /// The address at which others reach this node. Set it if the node cannot detect it, such as behind port
+    /// forwarding.
     pub fn advertise(self, address: SocketAddr) -> Self {
         self.advertise_all([address])
     }
@@ -170,17 +171,18 @@ impl Builder {
         self.set("PROFILE", name.into())
     }
 
-    /// The gossip strategy: `relay` (the default) or `rumor`.
+    /// The gossip strategy: `relay` (the default) sends all changes through one member, and needs fewer messages.
+    /// `rumor` passes them from peer to peer.
     pub fn strategy(self, name: impl Into<String>) -> Self {
         self.set("STRATEGY", name.into())
     }
 
     numeric_options! {
-        /// The node has not [joined](Node::joined) until this many members have been connected, including itself.
+        /// Makes [`Node::joined`] wait until this many members have been connected, including this node.
         expect_members(members: usize) = "EXPECT_MEMBERS";
-        /// The highest feature level that the cluster may switch to. The default is 1. The cluster switches when all
-        /// members allow it, and cannot switch back: version 0.1.1 and earlier can then neither join nor open the data
-        /// directory. Use 0 on any one member to postpone the switch.
+        /// The highest feature level (version of the replication rules) that the cluster may switch to. The default
+        /// is 1. The cluster switches when all members allow it, and cannot switch back: version 0.1.1 and earlier can
+        /// then neither join nor open the data directory. Use 0 on any one member to postpone the switch.
         ///
         /// At level 0, deleted keys take up space until every member has seen the deletion, and restarts reset TTLs.
         feature_level(level: u8) = "FEATURE_LEVEL";
@@ -197,12 +199,12 @@ impl Builder {
         max_store_text_bytes(bytes: usize) = "MAX_STORE_TEXT_BYTES";
         /// The number of members. At [feature level](Self::feature_level) 0, former members count too.
         max_nodes(nodes: usize) = "MAX_NODES";
-        /// The number of entries in the version vector, one per node and epoch. Only limited with
-        /// [`feature_level(0)`](Self::feature_level).
+        /// The capacity of the version vector, which records the writes that this node has received, per writer and
+        /// epoch. Only limited with [`feature_level(0)`](Self::feature_level).
         max_rows(rows: usize) = "MAX_ROWS";
-        /// The number of peers whose version vectors are remembered.
+        /// The number of peers for which this node tracks which writes they have received.
         max_known_peers(peers: usize) = "MAX_KNOWN_PEERS";
-        /// The number of ranges of changes that can wait to be pushed.
+        /// The capacity of the queue of changes to gossip. A range of consecutive changes uses one entry.
         max_rumors(ranges: usize) = "MAX_RUMORS";
         /// The length of a node's name.
         max_id_bytes(bytes: usize) = "MAX_ID_BYTES";
@@ -210,11 +212,11 @@ impl Builder {
         max_message_bytes(bytes: usize) = "MAX_MESSAGE_BYTES";
         /// How far a peer's timestamps may be ahead of the local clock.
         max_clock_ahead_ms(milliseconds: u64) = "MAX_CLOCK_AHEAD_MS";
-        /// The number of values in the unnamed set of the HTTP API.
+        /// The number of values in the HTTP API's `/set`. It does not limit a [`Set`](crate::Set).
         max_values(values: usize) = "MAX_VALUES";
-        /// The total size of the strings in the unnamed set of the HTTP API.
+        /// The total size of the strings in the HTTP API's `/set`. It does not limit a [`Set`](crate::Set).
         max_set_text_bytes(bytes: usize) = "MAX_SET_TEXT_BYTES";
-        /// The size of the data that a reply of the line protocol can echo.
+        /// The size of the data in an `echo` or `txn` reply of the HTTP API's `/lines`.
         max_payload_bytes(bytes: usize) = "MAX_PAYLOAD_BYTES";
     }
 

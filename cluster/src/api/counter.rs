@@ -40,9 +40,9 @@ impl Counter {
 
     /// Adds to the counter. This is cheap and needs no `.await`.
     ///
-    /// Additions accumulate in memory while an earlier sum is being written or the node is joining, so a crash loses the
-    /// last few milliseconds of them. An addition is applied before any later write of the caller. It may be merged into
-    /// an earlier addition to the same counter, but never across a [`reset`](Self::reset).
+    /// Additions accumulate in memory while an earlier sum is being written or the node is joining, so a crash loses
+    /// the last few milliseconds of them. An addition is applied before any later write of the caller. Additions to one
+    /// counter may be combined into one write, unless a [`reset`](Self::reset) comes between them.
     pub fn add(&self, delta: i64) -> PendingWrite {
         let handle = self.node.handle();
         PendingWrite::submitted(handle, handle.add_to_counter(&self.name, delta))
@@ -50,8 +50,8 @@ impl Counter {
 
     /// Removes all additions that this node has seen. Concurrent additions on other members remain.
     ///
-    /// While the cluster is at [feature level](crate::Builder::feature_level) 0, a concurrent addition can also bring
-    /// back everything that its member had added before.
+    /// While the cluster is at [feature level](crate::Builder::feature_level) 0, a concurrent addition on another
+    /// member can also undo the reset for all of that member's earlier additions.
     #[must_use = "await it, or `detach` it"]
     pub fn reset(&self) -> PendingWrite {
         PendingWrite::submit(self.node.handle(), Op::CounterDelete { name: Arc::clone(&self.name) })

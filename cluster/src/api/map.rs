@@ -65,7 +65,8 @@ impl<V> Map<V> {
         self.len() == 0
     }
 
-    /// Removes a key. This succeeds for an absent key too, since another member may have an older write of it.
+    /// Removes a key. If the key is absent here, the removal still succeeds and overrides older writes on other
+    /// members.
     #[must_use = "await it, or `detach` it"]
     pub fn remove(&self, key: &str) -> PendingWrite {
         PendingWrite::submit(self.node.handle(), Op::Delete { key: self.full_key(key) })
@@ -148,8 +149,9 @@ impl<V: DeserializeOwned> Map<V> {
         self.reconcile([("", 0); 0])
     }
 
-    /// Like [`watch`](Self::watch), but reports only differences from the `known` [versions](Change::version), including
-    /// keys that were removed. A search index or a cache can use it to resume after a restart.
+    /// Like [`watch`](Self::watch), but resumes after a restart, for example to update a search index or a cache. Pass
+    /// each key that you have processed, with its last [`Change::version`], as `known`. Only keys that were added,
+    /// changed or removed since then are reported.
     ///
     /// A diskless node that started alone reports no removals until it has met another member, because it cannot tell a
     /// removed key from one that it has not received yet.
@@ -185,8 +187,8 @@ pub struct Change<V> {
     pub key: String,
     /// What [`Map::get`] now returns. `Ok(None)` means that the key was removed.
     pub value: Result<Option<V>, Error>,
-    /// A hash of the value, for [`Map::reconcile`]. It is below 2^53, so JSON and SQL store it exactly. It is 0 for a
-    /// value that cannot be decoded, so that a newer version of your program receives that value again.
+    /// A hash of the value, for [`Map::reconcile`]. It is below 2^53, so JSON and SQL store it exactly. It is 0 if the
+    /// value cannot be decoded, so `reconcile` reports the key again, for example after you upgrade your program.
     pub version: u64,
 }
 

@@ -97,8 +97,8 @@ impl Node {
 
     /// Waits until the node has caught up with the members that it reaches.
     ///
-    /// Until then, reads return what the node has so far: nothing, or the contents of its disk. Writes are rejected until
-    /// the node is a member. A node that restarts with its disk is a member from the start.
+    /// Until then, reads return what the node has so far: nothing, or the contents of its disk. Writes are rejected
+    /// only until the cluster has admitted the node. A node that restarts with its disk is already admitted.
     ///
     /// # Errors
     /// [`Error::NotJoined`] after `limit`, with the members that were contacted and the results. The node keeps trying,
@@ -135,7 +135,7 @@ impl Node {
     /// The HTTP API of `rumormill-net`, to mount in your own server. With axum:
     /// `.nest_service("/cluster", node.admin_service())`.
     ///
-    /// It does not authenticate callers, and they can change everything. Wrap it in a layer that does.
+    /// Any caller can change all data and the membership, so wrap the service in an authentication layer.
     #[cfg(feature = "http")]
     #[must_use]
     pub fn admin_service(&self) -> super::admin::AdminService {

@@ -61,8 +61,8 @@ impl PendingWrite {
     /// Also waits until this many members store the write, including this node. The other members have it at least in
     /// memory.
     ///
-    /// If the cluster has fewer members, the wait fails immediately, but the write remains. Unreachable members count as
-    /// members, so the write waits for them.
+    /// If the cluster has fewer members, the wait fails immediately, but the write remains. If it has enough members
+    /// but too few are reachable, the wait continues until the [timeout](Self::within).
     #[must_use = "a write waits for copies only if it is awaited"]
     pub fn copies(mut self, members: usize) -> Self {
         self.copies = members;

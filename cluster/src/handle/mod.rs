@@ -175,6 +175,7 @@ impl Handle {
         Ok(permits.zip(ops).map(|(permit, op)| self.enqueue(permit, op)).collect())
     }
 
+    /// Sends the write to the replica task, where `Replica::write` (`replica/writes.rs`) executes it.
     fn enqueue(&self, permit: mpsc::Permit<'_, Command>, op: Op) -> Pending {
         let reset_counter = if let Op::CounterDelete { name } = &op { Some(Arc::clone(name)) } else { None };
         let (reply, result) = oneshot::channel();

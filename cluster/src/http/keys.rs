@@ -69,6 +69,7 @@ async fn get(app: &App, key: String) -> Reply {
     Ok(text(read.await??))
 }
 
+/// `PUT /keys/KEY`. The `ttl` parameter is in seconds, and `members` is the number of copies to wait for.
 async fn put(app: &App, key: String, query: &[(String, String)], request: Request<impl RequestBody>) -> Reply {
     let [members, integer, ttl] = parameters(query, ["members", "integer_value", "ttl"])?;
     let ttl_ms = ttl.map(ttl_ms).transpose()?;
