@@ -48,8 +48,8 @@ fn a_crash_loop_rejects_nothing() {
 }
 
 impl Sim {
-    /// Starts a diskless node that knows only itself, and lets `through` admit it.
-    fn join(&mut self, at: usize, through: usize) -> u64 {
+    /// Starts a diskless node that knows only itself.
+    fn start_alone(&mut self, at: usize) {
         let mut options = self.options[at];
         self.cluster.start(at, |seat| {
             options.config = seat.config(options.config);
@@ -57,6 +57,11 @@ impl Sim {
             node.join(seat.id, [seat.id], seat.now).unwrap();
             Watched { node, is_compact: true, mirror: BTreeMap::new() }
         });
+    }
+
+    /// Starts a diskless node, and lets `through` admit it.
+    fn join(&mut self, at: usize, through: usize) -> u64 {
+        self.start_alone(at);
         let id = self.ids()[at].clone();
         self.with(through, |watched, now| watched.node.member_mut().unwrap().add_member(now, &id)).unwrap();
         self.run_until_true(30_000, "it joins", |sim| sim.member(at).members().count() > 1 && sim.is_ready(at, through))
@@ -128,4 +133,20 @@ fn the_limit_on_nodes_applies_to_members() {
         }
     };
     assert_eq!((0..10).filter(|number| add(format!("x{number}"))).count(), 5);
+}
+
+#[test]
+fn a_message_in_flight_does_not_undo_the_removal_of_a_node_that_has_just_joined() {
+    let cluster = Cluster::vacant(["seed", "newcomer"].map(String::from), crate::support::CALM, 1);
+    let mut options = options(Strategy::Relay, 10);
+    options.config.durable = false;
+    let mut sim = Sim { cluster, options: vec![options; 2], is_compact: true };
+    sim.let_members_change();
+    (0..2).for_each(|at| sim.start_alone(at));
+    let session = sim.member(1).session();
+    sim.with(0, |watched, now| watched.node.member_mut().unwrap().admit_session(now, "newcomer", session)).unwrap();
+    sim.run_until_true(10_000, "the newcomer answers", |sim| sim.traffic()[1].sent_bytes > 0);
+    sim.with(0, |watched, now| watched.node.member_mut().unwrap().expel(now, "newcomer")).unwrap();
+    sim.run_for_ms(10_000);
+    assert!(sim.member(0).members().eq(["seed"]));
 }
