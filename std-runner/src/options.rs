@@ -23,7 +23,7 @@ const CAPACITIES: &str = "Capacities (must be equal on all nodes)";
 #[derive(Clone, Debug, Parser)]
 #[command(name = "rumormill", version, max_term_width = 110)]
 pub struct Options {
-    /// Maelstrom workload, which defines `read` and `add` [default: inferred from the latest request]
+    /// Maelstrom workload; selects the data type that `read` and `add` use [default: inferred from the latest request]
     #[arg(short, long, env = "RUMORMILL_WORKLOAD", value_parser = workload())]
     workload: Option<Workload>,
 
@@ -62,8 +62,8 @@ pub struct Options {
     #[arg(long, env = "RUMORMILL_SEED", value_name = "N")]
     seed: Option<u64>,
 
-    /// Number of this process start, 0 to 9007199254740991. Must increase with each start [default: microseconds since
-    /// 1970]
+    /// Number that identifies this run of the node, 0 to 9007199254740991. Must increase with each start [default:
+    /// microseconds since 1970]
     #[arg(long, env = "RUMORMILL_INCARNATION", value_parser = clap::value_parser!(u64).range(0..=INCARNATION_MAX), value_name = "N")]
     incarnation: Option<u64>,
 
@@ -88,8 +88,8 @@ pub struct Options {
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_TEXT_BYTES", value_name = "BYTES")]
     max_text_bytes: Option<usize>,
 
-    /// Maximum total size of the store's string keys and values, unescaped, 0 to 2147483648 [default: twice
-    /// --max-text-bytes per key, capped at the larger of 33554432 and 512 per key]
+    /// Maximum total size of the store's string keys and values, unescaped, 0 to 2147483648 [default: 2 x
+    /// --max-text-bytes x --max-keys, but at most 33554432 or 512 x --max-keys, whichever is larger]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_STORE_TEXT_BYTES", value_name = "BYTES")]
     max_store_text_bytes: Option<usize>,
 
@@ -110,7 +110,8 @@ pub struct Options {
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_KNOWN_PEERS", value_name = "N")]
     max_known_peers: Option<usize>,
 
-    /// Maximum number of change ranges queued for a push, 1 to 1048576 [default: large 1024, small 64, tiny 16]
+    /// Size of the queue of changes waiting to be gossiped, in runs of consecutive changes, 1 to 1048576
+    /// [default: large 1024, small 64, tiny 16]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_RUMORS", value_name = "N")]
     max_rumors: Option<usize>,
 
@@ -129,7 +130,7 @@ pub struct Options {
         value_parser = clap::value_parser!(u64).range(1_024..=1 << 30))]
     max_line_bytes: u64,
 
-    /// How far this node's timestamps may run ahead of its wall clock to follow a peer's, 0 to 31536000000
+    /// Maximum clock skew, 0 to 31536000000. This node's clock does not follow a peer's any further ahead
     #[arg(long, env = "RUMORMILL_MAX_CLOCK_AHEAD_MS", default_value_t = 60_000, value_name = "MS",
         value_parser = clap::value_parser!(u64).range(0..=31_536_000_000))]
     max_clock_ahead_ms: u64,
