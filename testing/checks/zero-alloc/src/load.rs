@@ -5,7 +5,9 @@ use std::io::Write as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rumormill_core::storage::{Heap, Limits, Storage};
-use rumormill_core::{Change, Config, Instant, Node, Now, Transmit, Value};
+use rumormill_core::wire::gossip::{Letter, ProbeKind};
+use rumormill_core::wire::{Kind, Message};
+use rumormill_core::{Change, Config, Instant, Node, Now, Operation, Options, Transmit, Value};
 
 /// How many values, keys and deltas are in use before the counting begins.
 const KNOWN_VALUES: u64 = 1_000;
@@ -18,6 +20,7 @@ const NEW_VALUE: u64 = 100;
 pub struct Client {
     /// How many requests were made.
     pub requests: u64,
+    pub feature_level: u8,
     random: u64,
     new_values: u64,
     errors: u64,
@@ -25,6 +28,10 @@ pub struct Client {
 }
 
 impl Client {
+    pub fn new(feature_level: u8) -> Self {
+        Self { feature_level, ..Self::default() }
+    }
+
     /// Adds a request to the batch.
     pub fn request(&mut self, batch: &mut Vec<u8>) {
         self.requests += 1;
@@ -42,6 +49,8 @@ impl Client {
             } else {
                 write!(body, r#""type":"broadcast","message":{value}"#)
             }
+        } else if self.feature_level > 0 && self.requests % 20 == 1 {
+            self.level_1(&mut body)
         } else {
             match self.below(17) {
                 0..4 => write!(body, r#""type":"broadcast","message":{value}"#),
@@ -72,6 +81,22 @@ impl Client {
             _ => return,
         };
         writeln!(batch, "{foreign}").expect("a vector takes everything");
+    }
+
+    /// Writes a request for short-lived keys, named counters or named sets. No short-lived key is used twice.
+    fn level_1(&mut self, body: &mut String) -> std::fmt::Result {
+        let (round, name) = (self.requests / 200, self.below(8));
+        match self.requests / 20 % 10 {
+            0 => write!(body, r#""type":"kv_write","key":"expiring {round}","value":1,"ttl":1"#),
+            1 => write!(body, r#""type":"kv_write","key":"renewed {name}","value":{round},"ttl":1"#),
+            2 => write!(body, r#""type":"write","key":"deleted {round}","value":1"#),
+            3 => write!(body, r#""type":"kv_delete","key":"deleted {round}""#),
+            4 | 5 => write!(body, r#""type":"counter_add","counter":"hits {name}","delta":1"#),
+            6 => write!(body, r#""type":"counter_read","counter":"hits {name}""#),
+            7 => write!(body, r#""type":"counter_delete","counter":"hits {name}""#),
+            8 => write!(body, r#""type":"set_add","set":"online","element":"user {name}""#),
+            _ => write!(body, r#""type":"set_remove","set":"online","element":"user {name}""#),
+        }
     }
 
     fn rare(&mut self, body: &mut String) -> std::fmt::Result {
@@ -148,6 +173,9 @@ pub struct Peers {
     pub received: u64,
     /// How many lines they sent the node.
     pub sent: u64,
+    /// How many check-in requests the node sent them.
+    pub check_ins: u64,
+    feature_level: u8,
     nodes: [Node<Heap>; 2],
     /// Their own time, which passes faster than that of the node: two milliseconds per batch.
     now_ms: u64,
@@ -158,21 +186,28 @@ pub struct Peers {
 const IDS: [&str; 3] = ["n1", "n2", "n3"];
 
 impl Peers {
-    pub fn new() -> Self {
-        let limits = Limits { values: 1 << 16, keys: 4_096, dense_values: 1 << 16, ..Heap::LIMITS };
+    pub fn new(feature_level: u8) -> Self {
+        let limits = Limits { values: 1 << 16, keys: 8_192, dense_values: 1 << 16, ..Heap::LIMITS };
         let mut nodes = [5, 6].map(|incarnation| {
             let config = Config { incarnation, gossip_interval_ms: Some(1), seed: incarnation, ..Config::default() };
-            Node::with_limits(config, limits).expect("choices within their bounds")
+            let mut options = Options::new(config);
+            (options.limits, options.feature_level) = (Some(limits), feature_level);
+            Node::with_options(options).expect("choices within their bounds")
         });
         for (me, node) in IDS[1..].iter().zip(&mut nodes) {
             node.join(me, IDS, now(0)).expect("a cluster");
         }
-        Self { received: 0, sent: 0, nodes, now_ms: 0, news: 0, silent: false }
+        Self { received: 0, sent: 0, check_ins: 0, feature_level, nodes, now_ms: 0, news: 0, silent: false }
     }
 
     /// From now on the peers make no changes.
     pub fn be_silent(&mut self) {
         self.silent = true;
+    }
+
+    /// How many keys have expired at `n2`.
+    pub fn expired(&self) -> u64 {
+        self.nodes[0].member().expect("it has joined").deletion_stats().expired
     }
 
     pub fn are_settled(&self) -> bool {
@@ -200,6 +235,13 @@ impl Peers {
             };
             let member = self.nodes[at].member_mut().expect("it has joined");
             member.update(now, change).expect("there is room");
+            if member.feature_level() > 0 {
+                let operation = match number % 3 {
+                    0 => Operation::CounterAdd { name: "hits 0", delta: 1 },
+                    _ => Operation::Put { key: Value::Int(-number), value: Value::Int(1), ttl_ms: Some(100) },
+                };
+                member.execute(now, operation).expect("the store has capacity");
+            }
         }
         self.nodes.iter_mut().for_each(|node| node.handle_timeout(now));
         let mut line = Vec::new();
@@ -232,10 +274,18 @@ impl Peers {
             return false;
         };
         self.received += 1;
+        self.check_ins += u64::from(self.feature_level > 0 && is_check_in(line));
         let handled = self.nodes[at].handle_line(now(self.now_ms), line.trim_ascii_end().as_bytes());
         handled.expect("a line of a peer");
         true
     }
+}
+
+fn is_check_in(line: &str) -> bool {
+    let mut message = Message::new();
+    message.decode(line.trim_ascii_end().as_bytes()).expect("the node writes JSON");
+    let Letter::Ours(gossip) = Letter::decode(Kind::Gossip, &message) else { return false };
+    gossip.header.level.and_then(|level| level.probe).is_some_and(|probe| probe.kind == ProbeKind::CheckIn)
 }
 
 fn now(ms: u64) -> Now {

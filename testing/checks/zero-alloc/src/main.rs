@@ -4,6 +4,8 @@
 //! The program starts itself as a child. The child is the runner, from its command line to its end, with the counting
 //! allocator and a thread that sends the counts on request. The parent plays the clients and the two other nodes of the
 //! cluster, which are real nodes.
+//!
+//! With `--feature-level 1` the load also has TTL writes, short-lived keys and named counters.
 
 mod child;
 mod load;
@@ -14,11 +16,17 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use child::Counts;
+use clap::Parser as _;
 use load::{Client, Peers};
+use rumormill::options::Options;
 
 /// How many requests clients send before the counting begins, and during it.
 const WARM_UP: u64 = 100_000;
 const COUNTED: u64 = 300_000;
+/// The same at feature level 1, where the load is paced so that TTLs and check-ins elapse however fast the machine is.
+const PACED_WARM_UP: u64 = 40_000;
+const PACED_COUNTED: u64 = 60_000;
+const PACED_BATCH_INTERVAL: Duration = Duration::from_millis(4);
 /// How many requests are under way at once. Their lines and those of the peers fit into the buffer of a pipe.
 const BATCH: u64 = 100;
 
@@ -33,25 +41,33 @@ fn main() -> ExitCode {
         return child::run(&control);
     }
     // All arguments of the command line go to the node.
+    let feature_level = Options::parse().of_node().feature_level;
+    let (warm_up, counted) = if feature_level > 0 { (PACED_WARM_UP, PACED_COUNTED) } else { (WARM_UP, COUNTED) };
     let mut runner = Runner::start();
-    let mut client = Client::default();
-    let mut peers = Peers::new();
-    runner.converse(&mut client, &mut peers, WARM_UP);
+    let mut client = Client::new(feature_level);
+    let mut peers = Peers::new(feature_level);
+    runner.converse(&mut client, &mut peers, warm_up);
     let before = runner.counts();
     let (sent, received) = (peers.sent, peers.received);
+    let (check_ins, expired) = (peers.check_ins, peers.expired());
     let seconds = Instant::now();
-    runner.converse(&mut client, &mut peers, COUNTED);
+    runner.converse(&mut client, &mut peers, counted);
     let seconds = seconds.elapsed().as_secs_f64();
     let after = runner.counts();
+    if feature_level > 0 {
+        let (check_ins, expired) = (peers.check_ins - check_ins, peers.expired() - expired);
+        println!("{check_ins} check-in requests from the node, {expired} expired keys");
+        assert!(check_ins > 0 && expired > 0, "the load did not exercise feature level 1");
+    }
     runner.settle(&mut client, &mut peers);
     let (sent, received) = (peers.sent - sent, peers.received - received);
-    println!("{COUNTED} requests and {sent} lines of peers in,");
+    println!("{counted} requests and {sent} lines of peers in,");
     println!("as many replies and {received} lines to peers out, in {seconds:.1} s");
     println!("before: {before}");
     println!("after:  {after}");
     client.check(&peers);
-    assert!(sent > COUNTED / BATCH, "the peers had little to say");
-    assert!(received > COUNTED / BATCH / 10, "the node had little to say to its peers");
+    assert!(sent > counted / BATCH, "the peers had little to say");
+    assert!(received > counted / BATCH / 10, "the node had little to say to its peers");
     runner.end();
     if before == after {
         println!("zero allocations: ok");
@@ -106,6 +122,9 @@ impl Runner {
                 client.request(&mut self.batch);
             }
             self.exchange(client, peers, count);
+            if client.feature_level > 0 {
+                std::thread::sleep(PACED_BATCH_INTERVAL);
+            }
         }
     }
 

@@ -18,6 +18,11 @@ fn mixed_lines_allocate_nothing() {
 }
 
 #[test]
+fn deadlines_deletions_and_check_ins_allocate_nothing_at_feature_level_1() {
+    runs(&["--feature-level", "1"]);
+}
+
+#[test]
 fn mixed_lines_allocate_nothing_if_one_peer_is_known_in_detail() {
     runs(&["--max-known-peers", "1"]);
 }
