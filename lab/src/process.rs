@@ -3,6 +3,7 @@
 //! Each process has one thread that reads its stdout and one that writes its stdin, so a paused or slow node does not
 //! block the others. Its stderr goes to a file. All processes are killed when the run ends, for whatever reason.
 
+mod backup;
 mod cause;
 mod clocks;
 mod examine;
@@ -217,6 +218,8 @@ impl Processes<'_, '_> {
                 Action::Pause(node) => self.signal(node, Signal::STOP),
                 Action::Resume(node) => self.signal(node, Signal::CONT),
                 Action::LoseDisk(node) => self.lose_disk(node)?,
+                Action::Backup(node) => self.data(node).map_or(Ok(()), |data| backup::save(&data))?,
+                Action::Restore(node) => self.data(node).map_or(Ok(()), |data| backup::restore(&data))?,
                 Action::Clock(node, change) => {
                     self.clocks.as_mut().map_or(Ok(()), |clocks| clocks.change(node, now, change))?;
                 }
@@ -323,10 +326,7 @@ impl Processes<'_, '_> {
     }
 
     fn lose_disk(&self, node: usize) -> io::Result<()> {
-        match self.data(node).map(fs::remove_dir_all) {
-            Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Some(_) | None => Ok(()),
-        }
+        self.data(node).map_or(Ok(()), |data| backup::remove(&data))
     }
 
     fn log(&self, node: usize) -> PathBuf {

@@ -39,6 +39,8 @@ pub enum Workload {
     NamedSet,
     /// `kv_write` of keys that expire, and `kv_read`.
     Lease,
+    /// `write`, `kv_delete` and `kv_read` of many short-lived keys.
+    Churn,
 }
 
 /// The distribution of the delay between nodes. Client messages have no delay.
@@ -242,6 +244,10 @@ pub enum Planned {
     Kill(usize),
     /// The disk of a killed process is lost.
     LoseDisk(usize),
+    /// The disk of a killed process is copied.
+    Backup(usize),
+    /// The disk of a killed process is replaced by its latest copy.
+    Restore(usize),
     /// A killed process is restarted with empty memory.
     Restart(usize),
     /// A process is suspended.

@@ -274,6 +274,12 @@ impl Cluster {
         member.waiting.clear();
     }
 
+    /// The disk of a dead node is replaced by an older copy. Changes that no other node stores may be lost.
+    pub(super) fn restore_disk(&mut self, node: usize, now: Micros) -> Death {
+        self.members[node].has_used_disk = true;
+        self.holdings.lose(node, now)
+    }
+
     /// The disk of a dead node is lost. See [`Holdings::lose`].
     pub(super) fn lose_disk(&mut self, node: usize, now: Micros) -> Death {
         let member = &mut self.members[node];

@@ -31,6 +31,12 @@ impl Bench {
                 self.lose_disk(node);
                 FaultChange::LoseDisk { node }
             }
+            // No node can observe a backup, so the trace does not show it.
+            Fault::Backup(node) => return self.actions.push_back(Action::Backup(node)),
+            Fault::Restore(node) => {
+                self.restore_disk(node);
+                FaultChange::LoseDisk { node }
+            }
             Fault::Disk(node, state) => {
                 self.set_disk(node, state);
                 FaultChange::Disk { node, state }
@@ -96,6 +102,13 @@ impl Bench {
         self.actions.push_back(Action::LoseDisk(node));
         self.forgets(node);
         let death = self.cluster.lose_disk(node, self.now);
+        self.note_death(death);
+    }
+
+    fn restore_disk(&mut self, node: usize) {
+        self.actions.push_back(Action::Restore(node));
+        self.forgets(node);
+        let death = self.cluster.restore_disk(node, self.now);
         self.note_death(death);
     }
 

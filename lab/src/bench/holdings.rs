@@ -30,6 +30,7 @@ pub(super) struct Carried {
     stretches: Vec<(LifeId, Stretch)>,
     /// If stretches cannot be seen: for each life how many of its acknowledged operations, from the first.
     counts: Vec<(LifeId, usize)>,
+    is_level_1: bool,
 }
 
 impl Carried {
@@ -154,6 +155,8 @@ pub(super) struct Holdings {
     died_us: Vec<Micros>,
     /// Operations that only a node is known to have had that has left. Another one must have them, and nobody can see which.
     handed_over: Vec<usize>,
+    /// Whether each node has switched to feature level 1, as far as messages show.
+    is_level_1: Vec<bool>,
 }
 
 impl Holdings {
@@ -173,6 +176,7 @@ impl Holdings {
             knows: vec![HashMap::new(); settings.seats()],
             died_us: vec![0; settings.seats()],
             handed_over: Vec::new(),
+            is_level_1: vec![false; settings.seats()],
         }
     }
 
@@ -186,9 +190,9 @@ impl Holdings {
         self.workload == Workload::PnCounter
     }
 
-    /// A process begins. It goes on with the life of the one before if that one had a disk.
+    /// A process begins. At feature level 0 it continues the epoch of its predecessor if that had a disk.
     pub(super) fn start(&mut self, node: usize) {
-        if self.life[node].is_none() {
+        if self.life[node].is_none() || self.is_level_1.contains(&true) {
             self.life[node] = Some(self.lives.len());
             self.lives.push(Life::default());
         }
@@ -210,6 +214,11 @@ impl Holdings {
 
     /// A node reads what a message carries.
     pub(super) fn takes(&mut self, to: usize, carried: &Carried, now: Micros) {
+        // A node at level 1 drops messages of level 0, and a message of level 1 makes its receiver switch.
+        if self.is_level_1[to] && !carried.is_level_1 {
+            return;
+        }
+        self.is_level_1[to] = carried.is_level_1;
         let knows = &mut self.knows[to];
         for (life, stretch) in &carried.stretches {
             let steps = knows.entry(*life).or_default();
@@ -231,6 +240,7 @@ impl Holdings {
 
     /// A message leaves a node.
     pub(super) fn sends(&mut self, from: usize, mut seen: Seen) -> Carried {
+        self.is_level_1[from] = seen.is_level_1;
         seen.values.retain(|value| {
             let Some(watched) = self.watched.get_mut(value) else { return false };
             watched.sent = true;
@@ -240,7 +250,7 @@ impl Holdings {
             }
             true
         });
-        let mut carried = Carried { values: seen.values, ..Carried::default() };
+        let mut carried = Carried { values: seen.values, is_level_1: seen.is_level_1, ..Carried::default() };
         let Some(life) = self.life[from] else { return carried };
         self.name(from, life, seen.incarnation, &seen.own_rows);
         if self.follows {
@@ -389,6 +399,7 @@ impl Holdings {
 
     fn forget_all(&mut self, node: usize, now: Micros) -> Death {
         self.life[node] = None;
+        self.is_level_1[node] = false;
         let mut death = self.forget(node, now, |_| false, |steps| *steps = Steps::default());
         self.knows[node].clear();
         self.watched.values_mut().for_each(|watched| watched.by = watched.by.filter(|by| *by != node));

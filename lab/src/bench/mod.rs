@@ -65,6 +65,10 @@ pub enum Action {
     Kill(usize),
     /// Erases the disk of a dead node.
     LoseDisk(usize),
+    /// Copies the disk of a dead node.
+    Backup(usize),
+    /// Replaces the disk of a dead node with its latest copy.
+    Restore(usize),
     /// Changes the behaviour of a node's disk. Only a simulation supports this.
     Disk(usize, DiskState),
     /// Suspends the process until [`Action::Resume`].

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use rumormill_core::causality::{Arg, Tag};
-use rumormill_core::wire::{Chunks, Item, Key, Message, Pairs, RawEntry, Scratch, Str, Token};
+use rumormill_core::wire::gossip::{Letter, Note, Received};
+use rumormill_core::wire::{Chunks, Item, Key, Kind, Message, Pairs, RawEntry, Scratch, Str, Token};
 
 use crate::settings::value_of;
 
@@ -30,6 +31,8 @@ pub(super) struct Seen {
     pub changes: Vec<Change>,
     /// The session of the sender.
     pub incarnation: Option<u64>,
+    /// Whether the sender has switched to feature level 1.
+    pub is_level_1: bool,
     /// The lives of the sender that its digest lists, each with the number of its changes.
     pub own_rows: Vec<(u64, u64)>,
 }
@@ -77,14 +80,18 @@ impl Default for Rows {
 pub(super) fn look(line: &[u8], values: bool, two_cells: bool) -> Seen {
     let mut message = Message::new();
     if message.decode(line).is_ok()
-        && let Some(Token::Int(incarnation)) = message.get(Key::Incarnation)
+        && let Letter::Ours(Received { header, .. }) = Letter::decode(Kind::Gossip, &message)
     {
-        let incarnation = u64::try_from(incarnation).ok();
-        let own_rows = own_rows(&message);
-        return match message.get(Key::Data) {
-            Some(Token::Array(data)) => Seen { incarnation, own_rows, ..ours(data, values, two_cells) },
-            _ => Seen { incarnation, own_rows, ..Seen::default() },
+        let sender = Seen { incarnation: Some(header.session), is_level_1: header.level.is_some(), ..Seen::default() };
+        // The lists of a probe describe dots, and transfer none.
+        if header.level.is_some_and(|level| level.probe.is_some()) {
+            return sender;
+        }
+        let Seen { values, rows, changes, .. } = match message.get(Key::Data) {
+            Some(Token::Array(data)) => ours(data, values, two_cells),
+            _ => Seen::default(),
         };
+        return Seen { values, rows, changes, own_rows: own_rows(&message), ..sender };
     }
     let mut seen = Seen { rows: Rows::Unknown, ..Seen::default() };
     if values && let Ok(serde_json::Value::Object(message)) = serde_json::from_slice(line) {
@@ -117,6 +124,9 @@ fn ours(data: &str, values: bool, two_cells: bool) -> Seen {
         let row = row(chunk.row.raw());
         let (mut before_skip, mut cells) = (None, BTreeSet::new());
         while let Some(item) = chunks.item() {
+            if matches!(&item, Item::Entry(raw) if Note::of(raw).is_some()) {
+                continue;
+            }
             if let Item::Skip(count) = item {
                 before_skip = before_skip.or(Some(shown));
                 to += count;
@@ -236,11 +246,11 @@ mod tests {
         let look = |line: &[u8], values| Seen { changes: Vec::new(), ..super::look(line, values, false) };
         assert_eq!(
             look(line, true),
-            Seen { values, rows: rows(), incarnation: Some(7), own_rows: vec![(7, 99)], changes: vec![] }
+            Seen { values, rows: rows(), incarnation: Some(7), own_rows: vec![(7, 99)], ..Seen::default() }
         );
         assert_eq!(
             look(line, false),
-            Seen { values: vec![], rows: rows(), incarnation: Some(7), own_rows: vec![(7, 99)], changes: vec![] }
+            Seen { values: vec![], rows: rows(), incarnation: Some(7), own_rows: vec![(7, 99)], ..Seen::default() }
         );
         let digest =
             br#"{"src": "n1", "dest": "n2", "body": {"type": "gossip", "inc": 7, "digest": {"n1@7": 9}, "msg_id": 3}}"#;
@@ -275,5 +285,18 @@ mod tests {
     fn in_foreign_messages_every_integer_may_be_a_value() {
         let line = br#"{"src":"n1","dest":"n2","body":{"type":"share","msg_id":9,"values":[1,{"x":2}],"message":3}}"#;
         assert_eq!(look(line, true, false), Seen { values: vec![1, 2, 3], rows: Rows::Unknown, ..Seen::default() });
+    }
+
+    #[test]
+    fn notes_and_probes_of_feature_level_1_take_no_dots() {
+        let seen = |inc: &str| {
+            let data = r#"[["n1@7", 0, ["!", 2, 2], [2], ["!", 1, 500], ["w", "k", 1, 9]]]"#;
+            let line = format!(r#"{{"src":"n1","dest":"n2","body":{{"type":"gossip","inc":{inc},"data":{data}}}}}"#);
+            look(line.as_bytes(), false, false)
+        };
+        let gossip = seen("[7, 1, 1000]");
+        assert_eq!(gossip.rows, Rows::Named(vec![Stretch { node: 1, incarnation: 7, from: 0, to: 3, shown: 3 }]));
+        assert_eq!(gossip.changes.iter().map(|change| change.seq).collect::<Vec<_>>(), [3]);
+        assert_eq!(seen("[7, 1, 1000, 5, 1]"), Seen { incarnation: Some(7), is_level_1: true, ..Seen::default() });
     }
 }

@@ -147,6 +147,8 @@ pub fn recovery_us(settings: &Settings) -> Micros {
         Planned::Heal
         | Planned::Kill(_)
         | Planned::LoseDisk(_)
+        | Planned::Backup(_)
+        | Planned::Restore(_)
         | Planned::Disk(..)
         | Planned::Restart(_)
         | Planned::Pause(_)
@@ -171,6 +173,8 @@ pub fn recovery_us(settings: &Settings) -> Micros {
         | Planned::Heal
         | Planned::Kill(_)
         | Planned::LoseDisk(_)
+        | Planned::Backup(_)
+        | Planned::Restore(_)
         | Planned::Disk(..)
         | Planned::Restart(_)
         | Planned::Resume(_)

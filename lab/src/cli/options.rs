@@ -10,8 +10,8 @@ use super::units::{self, node_number};
 use super::window::window;
 use crate::fault::{newcomers, parse_schedule, rolling};
 use crate::settings::{
-    Consistency, FaultKind, FaultPlan, LatencyDist, Micros, NetworkMode, PartitionKind, SECOND, Settings, Topology,
-    ValueKind, Workload,
+    Consistency, FaultKind, FaultPlan, LatencyDist, Micros, NetworkMode, PartitionKind, Planned, SECOND, Settings,
+    Topology, ValueKind, Workload,
 };
 
 /// The most nodes of a run.
@@ -409,7 +409,8 @@ impl RunOptions {
         let has = |kinds: &[FaultKind]| kinds.iter().any(|kind| self.nemesis.contains(kind));
         let stops = [FaultKind::Kill, FaultKind::KillDisk, FaultKind::Pause];
         let hits_one = has(&stops) || has(&[FaultKind::Partition]) || self.nemesis.iter().any(|kind| kind.is_of_disk());
-        let has_keys = matches!(self.workload, Workload::Kv | Workload::TxnRwRegister | Workload::Kafka);
+        let has_keys =
+            matches!(self.workload, Workload::Kv | Workload::Churn | Workload::TxnRwRegister | Workload::Kafka);
         let kills = has(&stops[..2]) || self.schedule.is_some();
         let options = [
             (self.loss_rate.is_some(), "--loss-rate", has(&[FaultKind::Loss]), "--nemesis loss"),
@@ -421,7 +422,7 @@ impl RunOptions {
             (self.at_once != "1", "--at-once", has(&stops), "--nemesis kill or pause"),
             (self.keep_dead, "--keep-dead", kills, "--nemesis kill"),
             (self.delete_share != 0.0, "--delete-share", self.workload == Workload::Kv, "--workload kv"),
-            (self.keys.is_some(), "--keys", has_keys, "--workload kv, kafka or txn-rw-register"),
+            (self.keys.is_some(), "--keys", has_keys, "--workload kv, churn, kafka or txn-rw-register"),
             (
                 self.consistency_models.is_some(),
                 "--consistency-models",
@@ -487,6 +488,10 @@ impl RunOptions {
         if let Some(kind) = kinds.iter().find(|kind| self.disk.is_none() && of_disks(kind)) {
             return Err(format!("--nemesis {} needs nodes with a disk: --disk", name_of(kind)));
         }
+        let has_backup = schedule.iter().any(|event| matches!(event.what, Planned::Backup(_)));
+        if has_backup && (self.disk.is_none() || self.workload == Workload::Kafka) {
+            return Err("backup and restore need --disk and a workload other than kafka".to_owned());
+        }
         let mut plan = FaultPlan {
             kinds,
             interval_us: micros("nemesis-interval", self.nemesis_interval.unwrap_or(10.0), SECOND, (1e-6, 86_400.0))?,
@@ -530,7 +535,7 @@ pub(super) fn command_options(settings: &Settings) -> String {
         format!("--write-share {} --writers {} --seed {}", settings.write_share, settings.writers, settings.seed),
     ];
     match settings.workload {
-        Workload::Kv => words.push(format!("--keys {}", settings.keys)),
+        Workload::Kv | Workload::Churn => words.push(format!("--keys {}", settings.keys)),
         Workload::TxnRwRegister => {
             words.push(format!("--keys {} --consistency-models {}", settings.keys, name_of(&settings.consistency)));
         }

@@ -151,6 +151,7 @@ fn programs(settings: &Settings, options: &Options, others: &[String]) -> Result
     for (node, args) in node_for(others, &options.args, settings.nodes)? {
         let other = self::program(settings, &args)?;
         let limits = other.limits.unwrap_or_else(|| sim::limits_for(settings));
+        program.other_levels.push((node, other.feature_level));
         program.others.push((node, other.config, limits));
     }
     Ok(program)
@@ -166,6 +167,7 @@ pub(super) fn program(settings: &Settings, args: &[OsString]) -> Result<Program,
         config,
         limits: (limits != sim::limits_for(settings)).then_some(limits),
         adaptive_interval: node.of_node().adaptive_interval,
+        feature_level: node.of_node().feature_level,
         ..Program::default()
     })
 }

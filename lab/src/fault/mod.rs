@@ -52,6 +52,10 @@ pub enum Fault {
     Kill(usize),
     /// The disk of a killed process is lost.
     LoseDisk(usize),
+    /// The disk of a killed process is copied.
+    Backup(usize),
+    /// The disk of a killed process is replaced by its latest copy.
+    Restore(usize),
     /// The behaviour of a node's disk changes.
     Disk(usize, DiskState),
     /// A killed process is restarted.
@@ -88,6 +92,8 @@ impl Fault {
             Self::Heal => Planned::Heal,
             Self::Kill(node) => Planned::Kill(*node),
             Self::LoseDisk(node) => Planned::LoseDisk(*node),
+            Self::Backup(node) => Planned::Backup(*node),
+            Self::Restore(node) => Planned::Restore(*node),
             Self::Disk(node, state) => Planned::Disk(*node, *state),
             Self::Restart(node) => Planned::Restart(*node),
             Self::Pause(node) => Planned::Pause(*node),
@@ -111,6 +117,8 @@ impl Fault {
             Self::Heal => "all links work".to_owned(),
             Self::Kill(node) => format!("n{node} killed"),
             Self::LoseDisk(node) => format!("the disk of n{node} lost"),
+            Self::Backup(node) => format!("the disk of n{node} backed up"),
+            Self::Restore(node) => format!("the disk of n{node} restored from its backup"),
             Self::Disk(node, state) => format!("the disk of n{node} {}", state.label()),
             Self::Restart(node) => format!("n{node} restarted with empty memory"),
             Self::Pause(node) => format!("n{node} paused"),

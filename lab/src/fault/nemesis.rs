@@ -150,6 +150,8 @@ impl Nemesis {
             Planned::Heal => Fault::Heal,
             Planned::Kill(node) => Fault::Kill(node),
             Planned::LoseDisk(node) => Fault::LoseDisk(node),
+            Planned::Backup(node) => Fault::Backup(node),
+            Planned::Restore(node) => Fault::Restore(node),
             Planned::Disk(node, state) => Fault::Disk(node, state),
             Planned::Restart(node) => Fault::Restart(node),
             Planned::Pause(node) => Fault::Pause(node),
@@ -451,6 +453,8 @@ mod tests {
                 Fault::Loss(rate) => self.loss = rate,
                 Fault::Duplicate(rate) => self.duplicate = rate,
                 Fault::LoseDisk(_)
+                | Fault::Backup(_)
+                | Fault::Restore(_)
                 | Fault::Disk(..)
                 | Fault::Clock(..)
                 | Fault::Configure(..)

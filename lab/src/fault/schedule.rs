@@ -8,7 +8,7 @@ use rumormill_core::Strategy;
 use super::standing::Standing;
 use crate::settings::{ClockChange, DiskState, Micros, PartitionKind, Planned, SECOND, Scheduled, Tuning};
 
-const EVENTS: &str = "partition, isolate, one-way, ring, cut, heal, kill, lose-disk, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace";
+const EVENTS: &str = "partition, isolate, one-way, ring, cut, heal, kill, lose-disk, backup, restore, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace";
 const TUNING: &str = "configure needs a node or all, and then fanout, interval or strategy, each followed by its value";
 const KINDS: &str = "one, majority, minority-third and majorities-ring";
 /// Some thirty years: more than any run, and far from the end of [`Micros`].
@@ -35,6 +35,8 @@ const SECONDS_MAX: f64 = 1e9;
 /// 11  resume n2
 /// 11  disk n2 full                 # or slow, stalls, fails, works; in simulation
 /// 11  kill n3
+/// 11  backup n3                    # copies the disk of a killed node
+/// 11  restore n3                   # replaces the disk of a killed node with that copy
 /// 11  lose-disk n3                 # it restarts with an empty disk
 /// 12  clock n1 -61                  # the wall clock of n1 goes back by 61 s, in simulation
 /// 13  configure all interval 500 fanout 3
@@ -107,6 +109,8 @@ pub fn event_line(event: &Scheduled) -> String {
         Planned::Heal => "heal".to_owned(),
         Planned::Kill(node) => one("kill", node),
         Planned::LoseDisk(node) => one("lose-disk", node),
+        Planned::Backup(node) => one("backup", node),
+        Planned::Restore(node) => one("restore", node),
         Planned::Disk(node, state) => format!("disk n{node} {}", name(state)),
         Planned::Restart(node) => one("restart", node),
         Planned::Pause(node) => one("pause", node),
@@ -153,6 +157,8 @@ fn event(what: &str, words: &mut SplitWhitespace<'_>) -> Result<Planned, String>
         "heal" => Planned::Heal,
         "kill" => Planned::Kill(a_node(words, "kill")?),
         "lose-disk" => Planned::LoseDisk(a_node(words, "lose-disk")?),
+        "backup" => Planned::Backup(a_node(words, "backup")?),
+        "restore" => Planned::Restore(a_node(words, "restore")?),
         "disk" => Planned::Disk(a_node(words, "disk")?, disk(words.next())?),
         "restart" => Planned::Restart(a_node(words, "restart")?),
         "pause" => Planned::Pause(a_node(words, "pause")?),
@@ -284,6 +290,8 @@ mod tests {
 11 resume n2
 11 disk n2 full
 11 kill n3
+11 backup n3
+11 restore n3
 11 lose-disk n3
 12 clock n1 -61.5
 13 configure all interval 500 fanout 3
@@ -311,6 +319,8 @@ mod tests {
             (11_000_000, Planned::Resume(2)),
             (11_000_000, Planned::Disk(2, DiskState::Full)),
             (11_000_000, Planned::Kill(3)),
+            (11_000_000, Planned::Backup(3)),
+            (11_000_000, Planned::Restore(3)),
             (11_000_000, Planned::LoseDisk(3)),
             (12_000_000, Planned::Clock(1, ClockChange::Jump(-61_500_000))),
             (13_000_000, Planned::Configure(None, Tuning { fanout: Some(3), interval_ms: Some(500), strategy: None })),
@@ -358,12 +368,12 @@ mod tests {
             (
                 "1",
                 "line 1: no event at 1; the events are partition, isolate, one-way, ring, cut, heal, kill, \
-                 lose-disk, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace",
+                 lose-disk, backup, restore, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace",
             ),
             (
                 "1 explode",
                 "line 1: unknown event 'explode'; the events are partition, isolate, one-way, ring, cut, heal, kill, \
-                 lose-disk, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace",
+                 lose-disk, backup, restore, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace",
             ),
             ("1 partition", "line 1: a partition needs a kind: one, majority, minority-third and majorities-ring"),
             (
@@ -379,6 +389,8 @@ mod tests {
                 "1 disk n1 empty",
                 "line 1: a disk state must be works, slow, stalls, full or fails, such as disk n1 full",
             ),
+            ("1 backup n1", "line 1: n1 is running; 'kill n1' must come before a backup or a restore"),
+            ("1 kill n1\n2 restore n1", "line 2: n1 has no backup; 'backup n1' must come before this"),
             ("1 kill", "line 1: kill needs one node, such as n1"),
             ("1 cut n1", "line 1: cut needs two nodes, such as cut n1 n4"),
             ("1 kill n1 n2", "line 1: unexpected word 'n2'"),

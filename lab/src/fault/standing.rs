@@ -26,6 +26,8 @@ pub(super) struct Standing {
     paused: BTreeSet<usize>,
     /// Nodes whose disks do not work as they should.
     disks: BTreeSet<usize>,
+    /// Nodes whose disks have been copied.
+    backups: BTreeSet<usize>,
     /// Nodes whose wall clocks are wrong.
     clocks: BTreeSet<usize>,
     loss: f64,
@@ -45,6 +47,7 @@ impl Standing {
             killed: none(),
             paused: none(),
             disks: none(),
+            backups: none(),
             clocks: none(),
             loss: 0.0,
             duplicate: 0.0,
@@ -123,6 +126,17 @@ impl Standing {
                     return Err(format!("n{node} is running; 'kill n{node}' must come before its disk is lost"));
                 }
             }
+            Planned::Backup(node) | Planned::Restore(node) if !self.killed.contains(&node) => {
+                return Err(format!("n{node} is running; 'kill n{node}' must come before a backup or a restore"));
+            }
+            Planned::Backup(node) => {
+                self.backups.insert(node);
+            }
+            Planned::Restore(node) => {
+                if !self.backups.contains(&node) {
+                    return Err(format!("n{node} has no backup; 'backup n{node}' must come before this"));
+                }
+            }
             Planned::Disk(node, DiskState::Works) => {
                 self.disks.remove(&node);
             }
@@ -186,6 +200,7 @@ impl Standing {
         let calm = Self { joined, joining, leaving, gone, ..Self::new(self.nodes) };
         let Self {
             nodes: _,
+            backups: _,
             joined: _,
             joining: _,
             leaving: _,
@@ -254,6 +269,8 @@ impl Standing {
             Planned::Heal => Ok(()),
             Planned::Kill(node)
             | Planned::LoseDisk(node)
+            | Planned::Backup(node)
+            | Planned::Restore(node)
             | Planned::Disk(node, _)
             | Planned::Restart(node)
             | Planned::Pause(node)

@@ -186,6 +186,8 @@ fn renumbered(what: &Planned, moved: &dyn Fn(usize) -> Option<usize>) -> Option<
         Planned::Heal => Planned::Heal,
         Planned::Kill(node) => Planned::Kill(moved(*node)?),
         Planned::LoseDisk(node) => Planned::LoseDisk(moved(*node)?),
+        Planned::Backup(node) => Planned::Backup(moved(*node)?),
+        Planned::Restore(node) => Planned::Restore(moved(*node)?),
         Planned::Restart(node) => Planned::Restart(moved(*node)?),
         Planned::Pause(node) => Planned::Pause(moved(*node)?),
         Planned::Resume(node) => Planned::Resume(moved(*node)?),

@@ -93,6 +93,8 @@ impl Logs {
                     self.nodes[at].kept = seat.node.or(seat.kept).filter(|_| has_disks);
                 }
                 Action::LoseDisk(at) => self.nodes[at].kept = None,
+                // The command line rejects these events for this workload.
+                Action::Backup(_) | Action::Restore(_) => {}
                 Action::Pause(at) => self.nodes[at].is_paused = true,
                 Action::Resume(at) => {
                     self.nodes[at].is_paused = false;

@@ -6,7 +6,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Node};
 
 /// Compares a node that has just read its disk with the one that died. Gives the rules that it broke, in words.
-pub(super) fn broken(dead: &Node<Heap>, back: &Member<Heap>) -> Vec<String> {
+pub(super) fn broken(dead: &Node<Heap>, back: &Member<Heap>, feature_level: u8) -> Vec<String> {
     let Some(dead) = dead.member() else { return Vec::new() };
     let mut broken = Vec::new();
     if back.session() <= dead.session() && dead.is_session_saved() {
@@ -26,7 +26,8 @@ pub(super) fn broken(dead: &Node<Heap>, back: &Member<Heap>) -> Vec<String> {
     if frontier < row.frontier {
         broken.push(format!("it made {} changes, and its disk has {frontier}", row.frontier));
     }
-    if frontier > 0 && after.own_row() != Some(kept) {
+    // A node that allows feature level 1 begins an epoch with every start, even before the switch.
+    if feature_level == 0 && frontier > 0 && after.own_row() != Some(kept) {
         broken.push("it writes in a different epoch".to_owned());
     }
     let mut cursor = before.store.seek(own, 0);

@@ -4,6 +4,7 @@
 //! To add a data type, write such a file, add a variant to [`Workload`], add the match arm to [`Workload::data_type`],
 //! and add its invariants to [`inside`]. No other part of the lab matches on a workload.
 
+mod churn;
 mod counter;
 mod data_type;
 mod echo;
@@ -49,6 +50,7 @@ impl Workload {
             Self::NamedCounter => &counter::NAMED_COUNTER,
             Self::NamedSet => &named_set::NamedSet,
             Self::Lease => &lease::Lease,
+            Self::Churn => &churn::Churn,
         }
     }
 

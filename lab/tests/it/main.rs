@@ -4,6 +4,7 @@
 mod checkers;
 mod cli;
 mod clocks;
+mod deletion;
 mod disks;
 mod explore;
 mod kafka;

@@ -6,6 +6,9 @@ mod reads;
 
 pub(super) use reads::{final_state, phantom};
 
+pub(super) const LWW: Checker =
+    Checker { name: "lww", meaning: "the latest write wins at every node", run: lww::check };
+
 use rand::RngExt as _;
 use rand_xorshift::XorShiftRng;
 use rumormill_core::storage::Heap;
@@ -88,7 +91,7 @@ impl DataType for Kv {
                 final_state::checker(reads::final_state),
                 phantom::checker(reads::phantom),
                 monotonic::checker(reads::monotonic),
-                Checker { name: "lww", meaning: "the latest write wins at every node", run: lww::check },
+                LWW,
             ]
         }
     }
@@ -119,11 +122,12 @@ impl DataType for Kv {
     }
 }
 
-/// A node that is settled remembers no deleted key, unless it has to note that on its disk first. What else is right shows from outside, by the stamps.
+/// At feature level 0 a settled node stores no tombstones, unless it is waiting for its disk. The checkers verify
+/// everything else from timestamps.
 impl Inside for Kv {
     fn look(&mut self, _: usize, member: &Member<Heap>, _: &Settings, _: &History) -> Look {
-        let remembered =
-            if member.is_settled() && !member.is_waiting_for_disk() { member.store().map.tombstones() } else { 0 };
+        let has_purged = member.feature_level() == 0 && member.is_settled() && !member.is_waiting_for_disk();
+        let remembered = if has_purged { member.store().map.tombstones() } else { 0 };
         let broken = (remembered > 0).then(|| format!("it is settled but still stores {remembered} tombstones"));
         Look { broken: broken.into_iter().collect(), total: None }
     }

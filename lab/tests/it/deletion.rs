@@ -1,0 +1,54 @@
+//! Short-lived keys with a member that stays down or starts from an old disk. The checkers report the faults of feature
+//! level 0, and find none at level 1.
+
+use rumormill_core::storage::Limits;
+use rumormill_core::{Config, Strategy};
+use rumormill_lab::fault::parse_schedule;
+use rumormill_lab::judge;
+use rumormill_lab::judgement::Validity;
+use rumormill_lab::settings::{FaultPlan, SECOND, Settings, Workload};
+use rumormill_lab::sim::{self, Program};
+
+const MEMBER_DOWN: &str = include_str!("../../examples/member-down.schedule");
+const OLD_DISK: &str = include_str!("../../examples/old-disk.schedule");
+
+/// Returns the findings that make the run invalid or unknown, each with the name of its checker.
+fn findings(schedule: &str, keys: usize, feature_level: u8, strategy: Strategy) -> String {
+    let settings = Settings {
+        workload: Workload::Churn,
+        nodes: 3,
+        concurrency: 3,
+        rate: 150.0,
+        write_share: 0.9,
+        time_limit_us: 8 * SECOND,
+        recovery_us: 30 * SECOND,
+        has_disks: true,
+        faults: FaultPlan { schedule: parse_schedule(schedule, 3).unwrap(), ..FaultPlan::default() },
+        seed: 3,
+        ..Settings::default()
+    };
+    let config = Config { workload: Some(settings.workload.of_node()), strategy, ..Config::default() };
+    let limits = Some(Limits { keys, ..sim::limits_for(&settings) });
+    let done = sim::run(settings, &Program { config, limits, feature_level, ..Program::default() }).unwrap();
+    let findings = judge::judge(&done.settings, &done.history, &done.trace).findings;
+    let failed = findings.iter().filter(|finding| finding.validity != Validity::Valid);
+    failed.map(|finding| [finding.checker, ": ", &finding.message, "\n"].concat()).collect()
+}
+
+#[test]
+fn a_member_that_stays_down_fills_the_store_only_at_level_0() {
+    for strategy in Strategy::ALL {
+        let at_level_0 = findings(MEMBER_DOWN, 128, 0, strategy);
+        assert!(at_level_0.contains("capacity: A full store rejected"), "{strategy:?}: {at_level_0}");
+        assert_eq!(findings(MEMBER_DOWN, 128, 1, strategy), "", "{strategy:?}");
+    }
+}
+
+#[test]
+fn an_old_disk_loses_acknowledged_changes_only_at_level_0() {
+    for strategy in Strategy::ALL {
+        let at_level_0 = findings(OLD_DISK, 1_024, 0, strategy);
+        assert!(at_level_0.contains("lww: The latest write did not win"), "{strategy:?}: {at_level_0}");
+        assert_eq!(findings(OLD_DISK, 1_024, 1, strategy), "", "{strategy:?}");
+    }
+}
