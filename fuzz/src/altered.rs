@@ -23,14 +23,13 @@
 //! it is false and keeps sending.
 
 mod claims;
-mod edit;
+pub(crate) mod edit;
 mod script;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use rumormill_core::config::min_message_bytes;
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Change, Config, Member, Transmit, Value};
+use rumormill_core::{Change, Config, Member, Options, Transmit, Value};
 use rumormill_sim::{Delay, Fate, Links, Micros, Network, Nodes, State};
 
 use claims::shows_more_than;
@@ -95,6 +94,7 @@ struct Talk {
     nodes: Nodes<Member<Heap>>,
     network: Network<Vec<u8>>,
     limits: Limits,
+    feature_level: u8,
     now_us: Micros,
     /// The edits of the next messages of the first node.
     edits: VecDeque<Vec<Edit>>,
@@ -111,12 +111,14 @@ impl Talk {
     fn new(setup: &Setup) -> Self {
         let limits = if setup.small { Limits { values: 8, keys: 2, rows: 8, ..LIMITS } } else { LIMITS };
         let config = Config { strategy: setup.strategy, incarnation: SESSION, ..Config::default() };
-        let least = config.min_message_bytes(&limits).max(min_message_bytes(&limits));
-        let config = Config { max_message_bytes: least + setup.message_bytes, ..config };
+        let mut options = Options::new(config);
+        (options.limits, options.feature_level) = (Some(limits), setup.feature_level);
+        options.config.max_message_bytes = options.min_message_bytes(&limits) + setup.message_bytes;
         let mut talk = Self {
             nodes: Nodes::new(2),
             network: Network::new(2, Links { delay: Delay::Constant(DELAY_US), ..Links::default() }, 0),
             limits,
+            feature_level: setup.feature_level,
             now_us: 0,
             edits: VecDeque::new(),
             said: Vec::new(),
@@ -125,8 +127,8 @@ impl Talk {
             is_altered: true,
         };
         for at in [FIRST, SECOND] {
-            let config = Config { seed: at as u64, ..config };
-            let member = Member::join_with_limits(config, limits, IDS[at], IDS, talk.nodes.clock(0, at));
+            options.config.seed = at as u64;
+            let member = Member::join_with_options(options, IDS[at], IDS, talk.nodes.clock(0, at));
             talk.nodes.start(at, member.expect("choices within their bounds, and room for two"));
             talk.drain(at);
         }
@@ -136,6 +138,11 @@ impl Talk {
     fn step(&mut self, step: Step<'_>) {
         match step {
             Step::Change(at, change) => self.update(at, change),
+            Step::Execute(at, operation) => {
+                // The operation may be invalid, or the store full.
+                self.nodes.with(self.now_us, at, |node, now| node.execute(now, operation).is_ok());
+                self.drain(at);
+            }
             Step::Pass(ms) => {
                 let until_us = (self.now_us + ms * 1_000).min(ALTERED_MS_MAX * 1_000);
                 while self.next(until_us) {}
@@ -189,7 +196,8 @@ impl Talk {
         let node = self.node(at);
         let (store, rows) = (node.store(), node.replica().causality.rows.len());
         assert!(store.set.len() <= self.limits.values && store.map.len() <= self.limits.keys);
-        assert!(rows <= self.limits.rows);
+        // At feature level 1 the row table grows.
+        assert!(rows <= self.limits.rows || self.feature_level > 0);
     }
 
     fn send(&mut self, from: usize, line: &[u8]) {

@@ -2,15 +2,17 @@
 //! node panic.
 
 use rumormill_core::causality::Entry;
-use rumormill_core::storage::Tiny;
+use rumormill_core::data_type::Application;
+use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
 use rumormill_core::wire::gossip::{
-    Compact, Form, GcRound, Header, Holders, Json, Letter, Lists, Name, ReadChunks, Received, RowName,
+    Compact, Form, GcRound, Header, Holders, Json, Letter, Lists, Name, Note, ReadChunks, Received, RowName,
 };
 use rumormill_core::wire::{Item, Kind, Message, Scratch};
-use rumormill_core::{Change, Config, Member, Now};
+use rumormill_core::{Change, Config, Member, Now, Options};
 use rumormill_sim::rewrite;
 
-/// Checks the bytes both as a whole message and as the lists of a message that a node receives from a peer.
+/// Checks the bytes both as a whole message and as the lists of a message that a node receives from a peer. A
+/// node at feature level 1 receives the whole message.
 ///
 /// # Panics
 /// If an invariant is violated.
@@ -18,11 +20,22 @@ pub fn check(bytes: &[u8]) {
     if let Some((kind, received)) = Compact::decode(bytes) {
         same_again(kind, &received);
     }
-    let mut node = Known::new();
+    let mut node = Known::<Tiny>::new(options_of_both());
     for flags in [0_u8, 0x38] {
         node.takes(flags, bytes);
     }
     node.goes_on();
+
+    let mut options = options_of_both();
+    (options.limits, options.feature_level) = (Some(Limits { changing_members: 1, ..Tiny::LIMITS }), 1);
+    let mut node = Known::<Heap>::new(options);
+    assert_eq!(node.node.feature_level(), 1);
+    let _ = node.node.handle_compact(node.now, "b", bytes);
+    node.goes_on();
+}
+
+fn options_of_both() -> Options {
+    Options::new(Config { incarnation: 7, ..Config::default() })
 }
 
 /// Everything in a message, as text.
@@ -43,7 +56,9 @@ fn all<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Vec<String> {
     let relay = received.relay.map(|relay| text(&relay));
     let header = Header { holders: Holders::Sender, gc_round, ..*header };
     let mut all = vec![format!("{header:?} {relay:?} {sets:?}")];
-    all.extend(received.lists.sessions().map(|(name, session)| format!("{} {session}", name.chars().collect::<String>())));
+    all.extend(
+        received.lists.sessions().map(|(name, session)| format!("{} {session}", name.chars().collect::<String>())),
+    );
     all.extend(received.lists.digest().map(|(name, frontier)| format!("{} {frontier}", text(&name))));
     let Some(mut data) = received.lists.data() else { return all };
     while let Some((name, from)) = data.chunk() {
@@ -76,7 +91,8 @@ fn can_be_written<'a, L: Lists<'a>>(received: &Received<'a, L>) -> bool {
             if let Item::Entry(raw) = item {
                 let mut scratch = Scratch::default();
                 let Some(entry) = raw.resolve(&mut scratch) else { return false };
-                if !entry.tag.0.is_ascii_alphanumeric() && entry.tag.0 != 0 || entry.args().is_empty() {
+                let is_known = entry.tag.0.is_ascii_alphanumeric() || entry.tag.0 == 0 || Note::of(&raw).is_some();
+                if !is_known || entry.args().is_empty() {
                     return false;
                 }
             }
@@ -124,18 +140,16 @@ fn same_again<'a>(kind: Kind, received: &Received<'a, impl Lists<'a>>) {
 }
 
 /// A node that shares the view of its peers, so that it reads names by rank.
-struct Known {
-    node: Member<Tiny>,
-    peer: Member<Tiny>,
+struct Known<S: Application> {
+    node: Member<S>,
+    peer: Member<S>,
     now: Now,
 }
 
-impl Known {
-    fn new() -> Self {
+impl<S: Application> Known<S> {
+    fn new(options: Options) -> Self {
         let now = Now::monotonic_ms(0);
-        let join = |id| {
-            Member::join(Config { incarnation: 7, ..Config::default() }, id, ["a", "b"], now).expect("a cluster of two")
-        };
+        let join = |id| Member::join_with_options(options, id, ["a", "b"], now).expect("a cluster of two");
         let mut known = Self { node: join("a"), peer: join("b"), now };
         known.node.update(now, Change::Add(1)).expect("there is room");
         known.goes_on();
@@ -172,7 +186,7 @@ impl Known {
     }
 }
 
-fn hand_over(from: &mut Member<Tiny>, id: &str, to: &mut Member<Tiny>, now: Now) {
+fn hand_over<S: Application>(from: &mut Member<S>, id: &str, to: &mut Member<S>, now: Now) {
     for _ in 0..64 {
         let mut message = Vec::new();
         if from.poll_compact(now, 1 << 12, &mut message).expect("there is room").is_none() {

@@ -6,6 +6,7 @@
 pub mod altered;
 pub mod compact;
 pub mod decode;
+pub mod log;
 pub mod node;
 pub mod script;
 pub mod seal;
@@ -41,6 +42,11 @@ mod tests {
     #[test]
     fn a_message_is_the_same_in_both_forms_and_harms_no_node() {
         replay("compact", crate::compact::check);
+    }
+
+    #[test]
+    fn a_damaged_log_is_rejected_or_yields_a_working_node() {
+        replay("log", crate::log::check);
     }
 
     #[test]

@@ -50,7 +50,15 @@ pub fn check(script: &[u8]) {
     let setup = Setup::of(script);
     if setup.smallest {
         World::<Heap>::new(setup, SMALLEST).run(script);
+    } else if setup.feature_level > 0 || has_heap_only_request(script) {
+        World::<Heap>::new(setup, Changing::LIMITS).run(script);
     } else {
         World::<Changing>::new(setup, Changing::LIMITS).run(script);
     }
+}
+
+/// Whether a script mentions a request that fixed storage rejects as unknown.
+fn has_heap_only_request(script: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(script);
+    ["\"kv_write\"", "\"counter_", "\"set_"].iter().any(|request| text.contains(request))
 }

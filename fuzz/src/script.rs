@@ -106,6 +106,8 @@ pub struct Setup {
     pub seed: u64,
     /// `x1`: ids of maximum length that contain escapes. Literal lines in a script do not use these ids.
     pub long_ids: bool,
+    /// `v1`: feature level 1. Fixed storage does not support it, so both copies of each node use the heap.
+    pub feature_level: u8,
 }
 
 impl Setup {
@@ -126,6 +128,7 @@ impl Setup {
             delayed: false,
             seed: 0,
             long_ids: false,
+            feature_level: 0,
         };
         let [b'!', options @ ..] = script.split(|byte| *byte == b'\n').next().unwrap_or_default() else { return setup };
         for (at, letter) in options.iter().enumerate() {
@@ -146,6 +149,7 @@ impl Setup {
                 b'd' => setup.delayed = number == 1,
                 b'r' => setup.seed = number,
                 b'x' => setup.long_ids = number == 1,
+                b'v' => setup.feature_level = u8::from(number == 1),
                 _ => {}
             }
         }

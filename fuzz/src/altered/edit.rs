@@ -13,7 +13,7 @@ use std::ops::Range;
 /// The longest text that an edit inserts, in bytes.
 const TEXT_MAX: usize = 512;
 
-pub(super) enum Edit {
+pub(crate) enum Edit {
     Bytes(usize, usize, Vec<u8>),
     Number(usize, Vec<u8>),
     Text(usize, Vec<u8>),
@@ -23,7 +23,7 @@ pub(super) enum Edit {
 
 impl Edit {
     /// The edit of a line of a script.
-    pub(super) fn of(line: &[u8]) -> Option<Self> {
+    pub(crate) fn of(line: &[u8]) -> Option<Self> {
         let (letter, rest) = line.split_first()?;
         let (count, text) = field(rest);
         match letter {
@@ -40,7 +40,7 @@ impl Edit {
     }
 
     /// The message as it arrives, or `None` if it is lost. `said` are the messages that were sent before it.
-    pub(super) fn apply(&self, line: Vec<u8>, said: &[Vec<u8>]) -> Option<Vec<u8>> {
+    pub(crate) fn apply(&self, line: Vec<u8>, said: &[Vec<u8>]) -> Option<Vec<u8>> {
         let (range, text) = match self {
             Self::Bytes(place, count, text) => {
                 let place = place % (line.len() + 1);

@@ -4,9 +4,9 @@ use rumormill_core::data_type::Application;
 use std::collections::HashSet;
 
 use rumormill_core::output::SinkFull;
-use rumormill_core::storage::{Heap, Limits};
+use rumormill_core::storage::Heap;
 use rumormill_core::wire::Message;
-use rumormill_core::{Config, Member, Node, Now, Rejected, Transmit, Value};
+use rumormill_core::{Member, Node, Now, Options, Rejected, Transmit, Value};
 use rumormill_sim::Joined as _;
 use serde_json::Value as Json;
 
@@ -15,6 +15,8 @@ use crate::script::Change;
 
 /// How many messages one peer may get at once.
 const BURST: usize = 8;
+/// The start of a value with a TTL in a gossip message.
+const EXPIRING_PREFIX: &str = "\u{fdd0}x";
 
 /// One node, twice.
 pub(super) struct Pair<S: Application> {
@@ -23,17 +25,20 @@ pub(super) struct Pair<S: Application> {
     pub(super) me: String,
     /// The `msg_id` of the next message.
     next_msg_id: u64,
+    /// At feature level 0, storing or expiring a value with a TTL may request a timeout immediately.
+    has_level_0_ttl: bool,
     pub(super) stamps: u64,
     pub(super) generated: HashSet<String>,
 }
 
 impl<S: Application> Pair<S> {
-    pub(super) fn new(config: Config, limits: Limits, me: &str) -> Self {
+    pub(super) fn new(options: Options, me: &str) -> Self {
         Self {
-            one: Node::with_limits(config, limits).expect("within the bounds"),
-            other: Node::with_limits(config, limits).expect("within the bounds"),
+            one: Node::with_options(options).expect("within the bounds"),
+            other: Node::with_options(options).expect("within the bounds"),
             me: me.into(),
             next_msg_id: 0,
+            has_level_0_ttl: false,
             stamps: 0,
             generated: HashSet::new(),
         }
@@ -57,6 +62,9 @@ impl<S: Application> Pair<S> {
         assert_eq!(outcome, self.other.handle_line(now, line), "{}", line.escape_ascii());
         assert_ne!(outcome, Err(Rejected::ReplyPending), "the reply before was polled");
         let after = self.state();
+        let is_level_0 = self.one.member().is_some_and(|member| member.feature_level() == 0);
+        let text = String::from_utf8_lossy(line);
+        self.has_level_0_ttl |= is_level_0 && (text.contains("\"kv_write\"") || text.contains(EXPIRING_PREFIX));
         let (mut replies, gossip) = self.poll(now, room);
         if let Some(reply) = replies.pop() {
             assert!(replies.is_empty());
@@ -153,7 +161,8 @@ impl<S: Application> Pair<S> {
     fn check_quiet(&mut self, now: Now) {
         let wakeup = self.one.poll_timeout();
         assert_eq!(wakeup, self.other.poll_timeout());
-        assert!(wakeup.is_none_or(|wakeup| wakeup.at > now.at), "{wakeup:?} is due at {now:?} and was not handled");
+        let is_later = wakeup.is_none_or(|wakeup| wakeup.at > now.at);
+        assert!(is_later || self.has_level_0_ttl, "{wakeup:?} is due at {now:?} and was not handled");
         assert_eq!(self.one.member().map(Member::digest), self.other.member().map(Member::digest));
         assert_eq!(self.one.stats(), self.other.stats());
         assert_eq!(self.one.is_settled(), self.other.is_settled());

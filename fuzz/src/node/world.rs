@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use rumormill_core::storage::Limits;
 use rumormill_core::wire::Message;
-use rumormill_core::{Config, Instant, Now, config};
+use rumormill_core::{Config, Instant, Now, Options, config};
 
 use super::pair::Pair;
 use crate::script::{Facts, Op, Setup, Side, Step, steps};
@@ -35,8 +35,7 @@ pub(super) struct World<S: Application> {
     pub(super) setup: Setup,
     /// Ids of the members, and one id that is no member.
     ids: Vec<String>,
-    config: Config,
-    limits: Limits,
+    options: Options,
     pub(super) first: Pair<S>,
     pub(super) second: Pair<S>,
     in_flight: VecDeque<(Side, Vec<u8>)>,
@@ -56,17 +55,18 @@ impl<S: Application> World<S> {
             gossip_interval_ms: setup.interval_ms,
             incarnation: setup.incarnation,
             seed: setup.seed,
-            max_message_bytes: config::min_message_bytes(&limits) + setup.message_bytes,
             events: setup.events,
             ..Config::default()
         };
+        let mut options = Options::new(config);
+        (options.limits, options.feature_level) = (Some(limits), setup.feature_level);
+        options.config.max_message_bytes = options.min_message_bytes(&limits) + setup.message_bytes;
         let ids = setup.ids(limits.id_bytes);
         let mut world = Self {
             setup,
-            config,
-            limits,
-            first: Pair::new(config, limits, &ids[0]),
-            second: Pair::new(config, limits, &ids[1]),
+            options,
+            first: Pair::new(options, &ids[0]),
+            second: Pair::new(options, &ids[1]),
             ids,
             in_flight: VecDeque::new(),
             sent: 0,
@@ -183,7 +183,8 @@ impl<S: Application> World<S> {
     fn restart(&mut self) {
         self.restarts += 1;
         let incarnation = (self.setup.incarnation + self.restarts).min(config::INCARNATION_MAX);
-        self.second = Pair::new(Config { incarnation, ..self.config }, self.limits, &self.ids[1]);
+        self.options.config.incarnation = incarnation;
+        self.second = Pair::new(self.options, &self.ids[1]);
         let (ids, now) = (self.members(), self.now());
         self.second.join(&ids, now);
     }

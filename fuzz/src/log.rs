@@ -1,0 +1,101 @@
+//! Recovers a node from a damaged log at feature level 1.
+//!
+//! The log comes from a fixed history with TTLs, deletions and a counter reset, written while the peer is down. Each
+//! input line is an edit of one batch, as in the `altered` target; a line `/` moves on to the next batch.
+//!
+//! An unchanged log must restore the node's state. Any other log may be rejected, but must not cause a panic, either
+//! during recovery or when the node later talks to its peer.
+
+use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
+use rumormill_core::{Config, Node, Operation, Options, Value};
+use rumormill_sim::{Cluster, Disk, Joined as _, Links, Machine, State};
+
+use crate::altered::edit::Edit;
+
+const EDITS_MAX: usize = 64;
+const LIMITS: Limits = Limits {
+    keys: 16,
+    text_bytes: 96,
+    store_text_bytes: 2_048,
+    staged_bytes: 4_096,
+    held_replies: 4,
+    changing_members: 1,
+    ..Tiny::LIMITS
+};
+
+/// Checks one list of edits.
+///
+/// # Panics
+/// If an invariant is violated.
+pub fn check(script: &[u8]) {
+    let mut cluster = history();
+    let mut original = Vec::new();
+    cluster.with_disk(0, |disk| original.extend(disk.batches().map(|(number, bytes)| (number, bytes.to_vec()))));
+    let log = edited(original.clone(), script);
+    let before = State::of(cluster.node(0).joined());
+
+    cluster.set_disk(0, Disk::new(1_000, 1));
+    let recovered = cluster.try_start(0, |seat| {
+        let mut node = seat.node_with_options(options());
+        let mut batches = log.iter().map(|(number, bytes)| (*number, bytes.as_slice()));
+        Machine::recover(&mut node, seat.now, &mut batches).map(|()| node)
+    });
+    if log == original {
+        assert_eq!(recovered, Ok(()));
+        assert_eq!(State::of(cluster.node(0).joined()), before);
+    }
+    if recovered.is_ok() {
+        cluster.start(1, |seat| seat.node_with_options(options()));
+        cluster.run_for_ms(10_000);
+        assert!(log != original || cluster.is_converged(), "{}", cluster.summary());
+    }
+}
+
+fn options() -> Options {
+    let mut options = Options::new(Config { durable: true, ..Config::default() });
+    (options.limits, options.feature_level) = (Some(LIMITS), 1);
+    options
+}
+
+/// Returns a cluster whose first node has written the log, and whose second node is down.
+fn history() -> Cluster<Node<Heap>> {
+    let mut cluster = Cluster::vacant(["n1", "n2"], Links::default(), 1);
+    for at in 0..2 {
+        cluster.set_disk(at, Disk::new(1_000, 1));
+        cluster.start(at, |seat| seat.node_with_options(options()));
+    }
+    let put = |key, ttl_ms| Operation::Put { key: Value::Text(key), value: Value::Int(1), ttl_ms };
+    let add = Operation::CounterAdd { name: "hits", delta: 3 };
+    execute(&mut cluster, 1, &[put("of the peer", None), add]);
+    execute(&mut cluster, 0, &[put("purged", Some(100)), put("deleted", None), add]);
+    assert_eq!(cluster.node(0).joined().feature_level(), 1);
+    cluster.crash(1);
+    let (delete, reset) =
+        (Operation::Delete { key: Value::Text("deleted") }, Operation::CounterDelete { name: "hits" });
+    let element = Operation::SetAdd { set: "online", element: "ada" };
+    execute(&mut cluster, 0, &[put("expires", Some(60_000)), delete, reset, element]);
+    cluster
+}
+
+/// Runs operations at a node, and lets enough time pass for check-ins to complete.
+fn execute(cluster: &mut Cluster<Node<Heap>>, at: usize, operations: &[Operation<'_>]) {
+    for operation in operations {
+        let done =
+            cluster.with(at, |node, now| node.member_mut().expect("it has joined").execute(now, *operation).is_ok());
+        assert!(done, "{operation:?}");
+    }
+    cluster.run_for_ms(5_000);
+}
+
+fn edited(mut log: Vec<(u64, Vec<u8>)>, script: &[u8]) -> Vec<(u64, Vec<u8>)> {
+    let mut at = 0;
+    for line in script.split(|byte| *byte == b'\n').take(EDITS_MAX) {
+        if line.starts_with(b"/") {
+            at = (at + 1) % log.len();
+        } else if let Some(edit) = Edit::of(line) {
+            let batches: Vec<Vec<u8>> = log.iter().map(|(_, bytes)| bytes.clone()).collect();
+            log[at].1 = edit.apply(batches[at].clone(), &batches).unwrap_or_default();
+        }
+    }
+    log
+}
