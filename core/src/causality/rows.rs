@@ -101,7 +101,7 @@ pub enum RowRefused {
     Stranger,
     /// The pool has no free row for this node: the remaining rows are reserved for other nodes.
     Full,
-    /// The node already has a row with an equal or higher epoch, so dots of this epoch might be reused.
+    /// The node already has a row with an equal or higher epoch. Starting the requested epoch could reuse dots.
     Taken,
 }
 

@@ -33,7 +33,8 @@ pub(super) struct Reading<'r, 'm, L: Lists<'m>> {
     /// Whether the message is delayed and the current chunk belongs to a past epoch. Its entries may then have been
     /// deleted on all members.
     pub(super) is_late: bool,
-    /// Whether the current chunk belongs to an archive, so that an entry which is already stored causes no event.
+    /// Whether the current chunk belongs to an archive. An archive repeats existing entries under new dots, so an entry
+    /// that is already stored causes no event.
     pub(super) may_only_move: bool,
     /// The remaining TTL of the next entry, if a note has stated it.
     pub(super) remaining_ms: Option<u64>,
@@ -122,8 +123,9 @@ impl<S: Product> Engine<S> {
         self.note_settled();
     }
 
-    /// Finds the view that the message's ranks refer to, among the current and recent views, and fills in the header's
-    /// incarnations from it. A message that names all nodes by id needs no view.
+    /// A message can identify nodes by rank, which is meaningful only in the sender's view. Finds that view among the
+    /// current and recent ones, and fills in the header's incarnations from it. A message that names all nodes by id
+    /// needs no view.
     fn view_of(&self, peer: NodeIndex, header: &mut Header<'_>) -> Option<PastView> {
         if !header.ranked {
             return Some(PastView::default());

@@ -10,8 +10,8 @@ use crate::time::Instant;
 
 /// A peer heard within this time is a handover candidate.
 const CANDIDATE_TIMEOUT_MS: u64 = 5_000;
-/// A peer heard within this time is assumed to still have what it reported. This matters when a leaving node relies on
-/// a single member.
+/// A leaving node counts a peer as having its data only if the peer was heard within this time. A peer that has been
+/// silent for longer may have restarted and lost its state.
 const HOLDER_TIMEOUT_MS: u64 = 1_000;
 /// A peer is asked for its digest after this time without a message in either direction.
 const POLL_INTERVAL_MS: u64 = 250;

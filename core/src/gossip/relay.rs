@@ -47,7 +47,7 @@ const FIRST_PULL_DELAY_US: u64 = 1_000_000;
 const SOURCE_TIMEOUT_US: u64 = SOURCE_TIMEOUT_MS * 1_000;
 /// The maximum interval between retries of any kind.
 const MAX_RETRY_INTERVAL_US: u64 = 30_000_000;
-/// A root passes the relay role to the next member after this many flushes.
+/// A node that is its own relay hands that role to the next member after this many flushes (rounds of forwarding).
 const FLUSHES_PER_TURN: u32 = 64;
 /// The maximum number of messages sent back to back if the data does not fit into one.
 const MAX_BURST: u8 = 6;
@@ -117,7 +117,7 @@ struct Flush {
     /// Whether some peer may be missing data.
     dirty: bool,
     last: Option<Instant>,
-    /// Flushes since this node became the root.
+    /// The number of flushes since this node became a root, that is, its own relay.
     count: u32,
 }
 
@@ -136,7 +136,7 @@ struct Watch {
     all_wanted: bool,
     digest_at: Instant,
     digest_pause_us: u64,
-    /// The sampling pass that gives each peer one random digest before any peer gets a second.
+    /// Draws the peers that get a digest, in random order. Each peer is drawn once before any is drawn again.
     digest_round: Draw,
 }
 

@@ -1,8 +1,8 @@
 //! This node's incarnation (`session`), and the epoch in which it creates dots.
 //!
-//! The driver supplies an incarnation number that should increase with every start. It may not if the clock went
-//! backwards or two processes share a name. The node then sees its name with a higher number than its own, and bumps
-//! its incarnation above that number.
+//! The driver supplies an incarnation number that should increase with every start. The number can be too low if the
+//! clock went backwards or two processes share a name. The node then sees its name with a higher number than its own,
+//! and bumps its incarnation above that number.
 //!
 //! An epoch is numbered after the incarnation that created the state. Without a disk, every incarnation starts empty,
 //! so the two numbers are equal.

@@ -243,7 +243,8 @@ impl<S: Storage> Journal<S> {
         }
     }
 
-    /// Ends the wait after all peers have reported which of this node's dots they have.
+    /// Allows local changes to be written to the log. Called once all peers have reported which of this node's dots
+    /// they have.
     pub fn heard_from_peers(&mut self) {
         self.unchecked_until = None;
     }

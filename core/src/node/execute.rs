@@ -24,7 +24,7 @@ pub struct Receipt {
     pub epoch: u64,
     /// The sequence number of this node's latest change at the time of the write.
     pub seq: u64,
-    /// `None` if nothing was waiting for the disk.
+    /// Used to check whether the write is durable. `None` if no change was waiting for the disk.
     ticket: Option<Ticket>,
 }
 

@@ -100,7 +100,7 @@ impl<S: Application> Member<S> {
         Self::join_around(Engine::unfilled(&limits), options, me, ids, now)
     }
 
-    /// The second half of [`Member::join_with_options`].
+    /// Builds the member from a newly allocated `engine`, after [`Member::join_with_options`] has checked the options.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn join_around<'a>(
         mut engine: Engine<S>,

@@ -101,9 +101,10 @@ impl<S: Application> Member<S> {
             .map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
-    /// Whether, at some point since it started, this node stored everything that `member` stored at that point. A
-    /// driver that knows which members are reachable can use this to tell whether the node has caught up. At feature
-    /// level 1 the node must also have dropped the values that the member knew to be deleted.
+    /// Whether this node has caught up with `member` at least once since this node started, that is, stored everything
+    /// that the member had at the time. At feature level 1 the node must also have dropped the values that the member
+    /// knew to be deleted. A driver that knows which members are reachable can use this to decide whether the node is
+    /// ready.
     #[must_use]
     pub fn has_caught_up_with(&self, member: NodeIndex) -> bool {
         self.engine.has_caught_up(member)

@@ -27,8 +27,9 @@ impl<S: Application> Member<S> {
         self.engine.counter(name)
     }
 
-    /// Resets a counter. Concurrent additions survive; at feature level 0 they also bring back their writer's earlier
-    /// total. Returns the dot of the last change, or `None` if there was nothing to delete.
+    /// Resets a counter. Additions that are concurrent with the reset survive. At feature level 0, such an addition
+    /// also restores everything that the same node added before the reset. Returns the dot of the last change, or
+    /// `None` if there was nothing to delete.
     ///
     /// # Errors
     /// As [`Member::update`]. The counter may be partly deleted.

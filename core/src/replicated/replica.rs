@@ -11,7 +11,7 @@ use crate::storage::Limits;
 const REMOVED: &str =
     "this node is leaving, or is no member any more: it takes changes again when it was joined or started again";
 
-/// The result of merging an entry or a skip from a peer.
+/// The result of merging a peer's entry, or a skip: a range of dots for which the peer sends no entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The entry changed the state, and its dot was *marked*: recorded as applied in the version vector.
@@ -287,7 +287,8 @@ impl<S: Product> Replica<S> {
             dot.seq <= row.frontier && Membership::<S>::said(entry).is_some() && archive_node(&self.causality).is_some()
         };
         if self.causality.rows.is_immune(dot.row) && !(S::ADJUSTABLE && may_be_dropped()) {
-            // This node still stores each of its own changes, or a newer one. Any other entry in its row was forged.
+            // For each change that this node made, it stores either that change or one that superseded it. Any other
+            // entry in its row was forged.
             let is_own = dot.seq <= row.frontier && self.store.covers(&self.causality, dot, entry);
             return if is_own { Outcome::Known } else { Outcome::Impostor };
         }

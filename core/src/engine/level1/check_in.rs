@@ -15,25 +15,25 @@ use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
 use crate::wire::gossip::Lists;
 
-/// The shortest time between two check-ins, and what each member adds in a large cluster.
+/// The time between two check-ins is `PERIOD_PER_MEMBER_MS` per member, but at least `PERIOD_MS`.
 const PERIOD_MS: u64 = 1_000;
 const PERIOD_PER_MEMBER_MS: u64 = 200;
 /// Time for gossip to spread the dots of a snapshot before the members are asked about them.
 const SPREAD_MS: u64 = 250;
 /// A member that has left this many requests unanswered is unreachable.
 const UNREACHABLE_AFTER: u8 = 3;
-/// While only unreachable members prevent purging, they are tried once in this many periods.
+/// If only unreachable members prevent purging, check-ins are this many periods apart.
 const BLOCKED_PERIODS: u64 = 10;
-/// How often a wait for the disk or for missing dots is checked.
+/// The polling interval while waiting for the disk or for missing dots.
 const POLL_MS: u64 = 20;
 
-/// One member's part in check-ins.
+/// The check-in state of one member.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Attendance {
     /// Requests sent since the member was last heard.
     unanswered: u8,
     has_confirmed: bool,
-    /// The member's own request, which is confirmed once the commit index reaches this value.
+    /// A request from the member that waits for this node's disk: its id, and the commit index at which to confirm it.
     deferred: Option<(u32, u64)>,
 }
 
@@ -46,9 +46,9 @@ impl Attendance {
 /// The result of a check-in.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Confirmed {
-    /// Covers the tombstones up to this era.
+    /// Tombstones of this era or an earlier one are confirmed. Each check-in starts a new era.
     pub(super) era: u32,
-    /// Covers the entries that were hidden before this uptime.
+    /// Entries that were hidden before this uptime are confirmed.
     pub(super) before_us: u64,
     /// No member was unreachable.
     pub(super) by_all: bool,
@@ -71,10 +71,11 @@ pub(super) struct CheckIn<S: Storage> {
     target: Target<S>,
     /// When the last round ended, and whether a member was unreachable in it.
     ended: Option<(Instant, bool)>,
-    /// The frontiers after the last change of reachability. An unreachable member can store only these dots.
+    /// The highest dot of each row at the end of the first round after reachability changed. Unreachable members are
+    /// assumed to store no later dots.
     shared: S::PerRow<u64>,
     is_shared_current: bool,
-    /// When the round or a deferred confirmation has to be looked at.
+    /// When to poll the round and the deferred confirmations next.
     poll_at: Instant,
     /// What can be purged now.
     pub(super) confirmed: Option<Confirmed>,
@@ -95,12 +96,12 @@ impl<S: Storage> CheckIn<S> {
         }
     }
 
-    /// The members or their reachability have changed, or this process was suspended.
+    /// Abandons the current round. Called when the members or their reachability change, and after a suspension.
     pub(super) fn restart(&mut self) {
         (self.round, self.ended, self.is_shared_current) = (None, None, false);
     }
 
-    /// The uptime clock was set back, so the times of earlier check-ins are meaningless.
+    /// Also discards the last result. Called when the uptime clock is set back, which invalidates the times in it.
     pub(super) fn revoke(&mut self) {
         self.restart();
         self.confirmed = None;
@@ -177,7 +178,7 @@ impl<S: Product> Context<'_, S> {
         check_in.target.clear();
         check_in.snapshot.clear();
         for (id, row) in self.replica.causality.rows.awake(false).filter(|(_, row)| row.frontier > 0) {
-            // The snapshot has a place for each row.
+            // Cannot fail: the snapshot has capacity for every row.
             let _ = check_in.snapshot.push((id, row.frontier));
         }
         self.state.peers.all_mut().iter_mut().for_each(|peer| peer.attendance.has_confirmed = false);
@@ -198,7 +199,7 @@ impl<S: Product> Context<'_, S> {
         if !confirmed.by_all && !core::mem::replace(&mut check_in.is_shared_current, true) {
             check_in.shared.clear();
             for (_, row) in self.replica.causality.rows.iter() {
-                // The table has a place for each row.
+                // Cannot fail: the table has capacity for every row.
                 let _ = check_in.shared.push(row.highest());
             }
         }
@@ -208,7 +209,7 @@ impl<S: Product> Context<'_, S> {
         self.release_expiry();
     }
 
-    /// Any message of a member shows that it is reachable.
+    /// Marks a member as reachable. Called for any message from it.
     pub(super) fn note_attendance(&mut self, from: NodeIndex) {
         let Some(attendance) = self.state.peers.get_mut(from).map(|peer| &mut peer.attendance) else { return };
         if attendance.is_unreachable() {
@@ -223,7 +224,8 @@ impl<S: Product> Context<'_, S> {
             self.state.outbox.push(from, ProbeKind::Behind, id);
         } else if let Some(peer) = self.state.peers.get_mut(from) {
             let staged_index = self.replica.staged_index();
-            // A repeated request must not move the goal, or a slow disk under constant writes would never reach it.
+            // A repeated request keeps its original index. Otherwise, under constant writes, a slow disk would never
+            // catch up.
             peer.attendance.deferred =
                 peer.attendance.deferred.filter(|(open, _)| *open == id).or(Some((id, staged_index)));
             self.send_deferred();

@@ -26,7 +26,8 @@ impl<S: Product> Context<'_, S> {
         true
     }
 
-    /// The slot of the counter part if `at` is its offset and both are hidden; otherwise `at`.
+    /// If `at` is a hidden counter offset, returns the slot of the counter part that it cancels. Otherwise returns
+    /// `at`.
     fn spent_part(&self, at: u32) -> u32 {
         let map = &self.replica.store.map;
         let key = map.slot(at).and_then(|(key, ..)| ReservedKey::of(key));
@@ -34,9 +35,9 @@ impl<S: Product> Context<'_, S> {
         if is_spent_offset { map.counterpart(at).unwrap_or(at) } else { at }
     }
 
-    /// Frees a slot. Returns false if the log cannot record that until its next batch.
+    /// Frees a slot. Returns false if the next log batch has no space to record that; retry after the batch.
     pub(super) fn free(&mut self, at: u32) -> bool {
-        // The part goes first, or it would count again without its offset.
+        // A reset offset cancels a counter part. Free the part first: without its offset, it would count again.
         let part = self.spent_part(at);
         (part == at || self.free_slot(part)) && self.free_slot(at)
     }
@@ -69,14 +70,15 @@ impl<S: Product> Context<'_, S> {
     fn purge_tombstone(&mut self, era: u32) -> bool {
         let map = &self.replica.store.map;
         let Some((at, _)) = map.oldest_tombstone().filter(|(_, since)| *since <= era) else { return false };
-        // A write that waits for the disk may be older than the deletion.
+        // Keep the tombstone while a staged write may be older, because the tombstone has to supersede that write.
         let is_needed = map.slot(at).is_none_or(|(.., stamp_us)| stamp_us >= self.replica.staged_since_us());
         let is_purged = !is_needed && self.free(at);
         reached(Rare::TombstoneForgotten, is_purged);
         is_purged
     }
 
-    /// Frees or parks one hidden entry that a check-in has confirmed.
+    /// Frees one hidden entry that a check-in has confirmed. If an unreachable member may store the entry, *parks* it
+    /// instead: it is kept until all members confirm, or until it is evicted. Returns whether it did either.
     fn purge_hidden(&mut self, confirmed: Confirmed) -> bool {
         let map = &self.replica.store.map;
         let parked = map.first_queued(Stage::Parked).filter(|_| confirmed.by_all);
@@ -120,7 +122,7 @@ impl<S: Product> Context<'_, S> {
         if has_work && !is_log_full { self.now } else { NEVER }
     }
 
-    /// Frees one dead entry that was not due yet.
+    /// Frees one dead entry without waiting for a check-in. Returns false if none could be freed.
     fn evict(&mut self, is_short_of_text: bool) -> bool {
         let map = &self.replica.store.map;
         let tombstone = map.oldest_tombstone().map(|(at, _)| at);
@@ -138,8 +140,8 @@ impl<S: Product> Context<'_, S> {
 }
 
 impl<S: Product> Engine<S> {
-    /// Evicts dead entries because a table is full. `attempt` counts from 0: a long string may need the space of many
-    /// entries, so their number doubles. Returns false if there was nothing to evict.
+    /// Evicts up to 2^`attempt` dead entries, at most `BATCH_SIZE`, because a table is full. The number grows with each
+    /// attempt because a long string may need the space of many entries. Returns false if nothing was evicted.
     #[cold]
     pub(crate) fn evict(&mut self, full: Bound, attempt: u32, now: Instant) -> bool {
         if !self.is_level_1() || !matches!(full, Bound::Keys(_) | Bound::StoreText(_)) {
@@ -158,7 +160,7 @@ impl<S: Product> Engine<S> {
         mut change: impl FnMut(&mut Self) -> Result<T, Refused>,
     ) -> Result<T, Refused> {
         let mut attempt = 0;
-        // Each turn frees at least one entry.
+        // Terminates because each retry follows the eviction of at least one entry.
         loop {
             match change(self) {
                 Err(Refused::Full(bound)) if self.is_level_1() && self.evict(bound, attempt, now) => attempt += 1,
@@ -167,7 +169,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Merges a peer's write or deletion at level 1. `remaining_ms` is the time that the peer says it has left.
+    /// Merges a peer's write or deletion at level 1. `remaining_ms` is the entry's remaining TTL, as sent by the peer.
     pub(in crate::engine) fn merge_key(
         &mut self,
         dot: Dot,
@@ -198,7 +200,7 @@ impl<S: Product> Engine<S> {
                 else {
                     return Outcome::Refused(refused);
                 };
-                // It would be the first entry to be evicted, so it needs no slot.
+                // The store is full and the entry is already dead. Treat it as stored and immediately evicted.
                 map.raise_horizon(dot);
                 self.replica.restore_watermark(GcWatermark { stamp_us });
                 self.replica.cover(dot)

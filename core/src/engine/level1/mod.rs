@@ -1,7 +1,7 @@
 //! Feature level 1: deletion by causal context, and deadlines. `docs/deletion.md` has the rules.
 //!
-//! A dot that a node has seen and does not store is dead, so tombstones and expired values can give way whenever space
-//! runs out. A node that may have missed a deletion resynchronizes with a peer.
+//! A dot that a node has seen and does not store is dead, so tombstones and expired values can be evicted whenever
+//! space runs out. A node that may have missed a deletion resynchronizes with a peer.
 //!
 //! | module | job |
 //! |---|---|
@@ -182,7 +182,7 @@ impl<S: Product> Engine<S> {
         self.replica.store.map.is_level_1()
     }
 
-    /// Takes the time of an input. Called before the input is handled.
+    /// Advances the clocks to the time of an input. Called before the input is handled.
     #[inline(always)]
     pub(crate) fn begin_input(&mut self, now: Now) {
         self.replica.causality.clock.set_wall(now.wall_us);
@@ -202,7 +202,8 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Runs the timers of level 1, if they are due. Values may disappear, so no reply may be waiting.
+    /// Runs the timers of level 1, if they are due. They can remove values, so the caller must first send all replies
+    /// that could refer to one.
     pub(super) fn run_level_1_timers(&mut self, now: Now) {
         if let Some(mut cx) = self.context(now.at).filter(|cx| cx.state.wake_at <= now.at && !cx.state.is_finished) {
             cx.run_timers();
@@ -221,7 +222,8 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// The entries and the digest of a gossip message at level 1 were read. `theirs` is the sender's digest.
+    /// Compares the sender's digest, `theirs`, with this node's, and forbids a repair unless a resync pass has failed
+    /// to remove the difference. Called after the entries of a level 1 gossip message were merged.
     pub(super) fn compare_with_peer(&mut self, incoming: &mut Incoming, theirs: Option<Sum>, now: Instant) {
         let (from, is_behind) = (incoming.from(), incoming.is_behind());
         if let Some((mut cx, theirs)) = self.context(now).zip(theirs)
@@ -231,7 +233,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Gossip has learned from a message of a peer.
+    /// Called after gossip has processed a peer's message, which may have let this node catch up with the peer.
     pub(super) fn learned_from_peer(&mut self, from: NodeIndex, now: Now) {
         if !self.is_level_1() {
             self.switch_if_all_support(now);
@@ -246,8 +248,8 @@ impl<S: Product> Engine<S> {
         self.gossip.has_caught_up(peer) && (!self.is_level_1() || self.level1.as_deref().is_some_and(is_resynced))
     }
 
-    /// Whether this node may keep adding to counter parts that it wrote before its restart. That is safe once every
-    /// member has shown that it knows no later total, which the disk might lack if it is an old copy.
+    /// Whether this node may keep adding to counter parts that it wrote before its restart. The disk may be an old copy
+    /// with outdated totals, so this is safe only after the node has caught up with every member.
     pub(super) fn may_adopt_parts(&mut self, now: Instant) -> bool {
         if let Some(decided) = self.level1.as_deref().and_then(|state| state.adopts_parts) {
             return decided;
@@ -261,7 +263,8 @@ impl<S: Product> Engine<S> {
         is_safe
     }
 
-    /// Another process may be using this node's name, and with it the node's counter parts.
+    /// Stops adding to counter parts from before the restart. Called when another process may be using this node's
+    /// name, because that process could add to the same parts.
     pub(super) fn stop_adopting_parts(&mut self) {
         if let Some(state) = self.level1.as_deref_mut() {
             state.adopts_parts = Some(false);

@@ -10,7 +10,7 @@ use crate::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
     pub(super) node: NodeIndex,
-    /// The session that the other fields describe. Only the debt outlasts it.
+    /// The incarnation that the other fields describe. When the peer restarts, all of them but `debt` are reset.
     session: Option<u64>,
     /// The highest feature level that the peer supports; `None` until it was heard.
     pub(super) level: Option<u8>,
@@ -32,7 +32,7 @@ impl Peer {
 #[derive(Clone)]
 pub(super) struct Peers<S: Storage> {
     peers: S::Changing<Peer>,
-    /// The name of the view that `peers` reflects.
+    /// The hash of the view that `peers` reflects.
     view: Option<u64>,
 }
 
@@ -41,7 +41,7 @@ impl<S: Storage> Peers<S> {
         Self { peers: S::Changing::with_limit(limits.nodes), view: None }
     }
 
-    /// Follows a change of the members or of their sessions. Returns false, in O(1), if there was none.
+    /// Updates the table if the members or their incarnations have changed. Otherwise returns false, in O(1).
     pub(super) fn refresh(&mut self, members: &Members<S>, gossip: &Gossip<S>) -> bool {
         if self.view.replace(gossip.view_name()) == self.view {
             return false;

@@ -64,7 +64,7 @@ impl<S: Storage> Target<S> {
 struct Queued {
     to: NodeIndex,
     probe: Probe,
-    /// For a response to `Holdings`: its part of [`Outbox::ranges`], and whether that answers the whole request.
+    /// For a response to `Holdings`: its indices in [`Outbox::ranges`], and whether they answer the whole request.
     page: (ops::Range<usize>, bool),
 }
 
@@ -83,7 +83,8 @@ impl<S: Storage> Outbox<S> {
         Self { queued, ranges: S::Changing::with_limit(QUEUED_RANGES), ids: 0 }
     }
 
-    /// An id that a late response to this process, or to an earlier one, is unlikely to have.
+    /// Returns a new request id, which is unlikely to match a late response to this process or an earlier one. Ids
+    /// advance by 2, so `id - 1` matches no request of this process.
     pub(super) fn next_id(&mut self, session: u64) -> u32 {
         self.ids += 2;
         (mix(session) >> 40).wrapping_add(self.ids) as u32
@@ -97,7 +98,7 @@ impl<S: Storage> Outbox<S> {
         let new = Queued { to, probe, page };
         match self.queued.iter_mut().find(|queued| queued.to == to && queued.probe.kind == probe.kind) {
             Some(queued) => *queued = new,
-            // There is a place for each kind and peer.
+            // Cannot fail: the queue has capacity for one probe of each kind per peer.
             None => drop(self.queued.push(new)),
         }
     }
@@ -116,7 +117,8 @@ fn find_row<S: Storage>(causality: &Causality<S>, name: RowName<'_>) -> Option<R
     causality.find_row(name.unescape(&mut scratch)?)
 }
 
-/// Passes the ranges of a probe to `each`, except those of rows that are unknown here, until it returns false.
+/// Calls `each` for the ranges of a probe, skipping unknown rows. Stops and returns false if `each` returns false or
+/// the probe contains an entry.
 pub(super) fn ranges<'m, S: Storage>(
     causality: &Causality<S>,
     lists: &impl Lists<'m>,
@@ -138,8 +140,8 @@ pub(super) fn ranges<'m, S: Storage>(
     true
 }
 
-/// Passes the dots of a range that were seen here and have no entry in the map to `each`, until it returns false.
-/// `budget` bounds the entries that are visited.
+/// Calls `each` for the parts of `range` that are dead: seen by this node, but not in the map. Stops and returns false
+/// if `each` returns false or `budget`, the number of entries to visit, runs out.
 fn dead_in<S: Product>(
     replica: &Replica<S>,
     range: Range,
@@ -227,7 +229,7 @@ impl<S: Product> Context<'_, S> {
     ) {
         let causality = &self.replica.causality;
         match kind {
-            // The message that caused the hello was dropped, so it has to be sent again.
+            // The peer is at level 1 and drops level 0 messages, so resend what it is missing.
             ProbeKind::Hello => self.gossip.copy_to_one(from),
             ProbeKind::Behind => {}
             ProbeKind::CheckIn => {
@@ -252,7 +254,8 @@ impl<S: Product> Context<'_, S> {
         }
     }
 
-    /// Writes the lists of a probe. Returns whether they are complete.
+    /// Writes the digest and ranges of a probe. Returns true only for a response that has all the dead ranges of the
+    /// requested page. A truncated digest does not affect the result.
     fn write_lists<W: Sink, F: Form>(&mut self, queued: &Queued, writer: &mut Writer<'_, '_, W, F>) -> bool {
         let (causality, Probe { kind, id }) = (&self.replica.causality, queued.probe);
         let mut digest = writer.digest();

@@ -1,9 +1,9 @@
 //! Resynchronization: removes values that were deleted while this node could not receive the tombstone.
 //!
-//! In a *pass* the node lists, page by page, the dots under which it stores values. The source responds with those
-//! that it has seen and does not store. Once the node has caught up with the source, so that it has whatever
-//! superseded these values, it frees the ones that remain. A response stays true forever, so lost, late and
-//! half-finished passes do no harm.
+//! In a *pass* the node lists, page by page, the dots under which it stores values. One peer, the *source*, responds
+//! with the dots that it has seen and does not store. The node first catches up with the source, to receive any writes
+//! that superseded these values, and then frees the values that remain. A response stays true forever, so lost, late
+//! and half-finished passes do no harm.
 //!
 //! A *debt* records that this node may have missed a deletion and needs a pass. Debts are numbered in order. A
 //! completed pass *pays* (clears) the debts that existed when it started.
@@ -21,33 +21,36 @@ use crate::wire::gossip::{Lists, Received};
 
 /// A request is repeated after this time, multiplied by the number of attempts.
 const RETRY_INTERVAL_MS: u64 = 500;
-/// A source is given up after this many requests in a row without any message from it, or this many without a response.
+/// A pass is abandoned after `SILENT_ATTEMPTS` requests without any message from the source, or after `ATTEMPTS_MAX`
+/// requests without a response.
 const SILENT_ATTEMPTS: u8 = 3;
 const ATTEMPTS_MAX: u8 = 10;
-/// How often a wait for the source's dots is checked, and after how long the source is asked again.
+/// While catching up with the source: the polling interval, and the timeout after which the page is requested again.
 const POLL_MS: u64 = 10;
 const CATCH_UP_TIMEOUT_MS: u64 = 3_000;
 /// The pause between two passes, unless readiness depends on the next one.
 const PASS_INTERVAL_MS: u64 = 1_000;
-/// The time between two passes from a peer whose entries this node has to refuse.
+/// The time between two passes with a peer whose entries this node refuses, usually because its store is full.
 const FULL_INTERVAL_MS: u64 = 5_000;
 /// If a peer's state has differed from this node's for this long, a pass is scheduled as a precaution (a *scrub*).
 const SCRUB_AFTER_MS: u64 = 30_000;
 /// How long a peer may have the same version vector but a different state before a pass is scheduled.
 const STUCK_PASS_AFTER_MS: u64 = 1_500;
-/// How long that mismatch must last before a repair may start. The pass must also have completed.
+/// How long such a mismatch must last before a repair may start. The pass must also have completed.
 const STUCK_REPAIR_AFTER_MS: u64 = 4_000;
-/// Each interval between passes is 1 ms longer for this many keys, so that passes take a bounded share of the time.
+/// Each second of an interval between passes grows by 1 ms per this many keys, so that passes take a bounded share of
+/// the time.
 const KEYS_PER_MS: usize = 100;
 
 /// Tracks whether this node needs a pass with one peer. Debts are identified by their numbers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Debt {
-    /// The latest debt that only this peer can settle.
+    /// The latest debt that only a pass with this peer can pay.
     due: u64,
-    /// The latest debt that existed when a completed pass from this peer started.
+    /// Debts up to this number are paid with this peer, by a completed pass or by an equal digest.
     paid: u64,
-    /// `due` and the latest of all debts when this node caught up with the peer. Readiness waits for these.
+    /// This peer's `due` and `Resync::due` at the time when this node caught up with the peer. The node is not ready
+    /// until both are paid.
     required: Option<(u64, u64)>,
     /// Whether the peer was heard since it last failed to answer.
     is_reachable: bool,
@@ -60,10 +63,10 @@ pub(super) struct Debt {
 /// The peer has the same version vector and a different state.
 #[derive(Clone, Copy, Debug)]
 struct Stuck {
-    /// This node's digest, which has not changed `since`.
+    /// This node's digest, unchanged since the time in `since`.
     sum: Sum,
     since: Instant,
-    /// The debt that this has caused.
+    /// The debt recorded for this mismatch, once it has lasted `STUCK_PASS_AFTER_MS`.
     debt: Option<u64>,
 }
 
@@ -87,8 +90,9 @@ enum Phase {
 /// Where a page starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cursor {
-    /// The first page is empty and only fetches the source's vector. Until this node has caught up with it, a third
-    /// node could still deliver a dead value to a row that the pass has already covered.
+    /// The first request lists no dots and only fetches the source's version vector. This node catches up with that
+    /// vector before it lists anything. Otherwise a third node could send it a deleted value whose dot the pass has
+    /// already checked.
     Start,
     After(Dot),
     End,
@@ -106,9 +110,9 @@ struct Pass {
     cursor: Cursor,
     /// Where the page after this one starts.
     next: Cursor,
-    /// This node refuses entries of the source, so it can neither catch up nor expect the tombstones.
+    /// This node refuses the source's entries, so the pass frees dead values without catching up first.
     is_full: bool,
-    /// No response has said that the source has debts itself.
+    /// True while no response has reported that the source has debts of its own.
     is_clean: bool,
 }
 
@@ -116,7 +120,8 @@ struct Pass {
 pub(super) struct Resync<S: Storage> {
     /// The number of the latest debt.
     latest: u64,
-    /// The latest debt that any peer can settle, and the latest one that a source without debts has settled.
+    /// `due` is the latest debt that is not tied to one peer. Such debts up to `paid` were paid by a pass with a source
+    /// that had no debts, or by convergence.
     due: u64,
     paid: u64,
     pass: Option<Pass>,
@@ -149,7 +154,7 @@ impl<S: Storage> Resync<S> {
         self.wake_at
     }
 
-    /// Debts or peers have changed. A running pass has its own timer.
+    /// Schedules a check for due passes after debts or peers have changed. A running pass keeps its own timer.
     pub(super) fn wake(&mut self, now: Instant) {
         if self.pass.is_none() {
             self.wake_at = now;
@@ -189,7 +194,7 @@ impl<S: Storage> Resync<S> {
         matches!(pass.phase, Phase::Asking { id: open, .. } if open == id).then_some(pass.cursor)
     }
 
-    /// The request was written. It covers the dots before `next`.
+    /// Records that the request just written lists the dots before `next`.
     pub(super) fn listed(&mut self, next: Cursor) {
         if let Some(pass) = &mut self.pass {
             pass.next = next;
@@ -207,7 +212,7 @@ impl<S: Product> Context<'_, S> {
         self.state.peers.all().iter().any(|peer| self.state.resync.is_owed(&peer.debt))
     }
 
-    /// A level 1 message of a peer has arrived.
+    /// Marks a peer as reachable after a level 1 message from it.
     pub(super) fn note_heard(&mut self, from: NodeIndex) {
         self.note_attendance(from);
         let resync = &mut self.state.resync;
@@ -233,7 +238,8 @@ impl<S: Product> Context<'_, S> {
             (debt.paid, debt.differs_since, debt.stuck) = (resync.latest, None, None);
             return false;
         }
-        // Nothing announces an older concurrent write that some nodes accepted after they had evicted its tombstone.
+        // A node that has evicted a tombstone can accept an older concurrent write that other nodes reject. No message
+        // reports this, so a lasting difference triggers a pass.
         if now.ms_since(*debt.differs_since.get_or_insert(now)) >= scrub_ms && resync.next_scrub_at <= now {
             (debt.differs_since, resync.next_scrub_at) = (None, now.plus_ms(scrub_ms));
             resync.owe(debt, now);
@@ -355,7 +361,8 @@ impl<S: Product> Context<'_, S> {
                 continue;
             };
             let seq = map.seq(at);
-            // A value above the floor was not deleted: its successor was lost with its author. A repair returns it.
+            // A value above the floor was not deleted. It was overwritten, and the new write was lost with its author.
+            // Keep the value; a repair will restore it on the source.
             let is_dead = map.slot(at.slot).is_some_and(|(_, value, stamp_us)| {
                 value.is_some() && (ignores_floor || stamp_us <= map.watermark().stamp_us)
             });
@@ -419,25 +426,27 @@ impl<S: Product> Context<'_, S> {
 }
 
 impl<S: Product> Engine<S> {
-    /// A peer's skip has covered new dots at or below its horizon, so it may have hidden a deletion.
+    /// Records a debt because a peer skipped new dots at or below its horizon. They may include a deletion whose
+    /// tombstone the peer has freed.
     #[cold]
     pub(in crate::engine) fn missed_deletion(&mut self, from: NodeIndex, last: Dot, now: Instant) {
         let Some(cx) = self.context(now) else { return };
         cx.replica.store.map.raise_horizon(last);
-        // Another peer stands in if this one does not answer.
+        // The debt is also recorded for all peers, in case this one does not respond.
         cx.state.resync.owe_anybody(now);
         if let Some(peer) = cx.state.peers.get_mut(from) {
             peer.debt.due = cx.state.resync.latest;
         }
     }
 
-    /// An entry of a peer was refused. The dots after it are blocked, so its deletions may never arrive.
+    /// Schedules a pass because this node refused a peer's entry. That blocks the later dots of the row, so the
+    /// deletions that would free space may never arrive.
     #[cold]
     pub(in crate::engine) fn refused_entry(&mut self, from: NodeIndex, now: Instant) {
         if let Some(cx) = self.context(now)
             && let Some(peer) = cx.state.peers.get_mut(from).filter(|peer| peer.debt.full_pass_at.is_none())
         {
-            // The space may only be reserved for writes that wait for the disk, so the peer gets time to try again.
+            // The store may be full only because staged writes reserve space, so first give the peer time to retry.
             peer.debt.full_pass_at = Some(now.plus_ms(PASS_INTERVAL_MS));
             cx.state.resync.wake(now);
         }

@@ -24,7 +24,7 @@ const HELLO_INTERVAL_MS: u64 = 250;
 pub(in crate::engine) enum Disposition {
     /// Read it as gossip.
     Gossip,
-    /// Nothing: it was a probe, or of another feature level.
+    /// Do nothing more: it was a probe, or belongs to another feature level.
     Done,
 }
 
@@ -35,7 +35,8 @@ fn announced<'m, L: Lists<'m>>(message: &Received<'m, L>) -> u8 {
 }
 
 impl<S: Product> Context<'_, S> {
-    /// Members may converge without ever talking to each other, so the first member asks those that it has not heard.
+    /// Asks the members whose support for level 1 is undecided. Only the member of rank 0 does this. It is needed
+    /// because members can converge without ever talking to each other directly.
     pub(super) fn survey(&mut self) {
         if self.next_survey() <= self.now {
             self.state.survey_at = self.now.plus_ms(SURVEY_INTERVAL_MS);
@@ -88,7 +89,8 @@ impl<S: Product> Context<'_, S> {
         }
     }
 
-    /// Deletions from before this moment may have left no tombstone, here or at a peer.
+    /// Raises all horizons and schedules a resync pass, because earlier deletions may have left no tombstone, either
+    /// here or on a peer.
     fn distrust_history(&mut self) {
         for (row, state) in self.replica.causality.rows.iter() {
             self.replica.store.map.raise_horizon(Dot { row, seq: state.highest() });
@@ -143,7 +145,7 @@ impl<S: Product> Engine<S> {
         if let Some(peer) = cx.state.peers.get_mut(from).filter(|_| is_current) {
             peer.level = peer.level.max(Some(announced(message)));
         }
-        // Following a node from another cluster would cut off the members that cannot switch.
+        // The sender may come from another cluster. Switching with it would cut off the members that cannot switch.
         let would_split = !was_level_1 && level.is_some() && cx.has_outdated_member() && !cx.gossip.has_caught_up(from);
         if is_incompatible || would_split {
             self.stats.refused_unreadable += 1;
@@ -158,7 +160,7 @@ impl<S: Product> Engine<S> {
         if !was_level_1 {
             self.switch(now);
         }
-        // A floor that no clock can have produced would leave no timestamp for later writes.
+        // Ignore an impossibly high floor: new timestamps must exceed the floor, so it would block all writes.
         if self.replica.causality.clock.is_possible(floor_us) {
             self.replica.restore_watermark(GcWatermark { stamp_us: floor_us });
         }
@@ -197,7 +199,7 @@ impl<S: Product> Engine<S> {
         self.gossip.state_changed(now.at);
     }
 
-    /// A log at level 1 is being read, and has reached a clock record. False if this node is limited to level 0.
+    /// Applies a clock record during recovery, which implies level 1. Returns false if this node is limited to level 0.
     pub(crate) fn recover_clock(&mut self, clock: Clock) -> bool {
         if self.level1.is_some() && !self.is_level_1() {
             let tables = self.table_limits();
@@ -208,7 +210,8 @@ impl<S: Product> Engine<S> {
         self.is_level_1()
     }
 
-    /// A log at level 1 was read, and the session has begun.
+    /// Resumes the uptime clock and schedules a resync pass. Called after recovery from a level 1 log, once the new
+    /// incarnation has started.
     pub(crate) fn resume_level_1(&mut self, clock: Clock, now: Now) {
         if let Some(mut cx) = self.context(now.at) {
             cx.resume_uptime(clock, now.wall_us);

@@ -13,7 +13,8 @@ use crate::time::{Instant, Now};
 
 /// If a timer fires more than this late, the process is assumed to have been suspended.
 const SUSPENSION_MS: u64 = 500;
-/// A timer runs this long before a deadline, so that a suspension which ends just after the deadline is noticed.
+/// An extra timer fires this long before a deadline. A suspension that ends just after the deadline is then detected,
+/// because the extra timer is late.
 const LOOKOUT_MS: u64 = 1_000;
 /// After a suspension nothing expires until a check-in has ended, for at most this long.
 const EXPIRY_HOLD_MS: u64 = 4_000;
@@ -25,7 +26,7 @@ pub(super) struct Uptime {
     /// The uptime was `base_us` at `base_at`.
     base_at: Instant,
     base_us: u64,
-    /// The recovered clock record, until a peer has confirmed the downtime.
+    /// The clock record from the log, kept until the downtime has been checked against the first peer's wall clock.
     unverified: Option<Clock>,
     /// Expiry is on hold until then.
     hold_until: Option<Instant>,
@@ -45,7 +46,7 @@ impl Uptime {
     }
 }
 
-/// The uptime if the wall clock shows `wall_us`.
+/// Estimates the uptime at wall time `wall_us`, by adding the wall time elapsed since `clock` was saved.
 fn uptime_by_wall(clock: Clock, wall_us: u64) -> u64 {
     let downtime_us = if clock.anchor_wall_us == 0 { 0 } else { wall_us.saturating_sub(clock.anchor_wall_us) };
     clock.anchor_uptime_us.saturating_add(downtime_us)
@@ -67,7 +68,8 @@ impl<S: Product> Context<'_, S> {
         self.replica.store.map.rewind(&self.replica.causality, |_| {});
     }
 
-    /// A peer's message carries its wall clock; 0 if it has none.
+    /// Records a peer's wall clock; `wall_ms` is 0 if it has none. If the first peer heard after a restart shows that
+    /// the downtime was overestimated, sets the uptime back, which can make expired values visible again.
     pub(super) fn note_wall_clock(&mut self, from: NodeIndex, wall_ms: u64) {
         let wall_us = wall_ms.saturating_mul(1_000);
         if let Some(peer) = self.state.peers.get_mut(from) {
@@ -89,7 +91,8 @@ impl<S: Product> Context<'_, S> {
         }
     }
 
-    /// A check-in has ended, so this node has every renewal that it missed while it was suspended.
+    /// Resumes expiry at the end of a check-in. This node now has the TTL renewals that the responding members accepted
+    /// while it was suspended.
     pub(super) fn release_expiry(&mut self) {
         self.state.uptime.hold_until = None;
         self.set_map_time();

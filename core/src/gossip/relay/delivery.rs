@@ -149,7 +149,7 @@ pub(super) struct Delivery {
     pub(super) unanswered: bool,
     /// The queued message is part of a flush.
     pub(super) flushed: bool,
-    /// The queued message is a random digest.
+    /// The queued message is a digest, and this peer was chosen at random to receive it.
     pub(super) random: bool,
     /// The peer refuses entries, so it cannot be the relay.
     pub(super) unfit: bool,

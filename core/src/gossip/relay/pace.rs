@@ -26,7 +26,7 @@ fn adapted_us(rtt_us: u64, peers: usize) -> u64 {
     (rtt_us / FLUSHES_PER_RTT).max(PER_PEER_US * peers as u64).clamp(MIN_INTERVAL_US, MAX_INTERVAL_US)
 }
 
-/// The mean time between changes at the upper limit of light load.
+/// The threshold for light load: the load is light if changes are on average at least this far apart.
 fn light_us(adapted_us: u64) -> u64 {
     adapted_us * 4 / 5
 }

@@ -40,8 +40,9 @@ impl<S: Storage> LwwMap<S> {
             return false;
         }
         let Some(said) = Said::of(entry).filter(|said| said.stamp_us <= self.watermark.stamp_us) else { return false };
-        // A stored tombstone may be older than the purged one, because it may stem from another resurrected write. A
-        // stored older value proves nothing, unless this node made the entry and so must once have stored it.
+        // An absent key suggests a purged deletion. So does an older tombstone, which may have arrived after the purge.
+        // An older value normally means that the entry is simply new here. The exception is an entry that this node
+        // wrote: it must have been stored once, and then removed.
         let proves = |slot: &Slot<_>| slot.is_tombstone() || causality.rows.is_immune(dot.row);
         let slot = self.find(said.key).and_then(|at| self.slots.get(at as usize));
         slot.is_none_or(|slot| proves(slot) && !Self::is_superseded(causality, dot, &said, slot))

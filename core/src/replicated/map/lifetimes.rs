@@ -88,7 +88,7 @@ impl<S: Storage> LwwMap<S> {
         self.lifetimes.is_some()
     }
 
-    /// Sets the uptime. Deadlines pass for readers only if `expires` is true.
+    /// Sets the uptime. If `expires` is false, values that reach their deadline stay visible to reads for now.
     #[inline]
     pub(crate) fn set_time(&mut self, now_us: u64, expires: bool) {
         if let Some(lifetimes) = self.lifetimes.as_deref_mut() {

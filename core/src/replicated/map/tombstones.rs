@@ -6,7 +6,8 @@ use crate::storage::Storage;
 
 /// The GC watermark: the latest timestamp among purged tombstones.
 ///
-/// An entry at or below the watermark has been deleted if its dot is marked as applied but its key is missing.
+/// The watermark stands in for those tombstones. An incoming entry counts as deleted if its timestamp is at or below
+/// the watermark, its dot was already applied, and the map does not contain its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GcWatermark {
     /// In microseconds; 0 if no tombstone has been purged.

@@ -114,7 +114,7 @@ struct Segment {
 
 const MAX_SEGMENTS: usize = 6;
 
-/// A string that is part of the literal text.
+/// The position of a string that is the same in every matching line, because it lies in a segment's literal text.
 #[derive(Clone, Copy, Debug, Default)]
 struct Fixed {
     segment: u8,

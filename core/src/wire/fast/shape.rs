@@ -117,7 +117,7 @@ impl Shape {
         }
     }
 
-    /// Opens a hole that matches any integer with the same sign and digit count as the integer at `place`.
+    /// Makes the integer at `place` a wildcard that matches any integer with the same sign and number of digits.
     pub(super) fn open_integer(&mut self, place: Place) {
         let negative = self.literal(place).and_then(<[u8]>::first) == Some(&b'-');
         let first = usize::from(place.start) + usize::from(negative);

@@ -17,8 +17,8 @@ pub struct Name<'a> {
     pub node: &'a str,
     /// The node's epoch.
     pub epoch: u64,
-    /// The node's rank, and whether the epoch equals the node's session in the view. `None` if the node must be
-    /// identified by id.
+    /// The short form of the name: the node's rank among the members, and whether `epoch` equals the incarnation that
+    /// the view lists for the node. `None` if the node must be identified by id.
     pub rank: Option<(u32, bool)>,
     /// Whether this is the sender's current row. A receiver can decode this row's entries even without the sender's
     /// view.

@@ -16,7 +16,7 @@ const REMAINING: i64 = 1;
 const HORIZON: i64 = 2;
 
 impl Note {
-    /// Encodes the note as an entry with the one tag that no data type may use.
+    /// Encodes the note as an entry. Its tag is reserved, so it cannot be mistaken for an entry of a data type.
     pub(super) fn entry(self) -> Entry<'static> {
         let (kind, number) = match self {
             Self::Remaining(ms) => (REMAINING, ms),
