@@ -325,12 +325,13 @@ impl<S: Product> Context<'_, S> {
             return None;
         }
         match pass.phase {
+            // A full node can neither catch up nor learn new rows, so this pass yields to one that does not wait.
+            Phase::Asking { .. } | Phase::CatchingUp { .. } if !pass.is_full && debt.full_pass_at.is_some() => None,
             Phase::Asking { attempts, silent, .. } if silent >= SILENT_ATTEMPTS || attempts >= ATTEMPTS_MAX => {
                 debt.is_reachable = false;
                 None
             }
             Phase::Asking { attempts, silent, .. } => Some(self.ask(pass, attempts, silent)),
-            Phase::CatchingUp { .. } if !pass.is_full && debt.full_pass_at.is_some() => None,
             Phase::CatchingUp { .. } if self.state.resync.target.is_reached(&self.replica.causality.rows) => {
                 self.advance_pass(Pass { phase: Phase::Freeing { next: 0 }, ..pass })
             }

@@ -76,7 +76,7 @@ impl<S: Product> Context<'_, S> {
             peer.wall = Some((wall_us, self.now)).filter(|_| wall_us > 0);
         }
         let uptime = &mut self.state.uptime;
-        let Some(clock) = uptime.unverified.take().filter(|_| wall_us > 0) else { return };
+        let Some(clock) = uptime.unverified.take_if(|_| wall_us > 0) else { return };
         let running_us = self.now.as_micros().saturating_sub(uptime.base_at.as_micros());
         let by_peer = uptime_by_wall(clock, wall_us).max(clock.anchor_uptime_us.saturating_add(running_us));
         if uptime.at(self.now) > by_peer.saturating_add(CLOCK_TOLERANCE_US) {

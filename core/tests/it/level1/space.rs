@@ -121,6 +121,30 @@ fn a_full_node_learns_of_a_deletion_behind_the_entries_that_it_refuses() {
 }
 
 #[test]
+fn a_node_that_restarts_with_a_full_store_drops_a_key_whose_tombstone_was_evicted() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 20);
+        let fill = |sim: &mut Sim, at, keys: std::ops::Range<i64>| {
+            for key in keys {
+                sim.put(at, key, None);
+                sim.run_for_ms(50);
+            }
+        };
+        sim.put(0, 0, None);
+        sim.fall_silent(10_000);
+        sim.partition(&[2]);
+        fill(&mut sim, 2, 1..20);
+        sim.delete(0, 0);
+        sim.run_for_ms(1_000);
+        sim.restart(0);
+        fill(&mut sim, 0, 100..120);
+        sim.restart(2);
+        sim.heal();
+        sim.run_until_true(30_000, "the deleted key is dropped", |sim| !sim.has(2, 0));
+    }
+}
+
+#[test]
 fn a_converged_cluster_with_nothing_to_free_sends_nothing() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 100);
