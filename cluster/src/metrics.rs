@@ -94,7 +94,7 @@ pub fn tables(member: &Member<Heap>) -> Vec<Table> {
 /// The replica task did not answer.
 pub async fn render(handle: &Handle) -> Result<String, OpError> {
     let (stats, tables, sizes, deletion) = handle
-        .query_index(|index, member| (member.stats(), tables(member), index.sizes(), Deletion::of(member)))
+        .query_index(|index, member, _| (member.stats(), tables(member), index.sizes(), Deletion::of(member)))
         .await?;
     let (connections, health) = (handle.connections().await?.len(), handle.health().await);
     let unreplicated = handle.status().replica().unreplicated_since.map_or(Duration::ZERO, |since| since.elapsed());

@@ -14,6 +14,10 @@ use crate::replica::{Command, OpError};
 /// Requests of one client that may be in flight at once.
 pub const PIPELINE_DEPTH: usize = 64;
 
+#[cfg(feature = "http")]
+const DATA_REQUESTS: &str = "read broadcast add gossip_sync digest digest_sync write txn kv_read kv_write kv_delete \
+    kv_merge counter_add counter_read counter_delete set_add set_remove set_read set_delete";
+
 /// The fields of a request that the admission check needs.
 #[derive(Deserialize)]
 struct Body<'a> {
@@ -105,6 +109,16 @@ impl Handle {
         let reply = self.call(|reply| Command::Line { bytes, id, reply });
         self.until(Instant::now() + REQUEST_TIMEOUT, reply).await.flatten().ok_or(OpError::Unanswered)
     }
+}
+
+/// Whether a line is a well-formed request that only reads or changes data, as opposed to members or settings.
+#[cfg(feature = "http")]
+pub(crate) fn is_data_request(line: &[u8]) -> bool {
+    // Serde would also accept an array for a struct.
+    let envelope = serde_json::from_slice::<Envelope<'_>>(line).ok().filter(|_| line.trim_ascii().starts_with(b"{"));
+    let body = envelope.map(|envelope| envelope.body.get()).filter(|body| body.starts_with('{'));
+    let kind = body.and_then(|body| serde_json::from_str::<Body<'_>>(body).ok()?.kind);
+    kind.is_some_and(|kind| DATA_REQUESTS.split(' ').any(|known| known == kind))
 }
 
 fn is_client_id(json: &str) -> bool {

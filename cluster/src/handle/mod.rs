@@ -23,6 +23,8 @@ use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBa
 use crate::status::{Health, NotReady, Phase, Status};
 
 pub use lines::PIPELINE_DEPTH;
+#[cfg(feature = "http")]
+pub(crate) use lines::is_data_request;
 
 /// How long a client waits for the replica task. The core drops a reply line that has waited 4 s for the disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -125,6 +127,13 @@ impl Handle {
             return Err(OpError::Replaced);
         }
         peers.joining.clone().map_or(Ok(()), |progress| Err(OpError::Joining(progress)))
+    }
+
+    /// Whether the node has the data of its cluster, as far as it fits. Unlike readiness, this also holds while the
+    /// node is full or shutting down.
+    pub fn has_caught_up(&self) -> bool {
+        let catch_up = self.status().replica().catch_up.check();
+        self.status().joining().is_none() && matches!(catch_up, Ok(()) | Err(NotReady::MissingEntries))
     }
 
     fn is_stopping(&self) -> bool {
@@ -250,11 +259,11 @@ impl Handle {
     /// The replica task did not answer.
     pub async fn query_index<T: Send + 'static>(
         &self,
-        mut query: impl FnOnce(&Index, &Member<Heap>) -> T + Send + 'static,
+        mut query: impl FnOnce(&Index, &Member<Heap>, Now) -> T + Send + 'static,
     ) -> Result<T, OpError> {
         loop {
-            let step = self.query_keyspace(move |member, keyspace, _| match keyspace.build_index(member) {
-                Some(index) => Ok(query(index, member)),
+            let step = self.query_keyspace(move |member, keyspace, now| match keyspace.build_index(member) {
+                Some(index) => Ok(query(index, member, now)),
                 None => Err(query),
             });
             match step.await? {

@@ -64,6 +64,15 @@ impl Tokens {
     /// Authorizes a request.
     pub(super) fn check(&self, method: &Method, path: &str, headers: &HeaderMap) -> Result<(), Problem> {
         let Some(needed) = needed(method, path) else { return Ok(()) };
+        self.require(needed, headers)
+    }
+
+    /// Authorizes a request whose body needs more than its endpoint does.
+    pub(super) fn require_admin(&self, headers: &HeaderMap) -> Result<(), Problem> {
+        self.require(Role::Admin, headers)
+    }
+
+    fn require(&self, needed: Role, headers: &HeaderMap) -> Result<(), Problem> {
         let role = token(headers).and_then(|token| self.0.get(&hash(&token)).copied());
         match role {
             Some(role) if role >= needed => Ok(()),
@@ -91,6 +100,8 @@ fn needed(method: &Method, path: &str) -> Option<Role> {
         "set" | "counter" | "store" | "keys" | "counters" | "sets" | "changes" => {
             Some(if reads { Role::Read } else { Role::Write })
         }
+        // The handler requires `admin` for lines that do more than access data.
+        "lines" => Some(Role::Write),
         _ => Some(Role::Admin),
     }
 }

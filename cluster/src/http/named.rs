@@ -89,7 +89,8 @@ pub(super) async fn set(app: &App, request: Request<impl RequestBody>) -> Reply 
     let (method, headers, query) = (&request.method, &request.headers, query(&request.uri)?);
     let path = request.uri.path().strip_prefix(SET_PREFIX).unwrap_or_default();
     let segments = path.split('/').map(decoded).collect::<Result<Vec<_>, _>>()?;
-    if segments.iter().any(|segment| segment.is_empty()) {
+    // The line protocol can create a set with the empty name, so `/sets/` can list and delete it.
+    if segments.len() > 1 && segments.iter().any(|segment| segment.is_empty()) {
         return Err(Problem::bad("a name is missing: the address is /sets/NAME or /sets/NAME/ELEMENT"));
     }
     let (set, element): (Arc<str>, _) = match &segments[..] {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{Response, StatusCode};
+use axum::http::{HeaderMap, Response, StatusCode};
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::stream::{self, StreamExt as _};
@@ -17,7 +17,7 @@ use super::access::tokens_changed;
 use super::problem::Problem;
 use super::response::{json, line_request};
 use super::{App, Reply, in_force};
-use crate::handle::PIPELINE_DEPTH;
+use crate::handle::{PIPELINE_DEPTH, is_data_request};
 use crate::status::NotReady;
 use crate::{keyspace, metrics};
 
@@ -54,24 +54,34 @@ pub(super) async fn live(State(app): State<App>) -> Response<Body> {
 
 /// Readiness: whether clients should be sent here.
 pub(super) async fn ready(State(app): State<App>) -> Response<Body> {
-    match app.handle.readiness().await {
-        Ok(()) => probe_response(&app, true, "ok", "the node holds what the members hold, and takes changes"),
-        Err(why) => probe_response(&app, false, "no", &why.to_string()),
-    }
+    let (is_ok, status, detail) = match app.handle.readiness().await {
+        Ok(()) => (true, "ok", "the node holds what the members hold, and takes changes".to_owned()),
+        Err(why) => (false, "no", why.to_string()),
+    };
+    let (name, caught_up) = (app.handle.name(), app.handle.has_caught_up());
+    with_probe_status(json(&json!({"name": name, "status": status, "detail": detail, "caught_up": caught_up})), is_ok)
 }
 
 fn probe_response(app: &App, is_ok: bool, status: &str, detail: &str) -> Response<Body> {
-    let mut response = json(&json!({"name": app.handle.name(), "status": status, "detail": detail}));
+    with_probe_status(json(&json!({"name": app.handle.name(), "status": status, "detail": detail})), is_ok)
+}
+
+fn with_probe_status(mut response: Response<Body>, is_ok: bool) -> Response<Body> {
     *response.status_mut() = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     response
 }
 
 /// Executes requests of the line protocol (`docs/clients.md`), and returns the replies in request order.
-pub(super) async fn lines(State(app): State<App>, body: Bytes) -> Reply {
+pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Bytes) -> Reply {
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
     let lines: Vec<Bytes> = lines.map(|line| body.slice_ref(line)).collect();
     if lines.len() > LINES_MAX {
         return Err(Problem::bad(format!("a call can have at most {LINES_MAX} lines")));
+    }
+    if let Some(tokens) = &app.config.tokens
+        && !lines.iter().all(|line| is_data_request(line))
+    {
+        tokens.borrow().require_admin(&headers)?;
     }
     let answer = |line: Bytes| {
         let handle = app.handle.clone();

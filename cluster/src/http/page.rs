@@ -89,7 +89,7 @@ impl Display for Number {
 
 pub(super) async fn page(State(app): State<App>) -> Reply {
     let links = app.handle.connections().await?;
-    let sizes = app.handle.query_index(|index, _| index.sizes()).await?;
+    let sizes = app.handle.query_index(|index, _, _| index.sizes()).await?;
     let not_ready = app.handle.readiness().await.err().map(|why| why.to_string());
     let clock_ahead_s = app.handle.status().peers().clock_ahead_s;
     let snapshot = app.handle.query(move |member, now| {

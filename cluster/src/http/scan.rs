@@ -1,7 +1,7 @@
 //! Reads lists of keys, counters, sets and elements in batches, and renders their entries.
 
-use rumormill_core::Member;
 use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Now};
 use serde_json::{Value as Json, json};
 
 use super::App;
@@ -16,7 +16,7 @@ const SCAN_BATCH_SIZE: usize = 4_096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Detail {
     Names,
-    /// The value, the timestamp and the TTL.
+    /// The value, the timestamp, the TTL and the remaining time.
     Full,
     /// The same fields as a change in a watch.
     Change,
@@ -47,7 +47,7 @@ pub(super) fn render(list: &List, name: &Name, current: Option<Json>) -> Json {
 }
 
 /// Reads and renders a key, counter or element. Returns `None` for a key or counter that does not exist.
-pub(super) fn read_entry(list: &List, name: &Name, detail: Detail, member: &Member<Heap>) -> Option<Json> {
+pub(super) fn read_entry(list: &List, name: &Name, detail: Detail, member: &Member<Heap>, now: Now) -> Option<Json> {
     let current = match list {
         List::Keys => {
             let info = key_info(member, name.as_key())?;
@@ -56,6 +56,9 @@ pub(super) fn read_entry(list: &List, name: &Name, detail: Detail, member: &Memb
                 entry["ts"] = (info.stamp_us as f64 / 1e6).into();
                 if let Some(ttl_s) = info.ttl_s {
                     entry["ttl"] = ttl_s.into();
+                    if let Some(remaining_ms) = member.remaining_ms(now.at, name.as_key()) {
+                        entry["remaining_ms"] = remaining_ms.into();
+                    }
                 }
             }
             return Some(entry);
@@ -87,11 +90,11 @@ impl Scan {
     pub(super) async fn read(&mut self, app: &App, limit: usize) -> Result<Option<Vec<Json>>, OpError> {
         let Some(from) = self.next.take() else { return Ok(None) };
         let (list, prefix, detail, count) = (self.list.clone(), self.prefix.clone(), self.detail, self.count);
-        let query = move |index: &Index, member: &Member<Heap>| {
+        let query = move |index: &Index, member: &Member<Heap>, now| {
             let (names, next) = index.page(&list, &prefix, &from, limit.min(SCAN_BATCH_SIZE));
             let entry = |name: &Name| match list {
                 List::Sets => Some(render(&list, name, Some(index.set_len(&name.text).into()))),
-                _ => read_entry(&list, name, detail, member),
+                _ => read_entry(&list, name, detail, member, now),
             };
             (count.unwrap_or_else(|| index.count(&list, &prefix)), names.iter().filter_map(entry).collect(), next)
         };

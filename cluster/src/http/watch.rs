@@ -21,8 +21,8 @@ use crate::replica::OpError;
 
 /// Events queued for the connection.
 const QUEUE_CAPACITY: usize = 64;
-/// The pause while the node is joining or does not answer.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause while the node is catching up or does not answer.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often an idle client is sent the current event id, which keeps its resume point within the replay buffer.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -31,7 +31,7 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 pub(super) fn respond(app: &App, filter: Filter, headers: &HeaderMap) -> Response<Body> {
     let Ok(permit) = app.watch_permits.clone().try_acquire_owned() else {
         // A browser gives up permanently on any status but 200.
-        let later = Event::default().retry(HEARTBEAT_INTERVAL).comment("as many clients watch as may");
+        let later = Event::default().retry(HEARTBEAT_INTERVAL).comment("too many watches; retry later");
         return Sse::new(stream::iter([Ok::<_, Infallible>(later)])).into_response();
     };
     let resume_after = headers
@@ -64,8 +64,14 @@ async fn stream_changes(
         id(*number).data(render(list, name, Some(value.clone())).to_string())
     };
     loop {
+        // A client takes every key that is missing from the snapshot for deleted.
+        while !app.handle.has_caught_up() {
+            if app.handle.admit(Access::Write) == Err(OpError::Stopping) {
+                return None;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
         let subscribed = async {
-            app.handle.admit(Access::Read)?;
             let filter = filter.clone();
             app.handle.query_keyspace(move |_, keyspace, _| keyspace.changelog().subscribe(filter, resume_after)).await
         };
@@ -86,6 +92,9 @@ async fn stream_changes(
             // A client that disconnects before `current` has no id, and starts over.
             to.send(Event::default().event("reset").id("").data("{}")).await.ok()?;
             send_snapshot(app, filter, to).await?;
+            if !app.handle.has_caught_up() {
+                continue;
+            }
             to.send(id(last).event("current").data("{}")).await.ok()?;
         }
         for change in subscription.missed {
@@ -116,7 +125,7 @@ async fn send_snapshot(app: &App, filter: &Filter, to: &mpsc::Sender<Event>) -> 
     let send = |entry: serde_json::Value| to.send(Event::default().data(entry.to_string()));
     match filter.clone() {
         Filter::One((list, name)) => {
-            let entry = app.handle.query(move |member, _| read_entry(&list, &name, Detail::Change, member));
+            let entry = app.handle.query(move |member, now| read_entry(&list, &name, Detail::Change, member, now));
             if let Some(entry) = entry.await.ok()? {
                 send(entry).await.ok()?;
             }

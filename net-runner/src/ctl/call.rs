@@ -20,6 +20,9 @@ use rumormill_cluster::runner::address::with_port;
 /// Longer than the node's own timeouts.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// A connection that is silent for this long is dead: a node sends a heartbeat on every stream each 15 s.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
+
 /// The default HTTP port.
 const PORT: u16 = 7118;
 
@@ -30,6 +33,7 @@ const TOKEN: &str = "RUMORMILL_TOKEN";
 pub(super) struct Node<'a> {
     address: Cow<'a, str>,
     has_tls: bool,
+    idle_timeout: Duration,
 }
 
 impl<'a> Node<'a> {
@@ -44,7 +48,11 @@ impl<'a> Node<'a> {
             _ => 80,
         };
         // An invalid address is reported on the first request.
-        Self { address: with_port(rest, usual).map_or(Cow::Borrowed(rest), Cow::Owned), has_tls }
+        Self {
+            address: with_port(rest, usual).map_or(Cow::Borrowed(rest), Cow::Owned),
+            has_tls,
+            idle_timeout: IDLE_TIMEOUT,
+        }
     }
 
     async fn send(&self, method: Method, path: &str, body: String, known: &str) -> Result<Response<Incoming>, Failure> {
@@ -52,7 +60,7 @@ impl<'a> Node<'a> {
         // From this point on, the node may execute the request.
         let was_sent = Cell::new(false);
         let not_reached = |why: String| Failure {
-            why: format!("no node answers at {address}: {why}. --node says where it is"),
+            why: format!("no node answers at {address}: {why}. Set the address with --node"),
             was_done: if was_sent.get() { Done::Maybe } else { Done::Not },
         };
         let request =
@@ -75,7 +83,7 @@ impl<'a> Node<'a> {
                 send(stream, request).await
             }
         };
-        timeout(TIMEOUT, answered).await.map_err(|_| not_reached("it takes too long".into()))?.map_err(not_reached)
+        timeout(TIMEOUT, answered).await.map_err(|_| not_reached("the request timed out".into()))?.map_err(not_reached)
     }
 
     /// Sends a request and returns the response.
@@ -92,6 +100,7 @@ impl<'a> Node<'a> {
         let is_late = matches!(
             status,
             StatusCode::CONFLICT
+                | StatusCode::REQUEST_TIMEOUT
                 | StatusCode::INTERNAL_SERVER_ERROR
                 | StatusCode::BAD_GATEWAY
                 | StatusCode::GATEWAY_TIMEOUT
@@ -113,7 +122,7 @@ impl<'a> Node<'a> {
     /// Fetches a path as JSON.
     pub(super) async fn json(&self, path: &str) -> Result<Value, String> {
         let answer = self.ask(Method::GET, path, String::new()).await?;
-        serde_json::from_str(&answer).map_err(|error| format!("the answer is no JSON: {error}"))
+        serde_json::from_str(&answer).map_err(|error| format!("the response is not JSON: {error}"))
     }
 
     /// Fetches a health or readiness report, and whether it is positive.
@@ -123,15 +132,29 @@ impl<'a> Node<'a> {
         Ok((text, status.is_success()))
     }
 
+    /// The node's name, which requests of the line protocol need as `dest`.
+    pub(super) async fn name(&self) -> Result<Value, String> {
+        let (health, _) = self.state("/health").await?;
+        let name = serde_json::from_str::<Value>(&health).unwrap_or_default()["name"].clone();
+        if name.is_string() { Ok(name) } else { Err(format!("unexpected response from /health: {health:?}")) }
+    }
+
+    /// Reads the next part of a body; `None` at its end.
+    async fn read(&self, body: &mut Incoming) -> Result<Option<Bytes>, String> {
+        let frame = timeout(self.idle_timeout, body.frame()).await;
+        let frame = frame.map_err(|_| format!("the node sent nothing for {:?}", self.idle_timeout))?;
+        let frame = frame.transpose().map_err(|error| format!("the connection was interrupted: {error}"))?;
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+    }
+
     async fn answer(&self, method: Method, path: &str, body: String) -> Result<(StatusCode, String), Failure> {
         let response = self.send(method, path, body, "").await?;
         let status = response.status();
-        let body = response
-            .into_body()
-            .collect()
-            .await
-            .map_err(|error| Failure { why: format!("the answer was cut off: {error}"), was_done: Done::Maybe })?;
-        Ok((status, String::from_utf8_lossy(&body.to_bytes()).into_owned()))
+        let (mut body, mut bytes) = (response.into_body(), Vec::new());
+        while let Some(data) = self.read(&mut body).await.map_err(|why| Failure { why, was_done: Done::Maybe })? {
+            bytes.extend_from_slice(&data);
+        }
+        Ok((status, String::from_utf8_lossy(&bytes).into_owned()))
     }
 
     /// Passes each server-sent event to `take` until the stream ends, and returns the reason if it was interrupted.
@@ -152,12 +175,12 @@ impl<'a> Node<'a> {
         let status = response.status();
         let mut body = response.into_body();
         let (mut rest, mut message) = (Vec::new(), Message::default());
-        while let Some(frame) = body.frame().await {
-            let frame = match frame {
-                Ok(frame) => frame,
-                Err(error) => return Ok(Some(format!("the node has ended: {error}"))),
+        loop {
+            let data = match self.read(&mut body).await {
+                Ok(Some(data)) => data,
+                Ok(None) => break,
+                Err(why) => return Ok(Some(why)),
             };
-            let Ok(data) = frame.into_data() else { continue };
             rest.extend_from_slice(&data);
             let lines = rest.iter().rposition(|byte| *byte == b'\n').filter(|_| status.is_success());
             let Some(end) = lines else { continue };
@@ -174,7 +197,13 @@ impl<'a> Node<'a> {
             }
             drop(rest.drain(..=end));
         }
-        if status.is_success() { Ok(None) } else { Err(problem(status, &String::from_utf8_lossy(&rest))) }
+        let why = || problem(status, &String::from_utf8_lossy(&rest));
+        match status.as_u16() {
+            200..300 => Ok(None),
+            // A proxy answers with these while its node restarts.
+            502..=504 => Ok(Some(why())),
+            _ => Err(why()),
+        }
     }
 }
 
@@ -205,9 +234,46 @@ fn problem(status: StatusCode, text: &str) -> String {
     if status == StatusCode::UNAUTHORIZED { format!("{detail}: the variable {TOKEN} can have it") } else { detail }
 }
 
+/// Adds how bytes are counted to an error about the string limit, unless the node has done so. `value_bytes` is the
+/// counted size of the value that was sent.
+pub(super) fn explain_size(why: String, value_bytes: Option<usize>) -> String {
+    let is_too_long = why.contains("a text may have at most") || why.contains("or it is too long");
+    if !is_too_long || why.contains("JSON") {
+        return why;
+    }
+    let size = value_bytes.map_or_else(String::new, |bytes| format!("; this value has {bytes}"));
+    format!("{why}. Bytes are counted as JSON, where a quote, a backslash or a newline takes two{size}")
+}
+
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_silent_connection_and_a_gateway_error_interrupt_a_stream_but_a_rejection_ends_it() {
+        for (response, is_final) in [
+            ("200 OK\r\n\r\ndata: 1\n\n", false),
+            ("502 Bad Gateway\r\ncontent-length: 0\r\n\r\n", false),
+            ("504 Gateway Timeout\r\ncontent-length: 0\r\n\r\n", false),
+            ("403 Forbidden\r\ncontent-length: 0\r\n\r\n", true),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            let idle_timeout = if response.starts_with("200") { Duration::from_millis(20) } else { IDLE_TIMEOUT };
+            let node = Node { idle_timeout, ..Node::new(&address) };
+            let serve = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert!(stream.read(&mut [0; 1_000]).await.unwrap() > 0);
+                stream.write_all(format!("HTTP/1.1 {response}").as_bytes()).await.unwrap();
+                stream
+            };
+            let (_still_open, ended) = tokio::join!(serve, node.follow("/keys?watch", "", |_| Ok(())));
+            assert!(if is_final { ended.is_err() } else { matches!(ended, Ok(Some(_))) }, "{response}: {ended:?}");
+        }
+    }
 
     #[test]
     fn an_address_is_understood_as_people_type_it() {

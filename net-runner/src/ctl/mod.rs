@@ -1,8 +1,15 @@
 //! `rumormill-net ctl`: the command-line client.
 
+mod batch;
 mod call;
+mod catch_up;
+mod export;
+mod formats;
+mod import;
+mod import_lock;
 mod many;
 mod named;
+mod progress;
 mod show;
 mod tls;
 mod watch;
@@ -19,11 +26,12 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory as _, Parser, Subcommand};
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use rumormill_cluster::runner::duration::parse_duration;
 use serde_json::{Value, json};
 use tokio::runtime;
 use tokio::time::sleep;
 
-use call::Node;
+use call::{Node, explain_size};
 
 /// Queries and changes a running node
 #[derive(Debug, Parser)]
@@ -54,9 +62,9 @@ enum What {
     Health,
     /// Shows whether the node is ready for clients: it has caught up and accepts writes
     Ready {
-        /// Waits up to this many seconds, even for a node that is still starting
-        #[arg(long, value_name = "SECONDS", default_value_t = 0)]
-        wait: u64,
+        /// Waits up to this long, even for a node that is still starting
+        #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
+        wait: Duration,
     },
     /// Shows the members, and whether each is in sync with this node
     Members,
@@ -75,9 +83,9 @@ enum What {
     },
     /// Makes the node hand over its data and leave the cluster
     Leave {
-        /// Waits up to this many seconds until it has left
-        #[arg(long, value_name = "SECONDS", default_value_t = 0)]
-        wait: u64,
+        /// Waits up to this long until it has left
+        #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
+        wait: Duration,
     },
     /// Shows the values of the unnamed set
     Set(Page),
@@ -145,9 +153,9 @@ enum What {
         kind: Kind,
         #[command(flatten)]
         of: KeyKind,
-        /// Expires the key after this many seconds, unless it is written again
-        #[arg(long, value_name = "SECONDS", conflicts_with = "integer_key")]
-        ttl: Option<u32>,
+        /// Expires the key after this time, such as 30s, 250ms or 1h, unless it is written again
+        #[arg(long, value_name = "DURATION", conflicts_with = "integer_key", value_parser = parse_duration)]
+        ttl: Option<Duration>,
         #[command(flatten)]
         copies: Copies,
     },
@@ -174,9 +182,17 @@ enum What {
         prefix: Option<String>,
     },
     /// Prints all data as JSON lines, for a backup
-    Export,
-    /// Restores the output of `export` from standard input. Other data is kept
-    Import,
+    Export(catch_up::Wait),
+    /// Restores a backup from standard input. Other data is kept
+    ///
+    /// Reads the output of `export`, `consul kv export` and `etcdctl get -w json`.
+    Import {
+        #[command(flatten)]
+        wait: catch_up::Wait,
+        /// Imports a backup even if lines were removed or added
+        #[arg(long)]
+        no_verify: bool,
+    },
     /// Prints all events until interrupted
     Changes,
     /// Shows the node's statistics
@@ -248,6 +264,15 @@ impl KeyKind {
     fn path(self, key: &str) -> String {
         let question = if self.integer_key { "?integer" } else { "" };
         format!("/store/{}{question}", utf8_percent_encode(key, NON_ALPHANUMERIC))
+    }
+}
+
+/// Whole seconds are sent without a unit, which is all that version 0.1.1 accepts.
+fn ttl_parameter(ttl: Duration) -> String {
+    if ttl.subsec_nanos() == 0 {
+        ttl.as_secs().to_string()
+    } else {
+        format!("{}ms", ttl.as_nanos().div_ceil(1_000_000))
     }
 }
 
@@ -325,8 +350,8 @@ impl What {
             | Self::Sets { .. }
             | Self::Ready { .. }
             | Self::Watch { .. }
-            | Self::Export
-            | Self::Import
+            | Self::Export(_)
+            | Self::Import { .. }
             | Self::Options => true,
             Self::Health
             | Self::Members
@@ -447,7 +472,7 @@ async fn leave(node: &Node<'_>, wait: Duration) -> Result<(String, bool), String
         }
         sleep(POLL_INTERVAL).await;
     }
-    Err(format!("after {} s the node is still handing over what it holds: ask again", wait.as_secs()))
+    Err(format!("the node is still handing over its data after {wait:?}; run the command again"))
 }
 
 /// The output to print, and whether the answer is positive.
@@ -456,6 +481,7 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
     if let What::Get { key, of, .. } | What::Delete { key: Some(key), of, .. } = &options.what {
         check_key(&node, key, *of).await?;
     }
+    let mut value_bytes = None;
     let (method, path, body) = match &options.what {
         What::Health => (Method::GET, "/health".into(), String::new()),
         What::Members => (Method::GET, "/members".into(), String::new()),
@@ -467,9 +493,9 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
         What::Remove { name } => {
             (Method::DELETE, format!("/members/{}", utf8_percent_encode(name, NON_ALPHANUMERIC)), String::new())
         }
-        What::Leave { wait: 0 } => (Method::POST, "/leave".into(), String::new()),
-        What::Leave { wait } => return Ok(leave(&node, Duration::from_secs(*wait)).await?),
-        What::Ready { wait } => return Ok(ready(&node, Duration::from_secs(*wait), options.json).await?),
+        What::Leave { wait: Duration::ZERO } => (Method::POST, "/leave".into(), String::new()),
+        What::Leave { wait } => return Ok(leave(&node, *wait).await?),
+        What::Ready { wait } => return Ok(ready(&node, *wait, options.json).await?),
         What::Set(page) if !options.json && !page.is_part() => {
             let answer = json!({"values": many::items(&node, "/set", "values").await?});
             return Ok((show::text(&options.what, &answer), true));
@@ -502,7 +528,8 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
                 Some(file) => Value::from(read_text(file)?).to_string(),
                 None => kind.json(value.as_deref().unwrap_or_default()),
             };
-            let ttl = ttl.map(|ttl| ttl.to_string());
+            let ttl = ttl.map(ttl_parameter);
+            value_bytes = Some(value.strip_prefix('"').map_or(value.len(), |rest| rest.len() - 1));
             let path = address(key, *of, &[("members", copies.members.as_deref()), ("ttl", ttl.as_deref())]);
             if !path.starts_with("/keys/") {
                 (Method::PUT, path, value)
@@ -523,8 +550,8 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
             let path = address(key.as_deref().unwrap_or_default(), *of, &[("members", copies.members.as_deref())]);
             (Method::DELETE, path, String::new())
         }
-        What::Export => return Ok((many::export(&node).await?, true)),
-        What::Import => return Ok((format!("ok: {} lines\n", many::import(&node).await?), true)),
+        What::Export(wait) => return Ok((export::export(&node, *wait).await?, true)),
+        What::Import { wait, no_verify } => return Ok((import::import(&node, *wait, !no_verify).await?, true)),
         What::Stats => (Method::GET, "/stats".into(), String::new()),
         What::Options => (Method::GET, "/options".into(), String::new()),
         What::Changes => {
@@ -551,7 +578,7 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
     let (answer, is_good) = match options.what {
         What::Health => node.state("/health").await?,
         What::Get { .. } => (node.find(&path).await?, true),
-        _ => (node.ask(method, &path, body).await?, true),
+        _ => (node.ask(method, &path, body).await.map_err(|why| explain_size(why, value_bytes))?, true),
     };
     let shown = if options.json {
         None

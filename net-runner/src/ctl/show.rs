@@ -37,9 +37,9 @@ pub(super) fn text(what: &What, answer: &Value) -> String {
         | What::Sets { .. }
         | What::Put { .. }
         | What::Delete { .. }
-        | What::Export
+        | What::Export(_)
         | What::Watch { .. }
-        | What::Import
+        | What::Import { .. }
         | What::Changes
         | What::Lines => "ok\n".into(),
     }

@@ -9,6 +9,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::call::{Message, Node};
+use super::catch_up::{self, State};
 
 /// The pause before reconnecting.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,10 +75,9 @@ impl Watched {
 
 /// Prints the entries at a path and then each change. Reconnects after a disconnect.
 pub(super) async fn keys(node: &Node<'_>, path: &str) -> Result<(), String> {
-    let mut watched = Watched::default();
+    let (mut watched, mut was_reached) = (Watched::default(), false);
     loop {
         let known = watched.id.clone();
-        let mut was_reached = !known.is_empty();
         let take = |message| {
             was_reached = true;
             watched.take(message).iter().try_for_each(|line| print(line))
@@ -85,6 +85,10 @@ pub(super) async fn keys(node: &Node<'_>, path: &str) -> Result<(), String> {
         match node.follow(path, &known, take).await? {
             Some(why) if !was_reached => return Err(why),
             _ => sleep(RECONNECT_INTERVAL).await,
+        }
+        // Version 0.1.1 serves a watch before it has caught up, and the keys it is missing would look deleted.
+        while !matches!(catch_up::state(node).await, Ok(State::CaughtUp(_))) {
+            sleep(RECONNECT_INTERVAL).await;
         }
     }
 }

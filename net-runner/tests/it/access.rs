@@ -26,7 +26,8 @@ fn a_token_opens_what_its_line_says_until_the_file_changes() {
         ("GET", "/set", "", &[read, write, admin]),
         ("PUT", "/keys/a", "1", &[write, admin]),
         ("GET", "//keys/a", "", &[]),
-        ("POST", "/lines", "", &[admin]),
+        ("POST", "/lines", "", &[write, admin]),
+        ("POST", "/lines", r#"{"src":"c1","dest":"n1","body":{"type":"stats","msg_id":1}}"#, &[admin]),
     ] {
         for token in [none, "an-unknown-token-1", metrics, read, write, admin] {
             let expected = match token {

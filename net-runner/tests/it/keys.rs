@@ -108,7 +108,7 @@ fn lists_and_backups_are_whole_however_long_they_are() {
     assert_eq!(sorted(&ctl(&other, &["export"])), sorted(&backup));
     for (line, why) in [
         ("{\"key\":\"new\",\"value\":1}\n{\"key\":\"new\",\"value\":1.5}", "line 2: value must be"),
-        ("new=1", "line 1: this is no object of JSON"),
+        ("new=1", "line 1: expected a JSON object"),
         ("{\"kee\":\"new\",\"value\":1}", "line 1: beside value"),
     ] {
         let said = ctl_with(&other, &["import"], line);

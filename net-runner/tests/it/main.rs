@@ -3,6 +3,7 @@
 
 mod access;
 mod adversary;
+mod backup;
 mod demo;
 mod keys;
 mod named;

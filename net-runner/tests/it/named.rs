@@ -182,7 +182,10 @@ fn a_backup_has_counters_sets_and_times() {
     for _ in 0..2 {
         // The file has every line twice, and each counts once.
         assert_eq!(ctl_with(&node, &["import"], &(backup.clone() + &backup)), "ok: 18 lines\n");
-        assert_eq!(ctl(&node, &["export"]), backup);
+        let exported = ctl(&node, &["export"]);
+        let (data, markers) = exported.split_once(r#","expires_at_ms":"#).unwrap();
+        assert_eq!(data.replace(r#","export_format":1"#, "") + "}\n", backup);
+        assert!(markers.ends_with(",\"export_lines\":9}\n"), "{markers}");
     }
     node.ask("POST", "/counters/jobs", "2");
     ctl_with(&node, &["import"], &backup);

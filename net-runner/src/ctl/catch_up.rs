@@ -1,0 +1,106 @@
+//! Whether a node has the data of its cluster. Unlike readiness, this also holds while a node is full or draining.
+
+use std::time::{Duration, Instant};
+
+use rumormill_cluster::runner::duration::parse_duration;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::POLL_INTERVAL;
+use super::call::Node;
+use super::progress::{Progress, warn};
+
+/// Version 0.1.1 reports only in these words of `/ready` that it has not caught up.
+const BEHIND_IN_0_1_1: [&str; 2] = ["does not hold all", "--expect-members"];
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(super) struct Wait {
+    /// Fails if the node has not caught up with its cluster after this time
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
+    wait: Duration,
+    /// Proceeds without waiting, even if the node is missing data
+    #[arg(long, conflicts_with = "wait")]
+    stale: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// The node has caught up. The text is a reason why its data may still differ from that of other members.
+    CaughtUp(Option<String>),
+    Behind(String),
+}
+
+fn judge(health: &Value, ready: &Value) -> State {
+    let detail = |probe: &Value| probe["detail"].as_str().unwrap_or_default().to_owned();
+    let why = detail(ready);
+    match ready["caught_up"].as_bool() {
+        Some(false) => State::Behind(why),
+        None if health["status"] == "joining" => State::Behind(detail(health)),
+        None if ready["status"] == "no" && BEHIND_IN_0_1_1.iter().any(|words| why.contains(words)) => {
+            State::Behind(why)
+        }
+        _ => State::CaughtUp((ready["status"] == "no" || why.contains("stale")).then_some(why)),
+    }
+}
+
+pub(super) async fn state(node: &Node<'_>) -> Result<State, String> {
+    let probe = async |path| Ok::<Value, String>(serde_json::from_str(&node.state(path).await?.0).unwrap_or_default());
+    // Version 0.1.0 has only `/health`.
+    Ok(judge(&probe("/health").await?, &probe("/ready").await?))
+}
+
+impl Wait {
+    /// Waits until the node has caught up, and warns if its data may be incomplete nevertheless.
+    pub(super) async fn until_caught_up(self, node: &Node<'_>) -> Result<(), String> {
+        let (began, mut progress) = (Instant::now(), Progress::new());
+        let caveat = loop {
+            match state(node).await? {
+                State::CaughtUp(caveat) => break caveat,
+                State::Behind(why) if self.stale => break Some(why),
+                State::Behind(why) if began.elapsed() >= self.wait => {
+                    return Err(format!("the node has not caught up: {why}. Raise --wait, or pass --stale"));
+                }
+                State::Behind(_) => progress.show("waiting for the node to catch up"),
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+        drop(progress);
+        if let Some(why) = caveat {
+            warn(&format!("the node's data may be incomplete: {why}"));
+        }
+        Ok(())
+    }
+
+    /// Fails if the node is behind again, as after a restart without a data directory.
+    pub(super) async fn check_again(self, node: &Node<'_>) -> Result<(), String> {
+        match state(node).await? {
+            State::Behind(why) if !self.stale => Err(format!("the node fell behind in the meantime: {why}")),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_missing_data_makes_a_node_of_any_version_count_as_behind() {
+        let (ok, joining) = (json!({"status": "ok"}), json!({"status": "joining", "detail": "why"}));
+        let behind = "the node does not hold all that the other members hold yet";
+        let (no_data, caveat) = (|| State::Behind("why".into()), || State::CaughtUp(Some("why".into())));
+        for (health, ready, expected) in [
+            (&ok, json!({"status": "ok", "detail": "why", "caught_up": true}), State::CaughtUp(None)),
+            (&ok, json!({"status": "no", "detail": "why", "caught_up": true}), caveat()),
+            (&ok, json!({"status": "no", "detail": "why", "caught_up": false}), no_data()),
+            (&ok, json!({"status": "no", "detail": behind}), State::Behind(behind.into())),
+            (&ok, json!({"status": "no", "detail": "why"}), caveat()),
+            (&ok, json!({"status": 404, "detail": "why"}), State::CaughtUp(None)),
+            (&joining, json!({"status": 404}), no_data()),
+        ] {
+            assert_eq!(judge(health, &ready), expected, "{ready}");
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Export, import and watches on nodes that are behind, full or guarded by tokens.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Child, Stdio};
+
+use serde_json::{Value, json};
+
+use crate::keys::{ctl, ctl_with};
+use crate::support::{Folder, Node, binary, until};
+
+/// Starts `ctl` with its standard input still open.
+fn spawn(node: &Node, args: &[&str], token: &str) -> Child {
+    let mut command = binary(&[&["ctl", "--node", &node.http.to_string()], args].concat());
+    command.env("RUMORMILL_TOKEN", token).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.spawn().unwrap()
+}
+
+fn feed(process: &mut Child, input: &str) {
+    process.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+}
+
+fn stdout(process: Child) -> String {
+    let done = process.wait_with_output().unwrap();
+    assert!(done.status.success(), "{done:?}");
+    String::from_utf8(done.stdout).unwrap()
+}
+
+fn line(body: &Value) -> String {
+    format!("{}\n", json!({"src": "c1", "dest": "n1", "body": body}))
+}
+
+#[test]
+fn a_backup_restores_empty_names_and_deadlines_and_a_truncated_one_writes_nothing() {
+    let (node, other) = (Node::start("n1", &[]), Node::start("n2", &[]));
+    for body in [
+        json!({"type": "set_add", "msg_id": 1, "set": "", "element": ""}),
+        json!({"type": "counter_add", "msg_id": 1, "counter": "", "delta": 2}),
+        json!({"type": "write", "msg_id": 1, "key": "", "value": 3}),
+    ] {
+        assert!(node.ask("POST", "/lines", &line(&body)).1.contains("_ok"), "{body}");
+    }
+    assert_eq!(ctl(&node, &["put", "lease", "x", "--ttl", "1h"]), "ok\n");
+    let backup = ctl(&node, &["export"]);
+    let (head, last) = backup.trim_end().rsplit_once('\n').unwrap();
+    for broken in ["", head] {
+        assert!(ctl_with(&other, &["import"], broken).contains("Nothing was changed"));
+    }
+    assert_eq!(other.json("/keys")["count"], 0);
+
+    let deadline_ms = serde_json::from_str::<Value>(last).unwrap()["expires_at_ms"].as_u64().unwrap();
+    let aged = |ms: u64| backup.replace(&deadline_ms.to_string(), &(deadline_ms - ms).to_string());
+    assert_eq!(ctl_with(&other, &["import"], &aged(3_601_000)), "ok: 4 lines; expired keys skipped: 1\n");
+    assert_eq!(other.ask("GET", "/keys/lease", "").0, 404);
+    assert_eq!(ctl_with(&other, &["import"], &aged(1_800_000)), "ok: 5 lines\n");
+    assert!(other.json("/keys?prefix=lease")["entries"][0]["ttl"].as_u64().unwrap() <= 1_801);
+    assert!(ctl(&other, &["export"]).starts_with(head));
+    assert_eq!(ctl(&other, &["sets", "remove", "", "--all"]), "ok\n");
+    assert_eq!(other.json("/sets")["count"], 0);
+}
+
+#[test]
+fn a_failed_import_lists_the_lines_that_were_not_written() {
+    let node = Node::start("n1", &["--max-text-bytes", "64"]);
+    let value = |number| "x".repeat(if [2, 1_000, 1_001, 1_002].contains(&number) { 65 } else { 1 });
+    let lines: Vec<_> = (1..=1_100).map(|number| json!({"key": number, "value": value(number)}).to_string()).collect();
+    let said = ctl_with(&node, &["import"], &lines.join("\n"));
+    assert!(said.contains("1096 of 1100 lines were written"), "{said}");
+    assert!(said.contains("lines 2, 1000-1002: not written: value: a text may have at most 64 bytes"), "{said}");
+    assert_eq!(node.json("/keys")["count"], 1_096);
+    let said = ctl(&node, &["put", "a", &"\"".repeat(40)]);
+    assert!(said.contains("JSON") && said.contains("80"), "{said}");
+}
+
+#[test]
+fn concurrent_imports_at_two_nodes_count_once() {
+    let one = Node::start("n1", &["--expect-members", "2"]);
+    let two = Node::start("n2", &[&one.join("n1")]);
+    until("both are ready", || [&one, &two].iter().all(|node| node.ask("GET", "/ready", "").0 == 200));
+    let mut imports = [&one, &two].map(|node| spawn(node, &["import"], ""));
+    for import in &mut imports {
+        feed(import, "{\"counter\":null,\"value\":5}\n{\"counter\":\"jobs\",\"value\":7}");
+    }
+    assert_eq!(imports.map(stdout), ["ok: 2 lines\n"; 2]);
+    until("the nodes converge", || [&one, &two].iter().all(|node| node.json("/stats")["settled"] == 1));
+    for node in [&one, &two] {
+        assert_eq!(
+            (node.json("/counter")["value"].as_i64(), &*node.ask("GET", "/counters/jobs", "").1),
+            (Some(5), "7")
+        );
+        until("the claims are deleted", || node.json("/keys")["count"] == 0);
+    }
+}
+
+#[test]
+fn export_import_and_watches_wait_until_the_node_has_caught_up() {
+    let one = Node::start("n1", &["--expect-members", "2"]);
+    let mut watch = one.connect();
+    write!(watch, "GET /keys?watch HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+    let mut events = BufReader::new(watch).lines().map(Result::unwrap);
+    assert!(events.next().unwrap().contains("200"));
+    let export = spawn(&one, &["export"], "");
+    assert!(ctl(&one, &["export", "--wait", "100ms"]).contains("has not caught up"));
+    assert!(ctl_with(&one, &["import", "--wait", "0"], r#"{"key":"b","value":1}"#).contains("Nothing was changed"));
+    assert_eq!(ctl(&one, &["export", "--stale"]).lines().count(), 1);
+    assert_eq!(one.ask("PUT", "/keys/late", "1").0, 200);
+
+    let _two = Node::start("n2", &[&one.join("n1")]);
+    assert!(stdout(export).contains("late"));
+    let snapshot: Vec<_> = events.take_while(|line| !line.contains("current")).collect();
+    assert!(snapshot.iter().any(|line| line.contains("late")), "{snapshot:?}");
+}
+
+#[test]
+fn a_full_node_that_is_draining_serves_exports_and_deletions() {
+    let node = Node::start("n1", &["--max-keys", "4", "--drain-seconds", "600"]);
+    let stored = (0..5).filter(|key| node.ask("PUT", &format!("/keys/a/{key}"), "1").0 == 200).count();
+    assert!(stored < 5);
+    until("it is ready", || node.ask("GET", "/ready", "").0 == 200);
+    node.signal("-TERM");
+    until("it drains", || node.ask("GET", "/ready", "").0 == 503);
+    assert_eq!(ctl(&node, &["export", "--wait", "0"]).lines().count(), 1 + stored);
+    assert_eq!(ctl(&node, &["delete", "--prefix", "a/"]), format!("ok: {stored} keys deleted\n"));
+}
+
+#[test]
+fn a_write_token_changes_data_through_lines_but_not_the_cluster() {
+    const TOKEN: &str = "write-write-write";
+    let folder = Folder::new("write-token");
+    fs::write(folder.at("tokens"), format!("write {TOKEN}")).unwrap();
+    let node = Node::start("n1", &["--tokens-file", &folder.at("tokens")]);
+    let mut import = spawn(&node, &["import"], TOKEN);
+    feed(&mut import, "{\"key\":\"a/1\",\"value\":1}\n{\"counter\":\"jobs\",\"value\":7}");
+    assert_eq!(stdout(import), "ok: 2 lines\n");
+    let write = line(&json!({"type": "write", "msg_id": 1, "key": "a/2", "value": 1}));
+    for other in [
+        line(&json!({"type": "leave", "msg_id": 2})),
+        line(&json!({"type": "configure", "msg_id": 2, "fanout": 1})),
+        r#"{"src":"c1","dest":"n1","body":{"type":"write","type":"leave","msg_id":2}}"#.into(),
+        r#"{"src":"c1","dest":"n1","body":["write"]}"#.into(),
+        "not JSON".into(),
+    ] {
+        let header = format!("authorization: Bearer {TOKEN}\r\n");
+        assert_eq!(node.ask_with("POST", "/lines", &header, &format!("{write}{other}")).0, 403, "{other}");
+    }
+    assert_eq!(stdout(spawn(&node, &["delete", "--prefix", "a/"], TOKEN)), "ok: 1 keys deleted\n");
+}
