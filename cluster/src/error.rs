@@ -18,7 +18,8 @@ const LOG_INTERVAL: Duration = Duration::from_mins(1);
 pub enum Error {
     /// An argument or a [`Builder`](crate::Builder) option is invalid, or the port or data directory cannot be used.
     Options(String),
-    /// The node has not joined its cluster yet. The message lists the members that it contacted and the results.
+    /// The node has not joined its cluster yet. The message lists the members that it contacted and the outcome of each
+    /// attempt. A write also returns this error when a newer process with the same name has replaced the node.
     NotJoined(String),
     /// A stored value does not match the requested type, or a value cannot be serialized as JSON.
     #[non_exhaustive]
@@ -51,7 +52,8 @@ pub enum Error {
     /// The write may have been applied, but fewer members than requested have confirmed it.
     #[non_exhaustive]
     Unconfirmed {
-        /// The number of members known to store the write, including this node. If 0, not even this node confirmed it.
+        /// The number of members known to store the write, including this node. It is 0 if this node has not confirmed
+        /// the write either.
         copies: usize,
     },
     /// One of the node's tasks ended unexpectedly, which is a bug. The node has stopped, and the write may have been

@@ -45,8 +45,8 @@
 //!
 //! **Durability.** With a [`data_dir`](Builder::data_dir), a completed write is on this node's disk. Without one it is
 //! only in this process, and [`copies(2)`](PendingWrite::copies) waits until another member has it too. A write starts
-//! when its method returns, so a timeout does not cancel it. A failed write may still have been applied, unless
-//! [`Error::nothing_changed`] is true.
+//! when you call the method, not when you await it, and a timeout does not cancel it. A failed write may still have
+//! been applied, unless [`Error::nothing_changed`] is true.
 //!
 //! **Ordering.** The writes of one caller apply in call order, whether or not they are awaited.
 //!
@@ -54,11 +54,12 @@
 //! key absent and write it. Counters and sets merge concurrent changes without loss.
 //!
 //! **Watches.** [`Map::watch`] has no queue: a slow reader skips intermediate values, but always sees the latest one.
-//! [`Map::reconcile`] reports what changed while your program was down. If every event matters, give each its own key.
+//! If every event matters, give each its own key. [`Map::reconcile`] reports what changed while your program was down.
 //!
-//! **Readiness.** [`Node::joined`] waits until the node has the cluster's data, and [`Node::set_ready`] declares the
-//! state of your program. Other members see the node as ready when both hold. Your program counts as ready by default,
-//! so bind your listener before starting the node.
+//! **Readiness.** [`Node::joined`] waits until the node has the cluster's data, and [`Node::set_ready`] declares
+//! whether your program accepts requests. Other members see the node as ready when it has joined and your program is
+//! ready. Your program is ready by default, so requests may arrive as soon as the node has joined: bind your listener
+//! first.
 //!
 //! **Membership.** If every instance has a new name, start all of them with [`Builder::forget_after`]. Otherwise an
 //! instance that exits without [`Node::leave`] remains an unreachable member.
@@ -81,8 +82,8 @@
 //! # Limits
 //!
 //! By default, a cluster stores up to 65,536 keys ([`Builder::max_keys`]), 64 KiB of JSON per value, and 32 MiB of keys
-//! and values in total. The lowest value size limit of any member applies to the whole cluster; version 0.1.0 has a
-//! lower limit.
+//! and values in total. If members have different limits for the size of a value, the lowest applies to the whole
+//! cluster. Version 0.1.0 has a lower default.
 //!
 //! Each map entry and set element uses one key. A counter uses one key per writer until it is [reset](Counter::reset),
 //! and a diskless node is a new writer after each restart. A counter's name is limited to 160 bytes. The same limit

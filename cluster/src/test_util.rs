@@ -1,7 +1,7 @@
 //! An in-memory network for testing your service with several members in one process.
 //!
-//! With tokio's paused clock, such a test takes milliseconds however long it waits. That needs tokio's `test-util`
-//! feature.
+//! With tokio's paused clock, sleeps and timeouts take no real time, so such a test runs in milliseconds. That needs
+//! tokio's `test-util` feature.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -94,8 +94,9 @@ impl Builder {
         self.set("NAME", name.into())
     }
 
-    /// The members to join, each as `name@host:port`. One that answers is enough. All members can use the same list: the
-    /// first one in it starts the cluster if no other answers. Without a list, this node starts a new cluster.
+    /// The members to join, each as `name@host:port`. One that answers is enough. All members can use the same list: if
+    /// no other member answers, the member listed first starts the cluster. Without a list, this node starts a new
+    /// cluster.
     pub fn join<T: Into<String>>(self, members: impl IntoIterator<Item = T>) -> Self {
         self.set_list("JOIN", members.into_iter().map(Into::into))
     }
@@ -106,7 +107,7 @@ impl Builder {
     /// An evicted member that is still running rejoins when it reaches the cluster, and brings its data. A node evicts
     /// members only while it reaches a majority, so that the two sides of a partition do not evict each other.
     ///
-    /// The writes of departed members remain, as does one key for each counter that they added to.
+    /// The writes of an evicted member remain. It also still uses one key in each counter that it added to.
     pub fn forget_after(self, unreachable: Duration) -> Self {
         self.set("FORGET_AFTER", unreachable.as_secs().to_string())
     }
@@ -178,7 +179,8 @@ impl Builder {
     }
 
     numeric_options! {
-        /// Makes [`Node::joined`] wait until this many members have been connected, including this node.
+        /// Makes [`Node::joined`] wait until this many members have been connected since the start, including this
+        /// node. The default is 1.
         expect_members(members: usize) = "EXPECT_MEMBERS";
         /// The highest feature level (version of the replication rules) that the cluster may switch to. The default
         /// is 1. The cluster switches when all members allow it, and cannot switch back: version 0.1.1 and earlier can
@@ -190,33 +192,42 @@ impl Builder {
         fanout(peers: usize) = "FANOUT";
         /// The time between two gossip rounds. It overrides the [profile](Self::profile).
         gossip_interval_ms(milliseconds: u32) = "GOSSIP_INTERVAL_MS";
-        /// The number of keys in all maps, counters and sets together. The default is 65,536. Use the same value on all
-        /// members.
+        /// The maximum number of keys in all maps, counters and sets together. The default is 65,536. Use the same
+        /// value on all members.
         max_keys(keys: usize) = "MAX_KEYS";
-        /// The length of a key or value, measured as JSON. The default is 65,536.
+        /// The maximum length of a key or value, measured as JSON. The default is 65,536.
         max_text_bytes(bytes: usize) = "MAX_TEXT_BYTES";
-        /// The total size of all keys and values. The default is 512 bytes per key, and at least 32 MiB.
+        /// The maximum total size of all keys and values. The default is 512 bytes times `max_keys`, and at least
+        /// 32 MiB.
         max_store_text_bytes(bytes: usize) = "MAX_STORE_TEXT_BYTES";
-        /// The number of members. At [feature level](Self::feature_level) 0, former members count too.
+        /// The maximum number of members. The default is 256; `forget_after` raises the limit to at least 65,536. At
+        /// [feature level](Self::feature_level) 0, former members count too.
         max_nodes(nodes: usize) = "MAX_NODES";
-        /// The capacity of the version vector, which records the writes that this node has received, per writer and
-        /// epoch. Only limited with [`feature_level(0)`](Self::feature_level).
+        /// The maximum number of rows in the version vector, which records the writes that this node has received. Each
+        /// writer uses one row, and a diskless node is a new writer after each restart. The default is 2,048;
+        /// `forget_after` raises the limit to at least 131,072. The limit applies only with
+        /// [`feature_level(0)`](Self::feature_level).
         max_rows(rows: usize) = "MAX_ROWS";
-        /// The number of peers for which this node tracks which writes they have received.
+        /// The maximum number of peers for which this node tracks which writes they have received. The default is 256;
+        /// `forget_after` lowers the limit to at most 64.
         max_known_peers(peers: usize) = "MAX_KNOWN_PEERS";
-        /// The capacity of the queue of changes to gossip. A range of consecutive changes uses one entry.
+        /// The maximum number of entries in the queue of changes to gossip. A range of consecutive changes uses one
+        /// entry. The default is 1,024.
         max_rumors(ranges: usize) = "MAX_RUMORS";
-        /// The length of a node's name.
+        /// The maximum length of a node's name. The default is 64.
         max_id_bytes(bytes: usize) = "MAX_ID_BYTES";
-        /// The size of a message between nodes.
+        /// The maximum size of a message between nodes. The default is 1 MiB.
         max_message_bytes(bytes: usize) = "MAX_MESSAGE_BYTES";
-        /// How far a peer's timestamps may be ahead of the local clock.
+        /// The maximum time by which a peer's timestamps may be ahead of the local clock. The default is 60,000.
         max_clock_ahead_ms(milliseconds: u64) = "MAX_CLOCK_AHEAD_MS";
-        /// The number of values in the HTTP API's `/set`. It does not limit a [`Set`](crate::Set).
+        /// The maximum number of values in the HTTP API's `/set`. The default is 1,048,576. It does not limit a
+        /// [`Set`](crate::Set).
         max_values(values: usize) = "MAX_VALUES";
-        /// The total size of the strings in the HTTP API's `/set`. It does not limit a [`Set`](crate::Set).
+        /// The maximum total size of the strings in the HTTP API's `/set`. The default is 16 MiB. It does not limit a
+        /// [`Set`](crate::Set).
         max_set_text_bytes(bytes: usize) = "MAX_SET_TEXT_BYTES";
-        /// The size of the data in an `echo` or `txn` reply of the HTTP API's `/lines`.
+        /// The maximum size of the data in a reply to an `echo` or `txn` request, which clients send to the HTTP API's
+        /// `/lines` endpoint. The default is 512 KiB.
         max_payload_bytes(bytes: usize) = "MAX_PAYLOAD_BYTES";
     }
 

@@ -15,7 +15,8 @@ use crate::supervisor::Supervisor;
 
 /// A counter that all members share. Concurrent additions are never lost or counted twice.
 ///
-/// It uses one of the [`max_keys`](crate::Builder::max_keys) for each member that has added to it.
+/// It uses one key for each member that has added to it. These keys count towards
+/// [`max_keys`](crate::Builder::max_keys).
 #[derive(Clone)]
 pub struct Counter {
     node: Arc<Supervisor>,
@@ -40,9 +41,10 @@ impl Counter {
 
     /// Adds to the counter. This is cheap and needs no `.await`.
     ///
-    /// Additions accumulate in memory while an earlier sum is being written or the node is joining, so a crash loses
-    /// the last few milliseconds of them. An addition is applied before any later write of the caller. Additions to one
-    /// counter may be combined into one write, unless a [`reset`](Self::reset) comes between them.
+    /// Additions are buffered in memory while earlier ones are being written or the node is joining. A crash loses the
+    /// buffered additions, usually those of the last few milliseconds. An addition is applied before any later write of
+    /// the caller. Additions to one counter may be combined into one write, unless a [`reset`](Self::reset) comes
+    /// between them.
     pub fn add(&self, delta: i64) -> PendingWrite {
         let handle = self.node.handle();
         PendingWrite::submitted(handle, handle.add_to_counter(&self.name, delta))
@@ -50,8 +52,8 @@ impl Counter {
 
     /// Removes all additions that this node has seen. Concurrent additions on other members remain.
     ///
-    /// While the cluster is at [feature level](crate::Builder::feature_level) 0, a concurrent addition on another
-    /// member can also undo the reset for all of that member's earlier additions.
+    /// While the cluster is at [feature level](crate::Builder::feature_level) 0, if another member adds concurrently
+    /// with the reset, all of that member's earlier additions can reappear in the total.
     #[must_use = "await it, or `detach` it"]
     pub fn reset(&self) -> PendingWrite {
         PendingWrite::submit(self.node.handle(), Op::CounterDelete { name: Arc::clone(&self.name) })

@@ -86,8 +86,8 @@ impl<V> Map<V> {
     /// Like [`insert`](Self::insert), but the key expires after `ttl` unless it is written again. The TTL is rounded up to
     /// whole milliseconds.
     ///
-    /// The deadline survives restarts and is copied to new members. Each member expires the key by itself, so neither a
-    /// wrong clock nor the writer's crash affects the others.
+    /// The deadline survives restarts and is copied to new members. Each member expires its own copy with its own
+    /// timer, so the key expires even if the writer has crashed or another member's clock is wrong.
     ///
     /// While the cluster is at [feature level](crate::Builder::feature_level) 0, the TTL is rounded up to whole seconds
     /// and starts again whenever a member restarts or joins.
@@ -153,8 +153,8 @@ impl<V: DeserializeOwned> Map<V> {
     /// each key that you have processed, with its last [`Change::version`], as `known`. Only keys that were added,
     /// changed or removed since then are reported.
     ///
-    /// A diskless node that started alone reports no removals until it has met another member, because it cannot tell a
-    /// removed key from one that it has not received yet.
+    /// A diskless node that started alone cannot tell a removed key from one that it has not received yet. It therefore
+    /// reports no removals until it has met another member.
     #[must_use]
     pub fn reconcile<K: Into<String>>(&self, known: impl IntoIterator<Item = (K, u64)>) -> Watch<Change<V>>
     where
@@ -188,7 +188,7 @@ pub struct Change<V> {
     /// What [`Map::get`] now returns. `Ok(None)` means that the key was removed.
     pub value: Result<Option<V>, Error>,
     /// A hash of the value, for [`Map::reconcile`]. It is below 2^53, so JSON and SQL store it exactly. It is 0 if the
-    /// value cannot be decoded, so `reconcile` reports the key again, for example after you upgrade your program.
+    /// value cannot be decoded. The next `reconcile` then reports the key again, so an upgraded program can process it.
     pub version: u64,
 }
 

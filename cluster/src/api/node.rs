@@ -97,12 +97,13 @@ impl Node {
 
     /// Waits until the node has caught up with the members that it reaches.
     ///
-    /// Until then, reads return what the node has so far: nothing, or the contents of its disk. Writes are rejected
-    /// only until the cluster has admitted the node. A node that restarts with its disk is already admitted.
+    /// Until then, reads return what the node has so far: nothing, or the contents of its disk. Writes can succeed
+    /// earlier, as soon as the cluster has admitted the node as a member. A node that restarts with its disk is already
+    /// admitted.
     ///
     /// # Errors
-    /// [`Error::NotJoined`] after `limit`, with the members that were contacted and the results. The node keeps trying,
-    /// so this can be called again.
+    /// [`Error::NotJoined`] after `limit`, with the members that were contacted and the outcome of each attempt. The
+    /// node keeps trying, so this can be called again.
     pub fn joined(&self, limit: Duration) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let (handle, deadline) = (self.handle().clone(), deadline_after(limit));
         async move {
@@ -119,8 +120,9 @@ impl Node {
         }
     }
 
-    /// Declares whether your program accepts requests. The default is `true`, so bind your listener before starting the
-    /// node. A program that has to warm up sets `false` right after the start.
+    /// Declares whether your program accepts requests. The default is `true`, so requests may arrive as soon as the
+    /// node has joined: bind your listener before starting the node. A program that has to warm up sets `false` right
+    /// after the start.
     pub fn set_ready(&self, ready: bool) {
         self.supervisor.set_ready(ready);
     }
@@ -160,7 +162,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::Unconfirmed`] if writes may be lost, because the node has no disk and no other member is known to store
-    /// them. If the node had already failed, every caller gets that error.
+    /// them. If the node had already failed, every caller gets the error that stopped it.
     pub fn stop(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         self.shut_down(Shutdown::Stop)
     }

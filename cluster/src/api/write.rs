@@ -69,7 +69,7 @@ impl PendingWrite {
         self
     }
 
-    /// Replaces the default timeout of 4 s, counting from now. A timeout returns [`Error::Unconfirmed`].
+    /// Sets the timeout, measured from this call. The default is 4 s. A timeout returns [`Error::Unconfirmed`].
     #[must_use = "a write waits only if it is awaited"]
     pub fn within(mut self, limit: Duration) -> Self {
         self.deadline = deadline_after(limit);
