@@ -28,6 +28,8 @@ pub struct Config {
     /// The core's options. The supervisor sets those for events and durability.
     pub core: Options,
     pub disk: Disk,
+    /// Nodes with a different cluster name are refused.
+    pub cluster_name: Option<Arc<str>>,
     /// The nodes to join.
     pub seeds: Vec<Target>,
     /// Addresses to announce in addition to those that the transport listens on.
@@ -56,6 +58,7 @@ impl Config {
             name: name.into(),
             core,
             disk: Disk::new(None),
+            cluster_name: None,
             seeds: Vec::new(),
             advertise: Vec::new(),
             labels: BTreeMap::new(),

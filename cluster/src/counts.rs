@@ -53,6 +53,8 @@ counts! {
     Duplicate = links_refused "duplicate",
     /// A newer process has the name of this node or of a peer.
     Replaced = links_refused "replaced",
+    /// The peer belongs to another cluster.
+    OtherCluster = links_refused "other_cluster",
     /// The connection limit was reached.
     TooManyLinks = links_refused "too_many",
     /// HTTP requests by status class.

@@ -65,7 +65,7 @@
 //! instance that exits without [`Node::leave`] remains an unreachable member.
 //!
 //! **Restarts.** Reads return the contents of the disk immediately. The node is ready once it has caught up with the
-//! members that it reaches, or after 30 s if it reaches none.
+//! members that it reaches, or after 30 s if it reaches none; its data may then be stale.
 //!
 //! **Shutdown.** [`Node::stop`] and [`Node::leave`] are graceful. Dropping the last handle is like a crash. If one of the
 //! node's tasks fails, the node stops, and [`Node::stopped`] resolves.

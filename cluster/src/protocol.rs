@@ -6,7 +6,7 @@
 //!
 //! The serialized names are part of the wire format, and [`AddressEntry`] also of the data directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -16,6 +16,10 @@ use serde::{Deserialize, Serialize};
 pub const HELLO_BYTES_MAX: usize = 4 << 10;
 /// The most addresses per node.
 pub const ADDRESSES_MAX: usize = 8;
+/// The most ids in a cluster's identity. After more merges, only the oldest are kept.
+pub(crate) const CLUSTER_IDS_MAX: usize = 16;
+/// The most hashes in [`ClusterClaim::missing`].
+pub(crate) const MISSING_MAX: usize = 64;
 /// The size of all labels as JSON. They have to fit into a `Hello`.
 const LABEL_BYTES_MAX: usize = 1_024;
 
@@ -51,6 +55,33 @@ pub struct NodeMetadata {
     /// The highest feature level that the node allows.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allowed_level: u8,
+    /// Increases with each change, because control messages can be reordered. Released versions omit it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub revision: u64,
+    /// The identity of the node's cluster.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cluster_ids: BTreeSet<u64>,
+    /// Present while the node waits to join, and therefore admits nobody: the number of waiting nodes between it and the
+    /// nearest seed that may have data.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub joining_hops: Option<u8>,
+    /// The node is still catching up.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_behind: bool,
+}
+
+/// The sender's cluster, as stated in a [`Hello`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterClaim {
+    /// The configured cluster name.
+    pub name: Option<Arc<str>>,
+    /// Empty if the sender has no identity yet.
+    pub ids: BTreeSet<u64>,
+    /// An operator has asked the sender to add the receiver, whatever its cluster.
+    pub merge: bool,
+    /// Hashes of the names of members that the sender is not connected to.
+    pub missing: Vec<u32>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -78,6 +109,16 @@ pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
     if is_too_large { Err(format!("the labels have more than {LABEL_BYTES_MAX} bytes")) } else { Ok(()) }
 }
 
+/// Parses a cluster name, which has the same form as a node's name.
+///
+/// # Errors
+/// Describes the expected form.
+pub fn cluster_name(text: &str) -> Result<Arc<str>, String> {
+    crate::identity::check_name(text)
+        .map(|()| text.into())
+        .map_err(|_| format!("{text:?}: a cluster name has 1 to 64 letters, digits, `.`, `-` and `_`"))
+}
+
 /// The first message in each direction. Version 0.1.0 omits the fields that have a default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
@@ -98,6 +139,9 @@ pub struct Hello {
     pub version: Option<Arc<str>>,
     #[serde(default, rename = "about")]
     pub metadata: Option<Arc<NodeMetadata>>,
+    /// Versions 0.1.0 and 0.1.1 omit it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cluster: Option<ClusterClaim>,
 }
 
 /// Any later control message.
@@ -128,6 +172,9 @@ pub enum ControlMessage {
     /// The sender's metadata has changed. Only sent to peers whose `Hello` had metadata.
     #[serde(rename = "about")]
     Metadata(Arc<NodeMetadata>),
+    /// The sender's wall clock has jumped. Only sent to peers whose `Hello` had a [`ClusterClaim`].
+    #[serde(rename = "clock")]
+    Clock { us: u64 },
 }
 
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
@@ -155,6 +202,37 @@ mod tests {
     fn assert_round_trip<T: Serialize + DeserializeOwned>(wire: &str) {
         let message: T = decode(wire.as_bytes()).unwrap_or_else(|| panic!("{wire}"));
         assert_eq!(String::from_utf8(encode(&message)).unwrap(), wire);
+    }
+
+    #[test]
+    fn the_largest_hello_fits() {
+        let (name, address): (Arc<str>, SocketAddr) =
+            ("n".repeat(64).into(), "[1111:1111:1111:1111:1111:1111:1111:1111%4294967295]:65535".parse().unwrap());
+        let ids: BTreeSet<_> = (0..CLUSTER_IDS_MAX as u64).map(|at| u64::MAX - at).collect();
+        let metadata = NodeMetadata {
+            labels: [(String::new(), "x".repeat(LABEL_BYTES_MAX))].into(),
+            text_bytes: usize::MAX,
+            peers_text_bytes: usize::MAX,
+            allowed_level: u8::MAX,
+            revision: u64::MAX,
+            cluster_ids: ids.clone(),
+            joining_hops: Some(u8::MAX),
+            is_behind: true,
+            ready: false,
+        };
+        let (addresses, missing) = (vec![address; ADDRESSES_MAX], vec![u32::MAX; MISSING_MAX]);
+        let hello = Hello {
+            entry: AddressEntry { name: Arc::clone(&name), born: u64::MAX, revision: u64::MAX, addresses },
+            knows_others: false,
+            knows_you: false,
+            seen: Some(address),
+            clock_us: Some(u64::MAX),
+            members: Some(usize::MAX),
+            version: Some("100.100.100".into()),
+            metadata: Some(metadata.into()),
+            cluster: Some(ClusterClaim { name: Some(name), ids, merge: false, missing }),
+        };
+        assert!(encode(&hello).len() <= HELLO_BYTES_MAX, "{}", encode(&hello).len());
     }
 
     #[test]

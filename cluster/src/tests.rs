@@ -2,6 +2,8 @@
 //!
 //! A test polls for a condition, with a timeout that is generous on any machine.
 
+mod joining;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -266,6 +268,7 @@ impl Guest {
             members: None,
             version: None,
             metadata: None,
+            cluster: None,
         })
         .into()
     }

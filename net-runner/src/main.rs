@@ -34,7 +34,11 @@ fn main() -> ExitCode {
 /// Runs a node.
 fn node(args: &[OsString]) -> Result<(), String> {
     let options = ServiceOptions::read(args);
-    options.runtime().map_err(|error| error.to_string()).and_then(|runtime| runtime.block_on(run(&options)))
+    let runtime = options.runtime().map_err(|error| error.to_string())?;
+    let result = runtime.block_on(run(&options));
+    // Dropping the runtime would wait for DNS lookups, which cannot be cancelled.
+    runtime.shutdown_timeout(std::time::Duration::from_millis(500));
+    result
 }
 
 /// Prints a shell's completion script.

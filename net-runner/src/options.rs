@@ -36,6 +36,7 @@ const SECTIONS: [(&str, &[&str]); 6] = [
         "Cluster",
         &[
             "join",
+            "cluster-name",
             "listen",
             "advertise",
             "expect-members",
@@ -130,6 +131,10 @@ pub struct ServiceOptions {
     /// Threads for peers and clients, 1 to 64. One thread uses the least CPU
     #[arg(long, env = "RUMORMILL_THREADS", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64), value_name = "N")]
     threads: u8,
+
+    /// Refuse nodes that have a different cluster name. Nodes without one are accepted
+    #[arg(long, env = "RUMORMILL_CLUSTER_NAME", value_parser = rumormill_cluster::runner::protocol::cluster_name, value_name = "NAME")]
+    pub(crate) cluster_name: Option<std::sync::Arc<str>>,
 
     /// Members, including this node, that must have been connected before it is ready
     #[arg(long, env = "RUMORMILL_EXPECT_MEMBERS", default_value_t = 1, value_name = "N")]

@@ -78,6 +78,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
     core.feature_level = options.core.feature_level().unwrap_or(FEATURE_LEVEL_MAX);
     let config = Config {
         disk: options.core.disk(),
+        cluster_name: options.cluster_name.clone(),
         seeds: targets,
         advertise: options.advertise().to_vec(),
         labels,

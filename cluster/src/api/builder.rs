@@ -101,6 +101,12 @@ impl Builder {
         self.set_list("JOIN", members.into_iter().map(Into::into))
     }
 
+    /// The name of the cluster, in the form of a [node's name](Self::name). Nodes with different cluster names never
+    /// connect, even if they share a secret. A node without one connects to any, so it can be added in a rolling restart.
+    pub fn cluster_name(self, name: impl Into<String>) -> Self {
+        self.set("CLUSTER_NAME", name.into())
+    }
+
     /// Evicts members that no node has reached for this long. Use it when every instance has a new name. It must be at
     /// least a minute, and the same on all members. `Duration::MAX` never evicts.
     ///

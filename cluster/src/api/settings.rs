@@ -16,7 +16,7 @@ use crate::clock::Clock;
 use crate::config::{Config, PROFILES};
 use crate::error::Error;
 use crate::identity::{Identity, check_name, read_secret};
-use crate::protocol::{check_labels, labels};
+use crate::protocol::{check_labels, cluster_name, labels};
 
 /// The default limit for a key or value, in bytes of JSON.
 const TEXT_BYTES: usize = 64 << 10;
@@ -108,6 +108,7 @@ impl Settings {
         let seed = |text: String| target(&text).map_err(|why| invalid(format!("join {text:?}: {why}")));
         Ok(Config {
             disk: Disk::new(self.path("DATA_DIR")),
+            cluster_name: self.text("CLUSTER_NAME").map(|name| cluster_name(&name)).transpose().map_err(invalid)?,
             seeds: self.list("JOIN").into_iter().map(seed).collect::<Result<_, _>>()?,
             advertise: self.addresses("ADVERTISE")?,
             labels,

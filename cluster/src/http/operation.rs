@@ -55,6 +55,10 @@ pub(super) async fn live(State(app): State<App>) -> Response<Body> {
 /// Readiness: whether clients should be sent here.
 pub(super) async fn ready(State(app): State<App>) -> Response<Body> {
     let (is_ok, status, detail) = match app.handle.readiness().await {
+        Ok(()) if app.handle.status().may_be_stale() => {
+            let detail = "the node has not caught up with any member; it serves its local data, which may be stale";
+            (true, "ok", detail.to_owned())
+        }
         Ok(()) => (true, "ok", "the node holds what the members hold, and takes changes".to_owned()),
         Err(why) => (false, "no", why.to_string()),
     };

@@ -4,15 +4,14 @@
 //! its own, and peers pass them on. The book also keeps the addresses from which this node has seen each peer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
+use super::state_file;
 use crate::protocol::{ADDRESSES_MAX, AddressEntry};
 
 /// In a larger cluster, the remaining members are found through these.
@@ -54,14 +53,9 @@ impl AddressBook {
         own.addresses.truncate(ADDRESSES_MAX);
         let mut book = Self { own, others: BTreeMap::new(), folder, is_saved: true };
         if let Some(folder) = &book.folder {
-            match read(folder) {
-                Ok(entries) => {
-                    for entry in entries {
-                        book.merge(entry);
-                    }
-                }
-                // Without the book, the node still dials its seeds, and other members dial the node.
-                Err(error) => tracing::warn!("{}: {error}: ignoring the saved addresses", folder.join(FILE).display()),
+            // Without the file, the node still dials its seeds, and other members dial the node.
+            for entry in state_file::read::<Vec<AddressEntry>>(&folder.join(FILE)) {
+                book.merge(entry);
             }
         }
         book.is_saved = true;
@@ -177,34 +171,14 @@ pub(super) struct Unsaved {
 impl Unsaved {
     /// Replaces the file atomically. Blocks.
     pub(super) fn write(self) {
-        if let Err(error) = write(&self.folder, &self.entries) {
-            // The next change tries again, and the node works without the file.
-            tracing::warn!(
-                "{}: {error}: the addresses of other nodes were not saved",
-                self.folder.join(FILE).display()
-            );
-        }
+        state_file::write(&self.folder.join(FILE), &self.entries);
     }
-}
-
-fn read(folder: &Path) -> io::Result<Vec<AddressEntry>> {
-    match fs::read(folder.join(FILE)) {
-        Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
-}
-
-fn write(folder: &Path, entries: &[AddressEntry]) -> io::Result<()> {
-    let new = folder.join(format!("{FILE}.new"));
-    let mut file = File::create(&new)?;
-    file.write_all(&serde_json::to_vec_pretty(entries)?)?;
-    file.sync_all()?;
-    fs::rename(new, folder.join(FILE))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn address(port: u16) -> SocketAddr {

@@ -3,19 +3,68 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
+use super::PeerManager;
+use crate::protocol::{ControlMessage, encode};
+use crate::status::describe_clock_skew;
+use crate::transport::Transport;
+
 const TOLERANCE_S: i64 = 60;
 
-/// Seconds by which the local clock, now at `wall_us`, is ahead of a peer's clock that showed `sample_us` `age` ago. Later
-/// jumps of the peer's clock are not visible.
+/// A reading of a wall clock, which is extrapolated with the local monotonic clock.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClockSample {
+    wall_us: u64,
+    taken: Instant,
+}
+
+impl ClockSample {
+    pub(super) fn new(wall_us: u64) -> Self {
+        Self { wall_us, taken: Instant::now() }
+    }
+
+    fn behind_s(self, wall_us: u64) -> i64 {
+        ahead_s(wall_us, self.wall_us, self.taken.elapsed())
+    }
+}
+
+impl<T: Transport> PeerManager<T> {
+    /// Sends a new sample to each peer whose last one no longer predicts the local clock, as after a suspend.
+    pub(super) fn announce_clock_jump(&mut self) {
+        let us = self.clock.wall_us();
+        for peer in self.connections.values_mut().filter(|peer| peer.hello.cluster.is_some()) {
+            if peer.sent_clock.behind_s(us).unsigned_abs() > 1
+                && peer.control.try_send(encode(&ControlMessage::Clock { us })).is_ok()
+            {
+                peer.sent_clock = ClockSample::new(us);
+            }
+        }
+    }
+
+    pub(super) fn check_clock_skew(&self) {
+        let wall_us = self.clock.wall_us();
+        let samples = self.connections.values().filter_map(|peer| peer.peer_clock);
+        let ahead_s = most(samples.map(|sample| sample.behind_s(wall_us)).collect());
+        let before_s = self.wiring.status.peers().clock_ahead_s;
+        if before_s.abs_diff(ahead_s) > 1 {
+            self.wiring.publisher.send_modify(|status| status.clock_ahead_s = ahead_s);
+        }
+        match (before_s, ahead_s) {
+            (0, 0) => {}
+            (0, _) => tracing::warn!("the clock of this machine is {}", describe_clock_skew(ahead_s)),
+            (_, 0) => tracing::info!("the clock of this machine agrees with most members again"),
+            _ => {}
+        }
+    }
+}
+
+/// Seconds by which the local clock, now at `wall_us`, is ahead of a clock that showed `sample_us` `age` ago.
 fn ahead_s(wall_us: u64, sample_us: u64, age: Duration) -> i64 {
     (i128::from(wall_us) - i128::from(sample_us) - age.as_micros() as i128).div_euclid(1_000_000) as i64
 }
 
-/// Seconds by which the local clock is ahead of most of the samples; 0 within the tolerance.
-pub(super) fn ahead_of_most_s(wall_us: u64, samples: impl Iterator<Item = (u64, Duration)>) -> i64 {
-    most(samples.map(|(sample_us, age)| ahead_s(wall_us, sample_us, age)).collect())
-}
-
+/// The offset that the local clock has from most peers; 0 within the tolerance.
 fn most(mut ahead: Vec<i64>) -> i64 {
     ahead.sort_unstable();
     let middle = |at: usize| ahead.get(at).copied().unwrap_or(0);

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::clock_skew::ClockSample;
 use super::{Established, Event, PeerManager};
+use crate::address::Target;
 use crate::counts::{Count, Counts};
 use crate::protocol::{ControlMessage, Hello, decode, encode, is_compact};
 use crate::replica::NetworkEvent;
@@ -26,6 +28,15 @@ impl<T: Transport> PeerManager<T> {
     /// Adopts a connection, unless there is a better one to the same peer.
     pub(super) async fn on_authenticated(&mut self, connection: T::Connection, hello: Hello, is_outgoing: bool) {
         let (name, born) = (Arc::clone(&hello.entry.name), hello.entry.born);
+        // This comes first, so that a node of another cluster cannot affect the member whose name it has.
+        if let Err(reason) = self.check_cluster(&hello) {
+            if is_outgoing {
+                self.on_dial_failed(&name, &Disconnect::Closed(reason));
+            } else if reason != CloseReason::TryingSeeds {
+                self.on_other_cluster(&name, &Disconnect::Closed(reason));
+            }
+            return connection.close(reason);
+        }
         self.on_reached(&name, is_outgoing);
         if !connection.is_current() {
             return connection.close(CloseReason::NewKey);
@@ -53,6 +64,9 @@ impl<T: Transport> PeerManager<T> {
             self.address_book.add_own(address);
         }
         self.address_book.merge(hello.entry.clone());
+        if self.cluster.on_connected(&hello) && hello.knows_you {
+            self.joiner.add(Target { name: Arc::clone(&name), host: None });
+        }
         self.eviction.on_connected(&name);
         if hello.knows_you {
             self.joiner.on_recognized(&name);
@@ -92,6 +106,8 @@ impl<T: Transport> PeerManager<T> {
         let established = Established {
             id,
             connection,
+            peer_clock: hello.clock_us.map(ClockSample::new),
+            sent_clock: ClockSample::new(self.clock.wall_us()),
             hello,
             is_outgoing,
             since: Instant::now(),

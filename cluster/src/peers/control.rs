@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::clock_skew::ClockSample;
 use super::dialer::random_fraction;
 use super::{DIAL_GRACE, PeerManager};
 use crate::protocol::{ControlMessage, encode};
@@ -61,13 +62,23 @@ impl<T: Transport> PeerManager<T> {
                     self.send_addresses(name);
                 }
             }
+            // Two nodes that wait for the same seed would form an empty cluster. The peer asks again.
+            ControlMessage::Join { .. } if self.wiring.status.joining().is_some() => {}
             ControlMessage::Join { session } => self.forward_join(Arc::clone(name), session),
             ControlMessage::JoinRefused { why } => {
                 tracing::warn!("{name} refuses to admit this node: {why}");
                 self.joiner.on_refused(name, &why);
             }
             ControlMessage::NotAMember => self.request_gossip(name),
-            ControlMessage::Metadata(metadata) => self.directory.on_metadata(name, metadata),
+            ControlMessage::Metadata(metadata) => {
+                self.cluster.adopt(&metadata.cluster_ids);
+                self.directory.on_metadata(name, metadata);
+            }
+            ControlMessage::Clock { us } => {
+                if let Some(peer) = self.connections.get_mut(name) {
+                    peer.peer_clock = Some(ClockSample::new(us));
+                }
+            }
             ControlMessage::UnreachableFor { members } => self.eviction.on_reported(members),
             ControlMessage::ProposeEviction { names, seconds } => self.vote_on_eviction(name, names, seconds),
             ControlMessage::AgreeToEviction { names } => self.eviction.on_vote(name, &names),

@@ -47,7 +47,7 @@ impl<T: Transport> PeerManager<T> {
         }
         let keys = self.wiring.identity.borrow().keys_of(&name);
         if keys.is_empty() {
-            return;
+            return self.joiner.on_unreachable(&name, &Disconnect::Failed("its key is not listed".into()));
         }
         dial.is_in_flight = true;
         let (hello, transport, events) = (self.hello(&name, None), Arc::clone(&self.transport), self.events.clone());
@@ -85,6 +85,13 @@ impl<T: Transport> PeerManager<T> {
         self.dials = dials;
     }
 
+    /// Cancels the backoff of a node.
+    pub(super) fn dial_soon(&mut self, name: &str) {
+        if let Some(dial) = self.dials.get_mut(name) {
+            dial.next = Instant::now();
+        }
+    }
+
     pub(super) fn schedule_redial(&mut self, name: &Arc<str>, born: u64) {
         let next = Instant::now() + if self.is_newer_than(name, born) { TICK } else { DIAL_GRACE };
         let dial = self.dials.entry(Arc::clone(name)).or_insert(Dial { next, failures: 0, is_in_flight: false });
@@ -120,6 +127,10 @@ impl<T: Transport> PeerManager<T> {
         // Jitter keeps the nodes that lost the same peer from all dialing it at once.
         dial.next = Instant::now() + backoff.mul_f64(0.75 + 0.5 * random_fraction());
         match why {
+            Disconnect::Closed(CloseReason::TryingSeeds) => tracing::debug!("{name} defers the connection: {why}"),
+            Disconnect::Closed(CloseReason::OtherCluster | CloseReason::OtherClusterName) => {
+                self.on_other_cluster(name, why);
+            }
             Disconnect::Closed(_) if dial.failures == 1 => tracing::warn!("{name} refuses the connection: {why}"),
             Disconnect::Failed(_) if dial.failures == 1 => tracing::info!("{name} is unreachable: {why}"),
             _ => tracing::debug!("{name} is unreachable: {why}"),

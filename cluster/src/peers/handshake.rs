@@ -2,9 +2,11 @@
 //! name that it claims.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use tokio::net::lookup_host;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -17,27 +19,57 @@ use crate::transport::{CloseReason, Connection, Disconnect, Key, Transport};
 
 /// The timeout for a DNS lookup, and for the peer's `Hello`.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long known addresses wait for a DNS lookup.
+const LOOKUP_HEAD_START: Duration = Duration::from_millis(250);
 /// The most incoming connections whose `Hello` is outstanding.
 const UNAUTHENTICATED_MAX: usize = 256;
+
+fn failed(why: &str) -> Disconnect {
+    Disconnect::Failed(why.into())
+}
+
+async fn resolve(host: &str) -> Result<Vec<SocketAddr>, Disconnect> {
+    match timeout(HANDSHAKE_TIMEOUT, lookup_host(host)).await {
+        Ok(Ok(resolved)) => Ok(resolved.take(ADDRESSES_MAX).collect()),
+        Ok(Err(error)) => Err(failed(&format!("{host}: {error}"))),
+        Err(_) => Err(failed(&format!("{host}: the DNS lookup timed out"))),
+    }
+}
+
+/// Dials the result of `lookup` and the `known` addresses. A slow lookup does not delay the known ones.
+async fn dial<T: Transport>(
+    transport: &T,
+    keys: &[Key],
+    known: Vec<SocketAddr>,
+    lookup: impl Future<Output = Result<Vec<SocketAddr>, Disconnect>>,
+) -> Result<T::Connection, Disconnect> {
+    if known.is_empty() {
+        return transport.dial(keys, &lookup.await?).await;
+    }
+    let mut lookup = pin!(lookup);
+    if let Ok(resolved) = timeout(LOOKUP_HEAD_START, lookup.as_mut()).await {
+        return transport.dial(keys, &[resolved.unwrap_or_default(), known].concat()).await;
+    }
+    let resolved = pin!(async { transport.dial(keys, &lookup.await?).await });
+    match select(pin!(transport.dial(keys, &known)), resolved).await {
+        Either::Left((Ok(connection), _)) | Either::Right((Ok(connection), _)) => Ok(connection),
+        Either::Left((Err(_), other)) => other.await,
+        Either::Right((Err(_), other)) => other.await,
+    }
+}
 
 /// Dials a node at `addresses` and at whatever `host` resolves to, and exchanges `Hello`s.
 pub(super) async fn connect<T: Transport>(
     transport: &T,
     keys: &[Key],
-    mut addresses: Vec<SocketAddr>,
+    addresses: Vec<SocketAddr>,
     host: Option<Arc<str>>,
     mut hello: Hello,
 ) -> Result<(T::Connection, Hello), Disconnect> {
-    let failed = |why: &str| Disconnect::Failed(why.into());
-    if let Some(host) = host {
-        match timeout(HANDSHAKE_TIMEOUT, lookup_host(&*host)).await {
-            Ok(Ok(resolved)) => addresses.splice(..0, resolved.take(ADDRESSES_MAX)).for_each(drop),
-            Ok(Err(error)) if addresses.is_empty() => return Err(failed(&format!("{host}: {error}"))),
-            Err(_) if addresses.is_empty() => return Err(failed(&format!("{host}: the DNS lookup timed out"))),
-            Ok(Err(_)) | Err(_) => {}
-        }
-    }
-    let connection = transport.dial(keys, &addresses).await?;
+    let connection = match host {
+        Some(host) => dial(transport, keys, addresses, resolve(&host)).await?,
+        None => transport.dial(keys, &addresses).await?,
+    };
     hello.seen = connection.address();
     let exchange = async {
         connection.send_reliable(encode(&hello).into()).await?;
@@ -60,6 +92,7 @@ impl<T: Transport> PeerManager<T> {
             members: Some(self.members.len()),
             version: Some(env!("CARGO_PKG_VERSION").into()),
             metadata: Some(self.directory.own()),
+            cluster: Some(self.cluster_claim(to)),
         }
     }
 
@@ -108,4 +141,26 @@ async fn authenticate(
         return Err((CloseReason::Stranger, Count::Stranger));
     }
     Ok(hello)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::transport::memory::Network;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_lookup_neither_delays_a_known_address_nor_is_ignored() {
+        let (network, key) = (Network::default(), [2; 32]);
+        let (one, _two) = (network.node([1; 32], 1), network.node(key, 2));
+        let at = |port| vec![SocketAddr::from(([127, 0, 0, 1], port))];
+        let silent = timeout(HANDSHAKE_TIMEOUT, dial(&one, &[key], at(2), std::future::pending())).await;
+        assert!(matches!(silent, Ok(Ok(_))));
+        let slow = async {
+            sleep(4 * LOOKUP_HEAD_START).await;
+            Ok(at(2))
+        };
+        assert!(dial(&one, &[key], at(3), slow).await.is_ok());
+    }
 }

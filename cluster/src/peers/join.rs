@@ -1,7 +1,10 @@
 //! Decides which node to ask for membership, and whether clients have to wait for it.
 //!
-//! A node that is alone asks its seeds, and any node that still considers it a member. If a member's seed belongs to
-//! another cluster, the two clusters merge.
+//! A node that is alone asks its seeds, and any node that still considers it a member. A member also asks a connected seed
+//! that is not a member; the handshake has decided whether the two may merge.
+//!
+//! A node that waits to join admits nobody. A cluster is started by a node without seeds, by the first node of its own
+//! seed list, or by one of several nodes that only wait for each other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +25,24 @@ const REFUSAL_BACKOFF: Duration = Duration::from_secs(30);
 /// How long the first node of the seed list waits for the others before it starts a cluster.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(3);
 const SEEDS_MAX: usize = 256;
+/// Nodes that only wait for each other count their [hops](Joiner::hops) up to this limit.
+const HOPS_MAX: u8 = 16;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum SeedState {
+    #[default]
+    Down,
+    /// Connected and waiting to join, with its [hops](Joiner::hops).
+    Joining(u8),
+    Serving,
+}
 
 #[derive(Debug, Default)]
 struct Seed {
     host: Option<Arc<str>>,
+    state: SeedState,
+    /// A dial has ended, or the seed has connected.
+    was_tried: bool,
     /// Since when the seed has been connected without being a member.
     connected_since: Option<Instant>,
     asked_at: Option<Instant>,
@@ -41,6 +58,9 @@ pub(super) struct Joiner {
     seeds: BTreeMap<Arc<str>, Seed>,
     /// This node is the first of its own seed list, so it may start the cluster.
     may_bootstrap: bool,
+    /// This node serves without waiting for its seeds.
+    has_bootstrapped: bool,
+    me: Arc<str>,
     started: Instant,
     has_joined: bool,
 }
@@ -48,7 +68,14 @@ pub(super) struct Joiner {
 impl Joiner {
     pub(super) fn new(seeds: Vec<Target>, me: &str) -> Self {
         let may_bootstrap = seeds.first().is_some_and(|first| *first.name == *me);
-        let mut joiner = Self { seeds: BTreeMap::new(), may_bootstrap, started: Instant::now(), has_joined: false };
+        let mut joiner = Self {
+            seeds: BTreeMap::new(),
+            may_bootstrap,
+            has_bootstrapped: false,
+            me: me.into(),
+            started: Instant::now(),
+            has_joined: false,
+        };
         seeds.into_iter().filter(|seed| *seed.name != *me).for_each(|seed| joiner.add(seed));
         joiner
     }
@@ -83,7 +110,7 @@ impl Joiner {
 
     pub(super) fn on_unreachable(&mut self, name: &str, why: &Disconnect) {
         if let Some(seed) = self.seeds.get_mut(name) {
-            seed.last_error = Some(format!("{name}: {why}"));
+            (seed.was_tried, seed.last_error) = (true, Some(format!("{name}: {why}")));
         }
     }
 
@@ -91,6 +118,30 @@ impl Joiner {
         if let Some(seed) = self.seeds.get_mut(name) {
             (seed.refused_at, seed.last_error) = (Some(Instant::now()), Some(format!("{name}: {why}")));
         }
+    }
+
+    /// Updates the states of the seeds, and decides whether this node starts a cluster.
+    pub(super) fn observe(&mut self, state_of: impl Fn(&str) -> SeedState) {
+        for (name, seed) in &mut self.seeds {
+            seed.state = state_of(name);
+            seed.was_tried |= seed.state != SeedState::Down;
+        }
+        let is_first = self.may_bootstrap && self.started.elapsed() >= BOOTSTRAP_TIMEOUT && !self.is_trying_seeds();
+        let breaks_cycle = self.hops() == HOPS_MAX && self.names().all(|name| *name > self.me);
+        self.has_bootstrapped |= is_first || breaks_cycle;
+    }
+
+    /// The number of waiting nodes between this node and the nearest seed that is down or serving, and so may have data.
+    pub(super) fn hops(&self) -> u8 {
+        let hops = |seed: &Seed| if let SeedState::Joining(hops) = seed.state { hops.saturating_add(1) } else { 0 };
+        self.seeds.values().map(hops).min().unwrap_or(0).min(HOPS_MAX)
+    }
+
+    /// Whether the first dial of a seed has not ended yet, or a connected seed can admit this node.
+    pub(super) fn is_trying_seeds(&self) -> bool {
+        self.seeds.values().any(|seed| {
+            seed.host.is_some() && !seed.was_tried || seed.state == SeedState::Serving && seed.refused_at.is_none()
+        })
     }
 
     /// The join request to send now, if one is due.
@@ -115,6 +166,7 @@ impl Joiner {
             seed.connected_since = (!is_member).then(|| seed.connected_since.unwrap_or_else(Instant::now));
             is_request_in_flight |= is_recent(seed.asked_at, REQUEST_TIMEOUT);
             if seed.connected_since.is_some_and(|since| is_alone || since.elapsed() >= MERGE_DELAY)
+                && !matches!(seed.state, SeedState::Joining(_))
                 && !is_recent(seed.refused_at, REFUSAL_BACKOFF)
                 && best.as_ref().is_none_or(|(_, best)| seed.asked_at < best.asked_at)
             {
@@ -134,7 +186,7 @@ impl Joiner {
 
     /// While clients have to wait for the join: a description of its progress.
     pub(super) fn progress(&self, replica: &ReplicaStatus) -> Option<Arc<str>> {
-        if !self.is_joining(replica) || self.may_bootstrap && self.started.elapsed() >= BOOTSTRAP_TIMEOUT {
+        if !self.is_joining(replica) || self.has_bootstrapped {
             return None;
         }
         let names: Vec<_> = self.seeds.keys().map(|name| &**name).collect();
@@ -149,6 +201,19 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_seed_starts_a_cluster_only_after_each_dial_has_ended() {
+        let alone = ReplicaStatus { members: Arc::new(["n1".into()].into()), ..ReplicaStatus::default() };
+        let seeds = ["n1", "n2"].map(|name| Target { name: name.into(), host: Some("slow.test:7117".into()) });
+        let mut joiner = Joiner::new(seeds.into(), "n1");
+        sleep(2 * BOOTSTRAP_TIMEOUT).await;
+        joiner.observe(|_| SeedState::Down);
+        assert!(joiner.progress(&alone).is_some());
+        joiner.on_unreachable("n2", &Disconnect::Failed("no answer".into()));
+        joiner.observe(|_| SeedState::Down);
+        assert_eq!(joiner.progress(&alone), None);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_member_that_has_left_has_time_to_exit_before_it_is_asked_to_join() {

@@ -11,9 +11,10 @@ use rumormill_core::storage::{Heap, Storage as _, TEXT_BYTES_MAX};
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::join::SeedState;
 use super::{Established, PeerManager};
 use crate::protocol::{ControlMessage, NodeMetadata, encode};
-use crate::status::{Names, Peer, Peers};
+use crate::status::{CatchUp, Names, Peer, Peers};
 use crate::transport::{Connection as _, Transport};
 
 /// A peer's string limit. Version 0.1.0 reports none and has the core's default. Lower limits of devices are ignored.
@@ -28,10 +29,9 @@ fn visible(peer: &Peer) -> (bool, bool, Option<&BTreeMap<String, String>>) {
 }
 
 /// The metadata of this node and its peers.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Directory {
     own: Arc<NodeMetadata>,
-    own_revision: u64,
     negotiates_text_limit: bool,
     peers: Peers,
     /// `peers` has changed since it was last published.
@@ -41,8 +41,25 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub(super) fn new(negotiates_text_limit: bool) -> Self {
-        Self { negotiates_text_limit, ..Self::default() }
+    /// `born` is the start time of this process, and `text_limits` are the peers' limits that the previous one has saved.
+    pub(super) fn new(negotiates_text_limit: bool, born: u64, text_limits: &BTreeMap<Arc<str>, usize>) -> Self {
+        let peer = |(name, bytes): (&Arc<str>, &usize)| {
+            (Arc::clone(name), Peer { reported_text_bytes: *bytes, ..Peer::unknown(Instant::now()) })
+        };
+        // A late message from the previous process must not have a higher revision.
+        let own = Arc::new(NodeMetadata { revision: born, ..NodeMetadata::default() });
+        let peers = Arc::new(text_limits.iter().map(peer).collect());
+        Self { own, negotiates_text_limit, peers, is_dirty: true, events: Vec::new() }
+    }
+
+    pub(super) fn text_limits(&self) -> BTreeMap<Arc<str>, usize> {
+        self.peers.iter().map(|(name, peer)| (Arc::clone(name), text_limit(peer))).collect()
+    }
+
+    pub(super) fn seed_state(&self, name: &str) -> SeedState {
+        let Some(peer) = self.peers.get(name).filter(|peer| peer.is_connected) else { return SeedState::Down };
+        let hops = peer.metadata.as_ref().and_then(|metadata| metadata.joining_hops);
+        hops.map_or(SeedState::Serving, SeedState::Joining)
     }
 
     pub(super) fn own(&self) -> Arc<NodeMetadata> {
@@ -59,7 +76,7 @@ impl Directory {
             if !peer.is_connected {
                 (peer.is_connected, peer.since) = (true, Instant::now());
             }
-            (peer.address, peer.metadata) = (address, metadata);
+            (peer.address, peer.metadata, peer.reported_text_bytes) = (address, metadata, 0);
         });
     }
 
@@ -72,7 +89,10 @@ impl Directory {
     }
 
     pub(super) fn on_metadata(&mut self, name: &Arc<str>, metadata: Arc<NodeMetadata>) {
-        self.update(name, |peer| peer.metadata = Some(metadata));
+        let known = self.peers.get(name).and_then(|peer| peer.metadata.as_ref());
+        if known.is_none_or(|known| known.revision <= metadata.revision) {
+            self.update(name, |peer| peer.metadata = Some(metadata));
+        }
     }
 
     fn update(&mut self, name: &Arc<str>, change: impl FnOnce(&mut Peer)) {
@@ -124,22 +144,28 @@ impl<T: Transport> PeerManager<T> {
         directory.track_members(&self.members, &self.name);
         let text_limit = directory.text_limit();
         let ready = status.readiness().is_ok();
+        let is_behind = status.replica().catch_up == CatchUp::Behind;
+        let is_joining = status.joining().is_some();
         let own = NodeMetadata {
             ready,
             labels: status.process().labels.clone(),
             text_bytes: status.text_bytes,
             peers_text_bytes: text_limit.as_ref().map_or(TEXT_BYTES_MAX, |(bytes, _)| *bytes),
             allowed_level: status.allowed_level,
+            revision: directory.own.revision,
+            cluster_ids: self.cluster.ids().clone(),
+            joining_hops: is_joining.then(|| self.joiner.hops()),
+            is_behind,
         };
         if *directory.own != own {
-            (directory.own, directory.own_revision) = (Arc::new(own), directory.own_revision + 1);
+            directory.own = Arc::new(NodeMetadata { revision: own.revision.saturating_add(1), ..own });
         }
         for peer in self.connections.values_mut().filter(|peer| !peer.is_legacy()) {
             // If the queue is full, the next call tries again.
-            if peer.metadata_revision != directory.own_revision
+            if peer.metadata_revision != directory.own.revision
                 && peer.control.try_send(encode(&ControlMessage::Metadata(directory.own()))).is_ok()
             {
-                peer.metadata_revision = directory.own_revision;
+                peer.metadata_revision = directory.own.revision;
             }
         }
         if std::mem::take(&mut directory.is_dirty) {

@@ -5,6 +5,7 @@
 
 mod address_book;
 mod clock_skew;
+mod cluster_id;
 mod connection;
 mod control;
 mod dialer;
@@ -12,6 +13,7 @@ mod eviction;
 mod handshake;
 mod join;
 mod metadata;
+mod state_file;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -30,7 +32,7 @@ use crate::counts::Counts;
 use crate::identity::Identity;
 use crate::protocol::{ControlMessage, Hello};
 use crate::replica::{Command, NetworkEvent};
-use crate::status::{Names, PeerStatus, Status, describe_clock_skew};
+use crate::status::{Names, PeerStatus, Status};
 use crate::transport::{CloseReason, Connection, Disconnect, Transport};
 
 /// The period of heartbeats and housekeeping.
@@ -47,6 +49,7 @@ const EVENT_QUEUE_CAPACITY: usize = 256;
 /// A request to the peer manager.
 #[derive(Debug)]
 pub(crate) enum PeerCommand {
+    /// Connects to a node on behalf of an operator. If it belongs to another cluster, the two merge.
     Connect(Target),
     List(oneshot::Sender<Vec<ConnectionInfo>>),
     /// Sends what is queued, closes all connections, and ends the task.
@@ -84,6 +87,9 @@ struct Established<C> {
     hello: Hello,
     is_outgoing: bool,
     since: Instant,
+    peer_clock: Option<clock_skew::ClockSample>,
+    /// The sample of the local clock that the peer has.
+    sent_clock: clock_skew::ClockSample,
     /// The revision of this node's metadata that the peer was last sent.
     metadata_revision: u64,
     packets_received: u64,
@@ -129,6 +135,8 @@ pub(crate) struct PeerManager<T: Transport> {
     event_queue: mpsc::Receiver<Event<T::Connection>>,
     address_book: address_book::AddressBook,
     address_sync: control::AddressSync,
+    cluster: cluster_id::ClusterId,
+    cluster_file: Option<state_file::ClusterFile>,
     joiner: join::Joiner,
     directory: metadata::Directory,
     eviction: eviction::Eviction,
@@ -136,7 +144,7 @@ pub(crate) struct PeerManager<T: Transport> {
 
 impl<T: Transport> PeerManager<T> {
     /// Publishes the initial status and starts dialing. `born` is the start time of this process, and `folder` is where
-    /// the address book is saved.
+    /// the address book and the cluster's identity are saved.
     pub(crate) fn new(
         config: &Config,
         transport: T,
@@ -148,6 +156,8 @@ impl<T: Transport> PeerManager<T> {
         let addresses = config.advertise.iter().copied().chain(transport.addresses()).collect();
         let live_nodes = if config.evict_after.is_some() { max_nodes.min(LIVE_NODES_WITH_EVICTION) } else { max_nodes };
         let (events, event_queue) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        let cluster_file = folder.as_deref().map(state_file::ClusterFile::open);
+        let saved = cluster_file.as_ref().map(|file| file.saved.clone()).unwrap_or_default();
         let mut manager = Self {
             name: Arc::clone(&config.name),
             wiring,
@@ -164,8 +174,10 @@ impl<T: Transport> PeerManager<T> {
             event_queue,
             address_book: address_book::AddressBook::open(Arc::clone(&config.name), born, addresses, folder),
             address_sync: control::AddressSync::new(),
+            cluster: cluster_id::ClusterId::new(config.cluster_name.clone(), &saved.ids),
+            cluster_file,
             joiner: join::Joiner::new(config.seeds.clone(), &config.name),
-            directory: metadata::Directory::new(config.negotiate_text_limit),
+            directory: metadata::Directory::new(config.negotiate_text_limit, born, &saved.text_bytes),
             eviction: eviction::Eviction::new(config.evict_after, config.clock.wall_us()),
         };
         manager.reconcile();
@@ -192,6 +204,7 @@ impl<T: Transport> PeerManager<T> {
                 _ = tick.tick() => {
                     self.probe_silent_peers();
                     self.sync_addresses();
+                    self.announce_clock_jump();
                     self.check_clock_skew();
                     self.measure_connections();
                     self.evict_unreachable();
@@ -199,7 +212,13 @@ impl<T: Transport> PeerManager<T> {
                 // The supervisor treats the end of this task as a failure of the node.
                 Some(Err(error)) = acceptor.join_next() => return tracing::error!("accepting connections failed: {error}"),
                 command = commands.recv() => match command {
-                    Some(PeerCommand::Connect(target)) => self.joiner.add(target),
+                    Some(PeerCommand::Connect(target)) => {
+                        if !self.connections.contains_key(&target.name) {
+                            self.cluster.invite(&target.name);
+                            self.dial_soon(&target.name);
+                        }
+                        self.joiner.add(target);
+                    }
                     Some(PeerCommand::List(reply)) => drop(reply.send(self.list())),
                     Some(PeerCommand::Stop) | None => return self.stop().await,
                 },
@@ -219,12 +238,15 @@ impl<T: Transport> PeerManager<T> {
                 self.send_unless_legacy(name, &ControlMessage::NotAMember);
             }
         }
+        self.create_cluster_id();
+        self.joiner.observe(|name| self.directory.seed_state(name));
         let (joining, is_seeking) = (self.joiner.progress(&replica), self.joiner.is_joining(&replica));
         self.wiring.publisher.send_if_modified(|status| {
             status.is_seeking_cluster = is_seeking;
             std::mem::replace(&mut status.joining, joining) != status.joining
         });
         self.exchange_metadata();
+        self.save_cluster_state();
         if let Some((peer, request)) = self.joiner.next_request(&replica, |name| self.connections.contains_key(name)) {
             match self.wiring.status.check_level_of(&peer) {
                 Ok(()) => self.send(&peer, &request),
@@ -272,18 +294,11 @@ impl<T: Transport> PeerManager<T> {
         (self.address_book.own().born, &*self.name) > (born, name)
     }
 
-    fn check_clock_skew(&self) {
-        let sample = |peer: &Established<_>| Some((peer.hello.clock_us?, peer.since.elapsed()));
-        let ahead_s = clock_skew::ahead_of_most_s(self.clock.wall_us(), self.connections.values().filter_map(sample));
-        let before_s = self.wiring.status.peers().clock_ahead_s;
-        if before_s.abs_diff(ahead_s) > 1 {
-            self.wiring.publisher.send_modify(|status| status.clock_ahead_s = ahead_s);
-        }
-        match (before_s, ahead_s) {
-            (0, 0) => {}
-            (0, _) => tracing::warn!("the clock of this machine is {}", describe_clock_skew(ahead_s)),
-            (_, 0) => tracing::info!("the clock of this machine agrees with most members again"),
-            _ => {}
+    fn save_cluster_state(&mut self) {
+        // A node that has connected to a cluster without joining it remains free to join another.
+        if let Some(file) = self.cluster_file.as_mut().filter(|_| self.members.len() > 1) {
+            let (ids, text_bytes) = (self.cluster.ids().clone(), self.directory.text_limits());
+            file.save(state_file::ClusterState { ids, text_bytes });
         }
     }
 
@@ -307,6 +322,13 @@ impl<T: Transport> PeerManager<T> {
     async fn stop(&mut self) {
         if let Some(saving) = self.address_sync.saving.take() {
             let _ = timeout(Duration::from_secs(1), saving).await;
+        }
+        // The first round waits for a write that may be outdated.
+        for _ in 0..2 {
+            self.save_cluster_state();
+            if let Some(file) = &mut self.cluster_file {
+                file.flush().await;
+            }
         }
         // Dropping the control queues lets each writer end once it has sent everything.
         let (connections, writers): (Vec<_>, Vec<_>) =

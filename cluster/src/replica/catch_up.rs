@@ -1,12 +1,13 @@
 //! Decides whether the local replica has caught up with the other members.
 //!
-//! Once caught up, a node stays so during a partition: both sides keep serving. Only a table that is full here and not
-//! elsewhere revokes it.
+//! Once caught up, a node stays so during a partition: both sides keep serving. It has to catch up again when
+//! it joins a cluster, and when it returns after a removal or after another process had its name. A table that is full here
+//! and not elsewhere also revokes it.
 
 use std::time::Duration;
 
-use rumormill_core::Member;
 use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Standing};
 use tokio::time::Instant;
 
 use crate::status::{CatchUp, Peer, PeerStatus};
@@ -17,9 +18,22 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that reaches nobody serves its own data after this time, since the others may never come back.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Why the node has to catch up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Started,
+    /// It was alone, so agreeing with another newcomer proves nothing.
+    Joined,
+    /// It was excluded for a while. The core only reports whether it has ever caught up, so a member has to agree again.
+    Returned,
+}
+
 #[derive(Debug)]
 pub(super) struct Tracker {
+    /// When the node began to catch up.
     started: Instant,
+    origin: Origin,
+    may_be_stale: bool,
     expected_members: usize,
     has_seen_expected: bool,
     has_caught_up: bool,
@@ -29,23 +43,50 @@ pub(super) struct Tracker {
 }
 
 /// What is known about another member.
+#[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 struct Other {
     is_connected: bool,
     has_caught_up: bool,
     agrees: bool,
     is_ready: bool,
+    is_behind: bool,
+    /// A message has arrived since this node began to catch up.
+    was_heard: bool,
 }
 
 impl Tracker {
     pub(super) fn new(expected_members: usize) -> Self {
         Self {
             started: Instant::now(),
+            origin: Origin::Started,
+            may_be_stale: false,
             expected_members,
             has_seen_expected: false,
             has_caught_up: false,
             rejected: 0,
             is_missing_entries: false,
         }
+    }
+
+    /// Makes the node catch up again.
+    pub(super) fn restart(&mut self, origin: Origin) {
+        if self.has_caught_up || self.origin != Origin::Returned {
+            self.origin = origin;
+        }
+        (self.started, self.has_caught_up) = (Instant::now(), false);
+    }
+
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.has_caught_up
+    }
+
+    pub(super) fn is_returning(&self) -> bool {
+        self.origin == Origin::Returned
+    }
+
+    /// See [`ReplicaStatus::may_be_stale`](crate::status::ReplicaStatus::may_be_stale).
+    pub(super) fn may_be_stale(&self) -> bool {
+        self.may_be_stale
     }
 
     /// O(members).
@@ -56,22 +97,26 @@ impl Tracker {
         is_connected: impl Fn(&str) -> bool,
         now: rumormill_core::Instant,
     ) -> CatchUp {
+        let uptime = self.started.elapsed();
         let members = member.replica().causality.members.ranks().iter();
         let others = members.filter(|node| *node != member.me()).map(|node| {
             // In a quiescent cluster, agreement is mostly learned from third parties.
-            let agrees = member.standing(node, now).agrees;
+            let Standing { agrees, heard_ms, .. } = member.standing(node, now);
+            let peer = peers.peers.get(member.id(node));
             Other {
                 is_connected: is_connected(member.id(node)),
                 has_caught_up: agrees || member.has_caught_up_with(node),
                 agrees,
-                is_ready: peers.peers.get(member.id(node)).is_some_and(Peer::is_ready),
+                is_ready: peer.is_some_and(Peer::is_ready),
+                is_behind: peer.and_then(|peer| peer.metadata.as_ref()).is_some_and(|metadata| metadata.is_behind),
+                was_heard: heard_ms.is_some_and(|ms| u128::from(ms) <= uptime.as_millis()),
             }
         });
         let others: Vec<_> = others.collect();
         if peers.joining.is_some() && others.is_empty() {
             return CatchUp::Behind;
         }
-        self.judge(&others, member.stats().refused_full, self.started.elapsed())
+        self.judge(&others, member.stats().refused_full, uptime)
     }
 
     fn judge(&mut self, others: &[Other], rejected: u64, uptime: Duration) -> CatchUp {
@@ -80,15 +125,27 @@ impl Tracker {
         if !self.has_seen_expected {
             return CatchUp::TooFewMembers { expected: self.expected_members };
         }
-        if !self.has_caught_up {
-            let has_enough_connections = connected().count() == others.len()
+        if !self.has_caught_up || self.may_be_stale {
+            let has_all_connections = connected().count() == others.len();
+            let can_vouch = |other: &Other| self.origin == Origin::Started || !other.is_behind;
+            let has_enough_connections = has_all_connections
                 || connected().any(|other| other.is_ready)
-                || uptime >= CONNECT_TIMEOUT && connected().next().is_some();
-            let is_isolated = connected().next().is_none() && uptime >= ISOLATION_TIMEOUT;
-            if is_isolated && !others.is_empty() {
-                tracing::warn!("no other member was reached for {} s; serving local data", ISOLATION_TIMEOUT.as_secs());
+                || uptime >= CONNECT_TIMEOUT && connected().any(can_vouch);
+            let is_receiving = connected().any(|other| !other.has_caught_up);
+            let is_confirmed = !self.is_returning()
+                || others.is_empty()
+                || connected()
+                    .any(|other| other.agrees && other.was_heard && (has_all_connections || can_vouch(other)));
+            let is_current = has_enough_connections && !is_receiving && is_confirmed;
+            let gives_up = !is_current && !is_receiving && uptime >= ISOLATION_TIMEOUT;
+            if gives_up && !self.has_caught_up {
+                let seconds = ISOLATION_TIMEOUT.as_secs();
+                tracing::warn!(
+                    "not caught up with any member after {seconds} s; serving local data, which may be stale"
+                );
             }
-            self.has_caught_up = is_isolated || has_enough_connections && connected().all(|other| other.has_caught_up);
+            self.has_caught_up |= is_current || gives_up;
+            self.may_be_stale = self.has_caught_up && !is_current;
         }
         // A member that agrees has the same state, so nothing is missing.
         self.is_missing_entries =
@@ -106,9 +163,16 @@ impl Tracker {
 mod tests {
     use super::*;
 
-    const NEW: Other = Other { is_connected: true, has_caught_up: false, agrees: false, is_ready: false };
-    const SAME: Other = Other { is_connected: true, has_caught_up: true, agrees: true, is_ready: false };
-    const DOWN: Other = Other { is_connected: false, has_caught_up: false, agrees: false, is_ready: false };
+    const DOWN: Other = Other {
+        is_connected: false,
+        has_caught_up: false,
+        agrees: false,
+        is_ready: false,
+        is_behind: false,
+        was_heard: false,
+    };
+    const NEW: Other = Other { is_connected: true, ..DOWN };
+    const SAME: Other = Other { has_caught_up: true, agrees: true, was_heard: true, ..NEW };
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
@@ -136,6 +200,29 @@ mod tests {
         let mut tracker = Tracker::new(1);
         assert_eq!(tracker.judge(&[DOWN], 0, 29 * SECOND), CatchUp::Behind);
         assert_eq!(tracker.judge(&[DOWN], 0, 30 * SECOND), CatchUp::Done);
+        assert!(tracker.may_be_stale());
+        assert_eq!(tracker.judge(&[NEW], 0, 40 * SECOND), CatchUp::Done);
+        assert!(tracker.may_be_stale());
+        assert_eq!(tracker.judge(&[SAME], 0, 41 * SECOND), CatchUp::Done);
+        assert!(!tracker.may_be_stale());
+    }
+
+    #[test]
+    fn two_newcomers_that_lose_their_seed_do_not_vouch_for_each_other() {
+        let mut tracker = Tracker::new(1);
+        tracker.restart(Origin::Joined);
+        assert_eq!(tracker.judge(&[Other { is_behind: true, ..SAME }, DOWN], 0, 9 * SECOND), CatchUp::Behind);
+        assert_eq!(tracker.judge(&[SAME, DOWN], 0, 9 * SECOND), CatchUp::Done);
+    }
+
+    #[test]
+    fn a_node_that_returns_needs_a_new_agreement() {
+        let mut tracker = Tracker::new(1);
+        assert_eq!(tracker.judge(&[SAME], 0, SECOND), CatchUp::Done);
+        tracker.restart(Origin::Returned);
+        assert_eq!(tracker.judge(&[Other { was_heard: false, ..SAME }], 0, SECOND), CatchUp::Behind);
+        assert_eq!(tracker.judge(&[Other { agrees: false, ..SAME }], 0, SECOND), CatchUp::Behind);
+        assert_eq!(tracker.judge(&[SAME], 0, SECOND), CatchUp::Done);
     }
 
     #[test]

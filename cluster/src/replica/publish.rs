@@ -6,19 +6,25 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::Replica;
+use super::catch_up::Origin;
 use crate::status::CatchUp;
 
 impl Replica {
     pub(super) fn apply_events(&mut self) {
-        let (me, mut was_removed) = (&*self.status.name, false);
+        let (me, mut was_removed, mut was_admitted) = (&*self.status.name, false, false);
         self.keyspace.apply_events(&mut self.node, |node, is_in, author| {
             tracing::debug!("{node} is {} a member", if is_in { "now" } else { "no longer" });
             // Otherwise a node that was alone would not contact the new member for a second.
             self.needs_gossip_round |= is_in && author == me;
             was_removed |= !is_in && node == me && author != me;
+            was_admitted |= is_in && author != me;
         });
+        if was_admitted && self.status.replica().members.len() <= 1 {
+            self.catch_up.restart(Origin::Joined);
+        }
         if was_removed && self.node.member().is_some_and(|member| !member.replica().is_retired()) {
             tracing::warn!("this node was evicted while it was unreachable; it has rejoined with all of its data");
+            self.catch_up.restart(Origin::Returned);
         }
     }
 
@@ -29,7 +35,9 @@ impl Replica {
         let Some(member) = self.node.member_mut().filter(|_| is_behind) else { return };
         let connected = self.outbox.peers().filter_map(|name| member.replica().causality.members.find(name));
         let (done, rest): (Vec<_>, Vec<_>) = connected.partition(|peer| member.has_caught_up_with(*peer));
-        if !done.is_empty() {
+        if self.catch_up.is_returning() {
+            done.into_iter().chain(rest).for_each(|peer| member.copy_now_to(peer));
+        } else if !done.is_empty() {
             rest.into_iter().for_each(|peer| member.copy_now_to(peer));
         }
     }
@@ -44,10 +52,14 @@ impl Replica {
         if !status.members.iter().map(|name| &**name).eq(member.members()) {
             status.members = Arc::new(member.members().map(Arc::from).collect());
         }
-        if is_tick || status.catch_up != CatchUp::Done {
+        if self.status.peers().is_replaced || before.is_retired && !status.is_retired {
+            self.catch_up.restart(Origin::Returned);
+        }
+        if is_tick || status.catch_up != CatchUp::Done || !self.catch_up.has_caught_up() {
             let peers = self.status.peers().clone();
             let is_connected = |name: &str| self.outbox.is_connected(name);
             status.catch_up = self.catch_up.update(member, &peers, is_connected, self.clock.now().at);
+            status.may_be_stale = self.catch_up.may_be_stale();
         }
         if is_tick && self.tracks_in_sync {
             let (now, members) = (self.clock.now().at, &member.replica().causality.members);

@@ -39,6 +39,8 @@ pub struct ReplicaStatus {
     /// The last disk write failed for lack of space.
     pub is_disk_full: bool,
     pub catch_up: CatchUp,
+    /// The node has stopped waiting to catch up, and no member has confirmed its data since.
+    pub may_be_stale: bool,
     /// Members known to have the same state as this node. Only maintained for the library.
     pub in_sync: Names,
     /// Since when a local write has not been replicated to any other member.
@@ -71,7 +73,7 @@ pub struct Peer {
     pub round_trip_us: Option<u64>,
     /// The last metadata received from the peer. Version 0.1.0 sends none.
     pub metadata: Option<Arc<NodeMetadata>>,
-    /// Lower bound on the peer's string limit, as reported by other peers.
+    /// Lower bound on the peer's string limit, as reported by other peers or saved by the previous process.
     pub reported_text_bytes: usize,
 }
 

@@ -71,6 +71,12 @@ impl Status {
         if self.process().is_application_ready { Ok(()) } else { Err(NotReady::Application) }
     }
 
+    /// Whether the node serves without having caught up with the members or seeds that it knows of.
+    pub fn may_be_stale(&self) -> bool {
+        let is_seeking_cluster = self.peers().is_seeking_cluster;
+        is_seeking_cluster || self.replica().may_be_stale
+    }
+
     /// The part of readiness that decides whether the node can accept writes.
     pub(crate) fn health(&self) -> Result<(), NotReady> {
         if self.peers().is_replaced {

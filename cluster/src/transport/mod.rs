@@ -62,6 +62,12 @@ close_reasons! {
     NewKey = 7 "the node has another secret, and makes its links anew",
     /// The peer did not answer any probe.
     Silent = 8 "nothing was heard on the link",
+    /// The two nodes have different cluster identities.
+    OtherCluster = 9 "the nodes belong to different clusters; `ctl join` merges them, including their data",
+    /// The two nodes have different cluster names.
+    OtherClusterName = 10 "the nodes belong to different clusters: their --cluster-name differs",
+    /// The node has no cluster identity yet, and the peer is not one of its seeds.
+    TryingSeeds = 11 "the node is still trying to join through its own seeds",
 }
 
 impl CloseReason {

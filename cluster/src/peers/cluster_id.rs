@@ -1,0 +1,148 @@
+//! The identity of the cluster, which keeps clusters that share a secret from merging by accident.
+//!
+//! An identity is a set of ids, and two nodes are in the same cluster if their sets overlap. Connected nodes take the
+//! union of their sets, so the handshake is the only place that decides. A merged cluster keeps the ids of both parts, and
+//! therefore still recognizes members that were down during the merge.
+//!
+//! A node that has always been alone has no identity, because it may be a member that has lost its data. Released
+//! versions have none either, and are never refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+use super::PeerManager;
+use super::dialer::random_fraction;
+use crate::counts::Count;
+use crate::protocol::{CLUSTER_IDS_MAX, ClusterClaim, Hello, MISSING_MAX};
+use crate::transport::{CloseReason, Disconnect, Transport};
+
+/// Diskless members that restart together form a new cluster before the surviving members dial them. For this long, which
+/// covers two dials and their backoffs, the survivors can reclaim them.
+const RECLAIM_WINDOW: Duration = Duration::from_mins(1);
+/// How long a join command waits for its node to connect.
+const INVITATION_TIMEOUT: Duration = Duration::from_mins(10);
+const INVITATIONS_MAX: usize = 256;
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct ClusterId {
+    name: Option<Arc<str>>,
+    /// The upper half of an id is its creation time in seconds since 1970, and the lower half is random.
+    ids: BTreeSet<u64>,
+    /// The nodes that an operator has asked to join, whatever their cluster.
+    invitations: BTreeMap<Arc<str>, Instant>,
+    warned_at: Option<Instant>,
+}
+
+fn name_hash(name: &str) -> u32 {
+    Sha256::digest(name).first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes))
+}
+
+impl ClusterId {
+    pub(super) fn new(name: Option<Arc<str>>, saved: &BTreeSet<u64>) -> Self {
+        let ids = saved.iter().copied().take(CLUSTER_IDS_MAX).collect();
+        Self { name, ids, invitations: BTreeMap::new(), warned_at: None }
+    }
+
+    pub(super) fn ids(&self) -> &BTreeSet<u64> {
+        &self.ids
+    }
+
+    /// Adds the ids of a connected peer.
+    pub(super) fn adopt(&mut self, ids: &BTreeSet<u64>) {
+        if !ids.is_subset(&self.ids) {
+            let before = self.ids.first().copied();
+            self.ids = self.ids.union(ids).copied().take(CLUSTER_IDS_MAX).collect();
+            if let Some(id) = self.ids.first().filter(|id| Some(**id) != before) {
+                tracing::info!("the cluster's id is {id:016x}");
+            }
+        }
+    }
+
+    /// Allows the next connection with this node to merge two clusters.
+    pub(super) fn invite(&mut self, name: &Arc<str>) {
+        self.invitations.retain(|_, at| at.elapsed() < INVITATION_TIMEOUT);
+        if self.invitations.len() < INVITATIONS_MAX {
+            self.invitations.insert(Arc::clone(name), Instant::now());
+        }
+    }
+
+    fn is_invited(&self, name: &str) -> bool {
+        self.invitations.get(name).is_some_and(|at| at.elapsed() < INVITATION_TIMEOUT)
+    }
+
+    /// Returns whether the connection merges two clusters.
+    pub(super) fn on_connected(&mut self, hello: &Hello) -> bool {
+        self.invitations.remove(&hello.entry.name);
+        let Some(claim) = hello.cluster.as_ref().filter(|claim| !claim.ids.is_empty()) else { return false };
+        let is_merge = !self.ids.is_empty() && self.ids.is_disjoint(&claim.ids);
+        self.adopt(&claim.ids);
+        is_merge
+    }
+}
+
+impl<T: Transport> PeerManager<T> {
+    /// The part of the `Hello` that identifies this node's cluster.
+    pub(super) fn cluster_claim(&self, to: &str) -> ClusterClaim {
+        let missing = self.members.iter().filter(|name| **name != self.name && !self.connections.contains_key(*name));
+        ClusterClaim {
+            name: self.cluster.name.clone(),
+            ids: self.cluster.ids.clone(),
+            merge: self.cluster.is_invited(to),
+            missing: missing.take(MISSING_MAX).map(|name| name_hash(name)).collect(),
+        }
+    }
+
+    /// Decides whether a peer may connect.
+    pub(super) fn check_cluster(&self, hello: &Hello) -> Result<(), CloseReason> {
+        let (peer, own) = (&hello.entry.name, &self.cluster);
+        let Some(claim) = &hello.cluster else { return Ok(()) };
+        if own.name.as_ref().zip(claim.name.as_ref()).is_some_and(|(own, theirs)| own != theirs) {
+            return Err(CloseReason::OtherClusterName);
+        }
+        if claim.ids.is_empty() || claim.merge || own.is_invited(peer) || !own.ids.is_disjoint(&claim.ids) {
+            return Ok(());
+        }
+        if !own.ids.is_empty() {
+            return if self.is_reclaimed_by(claim) { Ok(()) } else { Err(CloseReason::OtherCluster) };
+        }
+        // The seeds decide which cluster this node joins. Another cluster may know its name and address by chance.
+        let is_expected = self.members.contains(peer) || self.joiner.names().any(|seed| seed == peer);
+        if is_expected || !self.joiner.is_trying_seeds() { Ok(()) } else { Err(CloseReason::TryingSeeds) }
+    }
+
+    /// Counts and logs a connection with another cluster, whichever side has refused it.
+    pub(super) fn on_other_cluster(&mut self, peer: &str, why: &Disconnect) {
+        self.counts.one(Count::OtherCluster);
+        if self.cluster.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            tracing::warn!("the connection with {peer} was refused: {why}");
+            self.cluster.warned_at = Some(Instant::now());
+        }
+    }
+
+    /// Whether this cluster has just formed, and consists only of members that the peer is missing.
+    fn is_reclaimed_by(&self, claim: &ClusterClaim) -> bool {
+        let now_s = self.clock.wall_us() / 1_000_000;
+        self.cluster.ids.iter().all(|id| now_s.abs_diff(id >> 32) < RECLAIM_WINDOW.as_secs())
+            && self.members.iter().all(|name| claim.missing.contains(&name_hash(name)))
+    }
+
+    /// Gives a new or upgraded cluster its identity. Only the first member does, and only while it is connected to all
+    /// others, so that the two sides of a partition cannot create different ids.
+    pub(super) fn create_cluster_id(&mut self) {
+        let has_support = |name| self.connections.get(name).is_some_and(|peer| peer.hello.cluster.is_some());
+        if self.cluster.ids.is_empty()
+            && self.members.len() > 1
+            && self.members.first() == Some(&self.name)
+            && self.members.iter().skip(1).all(has_support)
+        {
+            let random = (random_fraction() * f64::from(u32::MAX)) as u64;
+            self.cluster.adopt(&[(self.clock.wall_us() / 1_000_000) << 32 | random].into());
+        }
+    }
+}

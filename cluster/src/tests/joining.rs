@@ -1,0 +1,273 @@
+//! Cluster identity and readiness, with tokio's paused clock.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rumormill_core::storage::Limits;
+use rumormill_store::node::Disk;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::{Cluster, Guest, Node, all_have, in_seconds, key, targets, until};
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::counts::Count;
+use crate::protocol::{ControlMessage, HELLO_BYTES_MAX, encode};
+use crate::supervisor::Shutdown;
+use crate::transport::{Connection as _, Transport as _};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_mins(1);
+
+/// A network whose wall clock follows tokio's, and a data directory for nodes that ask for one.
+struct Site {
+    cluster: Cluster,
+    clock: Clock,
+    folder: PathBuf,
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.folder);
+    }
+}
+
+impl Site {
+    fn new(name: &str) -> Self {
+        let folder = std::env::temp_dir().join(format!("rumormill-joining-{}-{name}", std::process::id()));
+        Self { cluster: Cluster::default(), clock: Clock::simulated(in_seconds(0)), folder }
+    }
+
+    fn start_with(&self, name: &str, seeds: &[&str], change: impl FnOnce(&mut Config)) -> Node {
+        self.cluster.network.heal(key(name));
+        self.cluster.start_with(name, seeds, |config| {
+            config.clock = Clock::simulated(self.clock.wall_us());
+            change(config);
+        })
+    }
+
+    fn start(&self, name: &str, seeds: &[&str]) -> Node {
+        self.start_with(name, seeds, |_| {})
+    }
+
+    fn start_on_disk(&self, name: &str, seeds: &[&str]) -> Node {
+        self.start_with(name, seeds, |config| {
+            config.disk = Disk::new(Some(self.folder.clone()));
+            let limits = config.core.limits.unwrap();
+            config.core.limits =
+                Some(Limits { text_bytes: 1_000, payload_bytes: 8_000, store_text_bytes: 1 << 20, ..limits });
+        })
+    }
+
+    /// Starts a cluster on disks that stores one value.
+    async fn form<const N: usize>(&self, names: [&str; N], value: i64) -> [Node; N] {
+        let nodes = names.map(|name| self.start_on_disk(name, &names[..1]));
+        all_have(&nodes.each_ref(), &names, &[]).await;
+        nodes[0].add(value).await;
+        all_have(&nodes.each_ref(), &names, &[value]).await;
+        sleep(5 * SECOND).await;
+        nodes
+    }
+
+    async fn kill(&self, node: &Node) {
+        self.cluster.network.kill(key(node.handle.name()));
+        node.supervisor.shut_down(Shutdown::Kill);
+        node.handle.status().stopped().await.unwrap_err();
+    }
+}
+
+fn is_ready(node: &Node) -> bool {
+    node.handle.status().readiness().is_ok()
+}
+
+/// The node's values at the moment when it becomes ready.
+async fn values_when_ready(node: &Node) -> Vec<i64> {
+    let (mut status, started) = (node.handle.status().clone(), Instant::now());
+    while !is_ready(node) {
+        tokio::time::timeout_at(started + MINUTE, status.changed()).await.expect("it becomes ready").unwrap();
+    }
+    assert!(!status.may_be_stale());
+    node.values().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_a_dead_members_name_and_address_does_not_merge_two_clusters() {
+    let site = Site::new("reuse");
+    let [one, two, three] = site.form(["n1", "n2", "n3"], 1).await;
+    site.kill(&two).await;
+    let staging = site.start("n4", &[]);
+    staging.add(4).await;
+    let two = site.start("n2", &["n4"]);
+    sleep(MINUTE).await;
+    // The identity survives a restart.
+    site.kill(&one).await;
+    site.kill(&three).await;
+    let one = site.start_on_disk("n1", &[]);
+    sleep(MINUTE).await;
+    assert_eq!((one.values().await, two.values().await), (vec![1], vec![4]));
+    assert_eq!(two.members(), ["n2", "n4"]);
+    assert!(one.counts.get(Count::OtherCluster) > 0 && two.counts.get(Count::OtherCluster) > 0);
+    assert!(one.handle.connections().await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_seed_in_another_cluster_is_refused_until_an_operator_joins_it() {
+    let site = Site::new("merge");
+    let [one, two] = site.form(["n1", "n2"], 1).await;
+    let [three, four] = site.form(["n3", "n4"], 3).await;
+    site.kill(&two).await;
+    let two = site.start_on_disk("n2", &["n3"]);
+    sleep(MINUTE).await;
+    assert_eq!((two.values().await, three.values().await), (vec![1], vec![3]));
+    // A member that is down during the merge is still recognized.
+    site.kill(&four).await;
+    one.handle.connect(targets(&["n3"]).remove(0)).await.unwrap();
+    let all = ["n1", "n2", "n3", "n4"];
+    all_have(&[&one, &two, &three], &all, &[1, 3]).await;
+    sleep(MINUTE).await;
+    site.kill(&three).await;
+    let four = site.start_on_disk("n4", &[]);
+    all_have(&[&four], &all, &[1, 3]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn different_cluster_names_never_connect_and_a_missing_one_does() {
+    let site = Site::new("names");
+    let start = |name, cluster: Option<&str>| {
+        site.start_with(name, &["n1"], |config| config.cluster_name = cluster.map(Into::into))
+    };
+    let (one, two) = (start("n1", Some("production")), start("n2", Some("staging")));
+    let (three, four) = (start("n3", Some("production")), start("n4", None));
+    one.handle.connect(targets(&["n2"]).remove(0)).await.unwrap();
+    sleep(MINUTE).await;
+    all_have(&[&one, &three, &four], &["n1", "n3", "n4"], &[]).await;
+    let why = two.handle.status().readiness().unwrap_err().to_string();
+    assert!(why.contains("--cluster-name differs"), "{why}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn diskless_members_that_restart_together_return_to_the_survivor() {
+    let site = Site::new("reclaim");
+    let [one, two, three] = site.form(["n1", "n2", "n3"], 1).await;
+    site.cluster.network.cut_off(key("n3"));
+    site.kill(&one).await;
+    site.kill(&two).await;
+    let (one, two) = (site.start("n1", &[]), site.start("n2", &["n1"]));
+    all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+    sleep(5 * SECOND).await;
+    site.cluster.network.heal(key("n3"));
+    all_have(&[&one, &two, &three], &["n1", "n2", "n3"], &[1]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_diskless_member_whose_seed_is_down_returns_through_another_member() {
+    let site = Site::new("dead-seed");
+    let [one, two, _three] = site.form(["n1", "n2", "n3"], 1).await;
+    site.kill(&one).await;
+    site.kill(&two).await;
+    assert_eq!(values_when_ready(&site.start("n2", &["n1"])).await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_without_an_identity_gets_one_when_all_members_are_connected() {
+    let site = Site::new("upgrade");
+    let names = ["n1", "n2", "n3"];
+    for node in site.form(names, 1).await {
+        site.kill(&node).await;
+    }
+    let file = |name: &str| site.folder.join(name).join("cluster.json");
+    for name in names {
+        std::fs::remove_file(file(name)).unwrap();
+    }
+    let ids =
+        |name| serde_json::from_slice::<serde_json::Value>(&std::fs::read(file(name)).unwrap()).unwrap()["ids"].take();
+    let _first = ["n1", "n2"].map(|name| site.start_on_disk(name, &[]));
+    sleep(10 * SECOND).await;
+    assert_eq!(ids("n1"), json!([]));
+    let _last = site.start_on_disk("n3", &[]);
+    sleep(10 * SECOND).await;
+    assert_eq!(ids("n1").as_array().unwrap().len(), 1);
+    assert_eq!(names.map(ids), [(); 3].map(|()| ids("n1")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn newcomers_wait_for_their_seed_instead_of_joining_each_other() {
+    let lists: [[&[&str]; 3]; 2] = [[&["n9", "n1", "n2", "n3"]; 3], [&["n2"], &["n3"], &["n9"]]];
+    for [first, second, third] in lists {
+        let site = Site::new("slow-seed");
+        let seed = site.start("n9", &[]);
+        seed.add(9).await;
+        site.cluster.network.cut_off(key("n9"));
+        let nodes = [site.start("n1", first), site.start("n2", second), site.start("n3", third)];
+        sleep(MINUTE).await;
+        assert!(!nodes.iter().any(is_ready));
+        site.cluster.network.heal(key("n9"));
+        assert_eq!(futures_util::future::join_all(nodes.iter().map(values_when_ready)).await, [[9]; 3]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_only_list_each_other_form_one_cluster() {
+    let lists: [[&[&str]; 3]; 2] = [[&["n2", "n3"], &["n1", "n3"], &["n1", "n2"]], [&["n2"], &["n3"], &["n1"]]];
+    for [first, second, third] in lists {
+        let site = Site::new("cycle");
+        let nodes = [site.start("n1", first), site.start("n2", second), site.start("n3", third)];
+        all_have(&nodes.each_ref(), &["n1", "n2", "n3"], &[]).await;
+        until("all are ready", async || nodes.iter().all(is_ready)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_has_left_and_returns_is_ready_only_with_the_writes_that_it_missed() {
+    let site = Site::new("removed");
+    let [one, two] = site.form(["n1", "n2"], 1).await;
+    assert_eq!(two.ask(json!({"type": "leave"})).await["type"], "leave_ok");
+    until("it has left", async || two.members() == ["n2"]).await;
+    sleep(5 * SECOND).await;
+    one.add(2).await;
+    site.cluster.network.set_latency(SECOND / 10);
+    assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
+    assert_eq!(values_when_ready(&two).await, [1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_whose_clone_has_exited_is_ready_only_with_the_writes_that_it_missed() {
+    let site = Site::new("clone");
+    let [one, two] = site.form(["n1", "n2"], 1).await;
+    let clone = site.start("n2", &["n1"]);
+    until("the original knows", async || !is_ready(&two)).await;
+    one.add(2).await;
+    assert_eq!(values_when_ready(&clone).await, [1, 2]);
+    sleep(5 * SECOND).await;
+    clone.stop().await;
+    site.cluster.network.set_latency(SECOND / 10);
+    assert_eq!(values_when_ready(&two).await, [1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_restarts_alone_may_be_stale_and_remembers_its_peers_limits() {
+    let site = Site::new("alone");
+    for node in site.form(["n1", "n2"], 1).await {
+        site.kill(&node).await;
+    }
+    let one = site.start_on_disk("n1", &[]);
+    until("it is ready", async || is_ready(&one)).await;
+    assert!(one.handle.status().may_be_stale());
+    let written = one.ask(json!({"type": "write", "key": "k", "value": "x".repeat(300)})).await;
+    assert_eq!(written["type"], "write_ok", "{written}");
+    let _two = site.start_on_disk("n2", &[]);
+    until("it has caught up", async || !one.handle.status().may_be_stale()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_clock_sample_replaces_that_of_the_handshake() {
+    let site = Site::new("clock");
+    let one = site.start("n1", &[]);
+    let guest = Guest::new(&site.cluster, key("n2"));
+    let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
+    link.send_reliable(Guest::hello_at("n2", 1, Some(in_seconds(3_600)))).await.unwrap();
+    link.receive_first(HELLO_BYTES_MAX).await.unwrap();
+    until("the skew shows", async || one.handle.status().peers().clock_ahead_s < 0).await;
+    link.send_reliable(encode(&ControlMessage::Clock { us: site.clock.wall_us() }).into()).await.unwrap();
+    until("the skew is gone", async || one.handle.status().peers().clock_ahead_s == 0).await;
+}
