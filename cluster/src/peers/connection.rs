@@ -140,7 +140,7 @@ impl<T: Transport> PeerManager<T> {
         self.schedule_redial(name, peer.hello.entry.born);
         match why {
             Disconnect::Closed(CloseReason::Replaced) => tracing::error!("{name} has closed the connection: {why}"),
-            _ => tracing::info!("the connection to {name} has closed: {why}"),
+            _ => tracing::info!("disconnected from {name}: {why}"),
         }
     }
 

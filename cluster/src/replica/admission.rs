@@ -31,7 +31,7 @@ impl Replica {
             return Ok(());
         }
         if !is_member {
-            tracing::info!("{peer} joins");
+            tracing::info!("admitting {peer} to the cluster");
         }
         member.admit_session(now, peer, session).map_err(|why| why.to_string())
     }
