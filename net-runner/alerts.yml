@@ -1,4 +1,5 @@
-# Alerting rules for Prometheus. They expect a scrape job whose name contains "rumormill", for up.
+# Alerting rules for Prometheus. They expect one scrape job per cluster, with "rumormill" in its name.
+# Test: promtool test rules testing/campaigns/service/alerts-test.yml
 groups:
   - name: rumormill
     rules:
@@ -6,28 +7,40 @@ groups:
         expr: up{job=~".*rumormill.*"} == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is not responding"
       - alert: RumormillUnhealthy
         expr: rumormill_healthy == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} cannot do its work: its /health says why"
+          summary: "{{ $labels.instance }} is unhealthy: see its /health"
       - alert: RumormillMemberUnreachable
-        expr: rumormill_links < rumormill_members - 1
+        # A node that started after a member shut down cannot know why it is gone, so the highest count in the job applies.
+        expr: >
+          rumormill_members - 1 - rumormill_links
+          > on (job) group_left max by (job) (rumormill_departed_members or 0 * rumormill_members)
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} does not reach all members: `ctl members` shows which"
+          summary: "{{ $labels.instance }} cannot reach all members: see `ctl members`"
       - alert: RumormillTableFull
         expr: rumormill_free{table=~".*_bytes"} < 256 or rumormill_free{table!~".*_bytes"} == 0
         annotations:
-          summary: "{{ $labels.instance }}: {{ $labels.table }} is full, and writes are refused"
+          summary: "{{ $labels.instance }}: {{ $labels.table }} is full, and writes are rejected"
+      - alert: RumormillTableNearlyFull
+        expr: rumormill_used / rumormill_capacity >= 0.8
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $labels.table }} is {{ $value | humanizePercentage }} full"
+      - alert: RumormillWritesRejected
+        expr: increase(rumormill_refused_full_writes_total[5m]) > 0
+        annotations:
+          summary: "{{ $labels.instance }} rejects writes because its {{ $labels.kind }} is full"
       - alert: RumormillTableFillsUp
         expr: predict_linear(rumormill_free[6h], 86400) < 0
         for: 30m
         annotations:
-          summary: "{{ $labels.instance }}: {{ $labels.table }} is full within a day if it grows on like this"
+          summary: "{{ $labels.instance }}: {{ $labels.table }} will be full within a day at this rate"
       - alert: RumormillClockAhead
-        expr: rumormill_clock_ahead_seconds > 0
+        expr: rumormill_clock_ahead_seconds != 0
         for: 5m
         annotations:
-          summary: "The clock of {{ $labels.instance }} is {{ $value }} s ahead of most others"
+          summary: "The clock of {{ $labels.instance }} is off by {{ $value }} s from most other members"

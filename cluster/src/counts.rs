@@ -65,6 +65,9 @@ counts! {
     HttpBroken = http_requests "broken",
     /// Requests rejected by the origin check.
     HttpForeign = http_requests "foreign",
+    /// Clients' writes that were rejected for lack of capacity.
+    StoreFull = refused_full_writes "store",
+    SetFull = refused_full_writes "set",
     /// Time spent in disk writes. `/metrics` reports it in seconds.
     DiskMicros = disk_write_seconds "synced",
 }

@@ -38,6 +38,22 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     duration.ok_or_else(|| format!("{text:?} is too long a duration"))
 }
 
+/// Parses an option that is named after milliseconds, so that a bare number is milliseconds.
+///
+/// # Errors
+/// The text is not a duration, or not a whole number of milliseconds.
+pub fn parse_millis(text: &str) -> Result<u64, String> {
+    if !text.trim_end().ends_with(|char: char| char.is_ascii_alphabetic()) {
+        return text
+            .trim()
+            .parse()
+            .map_err(|_| format!("{text:?} must be whole milliseconds or have a unit, such as 2s"));
+    }
+    let duration = Some(parse_duration(text)?).filter(|duration| duration.subsec_nanos() % 1_000_000 == 0);
+    let ms = duration.ok_or_else(|| format!("{text:?} is not a whole number of milliseconds"))?.as_millis();
+    ms.try_into().map_err(|_| format!("{text:?} is too long a duration"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -59,6 +75,14 @@ mod tests {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
         assert_eq!(parse_duration(&u64::MAX.to_string()), Ok(Duration::from_secs(u64::MAX)));
+    }
+
+    #[test]
+    fn a_bare_number_is_milliseconds_where_the_option_says_so() {
+        assert_eq!(["250", "250ms", "0.25s"].map(parse_millis), [Ok(250), Ok(250), Ok(250)]);
+        for text in ["1.5", "1.5ms", "-1", "", &format!("{}s", u64::MAX)] {
+            assert!(parse_millis(text).is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub fn check_name(name: &str) -> Result<(), BadIdentity> {
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain) {
         return Ok(());
     }
-    bad(format!("{name:?} cannot be the name of a node: it has 1 to {NAME_BYTES_MAX} letters, digits, -, _ and ."))
+    bad(format!("{name:?} is not a valid node name: use 1 to {NAME_BYTES_MAX} letters, digits, -, _ and ."))
 }
 
 /// This node's key, and the source of the other nodes' public keys.
@@ -58,7 +58,11 @@ pub struct Identity {
 #[derive(PartialEq, Eq)]
 enum Others {
     /// Keys are derived from the shared secrets. There are several during a rotation, and this node uses the first.
-    Derived(Vec<String>),
+    Derived {
+        secrets: Vec<String>,
+        /// The whole text, if version 0.1.1 reads it as one secret because it has comments or CR line ends.
+        unsplit: Option<String>,
+    },
     Listed(BTreeMap<String, Key>),
 }
 
@@ -71,21 +75,22 @@ impl Debug for Identity {
 
 impl Identity {
     /// The identity of the node `name` in a cluster with a shared secret. `secret` may have several lines from
-    /// [`new_secret`]: the node uses the first, and accepts peers with any of them.
+    /// [`new_secret`]: the node uses the first, and accepts peers with any of them. `#` starts a comment in such a list.
     ///
     /// # Errors
     /// The secret is too short.
     pub fn derived(secret: &str, name: &str) -> Result<Self, BadIdentity> {
-        let secrets = secrets(secret);
+        let (secrets, unsplit) = secrets(secret);
         let secret = secrets.first().copied().unwrap_or_default();
         if secret.len() < SECRET_BYTES_MIN {
             return bad(format!(
-                "the secret of the cluster has {} bytes and needs at least {SECRET_BYTES_MIN}: `rumormill-net new-secret` makes one",
+                "the cluster secret has {} bytes and needs at least {SECRET_BYTES_MIN}: `rumormill-net new-secret` generates one",
                 secret.len()
             ));
         }
         let own = derive(secret.as_bytes(), name);
-        Ok(Self { own, others: Others::Derived(secrets.into_iter().map(str::to_owned).collect()) })
+        let (secrets, unsplit) = (secrets.into_iter().map(str::to_owned).collect(), unsplit.map(str::to_owned));
+        Ok(Self { own, others: Others::Derived { secrets, unsplit } })
     }
 
     /// The identity of a node with its own key. `peers` lists the other nodes' public keys as `name=KEY`.
@@ -97,13 +102,11 @@ impl Identity {
         let mut listed = BTreeMap::new();
         for peer in peers {
             let Some((name, key)) = peer.split_once('=') else {
-                return bad(format!("{peer:?} has to be name=KEY"));
+                return bad(format!("{peer:?} must have the form name=KEY"));
             };
             check_name(name)?;
             let Some(key) = from_hex(key).filter(|key| VerifyingKey::from_bytes(key).is_ok()) else {
-                return bad(format!(
-                    "the key of {name} is no public key: `rumormill-net public-key` shows that of a node"
-                ));
+                return bad(format!("the key of {name} is not a public key: `rumormill-net public-key` prints one"));
             };
             listed.insert(name.to_owned(), key);
         }
@@ -121,10 +124,17 @@ impl Identity {
         self.keys_of(name).first().copied()
     }
 
+    /// If version 0.1.1 reads the secrets differently, the keys that it derives: the private key of the node `own`, and
+    /// the public key of `peer`.
+    pub(crate) fn unsplit_keys(&self, own: &str, peer: &str) -> Option<(Key, Key)> {
+        let Others::Derived { unsplit: Some(text), .. } = &self.others else { return None };
+        Some((derive(text.as_bytes(), own).to_bytes(), public(&derive(text.as_bytes(), peer))))
+    }
+
     /// The number of accepted secrets.
     pub fn secrets(&self) -> usize {
         match &self.others {
-            Others::Derived(secrets) => secrets.len(),
+            Others::Derived { secrets, .. } => secrets.len(),
             Others::Listed(_) => 1,
         }
     }
@@ -133,16 +143,35 @@ impl Identity {
     #[must_use]
     pub fn keys_of(&self, name: &str) -> Vec<[u8; 32]> {
         match &self.others {
-            Others::Derived(secrets) => secrets.iter().map(|secret| public(&derive(secret.as_bytes(), name))).collect(),
+            Others::Derived { secrets, unsplit } => {
+                secrets.iter().chain(unsplit).map(|secret| public(&derive(secret.as_bytes(), name))).collect()
+            }
             Others::Listed(listed) => listed.get(name).copied().into_iter().collect(),
         }
     }
 }
 
-/// Splits a text into secrets if each line has the format of [`new_secret`]. Any other text is a single secret.
-fn secrets(text: &str) -> Vec<&str> {
-    let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    if lines.iter().all(|line| from_hex(line).is_some()) { lines } else { vec![text.trim()] }
+/// Splits a text at LF, CRLF and CR.
+pub(crate) fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().flat_map(|line| line.split('\r'))
+}
+
+/// The non-empty lines of a text, without comments.
+fn without_comments(text: &str) -> Vec<&str> {
+    lines(text).filter_map(|line| line.split('#').next()).map(str::trim).filter(|line| !line.is_empty()).collect()
+}
+
+/// Splits a text into secrets if each line has the format of [`new_secret`] or is a comment. Any other text is a single
+/// secret.
+///
+/// The second value is the whole text if it was split although version 0.1.1 reads it as a single secret.
+fn secrets(text: &str) -> (Vec<&str>, Option<&str>) {
+    let listed = without_comments(text);
+    if listed.is_empty() || listed.iter().any(|line| from_hex(line).is_none()) {
+        return (vec![text.trim()], None);
+    }
+    let is_plain = text.lines().all(|line| line.trim().is_empty() || from_hex(line).is_some());
+    (listed, (!is_plain).then(|| text.trim()))
 }
 
 fn derive(secret: &[u8], name: &str) -> SigningKey {
@@ -157,9 +186,9 @@ fn public(key: &SigningKey) -> Key {
 }
 
 fn secret_key(text: &str) -> Result<SigningKey, BadIdentity> {
-    match from_hex(text) {
+    match from_hex(&without_comments(text).join("\n")) {
         Some(key) => Ok(SigningKey::from_bytes(&key)),
-        None => bad("the key of this node is no secret key: `rumormill-net new-secret` makes one"),
+        None => bad("this node's private key is invalid: `rumormill-net new-secret` generates one"),
     }
 }
 
@@ -194,10 +223,25 @@ pub fn public_key(secret: &str) -> Result<String, BadIdentity> {
 pub fn warn_if_shared(path: &Path) {
     // systemd credentials are private to the service, although their mode shows them as group-readable.
     let is_credential = std::env::var_os("CREDENTIALS_DIRECTORY").is_some_and(|folder| path.starts_with(folder));
-    if !is_credential && fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 != 0) {
+    let is_readable = fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 != 0);
+    let is_volume = || {
+        let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+        fs::canonicalize(path).is_ok_and(|path| is_in_secret_volume(&path, &mounts))
+    };
+    if is_readable && !is_credential && !is_volume() {
         let shown = path.display();
-        tracing::warn!("other users of this machine can read the secrets in {shown}: `chmod 600 {shown}` changes that");
+        tracing::warn!("other users can read the secrets in {shown}; run `chmod 600 {shown}`");
     }
+}
+
+/// Whether a file is on a read-only tmpfs, as a container's secrets are. Its mode cannot be changed there.
+fn is_in_secret_volume(path: &Path, mounts: &str) -> bool {
+    let mounts = mounts.lines().filter_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
+        [_, at, kind, options, ..] if path.starts_with(at) => Some((at, kind, options)),
+        _ => None,
+    });
+    let innermost = mounts.max_by_key(|(at, ..)| at.len());
+    innermost.is_some_and(|(_, kind, options)| kind == "tmpfs" && options.split(',').any(|option| option == "ro"))
 }
 
 /// Reads a secret from a file, and warns if other users can read the file.
@@ -209,15 +253,21 @@ pub fn read_secret(path: &Path) -> Result<String, BadIdentity> {
     let text = match fs::read_to_string(path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return bad(format!("{shown}: {error}. `rumormill-net new-secret > {shown}` makes a new secret"));
+            return bad(format!("{shown}: {error}. `rumormill-net new-secret > {shown}` generates a new secret"));
         }
         // Do not suggest `new-secret` here: it would overwrite the cluster's secret.
         Err(error) => return bad(format!("{shown}: {error}")),
     };
     if text.starts_with('\u{feff}') {
         tracing::warn!(
-            "{shown} begins with a byte order mark, as some editors write it. It is a part of the secret: nodes whose file has none have \
-             another secret"
+            "{shown} starts with a byte order mark, which counts as part of the secret; nodes whose file has none will \
+             reject this node"
+        );
+    }
+    if lines(text.trim()).count() > 1 && secrets(&text).0 == [text.trim()] {
+        tracing::warn!(
+            "all lines of {shown}, including comments, form a single secret, because not every line is a secret from \
+             `rumormill-net new-secret`"
         );
     }
     warn_if_shared(path);
@@ -252,6 +302,31 @@ mod tests {
         // A single secret keeps the meaning that it had before rotation was supported.
         let other = format!("{old}\nand more");
         assert_eq!(with(&other).keys_of("n2"), [public(&derive(other.as_bytes(), "n2"))]);
+    }
+
+    #[test]
+    fn comments_and_cr_line_ends_are_skipped_and_the_unsplit_text_is_still_accepted() {
+        let (old, new) = (new_secret(), new_secret());
+        let key = |secret: &str| public(&derive(secret.as_bytes(), "n2"));
+        for text in
+            [format!("# ours\n{old}\n  # next\n{new}"), format!("{old} # ours\r\n{new}"), format!("{old}\r{new}")]
+        {
+            let identity = Identity::derived(&text, "n2").unwrap();
+            assert_eq!(public(&identity.own), key(&old), "{text:?}");
+            assert_eq!(identity.keys_of("n2"), [key(&old), key(&new), key(&text)], "{text:?}");
+        }
+        for text in ["# a passphrase that looks like a comment", "a long passphrase # with a hash sign"] {
+            assert_eq!(Identity::derived(text, "n1").unwrap().keys_of("n2"), [key(text)]);
+        }
+        assert_eq!(public_key(&format!("# n1\n{old}\n")), public_key(&old));
+    }
+
+    #[test]
+    fn only_a_read_only_tmpfs_is_a_secret_volume() {
+        let mounts = "/dev/a / ext4 ro 0 0\ntmpfs /run tmpfs rw 0 0\ntmpfs /run/secret tmpfs ro,relatime 0 0\n";
+        for (path, expected) in [("/run/secret/key", true), ("/run/secrets", false), ("/etc/secret", false)] {
+            assert_eq!(is_in_secret_volume(Path::new(path), mounts), expected, "{path}");
+        }
     }
 
     #[test]

@@ -72,7 +72,7 @@
 //!
 //! | Dropping this future | Effect |
 //! |---|---|
-//! | [`Builder::start`] | no node is left running |
+//! | [`Builder::start`] | no node is left running, but the data directory stays locked until a read in progress ends |
 //! | [`PendingWrite`] | the write continues |
 //! | [`Watch::next`] | no change is lost |
 //! | [`Node::stop`], [`Node::leave`] | the shutdown continues if the future was polled |
@@ -132,6 +132,8 @@ mod error;
 mod clock;
 
 mod duration;
+
+mod home;
 
 mod counts;
 

@@ -10,7 +10,6 @@ use prometheus_client::encoding::text::encode as encode_text;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use rumormill_core::storage::Heap;
 use rumormill_core::{DeletionStats, Member, Stats};
@@ -21,6 +20,7 @@ use crate::keyspace::Sizes;
 use crate::replica::OpError;
 
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub const TEXT_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The core's statistics that can decrease.
 const GAUGES: [&str; 5] = ["members", "rows", "tombstones", "settled", "staged"];
 
@@ -29,9 +29,10 @@ const SECONDS: &str = "disk_write_seconds";
 
 #[derive(Debug)]
 struct Snapshot {
+    node_labels: Vec<(String, String)>,
     core: Vec<(String, u64)>,
     runner: Vec<((&'static str, &'static str), u64)>,
-    gauges: [(&'static str, &'static str, i64); 7],
+    gauges: [(&'static str, &'static str, i64); 8],
     tables: Vec<Table>,
 }
 
@@ -98,10 +99,11 @@ pub async fn render(handle: &Handle) -> Result<String, OpError> {
         .await?;
     let (connections, health) = (handle.connections().await?.len(), handle.health().await);
     let unreplicated = handle.status().replica().unreplicated_since.map_or(Duration::ZERO, |since| since.elapsed());
+    let departed = handle.status().peers().departed;
     let labels = handle.status().process().labels.clone();
     let text = encode(
         (&stats, tables, sizes, deletion),
-        (connections, unreplicated),
+        (connections, departed, unreplicated),
         (health.problem.is_none(), health.clock_ahead_s),
         (handle.name(), &labels),
         handle.counts(),
@@ -115,7 +117,7 @@ pub async fn render(handle: &Handle) -> Result<String, OpError> {
 /// None in practice, since writing to a `String` cannot fail.
 pub fn encode(
     (stats, tables, sizes, deletion): (&Stats, Vec<Table>, Sizes, Deletion),
-    (links, unshared): (usize, Duration),
+    (links, departed, unshared): (usize, usize, Duration),
     health: (bool, i64),
     (name, labels): (&str, &BTreeMap<String, String>),
     counts: &Counts,
@@ -124,30 +126,50 @@ pub fn encode(
     let core = core.as_object().into_iter().flatten();
     let core = core.filter_map(|(name, count)| Some((name.clone(), count.as_u64()?))).collect();
     let gauges = [
-        ("links", "Links to other nodes", links as i64),
-        ("healthy", "1 if /health says that the node can do its work", i64::from(health.0)),
+        ("links", "Connections to other nodes", links as i64),
+        ("departed_members", "Members that have shut down cleanly and will be evicted", departed as i64),
+        ("healthy", "1 if /health returns 200", i64::from(health.0)),
         (
             "clock_ahead_seconds",
-            "How far the clock of this machine is ahead of those of most members; 0 up to a minute",
+            "How far the local clock is ahead of most members, negative if behind; 0 within a minute",
             health.1,
         ),
         (
             "unshared_seconds",
-            "For how long a change of this node has been at no other member; 0 if others have all",
+            "How long a local change has been unreplicated; 0 if there is none",
             unshared.as_secs() as i64,
         ),
-        ("named_counters", "Counters by name", sizes.counters as i64),
-        ("named_sets", "Sets by name", sizes.sets as i64),
-        ("expiring_keys", "Keys that are deleted after a time, unless they are written again", sizes.expiring as i64),
+        ("named_counters", "Number of named counters", sizes.counters as i64),
+        ("named_sets", "Number of named sets", sizes.sets as i64),
+        ("expiring_keys", "Number of keys with a TTL", sizes.expiring as i64),
     ];
     let mut registry = Registry::with_prefix("rumormill");
-    registry.register("build", "The version of the program", Info::new([("version", env!("CARGO_PKG_VERSION"))]));
-    registry.register("node", "Name and labels of this node", Info::new(info(name, labels)));
     deletion.register(&mut registry);
-    registry.register_collector(Box::new(Snapshot { core, runner: counts.all().collect(), gauges, tables }));
+    let (node_labels, runner) = (info(name, labels), counts.all().collect());
+    registry.register_collector(Box::new(Snapshot { node_labels, core, runner, gauges, tables }));
     let mut text = String::new();
     encode_text(&mut text, &registry)?;
     Ok(text)
+}
+
+/// Converts the output of [`encode`] to the Prometheus text format, in which a counter's metadata has the suffix `_total`
+/// too.
+pub fn to_text_format(open_metrics: &str) -> String {
+    let mut text = String::with_capacity(open_metrics.len());
+    let mut lines = open_metrics.lines().filter(|line| *line != "# EOF").peekable();
+    while let Some(line) = lines.next() {
+        // `HELP` precedes `TYPE`.
+        let counter = lines.peek().and_then(|next| next.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
+        if let Some(name) = counter {
+            text += &line.replacen(name, &format!("{name}_total"), 1);
+            text += &format!("\n# TYPE {name}_total counter");
+            lines.next();
+        } else {
+            text += line;
+        }
+        text.push('\n');
+    }
+    text
 }
 
 /// The labels of the node's info metric. Label names may only have letters, digits and `_`; if two collide, the first
@@ -164,13 +186,16 @@ fn info(name: &str, labels: &BTreeMap<String, String>) -> Vec<(String, String)> 
 /// The help text of a counter.
 fn help(metric: &str) -> &'static str {
     match metric {
-        "messages_sent" => "Messages sent to other nodes, by how they went",
-        "messages_received" => "Messages received from other nodes, by how they came",
-        "bytes" => "Bytes of these messages, without headers of the network",
-        "messages_dropped" => "Messages that were not sent or not read, by reason. The core sends again what matters",
-        "links_refused" => "Links that were refused or not used, by reason",
-        SECONDS => "Time until batches were on the disk. The count batches says how many there were",
-        "http_requests" => "Requests of clients over HTTP, by result",
+        "messages_sent" => "Messages sent to other nodes, by transport",
+        "messages_received" => "Messages received from other nodes, by transport",
+        "bytes" => "Bytes of messages between nodes, without network headers",
+        "messages_dropped" => "Messages that were not sent or not read, by reason. Lost gossip is retransmitted",
+        "links_refused" => "Connections that were refused or discarded, by reason",
+        SECONDS => "Time spent writing batches to disk",
+        "http_requests" => "HTTP requests, by result",
+        "refused_full_writes" => {
+            "Writes of this node's clients that were rejected because the store or the set is full"
+        }
         _ => "",
     }
 }
@@ -182,13 +207,27 @@ impl prometheus_client::collector::Collector for Snapshot {
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
         let kind = ConstGauge::new(0_i64).metric_type();
-        let mut family =
-            encoder.encode_descriptor("free", "Entries or bytes that still fit into a table", None, kind)?;
-        for Table { name, free, .. } in &self.tables {
-            ConstGauge::new(*free as i64).encode(family.encode_family(&[("table", *name)])?)?;
+        // These are gauges, because parsers of the Prometheus text format reject the type `info`.
+        let version = vec![("version".to_owned(), env!("CARGO_PKG_VERSION").to_owned())];
+        for (name, help, labels) in [
+            ("build_info", "The version of the program", &version),
+            ("node_info", "Name and labels of this node", &self.node_labels),
+        ] {
+            let mut family = encoder.encode_descriptor(name, help, None, kind)?;
+            ConstGauge::new(1_i64).encode(family.encode_family(labels)?)?;
+        }
+        for (name, help, value) in [
+            ("capacity", "Entries or bytes that a table can store", (|table| table.size) as fn(&Table) -> usize),
+            ("used", "Entries or bytes in use in a table", |table| table.size.saturating_sub(table.free)),
+            ("free", "Entries or bytes that still fit into a table", |table| table.free),
+        ] {
+            let mut family = encoder.encode_descriptor(name, help, None, kind)?;
+            for table in &self.tables {
+                ConstGauge::new(value(table) as i64).encode(family.encode_family(&[("table", table.name)])?)?;
+            }
         }
         for (name, value) in &self.core {
-            let help = format!("The count {name} of the request stats, see docs/clients.md");
+            let help = format!("The value {name} of the stats request, see docs/clients.md");
             if GAUGES.contains(&&**name) {
                 let gauge = ConstGauge::new(*value as i64);
                 gauge.encode(encoder.encode_descriptor(name, &help, None, gauge.metric_type())?)?;
@@ -233,7 +272,7 @@ mod tests {
                 Sizes { counters: 1, sets: 2, expiring: 3 },
                 Deletion::default(),
             ),
-            (4, Duration::from_secs(7)),
+            (4, 0, Duration::from_secs(7)),
             (true, 0),
             ("n1", &labels),
             &counts,
@@ -251,6 +290,8 @@ mod tests {
             "rumormill_lines_total 7",
             "rumormill_members 5",
             "rumormill_free{table=\"store_keys\"} 9",
+            "rumormill_capacity{table=\"store_keys\"} 10",
+            "rumormill_used{table=\"store_keys\"} 1",
             "rumormill_links_refused_total{kind=\"stranger\"} 3",
         ] {
             assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
@@ -259,6 +300,6 @@ mod tests {
         let helped = text.lines().filter(|line| line.starts_with("# HELP") && line.len() > 30).count();
         let types = text.lines().filter(|line| line.starts_with("# TYPE")).count();
         assert_eq!(helped, types);
-        assert_eq!(series, 2 + 6 + 7 + 1 + size_of::<Stats>() / 8 + counts.all().count());
+        assert_eq!(series, 2 + 6 + 8 + 3 + size_of::<Stats>() / 8 + counts.all().count());
     }
 }

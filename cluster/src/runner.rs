@@ -20,6 +20,7 @@ export!(
     address,
     counts,
     duration,
+    home,
     identity,
     protocol,
     transport,

@@ -5,12 +5,13 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `options`, `in_force`, `service` | options, startup and shutdown |
+//! | `options`, `config_file`, `in_force`, `service` | options, startup and shutdown |
 //! | `socket` | clients on a Unix socket |
 //! | `ctl` | the command-line client |
 //! | `demo` | the demonstration cluster |
 //! | `identity` | keys and names |
 
+mod config_file;
 pub mod ctl;
 pub mod demo;
 mod in_force;
@@ -25,4 +26,4 @@ pub mod identity {
     };
 }
 
-pub use service::run;
+pub use service::{Failure, run, run_service};

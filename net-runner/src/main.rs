@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use rumormill_net::options::{self, ServiceOptions};
-use rumormill_net::{ctl, demo, identity, run};
+use rumormill_net::{Failure, ctl, demo, identity, run_service};
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
@@ -18,27 +18,34 @@ fn main() -> ExitCode {
         Some("demo") => demo::main(&args),
         Some(demo::NODE) => {
             demo::end_with_stdin();
-            node(&args[1..])
+            return node(&args[1..]);
         }
-        _ => node(&args),
+        _ => return node(&args),
     };
+    exit_code(done.map_err(Failure::Runtime))
+}
+
+/// Prints a failure. Invalid options exit with 2, which keeps systemd from restarting the node.
+fn exit_code(done: Result<(), Failure>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
             eprintln!("error: {why}");
-            ExitCode::FAILURE
+            if matches!(why, Failure::Options(_)) { ExitCode::from(2) } else { ExitCode::FAILURE }
         }
     }
 }
 
 /// Runs a node.
-fn node(args: &[OsString]) -> Result<(), String> {
+fn node(args: &[OsString]) -> ExitCode {
     let options = ServiceOptions::read(args);
-    let runtime = options.runtime().map_err(|error| error.to_string())?;
-    let result = runtime.block_on(run(&options));
-    // Dropping the runtime would wait for DNS lookups, which cannot be cancelled.
-    runtime.shutdown_timeout(std::time::Duration::from_millis(500));
-    result
+    let runtime = options.runtime().map_err(|error| Failure::Runtime(error.to_string()));
+    exit_code(runtime.and_then(|runtime| {
+        let result = runtime.block_on(run_service(&options));
+        // Dropping the runtime would wait for DNS lookups, which cannot be cancelled.
+        runtime.shutdown_timeout(std::time::Duration::from_millis(500));
+        result
+    }))
 }
 
 /// Prints a shell's completion script.

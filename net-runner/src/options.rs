@@ -3,15 +3,20 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
 
-use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Parser, ValueEnum};
+use clap::builder::TypedValueParser as _;
+use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _, Parser, ValueEnum};
 use tokio::runtime::{Builder, Runtime};
-use toml::{Table, Value};
 
+use crate::config_file::ConfigFile;
 use crate::in_force;
 use rumormill_cluster::runner::address::{Target, is_host, target};
+use rumormill_cluster::runner::duration::{parse_duration, parse_millis};
+use rumormill_cluster::runner::home::expand_home;
 use rumormill_cluster::runner::http::in_force::InForce;
 use rumormill_cluster::runner::identity::{Identity, check_name, read_secret};
 use rumormill_cluster::runner::protocol;
@@ -27,7 +32,9 @@ const MORE: &str = "Other commands:
   rumormill-net public-key  Prints a node's public key for --peer
   rumormill-net completion  Prints the completion script for bash, zsh or fish
 
-Every option can also be set by its environment variable, or in the --config file under its long name: name = \"n1\"";
+Every option can also be set by its environment variable, or in the --config file under its long name: name = \"n1\"
+
+Durations may have a unit: 250ms, 30s, 5m, 1h or 7d. A bare number is seconds, or milliseconds for options that end in -ms";
 
 /// The sections of `--help` with their options, in order. All other options are capacities.
 const SECTIONS: [(&str, &[&str]); 6] = [
@@ -109,11 +116,11 @@ pub struct ServiceOptions {
     pub(crate) tokens_file: Option<PathBuf>,
 
     /// PEM certificate that enables HTTPS. Reloaded when it changes
-    #[arg(long, env = "RUMORMILL_TLS_CERT_FILE", value_name = "FILE", requires = "tls_key_file")]
+    #[arg(long, env = "RUMORMILL_TLS_CERT_FILE", value_name = "FILE")]
     tls_cert_file: Option<PathBuf>,
 
     /// PEM private key of that certificate
-    #[arg(long, env = "RUMORMILL_TLS_KEY_FILE", value_name = "FILE", requires = "tls_cert_file")]
+    #[arg(long, env = "RUMORMILL_TLS_KEY_FILE", value_name = "FILE")]
     tls_key_file: Option<PathBuf>,
 
     /// Unix socket for the line protocol
@@ -136,7 +143,7 @@ pub struct ServiceOptions {
     #[arg(long, env = "RUMORMILL_CLUSTER_NAME", value_parser = rumormill_cluster::runner::protocol::cluster_name, value_name = "NAME")]
     pub(crate) cluster_name: Option<std::sync::Arc<str>>,
 
-    /// Members, including this node, that must have been connected before it is ready
+    /// Number of members, including this node, that must be connected before this node first becomes ready
     #[arg(long, env = "RUMORMILL_EXPECT_MEMBERS", default_value_t = 1, value_name = "N")]
     pub(crate) expect_members: usize,
 
@@ -144,20 +151,19 @@ pub struct ServiceOptions {
     #[arg(long, env = "RUMORMILL_LABEL", value_name = "NAME=VALUE", value_delimiter = ',')]
     pub(crate) label: Vec<String>,
 
-    /// Evict members that no node has reached for this long, at least 60. Use it when every instance has a new name. An
+    /// Evict members that no node has reached for this long, at least 60s. Use it when every instance has a new name. An
     /// evicted node that is still running rejoins when it reaches the cluster [default: no eviction]
-    #[arg(long, env = "RUMORMILL_FORGET_AFTER", value_parser = clap::value_parser!(u64).range(60..), value_name = "SECONDS")]
-    pub(crate) forget_after: Option<u64>,
+    #[arg(long, env = "RUMORMILL_FORGET_AFTER", value_parser = seconds(60..=u64::MAX), value_name = "DURATION")]
+    pub(crate) forget_after: Option<Duration>,
 
     /// How long the node keeps serving after SIGTERM while it reports that it is not ready
-    #[arg(long, env = "RUMORMILL_DRAIN_SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=3_600),
-        value_name = "SECONDS")]
-    pub(crate) drain_seconds: u64,
+    #[arg(long, env = "RUMORMILL_DRAIN_SECONDS", default_value = "0", value_parser = seconds(0..=3_600), value_name = "DURATION")]
+    pub(crate) drain_seconds: Duration,
 
     /// How long a stopping node waits for other members to store its data
-    #[arg(long, env = "RUMORMILL_HAND_OVER_SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(0..=3_600),
-        value_name = "SECONDS")]
-    pub(crate) hand_over_seconds: u64,
+    #[arg(long, env = "RUMORMILL_HAND_OVER_SECONDS", default_value = "60", value_parser = seconds(0..=3_600),
+        value_name = "DURATION")]
+    pub(crate) hand_over_seconds: Duration,
 
     /// TOML file with options. Flags and environment variables override it
     #[arg(long, env = "RUMORMILL_CONFIG", value_name = "FILE")]
@@ -166,6 +172,14 @@ pub struct ServiceOptions {
     /// Each option's value and source.
     #[arg(skip)]
     pub(crate) in_force: Vec<InForce>,
+
+    /// `--data-dir`, which [`Self::core`] also has, but without the expansion of `~`.
+    #[arg(skip)]
+    pub(crate) data_path: Option<PathBuf>,
+
+    /// Problems that were found before the log started.
+    #[arg(skip)]
+    pub(crate) warnings: Vec<String>,
 
     /// The options that the service shares with the `rumormill` program.
     #[command(flatten)]
@@ -220,14 +234,33 @@ fn name(text: &str) -> Result<String, String> {
 }
 
 fn address(text: &str) -> Result<SocketAddr, String> {
-    text.trim().parse().map_err(|_| "it must be an address and a port, as 127.0.0.1:7118 or [::1]:7118".into())
+    text.trim().parse().map_err(|_| "expected an IP address and a port, such as 127.0.0.1:7118 or [::1]:7118".into())
+}
+
+/// A parser for a duration within a range of seconds.
+fn seconds(allowed: RangeInclusive<u64>) -> impl Fn(&str) -> Result<Duration, String> + Clone {
+    move |text| match parse_duration(text)? {
+        duration if duration < Duration::from_secs(*allowed.start()) => {
+            Err(format!("the minimum is {}s", allowed.start()))
+        }
+        duration if duration > Duration::from_secs(*allowed.end()) => Err(format!("the maximum is {}s", allowed.end())),
+        duration => Ok(duration),
+    }
+}
+
+/// A parser for a duration within a range of milliseconds.
+fn millis(allowed: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| match parse_millis(text)? {
+        ms if allowed.contains(&ms) => Ok(ms),
+        _ => Err(format!("the range is {} to {} ms", allowed.start(), allowed.end())),
+    }
 }
 
 /// Parses a host name without a port.
 fn host(text: &str) -> Result<String, String> {
     let name = text.trim().trim_end_matches('.');
     if name.is_empty() || !is_host(name) {
-        return Err("it must be the name alone, without https:// and port, as data.example.org".into());
+        return Err("expected a host name without https:// and port, such as data.example.org".into());
     }
     Ok(name.to_owned())
 }
@@ -237,13 +270,33 @@ impl ServiceOptions {
     #[must_use]
     pub fn read(args: &[OsString]) -> Self {
         let mut command = command();
-        let mut in_file = BTreeSet::new();
-        let with_file = from_file(command.clone(), args, &mut in_file);
-        let with_file = with_file.unwrap_or_else(|why| command.error(clap::error::ErrorKind::Io, why).exit());
-        let matches = with_file.get_matches_from(args);
+        let file = ConfigFile::read(&command, args);
+        let mut file = file.unwrap_or_else(|why| command.error(clap::error::ErrorKind::Io, why).exit());
+        let matches = file.apply(command.clone()).get_matches_from(args);
         let mut options = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
-        options.in_force = in_force::list(&command, &matches, &in_file);
+        options.in_force = in_force::list(&command, &matches, &file);
+        options.data_path = matches.get_one::<PathBuf>("data_dir").cloned();
+        if let Some(path) = file.data_dir_over_unit(&matches) {
+            for option in options.in_force.iter_mut().filter(|option| option.name == "data-dir") {
+                (option.value, option.from) = (Some(path.clone()), "--config".into());
+            }
+            options.data_path = Some(path.into());
+        }
+        options.warnings = file.warnings;
         options
+    }
+
+    /// These options with `~` expanded in all paths.
+    pub(crate) fn with_home_expanded(&self) -> Result<Self, String> {
+        let mut options = self.clone();
+        let Self { data_path, secret_file, key_file, tokens_file, tls_cert_file, tls_key_file, socket, .. } =
+            &mut options;
+        for path in
+            [data_path, secret_file, key_file, tokens_file, tls_cert_file, tls_key_file, socket].into_iter().flatten()
+        {
+            *path = expand_home(path)?;
+        }
+        Ok(options)
     }
 
     /// This node's key, and the source of the other nodes' public keys.
@@ -256,15 +309,15 @@ impl ServiceOptions {
             return Identity::listed(&read(path)?, &self.peer).map_err(|why| why.to_string());
         }
         if !self.peer.is_empty() {
-            return Err("--peer lists the keys of other nodes and needs --key-file, the key of this one".into());
+            return Err("--peer requires --key-file, this node's private key".into());
         }
         let secret = match (&self.secret_file, std::env::var(SECRET)) {
             (Some(path), _) => read(path)?,
             (None, Ok(secret)) => secret,
             (None, Err(_)) => {
                 return Err(format!(
-                    "the cluster needs a secret: `rumormill-net new-secret > secret` makes one, and --secret-file secret uses it. The \
-                     variable {SECRET} can have it too"
+                    "the cluster needs a secret: generate one with `rumormill-net new-secret > secret`, and pass it with \
+                     --secret-file secret or in {SECRET}"
                 ));
             }
         };
@@ -289,15 +342,22 @@ impl ServiceOptions {
     pub(crate) fn targets(&self) -> Result<Vec<Target>, String> {
         match self.join.iter().find(|target| target.host.is_none()) {
             Some(Target { name, .. }) => {
-                Err(format!("--join {name}: it must be the name of a node and where it is, as n1@{name}"))
+                Err(format!("--join {name}: expected a node's name and address, such as n1@{name}"))
             }
             _ => Ok(self.join.clone()),
         }
     }
 
     /// The certificate and key files, if HTTPS is enabled.
-    pub(crate) fn tls(&self) -> Option<(PathBuf, PathBuf)> {
-        self.tls_cert_file.clone().zip(self.tls_key_file.clone())
+    ///
+    /// # Errors
+    /// Only one of them is set. clap cannot check that, because it takes the configuration file's values for defaults.
+    pub(crate) fn tls(&self) -> Result<Option<(PathBuf, PathBuf)>, String> {
+        match (self.tls_cert_file.clone(), self.tls_key_file.clone()) {
+            (Some(_), None) => Err("--tls-cert-file requires --tls-key-file, which may be the same file".into()),
+            (None, Some(_)) => Err("--tls-key-file requires --tls-cert-file, which may be the same file".into()),
+            (chain, key) => Ok(chain.zip(key)),
+        }
     }
 
     pub(crate) fn listen(&self) -> &[SocketAddr] {
@@ -329,12 +389,17 @@ fn command() -> Command {
     let command = command.mut_arg("gossip_interval_ms", |interval| {
         of_profile(interval, "Time between two gossip rounds, or between two flushes with strategy relay, 1 to 60000")
     });
+    let command = command.mut_arg("gossip_interval_ms", |arg| arg.value_parser(millis(1..=60_000).map(|ms| ms as u32)));
+    let command = command.mut_arg("max_clock_ahead_ms", |arg| arg.value_parser(millis(0..=31_536_000_000)));
     // The service raises these two defaults of the `large` profile.
     let command = command.mut_arg("max_text_bytes", |arg| {
-        with_default(arg, "large 65536, small 64, tiny 24; with large, lower while any member has a lower limit")
+        with_default(arg, "large 65536, small 64, tiny 24; large uses the lowest limit of any member")
     });
     let command = command.mut_arg("max_payload_bytes", |arg| {
-        with_default(arg, "large 524288 (down to 65536 with a lower string limit), small 2048, tiny 256")
+        with_default(
+            arg,
+            "large 524288, small 2048, tiny 256; a lower string limit reduces large to no less than 65536",
+        )
     });
     in_sections(command)
 }
@@ -364,52 +429,6 @@ fn in_sections(command: Command) -> Command {
             None => arg,
         })
     })
-}
-
-/// Makes the configuration file's values the command's defaults, and adds their names to `in_file`.
-fn from_file(command: Command, args: &[OsString], in_file: &mut BTreeSet<String>) -> Result<Command, String> {
-    let Some(path) = config_path(args) else { return Ok(command) };
-    let shown = path.display();
-    let text = std::fs::read_to_string(&path).map_err(|error| format!("{shown}: {error}"))?;
-    let table: Table = text.parse().map_err(|error| format!("{shown}: {error}"))?;
-    let mut command = command;
-    for (key, value) in table {
-        let long = key.replace('_', "-");
-        let known = command.get_arguments().find(|arg| arg.get_long() == Some(&long)).map(|arg| arg.get_id().clone());
-        let Some(id) = known.filter(|_| !["config", "help", "version"].contains(&&*long)) else {
-            return Err(format!("{shown}: there is no option {key}. --help lists all options"));
-        };
-        let values =
-            texts(&value).ok_or_else(|| format!("{shown}: {key} must be a string, a number or a list of them"))?;
-        command = command.mut_arg(id, |arg| arg.required(false).default_values(values));
-        in_file.insert(long);
-    }
-    Ok(command)
-}
-
-/// Finds `--config`, which has to be known before the other options are parsed.
-fn config_path(args: &[OsString]) -> Option<PathBuf> {
-    let finder = Command::new("")
-        .disable_help_flag(true)
-        .disable_version_flag(true)
-        .ignore_errors(true)
-        .arg(Arg::new("config").long("config").env("RUMORMILL_CONFIG").value_parser(clap::value_parser!(PathBuf)));
-    // This parser knows no other flag, so it only gets this flag and its value.
-    let at =
-        args.iter().position(|arg| arg.to_string_lossy().split('=').next() == Some("--config")).unwrap_or(args.len());
-    let found = args.iter().skip(at).take(2);
-    let matches: ArgMatches = finder.get_matches_from([OsString::new()].iter().chain(found));
-    matches.get_one::<PathBuf>("config").cloned()
-}
-
-/// Converts a TOML value to flag values.
-fn texts(value: &Value) -> Option<Vec<String>> {
-    match value {
-        Value::String(text) => Some(vec![text.clone()]),
-        Value::Integer(number) => Some(vec![number.to_string()]),
-        Value::Array(values) => values.iter().map(texts).collect::<Option<Vec<_>>>().map(|texts| texts.concat()),
-        Value::Boolean(_) | Value::Float(_) | Value::Datetime(_) | Value::Table(_) => None,
-    }
 }
 
 /// The completion script for a shell.
@@ -500,9 +519,10 @@ mod tests {
         assert_eq!((&*options.name, options.core.config().fanout, options.core.limits().keys), ("n7", 4, 9));
         assert_eq!((options.core.config().strategy, options.core.config().gossip_interval_ms), (Strategy::Relay, None));
         assert_eq!(options.join.iter().map(|target| &*target.name).collect::<Vec<_>>(), ["n1", "n2"]);
-        for (text, part) in [("nme = 'a'", "no option nme"), ("name = 1.5", "name must be"), ("name", "expected")] {
+        for (text, part) in [("nme = 'a'", "unknown option nme"), ("name = 1.5", "name must be"), ("name", "expected")]
+        {
             std::fs::write(&path, text).unwrap();
-            let error = from_file(command(), &args(&[]), &mut BTreeSet::new()).unwrap_err();
+            let error = ConfigFile::read(&command(), &args(&[])).unwrap_err();
             assert!(error.contains(part), "{error}");
         }
         std::fs::remove_file(path).unwrap();

@@ -1,10 +1,12 @@
 //! Starts the service, handles its signals, and shuts it down in order.
 
+use std::fmt::{Display, Formatter};
 use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rumormill::disk::Disk;
 use rumormill::log::Log;
 use rumormill_cluster::Error;
 use rumormill_cluster::runner::counts::Counts;
@@ -33,26 +35,74 @@ const SIGXFSZ: i32 = 25;
 /// How long clients may take to finish during shutdown.
 const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Why a node did not start, or why it failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Failure {
+    /// An option, or a file that it names, is invalid. A restart does not help.
+    Options(String),
+    /// Any other failure, such as an address in use or a disk error.
+    Runtime(String),
+}
+
+impl From<String> for Failure {
+    fn from(why: String) -> Self {
+        Self::Runtime(why)
+    }
+}
+
+impl Display for Failure {
+    fn fmt(&self, to: &mut Formatter<'_>) -> std::fmt::Result {
+        let (Self::Options(why) | Self::Runtime(why)) = self;
+        to.write_str(why)
+    }
+}
+
+impl std::error::Error for Failure {}
+
 /// Runs a node until a signal stops it.
 ///
 /// # Errors
 /// Why the node could not start, or why it failed.
 pub async fn run(options: &ServiceOptions) -> Result<(), String> {
+    run_service(options).await.map_err(|failure| failure.to_string())
+}
+
+/// Like [`run`], but distinguishes invalid options from other failures.
+///
+/// # Errors
+/// Why the node could not start, or why it failed.
+pub async fn run_service(options: &ServiceOptions) -> Result<(), Failure> {
     let log = start_log(options);
+    options.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let done = serve(options).await;
     log.finish();
     done
 }
 
-async fn serve(options: &ServiceOptions) -> Result<(), String> {
+async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
     let mut signals = [SignalKind::terminate(), SignalKind::interrupt()].map(signal);
     let mut hangup = signal(SignalKind::hangup());
     // With a handler, exceeding `ulimit -f` is treated as a full disk instead of killing the process.
     let _too_large = signal(SignalKind::from_raw(SIGXFSZ));
-    let (targets, (secrets, identity)) = (options.targets()?, watch::channel(options.identity()?));
+    let options = &options.with_home_expanded().map_err(Failure::Options)?;
+    let targets = options.targets().map_err(Failure::Options)?;
+    let (secrets, identity) = watch::channel(options.identity().map_err(Failure::Options)?);
+    let tokens = match &options.tokens_file {
+        Some(path) => Some(access::follow(path.clone()).await.map_err(Failure::Options)?),
+        None => None,
+    };
+    let tls = match options.tls().map_err(Failure::Options)? {
+        Some((chain, key)) => {
+            Some(tls::follow(chain, key).await.map_err(|why| Failure::Options(format!("--tls-cert-file {why}")))?)
+        }
+        None => None,
+    };
+    // This validates the core's options, with error messages that name the flags.
+    drop(options.core.node::<Heap>().map_err(Failure::Options)?);
     let counts = Arc::new(Counts::default());
     let message_bytes = options.core.config().max_message_bytes;
-    let labels = labels(&options.label).map_err(|why| format!("--label {why}"))?;
+    let labels = labels(&options.label).map_err(|why| Failure::Options(format!("--label {why}")))?;
     let quic = Quic::bind(identity.borrow().own(), options.listen(), message_bytes, Arc::clone(&counts));
     let quic = quic.map_err(|why| format!("--listen {}: {why}", list(options.listen())))?;
     let at = quic.listens_at();
@@ -64,27 +114,17 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
         Some(path) => Some(Socket::bind(path).await.map_err(|why| format!("--socket {}: {why}", path.display()))?),
         None => None,
     };
-    let tokens = match &options.tokens_file {
-        Some(path) => Some(access::follow(path.clone()).await?),
-        None => None,
-    };
-    let tls = match options.tls() {
-        Some((chain, key)) => Some(tls::follow(chain, key).await.map_err(|why| format!("--tls-cert-file {why}"))?),
-        None => None,
-    };
-    // This validates the core's options, with error messages that name the flags.
-    drop(options.core.node::<Heap>()?);
     let (mut core, negotiate_text_limit) = options.core.of_node_that_asks();
     core.feature_level = options.core.feature_level().unwrap_or(FEATURE_LEVEL_MAX);
     let config = Config {
-        disk: options.core.disk(),
+        disk: Disk::new(options.data_path.clone()),
         cluster_name: options.cluster_name.clone(),
         seeds: targets,
         advertise: options.advertise().to_vec(),
         labels,
         expected_members: options.expect_members,
-        evict_after: options.forget_after.map(Duration::from_secs),
-        hand_over_timeout: Duration::from_secs(options.hand_over_seconds),
+        evict_after: options.forget_after,
+        hand_over_timeout: options.hand_over_seconds,
         negotiate_text_limit,
         form: options.form.into(),
         counts,
@@ -94,7 +134,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
     let node = node.map_err(|why| why.to_string())?;
     let handle = node.handle();
     // Without a shutdown request, the node only stops when it fails.
-    let failed = async || handle.status().stopped().await.err().unwrap_or(Error::Stopped).to_string();
+    let failed = async || handle.status().stopped().await.err().unwrap_or(Error::Stopped).to_string().into();
 
     let (stop, stops) = watch::channel(false);
     let line_bytes = options.core.max_line_bytes();
@@ -103,7 +143,9 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
         let address = listener.local_addr().ok();
         let is_local = address.is_some_and(|address| address.ip().is_loopback());
         if !is_local && tokens.is_none() {
-            tracing::warn!("--http is not a loopback address and there is no --tokens-file: everybody who reaches it can read and change everything");
+            tracing::warn!(
+                "--http is not a loopback address and there is no --tokens-file: anyone who reaches it has full access"
+            );
         }
         let shown = address.map(|address| address.to_string()).unwrap_or_default();
         let scheme = if tls.is_some() { "https" } else { "http" };
@@ -122,12 +164,12 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
         () = received(interrupt) => "SIGINT",
         () = hung_up(&mut hangup, || read_secrets(options, &secrets)) => "SIGHUP",
     };
-    tracing::info!("stops because of {why}");
+    tracing::info!("shutting down: {why}");
     notify(NotifyState::Stopping);
     // This gives clients time to notice that the node is no longer ready.
     node.drain();
     tokio::select! {
-        () = sleep(Duration::from_secs(options.drain_seconds)) => {}
+        () = sleep(options.drain_seconds) => {}
         error = failed() => return Err(error),
         // A second signal skips the wait.
         () = received(terminate) => {}
@@ -145,7 +187,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), String> {
     match outcome {
         // The log has already reported the writes that no other member confirmed.
         Ok(()) | Err(Error::Unconfirmed { .. }) => Ok(()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.to_string().into()),
     }
 }
 
@@ -235,7 +277,8 @@ mod tests {
     fn the_rules_for_alerts_ask_for_metrics_that_there_are() {
         let tables = vec![Table { name: "store_keys", free: 9, size: 10 }];
         let state = (&Stats::default(), tables, Sizes::default(), Deletion::default());
-        let text = encode(state, (4, Duration::ZERO), (true, 0), ("n1", &BTreeMap::new()), &Counts::default()).unwrap();
+        let text =
+            encode(state, (4, 0, Duration::ZERO), (true, 0), ("n1", &BTreeMap::new()), &Counts::default()).unwrap();
         let rules = include_str!("../alerts.yml").split(|one: char| !one.is_ascii_alphanumeric() && one != '_');
         let asked: Vec<_> = rules.filter(|word| word.starts_with("rumormill_")).collect();
         assert!(asked.len() > 5);

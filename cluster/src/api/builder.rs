@@ -27,10 +27,10 @@ pub(crate) trait Launcher: Send + Sync + std::panic::RefUnwindSafe {
 ///
 /// With [`Node::from_env`], an option that is not set in code comes from the environment, with the names and defaults of
 /// `rumormill-net`. The variable is `RUMORMILL_` followed by the method's name in upper case, unless the method says
-/// otherwise. Lists are separated by commas, and `RUMORMILL_FORGET_AFTER` is in seconds:
+/// otherwise. Lists are separated by commas, and durations may have a unit (`ms`, `s`, `m`, `h` or `d`):
 ///
 /// ```sh
-/// RUMORMILL_JOIN=n1@10.0.0.1:7117,n2@10.0.0.2:7117 RUMORMILL_LABEL=zone=a,role=web RUMORMILL_FORGET_AFTER=600
+/// RUMORMILL_JOIN=n1@10.0.0.1:7117,n2@10.0.0.2:7117 RUMORMILL_LABEL=zone=a,role=web RUMORMILL_FORGET_AFTER=10m
 /// ```
 ///
 /// The `rumormill-net` variables for logging and clients are ignored, as are `RUMORMILL_MAX_LINE_BYTES`,

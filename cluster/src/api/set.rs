@@ -18,8 +18,9 @@ use crate::supervisor::Supervisor;
 
 /// An add-wins set that all members share: an element stays if one member inserts it while another removes it.
 ///
-/// Elements are strings or 64-bit integers, and `5` equals `"5"`. The set's name and an element may have at most 160
-/// bytes together. For longer elements, or to watch changes, use the keys of a [`Map`](crate::Map).
+/// Elements are strings or integers that fit into 64 bits, even as `u128`, and `5` equals `"5"`.
+/// The set's name and an element may have at most 160 bytes together. For longer elements, or to watch changes, use
+/// the keys of a [`Map`](crate::Map).
 pub struct Set<T> {
     node: Arc<Supervisor>,
     name: Arc<str>,

@@ -14,7 +14,9 @@ use rumormill_store::node::Disk;
 use crate::address::{PORT, target};
 use crate::clock::Clock;
 use crate::config::{Config, PROFILES};
+use crate::duration::{parse_duration, parse_millis};
 use crate::error::Error;
+use crate::home::expand_home;
 use crate::identity::{Identity, check_name, read_secret};
 use crate::protocol::{check_labels, cluster_name, labels};
 
@@ -50,8 +52,15 @@ impl Settings {
         self.values.get(option).cloned().or_else(|| self.env(option))
     }
 
-    fn path(&self, option: &str) -> Option<PathBuf> {
-        self.paths.get(option).cloned().or_else(|| self.env(option).map(Into::into))
+    fn path(&self, option: &str) -> Result<Option<PathBuf>, Error> {
+        let path = self.paths.get(option).cloned().or_else(|| self.env(option).map(Into::into));
+        path.map(|path| expand_home(&path).map_err(invalid)).transpose()
+    }
+
+    fn duration<T>(&self, option: &str, parse: fn(&str) -> Result<T, String>) -> Result<Option<T>, Error> {
+        self.text(option)
+            .map(|text| parse(&text).map_err(|why| invalid(format!("RUMORMILL_{option}: {why}"))))
+            .transpose()
     }
 
     fn list(&self, option: &str) -> Vec<String> {
@@ -81,7 +90,7 @@ impl Settings {
         // Any credential set in code hides all of those in the environment.
         let in_code = self.values.contains_key("SECRET") || self.paths.keys().any(|option| option.ends_with("_FILE"));
         let file = |option| {
-            let path = if in_code { self.paths.get(option).cloned() } else { self.path(option) };
+            let path = if in_code && !self.paths.contains_key(option) { None } else { self.path(option)? };
             path.map(|path| read_secret(&path).map_err(invalid)).transpose()
         };
         if let Some(key) = file("KEY_FILE")? {
@@ -101,13 +110,13 @@ impl Settings {
         let mut labels = labels(&self.list("LABEL")).map_err(|why| invalid(format!("RUMORMILL_LABEL: {why}")))?;
         labels.extend(self.labels.clone());
         check_labels(&labels).map_err(invalid)?;
-        let evict_after = self.number("FORGET_AFTER")?.map(Duration::from_secs);
+        let evict_after = self.duration("FORGET_AFTER", parse_duration)?;
         if evict_after.is_some_and(|after| after < EVICT_AFTER_MIN) {
             return Err(invalid("forget_after: members can be evicted after 60 s at the earliest"));
         }
         let seed = |text: String| target(&text).map_err(|why| invalid(format!("join {text:?}: {why}")));
         Ok(Config {
-            disk: Disk::new(self.path("DATA_DIR")),
+            disk: Disk::new(self.path("DATA_DIR")?),
             cluster_name: self.text("CLUSTER_NAME").map(|name| cluster_name(&name)).transpose().map_err(invalid)?,
             seeds: self.list("JOIN").into_iter().map(seed).collect::<Result<_, _>>()?,
             advertise: self.addresses("ADVERTISE")?,
@@ -156,6 +165,9 @@ impl Settings {
     fn core(&self) -> Result<Options, Error> {
         let strategy = self.choice("STRATEGY", &Strategy::ALL.map(|strategy| (strategy.name(), strategy)))?;
         let profile_interval_ms = self.choice("PROFILE", &PROFILES)?.flatten();
+        // The core rejects an interval that is too long.
+        let interval_ms =
+            self.duration("GOSSIP_INTERVAL_MS", parse_millis)?.map(|ms| ms.try_into().unwrap_or(u32::MAX));
         let mut seed = [0; 8];
         // If the system has no randomness, the clock alone seeds the node.
         let _ = getrandom::fill(&mut seed);
@@ -163,9 +175,11 @@ impl Settings {
         let mut options = Options::new(rumormill_core::Config {
             strategy: strategy.unwrap_or(Strategy::Relay),
             fanout: self.number("FANOUT")?.unwrap_or(default.fanout),
-            gossip_interval_ms: self.number("GOSSIP_INTERVAL_MS")?.or(profile_interval_ms),
+            gossip_interval_ms: interval_ms.or(profile_interval_ms),
             max_message_bytes: self.number("MAX_MESSAGE_BYTES")?.unwrap_or(default.max_message_bytes),
-            max_clock_ahead_ms: self.number("MAX_CLOCK_AHEAD_MS")?.unwrap_or(default.max_clock_ahead_ms),
+            max_clock_ahead_ms: self
+                .duration("MAX_CLOCK_AHEAD_MS", parse_millis)?
+                .unwrap_or(default.max_clock_ahead_ms),
             incarnation: now_us,
             seed: u64::from_le_bytes(seed) ^ now_us,
             ..default

@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::{Access, Handle, REQUEST_TIMEOUT};
+use crate::counts::Count;
 use crate::replica::{Command, OpError};
 
 /// Requests of one client that may be in flight at once.
@@ -87,7 +88,11 @@ impl Handle {
         // In valid JSON, a newline can only be whitespace.
         line.extend(body.bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
         line.push(b'}');
-        self.send_line(line, Some(id)).await
+        let reply = self.send_line(line, Some(id)).await?;
+        if let Some(count) = reply.as_deref().and_then(full_table) {
+            self.counts().one(count);
+        }
+        Ok(reply)
     }
 
     /// Applies the admission check to a request type. The error is a protocol code and a text.
@@ -119,6 +124,13 @@ pub(crate) fn is_data_request(line: &[u8]) -> bool {
     let body = envelope.map(|envelope| envelope.body.get()).filter(|body| body.starts_with('{'));
     let kind = body.and_then(|body| serde_json::from_str::<Body<'_>>(body).ok()?.kind);
     kind.is_some_and(|kind| DATA_REQUESTS.split(' ').any(|known| known == kind))
+}
+
+/// The counter for a reply that reports a full table. Only the text, which is stable, tells it from other errors.
+fn full_table(reply: &[u8]) -> Option<Count> {
+    let text = reply.strip_prefix(br#"{"type": "error", "code": 11, "text": ""#)?;
+    let tables = [("store full", Count::StoreFull), ("set full", Count::SetFull)];
+    tables.into_iter().find(|(prefix, _)| text.starts_with(prefix.as_bytes())).map(|(_, count)| count)
 }
 
 fn is_client_id(json: &str) -> bool {

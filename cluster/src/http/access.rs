@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::files;
 use super::problem::Problem;
-use crate::identity::warn_if_shared;
+use crate::identity::{lines, warn_if_shared};
 
 const TOKEN_BYTES_MIN: usize = 16;
 
@@ -39,7 +39,7 @@ impl Tokens {
     /// Parses lines with a role, a token and an optional comment.
     fn parse(text: &str) -> Result<Self, String> {
         let mut tokens = HashMap::new();
-        for (line, at) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
+        for (line, at) in lines(text.trim_start_matches('\u{feff}')).zip(1..) {
             let mut words = line.split_whitespace();
             let Some(first) = words.next().filter(|word| !word.starts_with('#')) else { continue };
             let role = match &*first.to_ascii_lowercase() {
@@ -47,18 +47,18 @@ impl Tokens {
                 "read" => Role::Read,
                 "write" => Role::Write,
                 "admin" => Role::Admin,
-                _ => return Err(format!("line {at} must begin with metrics, read, write or admin")),
+                _ => return Err(format!("line {at} must start with metrics, read, write or admin")),
             };
             let Some(token) = words.next().filter(|token| token.len() >= TOKEN_BYTES_MIN) else {
                 return Err(format!(
-                    "line {at} needs a token of at least {TOKEN_BYTES_MIN} bytes: `rumormill-net new-secret` makes one"
+                    "line {at} needs a token of at least {TOKEN_BYTES_MIN} bytes: `rumormill-net new-secret` generates one"
                 ));
             };
             if tokens.insert(hash(token), role).is_some() {
-                return Err(format!("line {at} has the token of another line"));
+                return Err(format!("line {at} repeats the token of another line"));
             }
         }
-        if tokens.is_empty() { Err("there is no token in it".into()) } else { Ok(Self(tokens)) }
+        if tokens.is_empty() { Err("the file has no tokens".into()) } else { Ok(Self(tokens)) }
     }
 
     /// Authorizes a request.
@@ -77,7 +77,7 @@ impl Tokens {
         match role {
             Some(role) if role >= needed => Ok(()),
             Some(_) => Err(Problem::new(StatusCode::FORBIDDEN, format!("this needs a token for {}", name(needed)))),
-            None => Err(Problem::new(StatusCode::UNAUTHORIZED, "this node asks for a token, and knows no such one")),
+            None => Err(Problem::new(StatusCode::UNAUTHORIZED, "the token is missing or unknown")),
         }
     }
 }
@@ -123,7 +123,7 @@ fn token(headers: &HeaderMap) -> Option<String> {
 /// The file is initially unreadable or invalid.
 pub async fn follow(path: PathBuf) -> Result<InForce, String> {
     warn_if_shared(&path);
-    let read = |files: &[Vec<u8>]| Tokens::parse(str::from_utf8(&files[0]).map_err(|_| "it is no text in UTF-8")?);
+    let read = |files: &[Vec<u8>]| Tokens::parse(str::from_utf8(&files[0]).map_err(|_| "the file is not valid UTF-8")?);
     files::follow(vec![path], read).await.map_err(|why| format!("--tokens-file {why}"))
 }
 
@@ -143,15 +143,15 @@ mod tests {
 
     #[test]
     fn a_file_of_tokens_is_read_as_people_save_it() {
-        let file = "\u{feff}# ours\r\nRead 0123456789abcdef web server\r\n\r\n\tadmin  fedcba9876543210\r\n";
+        let file = "\u{feff}# ours\r\nRead 0123456789abcdef web server\r\tadmin  fedcba9876543210\r\n";
         let tokens = Tokens::parse(file).unwrap();
         assert_eq!(tokens.0.get(&hash("0123456789abcdef")), Some(&Role::Read));
         assert_eq!(tokens.0.get(&hash("fedcba9876543210")), Some(&Role::Admin));
         for (file, why) in [
             ("read short", "line 1 needs a token of at least 16 bytes"),
-            ("\nroot 0123456789abcdef", "line 2 must begin with metrics, read, write or admin"),
-            ("read 0123456789abcdef\nwrite 0123456789abcdef", "line 2 has the token of another line"),
-            ("# nothing", "there is no token in it"),
+            ("\nroot 0123456789abcdef", "line 2 must start with metrics, read, write or admin"),
+            ("read 0123456789abcdef\nwrite 0123456789abcdef", "line 2 repeats the token of another line"),
+            ("# nothing", "the file has no tokens"),
         ] {
             let error = Tokens::parse(file).unwrap_err();
             assert!(error.contains(why) && !error.contains("0123"), "{error}");

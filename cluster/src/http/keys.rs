@@ -2,10 +2,12 @@
 
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Method, StatusCode};
+use rumormill_core::id::json_len;
+use rumormill_core::storage::TEXT_BYTES_MAX;
 use rumormill_core::{OperationErrorKind as Kind, Value};
 
-use super::problem::Problem;
-use super::request::{Parameters, body, decoded, flag, parameters, query, reject_conditions, required_copies, ttl_ms};
+use super::problem::{HOW_BYTES_COUNT, Problem};
+use super::request::{Parameters, body, decoded, flag, parameters, query, required_copies, ttl_ms};
 use super::response::{method_not_allowed, text, written};
 use super::scan::Detail;
 use super::{App, Reply, Request, RequestBody, list, watch};
@@ -62,7 +64,7 @@ async fn get(app: &App, key: String) -> Reply {
             && member.read_key(now, Value::Int(integer)).is_ok()
         {
             problem.detail =
-                format!("there is no text {key:?}, but the integer {integer} is a key: /store/{integer}?integer");
+                format!("the string key {key:?} does not exist, but an integer key does: /store/{integer}?integer");
         }
         Err(problem)
     });
@@ -75,23 +77,30 @@ async fn put(app: &App, key: String, query: &[(String, String)], request: Reques
     let ttl_ms = ttl.map(ttl_ms).transpose()?;
     let (is_integer, copies) = (flag("integer_value", integer)?, required_copies(app, members)?);
     if key.is_empty() {
-        return Err(Problem::bad("there is no key after /keys/"));
+        return Err(Problem::bad("the key after /keys/ is missing"));
     }
-    reject_conditions(request.headers())?;
     let value = body(app, request).await?;
+    let (key_bytes, value_bytes) = (json_len(&key), json_len(&value));
     let value = match is_integer {
         true => Stored::Int(
-            value.trim().parse().map_err(|_| Problem::bad("with integer_value it must be a 64-bit integer"))?,
+            value.trim().parse().map_err(|_| Problem::bad("with integer_value, the value must be a 64-bit integer"))?,
         ),
         false => Stored::Text(value.into()),
     };
     match app.handle.execute(Op::Put { key, value, ttl_ms }).await {
         Ok(receipt) => written(app, receipt, copies).await,
         Err(OpError::Rejected(error)) if matches!(error.kind(), Kind::TooLong { .. }) => {
-            let detail = match &app.handle.status().peers().text_limit {
-                Some((_, peer)) => format!("{error}: {peer} takes no longer ones"),
-                None => format!("{error}. --max-text-bytes allows more, if all nodes have it"),
-            };
+            let mut detail =
+                format!("{error}. {HOW_BYTES_COUNT}: the key has {key_bytes} bytes and the value {value_bytes}");
+            if ttl_ms.is_some() {
+                detail += ", plus up to 15 for the TTL";
+            }
+            // A higher limit only helps up to the largest one.
+            if key_bytes.max(value_bytes) <= TEXT_BYTES_MAX && app.handle.status().text_bytes < TEXT_BYTES_MAX {
+                detail += ". To allow more, raise --max-text-bytes on all nodes";
+            } else if let Some((_, peer)) = &app.handle.status().peers().text_limit {
+                detail += &format!(". Member {peer} does not accept longer strings");
+            }
             Err(Problem { status: StatusCode::PAYLOAD_TOO_LARGE, ..Problem::coded(error.code(), detail) })
         }
         Err(error) => Err(error.into()),

@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use super::problem::Problem;
-use super::request::{PAGE, PAGE_MAX, number};
+use super::request::{PAGE, PAGE_MAX, flag, number};
 use super::response::{json, line_request};
 use super::{App, Reply};
 use crate::handle::Access;
@@ -44,7 +44,7 @@ impl Page {
 
 /// Checks that the body is a single JSON value.
 fn read(body: &str) -> Result<&RawValue, Problem> {
-    serde_json::from_str(body).map_err(|_| Problem::bad("the body must be one JSON value, as 42 or \"text\""))
+    serde_json::from_str(body).map_err(|_| Problem::bad("the body must be one JSON value, such as 42 or \"text\""))
 }
 
 pub(super) async fn set(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
@@ -113,7 +113,7 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
 
 /// The key in the path as JSON: a string, or an integer with `?integer`.
 fn key(text: &str, query: &HashMap<String, String>) -> Result<Json, Problem> {
-    if !query.contains_key("integer") {
+    if query.get("integer").is_none_or(|value| flag("integer", Some(value)) == Ok(false)) {
         return Ok(text.into());
     }
     text.parse::<i64>().map(Json::from).map_err(|_| Problem::bad("with ?integer the key must be a 64-bit integer"))

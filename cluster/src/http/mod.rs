@@ -31,8 +31,8 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::DefaultBodyLimit;
 use axum::http::header::{HOST, ORIGIN, WWW_AUTHENTICATE};
-use axum::http::{HeaderMap, Response, StatusCode};
-use axum::response::IntoResponse;
+use axum::http::{HeaderMap, Response, StatusCode, Uri};
+use axum::response::{AppendHeaders, IntoResponse};
 use axum::routing::{get, post};
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
@@ -44,6 +44,7 @@ use crate::handle::Handle;
 use crate::identity::new_secret;
 use history::History;
 use problem::Problem;
+use request::{reject_unsupported_headers, reject_write_parameters};
 
 /// The time limit for a request, including its body. It does not apply to watches.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -142,7 +143,7 @@ pub fn router(app: App) -> Router {
         .route("/live", get(operation::live))
         .route("/ready", get(operation::ready))
         .route("/options", get(operation::options))
-        .fallback(|| async { Problem::new(StatusCode::NOT_FOUND, "there is nothing at this address") })
+        .fallback(|| async { Problem::new(StatusCode::NOT_FOUND, "no such endpoint") })
         .method_not_allowed_fallback(|| async { Problem::method_not_allowed() })
         .layer(limit)
         .with_state(app)
@@ -154,7 +155,7 @@ pub async fn serve_request(
     rest: &TowerToHyperService<Router>,
     request: Request<impl RequestBody>,
 ) -> Response<Body> {
-    if let Err(problem) = check_origin(request.headers(), app.config.is_local, &app.config.host_names) {
+    if let Err(problem) = check_origin(request.headers(), request.uri(), app.config.is_local, &app.config.host_names) {
         app.handle.counts().one(Count::HttpForeign);
         return problem.into_response();
     }
@@ -162,20 +163,25 @@ pub async fn serve_request(
         let checked = tokens.borrow().check(request.method(), request.uri().path(), request.headers());
         if let Err(problem) = checked {
             app.handle.counts().one(Count::HttpClientError);
-            // This makes a browser prompt for the token.
-            return ([(WWW_AUTHENTICATE, "Basic realm=\"rumormill\", charset=\"UTF-8\"")], problem).into_response();
+            // `Basic` makes a browser prompt for the token.
+            let schemes = ["Basic realm=\"rumormill\", charset=\"UTF-8\"", "Bearer realm=\"rumormill\""];
+            return (AppendHeaders(schemes.map(|scheme| (WWW_AUTHENTICATE, scheme))), problem).into_response();
         }
     }
     // Single keys, counters and sets are the hot path. They bypass the router, which would double their cost.
     let path = request.uri().path();
-    let response = if path.starts_with(keys::PREFIX) {
+    let response = if let Err(problem) = reject_unsupported_headers(request.method(), request.headers()) {
+        problem.into_response()
+    } else if path.starts_with(keys::PREFIX) {
         keys::key(app, request).await.unwrap_or_else(IntoResponse::into_response)
     } else if path.starts_with(named::COUNTER_PREFIX) {
         named::counter(app, request).await.unwrap_or_else(IntoResponse::into_response)
     } else if path.starts_with(named::SET_PREFIX) {
         named::set(app, request).await.unwrap_or_else(IntoResponse::into_response)
+    } else if let Err(problem) = reject_write_parameters(request.method(), request.uri()) {
+        problem.into_response()
     } else {
-        let timed_out = || Problem::new(StatusCode::REQUEST_TIMEOUT, "the request did not end in time").into_response();
+        let timed_out = || Problem::new(StatusCode::REQUEST_TIMEOUT, "the request timed out").into_response();
         let Ok(response) = timeout(REQUEST_TIMEOUT, rest.call(request)).await.unwrap_or_else(|_| Ok(timed_out()));
         problem::from_rejection(response).await
     };
@@ -188,11 +194,12 @@ pub async fn serve_request(
 }
 
 /// Rejects cross-origin requests, and DNS rebinding attacks on a loopback listener.
-fn check_origin(headers: &HeaderMap, is_local: bool, names: &[String]) -> Result<(), Problem> {
+fn check_origin(headers: &HeaderMap, uri: &Uri, is_local: bool, names: &[String]) -> Result<(), Problem> {
     let text = |name| headers.get(name).and_then(|value: &axum::http::HeaderValue| value.to_str().ok());
-    let host = text(HOST).unwrap_or_default();
+    // HTTP/2 has the host in the URI.
+    let host = text(HOST).or_else(|| Some(uri.authority()?.as_str())).unwrap_or_default();
     if text(ORIGIN).is_some_and(|origin| origin.split_once("://").is_none_or(|(_, from)| from != host)) {
-        return Err(Problem::new(StatusCode::FORBIDDEN, "a page of another origin cannot use this node"));
+        return Err(Problem::new(StatusCode::FORBIDDEN, "cross-origin requests are not allowed"));
     }
     let name = host
         .rsplit_once(':')
@@ -201,7 +208,8 @@ fn check_origin(headers: &HeaderMap, is_local: bool, names: &[String]) -> Result
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     let is_known = is_address || name == "localhost" || names.iter().any(|known| known.eq_ignore_ascii_case(name));
     if is_local && !host.is_empty() && !is_known {
-        let detail = "ask this node by its address or as localhost. Behind a proxy, --http-name has to name the host that clients ask";
+        let detail =
+            "unknown host: use an IP address or localhost. Behind a proxy, set --http-name to the proxy's host name";
         return Err(Problem::new(StatusCode::FORBIDDEN, detail));
     }
     Ok(())
@@ -215,11 +223,14 @@ mod tests {
     fn cross_origin_requests_and_rebound_host_names_are_rejected() {
         let check = |host: &str, origin: Option<&str>, is_local| {
             let mut headers = HeaderMap::new();
-            headers.insert(HOST, host.parse().unwrap());
             if let Some(origin) = origin {
                 headers.insert(ORIGIN, origin.parse().unwrap());
             }
-            check_origin(&headers, is_local, &["data.example".into()]).is_ok()
+            let names = ["data.example".into()];
+            let over_http2 = check_origin(&headers, &format!("http://{host}/").parse().unwrap(), is_local, &names);
+            headers.insert(HOST, host.parse().unwrap());
+            assert_eq!(check_origin(&headers, &Uri::default(), is_local, &names), over_http2, "{host}");
+            over_http2.is_ok()
         };
         for (host, origin, is_local, is_fine) in [
             ("127.0.0.1:7118", None, true, true),

@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use serde_json::json;
 
 use super::problem::Problem;
-use super::request::{Parameters, body, decoded, flag, parameters, query, reject_conditions, required_copies};
+use super::request::{Parameters, body, decoded, flag, parameters, query, required_copies};
 use super::response::{json, method_not_allowed, text, written};
 use super::scan::Detail;
 use super::{App, Reply, Request, RequestBody, list, watch};
@@ -33,8 +33,7 @@ pub(super) async fn sets(State(app): State<App>, Query(query): Parameters, heade
     list::respond(&app, List::Sets, [prefix, from, limit, None], Detail::Full, &headers).await
 }
 
-async fn write(app: &App, headers: &HeaderMap, op: Op, copies: Option<usize>) -> Reply {
-    reject_conditions(headers)?;
+async fn write(app: &App, op: Op, copies: Option<usize>) -> Reply {
     written(app, app.handle.execute(op).await?, copies).await
 }
 
@@ -44,7 +43,7 @@ fn addition_failed(error: OpError) -> Problem {
     if error != OpError::Unanswered {
         return error.into();
     }
-    let detail = format!("it may have been counted, so do not repeat it: {error}");
+    let detail = format!("the addition may have been counted, so do not retry it: {error}");
     Problem { reason: Some("maybe-counted"), ..Problem::new(StatusCode::CONFLICT, detail) }
 }
 
@@ -64,21 +63,16 @@ pub(super) async fn counter(app: &App, request: Request<impl RequestBody>) -> Re
         Method::GET | Method::HEAD => {
             app.handle.admit(Access::Read)?;
             let value = app.handle.query(move |member, _| member.counter(&name)).await?;
-            Ok(text(value.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "nobody has counted here"))?.to_string()))
+            Ok(text(value.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "counter not found"))?.to_string()))
         }
-        Method::POST if name.is_empty() => Err(Problem::bad("there is no name after /counters/")),
+        Method::POST if name.is_empty() => Err(Problem::bad("the name after /counters/ is missing")),
         Method::POST => {
-            let conditions = reject_conditions(request.headers());
             let delta = body(app, request).await?.trim().parse();
-            let delta = delta.map_err(|_| Problem::bad("the body must be the 64-bit integer that is added, as 1"))?;
-            conditions?;
+            let delta = delta.map_err(|_| Problem::bad("the body must be the 64-bit integer to add, such as 1"))?;
             let receipt = app.handle.execute(Op::CounterAdd { name, delta }).await.map_err(addition_failed)?;
             Ok(json(&json!({"value": total(receipt.counter)})))
         }
-        Method::DELETE => {
-            let (request, _) = request.into_parts();
-            write(app, &request.headers, Op::CounterDelete { name }, None).await
-        }
+        Method::DELETE => write(app, Op::CounterDelete { name }, None).await,
         _ => Ok(method_not_allowed("GET,HEAD,POST,DELETE")),
     }
 }
@@ -91,12 +85,12 @@ pub(super) async fn set(app: &App, request: Request<impl RequestBody>) -> Reply 
     let segments = path.split('/').map(decoded).collect::<Result<Vec<_>, _>>()?;
     // The line protocol can create a set with the empty name, so `/sets/` can list and delete it.
     if segments.len() > 1 && segments.iter().any(|segment| segment.is_empty()) {
-        return Err(Problem::bad("a name is missing: the address is /sets/NAME or /sets/NAME/ELEMENT"));
+        return Err(Problem::bad("a name is missing: the path is /sets/NAME or /sets/NAME/ELEMENT"));
     }
     let (set, element): (Arc<str>, _) = match &segments[..] {
         [set] => ((&**set).into(), None),
         [set, element] => ((&**set).into(), Some(element.to_string())),
-        _ => return Err(Problem::bad("in names of sets and elements / is written %2F")),
+        _ => return Err(Problem::bad("write / as %2F in set names and elements")),
     };
     match (method, element) {
         (&Method::GET | &Method::HEAD, None) => {
@@ -107,7 +101,7 @@ pub(super) async fn set(app: &App, request: Request<impl RequestBody>) -> Reply 
             if !flag("all", all)? {
                 return Err(Problem::bad("an element is missing: /sets/NAME?all deletes the whole set"));
             }
-            write(app, headers, Op::SetDelete { set }, None).await
+            write(app, Op::SetDelete { set }, None).await
         }
         (_, None) => Ok(method_not_allowed("GET,HEAD,DELETE")),
         (&Method::GET | &Method::HEAD, Some(element)) => {
@@ -121,7 +115,7 @@ pub(super) async fn set(app: &App, request: Request<impl RequestBody>) -> Reply 
         (&Method::PUT | &Method::DELETE, Some(element)) => {
             let [members] = parameters(&query, ["members"])?;
             let op = if method == Method::PUT { Op::SetAdd { set, element } } else { Op::SetRemove { set, element } };
-            write(app, headers, op, required_copies(app, members)?).await
+            write(app, op, required_copies(app, members)?).await
         }
         (_, Some(_)) => Ok(method_not_allowed("GET,HEAD,PUT,DELETE")),
     }

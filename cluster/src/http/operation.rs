@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
 use axum::extract::State;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, Response, StatusCode};
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -15,7 +15,7 @@ use tokio::sync::broadcast::error::RecvError;
 
 use super::access::tokens_changed;
 use super::problem::Problem;
-use super::response::{json, line_request};
+use super::response::{UNBUFFERED, json, line_request};
 use super::{App, Reply, in_force};
 use crate::handle::{PIPELINE_DEPTH, is_data_request};
 use crate::status::NotReady;
@@ -35,8 +35,14 @@ pub(super) async fn options(State(app): State<App>) -> Reply {
     Ok(json(&options.await?))
 }
 
-pub(super) async fn metrics(State(app): State<App>) -> Reply {
-    Ok(([(CONTENT_TYPE, metrics::CONTENT_TYPE)], metrics::render(&app.handle).await?).into_response())
+/// OpenMetrics if the client asks for it, and the Prometheus text format otherwise.
+pub(super) async fn metrics(State(app): State<App>, headers: HeaderMap) -> Reply {
+    let text = metrics::render(&app.handle).await?;
+    let mut accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    Ok(match accepted.any(|types| types.contains("application/openmetrics-text")) {
+        true => ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response(),
+        false => ([(CONTENT_TYPE, metrics::TEXT_CONTENT_TYPE)], metrics::to_text_format(&text)).into_response(),
+    })
 }
 
 pub(super) async fn health(State(app): State<App>) -> Response<Body> {
@@ -48,7 +54,7 @@ pub(super) async fn health(State(app): State<App>) -> Response<Body> {
 pub(super) async fn live(State(app): State<App>) -> Response<Body> {
     match app.handle.health().await.problem {
         Some(why @ NotReady::Unresponsive) => probe_response(&app, false, "no", &why.to_string()),
-        _ => probe_response(&app, true, "ok", "the process answers"),
+        _ => probe_response(&app, true, "ok", "the process is responding"),
     }
 }
 
@@ -59,7 +65,7 @@ pub(super) async fn ready(State(app): State<App>) -> Response<Body> {
             let detail = "the node has not caught up with any member; it serves its local data, which may be stale";
             (true, "ok", detail.to_owned())
         }
-        Ok(()) => (true, "ok", "the node holds what the members hold, and takes changes".to_owned()),
+        Ok(()) => (true, "ok", "the node has caught up and accepts writes".to_owned()),
         Err(why) => (false, "no", why.to_string()),
     };
     let (name, caught_up) = (app.handle.name(), app.handle.has_caught_up());
@@ -80,7 +86,7 @@ pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Byte
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
     let lines: Vec<Bytes> = lines.map(|line| body.slice_ref(line)).collect();
     if lines.len() > LINES_MAX {
-        return Err(Problem::bad(format!("a call can have at most {LINES_MAX} lines")));
+        return Err(Problem::bad(format!("a request may have at most {LINES_MAX} lines")));
     }
     if let Some(tokens) = &app.config.tokens
         && !lines.iter().all(|line| is_data_request(line))
@@ -99,7 +105,7 @@ pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Byte
 /// All future events, as server-sent events. Prefer watches, which can resume.
 pub(super) async fn changes(State(app): State<App>) -> Reply {
     let Ok(permit) = app.watch_permits.clone().try_acquire_owned() else {
-        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "as many clients follow the changes as may"));
+        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too many clients are watching; retry later"));
     };
     let (changes, tokens) = (app.handle.events(), app.current_tokens());
     let stream = stream::unfold((changes, permit, tokens), |(mut changes, permit, mut tokens)| async move {
@@ -115,5 +121,5 @@ pub(super) async fn changes(State(app): State<App>) -> Reply {
         };
         Some((Ok::<_, Infallible>(Event::default().data(data)), (changes, permit, tokens)))
     });
-    Ok(Sse::new(stream).keep_alive(KeepAlive::default()).into_response())
+    Ok((UNBUFFERED, Sse::new(stream).keep_alive(KeepAlive::default())).into_response())
 }

@@ -124,40 +124,41 @@ fn faults(snapshot: &Snapshot) -> Vec<Fault> {
         let mut names: Vec<_> = unreachable.iter().take(NAMES).map(|member| &*member.name).collect();
         let more = format!("{} more", unreachable.len() - names.len());
         names.extend((unreachable.len() > NAMES).then_some(&*more));
-        let text = format!("{}. Does it run, and does the network let UDP through?", names.join(", "));
-        faults.push(Fault("No link to", text));
+        let text = format!("{}. Check that they are running and that the network allows UDP", names.join(", "));
+        faults.push(Fault("Unreachable", text));
     }
     for Table { name, free, size } in &snapshot.tables {
         let (what, advice) = match *name {
-            "set_values" => ("values in the set", "It only grows. A larger --max-values"),
-            "set_text_bytes" => ("bytes of text in the set", "It only grows. A larger --max-set-text-bytes"),
-            "store_keys" => ("keys in the store", "A larger --max-keys"),
-            _ => ("bytes of text in the store", "A larger --max-store-text-bytes"),
+            "set_values" => ("values in the set", "The set only grows. Raise --max-values"),
+            "set_text_bytes" => ("bytes of strings in the set", "The set only grows. Raise --max-set-text-bytes"),
+            "store_keys" => ("keys in the store", "Delete keys, or raise --max-keys"),
+            _ => ("bytes of strings in the store", "Delete keys, or raise --max-store-text-bytes"),
         };
-        if free * 10 <= *size {
+        // The threshold of the alert RumormillTableNearlyFull.
+        if *free <= size / 5 {
             let title = if *free == 0 { "Full" } else { "Nearly full" };
             faults.push(Fault(
                 title,
-                format!("{} of {} {what}. {advice} at all nodes makes room", Number(size - free), Number(*size)),
+                format!("{} of {} {what}. {advice} on all nodes", Number(size - free), Number(*size)),
             ));
         }
     }
     if snapshot.clock_ahead_s != 0 {
         faults.push(Fault(
-            "Wrong clock",
-            format!("that of this machine is {}", describe_clock_skew(snapshot.clock_ahead_s)),
+            "Clock skew",
+            format!("this machine's clock is {}", describe_clock_skew(snapshot.clock_ahead_s)),
         ));
     }
     let all_agree = snapshot.members.iter().all(|member| member.agrees);
     for (count, why) in [
-        (snapshot.stats.refused_full, "for which a table has no room"),
-        (snapshot.stats.refused_unreadable, "that this version cannot read"),
-        (snapshot.stats.refused_clock_ahead, "with a time that is more than 100 years ahead"),
-        (snapshot.stats.refused_rows, "for whose node there is no room: see --max-rows"),
+        (snapshot.stats.refused_full, "because a table is full"),
+        (snapshot.stats.refused_unreadable, "because this version cannot read them"),
+        (snapshot.stats.refused_clock_ahead, "because their timestamps are more than 100 years ahead"),
+        (snapshot.stats.refused_rows, "because the version vector is full: see --max-rows"),
     ] {
         // If all members agree, no entry is missing any more.
         if count > 0 && !all_agree {
-            faults.push(Fault("Refused", format!("entries of other members {why}")));
+            faults.push(Fault("Rejected", format!("entries from other members {why}")));
         }
     }
     faults
@@ -170,7 +171,7 @@ fn write(
     samples: impl ExactSizeIterator<Item = Sample> + Clone,
 ) -> fmt::Result {
     let (name, faults) = (Escaped(name), faults(snapshot));
-    let (class, text) = if faults.is_empty() { ("good", "all is well") } else { ("bad", "needs attention") };
+    let (class, text) = if faults.is_empty() { ("good", "healthy") } else { ("bad", "needs attention") };
     write!(
         to,
         "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><title>{name} · {text}</title>\
@@ -185,7 +186,11 @@ fn write(
         to.push_str("</ul>");
     }
     let agreeing = snapshot.members.iter().filter(|member| member.agrees).count();
-    write!(to, "<dl><div><dt>Same data</dt><dd>{agreeing} <small>of {}</small></dd></div>", snapshot.members.len())?;
+    write!(
+        to,
+        "<dl><div><dt>Members in sync</dt><dd>{agreeing} <small>of {}</small></dd></div>",
+        snapshot.members.len()
+    )?;
     for Table { name, free, size } in &snapshot.tables {
         let term = match *name {
             "set_values" => "Values in the set",
@@ -195,19 +200,19 @@ fn write(
         write!(to, "<div><dt>{term}</dt><dd>{} <small>of {}</small></dd></div>", Number(size - free), Number(*size))?;
     }
     write!(to, "<div><dt>Counter</dt><dd>{}</dd></div>", snapshot.counter)?;
-    for (term, count) in [("Counters by name", snapshot.sizes.counters), ("Sets by name", snapshot.sizes.sets)] {
+    for (term, count) in [("Named counters", snapshot.sizes.counters), ("Named sets", snapshot.sizes.sets)] {
         if count > 0 {
             write!(to, "<div><dt>{term}</dt><dd>{}</dd></div>", Number(count))?;
         }
     }
     to.push_str("</dl>");
     members(to, snapshot)?;
-    to.push_str("<h2>The last ten minutes</h2><div class=\"plots\">");
+    to.push_str("<h2>Last ten minutes</h2><div class=\"plots\">");
     plot(to, "Messages per second", samples.clone().map(|sample| sample.messages))?;
     plot(to, "Kilobytes per second", samples.map(|sample| sample.bytes / 1_000))?;
     writeln!(
         to,
-        "</div></main><footer>Version {}. As numbers: <a href=\"health\">health</a>, <a href=\"ready\">ready</a>, \
+        "</div></main><footer>Version {}. Raw data: <a href=\"health\">health</a>, <a href=\"ready\">ready</a>, \
          <a href=\"metrics\">metrics</a>, <a href=\"members\">members</a>, <a href=\"links\">links</a>, \
          <a href=\"stats\">stats</a></footer></body></html>",
         env!("CARGO_PKG_VERSION")
@@ -217,14 +222,14 @@ fn write(
 fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
     to.push_str(
         "<h2>Members</h2><table><thead><tr><th>Name<th>State<th>Address<th class=\"number\">Round trip\
-         <th class=\"number\">Heard</tr></thead><tbody>",
+         <th class=\"number\">Last heard</tr></thead><tbody>",
     );
     for Row { name, agrees, heard_ms, is_me, link } in snapshot.members.iter().take(ROWS) {
         let address = match link {
             _ if *is_me => "<span class=\"quiet\">this node</span>".to_owned(),
             Some(ConnectionInfo { address: Some(address), .. }) => address.to_string(),
-            Some(_) => "linked".to_owned(),
-            None => "<span class=\"bad\">no link</span>".to_owned(),
+            Some(_) => "connected".to_owned(),
+            None => "<span class=\"bad\">unreachable</span>".to_owned(),
         };
         let round_trip = link.as_ref().and_then(|link| link.round_trip_us);
         let round_trip = round_trip.map_or_else(String::new, |us| format!("{:.1} ms", us as f64 / 1e3));
@@ -235,8 +240,8 @@ fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
         };
         let agrees = match agrees {
             _ if *is_me => "",
-            true => "same data",
-            false => "other data",
+            true => "in sync",
+            false => "not in sync",
         };
         write!(
             to,
@@ -258,7 +263,7 @@ fn plot(to: &mut String, title: &str, steps: impl ExactSizeIterator<Item = u64> 
     let now = steps.clone().last().unwrap_or_default();
     write!(
         to,
-        "<div class=\"plot\"><p><span>{title}</span><span class=\"quiet\">now {:.1}, at most {:.1}</span></p>\
+        "<div class=\"plot\"><p><span>{title}</span><span class=\"quiet\">now {:.1}, peak {:.1}</span></p>\
          <svg viewBox=\"0 0 {SAMPLES} 50\" preserveAspectRatio=\"none\" role=\"img\" aria-label=\"{title}\"><path d=\"",
         per_second(now),
         per_second(most)
@@ -305,9 +310,9 @@ mod tests {
         // The only script is the page's own. The name appears in a problem and in the table.
         assert_eq!((html.matches("<script").count(), html.matches("&lt;script&gt;&amp;&quot;&#39;").count()), (1, 2));
         assert_eq!(html.matches("<tr><td>").count(), 2);
-        assert!(html.contains("<dt>Counters by name</dt><dd>1,200<") && !html.contains("Sets by name"));
+        assert!(html.contains("<dt>Named counters</dt><dd>1,200<") && !html.contains("Named sets"));
         for part in
-            ["no link", "this node", ">-7<", "999,000 <small>of 1,000,000<", "now 2.0, at most 10.0", "M118 50v-48.0"]
+            ["unreachable", "this node", ">-7<", "999,000 <small>of 1,000,000<", "now 2.0, peak 10.0", "M118 50v-48.0"]
         {
             assert!(html.contains(part), "{part} is not in {html}");
         }
@@ -318,21 +323,21 @@ mod tests {
         let mut node = snapshot(vec![row("n1", true)]);
         node.tables[0].free = 500_000;
         let well = html(&node);
-        assert!(well.contains("all is well") && !well.contains("<li>"), "{well}");
+        assert!(well.contains("healthy") && !well.contains("<li>"), "{well}");
 
         node.members.extend((2..20).map(|at| row(&format!("n{at}"), false)));
         node.tables[0].free = 0;
-        (node.not_ready, node.clock_ahead_s, node.stats.refused_full) = (Some("it joins".into()), -90, 1_234);
+        (node.not_ready, node.clock_ahead_s, node.stats.refused_full) = (Some("still joining".into()), -90, 1_234);
         let html = html(&node);
         let (top, rest) = html.split_once("<dl>").unwrap();
         assert!(top.contains("needs attention") && !rest.contains("<li>"));
         let faults: Vec<_> = top.split("<li>").skip(1).collect();
         for (fault, part) in faults.iter().zip([
-            "<b>Not ready for clients:</b> it joins",
+            "<b>Not ready for clients:</b> still joining",
             "n2, n3, n4, n5, n6, n7, n8, n9, n10, n11, 8 more.",
             "<b>Full:</b> 1,000,000 of 1,000,000 keys",
             "90 s behind",
-            "<b>Refused:</b> entries of other members for which a table has no room",
+            "<b>Rejected:</b> entries from other members because a table is full",
         ]) {
             assert!(fault.contains(part), "{part} is not in {fault}");
         }

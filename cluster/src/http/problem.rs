@@ -11,6 +11,10 @@ use crate::replica::OpError;
 /// The size limit for the text of one of axum's rejections.
 const DETAIL_BYTES: usize = 4 << 10;
 
+/// Explains the string limit, which a file can exceed although it is smaller.
+pub(super) const HOW_BYTES_COUNT: &str =
+    "Bytes are counted after JSON escaping, so a quote, backslash or newline counts as 2";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Problem {
     pub(super) status: StatusCode,
@@ -31,7 +35,7 @@ impl Problem {
     }
 
     pub(super) fn method_not_allowed() -> Self {
-        Self::new(StatusCode::METHOD_NOT_ALLOWED, "this address does not take this method")
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "this endpoint does not support this method")
     }
 
     /// The problem for an error code of the line protocol.

@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use axum::extract::Query;
-use axum::http::header::{HeaderMap, IF_MATCH, IF_NONE_MATCH};
-use axum::http::{StatusCode, Uri};
-use http_body_util::{BodyExt as _, Limited};
+use axum::http::header::{CONTENT_RANGE, HeaderMap, IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
+use axum::http::{Method, StatusCode, Uri};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use percent_encoding::percent_decode_str;
 use tokio::time::timeout;
 
@@ -30,7 +30,7 @@ pub(super) fn query(uri: &Uri) -> Result<Vec<(String, String)>, Problem> {
 
 /// Percent-decodes a name in the path.
 pub(super) fn decoded(segment: &str) -> Result<Cow<'_, str>, Problem> {
-    percent_decode_str(segment).decode_utf8().map_err(|_| Problem::bad("the name in the address is no text in UTF-8"))
+    percent_decode_str(segment).decode_utf8().map_err(|_| Problem::bad("the name in the path is not valid UTF-8"))
 }
 
 /// The values of the `allowed` parameters. Any other parameter, or a repeated one, is an error.
@@ -41,11 +41,11 @@ pub(super) fn parameters<'a, const N: usize>(
     let mut values = [None; N];
     for (name, value) in query {
         let Some(at) = allowed.iter().position(|allowed| allowed == name) else {
-            let allowed = if N == 0 { "no parameters".into() } else { allowed.join(", ") };
-            return Err(Problem::bad(format!("there is no parameter {name} here: this address takes {allowed}")));
+            let allowed = if N == 0 { "none".into() } else { allowed.join(", ") };
+            return Err(Problem::bad(format!("unknown parameter `{name}`. Allowed: {allowed}")));
         };
         if values[at].replace(value.as_str()).is_some() {
-            return Err(Problem::bad(format!("{name} stands there twice")));
+            return Err(Problem::bad(format!("duplicate parameter `{name}`")));
         }
     }
     Ok(values)
@@ -56,7 +56,7 @@ pub(super) fn flag(name: &str, text: Option<&str>) -> Result<bool, Problem> {
     match text.map(str::to_ascii_lowercase).as_deref() {
         Some("" | "1" | "true") => Ok(true),
         None | Some("0" | "false") => Ok(false),
-        Some(_) => Err(Problem::bad(format!("{name} is true or false"))),
+        Some(_) => Err(Problem::bad(format!("{name} must be true or false"))),
     }
 }
 
@@ -89,32 +89,59 @@ pub(super) fn required_copies(app: &App, members: Option<&str>) -> Result<Option
         None => return Ok(None),
         Some("majority") => app.handle.majority(),
         Some(_) => number("members", members, 0, 1..=usize::MAX)
-            .map_err(|_| Problem::bad("members is a number from 1 on, or majority"))?,
+            .map_err(|_| Problem::bad("members must be a positive number or majority"))?,
     };
     let size = app.handle.status().replica().members.len();
     if required > size {
-        let detail = format!("{required} members cannot have it, because there are {size}: nothing was written");
+        let detail = format!("{required} members are required, but the cluster has {size}: nothing was written");
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail));
     }
     Ok(Some(required))
 }
 
-/// Conditional writes cannot be honored without consensus.
-pub(super) fn reject_conditions(headers: &HeaderMap) -> Result<(), Problem> {
-    if headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH) {
-        return Err(Problem::bad("no node can promise a condition: another one may write at the same time"));
+/// Rejects a write with a header that would restrict it, because no endpoint can honor one.
+pub(super) fn reject_unsupported_headers(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
+    if method.is_safe() {
+        return Ok(());
+    }
+    for name in headers.keys() {
+        let why = if [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE].contains(name) {
+            "conditional writes are not supported, because another node may write concurrently"
+        } else if name == CONTENT_RANGE {
+            "partial writes are not supported; send the whole value"
+        } else {
+            continue;
+        };
+        return Err(Problem::bad(format!("{name}: {why}. Nothing was written")));
+    }
+    Ok(())
+}
+
+/// For endpoints that ignore unknown parameters, as they did in version 0.1.0: rejects those that change the meaning of
+/// a write at other endpoints.
+pub(super) fn reject_write_parameters(method: &Method, uri: &Uri) -> Result<(), Problem> {
+    if method.is_safe() {
+        return Ok(());
+    }
+    for (name, _) in query(uri)? {
+        if ["ttl", "members", "integer_value"].iter().any(|known| known.eq_ignore_ascii_case(&name)) {
+            let detail = format!("this endpoint does not support `{name}`; /keys/KEY does. Nothing was written");
+            return Err(Problem::bad(detail));
+        }
     }
     Ok(())
 }
 
 /// Reads the body, which has to be UTF-8.
 pub(super) async fn body(app: &App, request: Request<impl RequestBody>) -> Result<String, Problem> {
-    let body = timeout(REQUEST_TIMEOUT, Limited::new(request.into_body(), app.config.body_bytes).collect()).await;
-    let body = body
-        .map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the value did not come in time"))?
-        .map_err(|error| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()))?
-        .to_bytes();
-    String::from_utf8(body.into()).map_err(|_| {
-        Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "the value is no text in UTF-8: store it as base64")
+    let limit = app.config.body_bytes;
+    let body = timeout(REQUEST_TIMEOUT, Limited::new(request.into_body(), limit).collect()).await;
+    let body = body.map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"))?;
+    let body = body.map_err(|error| match error.is::<LengthLimitError>() {
+        true => Problem::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the request body exceeds {limit} bytes")),
+        false => Problem::bad(format!("the request body is incomplete or malformed: {error}")),
+    })?;
+    String::from_utf8(body.to_bytes().into()).map_err(|_| {
+        Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "the value is not valid UTF-8: store it as base64")
     })
 }

@@ -10,12 +10,15 @@ use axum::response::IntoResponse as _;
 use rumormill_core::Receipt;
 use serde_json::Value as Json;
 
-use super::problem::Problem;
+use super::problem::{HOW_BYTES_COUNT, Problem};
 use super::{App, Reply};
 use crate::clock::deadline_after;
 
 /// How long a write waits for the copies that the client has asked for.
 const COPIES_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Headers that keep a proxy from buffering or caching an event stream.
+pub(super) const UNBUFFERED: [(&str, &str); 2] = [("x-accel-buffering", "no"), ("cache-control", "no-store")];
 
 pub(super) fn json(value: &Json) -> Response<Body> {
     json_text(format!("{value}\n"))
@@ -49,10 +52,8 @@ pub(super) async fn written(app: &App, receipt: Receipt, required: Option<usize>
     if let Some(required) = required {
         let members = app.handle.await_copies(receipt, required, deadline_after(COPIES_TIMEOUT)).await;
         if members < required {
-            let detail = format!(
-                "it is written, but only {members} of {required} members are known to have it. The same request again \
-                 waits again"
-            );
+            let detail =
+                format!("written, but confirmed by only {members} of {required} required members. Safe to retry");
             return Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, detail));
         }
         let _ = write!(body, "{}\"members\":{members}", if receipt.stamp_us > 0 { "," } else { "" });
@@ -67,14 +68,17 @@ pub(super) fn method_not_allowed(allowed: &'static str) -> Response<Body> {
 
 /// Executes a request of the line protocol, and returns the fields of its reply without the protocol's own.
 pub(super) async fn line_request(app: &App, body: &str) -> Result<Json, Problem> {
-    let reply = app.handle.request(body).await?.ok_or_else(|| Problem::bad("this is no request: it needs a type"))?;
-    let mut reply: Json = serde_json::from_slice(&reply)
-        .map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("the reply is no JSON: {error}")))?;
+    let reply = app.handle.request(body).await?.ok_or_else(|| Problem::bad("the request has no type"))?;
+    let mut reply: Json = serde_json::from_slice(&reply).map_err(|error| {
+        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("the reply is not valid JSON: {error}"))
+    })?;
     if reply["type"] == "error" {
-        return Err(Problem::coded(
-            reply["code"].as_u64().unwrap_or_default(),
-            reply["text"].as_str().unwrap_or_default(),
-        ));
+        let mut detail = reply["text"].as_str().unwrap_or_default().to_owned();
+        // The protocol has no code for this error, but its text is stable.
+        if detail.contains(": a text may have at most ") {
+            detail = format!("{detail}. {HOW_BYTES_COUNT}");
+        }
+        return Err(Problem::coded(reply["code"].as_u64().unwrap_or_default(), detail));
     }
     if let Some(fields) = reply.as_object_mut() {
         fields.retain(|name, _| !["type", "msg_id", "in_reply_to"].contains(&name.as_str()));

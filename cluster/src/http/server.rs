@@ -58,7 +58,7 @@ pub async fn serve((listener, tls): (TcpListener, Option<tls::InForce>), app: Ap
                 Ok((stream, _)) => stream,
                 Err(error) => {
                     // Out of file descriptors, or the client has already disconnected.
-                    tracing::debug!("a connection was not accepted: {error}");
+                    tracing::debug!("cannot accept a connection: {error}");
                     sleep(Duration::from_millis(50)).await;
                     continue;
                 }
@@ -67,7 +67,7 @@ pub async fn serve((listener, tls): (TcpListener, Option<tls::InForce>), app: Ap
             let tls = tls.as_ref().map(|tls| Arc::clone(&tls.borrow()));
             tokio::spawn(async move {
                 if let Err(why) = serve_one(stream, tls, |request| serve_request(&app, &router, request), stops).await {
-                    tracing::debug!("an HTTP connection has ended: {why}");
+                    tracing::debug!("HTTP connection failed: {why}");
                     app.handle.counts().one(Count::HttpBroken);
                 }
                 drop(permit);
@@ -103,7 +103,7 @@ async fn serve_one<F: Future<Output = Response<Body>>>(
     match tls {
         None => serve_http(stream, answer, stops).await,
         Some(_) if first != [TLS_HANDSHAKE] => {
-            let wrong = |_| async { Problem::bad("this address takes https, and not http").into_response() };
+            let wrong = |_| async { Problem::bad("this port requires https").into_response() };
             serve_http(stream, wrong, stops).await
         }
         Some(tls) => {

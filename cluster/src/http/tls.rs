@@ -20,16 +20,22 @@ fn read(chain: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, String> {
         .collect::<Result<_, _>>()
         .map_err(|error| format!("the certificate cannot be read: {error}"))?;
     if chain.is_empty() {
-        return Err("there is no certificate (-----BEGIN CERTIFICATE-----) in the file".into());
+        return Err("the file has no certificate (-----BEGIN CERTIFICATE-----)".into());
     }
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| match error {
-        pem::Error::NoItemsFound => "there is no private key without a password in the file".into(),
+        pem::Error::NoItemsFound => "the file has no private key, or the key is encrypted".into(),
         error => format!("the key cannot be read: {error}"),
     })?;
     let builder = ServerConfig::builder_with_provider(provider().into()).with_safe_default_protocol_versions();
     let config = builder.and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
     let mut config = config.map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => "the key does not belong to the certificate".into(),
+        rustls::Error::InconsistentKeys(_) => "the key does not match the certificate".into(),
+        rustls::Error::InvalidCertificate(why) => format!(
+            "the certificate is invalid ({why}). It must be X.509 version 3: with `openssl x509 -req`, pass -extfile"
+        ),
+        rustls::Error::General(why) => {
+            format!("{why}. Supported keys: RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, and Ed25519")
+        }
         error => error.to_string(),
     })?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];

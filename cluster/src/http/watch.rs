@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::App;
 use super::access::tokens_changed;
+use super::response::UNBUFFERED;
 use super::scan::{Detail, Scan, read_entry, render};
 use crate::handle::Access;
 use crate::keyspace::{Change, Filter, Name};
@@ -48,8 +49,7 @@ pub(super) fn respond(app: &App, filter: Filter, headers: &HeaderMap) -> Respons
         drop(permit);
     });
     let events = stream::unfold(queue, |mut queue| async { Some((Ok::<_, Infallible>(queue.recv().await?), queue)) });
-    let headers = [("x-accel-buffering", "no"), ("cache-control", "no-store")];
-    (headers, Sse::new(events).keep_alive(KeepAlive::default())).into_response()
+    (UNBUFFERED, Sse::new(events).keep_alive(KeepAlive::default())).into_response()
 }
 
 /// Runs until the client has gone or the node stops.

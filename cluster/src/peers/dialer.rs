@@ -1,14 +1,17 @@
 //! Dials disconnected nodes, with exponential backoff.
 
 use std::hash::{BuildHasher as _, RandomState};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::net::lookup_host;
 use tokio::time::{Instant, timeout};
 
 use super::{DIAL_GRACE, Event, PeerManager, TICK, handshake};
-use crate::transport::{CloseReason, Disconnect, Transport};
+use crate::protocol::ADDRESSES_MAX;
+use crate::transport::{CloseReason, Connection as _, Disconnect, Key, Transport};
 
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// A slower dial continues without its permit, so that it does not delay others.
@@ -25,6 +28,16 @@ pub(super) struct Dial {
 /// A random number from 0 to 1.
 pub(super) fn random_fraction() -> f64 {
     f64::from(RandomState::new().hash_one(0) as u32) / f64::from(u32::MAX)
+}
+
+/// Whether the node at these addresses proves that it has the key.
+async fn has_key(transport: &impl Transport, key: Key, mut addresses: Vec<SocketAddr>, host: Option<Arc<str>>) -> bool {
+    if let Some(host) = host
+        && let Ok(Ok(resolved)) = timeout(handshake::HANDSHAKE_TIMEOUT, lookup_host(&*host)).await
+    {
+        addresses.extend(resolved.take(ADDRESSES_MAX));
+    }
+    transport.dial(&[key], &addresses).await.map(|connection| connection.close(CloseReason::NewKey)).is_ok()
 }
 
 impl<T: Transport> PeerManager<T> {
@@ -50,6 +63,8 @@ impl<T: Transport> PeerManager<T> {
             return self.joiner.on_unreachable(&name, &Disconnect::Failed("its key is not listed".into()));
         }
         dial.is_in_flight = true;
+        let unsplit_keys = self.wiring.identity.borrow().unsplit_keys(&self.name, &name);
+        let fallback = unsplit_keys.map(|keys| (keys, addresses.clone(), host.clone()));
         let (hello, transport, events) = (self.hello(&name, None), Arc::clone(&self.transport), self.events.clone());
         tokio::spawn(async move {
             let mut dialing = pin!(handshake::connect(&*transport, &keys, addresses, host, hello));
@@ -59,6 +74,17 @@ impl<T: Transport> PeerManager<T> {
                 Ok(result) => result,
                 Err(_) => dialing.await,
             };
+            // A peer that has the key of the unsplit secrets, and refuses this node's key, runs version 0.1.1 or older.
+            if matches!(result, Err(Disconnect::Closed(CloseReason::Stranger)))
+                && let Some(((own_key, peer_key), addresses, host)) = fallback
+                && has_key(&*transport, peer_key, addresses, host).await
+                && transport.set_key(&own_key).is_ok()
+            {
+                tracing::warn!(
+                    "{name} reads the whole secrets file, including comments, as one secret, so this node does too. \
+                     Once all nodes are upgraded, restart this one before you edit the file"
+                );
+            }
             let event = match result {
                 Ok((connection, hello)) if hello.entry.name == name => {
                     Event::Authenticated { connection, hello, is_outgoing: true }

@@ -44,6 +44,8 @@ struct Unreachable {
     was_connected: bool,
     /// The member may be on the other side of a partition.
     is_suspected: bool,
+    /// The member announced its shutdown to this process.
+    has_departed: bool,
 }
 
 /// See the module.
@@ -83,9 +85,15 @@ impl Eviction {
 
     pub(super) fn on_clean_shutdown(&mut self, name: &Arc<str>) {
         if self.connected.remove(name) {
-            let member = Unreachable { time: Duration::ZERO, was_connected: true, is_suspected: false };
+            let member =
+                Unreachable { time: Duration::ZERO, was_connected: true, is_suspected: false, has_departed: true };
             self.unreachable.insert(Arc::clone(name), member);
         }
+    }
+
+    /// The number of members that have shut down cleanly and will be evicted.
+    fn departed(&self) -> usize {
+        self.evict_after.map_or(0, |_| self.unreachable.values().filter(|member| member.has_departed).count())
     }
 
     pub(super) fn unreachable_seconds(&self) -> BTreeMap<Arc<str>, u64> {
@@ -132,7 +140,7 @@ impl Eviction {
             let reported = self.reported.1.remove(name).filter(|_| !was_connected).unwrap_or_default();
             let mut member = match unreachable.get(name) {
                 Some(member) => Unreachable { time: member.time.saturating_add(passed), ..*member },
-                None => Unreachable { time: reported, was_connected, is_suspected },
+                None => Unreachable { time: reported, was_connected, is_suspected, has_departed: false },
             };
             if was_suspended {
                 member.time = Duration::ZERO;
@@ -197,6 +205,8 @@ impl<T: Transport> PeerManager<T> {
         let (me, wiring, connections) = (&self.name, &self.wiring, &self.connections);
         let others = self.members.iter().filter(|name| *name != me).map(|name| (name, connections.contains_key(name)));
         self.eviction.tick(others, self.clock.wall_us());
+        let departed = self.eviction.departed();
+        wiring.publisher.send_if_modified(|status| std::mem::replace(&mut status.departed, departed) != departed);
         if wiring.status.replica().is_retired || wiring.status.joining().is_some() {
             return;
         }

@@ -18,7 +18,7 @@ use crate::protocol::{ADDRESSES_MAX, HELLO_BYTES_MAX, Hello, decode, encode};
 use crate::transport::{CloseReason, Connection, Disconnect, Key, Transport};
 
 /// The timeout for a DNS lookup, and for the peer's `Hello`.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long known addresses wait for a DNS lookup.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(250);
 /// The most incoming connections whose `Hello` is outstanding.

@@ -6,6 +6,7 @@ use tokio::sync::{oneshot, watch};
 use super::Replica;
 use super::command::{Op, OpError, WriteResult};
 use super::counters::{Batch, OPEN_BATCHES_MAX};
+use crate::counts::Count;
 use crate::error::Error;
 use crate::status::Status;
 
@@ -90,6 +91,10 @@ impl Replica {
     fn rejection(&self, error: OperationError) -> OpError {
         match error.kind() {
             Kind::Full(Bound::Disk(_)) if !self.disk.is_full() => OpError::DiskBacklog(error),
+            Kind::Full(Bound::Keys(_) | Bound::StoreText(_)) => {
+                self.counts.one(Count::StoreFull);
+                OpError::Rejected(error)
+            }
             _ => OpError::Rejected(error),
         }
     }

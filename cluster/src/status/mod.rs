@@ -60,6 +60,8 @@ pub struct PeerStatus {
     pub is_replaced: bool,
     /// The smallest string limit among the peers in bytes, and a peer that has it.
     pub text_limit: Option<(usize, Arc<str>)>,
+    /// Members that have shut down cleanly and will be evicted.
+    pub departed: usize,
     pub peers: Peers,
 }
 

@@ -494,7 +494,7 @@ async fn the_builder_sets_what_the_environment_can() {
     for (wrong, part) in [
         (builder.clone().profile("fast"), "Allowed: adaptive"),
         (builder.clone().fanout(0), "fanout"),
-        (builder.clone().key_file(folder.0.join("secret")), "key of this node"),
+        (builder.clone().key_file(folder.0.join("secret")), "private key is invalid"),
     ] {
         let why = wrong.start().await.unwrap_err().to_string();
         assert!(why.contains(part), "{why}");

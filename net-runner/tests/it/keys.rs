@@ -45,14 +45,14 @@ fn what_is_stored_under_a_key_comes_back_byte_for_byte() {
         ("GET", "/keys/a/b", "", 404, "Key not found"),
         ("GET", "/keys/5", "", 404, "/store/5?integer"),
         ("GET", "/keys/%FF", "", 400, "UTF-8"),
-        ("PUT", "/keys/", "x", 400, "there is no key after /keys/"),
+        ("PUT", "/keys/", "x", 400, "the key after /keys/ is missing"),
         ("PUT", "/keys/a?ttl=0", "x", 400, "ttl must be from 1"),
-        ("PUT", "/keys/a?members=2", "x", 503, "there are 1: nothing was written"),
+        ("PUT", "/keys/a?members=2", "x", 503, "the cluster has 1: nothing was written"),
         ("PUT", "/keys/a?members=most", "x", 400, "or majority"),
         ("PUT", "/keys/a?integer_value", "x", 400, "64-bit integer"),
-        ("PUT", "/keys/a", &long, 413, "at most 65536 bytes. --max-text-bytes allows more"),
-        ("GET", "/keys?prefx=a", "", 400, "this address takes prefix, from, limit, keys_only"),
-        ("GET", "/keys?prefix=a&prefix=b", "", 400, "prefix stands there twice"),
+        ("PUT", "/keys/a", &long, 413, "at most 65536 bytes. Bytes are counted after JSON escaping"),
+        ("GET", "/keys?prefx=a", "", 400, "Allowed: prefix, from, limit, keys_only"),
+        ("GET", "/keys?prefix=a&prefix=b", "", 400, "duplicate parameter `prefix`"),
         ("GET", "/keys?limit=0", "", 400, "limit must be from 1 to 100000"),
     ];
     node.answers(&cases);
@@ -215,7 +215,7 @@ fn a_write_that_waited_for_members_outlives_its_node() {
     drop(two);
     until("one is left", || one.json("/members")["members"]["n2"]["reachable"] == false);
     one.answers(&[
-        ("PUT", "/keys/late?members=2", "x", 504, "only 1 of 2 members"),
+        ("PUT", "/keys/late?members=2", "x", 504, "only 1 of 2 required members"),
         ("GET", "/keys/late", "", 200, "x"),
     ]);
 }

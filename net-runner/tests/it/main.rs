@@ -4,9 +4,11 @@
 mod access;
 mod adversary;
 mod backup;
+mod configuration;
 mod demo;
 mod keys;
 mod named;
+mod requests;
 mod secrets;
 mod service;
 mod support;

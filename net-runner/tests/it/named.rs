@@ -39,7 +39,7 @@ fn two_nodes_count_under_a_name_and_share_a_set() {
         ("GET", "/sets/a%2Fb?prefix=x", "", 200, r#"{"entries":[{"value":"x/y"}],"count":1}"#),
         ("GET", "/sets/a%2Fb/x%2Fy", "", 200, "{}"),
         ("GET", "/sets/a%2Fb/x", "", 404, "not in the set"),
-        ("GET", "/counters/jobs", "", 404, "nobody has counted"),
+        ("GET", "/counters/jobs", "", 404, "counter not found"),
         // The legacy endpoints do not show them.
         ("GET", "/keys", "", 200, r#"{"entries":[],"count":0}"#),
         ("GET", "/store", "", 200, r#"{"entries":[],"count":0}"#),
@@ -65,10 +65,10 @@ fn wrong_requests_for_counters_and_sets_change_nothing_and_say_what_is_right() {
     let node = Node::start("n1", &[]);
     let long = format!("/counters/{}", "x".repeat(161));
     node.answers(&[
-        ("POST", "/counters/", "1", 400, "there is no name"),
+        ("POST", "/counters/", "1", 400, "the name after /counters/ is missing"),
         ("POST", "/counters/a", "", 400, "64-bit integer"),
         ("POST", "/counters/a", "1.5", 400, "64-bit integer"),
-        ("POST", "/counters/a?members=2", "1", 400, "there is no parameter members here"),
+        ("POST", "/counters/a?members=2", "1", 400, "unknown parameter `members`"),
         ("POST", "/counters/a%EF%B7%90", "1", 400, "no U+FDD0"),
         ("POST", &long, "1", 400, "at most 160 bytes"),
         ("PUT", "/counters/a", "1", 405, "method"),
@@ -260,7 +260,7 @@ fn counters_and_sets_of_other_nodes_can_be_watched_and_a_cut_misses_nothing() {
     assert_eq!(elements, ["{}", r#"{"value":"x","is_in":true}"#, "{}"]);
     other.answers(&[
         ("GET", "/counters?watch&limit=5", "", 400, "with watch only prefix is possible"),
-        ("GET", "/sets?watch", "", 400, "this address takes prefix, from, limit"),
+        ("GET", "/sets?watch", "", 400, "Allowed: prefix, from, limit"),
     ]);
 }
 

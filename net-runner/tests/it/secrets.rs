@@ -87,7 +87,7 @@ fn clients_use_https_with_a_certificate_that_is_read_again() {
     };
     assert_eq!(ask(&chain), "0\n");
     let (status, answer) = node.ask("GET", "/counter", "");
-    assert!(status == 400 && answer.contains("takes https"), "{answer}");
+    assert!(status == 400 && answer.contains("requires https"), "{answer}");
 
     let (second, second_key) = certificate(&folder, "second");
     assert!(ask(&second).contains("SSL_CERT_FILE"), "another certificate is not trusted");

@@ -24,13 +24,13 @@ fn what_is_wrong_with_an_option_is_said_with_what_to_do() {
         (&["--name", "n1", "--join", "10.0.0.1"], &["n1@10.0.0.1"]),
         (&["--name", "n1", "--peer", "n2=x"], &["--key-file"]),
         (&["--name", "n1", "--fanout", "0"], &["1..=255"]),
-        (&["--name", "n1", "--config", &config], &["there is no option nme"]),
+        (&["--name", "n1", "--config", &config], &["unknown option nme"]),
         (&[], &["--name <NAME>"]),
     ];
     for (args, parts) in cases {
         let done = output(args);
         let error = String::from_utf8(done.stderr).unwrap();
-        assert!(!done.status.success() && parts.iter().all(|part| error.contains(part)), "{args:?}: {error}");
+        assert!(done.status.code() == Some(2) && parts.iter().all(|part| error.contains(part)), "{args:?}: {error}");
     }
     let node = Node::start("n1", &[]);
     let taken = node.http.to_string();
@@ -39,7 +39,10 @@ fn what_is_wrong_with_an_option_is_said_with_what_to_do() {
         .output()
         .unwrap();
     let error = String::from_utf8(done.stderr).unwrap();
-    assert!(!done.status.success() && error.contains(&format!("--http {taken}: Address already in use")), "{error}");
+    assert!(
+        done.status.code() == Some(1) && error.contains(&format!("--http {taken}: Address already in use")),
+        "{error}"
+    );
 }
 
 #[test]
@@ -69,8 +72,8 @@ fn set_counter_and_store_over_http_have_the_texts_of_the_core() {
         ("GET", "/store", "", 200, r#""count":1}"#),
         ("POST", "/leave", "", 503, "no other member stays to which this node could hand over"),
         ("DELETE", "/members/n1", "", 400, "node_id must be the id of another node"),
-        ("GET", "/nothing", "", 404, "there is nothing at this address"),
-        ("PATCH", "/set", "", 405, "this address does not take this method"),
+        ("GET", "/nothing", "", 404, "no such endpoint"),
+        ("PATCH", "/set", "", 405, "this endpoint does not support this method"),
     ];
     node.answers(&cases);
 }

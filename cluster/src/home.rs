@@ -1,0 +1,25 @@
+//! Expands `~` in paths that no shell has seen, such as those in a configuration file or a unit's environment.
+
+use std::path::{Path, PathBuf};
+
+/// Replaces a leading `~` by the home directory.
+///
+/// Version 0.1.1 took `~` for a directory name. If the path exists under that name, it is kept, with a warning.
+///
+/// # Errors
+/// `HOME` is not set, or the path starts with `~USER/`.
+pub fn expand_home(path: &Path) -> Result<PathBuf, String> {
+    let shown = path.display();
+    let rest = path.strip_prefix("~");
+    if rest.is_err() && !(shown.to_string().starts_with('~') && path.components().count() > 1) {
+        return Ok(path.to_owned());
+    }
+    if path.exists() {
+        let literal = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        tracing::warn!("{shown}: using the existing {}, not a home directory", literal.display());
+        return Ok(path.to_owned());
+    }
+    let rest = rest.map_err(|_| format!("{shown}: ~USER is not supported; use an absolute path"))?;
+    let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
+    Ok(Path::new(&home.ok_or_else(|| format!("{shown}: HOME is not set; use an absolute path"))?).join(rest))
+}

@@ -1,0 +1,46 @@
+# Unit tests of the alerting rules: promtool test rules testing/campaigns/service/alerts-test.yml
+rule_files: [../../../net-runner/alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'rumormill_capacity{instance="a",table="store_keys"}', values: 100x20}
+      - {series: 'rumormill_used{instance="a",table="store_keys"}', values: 79x9 80x10}
+      - {series: 'rumormill_refused_full_writes_total{instance="a",kind="store"}', values: 0x9 1x10}
+      - {series: 'rumormill_clock_ahead_seconds{instance="a"}', values: 0x9 -600x10}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RumormillTableNearlyFull}
+      - {eval_time: 9m, alertname: RumormillWritesRejected}
+      - {eval_time: 9m, alertname: RumormillClockAhead}
+      - eval_time: 16m
+        alertname: RumormillTableNearlyFull
+        exp_alerts:
+          - exp_labels: {instance: a, table: store_keys}
+            exp_annotations: {summary: "a: store_keys is 80% full"}
+      - eval_time: 11m
+        alertname: RumormillWritesRejected
+        exp_alerts:
+          - exp_labels: {instance: a, kind: store}
+            exp_annotations: {summary: a rejects writes because its store is full}
+      - {eval_time: 16m, alertname: RumormillWritesRejected}
+      - eval_time: 16m
+        alertname: RumormillClockAhead
+        exp_alerts:
+          - exp_labels: {instance: a}
+            exp_annotations: {summary: The clock of a is off by -600 s from most other members}
+  # In the job "rollout" a member has shut down, which only node a saw. In the job "old" the metric does not exist.
+  - interval: 1m
+    input_series:
+      - {series: 'rumormill_members{job="rollout",instance="a"}', values: 3x5}
+      - {series: 'rumormill_links{job="rollout",instance="a"}', values: 1x5}
+      - {series: 'rumormill_departed_members{job="rollout",instance="a"}', values: 1x5}
+      - {series: 'rumormill_members{job="rollout",instance="b"}', values: 3x5}
+      - {series: 'rumormill_links{job="rollout",instance="b"}', values: 1x5}
+      - {series: 'rumormill_departed_members{job="rollout",instance="b"}', values: 0x5}
+      - {series: 'rumormill_members{job="old",instance="c"}', values: 3x5}
+      - {series: 'rumormill_links{job="old",instance="c"}', values: 1x5}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: RumormillMemberUnreachable
+        exp_alerts:
+          - exp_labels: {job: old, instance: c}
+            exp_annotations: {summary: "c cannot reach all members: see `ctl members`"}
