@@ -53,12 +53,16 @@ impl<S: Storage> Agreement<S> {
         if self.sum == sum && self.view == view {
             return false;
         }
-        self.view = view;
+        (self.sum, self.view) = (sum, view);
+        self.reset(me);
+        true
+    }
+
+    /// Resets the set to only `me`.
+    pub(super) fn reset(&mut self, me: NodeIndex) {
         self.bits.fill(0);
         self.agreed = 0;
-        self.sum = sum;
         self.insert(me);
-        true
     }
 
     pub(super) fn insert(&mut self, node: NodeIndex) {

@@ -195,8 +195,9 @@ impl<S: Product> Engine<S> {
             journal.restart();
         }
         self.begin_input(now);
-        // Messages that the peers sent at level 0 are dropped from now on.
-        self.gossip.state_changed(now.at);
+        // A hello can be lost, and level 0 messages are dropped from now on. So gossip continues until every member has
+        // agreed at level 1.
+        self.gossip.restart_agreement(now.at);
     }
 
     /// Applies a clock record during recovery, which implies level 1. Returns false if this node is limited to level 0.

@@ -122,6 +122,12 @@ impl Run {
             let is_saved = !sim.member(other).is_waiting_for_disk();
             sim.member(at).digest() == sim.member(other).digest() && is_saved
         });
+        // A digest does not cover dots behind a gap. If such a dot was deleted and its tombstone evicted, this disk is
+        // the only record of the deletion.
+        let rows = &self.sim.member(at).replica().causality.rows;
+        if self.is_tight && rows.iter().any(|(_, row)| row.highest() > row.frontier) {
+            return;
+        }
         self.partition();
         let disk = self.backups[at].clone().unwrap_or_else(|| Disk::new(2_000, self.rng.next()));
         self.sim.restore(at, disk);
