@@ -16,7 +16,10 @@ pub fn expand_home(path: &Path) -> Result<PathBuf, String> {
     }
     if path.exists() {
         let literal = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        tracing::warn!("{shown}: using the existing {}, not a home directory", literal.display());
+        tracing::warn!(
+            "{shown}: `~` is a literal name here, not a home directory, because {} already exists",
+            literal.display()
+        );
         return Ok(path.to_owned());
     }
     let rest = rest.map_err(|_| format!("{shown}: ~USER is not supported; use an absolute path"))?;

@@ -14,11 +14,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub const HELLO_BYTES_MAX: usize = 4 << 10;
-/// The most addresses per node.
+/// Maximum number of addresses per node.
 pub const ADDRESSES_MAX: usize = 8;
-/// The most ids in a cluster's identity. After more merges, only the oldest are kept.
+/// Maximum number of ids in a cluster's identity. After more merges, only the oldest are kept.
 pub(crate) const CLUSTER_IDS_MAX: usize = 16;
-/// The most hashes in [`ClusterClaim::missing`].
+/// Maximum number of hashes in [`ClusterClaim::missing`].
 pub(crate) const MISSING_MAX: usize = 64;
 /// The size of all labels as JSON. They have to fit into a `Hello`.
 const LABEL_BYTES_MAX: usize = 1_024;

@@ -393,12 +393,12 @@ fn command() -> Command {
     let command = command.mut_arg("max_clock_ahead_ms", |arg| arg.value_parser(millis(0..=31_536_000_000)));
     // The service raises these two defaults of the `large` profile.
     let command = command.mut_arg("max_text_bytes", |arg| {
-        with_default(arg, "large 65536, small 64, tiny 24; large uses the lowest limit of any member")
+        with_default(arg, "large 65536, small 64, tiny 24; with large, the lowest limit among the members applies")
     });
     let command = command.mut_arg("max_payload_bytes", |arg| {
         with_default(
             arg,
-            "large 524288, small 2048, tiny 256; a lower string limit reduces large to no less than 65536",
+            "large 524288, small 2048, tiny 256; with large, a lower --max-text-bytes lowers it, but not below 65536",
         )
     });
     in_sections(command)

@@ -110,7 +110,7 @@ pub struct Options {
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_KNOWN_PEERS", value_name = "N")]
     max_known_peers: Option<usize>,
 
-    /// Size of the queue of changes waiting to be gossiped, in runs of consecutive changes, 1 to 1048576
+    /// Size of the queue of changes waiting to be gossiped, 1 to 1048576. Consecutive changes share one slot
     /// [default: large 1024, small 64, tiny 16]
     #[arg(long, help_heading = CAPACITIES, env = "RUMORMILL_MAX_RUMORS", value_name = "N")]
     max_rumors: Option<usize>,
@@ -130,7 +130,7 @@ pub struct Options {
         value_parser = clap::value_parser!(u64).range(1_024..=1 << 30))]
     max_line_bytes: u64,
 
-    /// Maximum clock skew, 0 to 31536000000. This node's clock does not follow a peer's any further ahead
+    /// Maximum clock skew, 0 to 31536000000. Timestamps from peers advance this node's clock by at most this much
     #[arg(long, env = "RUMORMILL_MAX_CLOCK_AHEAD_MS", default_value_t = 60_000, value_name = "MS",
         value_parser = clap::value_parser!(u64).range(0..=31_536_000_000))]
     max_clock_ahead_ms: u64,

@@ -21,7 +21,7 @@ use crate::handle::{PIPELINE_DEPTH, is_data_request};
 use crate::status::NotReady;
 use crate::{keyspace, metrics};
 
-/// The most requests in one call of `/lines`.
+/// Maximum number of requests in one call of `/lines`.
 const LINES_MAX: usize = 10_000;
 
 pub(super) async fn stats(State(app): State<App>) -> Reply {

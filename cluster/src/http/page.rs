@@ -21,9 +21,9 @@ use crate::status::describe_clock_skew;
 
 /// The page may only load its own style and script.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; frame-ancestors 'none'";
-/// The most members that the table shows.
+/// Maximum number of members that the table shows.
 const ROWS: usize = 1_000;
-/// The most members named in one problem.
+/// Maximum number of members named in one problem.
 const NAMES: usize = 10;
 
 pub(super) async fn style() -> ([(HeaderName, &'static str); 1], &'static str) {

@@ -31,9 +31,9 @@ const SUSPEND_THRESHOLD: Duration = Duration::from_secs(5);
 const PROPOSAL_INTERVAL: Duration = Duration::from_secs(5);
 /// Members propose in name order, this far apart, so that usually only the first has to.
 const TURN_DELAY: Duration = Duration::from_secs(2);
-/// The most members in one proposal.
+/// Maximum number of members in one proposal.
 const PROPOSAL_NAMES_MAX: usize = 64;
-/// The most members whose downtime is exchanged with peers.
+/// Maximum number of members whose downtime is exchanged with peers.
 const REPORTED_MAX: usize = 1_024;
 
 /// A member without a connection.

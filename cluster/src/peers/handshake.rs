@@ -21,7 +21,7 @@ use crate::transport::{CloseReason, Connection, Disconnect, Key, Transport};
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long known addresses wait for a DNS lookup.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(250);
-/// The most incoming connections whose `Hello` is outstanding.
+/// Maximum number of incoming connections whose `Hello` is outstanding.
 const UNAUTHENTICATED_MAX: usize = 256;
 
 fn failed(why: &str) -> Disconnect {

@@ -283,7 +283,9 @@ impl<T: Transport> PeerManager<T> {
     fn rotate_key(&mut self) {
         let identity = self.wiring.identity.borrow();
         match self.transport.set_key(identity.own()) {
-            Ok(()) => tracing::info!("uses the first secret of its file, and accepts {}", identity.secrets()),
+            Ok(()) => {
+                tracing::info!("using the first secret in the file; number of accepted secrets: {}", identity.secrets())
+            }
             Err(error) => return tracing::error!("the new secret cannot be used: {error}"),
         }
         self.connections.values().for_each(|peer| peer.connection.close(CloseReason::NewKey));

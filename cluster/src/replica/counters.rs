@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
 
-/// The most counters with an open batch.
+/// Maximum number of counters with an open batch.
 pub(crate) const OPEN_BATCHES_MAX: usize = 1 << 17;
 
 /// The result of a batch, once it has one. `T` is the result of a write.

@@ -7,7 +7,7 @@ use rumormill_core::{Member, Receipt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// The most writes that can wait.
+/// Maximum number of writes that can wait.
 const WAITERS_MAX: usize = 10_000;
 /// Covers a lost message or a peer that went down.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -41,7 +41,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 /// Above this many incoming handshakes, dialers must first validate their address with a stateless retry.
 const UNVALIDATED_HANDSHAKES_MAX: usize = 16;
-/// The most incoming handshakes in flight.
+/// Maximum number of incoming handshakes in flight.
 const HANDSHAKES_MAX: usize = 128;
 /// Connections waiting to be accepted.
 const ACCEPTED_MAX: usize = 32;
