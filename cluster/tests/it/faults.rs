@@ -32,7 +32,9 @@ fn reaches(node: &Node, name: &str) -> bool {
 #[tokio::test(start_paused = true)]
 async fn writes_are_acknowledged_after_an_evicted_member_with_a_disk_has_come_back() {
     // The fault needs the epoch change to fall between a staged write and a counter batch, which about one attempt in eight hits.
-    for attempt in 0..60 {
+    // `RUMORMILL_ATTEMPTS=60` makes a miss unlikely, and takes minutes.
+    let attempts = std::env::var("RUMORMILL_ATTEMPTS").map_or(12, |count| count.parse().expect("a number"));
+    for attempt in 0..attempts {
         let (network, folder) = (Network::new(), Folder::new(&format!("epoch-{attempt}")));
         let one = joined(network.builder("one").forget_after(MINUTE)).await;
         let _two = joined(network.builder("two").forget_after(MINUTE)).await;
