@@ -18,7 +18,8 @@ impl Replica {
         let now = self.clock.now();
         let since_us = now.at.as_micros().saturating_sub(since.elapsed().as_micros() as u64);
         let Some(member) = self.node.member_mut() else { return true };
-        if self.counter_batches.is_empty() && !member.is_waiting_for_disk() {
+        let is_saved = self.counter_batches.is_empty() && !member.is_waiting_for_disk();
+        if is_saved {
             // With a single connection, the core would wait for unreachable members that cannot take the data anyway.
             let only_peer = self.outbox.peers().next().filter(|_| self.outbox.peers().len() == 1);
             let only_peer = only_peer.and_then(|peer| member.replica().causality.members.find(peer));
@@ -37,6 +38,10 @@ impl Replica {
             return false;
         }
         let is_late = since.elapsed() >= self.hand_over_timeout;
+        // Writes of peers reach the disk with a delay, and this may be their last copy.
+        if !is_saved && !is_late && self.disk.is_on() && !self.disk.is_full() {
+            return false;
+        }
         if is_late {
             tracing::warn!(
                 "the hand-over timed out after {} s (--hand-over-seconds): no other member has confirmed {unconfirmed} \

@@ -163,6 +163,20 @@ async fn a_deadline_has_millisecond_resolution_and_survives_restarts_and_joins()
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_last_member_to_stop_saves_the_writes_that_it_has_just_received() {
+    let (network, folder) = (Network::new(), Folder::new("last"));
+    let last = joined(network.builder("last").data_dir(&folder.0)).await;
+    let writer = joined(network.builder("writer")).await;
+    sleep(5 * SECOND).await;
+    writer.map::<u8>("map").insert("key", &1).copies(2).await.unwrap();
+    network.kill(&writer);
+    sleep(SECOND / 100).await;
+    last.stop().await.unwrap();
+    let last = network.builder("last").data_dir(&folder.0).start().await.unwrap();
+    assert_eq!(last.map::<u8>("map").get("key").unwrap(), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_reset_removes_what_it_has_seen_while_another_member_counts() {
     let network = Network::new();
     let nodes = small_cluster(&network).await;
