@@ -284,7 +284,10 @@ impl<T: Transport> PeerManager<T> {
         let identity = self.wiring.identity.borrow();
         match self.transport.set_key(identity.own()) {
             Ok(()) => {
-                tracing::info!("using the first secret in the file; number of accepted secrets: {}", identity.secrets())
+                tracing::info!(
+                    "using the first secret in the file; number of accepted secrets: {}",
+                    identity.secrets()
+                );
             }
             Err(error) => return tracing::error!("the new secret cannot be used: {error}"),
         }
