@@ -204,8 +204,10 @@ impl Eviction {
 
     /// Removes and returns the candidates that all connected members agree to evict.
     fn take_decided(&mut self) -> Vec<Arc<str>> {
+        // A node that has lost its majority since the proposal would otherwise need fewer votes.
+        let has_majority = self.has_majority(|_| true);
         let Self { connected, unreachable, votes, .. } = self;
-        votes.retain(|name, _| unreachable.contains_key(name));
+        votes.retain(|name, _| has_majority && unreachable.contains_key(name));
         votes.extract_if(.., |_, votes| connected.is_subset(votes)).map(|(name, _)| name).collect()
     }
 }
@@ -317,6 +319,23 @@ mod tests {
                 let left = |part: usize| if 2 * part > count { part } else { count };
                 assert_eq!((kept(0), kept(count - 1)), (left(cut), left(count - cut)), "{cut} of {count}");
             }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_open_proposal_ends_when_the_node_loses_its_majority() {
+        let mut nodes = nodes(3);
+        run(&mut nodes, 2 * PARTITION_TIMEOUT).await;
+        let (eviction, [voter, candidate]) = (&mut nodes[0].eviction, ["n1", "n2"].map(Arc::from));
+        // The voter still reaches the candidate, so it never agrees.
+        while eviction.propose("n0").is_none() {
+            advance(SECOND).await;
+            eviction.tick([(&voter, true), (&candidate, false)].into_iter(), 0);
+        }
+        for _ in 0..10 {
+            advance(SECOND).await;
+            eviction.tick([(&voter, false), (&candidate, false)].into_iter(), 0);
+            assert!(eviction.take_decided().is_empty());
         }
     }
 
