@@ -137,7 +137,8 @@ impl Tracker {
                 || connected()
                     .any(|other| other.agrees && other.was_heard && (has_all_connections || can_vouch(other)));
             let is_current = has_enough_connections && !is_receiving && is_confirmed;
-            let gives_up = !is_current && !is_receiving && uptime >= ISOLATION_TIMEOUT;
+            // A newcomer has no earlier copy of the cluster's data that it could serve.
+            let gives_up = !is_current && !is_receiving && uptime >= ISOLATION_TIMEOUT && self.origin != Origin::Joined;
             if gives_up && !self.has_caught_up {
                 let seconds = ISOLATION_TIMEOUT.as_secs();
                 tracing::warn!(
@@ -213,6 +214,14 @@ mod tests {
         tracker.restart(Origin::Joined);
         assert_eq!(tracker.judge(&[Other { is_behind: true, ..SAME }, DOWN], 0, 9 * SECOND), CatchUp::Behind);
         assert_eq!(tracker.judge(&[SAME, DOWN], 0, 9 * SECOND), CatchUp::Done);
+    }
+
+    #[test]
+    fn a_newcomer_that_loses_its_cluster_during_the_transfer_stays_unready() {
+        let mut tracker = Tracker::new(1);
+        tracker.restart(Origin::Joined);
+        assert_eq!(tracker.judge(&[DOWN], 0, 100 * SECOND), CatchUp::Behind);
+        assert_eq!(tracker.judge(&[SAME], 0, 101 * SECOND), CatchUp::Done);
     }
 
     #[test]
