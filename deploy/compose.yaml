@@ -17,7 +17,7 @@ x-node: &node
     RUMORMILL_HAND_OVER_SECONDS: "20"
   secrets: [secret, tokens]
   # Resident memory can reach 1.25 times RUMORMILL_MAX_MEMORY.
-  mem_limit: 384m
+  mem_limit: 448m
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

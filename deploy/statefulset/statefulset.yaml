@@ -79,10 +79,10 @@ spec:
           resources:
             requests:
               cpu: 100m
-              memory: 384Mi
+              memory: 448Mi
             limits:
               # Resident memory can reach 1.25 times RUMORMILL_MAX_MEMORY. Change both together.
-              memory: 384Mi
+              memory: 448Mi
           ports:
             - name: peers
               containerPort: 7117
