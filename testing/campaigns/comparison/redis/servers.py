@@ -29,14 +29,11 @@ class Product:
 @dataclass(frozen=True)
 class Server:
     process: subprocess.Popen[bytes]
+    name: str
     port: int
     # Only rumormill uses these two.
     http_port: int
     peer_port: int
-
-    @property
-    def name(self) -> str:
-        return f"n{self.port}"
 
     def call(self, *words: str) -> object:
         with Client(self.port) as client:
@@ -78,9 +75,9 @@ def free_ports() -> list[int]:
         return [each.getsockname()[1] for each in (first, second, third)]
 
 
-def rumormill_options(ports: list[int], directory: str | None, primary: Server | None) -> list[str]:
+def rumormill_options(name: str, ports: list[int], directory: str | None, primary: Server | None) -> list[str]:
     redis, http_api, peers = (f"127.0.0.1:{port}" for port in ports)
-    options = ["--name", f"n{ports[0]}", "--redis", redis, "--http", http_api, "--listen", peers, "--log", "error"]
+    options = ["--name", name, "--redis", redis, "--http", http_api, "--listen", peers, "--log", "error"]
     options += ["--data-dir", directory] if directory else []
     return options + (["--join", f"{primary.name}@127.0.0.1:{primary.peer_port}"] if primary else [])
 
@@ -93,20 +90,23 @@ def redis_options(port: int, is_durable: bool, primary: Server | None) -> list[s
 
 
 @contextlib.contextmanager
-def run_server(product: Product, is_durable: bool = False, primary: Server | None = None) -> Iterator[Server]:
+def run_server(
+    product: Product, is_durable: bool = False, primary: Server | None = None, name: str | None = None
+) -> Iterator[Server]:
     """Yields a server once it serves reads. With `primary`, it joins or replicates that server."""
     ports = free_ports()
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("RUMORMILL_")}
+    name = name or f"n{ports[0]}"
+    environment = {key: value for key, value in os.environ.items() if not key.startswith("RUMORMILL_")}
     environment["RUMORMILL_SECRET"] = SECRET
     with tempfile.TemporaryDirectory(prefix="rumormill-comparison-") as directory:
         if product.name == RUMORMILL:
-            options = rumormill_options(ports, directory if is_durable else None, primary)
+            options = rumormill_options(name, ports, directory if is_durable else None, primary)
         else:
             options = redis_options(ports[0], is_durable, primary)
         command = [product.program, *options, *product.options]
         with subprocess.Popen(command, cwd=directory, env=environment, stdout=subprocess.DEVNULL) as process:
             try:
-                server = Server(process, *ports)
+                server = Server(process, name, *ports)
                 server.wait_for(("GET", "absent"), lambda reply: reply is None)
                 yield server
             finally:
