@@ -9,7 +9,7 @@ mod sort;
 
 use crate::storage::ID_BYTES_MAX;
 
-use hash::hash_bytes_from;
+use hash::{fast_hash_bytes, hash_bytes_from};
 pub use hash::{hash_bytes, mix, mix2};
 pub use members::{Members, NotACluster};
 pub(crate) use members::{id_of_row, is_fit};
@@ -61,6 +61,15 @@ impl Value<'_> {
             Self::Text(text) => hash_bytes_from(key, text.as_bytes()),
         }
     }
+
+    /// Like [`Value::keyed_hash`], but differs between platforms, so it must not determine the order of changes.
+    #[inline(always)]
+    pub(crate) fn index_hash(&self, key: u64) -> u64 {
+        match self {
+            Self::Text(text) if cfg!(target_pointer_width = "64") => fast_hash_bytes(key, text.as_bytes()),
+            Self::Int(_) | Self::Text(_) => self.keyed_hash(key),
+        }
+    }
 }
 
 /// The length of `text` in JSON, in bytes and without the quotes. Limits on strings and ids use this length, so they
@@ -97,6 +106,18 @@ mod tests {
                 values.iter().map(|value| value.keyed_hash(key) >> 52).collect();
             assert!(places.len() > 700, "{} of 4,096 places", places.len());
         }
+    }
+
+    #[test]
+    fn index_hash_depends_on_the_key_the_length_and_every_byte() {
+        let mut texts = std::vec::Vec::new();
+        for len in 0..50 {
+            let changed = (0..len).map(|at| std::format!("{}x{}", "\0".repeat(at), "\0".repeat(len - at - 1)));
+            texts.extend(changed.chain(["\0".repeat(len)]));
+        }
+        let hashes = [0, 1, u64::MAX].map(|key| texts.iter().map(move |text| Value::Text(text).index_hash(key)));
+        let distinct: std::collections::BTreeSet<_> = hashes.into_iter().flatten().collect();
+        assert_eq!(distinct.len(), 3 * texts.len());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use super::Engine;
 use crate::causality::packed::{Unpacker, pack};
 use crate::causality::{Dot, Entry, RowId};
 use crate::id::Value;
-use crate::replicated::{Applied, Product};
+use crate::replicated::{Applied, Product, Replicated as _};
 use crate::storage::{Buf, Limits, Part as _, Storage};
 
 /// A notification from the node. Events are queued only if [`Config::events`](crate::Config::events) is on.
@@ -183,6 +183,21 @@ impl<S: Product> Engine<S> {
         };
         let (row, change) = self.applied(event)?;
         Some(Event::Changed { by: self.replica.causality.name(row).0, change })
+    }
+
+    /// See [`Member::skip_data_events`](crate::Member::skip_data_events).
+    pub(crate) fn skip_data_events(&mut self) {
+        let members = &self.replica.store.members;
+        let is_data = |event: &Queued| match *event {
+            Queued::Applied(dot) => {
+                members.seek(dot.row, dot.seq.saturating_sub(1)).is_none_or(|at| members.seq(at) != dot.seq)
+            }
+            Queued::Removed { .. } => true,
+            Queued::Settled | Queued::Lagged { .. } => false,
+        };
+        while self.events.waiting > 0 && self.events.slots.get(self.events.first).is_some_and(is_data) {
+            self.events.pop();
+        }
     }
 
     /// Whether a change is worth reporting. A membership entry is not if it only confirms an existing member or updates

@@ -15,7 +15,7 @@ use crate::time::Now;
 use crate::wire::gossip::{Data, Form, Name, Note, Room, RowName, Writer};
 use crate::wire::{Kind, Out, Str};
 
-/// The most entries in one message with [`Options::fast_transfers`](crate::Options::fast_transfers).
+/// Entry limit of a message with [`Options::fast_transfers`](crate::Options::fast_transfers).
 const MESSAGE_ENTRIES_MAX: usize = 4_096;
 
 impl<S: Product> Engine<S> {

@@ -8,7 +8,7 @@ use core::fmt::Write as _;
 
 use super::Engine;
 use crate::causality::Dot;
-use crate::id::{Value, json_len};
+use crate::id::Value;
 use crate::replicated::typed_entry::{Class, Kind, TypedEntry};
 use crate::replicated::{Bound, Change, Expiring, LwwMap, Made, NO_DEADLINE, Needs, Product, Refused};
 use crate::time::{Instant, Now};
@@ -17,10 +17,8 @@ use crate::typed::{Bytes, Clock, Overlay, Pending, Transaction, View, counter_ke
 /// The error for a typed write at feature level 0.
 pub(crate) const NEEDS_LEVEL_1: &str =
     "this write needs feature level 1, which starts when every member is reachable and runs version 0.1.2 or later";
-/// The most keys that one timer step checks for losing generations.
+/// Maximum number of keys that one timer step checks for losing generations.
 const CONTESTED_BATCH_SIZE: usize = 512;
-/// The longest TTL prefix of a value, with an integer.
-const TTL_PREFIX_BYTES_MAX: usize = 40;
 
 /// What a transaction has done.
 #[derive(Clone, Copy, Debug)]
@@ -34,8 +32,11 @@ pub(crate) struct Transacted {
 
 /// Whether an entry deletes something, and so must succeed in a full store.
 fn is_deletion(entry: &Pending<'_>) -> bool {
-    let is_head = || TypedEntry::of(entry.key).is_some_and(|typed| typed.class == Class::Head);
-    entry.value.is_none_or(|value| value == Value::Text("") && is_head())
+    entry.value.is_none_or(|value| value == Value::Text("") && is_head(entry))
+}
+
+fn is_head(entry: &Pending<'_>) -> bool {
+    TypedEntry::of(entry.key).is_some_and(|typed| typed.class == Class::Head)
 }
 
 /// The value of an entry as it is stored. `room` takes a value with a TTL.
@@ -95,11 +96,11 @@ impl<S: Product> Engine<S> {
                 let Some(entry) = overlay.pending(place) else { break };
                 let Pending { stamp_us, deadline_us, .. } = entry;
                 let expires = deadline_us != NO_DEADLINE && !is_deletion(&entry);
-                let is_head = TypedEntry::of(entry.key).is_some_and(|typed| typed.class == Class::Head);
+                let is_staged_head = self.replica.is_staging() && is_head(&entry);
                 done.stamp_us = done.stamp_us.max(stamp_us);
                 let Some(made) = self.apply_typed(&entry, now_us, &mut room, now)? else { continue };
                 done.made = Some(made);
-                if is_head {
+                if is_staged_head {
                     overlay.last_head_index = self.replica.staged_index();
                 }
                 if self.replica.is_staging() && expires {
@@ -137,13 +138,9 @@ impl<S: Product> Engine<S> {
         }
         self.evicting(now, |engine| {
             let (map, mut needs) = (&engine.replica.store.map, Needs::default());
-            let fits = |text: &str| {
-                (text.len() + TTL_PREFIX_BYTES_MAX).saturating_mul(6) <= map.text_bytes()
-                    || json_len(text) <= map.text_bytes()
-            };
             for entry in (0..overlay.pending_len()).filter_map(|place| overlay.pending(place)) {
                 let value = stored_value(&entry, now_us, room).filter(|_| !is_deletion(&entry));
-                if !fits(entry.key) || matches!(value, Some(Value::Text(text)) if !fits(text)) {
+                if !map.fits(Value::Text(entry.key)) || value.is_some_and(|value| !map.fits(value)) {
                     return Err(Refused::Unreadable);
                 }
                 if let Some(value) = value {
@@ -176,7 +173,7 @@ impl<S: Product> Engine<S> {
         if is_full(&done) && is_missing() { Ok(None) } else { done }
     }
 
-    /// Gives a change that has just become durable the deadline that its transaction chose.
+    /// Restores the deadline that a transaction chose for a change that has just become durable.
     #[inline]
     pub(super) fn restore_deadline(&mut self, dot: Dot) {
         let (index, overlay) = (self.replica.commit_index(), self.overlay.as_deref_mut().and_then(Option::as_mut));

@@ -20,6 +20,22 @@ pub fn hash_bytes(bytes: &[u8]) -> u64 {
     hash_bytes_from(0, bytes)
 }
 
+/// A keyed hash for process-local tables that takes one multiplication per 16 bytes. Both factors depend on `key`, so
+/// a peer that does not know it cannot make one of them zero.
+#[inline]
+pub(super) fn fast_hash_bytes(key: u64, bytes: &[u8]) -> u64 {
+    let secret = mix(key ^ 0x1319_8a2e_0370_7344);
+    let start = mix(secret ^ bytes.len() as u64);
+    let absorb = |hash: u64, block: u128| {
+        let product = u128::from(hash ^ block as u64) * u128::from(secret ^ (block >> 64) as u64);
+        (product >> 64) as u64 ^ product as u64
+    };
+    let (blocks, rest) = bytes.as_chunks();
+    let hash = blocks.iter().fold(start, |hash, block| absorb(hash, u128::from_le_bytes(*block)));
+    let short = || rest.iter().fold(0, |block, byte| block << 8 | u128::from(*byte));
+    mix(absorb(hash, bytes.last_chunk().map_or_else(short, |block| u128::from_le_bytes(*block))))
+}
+
 pub(super) fn hash_bytes_from(key: u64, bytes: &[u8]) -> u64 {
     let mut hash = key ^ 0x243f_6a88_85a3_08d3 ^ bytes.len() as u64;
     for chunk in bytes.chunks(8) {

@@ -33,6 +33,13 @@ impl Link {
         self.children[side as usize] & !TALLER
     }
 
+    /// The parent and the children. A missing one is out of range.
+    #[cfg(feature = "alloc")]
+    #[inline]
+    pub(super) fn neighbours(&self) -> [u32; 3] {
+        [self.parent, self.child(Side::Before), self.child(Side::After)]
+    }
+
     fn set_child(&mut self, side: Side, child: u32) {
         let link = &mut self.children[side as usize];
         *link = child | (*link & TALLER);
@@ -181,6 +188,13 @@ impl Ends {
             self.split(items, limit)[Side::Before as usize]
         };
         (found != NONE).then_some(found)
+    }
+
+    /// The root; out of range if the tree is empty.
+    #[cfg(feature = "alloc")]
+    #[inline]
+    pub(super) fn root(&self) -> u32 {
+        self.root
     }
 
     /// The first entry.

@@ -21,6 +21,8 @@ mod generations;
 mod level0;
 mod lifetimes;
 mod names;
+#[cfg(feature = "alloc")]
+mod prefetch;
 mod reserved;
 mod slot;
 mod tombstones;
@@ -31,7 +33,9 @@ pub use budget::StoreBudget;
 pub(crate) use generations::NO_DEADLINE;
 use lifetimes::Lifetimes;
 pub(crate) use lifetimes::Stage;
-use reserved::{Before, Reserved};
+#[cfg(feature = "alloc")]
+pub use prefetch::PREFETCH_KEYS_MAX;
+use reserved::{Reserved, Shape};
 use slot::{NONE, Slot, SlotQueue, Stored, hashes, owner, text_len};
 pub use tombstones::GcWatermark;
 pub(crate) use totals::Known;
@@ -64,13 +68,13 @@ impl<'a> Said<'a> {
 #[derive(Clone, Copy)]
 struct Replaced {
     term: u64,
-    visible: Before,
+    visible: Shape,
     /// The timestamp of the value, if there was one.
     value_us: Option<u64>,
 }
 
 impl Replaced {
-    const NOTHING: Self = Self { term: 0, visible: Before::NOTHING, value_us: None };
+    const NOTHING: Self = Self { term: 0, visible: Shape::NOTHING, value_us: None };
 }
 
 /// The string handle type of a storage.
@@ -182,8 +186,8 @@ impl<S: Storage> LwwMap<S> {
         let key_bytes = if found.is_none() { text_len(Some(key)) } else { 0 };
         needs.key_bytes += key_bytes;
         needs.added += text_len(Some(value)) + key_bytes;
-        let old = found.filter(|_| frees).and_then(|at| self.slot(at));
-        needs.freed += old.map_or(0, |(_, old, _)| text_len(old));
+        let old = found.filter(|_| frees).and_then(|at| self.slots.get(at as usize));
+        needs.freed += old.map_or(0, |old| old.value.bytes(&self.texts).len());
         needs.peak_bytes = needs.peak_bytes.max(needs.added.saturating_sub(needs.freed));
     }
 
@@ -234,7 +238,7 @@ impl<S: Storage> LwwMap<S> {
     /// The slot of a key or of its tombstone.
     #[must_use]
     pub fn find(&self, key: Value<'_>) -> Option<u32> {
-        self.index.find(key.keyed_hash(self.key), |at| {
+        self.index.find(key.index_hash(self.key), |at| {
             self.slots.get(at as usize).is_some_and(|slot| slot.key.is(key, &self.texts))
         })
     }
@@ -305,13 +309,21 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn overwrite(&mut self, at: u32, dot: Dot, value: Option<Value<'_>>, stamp_us: u64) -> Result<(), Refused> {
-        let old = self.slots.get(at as usize).map_or(0, |slot| text_len(slot.value.get(&self.texts)));
-        self.make_room(text_len(value), old)?;
-        let value = self.keep(value, owner(at, true))?;
+        let old = self.slots.get(at as usize).map(|slot| &slot.value);
+        let new = match (old, value) {
+            (Some(Stored::Text(handle)), Some(Value::Text(text))) if self.texts.overwrite(handle, text) => None,
+            _ => {
+                self.make_room(text_len(value), old.map_or(0, |old| old.bytes(&self.texts).len()))?;
+                Some(self.keep(value, owner(at, true))?)
+            }
+        };
         self.unlink(at);
         if let Some(slot) = self.slots.get_mut(at as usize) {
-            slot.value.release(&mut self.texts);
-            (slot.value, slot.stamp_us, slot.link) = (value, stamp_us, Link::new(dot.seq, dot.row.0));
+            if let Some(new) = new {
+                slot.value.release(&mut self.texts);
+                slot.value = new;
+            }
+            (slot.stamp_us, slot.link) = (stamp_us, Link::new(dot.seq, dot.row.0));
         }
         self.link(at, dot);
         Ok(())
@@ -326,7 +338,7 @@ impl<S: Storage> LwwMap<S> {
         let free = self.free.first;
         let at = if free == NONE { self.slots.len() as u32 } else { free };
         let Self { slots, texts, index, .. } = self;
-        if !index.insert(key.keyed_hash(self.key), at, hashes(slots, texts, self.key)) {
+        if !index.insert(key.index_hash(self.key), at, hashes(slots, texts, self.key)) {
             return Err(full);
         }
         if let Some(accounting) = self.accounting.as_deref_mut() {
@@ -392,7 +404,7 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     fn before(&self, causality: &Causality<S>, at: u32) -> Replaced {
         let Some(slot) = self.slots.get(at as usize) else { return Replaced::NOTHING };
-        let visible = if self.is_hidden(at) { Before::NOTHING } else { Before::of(&slot.value, &self.texts) };
+        let visible = if self.is_hidden(at) { Shape::NOTHING } else { Shape::of(&slot.value, &self.texts) };
         Replaced { term: self.term(at, causality), visible, value_us: (!slot.is_tombstone()).then_some(slot.stamp_us) }
     }
 
@@ -401,19 +413,16 @@ impl<S: Storage> LwwMap<S> {
     fn after(&mut self, causality: &Causality<S>, at: u32, before: Replaced) {
         self.restart_lifetime(at);
         self.fingerprint = self.fingerprint.wrapping_sub(before.term).wrapping_add(self.term(at, causality));
-        if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize))
-            && let Some(key) = slot.key.get(&self.texts)
-        {
-            let value = slot.value.get(&self.texts);
-            reserved.note(key, self.key, before.visible, value);
-            if is_reserved(key) {
-                if before.value_us.is_some() != value.is_some() {
-                    reserved.names.update(at, key, self.key, value.is_some());
+        if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize)) {
+            let shape = Shape::of(&slot.value, &self.texts);
+            if let Some(key) = reserved.note(&slot.key, &self.texts, self.key, [before.visible, shape]) {
+                if before.value_us.is_some() != shape.has_value {
+                    reserved.names.update(at, key, self.key, shape.has_value);
                 }
                 self.apply_offset(causality, at);
             }
         }
-        self.update_generation(causality, at, before.value_us);
+        self.update_generation(causality, at, before.value_us, before.visible.has_value);
     }
 
     /// Frees the slot of a tombstone that has already been removed from the queue.
@@ -422,7 +431,7 @@ impl<S: Storage> LwwMap<S> {
         let Some((row, key)) = slots.get(at as usize).and_then(|slot| Some((slot.row(), slot.key.get(texts)?))) else {
             return;
         };
-        index.remove(key.keyed_hash(self.key), at, hashes(slots, texts, self.key));
+        index.remove(key.index_hash(self.key), at, hashes(slots, texts, self.key));
         if let Some(accounting) = self.accounting.as_deref_mut() {
             accounting.key_bytes -= text_len(Some(key));
         }
@@ -436,7 +445,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Whether a value is within the string limit.
-    fn fits(&self, value: Value<'_>) -> bool {
+    pub(crate) fn fits(&self, value: Value<'_>) -> bool {
         match value {
             // JSON needs at most 6 bytes for each byte, so short strings are not scanned.
             Value::Text(text) => {
@@ -469,9 +478,10 @@ impl<S: Storage> LwwMap<S> {
 
     fn term(&self, at: u32, causality: &Causality<S>) -> u64 {
         // Tombstones and hidden entries contribute 0, so freeing them does not change the fingerprint.
-        let Some((key, Some(value), stamp_us)) = self.slot(at).filter(|_| !self.is_hidden(at)) else { return 0 };
-        let row = self.slots.get(at as usize).map_or(0, |slot| causality.rows.get(slot.row()).hash);
-        mix2(mix2(key.hash(), value.hash()), mix2(stamp_us, row))
+        let Some(slot) = self.slots.get(at as usize).filter(|_| !self.is_hidden(at)) else { return 0 };
+        let Some(value) = slot.value.hash(&self.texts) else { return 0 };
+        let Some(key) = slot.key.hash(&self.texts) else { return 0 };
+        mix2(mix2(key, value), mix2(slot.stamp_us, causality.rows.get(slot.row()).hash))
     }
 }
 

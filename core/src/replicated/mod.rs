@@ -26,6 +26,8 @@ pub(crate) use archive::{archive_node, is_archive, is_archive_node, may_be_archi
 pub use chain::{Ends, Link, Linked};
 pub use change::Change;
 pub use counter::{Counter, Sign};
+#[cfg(feature = "alloc")]
+pub use map::PREFETCH_KEYS_MAX;
 pub use map::{GcWatermark, LwwMap, Needs, StoreBudget};
 pub(crate) use map::{Known, Stage};
 pub use membership::{Membership, Status, forgotten_after, forgotten_session};

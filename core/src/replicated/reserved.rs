@@ -32,7 +32,19 @@ pub(crate) type KeyText = heapless::String<{ NAMES_BYTES_MAX + crate::storage::I
 /// Whether a key, or a value, is reserved.
 #[inline]
 pub(crate) fn is_reserved(value: Value<'_>) -> bool {
-    matches!(value, Value::Text(text) if text.as_bytes().starts_with(MARK.as_bytes()))
+    matches!(value, Value::Text(text) if has_mark(text.as_bytes()))
+}
+
+/// [`is_reserved`] for the bytes of a string.
+#[inline]
+pub(super) fn has_mark(bytes: &[u8]) -> bool {
+    bytes.starts_with(MARK.as_bytes())
+}
+
+/// Whether a key starts like that of a counter part, an offset or an element.
+#[inline]
+pub(super) fn may_be_named(key: &[u8]) -> bool {
+    matches!(key.strip_prefix(MARK.as_bytes()), Some([b'c' | b'r' | b's', ..]))
 }
 
 /// A decoded reserved key. Such keys appear in [`Options::raw_events`](crate::Options::raw_events) and

@@ -23,6 +23,7 @@ pub(crate) const KEY_PREFIX: &str = "\u{fdd0}k";
 pub(crate) const STAMP_DIGITS: usize = 13;
 pub(crate) const WRITER_DIGITS: usize = 7;
 pub(crate) const LENGTH_DIGITS: usize = 5;
+const DIGITS: &[u8; 32] = b"0123456789abcdefghijklmnopqrstuv";
 
 /// The data type of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,21 +121,25 @@ pub(crate) fn database_of(key: &str) -> Option<usize> {
 }
 
 /// Splits off a number of `digits` base 32 digits.
+#[inline]
 fn number(text: &str, digits: usize) -> Option<(u64, &str)> {
+    // A table, because branches on random digits are mispredicted.
+    const VALUES: [u8; 256] = {
+        let (mut values, mut digit) = ([u8::MAX; 256], 0);
+        while digit < DIGITS.len() {
+            values[DIGITS[digit] as usize] = digit as u8;
+            digit += 1;
+        }
+        values
+    };
     let (digits, rest) = text.split_at_checked(digits)?;
-    let number = digits.bytes().try_fold(0_u64, |number, byte| {
-        let digit = match byte {
-            b'0'..=b'9' => byte - b'0',
-            b'a'..=b'v' => byte - b'a' + 10,
-            _ => return None,
-        };
-        Some(number.checked_mul(32)? | u64::from(digit))
-    })?;
-    Some((number, rest))
+    let values = digits.bytes().map(|byte| VALUES[usize::from(byte)]);
+    let (number, all) = values.fold((0, 0), |(number, all), value| (number << 5 | u128::from(value), all | value));
+    Some((u64::try_from(number).ok().filter(|_| all < 32)?, rest))
 }
 
 /// The lowest `count` base 32 digits of a number.
 #[cfg(feature = "alloc")]
 pub(crate) fn digits(number: u64, count: usize) -> impl Iterator<Item = char> {
-    (0..count).rev().filter_map(move |place| char::from_digit((number >> (5 * place)) as u32 & 31, 32))
+    (0..count).rev().map(move |place| char::from(DIGITS[(number >> (5 * place)) as usize & 31]))
 }

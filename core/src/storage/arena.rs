@@ -28,7 +28,7 @@ const TRIM_BYTES_MIN: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct Arena {
     memory: GrowingBuf<u8, RESERVED_BYTES>,
-    /// The most memory in use at the end of a pass since the last trim.
+    /// The peak memory use at the end of a pass since the last trim.
     peak: usize,
     /// The guaranteed capacity, in bytes of strings.
     limit: usize,
@@ -210,6 +210,18 @@ impl Texts for Arena {
         text.unwrap_or("")
     }
 
+    #[inline]
+    fn bytes<'t>(&'t self, handle: &'t Span) -> &'t [u8] {
+        self.memory.get(handle.text()).unwrap_or(&[])
+    }
+
+    #[inline]
+    fn overwrite(&mut self, handle: &Span, text: &str) -> bool {
+        let place = self.memory.get_mut(handle.text()).filter(|place| place.len() == text.len());
+        place.map(|place| place.copy_from_slice(text.as_bytes())).is_some()
+    }
+
+    #[inline]
     fn is(&self, handle: &Span, text: &str) -> bool {
         handle.len as usize == text.len() && self.memory.get(handle.text()) == Some(text.as_bytes())
     }
@@ -382,6 +394,17 @@ mod tests {
             table.check();
             assert!(table.added > 60 * bound && table.arena.memory.limit() == reserved);
         }
+    }
+
+    #[test]
+    fn only_a_string_of_the_same_length_is_overwritten_in_place() {
+        let mut table = Table::new(2, 100, 10);
+        assert!(table.set(0, "abc") && table.set(1, "next"));
+        let (span, used) = (table.handles.0[0].unwrap(), table.arena.memory.len());
+        assert_eq!(["ab", "abcd", "é!"].map(|text| table.arena.overwrite(&span, text)), [false, false, true]);
+        table.model[0] = Some("é!".into());
+        table.check();
+        assert_eq!((table.arena.bytes(&span), table.arena.memory.len()), ("é!".as_bytes(), used));
     }
 
     #[test]

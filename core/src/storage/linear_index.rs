@@ -26,6 +26,7 @@ pub struct LinearIndex {
 }
 
 impl LinearIndex {
+    #[inline]
     fn bucket(&self, hash: u32) -> usize {
         let mask = self.buckets.len().next_power_of_two() - 1;
         let bucket = hash as usize & mask;
@@ -66,6 +67,18 @@ impl Index for LinearIndex {
     fn find(&self, hash: u64, mut is_it: impl FnMut(u32) -> bool) -> Option<u32> {
         let hash = hash as u32;
         self.chain(hash).find(|(slot, entry)| entry.hash == hash && is_it(*slot)).map(|(slot, _)| slot)
+    }
+
+    #[inline]
+    fn prefetch(&self, hashes: &[u64]) {
+        let first = |hash: &u64| self.buckets.get(self.bucket(*hash as u32)).copied().unwrap_or(NONE);
+        // An index that is out of range is clamped, because a mispredicted branch would end the overlap of the loads.
+        let last = self.entries.len().saturating_sub(1);
+        let next = |slot: u32| self.entries.get(last.min(slot as usize)).map_or(NONE, |entry| entry.next);
+        for depth in 0..3 {
+            let reached = hashes.iter().map(|hash| (0..depth).fold(first(hash), |slot, _| next(slot)));
+            core::hint::black_box(reached.fold(0, u32::wrapping_add));
+        }
     }
 
     fn insert(&mut self, hash: u64, slot: u32, _hash_of: impl Fn(u32) -> u64) -> bool {

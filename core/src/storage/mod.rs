@@ -51,7 +51,7 @@ pub const TEXT_BYTES_MAX: usize = 1 << 16;
 /// The store's limit for a key or value with [`Options::large_entries`](crate::Options::large_entries), measured like
 /// [`TEXT_BYTES_MAX`]. It fits 1 MiB of binary data as base64.
 pub const LARGE_TEXT_BYTES: usize = 3 << 19;
-/// The most bytes by which a message with a large entry exceeds
+/// Maximum number of bytes by which a message with a large entry exceeds
 /// [`Config::max_message_bytes`](crate::Config::max_message_bytes).
 pub const LARGE_ENTRY_BYTES: usize = 2 * LARGE_TEXT_BYTES;
 
@@ -251,6 +251,8 @@ pub trait Index: Clone {
     fn with_limit(limit: usize) -> Self;
     /// Returns the slot with this hash for which `is_it` returns true.
     fn find(&self, hash: u64, is_it: impl FnMut(u32) -> bool) -> Option<u32>;
+    /// Loads what the lookups of these hashes will read into the processor's cache.
+    fn prefetch(&self, _hashes: &[u64]) {}
     /// Adds a slot that is not yet in the index. Returns `false` if the index is full.
     fn insert(&mut self, hash: u64, slot: u32, hash_of: impl Fn(u32) -> u64) -> bool;
     /// Removes a slot, if it is in the index.

@@ -78,6 +78,16 @@ pub trait Texts: Clone {
     fn release(&mut self, handle: &Self::Handle);
     /// Returns the string of a handle.
     fn get<'t>(&'t self, handle: &'t Self::Handle) -> &'t str;
+    /// Returns the bytes of a handle's string. Unlike [`Texts::get`], this never has to validate them as UTF-8.
+    #[inline(always)]
+    fn bytes<'t>(&'t self, handle: &'t Self::Handle) -> &'t [u8] {
+        self.get(handle).as_bytes()
+    }
+    /// Overwrites a string in place if that is possible, and returns whether it did. The handle stays valid.
+    #[inline(always)]
+    fn overwrite(&mut self, _handle: &Self::Handle, _text: &str) -> bool {
+        false
+    }
     /// Whether the handle's string equals `text`.
     fn is(&self, handle: &Self::Handle, text: &str) -> bool;
 }

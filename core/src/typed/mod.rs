@@ -24,7 +24,7 @@ mod overlay;
 mod transaction;
 mod view;
 
-pub use crate::replicated::Kind;
+pub use crate::replicated::{Kind, PREFETCH_KEYS_MAX};
 pub use encoding::{Bytes, COUNTER_DATABASE, Key, parse_integer};
 pub(crate) use encoding::{counter_key, spelled};
 pub(crate) use overlay::{Overlay, Pending};

@@ -13,7 +13,7 @@ use crate::id::Value;
 use crate::replicated::typed_entry::{Class, GenerationId, Kind, STAMP_DIGITS, WRITER_DIGITS, digits};
 use crate::replicated::{Bound, NO_DEADLINE, Product, Refused, Replica};
 
-/// The most bytes of keys and values that one transaction can write.
+/// Size limit of the keys and values that one transaction can write.
 pub const TRANSACTION_BYTES_MAX: usize = 64 << 20;
 const TOO_LARGE: &str = "the transaction writes more than 64 MiB; split it";
 

@@ -12,7 +12,7 @@ use super::encoding::{Bytes, Key, parse_integer, push_name, spell_head};
 use super::overlay::{Overlay, Pending};
 use crate::id::Value;
 use crate::replicated::typed_entry::{Class, GenerationId, Kind, TypedEntry};
-use crate::replicated::{Expiring, LwwMap, NO_DEADLINE, plain};
+use crate::replicated::{Expiring, LwwMap, NO_DEADLINE, PREFETCH_KEYS_MAX, plain};
 use crate::storage::Storage;
 
 /// [`View::len`] may count expired keys beyond this many until the expiry timer has run.
@@ -64,16 +64,15 @@ impl Clock {
 /// An entry of the state or the overlay.
 #[derive(Clone, Copy)]
 pub(super) struct Live<'a> {
-    pub(super) key: &'a str,
     pub(super) value: Value<'a>,
     pub(super) stamp_us: u64,
-    source: Source,
+    source: Source<'a>,
 }
 
 #[derive(Clone, Copy)]
-enum Source {
+enum Source<'a> {
     Slot(u32),
-    Overlay { deadline_us: u64 },
+    Overlay { key: &'a str, deadline_us: u64 },
 }
 
 /// A root or a head.
@@ -131,7 +130,7 @@ impl<'a, S: Storage> View<'a, S> {
         Self { map, overlay: overlay.filter(|(overlay, _)| !overlay.is_empty()), clock }
     }
 
-    /// The current time. It stands still during a transaction.
+    /// The current time. It does not advance during a transaction.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
         self.clock.now_ms()
@@ -142,6 +141,14 @@ impl<'a, S: Storage> View<'a, S> {
     #[inline]
     pub fn get<'k>(&self, key: &'k Key<'_>) -> Option<Found<'a, 'k, S>> {
         self.found(key.as_str())
+    }
+
+    /// Speeds up the commands that follow by loading up to [`PREFETCH_KEYS_MAX`] keys into the processor's cache.
+    /// `writes` says whether they will be written.
+    pub fn prefetch<'k>(&self, keys: impl IntoIterator<Item = Key<'k>>, writes: bool) {
+        let hashes =
+            keys.into_iter().take(PREFETCH_KEYS_MAX).map(|key| self.map.secret_hash(Value::Text(key.as_str())));
+        self.map.prefetch(&hashes.collect::<heapless::Vec<_, PREFETCH_KEYS_MAX>>(), writes);
     }
 
     #[inline]
@@ -163,6 +170,13 @@ impl<'a, S: Storage> View<'a, S> {
         })
     }
 
+    /// The bytes of the memory budget that live data uses, and its limit. `None` without a budget.
+    #[must_use]
+    pub fn memory(&self) -> Option<(usize, usize)> {
+        let [_, _, memory] = self.map.live_use();
+        memory
+    }
+
     /// The number of slots, for [`View::key_in`].
     #[must_use]
     pub fn slots(&self) -> u32 {
@@ -177,14 +191,14 @@ impl<'a, S: Storage> View<'a, S> {
         if self.map.typed_entry(slot).is_some_and(|entry| entry.class != Class::Head) {
             return None;
         }
-        let key = Key(Cow::Borrowed(self.map.typed_key(slot).filter(|_| self.map.shown(slot).is_some())?));
+        let key = Key(Cow::Borrowed(self.map.typed_key(slot).filter(|_| self.map.is_shown(slot))?));
         (self.map.typed_entry(slot).is_none() || self.slot_of(&key) == Some(slot)).then_some(key)
     }
 
     /// See [`View::key_in`].
     #[must_use]
     pub fn slot_of(&self, key: &Key<'_>) -> Option<u32> {
-        let is_visible = |slot: &u32| self.map.shown(*slot).is_some();
+        let is_visible = |slot: &u32| self.map.is_shown(*slot);
         let root = self.map.find(Value::Text(key.as_str())).filter(is_visible);
         root.or_else(|| self.map.related(key.as_str(), None, Class::Head..=Class::Head).find(is_visible))
     }
@@ -219,12 +233,21 @@ impl<'a, S: Storage> View<'a, S> {
 
     #[inline]
     fn in_slot(&self, slot: u32) -> Option<Live<'a>> {
-        let (Value::Text(key), Some(value), stamp_us) = self.map.slot(slot)? else { return None };
-        Some(Live { key, value: plain(value), stamp_us, source: Source::Slot(slot) })
+        let (value, stamp_us) = self.map.value(slot)?;
+        Some(Live { value: plain(value), stamp_us, source: Source::Slot(slot) })
     }
 
     fn in_overlay(Pending { key, value, stamp_us, deadline_us }: Pending<'a>) -> Option<Live<'a>> {
-        Some(Live { key, value: value?, stamp_us, source: Source::Overlay { deadline_us } })
+        Some(Live { value: value?, stamp_us, source: Source::Overlay { key, deadline_us } })
+    }
+
+    /// An entry's key in the store.
+    #[inline]
+    fn key_of(&self, live: &Live<'a>) -> &'a str {
+        match live.source {
+            Source::Slot(slot) => self.map.key_text(slot).unwrap_or(""),
+            Source::Overlay { key, .. } => key,
+        }
     }
 
     /// The entry under a key of the store, even if it is hidden.
@@ -241,7 +264,7 @@ impl<'a, S: Storage> View<'a, S> {
     fn for_each(&self, key: &str, id: Option<GenerationId>, class: Class, mut visit: impl FnMut(Live<'a>)) {
         let first = if id.is_some() { class } else { Class::Head };
         let stored = self.map.related(key, id, first..=class).filter_map(|slot| self.in_slot(slot));
-        stored.filter(|live| self.overlaid(live.key).is_none()).for_each(&mut visit);
+        stored.filter(|live| self.overlay.is_none() || self.overlaid(self.key_of(live)).is_none()).for_each(&mut visit);
         let Some((overlay, was_read)) = self.overlay else { return };
         // A key whose only head is empty is missing because of the overlay.
         was_read.set(
@@ -261,7 +284,7 @@ impl<'a, S: Storage> View<'a, S> {
             Value::Text(text) => parse_integer(text.as_bytes()),
         };
         let (mut deadline_us, mut members) = match anchor.source {
-            Source::Overlay { deadline_us } => (deadline_us, 0),
+            Source::Overlay { deadline_us, .. } => (deadline_us, 0),
             Source::Slot(slot) if id.is_root() => (self.map.root_deadline(slot, self.clock.now_us), 0),
             Source::Slot(slot) => (self.map.recorded_deadline(slot), self.map.members(slot)),
         };
@@ -282,7 +305,7 @@ impl<'a, S: Storage> View<'a, S> {
         let root = root.and_then(|root| self.generation(key, root, GenerationId::root(root.stamp_us)));
         root.into_iter().for_each(&mut visit);
         self.for_each(key, None, class, |head| {
-            let generation = TypedEntry::of(head.key).and_then(|entry| self.generation(key, head, entry.id));
+            let generation = TypedEntry::of(self.key_of(&head)).and_then(|entry| self.generation(key, head, entry.id));
             generation.into_iter().for_each(&mut visit);
         });
     }
@@ -447,8 +470,10 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// The names and values of all fields or members, in no particular order.
     #[must_use]
     pub fn fields(&self) -> Vec<(Bytes<'a>, Bytes<'a>)> {
-        let name =
-            |live: &Live<'a>| TypedEntry::of(live.key).and_then(|it| live.key.get(it.head.len()..)).unwrap_or("");
+        let name = |live: &Live<'a>| {
+            let key = self.view.key_of(live);
+            TypedEntry::of(key).and_then(|entry| key.get(entry.head.len()..)).unwrap_or("")
+        };
         let pair = |live: Live<'a>| (Bytes::of_name(name(&live)), Bytes::of_value(live.value));
         if self.resolved.merged == 0 {
             let mut fields = Vec::with_capacity(self.resolved.newest.members);

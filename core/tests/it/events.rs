@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rumormill_core::storage::{Heap, Limits};
-use rumormill_core::{Applied, Change, Config, Event, Member, Options, Strategy, Value};
+use rumormill_core::{Applied, Change, Config, Event, Instant, Member, Now, Options, Strategy, Value};
 use rumormill_sim::{Cluster, Delay, Links};
 
 use crate::support::disk::limits;
@@ -62,4 +62,27 @@ fn events_tell_of_each_change_also_behind_a_lost_message() {
             assert!(copies[2].len() > 2_000 && copies[0] == copies[2], "{strategy:?}");
         });
     }
+}
+
+#[test]
+fn skipping_data_events_stops_at_a_change_of_the_membership() {
+    let now = Now { at: Instant::ZERO, wall_us: Some(1) };
+    let options = Options::new(Config { events: true, ..Config::default() });
+    let mut member = Member::<Heap>::join_with_options(options, "n0", ["n0", "n1"], now).unwrap();
+    let write = |member: &mut Member<Heap>, key| {
+        member.update(now, Change::Write { key: Value::Int(key), value: Value::Int(0) }).unwrap();
+    };
+    write(&mut member, 1);
+    member.execute_removal(now, "n1").unwrap();
+    write(&mut member, 2);
+    let mut changes = Vec::new();
+    loop {
+        member.skip_data_events();
+        match member.poll_event() {
+            Some(Event::Changed { change, .. }) => changes.push(format!("{change:?}")),
+            Some(_) => {}
+            None => break,
+        }
+    }
+    assert_eq!(changes, [format!("{:?}", Applied::Member { node: "n1", is_in: false })]);
 }

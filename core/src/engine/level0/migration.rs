@@ -1,4 +1,4 @@
-//! Gives the values that were written at feature level 0 their deadlines, in batches after the switch to level 1.
+//! Assigns deadlines to the values that were written at feature level 0, in batches after the switch to level 1.
 //!
 //! Until its batch has run, a value is treated as at level 0: it stays visible, and a peer that receives it or a
 //! recovery that loads it starts the whole TTL.

@@ -42,7 +42,7 @@ use uptime::Uptime;
 pub const FEATURE_LEVEL_MAX: u8 = 1;
 
 const NEVER: Instant = Instant::from_micros(u64::MAX);
-/// The most entries that one timer step expires or frees. It is below the default capacity of the event queue.
+/// Maximum number of entries that one timer step expires or frees. It is below the default capacity of the event queue.
 const BATCH_SIZE: usize = 512;
 /// A step also ends once its entries have this many bytes of strings, because each string is hashed.
 const BATCH_BYTES: usize = 512 << 10;

@@ -17,12 +17,12 @@ use crate::time::Now;
 use crate::wire::gossip::{Data, Form, Lists, Name, ReadChunks as _, Received, Room, RowName, Writer};
 use crate::wire::{Item, Kind, Out, SEQ_MAX};
 
-/// The most ranges in one response, and in all responses that wait to be sent.
+/// Maximum number of ranges in one response, and in all responses that wait to be sent.
 pub(super) const PAGE_RANGES: usize = 4_096;
 const QUEUED_RANGES: usize = 4 * PAGE_RANGES;
-/// The most entries and rows that one request covers.
+/// Maximum number of entries and rows that one request covers.
 const PAGE_ENTRIES: usize = 16_384;
-/// The most bytes of ranges in one message.
+/// Size limit of the ranges in one message.
 const PAGE_BYTES: usize = 32 << 10;
 
 /// The dots of a row in `(after, last]`.

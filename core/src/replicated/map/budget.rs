@@ -54,18 +54,18 @@ pub(super) struct Live {
 }
 
 impl Live {
-    /// Records that the visible value of a key has changed. `before` is the size of the previous one.
+    /// Records that the visible value of a key has changed. All arguments are sizes in bytes.
     #[inline]
-    pub(super) fn replace(&mut self, key: Value<'_>, before: Option<usize>, value: Option<Value<'_>>) {
+    pub(super) fn replace(&mut self, key_bytes: usize, before: Option<usize>, after: Option<usize>) {
         if let Some(value_bytes) = before {
             self.entries = self.entries.saturating_sub(1);
-            self.key_bytes = self.key_bytes.saturating_sub(text_len(Some(key)));
+            self.key_bytes = self.key_bytes.saturating_sub(key_bytes);
             self.value_bytes = self.value_bytes.saturating_sub(value_bytes);
         }
-        if value.is_some() {
+        if let Some(value_bytes) = after {
             self.entries += 1;
-            self.key_bytes += text_len(Some(key));
-            self.value_bytes += text_len(value);
+            self.key_bytes += key_bytes;
+            self.value_bytes += value_bytes;
         }
     }
 }
@@ -73,7 +73,7 @@ impl Live {
 impl<S: Storage> LwwMap<S> {
     /// O(slots). Has no effect on fixed storage.
     pub(crate) fn set_budget(&mut self, budget: StoreBudget) {
-        let key_bytes = self.slots.iter().map(|slot| text_len(slot.key.get(&self.texts))).sum();
+        let key_bytes = self.slots.iter().map(|slot| slot.key.bytes(&self.texts).len()).sum();
         self.accounting = S::Chosen::new(Accounting { budget, key_bytes, local_limits: None });
     }
 

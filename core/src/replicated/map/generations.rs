@@ -9,18 +9,20 @@
 use core::ops::RangeInclusive;
 
 use super::LwwMap;
-use super::lifetimes::{Stage, ttl_us};
+use super::lifetimes::Stage;
 use crate::causality::Causality;
 use crate::id::{Value, mix2};
 use crate::replicated::chain::{Ends, Link, Linked};
-use crate::replicated::reserved::is_reserved;
-use crate::replicated::typed_entry::{Class, DATABASES, GenerationId, Kind, TypedEntry, database_of};
+use crate::replicated::reserved::{has_mark, is_reserved};
+use crate::replicated::typed_entry::{Class, DATABASES, GenerationId, HEAD_PREFIX, Kind, TypedEntry, database_of};
 use crate::storage::{Buf, Storage};
 
 /// The deadline of an entry that does not expire.
 pub(crate) const NO_DEADLINE: u64 = u64::MAX;
 
-/// A position in the tree consists of 40 bits for the key, 21 for the generation and 3 for the class.
+/// The index has one tree per this many slots. The hash of a key selects its tree, so a search visits few records.
+const SLOTS_PER_TREE: usize = 16;
+/// A position in a tree consists of 40 bits for the key, 21 for the generation and 3 for the class.
 const KEY_BITS: u64 = !0 << 24;
 const CLASS_BITS: u64 = 7;
 /// Set in `link.note` of the one anchor that stands for its key in `Generations::keys`.
@@ -29,7 +31,7 @@ const PARTS: RangeInclusive<Class> = Class::Override..=Class::Member;
 
 #[derive(Clone, Copy)]
 struct Record {
-    /// `seq` is 0 outside the tree. `note` has the number of a head's members, and [`COUNTED`].
+    /// `seq` is 0 outside the trees. `note` has the number of a head's members, and [`COUNTED`].
     link: Link,
     /// The deadline of a head or an override. The queues lose it while the entry is hidden for another reason.
     deadline_us: u64,
@@ -51,7 +53,9 @@ impl Linked for Record {
 pub(super) struct Generations<S: Storage> {
     /// Indexed by slot.
     records: S::PerKey<Record>,
-    tree: Ends,
+    trees: S::PerKey<Ends>,
+    /// The number of records in all trees.
+    len: usize,
     /// The number of keys in each database, except for those that [`LwwMap::len`] counts.
     keys: [u32; DATABASES],
     /// Heads whose key has had several visible generations since it was last checked for losers.
@@ -64,7 +68,8 @@ impl<S: Storage> Generations<S> {
     pub(super) fn new(keys: usize) -> Self {
         Self {
             records: S::PerKey::with_limit(keys),
-            tree: Ends::empty(),
+            trees: S::PerKey::with_limit(keys.div_ceil(SLOTS_PER_TREE)),
+            len: 0,
             keys: [0; DATABASES],
             contested: S::Changing::with_limit(keys),
             latest_head_us: 0,
@@ -81,18 +86,35 @@ impl<S: Storage> Generations<S> {
         }
     }
 
-    /// Moves a slot to a position in the tree, or with 0 out of the tree.
+    /// The index of the tree for a position, or for the hash of its key.
+    #[inline]
+    fn tree_index(&self, position: u64) -> usize {
+        (((position >> 32) * self.trees.limit() as u64) >> 32) as usize
+    }
+
+    /// The first slot at or after a position, among those in the same tree.
+    #[inline]
+    fn seek(&self, position: u64) -> Option<u32> {
+        self.trees.get(self.tree_index(position))?.seek(&self.records, position.saturating_sub(1))
+    }
+
+    /// Moves a slot to a position in a tree, or with 0 out of its tree.
     fn place(&mut self, at: u32, position: u64) {
         let before = self.record(at).link.seq;
         if before == position {
             return;
         }
-        if before != 0 {
-            self.tree.remove(&mut self.records, at);
+        let [old, new] = [before, position].map(|position| self.tree_index(position));
+        if let Some(tree) = self.trees.get_mut(old).filter(|_| before != 0) {
+            tree.remove(&mut self.records, at);
+            self.len -= 1;
         }
         self.edit(at, |record| record.link.seq = position);
-        if position != 0 {
-            self.tree.insert(&mut self.records, at);
+        if position != 0
+            && let Some(tree) = self.trees.grown_to(new, Ends::empty())
+        {
+            tree.insert(&mut self.records, at);
+            self.len += 1;
         }
     }
 
@@ -121,15 +143,10 @@ impl<S: Storage> LwwMap<S> {
         self.generations().map_or(&UNUSED, |generations| generations.record(at))
     }
 
-    #[inline]
-    fn key_text(&self, at: u32) -> Option<&str> {
-        if let Value::Text(text) = self.slot(at)?.0 { Some(text) } else { None }
-    }
-
     /// The decoded key of the head or part in a slot.
     #[inline]
     pub(crate) fn typed_entry(&self, at: u32) -> Option<TypedEntry<'_>> {
-        TypedEntry::of(self.key_text(at)?)
+        TypedEntry::of(self.key_bytes(at).starts_with(HEAD_PREFIX.as_bytes()).then(|| self.key_text(at))??)
     }
 
     /// The typed key to which the root, head or part in a slot belongs.
@@ -164,15 +181,38 @@ impl<S: Storage> LwwMap<S> {
         classes: RangeInclusive<Class>,
         after: Option<u32>,
     ) -> impl Iterator<Item = u32> {
-        let index = self.generations().filter(|generations| generations.tree.head().is_some());
+        let index = self.generations().filter(|generations| generations.len > 0);
         let position = index.map_or(0, |_| self.position(key, id));
         let (lowest, highest) = (position | *classes.start() as u64, position | *classes.end() as u64);
-        let first = index.and_then(|Generations { tree, records, .. }| {
-            after.map_or_else(|| tree.seek(records, lowest - 1), |at| Ends::next(records, at))
-        });
+        let first =
+            index.and_then(|index| after.map_or_else(|| index.seek(lowest), |at| Ends::next(&index.records, at)));
         core::iter::successors(first, move |at| Ends::next(&index?.records, *at))
             .take_while(move |at| self.record(*at).link.seq <= highest)
             .filter(move |at| self.typed_entry(*at).is_some_and(|it| it.key == key && id.is_none_or(|id| id == it.id)))
+    }
+
+    /// Prefetches the roots of the trees for these hashes of keys.
+    #[cfg(feature = "alloc")]
+    pub(super) fn prefetch_trees(&self, hashes: &[u64]) {
+        let Some(index) = self.generations().filter(|generations| generations.len > 0) else { return };
+        let roots = || hashes.iter().map(|hash| index.trees.get(index.tree_index(*hash)).map_or(0, Ends::root));
+        super::prefetch::load(roots());
+        super::prefetch::load(roots().map(|at| index.record(at).link.note));
+        let children = roots().flat_map(|at| index.record(at).link.neighbours());
+        super::prefetch::load(children.map(|at| index.record(at).link.note));
+    }
+
+    #[cfg(feature = "alloc")]
+    pub(super) fn is_counter_part(&self, at: u32) -> bool {
+        self.record(at).link.seq & CLASS_BITS == Class::Count as u64
+    }
+
+    /// The slots of the heads and parts of the key with this hash, and rarely of other keys.
+    pub(super) fn slots_by_hash(&self, hash: u64) -> impl Iterator<Item = u32> {
+        let index = self.generations().filter(|generations| generations.len > 0);
+        let first = index.and_then(|index| index.seek(hash & KEY_BITS));
+        core::iter::successors(first, move |at| Ends::next(&index?.records, *at))
+            .take_while(move |at| self.record(*at).link.seq <= hash | !KEY_BITS)
     }
 
     /// The anchor of the part in a slot, if it is stored.
@@ -216,12 +256,12 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn is_visible(&self, at: u32) -> bool {
-        matches!(self.slot(at), Some((_, Some(_), _))) && !self.is_hidden(at)
+        self.has_value(at) && !self.is_hidden(at)
     }
 
     #[inline]
     fn has_typed_entries(&self) -> bool {
-        self.generations().is_some_and(|generations| generations.tree.head().is_some())
+        self.generations().is_some_and(|generations| generations.len > 0)
     }
 
     pub(crate) fn has_contested(&self) -> bool {
@@ -241,29 +281,40 @@ impl<S: Storage> LwwMap<S> {
         self.edit_generations(|generations| generations.latest_head_us = generations.latest_head_us.max(stamp_us));
     }
 
-    /// Whether a root can affect the index. Plain keys cost nothing until typed keys are used.
+    /// Whether the slot has a root that can affect the index. A plain key can only if it has heads or parts.
     #[inline]
-    fn is_tracked_root(&self, key: &str) -> bool {
-        (self.has_typed_entries() || is_reserved(Value::Text(key))) && database_of(key).is_some()
+    fn is_tracked_root(&self, at: u32) -> bool {
+        if has_mark(self.key_bytes(at)) {
+            return self.key_text(at).and_then(database_of).is_some();
+        }
+        let key = self.has_typed_entries().then(|| self.key_text(at)).flatten();
+        key.is_some_and(|key| self.slots_by_hash(self.position(key, None)).next().is_some())
     }
 
     /// Updates the index after the value in a slot has changed. `replaced_us` is the timestamp of the previous value.
     #[inline]
-    pub(super) fn update_generation(&mut self, causality: &Causality<S>, at: u32, replaced_us: Option<u64>) {
+    pub(super) fn update_generation(
+        &mut self,
+        causality: &Causality<S>,
+        at: u32,
+        replaced_us: Option<u64>,
+        was_visible: bool,
+    ) {
         if !self.is_level_1() {
             return;
         }
-        let Some((Value::Text(text), value, _)) = self.slot(at) else { return };
-        if let Some(TypedEntry { id, class, .. }) = TypedEntry::of(text) {
-            let deadline_us = value.and_then(ttl_us).map_or(NO_DEADLINE, |ttl_us| self.now_us().saturating_add(ttl_us));
+        let has_value = self.has_value(at);
+        if let Some(TypedEntry { id, class, .. }) = self.typed_entry(at) {
+            let deadline_us = self.ttl_us(at).map_or(NO_DEADLINE, |ttl_us| self.now_us().saturating_add(ttl_us));
             self.edit_generations(|generations| generations.edit(at, |record| record.deadline_us = deadline_us));
+            // A new value for a visible field or counter part changes nothing else.
+            let is_overwrite = was_visible && has_value && class > Class::Override && deadline_us == NO_DEADLINE;
             if class == Class::Head {
                 self.update_head(causality, at, id);
-            } else {
+            } else if !is_overwrite {
                 self.update_part(causality, at, id, class);
             }
-        } else if self.is_tracked_root(text) {
-            let has_value = value.is_some();
+        } else if self.is_tracked_root(at) {
             if let Some(replaced_us) = replaced_us {
                 self.restage_parts(causality, at, GenerationId::root(replaced_us), Some(Stage::Hidden));
             }
@@ -335,7 +386,7 @@ impl<S: Storage> LwwMap<S> {
     /// Updates the generation of the slot, if it is an anchor, after the slot was moved to another queue.
     #[inline]
     pub(super) fn settle_if_anchor(&mut self, causality: &Causality<S>, at: u32, was_hidden: bool) {
-        if self.record(at).link.seq != 0 || self.key_text(at).is_some_and(|key| self.is_tracked_root(key)) {
+        if self.record(at).link.seq != 0 || self.is_tracked_root(at) {
             self.settle(causality, at, Some(was_hidden));
         }
     }

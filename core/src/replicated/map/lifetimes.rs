@@ -7,12 +7,12 @@
 //! Times are microseconds on the node's uptime clock.
 
 use super::generations::{Generations, NO_DEADLINE};
-use super::reserved::Before;
-use super::slot::{Slot, text_len};
+use super::reserved::Shape;
+use super::slot::Slot;
 use super::{LwwMap, Said};
 use crate::causality::{Causality, Dot, Entry, RowId};
-use crate::id::Value;
 use crate::replicated::chain::{Ends, Link};
+use crate::replicated::reserved::has_mark;
 use crate::replicated::{Expiring, GcWatermark};
 use crate::storage::{Buf, Limits, Part as _, Storage, Texts as _};
 
@@ -69,11 +69,14 @@ impl<S: Storage> Lifetimes<S> {
     }
 }
 
-pub(super) fn ttl_us(value: Value<'_>) -> Option<u64> {
-    Expiring::of(value).map(|expiring| expiring.ttl_ms.saturating_mul(1_000))
-}
-
 impl<S: Storage> LwwMap<S> {
+    /// The TTL with which the value in a slot was written.
+    #[inline]
+    pub(super) fn ttl_us(&self, at: u32) -> Option<u64> {
+        let slot = self.slots.get(at as usize).filter(|slot| has_mark(slot.value.bytes(&self.texts)))?;
+        Expiring::of(slot.value.get(&self.texts)?).map(|expiring| expiring.ttl_ms.saturating_mul(1_000))
+    }
+
     /// Sizes the memory of an empty map for the string limit that it will have at feature level 1.
     pub(crate) fn reserve_texts(&mut self, limits: &Limits) {
         debug_assert!(self.slots.is_empty(), "the strings of existing slots would be lost");
@@ -95,7 +98,7 @@ impl<S: Storage> LwwMap<S> {
         });
     }
 
-    /// Gives a value from feature level 0 its whole TTL, if it has one. Returns false and does nothing if the slot has
+    /// Starts the whole TTL of a value from level 0, if it has one. Returns false and does nothing if the slot has
     /// been queued since the switch, or if its generation determines its queue.
     pub(crate) fn start_lifetime(&mut self, at: u32) -> bool {
         let is_pending = self.stage(at).is_none() && !self.is_queued_by_generation(at);
@@ -151,10 +154,7 @@ impl<S: Storage> LwwMap<S> {
             Some((Stage::Expiring, deadline_us)) => deadline_us,
             Some((Stage::Hidden | Stage::Parked | Stage::Waiting, _)) => 0,
             None if self.is_level_1() => NO_DEADLINE,
-            None => {
-                let ttl_us = self.slot(at).and_then(|(_, value, _)| ttl_us(value?));
-                ttl_us.map_or(NO_DEADLINE, |ttl_us| now_us.saturating_add(ttl_us))
-            }
+            None => self.ttl_us(at).map_or(NO_DEADLINE, |ttl_us| now_us.saturating_add(ttl_us)),
         }
     }
 
@@ -195,7 +195,7 @@ impl<S: Storage> LwwMap<S> {
         if !self.is_level_1() {
             return;
         }
-        let ttl_us = self.slot(at).and_then(|(_, value, _)| ttl_us(value?));
+        let ttl_us = self.ttl_us(at);
         let Some(lifetimes) = self.lifetimes.as_deref_mut() else { return };
         match ttl_us {
             Some(ttl_us) => lifetimes.enqueue(at, Stage::Expiring, lifetimes.now_us.saturating_add(ttl_us)),
@@ -215,15 +215,10 @@ impl<S: Storage> LwwMap<S> {
             return;
         }
         self.fingerprint = self.fingerprint.wrapping_sub(term).wrapping_add(self.term(at, causality));
-        if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize))
-            && let Some(key) = slot.key.get(&self.texts)
-        {
-            let (before, after) = if was_hidden {
-                (Before::NOTHING, slot.value.get(&self.texts))
-            } else {
-                (Before::of(&slot.value, &self.texts), None)
-            };
-            reserved.note(key, self.key, before, after);
+        if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize)) {
+            let shape = Shape::of(&slot.value, &self.texts);
+            let change = if was_hidden { [Shape::NOTHING, shape] } else { [shape, Shape::NOTHING] };
+            reserved.note(&slot.key, &self.texts, self.key, change);
         }
     }
 
@@ -244,7 +239,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The deadline of the value in a slot.
     pub(crate) fn deadline(&self, at: u32) -> Option<u64> {
-        ttl_us(self.slot(at)?.1?)?;
+        self.ttl_us(at)?;
         if self.typed_entry(at).is_some() {
             return Some(self.recorded_deadline(at)).filter(|deadline_us| *deadline_us != NO_DEADLINE);
         }
@@ -264,7 +259,7 @@ impl<S: Storage> LwwMap<S> {
     /// Sets the deadline of the value in a slot, at most its whole TTL from now. Returns whether that hid the value or
     /// made it visible again.
     pub(crate) fn set_deadline(&mut self, causality: &Causality<S>, at: u32, deadline_us: u64) -> bool {
-        let Some(ttl_us) = self.slot(at).and_then(|(_, value, _)| ttl_us(value?)) else { return false };
+        let Some(ttl_us) = self.ttl_us(at) else { return false };
         let (now_us, was_hidden) = (self.now_us(), self.is_hidden(at));
         let deadline_us = deadline_us.min(now_us.saturating_add(ttl_us));
         if !self.record_deadline(causality, at, deadline_us) {
@@ -292,9 +287,18 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
+    #[doc(hidden)]
+    /// The bytes of the key and of the value in a slot, as far as they are strings.
+    #[must_use]
+    pub fn string_bytes(&self, at: u32) -> (usize, usize) {
+        let value = self.slots.get(at as usize).map_or(&[][..], |slot| slot.value.bytes(&self.texts));
+        (self.key_bytes(at).len(), value.len())
+    }
+
     /// The bytes of the strings in a slot.
     pub(crate) fn slot_bytes(&self, at: u32) -> usize {
-        self.slot(at).map_or(0, |(key, value, _)| text_len(Some(key)) + text_len(value))
+        let (key, value) = self.string_bytes(at);
+        key + value
     }
 
     /// The dot of the entry in a slot.

@@ -1,13 +1,13 @@
 //! The map's bookkeeping for reserved keys and expiring values, and the slot accessors that the engine needs for them.
 
-use super::LwwMap;
 use super::budget::Live;
 use super::names::NameIndex;
-use super::slot::{Stored, text_len};
+use super::slot::Stored;
 use super::totals::{self, Known, Totals};
+use super::{Handle, LwwMap};
 use crate::causality::RowId;
 use crate::id::Value;
-use crate::replicated::reserved::{ReservedKey, is_reserved, plain};
+use crate::replicated::reserved::{ReservedKey, has_mark, may_be_named, plain};
 use crate::storage::{Storage, Texts};
 
 /// State derived from the reserved keys.
@@ -24,23 +24,27 @@ pub(super) struct Reserved<S: Storage> {
     pub(super) part_generation: u64,
 }
 
-/// The parts of a key's previous value that the bookkeeping needs.
+/// What the bookkeeping needs to know about a value.
 #[derive(Clone, Copy)]
-pub(super) struct Before {
-    has_value: bool,
+pub(super) struct Shape {
+    pub(super) has_value: bool,
+    is_reserved: bool,
     int: Option<i64>,
     text_bytes: usize,
 }
 
-impl Before {
-    pub(super) const NOTHING: Self = Self { has_value: false, int: None, text_bytes: 0 };
+impl Shape {
+    pub(super) const NOTHING: Self = Self { has_value: false, is_reserved: false, int: None, text_bytes: 0 };
 
+    #[inline]
     pub(super) fn of<H>(value: &Stored<H>, texts: &impl Texts<Handle = H>) -> Self {
-        match value {
-            Stored::Int(int) => Self { has_value: true, int: Some(*int), text_bytes: 0 },
-            Stored::Text(_) => Self { has_value: true, int: None, text_bytes: text_len(value.get(texts)) },
-            Stored::Nothing(_) => Self::NOTHING,
-        }
+        let (bytes, int) = (value.bytes(texts), if let Stored::Int(int) = value { Some(*int) } else { None });
+        let has_value = !matches!(value, Stored::Nothing(_));
+        Self { has_value, is_reserved: has_mark(bytes), int, text_bytes: bytes.len() }
+    }
+
+    fn size(self) -> Option<usize> {
+        self.has_value.then_some(self.text_bytes)
     }
 }
 
@@ -51,23 +55,31 @@ impl<S: Storage> Reserved<S> {
         Self { keys: 0, live: Live::default(), has_expiring_news: false, totals, names, part_generation: 0 }
     }
 
-    /// Records the new visible value of any key, reserved or not. `secret` is the map's hash key.
+    /// Records that the visible value of any key has changed. `secret` is the map's hash key. Returns the key if it may
+    /// belong to a named counter or set.
     #[inline]
-    pub(super) fn note(&mut self, key: Value<'_>, secret: u64, before: Before, value: Option<Value<'_>>) {
-        self.live.replace(key, before.has_value.then_some(before.text_bytes), value);
-        self.has_expiring_news |= value.is_some_and(is_reserved);
-        if !is_reserved(key) {
-            return;
+    pub(super) fn note<'k>(
+        &mut self,
+        key: &'k Stored<Handle<S>>,
+        texts: &'k S::Texts,
+        secret: u64,
+        [before, after]: [Shape; 2],
+    ) -> Option<Value<'k>> {
+        let bytes = key.bytes(texts);
+        self.live.replace(bytes.len(), before.size(), after.size());
+        self.has_expiring_news |= after.is_reserved;
+        if has_mark(bytes) {
+            self.keys = (self.keys + u32::from(after.has_value)).saturating_sub(before.has_value.into());
         }
-        self.keys = (self.keys + u32::from(value.is_some())).saturating_sub(before.has_value.into());
-        let part = if let Some(Value::Int(part)) = value { Some(part) } else { None };
+        let key = may_be_named(bytes).then(|| key.get(texts))??;
         let (name, sign) = match ReservedKey::of(key) {
             Some(ReservedKey::Counter { name, .. }) => (name, 1),
             Some(ReservedKey::CounterOffset { name, .. }) => (name, -1),
-            Some(ReservedKey::Element { .. } | ReservedKey::Unknown) | None => return,
+            Some(ReservedKey::Element { .. } | ReservedKey::Unknown) | None => return Some(key),
         };
         let signed = |int: Option<i64>| int.map(|int| sign * i128::from(int));
-        self.totals.note(totals::name(name, secret), signed(before.int), signed(part));
+        self.totals.note(totals::name(name, secret), signed(before.int), signed(after.int));
+        Some(key)
     }
 }
 
@@ -78,6 +90,38 @@ impl<S: Storage> LwwMap<S> {
     pub fn shown(&self, at: u32) -> Option<(Value<'_>, Value<'_>, u64)> {
         let (key, value, stamp_us) = self.slot(at).filter(|_| !self.is_gone(at))?;
         Some((key, plain(value?), stamp_us))
+    }
+
+    /// The key in a slot, if it is a string.
+    #[inline]
+    pub(crate) fn key_text(&self, at: u32) -> Option<&str> {
+        if let Value::Text(text) = self.slots.get(at as usize)?.key.get(&self.texts)? { Some(text) } else { None }
+    }
+
+    /// The bytes of the key in a slot; empty unless it is a string.
+    #[inline]
+    pub(super) fn key_bytes(&self, at: u32) -> &[u8] {
+        self.slots.get(at as usize).map_or(&[], |slot| slot.key.bytes(&self.texts))
+    }
+
+    /// The value and timestamp in a slot, unless it is a tombstone or free.
+    #[cfg(feature = "alloc")]
+    #[inline]
+    pub(crate) fn value(&self, at: u32) -> Option<(Value<'_>, u64)> {
+        let slot = self.slots.get(at as usize)?;
+        Some((slot.value.get(&self.texts)?, slot.stamp_us))
+    }
+
+    #[inline]
+    pub(super) fn has_value(&self, at: u32) -> bool {
+        self.slots.get(at as usize).is_some_and(|slot| !slot.is_tombstone())
+    }
+
+    /// Whether [`LwwMap::shown`] returns an entry.
+    #[cfg(feature = "alloc")]
+    #[inline]
+    pub(crate) fn is_shown(&self, at: u32) -> bool {
+        self.has_value(at) && !self.is_gone(at)
     }
 
     #[doc(hidden)]
@@ -103,8 +147,9 @@ impl<S: Storage> LwwMap<S> {
     #[doc(hidden)]
     /// Hashes a key with the map's secret, so that peers cannot predict the result.
     #[must_use]
+    #[inline]
     pub fn secret_hash(&self, key: Value<'_>) -> u64 {
-        key.keyed_hash(self.key)
+        key.index_hash(self.key)
     }
 
     /// The cached total of a counter.

@@ -2,7 +2,7 @@
 //! into queues.
 
 use crate::causality::RowId;
-use crate::id::Value;
+use crate::id::{Value, hash_bytes};
 use crate::replicated::chain::{Link, Linked};
 use crate::storage::{Owners, Texts};
 
@@ -47,6 +47,21 @@ impl<H> Stored<H> {
         match self {
             Self::Int(int) => Some(Value::Int(*int)),
             Self::Text(handle) => Some(Value::Text(texts.get(handle))),
+            Self::Nothing(_) => None,
+        }
+    }
+
+    /// The bytes of a string; empty for anything else. Cheaper than [`Stored::get`], which validates them.
+    #[inline]
+    pub(super) fn bytes<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> &'a [u8] {
+        if let Self::Text(handle) = self { texts.bytes(handle) } else { &[] }
+    }
+
+    /// See [`Value::hash`].
+    pub(super) fn hash(&self, texts: &impl Texts<Handle = H>) -> Option<u64> {
+        match self {
+            Self::Int(int) => Some(Value::Int(*int).hash()),
+            Self::Text(handle) => Some(hash_bytes(texts.bytes(handle))),
             Self::Nothing(_) => None,
         }
     }
@@ -138,7 +153,7 @@ impl<H> Owners<H> for [Slot<H>] {
 
 /// Returns a function that hashes the key in a given slot.
 pub(super) fn hashes<H>(slots: &[Slot<H>], texts: &impl Texts<Handle = H>, by: u64) -> impl Fn(u32) -> u64 {
-    move |at| slots.get(at as usize).and_then(|slot| slot.key.get(texts)).map_or(0, |key| key.keyed_hash(by))
+    move |at| slots.get(at as usize).and_then(|slot| slot.key.get(texts)).map_or(0, |key| key.index_hash(by))
 }
 
 impl SlotQueue {
