@@ -39,6 +39,11 @@ const CENSUS_STEPS: usize = 128;
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const COMMAND_QUEUE_CAPACITY: usize = QUEUED_WRITES_MAX + OPEN_BATCHES_MAX;
 
+/// Call this between the steps of a long operation. Otherwise the runtime polls the sockets only every few dozen steps.
+pub(crate) async fn yield_to_clients() {
+    tokio::task::yield_now().await;
+}
+
 /// Whether a request changes the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -279,6 +284,7 @@ impl Handle {
             if let Some(sizes) = step.await? {
                 return Ok(sizes);
             }
+            yield_to_clients().await;
         }
     }
 

@@ -15,7 +15,7 @@ use super::{App, Reply};
 use crate::handle::PIPELINE_DEPTH;
 use crate::replica::{Op, OpError, Restored};
 
-/// The most lines in one request, and the most entries in all of them together.
+/// Limits of one request: lines, and entries in all lines together.
 const LINES_MAX: usize = 10_000;
 const ENTRIES_MAX: usize = 2_048;
 

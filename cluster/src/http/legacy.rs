@@ -11,7 +11,7 @@ use super::problem::Problem;
 use super::request::{PAGE, PAGE_MAX, flag, number};
 use super::response::{self, json, line_request, push_entry};
 use super::{App, Reply};
-use crate::handle::Access;
+use crate::handle::{Access, yield_to_clients};
 use crate::keyspace::json::{total, value};
 use crate::keyspace::{Budget, plain_entry};
 
@@ -121,6 +121,7 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
         }
         let Some(next) = next.filter(|_| page.limit > 0) else { return Ok(response::page(entries, count, None)) };
         first = next;
+        yield_to_clients().await;
     }
 }
 

@@ -7,12 +7,15 @@ use rumormill_core::{Member, Now, Value};
 use serde_json::{Value as Json, json};
 
 use super::App;
+use crate::handle::yield_to_clients;
 use crate::keyspace::json::{content, field, size, summary, total};
 use crate::keyspace::{Budget, Content, CounterInfo, KeyInfo, Keyspace, List, Name, RESERVED, written_ttl_ms};
 use crate::replica::OpError;
 
 /// A hash or set with up to this many entries is sorted for each page. A larger one needs an index.
 const UNINDEXED_ENTRIES_MAX: usize = 1_024;
+/// A cursor contains the whole name up to this length.
+const CURSOR_NAME_BYTES: usize = 1_024;
 
 /// What an entry includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,6 +100,13 @@ pub(super) fn read_entry(list: &List, name: &Name, detail: Detail, member: &Memb
     }
 }
 
+/// Where a scan resumes between two names. A long name is shortened, because a cursor has to fit into a URL.
+fn resume_point(previous: Option<&Name>, next: Name) -> Name {
+    let Some(previous) = previous.filter(|_| next.bytes.len() > CURSOR_NAME_BYTES) else { return next };
+    let shared = previous.bytes.iter().zip(&*next.bytes).take_while(|(one, other)| one == other).count();
+    next.bytes.get(..=shared).map(Name::of_bytes).unwrap_or(next)
+}
+
 /// A pass over the names of a list that start with a prefix.
 #[derive(Debug)]
 pub(super) struct Scan {
@@ -123,6 +133,9 @@ impl Scan {
         };
         let entries: Vec<_>;
         (entries, *self) = app.handle.query_keyspace(step).await?;
+        if self.next.is_some() {
+            yield_to_clients().await;
+        }
         Ok(Some(entries.iter().map(Json::to_string).collect()))
     }
 
@@ -135,9 +148,10 @@ impl Scan {
         now: Now,
     ) -> Vec<Json> {
         let (list, mut budget, mut entries) = (&self.list, Budget::new(), Vec::new());
+        let mut previous = None;
         let mut take = |name: Name, set_len: Option<usize>| {
             if entries.len() >= limit || budget.is_spent() {
-                self.next = Some(name);
+                self.next = Some(resume_point(previous.as_ref(), name));
                 return false;
             }
             let entry = match set_len {
@@ -147,6 +161,7 @@ impl Scan {
             let (objects, bytes) = entry.as_ref().map_or((1, name.bytes.len()), size);
             budget.spend(objects, bytes);
             entries.extend(entry);
+            previous = Some(name);
             true
         };
         if let List::Fields(key) = list {

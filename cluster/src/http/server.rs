@@ -33,8 +33,8 @@ const CONNECTIONS_MAX: usize = 4_096;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a write to the client may block.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The size limit of a request's headers.
-const HEADER_BYTES_MAX: usize = 16 << 10;
+/// The size limit of a request's headers. It fits a Redis key and a field of 16 KiB each, in base64.
+const HEADER_BYTES_MAX: usize = 48 << 10;
 
 /// The connection limit: half of the file descriptor limit, leaving the rest for the disk and peers. Further clients
 /// wait.

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::request::{number, parameters, query};
 use super::response::json;
 use super::{App, Reply};
-use crate::handle::Handle;
+use crate::handle::{Handle, yield_to_clients};
 use crate::keyspace::{Usage, UsageScan};
 use crate::metrics::tables;
 use crate::replica::OpError;
@@ -43,6 +43,7 @@ async fn scan(handle: &Handle, below: &str, limit: usize) -> Result<Usage, OpErr
             return Ok(advanced.finish(limit));
         }
         scan = advanced;
+        yield_to_clients().await;
     }
 }
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::call::Node;
 use super::catch_up::Wait;
-use super::formats::{EXPIRES_AT, EXPIRING, FORMAT, FORMAT_VERSION, LINE_COUNT};
+use super::formats::{EXPIRES_AT, EXPIRING, FORMAT, FORMAT_VERSION, LINE_COUNT, is_oversized};
 use super::many::{has_list, items, pages, path_of};
 use super::progress::Progress;
 use super::show::plain;
@@ -26,7 +26,7 @@ pub(super) fn now_ms() -> u64 {
 
 /// Converts an entry of `/keys`, where integers are flagged strings, to a backup line.
 ///
-/// Only text and integers in database 0 have the field `key`. All other keys have `type` and `name`, so that a script
+/// Only integers and text of up to 64 KiB in database 0 have the field `key`. All other keys have `type` and `name`, so that a script
 /// for the older format does not mistake them.
 fn key_line(entry: &Value, database: u8, now_ms: u64) -> Value {
     let value = |name: &str, mark: &str| {
@@ -34,7 +34,7 @@ fn key_line(entry: &Value, database: u8, now_ms: u64) -> Value {
         integer.map_or_else(|| entry[name].clone(), Value::from)
     };
     let mut line = json!({"key": value("key", "integer_key"), "value": value("value", "integer_value")});
-    if database > 0 || line["key"].is_null() || line["value"].is_null() {
+    if database > 0 || [&line["key"], &line["value"]].into_iter().any(|part| part.is_null() || is_oversized(part)) {
         let (name, value) = (line["key"].take(), line["value"].take());
         line = json!({"type": entry["type"].as_str().unwrap_or("string"), "db": database});
         let binary = [("name_base64", "key_base64"), ("value_base64", "value_base64"), ("entries", "entries")];
@@ -49,7 +49,8 @@ fn key_line(entry: &Value, database: u8, now_ms: u64) -> Value {
             Some(remaining_ms) => now_ms.saturating_add(remaining_ms),
             None => written_ms.saturating_add(ttl_s.saturating_mul(1_000)),
         };
-        (line["ttl"], line[EXPIRES_AT]) = (ttl_s.into(), deadline_ms.into());
+        // A Redis client can set a deadline beyond the longest TTL that an import accepts.
+        (line["ttl"], line[EXPIRES_AT]) = (ttl_s.min(u32::MAX.into()).into(), deadline_ms.into());
     }
     line
 }
@@ -158,5 +159,7 @@ mod tests {
         assert_eq!(key_line(&entry, 0, 108_000)[EXPIRES_AT], 110_500);
         entry["remaining_ms"] = 7_000.into();
         assert_eq!(key_line(&entry, 0, 108_000)[EXPIRES_AT], 115_000);
+        entry["ttl"] = 9_999_999_999_u64.into();
+        assert_eq!(key_line(&entry, 0, 108_000)["ttl"], u32::MAX);
     }
 }

@@ -1,6 +1,8 @@
 //! Parses and verifies the files that `ctl import` reads: its own exports, and those of Consul and etcd.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use rumormill_core::id::json_len;
+use rumormill_core::storage::TEXT_BYTES_MAX;
 use serde_json::{Map, Value};
 
 /// The first line of an export has this field, and the last line has the number of lines.
@@ -158,6 +160,11 @@ fn own(text: &str, verifies: bool) -> Result<Backup, String> {
         markers.verify(entries.len())?;
     }
     Ok(Backup { entries, unit: "line", warnings })
+}
+
+/// Whether a key or value exceeds the highest limit for HTTP clients. Only a line with a `type` may have such a string.
+pub(super) fn is_oversized(value: &Value) -> bool {
+    value.as_str().is_some_and(|text| json_len(text) > TEXT_BYTES_MAX)
 }
 
 fn entry(mut fields: Map<String, Value>) -> Result<Entry, String> {

@@ -57,12 +57,13 @@ fn remaining_ms(ttl_s: Option<u64>, expires_at_ms: Option<u64>, now_ms: u64) -> 
     }
 }
 
-/// Whether `/import` takes an entry. The line protocol takes the others, and rejects reserved strings.
+/// Whether `/import` takes an entry. The line protocol takes the others, and rejects reserved and oversized strings.
 fn is_for_import(entry: &Entry) -> bool {
     let is_reserved = |value: &Value| value.as_str().is_some_and(|text| text.starts_with('\u{fdd0}'));
     match entry {
         Entry::Key { key, value, ttl_s, .. } => {
-            key.is_string() && !is_reserved(key) && (ttl_s.is_some() || !is_reserved(value))
+            let is_allowed = !is_reserved(key) && (ttl_s.is_some() || !is_reserved(value));
+            key.is_string() && is_allowed && !formats::is_oversized(key) && !formats::is_oversized(value)
         }
         Entry::Typed { .. } | Entry::Window { .. } => true,
         Entry::Element { .. } | Entry::Counter { .. } => false,

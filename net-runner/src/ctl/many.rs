@@ -1,5 +1,6 @@
 //! Whole lists, and deletion by prefix.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -64,6 +65,10 @@ pub(super) fn key_path(key: &str, database: u8) -> String {
 pub(super) fn path_of(entry: &Value, database: u8) -> String {
     match entry["key_base64"].as_str() {
         Some(key) => key_path(key, database) + "&key_base64",
+        // Percent-encoding can triple a name. Every node that has hashes and sets also accepts base64.
+        None if entry["count"].is_u64() => {
+            key_path(&BASE64_STANDARD.encode(plain(&entry["key"])), database) + "&key_base64"
+        }
         None => key_path(&plain(&entry["key"]), database),
     }
 }

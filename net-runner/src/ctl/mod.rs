@@ -162,7 +162,7 @@ enum What {
         #[command(flatten)]
         copies: Copies,
     },
-    /// Gives an existing key a new TTL without writing its value. Exit code 1 if the key does not exist
+    /// Replaces the TTL of an existing key without writing its value. Exit code 1 if the key does not exist
     Expire {
         /// The key
         #[arg(allow_negative_numbers = true)]

@@ -35,7 +35,7 @@ fn every_type_survives_an_import_into_a_node_with_a_disk_and_an_export() {
     let expected = [
         json!({"counter": "hits", "value": 10, "expiring_value": 3}),
         json!({"type": "string", "db": 0, "name": "binary", "value_base64": BASE64_STANDARD.encode(vec![0xff; 1 << 20])}),
-        json!({"key": "long", "value": "x".repeat(1 << 20)}),
+        json!({"type": "string", "db": 0, "name": "long", "value": "x".repeat(1 << 20)}),
         json!({"type": "set", "db": 0, "name": "set", "entries": [{"value": "a"}, {"value_base64": "/w=="}]}),
         json!({"type": "string", "db": 0, "name_base64": "/w==", "value": 5}),
         hash("wide", 2_100),
@@ -53,10 +53,28 @@ fn every_type_survives_an_import_into_a_node_with_a_disk_and_an_export() {
         assert!(found == expected, "line {at}: {:.300}", found.to_string());
     }
     assert!(deadlines.iter().all(|found| found.abs_diff(deadline_ms) < 60_000), "{deadlines:?}");
+    let untyped = lines(&[json!({"key": "long", "value": "x".repeat(70_000)})]);
+    assert!(ctl_with(&node, &["import"], &untyped).contains("line 1: not written: value: a text may have at most"));
     assert_eq!(ctl(&node, &["get", "--raw", "long"]).len(), 1 << 20);
     assert_eq!(ctl(&node, &["get", "set"]), "a\n\\xff\n");
     assert_eq!(ctl(&node, &["keys", "--db", "15"]), "set\t(hash of 1)\n");
     assert_eq!(ctl(&node, &["keys", "--keys-only"]), "\\xff\nbinary\nlong\nset\nwide\n");
+}
+
+#[test]
+fn long_names_at_the_end_of_a_page_do_not_break_an_export() {
+    let node = Node::start("n1", &[]);
+    let (name, field) = ("%".repeat(16 << 10), "~".repeat(16_000));
+    let entries: Vec<_> = (0..300).map(|at| json!({"field": format!("{field}{at:03}"), "value": "v"})).collect();
+    let mut backup = vec![json!({"type": "hash", "db": 0, "name": name, "entries": entries})];
+    backup.extend(["a", "b"].map(|start| json!({"key": start.repeat(60_000), "value": "v"})));
+    assert_eq!(ctl_with(&node, &["import"], &lines(&backup)), "ok: 3 lines\n");
+    for path in ["/keys?limit=2".into(), format!("/keys/{}?key_base64&entries&limit=1", BASE64_STANDARD.encode(name))] {
+        let next = format!("{path}&from={}", node.json(&path)["next"].as_str().unwrap());
+        assert_eq!(node.json(&next)["entries"].as_array().unwrap().len(), 1);
+    }
+    backup.rotate_left(1);
+    assert!(exported(&node).0 == backup);
 }
 
 #[test]
