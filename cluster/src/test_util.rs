@@ -206,7 +206,7 @@ impl Inner {
         nodes
     }
 
-    /// Gives a starting node its port, its clock and its seeds.
+    /// Assigns the port, the clock and the seeds of a starting node.
     fn attach(&self, config: &mut Config) -> memory::Memory {
         let mut nodes = self.nodes();
         let next_port = (nodes.ports.len() + 1) as u16;

@@ -171,7 +171,7 @@ enum Purpose {
     /// Strategy relay, flushes 100 ms apart, for fast networks: with 25 nodes on one machine, 0.07 s (median), at 3.5
     /// messages per write
     Lan,
-    /// Strategy relay, flushes 2.5 to 100 ms apart, depending on round-trip time and load
+    /// Strategy relay, flushes 2 to 100 ms apart, depending on round-trip time and load
     Adaptive,
 }
 

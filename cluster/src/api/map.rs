@@ -113,7 +113,7 @@ impl<V> Map<V> {
         self.put(key, value, Some(ttl_ms(ttl)))
     }
 
-    /// Gives an existing key a new TTL without writing its value, and returns whether the key exists on this node.
+    /// Replaces the TTL of an existing key without writing its value, and returns whether the key exists on this node.
     ///
     /// Unlike a second [`insert_with_ttl`](Self::insert_with_ttl), this never undoes a concurrent
     /// [`remove`](Self::remove) on another member. It needs [feature level](crate::Builder::feature_level) 1, and fails

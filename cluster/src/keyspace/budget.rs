@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use rumormill_core::Member;
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Value};
 
 const STEP_ENTRIES: usize = 1_024;
 const STEP_BYTES: usize = 1 << 20;
@@ -31,10 +31,9 @@ impl Budget {
     /// The slots from `first` on that one step can visit. Their values count only if `reads_values` is set.
     pub(crate) fn slots(member: &Member<Heap>, first: u32, reads_values: bool) -> Range<u32> {
         let (map, mut budget, mut end) = (&member.store().map, Self::new(), first);
-        let len = |value: Option<Value<'_>>| if let Some(Value::Text(text)) = value { text.len() } else { 0 };
         while end < map.slots() && !budget.is_spent() {
-            let bytes = map.slot(end).map(|(key, value, _)| len(Some(key)) + len(value.filter(|_| reads_values)));
-            budget.spend(1, bytes.unwrap_or(0));
+            let (key_bytes, value_bytes) = map.string_bytes(end);
+            budget.spend(1, key_bytes + if reads_values { value_bytes } else { 0 });
             end += 1;
         }
         first..end

@@ -117,11 +117,12 @@ impl Keyspace {
 
     /// Whether anything depends on changes of the store.
     fn is_observed(&self) -> bool {
-        self.index.stores_values()
-            || self.lists.is_active()
-            || self.scan_index.is_active()
-            || self.changelog.records_keys()
-            || self.events.receiver_count() > 0
+        self.index.stores_values() || self.lists.is_active() || self.scan_index.is_active() || self.is_watched()
+    }
+
+    /// Whether changes are sent to HTTP clients, or were recently.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.changelog.records_keys() || self.events.receiver_count() > 0
     }
 
     /// Applies all pending events of the core, and returns whether some were missed. `on_membership` receives the node,
@@ -133,8 +134,12 @@ impl Keyspace {
         node: &mut Node<Heap>,
         mut on_membership: impl FnMut(&str, bool, &str),
     ) -> bool {
-        let (mut is_observed, mut now, mut resolved, mut has_lagged) = (None, None, None, false);
-        while let Some(event) = node.poll_event() {
+        let (is_observed, mut now, mut resolved, mut has_lagged) = (self.is_observed(), None, None, false);
+        while let Some(member) = node.member_mut() {
+            if !is_observed {
+                member.skip_data_events();
+            }
+            let Some(event) = member.poll_event() else { break };
             let Event::Changed { change: Applied::Written { key, .. } | Applied::Deleted { key }, by } = event else {
                 if let Event::Changed { change: Applied::Member { node, is_in }, by } = event {
                     on_membership(node, is_in, by);
@@ -145,9 +150,6 @@ impl Keyspace {
                 self.publish(&event);
                 continue;
             };
-            if !*is_observed.get_or_insert_with(|| self.is_observed()) {
-                continue;
-            }
             let (mut text, mut author) = std::mem::take(&mut self.buffers);
             by.clone_into(&mut author);
             let entry = match key {

@@ -13,7 +13,7 @@ use crate::counts::Count;
 const FULL: f64 = 0.95;
 /// The share of the capacity from which keys are evicted, if that is enabled.
 const EVICTING: f64 = 0.90;
-/// The most keys that one step evicts.
+/// Maximum number of keys that one step evicts.
 const EVICTION_BATCH_SIZE: usize = 1_024;
 
 /// Whether a write that adds data may run.

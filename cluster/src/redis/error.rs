@@ -8,7 +8,7 @@ use rumormill_core::{Bound, OperationError, OperationErrorKind};
 use crate::counts::Count;
 use crate::status::Status;
 
-/// The most bytes of a client's argument that an error repeats.
+/// Maximum number of bytes of a client's argument that an error repeats.
 const QUOTED_BYTES_MAX: usize = 128;
 
 /// An error reply. The first word of its text is its code.

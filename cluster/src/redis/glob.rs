@@ -20,7 +20,7 @@ impl<'a> Pattern<'a> {
         matches(self.0, name)
     }
 
-    /// The most work that a match can take, in units of about one key lookup.
+    /// An upper bound on the work that a match can take, in units of about one key lookup.
     pub(super) fn cost(self, name: &[u8]) -> usize {
         1 + self.0.len() * name.len() / 512
     }

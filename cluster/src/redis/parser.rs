@@ -11,7 +11,7 @@ pub(super) const REQUEST_BYTES_MAX: usize = 8 << 20;
 pub(super) const INLINE_BYTES_MAX: usize = 64 << 10;
 const UNAUTHENTICATED_ARGUMENTS_MAX: usize = 10;
 const UNAUTHENTICATED_ARGUMENT_BYTES_MAX: usize = 16 << 10;
-/// The most commands that are parsed ahead of their execution.
+/// Maximum number of commands that are parsed ahead of their execution.
 pub(super) const BATCH_SIZE: usize = 1_024;
 /// The digits of a length. Any number of this size fits into an `i64`.
 const LENGTH_DIGITS_MAX: usize = 18;
@@ -160,6 +160,11 @@ impl Requests {
     #[inline]
     pub(super) fn peek(&self) -> Option<Args<'_>> {
         self.commands.get(self.next)
+    }
+
+    /// The parsed commands that have not been executed.
+    pub(super) fn ahead(&self) -> impl Iterator<Item = Args<'_>> {
+        (self.next..).map_while(|index| self.commands.get(index))
     }
 
     pub(super) fn advance(&mut self) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use rumormill_core::storage::Heap;
+use rumormill_core::typed::{Key, PREFETCH_KEYS_MAX};
 use rumormill_core::{Member, Receipt};
 
 use super::capacity::{Capacity, make_space};
@@ -18,10 +19,12 @@ use super::table::{Action, Class, Command, Sliced, admit};
 use super::transaction::Queue;
 use crate::counts::Count;
 use crate::http::access::Role;
-use crate::replica::{JOB_CHANGES_MAX, JobContext, require_level_1};
+use crate::replica::{JobContext, require_level_1};
 
 /// A batch ends when its replies have this size.
 const BATCH_OUTPUT_BYTES: usize = 256 << 10;
+/// For a longer key, hashing it twice costs more than the prefetch saves.
+const PREFETCH_NAME_BYTES_MAX: usize = 256;
 /// How often a connection pauses for a cluster that is about to switch its feature level.
 const LEVEL_PAUSES_MAX: u8 = 100;
 
@@ -102,11 +105,14 @@ impl Session {
     pub(super) fn run_batch(&mut self, requests: &mut Requests, node: &mut JobContext<'_>) {
         let (first_change, output_bytes) =
             (node.member.latest_change(), BATCH_OUTPUT_BYTES.min(self.replies.limit / 4));
-        let (mut reads, mut writes, mut others) = (0, 0, 0);
+        let (mut reads, mut writes, mut others) = (0_u64, 0_u64, 0_u64);
         self.is_batch_start = true;
         while let Some(args) = requests.peek() {
             let (start, command) = (self.replies.len(), Command::find(args));
             let class = command.as_ref().map_or(Class::Open, |command| command.class);
+            if (reads + writes + others).is_multiple_of(PREFETCH_KEYS_MAX as u64) && class >= Class::Read {
+                self.prefetch(requests, class, node);
+            }
             match self.dispatch(command, args, node) {
                 Ok(Step::Done) => {}
                 Ok(Step::Yield) => break,
@@ -121,7 +127,7 @@ impl Session {
             }
             let may_have_written = class != Class::Read;
             let has_written_enough = may_have_written
-                && (node.member.latest_change().wrapping_sub(first_change) >= JOB_CHANGES_MAX
+                && (node.member.latest_change().wrapping_sub(first_change) >= node.changes_max
                     || node.member.is_backlogged());
             if has_written_enough
                 || self.replies.len() >= output_bytes
@@ -134,6 +140,16 @@ impl Session {
         let counts = [(Count::RedisRead, reads), (Count::RedisWrite, writes), (Count::RedisOther, others)];
         for (count, commands) in counts.into_iter().filter(|(_, commands)| *commands > 0) {
             self.shared.handle.counts().add(count, commands);
+        }
+    }
+
+    /// Prefetches the keys of the next commands of a pipeline. The first argument of most commands is a key.
+    fn prefetch(&self, requests: &Requests, class: Class, node: &JobContext<'_>) {
+        if requests.ahead().nth(1).is_some() {
+            let names = requests.ahead().take(PREFETCH_KEYS_MAX).map(|args| args.get(1));
+            let keys = names.filter(|name| name.len() <= PREFETCH_NAME_BYTES_MAX);
+            let keys = keys.map(|name| Key::new(self.client.database, name));
+            node.member.keys(node.now).prefetch(keys, class >= Class::Write);
         }
     }
 
@@ -171,6 +187,9 @@ impl Session {
     #[cold]
     pub(super) fn reply_error(&mut self, start: usize, error: &Error) {
         self.shared.handle.counts().one(error.count());
+        if error.count() == Count::RedisOutOfMemory && *error != Error::BUFFERS_FULL {
+            self.shared.handle.counts().one(Count::StoreFull);
+        }
         self.replies.replace(start, error);
     }
 
@@ -231,7 +250,7 @@ impl Session {
         Ok(Step::Done)
     }
 
-    /// Gives up the transaction or the sliced command to which a rejected command belongs.
+    /// Abandons the transaction or the sliced command to which a rejected command belongs.
     #[cold]
     fn abandon(&mut self) {
         self.queue.iter_mut().for_each(Queue::fail);

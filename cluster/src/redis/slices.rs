@@ -17,8 +17,8 @@ use crate::replica::JobContext;
 
 /// The work of one step, in units of about one key lookup.
 const STEP_WORK: usize = 4_096;
-/// The most slots whose keys one step deletes.
-const FLUSH_BATCH_SIZE: u32 = 2_048;
+/// The number of slots whose keys one step deletes.
+const FLUSH_BATCH_SIZE: u32 = 1_024;
 
 /// The state of a command between its steps.
 #[derive(Debug, Default)]

@@ -127,6 +127,8 @@ pub(crate) struct JobContext<'a> {
     pub(crate) scan_index: &'a mut ScanIndex,
     pub(crate) status: &'a Status,
     pub(crate) now: Now,
+    /// The job should return once it has made this many changes.
+    pub(crate) changes_max: u64,
 }
 
 /// A request from a client or from the peer manager. Commands run in the order in which they were queued.

@@ -10,7 +10,9 @@ use super::command::{Job, JobContext};
 
 /// A job stops when it has made this many changes, and the task then flushes. With the limit in `backpressure.rs`, this
 /// keeps the core's event queue from overflowing.
-pub(crate) const JOB_CHANGES_MAX: u64 = 2_048;
+const JOB_CHANGES_MAX: u64 = 2_048;
+/// The same while HTTP clients watch. Their tasks pass on only a few dozen events each time they run.
+const WATCHED_JOB_CHANGES_MAX: u64 = 32;
 
 /// The jobs that wait for the disk.
 #[derive(Default)]
@@ -38,7 +40,9 @@ impl Replica {
     pub(super) fn run_job(&mut self, mut job: Box<dyn Job>, now: Now) {
         let Some(member) = self.node.member_mut() else { return };
         let first_change = member.latest_change();
-        job.run(&mut JobContext { member, scan_index: self.keyspace.scan_index(), status: &self.status, now });
+        let changes_max = if self.keyspace.is_watched() { WATCHED_JOB_CHANGES_MAX } else { JOB_CHANGES_MAX };
+        let scan_index = self.keyspace.scan_index();
+        job.run(&mut JobContext { member, scan_index, status: &self.status, now, changes_max });
         self.jobs.changes_since_flush += member.latest_change().saturating_sub(first_change);
         let is_committed = job.poll_committed(member);
         self.apply_events();

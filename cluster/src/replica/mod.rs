@@ -44,7 +44,7 @@ pub(crate) use command::{Command, NetworkEvent, WriteResult};
 pub use command::{Op, OpError, Restored};
 pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
 #[cfg(feature = "redis")]
-pub(crate) use {command::Job, command::JobContext, jobs::JOB_CHANGES_MAX, level::require_level_1};
+pub(crate) use {command::Job, command::JobContext, level::require_level_1};
 
 /// After merging a message of this size, the task lets the other tasks of its thread run.
 const YIELD_AFTER_BYTES: usize = 32 << 10;

@@ -11,7 +11,7 @@ use crate::counts::Count;
 use crate::error::Error;
 use crate::status::Status;
 
-/// Who waits for a write.
+/// The receiver of a write's result.
 pub(super) enum Waiter {
     One(oneshot::Sender<WriteResult>),
     Batch(watch::Sender<Option<WriteResult>>),

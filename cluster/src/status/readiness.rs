@@ -61,7 +61,7 @@ impl Status {
     /// Whether requests should be sent to this node.
     ///
     /// # Errors
-    /// The most fundamental reason why not.
+    /// The main reason why not.
     pub fn readiness(&self) -> Result<(), NotReady> {
         self.health()?;
         if self.process().phase > Phase::Serving || self.has_stopped() {

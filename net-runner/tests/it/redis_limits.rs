@@ -21,6 +21,12 @@ fn growth_is_refused_at_95_percent() {
         assert!(replies[..190].iter().all(|reply| reply == "+OK"), "{replies:?}");
         assert!(replies[190..].iter().all(|reply| reply.starts_with("-OOM ")), "{replies:?}");
         assert_eq!(node.metric("rumormill_redis_errors_total{kind=\"oom\"}"), 10);
+        assert_eq!(node.metric("rumormill_refused_full_writes_total{kind=\"store\"}"), 10);
+        let info = client.ask("INFO memory");
+        assert!(
+            info.contains("\nused_memory:") && !info.contains("\nused_memory:0") && info.contains("\nmaxmemory:"),
+            "{info}"
+        );
         client.expect(&[
             ("GET k0", "v"),
             ("MULTI", "+OK"),

@@ -35,7 +35,13 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
             field("connected_clients", &counts.redis_clients());
             field("maxclients", &cx.shared.connections_max);
         }
-        "Memory" => field("maxmemory_policy", &eviction_policy(cx)),
+        "Memory" => {
+            if let Some((used, limit)) = cx.tx.view().memory() {
+                field("used_memory", &used);
+                field("maxmemory", &limit);
+            }
+            field("maxmemory_policy", &eviction_policy(cx));
+        }
         "Persistence" => {
             field("loading", &u8::from(cx.restrictions.is_loading));
             field("aof_enabled", &u8::from(handle.0.has_disk));
@@ -86,6 +92,7 @@ pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
         ("maxmemory-policy", eviction_policy(cx).to_owned()),
         ("save", String::new()),
     ];
+    settings.extend(cx.tx.view().memory().map(|(_, limit)| ("maxmemory", limit.to_string())));
     settings.retain(|(name, _)| patterns.iter().any(|pattern| pattern.matches(name.as_bytes())));
     cx.out.map(settings.len());
     for (name, value) in settings {
@@ -95,17 +102,17 @@ pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
     Ok(())
 }
 
-/// `COMMAND` describes no commands. Clients need the descriptions only for hints and for Redis Cluster.
+/// `COMMAND` describes no commands. Clients need the descriptions only for Redis Cluster. `DOCS` is an error, because
+/// `redis-cli` then uses its built-in help.
 pub(in crate::redis) fn command(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     match Keyword::new(args.get(1)).bytes() {
         b"" | b"list" => cx.out.array(0),
         b"count" => cx.out.integer(0),
-        b"docs" => cx.out.map(0),
         b"info" => {
             cx.out.array(args.len() - 2);
             args.skip(2).for_each(|_| cx.out.null());
         }
-        _ => return Err(unknown_subcommand(args, "COMMAND COUNT, DOCS, INFO and LIST")),
+        _ => return Err(unknown_subcommand(args, "COMMAND COUNT, INFO and LIST")),
     }
     Ok(())
 }
