@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures rumormill beside Redis and Valkey. Takes about five minutes and needs a quiet machine.
+"""Measures rumormill beside Redis and Valkey. Takes about seven minutes and needs a quiet machine.
 
     apt-get install redis-server redis-tools
     micromamba create -p DIR -c conda-forge valkey-server
