@@ -74,7 +74,8 @@ def _evict_two(workload: Workload) -> None:
 
 def _replace(workload: Workload, *names: str, force: bool = False) -> None:
     uids = [workload.pods()[name]["metadata"]["uid"] for name in names]
-    workload.kubectl("delete", "pod", *names, *(["--force", "--grace-period=0"] if force else []))
+    # kubectl can wait forever if a StatefulSet recreates a Pod under the same name first.
+    workload.kubectl("delete", "pod", "--wait=false", *names, *(["--force", "--grace-period=0"] if force else []))
     _wait_until_stopped(workload, uids)
 
 
