@@ -9,6 +9,8 @@ fn main() {
     println!("cargo:rustc-link-search={out}");
     println!("cargo:rustc-link-arg-bins=-Tlink.x");
     println!("cargo:rustc-link-arg-bins=--nmagic");
+    // Merging identical functions saves about 1 KB of flash.
+    println!("cargo:rustc-link-arg-bins=--icf=all");
     println!("cargo:rerun-if-changed=memory-tiny.x");
     println!("cargo:rerun-if-changed=memory-small.x");
     println!("cargo:rerun-if-changed=build.rs");
