@@ -169,8 +169,8 @@ impl<T: Transport> PeerManager<T> {
         self.cluster.ids.iter().all(|id| now_s.abs_diff(id >> 32) < age.as_secs())
     }
 
-    /// Creates the identity of a new or upgraded cluster. Only the first member does, and only while it is connected to all
-    /// others, so that the two sides of a partition cannot create different ids.
+    /// Creates the identity of a new or upgraded cluster. Only the first member does, and only while it is connected
+    /// to all others, so that the two sides of a partition cannot create different ids.
     pub(super) fn create_cluster_id(&mut self) {
         let has_support = |name| self.connections.get(name).is_some_and(|peer| peer.hello.cluster.is_some());
         if self.cluster.ids.is_empty()

@@ -23,7 +23,7 @@ use crate::replica::{JobContext, require_level_1};
 
 /// A batch ends when its replies have this size.
 const BATCH_OUTPUT_BYTES: usize = 256 << 10;
-/// For a longer key, hashing it twice costs more than the prefetch saves.
+/// A longer argument, such as a script, is not prefetched.
 const PREFETCH_NAME_BYTES_MAX: usize = 256;
 /// How often a connection pauses for a cluster that is about to switch its feature level.
 const LEVEL_PAUSES_MAX: u8 = 100;

@@ -26,8 +26,8 @@ pub(super) fn now_ms() -> u64 {
 
 /// Converts an entry of `/keys`, where integers are flagged strings, to a backup line.
 ///
-/// Only integers and text of up to 64 KiB in database 0 have the field `key`. All other keys have `type` and `name`, so that a script
-/// for the older format does not mistake them.
+/// Only integers and text of up to 64 KiB in database 0 have the field `key`. All other keys have `type` and
+/// `name`, so that a script for the older format does not mistake them.
 fn key_line(entry: &Value, database: u8, now_ms: u64) -> Value {
     let value = |name: &str, mark: &str| {
         let integer = entry[name].as_str().filter(|_| entry[mark] == true).and_then(|text| text.parse::<i64>().ok());

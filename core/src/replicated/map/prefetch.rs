@@ -1,7 +1,7 @@
 //! Loads the entries of several keys into the processor's cache together.
 //!
-//! A lookup is a chain of cache misses: bucket, index entry, slot, strings. Taking the same step for all keys before the
-//! next one lets the processor overlap their misses. Safe Rust has no prefetch instruction, so the memory is read.
+//! A lookup is a chain of cache misses: bucket, index entry, slot, strings. Taking the same step for all keys before
+//! the next one lets the processor overlap their misses. Safe Rust has no prefetch instruction, so the memory is read.
 
 use super::LwwMap;
 use crate::id::Value;
