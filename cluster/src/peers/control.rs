@@ -126,7 +126,7 @@ impl<T: Transport> PeerManager<T> {
         self.send(name, &ControlMessage::Addresses { hash, entries });
     }
 
-    /// Compares the address book with a random peer's, prunes it, and saves it.
+    /// Compares the address book with a random peer's, and prunes it.
     pub(super) fn sync_addresses(&mut self) {
         let Self { name: me, members, connections, address_book, address_sync: sync, .. } = self;
         let is_incomplete = members.iter().any(|name| name != me && address_book.born(name).is_none());
@@ -141,7 +141,7 @@ impl<T: Transport> PeerManager<T> {
                 self.send(name, &ControlMessage::CompareAddresses { hash: self.address_book.hash(&self.members) });
             }
         }
-        let Self { members, connections, joiner, dials, address_book, address_sync: sync, .. } = self;
+        let Self { members, connections, joiner, dials, address_book, .. } = self;
         if members.len() > 1 {
             let is_needed = |name: &str| {
                 members.contains(name) || connections.contains_key(name) || joiner.names().any(|seed| **seed == *name)
@@ -149,6 +149,11 @@ impl<T: Transport> PeerManager<T> {
             address_book.retain(is_needed);
             dials.retain(|name, dial| dial.is_in_flight || is_needed(name));
         }
+    }
+
+    /// Starts a write if the address book has changed. A node that restarts without seeds finds its peers only there.
+    pub(super) fn save_addresses(&mut self) {
+        let Self { address_book, address_sync: sync, .. } = self;
         if sync.saving.as_ref().is_none_or(JoinHandle::is_finished) {
             sync.saving = address_book.unsaved().map(|unsaved| tokio::task::spawn_blocking(|| unsaved.write()));
         }

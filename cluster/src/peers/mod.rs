@@ -281,6 +281,7 @@ impl<T: Transport> PeerManager<T> {
             std::mem::replace(&mut status.joining, joining) != status.joining
         });
         self.exchange_metadata();
+        self.save_addresses();
         self.save_cluster_state();
         if let Some((peer, request)) = self.joiner.next_request(&replica, |name| self.connections.contains_key(name)) {
             match self.wiring.status.check_level_of(&peer) {
