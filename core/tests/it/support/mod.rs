@@ -13,10 +13,9 @@ use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Config, Member, Options};
 use rumormill_sim::{Cluster, Delay, Delivery, Links, Seat, State};
 
-/// The root of the repository. Both `core` and `testing/unoptimized` build these tests, from different depths.
+/// The root of the repository.
 pub(crate) fn repository() -> &'static Path {
-    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-    folders.find(|folder| folder.join("core/src").is_dir()).expect("the tests run inside the repository")
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
 /// The limits of a simulated node. They are small, so that thousands of nodes fit into memory.
