@@ -11,9 +11,11 @@
 //! | `demo` | the demonstration cluster |
 //! | `identity` | keys and names |
 
+mod client_address;
 mod config_file;
 pub mod ctl;
 pub mod demo;
+mod failure;
 mod in_force;
 pub mod options;
 mod redis;
@@ -27,4 +29,5 @@ pub mod identity {
     };
 }
 
-pub use service::{Failure, run, run_service};
+pub use failure::Failure;
+pub use service::{run, run_service};

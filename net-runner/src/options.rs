@@ -5,13 +5,13 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::time::Duration;
 
 use clap::builder::TypedValueParser as _;
 use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _, Parser, ValueEnum};
 use tokio::runtime::{Builder, Runtime};
 
+use crate::client_address::{ClientAddress, address};
 use crate::config_file::ConfigFile;
 use crate::in_force;
 use crate::redis::RedisOptions;
@@ -225,28 +225,9 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// An address for clients, or `None` for `off`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ClientAddress(pub(crate) Option<SocketAddr>);
-
-impl FromStr for ClientAddress {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if text.trim().eq_ignore_ascii_case("off") {
-            return Ok(Self(None));
-        }
-        address(text).map(|address| Self(Some(address))).map_err(|why| format!("{why}, or off"))
-    }
-}
-
 fn name(text: &str) -> Result<String, String> {
     check_name(text).map_err(|why| why.to_string())?;
     Ok(text.to_owned())
-}
-
-fn address(text: &str) -> Result<SocketAddr, String> {
-    text.trim().parse().map_err(|_| "expected an IP address and a port, such as 127.0.0.1:7118 or [::1]:7118".into())
 }
 
 /// A parser for a duration within a range of seconds.

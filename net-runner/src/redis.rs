@@ -8,8 +8,8 @@ use rumormill_cluster::runner::redis::{RedisConfig, serve};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::options::ClientAddress;
-use crate::service::Failure;
+use crate::client_address::ClientAddress;
+use crate::failure::Failure;
 
 /// The options for Redis clients.
 #[derive(Clone, Debug, Args)]

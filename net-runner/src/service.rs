@@ -1,6 +1,5 @@
 //! Starts the service, handles its signals, and shuts it down in order.
 
-use std::fmt::{Display, Formatter};
 use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,6 +28,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, fmt};
 
+use crate::failure::Failure;
 use crate::options::{LogFormat, ServiceOptions};
 use crate::socket::Socket;
 
@@ -36,31 +36,6 @@ use crate::socket::Socket;
 const SIGXFSZ: i32 = 25;
 /// How long clients may take to finish during shutdown.
 const CLIENT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Why a node did not start, or why it failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Failure {
-    /// An option, or a file that it names, is invalid. A restart does not help.
-    Options(String),
-    /// Any other failure, such as an address in use or a disk error.
-    Runtime(String),
-}
-
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
-        Self::Runtime(why)
-    }
-}
-
-impl Display for Failure {
-    fn fmt(&self, to: &mut Formatter<'_>) -> std::fmt::Result {
-        let (Self::Options(why) | Self::Runtime(why)) = self;
-        to.write_str(why)
-    }
-}
-
-impl std::error::Error for Failure {}
 
 /// Runs a node until a signal stops it.
 ///
