@@ -63,8 +63,9 @@ fn quiet(view: &View<'_>, found: &mut Found) {
     let mut list: Vec<(u32, usize)> = talkers.into_iter().collect();
     list.sort_by_key(|&(node, n)| (std::cmp::Reverse(n), node));
     let who = examples(list.iter().map(|&(node, n)| format!("{} ({n})", view.node(node as usize))));
+    let event = if trace.faults.is_empty() { "the load" } else { "the heal" };
     let message = format!(
-        "Nodes were still sending more than {:.1} s after the heal, with nothing left to replicate: {total} \
+        "Nodes were still sending more than {:.1} s after {event}, with nothing left to replicate: {total} \
          messages, the last after {:.1} s, from {who}{}.",
         seconds(from - trace.healed_us),
         seconds(last - trace.healed_us),
@@ -168,6 +169,13 @@ mod tests {
         let mut run = talk_until(13_000, &[]);
         run.info(0, 7000, Call::Add(8));
         assert_eq!(run.judge().last_message_ms, Some(1000.0));
+    }
+
+    #[test]
+    fn a_finding_mentions_a_heal_only_if_there_were_faults() {
+        talk_until(45_000, &[]).finds("silence", Validity::Invalid, &["s after the load,"]);
+        let partition = [(2000, FaultChange::Partition { cuts: 2 }), (8000, FaultChange::Heal)];
+        talk_until(45_000, &partition).finds("silence", Validity::Invalid, &["s after the heal,"]);
     }
 
     #[test]

@@ -142,16 +142,16 @@ impl fmt::Display for Violation {
                 "n{node} reports being settled, but the latest message that it received from n{member} shows a \
                  different state"
             ),
-            Self::Differ { who, silent } => write!(f, "after the heal nodes differ and {}: {who}", how(*silent)),
-            Self::Lost { what } => write!(f, "after the heal no node stores {what}, which was stored or in flight"),
+            Self::Differ { who, silent } => write!(f, "at the end nodes differ and {}: {who}", how(*silent)),
+            Self::Lost { what } => write!(f, "at the end no node stores {what}, which was stored or in flight"),
             Self::Unsettled { who, silent } => {
-                write!(f, "after the heal all nodes are equal but not all are settled, and {}: {who}", how(*silent))
+                write!(f, "at the end all nodes are equal but not all are settled, and {}: {who}", how(*silent))
             }
-            Self::Remembers { node } => write!(f, "after the heal n{node} is settled but still stores a tombstone"),
+            Self::Remembers { node } => write!(f, "at the end n{node} is settled but still stores a tombstone"),
             Self::Talks { messages } => {
                 write!(
                     f,
-                    "after the heal all nodes are equal but still sending when the recovery time ends, with \
+                    "at the end all nodes are equal but still sending when the recovery time ends, with \
                      {messages} messages in flight"
                 )
             }

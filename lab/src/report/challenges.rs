@@ -14,6 +14,7 @@ struct Challenge {
     is_cut: bool,
     rate: f64,
     seconds: Micros,
+    clients_per_node: usize,
     is_available: bool,
     consistency: Option<Consistency>,
 }
@@ -26,16 +27,18 @@ const PLAIN: Challenge = Challenge {
     is_cut: false,
     rate: 10.0,
     seconds: 20,
+    clients_per_node: 1,
     is_available: false,
     consistency: None,
 };
-const TXN: Challenge = Challenge { workload: Workload::TxnRwRegister, rate: 1000.0, ..PLAIN };
+const TXN: Challenge = Challenge { workload: Workload::TxnRwRegister, is_available: true, ..LOG };
 const CUT_TXN: Challenge = Challenge { nodes: 2, is_cut: true, ..TXN };
-const LOG: Challenge = Challenge { workload: Workload::Kafka, rate: 1000.0, ..PLAIN };
+const LOG: Challenge = Challenge { workload: Workload::Kafka, rate: 1000.0, clients_per_node: 2, ..PLAIN };
 const FAST: Challenge = Challenge { nodes: 25, latency_ms: 100, rate: 100.0, ..PLAIN };
 
 const ALL: [Challenge; 13] = [
-    Challenge { name: "1", workload: Workload::Echo, rate: 1.0, seconds: 10, ..PLAIN },
+    // The command has no rate, and Maelstrom's default is 5.
+    Challenge { name: "1", workload: Workload::Echo, rate: 5.0, seconds: 10, ..PLAIN },
     Challenge {
         name: "2",
         workload: Workload::UniqueIds,
@@ -92,6 +95,9 @@ impl Challenge {
         if settings.time_limit_us < self.seconds * SECOND {
             missing.push(format!("--time-limit {}", self.seconds));
         }
+        if settings.concurrency < self.clients_per_node * self.nodes {
+            missing.push(format!("--concurrency {}n", self.clients_per_node));
+        }
         if self.is_available && settings.availability != Some(1.0) {
             missing.push("--availability total".to_owned());
         }
@@ -124,6 +130,25 @@ mod tests {
         assert!(challenges(&sample.run()).contains("3b: not passed"));
         sample.settings.nodes = 4;
         assert_eq!(challenges(&sample.run()), "");
+    }
+
+    #[test]
+    fn transactions_pass_only_with_total_availability_and_two_clients_per_node() {
+        for (name, nodes, consistency) in [
+            ("6a", 1, Consistency::ReadUncommitted),
+            ("6b", 2, Consistency::ReadUncommitted),
+            ("6c", 2, Consistency::ReadCommitted),
+        ] {
+            let mut sample = testing::quiet_run();
+            let settings = &mut sample.settings;
+            (settings.workload, settings.consistency) = (Workload::TxnRwRegister, consistency);
+            (settings.nodes, settings.concurrency, settings.latency_us, settings.rate) = (nodes, nodes, 0, 1000.0);
+            settings.faults.kinds = vec![FaultKind::Partition; nodes - 1];
+            let missing = "valid so far; the challenge has --concurrency 2n --availability total";
+            assert_eq!(challenges(&sample.run()), format!("Gossip Glomers {name}: {missing}\n"));
+            (sample.settings.concurrency, sample.settings.availability) = (2 * nodes, Some(1.0));
+            assert_eq!(challenges(&sample.run()), format!("Gossip Glomers {name}: passed\n"));
+        }
     }
 
     #[test]

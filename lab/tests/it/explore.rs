@@ -279,11 +279,11 @@ fn the_command_says_what_it_found_and_runs_its_trail_again() {
     assert!(out.contains("No violation within depth 4") && out.contains("per second"), "{out}");
     let (status, out, err) = lab(&[&calm[..], &["--lenient", "--without", "views", "--trail-out", &file]].concat());
     assert_eq!(status, Some(1), "{out}{err}");
-    assert!(out.contains("after the heal nodes differ") && out.contains("\ncrash n"), "{out}");
+    assert!(out.contains("at the end nodes differ") && out.contains("\ncrash n"), "{out}");
     let (status, out, err) = lab(&["--trail", &file]);
     assert_eq!(status, Some(1), "{out}{err}");
     assert!(
-        out.contains("after the heal nodes differ") && out.contains("On the heap the nodes produce the same output"),
+        out.contains("at the end nodes differ") && out.contains("On the heap the nodes produce the same output"),
         "{out}"
     );
     let (status, out, err) = lab(&["--from", &file, "--crashes", "0", "--writes", "none", "--depth", "1"]);
