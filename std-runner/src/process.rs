@@ -4,7 +4,7 @@ use rumormill_core::data_type::Application;
 use std::io;
 use std::time::{Duration, Instant as Clock, SystemTime, UNIX_EPOCH};
 
-use rumormill_core::{Instant, Node, Now, Rejected, Skipped};
+use rumormill_core::{Instant, Member, Node, Now, Rejected, Skipped};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::FileType;
 use rustix::io::Errno;
@@ -47,6 +47,8 @@ pub(crate) struct Process<S: Application> {
     slow: bool,
     /// Whether the hint for an invalid first line has been logged.
     is_explained: bool,
+    /// Whether the hint to pass `--workload` has been logged.
+    has_logged_guess: bool,
 }
 
 /// Logs a rejected line. Before `init`, retries without a byte order mark and logs a hint for the user.
@@ -91,6 +93,7 @@ impl<S: Application> Process<S> {
             held_up: false,
             slow: false,
             is_explained: false,
+            has_logged_guess: false,
         }
     }
 
@@ -105,7 +108,7 @@ impl<S: Application> Process<S> {
         self.node.handle_timeout(now);
         self.transmit(now)?;
         self.flush()?;
-        self.log_refusals();
+        self.log_warnings();
         self.log_session()
     }
 
@@ -331,8 +334,15 @@ impl<S: Application> Process<S> {
         tracing::warn!(lines, "the process was suspended for more than 4 s; dropped the queued lines");
     }
 
-    /// Logs each full table once.
-    fn log_refusals(&mut self) {
+    /// Logs each full table once, and the first `read` whose workload was unknown.
+    fn log_warnings(&mut self) {
+        if !self.has_logged_guess && self.node.member().is_some_and(Member::has_guessed_workload) {
+            self.has_logged_guess = true;
+            tracing::warn!(
+                "a read arrived before the workload was known, and was answered as in broadcast. Other workloads need \
+                 --workload g-counter, pn-counter or g-set, or the variable RUMORMILL_WORKLOAD"
+            );
+        }
         while let Some(bound) = self.node.poll_refusal() {
             tracing::warn!("refused, capacity exceeded (logged only once): {bound}");
         }
@@ -376,7 +386,7 @@ impl<S: Application> Process<S> {
             self.node.finish(now);
             self.transmit(now)?;
         }
-        self.log_refusals();
+        self.log_warnings();
         tracing::info!(stats = ?self.node.stats(), "end of input");
         self.flush()
     }

@@ -69,6 +69,9 @@ pub struct Service<S: Application> {
     /// Scratch space for the id hashes of a repeated `init`.
     ids: S::PerNode<u64>,
     shape: Option<Shape>,
+    /// Whether a `read` was answered as in `broadcast` for lack of any information. Devices have no log to report it.
+    #[cfg(feature = "alloc")]
+    pub(crate) has_guessed_workload: bool,
     generated: u64,
 }
 
@@ -99,6 +102,8 @@ impl<S: Application> Service<S> {
             queue: None,
             ids: S::PerNode::with_limit(limits.nodes),
             shape: None,
+            #[cfg(feature = "alloc")]
+            has_guessed_workload: false,
             generated: 0,
         }
     }
@@ -175,7 +180,13 @@ impl<S: Application> Service<S> {
 
     fn read(&mut self, cx: &mut Context<'_, S>) -> Answered {
         match self.shape(cx.engine) {
-            Shape::Messages => Ok(broadcast::Answer::Messages.into()),
+            Shape::Messages => {
+                #[cfg(feature = "alloc")]
+                if self.shape.is_none() && cx.engine.config.workload.is_none() {
+                    self.has_guessed_workload = true;
+                }
+                Ok(broadcast::Answer::Messages.into())
+            }
             Shape::Elements => Ok(broadcast::Answer::Elements.into()),
             Shape::Count => Ok(counter::Answer::Value(cx.engine.replica.store.counter.value()).into()),
             Shape::Refused => Err(Problem::NoBareRead),

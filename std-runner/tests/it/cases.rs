@@ -126,6 +126,21 @@ fn a_replicated_ten_is_read_and_replicate_itself_is_not_answered() {
 }
 
 #[test]
+fn a_read_before_the_workload_is_known_names_the_option_once() {
+    let hints = |args: &[&str], requests: &[&str]| {
+        let mut node = Node::start(1, args);
+        requests.iter().for_each(|request| drop(node.ask(request)));
+        node.finish().stderr.matches("--workload g-counter").count()
+    };
+    let (read, add) = (r#""type":"read""#, r#""type":"add","delta":1"#);
+    assert_eq!(hints(&[], &[read, read, add, read]), 1);
+    assert_eq!(hints(&[], &[add, read]), 0);
+    assert_eq!(hints(&[], &[r#""type":"topology","topology":{}"#, read]), 0);
+    assert_eq!(hints(&["--workload", "g-counter"], &[read]), 0);
+    assert_eq!(hints(&["--workload", "broadcast"], &[read]), 0);
+}
+
+#[test]
 fn a_reply_to_configure_is_followed_by_nothing_when_there_is_nothing_to_gossip() {
     let lines = answers(&conversation("tuning/01.in.jsonl"));
     assert_eq!(lines.len(), 2, "{lines:#?}");
