@@ -178,7 +178,9 @@ impl<S: Product> Engine<S> {
         rank.map_or(name, |rank| RowName::Rank(rank, Some(epoch).filter(|_| !is_present)))
     }
 
-    #[inline]
+    // Inlined down to `Replica::merge`, so that the loop over integers is compiled for their constant tag.
+    #[cfg_attr(feature = "fast", inline(always))]
+    #[cfg_attr(not(feature = "fast"), inline)]
     fn merge<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, dot: Dot, entry: &Entry<'_>) -> Outcome {
         if !self.is_level_1() {
             return self.merge_at_level_0(reading, dot, entry);
@@ -199,7 +201,8 @@ impl<S: Product> Engine<S> {
 
     /// Records the outcome of a merge. A change to the state or version vector is passed to the journal, gossip and
     /// events.
-    #[inline]
+    #[cfg_attr(feature = "fast", inline(always))]
+    #[cfg_attr(not(feature = "fast"), inline)]
     pub(super) fn report_outcome<'m, L: Lists<'m>>(
         &mut self,
         reading: &mut Reading<'_, 'm, L>,

@@ -266,6 +266,7 @@ impl<S: Product> Replica<S> {
     }
 
     /// Merges a peer's entry into the state and marks its dot, if both are possible.
+    #[cfg_attr(feature = "fast", inline(always))]
     pub fn merge(&mut self, dot: Dot, entry: &Entry<'_>) -> Outcome {
         let row = self.causality.rows.get(dot.row);
         let map = &self.store.map;

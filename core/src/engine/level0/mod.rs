@@ -51,7 +51,8 @@ impl<S: Product> Engine<S> {
     }
 
     /// Merges a peer's entry, unless the entry has already been deleted.
-    #[inline]
+    #[cfg_attr(feature = "fast", inline(always))]
+    #[cfg_attr(not(feature = "fast"), inline)]
     pub(super) fn merge_at_level_0<'m, L: Lists<'m>>(
         &mut self,
         reading: &mut Reading<'_, 'm, L>,
