@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::Done;
 use super::call::{Node, explain_size};
+use super::failure::Done;
 use super::progress::Progress;
 
 /// Limits for one batch of writes: their number, and their bytes excluding the last one.

@@ -14,7 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{Done, Failure, tls};
+use super::failure::{Done, Failure};
+use super::tls;
 use rumormill_cluster::runner::address::with_port;
 
 /// Longer than the node's own timeouts.
@@ -22,6 +23,9 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connection that is silent for this long is dead: a node sends a heartbeat on every stream each 15 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// The polling interval of commands that wait.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The default HTTP port.
 const PORT: u16 = 7118;

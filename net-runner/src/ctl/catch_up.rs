@@ -6,8 +6,7 @@ use rumormill_cluster::runner::duration::parse_duration;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::POLL_INTERVAL;
-use super::call::Node;
+use super::call::{Node, POLL_INTERVAL};
 use super::progress::{Progress, warn};
 
 /// Version 0.1.1 reports only in these words of `/ready` that it has not caught up.

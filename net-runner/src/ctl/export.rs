@@ -8,11 +8,12 @@ use serde_json::{Value, json};
 
 use super::call::Node;
 use super::catch_up::Wait;
+use super::failure::{Done, Failure};
 use super::formats::{EXPIRES_AT, EXPIRING, FORMAT, FORMAT_VERSION, LINE_COUNT, is_oversized};
+use super::import_lock;
 use super::many::{has_list, items, pages, path_of};
 use super::progress::Progress;
 use super::show::plain;
-use super::{Done, Failure, import_lock};
 
 /// The databases of Redis clients.
 const DATABASES: u8 = 16;

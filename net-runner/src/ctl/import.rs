@@ -6,11 +6,11 @@ use std::io::{self, IsTerminal as _, Read as _};
 use hyper::Method;
 use serde_json::{Map, Value, json};
 
-use super::Failure;
 use super::batch::{BATCH_BYTES, BATCH_SIZE, Outcome, Writer};
 use super::call::Node;
 use super::catch_up::Wait;
 use super::export::now_ms;
+use super::failure::Failure;
 use super::formats::{self, Entry, total};
 use super::import_lock::Lock;
 use super::many::{has_list, items};

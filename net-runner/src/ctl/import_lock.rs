@@ -11,10 +11,11 @@ use hyper::Method;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::call::Node;
+use super::call::{Node, POLL_INTERVAL};
+use super::failure::{Done, Failure};
+use super::many;
 use super::progress::{Progress, warn};
 use super::show::plain;
-use super::{Done, Failure, POLL_INTERVAL, many};
 
 const PREFIX: &str = "rumormill-import-lock/";
 /// The claim of an import that was killed expires after this time.

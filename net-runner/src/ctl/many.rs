@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use super::batch::{Outcome, Writer};
 use super::call::Node;
 use super::catch_up::{self, State};
+use super::failure::{Done, Failure};
 use super::progress::warn;
 use super::show::plain;
-use super::{Done, Failure};
 
 /// Entries per page.
 const PAGE_SIZE: usize = 10_000;

@@ -4,289 +4,39 @@ mod batch;
 mod call;
 mod catch_up;
 mod export;
+mod failure;
 mod formats;
 mod import;
 mod import_lock;
 mod many;
 mod named;
+mod options;
+mod output;
 mod progress;
 mod show;
 mod tls;
 mod typed;
 mod watch;
 
-use std::borrow::Cow;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::error::{ContextKind, ErrorKind};
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, Parser as _};
 use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use rumormill_cluster::runner::duration::parse_duration;
 use serde_json::{Value, json};
 use tokio::runtime;
 use tokio::time::sleep;
 
-use call::{Node, explain_size};
-
-/// Queries and changes a running node
-#[derive(Debug, Parser)]
-#[command(name = "rumormill-net ctl", bin_name = "rumormill-net ctl", version, max_term_width = 110)]
-struct Options {
-    /// HTTP address of the node, as in its --http option
-    #[arg(
-        short,
-        long,
-        env = "RUMORMILL_CTL",
-        default_value = "127.0.0.1:7118",
-        value_name = "ADDRESS:PORT",
-        global = true
-    )]
-    node: String,
-
-    /// Prints the response as JSON
-    #[arg(long, global = true)]
-    json: bool,
-
-    #[command(subcommand)]
-    what: What,
-}
-
-#[derive(Debug, Subcommand)]
-enum What {
-    /// Shows whether the node is healthy, and if not, why
-    Health,
-    /// Shows whether the node is ready for clients: it has caught up and accepts writes
-    Ready {
-        /// Waits up to this long, even for a node that is still starting
-        #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
-        wait: Duration,
-    },
-    /// Shows the members, and whether each is in sync with this node
-    Members,
-    /// Shows the connections to other nodes
-    Links,
-    /// Adds a node to the cluster
-    Join {
-        /// The node's name, and its address unless it dials by itself
-        #[arg(value_name = "NAME[@HOST[:PORT]]")]
-        member: String,
-    },
-    /// Removes a node that is permanently gone. Data that only that node stores is lost
-    Remove {
-        /// The node's name
-        name: String,
-    },
-    /// Makes the node hand over its data and leave the cluster
-    Leave {
-        /// Waits up to this long until it has left
-        #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
-        wait: Duration,
-    },
-    /// Shows the values of the unnamed set
-    Set(Page),
-    /// Adds a value to the unnamed set
-    Add {
-        /// An integer or a string
-        #[arg(allow_negative_numbers = true)]
-        value: String,
-        #[command(flatten)]
-        kind: Kind,
-    },
-    /// Shows the unnamed counter, or adds to it
-    Counter {
-        /// The amount to add
-        #[arg(allow_negative_numbers = true)]
-        delta: Option<i64>,
-    },
-    /// Lists the named counters, or operates on one
-    Counters {
-        #[command(subcommand)]
-        what: Option<named::Counters>,
-    },
-    /// Lists the named sets, or operates on one
-    Sets {
-        #[command(subcommand)]
-        what: Option<named::Sets>,
-    },
-    /// Lists keys and their values
-    Keys {
-        /// Only keys with this prefix
-        #[arg(allow_negative_numbers = true)]
-        prefix: Option<String>,
-        /// Omits the values
-        #[arg(long)]
-        keys_only: bool,
-        /// Shows only the number of keys
-        #[arg(long, conflicts_with_all = ["keys_only", "from", "limit"])]
-        count: bool,
-        #[command(flatten)]
-        page: Page,
-        #[command(flatten)]
-        database: Database,
-    },
-    /// Shows the value of a key
-    Get {
-        /// The key
-        #[arg(allow_negative_numbers = true)]
-        key: String,
-        /// Prints only the value, without a trailing newline
-        #[arg(long, conflicts_with = "json")]
-        raw: bool,
-        #[command(flatten)]
-        of: KeyKind,
-    },
-    /// Writes a value under a key
-    Put {
-        /// The key
-        #[arg(allow_negative_numbers = true)]
-        key: String,
-        /// An integer or a string
-        #[arg(allow_negative_numbers = true, required_unless_present = "file")]
-        value: Option<String>,
-        /// Uses the contents of a file as the value, which may be binary. `-` is standard input
-        #[arg(long, value_name = "FILE", conflicts_with = "value")]
-        file: Option<PathBuf>,
-        #[command(flatten)]
-        kind: Kind,
-        #[command(flatten)]
-        of: KeyKind,
-        /// Expires the key after this time, such as 30s, 250ms or 1h, unless it is written again
-        #[arg(long, value_name = "DURATION", conflicts_with = "integer_key", value_parser = parse_duration)]
-        ttl: Option<Duration>,
-        #[command(flatten)]
-        copies: Copies,
-    },
-    /// Replaces the TTL of an existing key without writing its value. Exit code 1 if the key does not exist
-    Expire {
-        /// The key
-        #[arg(allow_negative_numbers = true)]
-        key: String,
-        /// The time until the key expires, such as 30s, 250ms or 1h
-        #[arg(value_name = "DURATION", value_parser = parse_duration)]
-        ttl: Duration,
-        #[command(flatten)]
-        database: Database,
-        /// Waits until this many members, or a `majority`, store the write
-        #[arg(long, value_name = "N")]
-        members: Option<String>,
-    },
-    /// Removes the TTL of a key. Exit code 1 if the key does not exist
-    Persist {
-        /// The key
-        #[arg(allow_negative_numbers = true)]
-        key: String,
-        #[command(flatten)]
-        database: Database,
-        /// Waits until this many members, or a `majority`, store the write
-        #[arg(long, value_name = "N")]
-        members: Option<String>,
-    },
-    /// Shows the seconds until a key expires, or `none`. Exit code 1 if the key does not exist
-    Ttl {
-        /// The key
-        #[arg(allow_negative_numbers = true)]
-        key: String,
-        #[command(flatten)]
-        database: Database,
-    },
-    /// Deletes a key
-    Delete {
-        /// The key
-        #[arg(allow_negative_numbers = true, required_unless_present = "prefix")]
-        key: Option<String>,
-        /// Deletes all keys with this prefix instead. It must end in /
-        #[arg(long, conflicts_with_all = ["key", "integer_key", "members"])]
-        prefix: Option<String>,
-        #[command(flatten)]
-        of: KeyKind,
-        #[command(flatten)]
-        copies: Copies,
-    },
-    /// Prints keys and their values, and then each change, as JSON lines
-    Watch {
-        /// The key. By default, all keys are watched
-        #[arg(allow_negative_numbers = true)]
-        key: Option<String>,
-        /// Watches all keys with this prefix instead
-        #[arg(long, conflicts_with = "key")]
-        prefix: Option<String>,
-        #[command(flatten)]
-        database: Database,
-    },
-    /// Prints all data as JSON lines, for a backup
-    Export(catch_up::Wait),
-    /// Restores a backup from standard input. Other data is kept
-    ///
-    /// Reads the output of `export`, `consul kv export` and `etcdctl get -w json`.
-    Import {
-        #[command(flatten)]
-        wait: catch_up::Wait,
-        /// Imports a backup even if lines were removed or added
-        #[arg(long)]
-        no_verify: bool,
-    },
-    /// Prints all events until interrupted
-    Changes,
-    /// Shows what takes the store's memory, by kind and by prefix
-    Usage {
-        /// Only names with this prefix, grouped by their next part
-        prefix: Option<String>,
-        /// Number of prefixes to show, up to 1000
-        #[arg(long, default_value_t = 20)]
-        limit: u16,
-    },
-    /// Shows the node's statistics
-    Stats,
-    /// Shows the node's effective options and their sources
-    Options,
-    /// Sends requests of the line protocol (docs/clients.md) from standard input, and prints the replies
-    Lines,
-}
-
-#[derive(Debug, clap::Args)]
-struct Page {
-    /// Starts at this cursor, which the last line of the previous page shows
-    #[arg(long)]
-    from: Option<String>,
-    /// Maximum number of entries, up to 100000. By default, all are shown
-    #[arg(long)]
-    limit: Option<u64>,
-}
-
-impl Page {
-    fn query(&self) -> String {
-        let from = self
-            .from
-            .as_ref()
-            .map_or_else(String::new, |from| format!("&from={}", utf8_percent_encode(from, NON_ALPHANUMERIC)));
-        format!("limit={}{from}", self.limit.unwrap_or(1_000))
-    }
-
-    /// Whether only one page is requested.
-    fn is_part(&self) -> bool {
-        self.from.is_some() || self.limit.is_some()
-    }
-}
-
-#[derive(Clone, Copy, Debug, clap::Args)]
-struct Kind {
-    /// Treats the value as a string even if it is a number
-    #[arg(long)]
-    text: bool,
-}
-
-#[derive(Clone, Debug, clap::Args)]
-struct Copies {
-    /// Waits until this many members, or a `majority`, store the write
-    #[arg(long, value_name = "N", conflicts_with = "integer_key")]
-    members: Option<String>,
-}
+use call::{Node, POLL_INTERVAL, explain_size};
+use failure::{Done, Failure};
+use options::{Counters, Database, KeyKind, Options, What, ttl_parameter};
+pub use output::print;
 
 /// The path for writing a key. Version 0.1.0 lacks the endpoint that takes parameters.
 fn address(key: &str, of: KeyKind, parameters: &[(&str, Option<&str>)]) -> String {
@@ -299,50 +49,6 @@ fn address(key: &str, of: KeyKind, parameters: &[(&str, Option<&str>)]) -> Strin
     }
     let given = given.iter().map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
     format!("/keys/{}?{}", utf8_percent_encode(key, NON_ALPHANUMERIC), given.collect::<Vec<_>>().join("&"))
-}
-
-#[derive(Clone, Copy, Debug, clap::Args)]
-struct KeyKind {
-    /// Treats the key as an integer. Programs can write such keys
-    #[arg(long, conflicts_with = "db")]
-    integer_key: bool,
-    #[command(flatten)]
-    database: Database,
-}
-
-#[derive(Clone, Copy, Debug, clap::Args)]
-struct Database {
-    /// The database, from 0 to 15, as Redis clients select it. The default is 0
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..16))]
-    db: Option<u8>,
-}
-
-impl Database {
-    /// The number, unless it is 0, which older nodes do not accept as a parameter.
-    fn other(self) -> Option<u8> {
-        self.db.filter(|db| *db > 0)
-    }
-
-    fn number(self) -> u8 {
-        self.db.unwrap_or(0)
-    }
-}
-
-impl KeyKind {
-    /// The path of a key.
-    fn path(self, key: &str) -> String {
-        let question = if self.integer_key { "?integer" } else { "" };
-        format!("/store/{}{question}", utf8_percent_encode(key, NON_ALPHANUMERIC))
-    }
-}
-
-/// Whole seconds are sent without a unit, which is all that version 0.1.1 accepts.
-fn ttl_parameter(ttl: Duration) -> String {
-    if ttl.subsec_nanos() == 0 {
-        ttl.as_secs().to_string()
-    } else {
-        format!("{}ms", ttl.as_nanos().div_ceil(1_000_000))
-    }
 }
 
 /// Reads a file or stdin.
@@ -374,77 +80,9 @@ async fn check_key(node: &Node<'_>, name: &str, of: KeyKind) -> Result<(), Strin
     Ok(())
 }
 
-impl Kind {
-    fn json(self, value: &str) -> String {
-        match value.parse::<i64>() {
-            // 007 stays a string, because as an integer it would read back as 7.
-            Ok(number) if !self.text && number.to_string() == value => value.to_owned(),
-            _ => Value::from(value).to_string(),
-        }
-    }
-}
-
 /// The command definition, for completions.
 pub(crate) fn command() -> clap::Command {
     Options::command()
-}
-
-/// Why a command failed.
-struct Failure {
-    why: String,
-    was_done: Done,
-}
-
-/// What a failure means for a script.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Done {
-    /// The node's answer was negative.
-    No,
-    /// Nothing changed.
-    Not,
-    /// The node may have executed the request.
-    Maybe,
-}
-
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
-        Self { why, was_done: Done::Not }
-    }
-}
-
-impl What {
-    /// Whether the exit code distinguishes "no" from a failure. Commands from version 0.1.0 exit with 1 for both.
-    fn tells_failures(&self) -> bool {
-        match self {
-            Self::Get { .. }
-            | Self::Expire { .. }
-            | Self::Persist { .. }
-            | Self::Ttl { .. }
-            | Self::Counters { .. }
-            | Self::Sets { .. }
-            | Self::Ready { .. }
-            | Self::Watch { .. }
-            | Self::Export(_)
-            | Self::Import { .. }
-            | Self::Usage { .. }
-            | Self::Options => true,
-            Self::Health
-            | Self::Members
-            | Self::Links
-            | Self::Join { .. }
-            | Self::Remove { .. }
-            | Self::Leave { .. }
-            | Self::Set(_)
-            | Self::Add { .. }
-            | Self::Counter { .. }
-            | Self::Keys { .. }
-            | Self::Put { .. }
-            | Self::Delete { .. }
-            | Self::Changes
-            | Self::Stats
-            | Self::Lines => false,
-        }
-    }
 }
 
 /// The exit code of a failure, as opposed to a negative answer.
@@ -479,7 +117,7 @@ pub fn exit_code(args: &[OsString]) -> ExitCode {
     let Err(Failure { why, was_done }) = run(&options) else { return ExitCode::SUCCESS };
     // stderr may be closed.
     let _ = writeln!(io::stderr(), "error: {why}");
-    let adds = matches!(options.what, What::Counters { what: Some(named::Counters::Add { .. }) });
+    let adds = matches!(options.what, What::Counters { what: Some(Counters::Add { .. }) });
     match was_done {
         Done::Maybe if adds => ExitCode::from(MAYBE_COUNTED),
         Done::Not | Done::Maybe if options.what.tells_failures() => ExitCode::from(FAILED),
@@ -494,33 +132,12 @@ fn run(options: &Options) -> Result<(), Failure> {
     if is_good { Ok(()) } else { Err(Failure { why: "the node cannot do its work now".into(), was_done: Done::No }) }
 }
 
-/// Prints to stdout. If stdout is closed, the process exits quietly.
-///
-/// # Errors
-/// Writing to stdout failed.
-pub fn print(text: &str) -> Result<(), String> {
-    let mut text = Cow::Borrowed(text);
-    // Stored data must not send control codes to a terminal.
-    let is_harmful = |one: char| one.is_control() && !matches!(one, '\n' | '\t');
-    if text.contains(is_harmful) && io::stdout().is_terminal() {
-        let show = |one: char| if is_harmful(one) { one.escape_default().to_string() } else { one.to_string() };
-        text = text.chars().map(show).collect::<String>().into();
-    }
-    match io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(format!("standard output: {error}")),
-        _ => Ok(()),
-    }
-}
-
 /// The output of `rumormill-net ctl --node NODE` followed by `command`, for the demo.
 pub(crate) async fn answer(node: &str, command: &str) -> Result<String, String> {
     let args = ["ctl", "--node", node].into_iter().chain(command.split(' '));
     let options = Options::try_parse_from(args).map_err(|error| error.to_string())?;
     ask(&options).await.map(|(text, _)| text).map_err(|failure| failure.why)
 }
-
-/// The polling interval of commands that wait.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Polls until the node is ready or the time is up.
 async fn ready(node: &Node<'_>, wait: Duration, is_json: bool) -> Result<(String, bool), String> {

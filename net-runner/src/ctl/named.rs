@@ -1,90 +1,14 @@
 //! Commands for named counters and sets.
 
-use std::time::Duration;
-
-use clap::Subcommand;
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use rumormill_cluster::runner::duration::parse_duration;
 use serde_json::Value;
 
 use super::call::Node;
+use super::failure::{Done, Failure};
+use super::many;
+use super::options::{Counters, Sets, ttl_parameter};
 use super::show::plain;
-use super::{Done, Failure, many, ttl_parameter};
-
-#[derive(Debug, Subcommand)]
-pub(super) enum Counters {
-    /// Shows the value of a counter
-    Get {
-        /// The name of the counter
-        #[arg(allow_negative_numbers = true)]
-        name: String,
-    },
-    /// Adds to a counter and shows its total. After exit code 4 the addition may have been applied, so do not repeat it
-    Add {
-        /// The name of the counter
-        #[arg(allow_negative_numbers = true)]
-        name: String,
-        /// The amount to add
-        #[arg(allow_negative_numbers = true)]
-        delta: i64,
-        /// Opens a window of this length, such as 60s, unless one is open. Additions expire with their window
-        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-        ttl: Option<Duration>,
-    },
-    /// Deletes a counter
-    Remove {
-        /// The name of the counter
-        #[arg(allow_negative_numbers = true)]
-        name: String,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub(super) enum Sets {
-    /// Shows the elements of a set
-    Get {
-        /// The name of the set
-        #[arg(allow_negative_numbers = true)]
-        name: String,
-    },
-    /// Checks whether a set contains an element: exit code 0 for yes, 1 for no
-    Has {
-        /// The name of the set
-        #[arg(allow_negative_numbers = true)]
-        name: String,
-        /// The element
-        #[arg(allow_negative_numbers = true)]
-        element: String,
-    },
-    /// Adds an element to a set
-    Add {
-        /// The name of the set
-        #[arg(allow_negative_numbers = true)]
-        name: String,
-        /// The element
-        #[arg(allow_negative_numbers = true)]
-        element: String,
-        /// Waits until this many members, or a `majority`, store the write
-        #[arg(long, value_name = "N")]
-        members: Option<String>,
-    },
-    /// Removes an element from a set
-    Remove {
-        /// The name of the set
-        #[arg(allow_negative_numbers = true)]
-        name: String,
-        /// The element
-        #[arg(allow_negative_numbers = true, required_unless_present = "all")]
-        element: Option<String>,
-        /// Removes all elements instead
-        #[arg(long, conflicts_with_all = ["element", "members"])]
-        all: bool,
-        /// Waits until this many members, or a `majority`, store the write
-        #[arg(long, value_name = "N")]
-        members: Option<String>,
-    },
-}
 
 /// Formats a list as lines or as JSON.
 async fn list(node: &Node<'_>, path: &str, is_json: bool, line: impl Fn(&Value) -> String) -> Result<String, Failure> {

@@ -5,7 +5,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use rumormill_cluster::runner::size::format_size;
 use serde_json::Value;
 
-use super::What;
+use super::options::What;
 
 /// Formats a response.
 pub(super) fn text(what: &What, answer: &Value) -> String {

@@ -8,8 +8,9 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::call::{Node, found};
+use super::failure::Failure;
+use super::many;
 use super::show::field;
-use super::{Failure, many};
 
 /// Whether a value has to be sent as it is, because a JSON string cannot carry it, or only at several times its size.
 pub(super) fn is_binary(value: &[u8]) -> bool {
