@@ -1,6 +1,8 @@
 //! Sends many writes through `/lines` or `/import`, and records the outcome of each.
 
 use std::collections::BTreeMap;
+use std::iter;
+use std::ops::Range;
 
 use hyper::Method;
 use serde_json::{Value, json};
@@ -24,7 +26,38 @@ pub(super) enum Outcome {
     Partial(String),
 }
 
-/// Lines for one request to `/import`.
+/// The outcomes of numbered entries. Only failures are recorded by number, because the error lists them.
+#[derive(Default)]
+pub(super) struct Outcomes {
+    pub(super) written: usize,
+    pub(super) expired: usize,
+    failed: usize,
+    /// The ranges of each failure, in the order of their replies.
+    pub(super) failures: BTreeMap<Outcome, Vec<Range<usize>>>,
+}
+
+impl Outcomes {
+    pub(super) fn record(&mut self, number: usize, outcome: Outcome) {
+        match outcome {
+            Outcome::Written => self.written += 1,
+            Outcome::Expired => self.expired += 1,
+            Outcome::NotWritten(_) | Outcome::Unknown(_) | Outcome::Partial(_) => {
+                self.failed += 1;
+                let ranges = self.failures.entry(outcome).or_default();
+                match ranges.last_mut() {
+                    Some(last) if last.end == number => last.end += 1,
+                    _ => ranges.push(number..number + 1),
+                }
+            }
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.written + self.expired + self.failed
+    }
+}
+
+/// The lines of one HTTP request.
 #[derive(Default)]
 struct Batch {
     lines: String,
@@ -34,99 +67,101 @@ struct Batch {
 }
 
 impl Batch {
-    fn push(&mut self, number: usize, line: &Value) {
+    /// Adds a line, and returns whether the batch is full.
+    fn push(&mut self, number: usize, line: &Value) -> bool {
         self.lines += &format!("{line}\n");
         self.numbers.push(number);
         self.weight += line["entries"].as_array().map_or(1, Vec::len);
+        self.weight >= BATCH_SIZE || self.lines.len() > BATCH_BYTES
     }
 }
 
-/// Sends numbered requests and keeps their outcomes.
+/// Sends numbered requests in batches. A rejected request does not stop the others.
 pub(super) struct Writer<'a> {
     node: &'a Node<'a>,
     name: Value,
     total: usize,
+    progress: Progress,
+    for_lines: Batch,
+    for_import: Batch,
     /// After a batch has failed as a whole, nothing more is sent.
-    failure: Option<String>,
-    pub(super) outcomes: BTreeMap<usize, Outcome>,
+    pub(super) failure: Option<String>,
+    pub(super) outcomes: Outcomes,
 }
 
 impl<'a> Writer<'a> {
     /// `total` is the number of requests, for the progress line.
     pub(super) async fn new(node: &'a Node<'a>, total: usize) -> Result<Self, String> {
-        Ok(Self { node, name: node.name().await?, total, failure: None, outcomes: BTreeMap::new() })
+        let (for_lines, for_import, outcomes) = Default::default();
+        let (name, progress) = (node.name().await?, Progress::new());
+        Ok(Self { node, name, total, progress, for_lines, for_import, failure: None, outcomes })
     }
 
-    /// Sends each request body, or records the outcome given in its place. A rejected request does not stop the others.
-    pub(super) async fn send(&mut self, requests: impl Iterator<Item = (usize, Result<Value, Outcome>)>) {
-        let (mut lines, mut numbers, mut progress) = (String::new(), Vec::new(), Progress::new());
-        for (number, request) in requests {
-            match request {
-                Ok(mut body) => {
-                    body["msg_id"] = number.into();
-                    lines += &format!("{}\n", json!({"src": "ctl", "dest": self.name, "body": body}));
-                    numbers.push(number);
-                }
-                Err(outcome) => drop(self.outcomes.insert(number, outcome)),
-            }
-            if numbers.len() == BATCH_SIZE || lines.len() > BATCH_BYTES {
-                self.send_batch(std::mem::take(&mut lines), &std::mem::take(&mut numbers)).await;
-                progress.show(&format!("sent {} of {} entries", self.outcomes.len(), self.total));
-            }
-        }
-        if !numbers.is_empty() {
-            self.send_batch(lines, &numbers).await;
+    /// Queues the body of a request for `/lines`.
+    pub(super) async fn send(&mut self, number: usize, mut body: Value) {
+        body["msg_id"] = number.into();
+        if self.for_lines.push(number, &json!({"src": "ctl", "dest": self.name, "body": body})) {
+            self.flush().await;
         }
     }
 
-    /// Like [`Writer::send`], with lines of `/import`. The lines of one entry are sent in turn, until one fails.
-    pub(super) async fn import(&mut self, requests: impl Iterator<Item = (usize, Result<Vec<Value>, Outcome>)>) {
-        let (mut batch, mut progress) = (Batch::default(), Progress::new());
-        for (number, request) in requests {
-            match request.as_deref() {
-                Ok([line]) => batch.push(number, line),
-                Ok(lines) => {
-                    self.import_batch(std::mem::take(&mut batch)).await;
-                    self.import_parts(number, lines).await;
-                }
-                Err(outcome) => drop(self.outcomes.insert(number, outcome.clone())),
+    /// Queues the line of an entry for `/import`. If the entry has several, sends them in turn until one fails.
+    pub(super) async fn import(&mut self, number: usize, lines: impl Iterator<Item = Result<Value, String>>) {
+        let mut lines = lines.peekable();
+        let first = lines.next();
+        if let (Some(Ok(line)), None) = (&first, lines.peek()) {
+            if self.for_import.push(number, line) {
+                self.flush().await;
             }
-            if batch.weight >= BATCH_SIZE || batch.lines.len() > BATCH_BYTES {
-                self.import_batch(std::mem::take(&mut batch)).await;
-                progress.show(&format!("sent {} of {} entries", self.outcomes.len(), self.total));
-            }
-        }
-        self.import_batch(batch).await;
-    }
-
-    async fn import_parts(&mut self, number: usize, lines: &[Value]) {
-        for (at, line) in lines.iter().enumerate() {
-            let mut batch = Batch::default();
-            batch.push(number, line);
-            self.import_batch(batch).await;
-            if let Some(Outcome::NotWritten(why) | Outcome::Unknown(why)) = self.outcomes.get(&number) {
-                if at > 0 || matches!(self.outcomes[&number], Outcome::Unknown(_)) {
-                    self.outcomes.insert(number, Outcome::Partial(why.clone()));
-                }
-                return;
-            }
-        }
-    }
-
-    async fn import_batch(&mut self, batch: Batch) {
-        if batch.numbers.is_empty() {
             return;
         }
-        let (default, replies) = self.post("/import", batch.lines).await;
-        let mut replies = replies.lines().map_while(|line| serde_json::from_str::<Value>(line).ok());
-        for number in batch.numbers {
-            let outcome = replies.next().map(|reply| match reply["error"].as_str() {
-                None => Outcome::Written,
-                Some(why) if reply["unknown"] == true => Outcome::Unknown(why.into()),
-                Some(why) => Outcome::NotWritten(explain_size(why.into(), None)),
-            });
-            self.outcomes.insert(number, outcome.unwrap_or_else(|| default.clone()));
+        self.flush().await;
+        for (at, line) in first.into_iter().chain(lines).enumerate() {
+            let outcome = match line {
+                Ok(line) => self.post_import(format!("{line}\n"), 1).await.remove(0),
+                Err(why) => Outcome::NotWritten(why),
+            };
+            match outcome {
+                Outcome::Written => {}
+                Outcome::NotWritten(_) if at == 0 => return self.outcomes.record(number, outcome),
+                Outcome::NotWritten(why) | Outcome::Unknown(why) | Outcome::Partial(why) => {
+                    return self.outcomes.record(number, Outcome::Partial(why));
+                }
+                Outcome::Expired => return self.outcomes.record(number, outcome),
+            }
         }
+        self.outcomes.record(number, Outcome::Written);
+    }
+
+    /// Sends all queued requests, and records their outcomes.
+    pub(super) async fn flush(&mut self) {
+        let Batch { lines, numbers, .. } = std::mem::take(&mut self.for_lines);
+        if !numbers.is_empty() {
+            let (default, replies) = self.post("/lines", lines).await;
+            // A request that timed out has no reply, so replies are matched by id rather than by position.
+            let mut replies: BTreeMap<_, _> = replies.lines().filter_map(read_reply).collect();
+            for number in numbers {
+                self.outcomes.record(number, replies.remove(&number).unwrap_or_else(|| default.clone()));
+            }
+        }
+        let Batch { lines, numbers, .. } = std::mem::take(&mut self.for_import);
+        if !numbers.is_empty() {
+            let outcomes = self.post_import(lines, numbers.len()).await;
+            numbers.into_iter().zip(outcomes).for_each(|(number, outcome)| self.outcomes.record(number, outcome));
+        }
+        self.progress.show(&format!("sent {} of {} entries", self.outcomes.count(), self.total));
+    }
+
+    /// Sends `count` lines to `/import`, and returns as many outcomes.
+    async fn post_import(&mut self, lines: String, count: usize) -> Vec<Outcome> {
+        let (default, replies) = self.post("/import", lines).await;
+        let replies = replies.lines().map_while(|line| serde_json::from_str::<Value>(line).ok());
+        let outcomes = replies.map(|reply| match reply["error"].as_str() {
+            None => Outcome::Written,
+            Some(why) if reply["unknown"] == true => Outcome::Unknown(why.into()),
+            Some(why) => Outcome::NotWritten(explain_size(why.into(), None)),
+        });
+        outcomes.chain(iter::repeat(default)).take(count).collect()
     }
 
     /// Sends a batch. Returns the outcome of requests without a reply, and the replies.
@@ -142,28 +177,6 @@ impl<'a> Writer<'a> {
                 (outcome(failure.why), String::new())
             }
         }
-    }
-
-    async fn send_batch(&mut self, lines: String, numbers: &[usize]) {
-        let (default, replies) = self.post("/lines", lines).await;
-        // A request that timed out has no reply, so replies are matched by id rather than by position.
-        let mut replies: BTreeMap<_, _> = replies.lines().filter_map(read_reply).collect();
-        for number in numbers {
-            self.outcomes.insert(*number, replies.remove(number).unwrap_or_else(|| default.clone()));
-        }
-    }
-
-    pub(super) fn count(&self, outcome: &Outcome) -> usize {
-        self.outcomes.values().filter(|found| *found == outcome).count()
-    }
-
-    /// The outcomes other than `Written`, each with the numbers of its requests in ascending order.
-    pub(super) fn exceptions(&self) -> BTreeMap<&Outcome, Vec<usize>> {
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for (number, outcome) in self.outcomes.iter().filter(|(_, outcome)| **outcome != Outcome::Written) {
-            groups.entry(outcome).or_default().push(*number);
-        }
-        groups
     }
 }
 

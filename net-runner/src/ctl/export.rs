@@ -1,5 +1,6 @@
 //! `ctl export`.
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use hyper::Method;
@@ -11,14 +12,17 @@ use super::catch_up::Wait;
 use super::failure::{Done, Failure};
 use super::formats::{EXPIRES_AT, EXPIRING, FORMAT, FORMAT_VERSION, LINE_COUNT, is_oversized};
 use super::import_lock;
-use super::many::{has_list, items, pages, path_of};
+use super::many::{Pages, has_list, path_of};
+use super::output::print;
 use super::progress::Progress;
 use super::show::plain;
+use super::spool::Spool;
 
 /// The databases of Redis clients.
 const DATABASES: u8 = 16;
 /// How often a large hash or set is read if it keeps being replaced meanwhile.
 const READ_ATTEMPTS: usize = 3;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// The wall clock in Unix milliseconds.
 pub(super) fn now_ms() -> u64 {
@@ -65,30 +69,83 @@ fn counter_line(entry: &Value, now_ms: u64) -> Value {
     line
 }
 
-/// Reads a hash or set that was too large for the list of keys. Returns `None` if it no longer exists.
-async fn large_key_line(node: &Node<'_>, mut entry: Value, database: u8) -> Result<Option<Value>, String> {
+/// Prints the lines of an export.
+///
+/// The closing brace of each line is held back, because the last line also gets the line count. The output of a failed
+/// export therefore always ends within a line.
+struct Output {
+    buffer: String,
+    lines: usize,
+    progress: Progress,
+}
+
+impl Output {
+    fn append(&mut self, text: &str) -> Result<(), String> {
+        self.buffer += text;
+        if self.buffer.len() > BUFFER_BYTES {
+            print(&std::mem::take(&mut self.buffer))?;
+            self.progress.show(&format!("read {} entries", self.lines));
+        }
+        Ok(())
+    }
+
+    /// Starts a line with the fields of an object.
+    fn line(&mut self, line: &Value) -> Result<(), String> {
+        if self.lines > 0 {
+            self.buffer += "}\n";
+        }
+        self.lines += 1;
+        let text = line.to_string();
+        self.append(text.strip_suffix('}').unwrap_or(&text))
+    }
+
+    fn finish(self) -> Result<(), String> {
+        print(&format!("{},\"{LINE_COUNT}\":{}}}\n", self.buffer, self.lines))
+    }
+}
+
+/// Reads the entries of a hash or set, one per line.
+async fn read_entries(node: &Node<'_>, path: &str) -> Result<Spool, String> {
+    let (mut pages, mut spool) = (Pages::new(node, path, "entries"), Spool::default());
+    while let Some(page) = pages.next().await? {
+        let lines: String = page.iter().map(|entry| format!("{entry}\n")).collect();
+        spool.write_all(lines.as_bytes()).map_err(|error| error.to_string())?;
+    }
+    Ok(spool)
+}
+
+/// Exports a hash or set that was too large for the list of keys, unless it no longer exists.
+async fn export_large_key(node: &Node<'_>, mut entry: Value, database: u8, output: &mut Output) -> Result<(), String> {
     let path = path_of(&entry, database);
     let why = |why: &str| format!("cannot read {path}: {why}");
     let mut attempts = 0;
-    loop {
+    let entries = loop {
         attempts += 1;
-        let entries = items(node, &format!("{path}&entries"), "entries").await;
+        let entries = read_entries(node, &format!("{path}&entries")).await;
         let current: Value = match node.find(&format!("{path}&info")).await {
             Ok(info) => serde_json::from_str(&info).map_err(|error| why(&error.to_string()))?,
-            Err(Failure { was_done: Done::No, .. }) => return Ok(None),
+            Err(Failure { was_done: Done::No, .. }) => return Ok(()),
             Err(failure) => return Err(why(&failure.why)),
         };
         if current["type"] == "string" {
-            return Ok(None);
+            return Ok(());
         }
         // The timestamp is that of the key's creation, so the same one means that all pages belong together.
         if std::mem::replace(&mut entry, current)["ts"] == entry["ts"] || attempts == READ_ATTEMPTS {
-            let (mut line, entries) = (key_line(&entry, database, now_ms()), entries.map_err(|error| why(&error))?);
-            let is_empty = entries.is_empty();
-            line["entries"] = entries.into();
-            return Ok(Some(line).filter(|_| !is_empty));
+            break entries.map_err(|error| why(&error))?;
         }
+    };
+    entry["entries"] = Value::Null;
+    let mut entries = BufReader::new(entries.reader(0)).lines().peekable();
+    if entries.peek().is_none() {
+        return Ok(());
     }
+    output.line(&key_line(&entry, database, now_ms()))?;
+    for (at, entry) in entries.enumerate() {
+        output.append(if at == 0 { ",\"entries\":[" } else { "," })?;
+        output.append(&entry.map_err(|error| why(&error.to_string()))?)?;
+    }
+    output.append("]")
 }
 
 /// Reads a set through the line protocol, because version 0.1.1 has no path for the set with the empty name.
@@ -100,54 +157,71 @@ async fn read_set(node: &Node<'_>, set: &str) -> Result<Vec<Value>, String> {
     elements.ok_or_else(|| format!("unexpected reply {reply:?}"))
 }
 
-async fn elements(node: &Node<'_>, set: &str) -> Result<Vec<Value>, String> {
-    let elements = match items(node, &format!("/sets/{}", utf8_percent_encode(set, NON_ALPHANUMERIC)), "entries").await
-    {
-        Ok(entries) => Ok(entries.iter().map(|entry| entry["value"].clone()).collect()),
-        Err(_) if set.is_empty() => read_set(node, set).await,
-        Err(why) => Err(why),
-    };
-    elements.map_err(|why| format!("cannot read the set {set:?}: {why}"))
+async fn export_set(node: &Node<'_>, set: &str, output: &mut Output) -> Result<(), String> {
+    let path = format!("/sets/{}", utf8_percent_encode(set, NON_ALPHANUMERIC));
+    let (mut pages, mut is_first) = (Pages::new(node, &path, "entries"), true);
+    let cannot_read = |why| format!("cannot read the set {set:?}: {why}");
+    let mut add = |element: &Value| output.line(&json!({"set": set, "value": element}));
+    loop {
+        match pages.next().await {
+            Ok(Some(page)) => page.iter().try_for_each(|entry| add(&entry["value"]))?,
+            Ok(None) => return Ok(()),
+            Err(_) if set.is_empty() && is_first => {
+                return read_set(node, set).await.map_err(cannot_read)?.iter().try_for_each(add);
+            }
+            Err(why) => return Err(cannot_read(why)),
+        }
+        is_first = false;
+    }
 }
 
-/// Exports all data as JSON lines. Nothing is returned unless all of it was read.
-pub(super) async fn export(node: &Node<'_>, wait: Wait) -> Result<String, Failure> {
+async fn export_database(node: &Node<'_>, path: &str, database: u8, output: &mut Output) -> Result<(), String> {
+    let mut pages = Pages::new(node, path, "entries");
+    while let Some(page) = pages.next().await? {
+        let (large, small): (Vec<_>, _) =
+            page.into_iter().partition(|entry| entry["count"].is_u64() && entry["entries"].is_null());
+        let now_ms = now_ms();
+        for entry in small.into_iter().filter(|entry| !import_lock::is_claim(&entry["key"])) {
+            output.line(&key_line(&entry, database, now_ms))?;
+        }
+        for entry in large {
+            export_large_key(node, entry, database, output).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints all data as JSON lines, one page at a time. The last line is completed only after all data was read.
+pub(super) async fn export(node: &Node<'_>, wait: Wait) -> Result<(), Failure> {
     wait.until_caught_up(node).await?;
+    let mut output = Output { buffer: String::new(), lines: 0, progress: Progress::new() };
     let counter = node.json("/counter").await?["value"].clone();
-    let mut lines = vec![json!({"counter": null, "value": counter, FORMAT: FORMAT_VERSION})];
-    let mut progress = Progress::new();
-    let mut add = |new: &mut dyn Iterator<Item = Value>| {
-        lines.extend(new);
-        progress.show(&format!("read {} entries", lines.len()));
-    };
-    pages(node, "/set", "values", |page| add(&mut page.into_iter().map(|value| json!({"set": null, "value": value}))))
-        .await?;
+    output.line(&json!({"counter": null, "value": counter, FORMAT: FORMAT_VERSION}))?;
+    let mut values = Pages::new(node, "/set", "values");
+    while let Some(page) = values.next().await? {
+        page.iter().try_for_each(|value| output.line(&json!({"set": null, "value": value})))?;
+    }
     if has_list(node, "/counters").await? {
-        pages(node, "/counters", "entries", |page| add(&mut page.iter().map(|entry| counter_line(entry, now_ms()))))
-            .await?;
-        for set in items(node, "/sets", "entries").await? {
-            let elements = elements(node, &plain(&set["set"])).await?;
-            add(&mut elements.into_iter().map(|element| json!({"set": set["set"], "value": element})));
+        let mut counters = Pages::new(node, "/counters", "entries");
+        while let Some(page) = counters.next().await? {
+            let now_ms = now_ms();
+            page.iter().try_for_each(|entry| output.line(&counter_line(entry, now_ms)))?;
+        }
+        let mut sets = Pages::new(node, "/sets", "entries");
+        while let Some(page) = sets.next().await? {
+            for set in page {
+                export_set(node, &plain(&set["set"]), &mut output).await?;
+            }
         }
     }
     let keys = if has_list(node, "/keys").await? { "/keys" } else { "/store" };
     let databases = if node.supports(Method::GET, "/keys?db=1&limit=1").await? { DATABASES } else { 1 };
     for database in 0..databases {
-        let (path, mut large) = (if database == 0 { keys.into() } else { format!("{keys}?db={database}") }, Vec::new());
-        pages(node, &path, "entries", |mut page| {
-            large.extend(page.extract_if(.., |entry| entry["count"].is_u64() && entry["entries"].is_null()));
-            let (entries, now_ms) = (page.iter().filter(|entry| !import_lock::is_claim(&entry["key"])), now_ms());
-            add(&mut entries.map(|entry| key_line(entry, database, now_ms)));
-        })
-        .await?;
-        for entry in large {
-            add(&mut large_key_line(node, entry, database).await?.into_iter());
-        }
+        let path = if database == 0 { keys.into() } else { format!("{keys}?db={database}") };
+        export_database(node, &path, database, &mut output).await?;
     }
     wait.check_again(node).await?;
-    let count = lines.len();
-    lines[count - 1][LINE_COUNT] = count.into();
-    Ok(lines.into_iter().map(|line| format!("{line}\n")).collect())
+    Ok(output.finish()?)
 }
 
 #[cfg(test)]

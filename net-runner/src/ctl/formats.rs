@@ -1,9 +1,16 @@
 //! Parses and verifies the files that `ctl import` reads: its own exports, and those of Consul and etcd.
 
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::iter;
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rumormill_core::id::json_len;
 use rumormill_core::storage::TEXT_BYTES_MAX;
 use serde_json::{Map, Value};
+
+use super::scanner::{self, List, Object, Scanner};
+use super::spool::Spool;
 
 /// The first line of an export has this field, and the last line has the number of lines.
 pub(super) const FORMAT: &str = "export_format";
@@ -39,45 +46,114 @@ pub(super) enum Entry {
         ttl_s: Option<u64>,
         expires_at_ms: Option<u64>,
     },
-    /// A binary key or value, a hash, a set, or a key in another database. `line` has the fields that `/import` takes.
+    /// A binary key or value, a hash, a set, or a key in another database. `line` has the fields that `/import` takes,
+    /// except for the `entries` of a hash or set.
     Typed {
         line: Map<String, Value>,
+        entries: Option<List>,
         ttl_s: Option<u64>,
         expires_at_ms: Option<u64>,
     },
 }
 
-#[derive(Debug)]
+impl Entry {
+    pub(super) fn is_counter(&self) -> bool {
+        matches!(self, Self::Counter { .. } | Self::Window { .. })
+    }
+}
+
+/// An entry with its position in the file, from 1.
+type Numbered = Result<(usize, Entry), String>;
+
+/// Another product whose exports can be imported.
+#[derive(Clone, Copy)]
+enum Product {
+    Consul,
+    Etcd,
+}
+
+/// A verified file, whose entries are parsed again on each pass.
 pub(super) struct Backup {
-    /// Each entry with its position in the file, from 1.
-    pub(super) entries: Vec<(usize, Entry)>,
-    /// What a position counts: `line` or `key`.
-    pub(super) unit: &'static str,
-    pub(super) warnings: Vec<String>,
+    input: Spool,
+    /// The pairs of another product, or `None` for lines of our own.
+    pairs: Option<(Product, List)>,
+    /// The number of entries, and how many of them are counters.
+    pub(super) len: usize,
+    pub(super) counters: usize,
+    pub(super) warning: Option<String>,
 }
 
-/// Parses a whole file. With `verifies`, an incomplete one is an error.
-pub(super) fn parse(bytes: &[u8], verifies: bool) -> Result<Backup, String> {
-    let text = decode(bytes)?;
-    let text = text.trim_start_matches('\u{feff}');
-    if text.trim().is_empty() {
-        return Err("the input is empty, which no export is".into());
+impl Backup {
+    /// Checks a whole file. With `verifies`, an incomplete one is an error.
+    pub(super) fn open(input: Spool, verifies: bool) -> Result<Self, String> {
+        let input = decode(input)?;
+        let pairs = find_pairs(&input, verifies)?;
+        let (mut len, mut counters) = (0, 0);
+        let warning = if let Some((product, pairs)) = pairs {
+            len = pairs.len;
+            product.check(pairs, &input)?
+        } else {
+            let mut markers = Markers::default();
+            for entry in lines(&input, |fields| markers.take(fields)) {
+                (len, counters) = (len + 1, counters + usize::from(entry?.1.is_counter()));
+            }
+            if verifies { markers.verify(len)? } else { None }
+        };
+        Ok(Self { input, pairs, len, counters, warning })
     }
-    match serde_json::from_str(text) {
-        Ok(Value::Array(pairs)) => consul(&pairs),
-        Ok(Value::Object(response)) if response.contains_key("header") || response.contains_key("kvs") => {
-            etcd(&response.into(), verifies)
+
+    /// What the number of an entry counts.
+    pub(super) fn unit(&self) -> &'static str {
+        if self.pairs.is_some() { "key" } else { "line" }
+    }
+
+    /// Reads the entries. An error means that the file has changed or become unreadable.
+    pub(super) fn entries(&self) -> Box<dyn Iterator<Item = Numbered> + Send + '_> {
+        match self.pairs {
+            None => Box::new(lines(&self.input, |fields| Markers::default().take(fields))),
+            Some((product, pairs)) => {
+                Box::new(self.items(pairs).zip(1..).map(move |(pair, number)| product.entry(&pair?, number)))
+            }
         }
-        Err(error) if text.trim_start().starts_with('[') => {
-            Err(format!("the input looks like the output of `consul kv export`, but is truncated or invalid: {error}"))
-        }
-        _ => own(text, verifies),
+    }
+
+    /// Reads the fields of a hash or the members of a set.
+    pub(super) fn items(&self, list: List) -> impl Iterator<Item = Result<Value, String>> {
+        list.items(&self.input).map(|item| item.map_err(|error| error.to_string()))
     }
 }
 
-/// Decodes UTF-8 or UTF-16, and names the binary formats that are mistaken for an export.
-fn decode(bytes: &[u8]) -> Result<String, String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
+/// Recognizes the export of another product, and locates its pairs.
+fn find_pairs(input: &Spool, verifies: bool) -> Result<Option<(Product, List)>, String> {
+    let mut scanner = Scanner::new(input, 0);
+    match scanner.peek_after_mark() {
+        Ok(None) => Err("the input is empty, which no export is".into()),
+        Ok(Some(b'[')) => match scanner.list().and_then(|pairs| scanner.next_line().map(|_| pairs)) {
+            Ok(pairs) => Ok(Some((Product::Consul, pairs))),
+            Err(scanner::Error::Truncated | scanner::Error::Invalid) => {
+                Err("the input looks like the output of `consul kv export`, but is truncated or invalid".into())
+            }
+            Err(error) => Err(error.to_string()),
+        },
+        // Any error is reported when the input is read as lines.
+        _ => match scanner.object().and_then(|object| scanner.next_line().map(|_| object)) {
+            Ok(Object { fields, lists }) if fields.contains_key("header") || lists.contains_key("kvs") => {
+                if verifies && fields.get("more") == Some(&Value::Bool(true)) {
+                    return Err("the etcd export is incomplete: repeat it without --limit, or pass --no-verify".into());
+                }
+                Ok(Some((Product::Etcd, lists.get("kvs").copied().unwrap_or_default())))
+            }
+            _ => Ok(None),
+        },
+    }
+}
+
+/// Converts UTF-16 to UTF-8, and names the binary formats that are mistaken for an export.
+fn decode(input: Spool) -> Result<Spool, String> {
+    let failed = |error| format!("standard input: {error}");
+    let mut start = Vec::new();
+    input.reader(0).take(8).read_to_end(&mut start).map_err(failed)?;
+    let unit: fn([u8; 2]) -> u16 = match start[..] {
         [b'R', b'E', b'D', b'I', b'S', ..] | [b'*', b'1'..=b'9', b'\r', b'\n', b'$', ..] => {
             return Err(r#"the input is a Redis dump (RDB or AOF), which cannot be imported. Load it into Redis, and write each key as a line {"key":"KEY","value":"VALUE"}"#.into());
         }
@@ -88,14 +164,22 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
         }
         [0xff, 0xfe, ..] | [b'{' | b'[', 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, b'{' | b'[', ..] => u16::from_be_bytes,
-        _ => {
-            let text = str::from_utf8(bytes).map_err(|error| format!("the input is not UTF-8 or UTF-16: {error}"))?;
-            return Ok(text.to_owned());
-        }
+        _ => return Ok(input),
     };
-    let (pairs, rest) = bytes.as_chunks();
-    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-    text.ok().filter(|_| rest.is_empty()).ok_or_else(|| "the input is truncated or invalid UTF-16".into())
+    let (mut reader, mut output, mut is_complete) = (BufReader::new(input.reader(0)), Spool::default(), true);
+    let units = iter::from_fn(|| {
+        if reader.fill_buf().is_ok_and(<[u8]>::is_empty) {
+            return None;
+        }
+        let mut pair = [0; 2];
+        is_complete = reader.read_exact(&mut pair).is_ok();
+        is_complete.then(|| unit(pair))
+    });
+    let invalid = "the input is truncated or invalid UTF-16";
+    for char in char::decode_utf16(units) {
+        output.write_all(char.map_err(|_| invalid)?.encode_utf8(&mut [0; 4]).as_bytes()).map_err(failed)?;
+    }
+    if is_complete { Ok(output) } else { Err(invalid.into()) }
 }
 
 /// The markers of all exports in a file. They are summed, so that exports can be concatenated or sorted.
@@ -123,43 +207,44 @@ impl Markers {
         Ok(())
     }
 
-    fn verify(&self, lines: usize) -> Result<(), String> {
-        let problem = if self.first_lines > self.last_lines {
+    /// Compares the markers with the number of lines. Returns a warning if there are no markers.
+    fn verify(&self, lines: usize) -> Result<Option<String>, String> {
+        let problem = if self.first_lines + self.last_lines == 0 {
+            return Ok(Some("the input has no line count, so it cannot be checked for completeness".into()));
+        } else if self.first_lines > self.last_lines {
             "the export is truncated: its last line is missing".into()
         } else if self.first_lines < self.last_lines {
             "the export is incomplete: its first line is missing".into()
         } else if self.line_count != lines as u64 {
             format!("the export was written with {} lines, but has {lines}", self.line_count)
         } else {
-            return Ok(());
+            return Ok(None);
         };
         Err(format!("{problem}. Pass --no-verify to import it anyway"))
     }
 }
 
-fn own(text: &str, verifies: bool) -> Result<Backup, String> {
-    let (mut markers, mut entries, mut warnings) = (Markers::default(), Vec::new(), Vec::new());
-    for (line, number) in text.lines().zip(1..) {
-        // Concatenated files can each have a byte order mark.
-        let line = line.trim_start_matches('\u{feff}').trim();
-        if line.is_empty() {
-            continue;
+/// Reads lines of our own format. `take_markers` must remove the markers of each.
+fn lines(
+    input: &Spool,
+    mut take_markers: impl FnMut(&mut Map<String, Value>) -> Result<(), String>,
+) -> impl Iterator<Item = Numbered> {
+    let (mut scanner, mut number, mut has_more) = (Scanner::by_line(input), 0, true);
+    iter::from_fn(move || {
+        while std::mem::take(&mut has_more) {
+            number += 1;
+            let mut read = || -> Result<_, scanner::Error> {
+                // Concatenated files can each have a byte order mark.
+                let object = scanner.peek_after_mark()?.map(|_| scanner.object()).transpose()?;
+                has_more = scanner.next_line()?;
+                Ok(object)
+            };
+            let Some(object) = read().map_err(|error| error.to_string()).transpose() else { continue };
+            let entry = object.and_then(|mut object| take_markers(&mut object.fields).and_then(|()| entry(object)));
+            return Some(entry.map(|entry| (number, entry)).map_err(|why| format!("line {number}: {why}")));
         }
-        let mut parse = || {
-            let mut fields = serde_json::from_str(line).map_err(|error: serde_json::Error| {
-                if error.is_eof() { "the line is truncated" } else { "expected a JSON object" }
-            })?;
-            markers.take(&mut fields)?;
-            entry(fields)
-        };
-        entries.push((number, parse().map_err(|why| format!("line {number}: {why}"))?));
-    }
-    if verifies && markers.first_lines + markers.last_lines == 0 {
-        warnings.push("the input has no line count, so it cannot be checked for completeness".into());
-    } else if verifies {
-        markers.verify(entries.len())?;
-    }
-    Ok(Backup { entries, unit: "line", warnings })
+        None
+    })
 }
 
 /// Whether a key or value exceeds the highest limit for HTTP clients. Only a line with a `type` may have such a string.
@@ -167,14 +252,15 @@ pub(super) fn is_oversized(value: &Value) -> bool {
     value.as_str().is_some_and(|text| json_len(text) > TEXT_BYTES_MAX)
 }
 
-fn entry(mut fields: Map<String, Value>) -> Result<Entry, String> {
+fn entry(Object { mut fields, mut lists }: Object) -> Result<Entry, String> {
     let seconds = |ttl: Value| ttl.as_u64().filter(|ttl| (1..=u32::MAX.into()).contains(ttl));
     let ttl_s = fields.shift_remove("ttl").map(|ttl| seconds(ttl).ok_or("ttl must be from 1 to 4294967295 seconds"));
     let expires_at_ms =
         fields.shift_remove(EXPIRES_AT).map(|at| at.as_u64().ok_or(format!("{EXPIRES_AT} must be Unix milliseconds")));
     let (ttl_s, expires_at_ms) = (ttl_s.transpose()?, expires_at_ms.transpose()?);
     if fields.contains_key("type") {
-        return check_typed(&fields).map(|()| Entry::Typed { line: fields, ttl_s, expires_at_ms });
+        check_typed(&fields, &lists)?;
+        return Ok(Entry::Typed { line: fields, entries: lists.remove("entries"), ttl_s, expires_at_ms });
     }
     let is_value = |value: &Value| value.is_i64() || value.is_string();
     let value = fields.shift_remove("value").filter(is_value).ok_or("value must be a 64-bit integer or a string")?;
@@ -183,7 +269,7 @@ fn entry(mut fields: Map<String, Value>) -> Result<Entry, String> {
         fields.shift_remove(EXPIRING);
     }
     let expires = ttl_s.or(expires_at_ms).is_some();
-    let mut rest = fields.into_iter();
+    let mut rest = fields.into_iter().chain(lists.into_keys().map(|name| (name, Value::Array(Vec::new()))));
     match (rest.next(), rest.next()) {
         (Some((kind, key)), None) if kind == "key" && is_value(&key) => {
             Ok(Entry::Key { key, value, ttl_s, expires_at_ms })
@@ -207,14 +293,14 @@ fn entry(mut fields: Map<String, Value>) -> Result<Entry, String> {
 }
 
 /// Checks the shape of a line with a `type`. The node checks the details.
-fn check_typed(fields: &Map<String, Value>) -> Result<(), String> {
+fn check_typed(fields: &Map<String, Value>, lists: &BTreeMap<String, List>) -> Result<(), String> {
     let has = |name: &str| fields.contains_key(name) != fields.contains_key(&format!("{name}_base64"));
     let has_contents = match fields["type"].as_str() {
         Some("string") => has("value"),
-        Some("hash" | "set") => fields.get("entries").and_then(Value::as_array).is_some_and(|all| !all.is_empty()),
+        Some("hash" | "set") => lists.get("entries").is_some_and(|entries| entries.len > 0),
         _ => return Err("type must be string, hash or set".into()),
     };
-    if has("name") && has_contents && fields.len() == 3 + usize::from(fields.contains_key("db")) {
+    if has("name") && has_contents && fields.len() + lists.len() == 3 + usize::from(fields.contains_key("db")) {
         return Ok(());
     }
     Err("beside type and db, a line must have a name, and a value for a string or else entries".into())
@@ -231,18 +317,45 @@ fn base64_bytes(field: &Value) -> Result<Vec<u8>, &'static str> {
     encoded.and_then(|encoded| BASE64_STANDARD.decode(encoded).ok()).ok_or("is not base64")
 }
 
-/// Converts the pairs of another product. `dropped` is a field that has no equivalent here, and the warning about it.
-fn foreign(
-    product: &str,
-    pairs: &[Value],
-    key_of: impl Fn(&Value) -> Result<Vec<u8>, &'static str>,
-    (dropped, warning): (&str, &str),
-) -> Result<Backup, String> {
-    if pairs.is_empty() {
-        return Err(format!("the {product} export has no keys"));
+impl Product {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Consul => "Consul",
+            Self::Etcd => "etcd",
+        }
     }
-    let convert = |(pair, number): (&Value, usize)| {
-        let key = pair.get("key").ok_or("has no field \"key\"").and_then(&key_of);
+
+    /// Checks all pairs. Returns a warning if some have a field that has no equivalent here.
+    fn check(self, pairs: List, input: &Spool) -> Result<Option<String>, String> {
+        if pairs.len == 0 {
+            return Err(format!("the {} export has no keys", self.name()));
+        }
+        let (dropped, warning) = match self {
+            Self::Consul => ("flags", "keys whose Consul flags are dropped"),
+            Self::Etcd => ("lease", "keys that had an etcd lease and will not expire"),
+        };
+        let mut affected = 0;
+        for (pair, number) in pairs.items(input).zip(1..) {
+            let pair = pair.map_err(|error| error.to_string())?;
+            self.entry(&pair, number)?;
+            affected += usize::from(!pair[dropped].is_null() && pair[dropped] != 0);
+        }
+        Ok((affected > 0).then(|| format!("{warning}: {affected}")))
+    }
+
+    fn entry(self, pair: &Value, number: usize) -> Numbered {
+        let product = self.name();
+        let key = pair.get("key").ok_or("has no field \"key\"");
+        let key = match self {
+            // Any other array of keys and values would be decoded as base64 by mistake.
+            Self::Consul if pair.get("flags").is_none() => {
+                return Err(
+                    "the input is a JSON array, but not from `consul kv export`; `jq -c '.[]'` splits it".into()
+                );
+            }
+            Self::Consul => key.and_then(|key| key.as_str().map(Vec::from).ok_or("is not a string")),
+            Self::Etcd => key.and_then(base64_bytes),
+        };
         let key = key.map_err(|why| format!("key {number} of the {product} export {why}"))?;
         let value = base64_bytes(&pair["value"]);
         let value =
@@ -253,34 +366,28 @@ fn foreign(
         let [key, value] = [key, value].map(|bytes| BASE64_STANDARD.encode(bytes));
         let line = [("type", "string"), ("name_base64", &key), ("value_base64", &value)];
         let line = line.into_iter().map(|(name, text)| (name.to_owned(), text.into())).collect();
-        Ok((number, Entry::Typed { line, ttl_s: None, expires_at_ms: None }))
-    };
-    let entries = pairs.iter().zip(1..).map(convert).collect::<Result<_, String>>()?;
-    let affected = pairs.iter().filter(|pair| !pair[dropped].is_null() && pair[dropped] != 0).count();
-    let warnings = (affected > 0).then(|| format!("{warning}: {affected}")).into_iter().collect();
-    Ok(Backup { entries, unit: "key", warnings })
-}
-
-fn consul(pairs: &[Value]) -> Result<Backup, String> {
-    // Any other array of keys and values would be decoded as base64 by mistake.
-    if pairs.iter().any(|pair| pair.get("flags").is_none()) {
-        return Err("the input is a JSON array, but not from `consul kv export`; `jq -c '.[]'` splits it".into());
+        Ok((number, Entry::Typed { line, entries: None, ttl_s: None, expires_at_ms: None }))
     }
-    let key_of = |key: &Value| key.as_str().map(Vec::from).ok_or("is not a string");
-    foreign("Consul", pairs, key_of, ("flags", "keys whose Consul flags are dropped"))
-}
-
-fn etcd(response: &Value, verifies: bool) -> Result<Backup, String> {
-    if verifies && response["more"] == true {
-        return Err("the etcd export is incomplete: repeat it without --limit, or pass --no-verify".into());
-    }
-    let pairs = response["kvs"].as_array().map_or(&[][..], Vec::as_slice);
-    foreign("etcd", pairs, base64_bytes, ("lease", "keys that had an etcd lease and will not expire"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[derive(Debug)]
+    struct Parsed {
+        entries: Vec<(usize, Entry)>,
+        warnings: Vec<String>,
+    }
+
+    fn parse(bytes: &[u8], verifies: bool) -> Result<Parsed, String> {
+        let mut input = Spool::default();
+        input.write_all(bytes).unwrap();
+        let backup = Backup::open(input, verifies)?;
+        let entries: Vec<_> = backup.entries().map(Result::unwrap).collect();
+        assert_eq!(entries.len(), backup.len);
+        Ok(Parsed { entries, warnings: backup.warning.into_iter().collect() })
+    }
 
     const EXPORT: &str = concat!(
         "{\"counter\":null,\"value\":0,\"export_format\":1}\n",
@@ -352,6 +459,9 @@ mod tests {
             (br#"{"type":"hash","name":"a","entries":[]}"#, "or else entries"),
             (br#"{"type":"hash","name":"a","entries":[1],"append":true}"#, "or else entries"),
             (br#"{"counter":"a","value":1,"ttl":5}"#, "expiring_value"),
+            (br#"{"key":"a","value":1,"entries":[1]}"#, "exactly one of"),
+            (b"{\"key\":\"a\",\n\"value\":1}", "line 1: the line is truncated"),
+            (b"\n{\"key\":\"a\",\"value\":1}{}", "line 2: expected a JSON object"),
             (br#"{"header":{}}"#, "has no keys"),
             (br#"{"header":{},"kvs":[{"key":"Yg=="}],"more":true}"#, "--limit"),
             (br#"{"counter":null,"value":0,"export_format":2}"#, "newer ctl"),

@@ -1,34 +1,52 @@
 //! `ctl import`.
 
 use std::collections::{HashMap, HashSet};
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io::{self, IsTerminal as _};
+use std::iter;
+use std::ops::Range;
 
 use hyper::Method;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::batch::{BATCH_BYTES, BATCH_SIZE, Outcome, Writer};
+use super::batch::{BATCH_BYTES, BATCH_SIZE, Outcome, Outcomes, Writer};
 use super::call::Node;
 use super::catch_up::Wait;
 use super::export::now_ms;
 use super::failure::Failure;
-use super::formats::{self, Entry, total};
+use super::formats::{self, Backup, Entry, total};
 use super::import_lock::Lock;
-use super::many::{has_list, items};
+use super::many::{Pages, has_list};
 use super::progress::warn;
 use super::show::plain;
+use super::spool::Spool;
 
 /// The current counter totals. The unnamed counter is that of `/counter`.
 type Totals = HashMap<Option<String>, i128>;
 
-/// The totals, and the names of the counters that have a window.
-async fn read_totals(node: &Node<'_>) -> Result<(Totals, HashSet<String>), Failure> {
+/// The number of counters whose totals are kept in memory. Each such group takes a pass over the node's counters.
+const COUNTER_GROUP_SIZE: usize = 20_000;
+
+/// Returns the totals of the counters among `entries`, and the names of those that have a window.
+async fn read_totals(node: &Node<'_>, entries: &[(usize, Entry)]) -> Result<(Totals, HashSet<String>), String> {
+    let names = entries.iter().filter_map(|(_, entry)| match entry {
+        Entry::Counter { name, .. } => name.as_deref(),
+        Entry::Window { name, .. } => Some(name),
+        Entry::Key { .. } | Entry::Element { .. } | Entry::Typed { .. } => None,
+    });
+    let names: HashSet<&str> = names.collect();
     let value = |entry: &Value| total(&entry["value"]).unwrap_or_default();
-    let mut totals = Totals::from([(None, value(&node.json("/counter").await?))]);
-    let named =
-        if has_list(node, "/counters").await? { items(node, "/counters", "entries").await? } else { Vec::new() };
-    totals.extend(named.iter().map(|entry| (Some(plain(&entry["counter"])), value(entry))));
-    let windows = named.iter().filter(|entry| entry["remaining_ms"].is_u64()).map(|entry| plain(&entry["counter"]));
-    Ok((totals, windows.collect()))
+    let (mut totals, mut windows) = (Totals::from([(None, value(&node.json("/counter").await?))]), HashSet::new());
+    if !names.is_empty() && has_list(node, "/counters").await.map_err(|failure| failure.why)? {
+        let mut pages = Pages::new(node, "/counters", "entries");
+        while let Some(page) = pages.next().await? {
+            let named = page.iter().map(|entry| (plain(&entry["counter"]), entry));
+            for (name, entry) in named.filter(|(name, _)| names.contains(&**name)) {
+                windows.extend(entry["remaining_ms"].is_u64().then(|| name.clone()));
+                totals.insert(Some(name), value(entry));
+            }
+        }
+    }
+    Ok((totals, windows))
 }
 
 /// The amount to add to a counter whose backup value is `saved`. Additions since the backup are kept, and a second
@@ -70,31 +88,31 @@ fn is_for_import(entry: &Entry) -> bool {
     }
 }
 
-/// The lines of `/import` that restore a typed key. A large hash or set takes several.
-fn typed_lines(fields: &Map<String, Value>, ttl_ms: Option<u64>) -> Vec<Value> {
-    let head = fields.iter().filter(|(name, _)| *name != "entries").map(|(name, value)| (name.clone(), value.clone()));
-    let mut head: Value = head.collect();
-    head["ttl_ms"] = ttl_ms.into();
-    let Some(mut entries) = fields.get("entries").and_then(Value::as_array).map(Vec::as_slice) else {
-        return vec![head];
-    };
-    let mut lines = Vec::new();
-    while !entries.is_empty() {
-        let mut bytes = 0;
-        let fits = |entry: &&Value| {
-            let before = bytes;
+/// Splits the entries of a hash or set into lines of `/import`, each with the fields of `head`.
+fn parts(
+    head: Value,
+    mut entries: impl Iterator<Item = Result<Value, String>>,
+) -> impl Iterator<Item = Result<Value, String>> {
+    let mut appends = false;
+    iter::from_fn(move || {
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        while part.len() < BATCH_SIZE
+            && bytes <= BATCH_BYTES
+            && let Some(entry) = entries.next()
+        {
+            let Ok(entry) = entry else { return Some(entry) };
             bytes += entry.to_string().len();
-            before <= BATCH_BYTES
-        };
-        let (part, rest) = entries.split_at(entries.iter().take(BATCH_SIZE).take_while(fits).count());
-        let mut line = head.clone();
-        (line["entries"], line["append"], entries) = (part.into(), (!lines.is_empty()).into(), rest);
-        lines.push(line);
-    }
-    lines
+            part.push(entry);
+        }
+        (!part.is_empty()).then(|| {
+            let mut line = head.clone();
+            (line["entries"], line["append"]) = (part.into(), std::mem::replace(&mut appends, true).into());
+            Ok(line)
+        })
+    })
 }
 
-/// The lines of `/import` that restore an entry, or why there are none.
+/// The lines of `/import` that restore an entry, or why there are none. A hash or set still lacks its entries.
 fn import_lines(
     entry: &Entry,
     totals: &mut Totals,
@@ -106,8 +124,10 @@ fn import_lines(
             let ttl_ms = remaining_ms(*ttl_s, *expires_at_ms, now_ms)?;
             Ok(vec![json!({"type": "string", "name": key, "value": value, "ttl_ms": ttl_ms})])
         }
-        Entry::Typed { line, ttl_s, expires_at_ms } => {
-            Ok(typed_lines(line, remaining_ms(*ttl_s, *expires_at_ms, now_ms)?))
+        Entry::Typed { line, ttl_s, expires_at_ms, .. } => {
+            let mut line = Value::from(line.clone());
+            line["ttl_ms"] = remaining_ms(*ttl_s, *expires_at_ms, now_ms)?.into();
+            Ok(vec![line])
         }
         Entry::Window { name, total, expiring, ttl_s, expires_at_ms } => {
             let line = |delta: i64, ttl_ms| json!({"type": "counter", "name": name, "value": delta, "ttl_ms": ttl_ms});
@@ -154,78 +174,139 @@ fn request(entry: &Entry, totals: &mut Totals, now_ms: u64) -> Result<Value, Out
     })
 }
 
-/// Formats ascending numbers as `2, 5-9`.
-fn ranges(numbers: &[usize]) -> String {
-    let range = |run: &[usize]| match run {
-        [first, .., last] => format!("{first}-{last}"),
-        _ => run.iter().map(usize::to_string).collect(),
+/// Formats disjoint ranges in ascending order, as `2, 5-9`.
+fn format_ranges(mut ranges: Vec<Range<usize>>) -> String {
+    ranges.sort_unstable_by_key(|range| range.start);
+    let format = |run: &[Range<usize>]| match (run[0].start, run[run.len() - 1].end - 1) {
+        (first, last) if first < last => format!("{first}-{last}"),
+        (only, _) => only.to_string(),
     };
-    numbers.chunk_by(|one, next| one + 1 == *next).map(range).collect::<Vec<_>>().join(", ")
+    ranges.chunk_by(|one, next| one.end == next.start).map(format).collect::<Vec<_>>().join(", ")
 }
 
-/// The output of a successful import, or else the fate of every entry.
-fn report(writer: &Writer<'_>, unit: &str) -> Result<String, String> {
-    let (written, expired, all) =
-        (writer.count(&Outcome::Written), writer.count(&Outcome::Expired), writer.outcomes.len());
-    if written + expired == all {
+/// The output of a successful import of `all` entries, or else the fate of every entry that failed.
+fn report(outcomes: Outcomes, all: usize, unit: &str) -> Result<String, String> {
+    let (written, expired, unread) = (outcomes.written, outcomes.expired, all.saturating_sub(outcomes.count()));
+    if outcomes.failures.is_empty() && unread == 0 {
         let skipped = if expired > 0 { format!("; expired keys skipped: {expired}") } else { String::new() };
         return Ok(format!("ok: {written} {unit}s{skipped}\n"));
     }
     let mut text = format!("{written} of {all} {unit}s were written. Importing again is safe. The others:");
-    for (outcome, numbers) in writer.exceptions() {
+    for (count, fate) in [(expired, "expired, skipped"), (unread, "not written: the input could not be read again")] {
+        if count > 0 {
+            text += &format!("\n  {count} of them: {fate}");
+        }
+    }
+    for (outcome, ranges) in outcomes.failures {
         let fate = match outcome {
             Outcome::NotWritten(why) => format!("not written: {why}"),
             Outcome::Unknown(why) => format!("may have been written: {why}"),
             Outcome::Partial(why) => format!("may have been written in part: {why}"),
-            Outcome::Expired | Outcome::Written => "expired, skipped".into(),
+            Outcome::Expired | Outcome::Written => continue,
         };
-        text += &format!("\n  {unit}{} {}: {fate}", if numbers.len() > 1 { "s" } else { "" }, ranges(&numbers));
+        let plural = if ranges.iter().map(Range::len).sum::<usize>() > 1 { "s" } else { "" };
+        text += &format!("\n  {unit}{plural} {}: {fate}", format_ranges(ranges));
     }
     Err(text)
 }
 
+/// Writes the entries of a backup to a node.
+struct Importer<'a> {
+    node: &'a Node<'a>,
+    backup: &'a Backup,
+    writer: Writer<'a>,
+    /// Whether the node has the endpoint `/import`.
+    has_import: bool,
+    /// The state of the counters in the current group, including what this import has added.
+    totals: Totals,
+    windows: HashSet<String>,
+    /// `Some(None)` if the node has rejected the claim.
+    lock: Option<Option<Lock<'a>>>,
+}
+
+impl Importer<'_> {
+    async fn write(&mut self, number: usize, entry: &Entry) {
+        if !self.has_import || !is_for_import(entry) {
+            return match request(entry, &mut self.totals, now_ms()) {
+                Ok(body) => self.writer.send(number, body).await,
+                Err(outcome) => self.writer.outcomes.record(number, outcome),
+            };
+        }
+        match (import_lines(entry, &mut self.totals, &mut self.windows, now_ms()), entry) {
+            (Ok(mut head), Entry::Typed { entries: Some(entries), .. }) => {
+                self.writer.import(number, parts(head.remove(0), self.backup.items(*entries))).await;
+            }
+            (Ok(lines), _) => self.writer.import(number, lines.into_iter().map(Ok)).await,
+            (Err(outcome), _) => self.writer.outcomes.record(number, outcome),
+        }
+    }
+
+    /// Reads the totals of a group of counters, under the lock if the group adds to any.
+    async fn prepare(&mut self, group: &[(usize, Entry)]) -> Result<(), String> {
+        (self.totals, self.windows) = read_totals(self.node, group).await?;
+        let adds = |(_, entry): &(usize, Entry)| match entry {
+            Entry::Counter { name, total } => missing(*total, self.totals.get(name).copied().unwrap_or_default()) != 0,
+            _ => true,
+        };
+        if self.lock.is_none() && group.iter().any(adds) {
+            self.lock = Some(Lock::acquire(self.node).await?);
+            (self.totals, self.windows) = read_totals(self.node, group).await?;
+        }
+        Ok(())
+    }
+
+    /// Restores all counters. After an error, nothing was changed.
+    async fn write_counters(&mut self) -> Result<(), String> {
+        let entries = self.backup.entries().map_while(Result::ok);
+        let mut counters = entries.filter(|(_, entry)| entry.is_counter()).take(self.backup.counters);
+        loop {
+            let group: Vec<_> = counters.by_ref().take(COUNTER_GROUP_SIZE).collect();
+            if group.is_empty() {
+                return Ok(());
+            }
+            if self.writer.failure.is_none() {
+                match self.prepare(&group).await {
+                    Err(why) if self.writer.outcomes.count() == 0 => return Err(why),
+                    prepared => self.writer.failure = prepared.err(),
+                }
+            }
+            for (number, entry) in &group {
+                self.write(*number, entry).await;
+            }
+            // A later group may name the same counter, and must read its new total.
+            self.writer.flush().await;
+        }
+    }
+}
+
 /// Imports a backup from stdin, and returns the text to print.
+///
+/// The input is read three times: to verify it before anything is written, for the counters, and for the other entries.
+/// Counters go first, so that the lock is held briefly.
 pub(super) async fn import(node: &Node<'_>, wait: Wait, verifies: bool) -> Result<String, Failure> {
     let unchanged = |why: String| format!("{why}. Nothing was changed");
     if io::stdin().is_terminal() {
         warn("reading the backup from the terminal; use `ctl import < FILE` for a file");
     }
-    let mut bytes = Vec::new();
-    io::stdin().read_to_end(&mut bytes).map_err(|error| unchanged(format!("standard input: {error}")))?;
-    let backup = formats::parse(&bytes, verifies).map_err(unchanged)?;
-    drop(bytes);
-    backup.warnings.iter().for_each(|warning| warn(warning));
+    let input = Spool::of_stdin().map_err(|error| unchanged(format!("standard input: {error}")))?;
+    let backup = &Backup::open(input, verifies).map_err(unchanged)?;
+    backup.warning.iter().for_each(|warning| warn(warning));
     wait.until_caught_up(node).await.map_err(unchanged)?;
 
-    let mut writer = Writer::new(node, backup.entries.len()).await.map_err(unchanged)?;
+    let writer = Writer::new(node, backup.len).await.map_err(unchanged)?;
     let has_import = node.supports(Method::POST, "/import").await.map_err(unchanged)?;
-    let (mut totals, mut windows) = read_totals(node).await.map_err(|failure| unchanged(failure.why))?;
-    let adds = |(_, entry): &(usize, Entry)| match entry {
-        Entry::Counter { name, total } => missing(*total, totals.get(name).copied().unwrap_or_default()) != 0,
-        Entry::Window { .. } => true,
-        _ => false,
-    };
-    let lock = if backup.entries.iter().any(adds) { Lock::acquire(node).await.map_err(unchanged)? } else { None };
-    if lock.is_some() {
-        (totals, windows) = read_totals(node).await.map_err(|failure| unchanged(failure.why))?;
-    }
-    // Counters go first, so that the lock is held briefly.
-    let (counters, others): (Vec<_>, Vec<_>) =
-        backup.entries.iter().partition(|(_, entry)| matches!(entry, Entry::Counter { .. } | Entry::Window { .. }));
-    let mut send = async |entries: Vec<&(usize, Entry)>| {
-        let (typed, plain): (Vec<_>, Vec<_>) =
-            entries.into_iter().partition(|(_, entry)| has_import && is_for_import(entry));
-        writer.send(plain.into_iter().map(|(number, entry)| (*number, request(entry, &mut totals, now_ms())))).await;
-        let lines =
-            |(number, entry): &(usize, Entry)| (*number, import_lines(entry, &mut totals, &mut windows, now_ms()));
-        writer.import(typed.into_iter().map(lines)).await;
-    };
-    send(counters).await;
-    if let Some(lock) = lock {
+    let (totals, windows) = Default::default();
+    let mut importer = Importer { node, backup, writer, has_import, totals, windows, lock: None };
+    let written = importer.write_counters().await;
+    if let Some(lock) = importer.lock.take().flatten() {
         lock.release().await;
     }
-    send(others).await;
-    Ok(report(&writer, backup.unit)?)
+    written.map_err(unchanged)?;
+    for (number, entry) in backup.entries().map_while(Result::ok).filter(|(_, entry)| !entry.is_counter()) {
+        importer.write(number, &entry).await;
+    }
+    importer.writer.flush().await;
+    Ok(report(importer.writer.outcomes, backup.len, backup.unit())?)
 }
 
 #[cfg(test)]
@@ -243,6 +324,22 @@ mod tests {
         }
         let huge = Entry::Counter { name: None, total: i64::MAX.into() };
         assert!(matches!(request(&huge, &mut Totals::from([(None, -1)]), 0), Err(Outcome::NotWritten(_))));
+    }
+
+    #[test]
+    fn the_report_sorts_failed_lines_and_accounts_for_all_others() {
+        let mut outcomes = Outcomes::default();
+        [7, 3, 4, 2].into_iter().for_each(|number| outcomes.record(number, Outcome::NotWritten("full".into())));
+        outcomes.record(1, Outcome::Written);
+        outcomes.record(5, Outcome::Expired);
+        let error = report(outcomes, 8, "line").unwrap_err();
+        let expected = [
+            "1 of 8 lines were written. Importing again is safe. The others:",
+            "  1 of them: expired, skipped",
+            "  2 of them: not written: the input could not be read again",
+            "  lines 2-4, 7: not written: full",
+        ];
+        assert_eq!(error.lines().collect::<Vec<_>>(), expected);
     }
 
     #[test]

@@ -12,33 +12,41 @@ use super::failure::{Done, Failure};
 use super::progress::warn;
 use super::show::plain;
 
-/// Entries per page.
-const PAGE_SIZE: usize = 10_000;
+/// Entries per page. An entry can be a hash with 64 fields.
+const PAGE_SIZE: usize = 1_000;
 
-/// Passes each page of a list to `take`. `name` is the field that has the items.
-pub(super) async fn pages(
-    node: &Node<'_>,
-    path: &str,
-    name: &str,
-    mut take: impl FnMut(Vec<Value>),
-) -> Result<(), String> {
-    let mut from = String::new();
-    let sign = if path.contains('?') { '&' } else { '?' };
-    loop {
+/// A list that is fetched one page at a time.
+pub(super) struct Pages<'a> {
+    node: &'a Node<'a>,
+    path: &'a str,
+    name: &'a str,
+    /// The parameter that selects the next page, or `None` after the last page.
+    from: Option<String>,
+}
+
+impl<'a> Pages<'a> {
+    /// `name` is the field that has the items.
+    pub(super) fn new(node: &'a Node<'a>, path: &'a str, name: &'a str) -> Self {
+        Self { node, path, name, from: Some(String::new()) }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<Value>>, String> {
+        let Self { node, path, name, from: Some(from) } = self else { return Ok(None) };
+        let sign = if path.contains('?') { '&' } else { '?' };
         let mut page = node.json(&format!("{path}{sign}limit={PAGE_SIZE}{from}")).await?;
-        let items = page.get_mut(name).and_then(Value::as_array_mut);
-        take(std::mem::take(items.ok_or_else(|| format!("the response of {path} has no list {name:?}"))?));
-        if page["next"].is_null() {
-            return Ok(());
-        }
-        from = format!("&from={}", plain(&page["next"]));
+        let items = page.get_mut(*name).and_then(Value::as_array_mut);
+        let items = std::mem::take(items.ok_or_else(|| format!("the response of {path} has no list {name:?}"))?);
+        self.from = (!page["next"].is_null()).then(|| format!("&from={}", plain(&page["next"])));
+        Ok(Some(items))
     }
 }
 
 /// Fetches all pages of a list.
 pub(super) async fn items(node: &Node<'_>, path: &str, name: &str) -> Result<Vec<Value>, String> {
-    let mut items = Vec::new();
-    pages(node, path, name, |page| items.extend(page)).await?;
+    let (mut pages, mut items) = (Pages::new(node, path, name), Vec::new());
+    while let Some(page) = pages.next().await? {
+        items.extend(page);
+    }
     Ok(items)
 }
 
@@ -86,10 +94,13 @@ pub(super) async fn delete(node: &Node<'_>, prefix: &str, database: Option<u8>) 
     let database = database.unwrap_or(0);
     let (plain, others): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| database == 0 && entry["key"].is_string());
     let mut writer = Writer::new(node, plain.len()).await?;
-    writer.send(plain.iter().map(|entry| Ok(json!({"type": "kv_delete", "key": entry["key"]}))).enumerate()).await;
+    for (number, entry) in plain.iter().enumerate() {
+        writer.send(number, json!({"type": "kv_delete", "key": entry["key"]})).await;
+    }
+    writer.flush().await;
     let failed = |why: &str, done: usize| format!("{why}. {done} of {} deletions are confirmed", entries.len());
-    if let Some(Outcome::NotWritten(why) | Outcome::Unknown(why)) = writer.exceptions().into_keys().next() {
-        return Err(failed(why, writer.count(&Outcome::Written)));
+    if let Some(Outcome::NotWritten(why) | Outcome::Unknown(why)) = writer.outcomes.failures.keys().next() {
+        return Err(failed(why, writer.outcomes.written));
     }
     for (entry, done) in others.into_iter().zip(plain.len()..) {
         let deleted = node.ask(Method::DELETE, &path_of(entry, database), String::new()).await;

@@ -13,7 +13,9 @@ mod named;
 mod options;
 mod output;
 mod progress;
+mod scanner;
 mod show;
+mod spool;
 mod tls;
 mod typed;
 mod watch;
@@ -281,7 +283,10 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
             let path = address(key.as_deref().unwrap_or_default(), *of, &[("members", copies.members.as_deref())]);
             (Method::DELETE, path, String::new())
         }
-        What::Export(wait) => return Ok((export::export(&node, *wait).await?, true)),
+        What::Export(wait) => {
+            export::export(&node, *wait).await?;
+            return Ok((String::new(), true));
+        }
         What::Import { wait, no_verify } => return Ok((import::import(&node, *wait, !no_verify).await?, true)),
         What::Usage { prefix, limit } => {
             let prefix = utf8_percent_encode(prefix.as_deref().unwrap_or_default(), NON_ALPHANUMERIC);

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
 
@@ -57,6 +57,45 @@ fn a_backup_restores_empty_names_and_deadlines_and_a_truncated_one_writes_nothin
     assert!(ctl(&other, &["export"]).starts_with(head));
     assert_eq!(ctl(&other, &["sets", "remove", "", "--all"]), "ok\n");
     assert_eq!(other.json("/sets")["count"], 0);
+}
+
+/// Runs a shell command in which `ctl` has 20 MiB of data memory, and no temporary directory except a data directory.
+fn with_little_memory(node: &Node, folder: &Folder, script: &str) -> String {
+    let script = format!(r#"ulimit -d 20480 && ctl() {{ "$0" ctl "$@"; }} && {script}"#);
+    let mut command = Command::new("sh");
+    command.args(["-c", &script, env!("CARGO_BIN_EXE_rumormill-net")]).current_dir(folder.at(""));
+    command.env("RUMORMILL_CTL", node.http.to_string()).env_remove("RUMORMILL_TOKEN");
+    let done = command.env("TMPDIR", folder.at("missing")).env("RUMORMILL_DATA_DIR", folder.at("")).output().unwrap();
+    assert!(done.status.success() && done.stderr.is_empty(), "{script}: {done:?}");
+    String::from_utf8(done.stdout).unwrap()
+}
+
+#[test]
+fn a_backup_that_is_larger_than_the_memory_of_ctl_is_imported_and_exported() {
+    // Pages end at a size that follows the budget.
+    let (node, folder) = (Node::start("n1", &["--max-memory", "128MiB"]), Folder::new("large-backup"));
+    let entries: Vec<_> = (0..2_500).map(|at| json!({"field": format!("{at:04}"), "value": "v".repeat(900)})).collect();
+    let mut lines = vec![json!({"counter": null, "value": 0, "export_format": 1})];
+    lines.extend((0..22_000).map(|at| json!({"key": format!("{at:05}"), "value": "v".repeat(900)})));
+    lines.push(json!({"type": "hash", "db": 0, "name": "wide", "entries": entries, "export_lines": 22_002}));
+    let backup: String = lines.iter().map(|line| format!("{line}\n")).collect();
+    assert!(backup.len() > 20 << 20);
+    fs::write(folder.at("backup"), &backup).unwrap();
+    assert_eq!(with_little_memory(&node, &folder, "cat backup | ctl import"), "ok: 22002 lines\n");
+    assert!(with_little_memory(&node, &folder, "ctl export") == backup);
+    assert_eq!(fs::read_dir(folder.at("")).unwrap().count(), 1, "no temporary file remains");
+}
+
+#[test]
+fn a_counter_that_a_file_repeats_much_later_counts_once() {
+    let (node, folder) = (Node::start("n1", &[]), Folder::new("counter-groups"));
+    let counter = "{\"counter\":\"a\",\"value\":7}\n";
+    // Expired windows fill the first group of counters without a request each.
+    let filler = "{\"counter\":\"b\",\"value\":1,\"expiring_value\":1,\"expires_at_ms\":1}\n".repeat(20_000);
+    fs::write(folder.at("backup"), format!("skipped\n{counter}{filler}{counter}")).unwrap();
+    let said = with_little_memory(&node, &folder, "{ read -r line && ctl import --no-verify; } < backup");
+    assert_eq!(said, "ok: 2 lines; expired keys skipped: 20000\n");
+    assert_eq!(node.ask("GET", "/counters/a", "").1, "7");
 }
 
 #[test]
