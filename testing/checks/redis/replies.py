@@ -1,0 +1,94 @@
+"""Reads RESP2 and RESP3 replies with their types, and decides whether two replies are equivalent."""
+
+import socket
+from typing import Any, NamedTuple
+
+from commands import FAR_FUTURE_S, Command
+
+TIMEOUT_S = 60
+SCAN_PAGES_MAX = 1000
+# Replies that Redis returns in no defined order, with the number of elements that belong together.
+ITEM_WIDTHS = {b"KEYS": 1, b"HKEYS": 1, b"HVALS": 1, b"SMEMBERS": 1, b"HGETALL": 2}
+# The position of the cursor in a scan, and the number of elements that belong together.
+SCAN_FORMS = {b"SCAN": (1, 1), b"SSCAN": (2, 1), b"HSCAN": (2, 2)}
+# Replies that depend on the clock, with their units per second.
+TIME_UNITS = {b"TTL": 1, b"EXPIRETIME": 1, b"PTTL": 1000, b"PEXPIRETIME": 1000}
+
+
+class Reply(NamedTuple):
+    # The type byte of the protocol.
+    kind: str
+    # Bytes, or a list of replies.
+    content: Any
+
+
+def items(elements: list[Reply], width: int) -> list[tuple[Reply, ...]]:
+    return sorted(tuple(elements[at : at + width]) for at in range(0, len(elements), width))
+
+
+class Connection:
+    def __init__(self, port: int) -> None:
+        self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.reader = self.socket.makefile("rb")
+
+    def close(self) -> None:
+        self.reader.close()
+        self.socket.close()
+
+    def read(self) -> Reply:
+        line = self.reader.readline()
+        if not line.endswith(b"\r\n"):
+            raise ConnectionError("the server closed the connection")
+        kind, text = chr(line[0]), line[1:-2]
+        if kind in "$=" and text != b"-1":
+            return Reply(kind, self.reader.read(int(text) + 2)[:-2])
+        if kind in "*~%" and text != b"-1":
+            return Reply(kind, [self.read() for _ in range(int(text) * (2 if kind == "%" else 1))])
+        return Reply(kind, text)
+
+    def pipeline(self, commands: list[Command]) -> list[Reply]:
+        request = bytearray()
+        for command in commands:
+            request += b"*%d\r\n" % len(command) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in command)
+        self.socket.sendall(request)
+        return [self.read() for _ in commands]
+
+    def scan(self, command: Command) -> Reply:
+        """Returns a whole iteration as one sorted reply. A scan may repeat an item, so duplicates are dropped."""
+        command, (cursor_at, width) = list(command), SCAN_FORMS[command[0]]
+        found: set[tuple[Reply, ...]] = set()
+        for _ in range(SCAN_PAGES_MAX):
+            [reply] = self.pipeline([command])
+            if reply.kind != "*":
+                return reply
+            cursor, page = reply.content
+            found.update(items(page.content, width))
+            if cursor.content == b"0":
+                return Reply("*", sorted(found))
+            command[cursor_at] = cursor.content
+        raise ConnectionError(f"the scan has more than {SCAN_PAGES_MAX} pages")
+
+    def run(self, commands: list[Command]) -> list[Reply]:
+        return [self.scan(commands[0])] if commands[0][0] in SCAN_FORMS else self.pipeline(commands)
+
+
+def is_equivalent(name: bytes, expected: Reply, actual: Reply, queued: list[bytes], elapsed_s: float) -> bool:
+    """`queued` names the commands of the transaction. Times may differ by `elapsed_s`, the age of the oldest key."""
+    if expected == actual:
+        return True
+    if expected.kind != actual.kind:
+        return False
+    if isinstance(expected.content, list) and isinstance(actual.content, list):
+        if name == b"EXEC":
+            replies = zip(queued, expected.content, actual.content, strict=True)
+            is_complete = len(queued) == len(expected.content) == len(actual.content)
+            return is_complete and all(is_equivalent(*each, [], elapsed_s) for each in replies)
+        if width := ITEM_WIDTHS.get(name):
+            return items(expected.content, width) == items(actual.content, width)
+    if expected.kind == ":" and (units := TIME_UNITS.get(name)):
+        one, other = int(expected.content), int(actual.content)
+        was_absolute = name.endswith(b"EXPIRETIME") and one >= FAR_FUTURE_S * units
+        # Each server rounds once.
+        return min(one, other) >= 0 and not was_absolute and abs(one - other) <= elapsed_s * units + 2
+    return False

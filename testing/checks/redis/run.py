@@ -1,0 +1,103 @@
+#!/usr/bin/env python3
+"""Sends the same random commands to a node and to Debian's redis-server, and compares the replies and error texts.
+
+    testing/checks/redis/run.py                       the seeds of the gate
+    testing/checks/redis/run.py --seeds 500           the campaign
+    testing/checks/redis/run.py --first 7 --seeds 1   repeats one seed
+
+Even seeds use RESP2 and odd seeds RESP3. Every fifth seed uses a node with a data directory. The script starts all
+servers itself. commands.py explains how to add a command.
+"""
+
+import argparse
+import re
+import shutil
+import sys
+import time
+from contextlib import closing
+from pathlib import Path
+
+from commands import Command, Generator, covered_commands
+from replies import Connection, Reply, is_equivalent
+
+ROOT = Path(__file__).resolve().parents[3]
+sys.path.append(str(ROOT / "testing/campaigns/comparison/redis"))
+from servers import REDIS, RUMORMILL, Product, run_server  # type: ignore[import-not-found]  # noqa: E402
+
+STEPS_PER_SEED = 300
+COMMANDS_SHOWN = 12
+# Rows of the command table in docs/redis.md whose replies describe the server, or which need a script.
+UNCOMPARED_ROWS = ("connection", "partly", "with `--redis-scripts`")
+
+
+def documented_commands() -> set[str]:
+    page = (ROOT / "docs/redis.md").read_text()
+    table = page.partition("| group | commands |\n")[2].partition("\n\n")[0]
+    rows = [row for row in table.splitlines() if not row.removeprefix("| ").startswith(UNCOMPARED_ROWS)]
+    return set(re.findall(r"`([A-Z]+)\b", "\n".join(rows)))
+
+
+def difference(seed: int, sent: list[Command], expected: Reply, actual: Reply) -> str:
+    last = ("  " + " ".join(repr(word[:30])[1:] for word in command) for command in sent[-COMMANDS_SHOWN:])
+    heading = f"seed {seed} differs at command {len(sent)}, the last of these:"
+    return "\n".join([heading, *last, f"Redis:     {expected!r:.400}", f"rumormill: {actual!r:.400}"])
+
+
+def compare(seed: int, redis: Connection, node: Connection) -> int:
+    """Returns the number of commands, or exits at the first difference."""
+    for connection in (redis, node):
+        replies = connection.pipeline([[b"FLUSHALL"], [b"HELLO", b"%d" % (2 + seed % 2)]])
+        if any(reply.kind == "-" for reply in replies):
+            sys.exit(f"seed {seed}: the setup failed: {replies}")
+    began = time.monotonic()
+    sent: list[Command] = []
+    for step in Generator(seed).steps(STEPS_PER_SEED):
+        queued: list[bytes] = []
+        for command, expected, actual in zip(
+            step.commands, redis.run(step.commands), node.run(step.commands), strict=True
+        ):
+            sent.append(command)
+            if not is_equivalent(command[0], expected, actual, queued, time.monotonic() - began):
+                sys.exit(difference(seed, sent, expected, actual))
+            if expected == Reply("+", b"QUEUED"):
+                queued.append(command[0])
+        if step.pause_s:
+            time.sleep(step.pause_s)
+    return len(sent)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seeds", type=int, default=20, help="the number of seeds (default: %(default)s)")
+    parser.add_argument("--first", type=int, default=0, help="the first seed")
+    parser.add_argument("--program", type=Path, default=ROOT / "target/debug/rumormill-net")
+    options = parser.parse_args()
+    if not shutil.which("redis-server") or not options.program.is_file():
+        parser.error(f"this check needs redis-server and {options.program}")
+    documented = documented_commands()
+    if not documented:
+        sys.exit("docs/redis.md has no table of commands")
+    if missing := documented - covered_commands():
+        sys.exit(f"commands.py has no template for {', '.join(sorted(missing))}, which docs/redis.md lists")
+    rumormill = Product(RUMORMILL, str(options.program.resolve()), ("--redis-local-nx", "*"))
+    commands = 0
+    with (
+        run_server(Product(REDIS, "redis-server")) as redis,
+        run_server(rumormill) as diskless,
+        run_server(rumormill, is_durable=True) as durable,
+    ):
+        for seed in range(options.first, options.first + options.seeds):
+            node = durable if seed % 5 == 4 else diskless
+            try:
+                with (
+                    closing(Connection(redis.port)) as one,
+                    closing(Connection(node.port)) as two,
+                ):
+                    commands += compare(seed, one, two)
+            except OSError as error:
+                sys.exit(f"seed {seed}: {error}")
+    print(f"{options.seeds} seeds: a node and Redis gave equivalent replies to {commands} commands")
+
+
+if __name__ == "__main__":
+    main()
