@@ -119,6 +119,11 @@ impl<S: Storage> Relay<S> {
         if self.flush.count < FLUSHES_PER_TURN || self.watch.suspects > 0 || self.turn == u32::MAX {
             return;
         }
+        // The next relay assumes that all peers were sent what the first message of the new turn shows. That holds only
+        // for a flush.
+        if !self.delivery(self.of_rank(1)).flushed {
+            return;
+        }
         self.turn += 1;
         reached(Rare::RankHandedOn, true);
         self.rotated = true;

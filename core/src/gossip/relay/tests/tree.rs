@@ -319,6 +319,17 @@ fn a_root_rotates_the_relay_role_after_many_flushes() {
 }
 
 #[test]
+fn a_root_rotates_only_with_a_flush_to_the_next_relay() {
+    let mut bench = bench(3, 0, &[]);
+    bench.policy.flush.count = FLUSHES_PER_TURN;
+    bench.write();
+    bench.shows(1, 0, 1);
+    assert_eq!((receivers(&run_with(&mut bench, &[1, 2], T)), bench.policy.turn), (std::vec![2], 0));
+    bench.write();
+    assert_eq!((receivers(&bench.run(10)), bench.policy.turn), (std::vec![1, 2], 1));
+}
+
+#[test]
 fn a_message_from_before_the_rotation_does_not_make_its_sender_a_child() {
     let mut bench = bench(3, 0, &[]);
     for _ in 0..FLUSHES_PER_TURN {
