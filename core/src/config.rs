@@ -126,6 +126,9 @@ pub struct Options {
     /// Whether the flush interval of strategy `relay` adapts to the round-trip time, the number of members and the
     /// load, within 2.5 to 100 ms; false by default. [`Config::gossip_interval_ms`] and the `configure` request take
     /// precedence.
+    ///
+    /// With this option or [`Options::fast_transfers`], `relay` on heap storage also routes changes around failed links,
+    /// at the cost of more messages while a member is unreachable.
     pub adaptive_interval: bool,
     /// Whether a tombstone is retained until its event has been polled; false by default. Otherwise a deletion produces
     /// no event if it reaches all members before the driver polls.

@@ -11,9 +11,10 @@
 //!   to. After that, no node sends anything. A new incarnation keeps polling peers until it has converged.
 //!
 //! `tree` implements fault-free operation, `watch` failure handling, and `quiet` quiescence. `sites` adds a relay per
-//! site.
+//! site, and `mesh` routes changes around failed links.
 
 mod delivery;
+mod mesh;
 mod pace;
 mod quiet;
 mod sites;
@@ -37,6 +38,7 @@ use crate::storage::{Limits, Part as _, Storage};
 use crate::time::Instant;
 
 use delivery::{Delivery, NEVER, RttEstimator, after, since};
+use mesh::Mesh;
 use sites::Sites;
 use snapshots::Snapshots;
 
@@ -80,6 +82,7 @@ pub(super) struct Relay<S: Storage> {
     watch: Watch,
     quiet: Quiet,
     sites: Option<S::Chosen<Sites<S>>>,
+    mesh: Option<S::Chosen<Mesh<S>>>,
     /// The RTT estimate across all peers, used for peers without samples of their own.
     path: RttEstimator,
     /// When [`Relay::poll`] must run to handle an event.
@@ -196,6 +199,7 @@ impl<S: Storage> Relay<S> {
             },
             quiet: Quiet { last_change: Instant::ZERO, stable: false, tell: false, ask_at: NEVER, ask_pause_us: 0 },
             sites: S::Chosen::new(Sites::new(node_capacity(nodes, limits))),
+            mesh: S::Chosen::new(Mesh::new(node_capacity(nodes, limits), me)),
             path: RttEstimator::default(),
             poll_at: NEVER,
             deliveries_at: NEVER,
@@ -437,6 +441,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         // Choose the relay first, because the `stable` flag is accepted only from the relay.
         self.choose_relay(shared, now);
         self.handle_data(&observed, now);
+        self.handle_mesh(&observed);
         self.handle_stable(shared, &observed);
         self.handle_gaps(shared, &observed, rows, now);
         self.handle_reply_request(shared, &observed, now);
@@ -481,7 +486,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
             self.probe(shared, now);
         }
         if self.watch.digest_at <= now {
-            self.random_digest(shared, now);
+            if self.has_mesh(shared) { self.poll_mesh(shared, rows, now) } else { self.random_digest(shared, now) }
         }
         if self.quiet.ask_at <= now {
             self.request_agreement(shared, now);

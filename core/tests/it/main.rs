@@ -4,6 +4,7 @@
 
 mod attacks;
 mod bounds;
+mod broken_links;
 mod clocks;
 mod clone;
 mod compact;

@@ -78,6 +78,8 @@ impl<S: Storage> Relay<S> {
         let elsewhere = observed.far_behind && shared.source(now).is_some_and(|source| source != from);
         // The part that this node has requested may have arrived from another peer first.
         let may_skip_part = shared.fast_transfers.is_some() && !shared.refuses(now);
+        // Most alerts reach nodes that the relay serves, and show only entries that are in flight.
+        let alert_wait_us = if self.is_alert(shared, observed) { self.mesh_interval_us() / 4 } else { 0 };
         let delivery = self.delivery_mut(from);
         delivery.unknown = observed.unknown;
         if observed.news {
@@ -101,7 +103,7 @@ impl<S: Storage> Relay<S> {
             let wait_us = if observed.full && !elsewhere {
                 if path.var_us() > JITTER_THRESHOLD_US { 4 * path.var_us() } else { 0 }
             } else if told || observed.control.is_some_and(|control| control.random) {
-                0
+                alert_wait_us
             } else {
                 // The missing entries may still arrive from the relay.
                 ack_timeout_us
@@ -120,7 +122,7 @@ impl<S: Storage> Relay<S> {
         let from = observed.from;
         let path = self.path(from);
         let may_send_entries = shared.peers.may_send_entries(from, now) || !self.keeps(Rule::Window);
-        let random = observed.control.is_some_and(|control| control.random);
+        let random = observed.control.is_some_and(|control| control.random) && !self.is_alert(shared, observed);
         let delivery = self.delivery(from);
         // The peer detected the gap from a message that has already arrived, so only an earlier response still in
         // flight can fill it. If that response was truncated, the peer requests the next part.
@@ -201,7 +203,8 @@ impl<S: Storage> Relay<S> {
             return;
         }
         // While there is traffic, entries travel in the regular uplinks and flushes.
-        let quiet = since(now, self.quiet.last_change) > self.ack_timeout_us();
+        // The sender of an alert pulls what it is missing, because it has polled many peers.
+        let quiet = since(now, self.quiet.last_change) > self.ack_timeout_us() && !self.is_alert(shared, observed);
         let in_flight = self.delivery(observed.from).in_flight(self.path(observed.from), now);
         if quiet && !observed.equal && !in_flight && self.retransmit(observed.from, now) {
             Self::write_full(shared, observed.from, Want::Nothing);
@@ -255,23 +258,31 @@ impl<S: Storage> Relay<S> {
             }
         }
         if self.delivery(peer).gap_due <= now {
-            let vector = shared.peers.vector(peer).unwrap_or(&[]);
-            let behind =
-                rows.awake(false).any(|(id, row)| vector.get(id.at()).is_some_and(|theirs| *theirs > row.frontier));
-            if behind || self.delivery(peer).unknown {
-                self.ask_for_gap(shared, peer, now);
-            } else {
+            if !self.is_behind(shared, rows, peer) {
                 let delivery = self.delivery_mut(peer);
                 delivery.gap_due = NEVER;
                 delivery.gap_asked = false;
+            } else if self.awaits_transfer(shared, rows, peer, now) {
+                self.delivery_mut(peer).gap_due = after(now, self.ack_timeout_us());
+            } else {
+                self.ask_for_gap(shared, peer, now);
             }
         }
+    }
+
+    /// Whether a peer's digests show entries that this node is missing. O(rows).
+    #[inline(always)]
+    pub(super) fn is_behind(&self, shared: &Shared<S>, rows: &Rows<S>, peer: NodeIndex) -> bool {
+        let vector = shared.peers.vector(peer).unwrap_or(&[]);
+        rows.awake(false).any(|(id, row)| vector.get(id.at()).is_some_and(|theirs| *theirs > row.frontier))
+            || self.delivery(peer).unknown
     }
 
     fn suspect(&mut self, shared: &mut Shared<S>, peer: NodeIndex, now: Instant) {
         self.delivery_mut(peer).suspect();
         self.watch.suspects += 1;
         self.watch.last_suspicion = now;
+        self.alert();
         self.watch.probe_pause_us = UPSTREAM_PROBE_INTERVAL_US;
         self.flush.dirty = true;
         self.uplink.dirty = true;
@@ -326,7 +337,7 @@ impl<S: Storage> Relay<S> {
 
     /// Whether a peer is suspected and needed by this node. A node needs the peers that it is responsible for, and those
     /// that it would prefer to its relay.
-    fn is_relevant(&self, peer: NodeIndex) -> bool {
+    pub(super) fn is_relevant(&self, peer: NodeIndex) -> bool {
         self.delivery(peer).suspected
             && (self.is_responsible_for(peer) || self.preference(peer) < self.preference(self.relay))
     }
@@ -334,15 +345,21 @@ impl<S: Storage> Relay<S> {
     /// Arms or cancels the timers for probes and random digests.
     pub(super) fn poll_suspects(&mut self, shared: &mut Shared<S>, now: Instant) {
         let relevant = self.watch.suspects > 0 && self.peers().any(|peer| self.is_relevant(peer));
+        let has_mesh = self.has_mesh(shared);
+        if has_mesh {
+            self.schedule_mesh(shared, relevant, now);
+        }
         if !relevant {
             self.watch.probe_at = NEVER;
-            self.watch.digest_at = NEVER;
+            if !has_mesh {
+                self.watch.digest_at = NEVER;
+            }
             return;
         }
         if self.watch.probe_at == NEVER && self.keeps(Rule::Probes) {
             self.watch.probe_at = after(now, self.probe_pause_us(shared, now));
         }
-        if self.watch.digest_at == NEVER && self.keeps(Rule::RandomDigests) {
+        if self.watch.digest_at == NEVER && !has_mesh && self.keeps(Rule::RandomDigests) {
             self.watch.digest_pause_us = DIGEST_INTERVAL_US;
             self.watch.digest_at = after(now, jittered(shared, DIGEST_INTERVAL_US));
         }
@@ -377,7 +394,11 @@ impl<S: Storage> Relay<S> {
     /// Resets the backoff of random digests after a change.
     pub(super) fn reset_digest_backoff(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.watch.digest_pause_us = DIGEST_INTERVAL_US;
-        if self.watch.digest_at != NEVER && self.watch.digest_at > after(now, DIGEST_INTERVAL_US * 5 / 4) {
+        if self.has_mesh(shared) {
+            if self.watch.digest_at != NEVER {
+                self.hasten_mesh(now);
+            }
+        } else if self.watch.digest_at != NEVER && self.watch.digest_at > after(now, DIGEST_INTERVAL_US * 5 / 4) {
             self.watch.digest_at = after(now, jittered(shared, DIGEST_INTERVAL_US));
         }
     }

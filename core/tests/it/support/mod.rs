@@ -120,7 +120,8 @@ impl Sim {
         Self { cluster, rng: Rng(seed), without: Vec::new(), options, msg_id: 0 }
     }
 
-    fn start(&mut self, at: usize, options: Options) {
+    /// Replaces a node by one with these options.
+    pub(crate) fn start_with(&mut self, at: usize, options: Options) {
         self.cluster.start(at, |seat| joined(seat, options));
         let without = self.without.clone();
         self.with(at, |node, _| without.iter().for_each(|rule| node.switch_off(*rule)));
@@ -139,14 +140,14 @@ impl Sim {
     pub(crate) fn restart(&mut self, at: usize, incarnation: Option<u64>) {
         let before = &mut self.options[at].config.incarnation;
         *before = incarnation.unwrap_or(*before + 1_000);
-        self.start(at, self.options[at]);
+        self.start_with(at, self.options[at]);
     }
 
     /// Replaces a node by one with other capacities, from the start.
     pub(crate) fn replace(&mut self, at: usize, limits: Limits) {
         let mut options = self.options[at];
         options.limits = Some(limits);
-        self.start(at, options);
+        self.start_with(at, options);
     }
 
     /// Cuts the links between the two sides, or only those from the first to the second.

@@ -1,0 +1,214 @@
+//! While a path of working links connects two nodes, a write reaches the other within 10 s, in simulated time.
+
+use rumormill_core::storage::Limits;
+use rumormill_core::{Change, Config, Member, Options, Strategy, Value};
+use rumormill_sim::{Delay, Links};
+
+use crate::support::{CALM, Rng, Sim, for_seeds, limits};
+
+const LIMIT_MS: u64 = 10_000;
+const STEP_MS: u64 = 50;
+const LOCAL_US: u64 = 200;
+/// The additional delay between sites.
+const LINK_US: u64 = 40_000;
+
+/// `RUMORMILL_SEEDS` sets how many seeds run. See testing/campaigns/simulation/relay.
+fn seeds() -> u64 {
+    std::env::var("RUMORMILL_SEEDS").map_or(24, |seeds| seeds.parse().unwrap())
+}
+
+/// The options of the service.
+fn service() -> Options {
+    let mut options = Options::new(Config { strategy: Strategy::Relay, ..Config::default() });
+    (options.adaptive_interval, options.fast_transfers) = (true, true);
+    options
+}
+
+/// A quiescent cluster whose nodes are in the given sites. The nodes in `released` have no mesh polls, like 0.1.2.
+fn cluster(sites: &[u64], released: &[usize], seed: u64, mut options: Options) -> Sim {
+    let nodes = sites.len();
+    options.limits = Some(Limits { values: 1 << 16, dense_values: 1 << 16, ..limits(nodes) });
+    let mut sim = Sim::with_options(nodes, seed, Links { delay: Delay::Constant(LOCAL_US), ..CALM }, options);
+    let extra_us = |from: usize, to: usize| if sites[from] == sites[to] { 0 } else { LINK_US };
+    for at in 0..nodes {
+        if released.contains(&at) {
+            let mut options = options;
+            (options.adaptive_interval, options.fast_transfers) = (false, false);
+            options.config.gossip_interval_ms = Some(8);
+            sim.start_with(at, options);
+        }
+        (0..nodes).for_each(|to| sim.set_extra_delay(at, to, extra_us(at, to)));
+    }
+    (0..nodes).for_each(|at| drop(sim.ask(at, r#""type":"read""#)));
+    sim.fall_silent(30_000);
+    for at in 0..nodes {
+        let round_trip_us = |id: &str| Some(2 * (LOCAL_US + extra_us(at, id[1..].parse().ok()?)));
+        sim.with(at, |node, now| node.set_round_trips(now, round_trip_us));
+    }
+    sim.fall_silent(30_000);
+    sim
+}
+
+/// Blocks all links except those in `working`.
+fn keep_links(sim: &mut Sim, working: &[(usize, usize)]) {
+    let nodes = sim.len();
+    (0..nodes).for_each(|at| sim.partition(&[at]));
+    for &(one, other) in working {
+        sim.cuts_mut().remove(one, other);
+        sim.cuts_mut().remove(other, one);
+    }
+}
+
+/// Replaces the network by a random one that connects the `live` nodes: a chain or a tree, in some runs with further
+/// links, and with links that work in one direction only.
+fn break_links(sim: &mut Sim, rng: &mut Rng, live: &[usize]) {
+    let mut order = live.to_vec();
+    (1..order.len()).rev().for_each(|at| order.swap(at, rng.below(at as u64 + 1) as usize));
+    let is_chain = rng.chance(500);
+    let parent = |at: usize| (order[at], order[if is_chain { at - 1 } else { rng.below(at as u64) as usize }]);
+    let tree: Vec<_> = (1..order.len()).map(parent).collect();
+    keep_links(sim, &tree);
+    let per_mille = [0, 0, 200, 500, 900][rng.below(5) as usize];
+    for (&from, &to) in live.iter().flat_map(|from| live.iter().map(move |to| (from, to))) {
+        if rng.chance(per_mille) {
+            sim.cuts_mut().remove(from, to);
+        }
+    }
+}
+
+fn write(sim: &mut Sim, at: usize) -> u64 {
+    let change = Change::Broadcast(Value::Int((sim.node(at).replica().own_seq() * 32) as i64 + at as i64));
+    sim.with(at, |node, now| node.update(now, change)).unwrap().unwrap().seq
+}
+
+/// How many of the changes of `writer` are on node `at`.
+fn frontier(sim: &Sim, at: usize, writer: usize) -> u64 {
+    let rows = &sim.node(at).replica().causality.rows;
+    rows.find(sim.node(writer).me(), sim.node(writer).session()).map_or(0, |row| rows.get(row).frontier)
+}
+
+/// Makes `count` writes, `STEP_MS` apart, on the `writers` in turn. Returns the longest time until a write had reached
+/// all `readers`.
+fn slowest_write_ms(sim: &mut Sim, writers: &[usize], count: u64, readers: &[usize]) -> u64 {
+    let (mut pending, mut slowest_ms) = (Vec::new(), 0);
+    for step in 0.. {
+        if step < count {
+            let writer = writers[step as usize % writers.len()];
+            pending.push((writer, write(sim, writer), step));
+        }
+        let Some(&(writer, _, since)) = pending.first() else { break };
+        slowest_ms = slowest_ms.max((step + 1 - since) * STEP_MS);
+        assert!(slowest_ms <= LIMIT_MS, "a write on n{writer} is not everywhere {}", sim.summary());
+        sim.run_for_ms(STEP_MS);
+        pending.retain(|&(writer, seq, _)| readers.iter().any(|at| frontier(sim, *at, writer) < seq));
+    }
+    slowest_ms
+}
+
+fn messages_during(sim: &mut Sim, run: impl FnOnce(&mut Sim)) -> u64 {
+    let before = sim.counts().sent;
+    run(sim);
+    sim.counts().sent - before
+}
+
+#[test]
+fn a_node_without_writers_is_reached_through_a_third_node() {
+    let lan = Config { strategy: Strategy::Relay, gossip_interval_ms: Some(100), ..Config::default() };
+    let mut fixed = Options::new(lan);
+    fixed.fast_transfers = true;
+    for (options, writer, count) in [(service(), 0, 1), (service(), 1, 1), (service(), 0, 300), (fixed, 0, 1)] {
+        let mut sim = cluster(&[0; 3], &[], 1, options);
+        keep_links(&mut sim, &[(0, 1), (1, 2)]);
+        let slowest_ms = slowest_write_ms(&mut sim, &[writer], count, &[0, 1, 2]);
+        assert!(slowest_ms <= 4_000, "{count} writes on n{writer}: {slowest_ms} ms");
+    }
+}
+
+#[test]
+fn writes_cross_every_connected_network_in_time() {
+    let slowest_ms = std::sync::atomic::AtomicU64::new(0);
+    for_seeds(seeds(), |seed| {
+        let mut rng = Rng(seed);
+        let nodes = 3 + rng.below(5) as usize;
+        let sites: Vec<u64> = (0..nodes).map(|_| rng.below(1 + seed % 3)).collect();
+        let mut sim = cluster(&sites, &[], seed, service());
+        let all: Vec<usize> = (0..nodes).collect();
+        // Rotates the relay role.
+        slowest_write_ms(&mut sim, &all, 1 + rng.below(2) * rng.below(200), &all);
+        for _ in 0..3 {
+            sim.run_for_ms([0, 5_000, 600_000][rng.below(3) as usize]);
+            let dead = rng.below(4 * nodes as u64) as usize;
+            let live: Vec<usize> = all.iter().copied().filter(|at| *at != dead).collect();
+            break_links(&mut sim, &mut rng, &live);
+            for _ in 0..2 {
+                let writers: Vec<usize> =
+                    (0..=rng.below(3)).map(|_| live[rng.below(64) as usize % live.len()]).collect();
+                let count = if rng.chance(700) { 1 } else { 240 };
+                let ms = slowest_write_ms(&mut sim, &writers, count, &live);
+                slowest_ms.fetch_max(ms, std::sync::atomic::Ordering::Relaxed);
+                sim.run_for_ms([0, 2_000, 600_000][rng.below(3) as usize]);
+            }
+        }
+        sim.heal();
+        sim.fall_silent(120_000);
+        sim.assert_equal_states();
+        assert!(sim.nodes().all(Member::is_settled));
+    });
+    eprintln!("the slowest write took {slowest_ms:?} ms");
+}
+
+#[test]
+fn released_nodes_can_be_at_both_ends_of_a_path() {
+    for (released, writer) in [(&[0][..], 0), (&[3], 0), (&[0, 3], 0), (&[0, 3], 3), (&[0, 3], 1)] {
+        for count in [1, 240] {
+            let mut sim = cluster(&[0; 4], released, 1, service());
+            keep_links(&mut sim, &[(0, 1), (1, 2), (2, 3)]);
+            slowest_write_ms(&mut sim, &[writer], count, &[0, 1, 2, 3]);
+            sim.heal();
+            sim.fall_silent(120_000);
+            sim.assert_equal_states();
+        }
+    }
+}
+
+#[test]
+fn a_large_cluster_reaches_a_node_through_its_only_link() {
+    let mut sim = cluster(&[0; 25], &[], 1, service());
+    sim.partition(&[20]);
+    sim.cuts_mut().remove(20, 21);
+    sim.cuts_mut().remove(21, 20);
+    slowest_write_ms(&mut sim, &[0], 1, &(0..25).collect::<Vec<_>>());
+}
+
+#[test]
+fn polls_stop_under_load_when_the_links_recover() {
+    let all = [0, 1, 2, 3, 4];
+    let load = |sim: &mut Sim| _ = slowest_write_ms(sim, &all, 200, &all);
+    let mut sim = cluster(&[0; 5], &[], 1, service());
+    let before = messages_during(&mut sim, load);
+    keep_links(&mut sim, &[(0, 1), (1, 2), (2, 3), (3, 4)]);
+    load(&mut sim);
+    sim.heal();
+    load(&mut sim);
+    let after = messages_during(&mut sim, load);
+    assert!(after * 100 <= before * 105, "{before} messages before the fault, {after} after it");
+}
+
+#[test]
+fn a_dead_member_causes_bounded_traffic() {
+    for nodes in [5, 25] {
+        let live: Vec<usize> = (0..nodes - 1).collect();
+        let load = |sim: &mut Sim| _ = slowest_write_ms(sim, &live, 200, &live);
+        let mut sim = cluster(&vec![0; nodes], &[], 1, service());
+        let healthy = messages_during(&mut sim, load);
+        sim.partition(&[nodes - 1]);
+        load(&mut sim);
+        let busy = messages_during(&mut sim, load);
+        sim.run_for_ms(300_000);
+        let idle = messages_during(&mut sim, |sim| sim.run_for_ms(600_000));
+        eprintln!("{nodes} nodes: {healthy} messages in 10 s, {busy} with a dead member, then {idle} in 600 s");
+        // A node sends six polls and six replies per round: each 750 ms under load, and each 30 s when idle.
+        assert!(busy <= healthy + nodes as u64 * 12 * 14);
+        assert!(idle <= nodes as u64 * 14 * 20);
+    }
+}
