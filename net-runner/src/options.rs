@@ -362,8 +362,10 @@ impl ServiceOptions {
 fn command() -> Command {
     // The flattened options would otherwise supply their own program description.
     let command = ServiceOptions::command().name("rumormill-net").about(ABOUT).long_about(ABOUT).after_help(MORE);
-    let command =
-        command.mut_args(|arg| if arg.get_possible_values().is_empty() { arg } else { arg.ignore_case(true) });
+    let command = command.mut_args(|arg| {
+        let is_choice = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
+        if is_choice { arg.ignore_case(true) } else { arg }
+    });
     let command = command.mut_arg("name", |name| match host_name() {
         Some(host) => name.required(false).default_value(host).hide_default_value(true),
         None => name,
