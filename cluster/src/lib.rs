@@ -118,11 +118,15 @@
 //!
 //! Alternatively, call `CryptoProvider::install_default` at the start of `main`. This crate neither uses nor sets the
 //! process-wide provider, and members with different providers work together.
+//!
+//! The crate also compiles with neither feature, so a library can leave the choice to its users. Nodes then run only on
+//! the in-memory network: on a real one, [`Builder::start`] fails and names the features.
 
 #![allow(missing_docs, reason = "`runner` exposes internals; the public modules enable the lint again")]
-
-#[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
-compile_error!("rumormill-cluster needs a TLS provider: enable the feature `ring` or `aws-lc-rs`");
+#![cfg_attr(
+    not(any(feature = "ring", feature = "aws-lc-rs")),
+    allow(dead_code, unused_imports, reason = "without a TLS provider, only the in-memory network starts nodes")
+)]
 
 // A write starts in `api/map.rs` or `http/keys.rs` as an `Op`. `handle/mod.rs` queues it for the replica task, where
 // `replica/writes.rs` calls `replica/operations.rs`, which calls `rumormill_core::Member::execute` or `transact`. The

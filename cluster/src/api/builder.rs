@@ -14,6 +14,7 @@ use super::settings::{Settings, invalid};
 use crate::config::Config;
 use crate::error::Error;
 use crate::supervisor::{Recovered, Supervisor};
+#[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 use crate::transport::quic::Quic;
 
 pub(crate) type Starting<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + Sync>>;
@@ -259,6 +260,10 @@ impl Builder {
     ///
     /// # Errors
     /// [`Error::Options`] describes the invalid option, or why the port or the data directory cannot be used.
+    #[cfg_attr(
+        not(any(feature = "ring", feature = "aws-lc-rs", feature = "test-util")),
+        deprecated = "this fails without a TLS provider; enable the feature `ring` or `aws-lc-rs` of rumormill-cluster"
+    )]
     pub async fn start(self) -> Result<Node, Error> {
         self.boxed_start().await
     }
@@ -279,6 +284,12 @@ impl Builder {
     }
 }
 
+#[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
+async fn launch_on_quic(_: &Settings, _: Config) -> Result<Supervisor, Error> {
+    Err(invalid(crate::transport::NO_TLS_PROVIDER))
+}
+
+#[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 async fn launch_on_quic(settings: &Settings, config: Config) -> Result<Supervisor, Error> {
     let (identity, listen) = (settings.identity(&config.name)?, settings.listen()?);
     let (counts, message_bytes) = (Arc::clone(&config.counts), config.core.config.max_message_bytes);

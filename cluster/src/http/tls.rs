@@ -9,7 +9,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 
 use super::files;
-use crate::transport::tls::provider;
 
 /// The current TLS configuration.
 pub type InForce = watch::Receiver<Arc<ServerConfig>>;
@@ -26,7 +25,11 @@ fn read(chain: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, String> {
         pem::Error::NoItemsFound => "the file has no private key, or the key is encrypted".into(),
         error => format!("the key cannot be read: {error}"),
     })?;
-    let builder = ServerConfig::builder_with_provider(provider().into()).with_safe_default_protocol_versions();
+    #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
+    let provider = crate::transport::tls::provider().into();
+    #[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
+    let provider = rustls::crypto::CryptoProvider::get_default().cloned().ok_or(crate::transport::NO_TLS_PROVIDER)?;
+    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = builder.and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
     let mut config = config.map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => "the key does not match the certificate".into(),

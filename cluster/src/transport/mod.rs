@@ -3,7 +3,9 @@
 //! [`quic`] is for real networks and [`memory`] for tests. Neither knows about gossip, names or membership.
 
 pub mod memory;
+#[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 pub mod quic;
+#[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 pub mod tls;
 
 use std::fmt::{self, Display, Formatter};
@@ -12,6 +14,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quinn::VarInt;
+
+#[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
+pub(crate) const NO_TLS_PROVIDER: &str =
+    "rumormill-cluster was built without a TLS provider; enable its feature `ring` or `aws-lc-rs`";
 
 /// A public key.
 pub type Key = [u8; 32];

@@ -15,7 +15,17 @@ fn json_maps_stay_sorted() {
     assert_eq!(serde_json::json!({"b": 1, "a": 2}).to_string(), r#"{"a":2,"b":1}"#);
 }
 
+#[cfg(feature = "none")]
+#[tokio::test]
+async fn without_a_provider_only_the_test_network_starts_nodes() {
+    let builder = Node::builder("one").secret("a secret that only a test uses").listen("127.0.0.1:0".parse().unwrap());
+    assert!(matches!(builder.start().await, Err(Error::Options(why)) if why.contains("`ring` or `aws-lc-rs`")));
+    let node = joined(rumormill_cluster::test_util::Network::new().builder("one")).await;
+    node.map::<u8>("map").insert("key", &1).await.unwrap();
+}
+
 /// The builder panics if rustls was compiled with two providers.
+#[cfg(not(feature = "none"))]
 #[test]
 #[allow(deprecated, reason = "existing programs use this builder")]
 fn rustls_has_only_the_provider_that_the_program_chose() {
@@ -23,6 +33,7 @@ fn rustls_has_only_the_provider_that_the_program_chose() {
     assert!(!builder.crypto_provider().cipher_suites.is_empty());
 }
 
+#[cfg(not(feature = "none"))]
 #[tokio::test]
 async fn floats_reach_another_member_exactly_and_non_finite_ones_are_rejected() {
     let address = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
