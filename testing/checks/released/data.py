@@ -26,10 +26,12 @@ PROCESSES = {
     "members": ([], ["n1"]),
     "twice": ([], ["n1", "n2"]),
     "named": ([], ["n1"]),
+    "level-1": (["--feature-level", "1"], ["n1"]),
 }
-# A service archives departed instances in batches of 64.
+# The options of each pair of services.
+SERVICES = {"service": [], "service-level-0": ["--feature-level", "0"]}
 INSTANCES = 66
-ARCHIVING = ["--forget-after", "60"]
+EVICTING = ["--forget-after", "60"]
 KEY_NOT_FOUND = 20
 # What a new record asks, and the fields of the reply that have to stay. Older records have their own questions.
 QUESTIONS = [
@@ -55,7 +57,7 @@ def write(folder, programs):
                     do(node, type="gossip_sync", messages=list(range(first, first + 500)))
                 for number in range(2_000):
                     do(node, type="write", key=number % 50, value=number)
-            if name == "named":
+            if name in ("named", "level-1"):
                 fill_named(node)
             if name == "members":
                 do(node, type="join", node_id="n9")
@@ -65,47 +67,49 @@ def write(folder, programs):
             with Process(programs / "rumormill", folder / name, "n1", members, options) as node:
                 do(node, type="add", delta=100)
         record(folder / name, {"program": "rumormill", "options": options, "members": members}, programs)
+    for name, options in SERVICES.items():
+        write_pair(folder / name, programs, options)
+    write_departed(folder / "departed", programs)
+
+
+def write_pair(folder: Path, programs: Path, options: list[str]) -> None:
+    """Writes the directories of two services. They are later opened without the options."""
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
-    with Service(programs / "rumormill-net", folder / "service", "n1", first) as one:
-        with Service(programs / "rumormill-net", folder / "service", "n2", second, ["--join", f"n1@{first}"]) as two:
+    with Service(programs / "rumormill-net", folder, "n1", first, options) as one:
+        with Service(programs / "rumormill-net", folder, "n2", second, [*options, "--join", f"n1@{first}"]) as two:
             fill(one)
+            fill_named(one)
             do(two, type="write", key="lamp", value="on again")
             wait_for(two, {"type": "gossip_status"}, {"local_value": 42})
             wait_for(one, {"type": "kv_read", "key": "lamp"}, {"value": "on again"})
+            wait_for(two, {"type": "kv_read", "key": "lease"}, {"value": "held"})
             # A node notes where the others are a little later than it knows it.
             end = time.monotonic() + PATIENCE_S
-            while not all(len(addresses(folder / "service" / node.name)) == 2 for node in [one, two]):
+            while not all(len(addresses(folder / node.name)) == 2 for node in [one, two]):
                 if time.monotonic() > end:
                     raise one.failed("and n2 have not noted each other's addresses")
                 time.sleep(0.05)
-    record(folder / "service", {"program": "rumormill-net", "options": [], "members": ["n1", "n2"]}, programs)
-    write_archive(folder / "archive", programs)
+    record(folder, {"program": "rumormill-net", "options": [], "members": ["n1", "n2"]}, programs)
 
 
-def write_archive(folder: Path, programs: Path) -> None:
-    """Writes the directory of a service with an archive of departed instances, named data and a 60 kB value."""
+def write_departed(folder: Path, programs: Path) -> None:
+    """Writes the directory of a service with the data of departed instances, named data and a 60 kB value."""
     program, address = programs / "rumormill-net", f"127.0.0.1:{free_ports(1)[0]}"
-    with Service(program, folder, "n1", address, ARCHIVING) as node, tempfile.TemporaryDirectory() as disks:
+    with Service(program, folder, "n1", address, EVICTING) as node, tempfile.TemporaryDirectory() as disks:
         fill(node)
         for number in range(INSTANCES):
-            options = [*ARCHIVING, f"--join=n1@{address}"]
+            options = [*EVICTING, f"--join=n1@{address}"]
             with Service(program, disks, f"i{number}", f"127.0.0.1:{free_ports(1)[0]}", options) as instance:
                 do(instance, type="write", key=f"of/i{number}", value=number)
                 do(instance, type="counter_add", counter="starts", delta=1)
                 wait_for(node, {"type": "counter_read", "counter": "starts"}, {"value": number + 1})
                 do(instance, type="leave")
                 wait_for(node, {"type": "members"}, {"members": ["n1"]})
-        end = time.monotonic() + PATIENCE_S
-        while b"~archive" not in (folder / "n1/records").read_bytes():
-            if time.monotonic() > end:
-                raise node.failed("has made no archive")
-            time.sleep(0.05)
-        # These two keys are in the archive by now.
         do(node, type="kv_delete", key="of/i1")
         do(node, type="write", key="of/i2", value="overwritten")
         do(node, type="write", key="large", value="".join(f"{number:05} " for number in range(10_000)))
         fill_named(node)
-    record(folder, {"program": "rumormill-net", "options": ARCHIVING, "members": ["n1"]}, programs)
+    record(folder, {"program": "rumormill-net", "options": EVICTING, "members": ["n1"]}, programs)
 
 
 def fill_named(node: Process | Service) -> None:

@@ -1,8 +1,11 @@
 """Nodes that a check has started, and how it asks them: a process on stdin and stdout, and a service on loopback."""
 
+import contextlib
 import http.client
+import itertools
 import json
 import os
+import random
 import socket
 import subprocess
 import tempfile
@@ -16,6 +19,9 @@ LIFE_S = 180
 SECRET = "a secret that only these checks use"
 # The reply to a request that may succeed later: a node that has just started asks its peers first.
 LATER = 11
+# Below the ports that the system assigns, so that no connection takes one while its node starts or restarts.
+PORTS = range(23_000, 32_000)
+NEXT_PORT = itertools.count(random.randrange(len(PORTS)))
 
 
 class Failed(Exception):
@@ -103,7 +109,7 @@ class Service(Node):
     def __init__(self, program, directory, name, address, options=()):
         self.program, self.directory, self.address = program, directory, address
         self.port = free_ports(1, socket.SOCK_STREAM)[0]
-        command = [program, "--data-dir", directory, "--name", name, "--listen", address]
+        command = [program, *(["--data-dir", directory] if directory else []), "--name", name, "--listen", address]
         super().__init__(name, [*command, "--http", f"127.0.0.1:{self.port}", *options])
 
     def join(self):
@@ -138,11 +144,13 @@ class Service(Node):
 
 
 def free_ports(count, kind=socket.SOCK_DGRAM):
-    """Ports of loopback that no program uses now."""
-    held = [socket.socket(socket.AF_INET, kind) for _ in range(count)]
-    for one in held:
-        one.bind(("127.0.0.1", 0))
-    ports = [one.getsockname()[1] for one in held]
-    for one in held:
-        one.close()
-    return ports
+    """Ports of loopback that no program uses now, and that no other check of this run gets."""
+    ports = []
+    for _ in PORTS:
+        if len(ports) == count:
+            return ports
+        port = PORTS[next(NEXT_PORT) % len(PORTS)]
+        with socket.socket(socket.AF_INET, kind) as probe, contextlib.suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            ports.append(port)
+    raise Failed(f"loopback has no free port in {PORTS}")

@@ -21,6 +21,8 @@ ENVIRONMENT = {
     "CARGO_PROFILE_DEV_DEBUG": "0",
     "CARGO_PROFILE_DEV_OPT_LEVEL": "0",
 }
+# The options of 0.1.2 fail one of clap's debug assertions, which its own profiles disable too.
+PROFILE = "\n[profile.dev.package.clap_builder]\ndebug-assertions = false\n"
 
 
 def versions():
@@ -55,10 +57,14 @@ def of_release(version):
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
     # With the present time: cargo would take files that are older than its last build for built.
     subprocess.run(["tar", "--extract", "--touch"], cwd=tree, input=archive, check=True)
-    # Without their own profiles, the releases build unoptimized and share the builds of their dependencies.
-    manifest = tree / "Cargo.toml"
-    manifest.write_text(manifest.read_text().partition("\n[profile.")[0])
-    build = ["cargo", "build", "--quiet", "--locked", "--manifest-path", "net-runner/Cargo.toml"]
+    # Without their own profiles and lock files, the releases build unoptimized and share the builds of their
+    # dependencies. `cargo install` ignores the lock file too.
+    for workspace in [tree, tree / "net-runner"]:  # In 0.1.0, the service has a workspace of its own.
+        if (workspace / "Cargo.lock").exists():
+            shutil.copyfile(ROOT / "Cargo.lock", workspace / "Cargo.lock")
+            manifest = workspace / "Cargo.toml"
+            manifest.write_text(manifest.read_text().partition("\n[profile.")[0] + PROFILE)
+    build = ["cargo", "build", "--quiet", "--manifest-path", "net-runner/Cargo.toml"]
     if subprocess.run([*build, *packages(NODES)], cwd=tree, env=ENVIRONMENT).returncode != 0:
         raise Failed(f"commit {commit} does not build")
     for name in NODES:
@@ -72,13 +78,16 @@ def packages(names):
     return [argument for name in names for argument in ("-p", name)]
 
 
-def output_of_api(version):
-    """What the program against the API of a released version prints with the crates of this checkout."""
+def build_api(version: str) -> subprocess.CompletedProcess[bytes]:
     package = HERE / version / "api"
     # The versions of other crates are those of the checkout, which are there already.
     shutil.copyfile(ROOT / "Cargo.lock", package / "Cargo.lock")
-    built = subprocess.run(["cargo", "build", "--quiet"], cwd=package, env=ENVIRONMENT)
-    return output(built, KEPT / "build/debug/released-api")
+    return subprocess.run(["cargo", "build", "--quiet"], cwd=package, env=ENVIRONMENT)
+
+
+def output_of_api(version):
+    """What the program against the API of a released version prints with the crates of this checkout."""
+    return output(build_api(version), KEPT / "build/debug/released-api")
 
 
 def output_of_library(version: str) -> str:

@@ -1,0 +1,175 @@
+"""A service with a Redis port, and a model of the keys that its cluster must store."""
+
+import hashlib
+import socket
+import time
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+from nodes import PATIENCE_S, Service, free_ports
+
+Argument = str | bytes | int
+Command = Sequence[Argument]
+# From "DATABASE KEY" to the type, the value, and the day of the deadline or None. Bytes are spelled by `text`.
+Keys = dict[str, list[Any]]
+DATABASES = 16
+DAY_S = 86_400
+PIPELINE_LENGTH = 500
+
+
+def noon(day: int) -> int:
+    """A deadline for EXPIREAT. Only its day is compared, because copies may expire slightly late."""
+    return day * DAY_S + DAY_S // 2
+
+
+def encode(argument: Argument) -> bytes:
+    return argument if isinstance(argument, bytes) else str(argument).encode()
+
+
+def text(argument: Argument) -> str:
+    data = encode(argument)
+    return quote(data, safe="/:") if len(data) < 1_000 else f"{len(data)} bytes, {hashlib.sha256(data).hexdigest()}"
+
+
+class RedisService(Service):
+    """`rumormill-net` with one Redis connection."""
+
+    def __init__(self, program: Path, directory: Path | None, name: str, address: str, options: Sequence[str] = ()):
+        self.redis_port = free_ports(1, socket.SOCK_STREAM)[0]
+        self.connection: socket.socket | None = None
+        super().__init__(program, directory, name, address, [*options, f"--redis=127.0.0.1:{self.redis_port}"])
+
+    def connect(self) -> socket.socket:
+        """The first call waits until the node is ready. That takes 30 s if none of its peers is running."""
+        if self.connection:
+            return self.connection
+        end = time.monotonic() + 2 * PATIENCE_S
+        while (answer := self.http("GET", "/ready"))[0] != 200:
+            if time.monotonic() > end:
+                raise self.failed(f"does not become ready: {answer}")
+            time.sleep(0.05)
+        self.connection = socket.create_connection(("127.0.0.1", self.redis_port), timeout=PATIENCE_S)
+        self.replies = self.connection.makefile("rb")
+        return self.connection
+
+    def stop(self) -> None:
+        """Shuts the node down cleanly, so that it hands its data over."""
+        self.process.terminate()
+        if status := self.process.wait(PATIENCE_S):
+            raise self.failed(f"exits with status {status} after SIGTERM")
+
+    def run(self, database: int, commands: Sequence[Command]) -> list[Any]:
+        """Pipelines commands and returns their replies. Any error reply fails the check."""
+        replies: list[Any] = []
+        for first in range(0, len(commands), PIPELINE_LENGTH):
+            batch = [("SELECT", database), *commands[first : first + PIPELINE_LENGTH]]
+            request = b""
+            for command in batch:
+                parts = [b"$%d\r\n%b\r\n" % (len(part), part) for part in map(encode, command)]
+                request += b"*%d\r\n%b" % (len(parts), b"".join(parts))
+            self.connect().sendall(request)
+            replies += [self.read(command) for command in batch][1:]
+        return replies
+
+    def read(self, command: Command) -> Any:
+        line = self.replies.readline()
+        match line[:1], line[1:-2]:
+            case b"+", status:
+                return status.decode()
+            case b":", number:
+                return int(number)
+            case b"$", b"-1":
+                return None
+            case b"$", length:
+                return self.replies.read(int(length) + 2)[:-2]
+            case b"*", count:
+                return [self.read(command) for _ in range(int(count))]
+        raise self.failed(f"answers {line!r} to {' '.join(map(text, command))}")
+
+    def keys(self) -> Keys:
+        """All keys of all databases. The result is consistent only while nothing changes."""
+        found: Keys = {}
+        readers = {"string": "GET", "hash": "HGETALL", "set": "SMEMBERS", "none": "EXISTS"}
+        for database in range(DATABASES):
+            names, size = self.run(database, [("KEYS", "*"), ("DBSIZE",)])
+            if size != len(names):
+                found[f"{database} DBSIZE"] = [size, len(names)]
+            kinds = self.run(database, [("TYPE", name) for name in names])
+            values = self.run(database, [(readers[kind], name) for kind, name in zip(kinds, names, strict=True)])
+            deadlines = self.run(database, [("EXPIRETIME", name) for name in names])
+            for name, kind, value, deadline in zip(names, kinds, values, deadlines, strict=True):
+                if kind == "hash":
+                    value = dict(zip(map(text, value[::2]), map(text, value[1::2]), strict=True))
+                else:
+                    value = dict.fromkeys(map(text, value), "") if kind == "set" else text(value or b"")
+                found[f"{database} {text(name)}"] = [kind, value, deadline // DAY_S if deadline > 0 else None]
+        return found
+
+    def levels(self) -> tuple[int, int]:
+        """The feature level in force, and the highest level that all members are known to allow."""
+        reply = self.get("/members")
+        return reply["feature_level"], min(member["allowed_level"] or 0 for member in reply["members"].values())
+
+
+def wait_for_switch(nodes: Sequence[RedisService]) -> None:
+    """Waits until all nodes are at the highest feature level that the members allow, which is at least 1."""
+    end = time.monotonic() + PATIENCE_S
+    while late := [node for node in nodes if not 0 < (levels := node.levels())[0] == levels[1]]:
+        if time.monotonic() > end:
+            raise late[0].failed(f"does not switch its feature level: {late[0].get('/members')}")
+        time.sleep(0.05)
+
+
+class Model:
+    """The result of all acknowledged commands, applied in order as one Redis server would."""
+
+    def __init__(self, keys: Keys | None = None):
+        self.keys: Keys = keys or {}
+
+    def write(self, node: RedisService, database: int, commands: Sequence[Command]) -> None:
+        node.run(database, commands)
+        for name, *arguments in commands:
+            self.apply(database, str(name), [text(argument) for argument in arguments])
+
+    def apply(self, database: int, name: str, arguments: list[str]) -> None:
+        key = f"{database} {arguments[0]}" if arguments else ""
+        match name, arguments[1:]:
+            case "SET", [value]:
+                self.keys[key] = ["string", value, None]
+            case "SET", [value, "EXAT", deadline]:
+                self.keys[key] = ["string", value, int(deadline) // DAY_S]
+            case "INCRBY", [delta]:
+                entry = self.keys.setdefault(key, ["string", "0", None])
+                entry[1] = str(int(entry[1]) + int(delta))
+            case "HSET", pairs:
+                self.keys.setdefault(key, ["hash", {}, None])[1].update(zip(pairs[::2], pairs[1::2], strict=True))
+            case "SADD", members:
+                self.keys.setdefault(key, ["set", {}, None])[1].update(dict.fromkeys(members, ""))
+            case (("HDEL" | "SREM"), [field]) if key in self.keys:
+                self.keys[key][1].pop(field, None)
+                if not self.keys[key][1]:
+                    del self.keys[key]
+            case "EXPIREAT", [deadline] if key in self.keys:
+                self.keys[key][2] = int(deadline) // DAY_S
+            case "PERSIST", [] if key in self.keys:
+                self.keys[key][2] = None
+            case "RENAME", [new]:
+                self.keys[f"{database} {new}"] = self.keys.pop(key)
+            case (("DEL" | "PEXPIRE"), _):  # PEXPIRE is used only for deadlines that pass before the next comparison.
+                self.keys.pop(key, None)
+            case "FLUSHDB", []:
+                self.keys = {key: entry for key, entry in self.keys.items() if not key.startswith(f"{database} ")}
+            case _:
+                assert name in ("MULTI", "EXEC", "HDEL", "SREM", "EXPIREAT", "PERSIST"), f"the model lacks {name}"
+
+    def wait_for(self, nodes: Iterable[RedisService], when: str) -> None:
+        end = time.monotonic() + PATIENCE_S
+        for node in nodes:
+            while (found := node.keys()) != self.keys:
+                if time.monotonic() > end:
+                    wrong = sorted(key for key in found | self.keys if found.get(key) != self.keys.get(key))
+                    lines = [f"{key}: {found.get(key)!s:.300}, not {self.keys.get(key)!s:.300}" for key in wrong[:10]]
+                    raise node.failed("\n".join([f"has {len(wrong)} wrong keys {when}:", *lines, "log:"]))
+                time.sleep(0.2)
