@@ -66,9 +66,11 @@ def main() -> int:
         passes("ruff", "check", "--no-cache", *(["--fix"] if fix else []), *files),
         passes("ruff", "format", "--no-cache", *([] if fix else ["--diff"]), *files),
     ]
-    # One run per file, because scripts in different folders share module names. Imported older scripts are not judged.
+    # One run per folder, because scripts in different folders share module names. Older imports are not judged.
     mypy = ["mypy", "--disallow-untyped-defs", "--follow-imports=silent", f"--cache-dir={TOOLS / 'cache'}"]
-    results += [passes(*mypy, file) for file in files if not is_test(file)]
+    typed = [file for file in files if not is_test(file)]
+    for folder in sorted({file.parent for file in typed}):
+        results.append(passes(*mypy, "--scripts-are-modules", *(file for file in typed if file.parent == folder)))
     return int(not all(results))
 
 
