@@ -1,45 +1,86 @@
 //! The clocks of a node.
 
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rumormill_core::Now;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
-/// The core's monotonic and wall clocks. The monotonic clock is tokio's, so a test can pause it.
+/// The core's monotonic and wall clocks.
+///
+/// The monotonic clock is tokio's, so a test can pause it. It also counts the time for which the machine was suspended,
+/// because TTLs keep running on the other members.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     started: Instant,
     /// The wall time at `started`, if the wall clock is simulated.
     simulated_wall_us: Option<u64>,
+    /// Returns the time that tokio's clock has not counted.
+    suspended: fn() -> Duration,
 }
 
 impl Clock {
     pub fn system() -> Self {
-        Self { started: Instant::now(), simulated_wall_us: None }
+        Self { started: Instant::now(), simulated_wall_us: None, suspended: time_suspended }
     }
 
     /// A wall clock that shows `wall_us` now and advances with tokio's clock.
     pub fn simulated(wall_us: u64) -> Self {
-        Self { started: Instant::now(), simulated_wall_us: Some(wall_us) }
+        Self { started: Instant::now(), simulated_wall_us: Some(wall_us), suspended: || Duration::ZERO }
+    }
+
+    /// Replaces the measurement of suspends.
+    #[cfg(test)]
+    pub(crate) fn with_suspends(self, suspended: fn() -> Duration) -> Self {
+        Self { suspended, ..self }
     }
 
     /// Microseconds since 1970.
     pub fn wall_us(self) -> u64 {
         match self.simulated_wall_us {
-            Some(wall_us) => wall_us + self.started.elapsed().as_micros() as u64,
+            Some(wall_us) => wall_us + self.monotonic().as_micros(),
             None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64,
         }
     }
 
-    pub fn now(self) -> Now {
-        let at = rumormill_core::Instant::from_micros(self.started.elapsed().as_micros() as u64);
-        Now { at, wall_us: Some(self.wall_us()) }
+    pub(crate) fn monotonic(self) -> rumormill_core::Instant {
+        rumormill_core::Instant::from_micros((self.started.elapsed() + (self.suspended)()).as_micros() as u64)
     }
 
-    /// Converts a time of the core to tokio's clock.
-    pub(crate) fn instant_of(self, at: rumormill_core::Instant) -> Instant {
-        self.started + Duration::from_micros(at.as_micros()).min(FOREVER)
+    pub fn now(self) -> Now {
+        Now { at: self.monotonic(), wall_us: Some(self.wall_us()) }
     }
+
+    /// Converts a time of the core to tokio's clock. A later suspend makes the result too late.
+    pub(crate) fn instant_of(self, at: rumormill_core::Instant) -> Instant {
+        self.started + Duration::from_micros(at.as_micros()).min(FOREVER).saturating_sub((self.suspended)())
+    }
+}
+
+/// A clock that runs during a suspend. On macOS `CLOCK_MONOTONIC` does, and `Instant` uses another clock.
+const BOOT_CLOCK: ClockId = cfg_select! {
+    any(target_os = "linux", target_os = "android", target_os = "openbsd") => ClockId::Boottime,
+    _ => ClockId::Monotonic,
+};
+
+/// The time for which the machine was suspended since the first call. It never decreases.
+fn time_suspended() -> Duration {
+    fn since_boot() -> Duration {
+        Duration::try_from(clock_gettime(BOOT_CLOCK)).unwrap_or_default()
+    }
+    static START: LazyLock<(std::time::Instant, Duration)> =
+        LazyLock::new(|| (std::time::Instant::now(), since_boot()));
+    static SUSPENDED_US: AtomicU64 = AtomicU64::new(0);
+    // The readings of `Instant` enclose those of the boot clock, so a delay between two readings is never counted.
+    let (started, booted) = *START;
+    let measured_us = since_boot().saturating_sub(booted).saturating_sub(started.elapsed()).as_micros() as u64;
+    let known_us = SUSPENDED_US.load(Relaxed);
+    if measured_us <= known_us {
+        return Duration::from_micros(known_us);
+    }
+    Duration::from_micros(SUSPENDED_US.fetch_max(measured_us, Relaxed).max(measured_us))
 }
 
 /// Longer than any process runs, and short enough that no `Instant` overflows.

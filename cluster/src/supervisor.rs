@@ -149,7 +149,7 @@ impl Supervisor {
             commands: commands.clone(),
             peer_commands,
             open_batches: Arc::new(OpenBatches::new()),
-            index: Arc::new(Index::new(config.is_embedded)),
+            index: Arc::new(Index::new(config.is_embedded, config.clock)),
             events: events.clone(),
             counts: Arc::clone(&config.counts),
             expected_members: config.expected_members,

@@ -8,6 +8,7 @@ mod joining;
 mod large_entries;
 mod load;
 mod lossy;
+mod suspend;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

@@ -3,33 +3,48 @@
 //! The replica task is the only writer, and updates the index before it acknowledges a write. The library reads from
 //! any thread, so the lock is held for one entry at a time. Reads allocate nothing that outlives them.
 //!
+//! Expiry arrives as an ordinary deletion. After a pause or a suspend, however, a reader can run before the replica
+//! task does. While that task is overdue, reads therefore hide the values whose deadlines have passed.
+//!
 //! Entry `beta` of the library's map `flags` is the key `flags/beta`. A map is just the prefix `flags/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::Key;
-use rumormill_core::{Member, Now};
+use rumormill_core::{Instant, Member, Now};
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::entry::Cached;
 use super::subject::{Content, CounterInfo, KeyInfo, Subject, plain_name};
 use super::watch::{MapWatch, Registry, Subscription};
-use crate::clock::deadline_after;
+use crate::clock::Clock;
+
+/// The replica task is overdue when a timer of the core is this late.
+const OVERDUE_MS: u64 = 100;
 
 /// A value and its deadline.
 type Timed<T> = (T, Option<Instant>);
 
-fn timed<T>(value: T, remaining_ms: Option<u64>) -> Timed<T> {
-    (value, remaining_ms.map(|ms| deadline_after(Duration::from_millis(ms))))
+fn timed<T>(value: T, remaining_ms: Option<u64>, now: Now) -> Timed<T> {
+    (value, remaining_ms.map(|ms| now.at.plus_ms(ms)))
 }
 
-fn remaining<T>((_, deadline): &Timed<T>) -> Option<Duration> {
-    Some(deadline.as_ref()?.saturating_duration_since(Instant::now()))
+#[derive(Clone, Copy)]
+struct Counter {
+    total: i128,
+    /// The part of the total that expires at the deadline.
+    window: i64,
+}
+
+impl Counter {
+    fn value(self, is_expired: bool) -> i128 {
+        if is_expired { self.total - i128::from(self.window) } else { self.total }
+    }
 }
 
 #[derive(Default)]
@@ -38,7 +53,7 @@ struct Entries {
     keys: BTreeMap<Arc<str>, Timed<Cached>>,
     /// The number of keys under each non-empty map prefix.
     map_lens: BTreeMap<Arc<str>, usize>,
-    counters: BTreeMap<Arc<str>, Timed<i128>>,
+    counters: BTreeMap<Arc<str>, Timed<Counter>>,
     sets: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
 }
 
@@ -46,6 +61,9 @@ struct Entries {
 pub(crate) struct Index {
     entries: RwLock<Entries>,
     stores_values: bool,
+    clock: Clock,
+    /// When the replica task becomes overdue, in microseconds of the clock.
+    overdue_at_us: AtomicU64,
     map_watches: Arc<Registry<MapWatch>>,
     counter_watches: Arc<Registry<Notify>>,
 }
@@ -59,8 +77,28 @@ impl std::fmt::Debug for Index {
 
 impl Index {
     /// Without `stores_values` the index stays empty. The service reads from the store, and saves the memory.
-    pub(crate) fn new(stores_values: bool) -> Self {
-        Self { entries: RwLock::default(), stores_values, map_watches: Arc::default(), counter_watches: Arc::default() }
+    pub(crate) fn new(stores_values: bool, clock: Clock) -> Self {
+        let (entries, map_watches, counter_watches) = Default::default();
+        Self { entries, stores_values, clock, overdue_at_us: u64::MAX.into(), map_watches, counter_watches }
+    }
+
+    /// Records the core's next timer. The index must have all changes up to now.
+    pub(super) fn set_next_timer(&self, at: Option<Instant>) {
+        self.overdue_at_us.store(at.map_or(u64::MAX, |at| at.plus_ms(OVERDUE_MS).as_micros()), Ordering::Release);
+    }
+
+    /// Reads one entry. Returns it with its deadline, and whether it has expired without having been deleted yet.
+    fn read_timed<T>(&self, read: impl FnOnce(&Entries) -> Option<Timed<T>>) -> Option<(T, Option<Instant>, bool)> {
+        let overdue_at_us = self.overdue_at_us.load(Ordering::Acquire);
+        let (value, deadline) = read(&self.read())?;
+        let is_expired =
+            deadline.is_some_and(|at| self.clock.monotonic().as_micros() >= at.as_micros().max(overdue_at_us));
+        Some((value, deadline, is_expired))
+    }
+
+    fn remaining(&self, deadline: impl FnOnce(&Entries) -> Option<Instant>) -> Option<Duration> {
+        let ((), deadline, false) = self.read_timed(|entries| Some(((), deadline(entries))))? else { return None };
+        Some(Duration::from_micros(deadline?.as_micros().saturating_sub(self.clock.monotonic().as_micros())))
     }
 
     pub(crate) fn stores_values(&self) -> bool {
@@ -78,37 +116,56 @@ impl Index {
 
     /// The value of a map entry, by its full key.
     pub(crate) fn get(&self, key: &str) -> Option<Cached> {
-        Some(self.read().keys.get(key)?.0.clone())
+        let (value, _, is_expired) = self.read_timed(|entries| entries.keys.get(key).cloned())?;
+        (!is_expired).then_some(value)
     }
 
     /// The time until a map entry expires.
     pub(crate) fn ttl(&self, key: &str) -> Option<Duration> {
-        remaining(self.read().keys.get(key)?)
+        self.remaining(|entries| entries.keys.get(key)?.1)
     }
 
+    /// O(keys of the map) while the replica task is overdue.
     pub(crate) fn map_len(&self, prefix: &str) -> usize {
-        self.read().map_lens.get(prefix).copied().unwrap_or(0)
+        if self.clock.monotonic().as_micros() < self.overdue_at_us.load(Ordering::Acquire) {
+            return self.read().map_lens.get(prefix).copied().unwrap_or(0);
+        }
+        let first = self.next_entry(prefix, Included(prefix));
+        std::iter::successors(first, |(key, _)| self.next_entry(prefix, Excluded(key))).count()
     }
 
     /// The first entry of a map at or after `from`, which is a full key within the map.
     pub(crate) fn next_entry(&self, prefix: &str, from: Bound<&str>) -> Option<(Arc<str>, Cached)> {
-        let entries = self.read();
-        let (key, (value, _)) = entries.keys.range::<str, _>((from, Unbounded)).next()?;
-        key.starts_with(prefix).then(|| (Arc::clone(key), value.clone()))
+        let next = |from: Bound<&str>| {
+            self.read_timed(|entries| {
+                let (key, (value, deadline)) = entries.keys.range::<str, _>((from, Unbounded)).next()?;
+                key.starts_with(prefix).then(|| ((Arc::clone(key), value.clone()), *deadline))
+            })
+        };
+        let (mut entry, _, mut is_expired) = next(from)?;
+        while is_expired {
+            (entry, _, is_expired) = next(Excluded(&entry.0))?;
+        }
+        Some(entry)
     }
 
     pub(crate) fn counter(&self, name: &str) -> Option<i128> {
-        Some(self.read().counters.get(name)?.0)
+        let (counter, _, is_expired) = self.read_timed(|entries| entries.counters.get(name).copied())?;
+        Some(counter.value(is_expired))
     }
 
     /// The time until a counter's window expires.
     pub(crate) fn counter_ttl(&self, name: &str) -> Option<Duration> {
-        remaining(self.read().counters.get(name)?)
+        self.remaining(|entries| entries.counters.get(name)?.1)
     }
 
     /// The first counter at or after `from`.
     pub(crate) fn next_counter(&self, from: Bound<&str>) -> Option<(Arc<str>, i128)> {
-        self.read().counters.range::<str, _>((from, Unbounded)).next().map(|(name, it)| (Arc::clone(name), it.0))
+        let ((name, counter), _, is_expired) = self.read_timed(|entries| {
+            let (name, (counter, deadline)) = entries.counters.range::<str, _>((from, Unbounded)).next()?;
+            Some(((Arc::clone(name), *counter), *deadline))
+        })?;
+        Some((name, counter.value(is_expired)))
     }
 
     /// The first set at or after `from`.
@@ -146,17 +203,25 @@ impl Index {
             Subject::Key(key) => {
                 let Some(name) = plain_name(key).filter(|name| name.contains('/')) else { return };
                 let current = KeyInfo::of(member, now, key).map(|info| match info.content {
-                    Content::String(value) => timed(Cached::of_string(value), info.remaining_ms),
-                    Content::Collection(found) => timed(Cached::Collection(found.kind()), info.remaining_ms),
+                    Content::String(value) => timed(Cached::of_string(value), info.remaining_ms, now),
+                    Content::Collection(found) => timed(Cached::Collection(found.kind()), info.remaining_ms, now),
                 });
                 self.set_key(name, current);
             }
             Subject::Counter(name) => {
-                let info = CounterInfo::of(member, now, name);
-                self.set_counter(name, info.map(|info| timed(info.total, info.window.map(|(_, ms)| ms))));
+                let current = CounterInfo::of(member, now, name).map(|CounterInfo { total, window }| {
+                    let (window, remaining_ms) = window.unzip();
+                    timed(Counter { total, window: window.unwrap_or(0) }, remaining_ms, now)
+                });
+                self.set_counter(name, current);
             }
             Subject::Element { set, element } => self.set_element(set, element, member.set_contains(set, element)),
         }
+    }
+
+    /// Whether a watch may have seen the entry as expired, although it has now been renewed.
+    fn was_due<T>(&self, entry: Option<&Timed<T>>) -> bool {
+        entry.and_then(|(_, deadline)| *deadline).is_some_and(|at| at <= self.clock.monotonic())
     }
 
     fn set_key(&self, key: &str, current: Option<Timed<Cached>>) {
@@ -175,17 +240,17 @@ impl Index {
         }
         drop(entries);
         let exists = current.is_some();
-        if before.map(|(value, _)| value) != current.map(|(value, _)| value) {
+        if self.was_due(before.as_ref()) || before.map(|(value, _)| value) != current.map(|(value, _)| value) {
             self.map_watches.for_each(prefix, |watch| watch.mark(&key, exists));
         }
     }
 
-    fn set_counter(&self, name: &str, current: Option<Timed<i128>>) {
+    fn set_counter(&self, name: &str, current: Option<Timed<Counter>>) {
         let before = match current {
             Some(current) => self.write().counters.insert(name.into(), current),
             None => self.write().counters.remove(name),
         };
-        if before.map(|(total, _)| total) != current.map(|(total, _)| total) {
+        if self.was_due(before.as_ref()) || before.map(|(it, _)| it.total) != current.map(|(it, _)| it.total) {
             self.counter_watches.for_each(name, Notify::notify_one);
         }
     }
@@ -208,9 +273,9 @@ impl Index {
         let set = |from| element(&self.next_set(from)?, Unbounded);
         let counter =
             |from| self.next_counter(from).map(|(name, _)| Subject::Counter(owned(&name))).or_else(|| set(Unbounded));
-        let key = |from| {
-            let next = self.next_entry("", from).map(|(key, _)| Subject::Key(Key::new(0, key.as_bytes()).into_owned()));
-            next.or_else(|| counter(Unbounded))
+        let key = |from: Bound<&str>| {
+            let next = self.read().keys.range::<str, _>((from, Unbounded)).next().map(|(key, _)| Arc::clone(key));
+            next.map(|key| Subject::Key(Key::new(0, key.as_bytes()).into_owned())).or_else(|| counter(Unbounded))
         };
         match previous {
             None | Some(Subject::IntKey(_)) => key(Unbounded),
@@ -250,7 +315,7 @@ mod tests {
 
     #[test]
     fn a_watch_reports_each_difference_once_and_keeps_no_backlog() {
-        let index = Index::new(true);
+        let index = Index::new(true, Clock::system());
         for (key, value) in [("a/1", 1), ("a/2", 2), ("a/3", 3), ("b/1", 9)] {
             put(&index, key, value);
         }
@@ -274,7 +339,7 @@ mod tests {
 
     #[test]
     fn reads_dropped_watches_and_emptied_maps_leave_nothing_behind() {
-        let index = Index::new(true);
+        let index = Index::new(true, Clock::system());
         put(&index, "a/1", 1);
         index.set_key("a/1", None);
         assert_eq!((index.get("b/1"), index.counter("c"), index.map_len("b/"), index.set_len("s")), (None, None, 0, 0));

@@ -110,6 +110,13 @@ impl Keyspace {
         self.census.release_if_idle();
     }
 
+    /// Passes the core's next timer to the index. Call it after [`Keyspace::apply_events`].
+    pub(crate) fn note_next_timer(&self, node: &Node<Heap>) {
+        if self.index.stores_values() && self.resync.is_none() {
+            self.index.set_next_timer(node.poll_timeout().map(|wakeup| wakeup.at));
+        }
+    }
+
     /// While the index is missing changes: when to call [`Keyspace::apply_events`] again.
     pub(crate) fn resync_due(&self) -> Option<Instant> {
         self.resync.as_ref().map(|(_, due)| *due)

@@ -26,7 +26,7 @@ impl Fixture {
         let (mut node, clock) = (Node::<Heap>::with_options(options).unwrap(), Clock::simulated(1 << 50));
         node.join("n1", ["n1"], clock.now()).unwrap();
         assert!(node.member_mut().unwrap().require_level_1(clock.now()));
-        let index = Arc::new(Index::new(stores_values));
+        let index = Arc::new(Index::new(stores_values, clock));
         let keyspace = Keyspace::new(Arc::clone(&index), broadcast::Sender::new(1), node.member().unwrap(), clock);
         Self { node, keyspace, index, clock }
     }

@@ -185,6 +185,7 @@ impl Replica {
                 }
                 command = commands.recv(), if accepts_commands => {
                     let Some(first) = command else { return self.shut_down().await };
+                    self.run_due_timers();
                     self.apply_text_limit();
                     self.apply_older_limits();
                     let queued = std::iter::from_fn(|| commands.try_recv().ok());
@@ -201,6 +202,15 @@ impl Replica {
                 written = finished(&mut self.disk_write) => self.handle_written(written?)?,
                 () = &mut timer => self.node.handle_timeout(self.clock.now()),
             }
+        }
+    }
+
+    /// After a pause, a command can be selected before the timer. After a suspend, tokio's timer is not even due. The
+    /// command must not see values that have expired in the meantime.
+    fn run_due_timers(&mut self) {
+        if self.node.poll_timeout().is_some_and(|wakeup| wakeup.at <= self.clock.monotonic()) {
+            self.node.handle_timeout(self.clock.now());
+            self.apply_events();
         }
     }
 
@@ -254,6 +264,7 @@ impl Replica {
         self.transmit(now);
         self.start_disk_write(now);
         self.apply_events();
+        self.keyspace.note_next_timer(&self.node);
         self.publish_status(is_tick);
         self.continue_readmissions(now);
         self.acknowledge_writes();

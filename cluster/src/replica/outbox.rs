@@ -154,8 +154,12 @@ mod tests {
         let config = Config { form: Form::Json, ..Config::new(name, Options::new(core)) };
         let mut node = Node::new(core).unwrap();
         node.join(name, members.iter().copied(), config.clock.now()).unwrap();
-        let keyspace =
-            Keyspace::new(Arc::new(Index::new(false)), broadcast::Sender::new(1), node.member().unwrap(), config.clock);
+        let keyspace = Keyspace::new(
+            Arc::new(Index::new(false, config.clock)),
+            broadcast::Sender::new(1),
+            node.member().unwrap(),
+            config.clock,
+        );
         let publisher = watch::Sender::default();
         let status = Status::new(
             name.into(),

@@ -1,0 +1,58 @@
+//! Expiry across a suspend of the machine, during which tokio's clock stands still.
+
+use std::cell::Cell;
+use std::ops::Bound::Unbounded;
+use std::time::Duration;
+
+use rumormill_core::typed::Key;
+use tokio::time::sleep;
+
+use super::{Cluster, Node, in_seconds};
+use crate::clock::Clock;
+use crate::keyspace::Stored;
+use crate::replica::Op;
+
+thread_local!(static SUSPENDED: Cell<Duration> = const { Cell::new(Duration::ZERO) });
+
+/// Starts a node with a session and a counter window that expire in 10 s, and a key that expires in 60 s.
+async fn start() -> Node {
+    let node = Cluster::default().start_with("n1", &[], |config| {
+        (config.core.feature_level, config.core.limits, config.is_embedded) = (1, None, true);
+        config.clock = Clock::simulated(in_seconds(0)).with_suspends(|| SUSPENDED.get());
+    });
+    let put = |key: &str, ttl_ms| Op::Put { key: key.into(), value: Stored::Int(1), ttl_ms: Some(ttl_ms) };
+    let add = Op::CounterAdd { name: "hits".into(), delta: 1 };
+    let add_to_window = Op::CounterAddWithTtl { name: "hits".into(), delta: 5, ttl_ms: 10_000 };
+    for op in [add, add_to_window, put("sessions/ada", 10_000), put("sessions/bob", 60_000)] {
+        node.handle.execute(op).await.unwrap();
+    }
+    sleep(Duration::from_millis(1_100)).await;
+    assert_eq!((node.handle.index().map_len("sessions/"), node.handle.index().counter("hits")), (2, Some(6)));
+    node
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_library_hides_expired_values_before_the_replica_task_has_resumed() {
+    let node = start().await;
+    SUSPENDED.set(Duration::from_secs(20));
+    let index = node.handle.index();
+    for _ in ["before the task runs", "afterwards"] {
+        assert_eq!((index.get("sessions/ada"), index.ttl("sessions/ada"), index.map_len("sessions/")), (None, None, 1));
+        assert_eq!(index.next_entry("sessions/", Unbounded).unwrap().0, "sessions/bob".into());
+        assert_eq!(index.ttl("sessions/bob").unwrap().as_secs(), 38);
+        assert_eq!((index.counter("hits"), index.counter_ttl("hits")), (Some(1), None));
+        assert_eq!(index.next_counter(Unbounded), Some(("hits".into(), 1)));
+        sleep(Duration::from_millis(450)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_request_after_a_suspend_sees_no_expired_value() {
+    let node = start().await;
+    SUSPENDED.set(Duration::from_secs(20));
+    let seen = node.handle.query(|member, now| {
+        let exists = |name: &str| member.keys(now).get(&Key::new(0, name.as_bytes())).is_some();
+        (exists("sessions/ada"), exists("sessions/bob"), member.counter("hits"))
+    });
+    assert_eq!(seen.await, Ok((false, true, Some(1))));
+}
