@@ -72,6 +72,24 @@ pub struct NodeMetadata {
     /// The node waits to join, and will start the cluster if it finds none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_candidate: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub outside_seeds: OutsideSeeds,
+}
+
+/// What a node that has restarted with its data knows about those of its seeds that are not in its list of members.
+/// Such a seed may have a newer list, from which the node was removed. The greatest value of any seed applies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OutsideSeeds {
+    /// There is none, or the node has been ready since it started.
+    #[default]
+    None,
+    /// The seed is unreachable, or is not ready.
+    Unavailable,
+    /// The seed has not answered yet, or its data is still arriving.
+    Pending,
+    /// The seed is connected and ready.
+    Ready,
 }
 
 /// The sender's cluster, as stated in a [`Hello`].
@@ -237,6 +255,7 @@ mod tests {
             joining_hops: Some(u8::MAX),
             is_behind: true,
             is_candidate: true,
+            outside_seeds: OutsideSeeds::Unavailable,
             ready: false,
         };
         let (addresses, missing) = (vec![address; ADDRESSES_MAX], vec![u32::MAX; MISSING_MAX]);

@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use super::discovery::{Discovery, Survey};
 use super::seed_list::{DISCOVERY_TIMEOUT, SeedList};
 use crate::address::Target;
-use crate::protocol::ControlMessage;
-use crate::status::ReplicaStatus;
+use crate::protocol::{ControlMessage, OutsideSeeds};
+use crate::status::{CatchUp, ReplicaStatus};
 use crate::transport::Disconnect;
 
 /// How long to wait for gossip after a join request.
@@ -80,6 +80,8 @@ pub(super) struct Joiner {
     me: Arc<str>,
     started: Instant,
     has_joined: bool,
+    /// The node has had other members ever since it loaded its data, and has not caught up yet.
+    is_resuming: bool,
 }
 
 impl Joiner {
@@ -95,6 +97,7 @@ impl Joiner {
             me: me.into(),
             started: Instant::now(),
             has_joined: false,
+            is_resuming: true,
         };
         nodes.into_iter().for_each(|seed| joiner.add(seed));
         joiner
@@ -162,6 +165,7 @@ impl Joiner {
     /// Updates the states of the seeds, and decides whether this node starts a cluster.
     pub(super) fn observe(&mut self, replica: &ReplicaStatus, survey: Survey, state_of: impl Fn(&str) -> SeedState) {
         self.has_joined |= replica.members.len() > 1;
+        self.is_resuming &= replica.members.len() > 1 && replica.catch_up != CatchUp::Done;
         self.survey = survey;
         for (name, seed) in &mut self.seeds {
             seed.state = state_of(name);
@@ -217,6 +221,24 @@ impl Joiner {
                 (seed.host.is_some() || seed.is_discovered) && !seed.was_tried
                     || seed.state == SeedState::Serving && seed.refused_at.is_none()
             })
+    }
+
+    /// See [`OutsideSeeds`].
+    pub(super) fn outside_seeds(&self, replica: &ReplicaStatus, is_ready: impl Fn(&str) -> bool) -> OutsideSeeds {
+        if !self.is_resuming {
+            return OutsideSeeds::None;
+        }
+        let state = |(name, seed): (&Arc<str>, &Seed)| match replica.members.contains(name) {
+            _ if seed.refused_at.is_some() || seed.state.is_waiting() => OutsideSeeds::None,
+            // The seed has admitted this node.
+            true if seed.asked_at.is_some() => OutsideSeeds::Pending,
+            true => OutsideSeeds::None,
+            false if is_ready(name) => OutsideSeeds::Ready,
+            false if seed.was_tried => OutsideSeeds::Unavailable,
+            false => OutsideSeeds::Pending,
+        };
+        let discovery = if self.survey.is_pending { OutsideSeeds::Pending } else { OutsideSeeds::None };
+        self.seeds.iter().map(state).fold(discovery, Ord::max)
     }
 
     /// The join request to send now, if one is due.

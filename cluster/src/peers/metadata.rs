@@ -65,6 +65,10 @@ impl Directory {
         }
     }
 
+    pub(super) fn is_ready(&self, name: &str) -> bool {
+        self.peers.get(name).is_some_and(Peer::is_ready)
+    }
+
     pub(super) fn own(&self) -> Arc<NodeMetadata> {
         Arc::clone(&self.own)
     }
@@ -149,6 +153,7 @@ impl<T: Transport> PeerManager<T> {
         let ready = status.readiness().is_ok();
         let is_behind = status.replica().catch_up == CatchUp::Behind;
         let is_joining = status.joining().is_some();
+        let outside_seeds = status.peers().outside_seeds;
         let own = NodeMetadata {
             ready,
             labels: status.process().labels.clone(),
@@ -160,6 +165,7 @@ impl<T: Transport> PeerManager<T> {
             joining_hops: is_joining.then(|| self.joiner.hops()),
             is_behind,
             is_candidate: is_joining && self.joiner.is_candidate(),
+            outside_seeds,
         };
         if *directory.own != own {
             directory.own = Arc::new(NodeMetadata { revision: own.revision.saturating_add(1), ..own });

@@ -275,7 +275,9 @@ impl<T: Transport> PeerManager<T> {
         self.joiner.set_discovered(&self.discovered_seeds());
         self.joiner.observe(&replica, self.discovery.survey(), |name| self.directory.seed_state(name));
         let (joining, is_seeking) = (self.joiner.progress(&replica, &self.discovery), self.joiner.is_joining(&replica));
+        let outside_seeds = self.joiner.outside_seeds(&replica, |name| self.directory.is_ready(name));
         self.wiring.publisher.send_if_modified(|status| {
+            status.outside_seeds = outside_seeds;
             status.is_seeking_cluster = is_seeking;
             status.awaits_candidates = is_seeking && self.joiner.has_candidates();
             std::mem::replace(&mut status.joining, joining) != status.joining

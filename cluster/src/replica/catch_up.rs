@@ -3,6 +3,8 @@
 //! Once caught up, a node stays so during a partition: both sides keep serving. It has to catch up again when
 //! it joins a cluster, and when it returns after a removal or after another process had its name. A table that is full here
 //! and not elsewhere also revokes it.
+//!
+//! Members that restart together vouch for each other, unless they may all have been removed: see [`OutsideSeeds`].
 
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Standing};
 use tokio::time::Instant;
 
+use crate::protocol::OutsideSeeds;
 use crate::status::{CatchUp, Peer, PeerStatus};
 
 /// How long to wait for connections to all members before the connected ones suffice. There is no wait if a connected
@@ -40,6 +43,8 @@ pub(super) struct Tracker {
     /// The count of peers' entries rejected for lack of space, at the last update.
     rejected: u64,
     is_missing_entries: bool,
+    /// The greatest value that this node or a connected member reports.
+    outside_seeds: OutsideSeeds,
 }
 
 /// What is known about another member.
@@ -65,6 +70,7 @@ impl Tracker {
             has_caught_up: false,
             rejected: 0,
             is_missing_entries: false,
+            outside_seeds: OutsideSeeds::None,
         }
     }
 
@@ -116,6 +122,9 @@ impl Tracker {
         if (peers.joining.is_some() || peers.awaits_candidates) && others.is_empty() {
             return CatchUp::Behind;
         }
+        let connected = member.members().filter(|name| is_connected(name));
+        let reported = connected.filter_map(|name| Some(peers.peers.get(name)?.metadata.as_ref()?.outside_seeds));
+        self.outside_seeds = reported.fold(peers.outside_seeds, Ord::max);
         self.judge(&others, member.stats().refused_full, uptime)
     }
 
@@ -126,8 +135,12 @@ impl Tracker {
             return CatchUp::TooFewMembers { expected: self.expected_members };
         }
         if !self.has_caught_up || self.may_be_stale {
-            let has_all_connections = connected().count() == others.len();
-            let can_vouch = |other: &Other| self.origin == Origin::Started || !other.is_behind;
+            // A newcomer gets its list of members from the cluster.
+            let outside_seeds = if self.origin == Origin::Joined { OutsideSeeds::None } else { self.outside_seeds };
+            let has_all_connections = connected().count() == others.len() && outside_seeds < OutsideSeeds::Pending;
+            let can_vouch = |other: &Other| {
+                self.origin == Origin::Started && outside_seeds == OutsideSeeds::None || !other.is_behind
+            };
             let has_enough_connections = has_all_connections
                 || connected().any(|other| other.is_ready)
                 || uptime >= CONNECT_TIMEOUT && connected().any(can_vouch);
@@ -136,7 +149,8 @@ impl Tracker {
                 || others.is_empty()
                 || connected()
                     .any(|other| other.agrees && other.was_heard && (has_all_connections || can_vouch(other)));
-            let is_current = has_enough_connections && !is_receiving && is_confirmed;
+            let is_current =
+                has_enough_connections && !is_receiving && is_confirmed && outside_seeds < OutsideSeeds::Ready;
             // A newcomer has no earlier copy of the cluster's data that it could serve.
             let gives_up = !is_current && !is_receiving && uptime >= ISOLATION_TIMEOUT && self.origin != Origin::Joined;
             if gives_up && !self.has_caught_up {

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::error::{Error, UnobservedErrors};
 use crate::memory::Memory;
-use crate::protocol::NodeMetadata;
+use crate::protocol::{NodeMetadata, OutsideSeeds};
 
 pub use member::Member;
 pub use readiness::NotReady;
@@ -61,6 +61,7 @@ pub struct PeerStatus {
     pub is_seeking_cluster: bool,
     /// Connected nodes are about to join the cluster that this node starts, so it must not be ready on its own.
     pub awaits_candidates: bool,
+    pub outside_seeds: OutsideSeeds,
     /// Seconds by which the local clock is ahead of most members' clocks; 0 within the tolerance.
     pub clock_ahead_s: i64,
     /// A newer process with this node's name has taken over its connections.

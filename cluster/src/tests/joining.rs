@@ -231,6 +231,43 @@ async fn a_member_that_has_left_and_returns_is_ready_only_with_the_writes_that_i
 }
 
 #[tokio::test(start_paused = true)]
+async fn removed_members_that_return_together_do_not_vouch_for_each_other() {
+    for (second_seeds, outage) in [(&["n4"][..], 0), (&["n4"], 10), (&[], 0), (&[], 10)] {
+        let site = Site::new("returners");
+        let [one, two, three] = site.form(["n1", "n2", "n3"], 1).await;
+        site.kill(&one).await;
+        site.kill(&two).await;
+        let four = site.start_on_disk("n4", &["n3"]);
+        all_have(&[&four], &["n1", "n2", "n3", "n4"], &[1]).await;
+        site.kill(&three).await;
+        for name in ["n1", "n2", "n3"] {
+            assert_eq!(four.ask(json!({"type": "remove", "node_id": name})).await["type"], "remove_ok");
+        }
+        four.add(2).await;
+        site.cluster.network.set_latency(SECOND / 100);
+        site.cluster.network.cut_off(key("n4"));
+        let returners = [site.start_on_disk("n1", &["n4"]), site.start_on_disk("n2", second_seeds)];
+        let heal = async {
+            sleep(outage * SECOND).await;
+            site.cluster.network.heal(key("n4"));
+        };
+        let (values, ()) = tokio::join!(futures_util::future::join_all(returners.iter().map(values_when_ready)), heal);
+        assert_eq!(values, [[1, 2]; 2], "{second_seeds:?}, {outage} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_that_restart_together_do_not_wait_for_a_seed_that_is_gone() {
+    let site = Site::new("gone-seed");
+    for node in site.form(["n1", "n2"], 1).await {
+        site.kill(&node).await;
+    }
+    let nodes = ["n1", "n2"].map(|name| site.start_on_disk(name, &["n9"]));
+    sleep(2 * SECOND).await;
+    assert!(nodes.iter().all(is_ready));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_member_whose_clone_has_exited_is_ready_only_with_the_writes_that_it_missed() {
     let site = Site::new("clone");
     let [one, two] = site.form(["n1", "n2"], 1).await;
