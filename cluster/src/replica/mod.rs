@@ -288,6 +288,7 @@ impl Replica {
     fn tick(&mut self) {
         self.next_tick = Instant::now() + TICK;
         self.report_round_trips();
+        self.report_transmissions(self.clock.now());
         self.lines.drop_abandoned();
         self.measure_lag();
         if let Some(member) = self.node.member() {

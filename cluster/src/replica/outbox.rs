@@ -11,15 +11,49 @@ use super::command::NetworkEvent;
 use crate::counts::Count;
 use crate::protocol::{Form, is_compact};
 use crate::status::Names;
-use crate::transport::Bytes;
+use crate::transport::{BULK_BYTES, Bytes};
 
 /// The longest message that is buffered for a disconnected peer.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
 
+/// The connection to a peer.
+struct Link {
+    id: u64,
+    queue: mpsc::Sender<Bytes>,
+    /// Each bulk message that is queued or in flight has a clone.
+    token: Arc<()>,
+}
+
+impl Link {
+    fn is_transmitting(&self) -> bool {
+        Arc::strong_count(&self.token) > 1
+    }
+
+    fn send(&self, message: &[u8]) -> Result<(), TrySendError<()>> {
+        let permit = self.queue.try_reserve()?;
+        permit.send(match message.len() {
+            ..BULK_BYTES => Bytes::copy_from_slice(message),
+            _ => Bytes::from_owner(BulkMessage { bytes: message.to_vec(), _token: Arc::clone(&self.token) }),
+        });
+        Ok(())
+    }
+}
+
+/// The buffer of a bulk message, which the transport drops after the delivery.
+struct BulkMessage {
+    bytes: Vec<u8>,
+    _token: Arc<()>,
+}
+
+impl AsRef<[u8]> for BulkMessage {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Outbox {
-    /// The id and the send queue of each peer's connection.
-    connections: HashMap<Arc<str>, (u64, mpsc::Sender<Bytes>)>,
+    connections: HashMap<Arc<str>, Link>,
     /// The last message for each disconnected peer, with this node's digest at the time. It is sent on connect, so that
     /// neither side has to wait for a timer.
     buffered: HashMap<Arc<str>, (Bytes, Sum)>,
@@ -47,10 +81,10 @@ impl Replica {
         match event {
             NetworkEvent::Connected { peer, id, queue } => {
                 self.resume(&peer, &queue);
-                self.outbox.connections.insert(peer, (id, queue));
+                self.outbox.connections.insert(peer, Link { id, queue, token: Arc::default() });
             }
             NetworkEvent::Disconnected { peer, id } => {
-                if self.outbox.connections.get(&peer).is_some_and(|(current, _)| *current == id) {
+                if self.outbox.connections.get(&peer).is_some_and(|link| link.id == id) {
                     self.outbox.connections.remove(&peer);
                 }
             }
@@ -93,12 +127,22 @@ impl Replica {
         }
     }
 
+    /// Keeps the core from retransmitting the entries that a slow connection is still delivering. Called once per tick.
+    pub(super) fn report_transmissions(&mut self, now: Now) {
+        let Some(member) = self.node.member_mut() else { return };
+        for (name, _) in self.outbox.connections.iter().filter(|(_, link)| link.is_transmitting()) {
+            if let Some(peer) = member.replica().causality.members.find(name) {
+                member.note_transmitting(now, peer);
+            }
+        }
+    }
+
     /// Sends all replies and gossip that the core has queued.
     pub(super) fn transmit(&mut self, now: Now) {
         while let Some(message) = self.poll_message(now) {
             match message {
                 Transmit::Reply => self.lines.deliver(&self.outbox.scratch),
-                Transmit::Gossip(to) => self.send(to),
+                Transmit::Gossip(to) => self.send(to, now),
             }
         }
     }
@@ -114,25 +158,29 @@ impl Replica {
         node.poll_transmit(now, out).ok()?
     }
 
-    fn send(&mut self, to: NodeIndex) {
-        let Some(member) = self.node.member() else { return };
-        let (peer, message) = (member.id(to), Bytes::copy_from_slice(&self.outbox.scratch));
+    fn send(&mut self, to: NodeIndex, now: Now) {
+        let Some(member) = self.node.member_mut() else { return };
+        let (peer, message) = (member.id(to), &self.outbox.scratch[..]);
         self.outbox.sent_bytes = self.outbox.sent_bytes.saturating_add(message.len());
         // A member may have been replaced by an older version, which does not accept a message with a large entry.
         let is_large = message.len() > member.config().max_message_bytes;
         if is_large && self.status.level_allowed_by(peer).is_none_or(|level| level == 0) {
             return self.counts.one(Count::NoLink);
         }
-        match self.outbox.connections.get(peer).map(|(_, queue)| queue.try_send(message.clone())) {
+        let link = self.outbox.connections.get(peer);
+        match link.map(|link| link.send(message)) {
             Some(Ok(())) => {}
             // To the core this is packet loss, and it retransmits.
-            Some(Err(TrySendError::Full(_))) => self.counts.one(Count::QueueFull),
-            Some(Err(TrySendError::Closed(_))) | None => {
+            Some(Err(TrySendError::Full(()))) => self.counts.one(Count::QueueFull),
+            Some(Err(TrySendError::Closed(()))) | None => {
                 self.counts.one(Count::NoLink);
                 if message.len() <= BUFFERED_BYTES_MAX {
-                    self.outbox.buffered.insert(peer.into(), (message, member.digest()));
+                    self.outbox.buffered.insert(peer.into(), (Bytes::copy_from_slice(message), member.digest()));
                 }
             }
+        }
+        if link.is_some_and(Link::is_transmitting) {
+            member.note_transmitting(now, to);
         }
     }
 }

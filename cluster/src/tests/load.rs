@@ -97,6 +97,46 @@ async fn a_new_member_copies_the_store_once_and_without_waiting_for_timers() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn large_values_cross_a_slow_link_once() {
+    const BYTES: usize = 1_000_000;
+    let mut failures = Vec::new();
+    for strategy in Strategy::ALL {
+        for (members, name, bits_per_second) in
+            [(1, "n3", 2_000_000), (1, "n3", 512_000), (1, "n0", 512_000), (2, "n3", 512_000), (2, "n0", 512_000)]
+        {
+            let site = Site::new(strategy);
+            let nodes: Vec<_> =
+                ["n2", "n1"][..members].iter().map(|name| site.start_with(name, 10_000, |_| {})).collect();
+            sleep(40 * SECOND).await;
+            for key in 0..4 {
+                let write = move |member: &mut rumormill_core::Member<Heap>, now| {
+                    member.update(now, Change::Write { key: Value::Int(key), value: Value::Text(&"x".repeat(BYTES)) })
+                };
+                nodes[0].handle.query(write).await.unwrap().unwrap();
+            }
+            sleep(10 * SECOND).await;
+            site.cluster.network.set_bandwidth(key(name), bits_per_second / 8);
+            let (started, before) = (Instant::now(), site.cluster.network.sent_bytes());
+            let new = site.start_with(name, 10_000, |_| {});
+            while !is_ready(&new) && started.elapsed() < 300 * SECOND {
+                sleep(SECOND / 2).await;
+            }
+            let (took, stored) = (started.elapsed(), keys(&new).await);
+            sleep(60 * SECOND).await;
+            let sent = (site.cluster.network.sent_bytes() - before) as usize;
+            let seen =
+                format!("{strategy:?}, {members} members, {name}, {bits_per_second} bit/s: {sent} bytes, {took:?}");
+            println!("{seen}");
+            let at_link_speed = 4 * 8 * BYTES as u32 * SECOND / bits_per_second as u32;
+            if stored != 4 || sent > 4 * BYTES * 13 / 10 || took > at_link_speed * 13 / 10 {
+                failures.push(seen);
+            }
+        }
+    }
+    assert_eq!(failures, [""; 0]);
+}
+
 /// Offers one write per millisecond for a second, each after the previous one. Returns how many were made.
 async fn write_for_a_second(node: &Node, next_key: &mut usize) -> usize {
     let (end, first) = (Instant::now() + SECOND, *next_key);

@@ -31,6 +31,7 @@ struct Shared {
     latency: Duration,
     /// The bytes per second of each connection of a node, per direction. Unlimited for nodes that are not listed.
     bandwidths: HashMap<Key, u64>,
+    sent_bytes: u64,
 }
 
 impl Shared {
@@ -82,6 +83,11 @@ impl Network {
     /// open but never deliver another message.
     pub fn set_bandwidth(&self, key: Key, bytes_per_second: u64) {
         self.with(|shared| shared.bandwidths.insert(key, bytes_per_second));
+    }
+
+    /// The bytes of all messages that any connection has begun to transmit.
+    pub fn sent_bytes(&self) -> u64 {
+        self.with(|shared| shared.sent_bytes)
     }
 
     /// A node's partition group, or `None` if it is isolated.
@@ -251,6 +257,7 @@ impl Connection for MemoryConnection {
     }
 
     async fn send_reliable(&self, message: Bytes) -> Result<(), Disconnect> {
+        self.network.with(|shared| shared.sent_bytes += message.len() as u64);
         let send = async {
             match self
                 .network

@@ -24,6 +24,10 @@ pub type Key = [u8; 32];
 /// A message. Clones share the buffer.
 pub use bytes::Bytes;
 
+/// A message of this size is a bulk transfer. A connection delivers it reliably, and keeps a clone of it until the peer
+/// has received it, so that the sender can observe the progress.
+pub(crate) const BULK_BYTES: usize = 32 << 10;
+
 /// Defines the close reasons, each with its wire code and its text.
 macro_rules! close_reasons {
     ($($(#[$doc:meta])* $variant:ident = $code:literal $text:literal,)+) => {

@@ -25,7 +25,7 @@ use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::tls::{Tls, shown_key};
-use super::{Bytes, CloseReason, Connection, Disconnect, Inbox, Key, Transport};
+use super::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, Inbox, Key, Transport};
 use crate::counts::{Count, Counts};
 
 /// The ALPN protocol name. Nodes with another name fail the handshake.
@@ -50,9 +50,7 @@ const HANDSHAKES_MAX: usize = 128;
 const ACCEPTED_MAX: usize = 32;
 /// Streams in flight per connection and direction.
 const STREAMS_MAX: u32 = 8;
-/// While a message of this size is in flight, short messages use streams too.
-const BULK_BYTES: usize = 32 << 10;
-/// The time limit for receiving one stream.
+/// A stream is abandoned when none of its bytes arrive for this long. On a slow link, the whole stream can take longer.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30);
 /// The datagram buffer per connection.
 const DATAGRAM_BYTES: usize = 128 << 10;
@@ -322,11 +320,16 @@ impl QuicConnection {
 
     /// Reads a stream to its end.
     async fn read(&self, mut stream: RecvStream, most: usize) -> Result<Bytes, Disconnect> {
-        let bytes = match timeout(STREAM_TIMEOUT, stream.read_to_end(most)).await {
-            Ok(Ok(bytes)) => bytes,
-            Ok(Err(error)) => return Err(self.lost(&error)),
-            Err(_) => return Err(Disconnect::Failed("a message did not end in time".into())),
-        };
+        let mut bytes = Vec::new();
+        loop {
+            match timeout(STREAM_TIMEOUT, stream.read_chunk(usize::MAX, true)).await {
+                Ok(Ok(Some(chunk))) if bytes.len() + chunk.bytes.len() <= most => bytes.extend_from_slice(&chunk.bytes),
+                Ok(Ok(Some(_))) => return Err(Disconnect::Failed(format!("a message exceeds {most} bytes"))),
+                Ok(Ok(None)) => break,
+                Ok(Err(error)) => return Err(self.lost(&error)),
+                Err(_) => return Err(Disconnect::Failed("a message did not end in time".into())),
+            }
+        }
         self.common.counts.one(Count::ReceivedStream);
         self.common.counts.add(Count::ReceivedBytes, bytes.len() as u64);
         Ok(bytes.into())
@@ -384,16 +387,17 @@ impl Connection for QuicConnection {
         let mut stream = self.connection.open_uni().await?;
         self.common.counts.one(Count::SentStream);
         self.common.counts.add(Count::SentBytes, message.len() as u64);
-        let is_bulk = message.len() >= BULK_BYTES;
+        let bulk = (message.len() >= BULK_BYTES).then(|| message.clone());
         stream.write_chunk(message).await.map_err(|error| self.lost(&error))?;
         stream.finish().map_err(|error| self.lost(&error))?;
-        if is_bulk {
+        if let Some(message) = bulk {
             let in_flight = Arc::clone(&self.bulk_in_flight);
             in_flight.fetch_add(1, Relaxed);
             // The stream limit bounds the number of these tasks, and they end with the connection.
             tokio::spawn(async move {
                 let _ = stream.stopped().await;
                 in_flight.fetch_sub(1, Relaxed);
+                drop(message);
             });
         }
         Ok(())

@@ -5,6 +5,7 @@ use crate::causality::Rows;
 use crate::id::NodeIndex;
 use crate::replicated::Lane;
 use crate::storage::Storage;
+use crate::time::Instant;
 
 /// Requests a message that carries everything the receiver is missing and asks for a reply.
 fn copy() -> Reasons {
@@ -42,6 +43,13 @@ impl<S: Storage> Gossip<S> {
     /// How many of this node's `own` changes a peer is known to have. `sum` is this node's short digest.
     pub(crate) fn acknowledged_by(&self, peer: NodeIndex, sum: u64, own: u64) -> u64 {
         if self.is_about(sum) && self.agreement().contains(peer) { own } else { self.shared.peers.own_acked(peer) }
+    }
+
+    /// Records that the transport is still transmitting entries to `peer`. Does nothing if `peer` is not a member.
+    pub(crate) fn note_transmitting(&mut self, peer: NodeIndex, now: Instant) {
+        if peer != self.shared.me() && self.shared.ranks.contains(peer) {
+            self.shared.peers.transmitting(peer, now);
+        }
     }
 
     /// Queues a request for the digest of `peer`. Does nothing if `peer` is this node or is not a member.

@@ -4,6 +4,9 @@
 //! quickly and shrinks when they do not (slow start: Jacobson, "Congestion avoidance and control", 1988). The bytes in
 //! flight are therefore bounded, however much and however often the peer requests. Entries that a peer refuses are
 //! offered again with exponential backoff.
+//!
+//! One entry can take longer than any timeout on a slow link. A driver with a reliable transport therefore reports
+//! that it is still transmitting, and nothing counts as lost in the meantime.
 
 use crate::causality::RowId;
 use crate::rare::{Rare, reached};
@@ -29,6 +32,10 @@ const MAX_TIMEOUT_MS: u64 = 30_000;
 /// After a burst, no entries are sent for this long per message of the burst.
 const BURST_PAUSE_MS: u64 = 100;
 
+/// How long a report that the transport is still transmitting remains valid. It covers the interval between reports, and
+/// the acknowledgement of the last byte.
+const TRANSMITTING_MS: u64 = 1_000;
+
 /// Identifies the message whose acknowledgement is awaited. It has arrived when the peer reports its last dot or echoes
 /// its ordinal. `ord` is 0 if the message has no ordinal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +50,8 @@ pub(super) struct Goal {
 pub(super) struct SendWindow {
     /// The message whose acknowledgement is awaited.
     goal: Option<Goal>,
-    /// When the first message in flight was sent. `at` is when the goal was sent.
+    /// When the first message in flight was sent. `at` is when the goal was sent, which is in the future while the
+    /// transport is transmitting it.
     since: Instant,
     at: Instant,
     bytes: u32,
@@ -129,6 +137,15 @@ impl SendWindow {
         if self.goal.is_none() {
             self.paused_until = Instant::ZERO;
         }
+    }
+
+    /// Records that the transport is still transmitting a message. The timeout starts only afterwards.
+    pub(super) fn transmitting(&mut self, now: Instant) {
+        self.at = now.plus_ms(TRANSMITTING_MS);
+    }
+
+    pub(super) fn is_transmitting(&self, now: Instant) -> bool {
+        now < self.at
     }
 
     /// The time after which unacknowledged data counts as lost.
@@ -294,6 +311,18 @@ mod tests {
         assert_eq!(flow.loss_timeout_ms(), 2 * first_ms);
         flow.short_of_goal(LAST.row, 4);
         assert_eq!(flow.loss_timeout_ms(), first_ms);
+    }
+
+    #[test]
+    fn the_timeout_starts_when_the_transport_has_finished() {
+        let mut flow = SendWindow::NEW;
+        flow.sent(LAST, 1_000_000, 1, false, MS(0));
+        for ms in (0..=60_000).step_by(500) {
+            assert!(!flow.may_send(MS(ms)), "{ms}");
+            flow.transmitting(MS(ms));
+        }
+        assert!(flow.is_transmitting(MS(60_999)) && !flow.is_transmitting(MS(61_000)));
+        assert!(!flow.may_send(MS(62_899)) && flow.may_send(MS(62_900)));
     }
 
     #[test]

@@ -174,4 +174,12 @@ impl<S: Application> Member<S> {
     pub fn request_digest(&mut self, member: NodeIndex) {
         self.engine.gossip.request_digest(member);
     }
+
+    #[doc(hidden)]
+    /// Reports that a reliable transport is still transmitting a message to a member, so that its entries are not sent
+    /// again. Call it after each message to the member, and then twice per second. Needs
+    /// [`Options::fast_transfers`](crate::Options::fast_transfers).
+    pub fn note_transmitting(&mut self, now: Now, member: NodeIndex) {
+        self.engine.gossip.note_transmitting(member, now.at);
+    }
 }

@@ -249,7 +249,9 @@ impl<S: Storage> Relay<S> {
                 // The entries may have been lost, so retransmit them with the reply request.
                 delivery.asked = true;
                 delivery.deadline = after(now, rto_us);
-                shared.peers.lost(peer);
+                if shared.fast_transfers.is_none() || !shared.peers.is_transmitting(peer, now) {
+                    shared.peers.lost(peer);
+                }
                 if self.retransmit(peer, now) {
                     Self::write_full(shared, peer, Want::Reply);
                 } else {
