@@ -98,7 +98,7 @@ pub fn tables(member: &Member<Heap>) -> Vec<Table> {
 pub async fn render(handle: &Handle) -> Result<String, OpError> {
     let sizes = handle.sizes().await?;
     let (stats, tables, deletion) =
-        handle.query(|member, _| (member.stats(), tables(member), Deletion::of(member))).await?;
+        handle.read(|member, _| (member.stats(), tables(member), Deletion::of(member))).await?;
     let (connections, health) = (handle.connections().await?.len(), handle.health().await);
     let unreplicated = handle.status().replica().unreplicated_since.map_or(Duration::ZERO, |since| since.elapsed());
     let departed = handle.status().peers().departed.len();

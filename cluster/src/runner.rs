@@ -1,7 +1,7 @@
 //! The internals that `rumormill-net` is built from. They can change in any release.
 
 pub use crate::config::{Config, PROFILES};
-pub use crate::handle::{Handle, PIPELINE_DEPTH, Pending, Required};
+pub use crate::handle::{Handle, Pending, Required};
 pub use crate::keyspace::{Sizes, Stored};
 pub use crate::replica::{Op, OpError, Restored};
 pub use crate::status::NotReady;

@@ -33,6 +33,7 @@ const VECTORS_WITH_EVICTION: usize = 64;
 const CORE_EVENTS: usize = 16_384;
 /// Fits a transaction of 8 MiB as base64, in addition to the backlog at which the replica task stops taking commands.
 const STAGED_BYTES: usize = 16 << 20;
+const READ_QUEUE_CAPACITY: usize = 4_096;
 const NETWORK_QUEUE_CAPACITY: usize = 64;
 const PEER_COMMAND_QUEUE_CAPACITY: usize = 64;
 /// Events queued per subscriber of `/changes`.
@@ -129,6 +130,7 @@ impl Supervisor {
     ) -> Result<Self, Error> {
         let member = node.member().ok_or_else(|| Error::Internal("the core has not recovered".into()))?;
         let (commands, command_queue) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
+        let (reads, read_queue) = mpsc::channel(READ_QUEUE_CAPACITY);
         let (network, network_queue) = mpsc::channel(NETWORK_QUEUE_CAPACITY);
         let (peer_commands, peer_command_queue) = mpsc::channel(PEER_COMMAND_QUEUE_CAPACITY);
         let (disk_lease, disk_released) = mpsc::channel(1);
@@ -147,6 +149,7 @@ impl Supervisor {
         let shared = Shared {
             status: status.clone(),
             commands: commands.clone(),
+            reads,
             peer_commands,
             open_batches: Arc::new(OpenBatches::new()),
             index: Arc::new(Index::new(config.is_embedded, config.clock)),
@@ -175,7 +178,7 @@ impl Supervisor {
 
         let handle = Handle(Arc::new(shared));
         let tasks = Tasks {
-            replica: Task(Some(tokio::spawn(replica.run(network_queue, command_queue)))),
+            replica: Task(Some(tokio::spawn(replica.run(network_queue, read_queue, command_queue)))),
             peers: Task(Some(tokio::spawn(manager.run(peer_command_queue)))),
             disk_released,
             handle: handle.clone(),

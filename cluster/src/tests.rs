@@ -8,11 +8,14 @@ mod joining;
 mod large_entries;
 mod load;
 mod lossy;
+#[cfg(feature = "redis-scripts")]
+mod redis;
 mod suspend;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use futures_util::stream::{self, StreamExt as _};
 use rumormill_core::Options;
 use rumormill_core::storage::{Heap, Limits, Small, Storage as _};
 use rumormill_store::node::Disk;
@@ -403,10 +406,11 @@ async fn clients_with_the_same_id_get_their_own_replies_and_init_is_refused() {
     let one = cluster.start("n1", &[]);
     let handle = &one.handle;
     let line = |body: Value| json!({"src": "c1", "dest": "n1", "body": body}).to_string().into_bytes();
+    let ask = async |line: &[u8]| handle.lines(stream::iter([line])).collect::<Vec<_>>().await.pop();
     let echo = |at: usize| line(json!({"type": "echo", "msg_id": 1, "echo": at}));
     let replies = futures_util::future::join_all((0..50).map(|at| {
         let line = echo(at);
-        async move { handle.line(&line).await.unwrap() }
+        async move { ask(&line).await.unwrap() }
     }));
     for (at, reply) in replies.await.into_iter().enumerate() {
         let text = String::from_utf8(reply).unwrap();
@@ -421,10 +425,10 @@ async fn clients_with_the_same_id_get_their_own_replies_and_init_is_refused() {
         assert!(refused["text"].as_str().unwrap().contains("`join`"), "{refused}");
     }
     // Replies and garbage get no answer. A malformed envelope gets the core's error.
-    assert_eq!(handle.line(&line(json!({"type": "echo", "msg_id": 1, "in_reply_to": 5, "echo": 1}))).await, None);
-    assert_eq!(handle.line(b"hello").await, None);
+    assert_eq!(ask(&line(json!({"type": "echo", "msg_id": 1, "in_reply_to": 5, "echo": 1}))).await, None);
+    assert_eq!(ask(b"hello").await, None);
     let twice = br#"{"src":"c1","src":"c2","dest":"n1","body":{"type":"echo","msg_id":2,"echo":1}}"#;
-    let refused = String::from_utf8(handle.line(twice).await.unwrap()).unwrap();
+    let refused = String::from_utf8(ask(twice).await.unwrap()).unwrap();
     assert!(refused.contains("\"dest\": \"c1\"") && refused.contains("duplicate field src"), "{refused}");
 }
 

@@ -14,7 +14,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use rumormill_cluster::runner::{Handle, PIPELINE_DEPTH};
+use rumormill_cluster::runner::Handle;
 
 /// Further clients wait.
 const CONNECTIONS_MAX: usize = 64;
@@ -80,22 +80,15 @@ async fn answer(stream: UnixStream, handle: Handle, line_bytes: usize) -> io::Re
         let most = line_bytes as u64 + 1;
         match (&mut read).take(most).read_until(b'\n', &mut line).await {
             // An overlong line closes the connection, because the start of the next line is unknown.
-            Ok(count) if count > 0 && (line.ends_with(b"\n") || line.len() <= line_bytes) => Some((line, read)),
+            Ok(count) if count > 0 && (line.ends_with(b"\n") || line.len() <= line_bytes) => {
+                Some((line.trim_ascii().to_vec(), read))
+            }
             _ => None,
         }
     });
-    let mut replies = pin!(
-        lines
-            .map(|line| {
-                let handle = handle.clone();
-                async move { handle.line(line.trim_ascii()).await }
-            })
-            .buffered(PIPELINE_DEPTH)
-    );
+    let mut replies = pin!(handle.lines(lines));
     while let Some(reply) = replies.next().await {
-        if let Some(reply) = reply {
-            timeout(WRITE_TIMEOUT, write.write_all(&reply)).await??;
-        }
+        timeout(WRITE_TIMEOUT, write.write_all(&reply)).await??;
     }
     Ok(())
 }

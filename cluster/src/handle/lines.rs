@@ -5,17 +5,16 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use rumormill_core::Bound;
 use rumormill_core::storage::ID_BYTES_MAX;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Access, Handle, REQUEST_TIMEOUT};
 use crate::counts::Count;
 use crate::memory::bound_in;
-use crate::replica::{Command, OpError};
-
-/// Requests of one client that may be in flight at once.
-pub const PIPELINE_DEPTH: usize = 64;
+use crate::replica::{Command, OpError, Queue};
 
 #[cfg(feature = "http")]
 const DATA_REQUESTS: &str = "read broadcast add gossip_sync digest digest_sync write txn kv_read kv_write kv_delete \
@@ -24,6 +23,15 @@ const DATA_REQUESTS: &str = "read broadcast add gossip_sync digest digest_sync w
 /// The requests that change keys, named counters or named sets.
 const KEY_WRITES: &str =
     "write txn kv_write kv_delete kv_merge counter_add counter_delete set_add set_remove set_delete";
+
+/// The requests that only read data.
+const READS: &str = "read kv_read counter_read set_read digest gossip_status gossip_stats bench_report bench_stats";
+/// The requests that change nothing, and that a node answers before it has joined its cluster.
+const PROBES: &str = "members stats echo";
+
+fn is_one_of(kinds: &str, kind: &str) -> bool {
+    kinds.split(' ').any(|known| known == kind)
+}
 
 /// The fields of a request that the admission check needs.
 #[derive(Deserialize)]
@@ -38,12 +46,26 @@ struct Body<'a> {
     ttl: Option<&'a RawValue>,
     #[serde(borrow, default)]
     members: Option<&'a RawValue>,
+    #[serde(borrow, default)]
+    txn: Option<&'a RawValue>,
 }
 
 impl Body<'_> {
+    fn queue(&self) -> Queue {
+        let has_only_reads = |txn: &RawValue| {
+            let operations = serde_json::from_str::<Vec<(&str, IgnoredAny, IgnoredAny)>>(txn.get());
+            operations.is_ok_and(|operations| operations.iter().all(|(function, ..)| *function == "r"))
+        };
+        let is_read = match self.kind.as_deref().unwrap_or_default() {
+            "txn" => self.txn.is_some_and(has_only_reads),
+            kind => is_one_of(READS, kind) || is_one_of(PROBES, kind),
+        };
+        if is_read { Queue::Reads } else { Queue::Writes }
+    }
+
     /// The core ignores unknown fields, as Maelstrom requires. A client of the service would rely on these two.
     fn reject_ignored_fields(&self) -> Result<(), (u64, String)> {
-        let is_key_write = |kind: &str| KEY_WRITES.split(' ').any(|known| known == kind);
+        let is_key_write = |kind| is_one_of(KEY_WRITES, kind);
         match self.kind.as_deref() {
             Some(kind) if self.ttl.is_some() && kind != "kv_write" && is_key_write(kind) => {
                 Err((12, format!("{kind} does not take a ttl; use kv_write for a key that expires")))
@@ -75,39 +97,53 @@ struct ErrorReply {
     in_reply_to: i64,
 }
 
+/// The reply to a request, or the replica task's promise of one.
+enum Reply {
+    Known(Result<Option<Vec<u8>>, OpError>),
+    Queued { reply: oneshot::Receiver<Option<Vec<u8>>>, deadline: Instant },
+}
+
 impl Handle {
     /// Executes a request body with `type` and `msg_id`. Returns the reply's body, or `None` if it is not a request.
     ///
     /// # Errors
     /// The replica task did not answer.
     pub async fn request(&self, body: &str) -> Result<Option<Vec<u8>>, OpError> {
+        let queue = serde_json::from_str::<Body<'_>>(body).map_or(Queue::Writes, |body| body.queue());
         // Node names need no escaping.
-        self.request_to(&format!("\"{}\"", self.name()), body).await
+        self.await_reply(self.submit_request(queue, &format!("\"{}\"", self.name()), body).await).await
     }
 
-    /// Executes a client's line, and returns the reply line if there is one.
-    pub async fn line(&self, line: &[u8]) -> Option<Vec<u8>> {
+    /// Queues a client's line. The returned future resolves to the reply line, if there is one.
+    pub(super) async fn submit_line(
+        &self,
+        queue: Queue,
+        line: &[u8],
+    ) -> impl Future<Output = Option<Vec<u8>>> + use<'_> {
         let envelope = serde_json::from_slice::<Envelope<'_>>(line).ok();
-        let Some(envelope) = envelope.filter(|envelope| is_client_id(envelope.src.get())) else {
+        let (reply, head) = match envelope.filter(|envelope| is_client_id(envelope.src.get())) {
             // The core counts the malformed line, and explains the problem if it can address a reply.
-            return self.send_line(line.to_vec(), None).await.ok()?;
+            None => (self.send_line(queue, line.to_vec(), None).await, None),
+            Some(Envelope { src, dest, body }) => {
+                let head = format!("{{\"src\": \"{}\", \"dest\": {src}, \"body\": ", self.name());
+                (self.submit_request(queue, dest.get(), body.get()).await, Some(head))
+            }
         };
-        let body = self.request_to(envelope.dest.get(), envelope.body.get()).await.ok()??;
-        let mut reply = format!("{{\"src\": \"{}\", \"dest\": {}, \"body\": ", self.name(), envelope.src).into_bytes();
-        reply.extend_from_slice(&body);
-        reply.extend_from_slice(b"}\n");
-        Some(reply)
+        async move {
+            let reply = self.await_reply(reply).await.ok()??;
+            Some(if let Some(head) = head { [head.as_bytes(), &reply, b"}\n"].concat() } else { reply })
+        }
     }
 
-    async fn request_to(&self, dest: &str, body: &str) -> Result<Option<Vec<u8>>, OpError> {
+    async fn submit_request(&self, queue: Queue, dest: &str, body: &str) -> Reply {
         if let Ok(request) = serde_json::from_str::<Body<'_>>(body) {
             if request.in_reply_to.is_some_and(|id| id.get() != "null") {
-                return Ok(None);
+                return Reply::Known(Ok(None));
             }
             let admitted = self.admit_line(request.kind.as_deref().unwrap_or_default());
             if let Err((code, text)) = request.reject_ignored_fields().and(admitted) {
                 let reply = request.msg_id.map(|in_reply_to| ErrorReply { code, text, in_reply_to });
-                return Ok(reply.and_then(|reply| serde_json::to_vec(&reply).ok()));
+                return Reply::Known(Ok(reply.and_then(|reply| serde_json::to_vec(&reply).ok())));
             }
         }
         let id = self.0.next_line_id.fetch_add(1, Relaxed);
@@ -115,8 +151,7 @@ impl Handle {
         // In valid JSON, a newline can only be whitespace.
         line.extend(body.bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
         line.push(b'}');
-        let reply = self.send_line(line, Some(id)).await?;
-        Ok(reply.map(|reply| self.note_full_table(reply)))
+        self.send_line(queue, line, Some(id)).await
     }
 
     /// If a reply reports a full table, counts it and adds the option to raise to its text.
@@ -137,28 +172,47 @@ impl Handle {
                 let why = "is not possible here: the node has begun already, and `join` adds members";
                 return Err((10, format!("{kind} {why}")));
             }
-            "members" | "stats" | "echo" => return Ok(()),
-            "read" | "kv_read" | "counter_read" | "set_read" | "digest" | "gossip_status" | "gossip_stats"
-            | "bench_report" | "bench_stats" => Access::Read,
+            _ if is_one_of(PROBES, kind) => return Ok(()),
+            _ if is_one_of(READS, kind) => Access::Read,
             _ => Access::Write,
         };
         self.admit(access).map_err(|error| (error.code().unwrap_or_default(), error.to_string()))
     }
 
-    async fn send_line(&self, bytes: Vec<u8>, id: Option<u64>) -> Result<Option<Vec<u8>>, OpError> {
-        let reply = self.call(|reply| Command::Line { bytes, id, reply });
-        self.until(Instant::now() + REQUEST_TIMEOUT, reply).await.flatten().ok_or(OpError::Unanswered)
+    async fn send_line(&self, queue: Queue, bytes: Vec<u8>, id: Option<u64>) -> Reply {
+        let ((sender, reply), deadline) = (oneshot::channel(), Instant::now() + REQUEST_TIMEOUT);
+        match self.until(deadline, self.sender(queue).send(Command::Line { bytes, id, reply: sender })).await {
+            Some(Ok(())) => Reply::Queued { reply, deadline },
+            Some(Err(_)) | None => Reply::Known(Err(OpError::Unanswered)),
+        }
     }
+
+    async fn await_reply(&self, reply: Reply) -> Result<Option<Vec<u8>>, OpError> {
+        match reply {
+            Reply::Known(result) => result,
+            Reply::Queued { reply, deadline } => {
+                let reply = self.until(deadline, reply).await.and_then(Result::ok).ok_or(OpError::Unanswered)?;
+                Ok(reply.map(|reply| self.note_full_table(reply)))
+            }
+        }
+    }
+}
+
+/// The queue that a line needs. A line that is not known to be a read counts as a write.
+pub(super) fn queue_of(line: &[u8]) -> Queue {
+    body_of(line).map_or(Queue::Writes, |body| body.queue())
+}
+
+fn body_of(line: &[u8]) -> Option<Body<'_>> {
+    // Serde would also accept an array for a struct.
+    let envelope = serde_json::from_slice::<Envelope<'_>>(line).ok().filter(|_| line.trim_ascii().starts_with(b"{"));
+    serde_json::from_str(envelope.map(|envelope| envelope.body.get()).filter(|body| body.starts_with('{'))?).ok()
 }
 
 /// Whether a line is a well-formed request that only reads or changes data, as opposed to members or settings.
 #[cfg(feature = "http")]
 pub(crate) fn is_data_request(line: &[u8]) -> bool {
-    // Serde would also accept an array for a struct.
-    let envelope = serde_json::from_slice::<Envelope<'_>>(line).ok().filter(|_| line.trim_ascii().starts_with(b"{"));
-    let body = envelope.map(|envelope| envelope.body.get()).filter(|body| body.starts_with('{'));
-    let kind = body.and_then(|body| serde_json::from_str::<Body<'_>>(body).ok()?.kind);
-    kind.is_some_and(|kind| DATA_REQUESTS.split(' ').any(|known| known == kind))
+    body_of(line).and_then(|body| body.kind).is_some_and(|kind| is_one_of(DATA_REQUESTS, &kind))
 }
 
 /// The table that a reply reports as full, and the offset at which the reply's text ends.

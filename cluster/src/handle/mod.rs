@@ -1,10 +1,11 @@
 //! The one way into a running node, shared by HTTP, the Unix socket and the library.
 //!
 //! Every write is an [`Op`]. It passes one admission check here, is queued for the replica task, and is validated by the
-//! core. A [`Handle`] does not keep the node running.
+//! core. Reads have their own queue, so that back-pressure does not delay them. A [`Handle`] does not keep the node running.
 
 mod copies;
 mod lines;
+mod pipeline;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -20,13 +21,14 @@ use crate::address::Target;
 use crate::counts::Counts;
 use crate::keyspace::{Index, Keyspace, Sizes};
 use crate::peers::{ConnectionInfo, PeerCommand};
-use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, WriteResult};
+use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, Queue, WriteResult};
 use crate::status::{Health, NotReady, Phase, Status};
 
 pub use copies::Required;
-pub use lines::PIPELINE_DEPTH;
 #[cfg(feature = "http")]
 pub(crate) use lines::is_data_request;
+#[cfg(feature = "http")]
+pub(crate) use pipeline::PIPELINE_DEPTH;
 
 /// How long a client waits for the replica task. The core drops a reply line that has waited 4 s for the disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,13 +77,22 @@ impl Pending {
     }
 }
 
+/// The result of [`Handle::submit`].
+pub(crate) struct Submitted {
+    pending: Result<Pending, OpError>,
+    deadline: Instant,
+}
+
 /// Sends requests to a node. Clones are cheap and refer to the same node.
 #[derive(Clone)]
 pub struct Handle(pub(crate) Arc<Shared>);
 
 pub(crate) struct Shared {
     pub(crate) status: Status,
+    /// [`Queue::Writes`].
     pub(crate) commands: mpsc::Sender<Command>,
+    /// [`Queue::Reads`].
+    pub(crate) reads: mpsc::Sender<Command>,
     pub(crate) peer_commands: mpsc::Sender<PeerCommand>,
     pub(crate) open_batches: Arc<OpenBatches<WriteResult>>,
     pub(crate) index: Arc<Index>,
@@ -155,12 +166,22 @@ impl Handle {
     /// # Errors
     /// See [`OpError`].
     pub async fn execute(&self, op: Op) -> WriteResult {
-        let committed = async {
+        self.await_commit(self.submit(op).await).await
+    }
+
+    /// The first half of [`Handle::execute`]. It returns once the write is queued, so the caller can queue the next.
+    pub(crate) async fn submit(&self, op: Op) -> Submitted {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let queued = async {
             self.admit(Access::Write)?;
             let permit = self.0.commands.reserve().await.map_err(|_| OpError::Stopping)?;
-            self.enqueue(permit, op).committed().await
+            Ok(self.enqueue(permit, op))
         };
-        self.until(Instant::now() + REQUEST_TIMEOUT, committed).await.unwrap_or(Err(OpError::Unanswered))
+        Submitted { pending: self.until(deadline, queued).await.unwrap_or(Err(OpError::Unanswered)), deadline }
+    }
+
+    pub(crate) async fn await_commit(&self, Submitted { pending, deadline }: Submitted) -> WriteResult {
+        self.until(deadline, pending?.committed()).await.unwrap_or(Err(OpError::Unanswered))
     }
 
     /// Queues a write without waiting.
@@ -211,8 +232,8 @@ impl Handle {
 
     /// Queues a job, waiting for space if necessary. The job checks admission itself, and is dropped if the node stops.
     #[cfg(feature = "redis")]
-    pub(crate) async fn submit_job(&self, job: Box<dyn crate::replica::Job>) {
-        let _ = self.0.commands.send(Command::Job(job)).await;
+    pub(crate) async fn submit_job(&self, queue: Queue, job: Box<dyn crate::replica::Job>) {
+        let _ = self.sender(queue).send(Command::Job(job)).await;
     }
 
     /// Like [`Op::CounterAdd`], but merges with other queued additions, and waits in memory while the node is joining.
@@ -231,14 +252,14 @@ impl Handle {
     /// Waits until `members` members store a committed write, counting this node, and returns their number. Returns a
     /// smaller number at the deadline, or immediately if the cluster is too small.
     pub async fn await_copies(&self, receipt: Receipt, members: usize, deadline: Instant) -> usize {
-        let copied = self.call(|reply| Command::AwaitCopies { receipt, members, reply });
+        let copied = self.call(Queue::Reads, |reply| Command::AwaitCopies { receipt, members, reply });
         if let Some(Some(copies)) = self.until(deadline, copied).await {
             return copies;
         }
-        self.query(move |member, _| member.copies_of(&receipt)).await.unwrap_or(1)
+        self.read(move |member, _| member.copies_of(&receipt)).await.unwrap_or(1)
     }
 
-    /// Runs a short function on the core, after all commands queued before it.
+    /// Runs a short function on the core, after all writes queued before it. Back-pressure delays it.
     ///
     /// # Errors
     /// The replica task did not answer.
@@ -246,18 +267,37 @@ impl Handle {
         &self,
         query: impl FnOnce(&mut Member<Heap>, Now) -> T + Send + 'static,
     ) -> Result<T, OpError> {
-        self.query_keyspace(|member, _, now| query(member, now)).await
+        self.run(Queue::Writes, |member, _, now| query(member, now)).await
     }
 
-    /// Like [`Handle::query`], with access to the keyspace.
+    /// Runs a short function that writes nothing. It sees all acknowledged writes, and does not wait for queued ones.
     ///
     /// # Errors
     /// The replica task did not answer.
-    pub async fn query_keyspace<T: Send + 'static>(
+    pub async fn read<T: Send + 'static>(
         &self,
+        read: impl FnOnce(&mut Member<Heap>, Now) -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        self.read_keyspace(|member, _, now| read(member, now)).await
+    }
+
+    /// Like [`Handle::read`], with access to the keyspace.
+    ///
+    /// # Errors
+    /// The replica task did not answer.
+    pub async fn read_keyspace<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut Member<Heap>, &mut Keyspace, Now) -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        self.run(Queue::Reads, read).await
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        queue: Queue,
         query: impl FnOnce(&mut Member<Heap>, &mut Keyspace, Now) -> T + Send + 'static,
     ) -> Result<T, OpError> {
-        let answer = self.call(|reply| {
+        let answer = self.call(queue, |reply| {
             Command::Query(Box::new(move |node: &mut Node<Heap>, keyspace: &mut Keyspace, now| {
                 if let Some(member) = node.member_mut() {
                     let _ = reply.send(query(member, keyspace, now));
@@ -277,7 +317,7 @@ impl Handle {
         loop {
             steps += 1;
             let is_last = steps >= CENSUS_STEPS || started.elapsed() >= CENSUS_TIMEOUT;
-            let step = self.query_keyspace(move |member, keyspace, now| {
+            let step = self.read_keyspace(move |member, keyspace, now| {
                 let census = keyspace.census();
                 census.step(member, now).or_else(|| census.latest().filter(|_| is_last))
             });
@@ -290,14 +330,11 @@ impl Handle {
 
     /// Probes the replica task, and reports whether the node can accept writes.
     pub async fn health(&self) -> Health {
-        // A probe would wait behind throttled writes, although the task is running.
-        let is_throttled = || self.status().replica().throttled_at.is_some_and(|at| at.elapsed() < LIVENESS_TIMEOUT);
-        let is_alive = is_throttled()
-            || self.until(Instant::now() + LIVENESS_TIMEOUT, self.query(|_, _| ())).await == Some(Ok(()))
-            || is_throttled();
+        let is_alive = self.until(Instant::now() + LIVENESS_TIMEOUT, self.read(|_, _| ())).await == Some(Ok(()));
         let problem = if is_alive { self.status().health().err() } else { Some(NotReady::Unresponsive) };
         let members = self.status().replica().members.len();
-        Health { problem, members, clock_ahead_s: self.status().peers().clock_ahead_s }
+        let throttled_by = self.status().replica().throttled_by.clone();
+        Health { problem, members, throttled_by, clock_ahead_s: self.status().peers().clock_ahead_s }
     }
 
     /// [`Status::readiness`], preceded by a probe of the replica task.
@@ -337,10 +374,17 @@ impl Handle {
         differs.await.map_err(|_| OpError::Unanswered)
     }
 
+    fn sender(&self, queue: Queue) -> &mpsc::Sender<Command> {
+        match queue {
+            Queue::Reads => &self.0.reads,
+            Queue::Writes => &self.0.commands,
+        }
+    }
+
     /// Sends a command and waits for its reply. Returns `None` if the replica task drops it.
-    async fn call<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {
+    async fn call<T>(&self, queue: Queue, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {
         let (reply, answer) = oneshot::channel();
-        self.0.commands.send(command(reply)).await.ok()?;
+        self.sender(queue).send(command(reply)).await.ok()?;
         answer.await.ok()
     }
 

@@ -1,11 +1,12 @@
 //! `POST /import`: writes keys of all types and counters in bulk, for `ctl import`.
 
+use std::collections::VecDeque;
+
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use futures_util::stream::{self, StreamExt as _};
 use rumormill_core::typed::{COUNTER_DATABASE, Key, Kind};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -112,24 +113,28 @@ pub(super) async fn import(State(app): State<App>, body: Bytes) -> Reply {
     if lines.len() > LINES_MAX || lines.iter().flatten().map(|line| line.entries.len()).sum::<usize>() > ENTRIES_MAX {
         return Err(Problem::bad(format!("a request may have at most {LINES_MAX} lines and {ENTRIES_MAX} entries")));
     }
-    let answer = |line: serde_json::Result<Line>| {
-        let handle = app.handle.clone();
-        async move {
+    let (mut lines, mut in_flight, mut replies) = (lines.into_iter(), VecDeque::new(), String::new());
+    loop {
+        for line in lines.by_ref().take(PIPELINE_DEPTH - in_flight.len()) {
             let appends = line.as_ref().is_ok_and(|line| line.append);
-            let reply = match line.map_err(|error| error.to_string()).and_then(Line::into_op) {
-                Ok(op) => match handle.execute(op).await {
-                    Ok(receipt) if appends && receipt.stamp_us == 0 => {
-                        json!({"error": "the key has expired or was replaced"})
-                    }
-                    Ok(_) => json!({}),
-                    Err(error @ OpError::Unanswered) => json!({"error": error.to_string(), "unknown": true}),
-                    Err(error) => json!({"error": error.to_string()}),
-                },
-                Err(why) => json!({"error": why}),
-            };
-            format!("{reply}\n")
+            in_flight.push_back(match line.map_err(|error| error.to_string()).and_then(Line::into_op) {
+                Ok(op) => Ok((app.handle.submit(op).await, appends)),
+                Err(why) => Err(why),
+            });
         }
-    };
-    let replies: String = stream::iter(lines).map(answer).buffered(PIPELINE_DEPTH).collect().await;
+        let reply = match in_flight.pop_front() {
+            None => break,
+            Some(Ok((write, appends))) => match app.handle.await_commit(write).await {
+                Ok(receipt) if appends && receipt.stamp_us == 0 => {
+                    json!({"error": "the key has expired or was replaced"})
+                }
+                Ok(_) => json!({}),
+                Err(error @ OpError::Unanswered) => json!({"error": error.to_string(), "unknown": true}),
+                Err(error) => json!({"error": error.to_string()}),
+            },
+            Some(Err(why)) => json!({"error": why}),
+        };
+        replies.extend([&reply.to_string(), "\n"]);
+    }
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], replies).into_response())
 }

@@ -109,15 +109,12 @@ fn wrong_type(detail: impl Into<String>) -> Problem {
 
 async fn read_info(app: &App, (list, name): (List, Name)) -> Result<serde_json::Value, Problem> {
     app.handle.admit(Access::Read)?;
-    app.handle
-        .query(move |member, now| read_entry(&list, &name, Detail::Info, member, now))
-        .await?
-        .ok_or_else(not_found)
+    app.handle.read(move |member, now| read_entry(&list, &name, Detail::Info, member, now)).await?.ok_or_else(not_found)
 }
 
 async fn get(app: &App, key: Key<'static>) -> Reply {
     app.handle.admit(Access::Read)?;
-    let (value, remaining_ms) = app.handle.query(move |member, now| read(member, now, &key)).await??;
+    let (value, remaining_ms) = app.handle.read(move |member, now| read(member, now, &key)).await??;
     Ok(stored(value, remaining_ms))
 }
 

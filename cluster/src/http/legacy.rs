@@ -51,7 +51,7 @@ fn read(body: &str) -> Result<&RawValue, Problem> {
 pub(super) async fn set(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
     app.handle.admit(Access::Read)?;
     let page = Page::read(&query)?;
-    let answer = app.handle.query(move |member, _| {
+    let answer = app.handle.read(move |member, _| {
         let set = &member.store().set;
         let values: Vec<_> = set.values_from(page.from).take(page.limit).map(value).collect();
         page.answer("values", &values, set.len())
@@ -75,13 +75,13 @@ pub(super) async fn add_to_set(State(app): State<App>, body: String) -> Reply {
 async fn is_set_full(app: &App, value: &RawValue) -> bool {
     let bytes = serde_json::from_str::<String>(value.get()).map_or(0, |text| text.len());
     let is_full =
-        app.handle.query(move |member, _| member.store().set.room() == 0 || member.store().set.text_room() < bytes);
+        app.handle.read(move |member, _| member.store().set.room() == 0 || member.store().set.text_room() < bytes);
     app.handle.admit(Access::Write).is_ok() && is_full.await == Ok(true)
 }
 
 pub(super) async fn counter(State(app): State<App>) -> Reply {
     app.handle.admit(Access::Read)?;
-    Ok(json(&app.handle.query(|member, _| json!({"value": total(member.store().counter.value())})).await?))
+    Ok(json(&app.handle.read(|member, _| json!({"value": total(member.store().counter.value())})).await?))
 }
 
 pub(super) async fn add_to_counter(State(app): State<App>, body: String) -> Reply {
@@ -98,7 +98,7 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
     loop {
         // One entry more than the page needs shows whether there is another page.
         let wanted = if page.limit > 0 { skipped + page.limit + 1 - len } else { 0 };
-        let step = app.handle.query(move |member, now| {
+        let step = app.handle.read(move |member, now| {
             let entry = |slot| {
                 plain_entry(member, now, slot, |key, new, stamp_us| {
                     (slot, json!({"key": value(key), "value": value(new), "ts": stamp_us as f64 / 1e6}))

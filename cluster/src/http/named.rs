@@ -62,7 +62,7 @@ pub(super) async fn counter(app: &App, request: Request<impl RequestBody>) -> Re
     match *request.method() {
         Method::GET | Method::HEAD => {
             app.handle.admit(Access::Read)?;
-            let info = app.handle.query(move |member, now| CounterInfo::of(member, now, &name)).await?;
+            let info = app.handle.read(move |member, now| CounterInfo::of(member, now, &name)).await?;
             let info = info.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "counter not found"))?;
             Ok(stored(info.total.to_string().into_bytes(), info.window.map(|(_, remaining_ms)| remaining_ms)))
         }
@@ -114,7 +114,7 @@ pub(super) async fn set(app: &App, request: Request<impl RequestBody>) -> Reply 
         (&Method::GET | &Method::HEAD, Some(element)) => {
             let [] = parameters(&query, [])?;
             app.handle.admit(Access::Read)?;
-            match app.handle.query(move |member, _| member.set_contains(&set, &element)).await? {
+            match app.handle.read(move |member, _| member.set_contains(&set, &element)).await? {
                 true => Ok(json(&json!({}))),
                 false => Err(Problem::new(StatusCode::NOT_FOUND, "this element is not in the set")),
             }

@@ -17,7 +17,7 @@ use super::access::tokens_changed;
 use super::problem::Problem;
 use super::response::{UNBUFFERED, json, line_request};
 use super::{App, Reply, in_force, queue};
-use crate::handle::{PIPELINE_DEPTH, is_data_request};
+use crate::handle::is_data_request;
 use crate::status::NotReady;
 use crate::{keyspace, metrics};
 
@@ -33,7 +33,7 @@ pub(super) async fn stats(State(app): State<App>) -> Reply {
 /// The value and the source of each option.
 pub(super) async fn options(State(app): State<App>) -> Reply {
     let options = Arc::clone(&app.config.options);
-    let options = app.handle.query(move |member, _| in_force::current(&options, member.config(), member.limits()));
+    let options = app.handle.read(move |member, _| in_force::current(&options, member.config(), member.limits()));
     Ok(json(&options.await?))
 }
 
@@ -95,12 +95,7 @@ pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Byte
     {
         tokens.borrow().require_admin(&headers)?;
     }
-    let answer = |line: Bytes| {
-        let handle = app.handle.clone();
-        async move { handle.line(&line).await }
-    };
-    let replies: Vec<_> = stream::iter(lines).map(answer).buffered(PIPELINE_DEPTH).collect().await;
-    let replies = replies.into_iter().flatten().collect::<Vec<_>>().concat();
+    let replies = app.handle.lines(stream::iter(lines)).concat().await;
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], replies).into_response())
 }
 

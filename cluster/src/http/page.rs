@@ -122,7 +122,7 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
     let sizes = app.handle.sizes().await?;
     let not_ready = app.handle.readiness().await.err().map(|why| why.to_string());
     let clock_ahead_s = app.handle.status().peers().clock_ahead_s;
-    let snapshot = app.handle.query(move |member, now| {
+    let snapshot = app.handle.read(move |member, now| {
         let stats = member.stats();
         let mut links: HashMap<_, _> = links.into_iter().map(|link| (link.name.to_string(), link)).collect();
         let numbers = (0..).map(NodeIndex).take_while(|node| !member.id(*node).is_empty());

@@ -132,7 +132,7 @@ impl Scan {
             (scan.step(from, limit, member, keyspace, now), scan)
         };
         let entries: Vec<_>;
-        (entries, *self) = app.handle.query_keyspace(step).await?;
+        (entries, *self) = app.handle.read_keyspace(step).await?;
         if self.next.is_some() {
             yield_to_clients().await;
         }

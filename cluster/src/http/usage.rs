@@ -38,7 +38,7 @@ pub(super) struct Scans {
 async fn scan(handle: &Handle, below: &str, limit: usize) -> Result<Usage, OpError> {
     let mut scan = UsageScan::new(below);
     loop {
-        let (is_complete, advanced) = handle.query(move |member, now| (scan.step(member, now), scan)).await?;
+        let (is_complete, advanced) = handle.read(move |member, now| (scan.step(member, now), scan)).await?;
         if is_complete {
             return Ok(advanced.finish(limit));
         }
@@ -53,7 +53,7 @@ pub(super) async fn usage(State(app): State<App>, uri: Uri) -> Reply {
     let limit = number("limit", limit, PREFIXES, 0..=PREFIXES_MAX)?;
     let _exclusive = app.scans.requested.lock().await;
     let mut answer = json!(scan(&app.handle, prefix.unwrap_or_default(), limit).await?);
-    let tables = app.handle.query(|member, _| tables(member)).await?.into_iter();
+    let tables = app.handle.read(|member, _| tables(member)).await?.into_iter();
     answer["tables"] =
         tables.map(|table| json!({"table": table.name, "used": table.used(), "capacity": table.size})).collect();
     answer["max_memory"] = json!(app.handle.status().memory.map(|memory| memory.bytes));

@@ -70,7 +70,7 @@ async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64
         }
         let subscribed = async {
             let filter = filter.clone();
-            app.handle.query_keyspace(move |_, keyspace, _| keyspace.changelog().subscribe(filter, resume_after)).await
+            app.handle.read_keyspace(move |_, keyspace, _| keyspace.changelog().subscribe(filter, resume_after)).await
         };
         let mut subscription = match subscribed.await {
             Ok(Some(subscription)) => subscription,
@@ -109,7 +109,7 @@ async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64
                     send(&change).await?;
                 }
                 () = sleep(HEARTBEAT_INTERVAL) => {
-                    let latest = app.handle.query_keyspace(|_, keyspace, _| keyspace.changelog().last()).await;
+                    let latest = app.handle.read_keyspace(|_, keyspace, _| keyspace.changelog().last()).await;
                     // Every matching change up to that number has already been queued.
                     if let Ok(latest) = latest && subscription.changes.is_empty() && !subscription.changes.is_closed() {
                         last = latest;
@@ -126,7 +126,7 @@ async fn send_snapshot(app: &App, filter: &Filter, to: &Sender<Event>) -> Option
     let send = |entry: String| to.send(Event::default().data(&entry), entry.len());
     match filter.clone() {
         Filter::One((list, name)) => {
-            let entry = app.handle.query(move |member, now| read_entry(&list, &name, Detail::Change, member, now));
+            let entry = app.handle.read(move |member, now| read_entry(&list, &name, Detail::Change, member, now));
             if let Some(entry) = entry.await.ok()? {
                 send(entry.to_string()).await?;
             }

@@ -21,6 +21,7 @@ use crate::clock::deadline_after;
 use crate::counts::Count;
 use crate::handle::Access;
 use crate::http::access;
+use crate::replica::Queue;
 
 /// How long a client may take to authenticate, to complete a request, or to accept more output. There is no idle
 /// timeout, because clients keep pools of connections.
@@ -71,6 +72,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Returns when no more commands will be executed. Output may be left.
     async fn run(&mut self, mut batch: Box<Batch>, mut stops: watch::Receiver<bool>) -> io::Result<()> {
         let mut stopped = pin!(async { drop(stops.wait_for(|stops| *stops).await) });
+        let mut queue = Queue::Reads;
         while !batch.session.client.is_closing {
             if self.outbox.is_full() {
                 batch.trim();
@@ -91,13 +93,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 Err(error) => return self.refuse(&mut batch, &format!("ERR Protocol error: {error}")).await,
             }
             // The replica task drops a batch when the node stops.
-            let Some(executed) = self.execute(batch).await else { return Ok(()) };
+            let Some(executed) = self.execute(queue, batch).await else { return Ok(()) };
             batch = executed;
             self.send(&mut batch).await?;
+            queue = Queue::Reads;
             match batch.session.pause.take() {
                 // The runtime would otherwise poll the other sockets only every 61 steps.
                 None if self.is_busy || batch.requests.peek().is_some() => tokio::task::yield_now().await,
                 None => {}
+                Some(Pause::Write) => queue = Queue::Writes,
                 Some(Pause::FeatureLevel) => sleep(LEVEL_RETRY_INTERVAL).await,
                 Some(Pause::Copies { receipt, other_members, timeout_ms }) => {
                     self.wait(&mut batch, receipt, other_members, timeout_ms).await?;
@@ -107,7 +111,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Ok(())
     }
 
-    async fn execute(&mut self, mut batch: Box<Batch>) -> Option<Box<Batch>> {
+    async fn execute(&mut self, queue: Queue, mut batch: Box<Batch>) -> Option<Box<Batch>> {
         let (handle, client) = (&self.shared.handle, &mut batch.session.client);
         if let Some(tokens) = self.tokens.as_mut().filter(|tokens| tokens.has_changed().unwrap_or(false)) {
             let tokens = tokens.borrow_and_update();
@@ -115,7 +119,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
         let writes = handle.admit(Access::Write).err().map(|why| Error::new(format!("READONLY {why}")));
         batch.session.restrictions = Restrictions { is_loading: !handle.has_caught_up(), writes, is_full: false };
-        handle.submit_job(batch).await;
+        handle.submit_job(queue, batch).await;
         let batch = self.returns.recv().await?;
         if batch.session.client.role.is_some() {
             self.request_deadline = None;

@@ -37,7 +37,7 @@ mod session;
 mod slices;
 mod table;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod transaction;
 
 pub use context::RedisConfig;

@@ -39,10 +39,15 @@ impl Replies {
         }
     }
 
-    /// Replaces everything from `start` on by an error.
-    pub(super) fn replace(&mut self, start: usize, error: &Error) {
+    /// Discards everything from `start` on.
+    pub(super) fn truncate(&mut self, start: usize) {
         self.bytes.truncate(start);
         self.has_dropped = false;
+    }
+
+    /// Replaces everything from `start` on by an error.
+    pub(super) fn replace(&mut self, start: usize, error: &Error) {
+        self.truncate(start);
         self.line(b'-', error.text.as_bytes());
     }
 

@@ -31,6 +31,8 @@ const LEVEL_PAUSES_MAX: u8 = 100;
 /// What the connection must wait for before its next batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Pause {
+    /// Its turn among the writers, after which the same command is tried again.
+    Write,
     /// A short time, after which the same command is tried again.
     FeatureLevel,
     /// `WAIT`, to which the connection replies. A timeout of 0 means none.
@@ -233,7 +235,7 @@ impl Session {
                     return Ok(Step::Yield);
                 }
                 admit(class, &self.restrictions)?;
-                self.transact(node, |cx| handler(cx, args))?;
+                return self.transact(node, |cx| handler(cx, args));
             }
             (Action::Sliced(command, _), None) => return self.run_slice(command, class, args, node),
             (Action::Wait, None) => {
@@ -266,7 +268,11 @@ impl Session {
         if let Err(error) = prepared.and_then(|_| admit(class, &self.restrictions)) {
             return Err(Error::new(format!("EXECABORT Transaction discarded because of: {}", error.text)));
         }
-        self.transact(node, |cx| queue.execute(cx)).map(|()| Step::Done)
+        let step = self.transact(node, |cx| queue.execute(cx));
+        if step == Ok(Step::Yield) {
+            self.queue = Some(queue);
+        }
+        step
     }
 
     fn run_slice(&mut self, command: Sliced, class: Class, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
@@ -291,10 +297,15 @@ impl Session {
         if class < Class::Write || self.restrictions.writes.is_some() {
             return Ok(Step::Done);
         }
+        // Whether a script writes is only known after it has run.
+        if !node.may_write && class != Class::Script {
+            self.pause = Some(Pause::Write);
+            return Ok(Step::Yield);
+        }
         if let Err(why) = require_level_1(node.member, node.status, node.now) {
             return self.await_level_1(node).ok_or_else(|| Error::new(format!("ERR {why}")));
         }
-        if class >= Class::Script {
+        if class >= Class::Script && node.may_write {
             let uncommitted = self.uncommitted.last().map(|(_, receipt)| receipt);
             let capacity = make_space(&self.shared, node.member, uncommitted, node.now);
             self.restrictions.is_full = matches!(capacity, Capacity::Full);
@@ -315,20 +326,32 @@ impl Session {
         Some(Step::Yield)
     }
 
-    /// Runs `body` in a transaction of the core. Returns an error only if it does not depend on the data.
+    /// Runs `body` in a transaction of the core. Returns an error only if it does not depend on the data. If
+    /// `body` writes although the job may not, it is rolled back and has to run again.
     #[inline]
-    fn transact(&mut self, node: &mut JobContext<'_>, body: impl FnOnce(&mut Context<'_, '_>) -> Result) -> Result {
+    fn transact(
+        &mut self,
+        node: &mut JobContext<'_>,
+        body: impl FnOnce(&mut Context<'_, '_>) -> Result,
+    ) -> Result<Step> {
         let Self { shared, client, restrictions, replies, .. } = self;
-        let start = replies.len();
+        let (start, database, may_write) = (replies.len(), client.database, node.may_write);
         let ((result, has_writes), receipt) = node.member.transact(node.now, |tx| {
             let mut cx = Context { tx, out: replies, client, shared, restrictions, time_limit: TimeLimit::default() };
             let result = body(&mut cx).and_then(|()| cx.out.check_size());
             let is_aborted = matches!(result, Err(Error { is_fatal: true, .. }));
-            if is_aborted {
+            let has_writes = !is_aborted && tx.has_writes();
+            if is_aborted || has_writes && !may_write {
+                client.database = database;
                 tx.abort();
             }
-            (result, !is_aborted && tx.has_writes())
+            (result, has_writes)
         });
+        if has_writes && !may_write {
+            self.replies.truncate(start);
+            self.pause = Some(Pause::Write);
+            return Ok(Step::Yield);
+        }
         let receipt = receipt.map_err(|error| Error::rejected(error, node.status))?;
         if let Err(error) = result {
             self.reply_error(start, &error);
@@ -339,6 +362,6 @@ impl Session {
         if node.member.is_committed(&receipt) != Ok(true) {
             self.uncommitted.push((start..self.replies.len(), receipt));
         }
-        Ok(())
+        Ok(Step::Done)
     }
 }

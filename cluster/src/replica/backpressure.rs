@@ -1,4 +1,4 @@
-//! Decides when the replica task stops taking commands: while the disk or a reachable member is falling behind.
+//! Decides when the replica task stops taking writes: while the disk or a reachable member is falling behind.
 
 use std::time::Duration;
 
@@ -6,9 +6,9 @@ use tokio::time::Instant;
 
 use super::throttle::Progress;
 use super::{Replica, TICK};
-use crate::status::Phase;
+use crate::status::{Phase, describe_throttling};
 
-/// While the disk is backlogged, commands wait for at most this long. After that the core rejects writes when its
+/// While the disk is backlogged, writes wait for at most this long. After that the core rejects writes when its
 /// staging buffer is full.
 const DISK_BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
 /// The disk is backlogged when this many changes or bytes wait for it. A batch is committed in one step, so these
@@ -23,9 +23,11 @@ const SILENCE_MAX_MS: u64 = 2_000;
 const ADAPTIVE_INTERVAL_MS: u32 = 100;
 /// Without overload, a change and its acknowledgement take up to this many gossip intervals.
 const DELIVERY_INTERVALS: u32 = 3;
+/// How often the log names the member for which writes are slowed down.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Replica {
-    pub(super) fn accepts_commands(&mut self) -> bool {
+    pub(super) fn accepts_writes(&mut self) -> bool {
         let latest = self.node.member().map_or(0, rumormill_core::Member::latest_change);
         // Both checks keep state, so neither may be skipped.
         let (is_paced, has_space) = (self.throttle.admits(latest), self.disk_admits());
@@ -64,5 +66,11 @@ impl Replica {
         }
         let interval_ms = member.config().gossip_interval_ms.unwrap_or(ADAPTIVE_INTERVAL_MS);
         self.throttle.tick(latest, Duration::from_millis(interval_ms.into()) * DELIVERY_INTERVALS, progress);
+        if let Some(slowest) = self.throttle.slowest()
+            && self.throttle_logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+        {
+            self.throttle_logged_at = Some(Instant::now());
+            tracing::warn!("{}; check its network, disk and CPU, or stop it", describe_throttling(slowest));
+        }
     }
 }

@@ -127,11 +127,22 @@ pub(crate) struct JobContext<'a> {
     pub(crate) scan_index: &'a mut ScanIndex,
     pub(crate) status: &'a Status,
     pub(crate) now: Now,
+    /// If false, the job must return before its first write, and continue in [`Queue::Writes`].
+    pub(crate) may_write: bool,
     /// The job should return once it has made this many changes.
     pub(crate) changes_max: u64,
 }
 
-/// A request from a client or from the peer manager. Commands run in the order in which they were queued.
+/// The two queues of the replica task. The commands of one queue run in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Queue {
+    /// Never paused. For commands that change nothing, and for jobs, which check [`JobContext::may_write`].
+    Reads,
+    /// Paused while the disk or a member is falling behind.
+    Writes,
+}
+
+/// A request from a client or from the peer manager.
 pub(crate) enum Command {
     Write {
         op: Op,

@@ -37,12 +37,12 @@ impl Jobs {
 }
 
 impl Replica {
-    pub(super) fn run_job(&mut self, mut job: Box<dyn Job>, now: Now) {
+    pub(super) fn run_job(&mut self, mut job: Box<dyn Job>, may_write: bool, now: Now) {
         let Some(member) = self.node.member_mut() else { return };
         let first_change = member.latest_change();
         let changes_max = if self.keyspace.is_watched() { WATCHED_JOB_CHANGES_MAX } else { JOB_CHANGES_MAX };
         let scan_index = self.keyspace.scan_index();
-        job.run(&mut JobContext { member, scan_index, status: &self.status, now, changes_max });
+        job.run(&mut JobContext { member, scan_index, status: &self.status, now, may_write, changes_max });
         self.jobs.changes_since_flush += member.latest_change().saturating_sub(first_change);
         let is_committed = job.poll_committed(member);
         self.apply_events();

@@ -40,7 +40,7 @@ use crate::keyspace::Keyspace;
 use crate::protocol::Form;
 use crate::status::{ReplicaStatus, Status};
 
-pub(crate) use command::{Command, NetworkEvent, WriteResult};
+pub(crate) use command::{Command, NetworkEvent, Queue, WriteResult};
 pub use command::{Op, OpError, Restored};
 pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
 #[cfg(feature = "redis")]
@@ -75,6 +75,7 @@ pub(crate) struct Replica {
     /// Since when commands have been waiting because of the disk.
     backlogged_since: Option<Instant>,
     throttle: throttle::Throttle,
+    throttle_logged_at: Option<Instant>,
     clock: Clock,
     counts: Arc<Counts>,
     form: Form,
@@ -118,6 +119,7 @@ impl Replica {
             disk_lease: wiring.disk_lease,
             backlogged_since: None,
             throttle: throttle::Throttle::new(),
+            throttle_logged_at: None,
             clock: config.clock,
             counts: Arc::clone(&config.counts),
             form: config.form,
@@ -159,7 +161,8 @@ impl Replica {
     pub(crate) async fn run(
         mut self,
         mut network: mpsc::Receiver<NetworkEvent>,
-        mut commands: mpsc::Receiver<Command>,
+        mut reads: mpsc::Receiver<Command>,
+        mut writes: mpsc::Receiver<Command>,
     ) -> io::Result<u64> {
         let mut stopping_since = None;
         let mut timer = pin!(sleep_until(self.next_tick));
@@ -173,7 +176,7 @@ impl Replica {
                 return self.shut_down().await;
             }
             // This comes first, so that the deadline includes the end of a pause that makes it false.
-            let accepts_commands = self.accepts_commands();
+            let accepts_writes = self.accepts_writes();
             let deadline = self.next_deadline();
             if deadline != timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(deadline);
@@ -183,18 +186,26 @@ impl Replica {
                     is_yield_due = matches!(&event, NetworkEvent::Gossip { message, .. } if message.len() >= YIELD_AFTER_BYTES);
                     self.handle_network(event);
                 }
-                command = commands.recv(), if accepts_commands => {
+                command = writes.recv(), if accepts_writes => {
                     let Some(first) = command else { return self.shut_down().await };
-                    self.run_due_timers();
-                    self.apply_text_limit();
-                    self.apply_older_limits();
-                    let queued = std::iter::from_fn(|| commands.try_recv().ok());
-                    for command in [first].into_iter().chain(queued).take(COMMAND_BATCH_SIZE) {
+                    self.prepare_for_commands();
+                    for command in batch(first, &mut writes) {
                         if matches!(command, Command::Stop) {
                             stopping_since.get_or_insert_with(Instant::now);
                         }
-                        self.handle_command(command);
-                        if !self.accepts_commands() || self.jobs.needs_flush() {
+                        self.handle_command(command, true);
+                        if !self.accepts_writes() || self.jobs.needs_flush() {
+                            break;
+                        }
+                    }
+                }
+                Some(first) = reads.recv() => {
+                    self.prepare_for_commands();
+                    for command in batch(first, &mut reads) {
+                        // A job that finds no writer waiting saves the trip through the other queue.
+                        let may_write = self.accepts_writes() && writes.is_empty();
+                        self.handle_command(command, may_write);
+                        if self.jobs.needs_flush() {
                             break;
                         }
                     }
@@ -205,16 +216,19 @@ impl Replica {
         }
     }
 
-    /// After a pause, a command can be selected before the timer. After a suspend, tokio's timer is not even due. The
-    /// command must not see values that have expired in the meantime.
-    fn run_due_timers(&mut self) {
+    fn prepare_for_commands(&mut self) {
+        // After a pause, a command can be selected before the timer. After a suspend, tokio's timer is not even due.
+        // The command must not see values that have expired in the meantime.
         if self.node.poll_timeout().is_some_and(|wakeup| wakeup.at <= self.clock.monotonic()) {
             self.node.handle_timeout(self.clock.now());
             self.apply_events();
         }
+        self.apply_text_limit();
+        self.apply_older_limits();
     }
 
-    fn handle_command(&mut self, command: Command) {
+    /// See [`JobContext::may_write`](command::JobContext::may_write).
+    fn handle_command(&mut self, command: Command, may_write: bool) {
         let now = self.clock.now();
         if !matches!(command, Command::AddToCounter(_)) {
             self.flush_counters(now);
@@ -227,7 +241,7 @@ impl Replica {
                 _ => self.pending_copies.add(receipt, members, reply),
             },
             Command::Query(query) => query(&mut self.node, &mut self.keyspace, now),
-            Command::Job(job) => self.run_job(job, now),
+            Command::Job(job) => self.run_job(job, may_write, now),
             Command::Line { bytes, id, reply } => self.handle_line(&bytes, id, reply, now),
             Command::Admit { peer, session, refusal } => {
                 if let Err(why) = self.admit(&peer, session, now) {
@@ -331,6 +345,11 @@ impl Replica {
             .flatten()
             .fold(self.next_tick, Instant::min)
     }
+}
+
+/// The commands to handle before the next flush. Each is taken from the queue only when it is needed.
+fn batch(first: Command, queue: &mut mpsc::Receiver<Command>) -> impl Iterator<Item = Command> {
+    [first].into_iter().chain(std::iter::from_fn(|| queue.try_recv().ok())).take(COMMAND_BATCH_SIZE)
 }
 
 /// Waits for the disk write in flight. Never resolves if there is none.

@@ -75,7 +75,7 @@ impl Replica {
             status.in_sync = Arc::new(status.members.iter().filter(agrees).cloned().collect::<BTreeSet<_>>());
         }
         if is_tick {
-            status.throttled_at = self.throttle.is_active().then(Instant::now);
+            status.throttled_by = self.throttle.slowest().cloned();
             let unreplicated = if status.members.len() > 1 { member.changes_only_here() } else { 0 };
             let latest = member.latest_change();
             // The second case is a new epoch, which restarts the sequence numbers.

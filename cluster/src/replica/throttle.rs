@@ -83,6 +83,11 @@ impl Throttle {
         self.limit.is_some()
     }
 
+    /// The member whose limit applies.
+    pub(super) fn slowest(&self) -> Option<&Arc<str>> {
+        self.followers.iter().filter_map(|(name, follower)| Some((follower.limit?, name))).min().map(|(_, name)| name)
+    }
+
     /// The number of changes since the last tick. `latest` is the sequence number of this node's latest change.
     pub(super) fn written(&self, latest: u64) -> u64 {
         latest.saturating_sub(self.latest.back().copied().unwrap_or(latest))
@@ -107,7 +112,7 @@ impl Throttle {
         self.ticked_at = Instant::now();
     }
 
-    /// Whether another command may run now. The limit is spread evenly over the tick, and a pause ends with the tick.
+    /// Whether another write may run now. The limit is spread evenly over the tick, and a pause ends with the tick.
     pub(super) fn admits(&mut self, latest: u64) -> bool {
         let share = self.limit.map(|limit| (self.written(latest) as f64 / limit as f64).min(1.0));
         self.paused_until = share.map(|share| self.ticked_at + TICK.mul_f64(share)).filter(|at| *at > Instant::now());

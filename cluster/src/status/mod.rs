@@ -22,7 +22,7 @@ use crate::protocol::{NodeMetadata, OutsideSeeds};
 
 pub use member::Member;
 pub use readiness::NotReady;
-pub(crate) use readiness::{CatchUp, Health, describe_clock_skew};
+pub(crate) use readiness::{CatchUp, Health, describe_clock_skew, describe_throttling};
 
 /// A set of node names, cheap to clone.
 pub(crate) type Names = Arc<BTreeSet<Arc<str>>>;
@@ -48,8 +48,8 @@ pub struct ReplicaStatus {
     pub in_sync: Names,
     /// Since when a local write has not been replicated to any other member.
     pub unreplicated_since: Option<Instant>,
-    /// While writes are slowed down for a member that is falling behind: when the replica task last confirmed that.
-    pub throttled_at: Option<Instant>,
+    /// The member for which writes are slowed down, because it is falling behind.
+    pub throttled_by: Option<Arc<str>>,
 }
 
 /// This node's relation to other nodes.

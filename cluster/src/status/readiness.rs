@@ -138,6 +138,7 @@ pub struct Health {
     pub problem: Option<NotReady>,
     pub(crate) members: usize,
     pub(crate) clock_ahead_s: i64,
+    pub(crate) throttled_by: Option<Arc<str>>,
 }
 
 impl Health {
@@ -164,8 +165,13 @@ impl Display for Health {
                 let skew = describe_clock_skew(ahead_s);
                 write!(to, "the node is one of {members} members, but the clock of this machine is {skew}")
             }
-        }
+        }?;
+        self.throttled_by.as_ref().map_or(Ok(()), |member| write!(to, "; {}", describe_throttling(member)))
     }
+}
+
+pub(crate) fn describe_throttling(member: &str) -> String {
+    format!("writes are slowed down because member {member} cannot keep up")
 }
 
 /// Completes the sentence "the clock of this machine is ...".

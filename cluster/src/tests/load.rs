@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+use futures_util::stream::{self, Stream, StreamExt as _};
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Change, Options, Strategy, Value};
 use rumormill_store::node::Disk;
+use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Cluster, Node, in_seconds, key, until};
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::handle::Handle;
 use crate::keyspace::Stored;
 use crate::replica::Op;
 
@@ -111,6 +114,7 @@ async fn large_values_cross_a_slow_link_once() {
             sleep(40 * SECOND).await;
             for key in 0..4 {
                 let write = move |member: &mut rumormill_core::Member<Heap>, now| {
+                    assert!(member.require_level_1(now));
                     member.update(now, Change::Write { key: Value::Int(key), value: Value::Text(&"x".repeat(BYTES)) })
                 };
                 nodes[0].handle.query(write).await.unwrap().unwrap();
@@ -166,6 +170,64 @@ async fn a_slow_member_slows_the_writer_down_and_its_lag_stays_bounded() {
     assert_eq!(write_for_a_second(&two, &mut written).await, 1_000, "the limit is lifted");
     // Without back-pressure, the lag would grow by at least 600 keys per second.
     assert!(seconds.iter().all(|(rate, lag)| *rate >= 20 && *lag < 6_000), "{seconds:?}");
+}
+
+/// Starts a cluster in which `n2` has hundreds of writes waiting because of the slow member `n3`.
+pub(super) async fn throttled() -> (Handle, impl Sized) {
+    let site = Site::new(Strategy::Relay);
+    let nodes = site.form([30_000; 3]).await;
+    site.cluster.network.set_bandwidth(key("n3"), 200 * VALUE_BYTES as u64);
+    let (handle, mut written) = (nodes[1].handle.clone(), 0);
+    for _ in 0..8 {
+        write_for_a_second(&nodes[1], &mut written).await;
+    }
+    let value = Stored::Text("x".repeat(VALUE_BYTES).into());
+    let put = |key: usize| Op::Put { key: format!("queued {key}"), value: value.clone(), ttl_ms: None };
+    let writes = handle.submit_batch((0..500).map(put).collect()).await.unwrap();
+    (handle, (nodes, writes))
+}
+
+fn request_lines(bodies: &[Json]) -> impl Stream<Item = String> + use<> {
+    let line = |body: &Json| {
+        let mut line = json!({"src": "c1", "dest": "n2", "body": body});
+        line["body"]["msg_id"] = 1.into();
+        line.to_string()
+    };
+    stream::iter(bodies.iter().map(line).collect::<Vec<_>>())
+}
+
+/// One field of the reply to each request of a pipeline.
+async fn replies(handle: &Handle, field: &str, bodies: &[Json]) -> Vec<Json> {
+    let field = |line: Vec<u8>| serde_json::from_slice::<Json>(&line).unwrap()["body"][field].take();
+    handle.lines(request_lines(bodies)).map(field).collect().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_do_not_wait_for_a_slow_member_and_the_health_names_it() {
+    let (handle, _cluster) = throttled().await;
+    let started = Instant::now();
+    let reads = [json!({"type": "kv_read", "key": "0"}), json!({"type": "txn", "txn": [["r", 1, null]]})];
+    assert_eq!(replies(&handle, "type", &reads).await, ["kv_read_ok", "txn_ok"]);
+    assert_eq!(handle.read(|member, _| member.store().map.get(Value::Text("queued 499")).is_some()).await, Ok(false));
+    let health = handle.health().await;
+    assert_eq!(health.problem, None);
+    assert!(health.to_string().ends_with("writes are slowed down because member n3 cannot keep up"), "{health}");
+    assert_eq!(started.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pipeline_of_lines_stays_in_order_while_writes_are_slowed_down() {
+    let (handle, _cluster) = throttled().await;
+    let (read, write) =
+        (json!({"type": "kv_read", "key": "k"}), |it| json!({"type": "write", "key": "k", "value": it}));
+    let bodies: Vec<_> = (0..100).flat_map(|value| [write(value), read.clone(), read.clone()]).collect();
+    let (started, values) = (Instant::now(), replies(&handle, "value", &bodies).await);
+    assert_eq!(values, (0..100).flat_map(|value| [Json::Null, value.into(), value.into()]).collect::<Vec<_>>());
+    assert!(started.elapsed() > SECOND / 2, "the writes have waited");
+    sleep(30 * SECOND).await;
+    for value in 100..150 {
+        assert_eq!(replies(&handle, "value", &[read.clone(), write(value)]).await[0], value - 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::handle::Handle;
 use crate::identity::Identity;
 use crate::redis::budget::Pool;
 use crate::redis::connection::serve;
@@ -49,11 +50,15 @@ impl Server {
     }
 
     fn connect(&self) -> Client {
-        let ((ours, theirs), shared, stops) =
-            (tokio::io::duplex(SOCKET_BYTES), self.shared.clone(), self.stop.subscribe());
-        tokio::spawn(async move { serve(theirs, &shared, stops).await });
-        Client(BufReader::new(ours))
+        Client::connect(self.shared.clone(), self.stop.subscribe())
     }
+}
+
+/// Runs [`Client::expect`] on a new connection to a node.
+pub(crate) async fn expect_replies(handle: Handle, cases: &str) {
+    let shared = Shared::new(handle, RedisConfig { runs_scripts: true, ..RedisConfig::default() });
+    let stop = watch::Sender::new(false);
+    Client::connect(Arc::new(shared), stop.subscribe()).expect(cases).await;
 }
 
 struct Client(BufReader<DuplexStream>);
@@ -64,6 +69,12 @@ fn encode(args: &[&[u8]]) -> Vec<u8> {
 }
 
 impl Client {
+    fn connect(shared: Arc<Shared>, stops: watch::Receiver<bool>) -> Self {
+        let (ours, theirs) = tokio::io::duplex(SOCKET_BYTES);
+        tokio::spawn(async move { serve(theirs, &shared, stops).await });
+        Self(BufReader::new(ours))
+    }
+
     async fn send(&mut self, bytes: impl AsRef<[u8]>) {
         self.0.write_all(bytes.as_ref()).await.unwrap();
     }
