@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rumormill_core::Now;
-use rustix::time::{ClockId, clock_gettime};
+use rumormill_store::clock::since_boot;
 use tokio::time::Instant;
 
 /// The core's monotonic and wall clocks.
@@ -59,17 +59,8 @@ impl Clock {
     }
 }
 
-/// A clock that runs during a suspend. On macOS `CLOCK_MONOTONIC` does, and `Instant` uses another clock.
-const BOOT_CLOCK: ClockId = cfg_select! {
-    any(target_os = "linux", target_os = "android", target_os = "openbsd") => ClockId::Boottime,
-    _ => ClockId::Monotonic,
-};
-
 /// The time for which the machine was suspended since the first call. It never decreases.
 fn time_suspended() -> Duration {
-    fn since_boot() -> Duration {
-        Duration::try_from(clock_gettime(BOOT_CLOCK)).unwrap_or_default()
-    }
     static START: LazyLock<(std::time::Instant, Duration)> =
         LazyLock::new(|| (std::time::Instant::now(), since_boot()));
     static SUSPENDED_US: AtomicU64 = AtomicU64::new(0);

@@ -5,6 +5,7 @@ use std::io;
 use std::time::{Duration, Instant as Clock, SystemTime, UNIX_EPOCH};
 
 use rumormill_core::{Instant, Member, Node, Now, Rejected, Skipped};
+use rumormill_store::clock::since_boot;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::FileType;
 use rustix::io::Errno;
@@ -28,7 +29,8 @@ pub(crate) struct Process<S: Application> {
     node: Node<S>,
     lines: Lines,
     out: Output,
-    started: Clock,
+    /// The [time since boot](since_boot) at the start.
+    started: Duration,
     limit: RateLimit,
     standstill: Standstill,
     /// Whether clients may be waiting for replies, which is assumed unless stdin is a regular file.
@@ -82,7 +84,7 @@ impl<S: Application> Process<S> {
             node,
             lines: Lines::new(max_line),
             out: Output::default(),
-            started: Clock::now(),
+            started: since_boot(),
             limit: RateLimit::default(),
             standstill: Standstill::watch(),
             clients_wait: !is_file(),
@@ -157,7 +159,8 @@ impl<S: Application> Process<S> {
     }
 
     pub(crate) fn next_timer(&mut self) -> Option<Clock> {
-        self.node.poll_timeout().map(|wakeup| self.started + Duration::from_micros(wakeup.at.as_micros()))
+        let remaining_us = self.node.poll_timeout()?.at.as_micros().saturating_sub(monotonic(self.started).as_micros());
+        Some(Clock::now() + Duration::from_micros(remaining_us))
     }
 
     /// Logs a warning if the node had to bump its incarnation.
@@ -396,13 +399,13 @@ impl<S: Application> Process<S> {
     }
 }
 
-fn now(started: Clock) -> Now {
+fn now(started: Duration) -> Now {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Now { at: monotonic(started), wall_us: Some(wall.as_micros() as u64) }
 }
 
-fn monotonic(started: Clock) -> Instant {
-    Instant::from_micros(started.elapsed().as_micros() as u64)
+fn monotonic(started: Duration) -> Instant {
+    Instant::from_micros(since_boot().saturating_sub(started).as_micros() as u64)
 }
 
 /// Whether stdin is a regular file.

@@ -35,6 +35,7 @@
 //! | `disk` | the file operations that the store needs |
 //! | `node` | persistence for a `rumormill-core` node (feature `node`) |
 
+pub mod clock;
 mod directory;
 mod disk;
 mod fragment;
