@@ -15,6 +15,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub const HELLO_BYTES_MAX: usize = 4 << 10;
+/// Keeps [`NodeMetadata::supplies`] within the size limit of a [`Hello`].
+pub(crate) const SUPPLIED_MAX: usize = 4;
 /// Maximum number of addresses per node.
 pub const ADDRESSES_MAX: usize = 8;
 /// Maximum number of ids in a cluster's identity. After more merges, only the oldest are kept.
@@ -74,6 +76,10 @@ pub struct NodeMetadata {
     pub is_candidate: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub outside_seeds: OutsideSeeds,
+    /// Members that are catching up, and to which the node is sending long messages. Other nodes withhold theirs
+    /// meanwhile, because they would carry the same entries. At most [`SUPPLIED_MAX`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub supplies: BTreeSet<Arc<str>>,
 }
 
 /// What a node that has restarted with its data knows about those of its seeds that are not in its list of members.
@@ -256,6 +262,7 @@ mod tests {
             is_behind: true,
             is_candidate: true,
             outside_seeds: OutsideSeeds::Unavailable,
+            supplies: (0..SUPPLIED_MAX).map(|at| format!("{at:064}").into()).collect(),
             ready: false,
         };
         let (addresses, missing) = (vec![address; ADDRESSES_MAX], vec![u32::MAX; MISSING_MAX]);

@@ -154,6 +154,7 @@ impl<T: Transport> PeerManager<T> {
         let is_behind = status.replica().catch_up == CatchUp::Behind;
         let is_joining = status.joining().is_some();
         let outside_seeds = status.peers().outside_seeds;
+        let supplies = (*status.replica().supplies).clone();
         let own = NodeMetadata {
             ready,
             labels: status.process().labels.clone(),
@@ -166,6 +167,7 @@ impl<T: Transport> PeerManager<T> {
             is_behind,
             is_candidate: is_joining && self.joiner.is_candidate(),
             outside_seeds,
+            supplies,
         };
         if *directory.own != own {
             directory.own = Arc::new(NodeMetadata { revision: own.revision.saturating_add(1), ..own });

@@ -1,6 +1,6 @@
 //! Moves gossip between the core and the connections.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use rumormill_core::{NodeIndex, Now, Rejected, Sum, Transmit};
@@ -15,6 +15,8 @@ use crate::transport::{BULK_BYTES, Bytes};
 
 /// The longest message that is buffered for a disconnected peer.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
+/// A message of this size to a member that is catching up counts as supplying it. It is half the core's smallest window.
+const SUPPLY_BYTES: usize = 8 << 10;
 
 /// The connection to a peer.
 struct Link {
@@ -22,6 +24,8 @@ struct Link {
     queue: mpsc::Sender<Bytes>,
     /// Each bulk message that is queued or in flight has a clone.
     token: Arc<()>,
+    /// A message of at least [`SUPPLY_BYTES`] was queued since the last tick.
+    has_supplied: bool,
 }
 
 impl Link {
@@ -29,8 +33,9 @@ impl Link {
         Arc::strong_count(&self.token) > 1
     }
 
-    fn send(&self, message: &[u8]) -> Result<(), TrySendError<()>> {
+    fn send(&mut self, message: &[u8]) -> Result<(), TrySendError<()>> {
         let permit = self.queue.try_reserve()?;
+        self.has_supplied |= message.len() >= SUPPLY_BYTES;
         permit.send(match message.len() {
             ..BULK_BYTES => Bytes::copy_from_slice(message),
             _ => Bytes::from_owner(BulkMessage { bytes: message.to_vec(), _token: Arc::clone(&self.token) }),
@@ -71,6 +76,14 @@ impl Outbox {
         self.connections.contains_key(peer)
     }
 
+    /// The peers to which a long message was in flight at any time since the last call.
+    pub(super) fn take_supplied(&mut self) -> BTreeSet<Arc<str>> {
+        let receives = |(name, link): (&Arc<str>, &mut Link)| {
+            (std::mem::take(&mut link.has_supplied) || link.is_transmitting()).then(|| Arc::clone(name))
+        };
+        self.connections.iter_mut().filter_map(receives).collect()
+    }
+
     pub(super) fn retain_members(&mut self, members: &Names) {
         self.buffered.retain(|peer, _| members.contains(peer));
     }
@@ -81,7 +94,7 @@ impl Replica {
         match event {
             NetworkEvent::Connected { peer, id, queue } => {
                 self.resume(&peer, &queue);
-                self.outbox.connections.insert(peer, Link { id, queue, token: Arc::default() });
+                self.outbox.connections.insert(peer, Link { id, queue, token: Arc::default(), has_supplied: false });
             }
             NetworkEvent::Disconnected { peer, id } => {
                 if self.outbox.connections.get(&peer).is_some_and(|link| link.id == id) {
@@ -167,8 +180,11 @@ impl Replica {
         if is_large && self.status.level_allowed_by(peer).is_none_or(|level| level == 0) {
             return self.counts.one(Count::NoLink);
         }
-        let link = self.outbox.connections.get(peer);
-        match link.map(|link| link.send(message)) {
+        if message.len() >= SUPPLY_BYTES && self.status.is_supplied_by_another(peer) {
+            return;
+        }
+        let mut link = self.outbox.connections.get_mut(peer);
+        match link.as_mut().map(|link| link.send(message)) {
             Some(Ok(())) => {}
             // To the core this is packet loss, and it retransmits.
             Some(Err(TrySendError::Full(()))) => self.counts.one(Count::QueueFull),
@@ -179,7 +195,7 @@ impl Replica {
                 }
             }
         }
-        if link.is_some_and(Link::is_transmitting) {
+        if link.is_some_and(|link| link.is_transmitting()) {
             member.note_transmitting(now, to);
         }
     }

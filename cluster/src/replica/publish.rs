@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::Replica;
 use super::catch_up::Origin;
+use crate::protocol::SUPPLIED_MAX;
 use crate::status::CatchUp;
 
 impl Replica {
@@ -75,6 +76,8 @@ impl Replica {
             status.in_sync = Arc::new(status.members.iter().filter(agrees).cloned().collect::<BTreeSet<_>>());
         }
         if is_tick {
+            let supplied = self.outbox.take_supplied().into_iter().filter(|peer| self.status.is_behind(peer));
+            status.supplies = Arc::new(supplied.take(SUPPLIED_MAX).collect());
             status.throttled_by = self.throttle.slowest().cloned();
             let unreplicated = if status.members.len() > 1 { member.changes_only_here() } else { 0 };
             let latest = member.latest_change();

@@ -46,6 +46,8 @@ pub struct ReplicaStatus {
     pub may_be_stale: bool,
     /// Members known to have the same state as this node. Only maintained for the library.
     pub in_sync: Names,
+    /// See [`NodeMetadata::supplies`].
+    pub supplies: Names,
     /// Since when a local write has not been replicated to any other member.
     pub unreplicated_since: Option<Instant>,
     /// The member for which writes are slowed down, because it is falling behind.
@@ -207,6 +209,23 @@ impl Status {
     /// The highest feature level that a node allows; `None` if it is unknown.
     pub(crate) fn level_allowed_by(&self, name: &str) -> Option<u8> {
         if name == &*self.name { Some(self.allowed_level) } else { self.peers().peers.get(name)?.allowed_level() }
+    }
+
+    /// Whether a peer reports that it is catching up.
+    pub(crate) fn is_behind(&self, peer: &str) -> bool {
+        self.peers().peers.get(peer).and_then(|peer| peer.metadata.as_ref()).is_some_and(|metadata| metadata.is_behind)
+    }
+
+    /// Whether another node [supplies](NodeMetadata::supplies) a peer. If this node does too, the lower name continues.
+    pub(crate) fn is_supplied_by_another(&self, peer: &str) -> bool {
+        if !self.is_behind(peer) {
+            return false;
+        }
+        let is_supplier = self.replica().supplies.contains(peer);
+        self.peers().peers.iter().any(|(name, other)| {
+            let supplies = other.metadata.as_ref().is_some_and(|metadata| metadata.supplies.contains(peer));
+            other.is_connected && supplies && (!is_supplier || *name < self.name)
+        })
     }
 
     /// The error for a write that needs feature level 1. It names the members that hold the cluster at level 0.
