@@ -252,7 +252,8 @@ impl<S: Product> Gossip<S> {
             && let Some(last) = ended.last
         {
             let last = Goal { row: last.0, seq: last.1, ord: ended.ord };
-            let truncated = ended.ord > 0 && ended.end.phase != Phase::Done;
+            // On a reliable transport, a second request must not get the same part again while it is in flight.
+            let truncated = (ended.ord > 0 || self.shared.fast_transfers.is_some()) && ended.end.phase != Phase::Done;
             self.shared.peers.record_entries_sent(to, last, bytes, burst + 1, truncated, now);
         }
         self.shared.peers.burst(to, burst + 1, now);
