@@ -70,12 +70,16 @@ impl Deletion {
             "The feature level in force",
             ConstGauge::new(i64::from(self.feature_level)),
         );
+        let holes = ConstGauge::new(stats.holes.cast_signed());
+        registry.register("holes", "Ranges of changes that were dropped without knowing that they are dead", holes);
         for (name, help, count) in [
             ("expired", "Keys that reached their deadline", stats.expired),
             ("tombstones_evicted", "Tombstones freed early because the store was full", stats.evicted),
             ("check_ins", "Completed check-ins, which allow tombstones to be freed", stats.check_ins),
             ("resyncs", "Completed searches for missed deletions", stats.resyncs),
             ("removed_by_resync", "Keys that those searches removed", stats.removed_by_resync),
+            ("restored", "Dropped entries that another member returned", stats.restored),
+            ("hole_overflows", "Holes that were taken for dead because their table was full", stats.hole_overflows),
         ] {
             registry.register(name, help, ConstCounter::new(count));
         }

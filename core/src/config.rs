@@ -141,8 +141,9 @@ pub struct Options {
     /// 0 by default. Fixed storage always stays at level 0.
     ///
     /// At level 1 an unreachable member does not block the purging of deleted keys, a TTL is a deadline that survives
-    /// restarts, and the rows and names of past epochs do not count against [`Limits`]. The cluster switches once all
-    /// members allow it. The switch is permanent: nodes limited to level 0 can no longer join or open the log.
+    /// restarts, and the rows and names of past epochs do not count against [`Limits`]. At level 2 a node that is
+    /// behind cannot delete keys that others have renewed. The cluster switches to a level once all members allow it.
+    /// The switch is permanent: nodes limited to a lower level can no longer join or open the log.
     pub feature_level: u8,
     /// Whether the store accepts keys and values of up to [`LARGE_TEXT_BYTES`](crate::storage::LARGE_TEXT_BYTES) once
     /// the node is at feature level 1; false by default. [`Member::update`](crate::Member::update) can write them, while

@@ -52,7 +52,7 @@ pub struct LevelHeader {
     pub probe: Option<Probe>,
 }
 
-/// A message of the check-in or of a resync pass. It carries no entries, and gossip strategies never see it.
+/// A message of the check-in, a resync pass or an inquiry. Gossip strategies never see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Probe {
     /// What the digest and the chunks of the message mean.
@@ -78,6 +78,10 @@ pub enum ProbeKind {
     Dead = 6,
     /// Like `Dead`, from a responder that may have missed deletions itself.
     DeadSoFar = 7,
+    /// The chunks list holes of the sender. The compact form reserves the codes whose lowest three bits are 0.
+    Holes = 9,
+    /// Response to `Holes`: the chunks have the entries that are visible to the responder, and skip the dead dots.
+    Fates = 10,
 }
 
 impl ProbeKind {
@@ -92,6 +96,8 @@ impl ProbeKind {
             5 => Self::Holdings,
             6 => Self::Dead,
             7 => Self::DeadSoFar,
+            9 => Self::Holes,
+            10 => Self::Fates,
             _ => return None,
         })
     }

@@ -26,12 +26,14 @@ pub fn check(bytes: &[u8]) {
     }
     node.goes_on();
 
-    let mut options = options_of_both();
-    (options.limits, options.feature_level) = (Some(Limits { changing_members: 1, ..Tiny::LIMITS }), 1);
-    let mut node = Known::<Heap>::new(options);
-    assert_eq!(node.node.feature_level(), 1);
-    let _ = node.node.handle_compact(node.now, "b", bytes);
-    node.goes_on();
+    for level in [1, 2] {
+        let mut options = options_of_both();
+        (options.limits, options.feature_level) = (Some(Limits { changing_members: 1, ..Tiny::LIMITS }), level);
+        let mut node = Known::<Heap>::new(options);
+        assert_eq!(node.node.feature_level(), level);
+        let _ = node.node.handle_compact(node.now, "b", bytes);
+        node.goes_on();
+    }
 }
 
 fn options_of_both() -> Options {

@@ -1,7 +1,7 @@
-//! Recovers a node from a damaged log at feature level 1.
+//! Recovers a node from a damaged log at feature levels 1 and 2.
 //!
-//! The log comes from a fixed history with TTLs, deletions and a counter reset, written while the peer is down. Each
-//! input line is an edit of one batch, as in the `altered` target; a line `/` moves on to the next batch.
+//! The log comes from a fixed history with TTLs, deletions, evictions and a counter reset, written while the peer is
+//! down. Each input line is an edit of one batch, as in the `altered` target; a line `/` moves on to the next batch.
 //!
 //! An unchanged log must restore the node's state. Any other log may be rejected, but must not cause a panic, either
 //! during recovery or when the node later talks to its peer.
@@ -28,7 +28,11 @@ const LIMITS: Limits = Limits {
 /// # Panics
 /// If an invariant is violated.
 pub fn check(script: &[u8]) {
-    let mut cluster = history();
+    [1, 2].into_iter().for_each(|level| check_at(level, script));
+}
+
+fn check_at(level: u8, script: &[u8]) {
+    let mut cluster = history(level);
     let mut original = Vec::new();
     cluster.with_disk(0, |disk| original.extend(disk.batches().map(|(number, bytes)| (number, bytes.to_vec()))));
     let log = edited(original.clone(), script);
@@ -36,7 +40,7 @@ pub fn check(script: &[u8]) {
 
     cluster.set_disk(0, Disk::new(1_000, 1));
     let recovered = cluster.try_start(0, |seat| {
-        let mut node = seat.node_with_options(options());
+        let mut node = seat.node_with_options(options(level));
         let mut batches = log.iter().map(|(number, bytes)| (*number, bytes.as_slice()));
         Machine::recover(&mut node, seat.now, &mut batches).map(|()| node)
     });
@@ -45,35 +49,45 @@ pub fn check(script: &[u8]) {
         assert_eq!(State::of(cluster.node(0).joined()), before);
     }
     if recovered.is_ok() {
-        cluster.start(1, |seat| seat.node_with_options(options()));
+        cluster.start(1, |seat| seat.node_with_options(options(level)));
         cluster.run_for_ms(10_000);
         assert!(log != original || cluster.is_converged(), "{}", cluster.summary());
     }
 }
 
-fn options() -> Options {
+fn options(level: u8) -> Options {
     let mut options = Options::new(Config { durable: true, ..Config::default() });
-    (options.limits, options.feature_level) = (Some(LIMITS), 1);
+    (options.limits, options.feature_level) = (Some(LIMITS), level);
     options
 }
 
 /// Returns a cluster whose first node has written the log, and whose second node is down.
-fn history() -> Cluster<Node<Heap>> {
+fn history(level: u8) -> Cluster<Node<Heap>> {
     let mut cluster = Cluster::vacant(["n1", "n2"], Links::default(), 1);
     for at in 0..2 {
         cluster.set_disk(at, Disk::new(1_000, 1));
-        cluster.start(at, |seat| seat.node_with_options(options()));
+        cluster.start(at, |seat| seat.node_with_options(options(level)));
     }
     let put = |key, ttl_ms| Operation::Put { key: Value::Text(key), value: Value::Int(1), ttl_ms };
     let add = Operation::CounterAdd { name: "hits", delta: 3 };
     execute(&mut cluster, 1, &[put("of the peer", None), add]);
     execute(&mut cluster, 0, &[put("purged", Some(100)), put("deleted", None), add]);
-    assert_eq!(cluster.node(0).joined().feature_level(), 1);
+    assert_eq!(cluster.node(0).joined().feature_level(), level);
     cluster.crash(1);
     let (delete, reset) =
         (Operation::Delete { key: Value::Text("deleted") }, Operation::CounterDelete { name: "hits" });
     let element = Operation::SetAdd { set: "online", element: "ada" };
     execute(&mut cluster, 0, &[put("expires", Some(60_000)), delete, reset, element]);
+    if level == 2 {
+        for names in [["a", "b", "c", "d", "e", "f", "g"], ["h", "i", "j", "k", "l", "m", "n"]] {
+            // The peer is heard in between, so that it may store the expired values.
+            cluster.start(1, |seat| seat.node_with_options(options(level)));
+            cluster.run_for_ms(100);
+            cluster.crash(1);
+            execute(&mut cluster, 0, &names.map(|name| put(name, Some(100))));
+        }
+        assert!(cluster.node(0).joined().deletion_stats().holes > 0);
+    }
     cluster
 }
 

@@ -106,7 +106,7 @@ pub struct Setup {
     pub seed: u64,
     /// `x1`: ids of maximum length that contain escapes. Literal lines in a script do not use these ids.
     pub long_ids: bool,
-    /// `v1`: feature level 1. Fixed storage does not support it, so both copies of each node use the heap.
+    /// `v1`, `v2`: the feature level. Fixed storage has neither, so both copies of each node use the heap.
     pub feature_level: u8,
 }
 
@@ -149,7 +149,7 @@ impl Setup {
                 b'd' => setup.delayed = number == 1,
                 b'r' => setup.seed = number,
                 b'x' => setup.long_ids = number == 1,
-                b'v' => setup.feature_level = u8::from(number == 1),
+                b'v' => setup.feature_level = u8::from(number == 1) + 2 * u8::from(number == 2),
                 _ => {}
             }
         }

@@ -52,9 +52,10 @@ pub struct Options {
     #[arg(display_order = 4, short, long, env = "RUMORMILL_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Highest feature level to switch to, 0 or 1. At level 1, a member that is down does not block the purging of
-    /// deleted keys, and TTLs survive restarts. The cluster switches once all members allow it, and cannot switch back
-    /// [default: 1 in the service, 0 in the Maelstrom node]
+    /// Highest feature level to switch to, 0 to 2. At level 1, a member that is down does not block the purging of
+    /// deleted keys, and TTLs survive restarts. At level 2, a node that is behind cannot delete keys that others have
+    /// renewed. The cluster switches once all members allow it, and cannot switch back
+    /// [default: 2 in the service, 0 in the Maelstrom node]
     #[arg(long, env = "RUMORMILL_FEATURE_LEVEL", value_name = "LEVEL",
         value_parser = clap::value_parser!(u8).range(0..=i64::from(FEATURE_LEVEL_MAX)))]
     feature_level: Option<u8>,

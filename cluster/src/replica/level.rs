@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Now};
+use rumormill_core::{FEATURE_LEVEL_MAX, Member, Now};
 
 use super::Replica;
 use super::command::OpError;
@@ -26,7 +26,9 @@ pub(crate) fn require_level_1(member: &mut Member<Heap>, status: &Status, now: N
 
 impl Replica {
     pub(super) fn hold_level_while_alone(&mut self, now: Now) {
-        let Some(member) = self.node.member_mut().filter(|member| member.feature_level() == 0) else { return };
+        let Some(member) = self.node.member_mut().filter(|member| member.feature_level() < FEATURE_LEVEL_MAX) else {
+            return;
+        };
         let may_be_dialed = !self.disk.is_on() && self.status.started.elapsed() < REDIAL_TIMEOUT;
         let is_held = member.members().nth(1).is_none() && (may_be_dialed || self.status.peers().is_seeking_cluster);
         if std::mem::replace(&mut self.holds_level, is_held) != is_held {

@@ -28,13 +28,13 @@ async fn metric(node: &Node, name: &str) -> u64 {
     values.iter().sum()
 }
 
-/// Three members at level 1, each with capacity for 100 keys.
+/// Three members at level 2, each with capacity for 100 keys.
 async fn small_cluster(network: &Network) -> [Node; 3] {
     let start = async |name| joined(network.builder(name).max_keys(100)).await;
     let nodes = [start("a").await, start("b").await, start("c").await];
     sleep(5 * SECOND).await;
     for node in &nodes {
-        assert_eq!(metric(node, "feature_level").await, 1);
+        assert_eq!(metric(node, "feature_level").await, 2);
     }
     nodes
 }
@@ -50,7 +50,7 @@ async fn one_member_postpones_the_switch_until_it_allows_it() {
     old.stop().await.unwrap();
     let upgraded = joined(network.builder("old")).await;
     sleep(5 * SECOND).await;
-    assert_eq!((metric(&new, "feature_level").await, metric(&upgraded, "feature_level").await), (1, 1));
+    assert_eq!((metric(&new, "feature_level").await, metric(&upgraded, "feature_level").await), (2, 2));
     assert_eq!(upgraded.map::<u8>("map").get("key").unwrap(), Some(1));
 }
 
@@ -60,7 +60,7 @@ async fn a_node_limited_to_level_0_is_told_why_it_cannot_join() {
     let [a, ..] = &small_cluster(&network).await;
     let old = network.builder("old").feature_level(0).start().await.unwrap();
     let why = old.joined(10 * SECOND).await.unwrap_err().to_string();
-    assert!(why.contains("is at feature level 1, and old allows only level 0"), "{why}");
+    assert!(why.contains("is at feature level 2, and old allows only level 0"), "{why}");
     assert_eq!(a.members().len(), 3);
 }
 
@@ -71,7 +71,7 @@ async fn a_lone_diskless_node_waits_for_former_peers_before_it_switches() {
     sleep(29 * SECOND).await;
     assert_eq!(metric(&node, "feature_level").await, 0);
     sleep(2 * SECOND).await;
-    assert_eq!(metric(&node, "feature_level").await, 1);
+    assert_eq!(metric(&node, "feature_level").await, 2);
 }
 
 #[tokio::test(start_paused = true)]

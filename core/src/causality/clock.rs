@@ -77,6 +77,15 @@ impl HybridClock {
         Some(self.seen_us)
     }
 
+    /// Lets the timestamps that follow one from the far future advance at half the speed of time. They are then ordered
+    /// by real time on all nodes that have seen it, and the wall clock still catches up with them.
+    #[inline]
+    pub(crate) fn advance_future(&mut self, elapsed_us: u64) {
+        if self.wall_us.is_some() && self.seen_us > self.read() {
+            self.seen_us = self.seen_us.saturating_add(elapsed_us / 2);
+        }
+    }
+
     /// Resets the clock if a wall clock that was far ahead has been corrected.
     fn reset_if_corrected(&mut self) {
         let limit_us = self.max_ahead_us.max(RESET_THRESHOLD_US);

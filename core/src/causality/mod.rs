@@ -28,6 +28,20 @@ pub struct Dot {
     pub seq: u64,
 }
 
+/// The dots of a row in `(after, last]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Range {
+    pub(crate) row: RowId,
+    pub(crate) after: u64,
+    pub(crate) last: u64,
+}
+
+impl Range {
+    pub(crate) const fn of(dot: Dot) -> Self {
+        Self { row: dot.row, after: dot.seq.saturating_sub(1), last: dot.seq }
+    }
+}
+
 /// Members, version vector and clock: the context available to a data type when it merges an entry.
 #[derive(Clone)]
 pub struct Causality<S: Storage> {

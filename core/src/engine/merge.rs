@@ -3,7 +3,7 @@
 use super::Engine;
 use super::events::Queued;
 use super::receive::Reading;
-use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
+use crate::causality::{Arg, Causality, Dot, Entry, Range, RowId, Tag};
 use crate::gossip::{DotRange, Rule};
 use crate::replicated::{Bound, Lane, Outcome, Product, Refused, Replica, Store, is_archive};
 use crate::storage::Scratch as _;
@@ -40,7 +40,7 @@ impl<S: Product> Engine<S> {
             let causality = &self.replica.causality;
             let archived = row.filter(|row| is_archive(causality, *row)).map(|row| causality.rows.get(row).frontier);
             reading.may_only_move = archived.is_some() && no_events_queued;
-            let mut horizon = 0;
+            let (mut horizon, mut is_hole) = (0, false);
             while let Some(item) = chunks.item() {
                 if let Item::Entry(raw) = &item
                     && let Some(note) = self.is_level_1().then(|| Note::of(raw)).flatten()
@@ -48,6 +48,7 @@ impl<S: Product> Engine<S> {
                     match note {
                         Note::Remaining(ms) => reading.remaining_ms = Some(ms),
                         Note::Horizon(last) => horizon = last,
+                        Note::Hole => is_hole = true,
                     }
                     continue;
                 }
@@ -66,7 +67,10 @@ impl<S: Product> Engine<S> {
                         self.merge(reading, dot, &Entry::bare(Arg::Int(int)));
                     }
                     Item::Entry(raw) => self.merge_raw(reading, dot, &raw),
-                    Item::Skip(_) => self.merge_skip(reading, name, before, dot, horizon),
+                    Item::Skip(_) => {
+                        let skip = Range { row, after: before, last: seq };
+                        self.merge_skip(reading, name, skip, horizon, core::mem::take(&mut is_hole));
+                    }
                 }
             }
             let row = row.and_then(|row| self.replica.close(row));
@@ -83,26 +87,29 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Marks the dots after `after` up to `last` as superseded. `horizon` is the sender's horizon for this row.
+    /// Marks a range of dots as superseded, or as holes if `is_hole` is set. `horizon` is the sender's for this row.
     fn merge_skip<'m, L: Lists<'m>>(
         &mut self,
         reading: &mut Reading<'_, 'm, L>,
         name: RowName<'_>,
-        after: u64,
-        Dot { row, seq: last }: Dot,
+        Range { row, after, last }: Range,
         horizon: u64,
+        is_hole: bool,
     ) {
         if reading.same_vector && self.journal.is_some() && !self.is_level_1() && self.gossip.keeps(Rule::DeletedAgain)
         {
             self.bury(reading, row, after, last);
         }
-        let (from, frontier) = (reading.incoming.from(), self.replica.causality.rows.get(row).frontier);
+        let (from, before) = (reading.incoming.from(), *self.replica.causality.rows.get(row));
         let bound = self.skip_bound(reading, row, name);
         let outcome = self.replica.skip(row, after, last, bound);
         let range = DotRange { row, from: after, to: last.min(bound).max(after), source: Some(from) };
-        reading.has_new_skip |= self.is_level_1() && outcome.is_news();
-        if self.is_level_1() && outcome.is_news() && after.max(frontier) < horizon {
-            self.missed_deletion(from, Dot { row, seq: horizon.min(range.to) }, reading.now.at);
+        if self.is_level_1() && outcome.is_news() {
+            reading.has_new_skip = true;
+            self.note_skip(&before, Range { row, after, last: range.to }, is_hole, reading.now.at);
+            if after.max(before.frontier) < horizon {
+                self.missed_deletion(from, Dot { row, seq: horizon.min(range.to) }, reading.now.at);
+            }
         }
         self.report_outcome(reading, range, outcome, None);
     }

@@ -152,7 +152,7 @@ impl<S: Product> Engine<S> {
         let tables = *self.limits;
         if S::ADJUSTABLE && options.feature_level > 0 {
             let text_bytes = if options.large_entries { LARGE_TEXT_BYTES } else { tables.text_bytes };
-            self.level1 = S::Chosen::new(Level1::new(&tables, text_bytes));
+            self.level1 = S::Chosen::new(Level1::new(&tables, text_bytes, options.feature_level));
             if options.large_entries {
                 let large = Limits { text_bytes, ..tables };
                 self.scratch = S::Scratch::with_limits(&large);

@@ -20,9 +20,9 @@ impl<S: Product> Engine<S> {
         if !self.journal.as_deref().is_some_and(|journal| journal.is_due(self.replica.staged() > 0, own.0, now.at)) {
             return Ok(None);
         }
-        let clock = self.clock_record(now);
+        let clocks = self.clock_records(now);
         let Some(journal) = self.journal.as_deref_mut() else { return Ok(None) };
-        let batch = journal.write(&mut self.replica, own, clock, now.at, sink);
+        let batch = journal.write(&mut self.replica, own, clocks, now.at, sink);
         self.stats.sink_full += u64::from(batch.is_err());
         batch.map(Some)
     }

@@ -94,6 +94,7 @@ impl<S: Product> Engine<S> {
             Some(view) => self.read_message(now, from, lane, &message, view),
             None => self.read_own_changes(now, from, &message),
         }
+        self.end_skips(from, now.at);
         self.after_message(now, from);
         Ok(())
     }
@@ -181,7 +182,9 @@ impl<S: Product> Engine<S> {
         let header = Header { control: self.control(now, message), ..message.header };
         let has_data = message.lists.data().is_some();
         if self.is_level_1() {
-            if reading.has_new_skip && reading.incoming.is_behind() {
+            if !reading.incoming.is_behind() {
+                self.trust_skips(from, now.at);
+            } else if reading.has_new_skip {
                 self.skipped_ahead(from, now.at);
             }
             self.compare_with_peer(&mut reading.incoming, header.sum, now.at);

@@ -3,8 +3,8 @@
 use core::marker::PhantomData;
 
 use super::Engine;
-use super::level1::ANNOUNCEMENT;
-use crate::causality::{Causality, Entry, RowId};
+use super::level1::{Transactions, announcements};
+use crate::causality::{Causality, Dot, Entry, Range, RowId};
 use crate::gossip::{Ended, Named, Outgoing, Page};
 use crate::header::{Control, Digits, GcRound, Header, Holders, LevelHeader, Refuses};
 use crate::id::NodeIndex;
@@ -52,9 +52,12 @@ impl<S: Product> Engine<S> {
         }
         let is_large = self.has_large_entries();
         let room = if is_large { room.with_large_entry() } else { room };
-        let (level, announces) = (self.level_header(None, now), self.level1.is_some() && !self.is_level_1());
-        let Some(plan) = self.gossip.plan(&self.replica, most, now.at) else { return Ok(None) };
+        let (level, announced) = (self.level_header(None, now), (self.feature_level(), self.allowed_level()));
+        let Some(mut plan) = self.gossip.plan(&self.replica, most, now.at) else { return Ok(None) };
         let (to, lane) = (plan.to(), plan.lane());
+        if self.is_in_outage(to) {
+            plan.withhold_entries();
+        }
         let kind = match lane {
             Lane::Push => Kind::Gossip,
             Lane::Tick => Kind::Replicate,
@@ -74,7 +77,8 @@ impl<S: Product> Engine<S> {
             lane,
             session,
             level,
-            announces,
+            announced,
+            transactions: self.transactions(),
             entries_max,
             is_large,
             is_unsaved,
@@ -100,8 +104,9 @@ pub(super) struct Draft<'t, S: Product, F: Form> {
     pub(super) lane: Lane,
     session: u64,
     level: Option<LevelHeader>,
-    /// Whether the digest announces support for a higher feature level.
-    announces: bool,
+    /// The feature level in force and the highest allowed one. The digest announces the levels between them.
+    announced: (u8, u8),
+    transactions: Option<&'t Transactions<S>>,
     entries_max: Option<S::Chosen<usize>>,
     /// Whether the message has extra space for a large entry.
     is_large: bool,
@@ -124,15 +129,23 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         list.end();
         let mut list = writer.digest();
         let listed = outgoing.digest(|row, number| list.row(self.name(row), number));
-        if S::ADJUSTABLE && self.announces {
-            list.row(ANNOUNCEMENT, 0);
+        if S::ADJUSTABLE {
+            announcements(self.announced).all(|name| list.row(name, 0));
         }
         list.end();
         if outgoing.control().is_some_and(|control| control.random) {
             writer.random();
         }
         let entries_left = self.entries_max.clone();
-        let mut page = EntryWriter { draft: self, data: writer.data(), entries_left, seq: 0, horizon: 0 };
+        let mut page = EntryWriter {
+            draft: self,
+            data: writer.data(),
+            entries_left,
+            row: RowId(0),
+            seq: 0,
+            horizon: 0,
+            reserved_to: 0,
+        };
         if S::ADJUSTABLE && self.is_large {
             page.data.reserve_large_entry();
         }
@@ -216,8 +229,11 @@ struct EntryWriter<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
     data: Data<'o, 'w, 'n, W, F>,
     /// `None` if only its size limits the message.
     entries_left: Option<S::Chosen<usize>>,
+    row: RowId,
     /// The last dot that the current chunk covers so far.
     seq: u64,
+    /// The end of the last transaction for which space was checked.
+    reserved_to: u64,
     /// The horizon of the chunk's row; 0 once a note has stated it.
     horizon: u64,
 }
@@ -227,13 +243,30 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
     fn annotated(&mut self, superseded: u64, entry: Option<&Entry<'_>>) -> bool {
         let map = &self.draft.replica.store.map;
         let horizon = (superseded > 0 && self.seq < self.horizon).then_some(Note::Horizon(self.horizon));
-        let deadline_us = entry.and_then(|entry| map.deadline_of(entry));
-        let remaining = deadline_us.map(|deadline_us| deadline_us.saturating_sub(map.now_us()).div_ceil(1_000));
+        let note = match entry {
+            Some(entry) => map.remaining_ms_of(entry).map(Note::Remaining),
+            None => map.first_hole(Range::of(Dot { row: self.row, seq: self.seq + 1 })).map(|_| Note::Hole),
+        };
         if horizon.is_some() {
             self.horizon = 0;
         }
-        self.seq += superseded + 1;
-        self.data.annotated([horizon, remaining.map(Note::Remaining)], superseded, entry)
+        self.seq += superseded + u64::from(entry.is_some());
+        self.data.annotated([horizon, note], superseded, entry)
+    }
+
+    /// Whether the entry with this dot may be written. A transaction that does not fit waits for the next message, unless
+    /// it starts this one.
+    fn may_start(&mut self, seq: u64) -> bool {
+        let (row, Replica { store, causality, .. }) = (self.row, self.draft.replica);
+        let Some(transactions) = self.draft.transactions.filter(|_| seq > self.reserved_to) else { return true };
+        self.reserved_to = transactions.end_of(Dot { row, seq }, MESSAGE_ENTRIES_MAX);
+        if self.reserved_to == seq {
+            return true;
+        }
+        let (last, mut cursor) = (self.reserved_to, store.seek(row, seq - 1));
+        let entries = core::iter::from_fn(|| store.next(&mut cursor, causality)).take_while(|(seq, _)| *seq <= last);
+        let has_count = self.entries_left.as_deref().is_none_or(|left| last - seq < *left as u64);
+        has_count && self.data.reserve(entries.map(|(_, entry)| entry)) || !self.data.has_data()
     }
 }
 
@@ -243,12 +276,16 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
     }
 
     fn begin(&mut self, row: RowId, from: u64) {
+        (self.row, self.reserved_to) = (row, 0);
         (self.seq, self.horizon) = (from, self.draft.replica.store.map.horizon(row));
         self.data.begin(self.draft.name(row), from);
     }
 
     #[inline]
     fn entry(&mut self, superseded: u64, entry: &Entry<'_>) -> bool {
+        if self.draft.replica.store.map.is_level_1() && !self.may_start(self.seq + superseded + 1) {
+            return false;
+        }
         match self.entries_left.as_deref_mut() {
             Some(0) => return false,
             Some(left) => *left -= 1,

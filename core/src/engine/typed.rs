@@ -90,6 +90,7 @@ impl<S: Product> Engine<S> {
 
     fn commit(&mut self, overlay: &mut Overlay, now_us: u64, now: Instant) -> Result<Transacted, Refused> {
         let (mark, mut room) = (self.replica.staged_mark(), core::mem::take(&mut overlay.scratch));
+        let before = self.replica.last_seq();
         let done = self.check_transaction(overlay, now_us, &mut room, now).and_then(|()| {
             let mut done = Transacted { made: None, stamp_us: 0, awaits_disk: true };
             for place in 0..overlay.pending_len() {
@@ -112,6 +113,7 @@ impl<S: Product> Engine<S> {
         overlay.scratch = room;
         if done.is_ok() {
             overlay.committed(&self.replica);
+            self.end_transaction(before);
         } else {
             self.replica.unstage(mark);
             overlay.truncate_deadlines(self.replica.staged_index());
@@ -170,7 +172,7 @@ impl<S: Product> Engine<S> {
         let done = self.change(&Change::Entry(LwwMap::<S>::delete(key, entry.stamp_us)), now);
         // The tombstone of a missing key would be the first entry that a full store evicts.
         let is_missing = || self.replica.latest_with_staged(key).is_none_or(|(value, _)| value.is_none());
-        if is_full(&done) && is_missing() { Ok(None) } else { done }
+        if is_full(&done) && is_missing() && self.drop_dead(key, entry.stamp_us, None, now) { Ok(None) } else { done }
     }
 
     /// Restores the deadline that a transaction chose for a change that has just become durable.

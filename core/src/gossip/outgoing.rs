@@ -56,9 +56,15 @@ pub struct Plan {
     is_member: bool,
     /// See [`Gossip::notice`].
     notice: Option<DotRange>,
+    is_withheld: bool,
 }
 
 impl Plan {
+    /// Leaves all entries but the membership notice out of the message.
+    pub(crate) const fn withhold_entries(&mut self) {
+        self.is_withheld = true;
+    }
+
     /// The receiver.
     #[must_use]
     pub const fn to(&self) -> NodeIndex {
@@ -137,7 +143,7 @@ impl<S: Product> Gossip<S> {
         let last = burst + 1 >= reasons.burst.max(1) || window <= most || (burst == 0 && !may_follow);
         let is_member = !S::MEMBERS_CHANGE || self.shared.ranks.contains(to);
         let notice = self.notice(to, is_member, replica, now);
-        Some(Plan { to, reasons, last, window, sum, now, is_member, notice })
+        Some(Plan { to, reasons, last, window, sum, now, is_member, notice, is_withheld: false })
     }
 
     /// Returns the membership entry that must be sent to `to`, if any. The entry states whether `to` is a member, or
@@ -180,6 +186,8 @@ impl<S: Product> Gossip<S> {
         let peers = &self.shared.peers;
         let window_is_open = !bounded
             || if assumed.is_some() { peers.window_is_open(peer, now) } else { peers.may_send_entries(peer, now) };
+        let is_withheld = S::ADJUSTABLE && plan.is_withheld;
+        let window_is_open = window_is_open && !is_withheld;
         let all = plan.notice.is_some() || self.shared.peers.lacks_dormant(peer);
         let fits_unrequested = || {
             count_missing_changes(&replica.causality.rows, vector.unwrap_or(&[]), all) <= MAX_UNREQUESTED_CHANGES
@@ -199,7 +207,7 @@ impl<S: Product> Gossip<S> {
             all,
             rumors: match &plan.notice {
                 Some(notice) => core::slice::from_ref(notice),
-                None if settled || !reasons.rumors => &[],
+                None if settled || !reasons.rumors || is_withheld => &[],
                 None => offer.rumors,
             },
             digest_first: digest_first && reasons.delta && !settled,

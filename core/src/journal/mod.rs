@@ -11,13 +11,14 @@
 //!
 //! This module does no I/O and is independent of clients and peers.
 
+pub(crate) mod holes;
 mod places;
 mod record;
 #[cfg(test)]
 mod tests;
 
 use crate::causality::packed::pack;
-use crate::causality::{Causality, Entry, RowId, Rows};
+use crate::causality::{Causality, Entry, Range, RowId, Rows};
 use crate::output::{Sink, SinkFull};
 use crate::replicated::{Product, Replica};
 use crate::storage::{Buf, Limits, Storage};
@@ -25,7 +26,9 @@ use crate::time::Instant;
 
 use places::Places;
 use record::Writer;
-pub use record::{Clock, Entries, Ids, Record, Records, RowName, Session, VERSION, VERSION_LEVEL_1};
+pub use record::{
+    Clock, Clocks, Entries, Ids, Record, Records, RowName, Session, VERSION, VERSION_LEVEL_1, VERSION_LEVEL_2,
+};
 
 /// Maximum delay before a peer's change is written, in milliseconds. A local change causes an earlier write.
 const WRITE_DELAY_MS: u64 = 250;
@@ -306,17 +309,22 @@ impl<S: Storage> Journal<S> {
     /// this record, recovery could exceed the key capacity. Returns false if the buffer is full; the caller must then
     /// keep the tombstone for now.
     pub fn forgets(&mut self, tombstone: &Entry<'_>) -> bool {
+        self.forgets_all([*tombstone].into_iter())
+    }
+
+    /// Like [`Journal::forgets`], for several entries that must be in one batch.
+    pub(crate) fn forgets_all<'e>(&mut self, mut entries: impl Iterator<Item = Entry<'e>>) -> bool {
         let before = self.purged.len();
         let purged = &mut self.purged;
-        let is_recorded = pack(tombstone, |piece| purged.extend_all(piece));
+        let is_recorded = entries.all(|entry| pack(&entry, |piece| purged.extend_all(piece)));
         if !is_recorded {
             self.purged.truncate(before);
         }
         is_recorded
     }
 
-    /// Writes the next batch: the session if it is new, the local changes, and as much unsaved state as fits. `clock`
-    /// is present at feature level 1. O(batch length + non-dormant rows).
+    /// Writes the next batch: the session if it is new, the local changes, and as much unsaved state as fits. `clocks`
+    /// are present from feature level 1 on. O(batch length + non-dormant rows).
     ///
     /// # Errors
     /// The sink is full. The batch counts as unwritten and will be rewritten from the start.
@@ -324,7 +332,7 @@ impl<S: Storage> Journal<S> {
         &mut self,
         replica: &mut Replica<S>,
         (session, epoch): (u64, u64),
-        clock: Option<Clock>,
+        clocks: Option<Clocks>,
         now: Instant,
         sink: &mut W,
     ) -> Result<Batch, SinkFull>
@@ -346,7 +354,7 @@ impl<S: Storage> Journal<S> {
         let mut writer = Writer::new(sink);
         if self.progress.checkpointing && self.next == self.progress.checkpoint {
             let members = &replica.causality.members;
-            let version = if clock.is_some() { VERSION_LEVEL_1 } else { VERSION };
+            let version = VERSION + u64::from(replica.store.map.feature_level());
             writer.cluster(version, members.id(members.me()), members.listed(), members.all().take(members.listed()));
             self.places = Places::of(replica);
             if members.known() > members.listed() {
@@ -357,8 +365,11 @@ impl<S: Storage> Journal<S> {
         if session != self.session || self.next == self.progress.checkpoint {
             writer.session(session);
         }
-        if let Some(clock) = clock {
-            writer.clock(clock);
+        if let Some(Clocks { own, cluster }) = clocks.filter(|_| S::ADJUSTABLE) {
+            writer.clock(own);
+            if cluster != own {
+                writer.clock(cluster);
+            }
         }
         if !self.purged.is_empty() {
             // The slots of these keys may have been reused, so recovery must free them first.
@@ -404,49 +415,74 @@ impl<S: Storage> Journal<S> {
             return true;
         }
         let Replica { causality, store, .. } = replica;
-        let is_exact = store.map.is_level_1();
         for (id, row) in causality.rows.awake(self.may_miss_dormant(&causality.rows)) {
             let saved = self.saved.get(id.at()).copied().unwrap_or(0);
-            let mut cursor = store.seek(id, saved);
-            if cursor.is_at_end() {
-                self.set_saved(id, row.frontier.max(saved));
-                continue;
-            }
-            if writer.written() >= max_bytes {
-                return false;
-            }
-            let mut last = saved;
-            writer.state(self.places.name(causality, id), saved + 1);
-            while let Some((seq, entry)) = store.next(&mut cursor, causality) {
-                // A faulty peer can send two entries with the same dot. The second entry gets its own record.
-                if seq == last {
-                    writer.end();
-                    writer.state(self.places.name(causality, id), seq);
-                } else {
-                    writer.skip(seq - last - 1);
-                }
-                if let Some(deadline_us) = store.map.deadline_of(&entry) {
-                    writer.deadline(deadline_us);
-                }
-                writer.entry(&entry);
-                last = seq;
-                if writer.written() >= max_bytes {
-                    break;
+            let (mut last, mut is_complete) = (saved, true);
+            // Holes and entries are written in the order of their dots, so that no dot is marked before either.
+            let mut holes = store.map.holes().map(|it| it.within(Range { row: id, after: saved, last: u64::MAX }));
+            while is_complete {
+                let hole = holes.as_mut().and_then(Iterator::next);
+                let entries = Range { row: id, after: last, last: hole.map_or(u64::MAX, |(hole, _)| hole.last) };
+                (last, is_complete) = self.write_entries(writer, replica, entries, max_bytes);
+                let Some((hole, anchor)) = hole.filter(|_| is_complete) else { break };
+                is_complete = writer.written() < max_bytes;
+                if is_complete {
+                    writer.hole(holes::opening(causality, hole, anchor));
+                    last = hole.last;
                 }
             }
-            writer.end();
-            if is_exact {
+            if store.map.is_level_1() && last > saved {
                 // An entry must never be recovered without its dot: once deleted, it could be accepted again.
                 self.write_marks(writer, causality, id, last);
             }
-            if !cursor.is_at_end() {
-                self.set_saved(id, last);
+            // Entries may lie beyond the frontier. If a gap between them is filled later, `touched` reports it.
+            self.set_saved(id, if is_complete { row.frontier.max(last) } else { last });
+            if !is_complete {
                 return false;
             }
-            // Entries may lie beyond the frontier. If a gap between them is filled later, `touched` reports it.
-            self.set_saved(id, row.frontier.max(last));
         }
         true
+    }
+
+    /// Writes the entries in `range` until the batch reaches `max_bytes`. Returns the last dot that was written, and
+    /// whether no entry remains.
+    fn write_entries<W: Sink>(
+        &self,
+        writer: &mut Writer<'_, W>,
+        Replica { causality, store, .. }: &Replica<S>,
+        range: Range,
+        max_bytes: usize,
+    ) -> (u64, bool)
+    where
+        S: Product,
+    {
+        let (name, mut cursor) = (self.places.name(causality, range.row), store.seek(range.row, range.after));
+        let (mut last, mut is_open, mut is_complete) = (range.after, false, true);
+        while let Some((seq, entry)) = store.next(&mut cursor, causality).filter(|(seq, _)| *seq <= range.last) {
+            if writer.written() >= max_bytes {
+                is_complete = false;
+                break;
+            }
+            if !core::mem::replace(&mut is_open, true) {
+                writer.state(name, last + 1);
+            }
+            // A faulty peer can send two entries with the same dot. The second entry gets its own record.
+            if seq == last {
+                writer.end();
+                writer.state(name, seq);
+            } else {
+                writer.skip(seq - last - 1);
+            }
+            if let Some(deadline_us) = store.map.deadline_of(&entry) {
+                writer.deadline(deadline_us);
+            }
+            writer.entry(&entry);
+            last = seq;
+        }
+        if is_open {
+            writer.end();
+        }
+        (last, is_complete)
     }
 
     /// Writes the frontiers that have advanced. Call this only once the log contains all entries that they cover. This

@@ -11,6 +11,8 @@ use crate::output::{Sink, SinkFull};
 pub const VERSION: u64 = 1;
 /// The record version at feature level 1. It adds clocks, deadlines and marks beyond the frontier.
 pub const VERSION_LEVEL_1: u64 = 2;
+/// The record version at feature level 2. It adds holes.
+pub const VERSION_LEVEL_2: u64 = 3;
 
 /// The first byte of each record.
 const CLUSTER: u8 = 1;
@@ -25,7 +27,7 @@ const CLOCK: u8 = 9;
 const MARKED: u8 = 10;
 
 /// Upper bound on the numbers in a record, except timestamps. Sequence numbers in messages have the same bound.
-const NUMBER_MAX: u64 = (i64::MAX / 2) as u64;
+pub(super) const NUMBER_MAX: u64 = (i64::MAX / 2) as u64;
 
 /// Terminates the entries of a record.
 const END: u8 = 0xff;
@@ -63,8 +65,17 @@ pub struct Clock {
     pub uptime_us: u64,
     /// The latest uptime that does not depend on an unverified wall clock.
     pub anchor_uptime_us: u64,
-    /// The latest wall clock among the node and its peers at that uptime; 0 if none had one.
+    /// The wall clock at that uptime; 0 if there was none.
     pub anchor_wall_us: u64,
+}
+
+/// The clock records of a batch. The second is written only if it differs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Clocks {
+    /// With the node's own wall clock.
+    pub own: Clock,
+    /// With the median of the members' wall clocks.
+    pub cluster: Clock,
 }
 
 /// A record.
@@ -103,7 +114,8 @@ pub enum Record<'r> {
         /// The dot.
         frontier: u64,
     },
-    /// Purged tombstones. Each removes the earlier records' entry for its key, unless that entry is newer.
+    /// Purged tombstones. Each removes the earlier records' entry for its key, unless that entry is newer. From
+    /// version 3 on, other entries open and close holes.
     Forgotten(Entries<'r>),
     /// Completes a checkpoint: the batches from `first` onwards contain the whole state.
     Whole {
@@ -351,6 +363,13 @@ impl<'s, W: Sink> Writer<'s, W> {
         self.head(CHANGES, &[row.node.into(), row.epoch, first]);
         self.raw(packed);
         self.raw(&[END]);
+    }
+
+    /// Writes the entries that open a hole.
+    pub(super) fn hole<'e>(&mut self, entries: impl Iterator<Item = Entry<'e>>) {
+        self.raw(&[FORGOTTEN]);
+        entries.for_each(|entry| self.entry(&entry));
+        self.end();
     }
 
     /// Writes purged tombstones that are already packed.

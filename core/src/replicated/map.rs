@@ -18,6 +18,7 @@ use crate::storage::{Buf, Index, Limits, Part as _, Storage, Texts};
 
 mod budget;
 mod generations;
+mod holes;
 mod level0;
 mod lifetimes;
 mod names;
@@ -31,6 +32,8 @@ use budget::Accounting;
 pub use budget::StoreBudget;
 #[cfg(feature = "alloc")]
 pub(crate) use generations::NO_DEADLINE;
+use holes::Holes;
+pub(crate) use holes::{Anchor, Queue};
 use lifetimes::Lifetimes;
 pub(crate) use lifetimes::Stage;
 #[cfg(feature = "alloc")]
@@ -120,6 +123,8 @@ pub struct LwwMap<S: Storage> {
     reserved: Option<S::Chosen<Reserved<S>>>,
     /// Present at feature level 1.
     lifetimes: Option<S::Chosen<Lifetimes<S>>>,
+    /// Present at feature level 2.
+    holes: Option<S::Chosen<Holes<S>>>,
     /// Present if the map has a memory budget.
     accounting: Option<S::Chosen<Accounting>>,
     /// The current era: see [`LwwMap::forget`].
@@ -525,6 +530,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             free: SlotQueue::EMPTY,
             reserved: if S::ADJUSTABLE { S::Chosen::new(Reserved::new(limits.keys)) } else { None },
             lifetimes: None,
+            holes: None,
             accounting: None,
             era: 1,
             watermark: GcWatermark::default(),
@@ -552,6 +558,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             Some((at, slot)) => {
                 if Self::is_superseded(causality, dot, &said, slot) {
                     let _ = causality.clock.observe(stamp_us);
+                    self.close_holes(dot, key, stamp_us);
                     return Ok(Merged::Superseded);
                 }
                 let before = self.before(causality, at);
@@ -566,6 +573,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             }
         };
         self.after(causality, at, before);
+        self.close_holes(dot, key, stamp_us);
         // The clock ignores a timestamp that is far ahead.
         let _ = causality.clock.observe(stamp_us);
         Ok(Merged::Applied)

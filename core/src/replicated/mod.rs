@@ -28,8 +28,8 @@ pub use change::Change;
 pub use counter::{Counter, Sign};
 #[cfg(feature = "alloc")]
 pub use map::PREFETCH_KEYS_MAX;
+pub(crate) use map::{Anchor, Known, Queue, Stage};
 pub use map::{GcWatermark, LwwMap, Needs, StoreBudget};
-pub(crate) use map::{Known, Stage};
 pub use membership::{Membership, Status, forgotten_after, forgotten_session};
 pub use product::Product;
 pub use replica::{Made, Outcome, Replica};

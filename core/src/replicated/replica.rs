@@ -314,6 +314,12 @@ impl<S: Product> Replica<S> {
         }
     }
 
+    /// Merges an entry whose dot was marked before, even in one of this node's own rows.
+    pub(crate) fn merge_again(&mut self, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
+        self.check_room(dot, entry)?;
+        self.store.merge(&mut self.causality, dot, entry)
+    }
+
     /// Marks a dot as applied without merging its entry, because the entry has been deleted.
     pub fn cover(&mut self, dot: Dot) -> Outcome {
         if self.causality.rows.is_immune(dot.row) {

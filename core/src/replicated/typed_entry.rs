@@ -62,6 +62,12 @@ impl GenerationId {
         Self { stamp_us, writer: 0 }
     }
 
+    /// The generation of a head that the row with this hash wrote.
+    #[cfg(feature = "alloc")]
+    pub(crate) fn head(stamp_us: u64, row_hash: u64) -> Self {
+        Self { stamp_us, writer: (row_hash % (1 << (5 * WRITER_DIGITS))).max(1) }
+    }
+
     pub(crate) const fn is_root(self) -> bool {
         self.writer == 0
     }

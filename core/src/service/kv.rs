@@ -335,12 +335,14 @@ impl<S: Application> Service<S> {
         if changes(ops.clone()).next().is_some() {
             let stamp_us =
                 cx.engine.replica.causality.clock.tick_after(|| needs.latest_us()).ok_or(Problem::EndOfTime)?;
+            let before = cx.engine.replica.last_seq();
             for (key, new) in changes(ops) {
                 let [for_key, for_value, ..] = &mut *strings;
                 let key = value(&key, Key::Txn, &cx.engine.limits, for_key)?;
                 let new = value(&new, Key::Txn, &cx.engine.limits, for_value)?;
                 cx.apply(&LwwMap::<S>::write(key, new, stamp_us), Key::Txn)?;
             }
+            cx.engine.end_transaction(before);
         }
         Ok(Answer::Txn.into())
     }

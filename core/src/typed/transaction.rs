@@ -10,7 +10,7 @@ use super::encoding::{Bytes, Key, encode_value, push_name, spell_head};
 use super::overlay::{Overlay, Pending};
 use super::view::{Clock, Found, Resolved, View, count, saturate};
 use crate::id::Value;
-use crate::replicated::typed_entry::{Class, GenerationId, Kind, STAMP_DIGITS, WRITER_DIGITS, digits};
+use crate::replicated::typed_entry::{Class, GenerationId, Kind, STAMP_DIGITS, digits};
 use crate::replicated::{Bound, NO_DEADLINE, Product, Refused, Replica};
 
 /// Size limit of the keys and values that one transaction can write.
@@ -41,7 +41,8 @@ impl core::fmt::Display for TypeError {
 
 impl core::error::Error for TypeError {}
 
-/// Reads and writes that are isolated on this node and atomic on its disk. Peers may briefly see a part of the writes.
+/// Reads and writes that are isolated on this node and atomic on its disk. Peers receive the writes in one
+/// message if they fit into it.
 ///
 /// A transaction reads its own writes and those that wait for the disk. Deadlines are milliseconds since 1970. One
 /// that has passed deletes the key.
@@ -248,7 +249,13 @@ impl<'a, S: Product> Transaction<'a, S> {
     /// Deletes all heads of a key, and its root as seen if `with_root` is set.
     #[inline]
     pub(crate) fn end_generations(&mut self, key: &str, with_root: bool) {
-        for id in self.view().select(key, with_root, Class::EmptyHead, |_| true) {
+        let mut ids = self.view().select(key, with_root, Class::EmptyHead, |_| true);
+        // Another member may have renewed a head that this node has evicted.
+        if let Some(holes) = self.replica.store.map.holes() {
+            let rows = &self.replica.causality.rows;
+            holes.for_each_head(key, |row, stamp_us| ids.push(GenerationId::head(stamp_us, rows.get(row).hash)));
+        }
+        for id in ids {
             self.end_generation(key, id);
         }
     }
@@ -303,8 +310,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         for id in view.select(key, true, Class::ExpiredHead, |generation| view.is_expired(generation)) {
             self.end_generation(key, id);
         }
-        let writer = (self.writer() % (1 << (5 * WRITER_DIGITS))).max(1);
-        let id = GenerationId { stamp_us: self.stamp(key), writer };
+        let id = GenerationId::head(self.stamp(key), self.writer());
         self.replica.store.map.note_head(id.stamp_us);
         let deadline_us = self.clock.deadline_us(deadline_ms);
         self.with_head(key, id, |this, key| {

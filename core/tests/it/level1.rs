@@ -1,4 +1,4 @@
-//! Feature level 1: deletion by causal context, deadlines, counter resets, cheap restarts and the switch itself.
+//! Feature levels 1 and 2: deletion by causal context, deadlines, counter resets, cheap restarts and the switch.
 //!
 //! This file has the cluster that the tests share. Its nodes have disks, and mirror their keys from events alone.
 
@@ -19,8 +19,8 @@ use std::ops::{Deref, DerefMut};
 
 use rumormill_core::storage::{Heap, LARGE_ENTRY_BYTES, LARGE_TEXT_BYTES, Limits, Storage as _};
 use rumormill_core::{
-    Applied, Batch, Config, Event, Instant, Member, Node, NodeIndex, Now, Operation, OperationError, Options,
-    RecoveryError, Rejected, Strategy, Sum, Transmit, Value,
+    Applied, Batch, Config, Event, FEATURE_LEVEL_MAX, Instant, Member, Node, NodeIndex, Now, Operation, OperationError,
+    Options, RecoveryError, Rejected, StoreBudget, Strategy, Sum, Transmit, Value,
 };
 use rumormill_sim::{Cluster, Delay, Disk, Frame, Links, Machine};
 
@@ -129,7 +129,7 @@ impl Machine for Watched {
     }
 }
 
-/// The options of a node that has a disk and space for `keys` keys, and may use level 1.
+/// The options of a node that has a disk and space for `keys` keys, and may use the highest feature level.
 fn options(strategy: Strategy, keys: usize) -> Options {
     let mut options = Options::new(Config { strategy, durable: true, events: true, ..Config::default() });
     let small = crate::support::limits(8);
@@ -143,7 +143,7 @@ fn options(strategy: Strategy, keys: usize) -> Options {
         store_text_bytes,
         ..small
     });
-    (options.feature_level, options.adaptive_interval) = (1, true);
+    (options.feature_level, options.adaptive_interval) = (FEATURE_LEVEL_MAX, true);
     options
 }
 
@@ -151,6 +151,8 @@ struct Sim {
     cluster: Cluster<Watched>,
     options: Vec<Options>,
     is_compact: bool,
+    /// Applies to a node from its next start on.
+    budget: Option<StoreBudget>,
 }
 
 impl Deref for Sim {
@@ -168,24 +170,27 @@ impl DerefMut for Sim {
 }
 
 impl Sim {
-    /// Three nodes that have switched to level 1.
+    /// Three nodes that have switched to the highest level.
     fn three(strategy: Strategy, keys: usize) -> Self {
         let mut sim = Self::start_with(vec![options(strategy, keys); 3], LAN, 1, false);
-        sim.wait_for_level_1();
+        sim.wait_for_switch();
         sim
     }
 
     fn start_with(options: Vec<Options>, links: Links, seed: u64, is_compact: bool) -> Self {
         let cluster = Cluster::vacant((0..options.len()).map(|at| format!("n{at}")), links, seed);
-        let mut sim = Self { cluster, options, is_compact };
+        let mut sim = Self { cluster, options, is_compact, budget: None };
         for at in 0..sim.len() {
             sim.restore(at, Disk::new(2_000, seed ^ at as u64));
         }
         sim
     }
 
-    fn wait_for_level_1(&mut self) {
-        self.run_until_true(60_000, "all switch", |sim| (0..sim.len()).all(|at| sim.member(at).feature_level() == 1));
+    fn wait_for_switch(&mut self) {
+        let level = self.options.iter().map(|options| options.feature_level).min().unwrap();
+        self.run_until_true(60_000, "all switch", |sim| {
+            (0..sim.len()).all(|at| sim.member(at).feature_level() == level)
+        });
         self.run_for_ms(1_000);
     }
 
@@ -198,6 +203,9 @@ impl Sim {
             is_compact,
             mirror: BTreeMap::new(),
         });
+        if let Some(budget) = self.budget {
+            self.with(at, |watched, _| watched.node.member_mut().unwrap().set_store_budget(budget));
+        }
         // A Maelstrom node stays silent until its first request.
         self.with(at, |watched, now| watched.node.member_mut().unwrap().read_key(now, Value::Int(0)).is_ok());
     }

@@ -34,7 +34,7 @@ pub(super) struct Setup {
     pub(super) small: bool,
     /// `mN`: bytes of a message beyond the least that is allowed.
     pub(super) message_bytes: usize,
-    /// `v1`: feature level 1.
+    /// `v1`, `v2`: the feature level.
     pub(super) feature_level: u8,
 }
 
@@ -50,7 +50,7 @@ impl Setup {
                 b'r' => setup.strategy = Strategy::ALL.get(number as usize).copied().unwrap_or_default(),
                 b's' => setup.small = number == 1,
                 b'm' => setup.message_bytes = number.min(10_000) as usize,
-                b'v' => setup.feature_level = u8::from(number == 1),
+                b'v' => setup.feature_level = u8::from(number == 1) + 2 * u8::from(number == 2),
                 _ => {}
             }
         }

@@ -10,7 +10,7 @@ use super::{Context, NEVER};
 use crate::causality::{Dot, RowId};
 use crate::header::ProbeKind;
 use crate::id::NodeIndex;
-use crate::replicated::{Product, Stage};
+use crate::replicated::{Product, Queue, Stage};
 use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
 use crate::wire::gossip::Lists;
@@ -32,14 +32,15 @@ const POLL_MS: u64 = 20;
 pub(super) struct Attendance {
     /// Requests sent since the member was last heard.
     unanswered: u8,
-    has_confirmed: bool,
+    pub(super) unreachable_since: Option<Instant>,
+    pub(super) has_confirmed: bool,
     /// A request from the member that waits for this node's disk: its id, and the commit index at which to confirm it.
     deferred: Option<(u32, u64)>,
 }
 
 impl Attendance {
-    fn is_unreachable(&self) -> bool {
-        self.unanswered > UNREACHABLE_AFTER
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.unreachable_since.is_some()
     }
 }
 
@@ -52,6 +53,8 @@ pub(super) struct Confirmed {
     pub(super) before_us: u64,
     /// No member was unreachable.
     pub(super) by_all: bool,
+    /// False if only tombstones are confirmed.
+    pub(super) frees_hidden: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,10 +74,10 @@ pub(super) struct CheckIn<S: Storage> {
     id: u32,
     pub(super) snapshot: S::Changing<(RowId, u64)>,
     target: Target<S>,
-    /// When the last round ended, and whether a member was unreachable in it.
+    /// When the last round ended, and whether it left nothing to do but wait for unreachable members.
     ended: Option<(Instant, bool)>,
-    /// The highest dot of each row at the end of the first round after reachability changed. Unreachable members are
-    /// assumed to store no later dots.
+    /// The highest dot of each row at the end of the first round after reachability changed. Unreachable members
+    /// store no later dots. Feature level 1 assumes this, and level 2 establishes it: see `level2/outages.rs`.
     shared: S::PerRow<u64>,
     is_shared_current: bool,
     /// When to poll the round and the deferred confirmations next.
@@ -98,17 +101,6 @@ impl<S: Storage> CheckIn<S> {
         }
     }
 
-    /// Abandons the current round. Called when the members or their reachability change, and after a suspension.
-    pub(super) fn restart(&mut self) {
-        (self.round, self.ended, self.is_shared_current) = (None, None, false);
-    }
-
-    /// Also discards the last result. Called when the uptime clock is set back, which invalidates the times in it.
-    pub(super) fn revoke(&mut self) {
-        self.restart();
-        self.confirmed = None;
-    }
-
     /// Whether an unreachable member may store the entry with this dot.
     pub(super) fn is_shared(&self, dot: Dot) -> bool {
         !self.is_shared_current || self.shared.get(dot.row.at()).is_some_and(|shared| dot.seq <= *shared)
@@ -116,33 +108,47 @@ impl<S: Storage> CheckIn<S> {
 }
 
 impl<S: Product> Context<'_, S> {
-    fn period_ms(&self) -> u64 {
+    /// Abandons the current round. Called when the members or their reachability change, and when the uptime is set back.
+    pub(super) fn restart_check_in(&mut self) {
+        let check_in = &mut self.state.check_in;
+        (check_in.round, check_in.ended, check_in.is_shared_current) = (None, None, false);
+        self.state.inquiry.revoke();
+        self.distrust_skips();
+        self.move_holes(Queue::Parked, Queue::Open);
+    }
+
+    pub(super) fn period_ms(&self) -> u64 {
         PERIOD_MS.max(PERIOD_PER_MEMBER_MS * self.replica.causality.members.len() as u64)
     }
 
     /// When the next round should start. A node with nothing to free starts none.
     fn next_round(&self) -> Instant {
         let map = &self.replica.store.map;
-        if self.state.uptime.is_on_hold() {
-            return self.now;
-        }
-        if !self.gossip.has_peers() || map.tombstones() + map.hidden() == 0 {
+        if !self.gossip.has_peers() || map.tombstones() + map.hidden() == 0 && map.holes().is_none() {
             return NEVER;
         }
         self.state.check_in.ended.map_or(self.now, |(at, was_blocked)| {
-            let is_blocked = was_blocked && map.hidden() == map.queued(Stage::Parked);
+            let is_blocked = was_blocked
+                && map.hidden() == map.queued(Stage::Parked)
+                && !self.has_holes_in(&[Queue::Open, Queue::Skipped]);
             at.plus_ms(self.period_ms() * if is_blocked { BLOCKED_PERIODS } else { 1 })
         })
     }
 
     pub(super) fn next_check_in(&self) -> Instant {
         let check_in = &self.state.check_in;
+        if self.state.inquiry.is_running() {
+            return check_in.poll_at;
+        }
         check_in.round.map_or_else(|| self.next_round(), |round| round.ask_at).min(check_in.poll_at)
     }
 
     pub(super) fn advance_check_in(&mut self) {
         self.state.check_in.poll_at = NEVER;
         self.send_deferred();
+        if self.state.inquiry.is_running() {
+            return;
+        }
         let next_round = self.next_round();
         if next_round == NEVER {
             self.state.check_in.round = None;
@@ -173,8 +179,8 @@ impl<S: Product> Context<'_, S> {
 
     fn start_round(&mut self) {
         let map = &mut self.replica.store.map;
-        let covers = Confirmed { era: map.end_era(), before_us: map.now_us(), by_all: false };
-        let ask_at = if self.state.uptime.is_on_hold() { self.now } else { self.now.plus_ms(SPREAD_MS) };
+        let covers = Confirmed { era: map.end_era(), before_us: map.now_us(), by_all: false, frees_hidden: true };
+        let ask_at = self.now.plus_ms(SPREAD_MS);
         let (check_in, staged_index) = (&mut self.state.check_in, self.replica.staged_index());
         check_in.round = Some(Round { covers, ask_at, catch_up_until: None, staged_index });
         check_in.id = self.state.outbox.next_id(self.gossip.session());
@@ -190,35 +196,39 @@ impl<S: Product> Context<'_, S> {
     fn ask_members(&mut self) {
         let check_in = &mut self.state.check_in;
         for peer in self.state.peers.all_mut().iter_mut().filter(|peer| !peer.attendance.has_confirmed) {
-            let was_unreachable = peer.attendance.is_unreachable();
-            peer.attendance.unanswered = peer.attendance.unanswered.saturating_add(1);
-            check_in.is_shared_current &= was_unreachable == peer.attendance.is_unreachable();
+            let attendance = &mut peer.attendance;
+            attendance.unanswered = attendance.unanswered.saturating_add(1);
+            if attendance.unanswered > UNREACHABLE_AFTER && !attendance.is_unreachable() {
+                (attendance.unreachable_since, check_in.is_shared_current) = (Some(self.now), false);
+            }
             self.state.outbox.push(peer.node, ProbeKind::CheckIn, check_in.id);
         }
     }
 
     fn end_round(&mut self, confirmed: Confirmed) {
         let check_in = &mut self.state.check_in;
-        if !confirmed.by_all && !core::mem::replace(&mut check_in.is_shared_current, true) {
+        let is_new = !confirmed.by_all && !core::mem::replace(&mut check_in.is_shared_current, true);
+        if is_new {
             check_in.shared.clear();
             for (_, row) in self.replica.causality.rows.iter() {
                 // Cannot fail: the table has capacity for every row.
                 let _ = check_in.shared.push(row.highest());
             }
         }
-        (check_in.round, check_in.ended, check_in.confirmed) =
-            (None, Some((self.now, !confirmed.by_all)), Some(confirmed));
+        // At level 2 another round has to show that the outages continue.
+        let is_blocked = !(confirmed.by_all || is_new && self.replica.store.map.is_level_2());
+        (check_in.round, check_in.ended) = (None, Some((self.now, is_blocked)));
         self.state.stats.check_ins += 1;
-        self.release_expiry();
+        self.state.check_in.confirmed = Some(confirmed).filter(|_| !self.start_inquiry(Some(confirmed)));
     }
 
     /// Marks a member as reachable. Called for any message from it.
     pub(super) fn note_attendance(&mut self, from: NodeIndex) {
         let Some(attendance) = self.state.peers.get_mut(from).map(|peer| &mut peer.attendance) else { return };
-        if attendance.is_unreachable() {
-            self.state.check_in.restart();
-        }
         attendance.unanswered = 0;
+        if attendance.unreachable_since.take().is_some() {
+            self.restart_check_in();
+        }
     }
 
     /// Requires a new confirmation from a member that has sent a skip and has more. The skipped entry may have been a
@@ -265,6 +275,9 @@ impl<S: Product> Context<'_, S> {
         {
             peer.attendance.has_confirmed = true;
             check_in.poll_at = self.now;
+            if self.replica.store.map.is_level_2() && !self.outages_continue(from, lists) {
+                self.state.check_in.is_shared_current = false;
+            }
         }
     }
 }

@@ -2,13 +2,24 @@
 
 use super::check_in::Confirmed;
 use super::{BATCH_BYTES, BATCH_SIZE, Context, Engine, NEVER};
-use crate::causality::{Dot, Entry};
+use crate::causality::{Dot, Entry, Range};
+use crate::id::Value;
+use crate::journal::holes::opening;
 use crate::rare::{Rare, reached};
-use crate::replicated::{Bound, GcWatermark, LwwMap, Outcome, Product, Refused, ReservedKey, Stage};
+use crate::replicated::typed_entry::{Class, Kind, TypedEntry};
+use crate::replicated::{Anchor, Bound, GcWatermark, LwwMap, Outcome, Product, Queue, Refused, ReservedKey, Stage};
 use crate::time::Instant;
 
 /// A full store evicts an entry that has waited this long for the rest of its typed key.
 const WAITING_TIMEOUT_US: u64 = 60_000_000;
+
+/// Whether an entry that is hidden here can be visible elsewhere. Deletions and counter resets are final.
+fn may_be_renewed(key: Value<'_>, value: Option<Value<'_>>) -> bool {
+    let is_head = matches!(key, Value::Text(key) if TypedEntry::of(key).is_some_and(|it| it.class == Class::Head));
+    let is_counter =
+        matches!(ReservedKey::of(key), Some(ReservedKey::CounterOffset { .. } | ReservedKey::Counter { .. }));
+    value.is_some_and(|value| !is_counter && (!is_head || Kind::of_head(value).is_some()))
+}
 
 impl<S: Product> Context<'_, S> {
     /// Hides a batch of values whose deadline has passed.
@@ -58,13 +69,28 @@ impl<S: Product> Context<'_, S> {
     pub(super) fn free(&mut self, at: u32) -> bool {
         // A reset offset cancels a counter part. Free the part first: without its offset, it would count again.
         let part = self.spent_part(at);
-        (part == at || self.free_slot(part)) && self.free_slot(at)
+        (part == at || self.free_slot(part, false)) && self.free_slot(at, false)
     }
 
-    fn free_slot(&mut self, at: u32) -> bool {
+    /// Like [`Context::free`], for an entry that no check-in has confirmed. Its dot becomes a hole if the entry may be
+    /// visible on another member.
+    fn forget(&mut self, at: u32) -> bool {
+        let map = &self.replica.store.map;
+        let may_be_visible = map.slot(at).is_some_and(|(key, value, _)| may_be_renewed(key, value));
+        if may_be_visible && self.opens_holes() { self.free_slot(at, true) } else { self.free(at) }
+    }
+
+    fn opens_holes(&self) -> bool {
+        self.replica.store.map.is_level_2() && self.gossip.has_peers()
+    }
+
+    fn free_slot(&mut self, at: u32, leaves_hole: bool) -> bool {
         let map = &self.replica.store.map;
         let Some(((key, value, stamp_us), dot)) = map.slot(at).zip(map.dot(at)) else { return false };
-        if self.journal.as_mut().is_some_and(|journal| !journal.forgets(&LwwMap::<S>::delete(key, stamp_us))) {
+        let hole = leaves_hole.then(|| (Range::of(dot), Anchor::of(key, stamp_us)));
+        let opening = hole.into_iter().flat_map(|(range, anchor)| opening(&self.replica.causality, range, anchor));
+        let entries = [LwwMap::<S>::delete(key, stamp_us)].into_iter().chain(opening);
+        if self.journal.as_mut().is_some_and(|journal| !journal.forgets_all(entries)) {
             return false;
         }
         let is_visible = value.is_some() && !map.is_hidden(at);
@@ -82,6 +108,9 @@ impl<S: Product> Context<'_, S> {
             reads.freed(at);
         }
         self.replica.store.map.free_dead(&self.replica.causality, at);
+        if let Some(((range, anchor), holes)) = hole.zip(self.replica.store.map.holes_mut()) {
+            holes.open(range, anchor, Queue::Open);
+        }
         true
     }
 
@@ -117,10 +146,10 @@ impl<S: Product> Context<'_, S> {
     fn unconfirmed(&self) -> Option<Confirmed> {
         let map = &self.replica.store.map;
         if self.gossip.has_peers() {
-            let tombstones = Confirmed { era: u32::MAX, before_us: 0, by_all: false };
+            let tombstones = Confirmed { era: u32::MAX, before_us: 0, by_all: false, frees_hidden: false };
             (map.tombstones() > 0 && self.replica.staged() == 0 && self.is_settled()).then_some(tombstones)
         } else {
-            let all = Confirmed { era: u32::MAX, before_us: u64::MAX, by_all: true };
+            let all = Confirmed { era: u32::MAX, before_us: u64::MAX, by_all: true, frees_hidden: true };
             (map.tombstones() + map.hidden() > 0 && self.replica.staged() == 0).then_some(all)
         }
     }
@@ -134,18 +163,22 @@ impl<S: Product> Context<'_, S> {
             if self.has_freed_batch(text_room) {
                 return;
             }
-            if !(purges_tombstones && self.purge_tombstone(confirmed.era) || self.purge_hidden(confirmed)) {
+            let is_purged = purges_tombstones && self.purge_tombstone(confirmed.era);
+            if !(is_purged || confirmed.frees_hidden && self.purge_hidden(confirmed)) {
                 self.state.check_in.confirmed = None;
                 return;
             }
         }
     }
 
+    /// Freed entries have to be logged. While that is not possible, the end of the next batch schedules the timer.
+    pub(super) fn is_log_full(&self) -> bool {
+        self.journal.as_ref().is_some_and(|journal| journal.is_crowded())
+    }
+
     pub(super) fn next_purge(&self) -> Instant {
         let has_work = self.state.check_in.confirmed.is_some() || self.unconfirmed().is_some();
-        // Freed entries have to be logged. The end of the next batch schedules this timer again.
-        let is_log_full = self.journal.as_ref().is_some_and(|journal| journal.is_crowded());
-        if has_work && !is_log_full || self.replica.store.map.has_contested() { self.now } else { NEVER }
+        if has_work && !self.is_log_full() || self.replica.store.map.has_contested() { self.now } else { NEVER }
     }
 
     /// Frees one dead entry without waiting for a check-in. Returns false if none could be freed.
@@ -162,7 +195,7 @@ impl<S: Product> Context<'_, S> {
         let is_overdue = |(_, since_us): &(u32, u64)| since_us.saturating_add(WAITING_TIMEOUT_US) < map.now_us();
         let hidden = || map.first_queued(Stage::Hidden).or_else(|| map.first_queued(Stage::Waiting).filter(is_overdue));
         let chosen = oldest.or_else(|| hidden().map(|(at, _)| at)).map(|at| self.first_of_generation(at));
-        let is_evicted = chosen.is_some_and(|at| self.free(at));
+        let is_evicted = chosen.is_some_and(|at| self.forget(at));
         self.state.stats.evicted += u64::from(is_evicted);
         is_evicted
     }
@@ -178,7 +211,8 @@ impl<S: Product> Engine<S> {
         }
         let Some(mut cx) = self.context(now) else { return false };
         let most = 1 << attempt.min(BATCH_SIZE.ilog2());
-        (0..most).take_while(|_| cx.evict(matches!(full, Bound::StoreText(_)))).count() > 0
+        let is_short_of_text = cx.replica.store.map.is_short_of_text(full);
+        (0..most).take_while(|_| cx.evict(is_short_of_text)).count() > 0
     }
 
     /// Makes a change, and evicts dead entries for as long as it is refused for lack of space.
@@ -211,29 +245,45 @@ impl<S: Product> Engine<S> {
             outcome => Ok(outcome),
         });
         let map = &mut self.replica.store.map;
-        match merged {
+        let refused = match merged {
             Ok(outcome) => {
-                if let Some(remaining_ms) = remaining_ms.filter(|_| outcome == Outcome::News)
-                    && let Some(at) = map.slot_of(dot)
-                {
-                    let deadline_us = map.now_us().saturating_add(remaining_ms.saturating_mul(1_000));
-                    map.set_deadline(&self.replica.causality, at, deadline_us);
-                }
-                outcome
+                map.set_remaining(&self.replica.causality, dot, remaining_ms.filter(|_| outcome == Outcome::News));
+                return outcome;
             }
-            Err(refused) => {
-                let is_dead = remaining_ms == Some(0) || LwwMap::<S>::deletion_of(entry).is_none();
-                let is_absent = entry.args().first().and_then(|key| map.find(key.as_value()?)).is_none();
-                let stamp_us = LwwMap::<S>::stamp_of(entry);
-                let Some(stamp_us) = stamp_us.filter(|_| matches!(refused, Refused::Full(_)) && is_dead && is_absent)
-                else {
-                    return Outcome::Refused(refused);
-                };
-                // The store is full and the entry is already dead. Treat it as stored and immediately evicted.
-                map.raise_horizon(dot);
-                self.replica.restore_watermark(GcWatermark { stamp_us });
-                self.replica.cover(dot)
-            }
+            Err(refused) => refused,
+        };
+        // If the store is full and the entry is already dead, treat it as stored and immediately evicted.
+        let Some((key, value, stamp_us)) = LwwMap::<S>::parts_of(entry) else { return Outcome::Refused(refused) };
+        let is_dead = matches!(refused, Refused::Full(_)) && (remaining_ms == Some(0) || value.is_none());
+        let hole = Some(dot).filter(|_| may_be_renewed(key, value));
+        if !(is_dead && map.find(key).is_none() && self.drop_dead(key, stamp_us, hole, now)) {
+            return Outcome::Refused(refused);
         }
+        self.replica.store.map.raise_horizon(dot);
+        self.replica.restore_watermark(GcWatermark { stamp_us });
+        self.replica.cover(dot)
+    }
+
+    /// Accounts for a dead entry that a full store cannot take: closes the holes of the generations that it ends, and
+    /// opens `hole`. Returns false if the next log batch has no space to record that.
+    pub(in crate::engine) fn drop_dead(
+        &mut self,
+        key: Value<'_>,
+        stamp_us: u64,
+        hole: Option<Dot>,
+        now: Instant,
+    ) -> bool {
+        let Some(cx) = self.context(now).filter(Context::opens_holes) else { return true };
+        if let Some(journal) = cx.journal.filter(|_| cx.replica.store.map.holes().is_some()) {
+            if !journal.forgets(&LwwMap::<S>::delete(key, stamp_us)) {
+                return false;
+            }
+            journal.hurry(now);
+        }
+        if let Some(holes) = cx.replica.store.map.holes_mut() {
+            holes.close_replaced(key, stamp_us);
+            hole.into_iter().for_each(|dot| holes.open(Range::of(dot), Anchor::of(key, stamp_us), Queue::Open));
+        }
+        true
     }
 }

@@ -7,19 +7,25 @@
 //! |---|---|
 //! | `switch` | agrees on the level with the other members |
 //! | `uptime` | the clock of deadlines, across restarts and suspensions |
+//! | `walls` | the members' wall clocks |
 //! | `freeing` | expires, purges and evicts entries |
 //! | `check_in` | confirms that all reachable members store what is about to be purged |
 //! | `resync` | finds and removes values that were deleted elsewhere |
 //! | `probe` | reads and writes the messages of `check_in` and `resync` |
 //! | `peers` | the state kept per member |
+//! | `transactions` | keeps the entries of a transaction in one message |
+//! | `level2` | what feature level 2 adds |
 
 mod check_in;
 mod freeing;
+mod level2;
 mod peers;
 mod probe;
 mod resync;
 mod switch;
+mod transactions;
 mod uptime;
+mod walls;
 
 use super::Engine;
 use super::events::Events;
@@ -28,18 +34,21 @@ use crate::causality::Sum;
 use crate::gossip::{Gossip, Incoming};
 use crate::id::NodeIndex;
 use crate::journal::Journal;
-use crate::replicated::{Product, Replica};
+use crate::replicated::{Product, Queue, Replica};
 use crate::storage::{Limits, Storage};
 use crate::time::{Instant, Now};
 use check_in::CheckIn;
-use peers::Peers;
+use level2::{Inquiry, Skips};
+use peers::{Peer, Peers};
 use probe::Outbox;
 use resync::Resync;
-pub(super) use switch::{ANNOUNCEMENT, Disposition};
+pub(super) use switch::{Disposition, announcements};
+pub(super) use transactions::Transactions;
 use uptime::Uptime;
+use walls::Walls;
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL_MAX: u8 = 1;
+pub const FEATURE_LEVEL_MAX: u8 = 2;
 
 const NEVER: Instant = Instant::from_micros(u64::MAX);
 /// Maximum number of entries that one timer step expires or frees. It is below the default capacity of the event queue.
@@ -47,7 +56,10 @@ const BATCH_SIZE: usize = 512;
 /// A step also ends once its entries have this many bytes of strings, because each string is hashed.
 const BATCH_BYTES: usize = 512 << 10;
 
-/// Counters of the deletion protocol at feature level 1. They start at 0 with each process.
+/// The holes whose entries a reachable member may still return.
+const UNANSWERED: &[Queue] = &[Queue::Open, Queue::Listed, Queue::Page];
+
+/// Counters of the deletion protocol from feature level 1 on. They start at 0 with each process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeletionStats {
@@ -61,6 +73,12 @@ pub struct DeletionStats {
     pub resyncs: u64,
     /// Values that those passes removed.
     pub removed_by_resync: u64,
+    /// The current number of holes: ranges of changes that this node has dropped without knowing that they are dead.
+    pub holes: u64,
+    /// Entries that members returned for holes.
+    pub restored: u64,
+    /// Holes that were taken for dead because their table was full.
+    pub hole_overflows: u64,
 }
 
 /// The state of a node that is allowed to use feature level 1, whether or not it has switched yet.
@@ -71,6 +89,12 @@ pub(super) struct Level1<S: Storage> {
     uptime: Uptime,
     check_in: CheckIn<S>,
     resync: Resync<S>,
+    inquiry: Inquiry<S>,
+    skips: Skips<S>,
+    walls: Walls<S>,
+    transactions: Transactions<S>,
+    /// The highest feature level that the options allow.
+    allowed_level: u8,
     /// The map's string limit at level 1.
     text_bytes: usize,
     /// The driver has postponed the switch.
@@ -86,13 +110,18 @@ pub(super) struct Level1<S: Storage> {
 
 impl<S: Storage> Level1<S> {
     /// `tables` are the capacities including the history of rows and names.
-    pub(super) fn new(tables: &Limits, text_bytes: usize) -> Self {
+    pub(super) fn new(tables: &Limits, text_bytes: usize, allowed_level: u8) -> Self {
         Self {
             peers: Peers::new(tables),
             outbox: Outbox::new(tables),
             uptime: Uptime::default(),
             check_in: CheckIn::new(tables),
             resync: Resync::new(tables),
+            inquiry: Inquiry::new(tables),
+            skips: Skips::new(tables),
+            walls: Walls::new(tables),
+            transactions: Transactions::new(),
+            allowed_level: allowed_level.min(FEATURE_LEVEL_MAX),
             text_bytes,
             is_held: false,
             survey_at: Instant::ZERO,
@@ -120,7 +149,8 @@ impl<S: Product> Context<'_, S> {
     /// Brings the per-member state up to date with the members and their sessions.
     fn refresh_peers(&mut self) {
         if self.state.peers.refresh(&self.replica.causality.members, self.gossip) {
-            self.state.check_in.restart();
+            self.restart_check_in();
+            self.sort_walls();
             self.state.resync.wake(self.now);
         }
     }
@@ -137,11 +167,12 @@ impl<S: Product> Context<'_, S> {
     /// Computes when the next timer is due. O(1).
     fn schedule(&mut self) {
         let soonest = self.now.plus_ms(1);
-        let due = if self.replica.store.map.is_level_1() {
-            self.next_expiry().min(self.next_purge()).min(self.next_check_in()).min(self.state.resync.wake_at())
-        } else {
-            self.next_survey()
-        };
+        let mut due = self.next_survey();
+        if self.replica.store.map.is_level_1() {
+            let passes = self.state.resync.wake_at().min(self.state.inquiry.wake_at());
+            let freeing = self.next_expiry().min(self.next_purge()).min(self.next_closing());
+            due = due.min(passes).min(freeing).min(self.next_check_in());
+        }
         // A timer that is about to fire is kept, or a steady stream of inputs would postpone it forever.
         if self.state.wake_at > soonest {
             self.state.wake_at = due.max(soonest);
@@ -155,13 +186,14 @@ impl<S: Product> Context<'_, S> {
             self.advance_check_in();
             self.expire();
             self.advance_resync();
+            self.advance_inquiry();
+            self.close_dead_holes();
             self.purge();
             if self.replica.sum() != before {
                 self.gossip.state_changed(self.now);
             }
-        } else {
-            self.survey();
         }
+        self.survey();
         self.state.wake_at = NEVER;
         self.schedule();
     }
@@ -181,10 +213,16 @@ impl<S: Product> Engine<S> {
         })
     }
 
-    /// Whether this node has switched to feature level 1.
+    /// Whether this node has switched to feature level 1 or a higher one.
     #[inline(always)]
     pub(crate) fn is_level_1(&self) -> bool {
         self.replica.store.map.is_level_1()
+    }
+
+    /// Whether this node has switched to feature level 2.
+    #[inline(always)]
+    pub(crate) fn is_level_2(&self) -> bool {
+        self.replica.store.map.is_level_2()
     }
 
     /// Whether the map accepts entries that may not fit into a message of the configured size.
@@ -198,14 +236,14 @@ impl<S: Product> Engine<S> {
     pub(crate) fn begin_input(&mut self, now: Now) {
         self.replica.causality.clock.set_wall(now.wall_us);
         if self.is_level_1() {
-            self.advance_uptime(now.at);
+            self.advance_uptime(now);
         }
     }
 
     /// Called after each input of a node that may use level 1.
     #[inline(never)]
     pub(super) fn end_input(&mut self, now: Now) {
-        if !self.is_level_1() && !self.gossip.has_peers() {
+        if !self.gossip.has_peers() {
             self.switch_if_all_support(now);
         }
         if let Some(mut cx) = self.context(now.at) {
@@ -253,16 +291,19 @@ impl<S: Product> Engine<S> {
 
     /// Called after gossip has processed a peer's message, which may have let this node catch up with the peer.
     pub(super) fn learned_from_peer(&mut self, from: NodeIndex, now: Now) {
-        if !self.is_level_1() {
-            self.switch_if_all_support(now);
-        } else if let Some(mut cx) = self.context(now.at) {
+        if let Some(mut cx) = self.context(now.at).filter(|cx| cx.replica.store.map.is_level_1()) {
             cx.note_caught_up(from);
         }
+        self.switch_if_all_support(now);
     }
 
     /// See [`Member::has_caught_up_with`](crate::Member::has_caught_up_with).
     pub(crate) fn has_caught_up(&self, peer: NodeIndex) -> bool {
-        let is_resynced = |state: &Level1<S>| state.peers.get(peer).is_some_and(|peer| state.resync.is_synced(peer));
+        let has_holes = self.replica.store.map.holes().is_some_and(|holes| holes.has_any(UNANSWERED));
+        let is_resynced = |state: &Level1<S>| {
+            let is_restored = |peer: &Peer| !has_holes || state.inquiry.has_completed(peer.required_inquiry);
+            state.peers.get(peer).is_some_and(|peer| state.resync.is_synced(peer) && is_restored(peer))
+        };
         self.gossip.has_caught_up(peer) && (!self.is_level_1() || self.level1.as_deref().is_some_and(is_resynced))
     }
 
@@ -290,6 +331,7 @@ impl<S: Product> Engine<S> {
     }
 
     pub(crate) fn deletion_stats(&self) -> DeletionStats {
-        self.level1.as_deref().map(|state| state.stats).unwrap_or_default()
+        let (holes, hole_overflows) = self.replica.store.map.hole_counts();
+        DeletionStats { holes, hole_overflows, ..self.level1.as_deref().map(|state| state.stats).unwrap_or_default() }
     }
 }

@@ -10,21 +10,41 @@ use crate::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
     pub(super) node: NodeIndex,
-    /// The incarnation that the other fields describe. When the peer restarts, all of them but `debt` are reset.
+    /// The incarnation that the other fields describe. When the peer restarts, all but `debt` and its clock are reset.
     session: Option<u64>,
     /// The highest feature level that the peer supports; `None` until it was heard.
     pub(super) level: Option<u8>,
     /// When the peer was last told to switch.
     pub(super) greeted_at: Option<Instant>,
-    /// The peer's wall clock in microseconds, and when it was received.
-    pub(super) wall: Option<(u64, Instant)>,
+    /// The peer's wall clock minus this node's monotonic clock.
+    pub(super) wall_offset_us: Option<i64>,
     pub(super) attendance: Attendance,
     pub(super) debt: Debt,
+    /// Whether holes wait for this node to catch up with the peer.
+    pub(super) has_skipped: bool,
+    /// Whether the current inquiry asks the peer.
+    pub(super) is_asked: bool,
+    /// The inquiry that has to complete before this node counts as caught up with the peer.
+    pub(super) required_inquiry: u64,
+    /// A hash of the outages in the peer's last confirmation; `None` if they did not include all of this node's.
+    pub(super) outages: Option<u64>,
 }
 
 impl Peer {
-    fn new(node: NodeIndex, session: Option<u64>, debt: Debt) -> Self {
-        Self { node, session, level: None, greeted_at: None, wall: None, attendance: Attendance::default(), debt }
+    fn new(node: NodeIndex, session: Option<u64>) -> Self {
+        Self {
+            node,
+            session,
+            level: None,
+            greeted_at: None,
+            wall_offset_us: None,
+            attendance: Attendance::default(),
+            debt: Debt::default(),
+            has_skipped: false,
+            is_asked: false,
+            required_inquiry: 0,
+            outages: None,
+        }
     }
 }
 
@@ -54,7 +74,8 @@ impl<S: Storage> Peers<S> {
                 self.peers[kept] = if session == peer.session {
                     peer
                 } else {
-                    Peer::new(peer.node, session, peer.debt.carried_over())
+                    let (debt, wall_offset_us) = (peer.debt.carried_over(), peer.wall_offset_us);
+                    Peer { debt, wall_offset_us, ..Peer::new(peer.node, session) }
                 };
                 kept += 1;
             }
@@ -62,7 +83,7 @@ impl<S: Storage> Peers<S> {
         self.peers.truncate(kept);
         for node in members.ranks().iter().filter(|node| *node != members.me()) {
             if let Err(at) = self.position(node)
-                && self.peers.push(Peer::new(node, gossip.session_of(node), Debt::default())).is_ok()
+                && self.peers.push(Peer::new(node, gossip.session_of(node))).is_ok()
             {
                 self.peers[at..].rotate_right(1);
             }

@@ -1,13 +1,14 @@
-//! Probes: the messages of the check-in and of resync passes. They use the format of gossip messages, but bypass the
+//! Probes: the messages of check-ins, resync passes and inquiries. They use the format of gossip messages, but bypass the
 //! gossip strategy, so they cause no retransmissions and do not count against its windows.
 //!
 //! A list of ranges is written as chunks of skips, which alternate between a range and the gap before the next one.
 
 use core::ops;
 
+use super::level2::write_fates;
 use super::resync::Cursor;
-use super::{Context, Engine, FEATURE_LEVEL_MAX};
-use crate::causality::{Causality, Dot, RowId, Rows};
+use super::{Context, Engine, announcements};
+use crate::causality::{Causality, Dot, Range, RowId, Rows};
 use crate::header::{Header, LevelHeader, Probe, ProbeKind};
 use crate::id::{NodeIndex, mix};
 use crate::output::{Sink, SinkFull};
@@ -21,17 +22,9 @@ use crate::wire::{Item, Kind, Out, SEQ_MAX};
 pub(super) const PAGE_RANGES: usize = 4_096;
 const QUEUED_RANGES: usize = 4 * PAGE_RANGES;
 /// Maximum number of entries and rows that one request covers.
-const PAGE_ENTRIES: usize = 16_384;
+pub(super) const PAGE_ENTRIES: usize = 16_384;
 /// Size limit of the ranges in one message.
 const PAGE_BYTES: usize = 32 << 10;
-
-/// The dots of a row in `(after, last]`.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Range {
-    pub(super) row: RowId,
-    pub(super) after: u64,
-    pub(super) last: u64,
-}
 
 /// Frontiers that this node waits to reach. They are fixed, because a peer's current vector keeps moving under
 /// constant writes.
@@ -64,7 +57,7 @@ impl<S: Storage> Target<S> {
 struct Queued {
     to: NodeIndex,
     probe: Probe,
-    /// For a response to `Holdings`: its indices in [`Outbox::ranges`], and whether they answer the whole request.
+    /// Indices in [`Outbox::ranges`]: the response to `Holdings` and whether it is complete, or the request `Holes`.
     page: (ops::Range<usize>, bool),
 }
 
@@ -78,7 +71,7 @@ pub(super) struct Outbox<S: Storage> {
 
 impl<S: Storage> Outbox<S> {
     pub(super) fn new(limits: &Limits) -> Self {
-        let kinds = ProbeKind::DeadSoFar as usize;
+        let kinds = ProbeKind::Fates as usize;
         let queued = S::Changing::with_limit(limits.nodes.saturating_mul(kinds));
         Self { queued, ranges: S::Changing::with_limit(QUEUED_RANGES), ids: 0 }
     }
@@ -111,7 +104,7 @@ impl<S: Storage> Outbox<S> {
     }
 }
 
-fn find_row<S: Storage>(causality: &Causality<S>, name: RowName<'_>) -> Option<RowId> {
+pub(super) fn find_row<S: Storage>(causality: &Causality<S>, name: RowName<'_>) -> Option<RowId> {
     let RowName::Text(name) = name else { return None };
     let mut scratch = heapless::String::<{ ID_BYTES_MAX + 20 }>::new();
     causality.find_row(name.unescape(&mut scratch)?)
@@ -140,15 +133,24 @@ pub(super) fn ranges<'m, S: Storage>(
     true
 }
 
-/// Calls `each` for the parts of `range` that are dead: seen by this node, but not in the map. Stops and returns false
-/// if `each` returns false or `budget`, the number of entries to visit, runs out.
-fn dead_in<S: Product>(
+/// Calls `each` for the parts of `range` that are dead: seen by this node, and neither in the map nor holes. Stops and
+/// returns false if `each` returns false or `budget`, the number of entries to visit, runs out.
+pub(super) fn dead_in<S: Product>(
     replica: &Replica<S>,
     range: Range,
     budget: &mut usize,
     mut each: impl FnMut(Range) -> bool,
 ) -> bool {
     let (map, row) = (&replica.store.map, replica.causality.rows.get(range.row));
+    let mut each = |mut dead: Range| {
+        for (hole, _) in map.holes().into_iter().flat_map(move |holes| holes.within(dead)) {
+            if hole.after > dead.after && !each(Range { last: hole.after, ..dead }) {
+                return false;
+            }
+            dead.after = hole.last;
+        }
+        dead.after == dead.last || each(dead)
+    };
     let (mut after, last) = (range.after, range.last.min(row.frontier));
     let mut next = map.seek(range.row, after);
     while after < last {
@@ -166,7 +168,7 @@ fn dead_in<S: Product>(
 }
 
 /// Writes ranges that ascend within each row.
-struct RangeWriter<'o, 'w, 'n, S: Storage, W: Sink, F: Form> {
+pub(super) struct RangeWriter<'o, 'w, 'n, S: Storage, W: Sink, F: Form> {
     data: Data<'o, 'w, 'n, W, F>,
     causality: &'n Causality<S>,
     last: Option<Dot>,
@@ -174,7 +176,7 @@ struct RangeWriter<'o, 'w, 'n, S: Storage, W: Sink, F: Form> {
 
 impl<S: Storage, W: Sink, F: Form> RangeWriter<'_, '_, '_, S, W, F> {
     /// Returns false if the range does not fit.
-    fn push(&mut self, Range { row, after, last }: Range) -> bool {
+    pub(super) fn push(&mut self, Range { row, after, last }: Range) -> bool {
         let is_positioned = match self.last.filter(|previous| previous.row == row && previous.seq < after) {
             Some(previous) => self.data.skip(after - previous.seq),
             None => {
@@ -215,7 +217,7 @@ impl<S: Storage, W: Sink, F: Form> RangeWriter<'_, '_, '_, S, W, F> {
     }
 }
 
-fn name<S: Storage>(causality: &Causality<S>, row: RowId) -> Name<'_> {
+pub(super) fn name<S: Storage>(causality: &Causality<S>, row: RowId) -> Name<'_> {
     let (node, epoch) = causality.name(row);
     Name::full(node, epoch)
 }
@@ -229,9 +231,9 @@ impl<S: Product> Context<'_, S> {
     ) {
         let causality = &self.replica.causality;
         match kind {
-            // The peer is at level 1 and drops level 0 messages, so resend what it is missing.
+            // The peer has switched and drops the messages of lower levels, so resend what it is missing.
             ProbeKind::Hello => self.gossip.copy_to_one(from),
-            ProbeKind::Behind => {}
+            ProbeKind::Behind | ProbeKind::Fates => {}
             ProbeKind::CheckIn => {
                 let is_applied = |(name, frontier)| {
                     find_row(causality, name).is_some_and(|row| causality.rows.get(row).frontier >= frontier)
@@ -241,14 +243,22 @@ impl<S: Product> Context<'_, S> {
             }
             ProbeKind::Confirm => self.handle_confirm(from, id, &message.lists),
             ProbeKind::Holdings => {
-                let kind = if self.has_debts() { ProbeKind::DeadSoFar } else { ProbeKind::Dead };
+                let mut is_certain = !self.has_debts();
                 let (outbox, replica) = (&mut self.state.outbox, &*self.replica);
                 let (start, mut budget) = (outbox.ranges.len(), 2 * PAGE_ENTRIES);
                 let is_whole = ranges(causality, &message.lists, |held| {
+                    is_certain &= replica.store.map.first_hole(held).is_none();
                     let push = |dead| outbox.ranges.len() < start + PAGE_RANGES && outbox.ranges.push(dead).is_ok();
                     dead_in(replica, held, &mut budget, push)
                 });
+                let kind = if is_certain { ProbeKind::Dead } else { ProbeKind::DeadSoFar };
                 outbox.push_page(from, Probe { kind, id }, (start..outbox.ranges.len(), is_whole));
+            }
+            ProbeKind::Holes => {
+                let (start, outbox) = (self.state.outbox.ranges.len(), &mut self.state.outbox);
+                let has_space = |outbox: &Outbox<S>| outbox.ranges.len() < start + PAGE_RANGES;
+                ranges(causality, &message.lists, |hole| has_space(outbox) && outbox.ranges.push(hole).is_ok());
+                outbox.push_page(from, Probe { kind: ProbeKind::Fates, id }, (start..outbox.ranges.len(), false));
             }
             ProbeKind::Dead | ProbeKind::DeadSoFar => self.handle_dead(from, id, kind == ProbeKind::Dead, message),
         }
@@ -256,31 +266,55 @@ impl<S: Product> Context<'_, S> {
 
     /// Writes the digest and ranges of a probe. Returns true only for a response that has all the dead ranges of the
     /// requested page. A truncated digest does not affect the result.
-    fn write_lists<W: Sink, F: Form>(&mut self, queued: &Queued, writer: &mut Writer<'_, '_, W, F>) -> bool {
+    fn write_lists<W: Sink, F: Form>(
+        &mut self,
+        queued: &Queued,
+        is_large: bool,
+        writer: &mut Writer<'_, '_, W, F>,
+    ) -> bool {
         let (causality, Probe { kind, id }) = (&self.replica.causality, queued.probe);
+        let mut outages = writer.sessions();
+        if kind == ProbeKind::Confirm && self.replica.store.map.is_level_2() {
+            self.outages().all(|(node, number)| outages.session(causality.members.id(node), number));
+        }
+        outages.end();
         let mut digest = writer.digest();
         let mut list = |(row, frontier)| frontier == 0 || digest.row(name(causality, row), frontier);
         match kind {
             ProbeKind::CheckIn => drop(self.state.check_in.snapshot.iter().copied().all(list)),
-            ProbeKind::Confirm | ProbeKind::Dead | ProbeKind::DeadSoFar => {
+            ProbeKind::Confirm | ProbeKind::Dead | ProbeKind::DeadSoFar | ProbeKind::Fates => {
                 // This node's own row comes first, because a short message may have no space for the others.
                 let own = self.replica.own_row();
                 let with_dormant = kind != ProbeKind::Confirm && self.gossip.lacks_dormant(queued.to);
                 let others = causality.rows.awake(with_dormant).map(|(row, _)| row).filter(|row| Some(*row) != own);
                 own.into_iter().chain(others).all(|row| list((row, causality.rows.get(row).frontier)));
             }
-            ProbeKind::Hello | ProbeKind::Behind | ProbeKind::Holdings => {}
+            ProbeKind::Hello | ProbeKind::Behind | ProbeKind::Holdings | ProbeKind::Holes => {}
         }
+        announcements((self.replica.store.map.feature_level(), self.state.allowed_level))
+            .all(|name| digest.row(name, 0));
         digest.end();
-        let mut ranges = RangeWriter { data: writer.data(), causality, last: None };
+        let (mut data, (page, is_whole)) = (writer.data(), queued.page.clone());
+        let page = self.state.outbox.ranges.get(page).unwrap_or(&[]);
+        if kind == ProbeKind::Fates {
+            if is_large {
+                data.reserve_large_entry();
+            }
+            write_fates(&mut data, self.replica, page, self.state.uptime.durable_us(), self.has_debts());
+            data.end();
+            return false;
+        }
+        let mut ranges = RangeWriter { data, causality, last: None };
         ranges.data.bound(PAGE_BYTES);
+        if kind == ProbeKind::Holes {
+            self.write_holes(id, &mut ranges);
+        }
         match self.state.resync.cursor(id).filter(|_| kind == ProbeKind::Holdings) {
             Some(Cursor::Start) => self.state.resync.listed(Cursor::FIRST),
             Some(Cursor::After(start)) => self.state.resync.listed(ranges.holdings(&self.replica.store.map, start)),
             Some(Cursor::End) | None => {}
         }
-        let (page, is_whole) = queued.page.clone();
-        let fits = self.state.outbox.ranges.get(page).unwrap_or(&[]).iter().all(|range| ranges.push(*range));
+        let fits = page.iter().all(|range| ranges.push(*range));
         ranges.data.end();
         is_whole && fits
     }
@@ -290,7 +324,7 @@ impl<S: Product> Engine<S> {
     /// The fields that level 1 adds to a header; `None` at level 0.
     pub(in crate::engine) fn level_header(&self, probe: Option<Probe>, now: Now) -> Option<LevelHeader> {
         let wall_ms = now.wall_us.unwrap_or(0) / 1_000;
-        self.is_level_1().then_some(LevelHeader { level: FEATURE_LEVEL_MAX, wall_ms, probe })
+        self.is_level_1().then_some(LevelHeader { level: self.feature_level(), wall_ms, probe })
     }
 
     /// The receiver of the next probe, if one waits.
@@ -318,12 +352,13 @@ impl<S: Product> Engine<S> {
             number: Some(number.cast_signed()),
             ..Header::default()
         };
+        let is_large = queued.probe.kind == ProbeKind::Fates && self.has_large_entries();
+        let room = if is_large { room.with_large_entry() } else { room };
         let mut out = Out::new(sink);
         let mut writer = Writer::new(&mut out, room, head, self.replica.causality.members.id(queued.to), Kind::Gossip);
         writer.header(&header, None);
-        writer.sessions().end();
         if let Some(mut cx) = self.context(now.at) {
-            header.full = cx.write_lists(&queued, &mut writer);
+            header.full = cx.write_lists(&queued, is_large, &mut writer);
             cx.state.outbox.pop();
         }
         writer.finish(&header);

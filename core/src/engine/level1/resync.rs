@@ -9,9 +9,9 @@
 //! completed pass *pays* (clears) the debts that existed when it started.
 
 use super::peers::Peer;
-use super::probe::{PAGE_RANGES, Range, Target, ranges};
-use super::{BATCH_SIZE, Context, Engine, NEVER};
-use crate::causality::{Dot, RowId, Sum};
+use super::probe::{PAGE_RANGES, Target, ranges};
+use super::{BATCH_SIZE, Context, Engine, NEVER, UNANSWERED};
+use crate::causality::{Dot, Range, RowId, Sum};
 use crate::header::ProbeKind;
 use crate::id::NodeIndex;
 use crate::replicated::{Product, Replicated as _};
@@ -20,14 +20,14 @@ use crate::time::Instant;
 use crate::wire::gossip::{Lists, Received};
 
 /// A request is repeated after this time, multiplied by the number of attempts.
-const RETRY_INTERVAL_MS: u64 = 500;
+pub(super) const RETRY_INTERVAL_MS: u64 = 500;
 /// A pass is abandoned after `SILENT_ATTEMPTS` requests without any message from the source, or after `ATTEMPTS_MAX`
 /// requests without a response.
-const SILENT_ATTEMPTS: u8 = 3;
-const ATTEMPTS_MAX: u8 = 10;
+pub(super) const SILENT_ATTEMPTS: u8 = 3;
+pub(super) const ATTEMPTS_MAX: u8 = 10;
 /// While catching up with the source: the polling interval, and the timeout after which the page is requested again.
-const POLL_MS: u64 = 10;
-const CATCH_UP_TIMEOUT_MS: u64 = 3_000;
+pub(super) const POLL_MS: u64 = 10;
+pub(super) const CATCH_UP_TIMEOUT_MS: u64 = 3_000;
 /// The pause between two passes, unless readiness depends on the next one.
 const PASS_INTERVAL_MS: u64 = 1_000;
 /// The time between two passes with a peer whose entries this node refuses, usually because its store is full.
@@ -215,6 +215,7 @@ impl<S: Product> Context<'_, S> {
     /// Marks a peer as reachable after a level 1 message from it.
     pub(super) fn note_heard(&mut self, from: NodeIndex) {
         self.note_attendance(from);
+        self.state.inquiry.note_heard(from);
         let resync = &mut self.state.resync;
         if self.state.peers.get_mut(from).is_some_and(|peer| !core::mem::replace(&mut peer.debt.is_reachable, true)) {
             resync.wake(self.now);
@@ -258,14 +259,15 @@ impl<S: Product> Context<'_, S> {
         stuck.debt.is_some_and(|due| debt.paid >= due) && now.ms_since(stuck.since) >= STUCK_REPAIR_AFTER_MS
     }
 
-    /// Once this node has caught up with a peer, records which debts must be paid before the node is ready.
+    /// Once this node has caught up with a peer, records what has to complete before the node is ready.
     pub(super) fn note_caught_up(&mut self, from: NodeIndex) {
+        let inquiry = if self.has_holes_in(UNANSWERED) { self.state.inquiry.next_number() } else { 0 };
         let resync = &mut self.state.resync;
-        if let Some(debt) = self.state.peers.get_mut(from).map(|peer| &mut peer.debt)
-            && debt.required.is_none()
+        if let Some(peer) = self.state.peers.get_mut(from)
+            && peer.debt.required.is_none()
             && self.gossip.has_caught_up(from)
         {
-            debt.required = Some((debt.due, resync.due));
+            (peer.debt.required, peer.required_inquiry) = (Some((peer.debt.due, resync.due)), inquiry);
             resync.wake(self.now);
         }
     }

@@ -1,21 +1,22 @@
 //! Agrees on the feature level.
 //!
-//! A node at level 0 that supports level 1 announces that in its digests. A node switches when every member has
-//! announced it, or when it receives a level 1 message. From then on it ignores level 0 messages. There is no way back.
+//! A node announces the higher levels that it allows in its digests. It switches when every member has announced a
+//! level, or when it receives a message of that level. From then on it ignores messages of lower levels. There is no way
+//! back.
 
-use super::{Context, Engine, FEATURE_LEVEL_MAX, NEVER};
+use super::{Context, Engine, NEVER};
 use crate::causality::Dot;
-use crate::header::{Header, ProbeKind};
+use crate::header::{Header, Probe, ProbeKind};
 use crate::id::NodeIndex;
-use crate::journal::Clock;
+use crate::journal::{Clock, Clocks};
 use crate::replicated::{GcWatermark, Product};
 use crate::storage::Limits;
 use crate::time::{Instant, Now};
 use crate::wire::gossip::{Lists, Name, Received, RowName};
 
-/// The digest row that announces support for level 1. Its frontier is 0, so earlier versions skip it in both encodings.
-pub(in crate::engine) const ANNOUNCEMENT: Name<'static> = Name::full("~level", 1);
-const ANNOUNCEMENT_TEXT: &[u8] = b"~level@1";
+/// The node of the digest rows that announce a level as their epoch. Their frontier is 0, so earlier versions skip them
+/// in both encodings.
+const ANNOUNCEMENT: &str = "~level";
 
 const SURVEY_INTERVAL_MS: u64 = 1_000;
 const HELLO_INTERVAL_MS: u64 = 250;
@@ -29,14 +30,25 @@ pub(in crate::engine) enum Disposition {
     Done,
 }
 
-/// The highest level that the sender of a message is known to support.
-fn announced<'m, L: Lists<'m>>(message: &Received<'m, L>) -> u8 {
-    let is_announcement = |(name, _)| matches!(name, RowName::Text(text) if text.raw() == ANNOUNCEMENT_TEXT);
-    message.header.level.map_or_else(|| message.lists.rows().any(is_announcement).into(), |header| header.level)
+/// The digest rows of a node at one level that allows another.
+pub(in crate::engine) fn announcements((level, allowed): (u8, u8)) -> impl Iterator<Item = Name<'static>> {
+    (level..allowed).map(|below| Name::full(ANNOUNCEMENT, u64::from(below) + 1))
+}
+
+/// The highest level that the sender of a message is known to support. The digest is not searched for levels above
+/// `enough`.
+fn announced<'m, L: Lists<'m>>(message: &Received<'m, L>, enough: u8) -> u8 {
+    let level_of = |(name, _)| {
+        let RowName::Text(text) = name else { return None };
+        let [b'@', digit @ b'1'..=b'9'] = text.raw().strip_prefix(ANNOUNCEMENT.as_bytes())? else { return None };
+        Some(digit - b'0')
+    };
+    let level = message.header.level.map_or(0, |header| header.level);
+    if level >= enough { level } else { message.lists.rows().filter_map(level_of).fold(level, u8::max) }
 }
 
 impl<S: Product> Context<'_, S> {
-    /// Asks the members whose support for level 1 is undecided. Only the member of rank 0 does this. It is needed
+    /// Asks the members whose support for a higher level is undecided. Only the member of rank 0 does this. It is needed
     /// because members can converge without ever talking to each other directly.
     pub(super) fn survey(&mut self) {
         if self.next_survey() <= self.now {
@@ -50,28 +62,35 @@ impl<S: Product> Context<'_, S> {
         }
     }
 
-    /// Whether a peer has not been heard, or supports level 1 and may store membership changes that are missing here.
+    /// Whether a peer has not been heard, or supports a higher level and may store membership changes missing here.
     fn is_undecided(&self, node: NodeIndex, level: Option<u8>) -> bool {
-        level.is_none_or(|level| level > 0 && !self.gossip.has_caught_up(node) && !self.agrees(node))
+        level.is_none_or(|level| level > self.level() && !self.gossip.has_caught_up(node) && !self.agrees(node))
+    }
+
+    fn level(&self) -> u8 {
+        self.replica.store.map.feature_level()
     }
 
     pub(super) fn next_survey(&mut self) -> Instant {
+        if self.level() == self.state.allowed_level {
+            return NEVER;
+        }
         let members = &self.replica.causality.members;
         if members.ranks().rank(members.me()) != Some(0) || !self.gossip.is_started() || self.state.is_held {
             return NEVER;
         }
         self.refresh_peers();
-        let peers = self.state.peers.all();
-        let is_useful = peers.iter().all(|peer| peer.level != Some(0))
-            && peers.iter().any(|peer| self.is_undecided(peer.node, peer.level));
+        let is_useful = self.common_level() > self.level()
+            && self.state.peers.all().iter().any(|peer| self.is_undecided(peer.node, peer.level));
         if is_useful { self.state.survey_at } else { NEVER }
     }
 
-    /// Whether a member is known to be unable to switch.
-    fn has_outdated_member(&self) -> bool {
-        self.state.peers.all().iter().any(|peer| peer.level == Some(0))
+    /// The highest level that this node and all members that were heard allow.
+    fn common_level(&self) -> u8 {
+        self.state.peers.all().iter().filter_map(|peer| peer.level).fold(self.state.allowed_level, u8::min)
     }
 
+    /// Whether the members can switch to their common level.
     fn all_support(&mut self) -> bool {
         self.refresh_peers();
         let peers = self.state.peers.all();
@@ -79,7 +98,7 @@ impl<S: Product> Context<'_, S> {
             // An empty node that is alone waits, so that nodes of earlier versions can still join it.
             return self.replica.store.map.slots() > 0 && !self.replica.is_retired();
         }
-        !self.has_outdated_member() && !peers.iter().any(|peer| self.is_undecided(peer.node, peer.level))
+        self.common_level() > self.level() && !peers.iter().any(|peer| self.is_undecided(peer.node, peer.level))
     }
 
     fn greet(&mut self, node: NodeIndex) {
@@ -102,13 +121,19 @@ impl<S: Product> Context<'_, S> {
 
 impl<S: Product> Engine<S> {
     pub(crate) fn feature_level(&self) -> u8 {
-        self.is_level_1().into()
+        self.replica.store.map.feature_level()
+    }
+
+    /// The highest feature level that the options allow.
+    #[inline]
+    pub(crate) fn allowed_level(&self) -> u8 {
+        self.level1.as_deref().map_or(0, |state| state.allowed_level)
     }
 
     /// See [`Member::supported_level`](crate::Member::supported_level).
     pub(crate) fn supported_level(&self, member: NodeIndex) -> Option<u8> {
         if member == self.me() {
-            return Some(if self.level1.is_some() { FEATURE_LEVEL_MAX } else { 0 });
+            return Some(self.allowed_level());
         }
         self.level1.as_deref()?.peers.get(member)?.level
     }
@@ -122,9 +147,9 @@ impl<S: Product> Engine<S> {
 
     /// Whether a message comes from a node that cannot take part in this cluster, and so must not become a member.
     pub(in crate::engine) fn is_incompatible<'m, L: Lists<'m>>(&self, message: &Received<'m, L>) -> bool {
-        let supported = if self.level1.is_some() { FEATURE_LEVEL_MAX } else { 0 };
-        message.header.level.is_some_and(|header| header.level > supported)
-            || self.is_level_1() && announced(message) == 0
+        let level = self.feature_level();
+        message.header.level.is_some_and(|header| header.level > self.allowed_level())
+            || self.is_level_1() && announced(message, level) < level
     }
 
     /// Applies the rules of the feature level to a member's message before anything of it is merged.
@@ -140,26 +165,29 @@ impl<S: Product> Engine<S> {
             self.gossip.named(from, session, now.at);
         }
         let is_current = ranked || self.gossip.session_of(from) == Some(session);
-        let (is_incompatible, was_level_1) = (self.is_incompatible(message), self.is_level_1());
+        let (is_incompatible, ours) = (self.is_incompatible(message), self.feature_level());
+        let theirs = level.map_or(0, |level| level.level);
         let Some(mut cx) = self.context(now.at) else { return Disposition::Gossip };
         cx.refresh_peers();
         if let Some(peer) = cx.state.peers.get_mut(from).filter(|_| is_current) {
-            peer.level = peer.level.max(Some(announced(message)));
+            peer.level = peer.level.max(Some(announced(message, cx.state.allowed_level)));
         }
         // The sender may come from another cluster. Switching with it would cut off the members that cannot switch.
-        let would_split = !was_level_1 && level.is_some() && cx.has_outdated_member() && !cx.gossip.has_caught_up(from);
+        let would_split = theirs > ours && theirs > cx.common_level() && !cx.gossip.has_caught_up(from);
         if is_incompatible || would_split {
             self.stats.refused_unreadable += 1;
             return Disposition::Done;
         }
-        let Some(level) = level else {
-            if was_level_1 {
-                cx.greet(from);
-            }
-            return if was_level_1 { Disposition::Done } else { Disposition::Gossip };
-        };
-        if !was_level_1 {
-            self.switch(now);
+        if theirs < ours {
+            cx.greet(from);
+            return Disposition::Done;
+        }
+        let Some(level) = level else { return Disposition::Gossip };
+        if cx.is_stale(from, level.wall_ms) {
+            return Disposition::Done;
+        }
+        if theirs > ours {
+            self.switch(theirs, now);
         }
         // Ignore an impossibly high floor: new timestamps must exceed the floor, so it would block all writes.
         if self.replica.causality.clock.is_possible(floor_us) {
@@ -168,16 +196,26 @@ impl<S: Product> Engine<S> {
         if let Some(mut cx) = self.context(now.at).filter(|_| is_current) {
             cx.note_wall_clock(from, level.wall_ms);
             cx.note_heard(from);
-            if let Some(probe) = level.probe {
-                cx.read_probe(from, probe, message);
+            if !cx.verify_downtime() {
+                return Disposition::Done;
+            }
+            match level.probe {
+                Some(Probe { kind: ProbeKind::Fates, id }) => self.handle_fates(from, id, &message.lists, now.at),
+                Some(probe) => cx.read_probe(from, probe, message),
+                None => {}
             }
         }
         if level.probe.is_some() { Disposition::Done } else { Disposition::Gossip }
     }
 
     pub(super) fn switch_if_all_support(&mut self, now: Now) {
-        if !self.is_level_1() && self.context(now.at).is_some_and(|mut cx| !cx.state.is_held && cx.all_support()) {
-            self.switch(now);
+        if self.feature_level() < self.allowed_level()
+            && let Some(mut cx) = self.context(now.at)
+            && !cx.state.is_held
+            && cx.all_support()
+        {
+            let level = cx.common_level();
+            self.switch(level, now);
             if let Some(mut cx) = self.context(now.at) {
                 (0..cx.state.peers.all().len()).for_each(|at| cx.greet(cx.state.peers.all()[at].node));
             }
@@ -188,25 +226,27 @@ impl<S: Product> Engine<S> {
     #[cfg(feature = "alloc")]
     #[cold]
     pub(crate) fn switch_if_alone(&mut self, now: Now) -> bool {
-        if self.level1.is_some() && !self.gossip.has_peers() && !self.replica.is_retired() {
-            self.switch(now);
+        if self.level1.is_some() && !self.is_level_1() && !self.gossip.has_peers() && !self.replica.is_retired() {
+            self.switch(1, now);
         }
         self.is_level_1()
     }
 
     #[cold]
-    fn switch(&mut self, now: Now) {
-        self.enable_level_1(now.at.as_micros());
-        self.start_migration(now.at);
-        let Some(mut cx) = self.context(now.at) else { return };
-        cx.distrust_history();
-        if let Some(journal) = cx.journal {
+    fn switch(&mut self, level: u8, now: Now) {
+        if !self.is_level_1() {
+            self.enable_level_1(now.at.as_micros());
+            self.start_migration(now.at);
+            self.context(now.at).iter_mut().for_each(Context::distrust_history);
+        }
+        self.enable_level(level);
+        if let Some(journal) = self.journal.as_deref_mut() {
             // The checkpoint starts with the new record version, which earlier programs refuse.
             journal.restart();
         }
         self.begin_input(now);
-        // A hello can be lost, and level 0 messages are dropped from now on. So gossip continues until every member has
-        // agreed at level 1.
+        // A hello can be lost, and messages of lower levels are dropped from now on. So gossip continues until every
+        // member has agreed at the new level.
         self.gossip.restart_agreement(now.at);
     }
 
@@ -217,8 +257,17 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Applies a clock record during recovery, which implies level 1. Returns false if this node is limited to level 0.
-    pub(crate) fn recover_clock(&mut self, clock: Clock) -> bool {
+    /// Enables what a level adds to level 1.
+    fn enable_level(&mut self, level: u8) {
+        if level >= 2 && self.is_level_1() && !self.is_level_2() {
+            let tables = self.table_limits();
+            self.replica.store.map.enable_level_2(&tables);
+        }
+    }
+
+    /// Applies a clock record during recovery, which implies at least level 1. `level` is that of the log. Returns false
+    /// if this node is limited to level 0.
+    pub(crate) fn recover_clock(&mut self, clock: Clock, level: u8) -> bool {
         if self.level1.is_some() && !self.is_level_1() {
             self.enable_level_1(clock.uptime_us);
             self.expiry = None;
@@ -227,15 +276,16 @@ impl<S: Product> Engine<S> {
                 map.start_lifetime(at);
             }
         }
+        self.enable_level(level);
         self.replica.store.map.set_time(clock.uptime_us, false);
         self.is_level_1()
     }
 
     /// Resumes the uptime clock and schedules a resync pass. Called after recovery from a level 1 log, once the new
     /// incarnation has started.
-    pub(crate) fn resume_level_1(&mut self, clock: Clock, now: Now) {
+    pub(crate) fn resume_level_1(&mut self, clocks: Clocks, now: Now) {
         if let Some(mut cx) = self.context(now.at) {
-            cx.resume_uptime(clock, now.wall_us);
+            cx.resume_uptime(clocks, now.wall_us);
             cx.distrust_history();
         }
     }

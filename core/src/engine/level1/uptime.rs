@@ -1,35 +1,41 @@
 //! The uptime clock on which deadlines are kept.
 //!
 //! While the process runs, the uptime follows the monotonic clock. Only the downtime before a restart is measured with
-//! wall clocks. The downtime is estimated low, so that values expire late rather than early. Its start is the latest
-//! wall time known in the cluster, which is saved with each log batch. Its end is this node's wall time, or that of the
-//! first peer it hears from, whichever is earlier.
+//! wall clocks, first with this node's own. If the peers' clocks then show a shorter downtime, the uptime is set back,
+//! so that a wrong clock lets values expire late rather than early.
 
+use super::walls::{CLOCK_TOLERANCE_US, wall_at};
 use super::{Context, Engine, NEVER};
-use crate::id::{NodeIndex, Value};
-use crate::journal::Clock;
+use crate::id::Value;
+use crate::journal::{Clock, Clocks};
 use crate::replicated::{Product, Stage};
 use crate::time::{Instant, Now};
 
 /// If a timer fires more than this late, the process is assumed to have been suspended.
 const SUSPENSION_MS: u64 = 500;
-/// An extra timer fires this long before a deadline. A suspension that ends just after the deadline is then detected,
-/// because the extra timer is late.
-const LOOKOUT_MS: u64 = 1_000;
-/// After a suspension nothing expires until a check-in has ended, for at most this long.
-const EXPIRY_HOLD_MS: u64 = 4_000;
-/// A peer's wall clock corrects the downtime only if it differs by more than this.
-const CLOCK_TOLERANCE_US: u64 = 1_000_000;
+/// While values have deadlines, a timer fires at least this often, so that a suspension is detected.
+const WATCHDOG_INTERVAL_MS: u64 = 1_000;
+/// Messages that were sent during a suspension can arrive for this long after it.
+const BACKLOG_MS: u64 = 5_000;
+/// If the first peer's clock contradicts the downtime, the node waits this long for a second one.
+const SECOND_OPINION_TIMEOUT_MS: u64 = 2_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Uptime {
     /// The uptime was `base_us` at `base_at`.
     base_at: Instant,
     base_us: u64,
-    /// The clock record from the log, kept until the downtime has been checked against the first peer's wall clock.
-    unverified: Option<Clock>,
-    /// Expiry is on hold until then.
-    hold_until: Option<Instant>,
+    /// The clocks from the log, kept until the downtime has been checked against the peers' wall clocks.
+    unverified: Option<Clocks>,
+    /// When the first peer's clock decides, if no other peer is heard.
+    disputed_until: Option<Instant>,
+    resumed_at: Option<Instant>,
+    /// The time of the last input.
+    advanced_at: Instant,
+    /// All writes that were accepted before this uptime are committed.
+    durable_us: u64,
+    /// The same will hold for the second element when the change with this index is committed.
+    staged: (u64, u64),
 }
 
 impl Uptime {
@@ -41,109 +47,115 @@ impl Uptime {
         Instant::from_micros(self.base_at.as_micros().saturating_add(uptime_us.saturating_sub(self.base_us)))
     }
 
-    pub(super) fn is_on_hold(&self) -> bool {
-        self.hold_until.is_some()
+    /// The time since a suspension has ended, while messages that were sent during it can still arrive.
+    pub(super) fn since_suspension_ms(&self, now: Instant) -> Option<u64> {
+        self.resumed_at.map(|at| now.ms_since(at)).filter(|ms| *ms < BACKLOG_MS)
+    }
+
+    pub(super) fn durable_us(&self) -> u64 {
+        self.durable_us
     }
 }
 
-/// Estimates the uptime at wall time `wall_us`, by adding the wall time elapsed since `clock` was saved.
-fn uptime_by_wall(clock: Clock, wall_us: u64) -> u64 {
-    let downtime_us = if clock.anchor_wall_us == 0 { 0 } else { wall_us.saturating_sub(clock.anchor_wall_us) };
-    clock.anchor_uptime_us.saturating_add(downtime_us)
+/// Estimates the uptime at wall time `wall_us`. `None` if that time precedes the moment at which `clock` was saved.
+fn uptime_by_wall(clock: Clock, wall_us: u64) -> Option<u64> {
+    let is_later = clock.anchor_wall_us > 0 && wall_us.saturating_add(CLOCK_TOLERANCE_US) >= clock.anchor_wall_us;
+    is_later.then(|| clock.anchor_uptime_us.saturating_add(wall_us.saturating_sub(clock.anchor_wall_us)))
 }
 
 impl<S: Product> Context<'_, S> {
     fn set_map_time(&mut self) {
-        let uptime = &self.state.uptime;
-        self.replica.store.map.set_time(uptime.at(self.now), !uptime.is_on_hold());
+        self.replica.store.map.set_time(self.state.uptime.at(self.now), true);
     }
 
     /// Continues the clock of a recovered log.
-    pub(super) fn resume_uptime(&mut self, clock: Clock, wall_us: Option<u64>) {
-        let by_wall = wall_us.filter(|wall_us| self.replica.causality.clock.is_possible(*wall_us)).unwrap_or(0);
-        let base_us = uptime_by_wall(clock, by_wall).max(clock.uptime_us);
-        let unverified = self.gossip.has_peers().then_some(clock);
-        self.state.uptime = Uptime { base_at: self.now, base_us, unverified, hold_until: None };
+    pub(super) fn resume_uptime(&mut self, clocks: Clocks, wall_us: Option<u64>) {
+        let wall_us = wall_us.filter(|wall_us| self.replica.causality.clock.is_possible(*wall_us));
+        let by_wall = wall_us.and_then(|wall_us| uptime_by_wall(clocks.own, wall_us));
+        let base_us = by_wall.unwrap_or(0).max(clocks.own.uptime_us);
+        let unverified = self.gossip.has_peers().then_some(clocks);
+        self.state.uptime =
+            Uptime { base_at: self.now, base_us, unverified, advanced_at: self.now, ..Uptime::default() };
         self.set_map_time();
         self.replica.store.map.rewind(&self.replica.causality, |_| {});
     }
 
-    /// Records a peer's wall clock; `wall_ms` is 0 if it has none. If the first peer heard after a restart shows that
-    /// the downtime was overestimated, sets the uptime back, which can make expired values visible again.
-    pub(super) fn note_wall_clock(&mut self, from: NodeIndex, wall_ms: u64) {
-        let wall_us = wall_ms.saturating_mul(1_000);
-        if let Some(peer) = self.state.peers.get_mut(from) {
-            peer.wall = Some((wall_us, self.now)).filter(|_| wall_us > 0);
-        }
-        let uptime = &mut self.state.uptime;
-        let Some(clock) = uptime.unverified.take_if(|_| wall_us > 0) else { return };
+    /// Checks the downtime against the peers' wall clocks. If it was overestimated, sets the uptime back, which can make
+    /// expired values visible again. Returns false while it is disputed, because no deadline can be set meanwhile.
+    pub(super) fn verify_downtime(&mut self) -> bool {
+        let (uptime, offsets) = (&mut self.state.uptime, self.state.walls.offsets());
+        let Some((Clocks { cluster, .. }, latest)) = uptime.unverified.zip(offsets.last()) else { return true };
         let running_us = self.now.as_micros().saturating_sub(uptime.base_at.as_micros());
-        let by_peer = uptime_by_wall(clock, wall_us).max(clock.anchor_uptime_us.saturating_add(running_us));
-        if uptime.at(self.now) > by_peer.saturating_add(CLOCK_TOLERANCE_US) {
-            (uptime.base_at, uptime.base_us) = (self.now, by_peer);
+        let by_peers = uptime_by_wall(cluster, wall_at(*latest, self.now));
+        let by_peers = by_peers.map(|by_peers| by_peers.max(cluster.anchor_uptime_us.saturating_add(running_us)));
+        let is_confirmed = by_peers.is_some_and(|it| uptime.at(self.now) <= it.saturating_add(CLOCK_TOLERANCE_US));
+        if !is_confirmed
+            && offsets.len() < self.state.peers.all().len().min(2)
+            && self.now < *uptime.disputed_until.get_or_insert(self.now.plus_ms(SECOND_OPINION_TIMEOUT_MS))
+        {
+            return false;
+        }
+        (uptime.unverified, uptime.disputed_until) = (None, None);
+        if let Some(base_us) = by_peers.filter(|_| !is_confirmed) {
+            *uptime = Uptime { base_at: self.now, base_us, durable_us: 0, staged: (0, 0), ..*uptime };
             self.set_map_time();
-            self.state.check_in.revoke();
+            self.restart_check_in();
+            self.state.check_in.confirmed = None;
             let events = &mut self.events;
             self.replica.store.map.rewind(&self.replica.causality, |dot| {
                 events.iter_mut().for_each(|events| events.push_applied(dot));
             });
             self.gossip.state_changed(self.now);
         }
-    }
-
-    /// Resumes expiry at the end of a check-in. This node now has the TTL renewals that the responding members accepted
-    /// while it was suspended.
-    pub(super) fn release_expiry(&mut self) {
-        self.state.uptime.hold_until = None;
-        self.set_map_time();
+        true
     }
 
     /// When the expiry timer has to run.
     pub(super) fn next_expiry(&self) -> Instant {
-        let uptime = &self.state.uptime;
-        uptime.hold_until.unwrap_or_else(|| {
-            let Some((_, deadline_us)) = self.replica.store.map.first_queued(Stage::Expiring) else { return NEVER };
-            let lookout = uptime.instant_of(deadline_us.saturating_sub(LOOKOUT_MS * 1_000));
-            if lookout > self.now && self.gossip.has_peers() { lookout } else { uptime.instant_of(deadline_us) }
-        })
+        let Some((_, deadline_us)) = self.replica.store.map.first_queued(Stage::Expiring) else { return NEVER };
+        let watchdog = if self.gossip.has_peers() { self.now.plus_ms(WATCHDOG_INTERVAL_MS) } else { NEVER };
+        self.state.uptime.instant_of(deadline_us).min(watchdog)
     }
 }
 
 impl<S: Product> Engine<S> {
     #[inline(never)]
-    pub(super) fn advance_uptime(&mut self, now: Instant) {
-        let Some(mut cx) = self.context(now) else { return };
-        let was_suspended = now.ms_since(cx.state.wake_at) > SUSPENSION_MS;
-        match cx.state.uptime.hold_until {
-            Some(until) if until <= now => cx.state.uptime.hold_until = None,
-            None if was_suspended && cx.gossip.has_peers() && cx.replica.store.map.queued(Stage::Expiring) > 0 => {
-                cx.state.uptime.hold_until = Some(now.plus_ms(EXPIRY_HOLD_MS));
-                cx.state.check_in.restart();
+    pub(super) fn advance_uptime(&mut self, now: Now) {
+        let max_ahead_us = self.config.max_clock_ahead_ms.saturating_mul(1_000);
+        let Some(mut cx) = self.context(now.at) else { return };
+        if now.at.ms_since(cx.state.wake_at) > SUSPENSION_MS {
+            // Reset the expected wake-up time, so that the next call does not detect the same suspension again.
+            (cx.state.wake_at, cx.state.uptime.resumed_at) = (now.at, Some(now.at));
+            if cx.replica.store.map.queued(Stage::Expiring) > 0 {
+                // Fetch the renewals that this node has missed.
                 cx.gossip.ask_all();
             }
-            Some(_) | None => {}
-        }
-        if was_suspended {
-            // Reset the expected wake-up time, so that the next call does not detect the same suspension again.
-            cx.state.wake_at = now;
         }
         cx.set_map_time();
+        now.wall_us.into_iter().for_each(|wall_us| cx.correct_wall_clock(wall_us, max_ahead_us));
+        let (uptime, now_us) = (&mut cx.state.uptime, cx.replica.store.map.now_us());
+        let before = core::mem::replace(&mut uptime.advanced_at, now.at);
+        cx.replica.causality.clock.advance_future(now.at.as_micros().saturating_sub(before.as_micros()));
+        if uptime.staged.0 <= cx.replica.commit_index() {
+            uptime.durable_us = if cx.replica.staged() == 0 { now_us } else { uptime.staged.1 };
+            uptime.staged = (cx.replica.staged_index(), now_us);
+        }
     }
 
-    /// The clock record for the next batch; `None` at level 0.
-    pub(in crate::engine) fn clock_record(&self, now: Now) -> Option<Clock> {
+    /// The clock records for the next batch; `None` at level 0.
+    pub(in crate::engine) fn clock_records(&self, now: Now) -> Option<Clocks> {
         let state = self.level1.as_deref().filter(|_| self.is_level_1())?;
         let uptime_us = state.uptime.at(now.at);
-        Some(state.uptime.unverified.map_or_else(
-            || {
-                let walls = state.peers.all().iter().filter_map(|peer| peer.wall);
-                let walls =
-                    walls.map(|(wall_us, at)| wall_us.saturating_add(now.at.ms_since(at).saturating_mul(1_000)));
-                let anchor_wall_us = walls.chain(now.wall_us).max().unwrap_or(0);
-                Clock { uptime_us, anchor_uptime_us: uptime_us, anchor_wall_us }
-            },
-            |recovered| Clock { uptime_us, ..recovered },
-        ))
+        if let Some(Clocks { own, cluster }) = state.uptime.unverified {
+            return Some(Clocks { own: Clock { uptime_us, ..own }, cluster: Clock { uptime_us, ..cluster } });
+        }
+        let median_us = state.walls.median_us(now.wall_us, now.at);
+        let [own, cluster] = [now.wall_us.or(median_us), median_us].map(|wall_us| Clock {
+            uptime_us,
+            anchor_uptime_us: uptime_us,
+            anchor_wall_us: wall_us.unwrap_or(0),
+        });
+        Some(Clocks { own, cluster })
     }
 
     /// The uptime in microseconds. At level 0 it is the monotonic clock, which the uptime continues after the switch.

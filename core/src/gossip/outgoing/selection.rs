@@ -2,7 +2,7 @@
 //! row by row. During a repair (equal version vectors but different states), all entries follow.
 
 use super::DotRange;
-use crate::causality::{Causality, Entry, Row, RowId, Tag};
+use crate::causality::{Causality, Entry, Range, Row, RowId, Tag};
 use crate::gossip::policy::Assumed;
 use crate::id::{NodeIndex, Value};
 use crate::replicated::{Product, Replica, Store, may_be_archived};
@@ -288,6 +288,23 @@ struct Writing<'p, P: Page> {
     all: bool,
 }
 
+impl<P: Page> Writing<'_, P> {
+    /// Writes the holes after `covered` up to `last`, and the dots before each, as separate skips. Returns false if one
+    /// does not fit.
+    #[inline(always)]
+    fn skip_holes<S: Product>(&mut self, replica: &Replica<S>, row: RowId, covered: &mut u64, last: u64) -> bool {
+        let Some(holes) = replica.store.map.holes() else { return true };
+        let ends = holes.within(Range { row, after: *covered, last }).flat_map(|(hole, _)| [hole.after, hole.last]);
+        for end in ends {
+            if end > *covered && !self.page.skip(end - *covered) {
+                return false;
+            }
+            *covered = end;
+        }
+        true
+    }
+}
+
 impl<S: Product, P: Page> Visitor<S> for Writing<'_, P> {
     fn visit_range(&mut self, replica: &Replica<S>, row: RowId, from: u64, to: u64) -> Result<(), u64> {
         let rows = &replica.causality.rows;
@@ -305,6 +322,10 @@ impl<S: Product, P: Page> Visitor<S> for Writing<'_, P> {
         for (seq, entry) in
             entries_between(&replica.store, &replica.causality, row, from, to).filter(|(seq, _)| *seq > from)
         {
+            if !self.skip_holes(replica, row, &mut covered, seq - 1) {
+                truncated = true;
+                break;
+            }
             let superseded = (seq - 1).checked_sub(covered).unwrap_or_else(|| {
                 // Only a malicious peer can cause two entries with the same dot. Send the second in its own chunk:
                 // unless the author sees it, two nodes would diverge permanently.
@@ -318,6 +339,7 @@ impl<S: Product, P: Page> Visitor<S> for Writing<'_, P> {
             }
             covered = seq;
         }
+        truncated = truncated || !self.skip_holes(replica, row, &mut covered, to);
         if !truncated && covered < to {
             truncated = !self.page.skip(to - covered);
         }

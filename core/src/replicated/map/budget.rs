@@ -175,6 +175,12 @@ impl<S: Storage> LwwMap<S> {
         if needs.keys + needs.peak_bytes == 0 { Ok(()) } else { check(needs.keys, needs.key_bytes, needs.peak_bytes) }
     }
 
+    /// Whether only strings can free the space that a change was refused for. The budget is reported as a limit on
+    /// strings, but it also charges each entry, so that a tombstone frees some of it too.
+    pub(crate) fn is_short_of_text(&self, full: Bound) -> bool {
+        matches!(full, Bound::StoreText(max) if self.budget().is_none_or(|(budget, _)| max != budget.bytes))
+    }
+
     fn check_budget(&self, needs: &Needs, is_local: bool) -> Result<(), Bound> {
         let Some((budget, used)) = self.budget() else { return Ok(()) };
         if let Some((max_entries, max_text_bytes)) = self.local_limits().filter(|_| is_local) {

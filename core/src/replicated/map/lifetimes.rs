@@ -42,7 +42,7 @@ pub(super) struct Lifetimes<S: Storage> {
     /// For each row, the highest dot that may have been a deletion which this node cannot pass on.
     horizons: S::PerRow<u64>,
     now_us: u64,
-    /// Deadlines up to this time have passed for readers. Lags behind `now_us` after the process was suspended.
+    /// Deadlines up to this time have passed for readers. It is 0 during recovery.
     expired_us: u64,
     pub(super) generations: Generations<S>,
 }
@@ -113,7 +113,7 @@ impl<S: Storage> LwwMap<S> {
         self.lifetimes.is_some()
     }
 
-    /// Sets the uptime. If `expires` is false, values that reach their deadline stay visible to reads for now.
+    /// Sets the uptime. If `expires` is false, values that reach their deadline stay visible for now.
     #[inline]
     pub(crate) fn set_time(&mut self, now_us: u64, expires: bool) {
         if let Some(lifetimes) = self.lifetimes.as_deref_mut() {
@@ -254,6 +254,24 @@ impl<S: Storage> LwwMap<S> {
         }
         let Said { key, value, .. } = Said::of(entry)?;
         Expiring::of(value?).and_then(|_| self.deadline(self.find(key)?))
+    }
+
+    /// The milliseconds until the deadline of a stored entry.
+    #[inline]
+    pub(crate) fn remaining_ms_of(&self, entry: &Entry<'_>) -> Option<u64> {
+        Some(self.deadline_of(entry)?.saturating_sub(self.now_us()).div_ceil(1_000))
+    }
+
+    /// Sets the deadline of the entry with this dot from its remaining time, if it has one.
+    pub(crate) fn set_remaining(&mut self, causality: &Causality<S>, dot: Dot, remaining_ms: Option<u64>) {
+        if let Some((remaining_ms, at)) = remaining_ms.and_then(|ms| Some((ms, self.slot_of(dot)?))) {
+            self.set_deadline(causality, at, self.now_us().saturating_add(remaining_ms.saturating_mul(1_000)));
+        }
+    }
+
+    /// Whether a slot has a value that is visible, or was hidden only after `since_us`.
+    pub(crate) fn was_visible_since(&self, at: u32, since_us: u64) -> bool {
+        self.has_value(at) && self.stage(at).is_none_or(|(_, time_us)| time_us > since_us)
     }
 
     /// Sets the deadline of the value in a slot, at most its whole TTL from now. Returns whether that hid the value or

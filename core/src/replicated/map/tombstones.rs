@@ -2,6 +2,7 @@
 
 use super::{LwwMap, Said, Stored};
 use crate::causality::{Causality, Entry};
+use crate::id::Value;
 use crate::storage::Storage;
 
 /// The GC watermark: the latest timestamp among purged tombstones.
@@ -19,6 +20,7 @@ impl<S: Storage> LwwMap<S> {
     /// Replays the purge of `tombstone` during recovery. A newer entry for the key is kept.
     pub fn forget_again(&mut self, causality: &Causality<S>, tombstone: &Entry<'_>) {
         let Some(said) = Said::of(tombstone) else { return };
+        self.holes_mut().into_iter().for_each(|holes| holes.close_replaced(said.key, said.stamp_us));
         let Some(at) = self.find(said.key) else { return };
         if self.slots.get(at as usize).is_some_and(|slot| slot.stamp_us <= said.stamp_us) {
             self.remove(causality, at);
@@ -36,6 +38,11 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn end_era(&mut self) -> u32 {
         self.era = self.era.saturating_add(1);
         self.era - 1
+    }
+
+    /// The key, value and timestamp of a write or a deletion.
+    pub(crate) fn parts_of<'a>(entry: &Entry<'a>) -> Option<(Value<'a>, Option<Value<'a>>, u64)> {
+        Said::of(entry).map(|said| (said.key, said.value, said.stamp_us))
     }
 
     /// The timestamp of a write or a deletion; `None` for entries of other data types.

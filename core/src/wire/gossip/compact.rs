@@ -252,7 +252,8 @@ fn fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowN
         varint(out, header.session);
     }
     if let Some(level) = header.level {
-        varint(out, u64::from(level.level) << 3 | level.probe.map_or(0, |probe| probe.kind as u64));
+        let kind = level.probe.map_or(0, |probe| probe.kind as u64);
+        varint(out, kind >> 3 << 11 | u64::from(level.level) << 3 | kind & 7);
         varint(out, level.wall_ms);
         if let Some(probe) = level.probe {
             varint(out, probe.id.into());

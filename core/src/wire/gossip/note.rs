@@ -1,4 +1,4 @@
-//! Notes: items of a chunk that annotate the items after them and take no dot. They exist at feature level 1 only.
+//! Notes: items of a chunk that annotate the items after them and take no dot. They exist from feature level 1 on.
 
 use super::super::chunks::RawEntry;
 use crate::causality::{Arg, Entry};
@@ -10,10 +10,13 @@ pub enum Note {
     Remaining(u64),
     /// Skips of this chunk up to this dot may hide deletions whose tombstones the sender no longer stores.
     Horizon(u64),
+    /// The sender does not know whether the dots of the next skip are dead. Feature level 2.
+    Hole,
 }
 
 const REMAINING: i64 = 1;
 const HORIZON: i64 = 2;
+const HOLE: i64 = 3;
 
 impl Note {
     /// Encodes the note as an entry. Its tag is reserved, so it cannot be mistaken for an entry of a data type.
@@ -21,6 +24,7 @@ impl Note {
         let (kind, number) = match self {
             Self::Remaining(ms) => (REMAINING, ms),
             Self::Horizon(seq) => (HORIZON, seq),
+            Self::Hole => (HOLE, 0),
         };
         Entry::two(Entry::NOTHING.tag, [Arg::Int(kind), Arg::unsigned(number)])
     }
@@ -33,6 +37,7 @@ impl Note {
         match kind {
             REMAINING => Some(Self::Remaining(number)),
             HORIZON => Some(Self::Horizon(number)),
+            HOLE => Some(Self::Hole),
             _ => None,
         }
     }

@@ -76,8 +76,8 @@ fn one_wrong_clock_expires_nothing_early() {
 }
 
 #[test]
-fn a_node_that_wakes_up_does_not_report_a_renewed_key_as_expired() {
-    // The second suspension ends just after the deadline, so the expiry timer itself is hardly late.
+fn a_node_that_wakes_up_hides_what_has_expired_and_fetches_the_renewals_that_it_missed() {
+    // The second suspension ends just after the deadline.
     for (strategy, suspended_ms) in
         Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 30_000), (strategy, 9_200)])
     {
@@ -93,6 +93,8 @@ fn a_node_that_wakes_up_does_not_report_a_renewed_key_as_expired() {
         }
         sim.heal();
         sim.resume(2);
+        assert!(!sim.has(2, 2));
+        sim.run_for_ms(100);
         for _ in 0..1_000 {
             assert!(sim.has(2, 1) && sim.node(2).mirror.contains_key(&1), "{strategy:?}, {suspended_ms} ms");
             sim.run_for_ms(5);

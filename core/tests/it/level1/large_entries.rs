@@ -31,7 +31,7 @@ fn the_largest_entry_passes_the_smallest_messages_despite_loss_and_constant_smal
         let message_bytes = options.min_message_bytes(&options.limits.unwrap()) + 16;
         options.config.max_message_bytes = message_bytes;
         let mut sim = Sim::start_with(vec![options; 3], LAN, 1, is_compact);
-        sim.wait_for_level_1();
+        sim.wait_for_switch();
         *sim.links_mut() = Links { loss: 0.2, ..LAN };
         write(&mut sim, 1, &longest, &longest).unwrap();
         let mut keys = 0;
@@ -59,7 +59,7 @@ fn only_an_entry_that_does_not_fit_makes_a_message_longer() {
     let mut options = large(Strategy::Relay);
     options.config.max_message_bytes = 4_000;
     let mut sim = Sim::start_with(vec![options; 2], LAN, 1, true);
-    sim.wait_for_level_1();
+    sim.wait_for_switch();
     (0..100).for_each(|key| write(&mut sim, 0, &key.to_string(), &"x".repeat(1_500)).unwrap());
     sim.run_for_ms(100);
     sim.converge(60_000);
@@ -90,9 +90,9 @@ fn clients_the_set_and_level_0_keep_the_configured_limit() {
     let long = "x".repeat(97);
     assert_eq!(write(&mut sim, 0, "k", &long), Err(UpdateError::TooLong { max_bytes: 96 }));
 
-    sim.options[1].feature_level = 1;
+    sim.options[1].feature_level = 2;
     sim.restart(1);
-    sim.wait_for_level_1();
+    sim.wait_for_switch();
     write(&mut sim, 0, "k", &long).unwrap();
     let too_long = write(&mut sim, 0, "k", &"x".repeat(LARGE_TEXT_BYTES + 1));
     assert_eq!(too_long, Err(UpdateError::TooLong { max_bytes: LARGE_TEXT_BYTES }));

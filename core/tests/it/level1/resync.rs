@@ -115,7 +115,7 @@ fn a_late_copy_does_not_revive_a_purged_key() {
     sim.delete(0, 7);
     sim.fall_silent(10_000);
     let data = format!(r#"[["n1@{session}", 0, ["w", 7, 7, {stamp_us}]]]"#);
-    let line = format!(r#"{{"src":"n1","dest":"n0","body":{{"type":"gossip","inc":[{session},1,0],"data":{data}}}}}"#);
+    let line = format!(r#"{{"src":"n1","dest":"n0","body":{{"type":"gossip","inc":[{session},2,0],"data":{data}}}}}"#);
     let received = sim.member(0).stats().entries_known;
     sim.deliver(0, line.as_bytes()).unwrap();
     assert_eq!((sim.member(0).stats().entries_known, sim.has(0, 7)), (received + 1, false));
@@ -127,7 +127,7 @@ fn nodes_agree_when_an_older_write_meets_its_tombstone_at_only_some_of_them() {
         let mut options = vec![options(strategy, 1_000); 3];
         options[0] = super::options(strategy, 20);
         let mut sim = Sim::start_with(options, LAN, 1, false);
-        sim.wait_for_level_1();
+        sim.wait_for_switch();
         sim.partition(&[2]);
         sim.put(2, 1, None);
         sim.run_for_ms(100);

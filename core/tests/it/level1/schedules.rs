@@ -36,7 +36,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(seed: u64, strategy: Strategy, tight_per_mille: u64) -> Self {
+    pub(super) fn new(seed: u64, strategy: Strategy, level: u8, tight_per_mille: u64) -> Self {
         let mut rng = Rng(seed);
         let (nodes, is_tight) = (2 + rng.below(4) as usize, rng.chance(tight_per_mille));
         let mut options = options(strategy, if is_tight { 48 } else { 4_000 });
@@ -48,11 +48,11 @@ impl Run {
         if rng.chance(400) {
             options.config.max_message_bytes = options.min_message_bytes(&limits) + 300;
         }
-        options.limits = Some(limits);
+        (options.limits, options.feature_level) = (Some(limits), level);
         let delay = Delay::Uniform { least_us: 500, most_us: [3_000, 60_000][rng.below(2) as usize] };
         let links = Links { delay, loss: [0.0, 0.1][rng.below(2) as usize], duplicates: 0.05, ..LAN };
         let mut sim = Sim::start_with(vec![options; nodes], links, seed, rng.chance(500));
-        sim.wait_for_level_1();
+        sim.wait_for_switch();
         let (states, backups) = (vec![State::Running; nodes], vec![None; nodes]);
         let (live, counters) = Default::default();
         Self { sim, rng, states, backups, is_tight, is_punctual: true, live, next: 0, counters }
@@ -179,8 +179,8 @@ impl Run {
         self.sim.run_until_true(600_000, "all converge and free what is dead", |sim| {
             sim.run_for_ms(500);
             (0..sim.len()).all(|at| {
-                let map = &sim.member(at).store().map;
-                sim.member(at).is_settled() && map.tombstones() + map.hidden() == 0
+                let (map, holes) = (&sim.member(at).store().map, sim.member(at).deletion_stats().holes);
+                sim.member(at).is_settled() && map.tombstones() + map.hidden() == 0 && holes == 0
             })
         });
     }
@@ -199,7 +199,7 @@ impl Run {
 }
 
 fn run(seed: u64, strategy: Strategy) {
-    let mut run = Run::new(seed, strategy, 600);
+    let mut run = Run::new(seed, strategy, if seed % 4 == 3 { 1 } else { 2 }, 600);
     for _ in 0..16 {
         run.fault();
         let pause_ms = [20, 100, 600][run.rng.below(3) as usize];
@@ -212,11 +212,15 @@ fn run(seed: u64, strategy: Strategy) {
     run.finish();
 }
 
-/// `RUMORMILL_SEEDS` sets how many seeds run with each strategy, from `RUMORMILL_FIRST_SEED` on.
-pub(super) fn run_seeds(seeds: u64, run: fn(u64, Strategy)) {
+/// `RUMORMILL_SEEDS` seeds, by default `count`, from `RUMORMILL_FIRST_SEED` on.
+pub(super) fn seeds(count: u64) -> std::ops::Range<u64> {
     let first = scale("RUMORMILL_FIRST_SEED", 0);
-    let seeds = first..first + scale("RUMORMILL_SEEDS", seeds);
-    let runs = seeds.flat_map(|seed| Strategy::ALL.map(|strategy| (seed, strategy)));
+    first..first + scale("RUMORMILL_SEEDS", count)
+}
+
+/// Runs each seed with each strategy.
+pub(super) fn run_seeds(count: u64, run: fn(u64, Strategy)) {
+    let runs = seeds(count).flat_map(|seed| Strategy::ALL.map(|strategy| (seed, strategy)));
     let failed: Vec<_> =
         runs.filter(|(seed, strategy)| std::panic::catch_unwind(|| run(*seed, *strategy)).is_err()).collect();
     assert!(failed.is_empty(), "failing seeds: {failed:?}");

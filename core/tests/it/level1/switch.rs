@@ -1,4 +1,4 @@
-//! The switch from level 0 to level 1.
+//! The switch to a higher feature level.
 
 use super::*;
 
@@ -25,16 +25,39 @@ fn the_cluster_switches_when_its_last_member_allows_it_and_keeps_its_data() {
         sim.run_for_ms(30_000);
         assert_eq!(levels(&sim), [0; 3]);
         assert_eq!(sim.member(0).supported_level(NodeIndex(2)), Some(0));
-        sim.options[2].feature_level = 1;
+        sim.options[2].feature_level = 1 + u8::from(is_compact);
         sim.restart(2);
         sim.delete(1, 1);
-        sim.wait_for_level_1();
+        sim.wait_for_switch();
         sim.assert_keys([0, 2, 3]);
         sim.run_for_ms(30_000);
         assert!(!sim.has(0, 3), "a key keeps the deadline that its node was counting");
         sim.fall_silent(60_000);
         sim.assert_keys([0, 2]);
         assert_eq!(sim.member(0).counter("hits"), Some(5));
+    }
+}
+
+#[test]
+fn a_cluster_goes_from_level_1_to_2_with_its_last_member_under_constant_writes() {
+    for (strategy, is_durable) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, false), (strategy, true)]) {
+        let mut options = options(strategy, 1_000);
+        (options.feature_level, options.config.durable) = (1, is_durable);
+        let mut sim = Sim::start_with(vec![options; 4], LAN, 1, true);
+        sim.wait_for_switch();
+        for key in 0..400 {
+            let at = key as usize / 100;
+            if key % 100 == 0 {
+                assert_eq!(levels(&sim), [1; 4]);
+                sim.options[at].feature_level = 2;
+                sim.restart(at);
+            }
+            sim.put((at + 3) % 4, key, None);
+            sim.run_for_ms(50);
+        }
+        assert_eq!(levels(&sim), [2; 4]);
+        sim.fall_silent(60_000);
+        sim.assert_keys(0..400);
     }
 }
 
@@ -48,23 +71,30 @@ fn a_member_that_is_down_blocks_the_switch_until_it_is_removed() {
     assert_eq!((levels(&sim), sim.member(0).supported_level(NodeIndex(2))), (vec![0; 2], None));
     sim.with(0, |watched, now| watched.node.member_mut().unwrap().expel(now, "n2")).unwrap();
     sim.run_for_ms(5_000);
-    assert_eq!(levels(&sim), [1; 2]);
+    assert_eq!(levels(&sim), [2; 2]);
     sim.restart(2);
     sim.run_for_ms(10_000);
     assert_eq!(sim.member(0).members().count(), 2, "a node that cannot switch is not readmitted");
 }
 
 #[test]
-fn a_node_limited_to_level_0_refuses_the_log_and_the_messages_of_level_1() {
-    let mut sim = Sim::three(Strategy::Rumor, 100);
+fn a_node_refuses_the_log_and_the_messages_of_a_level_that_it_does_not_allow() {
+    [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(allowed, level)| refuses(allowed, level));
+}
+
+fn refuses(allowed: u8, level: u8) {
+    let mut options = options(Strategy::Rumor, 100);
+    options.feature_level = level;
+    let mut sim = Sim::start_with(vec![options; 3], LAN, 1, false);
+    sim.wait_for_switch();
     sim.put(0, 1, None);
     sim.fall_silent(10_000);
     let (disk, mut limited) = (sim.backup(2), sim.options[2]);
-    limited.feature_level = 0;
+    limited.feature_level = allowed;
     let mut node = Node::<Heap>::with_options(limited).unwrap();
     let mut recovery = node.recover("n2", ["n0", "n1", "n2"]).unwrap();
     let read = disk.batches().try_for_each(|(number, batch)| recovery.read(number, batch));
-    assert_eq!(read, Err(RecoveryError::Version { found: 2 }));
+    assert_eq!(read, Err(RecoveryError::Version { found: u64::from(level) + 1 }));
 
     sim.options[2] = limited;
     sim.restore(2, Disk::new(2_000, 1));
@@ -82,7 +112,7 @@ fn a_copy_from_before_the_switch_follows_the_cluster_and_drops_what_was_deleted(
     let old = sim.backup(2);
     sim.options[2].feature_level = 1;
     sim.restart(2);
-    sim.wait_for_level_1();
+    sim.wait_for_switch();
     sim.delete(2, 0);
     sim.fall_silent(10_000);
     sim.restore(2, old);
@@ -102,7 +132,7 @@ fn a_lone_node_switches_with_its_first_key_unless_the_driver_holds_the_level() {
     sim.run_for_ms(10_000);
     assert_eq!(levels(&sim), [0]);
     sim.with(0, |watched, now| watched.node.member_mut().unwrap().hold_feature_level(now, false));
-    assert_eq!(levels(&sim), [1]);
+    assert_eq!(levels(&sim), [2]);
 }
 
 #[test]
@@ -111,7 +141,7 @@ fn the_longest_entry_with_its_notes_fits_into_the_shortest_message() {
         let mut options = options(strategy, 100);
         options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap());
         let mut sim = Sim::start_with(vec![options; 3], LAN, 1, is_compact);
-        sim.wait_for_level_1();
+        sim.wait_for_switch();
         sim.delete(0, 1);
         sim.fall_silent(60_000);
         let (key, value) = ("k".repeat(96), "v".repeat(84));

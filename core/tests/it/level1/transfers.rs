@@ -12,7 +12,7 @@ fn behind(strategy: Strategy, keys: i64, message_bytes: usize, is_fast: bool, li
     (options.config.durable, options.config.events) = (false, false);
     (options.config.max_message_bytes, options.fast_transfers) = (message_bytes, is_fast);
     let mut sim = Sim::start_with(vec![options; 2], LAN, 1, true);
-    sim.wait_for_level_1();
+    sim.wait_for_switch();
     sim.partition(&[0]);
     (0..keys).for_each(|key| sim.put(0, key, None));
     sim.run_for_ms(3_000);

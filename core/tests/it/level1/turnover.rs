@@ -78,7 +78,7 @@ fn instances_that_are_replaced_daily_reject_nothing_while_one_is_unreachable() {
         let mut options = options(strategy, seats + 100);
         options.config.durable = false;
         let cluster = Cluster::vacant((0..seats).map(|at| format!("n{at}")), LAN, 1);
-        let mut sim = Sim { cluster, options: vec![options; seats], is_compact: true };
+        let mut sim = Sim { cluster, options: vec![options; seats], is_compact: true, budget: None };
         sim.let_members_change();
         let absent = seats - 1;
         sim.cluster.start(absent, |seat| {
@@ -140,7 +140,7 @@ fn a_message_in_flight_does_not_undo_the_removal_of_a_node_that_has_just_joined(
     let cluster = Cluster::vacant(["seed", "newcomer"].map(String::from), crate::support::CALM, 1);
     let mut options = options(Strategy::Relay, 10);
     options.config.durable = false;
-    let mut sim = Sim { cluster, options: vec![options; 2], is_compact: true };
+    let mut sim = Sim { cluster, options: vec![options; 2], is_compact: true, budget: None };
     sim.let_members_change();
     (0..2).for_each(|at| sim.start_alone(at));
     let session = sim.member(1).session();

@@ -1,7 +1,10 @@
 //! Typed keys. This file has a small command language that the tests share.
 
+mod behind;
+mod clocks;
 mod concurrent;
 mod one_node;
+mod ordinary;
 mod renewals;
 mod schedules;
 

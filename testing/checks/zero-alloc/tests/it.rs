@@ -23,6 +23,11 @@ fn deadlines_deletions_and_check_ins_allocate_nothing_at_feature_level_1() {
 }
 
 #[test]
+fn deadlines_deletions_and_check_ins_allocate_nothing_at_feature_level_2() {
+    runs(&["--feature-level", "2"]);
+}
+
+#[test]
 fn mixed_lines_allocate_nothing_if_one_peer_is_known_in_detail() {
     runs(&["--max-known-peers", "1"]);
 }

@@ -166,11 +166,11 @@ impl<'a> Cursor<'a> {
 
     fn level(&mut self) -> Option<LevelHeader> {
         let (bits, wall_ms) = (self.varint()?, self.varint()?);
-        let probe = match ProbeKind::of(bits & 7) {
-            Some(kind) => Some(Probe { kind, id: self.small()? }),
-            None => None,
+        let probe = match bits >> 11 << 3 | bits & 7 {
+            0 => None,
+            code => Some(Probe { kind: ProbeKind::of(code)?, id: self.small()? }),
         };
-        Some(LevelHeader { level: u8::try_from(bits >> 3).ok().filter(|level| *level > 0)?, wall_ms, probe })
+        Some(LevelHeader { level: Some((bits >> 3) as u8).filter(|level| *level > 0)?, wall_ms, probe })
     }
 
     fn members(&mut self) -> Option<Holders<'a>> {

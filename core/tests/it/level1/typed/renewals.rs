@@ -11,7 +11,7 @@ fn a_node_that_was_down_does_not_expire_what_the_others_kept_renewing() {
         options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap());
         let links = Links { delay: Delay::Uniform { least_us: 10_000, most_us: 20_000 }, ..LAN };
         let mut sim = Sim::start_with(vec![options; 3], links, 1, true);
-        sim.wait_for_level_1();
+        sim.wait_for_switch();
         for user in 0..USERS {
             let login = if user % 2 == 0 { format!("set u{user} x") } else { format!("hset u{user} f x") };
             sim.send(0, &format!("{login} & expire u{user} 8000"));
@@ -53,7 +53,7 @@ fn a_rate_limiter_needs_constant_space_while_a_member_is_down() {
 #[test]
 fn a_full_node_does_not_evict_a_hash_whose_fields_it_cannot_store_yet() {
     let mut sim = Sim::start_with(vec![options(Strategy::Relay, 100), options(Strategy::Relay, 4)], LAN, 1, false);
-    sim.wait_for_level_1();
+    sim.wait_for_switch();
     sim.send(0, "set a x; set b x; set c x");
     sim.run_for_ms(100);
     sim.send(0, "hset k f x");

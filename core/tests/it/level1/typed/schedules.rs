@@ -136,7 +136,8 @@ impl Clients {
 }
 
 fn run(seed: u64, strategy: Strategy) {
-    let mut clients = Clients { run: Run::new(seed, strategy, 0), sessions: Vec::new(), hits_us: Vec::new(), total: 0 };
+    let mut clients =
+        Clients { run: Run::new(seed, strategy, 2, 0), sessions: Vec::new(), hits_us: Vec::new(), total: 0 };
     for _ in 0..10 {
         clients.run.fault();
         let pause_ms = [20, 100, 600][clients.run.rng.below(3) as usize];

@@ -1,0 +1,435 @@
+//! The inquiry finds out what has become of the entries behind this node's holes.
+//!
+//! It follows a check-in. Page by page, the node lists its holes to one confirming member after the other. A member
+//! returns the entries that are visible to it, and names the dots that it knows to be dead. Those holes close. The
+//! others close too, unless an unreachable member may store their entries.
+//!
+//! The result of the check-in, its *verdict*, takes effect only after the inquiry, because a hidden entry may be hidden
+//! only for lack of another entry of its key.
+
+use super::super::check_in::Confirmed;
+use super::super::probe::{PAGE_ENTRIES, PAGE_RANGES, RangeWriter, Target, dead_in, find_row, name};
+use super::super::resync::{ATTEMPTS_MAX, CATCH_UP_TIMEOUT_MS, POLL_MS, RETRY_INTERVAL_MS, SILENT_ATTEMPTS};
+use super::{BATCH_SIZE, Context, Engine, NEVER};
+use crate::causality::{Dot, Entry, Range, RowId};
+use crate::gossip::DotRange;
+use crate::header::ProbeKind;
+use crate::id::NodeIndex;
+use crate::output::Sink;
+use crate::replicated::{LwwMap, Product, Queue, Replica, Replicated as _};
+use crate::storage::{Buf, Limits, Scratch as _, Storage};
+use crate::time::Instant;
+use crate::wire::gossip::{Data, Form, Lists, Note, ReadChunks as _};
+use crate::wire::{Item, SEQ_MAX};
+
+/// If check-ins do not complete, for example because a member is far behind, an inquiry without a verdict starts after
+/// this many of their periods.
+const OVERDUE_PERIODS: u64 = 5;
+/// Parked holes are listed again after this time, because a reachable member may have got their entries meanwhile.
+const RELIST_INTERVAL_MS: u64 = 10_000;
+/// The interval grows by 1 ms per this many holes.
+const HOLES_PER_MS: u64 = 10;
+/// Size limit of a response, apart from its first entry.
+const RESPONSE_BYTES: usize = 256 << 10;
+
+const FIRST: Dot = Dot { row: RowId(0), seq: 0 };
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    /// The next request has to be chosen.
+    Idle,
+    Asking {
+        id: u32,
+        attempts: u8,
+        silent: u8,
+    },
+    /// Waiting for the dots that the member had when it responded, which include the successors of the dead ones.
+    CatchingUp {
+        until: Instant,
+    },
+    /// Closing the dead ranges, from this index on.
+    Closing {
+        next: usize,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    /// `None` if the holes that no member knows have to stay open.
+    verdict: Option<Confirmed>,
+    /// The member that is being asked. It has answered for the holes of the page up to `cursor`.
+    member: NodeIndex,
+    cursor: Dot,
+    phase: Phase,
+}
+
+#[derive(Clone)]
+pub(in super::super) struct Inquiry<S: Storage> {
+    run: Option<Run>,
+    /// The ranges of the holes in [`Queue::Page`], in order.
+    page: S::PerKey<Range>,
+    dead: S::PerKey<Range>,
+    target: Target<S>,
+    completed: u64,
+    /// When an inquiry starts even without a verdict.
+    overdue_at: Instant,
+    relist_at: Instant,
+    wake_at: Instant,
+}
+
+impl<S: Storage> Inquiry<S> {
+    pub(in super::super) fn new(limits: &Limits) -> Self {
+        Self {
+            run: None,
+            page: S::PerKey::with_limit(PAGE_RANGES),
+            dead: S::PerKey::with_limit(PAGE_RANGES),
+            target: Target::new(limits),
+            completed: 0,
+            overdue_at: NEVER,
+            relist_at: Instant::ZERO,
+            wake_at: NEVER,
+        }
+    }
+
+    pub(in super::super) fn is_running(&self) -> bool {
+        self.run.is_some()
+    }
+
+    pub(in super::super) fn wake_at(&self) -> Instant {
+        if self.is_running() { self.wake_at } else { self.overdue_at }
+    }
+
+    /// Drops the verdict, because the members or their reachability have changed.
+    pub(in super::super) fn revoke(&mut self) {
+        self.run.iter_mut().for_each(|run| run.verdict = None);
+    }
+
+    /// The number of the first inquiry that will list all holes that are open now.
+    pub(in super::super) fn next_number(&self) -> u64 {
+        self.completed + 1 + u64::from(self.is_running())
+    }
+
+    pub(in super::super) fn has_completed(&self, number: u64) -> bool {
+        self.completed >= number
+    }
+
+    pub(in super::super) fn note_heard(&mut self, from: NodeIndex) {
+        if let Some(Run { phase: Phase::Asking { silent, .. }, .. }) = self.run.as_mut().filter(|it| it.member == from)
+        {
+            *silent = 0;
+        }
+    }
+
+    fn asking(&self, id: u32) -> Option<Run> {
+        self.run.filter(|run| matches!(run.phase, Phase::Asking { id: open, .. } if open == id))
+    }
+
+    /// The holes of the page after `cursor`.
+    fn remaining<'s>(&'s self, map: &'s LwwMap<S>, cursor: Dot) -> impl Iterator<Item = Range> {
+        let start = self.page.partition_point(|range| (range.row.0, range.last) <= (cursor.row.0, cursor.seq));
+        let clip = move |range: &Range| match range.row == cursor.row {
+            true => Range { after: range.after.max(cursor.seq), ..*range },
+            false => *range,
+        };
+        let holes = move |range| map.holes().into_iter().flat_map(move |holes| holes.within(range));
+        self.page.iter().skip(start).map(clip).flat_map(holes).map(|(hole, _)| hole)
+    }
+}
+
+impl<S: Product> Context<'_, S> {
+    /// Starts an inquiry with the members that have confirmed. Returns false if there are no holes to list.
+    pub(in super::super) fn start_inquiry(&mut self, verdict: Option<Confirmed>) -> bool {
+        let (count, _) = self.replica.store.map.hole_counts();
+        if verdict.is_some_and(|verdict| verdict.by_all) || self.state.inquiry.relist_at <= self.now {
+            self.state.inquiry.relist_at = self.now.plus_ms(RELIST_INTERVAL_MS + count / HOLES_PER_MS);
+            self.move_holes(Queue::Parked, Queue::Listed);
+        }
+        self.distrust_skips();
+        self.move_holes(Queue::Open, Queue::Listed);
+        if !self.has_holes_in(&[Queue::Listed]) {
+            return false;
+        }
+        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.is_asked = peer.attendance.has_confirmed);
+        let inquiry = &mut self.state.inquiry;
+        inquiry.page.clear();
+        inquiry.run = Some(Run { verdict, member: NodeIndex(0), cursor: FIRST, phase: Phase::Idle });
+        (inquiry.wake_at, inquiry.overdue_at) = (self.now, NEVER);
+        true
+    }
+
+    pub(in super::super) fn advance_inquiry(&mut self) {
+        if let Some(run) = self.state.inquiry.run {
+            if self.state.inquiry.wake_at <= self.now {
+                self.state.inquiry.wake_at = self.now;
+                self.state.inquiry.run = self.step(run);
+            }
+        } else if !self.has_holes_in(&[Queue::Open, Queue::Skipped]) {
+            self.state.inquiry.overdue_at = NEVER;
+        } else if self.state.inquiry.overdue_at == NEVER {
+            self.state.inquiry.overdue_at = self.now.plus_ms(OVERDUE_PERIODS * self.period_ms());
+        } else if self.state.inquiry.overdue_at <= self.now {
+            self.state.inquiry.overdue_at = self.now.plus_ms(self.period_ms());
+            if self.state.peers.all().iter().any(|peer| peer.attendance.has_confirmed) {
+                self.start_inquiry(None);
+            }
+        }
+    }
+
+    /// Takes the next step of an inquiry whose timer has fired. Returns `None` when it is over.
+    fn step(&mut self, run: Run) -> Option<Run> {
+        let inquiry = &mut self.state.inquiry;
+        let phase = match run.phase {
+            Phase::Idle => return self.choose_request(run),
+            Phase::Asking { attempts, silent, .. } if silent >= SILENT_ATTEMPTS || attempts >= ATTEMPTS_MAX => {
+                self.state.peers.get_mut(run.member).into_iter().for_each(|peer| peer.is_asked = false);
+                return Some(Run { verdict: None, phase: Phase::Idle, ..run });
+            }
+            Phase::Asking { id, attempts, silent } => self.ask_about_holes(run.member, id, attempts, silent),
+            Phase::CatchingUp { .. } if inquiry.target.is_reached(&self.replica.causality.rows) => {
+                Phase::Closing { next: 0 }
+            }
+            Phase::CatchingUp { until } if until <= self.now => Phase::Idle,
+            Phase::CatchingUp { .. } => {
+                inquiry.wake_at = self.now.plus_ms(POLL_MS);
+                run.phase
+            }
+            Phase::Closing { next } => self.close_dead_ranges(next),
+        };
+        Some(Run { phase, ..run })
+    }
+
+    fn ask_about_holes(&mut self, member: NodeIndex, id: u32, attempts: u8, silent: u8) -> Phase {
+        self.state.outbox.push(member, ProbeKind::Holes, id);
+        self.state.inquiry.wake_at = self.now.plus_ms(RETRY_INTERVAL_MS * u64::from(attempts + 1));
+        Phase::Asking { id, attempts: attempts + 1, silent: silent + 1 }
+    }
+
+    fn close_dead_ranges(&mut self, start: usize) -> Phase {
+        for next in start..start + BATCH_SIZE {
+            let Some(range) = self.state.inquiry.dead.get(next).copied() else { return Phase::Idle };
+            if !self.close_holes(range) {
+                self.state.inquiry.wake_at = self.now.plus_ms(POLL_MS);
+                return Phase::Closing { next };
+            }
+        }
+        Phase::Closing { next: start + BATCH_SIZE }
+    }
+
+    /// Continues with the same member, the next member or the next page.
+    fn choose_request(&mut self, run: Run) -> Option<Run> {
+        let (inquiry, map) = (&self.state.inquiry, &self.replica.store.map);
+        let members = self.state.peers.all().iter().filter(|peer| peer.is_asked && peer.node >= run.member);
+        let mut requests = members.map(|peer| (peer.node, if peer.node == run.member { run.cursor } else { FIRST }));
+        if let Some((member, cursor)) = requests.find(|(_, cursor)| inquiry.remaining(map, *cursor).next().is_some()) {
+            let id = self.state.outbox.next_id(self.gossip.session());
+            return Some(Run { member, cursor, phase: self.ask_about_holes(member, id, 0, 0), ..run });
+        }
+        if self.turn_page(run.verdict) {
+            return Some(Run { member: NodeIndex(0), cursor: FIRST, ..run });
+        }
+        self.state.inquiry.completed += 1;
+        self.state.check_in.confirmed = run.verdict;
+        None
+    }
+
+    /// Settles the holes that remain of the current page, and takes the next page. Returns false if that is empty.
+    fn turn_page(&mut self, verdict: Option<Confirmed>) -> bool {
+        let (page, check_in) = (&mut self.state.inquiry.page, &self.state.check_in);
+        let (rows, holes) = (&self.replica.causality.rows, self.replica.store.map.holes_mut());
+        let Some(holes) = holes else { return false };
+        while let Some(Range { row, after, .. }) = holes.first(Queue::Page) {
+            let queue = match verdict {
+                None => Queue::Open,
+                Some(verdict) if verdict.by_all || !check_in.is_shared(Dot { row, seq: after + 1 }) => Queue::Closing,
+                Some(_) => Queue::Parked,
+            };
+            holes.move_first(Queue::Page, queue);
+        }
+        page.clear();
+        while let Some(range) = holes.first(Queue::Listed)
+            && page.push(range).is_ok()
+        {
+            // After a crash the log can have a hole without the marks of its dots. Gossip delivers those again.
+            let is_seen = rows.get(range.row).highest() > range.after;
+            holes.move_first(Queue::Listed, if is_seen { Queue::Page } else { Queue::Closing });
+        }
+        page.sort_unstable_by_key(|range| (range.row.0, range.last));
+        !page.is_empty()
+    }
+
+    /// Lists the holes of request `id`, unless it is obsolete.
+    pub(in super::super) fn write_holes<W: Sink, F: Form>(
+        &self,
+        id: u32,
+        ranges: &mut RangeWriter<'_, '_, '_, S, W, F>,
+    ) {
+        if let Some(run) = self.state.inquiry.asking(id) {
+            self.state.inquiry.remaining(&self.replica.store.map, run.cursor).all(|hole| ranges.push(hole));
+        }
+    }
+}
+
+/// What a response says about a range of dots.
+enum Fate<'a> {
+    Unknown,
+    Dead,
+    /// An entry and its remaining time in milliseconds.
+    Live(Entry<'a>, Option<u64>),
+}
+
+/// Writes the fates of ranges that ascend within each row.
+struct FateWriter<'d, 'o, 'w, 'n, S: Product, W: Sink, F: Form> {
+    data: &'d mut Data<'o, 'w, 'n, W, F>,
+    replica: &'n Replica<S>,
+    /// The last dot that was written.
+    last: Option<Dot>,
+}
+
+impl<S: Product, W: Sink, F: Form> FateWriter<'_, '_, '_, '_, S, W, F> {
+    /// Returns false if the range does not fit.
+    fn push(&mut self, Range { row, after, last }: Range, fate: &Fate<'_>) -> bool {
+        const UNKNOWN: [Option<Note>; 2] = [Some(Note::Hole), None];
+        match self.last.filter(|previous| previous.row == row && previous.seq <= after) {
+            Some(previous) if previous.seq == after => {}
+            Some(previous) if self.data.annotated(UNKNOWN, after - previous.seq, None) => {}
+            Some(_) => return false,
+            None => {
+                self.data.end();
+                self.data.begin(name(&self.replica.causality, row), after);
+            }
+        }
+        self.last = Some(Dot { row, seq: last });
+        match fate {
+            Fate::Unknown => self.data.annotated(UNKNOWN, last - after, None),
+            Fate::Dead => self.data.skip(last - after),
+            Fate::Live(entry, ms) => self.data.annotated([None, ms.map(Note::Remaining)], 0, Some(entry)),
+        }
+    }
+}
+
+/// Writes the response to a list of holes. Its last dot tells the requester where to continue.
+///
+/// An entry counts as live unless it was hidden before `durable_us`, because a renewal may be waiting for the disk. If
+/// `may_be_stale` is set, this node may have missed a deletion, and the response ends before the first live entry.
+pub(in super::super) fn write_fates<'n, S: Product, W: Sink, F: Form>(
+    data: &mut Data<'_, '_, 'n, W, F>,
+    replica: &'n Replica<S>,
+    holes: &[Range],
+    durable_us: u64,
+    may_be_stale: bool,
+) {
+    data.bound(RESPONSE_BYTES);
+    let (map, mut writer, mut budget) = (&replica.store.map, FateWriter { data, replica, last: None }, PAGE_ENTRIES);
+    for hole in holes {
+        let mut rest = *hole;
+        // Each iteration passes one stored entry.
+        loop {
+            let stored = map.seek(rest.row, rest.after).filter(|at| map.seq(*at) <= rest.last);
+            let gap = Range { last: stored.map_or(rest.last, |at| map.seq(at) - 1), ..rest };
+            if !dead_in(replica, gap, &mut { usize::MAX }, |dead| writer.push(dead, &Fate::Dead)) {
+                return;
+            }
+            let Some(at) = stored else { break };
+            let dot = Range::of(Dot { row: rest.row, seq: map.seq(at) });
+            budget -= 1;
+            if map.was_visible_since(at.slot, durable_us) {
+                let entry = map.entry(at, &replica.causality);
+                if may_be_stale || !writer.push(dot, &Fate::Live(entry, map.remaining_ms_of(&entry))) || budget == 0 {
+                    return;
+                }
+            } else if budget == 0 {
+                writer.push(dot, &Fate::Unknown);
+                return;
+            }
+            rest.after = dot.last;
+        }
+    }
+    let end = holes.last().map(|hole| Dot { row: hole.row, seq: hole.last });
+    if let Some(end) = end.filter(|end| writer.last != Some(*end)) {
+        writer.push(Range::of(end), &Fate::Unknown);
+    }
+}
+
+impl<S: Product> Engine<S> {
+    /// Handles a member's response: stores the returned entries, and notes the dead ranges.
+    #[cold]
+    pub(in super::super) fn handle_fates<'m>(
+        &mut self,
+        from: NodeIndex,
+        id: u32,
+        lists: &impl Lists<'m>,
+        now: Instant,
+    ) {
+        let Some(inquiry) = self.level1.as_deref_mut().map(|state| &mut state.inquiry) else { return };
+        let Some((mut run, mut chunks)) = inquiry.asking(id).filter(|run| run.member == from).zip(lists.data()) else {
+            return;
+        };
+        inquiry.dead.clear();
+        let (start, mut scratch) = (run.cursor, self.scratch.lend());
+        // Bounded by the length of the message.
+        while let Some((name, mut seq)) = chunks.chunk() {
+            let Some(row) = find_row(&self.replica.causality, name) else { break };
+            let (mut remaining_ms, mut is_unknown) = (None, false);
+            while let Some(item) = chunks.item() {
+                let after = seq;
+                match item {
+                    Item::Entry(raw) => match Note::of(&raw) {
+                        Some(Note::Remaining(ms)) => remaining_ms = Some(ms),
+                        Some(Note::Hole) => is_unknown = true,
+                        Some(Note::Horizon(_)) => {}
+                        None => {
+                            seq = (seq + 1).min(SEQ_MAX);
+                            let (dot, ms) = (Dot { row, seq }, remaining_ms.take());
+                            let entry = raw.resolve(scratch.as_mut());
+                            let is_stored = entry.is_some_and(|entry| self.fill_hole(dot, &entry, ms, now));
+                            // Entries that were hidden for lack of this one may be visible again.
+                            let verdict = run.verdict.map(|verdict| Confirmed { frees_hidden: false, ..verdict });
+                            run.verdict = verdict.filter(|_| is_stored);
+                        }
+                    },
+                    Item::Skip(count) => {
+                        seq = (seq + count).min(SEQ_MAX);
+                        let is_dead = !core::mem::take(&mut is_unknown) && after < seq;
+                        if let Some(state) = self.level1.as_deref_mut().filter(|_| is_dead) {
+                            // A range that does not fit is treated like one that the member does not know.
+                            let _ = state.inquiry.dead.push(Range { row, after, last: seq });
+                        }
+                    }
+                    Item::Int(_) => {}
+                }
+            }
+            run.cursor = core::cmp::max_by_key(run.cursor, Dot { row, seq }, |dot| (dot.row.0, dot.seq));
+        }
+        self.scratch.give_back(scratch);
+        let Some(inquiry) = self.level1.as_deref_mut().map(|state| &mut state.inquiry) else { return };
+        if run.cursor != start {
+            inquiry.target.clear();
+            let has_dead = !inquiry.dead.is_empty() && inquiry.target.extend(&self.replica.causality, lists);
+            run.phase =
+                if has_dead { Phase::CatchingUp { until: now.plus_ms(CATCH_UP_TIMEOUT_MS) } } else { Phase::Idle };
+            inquiry.wake_at = now;
+        }
+        inquiry.run = Some(run);
+    }
+
+    /// Stores a returned entry under its old dot. Returns false if its hole remains.
+    fn fill_hole(&mut self, dot: Dot, entry: &Entry<'_>, remaining_ms: Option<u64>, now: Instant) -> bool {
+        if self.replica.store.map.first_hole(Range::of(dot)).is_none() {
+            return true;
+        }
+        if !LwwMap::<S>::owns(entry.tag) || self.evicting(now, |engine| engine.replica.merge_again(dot, entry)).is_err()
+        {
+            return false;
+        }
+        self.replica.store.map.set_remaining(&self.replica.causality, dot, remaining_ms);
+        self.mark_unsaved(DotRange::dot(dot, None), now);
+        if let Some(cx) = self.context(now) {
+            cx.events.into_iter().for_each(|events| events.push_applied(dot));
+            cx.state.stats.restored += 1;
+            cx.gossip.state_changed(now);
+            // The member may have missed a deletion of the entry.
+            cx.state.resync.owe_anybody(now);
+        }
+        true
+    }
+}

@@ -1,0 +1,135 @@
+//! Feature level 2: a dot that a node drops without confirmation is not dead. `docs/deletion.md` has the rules.
+//!
+//! Such a dot is a *hole*. A node never reports a hole as dead, and asks the members whether it is.
+//!
+//! | addition | where |
+//! |---|---|
+//! | evictions and skips open holes | this module, `replicated/map/holes.rs` |
+//! | the inquiry, with the probes `Holes` and `Fates` | `inquiry` |
+//! | unreachable members get no entries, and a confirmation lists them | `outages` |
+//! | `Note::Hole` in a chunk | `engine/send.rs`, `engine/merge.rs` |
+//! | record version 3 | `journal/holes.rs` |
+
+mod inquiry;
+mod outages;
+
+use super::{BATCH_SIZE, Context, Engine, NEVER};
+use crate::causality::{Range, Row};
+use crate::id::NodeIndex;
+use crate::journal::holes::closing;
+use crate::replicated::{Product, Queue};
+use crate::storage::{Buf, Limits, Storage};
+use crate::time::Instant;
+pub(super) use inquiry::{Inquiry, write_fates};
+
+/// The skips of the message that is being read. They become holes if the message leaves this node behind its sender.
+#[derive(Clone)]
+pub(super) struct Skips<S: Storage>(S::PerKey<Range>);
+
+impl<S: Storage> Skips<S> {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self(S::PerKey::with_limit(limits.keys))
+    }
+}
+
+impl<S: Product> Context<'_, S> {
+    pub(super) fn has_holes_in(&self, queues: &[Queue]) -> bool {
+        self.replica.store.map.holes().is_some_and(|holes| holes.has_any(queues))
+    }
+
+    pub(super) fn move_holes(&mut self, from: Queue, to: Queue) {
+        if let Some(holes) = self.replica.store.map.holes_mut() {
+            holes.move_all(from, to);
+        }
+    }
+
+    /// Closes the holes in a range. Returns false if the next log batch has no space to record that.
+    fn close_holes(&mut self, range: Range) -> bool {
+        if let Some(journal) = &mut self.journal {
+            if !journal.forgets(&closing(&self.replica.causality, range)) {
+                return false;
+            }
+            journal.touched(range.row, u64::MAX, self.now);
+        }
+        self.replica.store.map.holes_mut().into_iter().for_each(|holes| holes.close(range));
+        true
+    }
+
+    /// Closes a batch of the holes that are known to be dead.
+    pub(super) fn close_dead_holes(&mut self) {
+        if !self.gossip.has_peers() {
+            for queue in [Queue::Skipped, Queue::Open, Queue::Parked] {
+                self.move_holes(queue, Queue::Closing);
+            }
+        }
+        for _ in 0..BATCH_SIZE {
+            let first = self.replica.store.map.holes().and_then(|holes| holes.first(Queue::Closing));
+            if !first.is_some_and(|range| self.close_holes(range)) {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn next_closing(&self) -> Instant {
+        let is_alone = !self.gossip.has_peers() && self.replica.store.map.holes().is_some();
+        if (is_alone || self.has_holes_in(&[Queue::Closing])) && !self.is_log_full() { self.now } else { NEVER }
+    }
+
+    /// Leaves the skipped holes to an inquiry, because catching up with their senders may not bring the successors.
+    pub(super) fn distrust_skips(&mut self) {
+        if self.has_holes_in(&[Queue::Skipped]) {
+            self.move_holes(Queue::Skipped, Queue::Open);
+            self.state.peers.all_mut().iter_mut().for_each(|peer| peer.has_skipped = false);
+        }
+    }
+}
+
+impl<S: Product> Engine<S> {
+    /// Records the dots that a skip has just marked. `before` is their row before the skip, and `is_hole` tells whether
+    /// they are holes of the sender.
+    pub(in crate::engine) fn note_skip(&mut self, before: &Row, skip: Range, is_hole: bool, now: Instant) {
+        let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.is_level_2()) else { return };
+        let last = skip.last.min(cx.replica.causality.rows.get(skip.row).highest());
+        let mut after = skip.after.max(before.frontier);
+        // Dots beyond the frontier that were marked earlier are not part of the skip.
+        for marked in before.beyond().filter(|seq| *seq > skip.after && *seq <= last).chain([last + 1]) {
+            let new = Range { after, last: marked - 1, ..skip };
+            match cx.replica.store.map.holes_mut().filter(|_| new.after < new.last) {
+                Some(holes) if is_hole => holes.open(new, None, Queue::Open),
+                // The table of holes could not take more either.
+                Some(_) => drop(cx.state.skips.0.push(new)),
+                None => {}
+            }
+            after = marked;
+        }
+        if is_hole {
+            // The hole may be the successor of an earlier skip.
+            cx.distrust_skips();
+        }
+    }
+
+    /// Called when a message shows that this node has all dots of its sender, and so the successors of its skips.
+    #[inline]
+    pub(in crate::engine) fn trust_skips(&mut self, from: NodeIndex, now: Instant) {
+        let Some(mut cx) = self.context(now) else { return };
+        cx.state.skips.0.clear();
+        if cx.state.peers.get_mut(from).is_some_and(|peer| core::mem::take(&mut peer.has_skipped))
+            && cx.state.peers.all().iter().all(|peer| !peer.has_skipped)
+        {
+            cx.move_holes(Queue::Skipped, Queue::Closing);
+        }
+    }
+
+    /// Opens holes for the skips of a message that [`Engine::trust_skips`] has not accepted.
+    #[inline]
+    pub(in crate::engine) fn end_skips(&mut self, from: NodeIndex, now: Instant) {
+        let Some(cx) = self.context(now).filter(|cx| !cx.state.skips.0.is_empty()) else { return };
+        let sender = cx.state.peers.get_mut(from);
+        let queue = if sender.is_some() { Queue::Skipped } else { Queue::Open };
+        sender.into_iter().for_each(|peer| peer.has_skipped = true);
+        if let Some(holes) = cx.replica.store.map.holes_mut() {
+            cx.state.skips.0.iter().for_each(|skip| holes.open(*skip, None, queue));
+        }
+        cx.state.skips.0.clear();
+    }
+}

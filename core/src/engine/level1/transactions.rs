@@ -1,0 +1,67 @@
+//! Remembers which of this node's recent changes belong to one transaction, so that a message does not end between
+//! them. Peers then have all of a transaction or none of it, even if this node is lost.
+
+use super::Engine;
+use crate::causality::{Dot, RowId};
+use crate::replicated::Product;
+use crate::storage::{Buf, Storage};
+
+/// How many of the latest changes are remembered.
+const WINDOW: u64 = 1 << 20;
+
+/// One bit per change of this node, set if it continues the transaction of the previous change.
+#[derive(Clone)]
+pub(in crate::engine) struct Transactions<S: Storage> {
+    bits: S::PerKey<u64>,
+    /// The last change whose bit was written.
+    last: Dot,
+}
+
+impl<S: Storage> Transactions<S> {
+    pub(super) fn new() -> Self {
+        Self { bits: S::PerKey::with_limit((WINDOW / 64) as usize), last: Dot { row: RowId(0), seq: 0 } }
+    }
+
+    /// Records that the changes after `after` up to `last` are one transaction. Amortized O(1) per change.
+    fn record(&mut self, after: u64, last: Dot) {
+        if last.row != self.last.row {
+            self.bits.clear();
+            self.last.seq = 0;
+        }
+        for seq in self.last.seq.min(after).max(last.seq.saturating_sub(WINDOW)) + 1..=last.seq {
+            if let Some(word) = self.bits.grown_to((seq % WINDOW / 64) as usize, 0) {
+                *word = *word & !(1 << (seq % 64)) | u64::from(seq > after + 1) << (seq % 64);
+            }
+        }
+        self.last = last;
+    }
+
+    fn continues(&self, row: RowId, seq: u64) -> bool {
+        row == self.last.row
+            && self.last.seq.checked_sub(seq).is_some_and(|age| age < WINDOW)
+            && self.bits.get((seq % WINDOW / 64) as usize).is_some_and(|word| word >> (seq % 64) & 1 == 1)
+    }
+
+    /// The last change of the transaction that includes `dot`, but at most `max` changes later.
+    pub(in crate::engine) fn end_of(&self, dot: Dot, max: usize) -> u64 {
+        dot.seq + (dot.seq + 1..).take(max).take_while(|seq| self.continues(dot.row, *seq)).count() as u64
+    }
+}
+
+impl<S: Product> Engine<S> {
+    #[inline]
+    pub(in crate::engine) fn transactions(&self) -> Option<&Transactions<S>> {
+        self.level1.as_deref().map(|state| &state.transactions)
+    }
+
+    /// Records that the changes made since [`Replica::last_seq`](crate::replicated::Replica::last_seq) was `after` are
+    /// one transaction.
+    #[inline]
+    pub(crate) fn end_transaction(&mut self, after: u64) {
+        if let Some(state) = self.level1.as_deref_mut()
+            && let Some(row) = self.replica.own_row().filter(|_| self.replica.last_seq() > after + 1)
+        {
+            state.transactions.record(after, Dot { row, seq: self.replica.last_seq() });
+        }
+    }
+}

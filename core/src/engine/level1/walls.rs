@@ -1,0 +1,105 @@
+//! The wall clocks of the members. Their median is the cluster's time, which one wrong clock does not affect.
+
+use super::Context;
+use crate::id::NodeIndex;
+use crate::replicated::Product;
+use crate::storage::{Buf, Limits, Storage};
+use crate::time::Instant;
+
+/// Two clocks agree if they differ by at most this.
+pub(super) const CLOCK_TOLERANCE_US: u64 = 1_000_000;
+/// A peer's offset is updated when it has changed by more than this.
+const JITTER_US: u64 = 250_000;
+/// A message is stale if it was sent more than this long before the end of a suspension.
+const STALE_MS: u64 = 500;
+/// The time between two requests for the members' clocks.
+const ASK_INTERVAL_MS: u64 = 5_000;
+
+/// The *offset* of a wall clock is its distance from this node's monotonic clock, in microseconds.
+fn offset_us(wall_us: u64, at: Instant) -> i64 {
+    wall_us.wrapping_sub(at.as_micros()).cast_signed()
+}
+
+pub(super) fn wall_at(offset_us: i64, at: Instant) -> u64 {
+    at.as_micros().saturating_add_signed(offset_us)
+}
+
+#[derive(Clone)]
+pub(super) struct Walls<S: Storage> {
+    /// The offsets of the peers that have reported a wall clock, in order.
+    offsets: S::Changing<i64>,
+    /// Whether this node's clock was far ahead of a peer's at the last input.
+    is_ahead: bool,
+    ask_at: Instant,
+}
+
+impl<S: Storage> Walls<S> {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self { offsets: S::Changing::with_limit(limits.nodes), is_ahead: false, ask_at: Instant::ZERO }
+    }
+
+    pub(super) fn offsets(&self) -> &[i64] {
+        &self.offsets
+    }
+
+    /// The median of this node's wall clock and those of its peers, or the later of the middle two. It is this node's
+    /// clock if that agrees with the median.
+    pub(super) fn median_us(&self, wall_us: Option<u64>, at: Instant) -> Option<u64> {
+        let peer = |index: usize| self.offsets.get(index).map(|offset| wall_at(*offset, at));
+        let Some(own_us) = wall_us else { return peer(self.offsets.len() / 2) };
+        let middle = self.offsets.len().div_ceil(2);
+        let median_us =
+            own_us.min(peer(middle).unwrap_or(u64::MAX)).max(middle.checked_sub(1).and_then(peer).unwrap_or(0));
+        Some(if median_us.abs_diff(own_us) > CLOCK_TOLERANCE_US { median_us } else { own_us })
+    }
+}
+
+impl<S: Product> Context<'_, S> {
+    /// O(peers · log peers).
+    pub(super) fn sort_walls(&mut self) {
+        let offsets = &mut self.state.walls.offsets;
+        offsets.clear();
+        // Cannot fail: the table has capacity for every node.
+        self.state.peers.all().iter().filter_map(|peer| peer.wall_offset_us).for_each(|it| _ = offsets.push(it));
+        offsets.sort_unstable();
+    }
+
+    /// Whether a message has waited while this node was suspended. The remaining times in it are then too long.
+    pub(super) fn is_stale(&self, from: NodeIndex, wall_ms: u64) -> bool {
+        let Some(since_ms) = self.state.uptime.since_suspension_ms(self.now) else { return false };
+        let expected_us = self.state.peers.get(from).and_then(|peer| Some(wall_at(peer.wall_offset_us?, self.now)));
+        wall_ms > 0 && expected_us.is_some_and(|us| (us / 1_000).saturating_sub(wall_ms) > since_ms + STALE_MS)
+    }
+
+    /// Records a peer's wall clock; `wall_ms` is 0 if it has none.
+    pub(super) fn note_wall_clock(&mut self, from: NodeIndex, wall_ms: u64) {
+        let new = (wall_ms > 0).then(|| offset_us(wall_ms.saturating_mul(1_000), self.now));
+        let Some(old) = self.state.peers.get_mut(from).map(|peer| &mut peer.wall_offset_us) else { return };
+        if old.zip(new).map_or(*old != new, |(old, new)| old.abs_diff(new) > JITTER_US) {
+            *old = new;
+            self.sort_walls();
+        }
+    }
+
+    /// Takes timestamps from the cluster's time while this node's clock is so far ahead of it that the peers' clocks
+    /// would not follow. Otherwise this node's writes would raise the floor, and with it all later timestamps.
+    #[inline]
+    pub(super) fn correct_wall_clock(&mut self, wall_us: u64, max_ahead_us: u64) {
+        let walls = &mut self.state.walls;
+        let is_far_ahead_of = |other_us: u64| wall_us.saturating_sub(other_us) > max_ahead_us.max(CLOCK_TOLERANCE_US);
+        let is_ahead = walls.offsets.first().is_some_and(|earliest| is_far_ahead_of(wall_at(*earliest, self.now)));
+        let was_ahead = core::mem::replace(&mut walls.is_ahead, is_ahead);
+        if !is_ahead {
+            return;
+        }
+        // A node may rarely hear any member but its relay, so it has to ask for a current second opinion.
+        let lacks_opinion = walls.offsets.len() < self.state.peers.all().len().min(2);
+        if (!was_ahead || lacks_opinion) && walls.ask_at <= self.now {
+            walls.ask_at = self.now.plus_ms(ASK_INTERVAL_MS);
+            self.gossip.ask_all();
+        }
+        if let Some(median_us) = walls.median_us(Some(wall_us), self.now).filter(|it| is_far_ahead_of(*it)) {
+            self.replica.causality.clock.set_wall(Some(median_us));
+        }
+    }
+}

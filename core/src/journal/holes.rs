@@ -1,0 +1,55 @@
+//! The entries with which a record of purged entries opens and closes holes, from record version 3 on.
+
+use super::record::{Entries, NUMBER_MAX};
+use crate::causality::{Arg, Causality, Entry, Range, Tag};
+use crate::replicated::{Anchor, Product, Queue, Replica};
+use crate::storage::Storage;
+
+/// Precedes the `OPEN` of an evicted root or head.
+const ANCHOR: Tag = Tag(b'a');
+const OPEN: Tag = Tag(b'h');
+const CLOSE: Tag = Tag(b'c');
+
+fn range_entry<S: Storage>(tag: Tag, causality: &Causality<S>, range: Range) -> Entry<'_> {
+    let (node, incarnation) = causality.name(range.row);
+    Entry::three(tag, [Arg::Row { node, incarnation }, Arg::unsigned(range.after), Arg::unsigned(range.last)])
+}
+
+/// The entries that open a hole.
+pub(crate) fn opening<S: Storage>(
+    causality: &Causality<S>,
+    range: Range,
+    anchor: Option<Anchor>,
+) -> impl Iterator<Item = Entry<'_>> {
+    let anchor = anchor.map(|anchor| Entry::two(ANCHOR, [Arg::Big(anchor.key), Arg::unsigned(anchor.stamp_us)]));
+    anchor.into_iter().chain([range_entry(OPEN, causality, range)])
+}
+
+/// The entry that closes the holes in a range.
+pub(crate) fn closing<S: Storage>(causality: &Causality<S>, range: Range) -> Entry<'_> {
+    range_entry(CLOSE, causality, range)
+}
+
+fn range_of<S: Storage>(causality: &mut Causality<S>, entry: &Entry<'_>) -> Option<Range> {
+    let [Arg::Row { node, incarnation }, after, last] = *entry.args() else { return None };
+    let (after, last) = (after.as_unsigned()?, last.as_unsigned()?);
+    let row = causality.rows.find_or_add(causality.members.find(node)?, incarnation, node).ok()?;
+    Some(Range { row, after, last }).filter(|_| after < last && last <= NUMBER_MAX)
+}
+
+/// Replays a record of purged entries in order. All holes are open afterwards, whatever their queue was.
+pub(crate) fn replay<S: Product>(Replica { causality, store, .. }: &mut Replica<S>, entries: Entries<'_>) {
+    let mut anchor = None;
+    for (_, entry) in entries {
+        match (store.map.holes_mut(), entry.tag, entry.args()) {
+            (Some(_), ANCHOR, [key, stamp]) => {
+                anchor = key.as_unsigned().zip(stamp.as_unsigned()).map(|(key, stamp_us)| Anchor { key, stamp_us });
+            }
+            (Some(holes), OPEN, _) => {
+                range_of(causality, &entry).into_iter().for_each(|range| holes.open(range, anchor.take(), Queue::Open));
+            }
+            (Some(holes), CLOSE, _) => range_of(causality, &entry).into_iter().for_each(|range| holes.close(range)),
+            _ => store.map.forget_again(causality, &entry),
+        }
+    }
+}

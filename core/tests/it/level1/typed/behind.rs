@@ -1,0 +1,200 @@
+//! Feature level 2: a node that is behind does not harm the others.
+
+use super::*;
+
+const USERS: usize = 40;
+
+fn log_in(sim: &mut Sim, at: usize, ttl_ms: u64) {
+    for user in 0..USERS {
+        let login = if user % 2 == 0 { format!("set u{user} x") } else { format!("hset u{user} f x") };
+        sim.send(at, &format!("{login} & expire u{user} {ttl_ms}"));
+    }
+}
+
+fn for_each_user(sim: &mut Sim, at: usize, command: &str) {
+    (0..USERS).for_each(|user| drop(sim.send(at, &command.replace("USER", &format!("u{user}")))));
+    sim.run_for_ms(100);
+}
+
+fn fill(sim: &mut Sim, at: usize, count: usize, command: &str) {
+    for page in 0..count {
+        sim.send(at, &command.replace("PAGE", &format!("p{page}")));
+        sim.run_for_ms(3);
+    }
+}
+
+fn sessions(sim: &Sim, at: usize) -> usize {
+    (0..USERS).filter(|user| sim.show(at, &format!("u{user}")) != "-").count()
+}
+
+fn holes(sim: &Sim, at: usize) -> u64 {
+    sim.member(at).deletion_stats().holes
+}
+
+/// The last node is down. It stores sessions that have expired there, and has no space for the others' new keys.
+fn after_maintenance(strategy: Strategy, nodes: usize) -> Sim {
+    let mut options = options(strategy, 300);
+    options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap()) + 500;
+    let links = Links { delay: Delay::Uniform { least_us: 5_000, most_us: 10_000 }, ..LAN };
+    let mut sim = Sim::start_with(vec![options; nodes], links, 1, true);
+    sim.wait_for_switch();
+    log_in(&mut sim, 0, 5_000);
+    fill(&mut sim, 0, 190, "set old-PAGE x 5000");
+    sim.run_for_ms(2_000);
+    sim.crash(nodes - 1);
+    sim.run_for_ms(500);
+    for_each_user(&mut sim, 0, "expire USER 1000000");
+    sim.run_for_ms(10_000);
+    fill(&mut sim, 0, 190, "set PAGE x");
+    for_each_user(&mut sim, 0, "expire USER 1000000");
+    sim
+}
+
+#[test]
+fn a_returning_node_is_ready_only_when_it_has_got_back_the_sessions_that_it_evicted() {
+    for (strategy, nodes) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 3), (strategy, 5)]) {
+        let (mut sim, last) = (after_maintenance(strategy, nodes), nodes - 1);
+        sim.restart(last);
+        sim.run_until_true(30_000, "it is ready", |sim| (0..last).any(|peer| sim.is_ready(last, peer)));
+        assert_eq!(sessions(&sim, last), USERS, "{strategy:?}: {}", sim.summary());
+        assert!(sim.member(last).deletion_stats().restored > 0, "the store was not full");
+        sim.run_for_ms(60_000);
+        assert!((0..nodes).all(|at| (sessions(&sim, at), holes(&sim, at)) == (USERS, 0)), "{}", sim.summary());
+    }
+}
+
+#[test]
+fn sessions_survive_a_kill_at_any_moment_of_the_catch_up() {
+    for (after_ms, checkpoints) in (100..1_700).step_by(200).flat_map(|ms| [(ms, false), (ms + 100, true)]) {
+        let mut sim = after_maintenance(Strategy::Relay, 3);
+        sim.restart(2);
+        sim.run_for_ms(after_ms);
+        if checkpoints {
+            sim.with(2, |watched, _| watched.node.member_mut().unwrap().compact_log());
+            sim.run_for_ms(20);
+        }
+        sim.restart(2);
+        sim.run_for_ms(60_000);
+        assert!((0..3).all(|at| sessions(&sim, at) == USERS), "{after_ms} ms: {}", sim.summary());
+    }
+}
+
+#[test]
+fn a_logout_on_a_node_that_has_evicted_the_session_outlasts_its_tombstone_and_a_restart() {
+    for logs_out in [false, true] {
+        let mut sim = Sim::three(Strategy::Relay, 200);
+        log_in(&mut sim, 0, 3_000);
+        sim.run_for_ms(1_000);
+        sim.partition(&[2]);
+        for_each_user(&mut sim, 0, "expire USER 1000000");
+        sim.run_for_ms(10_000);
+        fill(&mut sim, 2, 200, "set PAGE x 2000");
+        assert!(holes(&sim, 2) >= USERS as u64);
+        if logs_out {
+            for_each_user(&mut sim, 2, "del USER");
+        }
+        sim.run_for_ms(10_000);
+        fill(&mut sim, 2, 600, "del gone-PAGE");
+        sim.restart(2);
+        sim.heal();
+        sim.run_for_ms(20_000);
+        assert_eq!([0, 1, 2].map(|at| sessions(&sim, at)), [if logs_out { 0 } else { USERS }; 3]);
+    }
+}
+
+#[test]
+fn a_renewal_survives_on_a_node_that_got_the_session_through_a_third_one() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 1_000);
+        [(0, 2), (2, 0)].into_iter().for_each(|(from, to)| sim.cuts_mut().add(from, to));
+        for _ in 0..10 {
+            sim.send(0, "set churn x 100");
+            sim.send(2, "incr busy 1");
+            sim.run_for_ms(1_000);
+        }
+        sim.send(0, "set s x 8000");
+        sim.run_until_true(7_000, "the session arrives", |sim| sim.show(2, "s") != "-");
+        sim.partition(&[2]);
+        assert_eq!(sim.send(2, "expire s 1000000"), "true");
+        sim.run_for_ms(30_000);
+        sim.heal();
+        sim.run_for_ms(60_000);
+        sim.assert_shown("s", "x expires", "");
+    }
+}
+
+#[test]
+fn a_value_survives_if_its_successor_is_lost_while_another_node_catches_up() {
+    let mut options = options(Strategy::Relay, 1_000);
+    options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap());
+    let mut sim = Sim::start_with(vec![options; 3], LAN, 1, true);
+    sim.wait_for_switch();
+    sim.crash(2);
+    sim.send(0, "set name ada; set brief x 50");
+    sim.run_for_ms(10_000);
+    sim.send(0, "set later x 50");
+    sim.run_for_ms(15_000);
+    sim.crash(1);
+    fill(&mut sim, 0, 500, "set PAGE x");
+    sim.send(0, "set name bob; del floor");
+    sim.run_for_ms(100);
+    sim.restart(2);
+    while sim.show(2, "p0") == "-" {
+        sim.step(u64::MAX);
+    }
+    sim.crash(0);
+    sim.run_for_ms(1_000);
+    assert_eq!((sim.show(2, "name").as_str(), holes(&sim, 2) > 0), ("-", true));
+    (1..3).for_each(|at| sim.restart(at));
+    sim.run_for_ms(60_000);
+    assert_eq!([1, 2].map(|at| sim.show(at, "name")), ["ada"; 2]);
+}
+
+#[test]
+fn holes_do_not_accumulate_while_a_member_is_down() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 400);
+        fill(&mut sim, 0, 380, "set flag-PAGE x");
+        sim.crash(2);
+        let mut peaks = [0; 2];
+        for page in 0..3_000 {
+            sim.send(page % 2, &format!("set p{page} x 100"));
+            sim.run_for_ms(40);
+            peaks[page / 1_500] = holes(&sim, 0).max(peaks[page / 1_500]);
+        }
+        assert!(peaks[0] > 0 && peaks[1] <= peaks[0] + 10 && peaks[1] < 300, "{strategy:?}: {peaks:?}");
+    }
+}
+
+#[test]
+fn a_budget_evicts_tombstones_before_expired_sessions() {
+    let mut sim = Sim::three(Strategy::Relay, 10_000);
+    let budget = StoreBudget { bytes: 100_000, headroom: 0, entry_bytes: 320, key_copies: 1, value_copies: 1 };
+    sim.budget = Some(budget);
+    sim.restart(2);
+    log_in(&mut sim, 0, 2_000);
+    sim.run_for_ms(1_000);
+    sim.partition(&[2]);
+    sim.run_for_ms(10_000);
+    fill(&mut sim, 2, 1_000, "del PAGE");
+    assert_eq!((sim.member(2).deletion_stats().evicted > 0, holes(&sim, 2)), (true, 0));
+}
+
+#[test]
+fn a_transaction_arrives_whole_if_it_fits_into_a_message() {
+    for strategy in Strategy::ALL {
+        let mut options = options(strategy, 2_000);
+        options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap()) + 1_000;
+        let mut sim = Sim::start_with(vec![options; 2], LAN, 1, true);
+        sim.wait_for_switch();
+        sim.partition(&[0]);
+        fill(&mut sim, 0, 100, &["a", "b", "c", "d", "e", "f", "g"].map(|name| format!("set PAGE{name} x")).join("&"));
+        sim.heal();
+        let mut counts = std::collections::BTreeSet::new();
+        while counts.last() != Some(&700) {
+            sim.step(u64::MAX);
+            counts.insert(sim.member(1).store().map.len());
+        }
+        assert!(counts.len() > 5 && counts.iter().all(|count| count % 7 == 0), "{strategy:?}: {counts:?}");
+    }
+}

@@ -1,0 +1,85 @@
+//! One wrong wall clock, and pauses.
+
+use super::*;
+
+fn stamp_ms(sim: &Sim, at: usize, name: &str) -> u64 {
+    sim.member(at).store().map.get(Value::Text(name)).unwrap().1 / 1_000
+}
+
+/// Node 1 writes first and more often, and node 0 later, on the two sides of a partition.
+fn assert_later_write_wins(sim: &mut Sim) {
+    sim.heal();
+    sim.partition(&[1]);
+    sim.send(1, "set config old; set config old; set config old");
+    sim.run_for_ms(500);
+    sim.send(0, "set config new");
+    sim.heal();
+    sim.run_for_ms(10_000);
+    sim.assert_shown("config", "new", "");
+}
+
+#[test]
+fn a_clock_that_is_a_day_ahead_does_not_move_the_timestamps_of_the_others() {
+    for command in ["incr other 1", "del other", "set other x 100"] {
+        let mut sim = Sim::start_with(vec![options(Strategy::Relay, 100); 5], LAN, 1, false);
+        sim.wait_for_switch();
+        sim.set_clock(4, Some(DAY_US));
+        sim.send(4, "get other");
+        sim.run_for_ms(100);
+        sim.send(4, command);
+        sim.run_for_ms(5_000);
+        assert_later_write_wins(&mut sim);
+        assert!(stamp_ms(&sim, 0, "config") <= (rumormill_sim::EPOCH_US + sim.now_us()) / 1_000, "{command}");
+    }
+}
+
+#[test]
+fn later_writes_still_win_after_a_node_that_knew_no_other_clock_has_written_a_day_ahead() {
+    for command in ["incr other 1", "del other"] {
+        let mut sim = Sim::three(Strategy::Relay, 100);
+        sim.partition(&[2]);
+        sim.set_clock(2, Some(DAY_US));
+        sim.restart(2);
+        sim.send(2, command);
+        sim.heal();
+        sim.run_for_ms(10_000);
+        assert_later_write_wins(&mut sim);
+        sim.set_clock(2, Some(0));
+        sim.run_for_ms(2 * DAY_US as u64 / 1_000);
+        sim.send(0, "set fresh x");
+        sim.run_for_ms(10);
+        assert!(stamp_ms(&sim, 0, "fresh") <= (rumormill_sim::EPOCH_US + sim.now_us()) / 1_000, "{command}");
+    }
+}
+
+#[test]
+fn a_restarting_node_counts_its_downtime_whichever_clock_is_wrong() {
+    let wrong = (0..3).flat_map(|at| [DAY_US, 20_000_000, -20_000_000, -DAY_US].map(|ahead_us| (at, ahead_us)));
+    for (skewed, ahead_us) in wrong {
+        let mut sim = Sim::three(Strategy::Relay, 100);
+        sim.set_clock(skewed, Some(ahead_us));
+        sim.send(0, "set s x 100000; del other");
+        sim.run_for_ms(3_000);
+        sim.send(2, "set saved x");
+        sim.run_for_ms(1_000);
+        sim.crash(2);
+        sim.run_for_ms(50_000);
+        sim.restart(2);
+        sim.run_for_ms(45_000);
+        assert_eq!(sim.show(2, "s"), "x expires", "n{skewed} is {ahead_us} µs ahead");
+        sim.run_for_ms(2_000);
+        assert_eq!(sim.show(2, "s"), "-", "n{skewed} is {ahead_us} µs ahead");
+    }
+}
+
+#[test]
+fn a_paused_node_cannot_renew_a_session_that_expired_or_was_written_meanwhile() {
+    let mut sim = Sim::three(Strategy::Relay, 100);
+    sim.send(0, "set before x 3000");
+    sim.run_for_ms(100);
+    sim.pause(2);
+    sim.send(0, "set during x 3000");
+    sim.run_for_ms(10_000);
+    sim.resume(2);
+    assert_eq!(sim.try_run(2, "expire before 100000 & expire during 100000").unwrap(), ["false"; 2]);
+}
