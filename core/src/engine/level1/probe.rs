@@ -300,7 +300,7 @@ impl<S: Product> Context<'_, S> {
             if is_large {
                 data.reserve_large_entry();
             }
-            write_fates(&mut data, self.replica, page, self.state.uptime.durable_us(), self.has_debts());
+            write_fates(&mut data, self.replica, page, self.state.uptime.durable_us());
             data.end();
             return false;
         }

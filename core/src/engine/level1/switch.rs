@@ -183,7 +183,7 @@ impl<S: Product> Engine<S> {
             return Disposition::Done;
         }
         let Some(level) = level else { return Disposition::Gossip };
-        if cx.is_stale(from, level.wall_ms) {
+        if cx.is_stale(from, level.wall_ms, now.wall_us) {
             return Disposition::Done;
         }
         if theirs > ours {

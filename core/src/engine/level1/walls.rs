@@ -64,11 +64,12 @@ impl<S: Product> Context<'_, S> {
         offsets.sort_unstable();
     }
 
-    /// Whether a message has waited while this node was suspended. The remaining times in it are then too long.
-    pub(super) fn is_stale(&self, from: NodeIndex, wall_ms: u64) -> bool {
+    /// Whether a message may have waited while this node was suspended, so that the remaining times in it are too long.
+    /// A peer whose clock is not known yet is expected to have this node's, `own_us`.
+    pub(super) fn is_stale(&self, from: NodeIndex, wall_ms: u64, own_us: Option<u64>) -> bool {
         let Some(since_ms) = self.state.uptime.since_suspension_ms(self.now) else { return false };
         let expected_us = self.state.peers.get(from).and_then(|peer| Some(wall_at(peer.wall_offset_us?, self.now)));
-        wall_ms > 0 && expected_us.is_some_and(|us| (us / 1_000).saturating_sub(wall_ms) > since_ms + STALE_MS)
+        wall_ms > 0 && expected_us.or(own_us).is_some_and(|us| (us / 1_000).abs_diff(wall_ms) > since_ms + STALE_MS)
     }
 
     /// Records a peer's wall clock; `wall_ms` is 0 if it has none.

@@ -309,14 +309,12 @@ impl<S: Product, W: Sink, F: Form> FateWriter<'_, '_, '_, '_, S, W, F> {
 
 /// Writes the response to a list of holes. Its last dot tells the requester where to continue.
 ///
-/// An entry counts as live unless it was hidden before `durable_us`, because a renewal may be waiting for the disk. If
-/// `may_be_stale` is set, this node may have missed a deletion, and the response ends before the first live entry.
+/// An entry counts as live unless it was hidden before `durable_us`, because a renewal may be waiting for the disk.
 pub(in super::super) fn write_fates<'n, S: Product, W: Sink, F: Form>(
     data: &mut Data<'_, '_, 'n, W, F>,
     replica: &'n Replica<S>,
     holes: &[Range],
     durable_us: u64,
-    may_be_stale: bool,
 ) {
     data.bound(RESPONSE_BYTES);
     let (map, mut writer, mut budget) = (&replica.store.map, FateWriter { data, replica, last: None }, PAGE_ENTRIES);
@@ -334,7 +332,7 @@ pub(in super::super) fn write_fates<'n, S: Product, W: Sink, F: Form>(
             budget -= 1;
             if map.was_visible_since(at.slot, durable_us) {
                 let entry = map.entry(at, &replica.causality);
-                if may_be_stale || !writer.push(dot, &Fate::Live(entry, map.remaining_ms_of(&entry))) || budget == 0 {
+                if !writer.push(dot, &Fate::Live(entry, map.remaining_ms_of(&entry))) || budget == 0 {
                     return;
                 }
             } else if budget == 0 {

@@ -58,9 +58,9 @@ struct World {
     backups: Vec<Disk>,
     /// Each with the time at which it ends.
     faults: Vec<(Fault, u64)>,
-    /// The node whose clock was set back.
-    set_back: Option<usize>,
-    /// Set when that node restarts, or when a clock jumps during a pause.
+    /// The node whose clock has jumped, and by how much.
+    jump: Option<(usize, i64)>,
+    /// Set when a node restarts whose clock has jumped back, or when a pause ends that a small jump may conceal.
     expires_late: bool,
     /// Whether a node's table of holes has overflowed after more than one fault.
     has_overflowed: bool,
@@ -104,7 +104,7 @@ impl World {
             states: vec![State::Running; nodes],
             is_ready: vec![true; nodes],
             faults: Vec::new(),
-            set_back: None,
+            jump: None,
             expires_late: false,
             has_overflowed: false,
             fault_count: 0,
@@ -253,7 +253,7 @@ impl World {
     fn note_start(&mut self, at: usize) {
         self.record(format_args!("n{at} starts"));
         (self.states[at], self.is_ready[at]) = (State::Running, false);
-        self.expires_late |= self.set_back == Some(at);
+        self.expires_late |= self.jump.is_some_and(|(node, ahead_us)| node == at && ahead_us < 0);
     }
 
     fn kill(&mut self, at: usize) {
@@ -337,6 +337,7 @@ impl World {
                     self.note_start(at);
                 }
                 Fault::Paused(at) => {
+                    self.expires_late |= self.jump.is_some_and(|(_, ahead_us)| ahead_us.abs() < DAY_US);
                     self.sim.resume(at);
                     self.states[at] = State::Running;
                 }
@@ -352,8 +353,7 @@ impl World {
                 let ahead_us = [DAY_US, 3_000_000, -DAY_US][self.rng.below(3) as usize];
                 self.sim.set_clock(skewed, Some(ahead_us));
                 self.record(format_args!("the clock of n{skewed} is {ahead_us} µs ahead"));
-                self.expires_late |= self.states.contains(&State::Suspended);
-                self.set_back = Some(skewed).filter(|_| ahead_us < 0);
+                self.jump = Some((skewed, ahead_us));
             }
             let chance = [150, 20, 0][self.faults.len()];
             if tick > 8 && self.rng.chance(chance) {
