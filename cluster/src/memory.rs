@@ -1,7 +1,10 @@
 //! The memory budget: derives a node's capacities from one size, and explains which option a full table needs.
 //!
-//! After [`PROCESS_BYTES`], the store gets three quarters of the budget. The rest covers the garbage that the string
-//! arena accumulates between compactions. The watch changelog and the unnamed set may each use about a sixteenth.
+//! The store gets most of the budget. The rest covers the process, and the garbage that the string arena accumulates
+//! between compactions. The watch changelog and the unnamed set may each use about a sixteenth.
+//!
+//! Below feature level 2 the store has the share and the charges of version 0.1.2, because it must not accept more than a
+//! member of that version can store.
 
 use rumormill_core::storage::Limits;
 use rumormill_core::{Bound, StoreBudget};
@@ -14,7 +17,10 @@ const MIN_BYTES: usize = 32 << 20;
 /// Code, stacks, and the buffers for the network and the disk.
 const PROCESS_BYTES: usize = 24 << 20;
 /// The memory of one entry besides its strings: its slot, deadline and read tracking in the core, and all indexes.
-pub const ENTRY_BYTES: usize = 320;
+const ENTRY_BYTES: usize = 320;
+/// What replaces these two in the service at feature level 2. Unlike the library, it has no index of all values.
+const LEVEL_2_PROCESS_BYTES: usize = 12 << 20;
+pub const LEVEL_2_ENTRY_BYTES: usize = 160;
 /// The store and the ordered index each have a copy of every key.
 const KEY_COPIES: usize = 2;
 
@@ -49,6 +55,8 @@ pub struct Memory {
     /// The budget in force. It exceeds `max_memory` if explicit capacities need more.
     pub(crate) bytes: usize,
     pub(crate) store: StoreBudget,
+    /// Replaces `store` at feature level 2. Whatever fits into `store` also fits here.
+    pub(crate) level_2_store: StoreBudget,
     /// The keys and the bytes of strings that versions 0.1.0 and 0.1.1 store when they have this node's options.
     pub(crate) older_limits: (usize, usize),
 }
@@ -69,9 +77,10 @@ impl Memory {
             store = store_budget(bytes, options.is_embedded);
         }
         // The tables only reserve address space, so each can be large enough for the whole budget.
-        let most = store.bytes.saturating_add(store.headroom);
+        let level_2_store = if options.is_embedded { store } else { level_2_store_budget(bytes) };
+        let most = level_2_store.bytes.saturating_add(level_2_store.headroom);
         for (is_set, limit, derived) in [
-            (options.has_keys, &mut limits.keys, (most / ENTRY_BYTES).min(Limits::MOST.keys)),
+            (options.has_keys, &mut limits.keys, (most / level_2_store.entry_bytes).min(Limits::MOST.keys)),
             (options.has_store_text_bytes, &mut limits.store_text_bytes, most.min(Limits::MOST.store_text_bytes)),
         ] {
             *limit = if is_set { *limit } else { derived };
@@ -82,7 +91,7 @@ impl Memory {
         if !options.has_set_text_bytes {
             limits.set_text_bytes = limits.set_text_bytes.min(bytes / 64);
         }
-        Self { options, bytes, store, older_limits }
+        Self { options, bytes, store, level_2_store, older_limits }
     }
 
     /// The limit for the strings in the watch changelog, and for the events that wait for a subscriber of `/changes`.
@@ -118,8 +127,9 @@ impl Memory {
 
     /// The limit behind a table that the core reports as having been full. For the strings, the core names the size of
     /// the table even if the budget ran out first.
-    pub(crate) fn effective(&self, full: Bound) -> Bound {
-        if let Bound::StoreText(max) = full { Bound::StoreText(max.min(self.store.bytes)) } else { full }
+    pub(crate) fn effective(&self, full: Bound, feature_level: u8) -> Bound {
+        let store = if feature_level < 2 { self.store } else { self.level_2_store };
+        if let Bound::StoreText(max) = full { Bound::StoreText(max.min(store.bytes)) } else { full }
     }
 
     /// What to do about a full table, as a continuation of the core's message. `older` is a member whose capacities
@@ -130,6 +140,9 @@ impl Memory {
         Some(match (full, older) {
             (Bound::StoreText(max), _) if max == self.store.bytes => {
                 format!(" (each key also counts {ENTRY_BYTES} bytes){}", raise("max-memory"))
+            }
+            (Bound::StoreText(max), _) if max == self.level_2_store.bytes => {
+                format!(" (each key also counts {LEVEL_2_ENTRY_BYTES} bytes){}", raise("max-memory"))
             }
             (Bound::Keys(_), _) if has_keys => raise("max-keys"),
             (Bound::StoreText(_), _) if has_store_text_bytes => raise("max-store-text-bytes"),
@@ -180,6 +193,11 @@ fn store_budget(bytes: usize, is_embedded: bool) -> StoreBudget {
     let bytes = bytes.saturating_sub(PROCESS_BYTES) / 4 * 3;
     let value_copies = 1 + usize::from(is_embedded);
     StoreBudget { bytes, headroom: bytes / 32, entry_bytes: ENTRY_BYTES, key_copies: KEY_COPIES, value_copies }
+}
+
+fn level_2_store_budget(bytes: usize) -> StoreBudget {
+    let bytes = bytes.saturating_sub(LEVEL_2_PROCESS_BYTES) / 10 * 9;
+    StoreBudget { bytes, headroom: bytes / 32, entry_bytes: LEVEL_2_ENTRY_BYTES, key_copies: 1, value_copies: 1 }
 }
 
 #[cfg(test)]

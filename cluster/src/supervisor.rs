@@ -94,6 +94,7 @@ impl Config {
         if let Some((member, memory)) = node.member_mut().zip(self.memory) {
             memory.log_warnings();
             member.set_store_budget(memory.store);
+            member.set_level_2_budget(memory.level_2_store);
         }
         Ok(Recovered { config: self, node, disk })
     }

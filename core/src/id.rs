@@ -9,7 +9,8 @@ mod sort;
 
 use crate::storage::ID_BYTES_MAX;
 
-use hash::{fast_hash_bytes, hash_bytes_from};
+pub(crate) use hash::fast_hash_bytes;
+use hash::hash_bytes_from;
 pub use hash::{hash_bytes, mix, mix2};
 pub use members::{Members, NotACluster};
 pub(crate) use members::{id_of_row, is_fit};

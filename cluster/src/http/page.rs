@@ -16,7 +16,7 @@ use super::history::{SAMPLES, STEP, Sample};
 use super::problem::Problem;
 use super::{App, Reply};
 use crate::keyspace::{Group, Sizes, Usage};
-use crate::memory::ENTRY_BYTES;
+use crate::memory::LEVEL_2_ENTRY_BYTES;
 use crate::metrics::{self, Table};
 use crate::peers::ConnectionInfo;
 use crate::size::format_size;
@@ -64,7 +64,7 @@ impl Snapshot {
     /// Whether the memory budget runs out before this table does.
     fn follows_from_budget(&self, table: &Table) -> bool {
         self.table(MEMORY).is_some_and(|memory| match table.name {
-            "store_keys" => table.size >= memory.size / ENTRY_BYTES,
+            "store_keys" => table.size >= memory.size / LEVEL_2_ENTRY_BYTES,
             "store_text_bytes" => table.size >= memory.size,
             _ => false,
         })

@@ -34,10 +34,12 @@ struct Size {
 impl Size {
     fn add_key(&mut self, key: &Key<'_>, found: &Found<'_, '_, Heap>) {
         let len = |bytes| if let Bytes::Text(text) | Bytes::Base64(text) = bytes { text.len() } else { 0 };
-        let (fields, key_bytes) = (found.fields(), key.as_str().len());
-        self.entries += 1 + fields.len();
+        // The size of a large collection is estimated from its first page.
+        let ((sample, _), members, key_bytes) = (found.scan(0, 16), found.len_at_most(), key.as_str().len());
+        let sample_bytes: usize = sample.iter().map(|(name, value)| key_bytes + len(*name) + len(*value)).sum();
+        self.entries += 1 + members;
         self.bytes += key_bytes + found.string().map_or(0, len);
-        self.bytes += fields.into_iter().map(|(name, value)| key_bytes + len(name) + len(value)).sum::<usize>();
+        self.bytes += (sample_bytes / sample.len().max(1)).saturating_mul(members);
     }
 }
 
@@ -60,6 +62,10 @@ pub(super) fn make_space(
 ) -> Capacity {
     let map = &member.store().map;
     let usage = map.live_fraction();
+    // The usage is about to drop by an unknown amount. Until then only the store's own limit applies.
+    if usage >= EVICTING && map.is_hiding() {
+        return Capacity::Available;
+    }
     if let Some(receipt) = uncommitted {
         // Staged changes are not counted as live yet, and may as well be overwrites or deletions.
         let staged = Size { entries: member.replica().staged() as usize, bytes: member.replica().staged_bytes().len() };

@@ -286,7 +286,8 @@ impl Replica {
             self.gossip_now(now);
         }
         while let Some(bound) = self.node.poll_refusal() {
-            let bound = self.status.memory.map_or(bound, |memory| memory.effective(bound));
+            let bound =
+                self.status.memory.map_or(bound, |memory| memory.effective(bound, self.status.replica().feature_level));
             let advice = self.status.advice(bound);
             tracing::warn!("an entry was rejected because a table is full (reported once per table): {bound}{advice}");
         }

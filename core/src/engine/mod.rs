@@ -44,7 +44,7 @@ use crate::id::{NodeIndex, Value, hash_bytes, json_len, mix2};
 use crate::journal::Journal;
 use crate::output::{Timer, Wakeup};
 use crate::rare::{Rare, reached};
-use crate::replicated::{Change, Expiring, Made, Product, Refused, Replica, Store, forgotten_session};
+use crate::replicated::{Change, Expiring, LwwMap, Made, Product, Refused, Replica, Store, forgotten_session};
 use crate::stats::{Standing, Stats};
 use crate::storage::{Capacities, LARGE_TEXT_BYTES, Limits, Part as _, Scratch as _, Text};
 use crate::time::{Instant, Now};
@@ -245,6 +245,12 @@ impl<S: Product> Engine<S> {
         {
             return Err(Refused::Unreadable);
         }
+        // Fixed storage has no typed keys, and is smaller with a single path for all changes.
+        match *change {
+            Change::Write { key, value } if S::ADJUSTABLE => return Ok(self.write_key(key, Some(value), None, now)?.0),
+            Change::Delete { key } if S::ADJUSTABLE => return Ok(self.write_key(key, None, None, now)?.0),
+            _ => {}
+        }
         let made = self.evicting(now, |engine| engine.replica.change(change))?;
         if let Some(made) = made {
             self.made(made, None, now);
@@ -252,19 +258,41 @@ impl<S: Product> Engine<S> {
         Ok(made)
     }
 
-    /// Writes a key, or deletes it if `value` is `None`. Returns the timestamp in microseconds.
-    #[inline]
-    pub(crate) fn write_key(&mut self, key: Value<'_>, value: Option<Value<'_>>, now: Instant) -> Result<u64, Refused> {
-        let (made, stamp_us) = self.evicting(now, |engine| match value {
-            Some(value) => engine.replica.write(key, value),
-            None => engine.replica.delete(key),
-        })?;
-        if let Some(made) = made {
-            self.made(made, None, now);
-        }
+    /// Replaces a key of any type by a value, or deletes it if `value` is `None`. Every write outside a transaction on
+    /// typed keys ends here. Returns the change and its timestamp in microseconds, which is new unless it is given.
+    #[inline(always)]
+    pub(crate) fn write_key(
+        &mut self,
+        key: Value<'_>,
+        value: Option<Value<'_>>,
+        stamp_us: Option<u64>,
+        now: Instant,
+    ) -> Result<(Option<Made>, u64), Refused> {
+        let written = self.write_entry(key, value, stamp_us, now)?;
         #[cfg(feature = "alloc")]
         self.end_heads(key, now)?;
-        Ok(stamp_us)
+        Ok(written)
+    }
+
+    /// Writes or deletes one entry of the map, for [`Engine::write_key`] and for transactions.
+    #[inline(always)]
+    fn write_entry(
+        &mut self,
+        key: Value<'_>,
+        value: Option<Value<'_>>,
+        stamp_us: Option<u64>,
+        now: Instant,
+    ) -> Result<(Option<Made>, u64), Refused> {
+        let written = self.evicting(now, |Self { replica, .. }| match (value, stamp_us) {
+            (Some(value), None) => replica.write(key, value),
+            (None, None) => replica.delete(key),
+            (Some(value), Some(stamp_us)) => Ok((replica.apply(&LwwMap::<S>::write(key, value, stamp_us))?, stamp_us)),
+            (None, Some(stamp_us)) => Ok((replica.apply(&LwwMap::<S>::delete(key, stamp_us))?, stamp_us)),
+        })?;
+        if let (Some(made), _) = written {
+            self.made(made, None, now);
+        }
+        Ok(written)
     }
 
     /// Writes a value that expires. Level 0 rounds the TTL up to seconds. `room` is scratch space for the stored value.
@@ -283,13 +311,8 @@ impl<S: Product> Engine<S> {
         if !Expiring::new(value, ttl_ms).write(room) || json_len(room.as_str()) > self.limits.text_bytes {
             return Err(Refused::Unreadable);
         }
-        let written = self.evicting(now, |engine| engine.replica.write(key, Value::Text(room.as_str())))?;
-        if let (Some(made), _) = written {
-            self.made(made, None, now);
-            self.note_expiring(now);
-        }
-        #[cfg(feature = "alloc")]
-        self.end_heads(key, now)?;
+        let written = self.write_key(key, Some(Value::Text(room.as_str())), None, now)?;
+        self.note_expiring(now);
         Ok(written)
     }
 

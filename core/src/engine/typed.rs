@@ -9,10 +9,10 @@ use core::fmt::Write as _;
 use super::Engine;
 use crate::causality::Dot;
 use crate::id::Value;
-use crate::replicated::typed_entry::{Class, Kind, TypedEntry};
-use crate::replicated::{Bound, Change, Expiring, LwwMap, Made, NO_DEADLINE, Needs, Product, Refused};
+use crate::replicated::typed_entry::{Class, Kind, TypedEntry, database_of};
+use crate::replicated::{Bound, Expiring, Made, NO_DEADLINE, Needs, Product, Refused};
 use crate::time::{Instant, Now};
-use crate::typed::{Bytes, Clock, Overlay, Pending, Transaction, View, counter_key, spelled};
+use crate::typed::{Bytes, Clock, Overlay, Pending, TOO_LARGE_TO_LOG, Transaction, View, counter_key, spelled};
 
 /// The error for a typed write at feature level 0.
 pub(crate) const NEEDS_LEVEL_1: &str =
@@ -37,6 +37,15 @@ fn is_deletion(entry: &Pending<'_>) -> bool {
 
 fn is_head(entry: &Pending<'_>) -> bool {
     TypedEntry::of(entry.key).is_some_and(|typed| typed.class == Class::Head)
+}
+
+/// An upper bound on the bytes that the open transaction needs in the staging buffer.
+fn staged_bytes(overlay: &Overlay) -> usize {
+    /// Lengths, the timestamp, and an integer or a TTL.
+    const ENTRY_BYTES: usize = 40;
+    let value_bytes = |entry: &Pending<'_>| if let Some(Value::Text(text)) = entry.value { text.len() } else { 0 };
+    let entries = (0..overlay.pending_len()).filter_map(|place| overlay.pending(place));
+    entries.map(|entry| ENTRY_BYTES + entry.key.len() + value_bytes(&entry)).sum()
 }
 
 /// The value of an entry as it is stored. `room` takes a value with a TTL.
@@ -111,6 +120,12 @@ impl<S: Product> Engine<S> {
             Ok(done)
         });
         overlay.scratch = room;
+        let done = match done {
+            Err(Refused::Full(Bound::Disk(_))) if staged_bytes(overlay) > self.replica.staging_limit() => {
+                Err(Refused::Full(Bound::Own(&TOO_LARGE_TO_LOG)))
+            }
+            done => done,
+        };
         if done.is_ok() {
             overlay.committed(&self.replica);
             self.end_transaction(before);
@@ -164,12 +179,12 @@ impl<S: Product> Engine<S> {
         let key = Value::Text(entry.key);
         let is_full = |done: &Result<_, _>| matches!(done, Err(Refused::Full(Bound::Keys(_) | Bound::StoreText(_))));
         if let Some(value) = stored_value(entry, now_us, room) {
-            let done = self.change(&Change::Entry(LwwMap::<S>::write(key, value, entry.stamp_us)), now);
+            let done = self.write_entry(key, Some(value), Some(entry.stamp_us), now).map(|(made, _)| made);
             if !(is_full(&done) && is_deletion(entry)) {
                 return done;
             }
         }
-        let done = self.change(&Change::Entry(LwwMap::<S>::delete(key, entry.stamp_us)), now);
+        let done = self.write_entry(key, None, Some(entry.stamp_us), now).map(|(made, _)| made);
         // The tombstone of a missing key would be the first entry that a full store evicts.
         let is_missing = || self.replica.latest_with_staged(key).is_none_or(|(value, _)| value.is_none());
         if is_full(&done) && is_missing() && self.drop_dead(key, entry.stamp_us, None, now) { Ok(None) } else { done }
@@ -202,6 +217,18 @@ impl<S: Product> Engine<S> {
     fn may_have_heads(&self, key: &str) -> bool {
         self.replica.store.map.related(key, None, Class::Head..=Class::EmptyHead).next().is_some()
             || self.overlay().is_some_and(|overlay| overlay.last_head_index > self.replica.commit_index())
+                && database_of(key).is_some()
+    }
+
+    /// When a counter, hash or set was created under a key. That also counts if it is still staged.
+    #[inline]
+    pub(crate) fn created_us(&mut self, key: Value<'_>, now: Now) -> Option<u64> {
+        match key {
+            Value::Text(key) if self.is_level_1() && self.may_have_heads(key) => {
+                self.transact(now, |transaction| transaction.view().found(key).map(|found| found.stamp_us())).0
+            }
+            Value::Text(_) | Value::Int(_) => None,
+        }
     }
 
     /// Deletes the heads of a key whose root was written or deleted outside a transaction.

@@ -20,10 +20,10 @@ pub fn hash_bytes(bytes: &[u8]) -> u64 {
     hash_bytes_from(0, bytes)
 }
 
-/// A keyed hash for process-local tables that takes one multiplication per 16 bytes. Both factors depend on `key`, so
-/// a peer that does not know it cannot make one of them zero.
+/// A keyed hash that takes one multiplication per 16 bytes. Both factors depend on `key`, so a peer that does not know
+/// it cannot make one of them zero. Fingerprints and scan cursors use it with the key 0, so it must not change.
 #[inline]
-pub(super) fn fast_hash_bytes(key: u64, bytes: &[u8]) -> u64 {
+pub(crate) fn fast_hash_bytes(key: u64, bytes: &[u8]) -> u64 {
     let secret = mix(key ^ 0x1319_8a2e_0370_7344);
     let start = mix(secret ^ bytes.len() as u64);
     let absorb = |hash: u64, block: u128| {

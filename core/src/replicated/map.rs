@@ -13,11 +13,14 @@ use super::chain::{Ends, Link};
 use super::reserved::{is_reserved, plain};
 use super::{Applied, At, Bound, Lane, Merged, Refused, Replicated, Waiting};
 use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
-use crate::id::{Value, json_len, mix, mix2};
+use crate::id::{Value, json_len, mix};
 use crate::storage::{Buf, Index, Limits, Part as _, Storage, Texts};
 
 mod budget;
+mod fingerprint;
+mod generation_index;
 mod generations;
+mod hiding;
 mod holes;
 mod level0;
 mod lifetimes;
@@ -26,20 +29,21 @@ mod names;
 mod prefetch;
 mod reserved;
 mod slot;
+mod stage;
 mod tombstones;
 mod totals;
 use budget::Accounting;
 pub use budget::StoreBudget;
-#[cfg(feature = "alloc")]
-pub(crate) use generations::NO_DEADLINE;
 use holes::Holes;
 pub(crate) use holes::{Anchor, Queue};
 use lifetimes::Lifetimes;
-pub(crate) use lifetimes::Stage;
 #[cfg(feature = "alloc")]
 pub use prefetch::PREFETCH_KEYS_MAX;
 use reserved::{Reserved, Shape};
 use slot::{NONE, Slot, SlotQueue, Stored, hashes, owner, text_len};
+#[cfg(feature = "alloc")]
+pub(crate) use stage::NO_DEADLINE;
+pub(crate) use stage::Stage;
 pub use tombstones::GcWatermark;
 pub(crate) use totals::Known;
 
@@ -267,7 +271,7 @@ impl<S: Storage> LwwMap<S> {
     /// The timestamp of the last known write or deletion of a key.
     #[must_use]
     pub fn stamp_us(&self, key: Value<'_>) -> Option<u64> {
-        Some(self.slot(self.find(key)?)?.2)
+        Some(self.slots.get(self.find(key)? as usize)?.stamp_us)
     }
 
     #[doc(hidden)]
@@ -462,7 +466,7 @@ impl<S: Storage> LwwMap<S> {
 
     fn make_room(&mut self, bytes: usize, freed: usize) -> Result<(), Refused> {
         if self.accounting.is_some() {
-            self.texts.trim();
+            self.trim();
         }
         let fits = self.texts.make_room(bytes, freed, &mut *self.slots);
         if fits { Ok(()) } else { Err(Refused::Full(self.texts_full())) }
@@ -479,14 +483,6 @@ impl<S: Storage> LwwMap<S> {
                 kept.map(Stored::Text).ok_or(Refused::Full(self.texts_full()))
             }
         }
-    }
-
-    fn term(&self, at: u32, causality: &Causality<S>) -> u64 {
-        // Tombstones and hidden entries contribute 0, so freeing them does not change the fingerprint.
-        let Some(slot) = self.slots.get(at as usize).filter(|_| !self.is_hidden(at)) else { return 0 };
-        let Some(value) = slot.value.hash(&self.texts) else { return 0 };
-        let Some(key) = slot.key.hash(&self.texts) else { return 0 };
-        mix2(mix2(key, value), mix2(slot.stamp_us, causality.rows.get(slot.row()).hash))
     }
 }
 

@@ -13,16 +13,20 @@
 //! then `s` and its text or `b` and base64.
 
 use super::reserved::{MARK, plain};
-use crate::id::Value;
+use crate::id::{Value, fast_hash_bytes};
 
 /// Databases 0 to 15 belong to clients, and the last one to named counters with a TTL.
 pub(crate) const DATABASES: usize = 17;
 
 pub(crate) const HEAD_PREFIX: &str = "\u{fdd0}g";
 pub(crate) const KEY_PREFIX: &str = "\u{fdd0}k";
+/// The prefix of a value in base64.
+pub(crate) const BASE64_PREFIX: &str = "\u{fdd0}b";
 pub(crate) const STAMP_DIGITS: usize = 13;
 pub(crate) const WRITER_DIGITS: usize = 7;
 pub(crate) const LENGTH_DIGITS: usize = 5;
+/// The length of a head's key without its typed key.
+pub(crate) const HEADER_BYTES: usize = HEAD_PREFIX.len() + STAMP_DIGITS + WRITER_DIGITS + LENGTH_DIGITS;
 const DIGITS: &[u8; 32] = b"0123456789abcdefghijklmnopqrstuv";
 
 /// The data type of a key.
@@ -100,20 +104,33 @@ pub(crate) struct TypedEntry<'a> {
 impl<'a> TypedEntry<'a> {
     #[inline]
     pub(crate) fn of(text: &'a str) -> Option<Self> {
-        let (stamp_us, rest) = number(text.strip_prefix(HEAD_PREFIX)?, STAMP_DIGITS)?;
-        let (writer, rest) = number(rest, WRITER_DIGITS)?;
-        let (length, rest) = number(rest, LENGTH_DIGITS)?;
-        let (key, suffix) = rest.split_at_checked(usize::try_from(length).ok()?)?;
+        let (id, key_bytes) = header_of(text.as_bytes())?;
+        let (key, suffix) = text.get(HEADER_BYTES..)?.split_at_checked(key_bytes)?;
         let class = match suffix.as_bytes() {
-            [] if writer != 0 => Class::Head,
+            [] if !id.is_root() => Class::Head,
             [b't'] => Class::Override,
             [b'n', ..] => Class::Count,
             [b's' | b'b', ..] => Class::Member,
             _ => return None,
         };
         database_of(key)?;
-        Some(Self { key, id: GenerationId { stamp_us, writer }, class, head: text.get(..text.len() - suffix.len())? })
+        Some(Self { key, id, class, head: text.get(..text.len() - suffix.len())? })
     }
+}
+
+/// The generation that the key of a head or a part names, and the length of its typed key.
+#[inline]
+pub(crate) fn header_of(entry_key: &[u8]) -> Option<(GenerationId, usize)> {
+    let (stamp_us, rest) = number::<STAMP_DIGITS>(entry_key.strip_prefix(HEAD_PREFIX.as_bytes())?)?;
+    let (writer, rest) = number::<WRITER_DIGITS>(rest)?;
+    Some((GenerationId { stamp_us, writer }, usize::try_from(number::<LENGTH_DIGITS>(rest)?.0).ok()?))
+}
+
+/// The position of a field or member in a scan, from what its key has after the key of its head. It is the same on all
+/// nodes.
+#[inline]
+pub(crate) fn scan_position(suffix: &[u8]) -> u32 {
+    (fast_hash_bytes(0, suffix) >> 32) as u32
 }
 
 /// The database of a root's key; `None` for all other reserved keys.
@@ -122,13 +139,13 @@ pub(crate) fn database_of(key: &str) -> Option<usize> {
     if !key.starts_with(MARK) {
         return Some(0);
     }
-    let (database, name) = number(key.strip_prefix(KEY_PREFIX)?, 1)?;
-    Some(database as usize).filter(|database| *database < DATABASES && name.starts_with(['s', 'b']))
+    let (database, name) = number::<1>(key.strip_prefix(KEY_PREFIX)?.as_bytes())?;
+    Some(database as usize).filter(|database| *database < DATABASES && matches!(name, [b's' | b'b', ..]))
 }
 
-/// Splits off a number of `digits` base 32 digits.
+/// Splits off a number of `N` base 32 digits.
 #[inline]
-fn number(text: &str, digits: usize) -> Option<(u64, &str)> {
+fn number<const N: usize>(text: &[u8]) -> Option<(u64, &[u8])> {
     // A table, because branches on random digits are mispredicted.
     const VALUES: [u8; 256] = {
         let (mut values, mut digit) = ([u8::MAX; 256], 0);
@@ -138,14 +155,20 @@ fn number(text: &str, digits: usize) -> Option<(u64, &str)> {
         }
         values
     };
-    let (digits, rest) = text.split_at_checked(digits)?;
-    let values = digits.bytes().map(|byte| VALUES[usize::from(byte)]);
-    let (number, all) = values.fold((0, 0), |(number, all), value| (number << 5 | u128::from(value), all | value));
-    Some((u64::try_from(number).ok().filter(|_| all < 32)?, rest))
+    let (digits, rest) = text.split_first_chunk::<N>()?;
+    let (mut number, mut all) = (0_u64, 0);
+    for digit in digits {
+        let value = VALUES[usize::from(*digit)];
+        (number, all) = (number << 5 | u64::from(value), all | value);
+    }
+    // Of 13 digits, the first has only four bits.
+    let overflows = N * 5 > 64 && digits.first().is_some_and(|first| VALUES[usize::from(*first)] >= 16);
+    (all < 32 && !overflows).then_some((number, rest))
 }
 
-/// The lowest `count` base 32 digits of a number.
+/// The lowest `N` base 32 digits of a number.
 #[cfg(feature = "alloc")]
-pub(crate) fn digits(number: u64, count: usize) -> impl Iterator<Item = char> {
-    (0..count).rev().map(move |place| char::from(DIGITS[(number >> (5 * place)) as usize & 31]))
+#[inline]
+pub(crate) fn digits<const N: usize>(number: u64) -> [u8; N] {
+    core::array::from_fn(|place| DIGITS[(number >> (5 * (N - 1 - place))) as usize & 31])
 }

@@ -291,9 +291,13 @@ impl<S: Application> Service<S> {
             let offer = offer?;
             let key = value(&offer.key, Key::Entries, &cx.engine.limits, for_key)?;
             let new = value(&offer.value, Key::Entries, &cx.engine.limits, for_value)?;
+            #[cfg(feature = "alloc")]
+            if !is_later(cx.engine.created_us(key, cx.now), offer.stamp_us) {
+                continue;
+            }
             if is_later(cx.engine.replica.store.map.stamp_us(key), offer.stamp_us) {
                 let entry = LwwMap::<S>::write(key, new, offer.stamp_us);
-                updated += u64::from(cx.apply(&entry, Key::Entries)?);
+                updated += u64::from(cx.write(key, new, offer.stamp_us, Key::Entries)?);
                 cx.engine.detect_stale_reads(&entry);
             }
         }
@@ -340,7 +344,7 @@ impl<S: Application> Service<S> {
                 let [for_key, for_value, ..] = &mut *strings;
                 let key = value(&key, Key::Txn, &cx.engine.limits, for_key)?;
                 let new = value(&new, Key::Txn, &cx.engine.limits, for_value)?;
-                cx.apply(&LwwMap::<S>::write(key, new, stamp_us), Key::Txn)?;
+                cx.write(key, new, stamp_us, Key::Txn)?;
             }
             cx.engine.end_transaction(before);
         }

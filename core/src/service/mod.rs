@@ -227,6 +227,17 @@ impl<S: Application> Context<'_, S> {
         self.made(made, key)
     }
 
+    /// Replaces a key of any type by a value with this timestamp. Returns whether the state changed.
+    #[inline(always)]
+    fn write(&mut self, key: Value<'_>, value: Value<'_>, stamp_us: u64, field: Key) -> Result<bool, Problem> {
+        if !S::ADJUSTABLE {
+            // Fixed storage has no typed keys, and is smaller with a single path for all entries.
+            return self.apply(&crate::replicated::LwwMap::<S>::write(key, value, stamp_us), field);
+        }
+        let written = self.engine.write_key(key, Some(value), Some(stamp_us), self.now.at);
+        written.map(|(made, _)| made.is_some()).map_err(|refused| self.problem(refused, field))
+    }
+
     /// Like [`Context::apply`], but inlined.
     #[cfg_attr(feature = "fast", inline(always))]
     fn apply_inline(&mut self, entry: &Entry<'_>, key: Key) -> Result<bool, Problem> {

@@ -6,6 +6,7 @@ use super::problem::Sentence;
 use super::{Problem, too_long, within_bounds};
 use crate::engine::Engine;
 use crate::id::Value;
+use crate::replicated::typed_entry::BASE64_PREFIX;
 use crate::replicated::{Bound, NAMES_BYTES_MAX, Named, Product, Refused, is_reserved};
 use crate::storage::{Limits, Text};
 use crate::time::Instant;
@@ -214,27 +215,31 @@ pub(crate) fn execute<S: Product>(
     now: Instant,
 ) -> Result<Executed, OperationError> {
     let limits = &*engine.limits;
-    let stamped = |stamp_us| Executed { stamp_us, counter: 0 };
+    let stamped = |(_, stamp_us)| Executed { stamp_us, counter: 0 };
     let (field, done) = match operation {
         Operation::Put { key, value, ttl_ms: None } => {
             check_plain(key, Key::Key, limits)?;
             check_plain(value, Key::Value, limits)?;
-            ("value", engine.write_key(key, Some(value), now).map(stamped))
+            ("value", engine.write_key(key, Some(value), None, now).map(stamped))
         }
         Operation::Put { key, value, ttl_ms: Some(ttl_ms) } => {
             check_plain(key, Key::Key, limits)?;
-            // The value is stored behind the TTL prefix, so it may itself start with U+FDD0.
+            // The value is stored behind the TTL prefix, so it may itself start with U+FDD0, unless it would then be
+            // read as binary data.
+            if S::ADJUSTABLE && matches!(value, Value::Text(text) if text.starts_with(BASE64_PREFIX)) {
+                check_plain(value, Key::Value, limits)?;
+            }
             check_length(value, "value", limits)?;
             let written = engine.write_with_ttl(key, value, ttl_ms, room, now);
             if written == Err(Refused::Unreadable) {
                 let kind = OperationErrorKind::TooLong { max_bytes: engine.limits.text_bytes };
                 return Err(OperationError { kind, problem: TOO_LONG_WITH_TTL });
             }
-            ("value", written.map(|(_, stamp_us)| stamped(stamp_us)))
+            ("value", written.map(stamped))
         }
         Operation::Delete { key } => {
             check_plain(key, Key::Key, limits)?;
-            ("key", engine.write_key(key, None, now).map(stamped))
+            ("key", engine.write_key(key, None, None, now).map(stamped))
         }
         Operation::CounterAdd { name, delta } => {
             check_length(Value::Text(name), "counter", limits)?;

@@ -11,8 +11,8 @@ use super::{Buf, Limits, Owners, Scratch, TEXTS, Text, Texts, longest_text};
 /// Size of the header before each string: a 32-bit owner and a 32-bit length.
 const HEADER: usize = 8;
 /// Bytes that compaction scans for each byte added.
-const SCAN_RATIO: usize = 8;
-/// Compaction starts when garbage exceeds a quarter of the live bytes plus this amount (less in a small arena).
+const SCAN_RATIO: usize = 16;
+/// Compaction starts when garbage exceeds an eighth of the live bytes plus this amount (less in a small arena).
 const GARBAGE_SLACK: usize = 64 << 10;
 /// A larger arena grows on demand, because a small machine may refuse to reserve a generous limit up front.
 const RESERVED_BYTES: usize = 256 << 20;
@@ -73,7 +73,7 @@ impl Arena {
 
     fn is_pass_due(&self) -> bool {
         let needed = self.needed();
-        self.memory.len() - needed > needed / 4 + GARBAGE_SLACK.min(self.memory.limit() / 24)
+        self.memory.len() - needed > needed / 8 + GARBAGE_SLACK.min(self.memory.limit() / 24)
     }
 
     /// Advances the pass by one string. Returns the number of bytes scanned.

@@ -80,6 +80,11 @@ impl<T: Clone, const RESERVED: usize> Buf<T> for GrowingBuf<T, RESERVED> {
         self.items.truncate(len);
     }
 
+    fn shrink_to(&mut self, len: usize) {
+        self.items.truncate(len);
+        self.shrink();
+    }
+
     fn extend_all(&mut self, items: &[T]) -> bool {
         if items.len() > self.room() {
             return false;

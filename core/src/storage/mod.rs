@@ -232,6 +232,11 @@ pub trait Buf<T: Clone>: Clone + Deref<Target = [T]> + DerefMut {
     fn push(&mut self, item: T) -> Result<(), T>;
     /// Drops all items beyond the first `len`.
     fn truncate(&mut self, len: usize);
+    #[doc(hidden)]
+    /// Like [`Buf::truncate`], and returns the unused memory to the allocator. Later items may then have to allocate.
+    fn shrink_to(&mut self, len: usize) {
+        self.truncate(len);
+    }
     /// Appends all of `items`, or none if they do not fit. Returns whether they were appended.
     fn extend_all(&mut self, items: &[T]) -> bool;
     /// Drops all items.

@@ -10,16 +10,14 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::id::{Value, json_len};
 use crate::replicated::typed_entry::{
-    Class, DATABASES, GenerationId, HEAD_PREFIX, KEY_PREFIX, LENGTH_DIGITS, STAMP_DIGITS, TypedEntry, WRITER_DIGITS,
-    database_of, digits,
+    BASE64_PREFIX, Class, DATABASES, GenerationId, HEAD_PREFIX, KEY_PREFIX, LENGTH_DIGITS, STAMP_DIGITS, TypedEntry,
+    WRITER_DIGITS, database_of, digits,
 };
 use crate::replicated::{KeyText, is_reserved};
 
 /// The database of named counters that have a TTL. Clients use the databases below it.
 pub const COUNTER_DATABASE: u8 = DATABASES as u8 - 1;
 
-/// The prefix of a value in base64.
-const BASE64_PREFIX: &str = "\u{fdd0}b";
 /// Text up to this length is stored unchanged, however many of its characters JSON has to escape.
 const ALWAYS_PLAIN_BYTES: usize = 1 << 16;
 
@@ -36,7 +34,7 @@ impl<'a> Key<'a> {
             Ok(text) if database == 0 && !is_reserved(Value::Text(text)) => Self(Cow::Borrowed(text)),
             Ok(_) | Err(_) => {
                 let mut text = String::from(KEY_PREFIX);
-                text.extend(digits(database.min(COUNTER_DATABASE).into(), 1));
+                push_digits(&mut text, &digits::<1>(database.min(COUNTER_DATABASE).into()));
                 push_name(&mut text, name);
                 Self(Cow::Owned(text))
             }
@@ -96,7 +94,12 @@ pub(crate) const fn spelled(text: &str) -> Key<'_> {
 /// The spelling of a named counter's key. `None` if the name is too long for a counter.
 pub(crate) fn counter_key(name: &str) -> Option<KeyText> {
     let mut text = KeyText::try_from(KEY_PREFIX).ok()?;
-    digits(COUNTER_DATABASE.into(), 1).chain(['s']).try_for_each(|char| text.push(char)).ok()?;
+    digits::<1>(COUNTER_DATABASE.into())
+        .into_iter()
+        .map(char::from)
+        .chain(['s'])
+        .try_for_each(|char| text.push(char))
+        .ok()?;
     text.push_str(name).ok()?;
     Some(text)
 }
@@ -187,13 +190,20 @@ pub(super) fn push_name(text: &mut String, name: &[u8]) {
     }
 }
 
+#[inline]
+pub(super) fn push_digits(text: &mut String, digits: &[u8]) {
+    text.push_str(core::str::from_utf8(digits).unwrap_or(""));
+}
+
 /// Replaces `text` by the key of a generation's head, with which the keys of its parts start.
 pub(super) fn spell_head(text: &mut String, key: &str, id: GenerationId) {
     text.clear();
     text.push_str(HEAD_PREFIX);
-    text.extend(digits(id.stamp_us, STAMP_DIGITS));
-    text.extend(digits(id.writer, WRITER_DIGITS));
-    text.extend(digits(key.len() as u64, LENGTH_DIGITS));
+    let mut header = [0; STAMP_DIGITS + WRITER_DIGITS + LENGTH_DIGITS];
+    header[..STAMP_DIGITS].copy_from_slice(&digits::<STAMP_DIGITS>(id.stamp_us));
+    header[STAMP_DIGITS..][..WRITER_DIGITS].copy_from_slice(&digits::<WRITER_DIGITS>(id.writer));
+    header[STAMP_DIGITS + WRITER_DIGITS..].copy_from_slice(&digits::<LENGTH_DIGITS>(key.len() as u64));
+    push_digits(text, &header);
     text.push_str(key);
 }
 

@@ -20,6 +20,7 @@
 //! 6. Every node frees hidden generations for itself, after a check-in.
 
 mod encoding;
+mod found;
 mod overlay;
 mod transaction;
 mod view;
@@ -27,7 +28,9 @@ mod view;
 pub use crate::replicated::{Kind, PREFETCH_KEYS_MAX};
 pub use encoding::{Bytes, COUNTER_DATABASE, Key, parse_integer};
 pub(crate) use encoding::{counter_key, spelled};
+pub use found::Found;
 pub(crate) use overlay::{Overlay, Pending};
+pub(crate) use transaction::TOO_LARGE_TO_LOG;
 pub use transaction::{TRANSACTION_BYTES_MAX, Transaction, TypeError};
 pub(crate) use view::Clock;
-pub use view::{Found, View};
+pub use view::View;

@@ -66,8 +66,12 @@ pub(crate) struct Pending<'a> {
 impl Pending<'_> {
     /// Whether the entry will replace what the map stores under its key.
     pub(super) fn wins<S: Storage>(&self, map: &LwwMap<S>) -> bool {
-        let stored = map.find(Value::Text(self.key)).and_then(|at| map.slot(at));
-        stored.is_none_or(|(_, value, stamp_us)| (self.stamp_us, self.value.is_none()) >= (stamp_us, value.is_none()))
+        self.replaces(map, map.find(Value::Text(self.key)))
+    }
+
+    fn replaces<S: Storage>(&self, map: &LwwMap<S>, slot: Option<u32>) -> bool {
+        let stored = slot.and_then(|at| Some((map.written(at)?.1, !map.has_value(at))));
+        stored.is_none_or(|stored| (self.stamp_us, self.value.is_none()) >= stored)
     }
 }
 
@@ -293,13 +297,14 @@ impl Overlay {
         let Pending { key, value, stamp_us, deadline_us } = entry;
         let (hash, typed) = (map.secret_hash(Value::Text(key)), TypedEntry::of(key));
         let found = self.find(hash, key);
-        let is_member = |entry: Option<Pending<'_>>| match entry.filter(|entry| entry.wins(map)) {
-            Some(entry) => entry.value.is_some(),
-            None => matches!(map.find(Value::Text(key)).and_then(|at| map.slot(at)), Some((_, Some(_), _))),
-        };
-        let added = typed
-            .filter(|typed| typed.class == Class::Member)
-            .map(|_| isize::from(is_member(Some(entry))) - isize::from(is_member(found.and_then(|at| self.entry(at)))));
+        let added = typed.filter(|typed| typed.class == Class::Member).map(|_| {
+            let slot = map.find(Value::Text(key));
+            let is_member = |entry: Option<Pending<'_>>| match entry.filter(|entry| entry.replaces(map, slot)) {
+                Some(entry) => entry.value.is_some(),
+                None => slot.is_some_and(|at| map.has_value(at)),
+            };
+            isize::from(is_member(Some(entry))) - isize::from(is_member(found.and_then(|at| self.entry(at))))
+        });
         let held = match value {
             None => Held::Deleted,
             Some(Value::Int(int)) => Held::Int(int),

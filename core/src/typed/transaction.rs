@@ -6,9 +6,10 @@ use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 use core::cell::Cell;
 
-use super::encoding::{Bytes, Key, encode_value, push_name, spell_head};
+use super::encoding::{Bytes, Key, encode_value, push_digits, push_name, spell_head};
+use super::found::Found;
 use super::overlay::{Overlay, Pending};
-use super::view::{Clock, Found, Resolved, View, count, saturate};
+use super::view::{Clock, Resolved, View, count, saturate};
 use crate::id::Value;
 use crate::replicated::typed_entry::{Class, GenerationId, Kind, STAMP_DIGITS, digits};
 use crate::replicated::{Bound, NO_DEADLINE, Product, Refused, Replica};
@@ -16,6 +17,11 @@ use crate::replicated::{Bound, NO_DEADLINE, Product, Refused, Replica};
 /// Size limit of the keys and values that one transaction can write.
 pub const TRANSACTION_BYTES_MAX: usize = 64 << 20;
 const TOO_LARGE: &str = "the transaction writes more than 64 MiB; split it";
+/// The error for a transaction that exceeds [`Limits::staged_bytes`](crate::storage::Limits::staged_bytes) on its own.
+pub(crate) const TOO_LARGE_TO_LOG: &str =
+    "the transaction writes more than fits into one batch of the log (16 MiB in the service); split it";
+/// Beyond this size, each write of a transaction first checks that the transaction can still be accepted.
+const UNCHECKED_BYTES: usize = 256 << 10;
 
 /// Why a write does not apply to a key. The transaction is unchanged and can continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +56,10 @@ pub struct Transaction<'a, S: Product> {
     replica: &'a mut Replica<S>,
     overlay: &'a mut Overlay,
     clock: Clock,
-    bytes_max: usize,
+    /// The bytes that the overlay had at the start.
+    start_bytes: usize,
+    /// The entries, bytes of keys and bytes of all strings that the checked writes add to the store.
+    added: [usize; 3],
     has_read_overlay: Cell<bool>,
     is_aborted: bool,
     failure: Option<Refused>,
@@ -62,12 +71,13 @@ impl<'a, S: Product> Transaction<'a, S> {
     #[inline]
     pub(crate) fn begin(replica: &'a mut Replica<S>, overlay: &'a mut Overlay, clock: Clock) -> Self {
         overlay.catch_up(replica, clock.now_us);
-        let bytes_max = overlay.bytes() + TRANSACTION_BYTES_MAX;
+        let start_bytes = overlay.bytes();
         Self {
             replica,
             overlay,
             clock,
-            bytes_max,
+            start_bytes,
+            added: [0; 3],
             has_read_overlay: Cell::new(false),
             is_aborted: false,
             failure: None,
@@ -157,8 +167,9 @@ impl<'a, S: Product> Transaction<'a, S> {
         let writer = self.writer();
         self.with_head(key, resolved.newest.id, |this, part| {
             part.push('n');
-            part.extend(digits(writer, STAMP_DIGITS));
-            let total = this.view().live(part).map_or(0, |live| count(live.value)).saturating_add(delta.into());
+            push_digits(part, &digits::<STAMP_DIGITS>(writer));
+            let view = this.view();
+            let total = view.live(part).map_or(0, |live| count(view.start_of(&live))).saturating_add(delta.into());
             match i64::try_from(total) {
                 Ok(total) => this.write(part, Some(Value::Int(total)), NO_DEADLINE),
                 Err(_) => this.write(part, Some(Value::Text(&total.to_string())), NO_DEADLINE),
@@ -217,7 +228,8 @@ impl<'a, S: Product> Transaction<'a, S> {
         true
     }
 
-    /// Copies a key with its deadline over another key, and deletes it. Returns false if it does not exist.
+    /// Copies a key with its deadline over another key, and deletes it. Returns false if it does not exist. O(size
+    /// of the key).
     pub fn rename(&mut self, from: &Key<'_>, to: &Key<'_>) -> bool {
         let Some(found) = self.get(from) else { return false };
         if from == to {
@@ -229,12 +241,16 @@ impl<'a, S: Product> Transaction<'a, S> {
             Some(Bytes::Integer(int)) => self.set_integer(to, int, deadline_ms),
             Some(bytes) => self.set(to, &owned(bytes), deadline_ms),
             None => {
-                let fields: Vec<_> =
-                    found.fields().into_iter().map(|(name, value)| (owned(name), owned(value))).collect();
                 self.delete(to);
-                let fields = fields.iter().map(|(name, value)| (&name[..], &value[..]));
-                // Cannot fail: the key was just deleted.
-                let _ = self.insert(to.as_str(), kind, fields, deadline_ms);
+                let mut next = Some(0);
+                while let Some((cursor, found)) = next.filter(|_| self.failure.is_none()).zip(self.get(from)) {
+                    let (page, cursor) = found.scan(cursor, usize::MAX);
+                    let page: Vec<_> = page.into_iter().map(|(name, value)| (owned(name), owned(value))).collect();
+                    let fields = page.iter().map(|(name, value)| (&name[..], &value[..]));
+                    // Cannot fail: the key was just deleted.
+                    let _ = self.insert(to.as_str(), kind, fields, deadline_ms);
+                    next = Some(cursor).filter(|cursor| *cursor > 0);
+                }
             }
         }
         self.delete(from)
@@ -333,6 +349,9 @@ impl<'a, S: Product> Transaction<'a, S> {
         let resolved = self.resolve(key, kind)?;
         let (mut id, mut added) = (resolved.as_ref().map(|resolved| resolved.newest.id), 0);
         for (name, value) in fields {
+            if self.failure.is_some() {
+                break;
+            }
             let head = Value::Text(if kind == Kind::Hash { "h" } else { "s" });
             let id = *id.get_or_insert_with(|| self.create(key, head, deadline_ms));
             let was_older = resolved.as_ref().is_some_and(|resolved| self.remove_member(key, resolved, 1, name));
@@ -393,10 +412,34 @@ impl<'a, S: Product> Transaction<'a, S> {
 
     #[inline]
     fn push(&mut self, entry: Pending<'_>) {
-        if self.overlay.bytes() > self.bytes_max {
-            self.failure = Some(Refused::Full(Bound::Own(&TOO_LARGE)));
-        } else {
+        if self.overlay.bytes() - self.start_bytes > UNCHECKED_BYTES && self.failure.is_none() {
+            self.failure = self.check_size(&entry).err().map(Refused::Full);
+        }
+        if self.failure.is_none() {
             self.overlay.write(&self.replica.store.map, entry);
         }
+    }
+
+    /// Fails as soon as it is certain that the commit would, so that a refused transaction uses little memory.
+    #[cold]
+    fn check_size(&mut self, entry: &Pending<'_>) -> Result<(), Bound> {
+        let map = &self.replica.store.map;
+        if self.overlay.bytes() - self.start_bytes > TRANSACTION_BYTES_MAX {
+            return Err(Bound::Own(&TOO_LARGE));
+        }
+        let is_known = self.overlay.get(map, entry.key).is_some() || map.find(Value::Text(entry.key)).is_some();
+        let Some(value) = entry.value.filter(|_| !is_known) else { return Ok(()) };
+        let value_bytes = if let Value::Text(text) = value { text.len() } else { 0 };
+        let [entries, key_bytes, bytes] = self.added;
+        let [entries, key_bytes, bytes] =
+            [entries + 1, key_bytes + entry.key.len(), bytes + entry.key.len() + value_bytes];
+        self.added = [entries, key_bytes, bytes];
+        if let Some(((budget, _), (live, _))) = map.budget().zip(self.view().memory())
+            // Data that is about to be hidden still counts as live.
+            && budget.cost(entries, key_bytes, bytes) + if map.is_hiding() { 0 } else { live } > budget.bytes
+        {
+            return Err(Bound::StoreText(budget.bytes));
+        }
+        if bytes > self.replica.staging_limit() { Err(Bound::Own(&TOO_LARGE_TO_LOG)) } else { Ok(()) }
     }
 }

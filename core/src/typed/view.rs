@@ -3,15 +3,14 @@
 extern crate alloc;
 
 use alloc::borrow::Cow;
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cell::Cell;
 
-use super::encoding::{Bytes, Key, parse_integer, push_name, spell_head};
+use super::encoding::{Key, parse_integer};
 use super::overlay::{Overlay, Pending};
 use crate::id::Value;
-use crate::replicated::typed_entry::{Class, GenerationId, Kind, TypedEntry};
+use crate::replicated::typed_entry::{Class, GenerationId, Kind, header_of};
 use crate::replicated::{Expiring, LwwMap, NO_DEADLINE, PREFETCH_KEYS_MAX, plain};
 use crate::storage::Storage;
 
@@ -36,7 +35,7 @@ impl Clock {
         Self { now_us, wall_offset_us: stepped.unwrap_or(wall_offset_us) }
     }
 
-    fn unix_ms(self, uptime_us: u64) -> u64 {
+    pub(super) fn unix_ms(self, uptime_us: u64) -> u64 {
         uptime_us.saturating_add_signed(self.wall_offset_us) / 1_000
     }
 
@@ -64,15 +63,14 @@ impl Clock {
 /// An entry of the state or the overlay.
 #[derive(Clone, Copy)]
 pub(super) struct Live<'a> {
-    pub(super) value: Value<'a>,
     pub(super) stamp_us: u64,
-    source: Source<'a>,
+    pub(super) source: Source<'a>,
 }
 
 #[derive(Clone, Copy)]
-enum Source<'a> {
+pub(super) enum Source<'a> {
     Slot(u32),
-    Overlay { key: &'a str, deadline_us: u64 },
+    Overlay { key: &'a str, value: Value<'a>, deadline_us: u64 },
 }
 
 /// A root or a head.
@@ -83,7 +81,7 @@ pub(super) struct Generation {
     /// The integer in the root or head.
     base: Option<i64>,
     pub(super) deadline_us: u64,
-    members: usize,
+    pub(super) members: usize,
 }
 
 /// The visible generations of a key. Allocates only if there are several.
@@ -92,7 +90,7 @@ pub(super) struct Resolved {
     pub(super) newest: Generation,
     /// Newest first. The first `merged` are part of the value, and the others lose.
     older: Vec<Generation>,
-    merged: usize,
+    pub(super) merged: usize,
 }
 
 impl Resolved {
@@ -108,10 +106,10 @@ impl Resolved {
 
 /// Read access to typed keys. Times are milliseconds since 1970.
 pub struct View<'a, S: Storage> {
-    map: &'a LwwMap<S>,
+    pub(super) map: &'a LwwMap<S>,
     /// The overlay, and a flag that is set when it has affected a result.
     overlay: Option<(&'a Overlay, &'a Cell<bool>)>,
-    clock: Clock,
+    pub(super) clock: Clock,
 }
 
 names_itself!(impl[S: Storage] View<'_, S>, "View");
@@ -136,26 +134,12 @@ impl<'a, S: Storage> View<'a, S> {
         self.clock.now_ms()
     }
 
-    /// Looks up a key. O(log keys).
-    #[must_use]
-    #[inline]
-    pub fn get<'k>(&self, key: &'k Key<'_>) -> Option<Found<'a, 'k, S>> {
-        self.found(key.as_str())
-    }
-
     /// Speeds up the commands that follow by loading up to [`PREFETCH_KEYS_MAX`] keys into the processor's cache.
     /// `writes` says whether they will be written.
     pub fn prefetch<'k>(&self, keys: impl IntoIterator<Item = Key<'k>>, writes: bool) {
         let hashes =
             keys.into_iter().take(PREFETCH_KEYS_MAX).map(|key| self.map.secret_hash(Value::Text(key.as_str())));
         self.map.prefetch(&hashes.collect::<heapless::Vec<_, PREFETCH_KEYS_MAX>>(), writes);
-    }
-
-    #[inline]
-    pub(crate) fn found<'k>(&self, key: &'k str) -> Option<Found<'a, 'k, S>> {
-        let root = self.live(key);
-        let resolved = self.resolve_with(key, root)?;
-        Some(Found { view: *self, key, root: root.map(|root| root.value), resolved })
     }
 
     /// The number of keys in a database. O(1), plus O(uncommitted entries) in a transaction.
@@ -166,7 +150,8 @@ impl<'a, S: Storage> View<'a, S> {
         let mut keys = self.uncommitted_keys();
         keys.extend(overdue);
         keys.iter().filter(|key| key.database() == database).fold(self.map.typed_keys(database.into()), |len, key| {
-            (len + usize::from(self.get(key).is_some())).saturating_sub(self.map.counts_key(key.as_str()).into())
+            (len + usize::from(self.resolve(key.as_str()).is_some()))
+                .saturating_sub(self.map.counts_key(key.as_str()).into())
         })
     }
 
@@ -233,21 +218,46 @@ impl<'a, S: Storage> View<'a, S> {
 
     #[inline]
     fn in_slot(&self, slot: u32) -> Option<Live<'a>> {
-        let (value, stamp_us) = self.map.value(slot)?;
-        Some(Live { value: plain(value), stamp_us, source: Source::Slot(slot) })
+        Some(Live { stamp_us: self.map.value_stamp_us(slot)?, source: Source::Slot(slot) })
     }
 
     fn in_overlay(Pending { key, value, stamp_us, deadline_us }: Pending<'a>) -> Option<Live<'a>> {
-        Some(Live { value: value?, stamp_us, source: Source::Overlay { key, deadline_us } })
+        Some(Live { stamp_us, source: Source::Overlay { key, value: value?, deadline_us } })
+    }
+
+    /// An entry's value without its TTL. O(length).
+    #[inline]
+    pub(super) fn value_of(&self, live: &Live<'a>) -> Value<'a> {
+        match live.source {
+            Source::Slot(slot) => self.map.value(slot).map_or(Value::Text(""), plain),
+            Source::Overlay { value, .. } => value,
+        }
+    }
+
+    /// Like [`View::value_of`], but O(1): a text that is too long for a number may be cut off.
+    #[inline]
+    pub(super) fn start_of(&self, live: &Live<'a>) -> Value<'a> {
+        match live.source {
+            Source::Slot(slot) => self.map.value_start(slot).map_or(Value::Text(""), plain),
+            Source::Overlay { value, .. } => value,
+        }
     }
 
     /// An entry's key in the store.
     #[inline]
-    fn key_of(&self, live: &Live<'a>) -> &'a str {
+    pub(super) fn key_of(&self, live: &Live<'a>) -> &'a [u8] {
         match live.source {
-            Source::Slot(slot) => self.map.key_text(slot).unwrap_or(""),
-            Source::Overlay { key, .. } => key,
+            Source::Slot(slot) => self.map.key_bytes(slot),
+            Source::Overlay { key, .. } => key.as_bytes(),
         }
+    }
+
+    /// The entry in a slot, unless the overlay replaces it.
+    #[inline]
+    pub(super) fn stored(&self, slot: u32) -> Option<Live<'a>> {
+        let is_replaced =
+            self.overlay.is_some() && self.map.key_text(slot).and_then(|key| self.overlaid(key)).is_some();
+        self.in_slot(slot).filter(|_| !is_replaced)
     }
 
     /// The entry under a key of the store, even if it is hidden.
@@ -261,10 +271,22 @@ impl<'a, S: Storage> View<'a, S> {
 
     /// The heads of a key in the classes up to `class` if `id` is `None`, otherwise a generation's parts of that class.
     #[inline]
-    fn for_each(&self, key: &str, id: Option<GenerationId>, class: Class, mut visit: impl FnMut(Live<'a>)) {
+    pub(super) fn for_each(&self, key: &str, id: Option<GenerationId>, class: Class, mut visit: impl FnMut(Live<'a>)) {
         let first = if id.is_some() { class } else { Class::Head };
-        let stored = self.map.related(key, id, first..=class).filter_map(|slot| self.in_slot(slot));
-        stored.filter(|live| self.overlay.is_none() || self.overlaid(self.key_of(live)).is_none()).for_each(&mut visit);
+        self.map.related(key, id, first..=class).filter_map(|slot| self.stored(slot)).for_each(&mut visit);
+        self.for_each_uncommitted(key, id, class, visit);
+    }
+
+    /// The share of [`View::for_each`] that is in the overlay.
+    #[inline]
+    pub(super) fn for_each_uncommitted(
+        &self,
+        key: &str,
+        id: Option<GenerationId>,
+        class: Class,
+        mut visit: impl FnMut(Live<'a>),
+    ) {
+        let first = if id.is_some() { class } else { Class::Head };
         let Some((overlay, was_read)) = self.overlay else { return };
         // A key whose only head is empty is missing because of the overlay.
         was_read.set(
@@ -278,8 +300,9 @@ impl<'a, S: Storage> View<'a, S> {
 
     #[inline]
     fn generation(&self, key: &str, anchor: Live<'a>, id: GenerationId) -> Option<Generation> {
-        let kind = if id.is_root() { Kind::String } else { Kind::of_head(anchor.value)? };
-        let base = match anchor.value {
+        let value = self.start_of(&anchor);
+        let kind = if id.is_root() { Kind::String } else { Kind::of_head(value)? };
+        let base = match value {
             Value::Int(int) => Some(int),
             Value::Text(text) => parse_integer(text.as_bytes()),
         };
@@ -305,7 +328,7 @@ impl<'a, S: Storage> View<'a, S> {
         let root = root.and_then(|root| self.generation(key, root, GenerationId::root(root.stamp_us)));
         root.into_iter().for_each(&mut visit);
         self.for_each(key, None, class, |head| {
-            let generation = TypedEntry::of(self.key_of(&head)).and_then(|entry| self.generation(key, head, entry.id));
+            let generation = header_of(self.key_of(&head)).and_then(|(id, _)| self.generation(key, head, id));
             generation.into_iter().for_each(&mut visit);
         });
     }
@@ -334,7 +357,7 @@ impl<'a, S: Storage> View<'a, S> {
     }
 
     #[inline]
-    fn resolve_with(&self, key: &str, root: Option<Live<'a>>) -> Option<Resolved> {
+    pub(super) fn resolve_with(&self, key: &str, root: Option<Live<'a>>) -> Option<Resolved> {
         let (mut newest, mut older) = (None::<Generation>, Vec::new());
         // A renewal in the overlay can bring back a head that has expired in the state.
         self.for_each_generation(key, root, Class::ExpiredHead, |generation| {
@@ -359,7 +382,7 @@ impl<'a, S: Storage> View<'a, S> {
         for generation in resolved.merged() {
             sum = sum.saturating_add(generation.base?.into());
             self.for_each(key, Some(generation.id), Class::Count, |part| {
-                (sum, is_counter) = (sum.saturating_add(count(part.value)), true);
+                (sum, is_counter) = (sum.saturating_add(count(self.start_of(&part))), true);
             });
         }
         Some((sum, is_counter))
@@ -376,119 +399,4 @@ pub(super) fn count(value: Value<'_>) -> i128 {
 
 pub(super) fn saturate(sum: i128) -> i64 {
     sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
-}
-
-/// A key that exists.
-pub struct Found<'a, 'k, S: Storage> {
-    view: View<'a, S>,
-    key: &'k str,
-    root: Option<Value<'a>>,
-    resolved: Resolved,
-}
-
-names_itself!(impl[S: Storage] Found<'_, '_, S>, "Found");
-
-#[allow(clippy::len_without_is_empty, reason = "an empty hash or set does not exist")]
-impl<'a, S: Storage> Found<'a, '_, S> {
-    /// The data type.
-    #[must_use]
-    pub fn kind(&self) -> Kind {
-        self.resolved.newest.kind
-    }
-
-    /// The timestamp at which the key was set or created, in microseconds.
-    #[must_use]
-    pub fn stamp_us(&self) -> u64 {
-        self.resolved.newest.id.stamp_us
-    }
-
-    /// When the key expires, in milliseconds since 1970. It is never in the past. At feature level 0, which has no
-    /// deadlines, the whole TTL is assumed to remain.
-    #[must_use]
-    pub fn deadline_ms(&self) -> Option<u64> {
-        let clock = self.view.clock;
-        self.resolved.merged().try_fold(0, |latest_ms, generation| {
-            let deadline_ms = if generation.deadline_us == NO_DEADLINE {
-                let mut distant_ms = 0;
-                self.view.for_each(self.key, Some(generation.id), Class::Override, |it| distant_ms = count(it.value));
-                u64::try_from(distant_ms).ok().filter(|distant_ms| *distant_ms > 0)?
-            } else {
-                clock.unix_ms(generation.deadline_us.max(clock.now_us))
-            };
-            Some(deadline_ms.max(latest_ms))
-        })
-    }
-
-    /// The milliseconds until the key expires.
-    #[must_use]
-    pub fn remaining_ms(&self) -> Option<u64> {
-        Some(self.deadline_ms()?.saturating_sub(self.view.now_ms()))
-    }
-
-    /// The value of a string or counter; `None` for other types. A counter saturates at the limits of `i64`.
-    #[must_use]
-    #[inline]
-    pub fn string(&self) -> Option<Bytes<'a>> {
-        if self.kind() != Kind::String {
-            return None;
-        }
-        match self.view.sum(self.key, &self.resolved) {
-            Some((sum, true)) => Some(Bytes::Integer(saturate(sum))),
-            Some((_, false)) | None => self.root.map(Bytes::of_value),
-        }
-    }
-
-    /// The exact value of a counter.
-    pub(crate) fn sum(&self) -> Option<i128> {
-        self.view.sum(self.key, &self.resolved).map(|(sum, _)| sum)
-    }
-
-    /// The number of fields or members. O(1), or O(members) if the key was created concurrently on several nodes.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        if self.resolved.merged == 0 { self.resolved.newest.members } else { self.fields().len() }
-    }
-
-    /// An upper bound on [`Found::len`], which is exact unless the key was created concurrently. O(1).
-    #[must_use]
-    pub fn len_at_most(&self) -> usize {
-        self.resolved.merged().map(|generation| generation.members).sum()
-    }
-
-    /// The value of a field of a hash. For a member of a set it is empty.
-    #[must_use]
-    pub fn field(&self, name: &[u8]) -> Option<Bytes<'a>> {
-        let mut text = String::with_capacity(self.key.len() + name.len() + 32);
-        let entries = self.resolved.merged().filter_map(|generation| {
-            spell_head(&mut text, self.key, generation.id);
-            push_name(&mut text, name);
-            self.view.live(&text).map(|live| ((live.stamp_us, generation.id), live.value))
-        });
-        entries.max_by_key(|(rank, _)| *rank).map(|(_, value)| Bytes::of_value(value))
-    }
-
-    /// The names and values of all fields or members, in no particular order.
-    #[must_use]
-    pub fn fields(&self) -> Vec<(Bytes<'a>, Bytes<'a>)> {
-        let name = |live: &Live<'a>| {
-            let key = self.view.key_of(live);
-            TypedEntry::of(key).and_then(|entry| key.get(entry.head.len()..)).unwrap_or("")
-        };
-        let pair = |live: Live<'a>| (Bytes::of_name(name(&live)), Bytes::of_value(live.value));
-        if self.resolved.merged == 0 {
-            let mut fields = Vec::with_capacity(self.resolved.newest.members);
-            self.view.for_each(self.key, Some(self.resolved.newest.id), Class::Member, |live| fields.push(pair(live)));
-            return fields;
-        }
-        let mut newest = BTreeMap::new();
-        for generation in self.resolved.merged() {
-            self.view.for_each(self.key, Some(generation.id), Class::Member, |live| {
-                let known: &mut Live<'a> = newest.entry(name(&live)).or_insert(live);
-                if live.stamp_us > known.stamp_us {
-                    *known = live;
-                }
-            });
-        }
-        newest.into_values().map(pair).collect()
-    }
 }

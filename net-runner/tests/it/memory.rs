@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::support::{Folder, Node, output};
+use crate::support::{Folder, Node, output, until};
 
 fn line(node: &Node, mut body: Value) -> Value {
     body["msg_id"] = 1.into();
@@ -32,6 +32,19 @@ fn a_full_node_names_the_option_on_every_route_and_recovers() {
     assert_eq!(node.ask("GET", "/keys/small", "").0, 404, "the transaction is rejected as a whole");
     assert_eq!(node.metric("rumormill_refused_full_writes_total{kind=\"store\"}"), 4);
     node.answers(&[("DELETE", "/keys/big/000", "", 200, ""), ("PUT", "/keys/more", &value, 200, "")]);
+}
+
+#[test]
+fn the_store_has_a_larger_share_and_lower_charges_at_level_2() {
+    let folder = Folder::new("level-2-budget");
+    let node = Node::start("n1", &["--max-memory", "32MiB", "--data-dir", &folder.at("data")]);
+    let value = "v".repeat(60_000);
+    node.answers(&[("PUT", "/keys/big/000", &value, 200, "")]);
+    until("the node is at level 2", || node.metric("rumormill_feature_level") == 2);
+    let stored = (0..400).take_while(|at| node.ask("PUT", &format!("/keys/big/{at:03}"), &value).0 == 200).count();
+    assert_eq!(stored, 18_874_368 / (160 + 7 + 60_000));
+    let advice = "at most 18874368 bytes (each key also counts 160 bytes); raise --max-memory";
+    node.answers(&[("PUT", "/keys/more", &value, 503, advice)]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use rumormill_core::typed::Kind;
 use super::listing::{ScanOptions, parse_cursor};
 use crate::redis::context::{Context, find};
 use crate::redis::error::{Error, Result};
+use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
 
 fn set_fields(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<usize> {
@@ -25,7 +26,7 @@ pub(in crate::redis) fn hmset(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resul
 pub(in crate::redis) fn hsetnx(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     cx.allow_local_check(args.get(1))?;
     let key = cx.key(args.get(1));
-    if find(cx.tx, &key, Kind::Hash)?.and_then(|hash| hash.field(args.get(2))).is_none() {
+    if find(cx.tx, &key, Kind::Hash)?.is_none_or(|hash| !hash.contains(args.get(2))) {
         return hset(cx, args);
     }
     cx.out.integer(0);
@@ -62,7 +63,7 @@ pub(in crate::redis) fn hmget(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resul
 pub(in crate::redis) fn contains(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind) -> Result {
     let key = cx.key(args.get(1));
     let found = find(cx.tx, &key, kind)?;
-    args.skip(2).for_each(|name| cx.out.count(found.as_ref().is_some_and(|found| found.field(name).is_some())));
+    args.skip(2).for_each(|name| cx.out.count(found.as_ref().is_some_and(|found| found.contains(name))));
     Ok(())
 }
 
@@ -107,26 +108,26 @@ pub(in crate::redis) fn list(cx: &mut Context<'_, '_>, args: Args<'_>, contents:
     Ok(())
 }
 
-/// `HSCAN` and `SSCAN`, which return everything in one page.
+/// `HSCAN` and `SSCAN`.
 pub(in crate::redis) fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind) -> Result {
-    parse_cursor(args.get(2))?;
-    let key = cx.key(args.get(1));
-    let found = find(cx.tx, &key, kind)?;
+    let (key, cursor) = (cx.key(args.get(1)), parse_cursor(args.get(2))?);
+    // Like Redis, this does not look at the options of a missing key.
+    let (pattern, (page, next)) = match find(cx.tx, &key, kind)? {
+        Some(found) => ScanOptions::parse(args, 3).map(|it| (it.pattern, found.scan(cursor, it.count)))?,
+        None => (Pattern::ALL, (Vec::new(), 0)),
+    };
     cx.out.array(2);
-    cx.out.bulk(b"0");
+    cx.out.bulk(next.to_string().as_bytes());
     let (start, mut items) = (cx.out.len(), 0);
-    if let Some(found) = found {
-        let pattern = ScanOptions::parse(args, 3)?.pattern;
-        for (name, value) in found.fields() {
-            let name = name.to_bytes();
-            cx.time_limit.spend(pattern.cost(&name))?;
-            if pattern.matches(&name) {
-                cx.out.bulk(&name);
+    for (name, value) in page {
+        let name = name.to_bytes();
+        cx.time_limit.spend(pattern.cost(&name))?;
+        if pattern.matches(&name) {
+            cx.out.bulk(&name);
+            items += 1;
+            if kind == Kind::Hash {
+                cx.out.value(Some(value));
                 items += 1;
-                if kind == Kind::Hash {
-                    cx.out.value(Some(value));
-                    items += 1;
-                }
             }
         }
     }

@@ -5,6 +5,9 @@ use crate::redis::context::Context;
 use crate::redis::error::{Error, Result};
 use crate::redis::parser::Args;
 
+/// `RENAME` blocks the node for a few microseconds per member.
+const RENAMED_MEMBERS_MAX: usize = 100_000;
+
 /// `DEL` and `UNLINK`.
 pub(in crate::redis) fn del(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let deleted = args.skip(1).filter(|name| cx.tx.delete(&cx.key(name))).count();
@@ -25,7 +28,14 @@ pub(in crate::redis) fn kind(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
 }
 
 pub(in crate::redis) fn rename(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    if !cx.tx.rename(&cx.key(args.get(1)), &cx.key(args.get(2))) {
+    let (from, to) = (cx.key(args.get(1)), cx.key(args.get(2)));
+    if from != to && cx.tx.get(&from).is_some_and(|found| found.len_at_most() > RENAMED_MEMBERS_MAX) {
+        return Err(Error::new(format!(
+            "ERR RENAME copies the key, so it takes at most {RENAMED_MEMBERS_MAX} fields or members; build the key under \
+             its final name, or store its name in another key"
+        )));
+    }
+    if !cx.tx.rename(&from, &to) {
         return Err(Error::fixed("ERR no such key"));
     }
     cx.out.ok();

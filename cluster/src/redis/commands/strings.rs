@@ -31,7 +31,7 @@ pub(in crate::redis) fn mget(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
 
 pub(in crate::redis) fn strlen(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let key = cx.key(args.get(1));
-    cx.out.count(string(cx.tx, &key)?.map_or(0, |bytes| bytes.to_bytes().len()));
+    cx.out.count(find(cx.tx, &key, Kind::String)?.map_or(0, |found| found.string_len()));
     Ok(())
 }
 

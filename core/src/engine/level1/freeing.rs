@@ -22,8 +22,9 @@ fn may_be_renewed(key: Value<'_>, value: Option<Value<'_>>) -> bool {
 }
 
 impl<S: Product> Context<'_, S> {
-    /// Hides a batch of values whose deadline has passed.
+    /// Hides a batch of values whose deadline has passed, and of parts whose generation has ended.
     pub(super) fn expire(&mut self) {
+        self.replica.store.map.hide_next(&self.replica.causality, 2 * BATCH_SIZE, BATCH_BYTES);
         let mut bytes = 0;
         for _ in 0..BATCH_SIZE {
             let next = self.replica.store.map.first_queued(Stage::Expiring);
@@ -178,7 +179,8 @@ impl<S: Product> Context<'_, S> {
 
     pub(super) fn next_purge(&self) -> Instant {
         let has_work = self.state.check_in.confirmed.is_some() || self.unconfirmed().is_some();
-        if has_work && !self.is_log_full() || self.replica.store.map.has_contested() { self.now } else { NEVER }
+        let map = &self.replica.store.map;
+        if has_work && !self.is_log_full() || map.has_contested() || map.is_hiding() { self.now } else { NEVER }
     }
 
     /// Frees one dead entry without waiting for a check-in. Returns false if none could be freed.
@@ -189,6 +191,14 @@ impl<S: Product> Context<'_, S> {
         let prefers_parked = is_short_of_text || map.queued(Stage::Parked) > map.tombstones();
         let oldest = if prefers_parked { parked.or(tombstone) } else { tombstone.or(parked) };
         if oldest.is_none() && map.queued(Stage::Hidden) == 0 && self.expire_next() {
+            self.gossip.state_changed(self.now);
+        }
+        // Terminates because each call hides a part or finishes a generation.
+        while oldest.is_none()
+            && self.replica.store.map.queued(Stage::Hidden) == 0
+            && self.replica.store.map.is_hiding()
+        {
+            self.replica.store.map.hide_next(&self.replica.causality, 1, 1);
             self.gossip.state_changed(self.now);
         }
         let map = &self.replica.store.map;

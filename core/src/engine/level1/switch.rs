@@ -262,6 +262,7 @@ impl<S: Product> Engine<S> {
         if level >= 2 && self.is_level_1() && !self.is_level_2() {
             let tables = self.table_limits();
             self.replica.store.map.enable_level_2(&tables);
+            self.replica.store.map.recompute_fingerprint(&self.replica.causality);
         }
     }
 

@@ -10,6 +10,13 @@ use crate::id::Value;
 use crate::replicated::{Bound, Refused, Replicated as _, Waiting};
 use crate::storage::{Buf as _, Part as _, Storage, Texts as _};
 
+/// An index of names is assumed to fit into [`StoreBudget::entry_bytes`] while keys are no longer than this on average.
+const SHORT_KEY_BYTES: usize = 96;
+/// The free slots that one write drops from the end of the tables.
+const TRIM_BATCH_SIZE: usize = 64;
+/// The tables return their memory in steps of this many slots.
+const SHRINK_STEP: usize = 1 << 14;
+
 /// The memory that the map may use, and what its entries cost.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +27,7 @@ pub struct StoreBudget {
     pub headroom: usize,
     /// The cost of an entry without its strings.
     pub entry_bytes: usize,
-    /// The cost of one byte of a key. At least `value_copies`.
+    /// The cost of one byte of a key. At least `value_copies`. Beyond 96 bytes per entry the cost is at least 2.
     pub key_copies: usize,
     /// The cost of one byte of a value.
     pub value_copies: usize,
@@ -31,14 +38,16 @@ impl StoreBudget {
     #[must_use]
     pub fn cost(&self, entries: usize, key_bytes: usize, text_bytes: usize) -> usize {
         let values = text_bytes.saturating_sub(key_bytes).saturating_mul(self.value_copies);
-        let keys = key_bytes.saturating_mul(self.key_copies);
+        let long_keys = key_bytes.saturating_mul(2).saturating_sub(entries.saturating_mul(SHORT_KEY_BYTES));
+        let keys = key_bytes.saturating_mul(self.key_copies).max(long_keys);
         entries.saturating_mul(self.entry_bytes).saturating_add(keys).saturating_add(values)
     }
 }
 
 #[derive(Clone)]
 pub(super) struct Accounting {
-    budget: StoreBudget,
+    /// Below feature level 2, and from then on.
+    budgets: [StoreBudget; 2],
     /// Total bytes of the string keys in all slots.
     pub(super) key_bytes: usize,
     /// Further limits for local writes: entries, and bytes of strings.
@@ -74,7 +83,33 @@ impl<S: Storage> LwwMap<S> {
     /// O(slots). Has no effect on fixed storage.
     pub(crate) fn set_budget(&mut self, budget: StoreBudget) {
         let key_bytes = self.slots.iter().map(|slot| slot.key.bytes(&self.texts).len()).sum();
-        self.accounting = S::Chosen::new(Accounting { budget, key_bytes, local_limits: None });
+        self.accounting = S::Chosen::new(Accounting { budgets: [budget; 2], key_bytes, local_limits: None });
+    }
+
+    pub(crate) fn set_level_2_budget(&mut self, budget: StoreBudget) {
+        if let Some(accounting) = self.accounting.as_deref_mut() {
+            accounting.budgets[1] = budget;
+        }
+    }
+
+    /// Returns memory that a much larger store has left behind. Slots keep their numbers, so only those after the last
+    /// occupied one can go.
+    #[inline(never)]
+    pub(super) fn trim(&mut self) {
+        self.texts.trim();
+        for _ in 0..TRIM_BATCH_SIZE {
+            let Some(last) = self.slots.len().checked_sub(1).filter(|last| *last >= SHRINK_STEP) else { return };
+            if (self.free.len as usize) < last / 4 || !self.slots[last].is_free() || !self.is_level_2() {
+                return;
+            }
+            self.free.take(&mut self.slots, last as u32);
+            self.slots.truncate(last);
+            if last.is_multiple_of(SHRINK_STEP) {
+                self.slots.shrink_to(last);
+                self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.truncate(last));
+                self.reserved.iter_mut().for_each(|reserved| reserved.names.truncate(last));
+            }
+        }
     }
 
     pub(crate) fn set_local_limits(&mut self, limits: Option<(usize, usize)>) {
@@ -94,8 +129,9 @@ impl<S: Storage> LwwMap<S> {
     /// The budget, if there is one, and the bytes of it that are in use.
     #[must_use]
     pub fn budget(&self) -> Option<(StoreBudget, usize)> {
-        let (Accounting { budget, key_bytes, .. }, (entries, text_bytes)) = (self.accounting.as_deref()?, self.used());
-        Some((*budget, budget.cost(entries, *key_bytes, text_bytes)))
+        let (Accounting { budgets, key_bytes, .. }, (entries, text_bytes)) = (self.accounting.as_deref()?, self.used());
+        let budget = budgets[usize::from(self.is_level_2())];
+        Some((budget, budget.cost(entries, *key_bytes, text_bytes)))
     }
 
     #[doc(hidden)]

@@ -9,137 +9,31 @@
 use core::ops::RangeInclusive;
 
 use super::LwwMap;
-use super::lifetimes::Stage;
+use super::generation_index::{CLASS_BITS, COUNTED, Generations, KEY_BITS, Record, UNUSED};
+use super::stage::{NO_DEADLINE, Stage};
 use crate::causality::Causality;
 use crate::id::{Value, mix2};
-use crate::replicated::chain::{Ends, Link, Linked};
+use crate::replicated::chain::Ends;
 use crate::replicated::reserved::{has_mark, is_reserved};
-use crate::replicated::typed_entry::{Class, DATABASES, GenerationId, HEAD_PREFIX, Kind, TypedEntry, database_of};
+use crate::replicated::typed_entry::{
+    Class, GenerationId, HEAD_PREFIX, HEADER_BYTES, Kind, TypedEntry, database_of, header_of, scan_position,
+};
 use crate::storage::{Buf, Storage};
 
-/// The deadline of an entry that does not expire.
-pub(crate) const NO_DEADLINE: u64 = u64::MAX;
-
-/// The index has one tree per this many slots. The hash of a key selects its tree, so a search visits few records.
-const SLOTS_PER_TREE: usize = 16;
-/// A position in a tree consists of 40 bits for the key, 21 for the generation and 3 for the class.
-const KEY_BITS: u64 = !0 << 24;
-const CLASS_BITS: u64 = 7;
-/// Set in `link.note` of the one anchor that stands for its key in `Generations::keys`.
-const COUNTED: u32 = 1 << 31;
 const PARTS: RangeInclusive<Class> = Class::Override..=Class::Member;
 
-#[derive(Clone, Copy)]
-struct Record {
-    /// `seq` is 0 outside the trees. `note` has the number of a head's members, and [`COUNTED`].
-    link: Link,
-    /// The deadline of a head or an override. The queues lose it while the entry is hidden for another reason.
-    deadline_us: u64,
-}
-
-const UNUSED: Record = Record { link: Link::new(0, 0), deadline_us: NO_DEADLINE };
-
-impl Linked for Record {
-    fn link(&self) -> &Link {
-        &self.link
-    }
-
-    fn link_mut(&mut self) -> &mut Link {
-        &mut self.link
-    }
-}
-
-#[derive(Clone)]
-pub(super) struct Generations<S: Storage> {
-    /// Indexed by slot.
-    records: S::PerKey<Record>,
-    trees: S::PerKey<Ends>,
-    /// The number of records in all trees.
-    len: usize,
-    /// The number of keys in each database, except for those that [`LwwMap::len`] counts.
-    keys: [u32; DATABASES],
-    /// Heads whose key has had several visible generations since it was last checked for losers.
-    contested: S::Changing<u32>,
-    /// The latest timestamp of any head. New timestamps exceed it, so that a new generation beats a deleted one.
-    pub(super) latest_head_us: u64,
-}
-
-impl<S: Storage> Generations<S> {
-    pub(super) fn new(keys: usize) -> Self {
-        Self {
-            records: S::PerKey::with_limit(keys),
-            trees: S::PerKey::with_limit(keys.div_ceil(SLOTS_PER_TREE)),
-            len: 0,
-            keys: [0; DATABASES],
-            contested: S::Changing::with_limit(keys),
-            latest_head_us: 0,
-        }
-    }
-
-    fn record(&self, at: u32) -> &Record {
-        self.records.get(at as usize).unwrap_or(&UNUSED)
-    }
-
-    fn edit(&mut self, at: u32, change: impl FnOnce(&mut Record)) {
-        if let Some(record) = self.records.grown_to(at as usize, UNUSED) {
-            change(record);
-        }
-    }
-
-    /// The index of the tree for a position, or for the hash of its key.
-    #[inline]
-    fn tree_index(&self, position: u64) -> usize {
-        (((position >> 32) * self.trees.limit() as u64) >> 32) as usize
-    }
-
-    /// The first slot at or after a position, among those in the same tree.
-    #[inline]
-    fn seek(&self, position: u64) -> Option<u32> {
-        self.trees.get(self.tree_index(position))?.seek(&self.records, position.saturating_sub(1))
-    }
-
-    /// Moves a slot to a position in a tree, or with 0 out of its tree.
-    fn place(&mut self, at: u32, position: u64) {
-        let before = self.record(at).link.seq;
-        if before == position {
-            return;
-        }
-        let [old, new] = [before, position].map(|position| self.tree_index(position));
-        if let Some(tree) = self.trees.get_mut(old).filter(|_| before != 0) {
-            tree.remove(&mut self.records, at);
-            self.len -= 1;
-        }
-        self.edit(at, |record| record.link.seq = position);
-        if position != 0
-            && let Some(tree) = self.trees.grown_to(new, Ends::empty())
-        {
-            tree.insert(&mut self.records, at);
-            self.len += 1;
-        }
-    }
-
-    fn set_counted(&mut self, at: u32, database: usize, is_counted: bool) {
-        if (self.record(at).link.note & COUNTED != 0) != is_counted {
-            self.edit(at, |record| record.link.note ^= COUNTED);
-            if let Some(keys) = self.keys.get_mut(database) {
-                *keys = if is_counted { *keys + 1 } else { keys.saturating_sub(1) };
-            }
-        }
-    }
-}
-
 impl<S: Storage> LwwMap<S> {
-    fn generations(&self) -> Option<&Generations<S>> {
+    pub(super) fn generations(&self) -> Option<&Generations<S>> {
         self.lifetimes.as_deref().map(|lifetimes| &lifetimes.generations)
     }
 
-    fn edit_generations(&mut self, change: impl FnOnce(&mut Generations<S>)) {
+    pub(super) fn edit_generations(&mut self, change: impl FnOnce(&mut Generations<S>)) {
         if let Some(lifetimes) = self.lifetimes.as_deref_mut() {
             change(&mut lifetimes.generations);
         }
     }
 
-    fn record(&self, at: u32) -> &Record {
+    pub(super) fn record(&self, at: u32) -> &Record {
         self.generations().map_or(&UNUSED, |generations| generations.record(at))
     }
 
@@ -156,7 +50,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// The position of a key's heads if `id` is `None`, otherwise that of a generation's parts, without the class.
-    fn position(&self, key: &str, id: Option<GenerationId>) -> u64 {
+    pub(super) fn position(&self, key: &str, id: Option<GenerationId>) -> u64 {
         let generation = id.map_or(0, |id| mix2(id.stamp_us, id.writer) & !KEY_BITS & !CLASS_BITS);
         self.secret_hash(Value::Text(key)) & KEY_BITS | generation
     }
@@ -188,7 +82,35 @@ impl<S: Storage> LwwMap<S> {
             index.and_then(|index| after.map_or_else(|| index.seek(lowest), |at| Ends::next(&index.records, at)));
         core::iter::successors(first, move |at| Ends::next(&index?.records, *at))
             .take_while(move |at| self.record(*at).link.seq <= highest)
-            .filter(move |at| self.typed_entry(*at).is_some_and(|it| it.key == key && id.is_none_or(|id| id == it.id)))
+            .filter(move |at| self.generation_in(*at, key).is_some_and(|found| id.is_none_or(|id| id == found)))
+    }
+
+    /// The generation of the head or part in a slot, if that belongs to `key`.
+    #[inline]
+    pub(crate) fn generation_in(&self, at: u32, key: &str) -> Option<GenerationId> {
+        let bytes = self.key_bytes(at);
+        let (id, key_bytes) = header_of(bytes)?;
+        (bytes.get(HEADER_BYTES..HEADER_BYTES + key_bytes)? == key.as_bytes()).then_some(id)
+    }
+
+    /// The scan positions and slots of a generation's members from a scan position on, in that order.
+    pub(crate) fn members_from<'s>(
+        &'s self,
+        key: &'s str,
+        id: GenerationId,
+        from: u32,
+    ) -> impl Iterator<Item = (u32, u32)> {
+        let (index, position) = (self.generations(), self.position(key, Some(id)) | Class::Member as u64);
+        let first = index.and_then(|index| index.seek_part((position, from)));
+        core::iter::successors(first, move |at| Ends::next(&index?.records, *at))
+            .take_while(move |at| self.record(*at).link.seq == position)
+            .filter(move |at| self.generation_in(*at, key) == Some(id))
+            .map(|at| (self.record(at).link.note, at))
+    }
+
+    /// A number that grows with the time at which the member in a slot was added on this node.
+    pub(crate) fn arrival(&self, member: u32) -> u64 {
+        self.record(member).deadline_us
     }
 
     /// Prefetches the roots of the trees for these hashes of keys.
@@ -217,9 +139,12 @@ impl<S: Storage> LwwMap<S> {
 
     /// The anchor of the part in a slot, if it is stored.
     pub(crate) fn anchor_of(&self, at: u32) -> Option<u32> {
-        let TypedEntry { key, id, head, .. } = self.typed_entry(at).filter(|entry| entry.class != Class::Head)?;
+        self.anchor_for(self.typed_entry(at).filter(|entry| entry.class != Class::Head)?)
+    }
+
+    fn anchor_for(&self, TypedEntry { key, id, head, .. }: TypedEntry<'_>) -> Option<u32> {
         if id.is_root() {
-            let is_same = |root: &u32| matches!(self.slot(*root), Some((_, Some(_), stamp)) if stamp == id.stamp_us);
+            let is_same = |root: &u32| self.value_stamp_us(*root) == Some(id.stamp_us);
             self.find(Value::Text(key)).filter(is_same)
         } else {
             self.find(Value::Text(head)).filter(|head| self.record(*head).link.seq != 0)
@@ -228,7 +153,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Whether a slot is a head, a part, or a root with an override. The TTL in its value then does not decide its queue.
     pub(super) fn is_queued_by_generation(&self, at: u32) -> bool {
-        let Some((Value::Text(key), Some(_), stamp_us)) = self.slot(at) else { return false };
+        let Some((key, stamp_us)) = self.key_text(at).zip(self.value_stamp_us(at)) else { return false };
         let mut overrides = self.related(key, Some(GenerationId::root(stamp_us)), Class::Override..=Class::Override);
         TypedEntry::of(key).is_some() || overrides.next().is_some()
     }
@@ -304,26 +229,31 @@ impl<S: Storage> LwwMap<S> {
             return;
         }
         let has_value = self.has_value(at);
+        // A new value for a visible field or counter part changes nothing else.
+        if was_visible && has_value && self.record(at).link.seq & CLASS_BITS > Class::Override as u64 {
+            return;
+        }
         if let Some(TypedEntry { id, class, .. }) = self.typed_entry(at) {
-            let deadline_us = self.ttl_us(at).map_or(NO_DEADLINE, |ttl_us| self.now_us().saturating_add(ttl_us));
-            self.edit_generations(|generations| generations.edit(at, |record| record.deadline_us = deadline_us));
-            // A new value for a visible field or counter part changes nothing else.
-            let is_overwrite = was_visible && has_value && class > Class::Override && deadline_us == NO_DEADLINE;
+            if class <= Class::Override {
+                let deadline_us = self.ttl_us(at).map_or(NO_DEADLINE, |ttl_us| self.now_us().saturating_add(ttl_us));
+                self.edit_generations(|generations| generations.edit(at, |record| record.deadline_us = deadline_us));
+            }
             if class == Class::Head {
                 self.update_head(causality, at, id);
-            } else if !is_overwrite {
+            } else {
                 self.update_part(causality, at, id, class);
             }
         } else if self.is_tracked_root(at) {
             if let Some(replaced_us) = replaced_us {
-                self.restage_parts(causality, at, GenerationId::root(replaced_us), Some(Stage::Hidden));
+                self.hide_parts(causality, at, GenerationId::root(replaced_us), Stage::Hidden);
             }
             if has_value { self.settle(causality, at, None) } else { self.recount(at) }
         }
     }
 
     fn update_head(&mut self, causality: &Causality<S>, at: u32, id: GenerationId) {
-        let Some(((_, value, stamp_us), key)) = self.slot(at).zip(self.typed_key(at)) else { return };
+        let Some(((_, stamp_us), key)) = self.written(at).zip(self.typed_key(at)) else { return };
+        let value = self.value_start(at);
         let (has_value, is_deleted) = (value.is_some(), value.and_then(Kind::of_head).is_none());
         let members = if is_deleted { 0 } else { self.related(key, Some(id), Class::Member..=Class::Member).count() };
         let database = database_of(key).unwrap_or(0);
@@ -339,19 +269,23 @@ impl<S: Storage> LwwMap<S> {
         if has_value {
             self.restage(causality, at, Some(Stage::Hidden));
         }
-        self.restage_parts(causality, at, id, Some(Stage::Hidden));
+        self.hide_parts(causality, at, id, Stage::Hidden);
         self.recount(at);
     }
 
     fn update_part(&mut self, causality: &Causality<S>, at: u32, id: GenerationId, class: Class) {
-        let Some(((_, value, _), entry)) = self.slot(at).zip(self.typed_entry(at)) else { return };
-        let (has_value, had_value) = (value.is_some(), self.record(at).link.seq != 0);
-        let anchor = self.anchor_of(at);
+        let Some(entry) = self.typed_entry(at) else { return };
+        let (has_value, had_value) = (self.has_value(at), self.record(at).link.seq != 0);
+        let anchor = self.anchor_for(entry);
         let is_superseded = anchor.is_none()
             && self.stamp_us(Value::Text(if id.is_root() { entry.key } else { entry.head })) >= Some(id.stamp_us);
-        if has_value != had_value {
-            let position = if has_value { self.position(entry.key, Some(id)) | class as u64 } else { 0 };
-            self.edit_generations(|generations| generations.place(at, position));
+        if has_value && !had_value {
+            let position = self.position(entry.key, Some(id)) | class as u64;
+            let order =
+                self.key_bytes(at).get(entry.head.len()..).filter(|_| class == Class::Member).map_or(0, scan_position);
+            self.edit_generations(|generations| generations.add_part(at, position, order));
+        } else if had_value && !has_value {
+            self.edit_generations(|generations| generations.remove_part(at));
         }
         if let Some(anchor) = anchor {
             let mut may_change = class == Class::Override && has_value;
@@ -375,6 +309,9 @@ impl<S: Storage> LwwMap<S> {
     /// Sets the deadline of a head or an override. Returns false for any other slot.
     pub(super) fn record_deadline(&mut self, causality: &Causality<S>, at: u32, deadline_us: u64) -> bool {
         let Some(class) = self.typed_entry(at).map(|entry| entry.class) else { return false };
+        if class > Class::Override {
+            return true;
+        }
         self.edit_generations(|generations| generations.edit(at, |record| record.deadline_us = deadline_us));
         let anchor = if class == Class::Head { Some(at).filter(|_| self.record(at).link.seq != 0) } else { None };
         if let Some(anchor) = anchor.or_else(|| self.anchor_of(at)) {
@@ -392,17 +329,18 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Derives an anchor's queue and class, and then those of its parts. `was_hidden` is `None` for a new anchor.
-    /// O(log keys), and O(parts · log keys) if the anchor appears or disappears.
+    /// O(log keys), and O(parts · log keys) if the anchor arrives after its parts or becomes visible again.
     fn settle(&mut self, causality: &Causality<S>, at: u32, was_hidden: Option<bool>) {
-        let Some(((_, Some(value), stamp_us), key)) = self.slot(at).zip(self.typed_key(at)) else { return };
-        let id = self.typed_entry(at).map_or(GenerationId::root(stamp_us), |entry| entry.id);
+        let Some((stamp_us, text)) = self.value_stamp_us(at).zip(self.key_text(at)) else { return };
+        let (key, id) = TypedEntry::of(text).map_or((text, GenerationId::root(stamp_us)), |head| (head.key, head.id));
         let mut overrides = self.related(key, Some(id), Class::Override..=Class::Override);
         let renewed_us = overrides.next().map(|at| self.recorded_deadline(at));
         drop(overrides);
         // A root without an override stays in the queue of its own TTL.
         if let Some(deadline_us) = renewed_us.or_else(|| (!id.is_root()).then(|| self.recorded_deadline(at))) {
             let is_expired = deadline_us <= self.expired_us();
-            let is_empty = !id.is_root() && Kind::of_head(value) != Some(Kind::String) && self.members(at) == 0;
+            let is_collection = || self.value_start(at).and_then(Kind::of_head) != Some(Kind::String);
+            let is_empty = !id.is_root() && self.members(at) == 0 && is_collection();
             if !id.is_root() {
                 let class = [Class::Head, Class::ExpiredHead][usize::from(is_expired)];
                 let position = self.position(key, None) | if is_empty { Class::EmptyHead } else { class } as u64;
@@ -426,12 +364,15 @@ impl<S: Storage> LwwMap<S> {
             }
         }
         if was_hidden != Some(self.is_hidden(at)) {
-            self.restage_parts(causality, at, id, self.stage_of_parts(at));
+            match self.stage_of_parts(at) {
+                Some(stage) if was_hidden == Some(false) => self.hide_parts(causality, at, id, stage),
+                stage => self.restage_parts(causality, at, id, stage),
+            }
             self.recount(at);
         }
     }
 
-    fn stage_of_parts(&self, anchor: u32) -> Option<Stage> {
+    pub(super) fn stage_of_parts(&self, anchor: u32) -> Option<Stage> {
         match self.stage(anchor)?.0 {
             Stage::Expiring => None,
             Stage::Waiting => Some(Stage::Waiting),
@@ -440,24 +381,19 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Hides a slot from now on, or with `None` makes it visible without a deadline.
-    fn restage(&mut self, causality: &Causality<S>, at: u32, stage: Option<Stage>) {
+    pub(super) fn restage(&mut self, causality: &Causality<S>, at: u32, stage: Option<Stage>) {
         if self.stage(at).map(|(stage, _)| stage) != stage {
             self.set_stage(causality, at, stage.map(|stage| (stage, self.now_us())));
         }
     }
 
-    /// Restages all parts of a generation of the key in slot `of`. Parts of a stored anchor are hidden no earlier than
-    /// the anchor, so that they are not confirmed before it.
+    /// Restages all parts of the anchor in slot `of`. They are hidden no earlier than the anchor, so that they are not
+    /// confirmed before it.
     fn restage_parts(&mut self, causality: &Causality<S>, of: u32, id: GenerationId, stage: Option<Stage>) {
         let next = |map: &Self, after| map.related_after(map.typed_key(of)?, Some(id), PARTS, after).next();
         let mut part = next(self, None);
-        let is_orphaned = part.is_some_and(|at| self.anchor_of(at).is_none());
         while let Some(at) = part {
-            if is_orphaned {
-                self.restage(causality, at, stage);
-            } else {
-                self.set_stage(causality, at, stage.map(|stage| (stage, self.now_us())));
-            }
+            self.set_stage(causality, at, stage.map(|stage| (stage, self.now_us())));
             part = next(self, Some(at));
         }
     }

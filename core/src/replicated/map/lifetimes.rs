@@ -6,28 +6,17 @@
 //!
 //! Times are microseconds on the node's uptime clock.
 
-use super::generations::{Generations, NO_DEADLINE};
+use super::generation_index::Generations;
 use super::reserved::Shape;
 use super::slot::Slot;
+use super::stage::{NO_DEADLINE, Stage};
 use super::{LwwMap, Said};
 use crate::causality::{Causality, Dot, Entry, RowId};
 use crate::replicated::chain::{Ends, Link};
 use crate::replicated::reserved::has_mark;
+use crate::replicated::typed_entry::Class;
 use crate::replicated::{Expiring, GcWatermark};
 use crate::storage::{Buf, Limits, Part as _, Storage, Texts as _};
-
-/// The queue in which a slot waits. Each queue is ordered by time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
-    /// Visible until its deadline.
-    Expiring,
-    /// Hidden since that time.
-    Hidden,
-    /// Hidden, and kept because an unreachable member may still be updating it.
-    Parked,
-    /// Hidden because the rest of its typed key has not arrived yet. A full store does not evict it right away.
-    Waiting,
-}
 
 const STAGES: [Stage; 4] = [Stage::Expiring, Stage::Hidden, Stage::Parked, Stage::Waiting];
 /// The link of a slot that is in no queue.
@@ -60,6 +49,12 @@ impl<S: Storage> Lifetimes<S> {
         self.links[at as usize] = UNQUEUED;
     }
 
+    /// Drops the records of the slots from `len` on, which are free.
+    pub(super) fn truncate(&mut self, len: usize) {
+        self.links.shrink_to(len);
+        self.generations.records.shrink_to(len);
+    }
+
     fn enqueue(&mut self, at: u32, stage: Stage, time_us: u64) {
         self.dequeue(at);
         let Some(link) = self.links.grown_to(at as usize, UNQUEUED) else { return };
@@ -73,8 +68,8 @@ impl<S: Storage> LwwMap<S> {
     /// The TTL with which the value in a slot was written.
     #[inline]
     pub(super) fn ttl_us(&self, at: u32) -> Option<u64> {
-        let slot = self.slots.get(at as usize).filter(|slot| has_mark(slot.value.bytes(&self.texts)))?;
-        Expiring::of(slot.value.get(&self.texts)?).map(|expiring| expiring.ttl_ms.saturating_mul(1_000))
+        let start = has_mark(self.value_bytes(at)).then(|| self.value_start(at))??;
+        Expiring::of(start).map(|expiring| expiring.ttl_ms.saturating_mul(1_000))
     }
 
     /// Sizes the memory of an empty map for the string limit that it will have at feature level 1.
@@ -195,7 +190,8 @@ impl<S: Storage> LwwMap<S> {
         if !self.is_level_1() {
             return;
         }
-        let ttl_us = self.ttl_us(at);
+        // A head or part that is already indexed gets its queue from its generation.
+        let ttl_us = if self.record(at).link.seq == 0 { self.ttl_us(at) } else { None };
         let Some(lifetimes) = self.lifetimes.as_deref_mut() else { return };
         match ttl_us {
             Some(ttl_us) => lifetimes.enqueue(at, Stage::Expiring, lifetimes.now_us.saturating_add(ttl_us)),
@@ -205,7 +201,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Moves a slot that has a value to another queue, or out of all, and updates what depends on its visibility.
     pub(super) fn set_stage(&mut self, causality: &Causality<S>, at: u32, stage: Option<(Stage, u64)>) {
-        let (was_hidden, term) = (self.is_hidden(at), self.term(at, causality));
+        let was_hidden = self.is_hidden(at);
         let Some(lifetimes) = self.lifetimes.as_deref_mut() else { return };
         match stage {
             Some((stage, time_us)) => lifetimes.enqueue(at, stage, time_us),
@@ -214,7 +210,8 @@ impl<S: Storage> LwwMap<S> {
         if was_hidden == self.is_hidden(at) {
             return;
         }
-        self.fingerprint = self.fingerprint.wrapping_sub(term).wrapping_add(self.term(at, causality));
+        let term = self.visible_term(at, causality);
+        self.fingerprint = self.fingerprint.wrapping_add(if was_hidden { term } else { term.wrapping_neg() });
         if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize)) {
             let shape = Shape::of(&slot.value, &self.texts);
             let change = if was_hidden { [Shape::NOTHING, shape] } else { [shape, Shape::NOTHING] };
@@ -240,8 +237,9 @@ impl<S: Storage> LwwMap<S> {
     /// The deadline of the value in a slot.
     pub(crate) fn deadline(&self, at: u32) -> Option<u64> {
         self.ttl_us(at)?;
-        if self.typed_entry(at).is_some() {
-            return Some(self.recorded_deadline(at)).filter(|deadline_us| *deadline_us != NO_DEADLINE);
+        if let Some(entry) = self.typed_entry(at) {
+            let has_deadline = |deadline_us: &u64| *deadline_us != NO_DEADLINE && entry.class <= Class::Override;
+            return Some(self.recorded_deadline(at)).filter(has_deadline);
         }
         self.stage(at).map(|(_, time_us)| time_us)
     }
@@ -309,8 +307,7 @@ impl<S: Storage> LwwMap<S> {
     /// The bytes of the key and of the value in a slot, as far as they are strings.
     #[must_use]
     pub fn string_bytes(&self, at: u32) -> (usize, usize) {
-        let value = self.slots.get(at as usize).map_or(&[][..], |slot| slot.value.bytes(&self.texts));
-        (self.key_bytes(at).len(), value.len())
+        (self.key_bytes(at).len(), self.value_bytes(at).len())
     }
 
     /// The bytes of the strings in a slot.

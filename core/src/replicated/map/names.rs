@@ -4,7 +4,7 @@
 //! the lower half from the writing node or the element. Fixed storage has no index and scans its few slots.
 
 use super::LwwMap;
-use super::lifetimes::Stage;
+use super::stage::Stage;
 use crate::causality::Causality;
 use crate::id::Value;
 use crate::replicated::chain::{Ends, Link};
@@ -29,6 +29,11 @@ fn hash(secret: u64, is_counter: bool, name: &str, within: &str) -> u64 {
 impl<S: Storage> NameIndex<S> {
     pub(super) fn new(keys: usize) -> Self {
         Self { links: S::PerKey::with_limit(keys), tree: Ends::empty() }
+    }
+
+    /// Drops the links of the slots from `len` on, which are free.
+    pub(super) fn truncate(&mut self, len: usize) {
+        self.links.shrink_to(len);
     }
 
     /// The key in slot `at` got a value, or lost it.

@@ -100,20 +100,44 @@ impl<S: Storage> LwwMap<S> {
 
     /// The bytes of the key in a slot; empty unless it is a string.
     #[inline]
-    pub(super) fn key_bytes(&self, at: u32) -> &[u8] {
+    pub(crate) fn key_bytes(&self, at: u32) -> &[u8] {
         self.slots.get(at as usize).map_or(&[], |slot| slot.key.bytes(&self.texts))
     }
 
-    /// The value and timestamp in a slot, unless it is a tombstone or free.
+    /// The bytes of the value in a slot; empty unless it is a string.
+    #[inline]
+    pub(crate) fn value_bytes(&self, at: u32) -> &[u8] {
+        self.slots.get(at as usize).map_or(&[], |slot| slot.value.bytes(&self.texts))
+    }
+
+    /// The value in a slot, unless it is a tombstone or free. O(length), because the text is validated.
     #[cfg(feature = "alloc")]
     #[inline]
-    pub(crate) fn value(&self, at: u32) -> Option<(Value<'_>, u64)> {
-        let slot = self.slots.get(at as usize)?;
-        Some((slot.value.get(&self.texts)?, slot.stamp_us))
+    pub(crate) fn value(&self, at: u32) -> Option<Value<'_>> {
+        self.slots.get(at as usize)?.value.get(&self.texts)
+    }
+
+    /// Like [`LwwMap::value`], but O(1): a long text is cut off. The rest has its TTL, and is too long for an integer.
+    #[inline]
+    pub(crate) fn value_start(&self, at: u32) -> Option<Value<'_>> {
+        const BYTES: usize = 44;
+        let stored = &self.slots.get(at as usize)?.value;
+        let bytes = stored.bytes(&self.texts);
+        if bytes.len() <= BYTES {
+            return stored.get(&self.texts);
+        }
+        let end = bytes[..=BYTES].iter().rposition(|byte| byte & 0xc0 != 0x80)?;
+        core::str::from_utf8(&bytes[..end]).ok().map(Value::Text)
+    }
+
+    /// The timestamp in a slot, unless it is a tombstone or free.
+    #[inline]
+    pub(crate) fn value_stamp_us(&self, at: u32) -> Option<u64> {
+        self.slots.get(at as usize).filter(|slot| !slot.is_tombstone()).map(|slot| slot.stamp_us)
     }
 
     #[inline]
-    pub(super) fn has_value(&self, at: u32) -> bool {
+    pub(crate) fn has_value(&self, at: u32) -> bool {
         self.slots.get(at as usize).is_some_and(|slot| !slot.is_tombstone())
     }
 

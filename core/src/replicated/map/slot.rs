@@ -127,6 +127,10 @@ impl<H> Slot<H> {
         matches!(self.value, Stored::Nothing(_))
     }
 
+    pub(super) fn is_free(&self) -> bool {
+        matches!(self.key, Stored::Nothing(_))
+    }
+
     /// The slot's queue links, if it is a tombstone or free.
     pub(super) fn place_mut(&mut self) -> Option<&mut Place> {
         let Self { key, value, .. } = self;

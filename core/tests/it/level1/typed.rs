@@ -3,6 +3,8 @@
 mod behind;
 mod clocks;
 mod concurrent;
+mod large;
+mod model;
 mod one_node;
 mod ordinary;
 mod renewals;

@@ -1,0 +1,50 @@
+//! The fingerprint: the sum of one term for each visible entry.
+//!
+//! Below feature level 2 a term hashes the whole entry. From level 2 on it omits the value of a string key, because the key, the timestamp
+//! and the row already identify a write. All members must compute the same terms, so they are part of the wire format.
+
+use super::LwwMap;
+use super::slot::Stored;
+use crate::causality::Causality;
+use crate::id::{fast_hash_bytes, mix2};
+use crate::storage::{Storage, Texts as _};
+
+impl<S: Storage> LwwMap<S> {
+    /// Tombstones and hidden entries contribute 0, so freeing them does not change the fingerprint.
+    #[inline(always)]
+    pub(super) fn term(&self, at: u32, causality: &Causality<S>) -> u64 {
+        if self.is_hidden(at) { 0 } else { self.visible_term(at, causality) }
+    }
+
+    /// The term that a slot has while it is not hidden.
+    pub(super) fn visible_term(&self, at: u32, causality: &Causality<S>) -> u64 {
+        let Some(slot) = self.slots.get(at as usize) else { return 0 };
+        let contents = match (&slot.key, &slot.value) {
+            (Stored::Text(key), Stored::Int(_) | Stored::Text(_)) if self.is_level_2() => {
+                fast_hash_bytes(0, self.texts.bytes(key))
+            }
+            (key, value) => {
+                let Some(value) = value.hash(&self.texts) else { return 0 };
+                let Some(key) = key.hash(&self.texts) else { return 0 };
+                mix2(key, value)
+            }
+        };
+        mix2(contents, mix2(slot.stamp_us, causality.rows.get(slot.row()).hash))
+    }
+
+    /// Called after the switch to feature level 2. O(bytes of all keys).
+    pub(crate) fn recompute_fingerprint(&mut self, causality: &Causality<S>) {
+        self.fingerprint = (0..self.slots()).map(|at| self.term(at, causality)).fold(0, u64::wrapping_add);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_of_keys_never_changes() {
+        assert_eq!(fast_hash_bytes(0, b"sfield"), 0x2df1_ea7f_2e25_4d11);
+        assert_eq!(fast_hash_bytes(0, b"session:0123456789abcdef"), 0xbbad_89ac_e6d9_fca0);
+    }
+}

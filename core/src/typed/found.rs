@@ -1,0 +1,218 @@
+//! Reads the value of a key that exists.
+
+extern crate alloc;
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::encoding::{Bytes, Key, push_name, spell_head};
+use super::view::{Live, Resolved, Source, View, count, saturate};
+use crate::id::Value;
+use crate::replicated::typed_entry::{Class, HEADER_BYTES, Kind, scan_position};
+use crate::replicated::{NO_DEADLINE, plain};
+use crate::storage::Storage;
+
+/// A collection up to this size is listed in the order in which its members arrived, and scanned in one page unless its
+/// strings exceed [`SMALL_BYTES`].
+const SMALL_MEMBERS: usize = 128;
+const SMALL_BYTES: usize = 32 << 10;
+/// A page of a scan ends when a generation has contributed this many members, or bytes of strings.
+const PAGE_MEMBERS_MAX: usize = 4_096;
+const PAGE_BYTES: usize = 1 << 20;
+/// Above all scan positions.
+const END: u64 = 1 << 32;
+
+impl<'a, S: Storage> View<'a, S> {
+    /// Looks up a key. O(log keys).
+    #[must_use]
+    #[inline]
+    pub fn get<'k>(&self, key: &'k Key<'_>) -> Option<Found<'a, 'k, S>> {
+        self.found(key.as_str())
+    }
+
+    #[inline]
+    pub(crate) fn found<'k>(&self, key: &'k str) -> Option<Found<'a, 'k, S>> {
+        let root = self.live(key);
+        let resolved = self.resolve_with(key, root)?;
+        Some(Found { view: *self, key, root, resolved })
+    }
+}
+
+/// A key that exists.
+pub struct Found<'a, 'k, S: Storage> {
+    view: View<'a, S>,
+    key: &'k str,
+    root: Option<Live<'a>>,
+    resolved: Resolved,
+}
+
+names_itself!(impl[S: Storage] Found<'_, '_, S>, "Found");
+
+#[allow(clippy::len_without_is_empty, reason = "an empty hash or set does not exist")]
+impl<'a, S: Storage> Found<'a, '_, S> {
+    /// The data type.
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        self.resolved.newest.kind
+    }
+
+    /// The timestamp at which the key was set or created, in microseconds.
+    #[must_use]
+    pub fn stamp_us(&self) -> u64 {
+        self.resolved.newest.id.stamp_us
+    }
+
+    /// When the key expires, in milliseconds since 1970. It is never in the past. At feature level 0, which has no
+    /// deadlines, the whole TTL is assumed to remain.
+    #[must_use]
+    pub fn deadline_ms(&self) -> Option<u64> {
+        let clock = self.view.clock;
+        self.resolved.merged().try_fold(0, |latest_ms, generation| {
+            let deadline_ms = if generation.deadline_us == NO_DEADLINE {
+                let mut distant_ms = 0;
+                self.view.for_each(self.key, Some(generation.id), Class::Override, |it| {
+                    distant_ms = count(self.view.start_of(&it))
+                });
+                u64::try_from(distant_ms).ok().filter(|distant_ms| *distant_ms > 0)?
+            } else {
+                clock.unix_ms(generation.deadline_us.max(clock.now_us))
+            };
+            Some(deadline_ms.max(latest_ms))
+        })
+    }
+
+    /// The milliseconds until the key expires.
+    #[must_use]
+    pub fn remaining_ms(&self) -> Option<u64> {
+        Some(self.deadline_ms()?.saturating_sub(self.view.now_ms()))
+    }
+
+    /// The value of a string or counter; `None` for other types. A counter saturates at the limits of `i64`.
+    #[must_use]
+    #[inline]
+    pub fn string(&self) -> Option<Bytes<'a>> {
+        if self.kind() != Kind::String {
+            return None;
+        }
+        match self.view.sum(self.key, &self.resolved) {
+            Some((sum, true)) => Some(Bytes::Integer(saturate(sum))),
+            Some((_, false)) | None => self.root.map(|root| Bytes::of_value(self.view.value_of(&root))),
+        }
+    }
+
+    /// The length in bytes of [`Found::string`], or 0 for other types. Does not read a long value.
+    #[must_use]
+    pub fn string_len(&self) -> usize {
+        let root = self.root.filter(|_| self.resolved.newest.id.is_root() && self.sum().is_none());
+        let Some(Live { source: Source::Slot(slot), .. }) = root else {
+            return self.string().map_or(0, |string| string.to_bytes().len());
+        };
+        let (stored, start) = (self.view.map.value_bytes(slot), self.view.map.value_start(slot));
+        let Some(start @ Value::Text(text)) = start else { return 0 };
+        let omitted = stored.len() - text.len();
+        match Bytes::of_value(plain(start)) {
+            Bytes::Base64(text) => {
+                let padding = stored.iter().rev().take(2).filter(|byte| **byte == b'=').count();
+                ((text.len() + omitted) / 4 * 3).saturating_sub(padding)
+            }
+            bytes => bytes.to_bytes().len() + omitted,
+        }
+    }
+
+    /// The exact value of a counter.
+    pub(crate) fn sum(&self) -> Option<i128> {
+        self.view.sum(self.key, &self.resolved).map(|(sum, _)| sum)
+    }
+
+    /// The number of fields or members. O(1), or O(members) if the key was created concurrently on several nodes.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        if self.resolved.merged == 0 { self.resolved.newest.members } else { self.fields().len() }
+    }
+
+    /// An upper bound on [`Found::len`], which is exact unless the key was created concurrently. O(1).
+    #[must_use]
+    pub fn len_at_most(&self) -> usize {
+        self.resolved.merged().map(|generation| generation.members).sum()
+    }
+
+    /// The value of a field of a hash. For a member of a set it is empty.
+    #[must_use]
+    pub fn field(&self, name: &[u8]) -> Option<Bytes<'a>> {
+        self.member(name).map(|live| Bytes::of_value(self.view.value_of(&live)))
+    }
+
+    /// Whether a field or member exists. Does not read its value.
+    #[must_use]
+    pub fn contains(&self, name: &[u8]) -> bool {
+        self.member(name).is_some()
+    }
+
+    fn member(&self, name: &[u8]) -> Option<Live<'a>> {
+        let mut text = String::with_capacity(self.key.len() + name.len() + 32);
+        let entries = self.resolved.merged().filter_map(|generation| {
+            spell_head(&mut text, self.key, generation.id);
+            push_name(&mut text, name);
+            self.view.live(&text).map(|live| ((live.stamp_us, generation.id), live))
+        });
+        entries.max_by_key(|(rank, _)| *rank).map(|(_, live)| live)
+    }
+
+    /// The names and values of all fields or members, in no particular order.
+    #[must_use]
+    pub fn fields(&self) -> Vec<(Bytes<'a>, Bytes<'a>)> {
+        self.fields_between(0, END)
+    }
+
+    /// A page of about `count` fields or members from `cursor` on, and the cursor of the next page, which is 0 after
+    /// the last. A scan starts at 0, and returns each member that exists throughout exactly once, even if it continues
+    /// on another node. O(log keys + `count`), plus O(uncommitted members) in a transaction.
+    #[must_use]
+    pub fn scan(&self, cursor: u64, count: usize) -> (Vec<(Bytes<'a>, Bytes<'a>)>, u64) {
+        let Ok(from) = u32::try_from(cursor) else { return (Vec::new(), 0) };
+        let (map, is_small) = (self.view.map, self.len_at_most() <= SMALL_MEMBERS);
+        let ends = self.resolved.merged().filter_map(|generation| {
+            let (mut members, mut bytes, mut last) = (0, 0, None);
+            map.members_from(self.key, generation.id, from).find_map(|(position, slot)| {
+                let has_count = members >= count.min(PAGE_MEMBERS_MAX) && (!is_small || bytes >= SMALL_BYTES);
+                let is_end = (has_count || bytes >= PAGE_BYTES) && last.is_some_and(|last| last < position);
+                (members, bytes, last) = (members + 1, bytes + map.slot_bytes(slot), Some(position));
+                is_end.then_some(u64::from(position))
+            })
+        });
+        let end = ends.min().unwrap_or(END);
+        (self.fields_between(from, end), end % END)
+    }
+
+    /// The fields or members with scan positions in `from..end`.
+    fn fields_between(&self, from: u32, end: u64) -> Vec<(Bytes<'a>, Bytes<'a>)> {
+        let view = &self.view;
+        let name = |live: &Live<'a>| view.key_of(live).get(HEADER_BYTES + self.key.len()..).unwrap_or(&[]);
+        let mut members = Vec::with_capacity(self.len_at_most().min(SMALL_MEMBERS));
+        for generation in self.resolved.merged() {
+            let stored = view.map.members_from(self.key, generation.id, from);
+            let stored = stored.take_while(|(position, _)| u64::from(*position) < end);
+            members.extend(stored.filter_map(|(_, slot)| view.stored(slot)));
+            view.for_each_uncommitted(self.key, Some(generation.id), Class::Member, |live| {
+                members.extend((from.into()..end).contains(&u64::from(scan_position(name(&live)))).then_some(live));
+            });
+        }
+        if self.resolved.merged > 0 {
+            let mut newest = BTreeMap::new();
+            for live in members {
+                let known: &mut Live<'a> = newest.entry(name(&live)).or_insert(live);
+                if live.stamp_us > known.stamp_us {
+                    *known = live;
+                }
+            }
+            members = newest.into_values().collect();
+        } else if members.len() <= SMALL_MEMBERS {
+            members.sort_by_key(
+                |live| if let Source::Slot(slot) = live.source { view.map.arrival(slot) } else { u64::MAX },
+            );
+        }
+        let text = |live: &Live<'a>| core::str::from_utf8(name(live)).unwrap_or("");
+        members.iter().map(|live| (Bytes::of_name(text(live)), Bytes::of_value(view.value_of(live)))).collect()
+    }
+}

@@ -1,0 +1,171 @@
+//! The model of the merge rules under random scripts, and collections that are too large for one step.
+
+use rumormill_core::StoreBudget;
+
+use super::*;
+
+#[test]
+fn a_node_matches_the_model_of_the_merge_rules() {
+    let mut evicted = 0;
+    for seed in 0..scale("RUMORMILL_SEEDS", 36) {
+        println!("seed {seed}");
+        let bytes = (0..600).map(|at| rumormill_core::id::mix2(seed, at) as u8);
+        evicted += model::check(&[seed as u8].into_iter().chain(bytes).collect::<Vec<_>>());
+    }
+    assert!(evicted > 0);
+}
+
+fn start(nodes: usize, keys: usize) -> Sim {
+    let mut options = options(Strategy::Rumor, keys);
+    options.feature_level = 2;
+    let mut sim = Sim::start_with(vec![options; nodes], LAN, 1, false);
+    sim.run_for_ms(5_000);
+    sim.send(0, "set other x");
+    sim.run_for_ms(1_000);
+    assert_eq!(sim.member(0).feature_level(), 2);
+    sim
+}
+
+fn sadd(members: std::ops::Range<usize>) -> String {
+    members.fold("sadd big".into(), |line: String, member| format!("{line} {member}"))
+}
+
+fn live_entries(sim: &Sim) -> usize {
+    sim.member(0).store().map.live_use()[0].unwrap().0
+}
+
+#[test]
+fn a_large_set_vanishes_immediately_and_is_hidden_in_bounded_steps() {
+    for ending in ["del big", "expire big 100", "set big x & del big"] {
+        let mut sim = start(1, 8_000);
+        sim.send(0, &sadd(0..5_000));
+        sim.run_for_ms(100);
+        sim.send(0, ending);
+        let (end_us, mut live) = (sim.now_us() + 1_000_000, live_entries(&sim));
+        while sim.step(end_us).is_some() {
+            let before = std::mem::replace(&mut live, live_entries(&sim));
+            assert!(before <= live + 1_100, "{ending}: from {before} to {live}");
+            assert!(live > 5_000 || sim.show(0, "big") == "-");
+        }
+        assert_eq!(sim.used(0), 1, "{ending}");
+    }
+}
+
+#[test]
+fn a_renewal_restores_a_set_that_is_partly_hidden() {
+    let mut sim = start(1, 8_000);
+    sim.send(0, &sadd(0..5_000));
+    sim.run_for_ms(100);
+    sim.send(0, "expire big 100");
+    // The deadline passes while the renewal waits for the disk.
+    let renewal_us = sim.now_us() + 99_900;
+    sim.run_until(renewal_us);
+    sim.send(0, "persist big");
+    let (end_us, mut least) = (sim.now_us() + 1_000_000, usize::MAX);
+    while sim.step(end_us).is_some() {
+        least = least.min(live_entries(&sim));
+    }
+    assert!((100..5_000).contains(&least), "{least}");
+    assert_eq!((live_entries(&sim), sim.show(0, "big").split(',').count()), (5_003, 5_000));
+}
+
+#[test]
+fn a_scan_returns_each_member_once_across_nodes_generations_and_writes() {
+    let mut sim = start(2, 2_000);
+    sim.send(0, &sadd(0..400));
+    sim.send(1, &sadd(300..700));
+    sim.run_for_ms(5_000);
+    let (mut cursor, mut seen) = (0, Vec::new());
+    for page in 0.. {
+        let (names, next) = sim.with(page % 2, |watched, now| {
+            let scan = |tx: &mut Transaction<'_, Heap>| {
+                command(tx, &format!("sadd big 5 new{page}"));
+                let key = key("big");
+                let (members, next) = tx.get(&key).unwrap().scan(cursor, 10);
+                (members.into_iter().map(|(name, _)| text(name)).collect::<Vec<_>>(), next)
+            };
+            watched.node.member_mut().unwrap().transact(now, scan).0
+        });
+        assert!(names.len() <= 25, "{names:?}");
+        seen.extend(names.iter().filter_map(|name| name.parse::<usize>().ok()));
+        sim.run_for_ms(page as u64 % 3);
+        cursor = next;
+        if cursor == 0 {
+            break;
+        }
+    }
+    seen.sort_unstable();
+    assert!(seen.into_iter().eq(0..700));
+}
+
+#[test]
+fn a_small_set_is_listed_in_the_order_of_its_additions_and_a_large_one_is_renamed_whole() {
+    let mut sim = start(1, 12_000);
+    sim.send(0, &sadd(0..20));
+    sim.run_for_ms(100);
+    let key = key("big");
+    let (page, cursor) = sim.member(0).keys(Now::monotonic_ms(0)).get(&key).unwrap().scan(0, 1);
+    assert!(cursor == 0 && page.into_iter().map(|(name, _)| text(name)).eq((0..20).map(|it| it.to_string())));
+    sim.send(0, &sadd(20..5_000));
+    sim.run_for_ms(100);
+    let before = sim.show(0, "big");
+    sim.send(0, "rename big new");
+    sim.run_for_ms(100);
+    assert!(sim.show(0, "new") == before && sim.show(0, "big") == "-");
+}
+
+#[test]
+fn a_transaction_that_exceeds_the_log_or_the_budget_is_refused_with_that_reason() {
+    let mut sim = start(1, 100_000);
+    for members in [25_000, 60_000] {
+        let error = sim.try_run(0, &sadd(0..members)).unwrap_err().to_string();
+        assert!(error.contains("one batch of the log"), "{error}");
+    }
+    let budget = StoreBudget { bytes: 1 << 20, headroom: 0, entry_bytes: 160, key_copies: 1, value_copies: 1 };
+    sim.with(0, |watched, _| watched.node.member_mut().unwrap().set_store_budget(budget));
+    let added = sim.with(0, |watched, now| {
+        watched
+            .node
+            .member_mut()
+            .unwrap()
+            .transact(now, |tx| (command(tx, &sadd(0..90_000)), tx.get(&key("big")).unwrap().len()))
+    });
+    assert!(added.0.1 < 15_000 && added.1.unwrap_err().to_string().contains("store full"), "{:?}", added.0);
+}
+
+#[test]
+fn the_table_of_slots_shrinks_after_most_keys_are_gone() {
+    let mut sim = start(1, 40_000);
+    let budget = StoreBudget { bytes: 1 << 30, headroom: 0, entry_bytes: 160, key_copies: 1, value_copies: 1 };
+    sim.with(0, |watched, _| watched.node.member_mut().unwrap().set_store_budget(budget));
+    for members in [0..12_000, 12_000..24_000, 24_000..36_000] {
+        sim.send(0, &sadd(members));
+        sim.run_for_ms(100);
+    }
+    sim.send(0, "del big");
+    sim.run_for_ms(1_000);
+    for at in 0..400 {
+        sim.send(0, &format!("set x {}; del x", "x".repeat(at % 2 + 1)));
+        sim.run_for_ms(10);
+    }
+    assert!(sim.member(0).store().map.slots() < 20_000, "{}", sim.member(0).store().map.slots());
+    sim.send(0, &sadd(0..12_000));
+    sim.run_for_ms(100);
+    assert_eq!((sim.snapshot(0).len(), live_entries(&sim)), (2, 12_002));
+}
+
+#[test]
+fn kv_merge_and_txn_treat_a_key_of_any_type_alike() {
+    let mut sim = start(1, 64);
+    let request = |sim: &mut Sim, body: &str| {
+        sim.deliver(0, format!(r#"{{"src":"c","dest":"n0","body":{{"msg_id":1,{body}}}}}"#).as_bytes()).unwrap();
+        sim.run_for_ms(100);
+    };
+    sim.send(0, "incr n 5; hset h f v");
+    request(&mut sim, r#""type":"kv_merge","entries":{"n":{"value":100,"ts":1},"h":{"value":1,"ts":1}}"#);
+    assert_eq!([sim.show(0, "n"), sim.show(0, "h")], ["5", "{f=v}"]);
+    request(&mut sim, r#""type":"txn","txn":[["w","n",1],["w","h",2]]"#);
+    assert_eq!(([sim.show(0, "n"), sim.show(0, "h")], sim.used(0)), (["1".into(), "2".into()], 3));
+    let put = Operation::Put { key: Value::Text("k"), value: Value::Text("\u{fdd0}bQUJD"), ttl_ms: Some(1_000) };
+    assert_eq!(sim.execute(0, put).unwrap_err().kind(), rumormill_core::OperationErrorKind::Reserved);
+}

@@ -1,0 +1,364 @@
+//! Compares typed keys with a model of their merge rules. The fuzz target `typed` includes this file.
+//!
+//! Each four bytes of input are a step: a command, a pause, a restart, or the arrival of a concurrent generation in the
+//! spelling of version 0.1.2. The store is small, so that dead entries are evicted and some writes are refused.
+
+use std::collections::BTreeMap;
+
+use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
+use rumormill_core::typed::{Bytes, Key, Kind, Transaction, View};
+use rumormill_core::{Change, Config, LwwMap, Member, Node, Now, Operation, OperationErrorKind, Options, Value};
+use rumormill_sim::{Cluster, Disk, Links};
+
+const STEPS_MAX: usize = 300;
+const LIMITS: Limits = Limits {
+    keys: 96,
+    text_bytes: 256,
+    store_text_bytes: 1 << 20,
+    staged_bytes: 1 << 20,
+    held_replies: 4,
+    rows: 512,
+    changing_members: 1,
+    ..Tiny::LIMITS
+};
+const KEYS: [(u8, &[u8]); 4] = [(0, b"a"), (0, b"ab"), (1, b"a"), (0, b"\xff")];
+/// Strings, and their spelling in 0.1.2.
+const STRINGS: [(&[u8], &str); 6] = [
+    (b"7", "7"),
+    (b"07", "07"),
+    (b"", ""),
+    (b"\xff\x00", "\u{fdd0}b/wA="),
+    ("\u{fdd0}x1s".as_bytes(), "\u{fdd0}b77eQeDFz"),
+    ("1ааааааааааааааааааааааааааааааа".as_bytes(), "1ааааааааааааааааааааааааааааааа"),
+];
+const NAMES: [(&[u8], &str); 3] = [(b"f", "sf"), (b"", "s"), (b"\xff", "b/w==")];
+/// Nothing is compared this close to a deadline, because a copy's deadline moves by transit times.
+const MARGIN_MS: u64 = 200;
+
+type Members = BTreeMap<Vec<u8>, Vec<u8>>;
+
+#[derive(Clone, Debug)]
+struct Generation {
+    kind: Kind,
+    is_root: bool,
+    string: Vec<u8>,
+    members: Members,
+    deadline_ms: Option<u64>,
+}
+
+impl Generation {
+    fn head(kind: Kind) -> Self {
+        Self { kind, is_root: false, string: b"0".into(), members: Members::new(), deadline_ms: None }
+    }
+
+    fn root(string: &[u8], deadline_ms: Option<u64>) -> Self {
+        Self { is_root: true, string: string.into(), deadline_ms, ..Self::head(Kind::String) }
+    }
+
+    fn integer(&self) -> Option<i64> {
+        let text = str::from_utf8(&self.string).ok()?;
+        text.parse().ok().filter(|int: &i64| int.to_string() == text)
+    }
+}
+
+/// The generations of one key, newest first.
+#[derive(Clone, Debug, Default)]
+struct History(Vec<Generation>);
+
+impl History {
+    /// Drops the generations that have expired, are empty, or lose.
+    fn settle(&mut self, now_ms: u64) {
+        self.0.retain(|it| {
+            it.deadline_ms.is_none_or(|ms| ms > now_ms) && (it.kind == Kind::String || !it.members.is_empty())
+        });
+        let joins = |pair: &[Generation]| {
+            !pair[0].is_root && pair[0].kind == pair[1].kind && (!pair[1].is_root || pair[1].integer().is_some())
+        };
+        self.0.truncate(1 + self.0.windows(2).take_while(|pair| joins(pair)).count());
+    }
+
+    fn value(&self) -> Option<Generation> {
+        let mut value = self.0.first()?.clone();
+        if self.0.len() > 1 {
+            value.string = self.0.iter().filter_map(Generation::integer).sum::<i64>().to_string().into();
+        }
+        value.members = self.0.iter().rev().flat_map(|it| it.members.clone()).collect();
+        value.deadline_ms = self.0.iter().try_fold(0, |latest, it| Some(it.deadline_ms?.max(latest)));
+        Some(value)
+    }
+
+    /// The generation that an update goes to. `None` if the key has another type.
+    fn newest(&mut self, kind: Kind) -> Option<&mut Generation> {
+        if self.0.is_empty() {
+            self.0.push(Generation::head(kind));
+        }
+        self.0.first_mut().filter(|it| it.kind == kind)
+    }
+
+    fn remove(&mut self, name: &[u8]) -> bool {
+        self.0.iter_mut().filter_map(|it| it.members.remove(name)).count() > 0
+    }
+}
+
+type Model = [History; KEYS.len()];
+
+fn key(at: usize) -> Key<'static> {
+    Key::new(KEYS[at].0, KEYS[at].1)
+}
+
+fn pick<T: Copy>(items: &[T], byte: u8) -> T {
+    items[usize::from(byte) % items.len()]
+}
+
+fn ttl_ms(byte: u8) -> Option<u64> {
+    pick(&[None, Some(1_000), Some(2_500), Some(60_000)], byte)
+}
+
+/// Runs a command on both, and compares the replies.
+fn command(tx: &mut Transaction<'_, Heap>, model: &mut Model, [what, at, x, y]: [u8; 4]) {
+    let at = usize::from(at) % KEYS.len();
+    let (key, history, string) = (key(at), &mut model[at], pick(&STRINGS, x).0);
+    let (deadline_ms, kind) = (ttl_ms(y).map(|ms| tx.now_ms() + ms), pick(&[Kind::Hash, Kind::Set], x / 8));
+    let many = (0..if y >= 200 { 30 } else { 0 }).map(|number| vec![b'm', number]);
+    let names: Vec<Vec<u8>> = many.chain([pick(&NAMES, y).0.into()]).collect();
+    match what % 16 {
+        0 | 1 => {
+            tx.set(&key, string, deadline_ms);
+            history.0 = vec![Generation::root(string, deadline_ms)];
+        }
+        2 => assert_eq!(tx.delete(&key), !std::mem::take(&mut history.0).is_empty()),
+        3..6 => {
+            let is_added = history.newest(Kind::String).and_then(|it| {
+                it.string = (it.integer()? + i64::from(x) - 100).to_string().into();
+                Some(())
+            });
+            assert_eq!(tx.increment(&key, i64::from(x) - 100).ok(), is_added.and_then(|()| history.value()?.integer()));
+        }
+        6..11 => {
+            let value = if kind == Kind::Hash { string } else { b"" };
+            let expected = history.newest(kind).is_some().then(|| {
+                let added = names.iter().filter(|name| !history.remove(name)).count();
+                history.0[0].members.extend(names.iter().map(|name| (name.clone(), value.into())));
+                added
+            });
+            let names = names.iter().map(Vec::as_slice);
+            let added = match kind {
+                Kind::Hash => tx.set_fields(&key, names.map(|name| (name, value))),
+                _ => tx.add_members(&key, names),
+            };
+            assert_eq!(added.ok(), expected);
+        }
+        11 | 12 => {
+            let expected =
+                history.newest(kind).is_some().then(|| names.iter().filter(|name| history.remove(name)).count());
+            assert_eq!(tx.remove(&key, kind, names.iter().map(Vec::as_slice)).ok(), expected);
+        }
+        13 | 14 => {
+            assert_eq!(tx.set_deadline(&key, deadline_ms), !history.0.is_empty());
+            history.0.iter_mut().for_each(|it| it.deadline_ms = deadline_ms);
+        }
+        _ => {
+            let (to, value) = (usize::from(x) % KEYS.len(), history.value());
+            assert_eq!(tx.rename(&key, &self::key(to)), value.is_some());
+            if let Some(value) = value.filter(|_| to != at) {
+                history.0.clear();
+                model[to].0 = vec![Generation { is_root: value.kind == Kind::String, ..value }];
+            }
+        }
+    }
+    model.iter_mut().for_each(|history| history.settle(tx.now_ms()));
+}
+
+fn compare(view: View<'_, Heap>, model: &Model) {
+    let owned = |(name, value): (Bytes<'_>, Bytes<'_>)| (name.to_bytes().into_owned(), value.to_bytes().into_owned());
+    for (at, history) in model.iter().enumerate() {
+        let (key, expected) = (key(at), history.value());
+        let found = view.get(&key);
+        assert_eq!(
+            found.as_ref().map(rumormill_core::typed::Found::kind),
+            expected.as_ref().map(|it| it.kind),
+            "{key:?}"
+        );
+        let Some((found, expected)) = found.zip(expected) else { continue };
+        let [actual_ms, expected_ms] = [found.deadline_ms(), expected.deadline_ms].map(|ms| ms.unwrap_or(0));
+        assert!(actual_ms.abs_diff(expected_ms) < MARGIN_MS / 2, "{key:?} expires at {actual_ms}: {expected:?}");
+        let string = (expected.kind == Kind::String).then_some(expected.string);
+        assert_eq!(found.string_len(), string.as_ref().map_or(0, Vec::len), "{key:?}");
+        assert_eq!(found.string().map(|bytes| bytes.to_bytes().into_owned()), string, "{key:?}");
+        assert_eq!(found.fields().into_iter().map(owned).collect::<Members>(), expected.members, "{key:?}");
+        assert_eq!((found.len(), found.scan(0, 3).0.len()), (expected.members.len(), expected.members.len()));
+        for (name, _) in NAMES {
+            assert_eq!(found.field(name).map(|it| it.to_bytes().into_owned()), expected.members.get(name).cloned());
+        }
+    }
+    for database in 0..2 {
+        let keys = model.iter().zip(KEYS).filter(|(history, key)| key.0 == database && !history.0.is_empty());
+        assert_eq!(view.len(database), keys.count());
+    }
+}
+
+fn base32(number: u64, digits: u32) -> String {
+    (0..digits).rev().filter_map(|place| char::from_digit((number >> (5 * place)) as u32 & 31, 32)).collect()
+}
+
+/// A generation that another node has created, and its entries.
+fn concurrent(stamp_us: u64, now_ms: u64, [_, at, x, y]: [u8; 4]) -> (Generation, Vec<(String, Result<i64, String>)>) {
+    let key = pick(&["a", "ab", "\u{fdd0}k1sa", "\u{fdd0}k0b/w=="], at);
+    let head = format!("\u{fdd0}g{}{}{}{key}", base32(stamp_us, 13), base32(99, 7), base32(key.len() as u64, 5));
+    let mut generation = Generation::head(pick(&[Kind::String, Kind::Hash, Kind::Set], x));
+    let mut entries = Vec::new();
+    if generation.kind == Kind::String {
+        entries.extend([(head.clone(), Ok(5)), (format!("{head}n{}", base32(99, 13)), Ok(x.into()))]);
+        generation.string = (5 + i64::from(x)).to_string().into();
+    } else {
+        let (letter, value) = if generation.kind == Kind::Hash { ("h", pick(&STRINGS, y)) } else { ("s", STRINGS[2]) };
+        entries.push((head.clone(), Err(letter.into())));
+        for (name, spelled) in &NAMES[usize::from(x / 3 % 3)..] {
+            entries.push((format!("{head}{spelled}"), Err(value.1.into())));
+            generation.members.insert(name.to_vec(), value.0.into());
+        }
+    }
+    if let Some(ms) = ttl_ms(y) {
+        entries.push((format!("{head}t"), Err(format!("\u{fdd0}x{ms}mi0"))));
+        generation.deadline_ms = Some(now_ms + ms);
+    }
+    let first = usize::from(y / 4) % entries.len();
+    entries.rotate_left(first);
+    (generation, entries)
+}
+
+struct Run {
+    cluster: Cluster<Node<Heap>>,
+    options: Options,
+    model: Model,
+    /// The timestamp of the oldest concurrent generation.
+    oldest_us: u64,
+}
+
+impl Run {
+    fn with<T>(&mut self, at: usize, body: impl FnOnce(&mut Member<Heap>, Now, &mut Model) -> T) -> T {
+        let model = &mut self.model;
+        self.cluster.with(at, |node, now| body(node.member_mut().expect("the node has joined"), now, model))
+    }
+
+    fn start(&mut self, at: usize) {
+        let options = self.options;
+        self.cluster.start(at, |seat| seat.node_with_options(options));
+        // A node stays silent until its first request.
+        self.with(at, |member, now, _| member.read_key(now, Value::Int(0)).is_ok());
+    }
+
+    /// Runs for at least `ms`, until no deadline is near.
+    fn pause(&mut self, ms: u64) {
+        self.cluster.run_for_ms(ms);
+        let now_ms = self.with(0, |member, now, _| member.keys(now).now_ms());
+        let mut deadlines = self.model.iter().flat_map(|history| &history.0).filter_map(|it| it.deadline_ms);
+        if deadlines.any(|deadline_ms| deadline_ms.abs_diff(now_ms) < MARGIN_MS) {
+            return self.pause(MARGIN_MS);
+        }
+        self.model.iter_mut().for_each(|history| history.settle(now_ms));
+    }
+
+    fn receive(&mut self, step: [u8; 4]) {
+        self.pause(10);
+        self.oldest_us -= 1;
+        let oldest_us = Some(self.oldest_us).filter(|_| step[0] % 2 == 0);
+        self.with(0, |member, now, model| {
+            if member.store().map.room() + member.store().map.tombstones() < 6 {
+                return;
+            }
+            let stamp_us = oldest_us.or(now.wall_us).expect("the node has a wall clock");
+            let (generation, entries) = concurrent(stamp_us, member.keys(now).now_ms(), step);
+            for (key, value) in &entries {
+                let value = value.as_ref().map_or_else(|text| Value::Text(text), |int| Value::Int(*int));
+                let entry = LwwMap::<Heap>::write(Value::Text(key), value, stamp_us);
+                member.update(now, Change::Entry(entry)).expect("the entry fits");
+            }
+            let history = &mut model[usize::from(step[1]) % KEYS.len()].0;
+            history.insert(if oldest_us.is_some() { history.len() } else { 0 }, generation);
+            model.iter_mut().for_each(|history| history.settle(member.keys(now).now_ms()));
+        });
+        self.pause(20);
+    }
+
+    /// Writes or deletes a key without a transaction.
+    fn write_plain(&mut self, [_, at, x, _]: [u8; 4]) {
+        let (key, value) = (Value::Text(pick(&["a", "ab"], at)), Value::Int(7));
+        self.with(0, |member, now, model| {
+            let is_done = match x % 4 {
+                0 => member.update(now, Change::Write { key, value }).is_ok(),
+                1 => member.update(now, Change::Delete { key }).is_ok(),
+                2 => member.execute(now, Operation::Put { key, value, ttl_ms: None }).is_ok(),
+                _ => member.execute(now, Operation::Delete { key }).is_ok(),
+            };
+            if is_done {
+                model[usize::from(at % 2)].0 = Vec::from_iter((x % 2 == 0).then(|| Generation::root(b"7", None)));
+            }
+        });
+    }
+
+    fn transact(&mut self, step: [u8; 4]) {
+        self.with(0, |member, now, model| {
+            let mut changed = model.clone();
+            let ((), receipt) = member.transact(now, |tx| {
+                command(tx, &mut changed, step);
+                if step[1] >= 192 {
+                    command(tx, &mut changed, [step[2], step[1], step[3], step[0]]);
+                }
+                compare(tx.view(), &changed);
+            });
+            match receipt {
+                Ok(_) => *model = changed,
+                Err(error) => assert!(matches!(error.kind(), OperationErrorKind::Full(_)), "{error}"),
+            }
+        });
+    }
+
+    fn step(&mut self, step: [u8; 4]) {
+        match step[0] {
+            0..160 => self.transact(step),
+            160..175 => self.write_plain(step),
+            175..205 => self.receive(step),
+            205..250 => self.pause(pick(&[1, 2, 5, 10, 700, 3_000], step[1])),
+            250.. => {
+                self.pause(20);
+                self.cluster.crash(0);
+                self.start(0);
+                self.pause(20);
+            }
+        }
+        self.with(0, |member, now, model| {
+            let _ = member.transact(now, |tx| compare(tx.view(), model));
+            if member.stats().staged == 0 {
+                compare(member.keys(now), model);
+            }
+        });
+    }
+}
+
+/// Runs the steps of a script, and returns how many entries were evicted since the last restart. The first byte selects
+/// the feature level, and whether the node has no peer, a running one or one that is down.
+///
+/// # Panics
+/// If the node differs from the model.
+#[must_use]
+#[allow(unreachable_pub, reason = "the fuzz crate exports it")]
+pub fn check(script: &[u8]) -> u64 {
+    let Some((&setup, steps)) = script.split_first() else { return 0 };
+    let (nodes, running) = pick(&[(1, 1), (2, 2), (2, 1)], setup / 2);
+    let mut options = Options::new(Config { durable: true, ..Config::default() });
+    (options.limits, options.feature_level) = (Some(LIMITS), 1 + setup % 2);
+    let cluster = Cluster::vacant(["n1", "n2"].into_iter().take(nodes), Links::default(), 1);
+    let mut run = Run { cluster, options, model: Model::default(), oldest_us: 1_000 };
+    for at in 0..nodes {
+        run.cluster.set_disk(at, Disk::new(1_000, 1));
+        run.start(at);
+    }
+    run.pause(5_000);
+    assert!(run.with(0, |member, now, _| member.require_level_1(now)));
+    (running..nodes).for_each(|at| run.cluster.crash(at));
+    steps.as_chunks().0.iter().take(STEPS_MAX).for_each(|step| run.step(*step));
+    run.pause(70_000);
+    (0..running).for_each(|at| run.with(at, |member, now, model| compare(member.keys(now), model)));
+    run.with(0, |member, _, _| member.deletion_stats().evicted)
+}
