@@ -38,6 +38,10 @@ fn exit_code(done: Result<(), Failure>) -> ExitCode {
 
 /// Runs a node.
 fn node(args: &[OsString]) -> ExitCode {
+    // The tables reserve address space and touch little of it, but a huge page is resident as a whole. If the kernel
+    // refuses, the node merely uses more memory.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let options = ServiceOptions::read(args);
     let runtime = options.runtime().map_err(|error| Failure::Runtime(error.to_string()));
     exit_code(runtime.and_then(|runtime| {

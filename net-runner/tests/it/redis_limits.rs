@@ -88,3 +88,27 @@ fn replies_that_depend_on_a_failed_disk_write_become_errors() {
     limit_files("unlimited");
     until("the disk accepts writes again", || client.ask("INCR a") == ":2");
 }
+
+#[test]
+fn a_large_set_is_scanned_in_pages_and_too_large_to_rename() {
+    let node = Node::with_redis("n1", &[]);
+    let mut client = node.resp();
+    let sadd =
+        |first: usize| (first..first + 1_000).fold("SADD large".into(), |line: String, at| format!("{line} {at}"));
+    assert!(client.pipeline((0..101).map(|at| sadd(1_000 * at))).iter().all(|reply| reply == ":1000"));
+    let page = client.ask("SSCAN large 0 COUNT 5");
+    assert!(page.len() < 200, "{page}");
+    client.expect(&[
+        ("RENAME large other", "-ERR RENAME copies the key, so it takes at most 100000 ..."),
+        ("UNLINK large", ":1"),
+        ("DBSIZE", ":0"),
+    ]);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_node_uses_no_transparent_huge_pages() {
+    let node = Node::start("n1", &[]);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.process.id())).unwrap();
+    assert!(!status.contains("THP_enabled:\t1"), "{status}");
+}
