@@ -11,6 +11,8 @@ pub mod node;
 pub mod resp;
 pub mod script;
 pub mod seal;
+#[path = "../../core/tests/it/level1/typed/model.rs"]
+pub mod typed;
 
 #[cfg(test)]
 mod tests {
@@ -58,6 +60,11 @@ mod tests {
     #[test]
     fn only_what_was_sealed_is_opened() {
         replay("seal", crate::seal::check);
+    }
+
+    #[test]
+    fn typed_keys_match_their_model() {
+        replay("typed", |script| _ = crate::typed::check(script));
     }
 
     #[test]
