@@ -180,20 +180,21 @@ fn gossip_shows_nothing_of_what_it_is_made_of() {
 
 /// Modules whose files may not know each other in a circle. A folder counts as one file, and the front of a module does
 /// not count. In `wire`, parts of the folder `fast` stand below the scanner and others above it.
-const WITHOUT_CIRCLES: &[&str] = &["causality", "engine", "gossip", "journal", "service", "storage"];
+const WITHOUT_CIRCLES: &[&str] =
+    &["causality", "engine", "gossip", "journal", "service", "storage", "typed", "engine/level1", "replicated/map"];
 
 #[test]
 fn no_files_of_a_module_know_each_other_in_a_circle() {
     let sources = sources();
     for module in WITHOUT_CIRCLES {
-        let is_of_it = |source: &&Source| source.module() == *module && !source.path.ends_with("tests.rs");
+        let is_of_it = |source: &&Source| source.path.starts_with(module) && !source.path.ends_with("tests.rs");
         let files: Vec<&Source> = sources.iter().filter(is_of_it).collect();
-        let parts: BTreeSet<&str> = files.iter().filter_map(|source| source.part()).collect();
-        let front = files.iter().find(|source| source.part().is_none()).expect("a module has a front");
+        let parts: BTreeSet<&str> = files.iter().filter_map(|source| source.part(module)).collect();
+        let front = files.iter().find(|source| source.part(module).is_none()).expect("a module has a front");
         let exported = front.exported(&parts);
         let mut known: BTreeMap<&str, BTreeSet<&str>> = parts.iter().map(|part| (*part, BTreeSet::new())).collect();
         for source in &files {
-            let Some(part) = source.part() else { continue };
+            let Some(part) = source.part(module) else { continue };
             for (name, _) in source.paths_in(module) {
                 let other = parts.get(&*name).copied().or_else(|| exported.get(&*name).copied());
                 known.entry(part).or_default().extend(other.filter(|other| *other != part));
@@ -318,12 +319,9 @@ impl Source {
         parts.filter(|part| *part != "mod").count()
     }
 
-    /// The file or folder directly below its module that this file belongs to; `None` for the front of the module.
-    fn part(&self) -> Option<&str> {
-        self.path
-            .split_once('/')
-            .map(|(_, part)| part.split(['/', '.']).next().unwrap_or(part))
-            .filter(|part| *part != "mod")
+    /// The file or folder directly below a module that this file belongs to; `None` for the front of the module.
+    fn part(&self, module: &str) -> Option<&str> {
+        self.path.strip_prefix(module)?.strip_prefix('/')?.split(['/', '.']).next().filter(|part| *part != "mod")
     }
 
     /// What the front of a module takes from its parts, and the part of each name.
@@ -343,7 +341,7 @@ impl Source {
 
     /// The first names of all paths that begin at the module of this file.
     fn paths_in(&self, module: &str) -> Vec<(String, usize)> {
-        let mut found = self.paths(1);
+        let mut found = self.paths(module.split('/').count());
         for at in 0..self.tokens.len() {
             if self.text(at) == "crate" && self.text(at + 2) == module {
                 self.heads(at + 2, 0, &mut found);

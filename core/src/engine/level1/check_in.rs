@@ -5,7 +5,7 @@
 //! node has caught up with these vectors, every responding member stores what was dead at the time of the snapshot, and
 //! none has an older write of those keys that is missing here.
 
-use super::probe::Target;
+use super::ranges::Target;
 use super::{Context, NEVER};
 use crate::causality::{Dot, RowId};
 use crate::header::ProbeKind;
@@ -26,23 +26,6 @@ const UNREACHABLE_AFTER: u8 = 3;
 const BLOCKED_PERIODS: u64 = 10;
 /// The polling interval while waiting for the disk or for missing dots.
 const POLL_MS: u64 = 20;
-
-/// The check-in state of one member.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Attendance {
-    /// Requests sent since the member was last heard.
-    unanswered: u8,
-    pub(super) unreachable_since: Option<Instant>,
-    pub(super) has_confirmed: bool,
-    /// A request from the member that waits for this node's disk: its id, and the commit index at which to confirm it.
-    deferred: Option<(u32, u64)>,
-}
-
-impl Attendance {
-    pub(super) fn is_unreachable(&self) -> bool {
-        self.unreachable_since.is_some()
-    }
-}
 
 /// The result of a check-in.
 #[derive(Clone, Copy, Debug)]

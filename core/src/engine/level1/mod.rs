@@ -12,6 +12,7 @@
 //! | `check_in` | confirms that all reachable members store what is about to be purged |
 //! | `resync` | finds and removes values that were deleted elsewhere |
 //! | `probe` | reads and writes the messages of `check_in` and `resync` |
+//! | `ranges` | the lists of dots in those messages |
 //! | `peers` | the state kept per member |
 //! | `transactions` | keeps the entries of a transaction in one message |
 //! | `level2` | what feature level 2 adds |
@@ -21,6 +22,7 @@ mod freeing;
 mod level2;
 mod peers;
 mod probe;
+mod ranges;
 mod resync;
 mod switch;
 mod transactions;

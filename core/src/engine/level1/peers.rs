@@ -1,11 +1,62 @@
 //! The state that feature level 1 keeps for each other member.
 
-use super::check_in::Attendance;
-use super::resync::Debt;
+use crate::causality::Sum;
 use crate::gossip::Gossip;
 use crate::id::{Members, NodeIndex};
 use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
+
+/// The check-in state of one member.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Attendance {
+    /// Requests sent since the member was last heard.
+    pub(super) unanswered: u8,
+    pub(super) unreachable_since: Option<Instant>,
+    pub(super) has_confirmed: bool,
+    /// A request from the member that waits for this node's disk: its id, and the commit index at which to confirm it.
+    pub(super) deferred: Option<(u32, u64)>,
+}
+
+impl Attendance {
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.unreachable_since.is_some()
+    }
+}
+
+/// Tracks whether this node needs a pass with one peer. Debts are identified by their numbers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Debt {
+    /// The latest debt that only a pass with this peer can pay.
+    pub(super) due: u64,
+    /// Debts up to this number are paid with this peer, by a completed pass or by an equal digest.
+    pub(super) paid: u64,
+    /// This peer's `due` and `Resync::due` at the time when this node caught up with the peer. The node is not ready
+    /// until both are paid.
+    pub(super) required: Option<(u64, u64)>,
+    /// Whether the peer was heard since it last failed to answer.
+    pub(super) is_reachable: bool,
+    /// When the next pass is due because this node refuses the peer's entries.
+    pub(super) full_pass_at: Option<Instant>,
+    pub(super) differs_since: Option<Instant>,
+    pub(super) stuck: Option<Stuck>,
+}
+
+/// The peer has the same version vector and a different state.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stuck {
+    /// This node's digest, unchanged since the time in `since`.
+    pub(super) sum: Sum,
+    pub(super) since: Instant,
+    /// The debt recorded for this mismatch, once it has lasted `STUCK_PASS_AFTER_MS`.
+    pub(super) debt: Option<u64>,
+}
+
+impl Debt {
+    /// What remains when the peer restarts.
+    pub(super) fn carried_over(self) -> Self {
+        Self { due: self.due, paid: self.paid, ..Self::default() }
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {

@@ -1,57 +1,25 @@
 //! Probes: the messages of check-ins, resync passes and inquiries. They use the format of gossip messages, but bypass the
 //! gossip strategy, so they cause no retransmissions and do not count against its windows.
-//!
-//! A list of ranges is written as chunks of skips, which alternate between a range and the gap before the next one.
 
 use core::ops;
 
 use super::level2::write_fates;
-use super::resync::Cursor;
+use super::ranges::{Cursor, PAGE_ENTRIES, PAGE_RANGES, RangeWriter, dead_in, find_row, name, ranges};
 use super::{Context, Engine, announcements};
-use crate::causality::{Causality, Dot, Range, RowId, Rows};
+use crate::causality::Range;
 use crate::header::{Header, LevelHeader, Probe, ProbeKind};
 use crate::id::{NodeIndex, mix};
 use crate::output::{Sink, SinkFull};
-use crate::replicated::{LwwMap, Product, Replica, Replicated as _};
-use crate::storage::{Buf, ID_BYTES_MAX, Limits, Storage};
+use crate::replicated::Product;
+use crate::storage::{Buf, Limits, Storage};
 use crate::time::Now;
-use crate::wire::gossip::{Data, Form, Lists, Name, ReadChunks as _, Received, Room, RowName, Writer};
-use crate::wire::{Item, Kind, Out, SEQ_MAX};
+use crate::wire::gossip::{Form, Lists, Received, Room, Writer};
+use crate::wire::{Kind, Out};
 
-/// Maximum number of ranges in one response, and in all responses that wait to be sent.
-pub(super) const PAGE_RANGES: usize = 4_096;
+/// Maximum number of ranges in all responses that wait to be sent.
 const QUEUED_RANGES: usize = 4 * PAGE_RANGES;
-/// Maximum number of entries and rows that one request covers.
-pub(super) const PAGE_ENTRIES: usize = 16_384;
 /// Size limit of the ranges in one message.
 const PAGE_BYTES: usize = 32 << 10;
-
-/// Frontiers that this node waits to reach. They are fixed, because a peer's current vector keeps moving under
-/// constant writes.
-#[derive(Clone)]
-pub(super) struct Target<S: Storage>(S::Changing<(RowId, u64)>);
-
-impl<S: Storage> Target<S> {
-    pub(super) fn new(limits: &Limits) -> Self {
-        Self(S::Changing::with_limit(limits.rows))
-    }
-
-    pub(super) fn clear(&mut self) {
-        self.0.clear();
-    }
-
-    /// Adds the rows in which a digest is ahead. Returns false if it has a row that is unknown here.
-    pub(super) fn extend<'m>(&mut self, causality: &Causality<S>, lists: &impl Lists<'m>) -> bool {
-        lists.digest().all(|(name, frontier)| {
-            find_row(causality, name)
-                .is_some_and(|row| causality.rows.get(row).frontier >= frontier || self.0.push((row, frontier)).is_ok())
-        })
-    }
-
-    pub(super) fn is_reached(&self, rows: &Rows<S>) -> bool {
-        self.0.iter().all(|(row, frontier)| rows.get(*row).frontier >= *frontier)
-    }
-}
 
 #[derive(Clone, Debug)]
 struct Queued {
@@ -102,124 +70,6 @@ impl<S: Storage> Outbox<S> {
             self.ranges.clear();
         }
     }
-}
-
-pub(super) fn find_row<S: Storage>(causality: &Causality<S>, name: RowName<'_>) -> Option<RowId> {
-    let RowName::Text(name) = name else { return None };
-    let mut scratch = heapless::String::<{ ID_BYTES_MAX + 20 }>::new();
-    causality.find_row(name.unescape(&mut scratch)?)
-}
-
-/// Calls `each` for the ranges of a probe, skipping unknown rows. Stops and returns false if `each` returns false or
-/// the probe contains an entry.
-pub(super) fn ranges<'m, S: Storage>(
-    causality: &Causality<S>,
-    lists: &impl Lists<'m>,
-    mut each: impl FnMut(Range) -> bool,
-) -> bool {
-    let Some(mut chunks) = lists.data() else { return true };
-    // Bounded by the length of the message.
-    while let Some((name, mut after)) = chunks.chunk() {
-        let (row, mut is_range) = (find_row(causality, name), true);
-        while let Some(item) = chunks.item() {
-            let Item::Skip(count) = item else { return false };
-            let last = (after + count).min(SEQ_MAX);
-            if row.is_some_and(|row| is_range && !each(Range { row, after, last })) {
-                return false;
-            }
-            (after, is_range) = (last, !is_range);
-        }
-    }
-    true
-}
-
-/// Calls `each` for the parts of `range` that are dead: seen by this node, and neither in the map nor holes. Stops and
-/// returns false if `each` returns false or `budget`, the number of entries to visit, runs out.
-pub(super) fn dead_in<S: Product>(
-    replica: &Replica<S>,
-    range: Range,
-    budget: &mut usize,
-    mut each: impl FnMut(Range) -> bool,
-) -> bool {
-    let (map, row) = (&replica.store.map, replica.causality.rows.get(range.row));
-    let mut each = |mut dead: Range| {
-        for (hole, _) in map.holes().into_iter().flat_map(move |holes| holes.within(dead)) {
-            if hole.after > dead.after && !each(Range { last: hole.after, ..dead }) {
-                return false;
-            }
-            dead.after = hole.last;
-        }
-        dead.after == dead.last || each(dead)
-    };
-    let (mut after, last) = (range.after, range.last.min(row.frontier));
-    let mut next = map.seek(range.row, after);
-    while after < last {
-        let stored = next.map_or(u64::MAX, |at| map.seq(at)).min(last + 1);
-        if *budget == 0 || stored > after + 1 && !each(Range { after, last: stored - 1, ..range }) {
-            return false;
-        }
-        (after, next, *budget) = (stored, next.and_then(|at| map.next(at)), *budget - 1);
-    }
-    row.beyond()
-        .filter(|seq| {
-            *seq > range.after && *seq <= range.last && map.slot_of(Dot { row: range.row, seq: *seq }).is_none()
-        })
-        .all(|seq| each(Range { after: seq - 1, last: seq, ..range }))
-}
-
-/// Writes ranges that ascend within each row.
-pub(super) struct RangeWriter<'o, 'w, 'n, S: Storage, W: Sink, F: Form> {
-    data: Data<'o, 'w, 'n, W, F>,
-    causality: &'n Causality<S>,
-    last: Option<Dot>,
-}
-
-impl<S: Storage, W: Sink, F: Form> RangeWriter<'_, '_, '_, S, W, F> {
-    /// Returns false if the range does not fit.
-    pub(super) fn push(&mut self, Range { row, after, last }: Range) -> bool {
-        let is_positioned = match self.last.filter(|previous| previous.row == row && previous.seq < after) {
-            Some(previous) => self.data.skip(after - previous.seq),
-            None => {
-                self.data.end();
-                self.data.begin(name(self.causality, row), after);
-                true
-            }
-        };
-        let fits = is_positioned && self.data.skip(last - after);
-        if fits {
-            self.last = Some(Dot { row, seq: last });
-        }
-        fits
-    }
-
-    /// Lists the dots of the map's entries from `start` on, and returns where the next page starts.
-    fn holdings(&mut self, map: &LwwMap<S>, start: Dot) -> Cursor {
-        let mut budget = PAGE_ENTRIES;
-        for row in (start.row.0..self.causality.rows.len() as u32).map(RowId) {
-            let mut listed = Dot { row, seq: if row == start.row { start.seq } else { 0 } };
-            let mut next = map.seek(row, listed.seq);
-            budget = budget.saturating_sub(1);
-            while let Some(first) = next.filter(|_| budget > 0) {
-                let mut run = Range { row, after: map.seq(first) - 1, last: map.seq(first) - 1 };
-                while let Some(at) = next.filter(|at| map.seq(*at) <= run.last + 1 && budget > 0) {
-                    (run.last, next, budget) = (map.seq(at), map.next(at), budget - 1);
-                }
-                if !self.push(run) {
-                    return Cursor::After(listed);
-                }
-                listed.seq = run.last;
-            }
-            if budget == 0 {
-                return Cursor::After(listed);
-            }
-        }
-        Cursor::End
-    }
-}
-
-pub(super) fn name<S: Storage>(causality: &Causality<S>, row: RowId) -> Name<'_> {
-    let (node, epoch) = causality.name(row);
-    Name::full(node, epoch)
 }
 
 impl<S: Product> Context<'_, S> {

@@ -8,10 +8,10 @@
 //! A *debt* records that this node may have missed a deletion and needs a pass. Debts are numbered in order. A
 //! completed pass *pays* (clears) the debts that existed when it started.
 
-use super::peers::Peer;
-use super::probe::{PAGE_RANGES, Target, ranges};
+use super::peers::{Debt, Peer, Stuck};
+use super::ranges::{Cursor, PAGE_RANGES, Target, ranges};
 use super::{BATCH_SIZE, Context, Engine, NEVER, UNANSWERED};
-use crate::causality::{Dot, Range, RowId, Sum};
+use crate::causality::{Dot, Range, Sum};
 use crate::header::ProbeKind;
 use crate::id::NodeIndex;
 use crate::replicated::{Product, Replicated as _};
@@ -42,41 +42,6 @@ const STUCK_REPAIR_AFTER_MS: u64 = 4_000;
 /// the time.
 const KEYS_PER_MS: usize = 100;
 
-/// Tracks whether this node needs a pass with one peer. Debts are identified by their numbers.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Debt {
-    /// The latest debt that only a pass with this peer can pay.
-    due: u64,
-    /// Debts up to this number are paid with this peer, by a completed pass or by an equal digest.
-    paid: u64,
-    /// This peer's `due` and `Resync::due` at the time when this node caught up with the peer. The node is not ready
-    /// until both are paid.
-    required: Option<(u64, u64)>,
-    /// Whether the peer was heard since it last failed to answer.
-    is_reachable: bool,
-    /// When the next pass is due because this node refuses the peer's entries.
-    full_pass_at: Option<Instant>,
-    differs_since: Option<Instant>,
-    stuck: Option<Stuck>,
-}
-
-/// The peer has the same version vector and a different state.
-#[derive(Clone, Copy, Debug)]
-struct Stuck {
-    /// This node's digest, unchanged since the time in `since`.
-    sum: Sum,
-    since: Instant,
-    /// The debt recorded for this mismatch, once it has lasted `STUCK_PASS_AFTER_MS`.
-    debt: Option<u64>,
-}
-
-impl Debt {
-    /// What remains when the peer restarts.
-    pub(super) fn carried_over(self) -> Self {
-        Self { due: self.due, paid: self.paid, ..Self::default() }
-    }
-}
-
 #[derive(Clone, Copy, Debug)]
 enum Phase {
     /// Waiting for the response to request `id`.
@@ -85,21 +50,6 @@ enum Phase {
     CatchingUp { until: Instant },
     /// Freeing the values in the dead ranges, from this index on.
     Freeing { next: usize },
-}
-
-/// Where a page starts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cursor {
-    /// The first request lists no dots and only fetches the source's version vector. This node catches up with that
-    /// vector before it lists anything. Otherwise a third node could send it a deleted value whose dot the pass has
-    /// already checked.
-    Start,
-    After(Dot),
-    End,
-}
-
-impl Cursor {
-    pub(super) const FIRST: Self = Self::After(Dot { row: RowId(0), seq: 0 });
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -8,7 +8,7 @@
 //! only for lack of another entry of its key.
 
 use super::super::check_in::Confirmed;
-use super::super::probe::{PAGE_ENTRIES, PAGE_RANGES, RangeWriter, Target, dead_in, find_row, name};
+use super::super::ranges::{PAGE_ENTRIES, PAGE_RANGES, RangeWriter, Target, dead_in, find_row, name};
 use super::super::resync::{ATTEMPTS_MAX, CATCH_UP_TIMEOUT_MS, POLL_MS, RETRY_INTERVAL_MS, SILENT_ATTEMPTS};
 use super::{BATCH_SIZE, Context, Engine, NEVER};
 use crate::causality::{Dot, Entry, Range, RowId};
