@@ -14,9 +14,9 @@ class ErrorReply(Failure):
     """The server replied with an error."""
 
 
-def encode(*words: str) -> bytes:
-    """Encodes a command whose words are ASCII."""
-    return (f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode("ascii")
+def encode(*words: str | bytes) -> bytes:
+    encoded = (word.encode() if isinstance(word, str) else word for word in words)
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in encoded)
 
 
 class Client:

@@ -39,13 +39,14 @@ class Server:
         with Client(self.port) as client:
             return client.call(*words)
 
-    def request(self, method: str, path: str) -> None:
+    def request(self, method: str, path: str) -> bytes:
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=TIMEOUT_S)) as http_api:
             http_api.request(method, path)
             response = http_api.getresponse()
             body = response.read()
         if response.status != 200:
             raise Failure(f"{method} {path} returned status {response.status}: {body[:200]!r}")
+        return body
 
     def wait_for(self, words: tuple[str, ...], accepts: Callable[[object], bool]) -> None:
         """Repeats a command until its reply is accepted. The server may still be starting or loading."""
