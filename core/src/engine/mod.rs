@@ -268,10 +268,11 @@ impl<S: Product> Engine<S> {
         stamp_us: Option<u64>,
         now: Instant,
     ) -> Result<(Option<Made>, u64), Refused> {
-        let written = self.write_entry(key, value, stamp_us, now)?;
         #[cfg(feature = "alloc")]
-        self.end_heads(key, now)?;
-        Ok(written)
+        if self.is_level_1() && matches!(key, Value::Text(key) if self.may_have_heads(key)) {
+            return self.write_over_heads(key, value, stamp_us, now);
+        }
+        self.write_entry(key, value, stamp_us, now)
     }
 
     /// Writes or deletes one entry of the map, for [`Engine::write_key`] and for transactions.

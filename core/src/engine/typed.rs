@@ -214,7 +214,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Whether a key may have a head, in the state or staged.
-    fn may_have_heads(&self, key: &str) -> bool {
+    pub(super) fn may_have_heads(&self, key: &str) -> bool {
         self.replica.store.map.related(key, None, Class::Head..=Class::EmptyHead).next().is_some()
             || self.overlay().is_some_and(|overlay| overlay.last_head_index > self.replica.commit_index())
                 && database_of(key).is_some()
@@ -231,9 +231,25 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Deletes the heads of a key whose root was written or deleted outside a transaction.
+    /// [`Engine::write_key`] for a key that may have heads.
+    #[cold]
+    pub(super) fn write_over_heads(
+        &mut self,
+        key: Value<'_>,
+        value: Option<Value<'_>>,
+        stamp_us: Option<u64>,
+        now: Instant,
+    ) -> Result<(Option<Made>, u64), Refused> {
+        let mark = self.replica.staged_mark();
+        let written = self.write_entry(key, value, stamp_us, now)?;
+        // Only the deletion of a head that is still staged needs space, so the root can be taken back.
+        self.end_heads(key, now).inspect_err(|_| self.replica.unstage(mark))?;
+        Ok(written)
+    }
+
+    /// Deletes the heads of a key outside a transaction.
     #[inline]
-    pub(super) fn end_heads(&mut self, key: Value<'_>, now: Instant) -> Result<Option<Made>, Refused> {
+    fn end_heads(&mut self, key: Value<'_>, now: Instant) -> Result<Option<Made>, Refused> {
         match key {
             Value::Text(key) if self.is_level_1() && self.may_have_heads(key) => {
                 let now = Now { at: now, wall_us: None };
