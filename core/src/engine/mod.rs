@@ -275,6 +275,17 @@ impl<S: Product> Engine<S> {
         self.write_entry(key, value, stamp_us, now)
     }
 
+    /// [`Engine::write_key`] with a new timestamp, which it returns. Its callers share one copy of the code.
+    #[inline]
+    pub(crate) fn write_key_now(
+        &mut self,
+        key: Value<'_>,
+        value: Option<Value<'_>>,
+        now: Instant,
+    ) -> Result<u64, Refused> {
+        Ok(self.write_key(key, value, None, now)?.1)
+    }
+
     /// Writes or deletes one entry of the map, for [`Engine::write_key`] and for transactions.
     #[inline(always)]
     fn write_entry(
@@ -284,12 +295,16 @@ impl<S: Product> Engine<S> {
         stamp_us: Option<u64>,
         now: Instant,
     ) -> Result<(Option<Made>, u64), Refused> {
-        let written = self.evicting(now, |Self { replica, .. }| match (value, stamp_us) {
-            (Some(value), None) => replica.write(key, value),
-            (None, None) => replica.delete(key),
-            (Some(value), Some(stamp_us)) => Ok((replica.apply(&LwwMap::<S>::write(key, value, stamp_us))?, stamp_us)),
-            (None, Some(stamp_us)) => Ok((replica.apply(&LwwMap::<S>::delete(key, stamp_us))?, stamp_us)),
-        })?;
+        let written = match stamp_us {
+            None => self.evicting(now, |engine| match value {
+                Some(value) => engine.replica.write(key, value),
+                None => engine.replica.delete(key),
+            })?,
+            Some(stamp_us) => {
+                let write = |value| LwwMap::<S>::write(key, value, stamp_us);
+                (self.apply(&value.map_or_else(|| LwwMap::<S>::delete(key, stamp_us), write), now)?, stamp_us)
+            }
+        };
         if let (Some(made), _) = written {
             self.made(made, None, now);
         }

@@ -124,7 +124,8 @@ impl<S: Storage> StaleReads<S> {
 
     /// Clears the reads of a freed slot, which another key may reuse.
     pub(super) fn freed(&mut self, slot: u32) {
-        if let Some(reads) = self.kept.get_mut(slot as usize) {
+        // Clearing an unused record would make its page resident.
+        if let Some(reads) = self.kept.get_mut(slot as usize).filter(|reads| reads[0] != [0; 2]) {
             *reads = [[0; 2]; READS_PER_KEY];
         }
     }

@@ -215,12 +215,12 @@ pub(crate) fn execute<S: Product>(
     now: Instant,
 ) -> Result<Executed, OperationError> {
     let limits = &*engine.limits;
-    let stamped = |(_, stamp_us)| Executed { stamp_us, counter: 0 };
+    let stamped = |stamp_us| Executed { stamp_us, counter: 0 };
     let (field, done) = match operation {
         Operation::Put { key, value, ttl_ms: None } => {
             check_plain(key, Key::Key, limits)?;
             check_plain(value, Key::Value, limits)?;
-            ("value", engine.write_key(key, Some(value), None, now).map(stamped))
+            ("value", engine.write_key_now(key, Some(value), now).map(stamped))
         }
         Operation::Put { key, value, ttl_ms: Some(ttl_ms) } => {
             check_plain(key, Key::Key, limits)?;
@@ -235,11 +235,11 @@ pub(crate) fn execute<S: Product>(
                 let kind = OperationErrorKind::TooLong { max_bytes: engine.limits.text_bytes };
                 return Err(OperationError { kind, problem: TOO_LONG_WITH_TTL });
             }
-            ("value", written.map(stamped))
+            ("value", written.map(|(_, stamp_us)| stamped(stamp_us)))
         }
         Operation::Delete { key } => {
             check_plain(key, Key::Key, limits)?;
-            ("key", engine.write_key(key, None, None, now).map(stamped))
+            ("key", engine.write_key_now(key, None, now).map(stamped))
         }
         Operation::CounterAdd { name, delta } => {
             check_length(Value::Text(name), "counter", limits)?;

@@ -85,6 +85,16 @@ impl<T: Clone, const RESERVED: usize> Buf<T> for GrowingBuf<T, RESERVED> {
         self.shrink();
     }
 
+    fn prepare_to_shrink(&mut self) {
+        // glibc gives an allocation of this size a mapping of its own. It may keep the pages of a smaller one.
+        let capacity = (33 << 20) / size_of::<T>().max(1);
+        if self.items.capacity() < capacity {
+            let mut moved = Vec::with_capacity(capacity);
+            moved.append(&mut self.items);
+            self.items = moved;
+        }
+    }
+
     fn extend_all(&mut self, items: &[T]) -> bool {
         if items.len() > self.room() {
             return false;

@@ -237,6 +237,9 @@ pub trait Buf<T: Clone>: Clone + Deref<Target = [T]> + DerefMut {
     fn shrink_to(&mut self, len: usize) {
         self.truncate(len);
     }
+    #[doc(hidden)]
+    /// Moves the items to memory that [`Buf::shrink_to`] can return to the operating system.
+    fn prepare_to_shrink(&mut self) {}
     /// Appends all of `items`, or none if they do not fit. Returns whether they were appended.
     fn extend_all(&mut self, items: &[T]) -> bool;
     /// Drops all items.

@@ -72,7 +72,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
             let deadline_ms = if generation.deadline_us == NO_DEADLINE {
                 let mut distant_ms = 0;
                 self.view.for_each(self.key, Some(generation.id), Class::Override, |it| {
-                    distant_ms = count(self.view.start_of(&it))
+                    distant_ms = count(self.view.start_of(&it));
                 });
                 u64::try_from(distant_ms).ok().filter(|distant_ms| *distant_ms > 0)?
             } else {

@@ -263,6 +263,7 @@ impl<S: Product> Engine<S> {
             let tables = self.table_limits();
             self.replica.store.map.enable_level_2(&tables);
             self.replica.store.map.recompute_fingerprint(&self.replica.causality);
+            self.replica.store.map.prepare_to_trim();
         }
     }
 

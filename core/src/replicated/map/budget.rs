@@ -90,6 +90,15 @@ impl<S: Storage> LwwMap<S> {
         if let Some(accounting) = self.accounting.as_deref_mut() {
             accounting.budgets[1] = budget;
         }
+        self.prepare_to_trim();
+    }
+
+    /// Called when the map gets its budget, and when it switches to feature level 2.
+    pub(crate) fn prepare_to_trim(&mut self) {
+        if self.accounting.is_some() && self.is_level_2() && self.slots.limit() > SHRINK_STEP {
+            self.slots.prepare_to_shrink();
+            self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.prepare_to_shrink());
+        }
     }
 
     /// Returns memory that a much larger store has left behind. Slots keep their numbers, so only those after the last

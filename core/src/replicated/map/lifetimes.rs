@@ -55,6 +55,11 @@ impl<S: Storage> Lifetimes<S> {
         self.generations.records.shrink_to(len);
     }
 
+    pub(super) fn prepare_to_shrink(&mut self) {
+        self.links.prepare_to_shrink();
+        self.generations.records.prepare_to_shrink();
+    }
+
     fn enqueue(&mut self, at: u32, stage: Stage, time_us: u64) {
         self.dequeue(at);
         let Some(link) = self.links.grown_to(at as usize, UNQUEUED) else { return };
