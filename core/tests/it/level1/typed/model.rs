@@ -201,8 +201,11 @@ fn base32(number: u64, digits: u32) -> String {
     (0..digits).rev().filter_map(|place| char::from_digit((number >> (5 * place)) as u32 & 31, 32)).collect()
 }
 
+/// The key of an entry, and its integer or text.
+type Spelled = (String, Result<i64, String>);
+
 /// A generation that another node has created, and its entries.
-fn concurrent(stamp_us: u64, now_ms: u64, [_, at, x, y]: [u8; 4]) -> (Generation, Vec<(String, Result<i64, String>)>) {
+fn concurrent(stamp_us: u64, now_ms: u64, [_, at, x, y]: [u8; 4]) -> (Generation, Vec<Spelled>) {
     let key = pick(&["a", "ab", "\u{fdd0}k1sa", "\u{fdd0}k0b/w=="], at);
     let head = format!("\u{fdd0}g{}{}{}{key}", base32(stamp_us, 13), base32(99, 7), base32(key.len() as u64, 5));
     let mut generation = Generation::head(pick(&[Kind::String, Kind::Hash, Kind::Set], x));
@@ -262,7 +265,7 @@ impl Run {
     fn receive(&mut self, step: [u8; 4]) {
         self.pause(10);
         self.oldest_us -= 1;
-        let oldest_us = Some(self.oldest_us).filter(|_| step[0] % 2 == 0);
+        let oldest_us = Some(self.oldest_us).filter(|_| step[0].is_multiple_of(2));
         self.with(0, |member, now, model| {
             if member.store().map.room() + member.store().map.tombstones() < 6 {
                 return;
