@@ -297,7 +297,7 @@ impl<S: Application> Service<S> {
             }
             if is_later(cx.engine.replica.store.map.stamp_us(key), offer.stamp_us) {
                 let entry = LwwMap::<S>::write(key, new, offer.stamp_us);
-                updated += u64::from(cx.write(key, new, offer.stamp_us, Key::Entries)?);
+                updated += u64::from(cx.write(&entry, Key::Entries)?);
                 cx.engine.detect_stale_reads(&entry);
             }
         }
@@ -344,7 +344,7 @@ impl<S: Application> Service<S> {
                 let [for_key, for_value, ..] = &mut *strings;
                 let key = value(&key, Key::Txn, &cx.engine.limits, for_key)?;
                 let new = value(&new, Key::Txn, &cx.engine.limits, for_value)?;
-                cx.write(key, new, stamp_us, Key::Txn)?;
+                cx.write(&LwwMap::<S>::write(key, new, stamp_us), Key::Txn)?;
             }
             cx.engine.end_transaction(before);
         }

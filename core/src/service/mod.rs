@@ -227,14 +227,13 @@ impl<S: Application> Context<'_, S> {
         self.made(made, key)
     }
 
-    /// Replaces a key of any type by a value with this timestamp. Returns whether the state changed.
+    /// Like [`Context::apply`] for the write of a key, which replaces a key of any type.
     #[inline(always)]
-    fn write(&mut self, key: Value<'_>, value: Value<'_>, stamp_us: u64, field: Key) -> Result<bool, Problem> {
-        if !S::ADJUSTABLE {
-            // Fixed storage has no typed keys, and is smaller with a single path for all entries.
-            return self.apply(&crate::replicated::LwwMap::<S>::write(key, value, stamp_us), field);
-        }
-        let written = self.engine.write_key(key, Some(value), Some(stamp_us), self.now.at);
+    fn write(&mut self, entry: &Entry<'_>, field: Key) -> Result<bool, Problem> {
+        // Only level 1 has typed keys, so fixed storage needs no second path.
+        let parts = self.engine.is_level_1().then(|| crate::replicated::LwwMap::<S>::parts_of(entry));
+        let Some((key, value, stamp_us)) = parts.flatten() else { return self.apply(entry, field) };
+        let written = self.engine.write_key(key, value, Some(stamp_us), self.now.at);
         written.map(|(made, _)| made.is_some()).map_err(|refused| self.problem(refused, field))
     }
 
