@@ -9,7 +9,7 @@
 //! completed pass *pays* (clears) the debts that existed when it started.
 
 use super::peers::{Debt, Peer, Stuck};
-use super::ranges::{Cursor, PAGE_RANGES, Target, ranges};
+use super::ranges::{Cursor, PAGE_RANGES, Target, find_row, ranges};
 use super::{BATCH_SIZE, Context, Engine, NEVER, UNANSWERED};
 use crate::causality::{Dot, Range, Sum};
 use crate::header::ProbeKind;
@@ -41,6 +41,8 @@ const STUCK_REPAIR_AFTER_MS: u64 = 4_000;
 /// Each second of an interval between passes grows by 1 ms per this many keys, so that passes take a bounded share of
 /// the time.
 const KEYS_PER_MS: usize = 100;
+/// A newcomer receives skips in all past rows. Only this many are remembered, because each is searched for in a digest.
+const MISSED_ROWS_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
@@ -62,7 +64,7 @@ struct Pass {
     next: Cursor,
     /// This node refuses the source's entries, so the pass frees dead values without catching up first.
     is_full: bool,
-    /// True while no response has reported that the source has debts of its own.
+    /// True while no response has shown that the source has debts of its own, or has yet to incur this node's.
     is_clean: bool,
 }
 
@@ -74,6 +76,8 @@ pub(super) struct Resync<S: Storage> {
     /// that had no debts, or by convergence.
     due: u64,
     paid: u64,
+    /// For each row, the last skipped dot that has caused an unpaid debt.
+    missed: S::Changing<Dot>,
     pass: Option<Pass>,
     dead: S::Changing<Range>,
     target: Target<S>,
@@ -90,6 +94,7 @@ impl<S: Storage> Resync<S> {
             latest: 0,
             due: 0,
             paid: 0,
+            missed: S::Changing::with_limit(MISSED_ROWS_MAX),
             pass: None,
             dead: S::Changing::with_limit(PAGE_RANGES),
             target: Target::new(limits),
@@ -254,6 +259,9 @@ impl<S: Product> Context<'_, S> {
         let in_turn = (0..peers.len()).map(|step| (resync.turn + step) % peers.len());
         let first = in_turn.filter_map(|at| Some((due_at(&peers[at])?.max(self.now), at))).min_by_key(|(due, _)| *due);
         resync.wake_at = first.map_or(NEVER, |(due, _)| due);
+        if resync.paid == resync.latest {
+            resync.missed.clear();
+        }
         let Some((_, at)) = first.filter(|(due, _)| *due <= self.now) else { return };
         resync.turn = at + 1;
         let (source, is_full) = (peers[at].node, peers[at].debt.full_pass_at.is_some());
@@ -366,7 +374,14 @@ impl<S: Product> Context<'_, S> {
             let last = resync.dead.last().map(|range| Cursor::After(Dot { row: range.row, seq: range.last }));
             pass.next = last.unwrap_or(pass.cursor);
         }
-        pass.is_clean &= is_clean;
+        // A source that has not received the skips either has no debt yet, although it may store the same dead values.
+        let has_seen = |dot: &Dot| {
+            message
+                .lists
+                .digest()
+                .any(|(name, frontier)| frontier >= dot.seq && find_row(causality, name) == Some(dot.row))
+        };
+        pass.is_clean &= is_clean && (pass.cursor != Cursor::Start || resync.missed.iter().all(has_seen));
         resync.target.clear();
         let must_wait = !pass.is_full && (pass.cursor == Cursor::Start || !resync.dead.is_empty());
         let makes_progress = pass.next != pass.cursor;
@@ -389,6 +404,11 @@ impl<S: Product> Engine<S> {
     pub(in crate::engine) fn missed_deletion(&mut self, from: NodeIndex, last: Dot, now: Instant) {
         let Some(cx) = self.context(now) else { return };
         cx.replica.store.map.raise_horizon(last);
+        match cx.state.resync.missed.iter_mut().find(|dot| dot.row == last.row) {
+            Some(dot) => dot.seq = last.seq.max(dot.seq),
+            // For further rows, the scrub remains.
+            None => _ = cx.state.resync.missed.push(last),
+        }
         // The debt is also recorded for all peers, in case this one does not respond.
         cx.state.resync.owe_anybody(now);
         if let Some(peer) = cx.state.peers.get_mut(from) {

@@ -29,6 +29,8 @@ const OVERDUE_PERIODS: u64 = 5;
 const RELIST_INTERVAL_MS: u64 = 10_000;
 /// The interval grows by 1 ms per this many holes.
 const HOLES_PER_MS: u64 = 10;
+/// How often one inquiry lists the open holes at most.
+const LAPS_MAX: u8 = 3;
 /// Size limit of a response, apart from its first entry.
 const RESPONSE_BYTES: usize = 256 << 10;
 
@@ -61,6 +63,9 @@ struct Run {
     member: NodeIndex,
     cursor: Dot,
     phase: Phase,
+    /// Whether a member has returned an entry in this lap, which is one pass over the holes.
+    has_restored: bool,
+    lap: u8,
 }
 
 #[derive(Clone)]
@@ -152,7 +157,8 @@ impl<S: Product> Context<'_, S> {
         self.state.peers.all_mut().iter_mut().for_each(|peer| peer.is_asked = peer.attendance.has_confirmed);
         let inquiry = &mut self.state.inquiry;
         inquiry.page.clear();
-        inquiry.run = Some(Run { verdict, member: NodeIndex(0), cursor: FIRST, phase: Phase::Idle });
+        inquiry.run =
+            Some(Run { verdict, member: NodeIndex(0), cursor: FIRST, phase: Phase::Idle, has_restored: false, lap: 1 });
         (inquiry.wake_at, inquiry.overdue_at) = (self.now, NEVER);
         true
     }
@@ -226,6 +232,11 @@ impl<S: Product> Context<'_, S> {
         }
         if self.turn_page(run.verdict) {
             return Some(Run { member: NodeIndex(0), cursor: FIRST, ..run });
+        }
+        if run.has_restored && run.lap < LAPS_MAX {
+            // The returned entries may have displaced other entries of their keys.
+            self.move_holes(Queue::Open, Queue::Listed);
+            return Some(Run { has_restored: false, lap: run.lap + 1, ..run });
         }
         self.state.inquiry.completed += 1;
         self.state.check_in.confirmed = run.verdict;
@@ -382,7 +393,7 @@ impl<S: Product> Engine<S> {
                             let is_stored = entry.is_some_and(|entry| self.fill_hole(dot, &entry, ms, now));
                             // Entries that were hidden for lack of this one may be visible again.
                             let verdict = run.verdict.map(|verdict| Confirmed { frees_hidden: false, ..verdict });
-                            run.verdict = verdict.filter(|_| is_stored);
+                            (run.verdict, run.has_restored) = (verdict.filter(|_| is_stored), true);
                         }
                     },
                     Item::Skip(count) => {
