@@ -17,9 +17,9 @@ use crate::protocol::Form;
 /// The profiles with their gossip intervals in milliseconds. `None` adapts the interval to the load.
 pub const PROFILES: [(&str, Option<u32>); 5] = [
     ("adaptive", None),
-    ("low-latency", Some(428)),
+    ("low-latency", Some(350)),
     ("balanced", Some(900)),
-    ("low-traffic", Some(1_730)),
+    ("low-traffic", Some(1_650)),
     ("lan", Some(100)),
 ];
 

@@ -163,12 +163,12 @@ fn strategies() -> impl TypedValueParser<Value = Strategy> {
 /// The values of `--profile`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Purpose {
-    /// Strategy relay, flushes 428 ms apart: a write reaches all nodes in 0.43 s (median) to 0.66 s (max), at 0.98
+    /// Strategy relay, flushes 350 ms apart: a write reaches all nodes in 0.35 s (median) to 0.58 s (max), at 1.16
     /// messages per operation
     LowLatency,
-    /// Strategy relay, flushes 900 ms apart: 0.65 s (median) to 1.13 s (max), at 0.56 messages per operation
+    /// Strategy relay, flushes 900 ms apart: 0.67 s (median) to 1.13 s (max), at 0.56 messages per operation
     Balanced,
-    /// Strategy relay, flushes 1730 ms apart: 1.10 s (median) to 1.96 s (max), at 0.33 messages per operation
+    /// Strategy relay, flushes 1650 ms apart: 1.06 s (median) to 1.88 s (max), at 0.34 messages per operation
     LowTraffic,
     /// Strategy relay, flushes 100 ms apart, for fast networks: with 25 nodes on one machine, 0.07 s (median), at 3.5
     /// messages per write
@@ -181,9 +181,9 @@ impl Purpose {
     /// The gossip interval. `None` means adaptive, which only strategy `relay` supports.
     const fn interval_ms(self, strategy: Strategy) -> Option<u32> {
         match (self, strategy) {
-            (Self::LowLatency, _) => Some(428),
+            (Self::LowLatency, _) => Some(350),
             (Self::Balanced, _) => Some(900),
-            (Self::LowTraffic, _) => Some(1_730),
+            (Self::LowTraffic, _) => Some(1_650),
             (Self::Lan, _) | (Self::Adaptive, Strategy::Rumor) => Some(100),
             (Self::Adaptive, Strategy::Relay) => None,
         }

@@ -11,9 +11,10 @@
 //!   to. After that, no node sends anything. A new incarnation keeps polling peers until it has converged.
 //!
 //! `tree` implements fault-free operation, `watch` failure handling, and `quiet` quiescence. `sites` adds a relay per
-//! site, and `mesh` routes changes around failed links.
+//! site, `mesh` routes changes around failed links, and `late` forwards uplinks that miss their flush.
 
 mod delivery;
+mod late;
 mod mesh;
 mod pace;
 mod quiet;
@@ -38,6 +39,7 @@ use crate::storage::{Limits, Part as _, Storage};
 use crate::time::Instant;
 
 use delivery::{Delivery, NEVER, RttEstimator, after, since};
+use late::Late;
 use mesh::Mesh;
 use sites::Sites;
 use snapshots::Snapshots;
@@ -83,6 +85,7 @@ pub(super) struct Relay<S: Storage> {
     quiet: Quiet,
     sites: Option<S::Chosen<Sites<S>>>,
     mesh: Option<S::Chosen<Mesh<S>>>,
+    late: Option<S::Chosen<Late>>,
     /// The RTT estimate across all peers, used for peers without samples of their own.
     path: RttEstimator,
     /// When [`Relay::poll`] must run to handle an event.
@@ -200,6 +203,7 @@ impl<S: Storage> Relay<S> {
             quiet: Quiet { last_change: Instant::ZERO, stable: false, tell: false, ask_at: NEVER, ask_pause_us: 0 },
             sites: S::Chosen::new(Sites::new(node_capacity(nodes, limits))),
             mesh: S::Chosen::new(Mesh::new(node_capacity(nodes, limits), me)),
+            late: S::Chosen::new(Late::NEW),
             path: RttEstimator::default(),
             poll_at: NEVER,
             deliveries_at: NEVER,
@@ -369,7 +373,7 @@ impl<S: Storage> Relay<S> {
             ord: delivery.next_ord(),
             echoed: delivery.echo(now),
             relay: Some(self.relay),
-            flush_ms: delivery.flushed.then_some(flush_ms),
+            flush_ms: delivery.flushed.then_some(flush_ms).or(self.uplink_mark(to)),
             stable: self.quiet.stable && self.is_target(to),
             random: delivery.random,
             turn: self.turn,
@@ -441,6 +445,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         // Choose the relay first, because the `stable` flag is accepted only from the relay.
         self.choose_relay(shared, now);
         self.handle_data(&observed, now);
+        self.handle_late_uplink(&observed, now);
         self.handle_mesh(&observed);
         self.handle_stable(shared, &observed);
         self.handle_gaps(shared, &observed, rows, now);
@@ -472,7 +477,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
 
     #[inline]
     fn is_due(&self, now: Instant) -> bool {
-        !self.finished && self.timers().into_iter().any(|at| at <= now)
+        self.next_timeout().is_some_and(|due| due.at <= now)
     }
 
     fn timeout(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
@@ -499,26 +504,22 @@ impl<S: Storage> Policy<S> for Relay<S> {
     }
 
     fn round_now(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) -> (u64, u64) {
-        let mut chosen = 0;
+        let mut chosen = 0_u32;
         let mut sent = 0;
         for at in 0..self.members() {
             let Some(peer) = self.peer(at) else { continue };
             if self.is_target(peer) || peer == self.relay {
                 chosen += 1;
-                sent += u64::from(self.is_missing_data(shared, rows, peer));
+                sent += u32::from(self.is_missing_data(shared, rows, peer));
             }
         }
         self.send_now(shared, rows, now);
-        (chosen, sent)
+        (chosen.into(), sent.into())
     }
 
     fn finish(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         // Unacknowledged data may have been lost, and this node will not be running to find out.
-        for at in 0..self.members() {
-            if let Some(peer) = self.peer(at) {
-                self.delivery_mut(peer).assume_nothing();
-            }
-        }
+        self.deliveries.all_mut().for_each(Delivery::assume_nothing);
         self.send_now(shared, rows, now);
         self.finished = true;
     }
@@ -563,6 +564,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
             delivery.awaited_ord = delivery.sent_ord;
         }
         self.deliveries_at = self.deliveries_at.min(self.delivery(to).deadline);
+        self.unmark_uplink(to);
         if to == self.relay && delta {
             self.uplink.slot = NEVER;
             self.uplink.urgent = false;

@@ -18,6 +18,7 @@ mod execute;
 mod faults;
 mod faults_cluster;
 mod floors;
+mod late_messages;
 mod latency;
 mod laws;
 mod layering;

@@ -122,7 +122,7 @@ fn broadcast(run: &Run<'_>) -> Vec<Limit> {
         Some(Tuning::Rumor) => limits.push(timed("target: rumor", (8.0, false), 1000.0, 2000.0)),
         Some(Tuning::LowTraffic) => limits.push(timed("target: low traffic", (0.38, true), 1000.0, 2000.0)),
         Some(Tuning::LowLatency) => {
-            limits.push(timed("target: low latency", (1.0, true), 400.0, 600.0));
+            limits.push(timed("target: low latency", (1.3, true), 400.0, 600.0));
             limits.push(partitions(run, &cut, valid));
         }
     }

@@ -66,10 +66,10 @@ pub enum Tuning {
 
 impl Tuning {
     /// The interval of `--profile low-latency`, and that of `relay` without a profile.
-    const LOW_LATENCY_MS: u32 = 428;
+    const LOW_LATENCY_MS: u32 = 350;
     const RELAY_MS: u32 = 460;
     /// The interval of `--profile low-traffic`.
-    const LOW_TRAFFIC_MS: u32 = 1_730;
+    const LOW_TRAFFIC_MS: u32 = 1_650;
 
     /// The standard configuration that `config` matches, if any.
     #[must_use]

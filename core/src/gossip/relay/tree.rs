@@ -225,6 +225,7 @@ impl<S: Storage> Relay<S> {
         {
             let waited = self.uplink.slot != NEVER
                 && self.uplink.down_at.is_none_or(|down_at| self.uplink.slot > after(down_at, self.uplink.next_us));
+            self.measure_flush_delay(after(now, u64::from(flush_ms) * 1_000));
             self.uplink.down_at = Some(now);
             self.uplink.next_us = (u64::from(flush_ms) * 1_000).min(MAX_FLUSH_WAIT_INTERVALS * self.interval_us);
             if waited {
@@ -258,9 +259,12 @@ impl<S: Storage> Relay<S> {
     /// Flushes to those children (on a root, peers) that are missing data or waiting for an acknowledgement. Peers
     /// served by another relay may wait for the next flush.
     fn flush(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
+        let is_regular = !self.is_extra_flush();
         self.flush.at = NEVER;
         self.flush.dirty = false;
-        self.flush.last = Some(now);
+        if is_regular {
+            self.flush.last = Some(now);
+        }
         self.rounds += 1;
         for at in 0..self.members() {
             let Some(peer) = self.peer(at) else { continue };
@@ -277,7 +281,7 @@ impl<S: Storage> Relay<S> {
                 Self::write_full(shared, peer, Want::Nothing);
             }
         }
-        if self.is_root() {
+        if self.is_root() && is_regular {
             self.rotate_relay(shared, now);
         }
     }
@@ -297,6 +301,7 @@ impl<S: Storage> Relay<S> {
             }
         }
         if self.uplink.slot <= now {
+            self.mark_uplink();
             self.uplink.slot = NEVER;
             self.uplink.dirty = !self.window_is_open(shared, self.relay, now);
             if !self.uplink.dirty {
@@ -312,7 +317,7 @@ impl<S: Storage> Relay<S> {
     }
 
     /// The send time for a newly needed uplink: just in time for the next flush, if possible.
-    fn slot(&self, now: Instant) -> Instant {
+    fn slot(&mut self, now: Instant) -> Instant {
         // Until the RTT is measured, a long one is assumed and the uplink does not wait beyond the next flush.
         let path = self.path(self.relay);
         let Some(down_at) = self.uplink.down_at.filter(|_| !self.uplink.urgent && self.keeps(Rule::Alignment)) else {
@@ -320,15 +325,18 @@ impl<S: Storage> Relay<S> {
         };
         // Scale both margins down for short intervals, or no uplink could ever be aligned.
         let (guard_us, spare_us) = (GUARD_US.min(self.interval_us / 8), SPARE_US.min(self.interval_us / 4));
-        let guard_us = guard_us.max(path.var_us() * 5 / 2);
+        let guard_us = self.covered_guard_us(guard_us.max(path.var_us() * 5 / 2));
         let early_us = path.rtt_us() + guard_us;
         if guard_us > self.interval_us / 8 || self.interval_us < early_us + guard_us + spare_us {
             return self.paced(now);
         }
         let next_down = after(down_at, self.uplink.next_us);
         let late = after(next_down, guard_us + FLUSH_GRACE_US.min(spare_us));
-        let truncated = Instant::from_micros(next_down.as_micros().saturating_sub(early_us));
+        let truncated = Instant::from_micros(next_down.as_micros().saturating_sub(early_us + self.flush_delay_us()));
         if now <= truncated {
+            if path.is_measured() {
+                self.time_uplink(truncated);
+            }
             truncated
         } else if now < late && path.is_measured() {
             late

@@ -1,0 +1,134 @@
+//! Extra flushes: an uplink that misses its flush is forwarded when it arrives, not an interval later.
+//!
+//! A node marks an uplink that it has timed for a flush. The relay could not tell otherwise, because a delay in the
+//! sender's process looks like an uplink that was not timed at all. An extra flush does not move the regular ones.
+
+use super::Relay;
+use super::delivery::{NEVER, after, since};
+use crate::gossip::policy::Observed;
+use crate::id::NodeIndex;
+use crate::storage::Storage;
+use crate::time::Instant;
+
+/// With a shorter interval, waiting for the next flush costs little, and scheduling noise would cause many extra ones.
+const MIN_INTERVAL_US: u64 = 250_000;
+/// The margin by which an uplink precedes its flush if there is no jitter.
+const MIN_GUARD_US: u64 = 33_000;
+/// Up to this margin for jitter, uplinks stay aligned even if the interval leaves less.
+const MAX_COVERED_GUARD_US: u64 = 100_000;
+/// A flush that is late by more than an interval divided by this starts a new schedule.
+const MAX_FLUSH_DELAY_DIVISOR: u64 = 6;
+/// How long an extra flush waits for uplinks that were held up by the same cause.
+const GATHER_US: u64 = 1_000;
+/// Extra flushes are at least an interval divided by this apart.
+const MIN_SPACING_DIVISOR: u64 = 20;
+
+/// The state of extra flushes. Fixed storage omits it.
+#[derive(Clone)]
+pub(super) struct Late {
+    /// The send time of the last uplink that was timed for a flush.
+    timed_slot: Instant,
+    /// The queued message to the relay is such an uplink.
+    is_marked: bool,
+    /// How much later than announced the relay's last flush arrived.
+    flush_delay_us: u64,
+    /// The time of the scheduled or last extra flush.
+    extra_at: Option<Instant>,
+}
+
+impl Late {
+    pub(super) const NEW: Self = Self { timed_slot: NEVER, is_marked: false, flush_delay_us: 0, extra_at: None };
+}
+
+impl<S: Storage> Relay<S> {
+    #[inline(always)]
+    fn late_mut(&mut self) -> Option<&mut Late> {
+        self.late.as_deref_mut().filter(|_| self.interval_us >= MIN_INTERVAL_US)
+    }
+
+    /// Adjusts the margin by which an uplink precedes its flush. The minimum avoids most extra flushes. Extra flushes
+    /// cover jitter above the maximum, where giving up alignment would delay changes by up to a third of an interval.
+    #[inline(always)]
+    pub(super) fn covered_guard_us(&mut self, guard_us: u64) -> u64 {
+        let is_covered = self.late_mut().is_some() && guard_us <= MAX_COVERED_GUARD_US;
+        if is_covered { guard_us.max(MIN_GUARD_US).min(self.interval_us / 10) } else { guard_us }
+    }
+
+    /// Measures how late a flush is that announces the next one for `next_at`. Call before storing the announcement.
+    /// Earlier flushes may have been skipped or extra ones, so only the phase counts.
+    #[inline(always)]
+    pub(super) fn measure_flush_delay(&mut self, next_at: Instant) {
+        let (interval_us, expected) = (self.interval_us, self.uplink.down_at.map(|at| after(at, self.uplink.next_us)));
+        if let Some(late) = self.late_mut() {
+            let delay_us = expected.map_or(0, |expected| since(next_at, expected) % interval_us);
+            late.flush_delay_us = if delay_us <= interval_us / MAX_FLUSH_DELAY_DIVISOR { delay_us } else { 0 };
+        }
+    }
+
+    /// How much earlier an uplink is sent because the flush from which it is timed was late.
+    #[inline(always)]
+    pub(super) fn flush_delay_us(&mut self) -> u64 {
+        self.late_mut().map_or(0, |late| late.flush_delay_us)
+    }
+
+    /// Records that an uplink sent at `slot` should arrive just before a flush.
+    #[inline(always)]
+    pub(super) fn time_uplink(&mut self, slot: Instant) {
+        if let Some(late) = self.late_mut() {
+            late.timed_slot = slot;
+        }
+    }
+
+    /// Marks the uplink that is about to be queued, if it was timed for a flush.
+    #[inline(always)]
+    pub(super) fn mark_uplink(&mut self) {
+        let slot = self.uplink.slot;
+        if let Some(late) = self.late_mut() {
+            late.is_marked = late.timed_slot == slot;
+        }
+    }
+
+    /// Called after a message to `to` was written.
+    #[inline(always)]
+    pub(super) fn unmark_uplink(&mut self, to: NodeIndex) {
+        if let Some(late) = self.late.as_deref_mut() {
+            late.is_marked &= to != self.relay;
+        }
+    }
+
+    /// The `flush` field of a message to `to` that is not part of a flush.
+    #[inline(always)]
+    pub(super) fn uplink_mark(&self, to: NodeIndex) -> Option<u32> {
+        self.late.as_deref().filter(|late| late.is_marked && to == self.relay).map(|_| 0)
+    }
+
+    /// Whether the scheduled flush is an extra one.
+    #[inline(always)]
+    pub(super) fn is_extra_flush(&self) -> bool {
+        self.late.as_deref().is_some_and(|late| late.extra_at == Some(self.flush.at))
+    }
+
+    /// Schedules an extra flush if a marked uplink with new entries has missed its flush. A punctual uplink arrives in
+    /// the last eighth of an interval. The spacing grows with the lateness, which allows six extra flushes per interval.
+    #[inline(always)]
+    pub(super) fn handle_late_uplink(&mut self, observed: &Observed, now: Instant) {
+        let (me, interval_us, scheduled_at) = (self.me, self.interval_us, self.flush.at);
+        let (Some(last), Some(late)) = (self.flush.last, self.late_mut()) else { return };
+        let is_marked =
+            observed.control.is_some_and(|control| control.flush_ms == Some(0) && control.relay == Some(me));
+        if !is_marked || !observed.news || since(now, last) >= interval_us * 3 / 4 {
+            return;
+        }
+        let spaced = |at| after(at, (since(at, last) * 2 / 3).max(interval_us / MIN_SPACING_DIVISOR));
+        let at = late.extra_at.map_or(now, spaced).max(after(now, GATHER_US));
+        if at < scheduled_at.min(after(last, interval_us)) {
+            late.extra_at = Some(at);
+            self.flush.at = at;
+        }
+        if !self.is_root() {
+            // This node may have handed over the relay role with the missed flush.
+            self.uplink.slot = now;
+            self.time_uplink(now);
+        }
+    }
+}
