@@ -5,12 +5,13 @@
 //!   interval is sent immediately. Under load, rumors are batched into one push per interval.
 //! - *Tick*: while some peers are not known to have this node's counter, it is sent to `fanout` of them per interval.
 //! - *Anti-entropy*: while some peers are not known to have this node's state and view, this node exchanges digests
-//!   with one of them, and each side sends what the other is missing. This happens every fifth interval under load, and
-//!   in the next interval once changes stop. A new incarnation thus keeps polling until it has converged, whichever
-//!   peers it has heard.
+//!   with one of them, and each side sends what the other is missing. This happens every fifth interval under load, less
+//!   often if changes are sparse, and in every interval once they stop. A new incarnation thus keeps polling until it has
+//!   converged, whichever peers it has heard.
 //! - *Quiescence*: no timer runs once all members are known to have this digest and view. A quiescent node still
 //!   responds to its peers.
 
+use super::NEVER;
 use super::fanout::Draw;
 use super::outgoing::{MAX_UNREQUESTED_CHANGES, count_missing_changes};
 use super::peers::Reasons;
@@ -31,6 +32,11 @@ const TIMERS: [Timer; 3] = [Timer::Push, Timer::Tick, Timer::AntiEntropy];
 const MAX_BURST: u8 = 6;
 /// Under load, digests are exchanged once per this many intervals.
 const BUSY_INTERVALS: u64 = 5;
+/// The load has ended after this many intervals without a change. Shorter gaps are common at a few changes per second.
+const IDLE_AFTER_INTERVALS: u64 = 5;
+/// How many pushes in a row may postpone a digest exchange. None may on a node that is far behind, because it catches
+/// up only through exchanges.
+const MAX_POSTPONEMENTS: u8 = 12;
 /// When idle, the interval between digest exchanges is the time since the last change divided by this.
 const IDLE_BACKOFF_DIVISOR: u64 = 8;
 /// The maximum interval between digest exchanges.
@@ -57,10 +63,13 @@ pub(super) struct Rumor<S: Storage> {
     sealed: usize,
     forgotten: u64,
     rounds: u64,
-    timers: [Option<Instant>; TIMERS.len()],
+    /// [`NEVER`] if a timer is not armed.
+    timers: [Instant; TIMERS.len()],
     last_push: Option<Instant>,
     last_tick: Option<Instant>,
     last_change: Instant,
+    /// How many more pushes may postpone the next digest exchange.
+    postponements_left: u8,
     started: bool,
 }
 
@@ -73,10 +82,11 @@ impl<S: Storage> Rumor<S> {
             sealed: 0,
             forgotten: 0,
             rounds: 0,
-            timers: [None; TIMERS.len()],
+            timers: [NEVER; TIMERS.len()],
             last_push: None,
             last_tick: None,
             last_change: Instant::ZERO,
+            postponements_left: 0,
             started: false,
         }
     }
@@ -86,8 +96,8 @@ impl<S: Storage> Policy<S> for Rumor<S> {
     fn reconfigured(&mut self, shared: &Shared<S>, now: Instant) {
         for (timer, lane) in [(Timer::Push, Lane::Push), (Timer::Tick, Lane::Tick), (Timer::AntiEntropy, Lane::Push)] {
             let latest = now.plus_ms(shared.interval(lane));
-            if let Some(Some(at)) = self.timers.get_mut(timer as usize) {
-                *at = (*at).min(latest);
+            if self.is_armed(timer) {
+                self.advance(timer, latest);
             }
         }
     }
@@ -133,9 +143,15 @@ impl<S: Storage> Policy<S> for Rumor<S> {
                 if !self.extends_rumor(range) {
                     self.add_rumor(range);
                 }
-                if self.timers[Timer::Push as usize].is_none() {
+                if !self.is_armed(Timer::Push) {
                     let interval = shared.interval(Lane::Push);
-                    self.set(Timer::Push, self.last_push.map_or(now, |last| last.plus_ms(interval).max(now)));
+                    let at = self.last_push.map_or(now, |last| last.plus_ms(interval).max(now));
+                    self.set(Timer::Push, at);
+                    if at == now && self.postponements_left > 0 {
+                        // Sparse changes each get their own wave of pushes, which also repairs the previous waves.
+                        self.postponements_left -= 1;
+                        self.set(Timer::AntiEntropy, NEVER);
+                    }
                 }
             }
             Lane::Tick => {
@@ -143,11 +159,10 @@ impl<S: Storage> Policy<S> for Rumor<S> {
                 let interval = shared.interval(Lane::Tick);
                 let at = self.last_tick.map(|last| last.plus_ms(interval)).filter(|at| *at > now);
                 let at = at.unwrap_or_else(|| now.plus_ms(interval));
-                let armed = self.timers[Timer::Tick as usize];
-                self.set(Timer::Tick, armed.map_or(at, |armed| armed.min(at)));
+                self.advance(Timer::Tick, at);
             }
         }
-        if self.timers[Timer::AntiEntropy as usize].is_none() {
+        if !self.is_armed(Timer::AntiEntropy) {
             self.arm_anti_entropy(shared, now);
         }
     }
@@ -156,6 +171,9 @@ impl<S: Storage> Policy<S> for Rumor<S> {
         let Observed { from, lane, equal, same_view, peer_settled, can_pull, want, .. } = observed;
         if observed.news && observed.truncated && shared.record_transfer_from(from, now) && shared.keeps(Rule::Window) {
             self.drop_transferred_rumors(from);
+        }
+        if observed.far_behind {
+            self.postponements_left = 0;
         }
         let answer = Reasons { lane: Some(lane), rumors: false, delta: true, want: Want::Nothing, burst: MAX_BURST };
         if equal && same_view {
@@ -211,7 +229,7 @@ impl<S: Storage> Policy<S> for Rumor<S> {
     fn settle(&mut self, shared: &Shared<S>) -> bool {
         let settled = shared.is_settled();
         if settled {
-            self.timers = [None; TIMERS.len()];
+            self.timers = [NEVER; TIMERS.len()];
             if shared.peers.first().is_none() {
                 self.rumors.clear();
                 self.sealed = 0;
@@ -221,21 +239,21 @@ impl<S: Storage> Policy<S> for Rumor<S> {
     }
 
     fn next_timeout(&self) -> Option<Wakeup> {
-        let wakeup = |why| self.timers[why as usize].map(|at| Wakeup { at, why });
-        TIMERS.into_iter().fold(None, |first, why| Wakeup::earlier(first, wakeup(why)))
+        let why = TIMERS.into_iter().min_by_key(|timer| self.timers[*timer as usize])?;
+        self.is_armed(why).then_some(Wakeup { at: self.timers[why as usize], why })
     }
 
     #[inline]
     fn is_due(&self, now: Instant) -> bool {
-        self.timers.iter().flatten().any(|at| *at <= now)
+        self.timers.iter().any(|at| *at <= now)
     }
 
     fn timeout(&mut self, shared: &mut Shared<S>, _: &Rows<S>, now: Instant) {
         for (slot, timer) in TIMERS.into_iter().enumerate() {
-            if self.timers[slot].is_none_or(|at| at > now) {
+            if self.timers[slot] > now {
                 continue;
             }
-            self.timers[slot] = None;
+            self.timers[slot] = NEVER;
             match timer {
                 Timer::Push => self.push(shared, now),
                 Timer::Tick => self.tick(shared, now),
@@ -250,10 +268,10 @@ impl<S: Storage> Policy<S> for Rumor<S> {
         self.rounds += 1;
         self.last_push = Some(now);
         self.sealed = self.rumors.len();
-        self.timers[Timer::Push as usize] = None;
+        self.set(Timer::Push, NEVER);
         let mut draw = Draw::default();
-        let (mut chosen, mut sent) = (0, 0);
-        while chosen < u64::from(shared.fanout)
+        let (mut chosen, mut sent) = (0, 0_u8);
+        while chosen < shared.fanout
             && let Some(peer) = shared.draw(&mut draw)
         {
             chosen += 1;
@@ -266,18 +284,18 @@ impl<S: Storage> Policy<S> for Rumor<S> {
         if shared.peers.first().is_none() {
             self.all_sent();
         }
-        (chosen, sent)
+        (chosen.into(), sent.into())
     }
 
     fn finish(&mut self, shared: &mut Shared<S>, _: &Rows<S>, now: Instant) {
-        let tick = self.timers[Timer::Tick as usize].is_some();
-        if self.timers[Timer::Push as usize].is_some() {
+        let tick = self.is_armed(Timer::Tick);
+        if self.is_armed(Timer::Push) {
             self.push(shared, now);
         }
         if tick {
             self.tick(shared, now);
         }
-        self.timers = [None; TIMERS.len()];
+        self.timers = [NEVER; TIMERS.len()];
     }
 }
 
@@ -336,7 +354,7 @@ impl<S: Storage> Rumor<S> {
     }
 
     fn arm_tick(&mut self, shared: &Shared<S>, now: Instant) {
-        if self.timers[Timer::Tick as usize].is_none() {
+        if !self.is_armed(Timer::Tick) {
             let at = now.plus_ms(shared.interval(Lane::Tick));
             self.set(Timer::Tick, at);
         }
@@ -347,7 +365,7 @@ impl<S: Storage> Rumor<S> {
         if self.started && shared.keeps(Rule::Asking) {
             self.arm_anti_entropy(shared, now);
         } else {
-            self.timers[Timer::AntiEntropy as usize] = None;
+            self.set(Timer::AntiEntropy, NEVER);
         }
     }
 
@@ -358,8 +376,7 @@ impl<S: Storage> Rumor<S> {
         }
         let pause = self.pause_ms(shared, Lane::Push, now);
         let at = now.plus_ms(shared.jittered(pause));
-        let armed = self.timers[Timer::AntiEntropy as usize];
-        self.set(Timer::AntiEntropy, armed.map_or(at, |armed| armed.min(at)));
+        self.advance(Timer::AntiEntropy, at);
     }
 
     /// The interval between digest exchanges.
@@ -370,7 +387,7 @@ impl<S: Storage> Rumor<S> {
     fn pause_ms(&self, shared: &Shared<S>, lane: Lane, now: Instant) -> u64 {
         let interval = shared.interval(lane);
         let quiet = now.ms_since(self.last_change);
-        if lane == Lane::Push && quiet < 2 * interval {
+        if lane == Lane::Push && quiet < IDLE_AFTER_INTERVALS * interval {
             return BUSY_INTERVALS * interval;
         }
         interval.max((quiet / IDLE_BACKOFF_DIVISOR).min(MAX_RETRY_INTERVAL_MS))
@@ -457,6 +474,7 @@ impl<S: Storage> Rumor<S> {
         if self.settle(shared) {
             return;
         }
+        self.postponements_left = MAX_POSTPONEMENTS;
         let mut earliest = now.plus_ms(MAX_RETRY_INTERVAL_MS);
         let mut draw = Draw::default();
         let mut asked = false;
@@ -514,7 +532,16 @@ impl<S: Storage> Rumor<S> {
     }
 
     fn set(&mut self, timer: Timer, at: Instant) {
-        self.timers[timer as usize] = Some(at);
+        self.timers[timer as usize] = at;
+    }
+
+    /// Arms a timer, unless it is due earlier.
+    fn advance(&mut self, timer: Timer, at: Instant) {
+        self.set(timer, self.timers[timer as usize].min(at));
+    }
+
+    fn is_armed(&self, timer: Timer) -> bool {
+        self.timers[timer as usize] != NEVER
     }
 }
 

@@ -97,7 +97,7 @@ fn pushes_to_a_silent_peer_back_off_until_it_is_heard() {
     let mut pushed = Vec::new();
     for _ in 0..30 {
         bench.write();
-        bench.policy.timers[Timer::AntiEntropy as usize] = None;
+        bench.policy.timers[Timer::AntiEntropy as usize] = NEVER;
         pushed.extend(pushes(bench.run(200)));
     }
     let pauses: Vec<u64> = times(&pushed).windows(2).map(|pair| pair[1] - pair[0]).collect();
@@ -406,7 +406,7 @@ fn rounds_are_pushes_ticks_and_exchanges_of_digests() {
     bench.change(0, None, Lane::Tick);
     bench.run(100);
     assert_eq!(bench.policy.rounds, 2);
-    bench.policy.timers = [None; TIMERS.len()];
+    bench.policy.timers = [NEVER; TIMERS.len()];
     bench.start();
     while questions(bench.run(10)).is_empty() {}
     assert_eq!(bench.policy.rounds, 3);
@@ -441,7 +441,7 @@ fn the_digest_interval_depends_on_the_idle_time() {
     let pause = |bench: &Bench<Rumor<Small>>, lane, quiet_ms| {
         bench.policy.pause_ms(&bench.shared, lane, bench.now.plus_ms(quiet_ms))
     };
-    let pushes = [0, 399, 400, 1_600, 1_608, 8_000, 240_000, 900_000].map(|quiet| pause(&bench, Lane::Push, quiet));
+    let pushes = [0, 999, 1_000, 1_600, 1_608, 8_000, 240_000, 900_000].map(|quiet| pause(&bench, Lane::Push, quiet));
     assert_eq!(pushes, [1_000, 1_000, 200, 200, 201, 1_000, 30_000, 30_000]);
     assert_eq!([0, 100, 8_000].map(|quiet| pause(&bench, Lane::Tick, quiet)), [100, 100, 1_000]);
 }

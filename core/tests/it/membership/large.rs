@@ -31,7 +31,7 @@ fn load(cluster: &mut Sim, next: &mut i64, mut is_done: impl FnMut(&Sim, u64) ->
 /// `RUMORMILL_VALUES` sets how many values the cluster holds. It prints what the new node is handed, and how long that takes.
 #[test]
 fn who_joins_a_large_cluster_is_handed_its_data_about_once_while_the_others_go_on() {
-    let count = std::env::var("RUMORMILL_VALUES").map_or(40_000, |count| count.parse().unwrap());
+    let count = std::env::var("RUMORMILL_VALUES").map_or(50_000, |count| count.parse().unwrap());
     for strategy in Strategy::ALL {
         for seed in 0..3 {
             let mut cluster = large(strategy, seed, count);

@@ -377,14 +377,14 @@ fn a_push_looks_at_few_peers_however_large_the_cluster() {
     }
     one.run_for_ms(1_000);
     one.sent.clear();
-    for value in 1..61 {
+    for value in 1..241 {
         one.hear(last, r#""inc":1,"digest":{}"#);
         one.hear("n11", &format!(r#""inc":1,"digest":{{}},"data":[["n11@1",{value},{value}]]"#));
         one.run_for_ms(198);
     }
     // It looks at 34 of 89.
     let told = one.sent_to(last).iter().filter(|sent| !sent.data().is_empty()).count();
-    assert!((10..32).contains(&told), "{told}");
+    assert!((60..124).contains(&told), "{told}");
 }
 
 #[test]

@@ -17,6 +17,20 @@ fn under_load_digests_are_exchanged_every_fifth_interval() {
 }
 
 #[test]
+fn sparse_changes_postpone_digest_exchanges_but_not_for_ever() {
+    let mut bench = bench(9, &[]);
+    bench.start();
+    let mut asked = Vec::new();
+    for _ in 0..100 {
+        bench.write();
+        asked.extend(questions(bench.run(400)));
+        (1..9).for_each(|peer| bench.shared.peers.hear(NodeIndex(peer), bench.now));
+    }
+    // Twelve pushes and five intervals take under 6 s.
+    assert!((6..=9).contains(&asked.len()), "{}", asked.len());
+}
+
+#[test]
 fn after_changes_stop_digests_are_exchanged_every_interval() {
     let mut bench = bench(9, &[]);
     bench.write();
