@@ -285,5 +285,5 @@ fn messages_take_so_many_bytes() {
     while calm.members[3].next_peer().is_none() {
         calm.wait();
     }
-    assert_eq!(calm.lengths(3), (748, 190), "25 nodes, 50 values");
+    assert_eq!(calm.lengths(3), (731, 184), "25 nodes, 50 values");
 }

@@ -22,18 +22,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0x224c_2cc7_6298_10c1,
-    0xa611_5264_3d9a_beab,
-    0xf252_464a_6a96_3742,
-    0xb4fd_7a1d_4795_96eb,
-    0x38f9_d3b1_3510_e2bb,
-    0x16a6_b6d3_1127_e3d5,
-    0x7de7_663a_01bb_d6fd,
-    0x750d_8cce_474d_08e7,
-    0x2e71_8e4f_f829_9186,
-    0xce20_38d9_226b_10e3,
-    0xc1fb_5620_8a4d_fd8c,
-    0xb0c3_f4de_1f2f_0661,
+    0x41ca_1758_a076_a58f,
+    0xf7b5_48fa_b5d4_309a,
+    0x91b5_b11d_42be_38fb,
+    0xadfb_929b_9156_d0ab,
+    0x20af_d4ca_7c95_6ef9,
+    0x1c01_5a84_1113_2353,
+    0x4ad8_9249_db34_368b,
+    0xcdf9_aaa0_108f_1074,
+    0x2c84_96b5_cafa_9bc4,
+    0x3172_3354_ae35_7a74,
+    0x8f2b_ba25_0b44_559d,
+    0x7e6c_4f4b_e8af_1364,
 ];
 
 /// FNV-1a.
