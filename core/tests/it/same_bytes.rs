@@ -23,16 +23,16 @@ const SAMPLES: usize = 12;
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
     0x41ca_1758_a076_a58f,
-    0xf7b5_48fa_b5d4_309a,
+    0x52d7_e4b0_5ccd_a22b,
     0x91b5_b11d_42be_38fb,
     0xadfb_929b_9156_d0ab,
-    0x20af_d4ca_7c95_6ef9,
-    0x1c01_5a84_1113_2353,
+    0x62fe_65c7_f221_4b1b,
+    0x5c9b_a8de_29cf_4ee8,
     0x4ad8_9249_db34_368b,
-    0xcdf9_aaa0_108f_1074,
+    0x892f_7c1e_0645_6ae5,
     0x2c84_96b5_cafa_9bc4,
     0x3172_3354_ae35_7a74,
-    0x8f2b_ba25_0b44_559d,
+    0x59de_1ba4_e611_009f,
     0x7e6c_4f4b_e8af_1364,
 ];
 

@@ -289,6 +289,7 @@ impl Delivery {
         self.deadline = NEVER;
         self.ack_due = NEVER;
         self.gap_due = NEVER;
+        self.gap_asked = false;
         self.data_ord = 0;
         self.snapshot = 0;
         self.asked = false;

@@ -249,3 +249,18 @@ fn an_immediate_gap_request_needs_both_truncation_and_new_entries() {
         assert_eq!(bench.shared.source(bench.now), None, "{truncated} {news}");
     }
 }
+
+#[test]
+fn a_gap_is_requested_again_when_a_suspected_peer_returns() {
+    let mut bench = bench(3, 2, &[]);
+    bench.shows(0, 0, 5);
+    let gap = |bench: &Bench<_>| Observed { full: true, behind: true, data: true, ..next(bench, 0) };
+    let first = gap(&bench);
+    bench.hear(first);
+    run_with(&mut bench, &[1], 10_000);
+    assert!(is_suspected(&bench, 0));
+    let second = gap(&bench);
+    let mut sent = bench.hear(second);
+    sent.extend(bench.run(A));
+    assert!(!asking(&to(&sent, 0), Want::Gap).is_empty());
+}
