@@ -300,7 +300,7 @@ impl World {
             3 | 4 => Fault::Paused(at),
             5 | 6 => Fault::Cut(1 << at, 1 << other),
             7..10 => {
-                let side = (self.rng.next() % (1 << nodes) | 1 << at) & !(1 << other);
+                let side = ((self.rng.next() % (1 << nodes)) | (1 << at)) & !(1 << other);
                 Fault::Cut(side, (1 << nodes) - 1 - side)
             }
             10 => return self.backups[at] = self.sim.backup(at),
