@@ -60,7 +60,8 @@ impl Clients {
 
     fn hit(&mut self, at: usize) {
         let now_us = self.run.sim.now_us();
-        let shown = self.run.sim.show(at, "limit");
+        // Unlike `show`, a transaction reads at the current time, as the increment below does.
+        let shown = self.run.sim.send(at, "get limit");
         let bits: u64 = shown.strip_suffix(" expires").map_or(0, |total| total.parse().unwrap());
         assert_eq!(bits == 0, shown == "-", "a window always has a deadline");
         let counted = self.hits_us.iter().enumerate().filter(|(bit, _)| bits >> bit & 1 == 1);
