@@ -3,8 +3,8 @@
 //! The store gets most of the budget. The rest covers the process, and the garbage that the string arena accumulates
 //! between compactions. The watch changelog and the unnamed set may each use about a sixteenth.
 //!
-//! Below feature level 2 the store has the share and the charges of version 0.1.2, because it must not accept more than a
-//! member of that version can store.
+//! Below feature level 2 the store has the share and the charges of version 0.1.2, because it must not accept more than
+//! a member of that version can store.
 
 use rumormill_core::storage::Limits;
 use rumormill_core::{Bound, StoreBudget};

@@ -77,7 +77,7 @@ pub struct NodeMetadata {
     #[serde(default, skip_serializing_if = "is_default")]
     pub outside_seeds: OutsideSeeds,
     /// Members that are catching up, and to which the node is sending long messages. Other nodes withhold theirs
-    /// meanwhile, because they would carry the same entries. At most [`SUPPLIED_MAX`].
+    /// meanwhile, because they would carry the same entries. At most `SUPPLIED_MAX`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub supplies: BTreeSet<Arc<str>>,
 }

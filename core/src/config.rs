@@ -127,8 +127,8 @@ pub struct Options {
     /// load, within 2.5 to 100 ms; false by default. [`Config::gossip_interval_ms`] and the `configure` request take
     /// precedence.
     ///
-    /// With this option or [`Options::fast_transfers`], `relay` on heap storage also routes changes around failed links,
-    /// at the cost of more messages while a member is unreachable.
+    /// With this option or [`Options::fast_transfers`], `relay` on heap storage also routes changes around failed
+    /// links, at the cost of more messages while a member is unreachable.
     pub adaptive_interval: bool,
     /// Whether a tombstone is retained until its event has been polled; false by default. Otherwise a deletion produces
     /// no event if it reaches all members before the driver polls.

@@ -205,9 +205,9 @@ impl Builder {
         /// node. The default is 1.
         expect_members(members: usize) = "EXPECT_MEMBERS";
         /// The highest feature level (version of the replication rules) that the cluster may switch to. The default
-        /// is 2. The cluster switches when all members allow it, and cannot switch back: versions without that level can
-        /// then neither join nor open the data directory. Level 1 needs version 0.1.2, and level 2 needs 0.1.3. Set the
-        /// current level on any one member to postpone the switch.
+        /// is 2. The cluster switches when all members allow it, and cannot switch back: versions without that level
+        /// can then neither join nor open the data directory. Level 1 needs version 0.1.2, and level 2 needs 0.1.3. Set
+        /// the current level on any one member to postpone the switch.
         ///
         /// At level 0, deleted keys take up space until every member has seen the deletion, and restarts reset TTLs.
         /// At level 1, a node that is behind and has a full store can delete keys that others have renewed.

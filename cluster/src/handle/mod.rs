@@ -1,7 +1,8 @@
 //! The one way into a running node, shared by HTTP, the Unix socket and the library.
 //!
 //! Every write is an [`Op`]. It passes one admission check here, is queued for the replica task, and is validated by the
-//! core. Reads have their own queue, so that back-pressure does not delay them. A [`Handle`] does not keep the node running.
+//! core. Reads have their own queue, so that back-pressure does not delay them. A [`Handle`] does not keep the node
+//! running.
 
 mod copies;
 mod lines;

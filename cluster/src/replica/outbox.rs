@@ -15,7 +15,8 @@ use crate::transport::{BULK_BYTES, Bytes};
 
 /// The longest message that is buffered for a disconnected peer.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
-/// A message of this size to a member that is catching up counts as supplying it. It is half the core's smallest window.
+/// A message of this size to a member that is catching up counts as supplying it. It is half the core's smallest
+/// window.
 const SUPPLY_BYTES: usize = 8 << 10;
 
 /// The connection to a peer.

@@ -254,8 +254,8 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
         self.data.annotated([horizon, note], superseded, entry)
     }
 
-    /// Whether the entry with this dot may be written. A transaction that does not fit waits for the next message, unless
-    /// it starts this one.
+    /// Whether the entry with this dot may be written. A transaction that does not fit waits for the next message,
+    /// unless it starts this one.
     fn may_start(&mut self, seq: u64) -> bool {
         let (row, Replica { store, causality, .. }) = (self.row, self.draft.replica);
         let Some(transactions) = self.draft.transactions.filter(|_| seq > self.reserved_to) else { return true };

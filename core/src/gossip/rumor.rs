@@ -5,9 +5,9 @@
 //!   interval is sent immediately. Under load, rumors are batched into one push per interval.
 //! - *Tick*: while some peers are not known to have this node's counter, it is sent to `fanout` of them per interval.
 //! - *Anti-entropy*: while some peers are not known to have this node's state and view, this node exchanges digests
-//!   with one of them, and each side sends what the other is missing. This happens every fifth interval under load, less
-//!   often if changes are sparse, and in every interval once they stop. A new incarnation thus keeps polling until it has
-//!   converged, whichever peers it has heard.
+//!   with one of them, and each side sends what the other is missing. This happens every fifth interval under load,
+//!   less often if changes are sparse, and in every interval once they stop. A new incarnation thus keeps polling until
+//!   it has converged, whichever peers it has heard.
 //! - *Quiescence*: no timer runs once all members are known to have this digest and view. A quiescent node still
 //!   responds to its peers.
 

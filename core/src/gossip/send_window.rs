@@ -32,8 +32,8 @@ const MAX_TIMEOUT_MS: u64 = 30_000;
 /// After a burst, no entries are sent for this long per message of the burst.
 const BURST_PAUSE_MS: u64 = 100;
 
-/// How long a report that the transport is still transmitting remains valid. It covers the interval between reports, and
-/// the acknowledgement of the last byte.
+/// How long a report that the transport is still transmitting remains valid. It covers the interval between reports,
+/// and the acknowledgement of the last byte.
 const TRANSMITTING_MS: u64 = 1_000;
 
 /// Identifies the message whose acknowledgement is awaited. It has arrived when the peer reports its last dot or echoes

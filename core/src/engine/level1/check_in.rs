@@ -91,7 +91,8 @@ impl<S: Storage> CheckIn<S> {
 }
 
 impl<S: Product> Context<'_, S> {
-    /// Abandons the current round. Called when the members or their reachability change, and when the uptime is set back.
+    /// Abandons the current round. Called when the members or their reachability change, and when the uptime is set
+    /// back.
     pub(super) fn restart_check_in(&mut self) {
         let check_in = &mut self.state.check_in;
         (check_in.round, check_in.ended, check_in.is_shared_current) = (None, None, false);

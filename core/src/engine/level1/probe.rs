@@ -1,5 +1,5 @@
-//! Probes: the messages of check-ins, resync passes and inquiries. They use the format of gossip messages, but bypass the
-//! gossip strategy, so they cause no retransmissions and do not count against its windows.
+//! Probes: the messages of check-ins, resync passes and inquiries. They use the format of gossip messages, but bypass
+//! the gossip strategy, so they cause no retransmissions and do not count against its windows.
 
 use core::ops;
 

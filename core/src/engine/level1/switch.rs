@@ -1,8 +1,8 @@
 //! Agrees on the feature level.
 //!
 //! A node announces the higher levels that it allows in its digests. It switches when every member has announced a
-//! level, or when it receives a message of that level. From then on it ignores messages of lower levels. There is no way
-//! back.
+//! level, or when it receives a message of that level. From then on it ignores messages of lower levels. There is no
+//! way back.
 
 use super::{Context, Engine, NEVER};
 use crate::causality::Dot;
@@ -48,8 +48,8 @@ fn announced<'m, L: Lists<'m>>(message: &Received<'m, L>, enough: u8) -> u8 {
 }
 
 impl<S: Product> Context<'_, S> {
-    /// Asks the members whose support for a higher level is undecided. Only the member of rank 0 does this. It is needed
-    /// because members can converge without ever talking to each other directly.
+    /// Asks the members whose support for a higher level is undecided. Only the member of rank 0 does this. It is
+    /// needed because members can converge without ever talking to each other directly.
     pub(super) fn survey(&mut self) {
         if self.next_survey() <= self.now {
             self.state.survey_at = self.now.plus_ms(SURVEY_INTERVAL_MS);
@@ -267,8 +267,8 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Applies a clock record during recovery, which implies at least level 1. `level` is that of the log. Returns false
-    /// if this node is limited to level 0.
+    /// Applies a clock record during recovery, which implies at least level 1. `level` is that of the log. Returns
+    /// false if this node is limited to level 0.
     pub(crate) fn recover_clock(&mut self, clock: Clock, level: u8) -> bool {
         if self.level1.is_some() && !self.is_level_1() {
             self.enable_level_1(clock.uptime_us);

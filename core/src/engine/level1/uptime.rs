@@ -80,8 +80,8 @@ impl<S: Product> Context<'_, S> {
         self.replica.store.map.rewind(&self.replica.causality, |_| {});
     }
 
-    /// Checks the downtime against the peers' wall clocks. If it was overestimated, sets the uptime back, which can make
-    /// expired values visible again. Returns false while it is disputed, because no deadline can be set meanwhile.
+    /// Checks the downtime against the peers' wall clocks. If it was overestimated, sets the uptime back, which can
+    /// make expired values visible again. Returns false while it is disputed, because no deadline can be set meanwhile.
     pub(super) fn verify_downtime(&mut self) -> bool {
         let (uptime, offsets) = (&mut self.state.uptime, self.state.walls.offsets());
         let Some((Clocks { cluster, .. }, latest)) = uptime.unverified.zip(offsets.last()) else { return true };

@@ -109,7 +109,8 @@ impl<S: Storage> Relay<S> {
     }
 
     /// Schedules an extra flush if a marked uplink with new entries has missed its flush. A punctual uplink arrives in
-    /// the last eighth of an interval. The spacing grows with the lateness, which allows six extra flushes per interval.
+    /// the last eighth of an interval. The spacing grows with the lateness, which allows six extra flushes per
+    /// interval.
     #[inline(always)]
     pub(super) fn handle_late_uplink(&mut self, observed: &Observed, now: Instant) {
         let (me, interval_us, scheduled_at) = (self.me, self.interval_us, self.flush.at);

@@ -6,9 +6,9 @@
 //! the receiver of an alert polls its own peers. An alerted node thus either reaches all members or alerts all of its
 //! neighbours.
 //!
-//! Only first-hand evidence of a failed link causes alerts, so they end when the links recover. On the wire, an alert is
-//! a random digest that requests a reply. Nodes without mesh polls answer it and pull, and their random digests count as
-//! alerts.
+//! Only first-hand evidence of a failed link causes alerts, so they end when the links recover. On the wire, an alert
+//! is a random digest that requests a reply. Nodes without mesh polls answer it and pull, and their random digests
+//! count as alerts.
 
 use super::delivery::{NEVER, after};
 use super::{MAX_RETRY_INTERVAL_US, Relay, Want};
@@ -69,8 +69,8 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    /// Records an alert, and the answer to a poll. Only an echo shows that the link works in both directions, but a peer
-    /// with another strategy sends none.
+    /// Records an alert, and the answer to a poll. Only an echo shows that the link works in both directions, but a
+    /// peer with another strategy sends none.
     #[inline(always)]
     pub(super) fn handle_mesh(&mut self, observed: &Observed) {
         let Some(mesh) = self.mesh.as_deref_mut() else { return };

@@ -1,7 +1,8 @@
 //! The fingerprint: the sum of one term for each visible entry.
 //!
-//! Below feature level 2 a term hashes the whole entry. From level 2 on it omits the value of a string key, because the key, the timestamp
-//! and the row already identify a write. All members must compute the same terms, so they are part of the wire format.
+//! Below feature level 2 a term hashes the whole entry. From level 2 on it omits the value of a string key, because the
+//! key, the timestamp and the row already identify a write. All members must compute the same terms, so they are part
+//! of the wire format.
 
 use super::LwwMap;
 use super::slot::Stored;

@@ -234,8 +234,8 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
         self.end = self.hard_end.saturating_sub(LARGE_ENTRY_BYTES);
     }
 
-    /// Returns whether all of `entries` fit, each with notes and a skip. At the start of a message they may use the space
-    /// that [`Data::bound`] and [`Data::reserve_large_entry`] withhold.
+    /// Returns whether all of `entries` fit, each with notes and a skip. At the start of a message they may use the
+    /// space that [`Data::bound`] and [`Data::reserve_large_entry`] withhold.
     pub(crate) fn reserve<'e>(&mut self, mut entries: impl Iterator<Item = Entry<'e>>) -> bool {
         let limit = if *self.has_data { self.end } else { self.hard_end };
         let mut end = self.out.written() + self.head_len();

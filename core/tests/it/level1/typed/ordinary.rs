@@ -1,6 +1,6 @@
 //! Ordinary operation in a store that is 50 to 90 % full: renewed sessions, a cache that turns over, a counter and
-//! deletions. Some nodes only read. Up to two faults overlap: maintenance stops that outlast the TTL, partitions, single
-//! broken links, pauses, old disks, and one wrong clock.
+//! deletions. Some nodes only read. Up to two faults overlap: maintenance stops that outlast the TTL, partitions,
+//! single broken links, pauses, old disks, and one wrong clock.
 //!
 //! A session that is renewed in time never vanishes, a logout stays, and an expired key never returns. Clients move to
 //! another node only if it has their latest renewal, so no key is written concurrently except by a logout.
