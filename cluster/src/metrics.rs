@@ -311,6 +311,6 @@ mod tests {
         let helped = text.lines().filter(|line| line.starts_with("# HELP") && line.len() > 30).count();
         let types = text.lines().filter(|line| line.starts_with("# TYPE")).count();
         assert_eq!(helped, types);
-        assert_eq!(series, 2 + 6 + 9 + 3 + size_of::<Stats>() / 8 + counts.all().count());
+        assert_eq!(series, 2 + 9 + 9 + 3 + size_of::<Stats>() / 8 + counts.all().count());
     }
 }
