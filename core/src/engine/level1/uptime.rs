@@ -13,7 +13,7 @@ use crate::time::{Instant, Now};
 
 /// If a timer fires more than this late, the process is assumed to have been suspended.
 const SUSPENSION_MS: u64 = 500;
-/// While values have deadlines, a timer fires at least this often, so that a suspension is detected.
+/// While values have deadlines or wait to be freed, a timer fires at least this often to detect a suspension.
 const WATCHDOG_INTERVAL_MS: u64 = 1_000;
 /// Messages that were sent during a suspension can arrive for this long after it.
 const BACKLOG_MS: u64 = 5_000;
@@ -112,9 +112,11 @@ impl<S: Product> Context<'_, S> {
 
     /// When the expiry timer has to run.
     pub(super) fn next_expiry(&self) -> Instant {
-        let Some((_, deadline_us)) = self.replica.store.map.first_queued(Stage::Expiring) else { return NEVER };
-        let watchdog = if self.gossip.has_peers() { self.now.plus_ms(WATCHDOG_INTERVAL_MS) } else { NEVER };
-        self.state.uptime.instant_of(deadline_us).min(watchdog)
+        let map = &self.replica.store.map;
+        let deadline =
+            map.first_queued(Stage::Expiring).map(|(_, deadline_us)| self.state.uptime.instant_of(deadline_us));
+        let is_watched = self.gossip.has_peers() && (deadline.is_some() || map.hidden() > 0 || map.holes().is_some());
+        deadline.unwrap_or(NEVER).min(if is_watched { self.now.plus_ms(WATCHDOG_INTERVAL_MS) } else { NEVER })
     }
 }
 
