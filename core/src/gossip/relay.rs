@@ -85,7 +85,7 @@ pub(super) struct Relay<S: Storage> {
     quiet: Quiet,
     sites: Option<S::Chosen<Sites<S>>>,
     mesh: Option<S::Chosen<Mesh<S>>>,
-    late: Option<S::Chosen<Late>>,
+    late: Late,
     /// The RTT estimate across all peers, used for peers without samples of their own.
     path: RttEstimator,
     /// When [`Relay::poll`] must run to handle an event.
@@ -203,7 +203,7 @@ impl<S: Storage> Relay<S> {
             quiet: Quiet { last_change: Instant::ZERO, stable: false, tell: false, ask_at: NEVER, ask_pause_us: 0 },
             sites: S::Chosen::new(Sites::new(node_capacity(nodes, limits))),
             mesh: S::Chosen::new(Mesh::new(node_capacity(nodes, limits), me)),
-            late: S::Chosen::new(Late::NEW),
+            late: Late::NEW,
             path: RttEstimator::default(),
             poll_at: NEVER,
             deliveries_at: NEVER,

@@ -23,7 +23,7 @@ const GATHER_US: u64 = 1_000;
 /// Extra flushes are at least an interval divided by this apart.
 const MIN_SPACING_DIVISOR: u64 = 20;
 
-/// The state of extra flushes. Fixed storage omits it.
+/// The state of extra flushes.
 #[derive(Clone)]
 pub(super) struct Late {
     /// The send time of the last uplink that was timed for a flush.
@@ -41,9 +41,12 @@ impl Late {
 }
 
 impl<S: Storage> Relay<S> {
+    /// Devices with a fixed membership do not link this module, which saves flash memory.
+    const HAS_EXTRA_FLUSHES: bool = S::MEMBERS_CHANGE;
+
     #[inline(always)]
     fn late_mut(&mut self) -> Option<&mut Late> {
-        self.late.as_deref_mut().filter(|_| self.interval_us >= MIN_INTERVAL_US)
+        (Self::HAS_EXTRA_FLUSHES && self.interval_us >= MIN_INTERVAL_US).then_some(&mut self.late)
     }
 
     /// Adjusts the margin by which an uplink precedes its flush. The minimum avoids most extra flushes. Extra flushes
@@ -91,21 +94,21 @@ impl<S: Storage> Relay<S> {
     /// Called after a message to `to` was written.
     #[inline(always)]
     pub(super) fn unmark_uplink(&mut self, to: NodeIndex) {
-        if let Some(late) = self.late.as_deref_mut() {
-            late.is_marked &= to != self.relay;
+        if Self::HAS_EXTRA_FLUSHES {
+            self.late.is_marked &= to != self.relay;
         }
     }
 
     /// The `flush` field of a message to `to` that is not part of a flush.
     #[inline(always)]
     pub(super) fn uplink_mark(&self, to: NodeIndex) -> Option<u32> {
-        self.late.as_deref().filter(|late| late.is_marked && to == self.relay).map(|_| 0)
+        (Self::HAS_EXTRA_FLUSHES && self.late.is_marked && to == self.relay).then_some(0)
     }
 
     /// Whether the scheduled flush is an extra one.
     #[inline(always)]
     pub(super) fn is_extra_flush(&self) -> bool {
-        self.late.as_deref().is_some_and(|late| late.extra_at == Some(self.flush.at))
+        Self::HAS_EXTRA_FLUSHES && self.late.extra_at == Some(self.flush.at)
     }
 
     /// Schedules an extra flush if a marked uplink with new entries has missed its flush. A punctual uplink arrives in
