@@ -30,10 +30,9 @@ use crate::time::Instant;
 const TIMERS: [Timer; 3] = [Timer::Push, Timer::Tick, Timer::AntiEntropy];
 /// The maximum number of messages sent back to back if a response does not fit into one.
 const MAX_BURST: u8 = 6;
-/// Under load, digests are exchanged once per this many intervals.
+/// Under load, digests are exchanged once per this many intervals. The load has ended after as many without a change;
+/// shorter gaps are common at a few changes per second.
 const BUSY_INTERVALS: u64 = 5;
-/// The load has ended after this many intervals without a change. Shorter gaps are common at a few changes per second.
-const IDLE_AFTER_INTERVALS: u64 = 5;
 /// How many pushes in a row may postpone a digest exchange. None may on a node that is far behind, because it catches
 /// up only through exchanges.
 const MAX_POSTPONEMENTS: u8 = 12;
@@ -387,8 +386,8 @@ impl<S: Storage> Rumor<S> {
     fn pause_ms(&self, shared: &Shared<S>, lane: Lane, now: Instant) -> u64 {
         let interval = shared.interval(lane);
         let quiet = now.ms_since(self.last_change);
-        if lane == Lane::Push && quiet < IDLE_AFTER_INTERVALS * interval {
-            return BUSY_INTERVALS * interval;
+        if lane == Lane::Push && quiet < BUSY_INTERVALS * interval {
+            return interval.max(BUSY_INTERVALS * interval - quiet);
         }
         interval.max((quiet / IDLE_BACKOFF_DIVISOR).min(MAX_RETRY_INTERVAL_MS))
     }
@@ -541,7 +540,7 @@ impl<S: Storage> Rumor<S> {
     }
 
     fn is_armed(&self, timer: Timer) -> bool {
-        self.timers[timer as usize] != NEVER
+        self.timers.get(timer as usize).is_some_and(|at| *at != NEVER)
     }
 }
 

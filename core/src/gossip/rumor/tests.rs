@@ -441,8 +441,8 @@ fn the_digest_interval_depends_on_the_idle_time() {
     let pause = |bench: &Bench<Rumor<Small>>, lane, quiet_ms| {
         bench.policy.pause_ms(&bench.shared, lane, bench.now.plus_ms(quiet_ms))
     };
-    let pushes = [0, 999, 1_000, 1_600, 1_608, 8_000, 240_000, 900_000].map(|quiet| pause(&bench, Lane::Push, quiet));
-    assert_eq!(pushes, [1_000, 1_000, 200, 200, 201, 1_000, 30_000, 30_000]);
+    let pushes = [0, 300, 999, 1_600, 1_608, 8_000, 240_000, 900_000].map(|quiet| pause(&bench, Lane::Push, quiet));
+    assert_eq!(pushes, [1_000, 700, 200, 200, 201, 1_000, 30_000, 30_000]);
     assert_eq!([0, 100, 8_000].map(|quiet| pause(&bench, Lane::Tick, quiet)), [100, 100, 1_000]);
 }
 
