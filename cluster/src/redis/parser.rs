@@ -77,6 +77,11 @@ impl<'a> Args<'a> {
         (first..self.len()).map(move |index| self.get(index))
     }
 
+    /// The command that starts at an index.
+    pub(super) fn tail(self, first: usize) -> Self {
+        Self { spans: self.spans.get(first..).unwrap_or_default(), ..self }
+    }
+
     /// The arguments from an index on, in pairs.
     pub(super) fn pairs(self, first: usize) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         (first..self.len()).step_by(2).map(move |index| (self.get(index), self.get(index + 1)))

@@ -196,9 +196,9 @@ impl Session {
     }
 
     #[inline]
-    fn dispatch(&mut self, command: Result<Command>, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
+    fn dispatch(&mut self, command: Result<&Command>, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
         let checked = command.and_then(|it| it.authorize(args, &self.client, &self.restrictions).map(|()| it));
-        let Command { action, class, .. } = checked.inspect_err(|_| self.abandon())?;
+        let &Command { action, class, .. } = checked.inspect_err(|_| self.abandon())?;
         match (action, &mut self.queue) {
             (Action::Quit, _) => {
                 self.client.is_closing = true;

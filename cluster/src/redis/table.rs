@@ -1,15 +1,19 @@
 //! The command table, and the checks that precede every command.
 
-use rumormill_core::typed::Kind;
+use std::sync::LazyLock;
+
+use rumormill_core::typed::{Kind, parse_integer};
 
 use super::commands::collections::{self, Contents};
 use super::commands::expiry::{self, Unit};
-use super::commands::{client, info, keys, listing, strings};
-use super::context::{Client, Context, Keyword, NAME_BYTES_MAX, Restrictions};
+use super::commands::{client, describe, info, keys, listing, strings};
+use super::context::{Client, Context, NAME_BYTES_MAX, Restrictions};
 use super::error::{Error, Result};
 use super::parser::Args;
 use super::refusals::unknown_command;
 use crate::http::access::Role;
+use Class::{Connection, Grow, Open, Probe, Read, Script, Write};
+use Names::{All, First, KeyAndMembers, KeyAndPairs, NoKeys, Pairs, Two};
 
 /// Runs a command and appends its reply.
 pub(super) type Handler = fn(&mut Context<'_, '_>, Args<'_>) -> Result;
@@ -31,16 +35,27 @@ pub(super) enum Class {
     Grow,
 }
 
-/// Which arguments are keys, fields or members.
+/// Which arguments are keys, and which are fields or members. All of them have a size limit.
 #[derive(Clone, Copy, Debug)]
-enum Names {
-    None,
+pub(super) enum Names {
+    NoKeys,
+    /// The first argument is a key.
     First,
+    /// The first two arguments are keys, and any others are members or options.
+    Two,
+    /// All arguments are keys.
     All,
-    /// Every other argument, starting with the first.
+    /// Keys alternate with values.
     Pairs,
-    /// The first argument, and every other one starting with the second.
+    /// A key, and then fields, members, scores or options.
+    KeyAndMembers,
+    /// A key, and then fields that alternate with values.
     KeyAndPairs,
+    /// The keys follow their number, which is at index `at`. A destination is the first argument.
+    Counted {
+        at: usize,
+        has_destination: bool,
+    },
 }
 
 /// A command that takes several steps unless it is in a transaction or script.
@@ -67,101 +82,186 @@ pub(super) enum Action {
     Http,
 }
 
-/// An entry of the command table.
+/// A row of the command table.
 #[derive(Clone, Copy)]
 pub(super) struct Command {
+    /// In lower case.
+    pub(super) name: &'static str,
     pub(super) class: Class,
     pub(super) action: Action,
     /// The number of arguments, including the name. A negative number is a minimum.
-    arity: i8,
-    names: Names,
+    pub(super) arity: i8,
+    pub(super) names: Names,
+    /// The supported subcommands, separated by spaces.
+    #[cfg_attr(not(test), allow(dead_code, reason = "a test writes the documentation"))]
+    pub(super) subcommands: &'static str,
+    /// Whether the handler always calls [`Context::allow_local_check`].
+    #[cfg_attr(not(test), allow(dead_code, reason = "a test writes the documentation"))]
+    pub(super) is_local: bool,
+}
+
+/// Commands that belong together.
+pub(super) struct Group {
+    /// The heading in the documentation.
+    #[cfg_attr(not(test), allow(dead_code, reason = "a test writes the documentation"))]
+    pub(super) title: &'static str,
+    /// The group in `COMMAND DOCS` of Redis.
+    pub(super) name: &'static str,
+    pub(super) commands: &'static [Command],
+}
+
+/// The command table. `COMMAND` and the list in `docs/redis.md` are derived from it. After a change, update that list:
+///
+/// ```text
+/// RUMORMILL_WRITE_DOCS=1 cargo test -p rumormill-cluster --lib documented
+/// ```
+pub(super) static GROUPS: &[Group] = &[
+    Group { title: "strings", name: "string", commands: STRINGS },
+    Group { title: "keys", name: "generic", commands: KEYS },
+    Group { title: "expiry", name: "generic", commands: EXPIRY },
+    Group { title: "hashes", name: "hash", commands: HASHES },
+    Group { title: "sets", name: "set", commands: SETS },
+    Group { title: "transactions", name: "transactions", commands: TRANSACTIONS },
+    Group { title: "connection", name: "connection", commands: CONNECTION },
+    Group { title: "server", name: "server", commands: SERVER },
+    Group { title: "with `--redis-scripts`", name: "scripting", commands: SCRIPTS },
+];
+
+const STRINGS: &[Command] = &[
+    run("get", Read, 2, First, strings::get),
+    run("mget", Read, -2, All, strings::mget),
+    run("strlen", Read, 2, First, strings::strlen),
+    run("set", Grow, -3, First, strings::set),
+    run("setex", Grow, 4, First, |cx, args| strings::setex(cx, args, Unit::EX)),
+    run("psetex", Grow, 4, First, |cx, args| strings::setex(cx, args, Unit::PX)),
+    run("setnx", Grow, 3, First, strings::setnx).local(),
+    run("getset", Grow, 3, First, strings::getset),
+    run("mset", Grow, -3, Pairs, strings::mset),
+    run("getdel", Write, 2, First, strings::getdel).local(),
+    run("getex", Write, -2, First, strings::getex),
+    run("incr", Grow, 2, First, |cx, args| strings::add(cx, args, 1)),
+    run("decr", Grow, 2, First, |cx, args| strings::add(cx, args, -1)),
+    run("incrby", Grow, 3, First, strings::incrby),
+    run("decrby", Grow, 3, First, strings::decrby),
+];
+
+const KEYS: &[Command] = &[
+    run("del", Write, -2, All, keys::del),
+    run("unlink", Write, -2, All, keys::del),
+    run("exists", Read, -2, All, keys::exists),
+    run("type", Read, 2, First, keys::kind),
+    run("rename", Write, 3, Two, keys::rename),
+    run("dbsize", Read, 1, NoKeys, keys::dbsize),
+    special("keys", Read, 2, Action::Sliced(Sliced::Keys, listing::keys)),
+    special("scan", Read, -2, Action::Sliced(Sliced::Scan, listing::scan)),
+    special("flushdb", Write, -1, Action::Sliced(Sliced::Flush, listing::flush)),
+    special("flushall", Write, -1, Action::Sliced(Sliced::Flush, listing::flush)),
+];
+
+const EXPIRY: &[Command] = &[
+    run("expire", Write, -3, First, |cx, args| expiry::expire(cx, args, Unit::EX)),
+    run("pexpire", Write, -3, First, |cx, args| expiry::expire(cx, args, Unit::PX)),
+    run("expireat", Write, -3, First, |cx, args| expiry::expire(cx, args, Unit::EXAT)),
+    run("pexpireat", Write, -3, First, |cx, args| expiry::expire(cx, args, Unit::PXAT)),
+    run("persist", Write, 2, First, expiry::persist),
+    run("ttl", Read, 2, First, |cx, args| expiry::ttl(cx, args, Unit::EX)),
+    run("pttl", Read, 2, First, |cx, args| expiry::ttl(cx, args, Unit::PX)),
+    run("expiretime", Read, 2, First, |cx, args| expiry::ttl(cx, args, Unit::EXAT)),
+    run("pexpiretime", Read, 2, First, |cx, args| expiry::ttl(cx, args, Unit::PXAT)),
+];
+
+const HASHES: &[Command] = &[
+    run("hset", Grow, -4, KeyAndPairs, collections::hset),
+    run("hmset", Grow, -4, KeyAndPairs, collections::hmset),
+    run("hsetnx", Grow, 4, KeyAndPairs, collections::hsetnx).local(),
+    run("hget", Read, 3, KeyAndMembers, collections::hget),
+    run("hmget", Read, -3, KeyAndMembers, collections::hmget),
+    run("hgetall", Read, 2, First, |cx, args| collections::list(cx, args, Contents::Pairs)),
+    run("hkeys", Read, 2, First, |cx, args| collections::list(cx, args, Contents::Fields)),
+    run("hvals", Read, 2, First, |cx, args| collections::list(cx, args, Contents::Values)),
+    run("hdel", Write, -3, KeyAndMembers, |cx, args| collections::remove(cx, args, Kind::Hash)),
+    run("hexists", Read, 3, KeyAndMembers, |cx, args| collections::contains(cx, args, Kind::Hash)),
+    run("hlen", Read, 2, First, |cx, args| collections::len(cx, args, Kind::Hash)),
+    run("hscan", Read, -3, First, |cx, args| collections::scan(cx, args, Kind::Hash)),
+];
+
+const SETS: &[Command] = &[
+    run("sadd", Grow, -3, KeyAndMembers, collections::sadd),
+    run("srem", Write, -3, KeyAndMembers, |cx, args| collections::remove(cx, args, Kind::Set)),
+    run("smembers", Read, 2, First, |cx, args| collections::list(cx, args, Contents::Members)),
+    run("sismember", Read, 3, KeyAndMembers, |cx, args| collections::contains(cx, args, Kind::Set)),
+    run("smismember", Read, -3, KeyAndMembers, collections::smismember),
+    run("scard", Read, 2, First, |cx, args| collections::len(cx, args, Kind::Set)),
+    run("sscan", Read, -3, First, |cx, args| collections::scan(cx, args, Kind::Set)),
+];
+
+const TRANSACTIONS: &[Command] = &[
+    special("multi", Connection, 1, Action::Multi),
+    special("exec", Connection, 1, Action::Exec),
+    special("discard", Connection, 1, Action::Discard),
+    run("unwatch", Connection, 1, NoKeys, client::unwatch),
+];
+
+const CONNECTION: &[Command] = &[
+    run("auth", Open, -2, NoKeys, client::auth),
+    run("hello", Open, -1, NoKeys, client::hello),
+    run("client", Connection, -2, NoKeys, client::client).subcommands("ID GETNAME SETNAME SETINFO"),
+    run("select", Connection, 2, NoKeys, client::select),
+    run("ping", Probe, -1, NoKeys, client::ping),
+    run("echo", Connection, 2, NoKeys, client::echo),
+    special("wait", Read, 3, Action::Wait),
+    special("quit", Open, -1, Action::Quit),
+    special("post", Open, -1, Action::Http),
+    special("host:", Open, -1, Action::Http),
+];
+
+const SERVER: &[Command] = &[
+    run("info", Connection, -1, NoKeys, info::info),
+    run("config", Connection, -2, NoKeys, info::config).subcommands("GET"),
+    run("command", Connection, -1, NoKeys, describe::command).subcommands("COUNT INFO LIST GETKEYS DOCS"),
+    run("time", Connection, 1, NoKeys, info::time),
+];
+
+const SCRIPT_KEYS: Names = Names::Counted { at: 2, has_destination: false };
+const SCRIPTS: &[Command] = &[
+    run("eval", Script, -3, SCRIPT_KEYS, script),
+    run("evalsha", Script, -3, SCRIPT_KEYS, script),
+    run("script", Connection, -2, NoKeys, script).subcommands("LOAD EXISTS FLUSH"),
+];
+
+const fn run(name: &'static str, class: Class, arity: i8, names: Names, handler: Handler) -> Command {
+    Command { names, ..special(name, class, arity, Action::Run(handler)) }
+}
+
+const fn special(name: &'static str, class: Class, arity: i8, action: Action) -> Command {
+    Command { name, class, action, arity, names: NoKeys, subcommands: "", is_local: false }
+}
+
+/// Several times the number of commands, so that most lookups compare one name.
+const SLOTS: usize = 1_024;
+
+/// A hash table of all commands, with linear probing.
+static INDEX: LazyLock<[Option<&Command>; SLOTS]> = LazyLock::new(|| {
+    let mut slots = [None; SLOTS];
+    for command in GROUPS.iter().flat_map(|group| group.commands) {
+        if let Some(free) = probe(command.name.as_bytes()).find(|slot| slots[*slot].is_none()) {
+            slots[free] = Some(command);
+        }
+    }
+    slots
+});
+
+/// The slots in which a name can be, whatever its case.
+#[inline]
+fn probe(name: &[u8]) -> impl Iterator<Item = usize> + use<> {
+    let hash = name.iter().take(24).fold(0, |hash, byte| (hash * 37 + usize::from(byte | 0x20)) % SLOTS);
+    (hash..hash + SLOTS).map(|slot| slot % SLOTS)
 }
 
 #[inline]
-fn lookup(name: &[u8]) -> Option<Command> {
-    use Class::{Connection, Grow, Open, Probe, Read, Script, Write};
-    use Names::{All, First, KeyAndPairs, Pairs};
-    let run = |class, arity, names, handler: Handler| Command { class, action: Action::Run(handler), arity, names };
-    let special = |class, arity, action| Command { class, action, arity, names: Names::None };
-    Some(match Keyword::new(name).bytes() {
-        b"get" => run(Read, 2, First, strings::get),
-        b"mget" => run(Read, -2, All, strings::mget),
-        b"strlen" => run(Read, 2, First, strings::strlen),
-        b"set" => run(Grow, -3, First, strings::set),
-        b"setex" => run(Grow, 4, First, |cx, args| strings::setex(cx, args, Unit::EX)),
-        b"psetex" => run(Grow, 4, First, |cx, args| strings::setex(cx, args, Unit::PX)),
-        b"setnx" => run(Grow, 3, First, strings::setnx),
-        b"getset" => run(Grow, 3, First, strings::getset),
-        b"mset" => run(Grow, -3, Pairs, strings::mset),
-        b"getdel" => run(Write, 2, First, strings::getdel),
-        b"getex" => run(Write, -2, First, strings::getex),
-        b"incr" => run(Grow, 2, First, |cx, args| strings::add(cx, args, 1)),
-        b"decr" => run(Grow, 2, First, |cx, args| strings::add(cx, args, -1)),
-        b"incrby" => run(Grow, 3, First, strings::incrby),
-        b"decrby" => run(Grow, 3, First, strings::decrby),
-
-        b"del" | b"unlink" => run(Write, -2, All, keys::del),
-        b"exists" => run(Read, -2, All, keys::exists),
-        b"type" => run(Read, 2, First, keys::kind),
-        b"rename" => run(Write, 3, All, keys::rename),
-        b"dbsize" => run(Read, 1, Names::None, keys::dbsize),
-        b"keys" => special(Read, 2, Action::Sliced(Sliced::Keys, listing::keys)),
-        b"scan" => special(Read, -2, Action::Sliced(Sliced::Scan, listing::scan)),
-        b"flushdb" | b"flushall" => special(Write, -1, Action::Sliced(Sliced::Flush, listing::flush)),
-
-        b"expire" => run(Write, -3, First, |cx, args| expiry::expire(cx, args, Unit::EX)),
-        b"pexpire" => run(Write, -3, First, |cx, args| expiry::expire(cx, args, Unit::PX)),
-        b"expireat" => run(Write, -3, First, |cx, args| expiry::expire(cx, args, Unit::EXAT)),
-        b"pexpireat" => run(Write, -3, First, |cx, args| expiry::expire(cx, args, Unit::PXAT)),
-        b"persist" => run(Write, 2, First, expiry::persist),
-        b"ttl" => run(Read, 2, First, |cx, args| expiry::ttl(cx, args, Unit::EX)),
-        b"pttl" => run(Read, 2, First, |cx, args| expiry::ttl(cx, args, Unit::PX)),
-        b"expiretime" => run(Read, 2, First, |cx, args| expiry::ttl(cx, args, Unit::EXAT)),
-        b"pexpiretime" => run(Read, 2, First, |cx, args| expiry::ttl(cx, args, Unit::PXAT)),
-
-        b"hset" => run(Grow, -4, KeyAndPairs, collections::hset),
-        b"hmset" => run(Grow, -4, KeyAndPairs, collections::hmset),
-        b"hsetnx" => run(Grow, 4, KeyAndPairs, collections::hsetnx),
-        b"hget" => run(Read, 3, All, collections::hget),
-        b"hmget" => run(Read, -3, All, collections::hmget),
-        b"hgetall" => run(Read, 2, First, |cx, args| collections::list(cx, args, Contents::Pairs)),
-        b"hkeys" => run(Read, 2, First, |cx, args| collections::list(cx, args, Contents::Fields)),
-        b"hvals" => run(Read, 2, First, |cx, args| collections::list(cx, args, Contents::Values)),
-        b"hdel" => run(Write, -3, All, |cx, args| collections::remove(cx, args, Kind::Hash)),
-        b"hexists" => run(Read, 3, All, |cx, args| collections::contains(cx, args, Kind::Hash)),
-        b"hlen" => run(Read, 2, First, |cx, args| collections::len(cx, args, Kind::Hash)),
-        b"hscan" => run(Read, -3, First, |cx, args| collections::scan(cx, args, Kind::Hash)),
-
-        b"sadd" => run(Grow, -3, All, collections::sadd),
-        b"srem" => run(Write, -3, All, |cx, args| collections::remove(cx, args, Kind::Set)),
-        b"smembers" => run(Read, 2, First, |cx, args| collections::list(cx, args, Contents::Members)),
-        b"sismember" => run(Read, 3, All, |cx, args| collections::contains(cx, args, Kind::Set)),
-        b"smismember" => run(Read, -3, All, collections::smismember),
-        b"scard" => run(Read, 2, First, |cx, args| collections::len(cx, args, Kind::Set)),
-        b"sscan" => run(Read, -3, First, |cx, args| collections::scan(cx, args, Kind::Set)),
-
-        b"eval" | b"evalsha" => run(Script, -3, Names::None, script),
-        b"script" => run(Connection, -2, Names::None, script),
-
-        b"auth" => run(Open, -2, Names::None, client::auth),
-        b"hello" => run(Open, -1, Names::None, client::hello),
-        b"client" => run(Connection, -2, Names::None, client::client),
-        b"select" => run(Connection, 2, Names::None, client::select),
-        b"ping" => run(Probe, -1, Names::None, client::ping),
-        b"echo" => run(Connection, 2, Names::None, client::echo),
-        b"unwatch" => run(Connection, 1, Names::None, client::unwatch),
-        b"info" => run(Connection, -1, Names::None, info::info),
-        b"config" => run(Connection, -2, Names::None, info::config),
-        b"command" => run(Connection, -1, Names::None, info::command),
-        b"time" => run(Connection, 1, Names::None, info::time),
-        b"wait" => special(Read, 3, Action::Wait),
-        b"multi" => special(Connection, 1, Action::Multi),
-        b"exec" => special(Connection, 1, Action::Exec),
-        b"discard" => special(Connection, 1, Action::Discard),
-        b"quit" => special(Open, -1, Action::Quit),
-        b"post" | b"host:" => special(Open, -1, Action::Http),
-        _ => return None,
-    })
+pub(super) fn lookup(name: &[u8]) -> Option<&'static Command> {
+    let slots = &*INDEX;
+    probe(name).map_while(|slot| slots[slot]).find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 fn script(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
@@ -171,12 +271,19 @@ fn script(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
 }
 
 impl Command {
+    const fn local(self) -> Self {
+        Self { is_local: true, ..self }
+    }
+
+    const fn subcommands(self, subcommands: &'static str) -> Self {
+        Self { subcommands, ..self }
+    }
+
     /// Looks up a command, and checks the number and the sizes of its arguments.
     #[inline]
-    pub(super) fn find(args: Args<'_>) -> Result<Self> {
+    pub(super) fn find(args: Args<'_>) -> Result<&'static Self> {
         let command = lookup(args.get(0)).ok_or_else(|| unknown_command(args))?;
-        let arity = usize::from(command.arity.unsigned_abs());
-        if args.len() < arity || command.arity > 0 && args.len() > arity {
+        if !command.accepts(args.len()) {
             return Err(Error::arity(args.get(0)));
         }
         let is_too_long = |index: usize| command.is_name(index) && args.get(index).len() > NAME_BYTES_MAX;
@@ -186,19 +293,47 @@ impl Command {
         Ok(command)
     }
 
-    fn is_name(self, index: usize) -> bool {
+    /// Whether the command takes this many arguments, including its name.
+    #[inline]
+    pub(super) fn accepts(&self, arguments: usize) -> bool {
+        let arity = usize::from(self.arity.unsigned_abs());
+        arguments == arity || self.arity < 0 && arguments > arity
+    }
+
+    fn is_name(&self, index: usize) -> bool {
         match self.names {
-            Names::None => false,
-            Names::First => index == 1,
-            Names::All => true,
-            Names::Pairs => index % 2 == 1,
-            Names::KeyAndPairs => index == 1 || index.is_multiple_of(2),
+            NoKeys => false,
+            First => index == 1,
+            Two | All | KeyAndMembers => true,
+            Pairs => index % 2 == 1,
+            KeyAndPairs => index == 1 || index.is_multiple_of(2),
+            // The commands of a script are checked one by one.
+            Names::Counted { .. } => !self.is_scripting(),
         }
+    }
+
+    pub(super) fn is_scripting(&self) -> bool {
+        SCRIPTS.iter().any(|command| command.name == self.name)
+    }
+
+    /// The keys among the arguments of this command.
+    pub(super) fn keys<'a>(&self, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let (has_destination, first, count, step) = match self.names {
+            NoKeys => (false, 1, 0, 1),
+            First | KeyAndMembers | KeyAndPairs => (false, 1, 1, 1),
+            Two => (false, 1, 2, 1),
+            All => (false, 1, usize::MAX, 1),
+            Pairs => (false, 1, usize::MAX, 2),
+            Names::Counted { at, has_destination } => {
+                (has_destination, at + 1, parse_integer(args.get(at)).map_or(0, |count| count.max(0) as usize), 1)
+            }
+        };
+        has_destination.then(|| args.get(1)).into_iter().chain(args.skip(first).step_by(step).take(count))
     }
 
     /// Checks that the client may run the command, and that the node has the data for it.
     #[inline]
-    pub(super) fn authorize(self, args: Args<'_>, client: &Client, restrictions: &Restrictions) -> Result {
+    pub(super) fn authorize(&self, args: Args<'_>, client: &Client, restrictions: &Restrictions) -> Result {
         let role = match self.class {
             Class::Open => return Ok(()),
             Class::Connection | Class::Probe => Role::Metrics,

@@ -66,7 +66,7 @@ impl Queue {
 }
 
 /// Runs a command of a transaction or script. The token may have been revoked since the command was queued.
-pub(super) fn run_atomically(cx: &mut Context<'_, '_>, command: Command, args: Args<'_>) -> Result {
+pub(super) fn run_atomically(cx: &mut Context<'_, '_>, command: &Command, args: Args<'_>) -> Result {
     command.authorize(args, cx.client, cx.restrictions)?;
     admit(command.class, cx.restrictions)?;
     match command.action {

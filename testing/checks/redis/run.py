@@ -27,7 +27,7 @@ from servers import REDIS, RUMORMILL, Product, run_server  # type: ignore[import
 STEPS_PER_SEED = 300
 COMMANDS_SHOWN = 12
 # Rows of the command table in docs/redis.md whose replies describe the server, or which need a script.
-UNCOMPARED_ROWS = ("connection", "partly", "with `--redis-scripts`")
+UNCOMPARED_ROWS = ("transactions", "connection", "server", "with `--redis-scripts`")
 
 
 def documented_commands() -> set[str]:

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::client::{REDIS_VERSION, unknown_subcommand};
 use crate::counts::Count;
-use crate::redis::context::{Context, DATABASES, Keyword};
+use crate::redis::context::{Context, DATABASES};
 use crate::redis::error::Result;
 use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
@@ -98,21 +98,6 @@ pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
     for (name, value) in settings {
         cx.out.bulk(name.as_bytes());
         cx.out.bulk(value.as_bytes());
-    }
-    Ok(())
-}
-
-/// `COMMAND` describes no commands. Clients need the descriptions only for Redis Cluster. `DOCS` is an error, because
-/// `redis-cli` then uses its built-in help.
-pub(in crate::redis) fn command(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    match Keyword::new(args.get(1)).bytes() {
-        b"" | b"list" => cx.out.array(0),
-        b"count" => cx.out.integer(0),
-        b"info" => {
-            cx.out.array(args.len() - 2);
-            args.skip(2).for_each(|_| cx.out.null());
-        }
-        _ => return Err(unknown_subcommand(args, "COMMAND COUNT, INFO and LIST")),
     }
     Ok(())
 }

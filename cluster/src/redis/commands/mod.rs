@@ -2,6 +2,7 @@
 
 pub(super) mod client;
 pub(super) mod collections;
+pub(super) mod describe;
 pub(super) mod expiry;
 pub(super) mod info;
 pub(super) mod keys;

@@ -148,7 +148,7 @@ fn run_command(cx: &mut Context<'_, '_>, arguments: &Table, count: usize) -> Res
     let words = to_command(arguments, count)?;
     let args = words.get(0).ok_or(Error::SYNTAX)?;
     let command = Command::find(args)?;
-    if matches!(command.class, Class::Open | Class::Script) || args.get(0).eq_ignore_ascii_case(b"script") {
+    if command.class == Class::Open || command.is_scripting() {
         return Err(Error::fixed("ERR This Redis command is not allowed from script"));
     }
     run_atomically(cx, command, args)?;

@@ -5,6 +5,7 @@ mod parsing;
 mod replies;
 #[cfg(feature = "redis-scripts")]
 mod scripts;
+mod table;
 
 use std::sync::Arc;
 

@@ -1,0 +1,139 @@
+//! `COMMAND`, which describes the rows of the command table.
+
+use super::client::unknown_subcommand;
+use crate::redis::context::{Context, Keyword};
+use crate::redis::error::{Error, Result};
+use crate::redis::glob::Pattern;
+use crate::redis::parser::Args;
+use crate::redis::reply::Replies;
+use crate::redis::table::{Action, Class, Command, GROUPS, Group, Names, lookup};
+
+type Row = (&'static Group, &'static Command);
+
+/// The commands that clients may send.
+pub(in crate::redis) fn rows() -> impl Iterator<Item = Row> {
+    let all = GROUPS.iter().flat_map(|group| group.commands.iter().map(move |command| (group, command)));
+    all.filter(|(_, command)| !matches!(command.action, Action::Http))
+}
+
+fn row(name: &[u8]) -> Option<Row> {
+    let name = lookup(name)?.name;
+    rows().find(|(_, command)| command.name == name)
+}
+
+pub(in crate::redis) fn command(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let out = &mut *cx.out;
+    match (Keyword::new(args.get(1)).bytes(), args.len()) {
+        (_, 1) | (b"info", 2) => {
+            out.array(rows().count());
+            rows().for_each(|row| describe(row, out));
+        }
+        (b"info", _) => {
+            out.array(args.len() - 2);
+            for name in args.skip(2) {
+                match row(name) {
+                    Some(row) => describe(row, out),
+                    None => out.null(),
+                }
+                out.check_size()?;
+            }
+        }
+        (b"count", 2) => out.count(rows().count()),
+        (b"list", _) => list(args, out)?,
+        (b"getkeys", 3..) => keys(args.tail(2), out)?,
+        // If this succeeded, `redis-cli` would replace its built-in help by the reply.
+        (b"docs", 2) => return Err(Error::fixed("ERR COMMAND DOCS needs the names of commands; see COMMAND LIST")),
+        (b"docs", _) => {
+            let known: Vec<_> = args.skip(2).filter_map(row).collect();
+            out.map(known.len());
+            for (group, command) in known {
+                out.bulk(command.name.as_bytes());
+                out.map(1);
+                out.bulk(b"group");
+                out.bulk(group.name.as_bytes());
+            }
+        }
+        _ => return Err(unknown_subcommand(args, "COMMAND COUNT, INFO, LIST, GETKEYS and DOCS")),
+    }
+    Ok(())
+}
+
+fn flags(command: &Command) -> impl Iterator<Item = &'static str> + Clone {
+    let of_class: &[&str] = match command.class {
+        Class::Open => &["noscript", "loading", "stale", "no_auth"],
+        Class::Connection => &["loading", "stale"],
+        Class::Probe => &[],
+        Class::Read => &["readonly"],
+        Class::Write => &["write"],
+        Class::Script => &["noscript"],
+        Class::Grow => &["write", "denyoom"],
+    };
+    of_class.iter().copied().chain(matches!(command.names, Names::Counted { .. }).then_some("movablekeys"))
+}
+
+/// The ACL categories of Redis, without their `@`.
+fn categories((group, command): Row) -> impl Iterator<Item = &'static str> + Clone {
+    let of_class = match command.class {
+        Class::Read => Some("read"),
+        Class::Write | Class::Grow => Some("write"),
+        Class::Open | Class::Connection | Class::Probe | Class::Script => None,
+    };
+    let of_group = match group.name {
+        "generic" => Some("keyspace"),
+        "sorted-set" => Some("sortedset"),
+        "transactions" => Some("transaction"),
+        "server" => None,
+        name => Some(name),
+    };
+    of_class.into_iter().chain(of_group)
+}
+
+fn describe(row @ (_, command): Row, out: &mut Replies) {
+    out.array(10);
+    out.bulk(command.name.as_bytes());
+    out.integer(command.arity.into());
+    out.set(flags(command).count());
+    flags(command).for_each(|flag| out.status(flag.as_bytes()));
+    let first_last_step = match command.names {
+        Names::NoKeys | Names::Counted { has_destination: false, .. } => [0, 0, 0],
+        Names::First | Names::KeyAndMembers | Names::KeyAndPairs | Names::Counted { .. } => [1, 1, 1],
+        Names::Two => [1, 2, 1],
+        Names::All => [1, -1, 1],
+        Names::Pairs => [1, -1, 2],
+    };
+    first_last_step.into_iter().for_each(|number| out.integer(number));
+    out.set(categories(row).count());
+    categories(row).for_each(|category| out.status(format!("@{category}").as_bytes()));
+    // Tips, key specifications and subcommands, which only clients of Redis Cluster read.
+    (0..3).for_each(|_| out.set(0));
+}
+
+fn list(args: Args<'_>, out: &mut Replies) -> Result {
+    let (mut rows, value): (Vec<_>, _) = (rows().collect(), args.get(4).to_ascii_lowercase());
+    match (Keyword::new(args.get(2)).bytes(), Keyword::new(args.get(3)).bytes(), args.len()) {
+        (_, _, 2) => {}
+        (b"filterby", b"module", 5) => rows.clear(),
+        (b"filterby", b"aclcat", 5) => rows.retain(|row| categories(*row).any(|name| name.as_bytes() == value)),
+        (b"filterby", b"pattern", 5) => {
+            let pattern = Pattern::new(&value)?;
+            rows.retain(|(_, command)| pattern.matches(command.name.as_bytes()));
+        }
+        _ => return Err(Error::SYNTAX),
+    }
+    out.array(rows.len());
+    rows.iter().for_each(|(_, command)| out.bulk(command.name.as_bytes()));
+    Ok(())
+}
+
+fn keys(args: Args<'_>, out: &mut Replies) -> Result {
+    let command = lookup(args.get(0)).ok_or(Error::fixed("ERR Invalid command specified"))?;
+    if matches!(command.names, Names::NoKeys) {
+        return Err(Error::fixed("ERR The command has no key arguments"));
+    }
+    if !command.accepts(args.len()) {
+        return Err(Error::fixed("ERR Invalid number of arguments specified for command"));
+    }
+    out.array(command.keys(args).count());
+    command.keys(args).for_each(|key| out.bulk(key));
+    Ok(())
+}
