@@ -96,7 +96,9 @@ impl Node {
     async fn ask(&self, body: Value) -> Value {
         let mut body = body;
         body["msg_id"] = 1.into();
-        serde_json::from_slice(&self.handle.request(&body.to_string()).await.unwrap().unwrap()).unwrap()
+        let line = json!({"src": "c1", "dest": self.handle.name(), "body": body}).to_string();
+        let reply = self.handle.lines(stream::iter([line])).concat().await;
+        serde_json::from_slice::<Value>(&reply).unwrap()["body"].take()
     }
 
     async fn stop(&self) {

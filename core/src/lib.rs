@@ -226,6 +226,8 @@ pub use replicated::StoreBudget;
 #[doc(inline)]
 pub use replicated::{Applied, Bound, BroadcastSet, Change, Counter, Expiring, LwwMap, Membership, ReservedKey, Store};
 #[doc(inline)]
+#[doc(hidden)]
+pub use service::Call;
 pub use service::{Operation, OperationError, OperationErrorKind};
 #[doc(inline)]
 pub use stats::{Skipped, Standing, Stats};

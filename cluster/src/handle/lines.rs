@@ -104,16 +104,6 @@ enum Reply {
 }
 
 impl Handle {
-    /// Executes a request body with `type` and `msg_id`. Returns the reply's body, or `None` if it is not a request.
-    ///
-    /// # Errors
-    /// The replica task did not answer.
-    pub async fn request(&self, body: &str) -> Result<Option<Vec<u8>>, OpError> {
-        let queue = serde_json::from_str::<Body<'_>>(body).map_or(Queue::Writes, |body| body.queue());
-        // Node names need no escaping.
-        self.await_reply(self.submit_request(queue, &format!("\"{}\"", self.name()), body).await).await
-    }
-
     /// Queues a client's line. The returned future resolves to the reply line, if there is one.
     pub(super) async fn submit_line(
         &self,

@@ -5,19 +5,29 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
+use rumormill_core::Standing;
 use serde_json::{Value as Json, json};
 use tokio::time::{sleep, timeout};
 
 use super::problem::Problem;
-use super::response::{json, line_request};
+use super::response::json;
 use super::{App, Reply};
 use crate::address::{Target, host_with_port};
 use crate::identity::check_name;
 use crate::peers::ConnectionInfo;
+use crate::replica::Op;
 use crate::transport::CloseReason;
 
 pub(super) async fn members(State(app): State<App>) -> Reply {
-    let mut reply = line_request(&app, r#"{"type":"members","msg_id":0}"#).await?;
+    let standings = app.handle.read(|member, now| {
+        let standing = |node| {
+            let Standing { session, agrees, unanswered, heard_ms, .. } = member.standing(node, now.at);
+            let fields = json!({"session": session, "agrees": agrees, "unanswered": unanswered, "heard_ms": heard_ms});
+            (member.id(node).to_owned(), fields)
+        };
+        member.replica().causality.members.ranks().iter().map(standing).collect::<Json>()
+    });
+    let mut reply = json!({"members": standings.await?});
     let links = app.handle.connections().await?;
     let known = app.handle.status().members();
     for (name, member) in reply["members"].as_object_mut().into_iter().flatten() {
@@ -57,7 +67,8 @@ pub(super) async fn join(State(app): State<App>, Path(name): Path<String>, body:
         return Err(Problem::new(StatusCode::CONFLICT, detail));
     }
     let before = app.handle.status().replica().members.clone();
-    let mut reply = line_request(&app, &format!(r#"{{"type":"join","msg_id":0,"node_id":"{name}"}}"#)).await?;
+    app.handle.execute(Op::Join { name: name.clone() }).await?;
+    let mut reply = json!({});
     let target = Target { name: name.as_str().into(), host };
     app.handle.connect(target).await?;
     if !before.contains(&*name) {
@@ -79,14 +90,13 @@ pub(super) async fn join(State(app): State<App>, Path(name): Path<String>, body:
 
 pub(super) async fn remove(State(app): State<App>, Path(name): Path<String>) -> Reply {
     let was_member = app.handle.status().replica().members.contains(&*name);
-    let name = Json::from(name);
-    let mut reply = line_request(&app, &format!(r#"{{"type":"remove","msg_id":0,"node_id":{name}}}"#)).await?;
-    reply["was_member"] = was_member.into();
-    Ok(json(&reply))
+    app.handle.execute(Op::Expel { name }).await?;
+    Ok(json(&json!({"was_member": was_member})))
 }
 
 pub(super) async fn leave(State(app): State<App>) -> Reply {
-    Ok(json(&line_request(&app, r#"{"type":"leave","msg_id":0}"#).await?))
+    app.handle.execute(Op::Leave).await?;
+    Ok(json(&json!({})))
 }
 
 pub(super) async fn links(State(app): State<App>) -> Reply {

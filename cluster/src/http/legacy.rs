@@ -1,19 +1,23 @@
-//! The legacy endpoints `/set`, `/counter` and `/store`. They take JSON values, and use the line protocol.
+//! The legacy endpoints `/set`, `/counter` and `/store`. They take JSON values, and have the errors of the line
+//! protocol.
 
 use std::collections::HashMap;
+use std::num::ParseIntError;
 
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
+use rumormill_core::{Bound, OperationErrorKind as Kind, Value};
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
-use super::problem::Problem;
+use super::problem::{HOW_BYTES_COUNT, Problem};
 use super::request::{PAGE, PAGE_MAX, flag, number};
-use super::response::{self, json, line_request, push_entry};
+use super::response::{self, json, push_entry};
 use super::{App, Reply};
 use crate::handle::{Access, yield_to_clients};
 use crate::keyspace::json::{total, value};
-use crate::keyspace::{Budget, plain_entry};
+use crate::keyspace::{Budget, Stored, plain_entry};
+use crate::replica::{Op, OpError};
 
 /// From this value on, `from` is a slot of the store rather than a number of keys to skip. `next` returns such values.
 const SLOT_BASE: usize = 1 << 30;
@@ -43,9 +47,45 @@ impl Page {
     }
 }
 
-/// Checks that the body is a single JSON value.
-fn read(body: &str) -> Result<&RawValue, Problem> {
-    serde_json::from_str(body).map_err(|_| Problem::bad("the body must be one JSON value, such as 42 or \"text\""))
+/// Checks that the body is a single JSON value, and that the node accepts writes. Returns the value without whitespace.
+fn admit_body<'b>(app: &App, body: &'b str) -> Result<&'b str, Problem> {
+    let value = serde_json::from_str::<&RawValue>(body);
+    let value = value.map_err(|_| Problem::bad("the body must be one JSON value, such as 42 or \"text\""))?;
+    app.handle.admit(Access::Write)?;
+    Ok(value.get())
+}
+
+/// `-0` is not an integer in the line protocol.
+fn integer(json: &str) -> Option<Result<i64, ParseIntError>> {
+    (json != "-0" && json.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit())).then(|| json.parse())
+}
+
+/// Parses a JSON integer or string. The error names the `field` of the corresponding request line.
+fn scalar(field: &str, json: &str) -> Result<Stored, Problem> {
+    let int = integer(json).and_then(Result::ok).map(Stored::Int);
+    let scalar = int.or_else(|| serde_json::from_str(json).ok().map(Stored::Text));
+    scalar.ok_or_else(|| Problem::coded(12, format!("{field} must be an integer in the range of 64 bits or a string")))
+}
+
+fn problem(error: OpError) -> Problem {
+    let kind = if let OpError::Rejected(error) | OpError::Full(error, _) = &error { Some(error.kind()) } else { None };
+    let problem = Problem::from(error);
+    match kind {
+        Some(Kind::TooLong { .. }) => Problem { detail: format!("{}. {HOW_BYTES_COUNT}", problem.detail), ..problem },
+        // The set only grows, so once it is full a retry cannot succeed.
+        Some(Kind::Full(Bound::Values(_) | Bound::SetText(_))) => {
+            Problem { status: StatusCode::INSUFFICIENT_STORAGE, ..problem }
+        }
+        _ => problem,
+    }
+}
+
+fn seconds(stamp_us: u64) -> f64 {
+    stamp_us as f64 / 1e6
+}
+
+fn entry(key: Value<'_>, stored: Value<'_>, stamp_us: u64) -> Json {
+    json!({"key": value(key), "value": value(stored), "ts": seconds(stamp_us)})
 }
 
 pub(super) async fn set(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
@@ -60,23 +100,9 @@ pub(super) async fn set(State(app): State<App>, Query(query): Query<HashMap<Stri
 }
 
 pub(super) async fn add_to_set(State(app): State<App>, body: String) -> Reply {
-    let value = read(&body)?;
-    match line_request(&app, &format!(r#"{{"type":"broadcast","msg_id":0,"message":{value}}}"#)).await {
-        Ok(reply) => Ok(json(&reply)),
-        // The set only grows, so once it is full a retry cannot succeed.
-        Err(problem) if problem.status == StatusCode::SERVICE_UNAVAILABLE && is_set_full(&app, value).await => {
-            Err(Problem { status: StatusCode::INSUFFICIENT_STORAGE, ..problem })
-        }
-        Err(problem) => Err(problem),
-    }
-}
-
-/// Whether the set has no space for a value. The line protocol has one code for this and for temporary failures.
-async fn is_set_full(app: &App, value: &RawValue) -> bool {
-    let bytes = serde_json::from_str::<String>(value.get()).map_or(0, |text| text.len());
-    let is_full =
-        app.handle.read(move |member, _| member.store().set.room() == 0 || member.store().set.text_room() < bytes);
-    app.handle.admit(Access::Write).is_ok() && is_full.await == Ok(true)
+    let value = scalar("message", admit_body(&app, &body)?)?;
+    app.handle.execute(Op::Broadcast { value }).await.map_err(problem)?;
+    Ok(json(&json!({})))
 }
 
 pub(super) async fn counter(State(app): State<App>) -> Reply {
@@ -85,8 +111,10 @@ pub(super) async fn counter(State(app): State<App>) -> Reply {
 }
 
 pub(super) async fn add_to_counter(State(app): State<App>, body: String) -> Reply {
-    let delta = read(&body)?;
-    Ok(json(&line_request(&app, &format!(r#"{{"type":"add","msg_id":0,"delta":{delta}}}"#)).await?))
+    let delta = integer(admit_body(&app, &body)?).ok_or_else(|| Problem::coded(12, "delta must be an integer"))?;
+    let delta = delta.map_err(|_| Problem::coded(12, format!("delta must be from {} to {}", i64::MIN, i64::MAX)))?;
+    app.handle.execute(Op::Add { delta }).await?;
+    Ok(json(&json!({})))
 }
 
 pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
@@ -99,11 +127,7 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
         // One entry more than the page needs shows whether there is another page.
         let wanted = if page.limit > 0 { skipped + page.limit + 1 - len } else { 0 };
         let step = app.handle.read(move |member, now| {
-            let entry = |slot| {
-                plain_entry(member, now, slot, |key, new, stamp_us| {
-                    (slot, json!({"key": value(key), "value": value(new), "ts": stamp_us as f64 / 1e6}))
-                })
-            };
+            let entry = |slot| plain_entry(member, now, slot, |key, new, stamp_us| (slot, entry(key, new, stamp_us)));
             let slots = Budget::slots(member, first, true);
             let next = Some(slots.end).filter(|end| *end < member.store().map.slots());
             (slots.filter_map(entry).take(wanted).collect::<Vec<_>>(), next, member.keys(now).len(0))
@@ -125,36 +149,47 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
     }
 }
 
-/// The key in the path as JSON: a string, or an integer with `?integer`.
-fn key(text: &str, query: &HashMap<String, String>) -> Result<Json, Problem> {
+/// The key in the path: a string, or an integer with `?integer`.
+fn key(text: &str, query: &HashMap<String, String>) -> Result<Stored, Problem> {
     if query.get("integer").is_none_or(|value| flag("integer", Some(value)) == Ok(false)) {
-        return Ok(text.into());
+        return Ok(Stored::Text(text.into()));
     }
-    text.parse::<i64>().map(Json::from).map_err(|_| Problem::bad("with ?integer the key must be a 64-bit integer"))
+    text.parse::<i64>().map(Stored::Int).map_err(|_| Problem::bad("with ?integer the key must be a 64-bit integer"))
 }
 
 type KeyRequest = (State<App>, Path<String>, Query<HashMap<String, String>>);
 
 pub(super) async fn get((State(app), Path(name), Query(query)): KeyRequest) -> Reply {
-    let key = key(&name, &query)?;
-    Ok(json(&line_request(&app, &format!(r#"{{"type":"kv_read","msg_id":0,"key":{key}}}"#)).await?))
+    read_key(&app, key(&name, &query)?).await
 }
 
 /// The empty key can be read and deleted but not written, since an empty key is most likely an unset variable.
 pub(super) async fn get_empty(State(app): State<App>) -> Reply {
-    Ok(json(&line_request(&app, r#"{"type":"kv_read","msg_id":0,"key":""}"#).await?))
+    read_key(&app, Stored::Text("".into())).await
 }
 
 pub(super) async fn delete_empty(State(app): State<App>) -> Reply {
-    Ok(json(&line_request(&app, r#"{"type":"kv_delete","msg_id":0,"key":""}"#).await?))
+    write_key(&app, Stored::Text("".into()), None).await
 }
 
 pub(super) async fn put((State(app), Path(name), Query(query)): KeyRequest, body: String) -> Reply {
-    let (key, value) = (key(&name, &query)?, read(&body)?);
-    Ok(json(&line_request(&app, &format!(r#"{{"type":"write","msg_id":0,"key":{key},"value":{value}}}"#)).await?))
+    write_key(&app, key(&name, &query)?, Some(scalar("value", admit_body(&app, &body)?)?)).await
 }
 
 pub(super) async fn delete((State(app), Path(name), Query(query)): KeyRequest) -> Reply {
-    let key = key(&name, &query)?;
-    Ok(json(&line_request(&app, &format!(r#"{{"type":"kv_delete","msg_id":0,"key":{key}}}"#)).await?))
+    write_key(&app, key(&name, &query)?, None).await
+}
+
+async fn read_key(app: &App, key: Stored) -> Reply {
+    app.handle.admit(Access::Read)?;
+    let found = app.handle.read(move |member, now| {
+        let found = member.read_key_with_stamp(now, key.as_value());
+        found.map(|(stored, stamp_us)| entry(key.as_value(), stored, stamp_us))
+    });
+    Ok(json(&found.await?.map_err(|error| problem(OpError::Rejected(error)))?))
+}
+
+async fn write_key(app: &App, key: Stored, value: Option<Stored>) -> Reply {
+    let receipt = app.handle.execute(Op::Write { key, value }).await.map_err(problem)?;
+    Ok(json(&json!({"ts": seconds(receipt.stamp_us)})))
 }

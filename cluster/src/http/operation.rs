@@ -15,7 +15,7 @@ use tokio::sync::broadcast::{self, error::RecvError};
 
 use super::access::tokens_changed;
 use super::problem::Problem;
-use super::response::{UNBUFFERED, json, line_request};
+use super::response::{UNBUFFERED, json};
 use super::{App, Reply, in_force, queue};
 use crate::handle::is_data_request;
 use crate::status::NotReady;
@@ -27,7 +27,7 @@ const LINES_MAX: usize = 10_000;
 const QUEUED_EVENTS_MAX: usize = 1_024;
 
 pub(super) async fn stats(State(app): State<App>) -> Reply {
-    Ok(json(&line_request(&app, r#"{"type":"stats","msg_id":0}"#).await?["stats"]))
+    Ok(json(&app.handle.read(|member, _| json!(member.stats())).await?))
 }
 
 /// The value and the source of each option.

@@ -10,7 +10,7 @@ use axum::response::IntoResponse as _;
 use rumormill_core::Receipt;
 use serde_json::Value as Json;
 
-use super::problem::{HOW_BYTES_COUNT, Problem};
+use super::problem::Problem;
 use super::{App, Reply};
 use crate::clock::deadline_after;
 use crate::handle::Required;
@@ -90,24 +90,4 @@ pub(super) async fn written(app: &App, receipt: Receipt, required: Option<Requir
 
 pub(super) fn method_not_allowed(allowed: &'static str) -> Response<Body> {
     ([(ALLOW, allowed)], Problem::method_not_allowed()).into_response()
-}
-
-/// Executes a request of the line protocol, and returns the fields of its reply without the protocol's own.
-pub(super) async fn line_request(app: &App, body: &str) -> Result<Json, Problem> {
-    let reply = app.handle.request(body).await?.ok_or_else(|| Problem::bad("the request has no type"))?;
-    let mut reply: Json = serde_json::from_slice(&reply).map_err(|error| {
-        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("the reply is not valid JSON: {error}"))
-    })?;
-    if reply["type"] == "error" {
-        let mut detail = reply["text"].as_str().unwrap_or_default().to_owned();
-        // The protocol has no code for this error, but its text is stable.
-        if detail.contains(": a text may have at most ") {
-            detail = format!("{detail}. {HOW_BYTES_COUNT}");
-        }
-        return Err(Problem::coded(reply["code"].as_u64().unwrap_or_default(), detail));
-    }
-    if let Some(fields) = reply.as_object_mut() {
-        fields.retain(|name, _| !["type", "msg_id", "in_reply_to"].contains(&name.as_str()));
-    }
-    Ok(reply)
 }

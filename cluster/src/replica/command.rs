@@ -34,6 +34,13 @@ pub enum Op {
     SetRemove { set: Arc<str>, element: String },
     SetDelete { set: Arc<str> },
     RemoveMember { name: String },
+    // The rest have the validation and the errors of the corresponding request lines. `Write` without a value deletes.
+    Write { key: Stored, value: Option<Stored> },
+    Broadcast { value: Stored },
+    Add { delta: i64 },
+    Join { name: String },
+    Expel { name: String },
+    Leave,
 }
 
 /// The value of a key from a backup.
@@ -61,7 +68,7 @@ pub enum OpError {
     QueueFull,
     /// Too many writes are waiting for the disk.
     DiskBacklog(OperationError),
-    /// The store is full. The string continues the error's message with what to do.
+    /// The store or the unnamed set is full. The string continues the error's message with what to do.
     Full(OperationError, String),
     /// The write needs feature level 1. The string explains why the cluster is not there yet.
     FeatureLevel(String),

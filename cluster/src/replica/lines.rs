@@ -1,4 +1,4 @@
-//! Requests of the line protocol inside the replica task: `/lines`, the Unix socket, and legacy and admin endpoints.
+//! Requests of the line protocol inside the replica task: `/lines` and the Unix socket.
 //!
 //! The core addresses a reply to the request's `src`. Clients may share an id, so `src` is replaced by a secret tag and a
 //! request number before the core sees it.
@@ -86,15 +86,6 @@ impl Replica {
         if let Some(reply) = self.lines.malformed.take() {
             let _ = reply.send(None);
         }
-    }
-
-    /// Runs a gossip round now. The core offers this only as a request, whose reply is discarded.
-    pub(super) fn gossip_now(&mut self, now: Now) {
-        let name = &self.status.name;
-        let line = format!(r#"{{"src":"{name}","dest":"{name}","body":{{"type":"gossip_round","msg_id":0}}}}"#);
-        let handled = self.node.handle_line(now, line.as_bytes());
-        debug_assert!(handled.is_ok(), "a member always accepts gossip_round");
-        self.transmit(now);
     }
 }
 

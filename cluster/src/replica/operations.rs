@@ -6,7 +6,7 @@
 use rumormill_core::id::json_len;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, Kind, Transaction};
-use rumormill_core::{Member, Now, Operation, Value};
+use rumormill_core::{Call, Member, Now, Operation, Value};
 
 use super::command::{Op, OpError, Restored, WriteResult};
 use super::level::require_level_1;
@@ -57,6 +57,15 @@ impl Executor<'_> {
             Op::SetRemove { set, element } => Operation::SetRemove { set, element },
             Op::SetDelete { set } => Operation::SetDelete { set },
             Op::RemoveMember { name } => return self.member.execute_removal(self.now, name).map_err(OpError::Rejected),
+            Op::Write { key, value: Some(value) } => {
+                Operation::Put { key: key.as_value(), value: value.as_value(), ttl_ms: None }
+            }
+            Op::Write { key, value: None } => Operation::Delete { key: key.as_value() },
+            Op::Broadcast { value } => return self.call(Call::Broadcast(value.as_value())),
+            Op::Add { delta } => return self.call(Call::Add(*delta)),
+            Op::Join { name } => return self.call(Call::Join(name)),
+            Op::Expel { name } => return self.call(Call::Remove(name)),
+            Op::Leave => return self.call(Call::Leave),
         };
         self.plain(operation)
     }
@@ -68,6 +77,10 @@ impl Executor<'_> {
 
     fn plain(&mut self, operation: Operation<'_>) -> WriteResult {
         self.member.execute(self.now, operation).map_err(OpError::Rejected)
+    }
+
+    fn call(&mut self, call: Call<'_>) -> WriteResult {
+        self.member.call(self.now, call).map_err(OpError::Rejected)
     }
 
     fn transact(&mut self, body: impl FnOnce(&mut Transaction<'_, Heap>)) -> WriteResult {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use rumormill_core::{NodeIndex, Now, Rejected, Sum, Transmit};
+use rumormill_core::{Call, NodeIndex, Now, Rejected, Sum, Transmit};
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use super::Replica;
@@ -149,6 +149,13 @@ impl Replica {
                 member.note_transmitting(now, peer);
             }
         }
+    }
+
+    /// Runs a gossip round now.
+    pub(super) fn gossip_now(&mut self, now: Now) {
+        let called = self.node.member_mut().map(|member| member.call(now, Call::GossipRound));
+        debug_assert!(matches!(called, Some(Ok(_))), "a member always accepts a gossip round");
+        self.transmit(now);
     }
 
     /// Sends all replies and gossip that the core has queued.

@@ -99,12 +99,19 @@ impl Replica {
     fn rejection(&self, error: OperationError) -> OpError {
         match error.kind() {
             Kind::Full(Bound::Disk(_)) if !self.disk.is_full() => OpError::DiskBacklog(error),
-            Kind::Full(bound @ (Bound::Keys(_) | Bound::StoreText(_))) => {
-                self.counts.one(Count::StoreFull);
-                OpError::Full(error, self.status.advice(bound))
-            }
+            Kind::Full(bound) if let Some(advice) = self.note_full_table(bound) => OpError::Full(error, advice),
             _ => OpError::Rejected(error),
         }
+    }
+
+    /// If the store or the unnamed set has refused a write, counts that and returns what to do about it.
+    pub(super) fn note_full_table(&self, full: Bound) -> Option<String> {
+        self.counts.one(match full {
+            Bound::Keys(_) | Bound::StoreText(_) => Count::StoreFull,
+            Bound::Values(_) | Bound::SetText(_) => Count::SetFull,
+            _ => return None,
+        });
+        Some(self.status.advice(full))
     }
 
     fn track(&mut self, result: WriteResult, waiter: Waiter) {

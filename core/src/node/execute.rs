@@ -9,7 +9,7 @@ use crate::engine::Untyped;
 use crate::id::{Value, is_fit};
 use crate::replicated::Refused;
 use crate::service::operation::{self, Executed};
-use crate::service::{Application, Operation, OperationError, OperationErrorKind};
+use crate::service::{Application, Call, Context, Operation, OperationError, OperationErrorKind, Problem};
 use crate::storage::Scratch as _;
 use crate::time::Now;
 use crate::wire::Key;
@@ -60,23 +60,50 @@ impl<S: Application> Member<S> {
         })
     }
 
+    /// Executes a request that is not an [`Operation`], with the receipt and errors of [`Member::execute`].
+    ///
+    /// # Errors
+    /// The request was rejected, and nothing changed.
+    #[doc(hidden)]
+    pub fn call(&mut self, now: Now, call: Call<'_>) -> Result<Receipt, OperationError> {
+        self.client_write(now, |member| {
+            let no_service = OperationError { kind: OperationErrorKind::Invalid, problem: Problem::UnknownType };
+            let service = member.service.as_deref_mut().ok_or(no_service)?;
+            service.call(call, &mut Context { engine: &mut member.engine, now })?;
+            // Without peers, all members have the change already.
+            if !member.engine.gossip.has_peers() {
+                member.measure_convergence(now.at);
+            }
+            Ok(Executed::default())
+        })
+    }
+
     /// Reads a key for a client. Unlike a read through [`Member::store`], it takes part in stale-read tracking.
     ///
     /// # Errors
     /// The key does not exist, is too long, or is reserved, or it is a hash, a set or binary.
     pub fn read_key(&mut self, now: Now, key: Value<'_>) -> Result<Value<'_>, OperationError> {
+        self.read_key_with_stamp(now, key).map(|(value, _)| value)
+    }
+
+    /// Like [`Member::read_key`], and also returns the value's timestamp in microseconds.
+    ///
+    /// # Errors
+    /// As [`Member::read_key`].
+    #[doc(hidden)]
+    pub fn read_key_with_stamp(&mut self, now: Now, key: Value<'_>) -> Result<(Value<'_>, u64), OperationError> {
         self.begin_request(now);
         let found = operation::check_plain(key, Key::Key, &self.engine.limits).map(|()| self.engine.read(key));
         #[cfg(feature = "alloc")]
         match self.engine.untyped(key) {
-            Untyped::Counter(int, _) if found.is_ok() => return Ok(Value::Int(int)),
+            Untyped::Counter(int, stamp_us) if found.is_ok() => return Ok((Value::Int(int), stamp_us)),
             Untyped::Other if found.is_ok() => return Err(self.count_error(OperationError::WRONG_TYPE)),
             Untyped::Root | Untyped::Counter(..) | Untyped::Other => {}
         }
         let map = &self.engine.replica.store.map;
         let value = found.and_then(|at| at.and_then(|at| map.shown(at)).ok_or(OperationError::NOT_FOUND));
         self.engine.stats.errors_sent += u64::from(value.is_err());
-        value.map(|(_, value, _)| value)
+        value.map(|(_, value, stamp_us)| (value, stamp_us))
     }
 
     /// Whether a write is durable and visible. Ask after every input, as for [`Member::is_durable`].

@@ -1,7 +1,7 @@
 //! The broadcast set: `broadcast`, `add` with `element`, `read` as a list, `gossip_sync`, `digest`, `digest_sync`.
 
 use super::answer::{Source, fields};
-use super::{Answered, Application, Context, Done, Problem, Service, Shape, Strings, value};
+use super::{Answered, Application, Context, Done, Problem, Service, Shape, Strings, value, within_bounds};
 use crate::causality::{Arg, Entry};
 use crate::id::Value;
 use crate::output::Sink;
@@ -67,6 +67,18 @@ impl<S: Application> Service<S> {
     #[inline(always)]
     pub(super) fn broadcast(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
         insert(message, Key::Message, cx)?;
+        self.count_broadcast(cx)
+    }
+
+    pub(super) fn broadcast_value(&mut self, value: Value<'_>, cx: &mut Context<'_, S>) -> Answered {
+        within_bounds(value, &cx.engine.limits).map_err(|why| BadField { key: Key::Message, why })?;
+        cx.apply(&Entry::bare(value.into()), Key::Message)?;
+        self.count_broadcast(cx)
+    }
+
+    #[inline(always)]
+    #[expect(clippy::unnecessary_wraps, reason = "it is the end of a handler")]
+    fn count_broadcast(&mut self, cx: &mut Context<'_, S>) -> Answered {
         cx.engine.stats.broadcasts_received += 1;
         self.shape = Some(Shape::Messages);
         Ok(Done::Broadcast.into())

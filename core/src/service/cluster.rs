@@ -112,23 +112,35 @@ fn is_same_cluster<S: Application>(
 /// `join`, `leave` and `remove`.
 #[cold]
 pub(super) fn change_members<S: Application>(kind: Kind, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
-    let Context { engine, now } = cx;
     if !S::MEMBERS_CHANGE {
         return Err(FIXED);
     }
     if kind == Kind::Leave {
-        if !engine.has_remaining_peer() {
-            return Err(ALONE);
-        }
-        engine.leave(now.at).map_err(rejection)?;
-        return Ok(Done::Leave.into());
+        return leave(cx);
     }
-    let joins = kind == Kind::Join;
-    let mut id = Id::new();
+    change_member(message.text(Key::NodeId)?.unescape(&mut Id::new()), kind == Kind::Join, cx)
+}
+
+pub(super) fn leave<S: Application>(Context { engine, now }: &mut Context<'_, S>) -> Answered {
+    if !S::MEMBERS_CHANGE {
+        return Err(FIXED);
+    }
+    if !engine.has_remaining_peer() {
+        return Err(ALONE);
+    }
+    engine.leave(now.at).map_err(rejection)?;
+    Ok(Done::Leave.into())
+}
+
+/// `id` is `None` if it is too long to be decoded.
+pub(super) fn change_member<S: Application>(id: Option<&str>, joins: bool, cx: &mut Context<'_, S>) -> Answered {
+    let Context { engine, now } = cx;
+    if !S::MEMBERS_CHANGE {
+        return Err(FIXED);
+    }
     let unfit = |why| Problem::Field(BadField { key: Key::NodeId, why });
     let max = engine.limits.id_bytes;
-    let id = message.text(Key::NodeId)?.unescape(&mut id).filter(|id| is_fit(id, max));
-    let id = id.ok_or(unfit(Why::NotAnId { max }))?;
+    let id = id.filter(|id| is_fit(id, max)).ok_or(unfit(Why::NotAnId { max }))?;
     if !joins && id == engine.replica.causality.members.id(engine.me()) {
         return Err(unfit(Why::Not("the id of another node")));
     }

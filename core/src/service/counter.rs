@@ -4,7 +4,7 @@ use super::answer::{Source, fields};
 use super::{Answered, Application, Context, Done, Service, Shape};
 use crate::config::Workload;
 use crate::output::Sink;
-use crate::wire::{Key, Message, Out};
+use crate::wire::{BadField, Key, Message, Out, Token, integer};
 
 /// Replies to requests on the counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +49,13 @@ impl Answer {
 
 impl<S: Application> Service<S> {
     pub(super) fn add_delta(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
+        self.add_token(message.need(Key::Delta)?, cx)
+    }
+
+    #[inline(always)]
+    pub(super) fn add_token(&mut self, delta: Token<'_>, cx: &mut Context<'_, S>) -> Answered {
         let min = if cx.engine.config.workload == Some(Workload::GCounter) { 0 } else { i64::MIN };
-        let delta = message.int(Key::Delta, min, i64::MAX)?;
+        let delta = integer(delta, min, i64::MAX).map_err(|why| BadField { key: Key::Delta, why })?;
         let made = cx.engine.replica.add(delta);
         if cx.made(made, Key::Delta)? {
             self.bench.counter_changed(cx.engine.replica.last_seq(), cx.now.at);

@@ -115,6 +115,8 @@ pub enum OperationErrorKind {
     FeatureLevel,
     /// The key is a hash, a set or binary, and this interface has only integers and text.
     WrongType,
+    /// The request is invalid in another way, which the error's message explains.
+    Invalid,
 }
 
 /// Why an [`Operation`] or a read failed. `Display` prints the text of the line protocol's error reply.

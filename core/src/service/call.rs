@@ -1,0 +1,48 @@
+//! Typed forms of the requests that are not an [`Operation`](super::Operation). They run the handlers of the lines.
+
+use super::{Application, Context, OperationError, OperationErrorKind, Problem, Service, cluster, tuning};
+use crate::id::Value;
+use crate::wire::{BadField, Token, Why};
+
+/// A request for [`Member::call`](crate::Member::call).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Call<'a> {
+    /// `broadcast` with this message.
+    Broadcast(Value<'a>),
+    /// `add` with this delta.
+    Add(i64),
+    /// `join` with this node id.
+    Join(&'a str),
+    /// `remove` with this node id.
+    Remove(&'a str),
+    /// `leave`.
+    Leave,
+    /// `gossip_round`.
+    GossipRound,
+}
+
+impl<S: Application> Service<S> {
+    pub(crate) fn call(&mut self, call: Call<'_>, cx: &mut Context<'_, S>) -> Result<(), OperationError> {
+        let answered = match call {
+            Call::Broadcast(value) => self.broadcast_value(value, cx),
+            Call::Add(delta) => self.add_token(Token::Int(delta), cx),
+            Call::Join(id) => cluster::change_member(Some(id), true, cx),
+            Call::Remove(id) => cluster::change_member(Some(id), false, cx),
+            Call::Leave => cluster::leave(cx),
+            Call::GossipRound => Ok(tuning::gossip_round(cx).into()),
+        };
+        answered.map(drop).map_err(|problem| {
+            let kind = match problem {
+                Problem::Full(_) if cx.engine.replica.is_retired() => OperationErrorKind::Removed,
+                Problem::Full(bound) => OperationErrorKind::Full(bound),
+                Problem::Field(BadField { why: Why::TextTooLong { max }, .. }) => {
+                    OperationErrorKind::TooLong { max_bytes: max }
+                }
+                Problem::Field(BadField { why: Why::Overflow, .. }) => OperationErrorKind::Overflow,
+                _ => OperationErrorKind::Invalid,
+            };
+            OperationError { kind, problem }
+        })
+    }
+}
