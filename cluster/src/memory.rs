@@ -165,28 +165,21 @@ impl Memory {
         })
     }
 
-    /// Adds the options to a message that the data directory does not fit. `None` for other messages.
-    pub(crate) fn advise_recovery(&self, why: &str) -> Option<String> {
-        let flag = match bound_in(why)? {
+    /// What to do about a data directory that does not fit into a table, as a continuation of the core's message.
+    pub(crate) fn recovery_advice(&self, full: Bound) -> Option<String> {
+        let flag = match full {
             Bound::Keys(_) if self.options.has_keys => "max-keys",
             Bound::StoreText(_) if self.options.has_store_text_bytes => "max-store-text-bytes",
             Bound::Values(_) => "max-values",
             Bound::SetText(_) => "max-set-text-bytes",
-            _ => "max-memory",
+            Bound::Keys(_) | Bound::StoreText(_) => "max-memory",
+            _ => return None,
         };
-        Some(format!("{why}; raise {}", self.option(flag)))
+        Some(format!("; raise {}", self.option(flag)))
     }
 
     const KEYS_MAX: usize = Limits::MOST.keys;
     const TEXT_MAX: usize = Limits::MOST.store_text_bytes;
-}
-
-/// The table of the store or the set that a message of the core reports as full. Reply lines and recovery errors carry
-/// it only as text.
-pub(crate) fn bound_in(message: &str) -> Option<Bound> {
-    let max = message.split_once(" at most ")?.1.split(' ').next()?.parse().ok()?;
-    let bounds = [Bound::Keys(max), Bound::StoreText(max), Bound::Values(max), Bound::SetText(max)];
-    bounds.into_iter().find(|bound| message.contains(&bound.to_string()))
 }
 
 fn store_budget(bytes: usize, is_embedded: bool) -> StoreBudget {

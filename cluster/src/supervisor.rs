@@ -3,12 +3,13 @@
 //! If the replica task or the peer manager ends on its own, the node fails: the other task is stopped, and the error
 //! becomes the [outcome](crate::status::ProcessStatus::outcome).
 
+use std::error::Error as _;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill_core::Node;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
+use rumormill_core::{Node, RecoveryError};
 use rumormill_store::node::Disk;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::{JoinError, JoinHandle};
@@ -84,10 +85,16 @@ impl Config {
         }
         let mut node = Node::with_options(options).map_err(|why| invalid(&why))?;
         let (mut disk, members) = (std::mem::replace(&mut self.disk, Disk::new(None)), [&*self.name]);
-        let with_advice = |why: String| self.memory.and_then(|memory| memory.advise_recovery(&why)).unwrap_or(why);
+        let with_advice = |why: io::Error| {
+            let advice = match (why.source().and_then(|cause| cause.downcast_ref()), self.memory) {
+                (Some(RecoveryError::Full(bound)), Some(memory)) => memory.recovery_advice(*bound),
+                _ => None,
+            };
+            format!("{why}{}", advice.unwrap_or_default())
+        };
         if disk.is_on() {
             drop(node.recover(&self.name, members).map_err(|why| invalid(&why))?);
-            disk.recover(&mut node, || self.clock.now()).map_err(|why| invalid(&with_advice(why.to_string())))?;
+            disk.recover(&mut node, || self.clock.now()).map_err(|why| invalid(&with_advice(why)))?;
         } else {
             node.join(&self.name, members, self.clock.now()).map_err(|why| invalid(&why))?;
         }

@@ -11,6 +11,25 @@ use rumormill_core::{Batch, Node, Now, RecoveryError};
 
 use crate::{AppendError, Directory, ReadError};
 
+/// A data directory whose data the node has refused.
+#[derive(Debug)]
+struct Unusable {
+    path: String,
+    cause: RecoveryError,
+}
+
+impl std::fmt::Display for Unusable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.path, self.cause)
+    }
+}
+
+impl std::error::Error for Unusable {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&self.cause)
+    }
+}
+
 /// The state of the node's directory.
 #[derive(Debug)]
 enum Place {
@@ -70,23 +89,25 @@ impl Disk {
     /// Loads the node's state from its directory, if the node is waiting for recovery.
     ///
     /// # Errors
-    /// The directory cannot be used. It is left unchanged.
+    /// The directory cannot be used. It is left unchanged. If the node has refused its data, the error's
+    /// [source](std::error::Error::source) is the [`RecoveryError`].
     pub fn recover<S: Application>(&mut self, node: &mut Node<S>, now: impl Fn() -> Now) -> io::Result<()> {
         let (Some(parent), Place::Unknown) = (&self.parent, &self.directory) else { return Ok(()) };
         let Some(mut recovery) = node.recovery() else { return Ok(()) };
         let began = Clock::now();
         let directory = Directory::open(parent, recovery.id()).map_err(io::Error::other)?;
         let path = directory.path().display().to_string();
+        let refused = |cause| io::Error::other(Unusable { path: path.clone(), cause });
         match directory.read(|number, batch| recovery.read(number, batch)) {
             Ok(()) => {}
             Err(ReadError::Refused(why @ RecoveryError::OtherMembers)) => {
                 tracing::error!("{path}: {why}");
                 return Ok(());
             }
-            Err(ReadError::Refused(why)) => return Err(io::Error::other(format!("{path}: {why}"))),
+            Err(ReadError::Refused(why)) => return Err(refused(why)),
             Err(why) => return Err(io::Error::other(why.to_string())),
         }
-        let found = recovery.finish(now()).map_err(|why| io::Error::other(format!("{path}: {why}")))?;
+        let found = recovery.finish(now()).map_err(refused)?;
         let took_ms = began.elapsed().as_millis() as u64;
         if found.is_used {
             let (row, changes, own) = (found.life, found.changes, found.own_changes);

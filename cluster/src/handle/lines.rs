@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
-use rumormill_core::Bound;
 use rumormill_core::storage::ID_BYTES_MAX;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -12,9 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Access, Handle, REQUEST_TIMEOUT};
-use crate::counts::Count;
-use crate::memory::bound_in;
-use crate::replica::{Command, OpError, Queue};
+use crate::replica::{Command, Queue};
 
 #[cfg(feature = "http")]
 const DATA_REQUESTS: &str = "read broadcast add gossip_sync digest digest_sync write txn kv_read kv_write kv_delete \
@@ -99,7 +96,7 @@ struct ErrorReply {
 
 /// The reply to a request, or the replica task's promise of one.
 enum Reply {
-    Known(Result<Option<Vec<u8>>, OpError>),
+    Known(Option<Vec<u8>>),
     Queued { reply: oneshot::Receiver<Option<Vec<u8>>>, deadline: Instant },
 }
 
@@ -120,7 +117,10 @@ impl Handle {
             }
         };
         async move {
-            let reply = self.await_reply(reply).await.ok()??;
+            let reply = match reply {
+                Reply::Known(reply) => reply?,
+                Reply::Queued { reply, deadline } => self.until(deadline, reply).await?.ok()??,
+            };
             Some(if let Some(head) = head { [head.as_bytes(), &reply, b"}\n"].concat() } else { reply })
         }
     }
@@ -128,12 +128,12 @@ impl Handle {
     async fn submit_request(&self, queue: Queue, dest: &str, body: &str) -> Reply {
         if let Ok(request) = serde_json::from_str::<Body<'_>>(body) {
             if request.in_reply_to.is_some_and(|id| id.get() != "null") {
-                return Reply::Known(Ok(None));
+                return Reply::Known(None);
             }
             let admitted = self.admit_line(request.kind.as_deref().unwrap_or_default());
             if let Err((code, text)) = request.reject_ignored_fields().and(admitted) {
                 let reply = request.msg_id.map(|in_reply_to| ErrorReply { code, text, in_reply_to });
-                return Reply::Known(Ok(reply.and_then(|reply| serde_json::to_vec(&reply).ok())));
+                return Reply::Known(reply.and_then(|reply| serde_json::to_vec(&reply).ok()));
             }
         }
         let id = self.0.next_line_id.fetch_add(1, Relaxed);
@@ -142,17 +142,6 @@ impl Handle {
         line.extend(body.bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
         line.push(b'}');
         self.send_line(queue, line, Some(id)).await
-    }
-
-    /// If a reply reports a full table, counts it and adds the option to raise to its text.
-    fn note_full_table(&self, mut reply: Vec<u8>) -> Vec<u8> {
-        if let Some((bound, end)) = full_table(&reply) {
-            let is_store = matches!(bound, Bound::Keys(_) | Bound::StoreText(_));
-            self.counts().one(if is_store { Count::StoreFull } else { Count::SetFull });
-            // Options and node names need no escaping.
-            reply.splice(end..end, self.status().advice(bound).into_bytes());
-        }
-        reply
     }
 
     /// Applies the admission check to a request type. The error is a protocol code and a text.
@@ -173,17 +162,7 @@ impl Handle {
         let ((sender, reply), deadline) = (oneshot::channel(), Instant::now() + REQUEST_TIMEOUT);
         match self.until(deadline, self.sender(queue).send(Command::Line { bytes, id, reply: sender })).await {
             Some(Ok(())) => Reply::Queued { reply, deadline },
-            Some(Err(_)) | None => Reply::Known(Err(OpError::Unanswered)),
-        }
-    }
-
-    async fn await_reply(&self, reply: Reply) -> Result<Option<Vec<u8>>, OpError> {
-        match reply {
-            Reply::Known(result) => result,
-            Reply::Queued { reply, deadline } => {
-                let reply = self.until(deadline, reply).await.and_then(Result::ok).ok_or(OpError::Unanswered)?;
-                Ok(reply.map(|reply| self.note_full_table(reply)))
-            }
+            Some(Err(_)) | None => Reply::Known(None),
         }
     }
 }
@@ -203,13 +182,6 @@ fn body_of(line: &[u8]) -> Option<Body<'_>> {
 #[cfg(feature = "http")]
 pub(crate) fn is_data_request(line: &[u8]) -> bool {
     body_of(line).and_then(|body| body.kind).is_some_and(|kind| is_one_of(DATA_REQUESTS, &kind))
-}
-
-/// The table that a reply reports as full, and the offset at which the reply's text ends.
-fn full_table(reply: &[u8]) -> Option<(Bound, usize)> {
-    const START: &[u8] = br#"{"type": "error", "code": 11, "text": ""#;
-    let text = reply.strip_prefix(START)?.split(|byte| *byte == b'"').next()?;
-    Some((bound_in(str::from_utf8(text).ok()?)?, START.len() + text.len()))
 }
 
 fn is_client_id(json: &str) -> bool {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::batch::{Batch, READ_AHEAD_BYTES};
 use super::context::{Restrictions, Shared};
-use super::error::Error;
+use super::error::{Cause, Error};
 use super::outbox::Outbox;
 use super::session::Pause;
 use crate::clock::deadline_after;
@@ -117,7 +117,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             let tokens = tokens.borrow_and_update();
             client.role = client.token.and_then(|token| tokens.role(&token));
         }
-        let writes = handle.admit(Access::Write).err().map(|why| Error::new(format!("READONLY {why}")));
+        let writes = handle
+            .admit(Access::Write)
+            .err()
+            .map(|why| Error::new(format!("READONLY {why}")).caused_by(Cause::Unavailable));
         batch.session.restrictions = Restrictions { is_loading: !handle.has_caught_up(), writes, is_full: false };
         handle.submit_job(queue, batch).await;
         let batch = self.returns.recv().await?;

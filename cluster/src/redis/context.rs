@@ -9,7 +9,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key, Kind, Transaction, parse_integer};
 
 use super::budget::Pool;
-use super::error::{Error, Result, quoted};
+use super::error::{Cause, Error, Result, quoted};
 use super::glob;
 use super::parser::Args;
 use super::reply::Replies;
@@ -76,8 +76,10 @@ impl Client {
                 "NOPERM this token has no permissions to run the '{}' command; it needs the role {}",
                 quoted(command).to_lowercase(),
                 access::name(needed)
-            ))),
-            None => Err(Error::fixed("NOAUTH Authentication required. The password is a token from --tokens-file")),
+            ))
+            .caused_by(Cause::Denied)),
+            None => Err(Error::fixed("NOAUTH Authentication required. The password is a token from --tokens-file")
+                .caused_by(Cause::Denied)),
         }
     }
 }

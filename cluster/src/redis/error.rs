@@ -17,6 +17,20 @@ pub(super) struct Error {
     pub(super) text: Cow<'static, str>,
     /// Whether the error discards the whole transaction or script.
     pub(super) is_fatal: bool,
+    pub(super) cause: Cause,
+}
+
+/// Why a command failed, for the metrics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The command is invalid, unsupported, or does not apply to its key.
+    Command,
+    /// The client has no token, or its role does not suffice.
+    Denied,
+    StoreFull,
+    BuffersFull,
+    /// The node cannot serve the command now.
+    Unavailable,
 }
 
 pub(super) type Result<T = ()> = std::result::Result<T, Error>;
@@ -30,18 +44,24 @@ impl Error {
         Self::fatal("ERR the reply exceeds 64 MiB, and nothing was changed; request less, or use SCAN");
     pub(super) const BUFFERS_FULL: Self = Self::fatal(
         "OOM the buffers for Redis clients are full, and nothing was changed; retry later, or send and request less",
-    );
+    )
+    .caused_by(Cause::BuffersFull);
 
     pub(super) const fn fixed(text: &'static str) -> Self {
-        Self { text: Cow::Borrowed(text), is_fatal: false }
+        Self { text: Cow::Borrowed(text), is_fatal: false, cause: Cause::Command }
     }
 
     pub(super) const fn fatal(text: &'static str) -> Self {
-        Self { text: Cow::Borrowed(text), is_fatal: true }
+        Self { text: Cow::Borrowed(text), is_fatal: true, cause: Cause::Command }
     }
 
     pub(super) fn new(text: String) -> Self {
-        Self { text: text.into(), is_fatal: false }
+        Self { text: text.into(), is_fatal: false, cause: Cause::Command }
+    }
+
+    pub(super) const fn caused_by(mut self, cause: Cause) -> Self {
+        self.cause = cause;
+        self
     }
 
     pub(super) fn arity(command: &[u8]) -> Self {
@@ -50,23 +70,23 @@ impl Error {
 
     /// Translates the core's rejection of a transaction.
     pub(super) fn rejected(error: OperationError, status: &Status) -> Self {
-        Self::new(match error.kind() {
+        match error.kind() {
             OperationErrorKind::Full(bound @ (Bound::Keys(_) | Bound::StoreText(_))) => {
-                format!("OOM {error}{}", status.advice(bound))
+                Self::new(format!("OOM {error}{}", status.advice(bound))).caused_by(Cause::StoreFull)
             }
-            OperationErrorKind::Removed => format!("READONLY {error}"),
-            OperationErrorKind::RolledBack => format!("TRYAGAIN {error}"),
-            _ => format!("ERR {error}"),
-        })
+            OperationErrorKind::Removed => Self::new(format!("READONLY {error}")).caused_by(Cause::Unavailable),
+            OperationErrorKind::RolledBack => Self::new(format!("TRYAGAIN {error}")).caused_by(Cause::Unavailable),
+            _ => Self::new(format!("ERR {error}")),
+        }
     }
 
     /// The metric that counts this error.
     pub(super) fn count(&self) -> Count {
-        match self.text.split(' ').next() {
-            Some("NOAUTH" | "NOPERM" | "WRONGPASS") => Count::RedisDenied,
-            Some("OOM") => Count::RedisOutOfMemory,
-            Some("LOADING" | "READONLY" | "TRYAGAIN") => Count::RedisUnavailable,
-            _ => Count::RedisCommandError,
+        match self.cause {
+            Cause::Command => Count::RedisCommandError,
+            Cause::Denied => Count::RedisDenied,
+            Cause::StoreFull | Cause::BuffersFull => Count::RedisOutOfMemory,
+            Cause::Unavailable => Count::RedisUnavailable,
         }
     }
 }

@@ -11,7 +11,7 @@ use rumormill_core::{Member, Receipt};
 use super::capacity::{Capacity, make_space};
 use super::commands::client::parse_wait;
 use super::context::{Client, Context, Restrictions, Shared, TimeLimit};
-use super::error::{Error, Result};
+use super::error::{Cause, Error, Result};
 use super::parser::{Args, Requests};
 use super::reply::Replies;
 use super::slices::Progress;
@@ -189,7 +189,7 @@ impl Session {
     #[cold]
     pub(super) fn reply_error(&mut self, start: usize, error: &Error) {
         self.shared.handle.counts().one(error.count());
-        if error.count() == Count::RedisOutOfMemory && *error != Error::BUFFERS_FULL {
+        if error.cause == Cause::StoreFull {
             self.shared.handle.counts().one(Count::StoreFull);
         }
         self.replies.replace(start, error);

@@ -8,7 +8,7 @@ use super::commands::collections::{self, Contents};
 use super::commands::expiry::{self, Unit};
 use super::commands::{client, describe, info, keys, listing, strings};
 use super::context::{Client, Context, NAME_BYTES_MAX, Restrictions};
-use super::error::{Error, Result};
+use super::error::{Cause, Error, Result};
 use super::parser::Args;
 use super::refusals::unknown_command;
 use crate::http::access::Role;
@@ -342,7 +342,8 @@ impl Command {
         };
         client.require(role, args.get(0))?;
         if restrictions.is_loading && self.class >= Class::Probe {
-            return Err(Error::fixed("LOADING this node has not caught up with its cluster; retry, or use another"));
+            return Err(Error::fixed("LOADING this node has not caught up with its cluster; retry, or use another")
+                .caused_by(Cause::Unavailable));
         }
         Ok(())
     }
@@ -356,7 +357,8 @@ pub(super) fn admit(class: Class, restrictions: &Restrictions) -> Result {
         _ if class == Class::Grow && restrictions.is_full => Err(Error::fixed(
             "OOM command not allowed when live data exceeds 95 % of the capacity; delete keys, raise --max-memory, or \
              set TTLs and --eviction volatile-ttl",
-        )),
+        )
+        .caused_by(Cause::StoreFull)),
         _ => Ok(()),
     }
 }

@@ -38,12 +38,13 @@ impl Lines {
         }
     }
 
-    /// Delivers a reply line. The client may have gone.
-    pub(super) fn deliver(&mut self, line: &[u8]) {
+    /// Delivers a reply line. `advice` continues the text of an error. The client may have gone.
+    pub(super) fn deliver(&mut self, line: &[u8], advice: Option<&str>) {
         if let Some((body, id)) = parse_reply(line, &self.reply_prefix)
             && let Some(reply) = self.waiting.remove(&id)
         {
-            let _ = reply.send(Some(body.to_vec()));
+            let _ =
+                reply.send(Some(advice.and_then(|advice| with_advice(body, advice)).unwrap_or_else(|| body.to_vec())));
         } else if let Some(reply) = self.malformed.take() {
             let _ = reply.send(Some(line.to_vec()));
         }
@@ -87,6 +88,12 @@ impl Replica {
             let _ = reply.send(None);
         }
     }
+}
+
+/// Appends to the `text` of an error reply. Options and node names need no escaping.
+fn with_advice(body: &[u8], advice: &str) -> Option<Vec<u8>> {
+    let (text, rest) = str::from_utf8(body).ok()?.rsplit_once(r#"", "in_reply_to""#)?;
+    Some(format!(r#"{text}{advice}", "in_reply_to"{rest}"#).into_bytes())
 }
 
 /// Splits a reply line into its body and the request number in `dest`.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use rumormill_core::{Call, NodeIndex, Now, Rejected, Sum, Transmit};
+use rumormill_core::{Call, Member, NodeIndex, Now, Rejected, Sum, Transmit};
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use super::Replica;
@@ -162,7 +162,11 @@ impl Replica {
     pub(super) fn transmit(&mut self, now: Now) {
         while let Some(message) = self.poll_message(now) {
             match message {
-                Transmit::Reply => self.lines.deliver(&self.outbox.scratch),
+                Transmit::Reply => {
+                    let full = self.node.member().and_then(Member::full_table_of_reply);
+                    let advice = full.and_then(|full| self.note_full_table(full));
+                    self.lines.deliver(&self.outbox.scratch, advice.as_deref());
+                }
                 Transmit::Gossip(to) => self.send(to, now),
             }
         }

@@ -7,9 +7,9 @@ use super::{Member, Ticket, Undone};
 #[cfg(feature = "alloc")]
 use crate::engine::Untyped;
 use crate::id::{Value, is_fit};
-use crate::replicated::Refused;
+use crate::replicated::{Bound, Refused};
 use crate::service::operation::{self, Executed};
-use crate::service::{Application, Call, Context, Operation, OperationError, OperationErrorKind, Problem};
+use crate::service::{Answer, Application, Call, Context, Operation, OperationError, OperationErrorKind, Problem};
 use crate::storage::Scratch as _;
 use crate::time::Now;
 use crate::wire::Key;
@@ -104,6 +104,13 @@ impl<S: Application> Member<S> {
         let value = found.and_then(|at| at.and_then(|at| map.shown(at)).ok_or(OperationError::NOT_FOUND));
         self.engine.stats.errors_sent += u64::from(value.is_err());
         value.map(|(_, value, stamp_us)| (value, stamp_us))
+    }
+
+    /// The full table that the reply last returned by [`Member::poll_transmit`] reports, if it is such an error.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn full_table_of_reply(&self) -> Option<Bound> {
+        if let Answer::Error(Problem::Full(bound)) = self.reply.answer { Some(bound) } else { None }
     }
 
     /// Whether a write is durable and visible. Ask after every input, as for [`Member::is_durable`].

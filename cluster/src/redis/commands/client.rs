@@ -2,7 +2,7 @@
 
 use crate::http::access::{Role, hash};
 use crate::redis::context::{Context, DATABASES, Keyword, integer};
-use crate::redis::error::{Error, Result, quoted};
+use crate::redis::error::{Cause, Error, Result, quoted};
 use crate::redis::parser::Args;
 
 /// The version of Redis whose replies this server follows. Clients choose commands by it.
@@ -19,7 +19,7 @@ fn authenticate(cx: &mut Context<'_, '_>, password: &[u8]) -> Result {
     let token = hash(password);
     let unknown = "WRONGPASS invalid username-password pair or user is disabled. The password is a token from \
                    --tokens-file";
-    cx.client.role = Some(tokens.borrow().role(&token).ok_or(Error::fixed(unknown))?);
+    cx.client.role = Some(tokens.borrow().role(&token).ok_or(Error::fixed(unknown).caused_by(Cause::Denied))?);
     cx.client.token = Some(token);
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::http::access::Role;
 use crate::keyspace::scan::position_of;
 use crate::keyspace::type_name;
 use crate::redis::context::{Client, Context, DATABASES, Keyword, integer};
-use crate::redis::error::{Error, Result};
+use crate::redis::error::{Cause, Error, Result};
 use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
 
@@ -66,7 +66,8 @@ pub(in crate::redis) fn flushed_databases(client: &Client, args: Args<'_>) -> Re
         return Err(Error::fixed(
             "NOPERM database 0 also stores the keys of HTTP and library clients, so flushing it needs the role admin; \
              keep a cache in another database",
-        ));
+        )
+        .caused_by(Cause::Denied));
     }
     Ok(databases)
 }

@@ -8,7 +8,7 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Va
 use super::limits::{CHECK_INTERVAL, Limits, MEMORY_BYTES_MAX, OUT_OF_MEMORY};
 use super::values::{excerpt, from_reply, text_field, to_command, to_reply};
 use crate::redis::context::{Context, TimeLimit};
-use crate::redis::error::{Error, Result};
+use crate::redis::error::{Cause, Error, Result};
 use crate::redis::parser::Args;
 use crate::redis::reply::Replies;
 use crate::redis::table::{Class, Command};
@@ -93,10 +93,12 @@ impl Engine {
     pub(super) fn run(&self, cx: &mut Context<'_, '_>, sha: &str, args: Args<'_>, keys: usize) -> Result {
         let script = self.cache.get(sha).ok_or(Error::fixed("NOSCRIPT No matching script. Please use EVAL."))?;
         self.collect_garbage();
-        let database = cx.client.database;
-        let outcome = self.call(cx, script, args, keys).and_then(|(is_ok, value)| match value {
+        let (database, mut cause) = (cx.client.database, Cause::Command);
+        let outcome = self.call(cx, script, args, keys, &mut cause).and_then(|(is_ok, value)| match value {
             Value::Error(error) => Err(*error),
             value if is_ok => to_reply(&value, 0, cx.out, &self.limits).map(Ok),
+            // `redis.call` raises the error of its command as a table.
+            value @ Value::Table(_) => Ok(Err(raised(&value, sha).caused_by(cause))),
             value => Ok(Err(raised(&value, sha))),
         });
         cx.client.database = database;
@@ -104,13 +106,14 @@ impl Engine {
         outcome.unwrap_or_else(|error| Err(failure(&error, sha)))
     }
 
-    /// Returns whether the script succeeded, and its result or error.
+    /// Returns whether the script succeeded, and its result or error. Sets `cause` when a command fails.
     fn call(
         &self,
         cx: &mut Context<'_, '_>,
         script: &Function,
         args: Args<'_>,
         keys: usize,
+        cause: &mut Cause,
     ) -> mlua::Result<(bool, Value)> {
         let key_names = self.lua.create_sequence_from(args.skip(3).take(keys).map(LuaString::wrap))?;
         let arguments = self.lua.create_sequence_from(args.skip(3 + keys).map(LuaString::wrap))?;
@@ -125,7 +128,10 @@ impl Engine {
                 match run_command(&mut inner, &arguments, count) {
                     Ok(()) => {}
                     Err(error) if error.is_fatal => return Err(self.limits.abort(error)),
-                    Err(error) => inner.out.replace(0, &error),
+                    Err(error) => {
+                        *cause = error.cause;
+                        inner.out.replace(0, &error);
+                    }
                 }
                 from_reply(lua, &mut &inner.out.bytes[..])
             })?;
