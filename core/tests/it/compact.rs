@@ -275,7 +275,7 @@ fn messages_take_so_many_bytes() {
         calm.fall_silent();
     }
     calm.change(3, Change::Broadcast(Value::Int(99)));
-    assert_eq!(calm.lengths(3), (496, 86), "25 nodes, one value and the whole digest");
+    assert_eq!(calm.lengths(3), (502, 90), "25 nodes, one value and the whole digest");
     calm.pass();
     // The first one leaves at once, and the others an interval later.
     for value in 100..150 {

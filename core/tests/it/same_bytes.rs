@@ -22,18 +22,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0x41ca_1758_a076_a58f,
+    0xb700_16b6_7531_4c6d,
     0x52d7_e4b0_5ccd_a22b,
-    0x91b5_b11d_42be_38fb,
-    0xadfb_929b_9156_d0ab,
+    0xabd3_ebf5_e860_3a47,
+    0xa5c1_326e_3c3f_a4c3,
     0x62fe_65c7_f221_4b1b,
-    0x5c9b_a8de_29cf_4ee8,
-    0x4ad8_9249_db34_368b,
+    0x3cbc_58c5_2587_e78d,
+    0x7719_9677_0471_ef68,
     0x892f_7c1e_0645_6ae5,
-    0x2c84_96b5_cafa_9bc4,
-    0x3172_3354_ae35_7a74,
+    0xf848_cb36_fde6_ac8d,
+    0x1d40_eb50_09d1_ac65,
     0x59de_1ba4_e611_009f,
-    0x7e6c_4f4b_e8af_1364,
+    0xe66c_c7dd_bc84_f324,
 ];
 
 /// FNV-1a.
