@@ -77,6 +77,8 @@ pub(super) struct Relay<S: Storage> {
     turn: u32,
     /// The relay role has just rotated, so the next change of relay is planned rather than a failover.
     rotated: bool,
+    /// The previous relay announced the rotation in a message that followed its last flush, and may show more.
+    missed_last_flush: bool,
     /// This node's relay. A root is its own relay.
     relay: NodeIndex,
     uplink: Uplink,
@@ -177,6 +179,7 @@ impl<S: Storage> Relay<S> {
             is_light: false,
             turn: 0,
             rotated: false,
+            missed_last_flush: false,
             relay: NodeIndex(0),
             uplink: Uplink {
                 slot: NEVER,

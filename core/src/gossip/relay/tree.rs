@@ -57,6 +57,7 @@ impl<S: Storage> Relay<S> {
 
     pub(super) fn choose_relay(&mut self, shared: &mut Shared<S>, now: Instant) {
         let planned = core::mem::take(&mut self.rotated);
+        let missed_last_flush = core::mem::take(&mut self.missed_last_flush);
         let lowest = self.lowest(shared.refuses(now) && self.keeps(Rule::FitRelay));
         if lowest == self.relay {
             return;
@@ -72,7 +73,7 @@ impl<S: Storage> Relay<S> {
                 self.unsuspect(peer);
             }
         }
-        if before != self.me && self.keeps(Rule::TakeOver) {
+        if before != self.me && !(missed_last_flush && lowest == self.me) && self.keeps(Rule::TakeOver) {
             self.take_over(shared, before);
         }
         if !planned {
@@ -219,6 +220,7 @@ impl<S: Storage> Relay<S> {
             reached(Rare::RankHandedOnInDoubt, self.watch.suspects > 0);
             self.turn = control.turn;
             self.rotated = true;
+            self.missed_last_flush = from == self.relay && control.flush_ms.is_none_or(|ms| ms == 0);
         }
         if from == self.relay
             && let Some(flush_ms) = control.flush_ms

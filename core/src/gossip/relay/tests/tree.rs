@@ -386,6 +386,21 @@ fn a_rotation_is_adopted_from_the_message_that_announces_it() {
 }
 
 #[test]
+fn the_next_relay_forwards_what_an_uplink_shows_that_overtook_the_last_flush() {
+    for (flush_ms, forwarded_to) in [(Some(T as u32), &[][..]), (None, &[2])] {
+        let mut bench = bench(3, 1, &[]);
+        bench.change(0, Some(0), Lane::Push);
+        bench.shows(0, 0, 1);
+        let rotated = next_with(&bench, 0, |control| {
+            (control.turn, control.relay, control.flush_ms) = (1, Some(NodeIndex(1)), flush_ms);
+        });
+        let mut sent = bench.hear(rotated);
+        sent.extend(bench.run(T));
+        assert_eq!(receivers(&to(&sent, 2)), forwarded_to);
+    }
+}
+
+#[test]
 fn a_flush_to_a_child_is_not_an_uplink() {
     let mut bench = bench(4, 2, &[]);
     measure(&mut bench, 0, 200);
