@@ -218,14 +218,21 @@ impl<S: Storage> Holes<S> {
         self.len -= 1;
     }
 
-    /// Opens a hole, in place of any that it overlaps. In a full table the oldest hole of the least important queue
-    /// closes. A skipped hole displaces no hole of another kind.
+    /// Opens a hole, in place of any that it overlaps, or extends the queue's newest hole. In a full table the oldest
+    /// hole of the least important queue closes. A skipped hole displaces no hole of another kind.
     pub(crate) fn open(&mut self, range: Range, anchor: Option<Anchor>, queue: Queue) {
         const BY_IMPORTANCE: [Queue; 5] = [Queue::Closing, Queue::Skipped, Queue::Parked, Queue::Listed, Queue::Open];
         if range.after >= range.last {
             return;
         }
         self.close(range);
+        let newest = self.slot(queue as u32).previous;
+        let Hole { link, anchor: newest_anchor, .. } = &mut self.slots[newest as usize];
+        let follows = newest >= QUEUES && (link.note, link.seq) == (range.row.0, range.after);
+        if follows && anchor.is_none() && *newest_anchor == Anchor::NONE {
+            link.seq = range.last;
+            return;
+        }
         if self.slots.room() == 0 && self.first_slot(Queue::Free).is_none() {
             let mut lesser = BY_IMPORTANCE.iter().take(if queue == Queue::Skipped { 2 } else { usize::MAX });
             let oldest = lesser.find_map(|queue| self.first_slot(*queue));
@@ -387,6 +394,15 @@ mod tests {
         assert_eq!(dots(&holes), [1, 2, 4]);
         holes.open(dot(6), None, Queue::Open);
         assert_eq!((dots(&holes), holes.overflows), ([1, 4, 6].into(), 1));
+    }
+
+    #[test]
+    fn consecutive_dots_share_a_slot_unless_one_is_a_root() {
+        let mut holes = table(3);
+        for seq in 1..=9 {
+            holes.open(dot(seq), Anchor::of(Value::Text("a"), 10).filter(|_| seq == 5), Queue::Open);
+        }
+        assert_eq!((dots(&holes), holes.len, holes.overflows), ((1..=9).collect(), 3, 0));
     }
 
     #[test]

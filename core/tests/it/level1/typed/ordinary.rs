@@ -164,7 +164,9 @@ impl World {
         let Some(other) = self.pick(self.writers) else { return };
         if self.rng.chance(40) && logged_out_on.is_none() {
             // The home node keeps renewing the session until the logout reaches it.
-            if self.sessions[id].seen_ms[other].is_some() && self.send(other, &format!("del {name}")).is_some() {
+            let reply = self.sessions[id].seen_ms[other].and_then(|_| self.send(other, &format!("del {name}")));
+            // A node that has lost the session's hole has nothing to delete.
+            if reply.is_some_and(|was_found| was_found == "true" || !self.has_overflowed) {
                 self.sessions[id].logged_out_on = Some(other);
             }
             return;
