@@ -225,9 +225,9 @@ pub use output::{Sink, SinkFull, Timer, Transmit, Wakeup};
 pub use replicated::StoreBudget;
 #[doc(inline)]
 pub use replicated::{Applied, Bound, BroadcastSet, Change, Counter, Expiring, LwwMap, Membership, ReservedKey, Store};
-#[doc(inline)]
 #[doc(hidden)]
 pub use service::Call;
+#[doc(inline)]
 pub use service::{Operation, OperationError, OperationErrorKind};
 #[doc(inline)]
 pub use stats::{Skipped, Standing, Stats};

@@ -63,7 +63,7 @@ pub use owned::OwnedEvent;
 pub use reads::StaleReads;
 pub(crate) use receive::Stranger;
 #[cfg(feature = "alloc")]
-pub(crate) use typed::{NEEDS_LEVEL_1, Untyped};
+pub(crate) use typed::Untyped;
 
 /// Retry interval for an incarnation change that has to wait for the batch in flight.
 const INCARNATION_RETRY_INTERVAL_MS: u64 = 10;

@@ -15,7 +15,7 @@ use crate::time::{Instant, Now};
 use crate::typed::{Bytes, Clock, Overlay, Pending, TOO_LARGE_TO_LOG, Transaction, View, counter_key, spelled};
 
 /// The error for a typed write at feature level 0.
-pub(crate) const NEEDS_LEVEL_1: &str =
+const NEEDS_LEVEL_1: &str =
     "this write needs feature level 1, which starts when every member is reachable and runs version 0.1.2 or later";
 /// Maximum number of keys that one timer step checks for losing generations.
 const CONTESTED_BATCH_SIZE: usize = 512;

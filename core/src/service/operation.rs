@@ -161,7 +161,7 @@ impl OperationError {
     #[cold]
     pub(crate) fn refused_typed<S: Product>(refused: Refused, engine: &Engine<S>) -> Self {
         match refused {
-            Refused::Full(bound @ Bound::Own(&crate::engine::NEEDS_LEVEL_1)) => {
+            Refused::Full(bound) if !engine.is_level_1() => {
                 Self { kind: OperationErrorKind::FeatureLevel, problem: Problem::Full(bound) }
             }
             Refused::Unreadable => {
