@@ -18,6 +18,9 @@ const BUFFERED_BYTES_MAX: usize = 64 << 10;
 /// A message of this size to a member that is catching up counts as supplying it. It is half the core's smallest
 /// window.
 const SUPPLY_BYTES: usize = 8 << 10;
+/// The places in a queue that only bulk messages may take during a transfer. Digests pile up behind it and are soon
+/// repeated, but a dropped part would be sent again only after a long timeout.
+const BULK_RESERVE: usize = 2;
 
 /// The connection to a peer.
 struct Link {
@@ -35,6 +38,9 @@ impl Link {
     }
 
     fn send(&mut self, message: &[u8]) -> Result<(), TrySendError<()>> {
+        if message.len() < BULK_BYTES && self.is_transmitting() && self.queue.capacity() <= BULK_RESERVE {
+            return Err(TrySendError::Full(()));
+        }
         let permit = self.queue.try_reserve()?;
         self.has_supplied |= message.len() >= SUPPLY_BYTES;
         permit.send(match message.len() {

@@ -150,8 +150,7 @@ async fn a_join_over_a_slow_link_transfers_the_data_once() {
             // All members send to a new relay at the same moment, before they know of each other.
             let first_messages = if name == "n0" { members.len() as u64 - 1 } else { 0 };
             let sent = sent - first_messages * u64::from(SLOW_JOIN_BYTES) / values as u64;
-            if sent > u64::from(SLOW_JOIN_BYTES) * 13 / 10 || took > 2 * 8 * SLOW_JOIN_BYTES * SECOND / bits_per_second
-            {
+            if sent > u64::from(SLOW_JOIN_BYTES) * 13 / 10 || took > 11 * SLOW_JOIN_BYTES * SECOND / bits_per_second {
                 failures.push(seen);
             }
         }
