@@ -7,11 +7,12 @@ use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use rumormill_core::OperationErrorKind;
 use rumormill_core::typed::{COUNTER_DATABASE, Key, Kind};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use super::problem::Problem;
+use super::problem::{HOW_BYTES_COUNT, Problem};
 use super::{App, Reply};
 use crate::handle::PIPELINE_DEPTH;
 use crate::replica::{Op, OpError, Restored};
@@ -130,6 +131,9 @@ pub(super) async fn import(State(app): State<App>, body: Bytes) -> Reply {
                 }
                 Ok(_) => json!({}),
                 Err(error @ OpError::Unanswered) => json!({"error": error.to_string(), "unknown": true}),
+                Err(OpError::Rejected(error)) if matches!(error.kind(), OperationErrorKind::TooLong { .. }) => {
+                    json!({"error": format!("{error}. {HOW_BYTES_COUNT}")})
+                }
                 Err(error) => json!({"error": error.to_string()}),
             },
             Some(Err(why)) => json!({"error": why}),

@@ -62,8 +62,9 @@ pub(super) async fn live(State(app): State<App>) -> Response<Body> {
 
 /// Readiness: whether clients should be sent here.
 pub(super) async fn ready(State(app): State<App>) -> Response<Body> {
-    let (is_ok, status, detail) = match app.handle.readiness().await {
-        Ok(()) if app.handle.status().may_be_stale() => {
+    let (readiness, stale) = (app.handle.readiness().await, app.handle.status().may_be_stale());
+    let (is_ok, status, detail) = match readiness {
+        Ok(()) if stale => {
             let detail = "the node has not caught up with any member; it serves its local data, which may be stale";
             (true, "ok", detail.to_owned())
         }
@@ -71,7 +72,8 @@ pub(super) async fn ready(State(app): State<App>) -> Response<Body> {
         Err(why) => (false, "no", why.to_string()),
     };
     let (name, caught_up) = (app.handle.name(), app.handle.has_caught_up());
-    with_probe_status(json(&json!({"name": name, "status": status, "detail": detail, "caught_up": caught_up})), is_ok)
+    let body = json!({"name": name, "status": status, "detail": detail, "caught_up": caught_up, "stale": stale});
+    with_probe_status(json(&body), is_ok)
 }
 
 fn probe_response(app: &App, is_ok: bool, status: &str, detail: &str) -> Response<Body> {

@@ -7,7 +7,7 @@ use std::ops::Range;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::call::{Node, explain_size};
+use super::call::Node;
 use super::failure::Done;
 use super::progress::Progress;
 
@@ -159,7 +159,7 @@ impl<'a> Writer<'a> {
         let outcomes = replies.map(|reply| match reply["error"].as_str() {
             None => Outcome::Written,
             Some(why) if reply["unknown"] == true => Outcome::Unknown(why.into()),
-            Some(why) => Outcome::NotWritten(explain_size(why.into(), None)),
+            Some(why) => Outcome::NotWritten(why.into()),
         });
         outcomes.chain(iter::repeat(default)).take(count).collect()
     }
@@ -183,7 +183,7 @@ impl<'a> Writer<'a> {
 fn read_reply(line: &str) -> Option<(usize, Outcome)> {
     let body = &serde_json::from_str::<Value>(line).ok()?["body"];
     let outcome = if body["type"] == "error" {
-        Outcome::NotWritten(explain_size(body["text"].as_str().unwrap_or("rejected").into(), None))
+        Outcome::NotWritten(body["text"].as_str().unwrap_or("rejected").into())
     } else {
         Outcome::Written
     };

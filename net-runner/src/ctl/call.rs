@@ -268,21 +268,6 @@ fn problem(status: StatusCode, text: &str) -> String {
     if status == StatusCode::UNAUTHORIZED { format!("{detail}: the variable {TOKEN} can have it") } else { detail }
 }
 
-/// Completes an error about the string limit with whatever the node has left out: how bytes are counted, and
-/// `value_bytes`, the counted size of the value that was sent.
-pub(super) fn explain_size(mut why: String, value_bytes: Option<usize>) -> String {
-    if !why.contains("a text may have at most") && !why.contains("or it is too long") {
-        return why;
-    }
-    if !why.contains("JSON") {
-        why += ". Bytes are counted as JSON, where a quote, a backslash or a newline takes two";
-    }
-    match value_bytes {
-        Some(bytes) if !why.contains(&format!("value {bytes}")) => format!("{why}; this value has {bytes}"),
-        _ => why,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -32,13 +32,15 @@ pub(super) enum State {
 fn judge(health: &Value, ready: &Value) -> State {
     let detail = |probe: &Value| probe["detail"].as_str().unwrap_or_default().to_owned();
     let why = detail(ready);
+    // Versions before 0.1.3 report this only in words.
+    let is_stale = ready["stale"].as_bool().unwrap_or_else(|| why.contains("stale"));
     match ready["caught_up"].as_bool() {
         Some(false) => State::Behind(why),
         None if health["status"] == "joining" => State::Behind(detail(health)),
         None if ready["status"] == "no" && BEHIND_IN_0_1_1.iter().any(|words| why.contains(words)) => {
             State::Behind(why)
         }
-        _ => State::CaughtUp((ready["status"] == "no" || why.contains("stale")).then_some(why)),
+        _ => State::CaughtUp((ready["status"] == "no" || is_stale).then_some(why)),
     }
 }
 
@@ -93,6 +95,7 @@ mod tests {
         for (health, ready, expected) in [
             (&ok, json!({"status": "ok", "detail": "why", "caught_up": true}), State::CaughtUp(None)),
             (&ok, json!({"status": "no", "detail": "why", "caught_up": true}), caveat()),
+            (&ok, json!({"status": "ok", "detail": "why", "caught_up": true, "stale": true}), caveat()),
             (&ok, json!({"status": "no", "detail": "why", "caught_up": false}), no_data()),
             (&ok, json!({"status": "no", "detail": behind}), State::Behind(behind.into())),
             (&ok, json!({"status": "no", "detail": "why"}), caveat()),

@@ -35,7 +35,7 @@ use serde_json::{Value, json};
 use tokio::runtime;
 use tokio::time::sleep;
 
-use call::{Node, POLL_INTERVAL, explain_size};
+use call::{Node, POLL_INTERVAL};
 use failure::{Done, Failure};
 use options::{Counters, Database, KeyKind, Options, What, ttl_parameter};
 pub use output::print;
@@ -175,7 +175,6 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
     if let What::Get { key, of, .. } | What::Delete { key: Some(key), of, .. } = &options.what {
         check_key(&node, key, *of).await?;
     }
-    let mut value_bytes = None;
     let (method, path, body) = match &options.what {
         What::Health => (Method::GET, "/health".into(), String::new()),
         What::Members => (Method::GET, "/members".into(), String::new()),
@@ -259,7 +258,6 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
                 }
                 None => kind.json(value.as_deref().unwrap_or_default()),
             };
-            value_bytes = Some(value.strip_prefix('"').map_or(value.len(), |rest| rest.len() - 1));
             let path = address(key, *of, &parameters);
             if !path.starts_with("/keys/") {
                 (Method::PUT, path, value)
@@ -318,7 +316,7 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
     };
     let (answer, is_good) = match options.what {
         What::Health => node.state("/health").await?,
-        _ => (node.ask(method, &path, body).await.map_err(|why| explain_size(why, value_bytes))?, true),
+        _ => (node.ask(method, &path, body).await?, true),
     };
     Ok((shown(options, answer), is_good))
 }
