@@ -3,6 +3,12 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
+/// The files that have a limit, each with the start of its line. A container cannot read the files of its ancestors,
+/// whose limits only appear in `memory.stat`.
+const VERSION_1: [(&str, &str); 2] = [("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit ")];
+/// Above `memory.high`, the kernel throttles the process.
+const VERSION_2: [(&str, &str); 2] = [("memory.max", ""), ("memory.high", "")];
+
 /// The lowest limit of the group and its ancestors. `None` if there is none, or on a system without cgroups.
 pub(crate) fn memory_limit() -> Option<u64> {
     limit_of(&read_to_string("/proc/self/cgroup").ok()?, |path| {
@@ -14,14 +20,18 @@ pub(crate) fn memory_limit() -> Option<u64> {
 fn limit_of(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let limit = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (mount, file) = match controllers {
-            "" => ("", "memory.max"),
-            _ if controllers.split(',').any(|name| name == "memory") => ("memory", "memory.limit_in_bytes"),
+        let (mount, sources) = match controllers {
+            "" => ("", VERSION_2),
+            _ if controllers.split(',').any(|name| name == "memory") => ("memory", VERSION_1),
             _ => return None,
         };
         // A container may see its own group as the root, which is the last ancestor.
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        groups.filter_map(|group| read(&Path::new(mount).join(group).join(file))?.trim().parse().ok()).min()
+        let files =
+            groups.flat_map(|group| sources.map(|(file, prefix)| (Path::new(mount).join(group).join(file), prefix)));
+        files
+            .filter_map(|(path, prefix)| read(&path)?.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok()))
+            .min()
     };
     groups.lines().filter_map(limit).min()
 }
@@ -40,6 +50,7 @@ mod tests {
         assert_eq!(limit("0::/a/b/c\n", &files), Some(500));
         assert_eq!(limit("0::/\n", &[("memory.max", "300\n")]), Some(300));
         assert_eq!(limit("0::/\n", &[("memory.max", "max\n")]), None);
+        assert_eq!(limit("0::/\n", &[("memory.max", "300\n"), ("memory.high", "200\n")]), Some(200));
     }
 
     #[test]
@@ -48,5 +59,7 @@ mod tests {
         assert_eq!(limit(groups, &[("memory/docker/1/memory.limit_in_bytes", "200\n")]), Some(200));
         assert_eq!(limit(groups, &[("memory/memory.limit_in_bytes", "100\n")]), Some(100));
         assert_eq!(limit(groups, &[("memory/other/memory.limit_in_bytes", "100\n")]), None);
+        let stat = ("memory/memory.stat", "cache 7\nhierarchical_memory_limit 50\nhierarchical_memsw_limit 9\n");
+        assert_eq!(limit(groups, &[("memory/memory.limit_in_bytes", "100\n"), stat]), Some(50));
     }
 }

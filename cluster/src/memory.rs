@@ -115,10 +115,10 @@ impl Memory {
             let (keys, text) = (self.option("max-keys"), self.option("max-store-text-bytes"));
             format!("{keys} or {text} overrides {option} {}: the node may use {budget}", format_size(bytes))
         });
-        let confined = cgroup_limit.filter(|limit| *limit < self.bytes as u64).map(|limit| {
+        let confined = cgroup_limit.filter(|limit| *limit < (self.bytes as u64).saturating_add(self.bytes as u64 / 4)).map(|limit| {
             format!(
-                "the cgroup allows {} of memory, but the budget is {budget}, so the node may be killed before it is \
-                 full; set {option} to at most 80 % of the cgroup's limit",
+                "the cgroup allows {} of memory, but the budget is {budget}, so the node may be throttled or killed \
+                 before it is full; set {option} to at most 80 % of the cgroup's limit",
                 format_size(limit as usize)
             )
         });
@@ -241,7 +241,7 @@ mod tests {
     #[test]
     fn a_smaller_cgroup_causes_a_warning() {
         let (memory, _) = derive(MemoryOptions::default(), Heap::LIMITS);
-        assert_eq!(memory.warnings(Some(1 << 30)).count(), 0);
+        assert_eq!([1_280, 1_279].map(|mib| memory.warnings(Some(mib << 20)).count()), [0, 1]);
         let warning = memory.warnings(Some(256 << 20)).next().unwrap();
         assert!(warning.contains("allows 256 MiB") && warning.contains("--max-memory"), "{warning}");
     }
