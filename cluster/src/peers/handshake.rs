@@ -16,7 +16,7 @@ use crate::identity::{Identity, check_name};
 use crate::protocol::{ADDRESSES_MAX, HELLO_BYTES_MAX, Hello, decode, encode};
 use crate::transport::{CloseReason, Connection, Disconnect, Key, Transport};
 
-/// The timeout for a DNS lookup, and for the peer's `Hello`.
+/// How long one attempt waits for a DNS lookup, and for the peer's `Hello`. The next attempt continues the lookup.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long known addresses wait for a DNS lookup.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(250);
@@ -36,7 +36,7 @@ pub(super) async fn resolve(
     match timeout(HANDSHAKE_TIMEOUT, transport.resolve(host)).await {
         Ok(Ok(resolved)) => Ok(resolved.into_iter().take(most).collect()),
         Ok(Err(error)) => Err(failed(&format!("{host}: {error}"))),
-        Err(_) => Err(failed(&format!("{host}: the DNS lookup timed out"))),
+        Err(_) => Err(failed(&format!("{host}: the DNS lookup is taking more than 8 s"))),
     }
 }
 

@@ -6,6 +6,8 @@ pub mod memory;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 pub mod quic;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
+mod resolver;
+#[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 pub mod tls;
 
 use std::fmt::{self, Display, Formatter};

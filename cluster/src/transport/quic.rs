@@ -24,6 +24,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::time::timeout;
 
+use super::resolver::Resolver;
 use super::tls::{Tls, shown_key};
 use super::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, Inbox, Key, Transport};
 use crate::counts::{Count, Counts};
@@ -67,6 +68,7 @@ pub struct Quic {
     tls: RwLock<Arc<Tls>>,
     /// For outgoing connections.
     settings: Arc<TransportConfig>,
+    resolver: Resolver,
     common: Common,
 }
 
@@ -96,7 +98,12 @@ impl Quic {
             let runtime = Arc::new(TokioRuntime);
             Ok((at, Endpoint::new(EndpointConfig::default(), Some(server.clone()), socket, runtime)?))
         };
-        let endpoints = listen.iter().map(endpoint).collect::<io::Result<Vec<_>>>()?;
+        // A list of both wildcard addresses also suits a system without IPv6.
+        let is_optional =
+            |at: &SocketAddr| at.is_ipv6() && at.ip().is_unspecified() && listen.iter().any(SocketAddr::is_ipv4);
+        let has_ipv6 = || Socket::new(Domain::IPV6, Type::DGRAM, None).is_ok();
+        let usable = listen.iter().filter(|at| !is_optional(at) || has_ipv6());
+        let endpoints = usable.map(endpoint).collect::<io::Result<Vec<_>>>()?;
         let common = Common { counts, message_bytes, keys: Arc::default() };
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
         let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
@@ -104,7 +111,8 @@ impl Quic {
             tokio::spawn(accept_all(endpoint.clone(), sender.clone(), Arc::clone(&permits), common.clone()));
         }
         let settings = Arc::new(settings(message_bytes, Some(KEEP_ALIVE)));
-        Ok(Self { endpoints, accepted: Mutex::new(accepted), tls: RwLock::new(Arc::new(tls)), settings, common })
+        let (accepted, tls) = (Mutex::new(accepted), RwLock::new(Arc::new(tls)));
+        Ok(Self { endpoints, accepted, tls, settings, resolver: Resolver::default(), common })
     }
 
     /// The bound addresses, with the ports that the system has assigned.
@@ -125,7 +133,10 @@ impl Quic {
     /// Connects to one address.
     async fn reach(&self, client: ClientConfig, to: SocketAddr) -> Result<quinn::Connection, Disconnect> {
         let Some((_, endpoint)) = self.endpoints.iter().find(|(at, _)| at.is_ipv4() == to.is_ipv4()) else {
-            return Err(Disconnect::Failed(format!("{to}: this node listens at no address of that family")));
+            let (family, any) = if to.is_ipv4() { ("IPv4", "0.0.0.0") } else { ("IPv6", "[::]") };
+            return Err(Disconnect::Failed(format!(
+                "this node does not listen on {family}; add an address such as {any}:7117 to RUMORMILL_LISTEN"
+            )));
         };
         // The server name is never sent, because SNI is disabled.
         let connecting = endpoint.connect_with(client, to, "node");
@@ -255,6 +266,11 @@ impl Transport for Quic {
     async fn dial_unknown(&self, address: SocketAddr) -> Result<QuicConnection, Disconnect> {
         let (key_generation, client) = (self.common.keys.load(Relaxed), self.client(None)?);
         QuicConnection::new(self.reach(client, address).await?, key_generation, &self.common)
+    }
+
+    async fn resolve(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
+        let lookup = tokio::net::lookup_host(host.to_owned());
+        self.resolver.resolve(host, async move { Ok(lookup.await?.collect()) }).await
     }
 
     fn set_key(&self, secret: &Key) -> io::Result<()> {
