@@ -73,7 +73,9 @@ pub(super) fn write(path: &Path, contents: &impl Serialize) {
         let mut file = File::create(&new)?;
         file.write_all(&serde_json::to_vec_pretty(contents)?)?;
         file.sync_all()?;
-        fs::rename(new, path)
+        fs::rename(new, path)?;
+        // Otherwise a power cut could restore the previous file.
+        path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
     };
     if let Err(error) = replace() {
         tracing::warn!("{}: {error}: the file was not saved", path.display());
