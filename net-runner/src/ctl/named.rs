@@ -8,7 +8,7 @@ use super::call::Node;
 use super::failure::{Done, Failure};
 use super::many;
 use super::options::{Counters, Sets, ttl_parameter};
-use super::show::plain;
+use super::show::{cell, plain, row};
 
 /// Formats a list as lines or as JSON.
 async fn list(node: &Node<'_>, path: &str, is_json: bool, line: impl Fn(&Value) -> String) -> Result<String, Failure> {
@@ -24,7 +24,7 @@ pub(super) async fn counters(node: &Node<'_>, what: Option<&Counters>, is_json: 
     let path = |name: &str| format!("/counters/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
     match what {
         None => {
-            let line = |entry: &Value| format!("{}\t{}", plain(&entry["counter"]), plain(&entry["value"]));
+            let line = |entry: &Value| row(&plain(&entry["counter"]), &plain(&entry["value"]));
             list(node, "/counters", is_json, line).await
         }
         Some(Counters::Get { name }) => Ok(node.find(&path(name)).await? + "\n"),
@@ -54,10 +54,10 @@ pub(super) async fn sets(node: &Node<'_>, what: Option<&Sets>, is_json: bool) ->
     };
     match what {
         None => {
-            let line = |entry: &Value| format!("{}\t{}", plain(&entry["set"]), plain(&entry["count"]));
+            let line = |entry: &Value| row(&plain(&entry["set"]), &plain(&entry["count"]));
             list(node, "/sets", is_json, line).await
         }
-        Some(Sets::Get { name }) => list(node, &set(name), is_json, |entry| plain(&entry["value"])).await,
+        Some(Sets::Get { name }) => list(node, &set(name), is_json, |entry| cell(&plain(&entry["value"]))).await,
         Some(Sets::Has { name, element }) => {
             let answer = node.find(&path(name, element)).await?;
             Ok(if is_json { answer } else { "yes\n".into() })

@@ -14,12 +14,14 @@ pub(super) fn text(what: &What, answer: &Value) -> String {
         What::Health | What::Ready { .. } => format!("{}: {}\n", plain(&answer["name"]), plain(&answer["detail"])),
         What::Members => members(answer),
         What::Links => links(answer),
-        What::Set(_) => list(answer, "values", plain),
+        What::Set(_) => list(answer, "values", |value| cell(&plain(value))),
         What::Keys { count: true, .. } => format!("{}\n", plain(&answer["count"])),
-        What::Keys { keys_only: true, .. } => list(answer, "entries", |entry| field(entry, "key").unwrap_or_default()),
+        What::Keys { keys_only: true, .. } => {
+            list(answer, "entries", |entry| cell(&field(entry, "key").unwrap_or_default()))
+        }
         What::Keys { .. } => list(answer, "entries", |entry| {
             let summary = || format!("({} of {})", plain(&entry["type"]), plain(&entry["count"]));
-            format!("{}\t{}", field(entry, "key").unwrap_or_default(), field(entry, "value").unwrap_or_else(summary))
+            row(&field(entry, "key").unwrap_or_default(), &field(entry, "value").unwrap_or_else(summary))
         }),
         What::Get { raw: true, .. } => plain(&answer["value"]),
         What::Counter { delta: None } | What::Get { .. } => format!("{}\n", plain(&answer["value"])),
@@ -62,6 +64,16 @@ pub(super) fn plain(value: &Value) -> String {
 pub(super) fn field(entry: &Value, name: &str) -> Option<String> {
     let binary = || BASE64_STANDARD.decode(entry[format!("{name}_base64")].as_str()?).ok();
     entry.get(name).map(plain).or_else(|| Some(binary()?.escape_ascii().to_string()))
+}
+
+/// Text for a list, with escapes for the characters that separate rows and columns.
+pub(super) fn cell(text: &str) -> String {
+    text.replace('\n', "\\n").replace('\r', "\\r").replace('\t', "\\t")
+}
+
+/// A row of a list with two columns.
+pub(super) fn row(name: &str, value: &str) -> String {
+    format!("{}\t{}", cell(name), cell(value))
 }
 
 fn table(head: &[&str]) -> Table {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::call::{Node, found};
 use super::failure::Failure;
 use super::many;
-use super::show::field;
+use super::show::{cell, field, row};
 
 /// Whether a value has to be sent as it is, because a JSON string cannot carry it, or only at several times its size.
 pub(super) fn is_binary(value: &[u8]) -> bool {
@@ -31,8 +31,8 @@ pub(super) async fn get(
     if status == StatusCode::CONFLICT && !is_raw {
         let entries = many::items(node, &(path + "&entries"), "entries").await?;
         let line = |entry: &Value| match (field(entry, "field"), field(entry, "value").unwrap_or_default()) {
-            (Some(name), value) => format!("{name}\t{value}\n"),
-            (None, member) => member + "\n",
+            (Some(name), value) => row(&name, &value) + "\n",
+            (None, member) => cell(&member) + "\n",
         };
         return Ok(if is_json {
             format!("{}\n", json!({"key": key, "entries": entries}))
