@@ -121,7 +121,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             .admit(Access::Write)
             .err()
             .map(|why| Error::new(format!("READONLY {why}")).caused_by(Cause::Unavailable));
-        batch.session.restrictions = Restrictions { is_loading: !handle.has_caught_up(), writes, is_full: false };
+        let reads = handle.status().exclusion().map(|why| Error::not_ready(&why));
+        batch.session.restrictions =
+            Restrictions { is_loading: !handle.has_caught_up(), reads, writes, is_full: false };
         handle.submit_job(queue, batch).await;
         let batch = self.returns.recv().await?;
         if batch.session.client.role.is_some() {

@@ -89,6 +89,8 @@ impl Client {
 pub(super) struct Restrictions {
     /// The node has not caught up with its cluster.
     pub(super) is_loading: bool,
+    /// The error for all reads, because the node no longer receives the writes of its cluster.
+    pub(super) reads: Option<Error>,
     /// The error for all writes.
     pub(super) writes: Option<Error>,
     /// Writes that add data are refused.

@@ -6,7 +6,7 @@ use rumormill_core::typed::TypeError;
 use rumormill_core::{Bound, OperationError, OperationErrorKind};
 
 use crate::counts::Count;
-use crate::status::Status;
+use crate::status::{NotReady, Status};
 
 /// Maximum number of bytes of a client's argument that an error repeats.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -74,10 +74,25 @@ impl Error {
             OperationErrorKind::Full(bound @ (Bound::Keys(_) | Bound::StoreText(_))) => {
                 Self::new(format!("OOM {error}{}", status.advice(bound))).caused_by(Cause::StoreFull)
             }
+            OperationErrorKind::Full(Bound::Disk(_)) if status.replica().is_disk_full => {
+                Self::new(format!("MISCONF {error}")).caused_by(Cause::Unavailable)
+            }
             OperationErrorKind::Removed => Self::new(format!("READONLY {error}")).caused_by(Cause::Unavailable),
             OperationErrorKind::RolledBack => Self::new(format!("TRYAGAIN {error}")).caused_by(Cause::Unavailable),
             _ => Self::new(format!("ERR {error}")),
         }
+    }
+
+    /// The reply to `PING` while `/ready` fails, with the code that Redis has for the nearest condition.
+    pub(super) fn not_ready(why: &NotReady) -> Self {
+        let code = match why {
+            NotReady::Joining(_) | NotReady::TooFewMembers { .. } | NotReady::Behind => "LOADING",
+            NotReady::Left { .. } | NotReady::Replaced => "MASTERDOWN",
+            NotReady::DiskFull => "MISCONF",
+            NotReady::MissingEntries => "OOM",
+            NotReady::Stopping | NotReady::Unresponsive | NotReady::Application => "READONLY",
+        };
+        Self::new(format!("{code} {why}")).caused_by(Cause::Unavailable)
     }
 
     /// The metric that counts this error.

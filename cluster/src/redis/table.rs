@@ -341,6 +341,9 @@ impl Command {
             Class::Write | Class::Script | Class::Grow => Role::Write,
         };
         client.require(role, args.get(0))?;
+        if let Some(error) = restrictions.reads.as_ref().filter(|_| self.class == Class::Read) {
+            return Err(error.clone());
+        }
         if restrictions.is_loading && self.class >= Class::Probe {
             return Err(Error::fixed("LOADING this node has not caught up with its cluster; retry, or use another")
                 .caused_by(Cause::Unavailable));

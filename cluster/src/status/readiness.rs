@@ -92,12 +92,19 @@ impl Status {
         self.replica().catch_up.check()
     }
 
-    fn membership(&self) -> Result<(), NotReady> {
-        if let Some(progress) = self.joining() {
-            return Err(NotReady::Joining(progress));
-        }
+    /// Why the other members no longer send their writes to this node.
+    #[cfg(feature = "redis")]
+    pub(crate) fn exclusion(&self) -> Option<NotReady> {
+        if self.peers().is_replaced { Some(NotReady::Replaced) } else { self.departure() }
+    }
+
+    fn departure(&self) -> Option<NotReady> {
         let replica = self.replica();
-        if replica.is_retired { Err(NotReady::Left { is_leaving: replica.members.len() > 1 }) } else { Ok(()) }
+        replica.is_retired.then(|| NotReady::Left { is_leaving: replica.members.len() > 1 })
+    }
+
+    fn membership(&self) -> Result<(), NotReady> {
+        self.joining().map(NotReady::Joining).or_else(|| self.departure()).map_or(Ok(()), Err)
     }
 }
 

@@ -98,6 +98,8 @@ pub(in crate::redis) fn select(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
 }
 
 pub(in crate::redis) fn ping(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    // Load balancers probe with this command.
+    cx.shared.handle.status().readiness().map_err(|why| Error::not_ready(&why))?;
     match args.len() {
         1 => cx.out.status(b"PONG"),
         2 => cx.out.bulk(args.get(1)),
