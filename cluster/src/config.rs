@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,6 +49,8 @@ pub struct Config {
     pub negotiate_text_limit: bool,
     /// Whether the library's readers use this node. They need a copy of all values.
     pub is_embedded: bool,
+    /// The node has no peer port, so it is the only member.
+    pub is_standalone: bool,
     /// The encoding of outgoing gossip.
     pub form: Form,
     pub clock: Clock,
@@ -71,9 +74,29 @@ impl Config {
             hand_over_timeout: Duration::from_secs(6),
             negotiate_text_limit: true,
             is_embedded: false,
+            is_standalone: false,
             form: Form::Compact,
             clock: Clock::system(),
             counts: Arc::default(),
         }
+    }
+}
+
+/// Warns if a node that is named after its host shares its data directory with other names. A recreated container has
+/// a new host name, and would otherwise seem to have lost its data.
+pub fn warn_of_other_names(data_dir: &Path, name: &str) {
+    let folders = data_dir.read_dir().into_iter().flatten().flatten();
+    // A dot is the only character of a name that the store escapes.
+    let names = folders
+        .filter(|folder| folder.path().join("records").is_file())
+        .map(|folder| folder.file_name().to_string_lossy().replace("%2e", "."));
+    let others: Vec<_> = names.filter(|other| other != name).take(10).collect();
+    if !others.is_empty() {
+        tracing::warn!(
+            "{} has the data of {}, which this node does not use, because it is named after its host, {name}. If the \
+             host name has changed, set RUMORMILL_NAME to the previous one",
+            data_dir.display(),
+            others.join(", ")
+        );
     }
 }

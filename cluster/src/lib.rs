@@ -146,6 +146,8 @@ mod size;
 
 mod cgroup;
 
+mod tcp;
+
 mod memory;
 
 mod counts;
@@ -170,6 +172,8 @@ mod replica;
 mod peers;
 
 mod handle;
+
+mod readiness_log;
 
 mod supervisor;
 

@@ -1,6 +1,6 @@
 //! The internals that `rumormill-net` is built from. They can change in any release.
 
-pub use crate::config::{Config, PROFILES};
+pub use crate::config::{Config, PROFILES, warn_of_other_names};
 pub use crate::handle::{Handle, Pending, Required};
 pub use crate::keyspace::{Sizes, Stored};
 pub use crate::replica::{Op, OpError, Restored};
@@ -25,6 +25,7 @@ export!(
     memory,
     protocol,
     size,
+    tcp,
     transport,
     #[cfg(feature = "http")]
     http,

@@ -22,6 +22,7 @@ use crate::handle::{COMMAND_QUEUE_CAPACITY, Handle, Shared};
 use crate::identity::{Identity, new_secret};
 use crate::keyspace::{Index, Keyspace};
 use crate::peers::{self, PeerCommand, PeerManager};
+use crate::readiness_log;
 use crate::replica::{self, Command, OpenBatches, Replica};
 use crate::status::{PeerStatus, Phase, ProcessStatus, Status};
 use crate::transport::Transport;
@@ -97,6 +98,12 @@ impl Config {
             disk.recover(&mut node, || self.clock.now()).map_err(|why| invalid(&with_advice(why)))?;
         } else {
             node.join(&self.name, members, self.clock.now()).map_err(|why| invalid(&why))?;
+        }
+        if self.is_standalone && node.member().is_some_and(|member| member.members().nth(1).is_some()) {
+            return Err(invalid(
+                &"the data directory belongs to a cluster, so this node needs a secret: pass --secret-file, or set \
+                  RUMORMILL_SECRET",
+            ));
         }
         if let Some((member, memory)) = node.member_mut().zip(self.memory) {
             memory.log_warnings();
@@ -257,6 +264,7 @@ impl Tasks {
             ended = self.replica.join() => Err(replica_outcome(ended).err().unwrap_or(Error::Stopped)),
             ended = self.peers.join() => Err(task_failure("peer manager", ended.and_then(Result::err))),
             request = requests.recv() => Ok(request),
+            never = readiness_log::run(&self.handle) => match never {},
         };
         self.process.send_modify(|process| process.phase = Phase::Stopping);
         let is_graceful = matches!(request, Ok(Some(Shutdown::Stop | Shutdown::Leave)));

@@ -88,7 +88,8 @@ fn config_path(args: &[OsString]) -> Option<PathBuf> {
         .disable_help_flag(true)
         .disable_version_flag(true)
         .ignore_errors(true)
-        .arg(Arg::new("config").long("config").env("RUMORMILL_CONFIG").value_parser(clap::value_parser!(PathBuf)));
+        .arg(Arg::new("config").long("config").env("RUMORMILL_CONFIG").value_parser(clap::value_parser!(PathBuf)))
+        .mut_args(crate::environment::ignore_empty);
     // This parser knows no other flag, so it only gets this flag and its value.
     let at =
         args.iter().position(|arg| arg.to_string_lossy().split('=').next() == Some("--config")).unwrap_or(args.len());

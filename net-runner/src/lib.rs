@@ -15,10 +15,12 @@ mod client_address;
 mod config_file;
 pub mod ctl;
 pub mod demo;
+mod environment;
 mod failure;
 mod in_force;
 pub mod options;
 mod redis;
+mod redis_listeners;
 mod service;
 mod socket;
 

@@ -13,8 +13,8 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::client_address::{ClientAddress, address};
 use crate::config_file::ConfigFile;
-use crate::in_force;
 use crate::redis::RedisOptions;
+use crate::{environment, in_force};
 use rumormill_cluster::runner::address::{Seed, is_host, seed};
 use rumormill_cluster::runner::duration::{parse_duration, parse_millis};
 use rumormill_cluster::runner::home::expand_home;
@@ -77,7 +77,8 @@ pub struct ServiceOptions {
     #[arg(short, long, env = "RUMORMILL_JOIN", value_name = "[NAME@]HOST[:PORT]", value_delimiter = ',', value_parser = seed)]
     pub(crate) join: Vec<Seed>,
 
-    /// UDP address for other nodes. Accepts one IPv4 and one IPv6 address
+    /// UDP address for other nodes. Accepts one IPv4 and one IPv6 address. Without this option, --join and a secret, the
+    /// node runs alone and opens no such port
     #[arg(
         long,
         env = "RUMORMILL_LISTEN",
@@ -292,6 +293,19 @@ impl ServiceOptions {
         Ok(options)
     }
 
+    /// Whether an option, by its long name, was not set.
+    pub(crate) fn is_default(&self, name: &str) -> bool {
+        self.in_force.iter().any(|option| option.name == name && option.from == "default")
+    }
+
+    /// Whether nothing suggests that the node belongs to a cluster.
+    pub(crate) fn is_standalone(&self) -> bool {
+        let of_cluster = ["secret-file", "key-file", "peer", "join", "listen", "advertise"];
+        of_cluster.iter().all(|name| self.is_default(name))
+            && self.expect_members <= 1
+            && environment::variable(SECRET).is_none()
+    }
+
     /// This node's key, and the source of the other nodes' public keys.
     ///
     /// # Errors
@@ -304,10 +318,10 @@ impl ServiceOptions {
         if !self.peer.is_empty() {
             return Err("--peer requires --key-file, this node's private key".into());
         }
-        let secret = match (&self.secret_file, std::env::var(SECRET)) {
+        let secret = match (&self.secret_file, environment::variable(SECRET)) {
             (Some(path), _) => read(path)?,
-            (None, Ok(secret)) => secret,
-            (None, Err(_)) => {
+            (None, Some(secret)) => secret,
+            (None, None) => {
                 return Err(format!(
                     "the cluster needs a secret: generate one with `rumormill-net new-secret > secret`, and pass it with \
                      --secret-file secret or in {SECRET}"
@@ -347,7 +361,7 @@ impl ServiceOptions {
     }
 
     pub(crate) fn listen(&self) -> &[SocketAddr] {
-        &self.listen
+        if self.is_standalone() { &[] } else { &self.listen }
     }
 
     pub(crate) fn advertise(&self) -> &[SocketAddr] {
@@ -362,7 +376,7 @@ impl ServiceOptions {
 fn command() -> Command {
     // The flattened options would otherwise supply their own program description.
     let command = ServiceOptions::command().name("rumormill-net").about(ABOUT).long_about(ABOUT).after_help(MORE);
-    let command = command.mut_args(|arg| {
+    let command = command.mut_args(environment::ignore_empty).mut_args(|arg| {
         let is_choice = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
         if is_choice { arg.ignore_case(true) } else { arg }
     });

@@ -5,19 +5,18 @@ use clap::{Args, ValueEnum};
 use rumormill_cluster::runner::Handle;
 use rumormill_cluster::runner::http::{access, tls};
 use rumormill_cluster::runner::redis::{RedisConfig, serve};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::client_address::ClientAddress;
 use crate::failure::Failure;
+use crate::redis_listeners::{RedisAddress, Sockets};
 
 /// The options for Redis clients.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RedisOptions {
-    /// TCP address for Redis clients, such as 127.0.0.1:6379, or `off`. An address that other machines can reach requires
-    /// --tokens-file; the password is a token
-    #[arg(long, env = "RUMORMILL_REDIS", default_value = "off", value_name = "ADDRESS:PORT")]
-    redis: ClientAddress,
+    /// Addresses for Redis clients: a port on 127.0.0.1, ADDRESS:PORT, the path of a Unix socket, or `off`. An address
+    /// that other machines can reach requires --tokens-file; the password is a token
+    #[arg(long, env = "RUMORMILL_REDIS", default_value = "off", value_name = "ADDRESS", value_delimiter = ',')]
+    redis: Vec<RedisAddress>,
 
     /// Require TLS from Redis clients, with the certificate of --tls-cert-file
     #[arg(long, env = "RUMORMILL_REDIS_TLS", value_parser = BoolishValueParser::new())]
@@ -48,20 +47,22 @@ enum Eviction {
 
 /// A bound listener that does not accept connections yet.
 pub(crate) struct RedisListener {
-    listener: TcpListener,
+    sockets: Sockets,
     tls: Option<tls::InForce>,
     config: RedisConfig,
 }
 
 impl RedisOptions {
-    /// Checks the options, and binds the address unless it is `off`.
+    /// Checks the options, and binds the addresses, if there are any.
     pub(crate) async fn bind(
         &self,
         tokens: Option<&access::InForce>,
         tls: Option<&tls::InForce>,
     ) -> Result<Option<RedisListener>, Failure> {
-        let Some(address) = self.redis.0 else { return Ok(None) };
-        if tokens.is_none() && !address.ip().to_canonical().is_loopback() {
+        if self.redis.iter().all(|address| *address == RedisAddress::Off) {
+            return Ok(None);
+        }
+        if let Some(address) = self.redis.iter().find(|address| tokens.is_none() && address.is_public()) {
             return Err(Failure::Options(format!(
                 "--redis {address} is not a loopback address, so it requires --tokens-file"
             )));
@@ -80,18 +81,19 @@ impl RedisOptions {
             local_nx: self.redis_local_nx.iter().map(|pattern| pattern.trim().to_owned()).collect(),
             evicts_volatile_keys: self.eviction == Eviction::VolatileTtl,
         };
-        let listener = TcpListener::bind(address).await.map_err(|why| format!("--redis {address}: {why}"))?;
-        Ok(Some(RedisListener { listener, tls: tls.filter(|_| self.redis_tls).cloned(), config }))
+        let sockets = Sockets::bind(&self.redis, self.redis_tls).await?;
+        Ok(Some(RedisListener { sockets, tls: tls.filter(|_| self.redis_tls).cloned(), config }))
     }
 }
 
 impl RedisListener {
-    /// Logs the address, and returns the server, which runs until `stops` becomes true.
+    /// Logs the addresses, and returns the server, which runs until `stops` becomes true.
     pub(crate) fn serve(self, handle: Handle, stops: watch::Receiver<bool>) -> impl Future<Output = ()> {
-        if let Ok(address) = self.listener.local_addr() {
-            let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
-            tracing::info!("serving Redis clients at {scheme}://{address}");
+        let Sockets { listeners, files, urls } = self.sockets;
+        tracing::info!("serving Redis clients at {}", urls.join(" and "));
+        async move {
+            serve((listeners, self.tls), handle, self.config, stops).await;
+            drop(files);
         }
-        serve((self.listener, self.tls), handle, self.config, stops)
     }
 }

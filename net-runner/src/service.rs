@@ -11,15 +11,14 @@ use rumormill::log::Log;
 use rumormill_cluster::Error;
 use rumormill_cluster::runner::counts::Counts;
 use rumormill_cluster::runner::http::{App, HttpConfig, access, server, tls};
-use rumormill_cluster::runner::identity::Identity;
+use rumormill_cluster::runner::identity::{Identity, new_secret};
 use rumormill_cluster::runner::memory::Memory;
 use rumormill_cluster::runner::protocol::labels;
 use rumormill_cluster::runner::transport::quic::Quic;
-use rumormill_cluster::runner::{Config, Handle, NotReady, Shutdown, Supervisor};
+use rumormill_cluster::runner::{Config, Handle, NotReady, Shutdown, Supervisor, tcp, warn_of_other_names};
 use rumormill_core::FEATURE_LEVEL_MAX;
 use rumormill_core::storage::Heap;
 use sd_notify::NotifyState;
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{interval, sleep, timeout};
@@ -63,7 +62,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
     // With a handler, exceeding `ulimit -f` is treated as a full disk instead of killing the process.
     let _too_large = signal(SignalKind::from_raw(SIGXFSZ));
     let options = &options.with_home_expanded().map_err(Failure::Options)?;
-    let (secrets, identity) = watch::channel(options.identity().map_err(Failure::Options)?);
+    let (secrets, identity) = watch::channel(identity(options).map_err(Failure::Options)?);
     let tokens = match &options.tokens_file {
         Some(path) => Some(access::follow(path.clone()).await.map_err(Failure::Options)?),
         None => None,
@@ -84,7 +83,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
     let quic = quic.map_err(|why| format!("--listen {}: {why}", list(options.listen())))?;
     let at = quic.listens_at();
     let http = match options.http() {
-        Some(address) => Some(TcpListener::bind(address).await.map_err(|why| format!("--http {address}: {why}"))?),
+        Some(address) => Some(tcp::listen(address, false).map_err(|why| format!("--http {address}: {why}"))?),
         None => None,
     };
     let socket = match &options.socket {
@@ -104,12 +103,14 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
         evict_after: options.forget_after,
         hand_over_timeout: options.hand_over_seconds,
         negotiate_text_limit,
+        is_standalone: options.is_standalone(),
         form: options.form.into(),
         counts,
         ..Config::new(&options.name, core)
     };
     let node = config.recover().and_then(|recovered| Supervisor::start(recovered, identity, quic));
     let node = node.map_err(|why| why.to_string())?;
+    log_surprises(options);
     let handle = node.handle();
     // Without a shutdown request, the node only stops when it fails.
     let failed = async || handle.status().stopped().await.err().unwrap_or(Error::Stopped).to_string().into();
@@ -128,7 +129,8 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
         }
         let shown = address.map(|address| address.to_string()).unwrap_or_default();
         let scheme = if tls.is_some() { "https" } else { "http" };
-        tracing::info!("{} listens to nodes at {} and to clients at {scheme}://{shown}", options.name, list(&at));
+        let peers = if at.is_empty() { String::new() } else { format!("to nodes at {} and ", list(&at)) };
+        tracing::info!("{} listens {peers}to clients at {scheme}://{shown}", options.name);
         let (host_names, options) = (options.http_name.clone(), options.in_force.as_slice().into());
         let app =
             App::new(handle.clone(), HttpConfig { is_local, host_names, tokens, options, body_bytes: line_bytes });
@@ -170,6 +172,27 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
     }
 }
 
+/// A standalone node never uses its key, so any secret will do.
+fn identity(options: &ServiceOptions) -> Result<Identity, String> {
+    if options.is_standalone() {
+        return Identity::derived(&new_secret(), &options.name).map_err(|why| why.to_string());
+    }
+    options.identity()
+}
+
+/// Logs the consequences of options that were left out.
+fn log_surprises(options: &ServiceOptions) {
+    if options.is_standalone() {
+        tracing::info!(
+            "running as a single node without a peer port, because there is no secret, --join or --listen. For a \
+             cluster, generate a secret with `rumormill-net new-secret` and pass it with --secret-file"
+        );
+    }
+    if let Some(data_dir) = options.data_path.as_ref().filter(|_| options.is_default("name")) {
+        warn_of_other_names(data_dir, &options.name);
+    }
+}
+
 fn list(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
@@ -185,6 +208,7 @@ async fn received(signal: &mut io::Result<tokio::signal::unix::Signal>) {
 /// Reloads the cluster's secret. The other files are reloaded automatically.
 fn read_secrets(options: &ServiceOptions, secrets: &watch::Sender<Identity>) {
     match options.identity() {
+        _ if options.is_standalone() => {}
         Ok(identity) => drop(secrets.send_if_modified(|before| {
             let is_new = *before != identity;
             *before = identity;

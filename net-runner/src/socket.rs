@@ -21,16 +21,20 @@ const CONNECTIONS_MAX: usize = 64;
 /// How long a write to the client may block.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The listening socket. Dropping it removes the file.
+/// The listening socket.
 #[derive(Debug)]
 pub(crate) struct Socket {
     listener: UnixListener,
-    path: PathBuf,
+    _file: SocketFile,
 }
 
-impl Socket {
-    /// Creates a socket that only this user can access. Replaces a stale socket left by a killed process.
-    pub(crate) async fn bind(path: &Path) -> io::Result<Self> {
+/// The file of a Unix socket. Dropping it removes the file.
+#[derive(Debug)]
+pub(crate) struct SocketFile(PathBuf);
+
+impl SocketFile {
+    /// Creates a socket with these permissions. Replaces a stale socket left by a killed process.
+    pub(crate) async fn bind(path: &Path, mode: u32) -> io::Result<(UnixListener, Self)> {
         if fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
             return Err(io::Error::other("a file is there already, and it is no socket"));
         }
@@ -38,8 +42,16 @@ impl Socket {
             fs::remove_file(path)?;
         }
         let listener = UnixListener::bind(path)?;
-        fs::set_permissions(path, Permissions::from_mode(0o600))?;
-        Ok(Self { listener, path: path.to_owned() })
+        fs::set_permissions(path, Permissions::from_mode(mode))?;
+        Ok((listener, Self(path.to_owned())))
+    }
+}
+
+impl Socket {
+    /// Creates a socket that only this user can access.
+    pub(crate) async fn bind(path: &Path) -> io::Result<Self> {
+        let (listener, file) = SocketFile::bind(path, 0o600).await?;
+        Ok(Self { listener, _file: file })
     }
 
     /// Serves clients indefinitely. `line_bytes` limits the length of a line.
@@ -66,10 +78,10 @@ impl Socket {
     }
 }
 
-impl Drop for Socket {
+impl Drop for SocketFile {
     fn drop(&mut self) {
         // If this fails, the next process replaces the stale file.
-        let _ = fs::remove_file(&self.path);
+        let _ = fs::remove_file(&self.0);
     }
 }
 

@@ -13,7 +13,7 @@ use rumormill_store::node::Disk;
 
 use crate::address::{PORT, seed};
 use crate::clock::Clock;
-use crate::config::{Config, PROFILES};
+use crate::config::{Config, PROFILES, warn_of_other_names};
 use crate::duration::{parse_duration, parse_millis};
 use crate::error::Error;
 use crate::home::expand_home;
@@ -117,11 +117,15 @@ impl Settings {
             return Err(invalid("forget_after: members can be evicted after 60 s at the earliest"));
         }
         let parse_seed = |text: String| seed(&text).map_err(|why| invalid(format!("join {text:?}: {why}")));
+        let data_dir = self.path("DATA_DIR")?;
+        if let Some(data_dir) = data_dir.as_ref().filter(|_| self.text("NAME").is_none()) {
+            warn_of_other_names(data_dir, &name);
+        }
         let mut core = self.core()?;
         let memory_options = self.memory_options()?;
         Ok(Config {
             memory: core.limits.as_mut().map(|limits| Memory::derive(memory_options, limits)),
-            disk: Disk::new(self.path("DATA_DIR")?),
+            disk: Disk::new(data_dir),
             cluster_name: self.text("CLUSTER_NAME").map(|name| cluster_name(&name)).transpose().map_err(invalid)?,
             seeds: self.list("JOIN").into_iter().map(parse_seed).collect::<Result<_, _>>()?,
             advertise: self.addresses("ADVERTISE")?,

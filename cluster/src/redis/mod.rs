@@ -26,6 +26,7 @@ mod connection;
 mod context;
 mod error;
 mod glob;
+mod listener;
 mod outbox;
 mod parser;
 mod refusals;
@@ -41,4 +42,5 @@ pub(crate) mod tests;
 mod transaction;
 
 pub use context::RedisConfig;
+pub use listener::Listener;
 pub use server::serve;

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use rustls::ServerConfig;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -14,6 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use super::budget::Pool;
 use super::connection::{self, CLIENT_TIMEOUT};
 use super::context::{RedisConfig, Shared};
+use super::listener::{Listener, Stream, accept};
 use crate::counts::Count;
 use crate::handle::Handle;
 use crate::http::{server as http, tls};
@@ -51,17 +51,24 @@ impl Shared {
 
 /// Serves Redis clients until `stops` becomes true, and then sends the replies that are left.
 pub async fn serve(
-    (listener, tls): (TcpListener, Option<tls::InForce>),
+    (mut listeners, tls): (Vec<Listener>, Option<tls::InForce>),
     handle: Handle,
     config: RedisConfig,
     mut stops: watch::Receiver<bool>,
 ) {
     let shared = Arc::new(Shared::new(handle, config));
+    if shared.connections_max < CONNECTIONS_MAX {
+        let (files, clients) = (http::open_files_max(), shared.connections_max);
+        tracing::warn!(
+            "the limit of {files} open files allows only {clients} Redis clients; raise `ulimit -n` to 14160 for \
+             {CONNECTIONS_MAX}"
+        );
+    }
     let (permits, connection_stops) = (Arc::new(Semaphore::new(shared.connections_max)), stops.clone());
     let accept_all = async {
         loop {
-            let stream = match listener.accept().await {
-                Ok((stream, _)) => stream,
+            let stream = match accept(&mut listeners).await {
+                Ok(stream) => stream,
                 Err(error) => {
                     // Out of file descriptors, or the client has already disconnected.
                     tracing::debug!("cannot accept a Redis connection: {error}");
@@ -72,7 +79,7 @@ pub async fn serve(
             let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
                 shared.handle.counts().one(Count::RedisRefused);
                 // The message fits into the buffer of a new socket, and the client may be gone.
-                let _ = SockRef::from(&stream).send(b"-ERR max number of clients reached\r\n");
+                let _ = stream.socket().send(b"-ERR max number of clients reached\r\n");
                 continue;
             };
             shared.handle.counts().one(Count::RedisAccepted);
@@ -90,17 +97,21 @@ pub async fn serve(
         () = accept_all => {}
         _ = stops.wait_for(|stops| *stops) => {}
     }
-    drop(listener);
+    drop(listeners);
     // All permits are free once the last connection has closed.
     let _ = permits.acquire_many(shared.connections_max as u32).await;
 }
 
 async fn serve_one(
-    stream: TcpStream,
+    stream: Stream,
     tls: Option<Arc<ServerConfig>>,
     shared: &Arc<Shared>,
     stops: watch::Receiver<bool>,
 ) -> io::Result<()> {
+    let stream = match stream {
+        Stream::Tcp(stream) => stream,
+        Stream::Unix(stream) => return connection::serve(stream, shared, stops).await,
+    };
     // Nagle's algorithm would delay replies.
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL))?;
@@ -118,7 +129,10 @@ async fn serve_one(
             stream.try_read(&mut [0; 1_024])?;
             return Err(io::Error::other("the client does not use TLS"));
         }
-        let stream = timeout(CLIENT_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??;
+        // The configuration is that of HTTPS, which refuses clients that only offer other protocols.
+        let mut tls = Arc::unwrap_or_clone(tls);
+        tls.alpn_protocols.clear();
+        let stream = timeout(CLIENT_TIMEOUT, TlsAcceptor::from(Arc::new(tls)).accept(stream)).await??;
         connection::serve(stream, shared, stops).await
     })
     .await

@@ -29,7 +29,7 @@ impl Replica {
         let Some(member) = self.node.member_mut().filter(|member| member.feature_level() < FEATURE_LEVEL_MAX) else {
             return;
         };
-        let may_be_dialed = !self.disk.is_on() && self.status.started.elapsed() < REDIAL_TIMEOUT;
+        let may_be_dialed = !self.is_standalone && !self.disk.is_on() && self.status.started.elapsed() < REDIAL_TIMEOUT;
         let is_held = member.members().nth(1).is_none() && (may_be_dialed || self.status.peers().is_seeking_cluster);
         if std::mem::replace(&mut self.holds_level, is_held) != is_held {
             member.hold_feature_level(now, is_held);

@@ -101,6 +101,8 @@ pub(crate) struct Replica {
     /// Members that came back without their data, and are being removed and admitted again.
     readmissions: HashMap<Arc<str>, admission::Readmission>,
     holds_level: bool,
+    /// See [`Config::is_standalone`].
+    is_standalone: bool,
     needs_gossip_round: bool,
     next_tick: Instant,
     /// The sequence number whose replication is being timed.
@@ -141,6 +143,7 @@ impl Replica {
             outbox: outbox::Outbox::default(),
             readmissions: HashMap::new(),
             holds_level: false,
+            is_standalone: config.is_standalone,
             needs_gossip_round: false,
             next_tick: Instant::now() + TICK,
             timed_seq: 0,

@@ -76,8 +76,7 @@ impl<'a> Node<'a> {
         let request =
             Request::builder().method(method).uri(path).header(HOST, address).header(CONTENT_TYPE, "application/json");
         let request = if known.is_empty() { request } else { request.header("last-event-id", known) };
-        let token = std::env::var(TOKEN).ok().filter(|token| !token.trim().is_empty());
-        let request = match token {
+        let request = match crate::environment::variable(TOKEN) {
             Some(token) => request.header(AUTHORIZATION, format!("Bearer {}", token.trim())),
             None => request,
         };

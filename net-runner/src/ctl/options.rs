@@ -13,6 +13,7 @@ use super::catch_up;
 /// Queries and changes a running node
 #[derive(Debug, Parser)]
 #[command(name = "rumormill-net ctl", bin_name = "rumormill-net ctl", version, max_term_width = 110)]
+#[command(mut_args = crate::environment::ignore_empty)]
 pub(super) struct Options {
     /// HTTP address of the node, as in its --http option
     #[arg(

@@ -10,6 +10,7 @@ mod discovery;
 mod keys;
 mod memory;
 mod named;
+mod operations;
 mod redis_clients;
 mod redis_limits;
 mod requests;

@@ -173,7 +173,9 @@ fn tls_uses_the_certificate_of_https() {
     roots.add(CertificateDer::from_pem_file(&chain).unwrap()).unwrap();
     let config = rustls::ClientConfig::builder_with_provider(provider().into());
     let config = config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
-    let tls = rustls::ClientConnection::new(Arc::new(config.with_no_client_auth()), "127.0.0.1".try_into().unwrap());
+    let mut config = config.with_no_client_auth();
+    config.alpn_protocols = vec![b"redis".to_vec()];
+    let tls = rustls::ClientConnection::new(Arc::new(config), "127.0.0.1".try_into().unwrap());
     let mut client = Resp(BufReader::new(rustls::StreamOwned::new(tls.unwrap(), node.resp().0.into_inner())));
     until("the node has caught up", || client.ask("PING") == "+PONG");
     let value = "v".repeat(60_000);

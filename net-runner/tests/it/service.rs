@@ -17,7 +17,7 @@ fn what_is_wrong_with_an_option_is_said_with_what_to_do() {
     std::fs::write(folder.at("config"), "nme = 'n1'").unwrap();
     let (secret, config) = (folder.at("secret"), folder.at("config"));
     let cases: &[(&[&str], &[&str])] = &[
-        (&["--name", "n1"], &["needs a secret", "new-secret"]),
+        (&["--name", "n1", "--join", "n2"], &["needs a secret", "new-secret"]),
         (&["--name", "n1", "--secret-file", "/nowhere"], &["/nowhere: No such file", "new-secret > /nowhere"]),
         (&["--name", "n1", "--secret-file", &secret], &["5 bytes", "at least 20", "new-secret"]),
         (&["--name", "n@1"], &["letters, digits"]),
@@ -25,7 +25,10 @@ fn what_is_wrong_with_an_option_is_said_with_what_to_do() {
         (&["--name", "n1", "--peer", "n2=x"], &["--key-file"]),
         (&["--name", "n1", "--fanout", "0"], &["1..=255"]),
         (&["--name", "n1", "--config", &config], &["unknown option nme"]),
-        (&[], &["needs a secret"]),
+        (&["--listen", "127.0.0.1:0"], &["needs a secret"]),
+        (&["--expect-members", "3"], &["needs a secret"]),
+        (&["--redis", "localhost:6379"], &["127.0.0.1:6379", "Unix socket"]),
+        (&["--redis", "0,0.0.0.0:0"], &["0.0.0.0:0 is not a loopback address"]),
     ];
     for (args, parts) in cases {
         let done = output(args);

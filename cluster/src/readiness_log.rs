@@ -1,0 +1,98 @@
+//! Logs why the node is not ready. An operator may be unable to reach `/ready`, and a library node has none.
+
+use std::mem::discriminant;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::handle::Handle;
+use crate::status::NotReady;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A start usually takes less than this. It is also the pause between two lines that only differ in their details.
+const WARNING_DELAY: Duration = Duration::from_secs(10);
+const REMINDER_INTERVAL: Duration = Duration::from_mins(5);
+
+/// Logs each change of readiness. Never returns.
+pub(crate) async fn run(handle: &Handle) -> std::convert::Infallible {
+    let mut log = ReadinessLog::default();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        match log.observe(handle.readiness().await, Instant::now()) {
+            Some(Line::Ready) => tracing::info!("the node is ready"),
+            Some(Line::Notice(why)) => tracing::info!("not ready: {why}"),
+            Some(Line::Warning(why)) => tracing::warn!("not ready: {why}"),
+            None => {}
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Line {
+    Ready,
+    Notice(NotReady),
+    Warning(NotReady),
+}
+
+/// The last line about the current period of not being ready.
+struct Logged {
+    why: NotReady,
+    at: Instant,
+    /// The start of the period.
+    since: Instant,
+}
+
+#[derive(Default)]
+struct ReadinessLog(Option<Logged>);
+
+impl ReadinessLog {
+    fn observe(&mut self, readiness: Result<(), NotReady>, now: Instant) -> Option<Line> {
+        let Err(why) = readiness else { return self.0.take().map(|_| Line::Ready) };
+        let since = self.0.as_ref().map_or(now, |last| last.since);
+        let is_due = self.0.as_ref().is_none_or(|last| {
+            let is_repeat = last.why == why && last.at - since >= WARNING_DELAY;
+            discriminant(&last.why) != discriminant(&why)
+                || now - last.at >= if is_repeat { REMINDER_INTERVAL } else { WARNING_DELAY }
+        });
+        if !is_due {
+            return None;
+        }
+        self.0 = Some(Logged { why: why.clone(), at: now, since });
+        let is_intended = matches!(why, NotReady::Stopping | NotReady::Application);
+        Some(if is_intended || now - since < WARNING_DELAY { Line::Notice(why) } else { Line::Warning(why) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The lines with their times, for the readiness at each second.
+    fn lines(seconds: u64, readiness: impl Fn(u64) -> Result<(), NotReady>) -> Vec<(u64, Line)> {
+        let (mut log, start) = (ReadinessLog::default(), Instant::now());
+        (0..seconds).filter_map(|at| Some((at, log.observe(readiness(at), start + Duration::from_secs(at))?))).collect()
+    }
+
+    #[test]
+    fn each_reason_is_logged_and_a_lasting_one_becomes_a_warning() {
+        let logged = lines(500, |at| match at {
+            2..4 => Err(NotReady::Behind),
+            4..400 => Err(NotReady::DiskFull),
+            _ => Ok(()),
+        });
+        let expected = [
+            (2, Line::Notice(NotReady::Behind)),
+            (4, Line::Notice(NotReady::DiskFull)),
+            (14, Line::Warning(NotReady::DiskFull)),
+            (314, Line::Warning(NotReady::DiskFull)),
+            (400, Line::Ready),
+        ];
+        assert_eq!(logged, expected);
+    }
+
+    #[test]
+    fn changing_details_are_logged_every_ten_seconds() {
+        let logged = lines(35, |at| Err(NotReady::Joining(at.to_string().into())));
+        assert_eq!(logged.iter().map(|(at, _)| *at).collect::<Vec<_>>(), [0, 10, 20, 30]);
+    }
+}

@@ -1,0 +1,46 @@
+//! Accepts clients on several TCP addresses and Unix sockets.
+
+use std::future::poll_fn;
+use std::io;
+use std::task::{Context, Poll};
+
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+
+/// A bound socket for Redis clients.
+#[derive(Debug)]
+pub enum Listener {
+    Tcp(TcpListener),
+    /// Never uses TLS.
+    Unix(UnixListener),
+}
+
+/// An accepted connection.
+pub(super) enum Stream {
+    Tcp(TcpStream),
+    Unix(UnixStream),
+}
+
+impl Listener {
+    fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<Stream>> {
+        match self {
+            Self::Tcp(listener) => listener.poll_accept(cx).map_ok(|(stream, _)| Stream::Tcp(stream)),
+            Self::Unix(listener) => listener.poll_accept(cx).map_ok(|(stream, _)| Stream::Unix(stream)),
+        }
+    }
+}
+
+impl Stream {
+    pub(super) fn socket(&self) -> SockRef<'_> {
+        match self {
+            Self::Tcp(stream) => stream.into(),
+            Self::Unix(stream) => stream.into(),
+        }
+    }
+}
+
+/// Waits for a connection on any listener. The listeners take turns, so that a busy one starves no other.
+pub(super) async fn accept(listeners: &mut [Listener]) -> io::Result<Stream> {
+    listeners.rotate_left(listeners.len().min(1));
+    poll_fn(|cx| listeners.iter().map(|it| it.poll_accept(cx)).find(Poll::is_ready).unwrap_or(Poll::Pending)).await
+}

@@ -1,0 +1,159 @@
+//! What operators rely on: a trial without options, listeners, probes, process limits and the log.
+
+use std::fs::{self, File};
+use std::io::BufReader;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::process::{Child, Command};
+
+use crate::keys::ctl;
+use crate::support::resp::Resp;
+use crate::support::{Folder, Node, SECRET, binary, exists, until};
+
+/// A node that logs to a file.
+struct Logged {
+    process: Child,
+    log: String,
+}
+
+impl Logged {
+    fn start(folder: &Folder, command: &mut Command) -> Self {
+        let log = folder.at("log");
+        Self { process: command.stderr(File::create(&log).unwrap()).spawn().unwrap(), log }
+    }
+
+    /// Waits for a line with this text, and returns the rest of the line.
+    fn after(&self, text: &str) -> String {
+        let find = || fs::read_to_string(&self.log).unwrap().split_once(text)?.1.split_once('\n').map(|it| it.0.into());
+        until(text, || find().is_some());
+        find().unwrap()
+    }
+
+    /// The TCP addresses for Redis clients.
+    fn redis(&self) -> Vec<SocketAddr> {
+        let urls = self.after("serving Redis clients at ");
+        urls.split(' ').filter_map(|url| url.strip_prefix("redis://")?.parse().ok()).collect()
+    }
+}
+
+impl Drop for Logged {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn connect(address: SocketAddr) -> Resp {
+    Resp(BufReader::new(TcpStream::connect(address).unwrap()))
+}
+
+fn has_ipv6() -> bool {
+    TcpListener::bind("[::1]:0").is_ok()
+}
+
+#[test]
+fn a_node_without_cluster_options_accepts_writes_on_loopback_and_has_no_peer_port() {
+    let folder = Folder::new("standalone");
+    let mut command = binary(&["--redis=0", "--http=off"]);
+    // Templates set variables that have no value.
+    let names = ["JOIN", "SECRET", "SECRET_FILE", "LISTEN", "CONFIG", "DATA_DIR", "MAX_MEMORY", "REDIS_TLS"];
+    let node = Logged::start(&folder, command.envs(names.map(|name| (format!("RUMORMILL_{name}"), ""))));
+    let address = node.redis()[0];
+    assert_eq!(address.ip().to_string(), "127.0.0.1");
+    connect(address).expect(&[("HSET a f v", ":1"), ("PING", "+PONG")]);
+    node.after("without a peer port");
+    let process = format!("/proc/{}", node.process.id());
+    let udp = ["udp", "udp6"].map(|table| fs::read_to_string(format!("{process}/net/{table}")).unwrap_or_default());
+    for file in fs::read_dir(format!("{process}/fd")).unwrap() {
+        let target = fs::read_link(file.unwrap().path()).unwrap_or_default().display().to_string();
+        let inode = target.strip_prefix("socket:[").map(|inode| inode.trim_end_matches(']'));
+        assert!(inode.is_none() || udp.concat().lines().all(|line| line.split_whitespace().nth(9) != inode));
+    }
+}
+
+#[test]
+fn a_member_of_a_cluster_does_not_start_without_its_secret() {
+    let folder = Folder::new("standalone-member");
+    let one = Node::start("n1", &[]);
+    let two = Node::with_redis("n2", &[&one.join("n1"), "--data-dir", &folder.at("data")]);
+    assert!(two.stop().success());
+    let mut alone = Logged::start(&folder, &mut binary(&["--name=n2", "--http=off", "--data-dir", &folder.at("data")]));
+    alone.after("belongs to a cluster, so this node needs a secret");
+    assert!(!alone.process.wait().unwrap().success());
+}
+
+#[test]
+fn redis_clients_are_served_on_every_address_and_on_a_unix_socket() {
+    let folder = Folder::new("redis-listeners");
+    let socket = folder.at("redis.sock");
+    let second = if has_ipv6() { "[::1]:0" } else { "127.0.0.1:0" };
+    let mut node = Logged::start(&folder, &mut binary(&["--http=off", "--redis", &format!("0, {second},{socket}")]));
+    let counts: Vec<_> = node.redis().into_iter().map(|address| connect(address).ask("INCR n")).collect();
+    assert_eq!(counts, [":1", ":2"]);
+    assert_eq!(Resp(BufReader::new(UnixStream::connect(&socket).unwrap())).ask("INCR n"), ":3");
+    assert!(Command::new("kill").arg(node.process.id().to_string()).status().unwrap().success());
+    assert!(node.process.wait().unwrap().success() && !exists(&socket));
+}
+
+#[test]
+fn the_soft_limit_of_open_files_is_raised_and_a_low_hard_limit_is_logged() {
+    let folder = Folder::new("open-files");
+    let script = r#"ulimit -Sn 256 && ulimit -Hn 1024 && exec "$0" --redis=0 --http=off"#;
+    let mut shell = Command::new("/bin/sh");
+    let node = Logged::start(&folder, shell.args(["-c", script, env!("CARGO_BIN_EXE_rumormill-net")]).env_clear());
+    assert_eq!(connect(node.redis()[0]).ask("CONFIG GET maxclients"), "[maxclients 448]");
+    node.after("allows only 448 Redis clients");
+}
+
+#[test]
+fn a_node_that_is_named_after_its_host_warns_of_data_under_another_name() {
+    let folder = Folder::new("host-name");
+    let data = folder.at("data");
+    assert!(Node::start("previous.host", &["--data-dir", &data]).stop().success());
+    Logged::start(&folder, &mut binary(&["--http=off", "--data-dir", &data])).after("has the data of previous.host,");
+}
+
+#[test]
+fn the_log_states_why_a_node_cannot_join() {
+    let folder = Folder::new("not-ready");
+    let mut command = binary(&["--name=n1", "--http=off", "--listen=127.0.0.1:0", "--join=[::1]:9"]);
+    let node = Logged::start(&folder, command.env("RUMORMILL_SECRET", SECRET));
+    node.after("not ready: this node has not joined");
+    node.after("does not listen on IPv6");
+}
+
+#[test]
+fn ping_fails_while_a_node_drains_and_reads_fail_once_it_has_left() {
+    let one = Node::with_redis("n1", &["--drain-seconds=1h"]);
+    let two = Node::with_redis("n2", &[&one.join("n1")]);
+    let (mut draining, mut left) = (one.resp(), two.resp());
+    until("the write succeeds", || left.ask("SET session ada") == "+OK");
+    ctl(&two, &["leave", "--wait=60"]);
+    left.expect(&[("PING", "-MASTERDOWN ..."), ("GET session", "-MASTERDOWN ..."), ("SET a 1", "-READONLY ...")]);
+    assert_eq!(draining.ask("PING"), "+PONG");
+    one.signal("-TERM");
+    until("the node drains", || one.ask("GET", "/ready", "").0 == 503);
+    draining.expect(&[("PING", "-READONLY ..."), ("GET session", "ada"), ("SET a 1", "+OK")]);
+}
+
+#[test]
+fn ping_and_writes_report_a_full_disk_as_redis_does() {
+    let folder = Folder::new("full-disk");
+    let script = r#"ulimit -f 4096 && exec "$0" --redis=0 --http=off --data-dir "$1""#;
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", script, env!("CARGO_BIN_EXE_rumormill-net"), &folder.at("data")]).env_clear();
+    let node = Logged::start(&folder, &mut shell);
+    let (mut client, value) = (connect(node.redis()[0]), "v".repeat(50_000));
+    let mut replies = (0..200).map(|key| client.ask(&format!("SET {key} {value}")));
+    assert!(replies.any(|reply| reply.starts_with("-MISCONF")));
+    until("PING fails", || client.ask("PING").starts_with("-MISCONF"));
+    assert_eq!(client.ask("STRLEN 0"), ":50000");
+}
+
+#[test]
+fn a_client_cannot_add_rows_to_a_list() {
+    let node = Node::with_redis("n1", &[]);
+    node.resp().expect(&[(r#"SET "a\tb\nc" "1\r\n2""#, "+OK"), (r#"HSET h "f\n" "v\n""#, ":1")]);
+    assert_eq!(ctl(&node, &["keys", "a"]), "a\\tb\\nc\t1\\r\\n2\n");
+    assert_eq!(ctl(&node, &["get", "h"]), "f\\n\tv\\n\n");
+}
