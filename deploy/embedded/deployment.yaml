@@ -36,11 +36,15 @@ spec:
         - name: notes
           image: notes
           env:
+            # [::] includes IPv4. The program takes the second address on a machine without IPv6.
             - name: ADDRESS
-              value: 0.0.0.0:8080
+              value: "[::]:8080,0.0.0.0:8080"
             # `Node::from_env` reads the other variables. The node's name is its host name, which is the Pod's name.
             - name: RUMORMILL_JOIN
               value: notes-peers:7117
+            # Both address families, so that the Pod works in IPv4, IPv6 and dual-stack clusters.
+            - name: RUMORMILL_LISTEN
+              value: "0.0.0.0:7117,[::]:7117"
             # Pod addresses are reused, so a node may dial one that now belongs to another installation.
             - name: RUMORMILL_CLUSTER_NAME
               valueFrom:

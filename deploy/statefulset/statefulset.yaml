@@ -5,8 +5,9 @@ metadata:
 spec:
   replicas: 3
   serviceName: rumormill-peers
-  # With the default, OrderedReady, a first Pod that cannot become ready would keep all others from starting.
-  podManagementPolicy: Parallel
+  # With Parallel, a rollout would stop a Pod while one with a lower ordinal is down. The first Pod must therefore be
+  # able to become ready alone: do not set RUMORMILL_EXPECT_MEMBERS.
+  podManagementPolicy: OrderedReady
   # Lets proxies learn of a restarted Pod before a rollout stops the next one.
   minReadySeconds: 5
   template:
@@ -57,10 +58,14 @@ spec:
               value: 5m
             - name: RUMORMILL_DATA_DIR
               value: /data
+            # Both address families, so that the Pod works in IPv4, IPv6 and dual-stack clusters.
+            - name: RUMORMILL_LISTEN
+              value: "0.0.0.0:7117,[::]:7117"
+            # For TCP, [::] includes IPv4.
             - name: RUMORMILL_HTTP
-              value: 0.0.0.0:7118
+              value: "[::]:7118"
             - name: RUMORMILL_REDIS
-              value: 0.0.0.0:6379
+              value: "[::]:6379"
             - name: RUMORMILL_SECRET_FILE
               value: /etc/rumormill/secret
             - name: RUMORMILL_TOKENS_FILE

@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 from api import HOST, PORT, Api
-from network import GATEWAY
+from network import GATEWAY, SERVICE_RANGE
 from support import run, wait_until
 
 NAMESPACE = "shop"
@@ -76,7 +76,7 @@ class ControlPlane:
             f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
             "--service-account-issuer=test",
-            "--service-cluster-ip-range=10.96.0.0/24",
+            f"--service-cluster-ip-range={SERVICE_RANGE}",
             # This plugin taints new Nodes, and no controller runs here that would remove the taint.
             "--disable-admission-plugins=TaintNodesByCondition",
         )

@@ -21,6 +21,6 @@ class Endpoints:
         ]
 
     def lookup(self, name: str) -> list[str]:
-        """The A records of a headless Service."""
+        """The addresses of a headless Service."""
         service, _, domain = name.partition(".")
         return [ip for ip, _ in self.ready(service)] if domain == SEARCH_DOMAINS[0] else []

@@ -2,6 +2,7 @@
 
 import time
 
+from network import with_port
 from support import Json, request
 
 
@@ -21,7 +22,7 @@ class Probe:
             return self.passes
         self._due = time.monotonic() + self._spec["periodSeconds"]
         get = self._spec["httpGet"]
-        address = f"{self._ip}:{self._ports.get(get['port'], get['port'])}"
+        address = with_port(self._ip, self._ports.get(get["port"], get["port"]))
         status, _ = request(address, get["path"], timeout=self._spec["timeoutSeconds"])
         self._successes, self._failures = (self._successes + 1, 0) if 200 <= status < 400 else (0, self._failures + 1)
         if self._successes >= self._spec["successThreshold"]:

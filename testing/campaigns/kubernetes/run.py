@@ -45,6 +45,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--programs", type=Path, default=ROOT / "target/debug", help="default: target/debug")
     parser.add_argument("--deploy", type=Path, default=ROOT / "deploy", help="an edited copy of deploy/ to test")
     parser.add_argument("--dns-cache", type=int, default=30, metavar="SECONDS", help="default: 30, as in CoreDNS")
+    parser.add_argument("--ipv6", action="store_true", help="an IPv6-only cluster; skips compose")
     parser.add_argument("--logs", type=Path, help="where to keep the logs; default: a temporary directory")
     options = parser.parse_args()
     if unknown := set(options.parts) - set(PARTS):
@@ -61,7 +62,7 @@ def campaign(options: argparse.Namespace, work: Path) -> None:
     create_bridge()
     dns = Dns(options.dns_cache)
     service = image.build(deploy / "Containerfile", options.programs / "rumormill-net", work)
-    if "compose" in options.parts:
+    if "compose" in options.parts and not options.ipv6:
         compose.check(deploy, service, dns, work)
     if options.parts == ["compose"]:
         return
@@ -91,6 +92,7 @@ def isolate(options: argparse.Namespace) -> int:
         Path(work, "logs").symlink_to(logs)
         # No program may pick up the user's Kubernetes, Docker or proxy settings.
         env = {"PATH": os.environ["PATH"], "HOME": work, "DOCKER_HOST": f"unix://{work}/no-engine", "WORK": work}
+        env["IPV6"] = "1" if options.ipv6 else ""
         unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
         code = subprocess.run([*unshare, sys.executable, "-uB", *sys.argv], env=env).returncode
     print(f"{'FAILED' if code else 'passed'}; the logs are in {logs}")

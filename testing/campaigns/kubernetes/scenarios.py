@@ -1,5 +1,7 @@
 """What an operator does to the StatefulSet and to the Deployment."""
 
+import signal
+import time
 from pathlib import Path
 
 from checks import require_confined, require_redis, require_tokens
@@ -9,6 +11,8 @@ from workload import Cluster, Manifests, Workload
 
 STATEFULSET = Manifests("statefulset", "statefulset", "rumormill", "/keys/{}", "/keys/{}?members=majority")
 DEPLOYMENT = Manifests("embedded", "deployment", "notes", "/notes/{}", "/notes/{}")
+# Lets a deletion by the controller reach the list of Pods.
+WATCH_DELAY_S = 3
 
 
 def statefulset(cluster: Cluster, deploy: Path) -> None:
@@ -17,6 +21,8 @@ def statefulset(cluster: Cluster, deploy: Path) -> None:
     require_tokens(workload.addresses()[0])
     require_redis(*cluster.endpoints.ready("rumormill-redis")[0], workload.token)
     _operate(workload)
+    with workload.step("rollout restart while a Pod is down", disruptive=True):
+        _roll_out_while_down(workload)
     with workload.step("scale to 5 with the volumes of evicted members", replicas=5):
         workload.kubectl("scale", workload.resource, "--replicas=5")
     with workload.step("replace a volume", replicas=5):
@@ -70,6 +76,26 @@ def _evict_two(workload: Workload) -> None:
         reply = workload.cluster.control_plane.api.call("POST", f"{PREFIX}/pods/{name}/eviction", eviction, (429,))
         require(reply["code"] == expected, f"the eviction of {name} returned {reply}")
     _wait_until_stopped(workload, [uid])
+
+
+def _roll_out_while_down(workload: Workload) -> None:
+    """Suspends the first Pod, which a rollout would reach last. The others must keep running."""
+    uids = {pod["metadata"]["uid"] for pod in workload.pods().values()}
+    container = workload.container("rumormill-0")
+    container.send(signal.SIGSTOP)
+    wait_until(lambda: None if len(workload.addresses()) == len(uids) - 1 else "the suspended Pod is still ready")
+    workload.kubectl("rollout", "restart", workload.resource)
+
+    def is_observed() -> bool:
+        fields = "--output=jsonpath={.metadata.generation} {.status.observedGeneration}"
+        return len(set(workload.kubectl("get", workload.resource, fields).split())) == 1
+
+    wait_until(lambda: None if is_observed() else "the controller has not seen the rollout")
+    time.sleep(WATCH_DELAY_S)
+    pods = [pod["metadata"] for pod in workload.pods().values()]
+    running = {pod["uid"] for pod in pods if "deletionTimestamp" not in pod}
+    require(running == uids, "the rollout stopped a second Pod")
+    container.send(signal.SIGCONT)
 
 
 def _replace(workload: Workload, *names: str, force: bool = False) -> None:

@@ -12,6 +12,7 @@ from container import Container
 from control_plane import ControlPlane
 from endpoints import Endpoints
 from kubelet import Kubelet
+from network import with_port
 from support import TIMEOUT_S, Json, request, require, run, wait_until
 
 
@@ -43,7 +44,7 @@ class Workload:
         self.clients = Clients(self.addresses, self._write)
 
     def addresses(self) -> list[str]:
-        return [f"{ip}:{port}" for ip, port in self.cluster.endpoints.ready(self.manifests.name)]
+        return [with_port(ip, port) for ip, port in self.cluster.endpoints.ready(self.manifests.name)]
 
     def pods(self) -> dict[str, Json]:
         pods = self.cluster.kubelet.pods.all()
