@@ -7,6 +7,7 @@ pub mod altered;
 pub mod compact;
 pub mod decode;
 pub mod log;
+pub mod lua;
 pub mod node;
 pub mod resp;
 pub mod script;
@@ -55,6 +56,16 @@ mod tests {
     #[test]
     fn redis_requests_parse_alike_however_they_are_split() {
         replay("resp", crate::resp::check);
+    }
+
+    #[test]
+    fn lua_patterns_stay_within_their_text_and_limits() {
+        replay("lua_pattern", crate::lua::check_pattern);
+    }
+
+    #[test]
+    fn struct_formats_round_trip() {
+        replay("lua_struct", crate::lua::check_struct);
     }
 
     #[test]

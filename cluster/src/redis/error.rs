@@ -42,6 +42,10 @@ impl Error {
         Self::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
     pub(super) const REPLY_TOO_LARGE: Self =
         Self::fatal("ERR the reply exceeds 64 MiB, and nothing was changed; request less, or use SCAN");
+    pub(super) const ARGUMENT_TOO_LARGE: Self =
+        Self::fatal("ERR a value or other argument may have 1 MiB; nothing was changed");
+    pub(super) const REQUEST_TOO_LARGE: Self =
+        Self::fatal("ERR a command may have 8 MiB and 65536 arguments; nothing was changed, so split it");
     pub(super) const BUFFERS_FULL: Self = Self::fatal(
         "OOM the buffers for Redis clients are full, and nothing was changed; retry later, or send and request less",
     )
@@ -62,6 +66,15 @@ impl Error {
     pub(super) const fn caused_by(mut self, cause: Cause) -> Self {
         self.cause = cause;
         self
+    }
+
+    pub(super) fn into_fatal(self) -> Self {
+        Self { is_fatal: true, ..self }
+    }
+
+    /// The text without the code.
+    pub(super) fn reason(&self) -> &str {
+        self.text.split_once(' ').map_or("", |(_, reason)| reason)
     }
 
     pub(super) fn arity(command: &[u8]) -> Self {

@@ -12,7 +12,7 @@ impl<'a> Pattern<'a> {
     pub(super) const ALL: Self = Self(b"*");
 
     pub(super) fn new(pattern: &'a [u8]) -> Result<Self> {
-        let too_long = Error::fixed("ERR a pattern may have 1024 bytes");
+        let too_long = Error::fatal("ERR a pattern may have 1024 bytes");
         if pattern.len() <= PATTERN_BYTES_MAX { Ok(Self(pattern)) } else { Err(too_long) }
     }
 

@@ -117,6 +117,13 @@ impl Commands {
         self.ends.len()
     }
 
+    #[cfg_attr(not(feature = "redis-scripts"), allow(dead_code, reason = "only scripts reuse a list"))]
+    pub(super) fn clear(&mut self) {
+        self.bytes.clear();
+        self.spans.clear();
+        self.ends.clear();
+    }
+
     /// Appends a copy of a command, unless the list would exceed [`REQUEST_BYTES_MAX`].
     pub(super) fn push(&mut self, args: impl IntoIterator<Item = impl AsRef<[u8]>>) -> bool {
         let (bytes, spans) = (self.bytes.len(), self.spans.len());

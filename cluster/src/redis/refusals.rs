@@ -38,7 +38,7 @@ const REFUSALS: [(&str, &str); 15] = [
     ("sunion sinter sdiff sunionstore sinterstore sdiffstore sintercard srandmember", "use SMEMBERS"),
     ("dump restore migrate save bgsave", "use `rumormill-net ctl export` and `ctl import`"),
     ("getrange substr", "use GET"),
-    ("function fcall fcall_ro eval_ro evalsha_ro", "use EVAL, with --redis-scripts"),
+    ("function fcall fcall_ro", "use EVAL, with --redis-scripts"),
 ];
 
 /// The error for a command that is not in the table.

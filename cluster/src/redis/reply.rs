@@ -94,13 +94,17 @@ impl Replies {
         }
     }
 
-    /// Appends a short text for people, which RESP3 clients print unquoted.
+    /// Appends a text for people, which RESP3 clients print unquoted.
     pub(super) fn verbatim(&mut self, text: &str) {
-        if self.is_resp3 {
-            self.bytes.extend(format!("={}\r\ntxt:{text}\r\n", text.len() + 4).into_bytes());
-        } else {
-            self.bulk(text.as_bytes());
+        self.verbatim_as(*b"txt", text.as_bytes());
+    }
+
+    pub(super) fn verbatim_as(&mut self, format: [u8; 3], text: &[u8]) {
+        if !self.is_resp3 || self.len() + text.len() > self.limit {
+            return self.bulk(text);
         }
+        self.header(b'=', text.len() as i64 + 4);
+        [&format[..], b":", text, b"\r\n"].iter().for_each(|part| self.bytes.extend_from_slice(part));
     }
 
     /// Appends a stored string, or null.

@@ -226,7 +226,12 @@ const SCRIPT_KEYS: Names = Names::Counted { at: 2, has_destination: false };
 const SCRIPTS: &[Command] = &[
     run("eval", Script, -3, SCRIPT_KEYS, script),
     run("evalsha", Script, -3, SCRIPT_KEYS, script),
-    run("script", Connection, -2, NoKeys, script).subcommands("LOAD EXISTS FLUSH"),
+    run("eval_ro", Read, -3, SCRIPT_KEYS, script),
+    run("evalsha_ro", Read, -3, SCRIPT_KEYS, script),
+    run("script", Connection, -2, NoKeys, |cx, args| {
+        cx.client.require(Role::Write, args.get(0)).and_then(|()| script(cx, args))
+    })
+    .subcommands("LOAD EXISTS FLUSH KILL"),
 ];
 
 const fn run(name: &'static str, class: Class, arity: i8, names: Names, handler: Handler) -> Command {
@@ -266,7 +271,6 @@ pub(super) fn lookup(name: &[u8]) -> Option<&'static Command> {
 
 fn script(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let disabled = "ERR scripts are disabled; start the node with --redis-scripts, or use MULTI and EXEC";
-    cx.client.require(Role::Write, args.get(0))?;
     cx.shared.interpreter.as_ref().ok_or(Error::fixed(disabled))?.run(cx, args)
 }
 
@@ -288,7 +292,7 @@ impl Command {
         }
         let is_too_long = |index: usize| command.is_name(index) && args.get(index).len() > NAME_BYTES_MAX;
         if args.size() > NAME_BYTES_MAX && (1..args.len()).any(is_too_long) {
-            return Err(Error::fixed("ERR a key, field or member may have 16 KiB; use a hash of the name"));
+            return Err(Error::fatal("ERR a key, field or member may have 16 KiB; use a hash of the name"));
         }
         Ok(command)
     }
@@ -313,7 +317,7 @@ impl Command {
     }
 
     pub(super) fn is_scripting(&self) -> bool {
-        SCRIPTS.iter().any(|command| command.name == self.name)
+        self.name.starts_with("eval") || self.name == "script"
     }
 
     /// The keys among the arguments of this command.

@@ -68,7 +68,8 @@ impl Queue {
 /// Runs a command of a transaction or script. The token may have been revoked since the command was queued.
 pub(super) fn run_atomically(cx: &mut Context<'_, '_>, command: &Command, args: Args<'_>) -> Result {
     command.authorize(args, cx.client, cx.restrictions)?;
-    admit(command.class, cx.restrictions)?;
+    // Otherwise a script could delete a key, and then fail to write it again.
+    admit(command.class, cx.restrictions).map_err(Error::into_fatal)?;
     match command.action {
         Action::Run(handler) | Action::Sliced(_, handler) => handler(cx, args),
         Action::Wait => client::wait(cx, args),

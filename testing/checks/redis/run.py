@@ -6,7 +6,7 @@
     testing/checks/redis/run.py --first 7 --seeds 1   repeats one seed
 
 Even seeds use RESP2 and odd seeds RESP3. Every fifth seed uses a node with a data directory. The script starts all
-servers itself. commands.py explains how to add a command.
+servers itself. commands.py explains how to add a command, and scripts.py has the Lua scripts.
 """
 
 import argparse
@@ -19,6 +19,7 @@ from pathlib import Path
 
 from commands import Command, Generator, covered_commands
 from replies import Connection, Reply, is_equivalent
+from scripts import compare_scripts
 
 ROOT = Path(__file__).resolve().parents[3]
 sys.path.append(str(ROOT / "testing/campaigns/comparison/redis"))
@@ -63,7 +64,10 @@ def compare(seed: int, redis: Connection, node: Connection) -> int:
                 queued.append(command[0])
         if step.pause_s:
             time.sleep(step.pause_s)
-    return len(sent)
+    scripts, differences = compare_scripts(seed, redis, node)
+    if differences:
+        sys.exit("\n".join(differences))
+    return len(sent) + scripts
 
 
 def main() -> None:
@@ -79,7 +83,7 @@ def main() -> None:
         sys.exit("docs/redis.md has no table of commands")
     if missing := documented - covered_commands():
         sys.exit(f"commands.py has no template for {', '.join(sorted(missing))}, which docs/redis.md lists")
-    rumormill = Product(RUMORMILL, str(options.program.resolve()), ("--redis-local-nx", "*"))
+    rumormill = Product(RUMORMILL, str(options.program.resolve()), ("--redis-local-nx", "*", "--redis-scripts"))
     commands = 0
     with (
         run_server(Product(REDIS, "redis-server")) as redis,

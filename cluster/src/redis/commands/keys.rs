@@ -33,7 +33,8 @@ pub(in crate::redis) fn rename(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
         return Err(Error::new(format!(
             "ERR RENAME copies the key, so it takes at most {RENAMED_MEMBERS_MAX} fields or members; build the key under \
              its final name, or store its name in another key"
-        )));
+        ))
+        .into_fatal());
     }
     if !cx.tx.rename(&from, &to) {
         return Err(Error::fixed("ERR no such key"));

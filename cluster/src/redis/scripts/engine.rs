@@ -1,28 +1,20 @@
-//! The Lua state: compiles and caches scripts, and runs them in the caller's transaction.
+//! The Lua state: compiles scripts, and runs them in the caller's transaction.
 
-use std::collections::{HashMap, VecDeque};
-
-use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState};
 
-use super::limits::{CHECK_INTERVAL, Limits, MEMORY_BYTES_MAX, OUT_OF_MEMORY};
-use super::values::{excerpt, from_reply, text_field, to_command, to_reply};
+use super::cache::{Cache, split_shebang};
+use super::host::{self, SCRIPT_NAME, sha1_hex};
+use super::limits::{CHECK_INTERVAL, Limits, MEMORY_BYTES_MAX, OUT_OF_MEMORY, SCRIPT_BYTES_MAX, SCRIPT_TOO_LARGE};
+use super::values::{Converter, excerpt, from_reply, text_field, to_command};
 use crate::redis::context::{Context, TimeLimit};
 use crate::redis::error::{Cause, Error, Result};
-use crate::redis::parser::Args;
+use crate::redis::parser::{Args, Commands};
 use crate::redis::reply::Replies;
-use crate::redis::table::{Class, Command};
+use crate::redis::table::{Action, Class, Command, lookup};
 use crate::redis::transaction::run_atomically;
 
-/// The size limit of a script. It also bounds the compiler, which cannot be interrupted.
-const SCRIPT_BYTES_MAX: usize = 64 << 10;
-/// The cache drops its oldest scripts beyond this many, or this many bytes of source.
-const CACHED_SCRIPTS_MAX: usize = 1_024;
-const CACHED_BYTES_MAX: usize = 512 << 10;
-
-pub(super) fn sha1_hex(bytes: &[u8]) -> String {
-    sha1_smol::Sha1::from(bytes).digest().to_string()
-}
+/// Whether a script succeeded, its result or error, its protocol version, and the line of the error.
+type Outcome = (bool, Value, u8, Option<usize>);
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -32,109 +24,109 @@ pub(super) struct Engine {
     /// The results of `sandbox.lua`.
     environment: Table,
     runner: Function,
-    cache: HashMap<String, Function>,
-    /// The hashes and sizes of the cached scripts, oldest first.
-    cached: VecDeque<(String, usize)>,
+    pub(super) cache: Cache,
 }
 
 impl Engine {
     pub(super) fn new() -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
         let limits = Limits::default();
-        let (for_hook, for_sandbox) = (limits.clone(), limits.clone());
-        let host = (
-            lua.create_function(move |_, ()| for_sandbox.check(0))?,
-            lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?,
-            lua.create_function(|_, (_level, text): (Value, LuaString)| {
-                tracing::debug!("a script logs {:?}", excerpt(&text.as_bytes()));
-                Ok(())
-            })?,
-        );
-        let (environment, runner) = lua.load(include_str!("sandbox.lua")).set_name("@sandbox").call(host)?;
+        let (for_hook, host) = (limits.clone(), host::functions(&lua, &limits)?);
+        let (libraries, reset): (Table, Function) =
+            lua.load(include_str!("libraries.lua")).set_name("@libraries").call(&host)?;
+        let (environment, runner) =
+            lua.load(include_str!("sandbox.lua")).set_name("@sandbox").call((host, libraries, reset))?;
         let triggers = HookTriggers::new().every_nth_instruction(CHECK_INTERVAL);
         lua.set_global_hook(triggers, move |_, _| for_hook.check(CHECK_INTERVAL).map(|()| VmState::Continue))?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-        Ok(Self { lua, limits, environment, runner, cache: HashMap::new(), cached: VecDeque::new() })
-    }
-
-    pub(super) fn contains(&self, sha: &str) -> bool {
-        self.cache.contains_key(sha)
+        Ok(Self { lua, limits, environment, runner, cache: Cache::default() })
     }
 
     /// Compiles a script unless it is cached, and returns its hash.
     pub(super) fn load(&mut self, source: &[u8]) -> Result<String> {
         if source.len() > SCRIPT_BYTES_MAX {
-            return Err(Error::fixed("ERR a script may have 64 KiB; pass data as arguments"));
+            return Err(SCRIPT_TOO_LARGE);
         }
         let sha = sha1_hex(source);
-        if self.contains(&sha) {
+        if self.cache.contains(&sha) {
             return Ok(sha);
         }
+        let (is_read_only, code) = split_shebang(source)?;
         self.collect_garbage();
-        // Lua does not verify bytecode.
-        let chunk = self.lua.load(source).set_mode(ChunkMode::Text).set_name("@user_script");
-        let script = chunk.set_environment(self.environment.clone()).into_function().map_err(|error| {
-            let why = if let mlua::Error::SyntaxError { message, .. } = error { message } else { error.to_string() };
-            Error::new(format!("ERR Error compiling script (new function): {}", excerpt(why.as_bytes())))
+        let function = host::compile(&self.lua, code, SCRIPT_NAME, self.environment.clone()).map_err(|error| {
+            let invalid = |why| Error::new(format!("ERR Error compiling script (new function): {why}"));
+            host::message(&error).map_or(OUT_OF_MEMORY, invalid)
         })?;
-        self.cache.insert(sha.clone(), script);
-        self.cached.push_back((sha.clone(), source.len()));
-        let mut bytes: usize = self.cached.iter().map(|(_, bytes)| bytes).sum();
-        while (self.cached.len() > CACHED_SCRIPTS_MAX || bytes > CACHED_BYTES_MAX)
-            && let Some((oldest, its_bytes)) = self.cached.pop_front()
-        {
-            self.cache.remove(&oldest);
-            bytes -= its_bytes;
-        }
+        self.cache.insert(sha.clone(), function, is_read_only, source.len());
         Ok(sha)
     }
 
     /// Runs a cached script. The arguments from index 3 on are `keys` keys, and then the other arguments.
-    pub(super) fn run(&self, cx: &mut Context<'_, '_>, sha: &str, args: Args<'_>, keys: usize) -> Result {
+    pub(super) fn run(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        sha: &str,
+        (args, keys): (Args<'_>, usize),
+        is_read_only: bool,
+    ) -> Result {
         let script = self.cache.get(sha).ok_or(Error::fixed("NOSCRIPT No matching script. Please use EVAL."))?;
+        if is_read_only && script.is_read_only == Some(false) {
+            return Err(Error::fixed("ERR Can not execute a script with write flag using *_ro command."));
+        }
+        let (function, is_read_only) = (script.function.clone(), script.is_read_only.unwrap_or(is_read_only));
         self.collect_garbage();
         let (database, mut cause) = (cx.client.database, Cause::Command);
-        let outcome = self.call(cx, script, args, keys, &mut cause).and_then(|(is_ok, value)| match value {
-            Value::Error(error) => Err(*error),
-            value if is_ok => to_reply(&value, 0, cx.out, &self.limits).map(Ok),
-            // `redis.call` raises the error of its command as a table.
-            value @ Value::Table(_) => Ok(Err(raised(&value, sha).caused_by(cause))),
-            value => Ok(Err(raised(&value, sha))),
+        let outcome = self.call(cx, &function, (args, keys), is_read_only, &mut cause);
+        let outcome = outcome.and_then(|(is_ok, value, protocol, line)| {
+            if !is_ok {
+                // `redis.call` raises the error of its command as a table.
+                return Ok(Err(raised(&value, sha, line).caused_by(if value.is_table() {
+                    cause
+                } else {
+                    Cause::Command
+                })));
+            }
+            Converter { out: cx.out, limits: &self.limits, has_booleans: protocol == 3 }.value(&value, 1).map(Ok)
         });
         cx.client.database = database;
-        self.limits.finish()?;
-        outcome.unwrap_or_else(|error| Err(failure(&error, sha)))
+        self.limits.finish(outcome.unwrap_or_else(|error| Err(raised(&Value::Error(error.into()), sha, None))))
     }
 
-    /// Returns whether the script succeeded, and its result or error. Sets `cause` when a command fails.
+    /// Sets `cause` when a command fails.
     fn call(
         &self,
         cx: &mut Context<'_, '_>,
         script: &Function,
-        args: Args<'_>,
-        keys: usize,
+        (args, keys): (Args<'_>, usize),
+        is_read_only: bool,
         cause: &mut Cause,
-    ) -> mlua::Result<(bool, Value)> {
+    ) -> mlua::Result<Outcome> {
         let key_names = self.lua.create_sequence_from(args.skip(3).take(keys).map(LuaString::wrap))?;
         let arguments = self.lua.create_sequence_from(args.skip(3 + keys).map(LuaString::wrap))?;
-        let mut replies = Replies::new(cx.out.limit);
+        let (mut replies, mut words) = (Replies::new(cx.out.limit), Commands::default());
         let Context { tx, client, shared, restrictions, .. } = cx;
         let time_limit = TimeLimit::until(self.limits.start());
         let mut inner = Context { tx, out: &mut replies, client, shared, restrictions, time_limit };
         self.lua.scope(|scope| {
-            let command = scope.create_function_mut(|lua, (arguments, count): (Table, usize)| {
-                self.limits.check(0)?;
-                inner.out.bytes.clear();
-                match run_command(&mut inner, &arguments, count) {
-                    Ok(()) => {}
-                    Err(error) if error.is_fatal => return Err(self.limits.abort(error)),
-                    Err(error) => {
-                        *cause = error.cause;
-                        inner.out.replace(0, &error);
+            let command =
+                scope.create_function_mut(|lua, (arguments, count, protocol): (Table, usize, Option<u8>)| {
+                    self.limits.check(0)?;
+                    inner.out.bytes.clear();
+                    inner.out.is_resp3 = protocol == Some(3);
+                    let result = to_command(&arguments, count, &mut words).and_then(|args| match protocol {
+                        Some(_) => run_command(&mut inner, args, is_read_only),
+                        None => check_permission(&mut inner, args),
+                    });
+                    match result {
+                        Ok(()) => {}
+                        Err(error) if error.is_fatal => return Err(self.limits.abort(error)),
+                        Err(error) => {
+                            *cause = error.cause;
+                            inner.out.replace(0, &error);
+                        }
                     }
-                }
-                from_reply(lua, &mut &inner.out.bytes[..])
-            })?;
+                    from_reply(lua, &mut &inner.out.bytes[..])
+                })?;
             self.runner.call((script, key_names, arguments, command))
         })
     }
@@ -150,34 +142,44 @@ impl Engine {
 }
 
 /// Runs the command of a `redis.call`.
-fn run_command(cx: &mut Context<'_, '_>, arguments: &Table, count: usize) -> Result {
-    let words = to_command(arguments, count)?;
-    let args = words.get(0).ok_or(Error::SYNTAX)?;
-    let command = Command::find(args)?;
-    if command.class == Class::Open || command.is_scripting() {
+fn run_command(cx: &mut Context<'_, '_>, args: Args<'_>, is_read_only: bool) -> Result {
+    let command = Command::find(args).map_err(|error| match lookup(args.get(0)) {
+        Some(_) if error.is_fatal => error,
+        Some(_) => Error::fixed("ERR Wrong number of args calling Redis command from script"),
+        None => Error::new(format!("ERR Unknown Redis command called from script: {}", error.reason())),
+    })?;
+    let has_handler = matches!(command.action, Action::Run(_) | Action::Sliced(..) | Action::Wait);
+    if !has_handler || command.class == Class::Open || command.is_scripting() {
         return Err(Error::fixed("ERR This Redis command is not allowed from script"));
+    }
+    if is_read_only && command.class >= Class::Write {
+        return Err(Error::fixed("ERR Write commands are not allowed from read-only scripts."));
     }
     run_atomically(cx, command, args)?;
     cx.out.check_size()
 }
 
-/// The reply for a value that a script has raised as an error.
-fn raised(value: &Value, sha: &str) -> Error {
-    let (code, text) = match value {
-        Value::String(text) if text == "not enough memory" => return OUT_OF_MEMORY,
-        Value::String(text) => ("ERR ", Some(text.clone())),
-        Value::Table(table) => ("", text_field(table, "err")),
-        _ => ("", None),
-    };
-    let text = text.map_or_else(|| "ERR unknown error".into(), |text| excerpt(&text.as_bytes()).into_owned());
-    Error::new(format!("{code}{text} script: {sha}"))
+/// `redis.acl_check_cmd`.
+fn check_permission(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let command = lookup(args.get(0)).ok_or(Error::fixed("ERR Invalid command passed to redis.acl_check_cmd()"))?;
+    cx.out.count(command.authorize(args, cx.client, cx.restrictions).is_ok());
+    Ok(())
 }
 
-/// The reply for an error of the interpreter, or of a function that is written in Rust.
-fn failure(error: &mlua::Error, sha: &str) -> Error {
-    match error {
-        mlua::Error::MemoryError(_) => OUT_OF_MEMORY,
-        mlua::Error::CallbackError { cause, .. } => failure(cause, sha),
-        other => Error::new(format!("ERR {} script: {sha}", excerpt(other.to_string().as_bytes()))),
-    }
+/// The reply for a value that a script has raised as an error.
+fn raised(value: &Value, sha: &str, line: Option<usize>) -> Error {
+    let text = match value {
+        Value::String(text) if text == "not enough memory" => return OUT_OF_MEMORY,
+        Value::String(text) => format!("ERR {}", excerpt(&text.as_bytes())),
+        Value::Table(table) if let Some(text) = text_field(table, "err") => excerpt(&text.as_bytes()).into_owned(),
+        Value::Table(_) => "ERR unknown error".into(),
+        Value::Error(error) => match (host::message(error), line) {
+            (None, _) => return OUT_OF_MEMORY,
+            (Some(text), Some(line)) => format!("ERR user_script:{line}: {text}"),
+            (Some(text), None) => format!("ERR {text}"),
+        },
+        other => format!("ERR {}", other.to_string().unwrap_or_default()),
+    };
+    let place = line.map(|line| format!(", on {SCRIPT_NAME}:{line}.")).unwrap_or_default();
+    Error::new(format!("{text} script: {sha}{place}"))
 }

@@ -3,8 +3,14 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use mlua::{Lua, LuaString};
+
 use crate::redis::error::{Error, Result};
 
+/// The size limit of a script. It also bounds the compiler, which cannot be interrupted.
+pub(super) const SCRIPT_BYTES_MAX: usize = 64 << 10;
+/// The deepest nesting of a result, and of encoded or decoded tables. A table may contain itself.
+pub(super) const DEPTH_MAX: usize = 128;
 /// The memory limit of the interpreter, including the cached scripts.
 pub(super) const MEMORY_BYTES_MAX: usize = 32 << 20;
 /// The instructions between two checks. One instruction can copy a string as large as the memory.
@@ -12,6 +18,7 @@ pub(super) const CHECK_INTERVAL: u32 = 100;
 const INSTRUCTIONS_MAX: u32 = 10_000_000;
 const TIMEOUT: Duration = Duration::from_secs(1);
 
+pub(super) const SCRIPT_TOO_LARGE: Error = Error::fatal("ERR a script may have 64 KiB; pass data as arguments");
 pub(super) const OUT_OF_MEMORY: Error = Error::fatal("ERR the script exceeded 32 MiB of memory; nothing was changed");
 const TOO_LONG: Error = Error::fatal("ERR the script exceeded 10 million instructions or 1 s; nothing was changed");
 
@@ -26,6 +33,8 @@ struct State {
     instructions: u32,
     /// Why the script must end. Once set, every check fails.
     failure: Option<Error>,
+    /// The script has exceeded a limit whose error it may catch.
+    was_too_deep: bool,
 }
 
 impl Limits {
@@ -40,10 +49,17 @@ impl Limits {
         deadline
     }
 
-    /// # Errors
-    /// Why the script was aborted.
-    pub(super) fn finish(&self) -> Result {
-        std::mem::take(&mut *self.state()).failure.map_or(Ok(()), Err)
+    /// Returns the script's own result, unless it has exceeded a limit.
+    pub(super) fn finish(&self, result: Result) -> Result {
+        let State { failure, was_too_deep, .. } = std::mem::take(&mut *self.state());
+        failure.map_or(result, Err).map_err(|error| if was_too_deep { error.into_fatal() } else { error })
+    }
+
+    /// The error for data that is nested too deeply. A script that validates its input has to be able to catch it. If
+    /// the script fails after exceeding [`DEPTH_MAX`], it changes nothing.
+    pub(super) fn too_deep(&self, depth: usize, message: String) -> mlua::Error {
+        self.state().was_too_deep |= depth > DEPTH_MAX;
+        mlua::Error::RuntimeError(message)
     }
 
     /// Records why the script must end, and returns the error that ends it.
@@ -59,5 +75,37 @@ impl Limits {
             state.failure.get_or_insert(TOO_LONG);
         }
         state.failure.as_ref().map_or(Ok(()), |failure| Err(mlua::Error::runtime(&failure.text)))
+    }
+}
+
+/// A string that is built outside of Lua. It must fit into the script's free memory together with its copy in Lua.
+pub(super) struct Buffer<'a> {
+    lua: &'a Lua,
+    limits: &'a Limits,
+    bytes: Vec<u8>,
+    pub(super) limit: usize,
+}
+
+impl<'a> Buffer<'a> {
+    pub(super) fn new(lua: &'a Lua, limits: &'a Limits) -> Self {
+        Self { lua, limits, bytes: Vec::new(), limit: MEMORY_BYTES_MAX.saturating_sub(lua.used_memory()) / 2 }
+    }
+
+    fn fit(&self, more: usize) -> mlua::Result<()> {
+        if more > self.limit - self.bytes.len() { Err(self.limits.abort(OUT_OF_MEMORY)) } else { Ok(()) }
+    }
+
+    pub(super) fn push(&mut self, bytes: &[u8]) -> mlua::Result<()> {
+        self.fit(bytes.len()).map(|()| self.bytes.extend_from_slice(bytes))
+    }
+
+    pub(super) fn finish(self) -> mlua::Result<LuaString> {
+        self.lua.create_string(self.bytes)
+    }
+
+    /// `string.rep`.
+    pub(super) fn repeat(self, text: &[u8], count: usize) -> mlua::Result<LuaString> {
+        self.fit(text.len().saturating_mul(count))?;
+        self.lua.create_string(if text.is_empty() { Vec::new() } else { text.repeat(count) })
     }
 }

@@ -1,10 +1,19 @@
-//! Lua scripts: `EVAL`, `EVALSHA` and `SCRIPT`.
+//! Lua scripts: `EVAL`, `EVALSHA`, their read-only forms, and `SCRIPT`.
 //!
 //! A script runs as one transaction, and only its effects replicate. As in Redis, a script that raises an error keeps
 //! its earlier writes. One that exceeds a limit changes nothing. `sandbox.lua` defines what a script can use.
+//!
+//! The C libraries of Redis cannot be interrupted, so `libraries.lua` and `host.rs` provide them within the limits.
 
+mod cache;
 mod engine;
+mod host;
+mod json;
 mod limits;
+mod msgpack;
+mod packing;
+mod pattern;
+mod strings;
 mod values;
 
 use std::sync::{Mutex, PoisonError};
@@ -28,21 +37,31 @@ impl Interpreter for Scripts {
         };
         let sha = |argument| quoted(argument).to_ascii_lowercase();
         match (Keyword::new(args.get(0)).bytes(), Keyword::new(args.get(1)).bytes(), args.len()) {
-            (b"eval", ..) => {
+            (name @ (b"eval" | b"eval_ro"), ..) => {
                 let (keys, sha) = (key_count(args)?, engine.load(args.get(1))?);
-                engine.run(cx, &sha, args, keys)?;
+                engine.run(cx, &sha, (args, keys), name == b"eval_ro")?;
             }
-            (b"evalsha", ..) => engine.run(cx, &sha(args.get(1)), args, key_count(args)?)?,
-            (_, b"load", 3) => cx.out.bulk(engine.load(args.get(2))?.as_bytes()),
+            (name @ (b"evalsha" | b"evalsha_ro"), ..) => {
+                engine.run(cx, &sha(args.get(1)), (args, key_count(args)?), name == b"evalsha_ro")?;
+            }
+            (_, b"load", 3) => {
+                let sha = engine.load(args.get(2))?;
+                engine.cache.get(&sha).into_iter().for_each(|script| script.is_loaded = true);
+                cx.out.bulk(sha.as_bytes());
+            }
             (_, b"exists", 3..) => {
                 cx.out.array(args.len() - 2);
-                args.skip(2).for_each(|argument| cx.out.count(engine.contains(&sha(argument))));
+                args.skip(2).for_each(|argument| cx.out.count(engine.cache.contains(&sha(argument))));
             }
+            (_, b"kill", 2) => return Err(Error::fixed("NOTBUSY No scripts in execution right now.")),
             (_, b"flush", 2 | 3) => {
+                if !matches!(Keyword::new(args.get(2)).bytes(), b"" | b"sync" | b"async") {
+                    return Err(Error::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
+                }
                 *place = None;
                 cx.out.ok();
             }
-            _ => return Err(unknown_subcommand(args, "SCRIPT LOAD, EXISTS and FLUSH")),
+            _ => return Err(unknown_subcommand(args, "SCRIPT LOAD, EXISTS, FLUSH and KILL")),
         }
         Ok(())
     }

@@ -1,127 +1,231 @@
 -- The environment of scripts. Returns it, and the function that runs a script.
 --
--- All scripts share one Lua state, so nothing that they can reach may be writable. The instruction hook cannot interrupt
--- a C function, so those whose running time is not bounded by the memory limit are replaced or left out.
+-- All scripts share one Lua state, so nothing that they can reach may be writable. `host` has the functions that are
+-- written in Rust.
 
-local check_limits, sha1hex, log = ...
-local concat, rep, sort, unpack, pcall = table.concat, string.rep, table.sort, unpack, pcall
+local host, libraries, reset_libraries = ...
+local check_limits = host.check_limits
 -- Runs a command for the current script. Returns an error as a table with the field `err`.
 local command
+-- The version of the protocol in which the current script gets replies.
+local protocol = 2
 
 local function refuse_write()
   error("Attempt to modify a readonly table", 2)
 end
 
--- Userdata instead of a table, so that `rawset` and `setmetatable` do not apply.
+-- The fields behind each read-only table, which itself is empty.
+local hidden = {}
+
 local function read_only(fields)
-  local proxy = newproxy(true)
-  getmetatable(proxy).__index = fields
-  getmetatable(proxy).__newindex = refuse_write
+  local proxy = setmetatable({}, { __index = fields, __newindex = refuse_write, __metatable = false })
+  hidden[proxy] = fields
   return proxy
 end
 
-local function checked(...)
-  check_limits()
-  return ...
+local function raise(text)
+  error({ err = "ERR " .. text })
 end
 
--- These changes also apply to method calls on strings.
-for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
-  string[name] = function()
-    error("string." .. name .. " is not supported: pattern matching cannot be interrupted. Use string.sub", 2)
-  end
-end
-string.dump = nil
-function string.rep(text, count)
-  return text == "" and text or checked(rep(text, count))
-end
-
--- The length of a sparse table can exceed its memory by far, so loops over the length must be in Lua.
-local tables = { getn = table.getn, maxn = table.maxn }
-
-function tables.concat(...)
-  return checked(concat(...))
-end
-
-function tables.insert(list, ...)
-  local position, value = ...
-  if select("#", ...) == 1 then
-    position, value = #list + 1, position
-  end
-  for index = #list, position, -1 do
-    list[index + 1] = list[index]
-  end
-  list[position + 0] = value
-end
-
-function tables.remove(list, position)
-  local last = #list
-  position = (position or last) + 0
-  if position < 1 or position > last then
-    return
-  end
-  local value = list[position]
-  for index = position, last - 1 do
-    list[index] = list[index + 1]
-  end
-  list[last] = nil
-  return value
-end
-
-function tables.sort(list, is_less)
-  sort(list, function(one, other)
-    if is_less then
-      return (is_less(one, other))
-    end
-    return one < other
-  end)
-end
-
-local redis = { sha1hex = sha1hex, log = log, LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3 }
+local redis = {
+  LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+  REDIS_VERSION = "7.0.0", REDIS_VERSION_NUM = 0x070000,
+}
 
 function redis.pcall(...)
-  return command({ ... }, select("#", ...))
+  return command({ ... }, select("#", ...), protocol)
 end
 
 function redis.call(...)
-  local reply = command({ ... }, select("#", ...))
+  local reply = command({ ... }, select("#", ...), protocol)
   if type(reply) == "table" and reply.err then
     error(reply)
   end
   return reply
 end
 
+-- Without a protocol, `command` only checks the permission.
+function redis.acl_check_cmd(...)
+  local reply = command({ ... }, select("#", ...))
+  if type(reply) == "table" then
+    error(reply)
+  end
+  return reply == 1
+end
+
+function redis.setresp(version)
+  version = tonumber(version)
+  protocol = (version == 2 or version == 3) and version or raise("RESP version must be 2 or 3.")
+end
+
 function redis.status_reply(text)
-  return { ok = text }
+  return type(text) == "string" and { ok = text } or { err = "ERR wrong number or type of arguments" }
 end
 
+-- The first word is the error code, unless it is the only word.
 function redis.error_reply(text)
-  return { err = text }
+  if type(text) ~= "string" then
+    return { err = "ERR wrong number or type of arguments" }
+  end
+  text = host.match(text, "^%-?(.-)[\r\n]*$")
+  return { err = host.find(text, " ", 1, true) and text or "ERR " .. text }
 end
 
--- Only the effects of a script are ever replicated.
+function redis.sha1hex(...)
+  if select("#", ...) ~= 1 then
+    raise("wrong number of arguments")
+  end
+  return host.sha1hex(... or "")
+end
+
+function redis.log(level, ...)
+  if select("#", ...) == 0 then
+    raise("redis.log() requires two arguments or more.")
+  end
+  level = tonumber(level) or raise("First argument must be a number (log level).")
+  if level < 0 or level > 3 then
+    raise("Invalid debug level.")
+  end
+  local words = {}
+  for _, word in pairs({ ... }) do
+    words[#words + 1] = (type(word) == "string" or type(word) == "number") and word or nil
+  end
+  host.log(table.concat(words, " "))
+end
+
+-- All effects of a script are replicated, and nothing else is.
 function redis.replicate_commands()
   return true
 end
 
-local globals = { math = read_only(math), redis = read_only(redis), string = read_only(string), table = read_only(tables) }
+function redis.set_repl(targets)
+  if targets ~= 0 and targets ~= 1 and targets ~= 2 and targets ~= 3 then
+    raise("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
+  end
+end
+
+-- There is no debugger.
+function redis.breakpoint()
+  return false
+end
+
+function redis.debug() end
+
+local globals = { redis = read_only(redis) }
+local environment = read_only(globals)
+globals._G = environment
+for name, library in pairs(libraries) do
+  globals[name] = read_only(library)
+end
 for _, name in ipairs({
-  "_VERSION", "assert", "error", "ipairs", "next", "pairs", "rawequal", "rawget", "rawset", "select", "setmetatable",
-  "tonumber", "tostring", "type",
+  "_VERSION", "assert", "error", "gcinfo", "ipairs", "next", "pairs", "rawequal", "select", "tonumber", "tostring", "type",
 }) do
   globals[name] = _G[name]
 end
 
--- A script cannot catch a limit. As in Redis, it gets the error of a command as a string.
-local function caught(is_ok, first, ...)
-  if not is_ok and type(first) == "table" and type(rawget(first, "err")) == "string" then
-    first = rawget(first, "err")
+function globals.rawget(list, key)
+  return rawget(hidden[list] or list, key)
+end
+
+for name, write in pairs({ rawset = rawset, setmetatable = setmetatable }) do
+  globals[name] = function(list, ...)
+    if hidden[list] then
+      error("Attempt to modify a readonly table", 2)
+    end
+    return write(list, ...)
   end
-  return checked(is_ok, first, ...)
+end
+
+local shared_metatable, string_metatable = read_only({}), read_only({ __index = globals.string })
+
+function globals.getmetatable(value)
+  if type(value) == "table" then
+    return hidden[value] and shared_metatable or getmetatable(value)
+  end
+  return type(value) == "string" and string_metatable or nil
+end
+
+-- Filters the results of a protected call. A script cannot catch a limit, and gets other errors of the host as strings.
+local function caught(is_ok, ...)
+  if is_ok then
+    return true, ...
+  end
+  check_limits()
+  local failure = ...
+  if failure == "not enough memory" then
+    host.out_of_memory()
+  elseif type(failure) == "userdata" then
+    failure = host.message(failure) or failure
+    -- Such an error has memory that Lua does not count.
+    collectgarbage("step", 4)
+  end
+  return false, failure
+end
+
+-- As in Redis, `pcall` returns the error of a command as a string.
+local function with_error_text(is_ok, ...)
+  if not is_ok and type((...)) == "table" and type(rawget(..., "err")) == "string" then
+    return false, rawget(..., "err")
+  end
+  return is_ok, ...
 end
 
 function globals.pcall(...)
-  return caught(pcall(...))
+  return with_error_text(caught(pcall(...)))
+end
+
+local function handled(handler, is_ok, ...)
+  if is_ok then
+    return true, ...
+  end
+  return false, (select(2, caught(pcall(handler, ...))))
+end
+
+-- The handler runs after the stack has unwound. At the point of the error, the instruction hook can be disabled.
+function globals.xpcall(body, handler)
+  return handled(handler, caught(pcall(body)))
+end
+
+local coroutines = { create = coroutine.create, running = coroutine.running, status = coroutine.status }
+coroutines.yield = coroutine.yield
+
+function coroutines.resume(...)
+  -- Each coroutine counts its instructions from 0, so a short one never calls the hook.
+  check_limits()
+  return caught(coroutine.resume(...))
+end
+
+local function rethrown(is_ok, ...)
+  if not is_ok then
+    error(..., 0)
+  end
+  return ...
+end
+
+function coroutines.wrap(body)
+  local thread = coroutine.create(body)
+  return function(...)
+    return rethrown(coroutines.resume(thread, ...))
+  end
+end
+globals.coroutine = read_only(coroutines)
+
+function globals.loadstring(source, name)
+  local is_ok, result = caught(pcall(host.compile, source, name or source, environment))
+  if is_ok then
+    return result
+  end
+  return nil, result
+end
+
+-- The collector's settings are shared, so they stay.
+function globals.collectgarbage(option)
+  if option == nil or option == "collect" or option == "step" or option == "count" then
+    check_limits()
+    return collectgarbage(option or "collect")
+  end
+  return 0
 end
 
 -- The C function overflows an integer for a huge range.
@@ -141,12 +245,20 @@ setmetatable(globals, {
   end,
 })
 
--- Returns whether the script succeeded, and its result or error.
-local function run(script, keys, arguments, run_command)
-  globals.KEYS, globals.ARGV, command = keys, arguments, run_command
-  local is_ok, result = pcall(script)
-  globals.KEYS, globals.ARGV, command = false, false, nil
-  return is_ok, result
+local failed_line
+
+local function locate(failure)
+  failed_line = select(2, pcall(host.line))
+  return failure
 end
 
-return setmetatable({}, { __index = globals, __newindex = refuse_write }), run
+-- Returns whether the script succeeded, its result or error, its protocol, and the line of the error.
+local function run(script, keys, arguments, run_command)
+  globals.KEYS, globals.ARGV, command, protocol, failed_line = keys, arguments, run_command, 2, nil
+  reset_libraries()
+  local is_ok, result = xpcall(script, locate)
+  globals.KEYS, globals.ARGV, command = false, false, nil
+  return is_ok, result, protocol, tonumber(failed_line)
+end
+
+return environment, run

@@ -27,7 +27,7 @@ async fn values_and_errors_convert_as_in_redis() {
         redis.call('SELECT', 1) return redis.call('KEYS', '*') => *0
         redis.call('INCR', 'k') redis.call('GET', 'h') => -WRONGTYPE Operation against
         return redis.call('GET', 'k') => 16
-        return {redis.pcall('GET').err, select(2, pcall(redis.call, 'GET', {}))} => 'get' command ERR Lua redis lib command
+        return {redis.pcall('GET').err, select(2, pcall(redis.call, 'GET', {}))} => from script ERR Lua redis lib command
         return redis.error_reply('MINE a\\r\\n+OK') => -MINE a  +OK
         error('broken') => -ERR user_script:1: broken script:
         return ( => -ERR Error compiling script
@@ -57,30 +57,39 @@ async fn the_cache_is_bounded() {
         sha.to_uppercase()
     );
     client.expect(&cases).await;
+    let (loaded, used) =
+        (client.ask(&[b"SCRIPT", b"LOAD", b"return 2"]).await, "09d3822de862f46d784e6a36848b4f0736dda47a");
+    client.expect("EVAL 'return 3' 0 => :3").await;
     for number in 0..9 {
         assert_eq!(
             client.ask(&[b"EVAL", format!("{:60000} return {number} - {number}", "").as_bytes(), b"0"]).await,
             ":0"
         );
+        client.expect(&format!("EVALSHA {used} 0 => :3")).await;
     }
-    client.expect(&format!("SCRIPT EXISTS {sha} => *1 :0")).await;
+    client.expect(&format!("SCRIPT EXISTS {sha} {loaded} {used} => *3 :0 :1 :1")).await;
     assert!(client.ask(&[b"EVAL", &[b' '; 65_537], b"0"]).await.contains("64 KiB"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_script_reaches_neither_the_host_nor_other_scripts() {
     let (_server, mut client) = start().await;
-    for name in
-        "os io debug package require load loadstring dofile _G getfenv setfenv getmetatable coroutine".split(' ')
-    {
+    for name in "os io debug package require load dofile getfenv setfenv newproxy".split(' ') {
         expect_scripts(&mut client, "", &format!("return {name} => nonexistent global variable '{name}'")).await;
     }
     let cases = "leak = 1 => readonly
         tostring = nil => readonly
         redis.call = nil => readonly
-        rawset(string, 'len', 1) => table expected
+        rawset(string, 'len', 1) => readonly
+        rawset(_G, 'leak', 1) => readonly
+        setmetatable(cjson, {}) => readonly
+        getmetatable(_G).__index = {} => readonly
+        getmetatable('').__index.len = nil => readonly
+        loadstring('leak = 1')() => readonly
+        return select(2, loadstring('\\27LuaQ')) => binary chunk
+        cjson.encode_number_precision(2) return cjson.encode(123) => 1.2e+02
+        return cjson.encode(123) => 123
         table.insert(math, 1) => -ERR
-        return ('a'):find('a') => string.find is not supported
         return ('').dump == nil => :1
         return unpack({}, -2 ^ 31, 2 ^ 31 - 1) => too many results
         return #string.rep('', 2 ^ 31 - 1) => :0";
@@ -94,13 +103,68 @@ async fn a_script_that_exceeds_a_limit_changes_nothing() {
     let cases = "while true do pcall(function() while true do end end) end => exceeded 10 million instructions or 1 s
         table.insert({}, -2 ^ 31, 1) => exceeded 10 million instructions or 1 s
         local text = 'x' while true do text = text .. text end => exceeded 32 MiB
-        local list = {} list[1] = list return list => more than 32 levels";
+        local list = {} list[1] = list return list => more than 128 levels
+        local list = {} list.map = {list} return list => more than 128 levels
+        local list = {} list[1] = list return cjson.encode(list) => excessive nesting (129)
+        local list = {} list.next = list return cjson.encode(list) => excessive nesting (129)
+        return cjson.decode(('{\"a\":'):rep(1e5)) => too many nested data structures (129)
+        return cmsgpack.unpack(('\\145'):rep(1e5)) => too many nested data structures (129)
+        local list = {('x'):rep(1e6)} list[2], list[3] = list, list return cmsgpack.pack(list) => exceeded 32 MiB
+        local text = ('x'):rep(6e6) return struct.pack('sss', text, text, text) => exceeded 32 MiB
+        return ('x'):rep(1e3):gsub('.', ('y'):rep(1e5)) => the script exceeded
+        return ('a'):rep(99):find(('a*'):rep(50) .. 'b') => exceeded 10 million instructions or 1 s
+        return ('a'):rep(1e6):find(('a?'):rep(1e6)) => about 200 repetitions
+        xpcall(function() while true do end end, function() while true do end end) => exceeded 10 million
+        while true do coroutine.resume(coroutine.create(function() while true do end end)) end => exceeded 10 million
+        pcall(string.rep, 'x', 2 ^ 26) => exceeded 32 MiB
+        pcall(function() local text = 'x' while true do text = text .. text end end) => exceeded 32 MiB
+        redis.pcall('SET', ('x'):rep(2 ^ 14 + 1), 1) => 16 KiB
+        redis.pcall('KEYS', ('x'):rep(1025)) => 1024 bytes";
     expect_scripts(&mut client, "redis.call('INCR', 'k')", cases).await;
+    client
+        .expect(&format!(
+            "MULTI => +OK \n INCR k => +QUEUED \n KEYS {:01025} => +QUEUED \n EXEC => -ERR a pattern...",
+            0
+        ))
+        .await;
     let cases = "MULTI => +OK
         SET other 1 => +QUEUED
         EVAL 'local list = {} list[1] = list return list' 0 => +QUEUED
         EXEC => -ERR the script's result...
         DBSIZE => :0
-        EVAL 'return #string.rep(ARGV[1], 2e5)' 0 0123456789 => :2000000";
+        EVAL 'return #string.rep(ARGV[1], 13e5)' 0 0123456789 => :13000000";
     client.expect(cases).await;
+}
+
+/// `testing/checks/redis/scripts.py` compares many more cases with Redis.
+#[tokio::test(start_paused = true)]
+async fn the_libraries_of_redis_are_available() {
+    let (_server, mut client) = start().await;
+    let cases = r#"return cjson.encode({cjson.decode('{"a":[1.5,null,"\\u00e4/"]}'), {}}) => [{"a":[1.5,null,"ä\/"]},{}]
+        return select(2, pcall(cjson.decode, '[1,')) => Expected value but found T_END at character 4
+        return {cmsgpack.unpack(cmsgpack.pack({a = -300}, 'x')).a, #cmsgpack.pack(0.5)} => *2 :-300 :5
+        return {bit.band(255, -2, 15), bit.tohex(bit.rshift(-1, 4))} => *2 :14 0fffffff
+        return {struct.unpack('>hBc0', struct.pack('>hBc0', -2, 2, 'ab'))} => *3 :-2 ab :6
+        return {('a=1, b=22'):match('(%a)=(%d%d)')} => *2 b 22
+        return {('a b'):gsub('%w', '<%0>')} => *2 <a> <b> :2
+        return {('a b'):gsub('%w', {a = 1})} => *2 1 b :2
+        local n = 0 for digit in ('1,2'):gmatch('%d') do n = n + digit end return n => :3
+        redis.setresp(3) redis.call('HSET', 'h', 'f', 'v') return redis.call('HGETALL', 'h').map.f => v
+        local list = {} for i = 1, 7990 do list[i] = 'x' .. i end return #cmsgpack.pack(unpack(list)) > 0 => :1"#;
+    expect_scripts(&mut client, "", cases).await;
+    let cases = r##"EVAL_RO "return redis.call('HLEN', 'h')" 0 => :1
+        EVAL_RO "return redis.call('DEL', 'h')" 0 => -ERR Write commands are not allowed from read-only scripts...
+        EVAL "#!lua flags=no-writes\nreturn redis.call('DEL', 'h')" 0 => -ERR Write commands are not allowed..."##;
+    client.expect(cases).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_have_their_own_random_numbers() {
+    let mut numbers = Vec::new();
+    for _ in 0..2 {
+        let (_server, mut client) = start().await;
+        expect_scripts(&mut client, "", "math.randomseed(1) return math.random(1000) => :42").await;
+        numbers.push(client.ask(&[b"EVAL", b"return math.random() .. math.random()", b"0"]).await);
+    }
+    assert_ne!(numbers[0], numbers[1]);
 }
