@@ -37,6 +37,13 @@ groups:
         expr: increase(rumormill_refused_full_writes_total[5m]) > 0
         annotations:
           summary: "{{ $labels.instance }} rejects writes because its {{ $labels.kind }} is full"
+      - alert: RumormillRedisCommandRefused
+        # Some clients hide the error. The series of a command starts with its first refusal, which `increase` misses.
+        expr: >
+          increase(rumormill_redis_refusals_total[15m]) > 0
+          or (rumormill_redis_refusals_total > 0 unless rumormill_redis_refusals_total offset 15m)
+        annotations:
+          summary: "{{ $labels.instance }} refuses the Redis command {{ $labels.command }}: its log has the remedy"
       - alert: RumormillTableFillsUp
         expr: predict_linear(rumormill_free[6h], 86400) < 0
         for: 30m

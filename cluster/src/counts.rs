@@ -1,8 +1,11 @@
 //! Counters for traffic, refused connections and clients' requests, in addition to the core's statistics.
 //!
-//! They form one fixed table, so `/metrics` has a fixed number of series.
+//! They form one fixed table, apart from one counter per name of a Redis command, so `/metrics` has a bounded number of
+//! series.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
 
 /// Defines the counters, each with its metric name and label.
 macro_rules! counts {
@@ -91,13 +94,16 @@ counts! {
     DiskMicros = disk_write_seconds "synced",
 }
 
-/// All counters.
+/// The label of the refused commands that Redis 7.0 does not have either.
+pub const OTHER_COMMAND: &str = "other";
+
+/// All counters, and the refusals of Redis commands by name.
 #[derive(Debug)]
-pub struct Counts([AtomicU64; Count::ALL.len()]);
+pub struct Counts([AtomicU64; Count::ALL.len()], Mutex<BTreeMap<&'static str, u64>>);
 
 impl Default for Counts {
     fn default() -> Self {
-        Self([const { AtomicU64::new(0) }; Count::ALL.len()])
+        Self([const { AtomicU64::new(0) }; Count::ALL.len()], Mutex::new([(OTHER_COMMAND, 0)].into()))
     }
 }
 
@@ -117,6 +123,16 @@ impl Counts {
     /// The number of open Redis connections.
     pub fn redis_clients(&self) -> u64 {
         self.get(Count::RedisAccepted).saturating_sub(self.get(Count::RedisClosed) + self.get(Count::RedisBroken))
+    }
+
+    /// Counts a refusal of a Redis command, and returns whether it is the first.
+    pub fn refuse(&self, command: &'static str) -> bool {
+        let mut refusals = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        *refusals.entry(command).and_modify(|count| *count += 1).or_insert(1) == 1
+    }
+
+    pub fn refusals(&self) -> BTreeMap<&'static str, u64> {
+        self.1.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Each counter with its metric name and label, grouped by metric.

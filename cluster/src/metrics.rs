@@ -1,6 +1,6 @@
 //! The node's metrics in the OpenMetrics text format.
 //!
-//! The number of series is fixed: peer names, clients and keys are never labels.
+//! The number of series is bounded: peer names, clients and keys are never labels.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use prometheus_client::encoding::text::encode as encode_text;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use rumormill_core::storage::Heap;
@@ -152,6 +153,11 @@ pub fn encode(
     ];
     let mut registry = Registry::with_prefix("rumormill");
     deletion.register(&mut registry);
+    let refusals = Family::<[(&str, &str); 1], Counter>::default();
+    for (command, count) in counts.refusals() {
+        refusals.get_or_create(&[("command", command)]).inc_by(count);
+    }
+    registry.register("redis_refusals", "Redis commands that are not supported, or need an option", refusals);
     let (node_labels, runner) = (info(name, labels), counts.all().collect());
     registry.register_collector(Box::new(Snapshot { node_labels, core, runner, gauges, tables }));
     let mut text = String::new();
@@ -273,6 +279,7 @@ mod tests {
     fn every_count_is_a_series_with_help_and_none_is_named_after_a_node() {
         let counts = Counts::default();
         counts.add(Count::Stranger, 3);
+        assert_eq!(["eval", "eval", "other"].map(|command| counts.refuse(command)), [true, false, true]);
         let stats = Stats { lines: 7, members: 5, ..Stats::default() };
         let labels = [("a.b", "x\"\n\\} 1"), ("a/b", "another"), ("ä", "é")];
         let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
@@ -291,6 +298,7 @@ mod tests {
         .unwrap();
         for line in [
             "rumormill_links 4",
+            "rumormill_redis_refusals_total{command=\"eval\"} 2",
             "rumormill_healthy 1",
             "rumormill_unshared_seconds 7",
             "rumormill_named_counters 1",
@@ -311,6 +319,6 @@ mod tests {
         let helped = text.lines().filter(|line| line.starts_with("# HELP") && line.len() > 30).count();
         let types = text.lines().filter(|line| line.starts_with("# TYPE")).count();
         assert_eq!(helped, types);
-        assert_eq!(series, 2 + 9 + 9 + 3 + size_of::<Stats>() / 8 + counts.all().count());
+        assert_eq!(series, 2 + 9 + 9 + 3 + size_of::<Stats>() / 8 + counts.all().count() + counts.refusals().len());
     }
 }

@@ -36,12 +36,13 @@ pub fn check(bytes: &[u8]) {
     let whole = parse(input, usize::MAX, *mode < 128);
     assert_eq!(parse(input, usize::from(mode % 128) + 1, *mode < 128), whole);
     let mut encoded = Vec::new();
-    for command in &whole.0 {
-        assert!(!command.is_empty());
+    // A request that was skipped has no arguments.
+    let commands: Vec<_> = whole.0.into_iter().filter(|command| !command.is_empty()).collect();
+    for command in &commands {
         encoded.extend(format!("*{}\r\n", command.len()).bytes());
         for argument in command {
             encoded.extend([format!("${}\r\n", argument.len()).as_bytes(), argument, b"\r\n"].concat());
         }
     }
-    assert_eq!(parse(&encoded, usize::MAX, true), (whole.0, None));
+    assert_eq!(parse(&encoded, usize::MAX, true), (commands, None));
 }

@@ -22,6 +22,8 @@ mod subject;
 #[cfg(test)]
 mod tests;
 mod usage;
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end has WATCH"))]
+pub(crate) mod versions;
 mod watch;
 
 use std::collections::HashSet;
@@ -40,6 +42,7 @@ use lists::Lists;
 use resync::Resync;
 use scan::ScanIndex;
 use subject::Subject;
+use versions::Versions;
 
 pub(crate) use budget::Budget;
 pub use census::Sizes;
@@ -64,6 +67,7 @@ pub struct Keyspace {
     resync: Option<(Resync, Instant)>,
     lists: Lists,
     scan_index: ScanIndex,
+    versions: Versions,
     census: Census,
     changelog: Changelog,
     events: broadcast::Sender<Arc<str>>,
@@ -82,8 +86,8 @@ impl Keyspace {
     ) -> Self {
         let mut resync = Resync::START;
         while index.stores_values() && !resync.step(&index, member, clock.now()) {}
-        let (lists, scan_index, census, changelog, buffers) = Default::default();
-        Self { index, resync: None, lists, scan_index, census, changelog, events, clock, buffers }
+        let (lists, scan_index, versions, census, changelog, buffers) = Default::default();
+        Self { index, resync: None, lists, scan_index, versions, census, changelog, events, clock, buffers }
     }
 
     pub fn changelog(&mut self) -> &mut Changelog {
@@ -94,8 +98,9 @@ impl Keyspace {
         &mut self.lists
     }
 
-    pub(crate) fn scan_index(&mut self) -> &mut ScanIndex {
-        &mut self.scan_index
+    /// The parts that jobs use.
+    pub(crate) fn for_job(&mut self) -> (&mut ScanIndex, &mut Versions) {
+        (&mut self.scan_index, &mut self.versions)
     }
 
     pub fn census(&mut self) -> &mut Census {
@@ -107,6 +112,7 @@ impl Keyspace {
         self.changelog.release_if_idle();
         self.lists.release_if_idle(member);
         self.scan_index.release_if_idle();
+        self.versions.release_unwatched();
         self.census.release_if_idle();
     }
 
@@ -124,7 +130,11 @@ impl Keyspace {
 
     /// Whether anything depends on changes of the store.
     fn is_observed(&self) -> bool {
-        self.index.stores_values() || self.lists.is_active() || self.scan_index.is_active() || self.is_watched()
+        self.index.stores_values()
+            || self.lists.is_active()
+            || self.scan_index.is_active()
+            || self.versions.is_active()
+            || self.is_watched()
     }
 
     /// Whether changes are sent to HTTP clients, or were recently.
@@ -166,6 +176,7 @@ impl Keyspace {
                     Value::Text(&text)
                 }
             };
+            self.versions.update(entry);
             if let Some((member, subject)) = node.member().zip(Subject::of(entry)) {
                 self.lists.update_entry(entry);
                 self.scan_index.update(member, entry);
@@ -189,6 +200,7 @@ impl Keyspace {
         self.changelog.reset();
         self.lists.clear();
         self.scan_index.clear();
+        self.versions.update_all();
         if self.index.stores_values() {
             self.resync = Some((Resync::START, Instant::now()));
         }

@@ -4,15 +4,17 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
 use rumormill_core::Receipt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::batch::{Batch, READ_AHEAD_BYTES};
+use super::clients::{Addresses, Profile};
 use super::context::{Restrictions, Shared};
 use super::error::{Cause, Error};
 use super::outbox::Outbox;
@@ -28,18 +30,23 @@ use crate::replica::Queue;
 pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a closing connection discards input. Closing with unread input would reset it, and lose the last reply.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A client that accepts no output for this long may be waiting to send the rest of its pipeline.
+const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 const LEVEL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Serves a client until it disconnects, or until `stops` becomes true.
+/// Serves a client until it disconnects or is killed, or until `stops` becomes true.
 ///
 /// # Errors
 /// The socket failed, or the client stopped reading.
 pub(super) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
+    addresses: Addresses,
     shared: &Arc<Shared>,
     stops: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let (batch, returns) = Batch::new(shared);
+    let ((mut batch, returns), profile) = (Batch::new(shared), Arc::new(Profile::new(addresses)));
+    batch.session.client.profile = Arc::clone(&profile);
+    let _registration = shared.clients.register(batch.session.client.id, &profile);
     let mut connection = Connection {
         stream,
         shared,
@@ -50,8 +57,14 @@ pub(super) async fn serve(
         is_busy: false,
         request_deadline: None,
     };
-    connection.run(batch, stops).await?;
-    connection.close().await
+    tokio::select! {
+        biased;
+        () = profile.killed.notified() => Ok(()),
+        result = async {
+            connection.run(batch, stops).await?;
+            connection.close().await
+        } => result,
+    }
 }
 
 struct Connection<'s, S> {
@@ -75,8 +88,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let mut queue = Queue::Reads;
         while !batch.session.client.is_closing {
             if self.outbox.is_full() {
-                batch.trim();
-                self.write().await?;
+                self.await_output(&mut batch).await?;
                 continue;
             }
             match batch.requests.parse(batch.session.client.role.is_some()) {
@@ -135,12 +147,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Waits for more input, or for progress of the output.
     async fn await_request(&mut self, batch: &mut Batch) -> io::Result<()> {
         let (is_incomplete, is_authenticated) = (batch.requests.is_incomplete(), batch.session.client.role.is_some());
-        if is_incomplete {
+        if is_incomplete && !batch.requests.is_skipping() {
             batch.account();
         } else {
             batch.trim();
         }
         if !batch.reserve_input(self.is_busy) {
+            if is_authenticated && batch.requests.skip_request() {
+                return Ok(());
+            }
             self.shared.handle.counts().one(Count::RedisOutOfMemory);
             return self.disconnect(batch, &Error::BUFFERS_FULL).await;
         }
@@ -166,6 +181,38 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
+    /// Waits until a client whose outbox is full accepts some output. Many clients read only after they have sent a
+    /// whole pipeline, so their input is buffered meanwhile, as far as the pool allows.
+    async fn await_output(&mut self, batch: &mut Batch) -> io::Result<()> {
+        let deadline = deadline_after(CLIENT_TIMEOUT - LINGER_TIMEOUT);
+        batch.trim();
+        if let Ok(result) = timeout(STALL_TIMEOUT, self.write()).await {
+            return result;
+        }
+        while Instant::now() < deadline {
+            let reads = !self.has_ended && !self.shared.pool.is_tight() && batch.reserve_input(true);
+            let before = (batch.requests.input().len(), self.has_ended);
+            let Ok(result) = timeout_at(deadline, self.transfer(batch, reads)).await else { break };
+            if result.is_err() || (batch.requests.input().len(), self.has_ended) == before {
+                return result;
+            }
+        }
+        // Discarding the rest of the pipeline lets such a client read its replies, and the reason why they end.
+        let (mut discarded, mut has_discarded) = (vec![0; 8 << 10], false);
+        let accepts_output = poll_fn(|cx| {
+            let written = self.outbox.poll_write(cx, &mut self.stream);
+            if written.is_pending() && std::task::ready!(pin!(self.stream.read(&mut discarded)).poll(cx))? > 0 {
+                has_discarded = true;
+                cx.waker().wake_by_ref();
+            }
+            written
+        });
+        timeout(LINGER_TIMEOUT, accepts_output).await??;
+        let too_long = "ERR the pipeline exceeds the buffers for Redis clients, and the rest was not executed; read \
+                        replies before 64 MiB of them are waiting";
+        if has_discarded { self.refuse(batch, too_long).await } else { Ok(()) }
+    }
+
     /// Waits until output was written or, if `reads` is set, input has arrived. The input buffer must have free space.
     async fn transfer(&mut self, batch: &mut Batch, reads: bool) -> io::Result<()> {
         poll_fn(|cx| {
@@ -179,7 +226,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             self.has_ended = match std::task::ready!(pin!(self.stream.read_buf(input)).poll(cx)) {
                 // Many TLS clients close without a notification.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => true,
-                read => read? == 0,
+                read => {
+                    let bytes = read?;
+                    self.shared.stats.input_bytes.fetch_add(bytes as u64, Relaxed);
+                    bytes == 0
+                }
             };
             self.is_busy = input.len() == input.capacity();
             Poll::Ready(Ok(()))
@@ -189,6 +240,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     /// Passes the batch's replies to the socket without waiting.
     async fn send(&mut self, batch: &mut Batch) -> io::Result<()> {
+        self.shared.stats.output_bytes.fetch_add(batch.session.replies.len() as u64, Relaxed);
         poll_fn(|cx| Poll::Ready(self.outbox.send(cx, &mut self.stream, &mut batch.session.replies.bytes))).await?;
         batch.account();
         Ok(())
@@ -218,6 +270,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 () = sleep(LINGER_TIMEOUT), if self.has_ended => return Err(io::ErrorKind::UnexpectedEof.into()),
             }
         };
+        batch.session.client.profile.activity().is_blocked = false;
         batch.session.replies.count(copies.saturating_sub(1));
         self.send(batch).await
     }

@@ -9,10 +9,13 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key, Kind, Transaction, parse_integer};
 
 use super::budget::Pool;
+use super::clients::{Clients, Profile};
 use super::error::{Cause, Error, Result, quoted};
 use super::glob;
 use super::parser::Args;
 use super::reply::Replies;
+use super::stats::Stats;
+use super::watch::Watched;
 use crate::handle::Handle;
 use crate::http::access::{self, Role, TokenHash};
 
@@ -48,6 +51,8 @@ pub(super) struct Shared {
     pub(super) config: RedisConfig,
     pub(super) pool: Arc<Pool>,
     pub(super) interpreter: Option<Box<dyn Interpreter>>,
+    pub(super) clients: Clients,
+    pub(super) stats: Stats,
     pub(super) connections_max: usize,
     pub(super) last_client_id: AtomicU64,
     /// The latest eviction. Its space is not free until it is committed.
@@ -60,6 +65,8 @@ pub(super) struct Client {
     pub(super) id: u64,
     pub(super) database: u8,
     pub(super) name: Vec<u8>,
+    pub(super) profile: Arc<Profile>,
+    pub(super) watched: Watched,
     /// The token that the client has presented. Its role changes with the tokens file.
     pub(super) token: Option<TokenHash>,
     /// `None` until the client is authenticated.
@@ -159,7 +166,8 @@ impl Context<'_, '_> {
         Err(Error::fixed(
             "ERR NX and GETDEL check only this node, so two nodes can both grant a lock or redeem a token. If that is \
              harmless for this key, allow it with --redis-local-nx PATTERN",
-        ))
+        )
+        .caused_by(Cause::Refused))
     }
 }
 

@@ -23,8 +23,10 @@ pub(super) struct Error {
 /// Why a command failed, for the metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// The command is invalid, unsupported, or does not apply to its key.
+    /// The command is invalid, or does not apply to its key.
     Command,
+    /// The command is not supported, or needs an option of the node.
+    Refused,
     /// The client has no token, or its role does not suffice.
     Denied,
     StoreFull,
@@ -42,10 +44,10 @@ impl Error {
         Self::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
     pub(super) const REPLY_TOO_LARGE: Self =
         Self::fatal("ERR the reply exceeds 64 MiB, and nothing was changed; request less, or use SCAN");
-    pub(super) const ARGUMENT_TOO_LARGE: Self =
-        Self::fatal("ERR a value or other argument may have 1 MiB; nothing was changed");
-    pub(super) const REQUEST_TOO_LARGE: Self =
-        Self::fatal("ERR a command may have 8 MiB and 65536 arguments; nothing was changed, so split it");
+    pub(super) const REQUEST_TOO_LARGE: Self = Self::fatal(
+        "ERR the command is too large, and nothing was changed: a value may have 1 MiB, and a command 8 MiB and 65536 \
+         arguments",
+    );
     pub(super) const BUFFERS_FULL: Self = Self::fatal(
         "OOM the buffers for Redis clients are full, and nothing was changed; retry later, or send and request less",
     )
@@ -111,7 +113,7 @@ impl Error {
     /// The metric that counts this error.
     pub(super) fn count(&self) -> Count {
         match self.cause {
-            Cause::Command => Count::RedisCommandError,
+            Cause::Command | Cause::Refused => Count::RedisCommandError,
             Cause::Denied => Count::RedisDenied,
             Cause::StoreFull | Cause::BuffersFull => Count::RedisOutOfMemory,
             Cause::Unavailable => Count::RedisUnavailable,

@@ -7,7 +7,8 @@
 //!
 //! | Limit | Value | When exceeded |
 //! |---|---|---|
-//! | argument; arguments; request; inline line | 1 MiB; 65,536; 8 MiB; 64 KiB | error, disconnect |
+//! | argument; arguments; request | 1 MiB; 65,536; 8 MiB | error |
+//! | inline line | 64 KiB | error, disconnect |
 //! | before authentication | 10 arguments of 16 KiB, 15 s | error, disconnect |
 //! | incomplete request, blocked output | 15 s | disconnect |
 //! | key, field or member; pattern | 16 KiB; 1 KiB | error |
@@ -21,6 +22,7 @@
 mod batch;
 mod budget;
 mod capacity;
+mod clients;
 mod commands;
 mod connection;
 mod context;
@@ -36,10 +38,12 @@ mod scripts;
 mod server;
 mod session;
 mod slices;
+mod stats;
 mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 mod transaction;
+mod watch;
 
 pub use context::RedisConfig;
 pub use listener::Listener;

@@ -9,6 +9,9 @@ pub(super) const ARGUMENTS_MAX: usize = 1 << 16;
 /// The size limit of a request or of a transaction.
 pub(super) const REQUEST_BYTES_MAX: usize = 8 << 20;
 pub(super) const INLINE_BYTES_MAX: usize = 64 << 10;
+/// A request that exceeds a limit is skipped, unless Redis would not accept it either.
+const SKIPPED_ARGUMENT_BYTES_MAX: i64 = 512 << 20;
+const SKIPPED_ARGUMENTS_MAX: i64 = i32::MAX as i64;
 const UNAUTHENTICATED_ARGUMENTS_MAX: usize = 10;
 const UNAUTHENTICATED_ARGUMENT_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of commands that are parsed ahead of their execution.
@@ -23,7 +26,6 @@ pub(super) enum ProtocolError {
     ArgumentLength,
     UnauthenticatedCount,
     UnauthenticatedLength,
-    RequestLength,
     InlineLength,
     ExpectedBulk(u8),
     MissingTerminator,
@@ -33,17 +35,25 @@ pub(super) enum ProtocolError {
 impl std::fmt::Display for ProtocolError {
     fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         to.write_str(match self {
-            Self::ArgumentCount => "invalid multibulk length; a command may have 65536 arguments",
-            Self::ArgumentLength => "invalid bulk length; a value may have 1 MiB",
+            Self::ArgumentCount => "invalid multibulk length",
+            Self::ArgumentLength => "invalid bulk length",
             Self::UnauthenticatedCount => "unauthenticated multibulk length; send AUTH first",
             Self::UnauthenticatedLength => "unauthenticated bulk length; send AUTH first",
-            Self::RequestLength => "the request exceeds 8 MiB; split it",
             Self::InlineLength => "too big inline request; a line may have 64 KiB",
             Self::ExpectedBulk(byte) => return write!(to, "expected '$', got '{}'", byte.escape_ascii()),
             Self::MissingTerminator => "expected CRLF after a bulk string",
             Self::UnbalancedQuotes => "unbalanced quotes in request",
         })
     }
+}
+
+/// Why a request was discarded as it arrived. It becomes a command without arguments, which ends its batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Skip {
+    #[default]
+    TooLarge,
+    /// See [`Requests::skip_request`].
+    NoMemory,
 }
 
 /// The position of an argument in its buffer.
@@ -159,6 +169,12 @@ pub(super) struct Requests {
     position: usize,
     /// The arguments that the incomplete array still needs.
     missing: usize,
+    /// The incomplete request is being discarded.
+    is_skipping: bool,
+    /// The bytes that are left of the argument that is being discarded.
+    skipped_bytes: usize,
+    /// The reason for the latest skip.
+    pub(super) skip: Skip,
     error: Option<ProtocolError>,
 }
 
@@ -185,7 +201,37 @@ impl Requests {
 
     /// Whether some input does not belong to a parsed command.
     pub(super) fn is_incomplete(&self) -> bool {
-        self.start < self.commands.bytes.len()
+        self.start < self.commands.bytes.len() || self.is_skipping
+    }
+
+    pub(super) fn is_skipping(&self) -> bool {
+        self.is_skipping
+    }
+
+    /// Discards the incomplete request, for which there is no memory. Returns false if it is not an array, or is being
+    /// discarded already. No parsed command may be left.
+    pub(super) fn skip_request(&mut self) -> bool {
+        let is_possible = self.missing > 0 && !self.is_skipping;
+        if is_possible {
+            self.start_skipping(Skip::NoMemory);
+        }
+        is_possible
+    }
+
+    #[cold]
+    fn start_skipping(&mut self, reason: Skip) {
+        self.commands.spans.truncate(self.commands.ends.last().map_or(0, |end| *end as usize));
+        (self.is_skipping, self.skip, self.start) = (true, reason, self.position);
+    }
+
+    /// Discards what has arrived of an argument, and returns whether that was all of it.
+    #[cold]
+    fn skip_argument(&mut self) -> bool {
+        let arrived = self.skipped_bytes.min(self.commands.bytes.len() - self.position);
+        self.skipped_bytes -= arrived;
+        self.position += arrived;
+        self.start = self.position;
+        self.skipped_bytes == 0
     }
 
     /// The allocated bytes.
@@ -211,7 +257,12 @@ impl Requests {
             let batch_size = if is_authenticated { BATCH_SIZE } else { 1 };
             while self.error.is_none() && self.commands.len() < batch_size {
                 match self.parse_request(is_authenticated) {
-                    Ok(true) => self.start = self.position,
+                    Ok(true) => {
+                        self.start = self.position;
+                        if std::mem::take(&mut self.is_skipping) {
+                            break;
+                        }
+                    }
                     Ok(false) => break,
                     Err(error) => self.error = Some(error),
                 }
@@ -253,7 +304,7 @@ impl Requests {
                 Some(_) => return self.parse_inline(),
             }
             let Some((count, end)) = self.length(ProtocolError::ArgumentCount)? else { return Ok(false) };
-            if count > ARGUMENTS_MAX as i64 {
+            if count > SKIPPED_ARGUMENTS_MAX {
                 return Err(ProtocolError::ArgumentCount);
             }
             if !is_authenticated && count > UNAUTHENTICATED_ARGUMENTS_MAX as i64 {
@@ -262,6 +313,9 @@ impl Requests {
             (self.position, self.missing) = (end, count.max(0) as usize);
             if self.missing == 0 {
                 return Ok(true);
+            }
+            if self.missing > ARGUMENTS_MAX {
+                self.start_skipping(Skip::TooLarge);
             }
         }
         while self.missing > 0 {
@@ -276,21 +330,28 @@ impl Requests {
 
     #[inline]
     fn parse_bulk(&mut self, is_authenticated: bool) -> Result<bool, ProtocolError> {
+        if self.skipped_bytes > 0 {
+            return Ok(self.skip_argument());
+        }
         match self.commands.bytes.get(self.position) {
             None => return Ok(false),
             Some(b'$') => {}
             Some(other) => return Err(ProtocolError::ExpectedBulk(*other)),
         }
         let Some((length, start)) = self.length(ProtocolError::ArgumentLength)? else { return Ok(false) };
-        if !(0..=ARGUMENT_BYTES_MAX as i64).contains(&length) {
+        if !(0..=SKIPPED_ARGUMENT_BYTES_MAX).contains(&length) {
             return Err(ProtocolError::ArgumentLength);
         }
         if !is_authenticated && length as usize > UNAUTHENTICATED_ARGUMENT_BYTES_MAX {
             return Err(ProtocolError::UnauthenticatedLength);
         }
         let end = start + length as usize;
-        if end + 2 - self.start > REQUEST_BYTES_MAX {
-            return Err(ProtocolError::RequestLength);
+        if !self.is_skipping && (length as usize > ARGUMENT_BYTES_MAX || end + 2 - self.start > REQUEST_BYTES_MAX) {
+            self.start_skipping(Skip::TooLarge);
+        }
+        if self.is_skipping {
+            (self.position, self.skipped_bytes) = (start, length as usize + 2);
+            return Ok(self.skip_argument());
         }
         match self.commands.bytes.get(end..end + 2) {
             None => return Ok(false),

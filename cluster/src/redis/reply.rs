@@ -71,6 +71,10 @@ impl Replies {
         self.bytes.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"$-1\r\n" });
     }
 
+    pub(super) fn null_array(&mut self) {
+        self.bytes.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"*-1\r\n" });
+    }
+
     #[inline]
     pub(super) fn integer(&mut self, value: i64) {
         self.header(b':', value);

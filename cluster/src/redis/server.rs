@@ -11,9 +11,11 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::budget::Pool;
+use super::clients::Clients;
 use super::connection::{self, CLIENT_TIMEOUT};
 use super::context::{RedisConfig, Shared};
 use super::listener::{Listener, Stream, accept};
+use super::stats::Stats;
 use crate::counts::Count;
 use crate::handle::Handle;
 use crate::http::{server as http, tls};
@@ -43,6 +45,8 @@ impl Shared {
             config,
             pool: Pool::new((budget / 4).max(POOL_BYTES_MIN)),
             connections_max: files.clamp(16, CONNECTIONS_MAX),
+            clients: Clients::default(),
+            stats: Stats::default(),
             last_client_id: 0.into(),
             last_eviction: None.into(),
         }
@@ -110,12 +114,13 @@ async fn serve_one(
 ) -> io::Result<()> {
     let stream = match stream {
         Stream::Tcp(stream) => stream,
-        Stream::Unix(stream) => return connection::serve(stream, shared, stops).await,
+        Stream::Unix(stream) => return connection::serve(stream, None, shared, stops).await,
     };
     // Nagle's algorithm would delay replies.
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL))?;
-    let Some(tls) = tls else { return connection::serve(stream, shared, stops).await };
+    let addresses = stream.peer_addr().ok().zip(stream.local_addr().ok());
+    let Some(tls) = tls else { return connection::serve(stream, addresses, shared, stops).await };
     // Boxed, so that the tasks of plain connections stay small.
     Box::pin(async move {
         let mut first = [http::TLS_HANDSHAKE];
@@ -133,7 +138,7 @@ async fn serve_one(
         let mut tls = Arc::unwrap_or_clone(tls);
         tls.alpn_protocols.clear();
         let stream = timeout(CLIENT_TIMEOUT, TlsAcceptor::from(Arc::new(tls)).accept(stream)).await??;
-        connection::serve(stream, shared, stops).await
+        connection::serve(stream, addresses, shared, stops).await
     })
     .await
 }

@@ -12,11 +12,14 @@ use super::capacity::{Capacity, make_space};
 use super::commands::client::parse_wait;
 use super::context::{Client, Context, Restrictions, Shared, TimeLimit};
 use super::error::{Cause, Error, Result};
-use super::parser::{Args, Requests};
+use super::parser::{Args, Requests, Skip};
+use super::refusals;
 use super::reply::Replies;
 use super::slices::Progress;
+use super::stats::observe;
 use super::table::{Action, Class, Command, Sliced, admit};
 use super::transaction::Queue;
+use super::watch::{self, Watched};
 use crate::counts::Count;
 use crate::http::access::Role;
 use crate::replica::{JobContext, require_level_1};
@@ -95,7 +98,7 @@ impl Session {
 
     /// The bytes that a transaction or a sliced command has allocated in earlier batches.
     pub(super) fn unfinished_memory(&self) -> usize {
-        self.queue.as_ref().map_or(0, Queue::memory) + self.progress.memory()
+        self.queue.as_ref().map_or(0, Queue::memory) + self.progress.memory() + self.client.watched.memory()
     }
 
     pub(super) fn shrink(&mut self) {
@@ -109,17 +112,31 @@ impl Session {
             (node.member.latest_change(), BATCH_OUTPUT_BYTES.min(self.replies.limit / 4));
         let (mut reads, mut writes, mut others) = (0_u64, 0_u64, 0_u64);
         self.is_batch_start = true;
+        let mut latest = None;
         while let Some(args) = requests.peek() {
-            let (start, command) = (self.replies.len(), Command::find(args));
-            let class = command.as_ref().map_or(Class::Open, |command| command.class);
+            let command = match (args.len(), requests.skip) {
+                (0, Skip::TooLarge) => Err(Error::REQUEST_TOO_LARGE),
+                (0, Skip::NoMemory) => Err(Error::BUFFERS_FULL),
+                _ => Command::find(args),
+            };
+            let (start, row) = (self.replies.len(), command.as_ref().ok().copied());
+            let class = row.map_or(Class::Open, |command| command.class);
             if (reads + writes + others).is_multiple_of(PREFETCH_KEYS_MAX as u64) && class >= Class::Read {
                 self.prefetch(requests, class, node);
             }
+            // A queued command is counted when it runs.
+            let counted =
+                row.filter(|row| self.queue.is_none() || matches!(row.action, Action::Exec | Action::Discard));
+            let timer = counted.and_then(|row| self.shared.stats.start(row, args));
             match self.dispatch(command, args, node) {
                 Ok(Step::Done) => {}
                 Ok(Step::Yield) => break,
                 Err(error) => self.reply_error(start, &error),
             }
+            if let Some(row) = counted {
+                self.shared.stats.finish(timer, row, args, &self.client, self.replies.bytes.get(start) == Some(&b'-'));
+            }
+            latest = row.map(|row| row.name).or(latest);
             requests.advance();
             self.is_batch_start = false;
             match class {
@@ -143,6 +160,14 @@ impl Session {
         for (count, commands) in counts.into_iter().filter(|(_, commands)| *commands > 0) {
             self.shared.handle.counts().add(count, commands);
         }
+        self.publish_activity(latest);
+    }
+
+    fn publish_activity(&self, latest_command: Option<&'static str>) {
+        let mut activity = self.client.profile.activity();
+        activity.update(&self.client, &self.replies, latest_command);
+        (activity.queued, activity.memory) = (self.queue.as_ref().map(Queue::len), self.memory());
+        activity.is_blocked = matches!(self.pause, Some(Pause::Copies { .. }));
     }
 
     /// Prefetches the keys of the next commands of a pipeline. The first argument of most commands is a key.
@@ -198,7 +223,10 @@ impl Session {
     #[inline]
     fn dispatch(&mut self, command: Result<&Command>, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
         let checked = command.and_then(|it| it.authorize(args, &self.client, &self.restrictions).map(|()| it));
-        let &Command { action, class, .. } = checked.inspect_err(|_| self.abandon())?;
+        let command @ &Command { action, class, .. } = checked.map_err(|error| self.reject(args, error))?;
+        if class == Class::Connection {
+            self.shared.stats.expired.set(node.member.deletion_stats().expired);
+        }
         match (action, &mut self.queue) {
             (Action::Quit, _) => {
                 self.client.is_closing = true;
@@ -215,9 +243,11 @@ impl Session {
             }
             (Action::Discard, None) => return Err(Error::fixed("ERR DISCARD without MULTI")),
             (Action::Discard, Some(_)) => {
-                self.queue = None;
+                self.end_transaction();
                 self.replies.ok();
             }
+            (Action::Watch, Some(_)) => return Err(Error::fixed("ERR WATCH inside MULTI is not allowed")),
+            (Action::Watch, None) => return self.watch(args, node),
             (Action::Exec, None) => return Err(Error::fixed("ERR EXEC without MULTI")),
             (Action::Exec, Some(queue)) => {
                 let class = queue.class();
@@ -235,7 +265,7 @@ impl Session {
                     return Ok(Step::Yield);
                 }
                 admit(class, &self.restrictions)?;
-                return self.transact(node, |cx| handler(cx, args));
+                return self.transact(node, |cx| observe(cx, command, handler, args));
             }
             (Action::Sliced(command, _), None) => return self.run_slice(command, class, args, node),
             (Action::Wait, None) => {
@@ -252,25 +282,56 @@ impl Session {
         Ok(Step::Done)
     }
 
-    /// Abandons the transaction or the sliced command to which a rejected command belongs.
+    /// Abandons the transaction or the sliced command to which a rejected command belongs. Returns the reply.
     #[cold]
-    fn abandon(&mut self) {
+    fn reject(&mut self, args: Args<'_>, error: Error) -> Error {
+        refusals::record(&self.shared, &self.client, args, &error);
         self.queue.iter_mut().for_each(Queue::fail);
         self.progress = Progress::default();
+        if args.get(0).eq_ignore_ascii_case(b"exec") { self.abort_exec(&error) } else { error }
+    }
+
+    fn end_transaction(&mut self) {
+        (self.queue, self.client.watched) = (None, Watched::default());
+    }
+
+    #[cold]
+    fn abort_exec(&mut self, error: &Error) -> Error {
+        self.end_transaction();
+        let reason = error.text.strip_prefix("ERR ").unwrap_or(&error.text);
+        Error::new(format!("EXECABORT Transaction discarded because of: {reason}")).caused_by(error.cause)
+    }
+
+    fn watch(&mut self, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
+        if !self.is_batch_start {
+            return Ok(Step::Yield);
+        }
+        let mut is_allowed = false;
+        let step = self.transact(node, |cx| {
+            watch::allow(cx, args).inspect_err(|error| refusals::record(cx.shared, cx.client, args, error))?;
+            is_allowed = true;
+            Ok(())
+        });
+        for name in args.skip(1).filter(|_| is_allowed) {
+            self.client.watched.add(Key::new(self.client.database, name), node);
+        }
+        step
     }
 
     fn exec(&mut self, class: Class, node: &mut JobContext<'_>) -> Result<Step> {
+        if !self.is_batch_start && !self.client.watched.is_empty() {
+            return Ok(Step::Yield);
+        }
         let prepared = self.prepare(class, node);
         if prepared == Ok(Step::Yield) {
             return prepared;
         }
-        let Some(queue) = self.queue.take() else { return prepared };
-        if let Err(error) = prepared.and_then(|_| admit(class, &self.restrictions)) {
-            return Err(Error::new(format!("EXECABORT Transaction discarded because of: {}", error.text)));
-        }
-        let step = self.transact(node, |cx| queue.execute(cx));
+        prepared.and_then(|_| admit(class, &self.restrictions)).map_err(|error| self.abort_exec(&error))?;
+        let Some(queue) = self.queue.take() else { return Ok(Step::Done) };
+        let watched = std::mem::take(&mut self.client.watched);
+        let step = self.transact(node, |cx| queue.execute(cx, &watched));
         if step == Ok(Step::Yield) {
-            self.queue = Some(queue);
+            (self.queue, self.client.watched) = (Some(queue), watched);
         }
         step
     }

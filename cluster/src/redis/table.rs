@@ -6,7 +6,7 @@ use rumormill_core::typed::{Kind, parse_integer};
 
 use super::commands::collections::{self, Contents};
 use super::commands::expiry::{self, Unit};
-use super::commands::{client, describe, info, keys, listing, strings};
+use super::commands::{client, describe, info, keys, listing, monitoring, strings};
 use super::context::{Client, Context, NAME_BYTES_MAX, Restrictions};
 use super::error::{Cause, Error, Result};
 use super::parser::Args;
@@ -74,6 +74,7 @@ pub(super) enum Action {
     Sliced(Sliced, Handler),
     /// Blocks the connection, unless it is in a transaction or script.
     Wait,
+    Watch,
     Multi,
     Exec,
     Discard,
@@ -85,6 +86,8 @@ pub(super) enum Action {
 /// A row of the command table.
 #[derive(Clone, Copy)]
 pub(super) struct Command {
+    /// The position in [`commands`].
+    pub(super) id: usize,
     /// In lower case.
     pub(super) name: &'static str,
     pub(super) class: Class,
@@ -199,13 +202,15 @@ const TRANSACTIONS: &[Command] = &[
     special("multi", Connection, 1, Action::Multi),
     special("exec", Connection, 1, Action::Exec),
     special("discard", Connection, 1, Action::Discard),
+    Command { names: All, ..special("watch", Read, -2, Action::Watch) }.local(),
     run("unwatch", Connection, 1, NoKeys, client::unwatch),
 ];
 
 const CONNECTION: &[Command] = &[
     run("auth", Open, -2, NoKeys, client::auth),
     run("hello", Open, -1, NoKeys, client::hello),
-    run("client", Connection, -2, NoKeys, client::client).subcommands("ID GETNAME SETNAME SETINFO"),
+    run("client", Connection, -2, NoKeys, client::client)
+        .subcommands("ID GETNAME SETNAME SETINFO INFO LIST KILL NO-EVICT"),
     run("select", Connection, 2, NoKeys, client::select),
     run("ping", Probe, -1, NoKeys, client::ping),
     run("echo", Connection, 2, NoKeys, client::echo),
@@ -220,6 +225,11 @@ const SERVER: &[Command] = &[
     run("config", Connection, -2, NoKeys, info::config).subcommands("GET"),
     run("command", Connection, -1, NoKeys, describe::command).subcommands("COUNT INFO LIST GETKEYS DOCS"),
     run("time", Connection, 1, NoKeys, info::time),
+    run("role", Connection, 1, NoKeys, monitoring::role),
+    run("slowlog", Connection, -2, NoKeys, monitoring::slowlog).subcommands("GET LEN RESET"),
+    run("memory", Read, -2, NoKeys, monitoring::memory).subcommands("USAGE"),
+    run("latency", Connection, -2, NoKeys, monitoring::latency).subcommands("LATEST HISTORY HISTOGRAM RESET"),
+    run("module", Connection, -2, NoKeys, monitoring::module).subcommands("LIST"),
 ];
 
 const SCRIPT_KEYS: Names = Names::Counted { at: 2, has_destination: false };
@@ -239,16 +249,24 @@ const fn run(name: &'static str, class: Class, arity: i8, names: Names, handler:
 }
 
 const fn special(name: &'static str, class: Class, arity: i8, action: Action) -> Command {
-    Command { name, class, action, arity, names: NoKeys, subcommands: "", is_local: false }
+    Command { id: 0, name, class, action, arity, names: NoKeys, subcommands: "", is_local: false }
 }
 
 /// Several times the number of commands, so that most lookups compare one name.
 const SLOTS: usize = 1_024;
 
+/// The rows of all groups.
+pub(super) fn commands() -> &'static [Command] {
+    static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
+        GROUPS.iter().flat_map(|group| group.commands).enumerate().map(|(id, row)| Command { id, ..*row }).collect()
+    });
+    &COMMANDS
+}
+
 /// A hash table of all commands, with linear probing.
 static INDEX: LazyLock<[Option<&Command>; SLOTS]> = LazyLock::new(|| {
     let mut slots = [None; SLOTS];
-    for command in GROUPS.iter().flat_map(|group| group.commands) {
+    for command in commands() {
         if let Some(free) = probe(command.name.as_bytes()).find(|slot| slots[*slot].is_none()) {
             slots[free] = Some(command);
         }
@@ -271,7 +289,7 @@ pub(super) fn lookup(name: &[u8]) -> Option<&'static Command> {
 
 fn script(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let disabled = "ERR scripts are disabled; start the node with --redis-scripts, or use MULTI and EXEC";
-    cx.shared.interpreter.as_ref().ok_or(Error::fixed(disabled))?.run(cx, args)
+    cx.shared.interpreter.as_ref().ok_or(Error::fixed(disabled).caused_by(Cause::Refused))?.run(cx, args)
 }
 
 impl Command {
@@ -316,8 +334,12 @@ impl Command {
         }
     }
 
+    pub(super) fn has_one_key(&self) -> bool {
+        matches!(self.names, First | KeyAndMembers | KeyAndPairs)
+    }
+
     pub(super) fn is_scripting(&self) -> bool {
-        self.name.starts_with("eval") || self.name == "script"
+        matches!(self.name, "eval" | "evalsha" | "eval_ro" | "evalsha_ro" | "script")
     }
 
     /// The keys among the arguments of this command.

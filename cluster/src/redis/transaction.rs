@@ -4,7 +4,9 @@ use super::commands::client;
 use super::context::Context;
 use super::error::{Error, Result};
 use super::parser::{Args, Commands};
+use super::stats::observe;
 use super::table::{Action, Class, Command, admit};
+use super::watch::Watched;
 
 /// The commands since `MULTI`.
 #[derive(Debug)]
@@ -22,6 +24,10 @@ impl Queue {
 
     pub(super) fn class(&self) -> Class {
         self.class
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.commands.len()
     }
 
     pub(super) fn memory(&self) -> usize {
@@ -43,9 +49,13 @@ impl Queue {
     }
 
     /// Runs the commands. One that fails does not affect the others, unless its error is fatal.
-    pub(super) fn execute(&self, cx: &mut Context<'_, '_>) -> Result {
+    pub(super) fn execute(&self, cx: &mut Context<'_, '_>, watched: &Watched) -> Result {
         if self.has_failed {
             return Err(Error::fixed("EXECABORT Transaction discarded because of previous errors."));
+        }
+        if watched.has_changed(cx.tx.view()) {
+            cx.out.null_array();
+            return Ok(());
         }
         cx.out.array(self.commands.len());
         for args in self.commands.iter() {
@@ -70,11 +80,14 @@ pub(super) fn run_atomically(cx: &mut Context<'_, '_>, command: &Command, args: 
     command.authorize(args, cx.client, cx.restrictions)?;
     // Otherwise a script could delete a key, and then fail to write it again.
     admit(command.class, cx.restrictions).map_err(Error::into_fatal)?;
-    match command.action {
-        Action::Run(handler) | Action::Sliced(_, handler) => handler(cx, args),
+    let timer = cx.shared.stats.start(command, args);
+    let result = match command.action {
+        Action::Run(handler) | Action::Sliced(_, handler) => observe(cx, command, handler, args),
         Action::Wait => client::wait(cx, args),
-        Action::Multi | Action::Exec | Action::Discard | Action::Quit | Action::Http => {
+        Action::Watch | Action::Multi | Action::Exec | Action::Discard | Action::Quit | Action::Http => {
             Err(Error::fixed("ERR Command not allowed inside a transaction or script"))
         }
-    }
+    };
+    cx.shared.stats.finish(timer, command, args, cx.client, result.is_err());
+    result
 }

@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::counters::Batch;
 use crate::keyspace::scan::ScanIndex;
+use crate::keyspace::versions::Versions;
 use crate::keyspace::{Keyspace, Stored};
 use crate::status::Status;
 use crate::transport::Bytes;
@@ -132,6 +133,8 @@ pub(crate) struct JobContext<'a> {
     pub(crate) member: &'a mut Member<Heap>,
     /// Current as of the start of the job.
     pub(crate) scan_index: &'a mut ScanIndex,
+    /// Current as of the start of the job.
+    pub(crate) versions: &'a mut Versions,
     pub(crate) status: &'a Status,
     pub(crate) now: Now,
     /// If false, the job must return before its first write, and continue in [`Queue::Writes`].

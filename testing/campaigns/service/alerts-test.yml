@@ -55,3 +55,16 @@ tests:
         exp_alerts:
           - exp_labels: {job: old, instance: c}
             exp_annotations: {summary: "c cannot reach all members: see `ctl members`"}
+  # A single refusal, before which its series did not exist.
+  - interval: 1m
+    input_series:
+      - {series: 'rumormill_redis_refusals_total{instance="a",command="other"}', values: 0x40}
+      - {series: 'rumormill_redis_refusals_total{instance="a",command="eval"}', values: _x5 1x35}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: RumormillRedisCommandRefused
+        exp_alerts:
+          - exp_labels: {instance: a, command: eval}
+            exp_annotations: {summary: "a refuses the Redis command eval: its log has the remedy"}
+      - eval_time: 30m
+        alertname: RumormillRedisCommandRefused

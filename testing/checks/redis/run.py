@@ -20,6 +20,7 @@ from pathlib import Path
 from commands import Command, Generator, covered_commands
 from replies import Connection, Reply, is_equivalent
 from scripts import compare_scripts
+from server import COVERED, compare_server
 
 ROOT = Path(__file__).resolve().parents[3]
 sys.path.append(str(ROOT / "testing/campaigns/comparison/redis"))
@@ -64,10 +65,10 @@ def compare(seed: int, redis: Connection, node: Connection) -> int:
                 queued.append(command[0])
         if step.pause_s:
             time.sleep(step.pause_s)
-    scripts, differences = compare_scripts(seed, redis, node)
-    if differences:
+    others = [compare_scripts(seed, redis, node), compare_server(redis, node)]
+    if differences := [text for _, texts in others for text in texts]:
         sys.exit("\n".join(differences))
-    return len(sent) + scripts
+    return len(sent) + sum(count for count, _ in others)
 
 
 def main() -> None:
@@ -81,7 +82,7 @@ def main() -> None:
     documented = documented_commands()
     if not documented:
         sys.exit("docs/redis.md has no table of commands")
-    if missing := documented - covered_commands():
+    if missing := documented - covered_commands() - COVERED:
         sys.exit(f"commands.py has no template for {', '.join(sorted(missing))}, which docs/redis.md lists")
     rumormill = Product(RUMORMILL, str(options.program.resolve()), ("--redis-local-nx", "*", "--redis-scripts"))
     commands = 0

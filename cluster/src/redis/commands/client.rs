@@ -1,9 +1,11 @@
 //! Commands that concern the connection itself.
 
+use super::monitoring::{kill_clients, list_clients};
 use crate::http::access::{Role, hash};
 use crate::redis::context::{Context, DATABASES, Keyword, integer};
 use crate::redis::error::{Cause, Error, Result, quoted};
 use crate::redis::parser::Args;
+use crate::redis::watch::Watched;
 
 /// The version of Redis whose replies this server follows. Clients choose commands by it.
 pub(super) const REDIS_VERSION: &str = "7.0.0";
@@ -11,6 +13,7 @@ const CLIENT_NAME_BYTES_MAX: usize = 256;
 
 pub(in crate::redis) fn unknown_subcommand(args: Args<'_>, supported: &str) -> Error {
     Error::new(format!("ERR unknown subcommand '{}', or wrong arguments. Supported: {supported}", quoted(args.get(1))))
+        .caused_by(Cause::Refused)
 }
 
 /// A failed attempt keeps the previous role.
@@ -85,7 +88,15 @@ pub(in crate::redis) fn client(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
         (b"setname", 3) => set_name(cx, args.get(2)).map(|()| cx.out.ok())?,
         // No command reports the library's name and version.
         (b"setinfo", 4) => cx.out.ok(),
-        _ => return Err(unknown_subcommand(args, "CLIENT ID, GETNAME, SETNAME and SETINFO")),
+        (b"list", _) | (b"info", 2) => list_clients(cx, args)?,
+        (b"kill", 3..) => kill_clients(cx, args)?,
+        // Idle clients are never evicted.
+        (b"no-evict", 3) => cx.out.ok(),
+        (name, _) => {
+            let error = unknown_subcommand(args, "CLIENT ID, GETNAME, SETNAME, SETINFO, INFO, LIST, KILL and NO-EVICT");
+            // Libraries try this on every connection, and Redis rejects it too.
+            return Err(if name == b"maint_notifications" { error.caused_by(Cause::Command) } else { error });
+        }
     }
     Ok(())
 }
@@ -113,8 +124,8 @@ pub(in crate::redis) fn echo(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
     Ok(())
 }
 
-/// Connection pools send `UNWATCH` when they reset a connection. No key can be watched.
 pub(in crate::redis) fn unwatch(cx: &mut Context<'_, '_>, _: Args<'_>) -> Result {
+    cx.client.watched = Watched::default();
     cx.out.ok();
     Ok(())
 }

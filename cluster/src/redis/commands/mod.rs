@@ -7,4 +7,5 @@ pub(super) mod expiry;
 pub(super) mod info;
 pub(super) mod keys;
 pub(super) mod listing;
+pub(super) mod monitoring;
 pub(super) mod strings;

@@ -9,6 +9,7 @@ use super::values::{Converter, excerpt, from_reply, text_field, to_command};
 use crate::redis::context::{Context, TimeLimit};
 use crate::redis::error::{Cause, Error, Result};
 use crate::redis::parser::{Args, Commands};
+use crate::redis::refusals;
 use crate::redis::reply::Replies;
 use crate::redis::table::{Action, Class, Command, lookup};
 use crate::redis::transaction::run_atomically;
@@ -121,7 +122,8 @@ impl Engine {
                         Ok(()) => {}
                         Err(error) if error.is_fatal => return Err(self.limits.abort(error)),
                         Err(error) => {
-                            *cause = error.cause;
+                            // The refusal of this command has been counted, and is not one of `EVAL`.
+                            *cause = if error.cause == Cause::Refused { Cause::Command } else { error.cause };
                             inner.out.replace(0, &error);
                         }
                     }
@@ -146,7 +148,10 @@ fn run_command(cx: &mut Context<'_, '_>, args: Args<'_>, is_read_only: bool) -> 
     let command = Command::find(args).map_err(|error| match lookup(args.get(0)) {
         Some(_) if error.is_fatal => error,
         Some(_) => Error::fixed("ERR Wrong number of args calling Redis command from script"),
-        None => Error::new(format!("ERR Unknown Redis command called from script: {}", error.reason())),
+        None => {
+            refusals::record(cx.shared, cx.client, args, &error);
+            Error::new(format!("ERR Unknown Redis command called from script: {}", error.reason()))
+        }
     })?;
     let has_handler = matches!(command.action, Action::Run(_) | Action::Sliced(..) | Action::Wait);
     if !has_handler || command.class == Class::Open || command.is_scripting() {

@@ -72,7 +72,7 @@ pub(super) fn to_command<'b>(arguments: &Table, count: usize, buffer: &'b mut Co
         let word = match arguments.raw_get(index).unwrap_or(Value::Nil) {
             Value::String(text) => match text.as_bytes() {
                 text if text.len() <= ARGUMENT_BYTES_MAX => Ok(Word::Text(text)),
-                _ => Err(Error::ARGUMENT_TOO_LARGE),
+                _ => Err(Error::REQUEST_TOO_LARGE),
             },
             other if let Some(number) = number(&other) => Ok(Word::Number(format_number(number, EXACT_DIGITS))),
             _ => Err(Error::fixed("ERR Lua redis lib command arguments must be strings or integers")),

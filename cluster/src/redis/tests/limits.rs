@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use super::{Server, encode};
 use crate::redis::connection::CLIENT_TIMEOUT;
 use crate::redis::context::RedisConfig;
+use crate::redis::parser::ARGUMENT_BYTES_MAX;
 
 const POOL_BYTES: usize = 2 << 20;
 
@@ -15,7 +16,7 @@ const POOL_BYTES: usize = 2 << 20;
 async fn an_invalid_request_closes_the_connection_after_the_earlier_replies() {
     let server = Server::with_defaults().await;
     let mut client = server.connect();
-    client.send([&b"PING\r\n"[..], &encode(&[b"SET", b"a", &[0; (1 << 20) + 1]]), b"PING\r\n"].concat()).await;
+    client.send("PING\r\n*1\r\n$100000000000\r\nPING\r\n").await;
     assert_eq!(client.reply().await, "+PONG");
     assert!(client.reply().await.starts_with("-ERR Protocol error: invalid bulk length"));
     assert_eq!(client.reply().await, "");
@@ -96,7 +97,9 @@ async fn large_requests_and_replies_are_refused_when_the_pool_is_exhausted() {
     assert!(client.ask(&[b"SET", b"c", &value]).await.starts_with("-OOM"));
     client.expect("EXEC => -EXECABORT ...").await;
     assert!(client.ask(&[b"MSET", b"a", &value, b"b", &value, b"c", &value]).await.starts_with("-OOM"));
-    assert_eq!(client.reply().await, "");
+    client.expect("EXISTS b => :0").await;
+    drop(client);
+    sleep(Duration::from_millis(1)).await;
     assert_eq!(server.shared.pool.free(), POOL_BYTES);
 }
 
@@ -111,4 +114,42 @@ async fn a_transaction_and_a_reply_have_a_size_limit() {
     }
     assert_eq!(client.ask(&[b"ECHO", &value]).await, "-ERR the transaction exceeds 8 MiB; split it");
     client.expect("EXEC => -EXECABORT ...").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_oversized_argument_fails_only_its_command_and_takes_no_memory() {
+    let server = Server::start(RedisConfig::default(), POOL_BYTES).await;
+    let (mut client, request) = (server.connect(), encode(&[b"SET", b"a", &vec![0; ARGUMENT_BYTES_MAX + 1]]));
+    let (start, end) = request.split_at(request.len() - 1);
+    client.send(start).await;
+    assert!(server.shared.pool.free() > POOL_BYTES - (128 << 10));
+    client.send([end, b"MULTI\r\n", &request, b"SET b 1\r\nEXEC\r\nDBSIZE\r\n"].concat()).await;
+    for expected in ["-ERR the command is too large", "+OK", "-ERR the command is too", "+QUEUED", "-EXECABORT", ":0"] {
+        assert!(client.reply().await.starts_with(expected), "{expected}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pipeline_that_exceeds_the_buffers_ends_with_an_error() {
+    let server = Server::start(RedisConfig::default(), POOL_BYTES).await;
+    let (mut client, value) = (server.connect(), "v".repeat(1_000));
+    client.send(encode(&[b"ECHO", value.as_bytes()]).repeat(5_000)).await;
+    assert!(server.shared.pool.free() > 0);
+    let mut reply = client.reply().await;
+    while reply == value {
+        reply = client.reply().await;
+    }
+    assert!(reply.starts_with("-ERR the pipeline exceeds the buffers"), "{reply}");
+    assert_eq!(client.reply().await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_rest_of_a_pipeline_is_buffered_while_64_mib_of_replies_wait() {
+    let server = Server::with_defaults().await;
+    let (mut client, key) = (server.connect(), [b'k'; 10_000]);
+    assert_eq!(client.ask(&[b"SET", &key, &vec![b'v'; 1_000_000]]).await, "+OK");
+    client.send(encode(&[b"GET", &key]).repeat(100)).await;
+    for _ in 0..100 {
+        assert_eq!(client.reply().await.len(), 1_000_000);
+    }
 }

@@ -1,11 +1,13 @@
 //! Tests of the front end on in-memory streams, with paused time. `net-runner/tests` has those with real processes.
 
 mod limits;
+mod monitoring;
 mod parsing;
 mod replies;
 #[cfg(feature = "redis-scripts")]
 mod scripts;
 mod table;
+mod watched;
 
 use std::sync::Arc;
 
@@ -72,7 +74,7 @@ fn encode(args: &[&[u8]]) -> Vec<u8> {
 impl Client {
     fn connect(shared: Arc<Shared>, stops: watch::Receiver<bool>) -> Self {
         let (ours, theirs) = tokio::io::duplex(SOCKET_BYTES);
-        tokio::spawn(async move { serve(theirs, &shared, stops).await });
+        tokio::spawn(async move { serve(theirs, None, &shared, stops).await });
         Self(BufReader::new(ours))
     }
 

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::encode;
-use crate::redis::parser::{ProtocolError, Requests};
+use crate::redis::parser::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, ProtocolError, REQUEST_BYTES_MAX, Requests};
 
 type Command = Vec<Vec<u8>>;
 
@@ -52,17 +52,15 @@ proptest! {
 #[test]
 fn each_limit_applies_as_soon_as_it_is_certain_to_be_exceeded() {
     use ProtocolError::*;
-    let large = format!("$1048576\r\n{}\r\n", "x".repeat(1 << 20));
     for (input, is_authenticated, expected) in [
         ("*65536\r\n$1048576\r\n".into(), true, None),
-        ("*65537\r\n".into(), true, Some(ArgumentCount)),
+        ("*2147483648\r\n".into(), true, Some(ArgumentCount)),
         ("*x".into(), true, Some(ArgumentCount)),
         (format!("*{}", "0".repeat(19)), true, Some(ArgumentCount)),
-        ("*1\r\n$1048577\r\n".into(), true, Some(ArgumentLength)),
+        ("*1\r\n$536870913\r\n".into(), true, Some(ArgumentLength)),
         ("*1\r\n$-1\r\n".into(), true, Some(ArgumentLength)),
         ("*1\r\n:".into(), true, Some(ExpectedBulk(b':'))),
         ("*1\r\n$1\r\nabc".into(), true, Some(MissingTerminator)),
-        (format!("*9\r\n{}$1048576\r\n", large.repeat(7)), true, Some(RequestLength)),
         ("x".repeat((64 << 10) - 1), true, None),
         ("x".repeat(64 << 10), true, Some(InlineLength)),
         ("GET \"a\"b\n".into(), true, Some(UnbalancedQuotes)),
@@ -74,5 +72,17 @@ fn each_limit_applies_as_soon_as_it_is_certain_to_be_exceeded() {
         let input: String = format!("\r\n*0\r\nPING\r\n{input}");
         let result = parse(input.as_bytes(), 10_000, is_authenticated);
         assert_eq!(result, (vec![vec![b"PING".to_vec()]], expected), "{input:.40}");
+    }
+}
+
+#[test]
+fn a_request_that_exceeds_a_limit_becomes_an_empty_command() {
+    let value = vec![b'\n'; ARGUMENT_BYTES_MAX + 1];
+    let long = vec![&value[1..]; REQUEST_BYTES_MAX / ARGUMENT_BYTES_MAX + 1];
+    for request in [&[&b"SET"[..], &value, b"EX"][..], &long, &[&b""[..]].repeat(ARGUMENTS_MAX + 1)] {
+        let input = [&b"A\r\n"[..], &encode(request), &encode(&[b"B"])].concat();
+        for read_bytes in [1_001, usize::MAX] {
+            assert!(parse(&input, read_bytes, true) == (vec![vec![b"A".into()], vec![], vec![b"B".into()]], None));
+        }
     }
 }

@@ -68,7 +68,7 @@ async fn hashes_and_sets_in_both_protocols() {
         SMEMBERS s => ~1 x
         HGET h g => _
         INFO keyspace => txt:# Keyspace...
-        CONFIG GET append* => %1 appendonly no
+        CONFIG GET APPEND* => %1 appendonly no
         HDEL h f => :1
         TYPE h => +none
         TYPE s => +set";
@@ -94,6 +94,9 @@ async fn transactions() {
         EXEC => -EXECABORT ...
         MULTI => +OK
         SET a 1 => +QUEUED
+        EXEC now => -EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command
+        MULTI => +OK
+        SET a 1 => +QUEUED
         DISCARD => +OK
         EXISTS a => :0";
     client.expect(cases).await;
@@ -110,7 +113,6 @@ async fn refusals_name_a_reason_and_an_alternative() {
         SETNX cache:a x => :1
         SET cache:a y NX => $-1
         GETDEL cache:a => x
-        hincrby h f 1 => -ERR HINCRBY is not supported: concurrent increments of a field would be lost. Use INCRBY...
         XRANGE s - + => -ERR XRANGE is not supported: lists and streams...
         NOSUCH "a\r\n+OK" => -ERR unknown command 'NOSUCH', with args beginning with: 'a  +OK'...
         EVAL "return 1" 0 => -ERR scripts are disabled; start the node with --redis-scripts...

@@ -2,16 +2,16 @@
 
 use super::Server;
 use crate::redis::commands::describe::rows;
-use crate::redis::table::{Command, GROUPS, lookup};
+use crate::redis::table::{Command, GROUPS, commands, lookup};
 
 const HEADER: &str = "| group | commands |\n|---|---|\n";
 
-fn documented_row(title: &str, commands: impl Iterator<Item = &'static Command>) -> String {
+fn documented_row(title: &str, members: impl Iterator<Item = &'static Command>) -> String {
     let shown = |command: &Command| match command.subcommands {
         "" => format!("`{}`", command.name.to_uppercase()),
         subcommands => format!("`{}` ({})", command.name.to_uppercase(), subcommands.replace(' ', ", ")),
     };
-    format!("| {title} | {} |\n", commands.map(shown).collect::<Vec<_>>().join(" "))
+    format!("| {title} | {} |\n", members.map(shown).collect::<Vec<_>>().join(" "))
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn the_documented_commands_are_those_of_the_table() {
 
 #[test]
 fn every_row_is_found_by_its_name_in_any_case() {
-    for command in GROUPS.iter().flat_map(|group| group.commands) {
+    for command in commands() {
         let found = lookup(command.name.to_uppercase().as_bytes()).unwrap();
         assert!(std::ptr::eq(found, command), "{} has two rows", command.name);
         assert_eq!(command.name, command.name.to_lowercase());

@@ -1,0 +1,93 @@
+//! The open connections, for `CLIENT LIST`, `CLIENT KILL` and `INFO`.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::context::Client;
+use super::reply::Replies;
+
+/// The remote and the local address of a TCP connection.
+pub(super) type Addresses = Option<(SocketAddr, SocketAddr)>;
+
+/// What a connection has done, as of the end of its latest batch.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Activity {
+    pub(super) name: Vec<u8>,
+    pub(super) database: u8,
+    pub(super) command: Option<&'static str>,
+    /// The number of commands since `MULTI`.
+    pub(super) queued: Option<usize>,
+    /// The numbers of subscribed channels and patterns.
+    pub(super) subscriptions: (usize, usize),
+    pub(super) is_resp3: bool,
+    pub(super) is_blocked: bool,
+    pub(super) memory: usize,
+    pub(super) at: Option<Instant>,
+}
+
+impl Activity {
+    pub(super) fn update(&mut self, client: &Client, replies: &Replies, command: Option<&'static str>) {
+        self.name.clone_from(&client.name);
+        (self.database, self.is_resp3) = (client.database, replies.is_resp3);
+        (self.command, self.at) = (command.or(self.command), Some(Instant::now()));
+    }
+}
+
+/// What other connections know of a connection.
+#[derive(Debug)]
+pub(super) struct Profile {
+    pub(super) addresses: Addresses,
+    pub(super) connected: Instant,
+    activity: Mutex<Activity>,
+    pub(super) killed: Notify,
+}
+
+impl Default for Profile {
+    fn default() -> Self {
+        Self::new(None)
+    }
+}
+
+impl Profile {
+    pub(super) fn new(addresses: Addresses) -> Self {
+        Self { addresses, connected: Instant::now(), activity: Mutex::default(), killed: Notify::new() }
+    }
+
+    pub(super) fn activity(&self) -> MutexGuard<'_, Activity> {
+        self.activity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The remote and the local address as text. Clients expect a port even if there is none.
+    pub(super) fn address_texts(&self) -> [String; 2] {
+        self.addresses
+            .map_or_else(|| ["?:0", "?:0"].map(String::from), |both| <[_; 2]>::from(both).map(|it| it.to_string()))
+    }
+}
+
+/// The connections by their id.
+#[derive(Debug, Default)]
+pub(super) struct Clients(Mutex<BTreeMap<u64, Arc<Profile>>>);
+
+/// Removes its connection from [`Clients`] on drop.
+pub(super) struct Registration<'a>(&'a Clients, u64);
+
+impl Clients {
+    pub(super) fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Profile>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn register(&self, id: u64, profile: &Arc<Profile>) -> Registration<'_> {
+        self.all().insert(id, Arc::clone(profile));
+        Registration(self, id)
+    }
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        self.0.all().remove(&self.1);
+    }
+}

@@ -1,0 +1,229 @@
+//! The commands of monitoring tools, other than `INFO`.
+
+use std::fmt::Write as _;
+
+use super::client::unknown_subcommand;
+use crate::http::access::Role;
+use crate::redis::clients::{Activity, Profile};
+use crate::redis::context::{Context, Keyword, integer};
+use crate::redis::error::{Error, Result, quoted};
+use crate::redis::parser::Args;
+
+/// About what an entry takes in the store, apart from its strings.
+const ENTRY_BYTES: usize = 64;
+/// The fields or members from which `MEMORY USAGE` estimates by default, and at most.
+const SAMPLES: usize = 5;
+const SAMPLES_MAX: usize = 1_024;
+
+/// Appends a line of `CLIENT LIST`.
+fn describe(id: u64, profile: &Profile, activity: &Activity, text: &mut String) {
+    let ([remote, local], (channels, patterns)) = (profile.address_texts(), activity.subscriptions);
+    let flags = [(activity.queued.is_some(), "x"), (activity.is_blocked, "b"), (channels + patterns > 0, "P")];
+    let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
+    // Writing to a `String` cannot fail.
+    let _ = writeln!(
+        text,
+        "id={id} addr={remote} laddr={local} name={} age={} idle={} flags={} db={} sub={channels} psub={patterns} \
+         multi={} tot-mem={} cmd={} user=default resp={}",
+        String::from_utf8_lossy(&activity.name),
+        profile.connected.elapsed().as_secs(),
+        activity.at.unwrap_or(profile.connected).elapsed().as_secs(),
+        if flags.is_empty() { "N" } else { &flags },
+        activity.database,
+        activity.queued.map_or(-1, |queued| queued as i64),
+        activity.memory,
+        activity.command.unwrap_or("NULL"),
+        2 + u8::from(activity.is_resp3),
+    );
+}
+
+/// A condition on connections.
+#[derive(Clone, Copy)]
+enum Filter<'a> {
+    Id(u64),
+    /// The remote address at index 0, or the local one at 1.
+    Address(usize, &'a [u8]),
+    IsSubscriber(bool),
+    Nobody,
+}
+
+impl Filter<'_> {
+    fn of_type(name: &[u8]) -> Result<Self> {
+        match Keyword::new(name).bytes() {
+            b"normal" => Ok(Self::IsSubscriber(false)),
+            b"pubsub" => Ok(Self::IsSubscriber(true)),
+            b"master" | b"replica" | b"slave" => Ok(Self::Nobody),
+            _ => Err(Error::new(format!("ERR Unknown client type '{}'", quoted(name)))),
+        }
+    }
+
+    fn matches(self, id: u64, profile: &Profile) -> bool {
+        match self {
+            Self::Id(wanted) => id == wanted,
+            Self::Address(index, wanted) => profile.address_texts()[index].as_bytes() == wanted,
+            Self::IsSubscriber(wanted) => (profile.activity().subscriptions != (0, 0)) == wanted,
+            Self::Nobody => false,
+        }
+    }
+}
+
+/// `CLIENT LIST` and `CLIENT INFO`.
+pub(super) fn list_clients(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let (mut ids, mut filter) = (Vec::new(), None);
+    match (Keyword::new(args.get(2)).bytes(), args.len()) {
+        (_, 2) if args.get(1).eq_ignore_ascii_case(b"info") => ids.push(cx.client.id as i64),
+        (_, 2) => {}
+        (b"type", 4) => filter = Some(Filter::of_type(args.get(3))?),
+        (b"id", 4..) => {
+            ids =
+                args.skip(3).map(integer).collect::<Result<_>>().map_err(|_| Error::fixed("ERR Invalid client ID"))?;
+        }
+        _ => return Err(Error::SYNTAX),
+    }
+    ids.sort_unstable();
+    let mut text = String::new();
+    for (&id, profile) in cx.shared.clients.all().iter() {
+        if filter.is_none_or(|it| it.matches(id, profile))
+            && (ids.is_empty() || ids.binary_search(&(id as i64)).is_ok())
+        {
+            let mut activity = profile.activity();
+            if id == cx.client.id {
+                activity.update(cx.client, cx.out, Some("client"));
+            }
+            describe(id, profile, &activity, &mut text);
+        }
+    }
+    cx.out.verbatim(&text);
+    Ok(())
+}
+
+/// `CLIENT KILL`. The old form takes one address.
+pub(super) fn kill_clients(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    cx.client.require(Role::Admin, b"client|kill")?;
+    let is_old_form = args.len() == 3;
+    // As in Redis, a repeated option replaces the earlier one.
+    let (mut filters, mut skips_self) = ([None; 4], !is_old_form);
+    filters[0] = is_old_form.then(|| Filter::Address(0, args.get(2)));
+    if !is_old_form && !args.len().is_multiple_of(2) {
+        return Err(Error::SYNTAX);
+    }
+    for (option, value) in args.pairs(2).filter(|_| !is_old_form) {
+        match (Keyword::new(option).bytes(), Keyword::new(value).bytes()) {
+            (b"addr", _) => filters[0] = Some(Filter::Address(0, value)),
+            (b"laddr", _) => filters[1] = Some(Filter::Address(1, value)),
+            (b"type", _) => filters[2] = Some(Filter::of_type(value)?),
+            (b"id", _) => match integer(value) {
+                Ok(id @ 1..) => filters[3] = Some(Filter::Id(id as u64)),
+                _ => return Err(Error::fixed("ERR client-id should be greater than 0")),
+            },
+            (b"user", _) if value == b"default" => {}
+            (b"user", _) => return Err(Error::new(format!("ERR No such user '{}'", quoted(value)))),
+            (b"skipme", choice @ (b"yes" | b"no")) => skips_self = choice == b"yes",
+            _ => return Err(Error::SYNTAX),
+        }
+    }
+    let mut killed = 0_usize;
+    cx.shared.clients.all().retain(|&id, profile| {
+        let is_self = id == cx.client.id;
+        if is_self && skips_self || !filters.iter().flatten().all(|filter| filter.matches(id, profile)) {
+            return true;
+        }
+        if is_self {
+            cx.client.is_closing = true
+        } else {
+            profile.killed.notify_one()
+        }
+        killed += 1;
+        false
+    });
+    match (is_old_form, killed) {
+        (true, 0) => return Err(Error::fixed("ERR No such client")),
+        (true, _) => cx.out.ok(),
+        (false, _) => cx.out.count(killed),
+    }
+    Ok(())
+}
+
+pub(in crate::redis) fn slowlog(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let mut slow = cx.shared.stats.slow();
+    match (Keyword::new(args.get(1)).bytes(), args.len()) {
+        (b"len", 2) => cx.out.count(slow.len()),
+        (b"reset", 2) => {
+            cx.client.require(Role::Write, b"slowlog|reset")?;
+            slow.clear();
+            cx.out.ok();
+        }
+        (b"get", 2 | 3) => {
+            let count = if args.len() == 2 { Some(10) } else { integer(args.get(2)).ok().filter(|count| *count >= -1) };
+            let count = count.ok_or(Error::fixed("ERR count should be greater than or equal to -1"))?;
+            let count = usize::try_from(count).unwrap_or(usize::MAX).min(slow.len());
+            // Arguments are data, which a token for metrics may not read.
+            let shown = if cx.client.role >= Some(Role::Read) { usize::MAX } else { 1 };
+            cx.out.array(count);
+            for entry in slow.iter().take(count) {
+                cx.out.array(6);
+                for number in [entry.id, entry.unix_s, entry.duration.as_micros() as u64] {
+                    cx.out.integer(number as i64);
+                }
+                cx.out.array(entry.arguments.len().min(shown));
+                entry.arguments.iter().take(shown).for_each(|argument| cx.out.bulk(argument));
+                cx.out.bulk(entry.address.as_bytes());
+                cx.out.bulk(&entry.client_name);
+            }
+        }
+        _ => return Err(unknown_subcommand(args, "SLOWLOG GET, LEN and RESET")),
+    }
+    Ok(())
+}
+
+/// `MEMORY USAGE`, which is an estimate.
+pub(in crate::redis) fn memory(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let samples = match (Keyword::new(args.get(1)).bytes(), Keyword::new(args.get(3)).bytes(), args.len()) {
+        (b"usage", _, 3) => SAMPLES,
+        (b"usage", b"samples", 5) => match usize::try_from(integer(args.get(4))?).map_err(|_| Error::SYNTAX)? {
+            0 => SAMPLES_MAX,
+            samples => samples.min(SAMPLES_MAX),
+        },
+        (b"usage", _, 4..) => return Err(Error::SYNTAX),
+        _ => return Err(unknown_subcommand(args, "MEMORY USAGE, and INFO memory")),
+    };
+    let key = cx.key(args.get(2));
+    let Some(found) = cx.tx.get(&key) else {
+        cx.out.null();
+        return Ok(());
+    };
+    let (sample, _) = found.scan(0, samples);
+    let strings = sample.iter().map(|(name, value)| name.to_bytes().len() + value.to_bytes().len());
+    let member_bytes = ENTRY_BYTES + strings.sum::<usize>() / sample.len().max(1);
+    cx.out.count(ENTRY_BYTES + key.as_str().len() + found.string_len() + member_bytes * found.len_at_most());
+    Ok(())
+}
+
+/// The latency monitor is off, as it is by default in Redis.
+pub(in crate::redis) fn latency(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    match Keyword::new(args.get(1)).bytes() {
+        b"latest" | b"history" => cx.out.array(0),
+        b"histogram" => cx.out.map(0),
+        b"reset" => cx.out.integer(0),
+        _ => return Err(unknown_subcommand(args, "LATENCY LATEST, HISTORY, HISTOGRAM and RESET. Use SLOWLOG")),
+    }
+    Ok(())
+}
+
+/// Every node accepts writes, and none is a replica in the sense of Redis.
+pub(in crate::redis) fn role(cx: &mut Context<'_, '_>, _: Args<'_>) -> Result {
+    cx.out.array(3);
+    cx.out.bulk(b"master");
+    cx.out.integer(0);
+    cx.out.array(0);
+    Ok(())
+}
+
+/// `MODULE LIST`, with which tools look for extensions.
+pub(in crate::redis) fn module(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    if !args.get(1).eq_ignore_ascii_case(b"list") {
+        return Err(unknown_subcommand(args, "MODULE LIST"));
+    }
+    cx.out.array(0);
+    Ok(())
+}

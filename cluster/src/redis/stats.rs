@@ -1,0 +1,170 @@
+//! The statistics of commands and keys, and the slow log.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use super::context::{Client, Context};
+use super::error::Result;
+use super::parser::Args;
+use super::refusals;
+use super::table::{Class, Command, Handler, commands};
+
+pub(super) const SLOW_COMMAND: Duration = Duration::from_millis(10);
+pub(super) const SLOW_ENTRIES_MAX: usize = 128;
+const SLOW_ARGUMENTS_MAX: usize = 32;
+const SLOW_ARGUMENT_BYTES_MAX: usize = 128;
+/// Reading the clock twice would slow these commands noticeably, so short ones are only timed now and then.
+const SAMPLED_COMMANDS: [&str; 8] = ["get", "set", "setex", "incr", "hget", "hset", "sadd", "ping"];
+const SAMPLING_INTERVAL: u32 = 16;
+const SAMPLED_BYTES_MAX: usize = 4 << 10;
+
+/// A counter that only the replica task changes, so it needs no atomic addition.
+#[derive(Debug, Default)]
+pub(super) struct Tally(AtomicU64);
+
+impl Tally {
+    #[inline]
+    pub(super) fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    #[inline]
+    pub(super) fn set(&self, value: u64) {
+        self.0.store(value, Relaxed);
+    }
+
+    #[inline]
+    fn add(&self, amount: u64) {
+        self.set(self.get().wrapping_add(amount));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct CommandStats {
+    pub(super) calls: Tally,
+    pub(super) failures: Tally,
+    pub(super) nanos: Tally,
+    is_sampled: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct SlowCommand {
+    pub(super) id: u64,
+    pub(super) unix_s: u64,
+    pub(super) duration: Duration,
+    pub(super) arguments: Vec<Vec<u8>>,
+    pub(super) address: String,
+    pub(super) client_name: Vec<u8>,
+}
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(super) struct Stats {
+    /// By [`Command::id`].
+    pub(super) commands: Vec<CommandStats>,
+    pub(super) hits: Tally,
+    pub(super) misses: Tally,
+    /// A copy of the core's count, which a transaction cannot read.
+    pub(super) expired: Tally,
+    pub(super) input_bytes: AtomicU64,
+    pub(super) output_bytes: AtomicU64,
+    /// Identifies this process.
+    pub(super) run_id: String,
+    slow_count: Tally,
+    /// Newest first.
+    slow: Mutex<VecDeque<SlowCommand>>,
+}
+
+/// When a command has started, and for how many calls its time stands. `None` if it is not timed.
+pub(super) type Timer = Option<(Instant, u32)>;
+
+impl Default for Stats {
+    fn default() -> Self {
+        let of = |it: &Command| CommandStats { is_sampled: SAMPLED_COMMANDS.contains(&it.name), ..Default::default() };
+        Self {
+            commands: commands().iter().map(of).collect(),
+            hits: Tally::default(),
+            misses: Tally::default(),
+            expired: Tally::default(),
+            input_bytes: 0.into(),
+            output_bytes: 0.into(),
+            run_id: (0..5).map(|_| format!("{:08x}", getrandom::u32().unwrap_or(0))).collect(),
+            slow_count: Tally::default(),
+            slow: Mutex::default(),
+        }
+    }
+}
+
+impl Stats {
+    #[inline]
+    pub(super) fn start(&self, command: &Command, args: Args<'_>) -> Timer {
+        let stats = self.commands.get(command.id)?;
+        if !stats.is_sampled || args.size() > SAMPLED_BYTES_MAX {
+            return Some((Instant::now(), 1));
+        }
+        stats.calls.get().is_multiple_of(SAMPLING_INTERVAL.into()).then(|| (Instant::now(), SAMPLING_INTERVAL))
+    }
+
+    /// Records a command that has ended.
+    #[inline]
+    pub(super) fn finish(&self, timer: Timer, command: &Command, args: Args<'_>, client: &Client, has_failed: bool) {
+        let Some(stats) = self.commands.get(command.id) else { return };
+        stats.calls.add(1);
+        stats.failures.add(has_failed.into());
+        if let Some((started, weight)) = timer {
+            let duration = started.elapsed();
+            stats.nanos.add(duration.as_nanos() as u64 * u64::from(weight));
+            // The commands that need no token can contain one.
+            if duration >= SLOW_COMMAND && command.class != Class::Open {
+                self.log_slow(args, client, duration);
+            }
+        }
+    }
+
+    pub(super) fn slow(&self) -> MutexGuard<'_, VecDeque<SlowCommand>> {
+        self.slow.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[cold]
+    fn log_slow(&self, args: Args<'_>, client: &Client, duration: Duration) {
+        let shorten = |argument: &[u8]| match argument.split_at_checked(SLOW_ARGUMENT_BYTES_MAX) {
+            Some((start, rest @ [_, ..])) => [start, format!("... ({} more bytes)", rest.len()).as_bytes()].concat(),
+            _ => argument.to_vec(),
+        };
+        let shown = if args.len() > SLOW_ARGUMENTS_MAX { SLOW_ARGUMENTS_MAX - 1 } else { args.len() };
+        let omitted = (shown < args.len()).then(|| format!("... ({} more arguments)", args.len() - shown).into_bytes());
+        let [address, _] = client.profile.address_texts();
+        let mut slow = self.slow();
+        slow.truncate(SLOW_ENTRIES_MAX - 1);
+        slow.push_front(SlowCommand {
+            id: self.slow_count.get(),
+            unix_s: SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()),
+            duration,
+            arguments: args.skip(0).take(shown).map(shorten).chain(omitted).collect(),
+            address,
+            client_name: client.name.clone(),
+        });
+        self.slow_count.add(1);
+    }
+}
+
+/// Runs a handler, and counts its refusal, or its hits and misses.
+#[inline]
+pub(super) fn observe(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args: Args<'_>) -> Result {
+    let start = cx.out.len();
+    handler(cx, args).inspect_err(|error| refusals::record(cx.shared, cx.client, args, error))?;
+    if command.class == Class::Read && !command.is_scripting() {
+        let stats = &cx.shared.stats;
+        // A value in the reply saves a second lookup.
+        if matches!(cx.out.bytes.get(start..), Some([b'$', b'1'..=b'9', ..])) && command.has_one_key() {
+            stats.hits.add(1);
+            return Ok(());
+        }
+        for name in command.keys(args) {
+            (if cx.tx.get(&cx.key(name)).is_some() { &stats.hits } else { &stats.misses }).add(1);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! `WATCH`: a transaction is aborted if this node has seen a write to a watched key, from any client or node.
+
+use std::collections::BTreeMap;
+
+use rumormill_core::storage::Heap;
+use rumormill_core::typed::{Key, View};
+
+use super::context::Context;
+use super::error::{Error, Result};
+use super::parser::Args;
+use crate::keyspace::versions::Version;
+use crate::replica::JobContext;
+
+/// An upper bound on the memory of a watched key, without the two copies of its name.
+const KEY_OVERHEAD_BYTES: usize = 256;
+
+/// The keys that a connection watches, each with its version and whether it existed.
+#[derive(Debug, Default)]
+pub(super) struct Watched {
+    keys: BTreeMap<Key<'static>, (Version, bool)>,
+    bytes: usize,
+}
+
+fn cost(key: &Key<'_>) -> usize {
+    KEY_OVERHEAD_BYTES + 2 * key.as_str().len()
+}
+
+/// Checks that the keys of a `WATCH` are allowed and fit into the connection's memory, and replies.
+pub(super) fn allow(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    args.skip(1).try_for_each(|name| cx.allow_local_check(name))?;
+    if cx.client.watched.bytes + args.skip(1).map(|name| cost(&cx.key(name))).sum::<usize>() > cx.out.limit {
+        return Err(Error::BUFFERS_FULL);
+    }
+    cx.out.ok();
+    Ok(())
+}
+
+impl Watched {
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.bytes
+    }
+
+    /// The job must not have written yet, because its writes are counted only after it.
+    pub(super) fn add(&mut self, key: Key<'_>, node: &mut JobContext<'_>) {
+        self.keys.entry(key.into_owned()).or_insert_with_key(|key| {
+            self.bytes += cost(key);
+            (node.versions.watch(key), node.member.keys(node.now).get(key).is_some())
+        });
+    }
+
+    /// As for [`Watched::add`], the job must not have written yet.
+    pub(super) fn has_changed(&self, view: View<'_, Heap>) -> bool {
+        if self.is_empty() {
+            return false;
+        }
+        // The versions include neither the writes that wait for the disk, nor a deadline that has just passed.
+        let uncommitted = view.uncommitted_keys();
+        self.keys.iter().any(|(key, (version, existed))| {
+            !version.is_current() || uncommitted.contains(key) || view.get(key).is_some() != *existed
+        })
+    }
+}
