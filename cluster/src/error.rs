@@ -86,7 +86,7 @@ impl UnobservedErrors {
         if logged_at.get(&discriminant(error)).is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             logged_at.insert(discriminant(error), Instant::now());
             drop(logged_at);
-            tracing::warn!("a write that nobody waited for has failed: {error}");
+            tracing::warn!("a write that was not awaited has failed: {error}");
         }
     }
 }

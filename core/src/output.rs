@@ -9,7 +9,7 @@ pub struct SinkFull;
 
 impl core::fmt::Display for SinkFull {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("the sink took no more bytes")
+        f.write_str("the sink is full")
     }
 }
 

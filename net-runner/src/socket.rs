@@ -36,7 +36,7 @@ impl SocketFile {
     /// Creates a socket with these permissions. Replaces a stale socket left by a killed process.
     pub(crate) async fn bind(path: &Path, mode: u32) -> io::Result<(UnixListener, Self)> {
         if fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
-            return Err(io::Error::other("a file is there already, and it is no socket"));
+            return Err(io::Error::other("the path exists and is not a socket"));
         }
         if UnixStream::connect(path).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
             fs::remove_file(path)?;
@@ -64,13 +64,13 @@ impl Socket {
                     let handle = handle.clone();
                     tokio::spawn(async move {
                         if let Err(why) = answer(stream, handle, line_bytes).await {
-                            tracing::debug!("a client of the socket has ended: {why}");
+                            tracing::debug!("a socket client has disconnected: {why}");
                         }
                         drop(permit);
                     });
                 }
                 Err(error) => {
-                    tracing::debug!("a connection to the socket was not accepted: {error}");
+                    tracing::debug!("cannot accept a socket connection: {error}");
                     sleep(Duration::from_millis(50)).await;
                 }
             }

@@ -148,7 +148,7 @@ impl Handle {
     fn admit_line(&self, kind: &str) -> Result<(), (u64, String)> {
         let access = match kind {
             "init" | "topology" => {
-                let why = "is not possible here: the node has begun already, and `join` adds members";
+                let why = "is not supported here: the node is already initialized; use `join` to add members";
                 return Err((10, format!("{kind} {why}")));
             }
             _ if is_one_of(PROBES, kind) => return Ok(()),

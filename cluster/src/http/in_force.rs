@@ -43,7 +43,7 @@ pub(super) fn current(options: &[InForce], config: &Config, limits: &Limits) -> 
     let option = |option: &InForce| {
         let own = of_node(&option.name, config, limits);
         let is_changed = own.is_some() && option.value.is_some() && own != option.value;
-        let from = if is_changed { "the request configure" } else { &option.from };
+        let from = if is_changed { "a configure request" } else { &option.from };
         // The seed is secret, because it would allow hash flooding.
         let value = if option.name == "seed" { None } else { own.or_else(|| option.value.clone()) };
         json!({"name": option.name, "value": value, "from": from})

@@ -64,7 +64,7 @@ fn integer(json: &str) -> Option<Result<i64, ParseIntError>> {
 fn scalar(field: &str, json: &str) -> Result<Stored, Problem> {
     let int = integer(json).and_then(Result::ok).map(Stored::Int);
     let scalar = int.or_else(|| serde_json::from_str(json).ok().map(Stored::Text));
-    scalar.ok_or_else(|| Problem::coded(12, format!("{field} must be an integer in the range of 64 bits or a string")))
+    scalar.ok_or_else(|| Problem::coded(12, format!("{field} must be a 64-bit integer or a string")))
 }
 
 fn problem(error: OpError) -> Problem {

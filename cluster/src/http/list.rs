@@ -37,13 +37,13 @@ pub(super) async fn respond(
     let prefix = prefix.unwrap_or_default();
     if flag("watch", watch)? {
         if from.or(limit).is_some() || detail == Detail::Names {
-            return Err(Problem::bad("with watch only prefix is possible"));
+            return Err(Problem::bad("watch can only be combined with prefix"));
         }
         return Ok(watch::respond(app, Filter::Prefix(list, prefix.to_owned()), headers));
     }
     let limit = number("limit", limit, PAGE, 1..=PAGE_MAX)?;
     let from = decode_cursor(from.unwrap_or_default());
-    let from = from.ok_or_else(|| Problem::bad("from must be the next of another answer"))?;
+    let from = from.ok_or_else(|| Problem::bad("from must be the `next` value of an earlier response"))?;
     app.handle.admit(Access::Read)?;
     let (mut scan, mut entries, mut len) = (Scan::new(list, prefix, from, detail), String::new(), 0);
     while len < limit

@@ -96,15 +96,15 @@ impl OpError {
 impl Display for OpError {
     fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
         to.write_str(match self {
-            Self::Stopping => "this node is about to stop: ask another one",
-            Self::Replaced => "another process with the name of this node was started later: ask that one",
+            Self::Stopping => "this node is shutting down; use another node",
+            Self::Replaced => "a newer process with this node's name has replaced it; use that process",
             Self::Joining(progress) => progress,
             Self::FeatureLevel(why) => why,
             Self::TooLong { max_bytes } => return write!(to, "a key or value may have at most {max_bytes} bytes"),
             Self::QueueFull => "too many writes are queued; retry later",
             Self::DiskBacklog(error) | Self::Rejected(error) => return error.fmt(to),
             Self::Full(error, advice) => return write!(to, "{error}{advice}"),
-            Self::Unanswered => "the node did not answer in time, or stops: a change may have been made or not",
+            Self::Unanswered => "the node timed out or is stopping; a write may have been applied",
         })
     }
 }

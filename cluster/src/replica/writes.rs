@@ -50,7 +50,7 @@ impl OpError {
             Kind::Full(Bound::Keys(_)) => "keys",
             Kind::Full(Bound::StoreText(_)) => "text",
             Kind::Full(Bound::Nodes(_)) => "members",
-            Kind::Full(Bound::Rows(_)) => "starts of members",
+            Kind::Full(Bound::Rows(_)) => "member epochs",
             Kind::Full(_) => "table",
             Kind::Overflow => "counter",
             Kind::EndOfTime => "clock",

@@ -113,20 +113,17 @@ impl Display for NotReady {
         to.write_str(match self {
             Self::Unresponsive => "the node did not answer within 1 s",
             Self::Replaced => {
-                "another process with the name of this node was started later: the other nodes speak to that one. End \
-                 one of the two"
+                "a newer process with this node's name has replaced it in the cluster; stop one of the two"
             }
             Self::Joining(progress) => progress,
-            Self::Left { is_leaving: true } => "the node is leaving: it hands over what it holds, and takes no changes",
-            Self::Left { is_leaving: false } => {
-                "the node is no member any more, and takes no changes: its process can end"
-            }
-            Self::DiskFull => "the disk has no room: changes are refused until it has",
-            Self::Stopping => "the node is about to stop",
+            Self::Left { is_leaving: true } => "the node is leaving: it is handing over its data and rejects writes",
+            Self::Left { is_leaving: false } => "the node is no longer a member and rejects writes; it can be stopped",
+            Self::DiskFull => "the disk is full; free some space to resume writes",
+            Self::Stopping => "the node is shutting down",
             Self::TooFewMembers { expected } => {
                 return write!(
                     to,
-                    "--expect-members wants {expected} members, and not so many have been there since the start"
+                    "--expect-members wants {expected} members, but fewer have been connected since the start"
                 );
             }
             Self::Behind => "the node does not hold all that the other members hold yet",
@@ -185,7 +182,7 @@ pub(crate) fn describe_throttling(member: &str) -> String {
 pub(crate) fn describe_clock_skew(ahead_s: i64) -> String {
     let direction = if ahead_s > 0 { "ahead of" } else { "behind" };
     format!(
-        "{} s {direction} those of most members: of two writes of one key, made at once, the wrong one can win",
+        "{} s {direction} those of most members, so the older of two writes to a key can win",
         ahead_s.unsigned_abs()
     )
 }

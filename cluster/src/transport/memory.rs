@@ -148,13 +148,15 @@ impl Transport for Memory {
         let (there, back) = (mpsc::channel(IN_FLIGHT_MAX), mpsc::channel(IN_FLIGHT_MAX));
         let end = Arc::new(watch::Sender::new(None));
         let (key, address, peer) = self.network.with(|shared| {
-            let key =
-                *keys.iter().find(|key| shared.nodes.contains_key(*key)).ok_or_else(|| failed("nobody is there"))?;
+            let key = *keys
+                .iter()
+                .find(|key| shared.nodes.contains_key(*key))
+                .ok_or_else(|| failed("no node is at that address"))?;
             if !shared.can_reach(self.key, key) {
                 return Err(failed("the network is partitioned"));
             }
             let found = shared.nodes.get(&key).filter(|(_, address, _)| addresses.contains(address));
-            let (id, address, peer) = found.cloned().ok_or_else(|| failed("nobody is there"))?;
+            let (id, address, peer) = found.cloned().ok_or_else(|| failed("no node is at that address"))?;
             shared.links.retain(|(_, end)| end.borrow().is_none());
             shared.links.push(([(self.key, self.id), (key, id)], Arc::clone(&end)));
             Ok((key, address, peer))
@@ -170,7 +172,7 @@ impl Transport for Memory {
             end,
         };
         let theirs = link(self.key, self.address, back.0, there.1, Arc::clone(&end));
-        peer.send(theirs).await.map_err(|_| failed("the node has ended"))?;
+        peer.send(theirs).await.map_err(|_| failed("the node has stopped"))?;
         Ok(link(key, address, there.0, back.1, end))
     }
 
@@ -224,7 +226,7 @@ impl MemoryConnection {
     async fn ended(&self) -> Disconnect {
         let mut end = self.end.subscribe();
         let ended = end.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
-        ended.unwrap_or(Disconnect::Failed("the other end is gone".into()))
+        ended.unwrap_or(Disconnect::Failed("the peer has disconnected".into()))
     }
 
     async fn next(&self) -> Result<Bytes, Disconnect> {
@@ -238,7 +240,7 @@ impl MemoryConnection {
         tokio::select! {
             biased;
             why = self.ended() => Err(why),
-            message = arrived => message.ok_or_else(|| Disconnect::Failed("the other end is gone".into())),
+            message = arrived => message.ok_or_else(|| Disconnect::Failed("the peer has disconnected".into())),
         }
     }
 }
@@ -272,7 +274,7 @@ impl Connection for MemoryConnection {
         tokio::select! {
             biased;
             why = self.ended() => Err(why),
-            sent = send => sent.map_err(|_| Disconnect::Failed("the other end is gone".into())),
+            sent = send => sent.map_err(|_| Disconnect::Failed("the peer has disconnected".into())),
         }
     }
 
@@ -295,7 +297,7 @@ impl Connection for MemoryConnection {
             match self.next().await {
                 Ok(message) => {
                     if !inbox.deliver(message).await {
-                        return Disconnect::Failed("the node does not listen any more".into());
+                        return Disconnect::Failed("the node is no longer listening".into());
                     }
                 }
                 Err(why) => return why,

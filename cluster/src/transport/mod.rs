@@ -59,21 +59,21 @@ macro_rules! close_reasons {
 
 close_reasons! {
     /// The process is shutting down.
-    Stopping = 1 "the node stops",
+    Stopping = 1 "the node is shutting down",
     /// The two nodes have a preferred connection.
-    Duplicate = 2 "there is another link between the two nodes",
+    Duplicate = 2 "the two nodes already have a connection",
     /// The key does not belong to the name.
     Stranger = 3 "the key does not belong to the name: the nodes have different secrets, or the name is not listed",
     /// A newer process has the same name.
-    Replaced = 4 "another process with the same name was started later",
+    Replaced = 4 "a newer process has the same name",
     /// The first message was missing or malformed.
-    NoHello = 5 "the node did not say its name",
+    NoHello = 5 "the node did not identify itself",
     /// The connection limit was reached.
-    TooMany = 6 "the node has as many links as it may have",
+    TooMany = 6 "the node has reached its connection limit",
     /// The node's secrets have changed.
-    NewKey = 7 "the node has another secret, and makes its links anew",
+    NewKey = 7 "the node is reconnecting with a new secret",
     /// The peer did not answer any probe.
-    Silent = 8 "nothing was heard on the link",
+    Silent = 8 "the connection timed out",
     /// The two nodes have different cluster identities.
     OtherCluster = 9 "the nodes belong to different clusters; `ctl join` merges them, including their data",
     /// The two nodes have different cluster names.

@@ -249,7 +249,7 @@ impl Transport for Quic {
     /// Dials the addresses in order with a short stagger. The first connection wins.
     async fn dial(&self, keys: &[Key], addresses: &[SocketAddr]) -> Result<QuicConnection, Disconnect> {
         let (key_generation, client) = (self.common.keys.load(Relaxed), self.client(Some(keys))?);
-        let mut lost = Disconnect::Failed("it is not known where the node is".into());
+        let mut lost = Disconnect::Failed("the node's address is unknown".into());
         let (mut rest, mut in_flight) = (addresses.iter(), FuturesUnordered::new());
         loop {
             in_flight.extend(rest.next().map(|address| self.reach(client.clone(), *address)));
@@ -343,7 +343,7 @@ impl QuicConnection {
                 Ok(Ok(Some(_))) => return Err(Disconnect::Failed(format!("a message exceeds {most} bytes"))),
                 Ok(Ok(None)) => break,
                 Ok(Err(error)) => return Err(self.lost(&error)),
-                Err(_) => return Err(Disconnect::Failed("a message did not end in time".into())),
+                Err(_) => return Err(Disconnect::Failed("timed out receiving a message".into())),
             }
         }
         self.common.counts.one(Count::ReceivedStream);
@@ -450,7 +450,7 @@ impl Connection for QuicConnection {
             ended = self.receive_streams(&*inbox) => ended,
             ended = self.receive_datagrams(&*inbox) => ended,
         };
-        ended.err().unwrap_or_else(|| Disconnect::Failed("the node does not listen any more".into()))
+        ended.err().unwrap_or_else(|| Disconnect::Failed("the node is no longer listening".into()))
     }
 
     fn close(&self, why: CloseReason) {

@@ -45,7 +45,7 @@ impl Tls {
         // handshake.
         let provider = CryptoProvider { kx_groups: vec![backend::kx_group::X25519], ..provider() };
         let key = backend::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from([&PKCS8[..], secret].concat()))?;
-        let shown = key.public_key().ok_or_else(|| Error::General("the key cannot be shown".into()))?.to_vec();
+        let shown = key.public_key().ok_or_else(|| Error::General("the key cannot be presented".into()))?.to_vec();
         let key = CertifiedKey::new(vec![shown.into()], key);
         Ok(Self { provider: Arc::new(provider), key: Arc::new(key), protocol: protocol.to_vec() })
     }

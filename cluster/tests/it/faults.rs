@@ -286,7 +286,7 @@ async fn unobserved_failures_are_logged_once_a_minute() {
         sleep(SECOND).await;
     }
     let log = std::fs::read_to_string(folder.0.join("log")).unwrap();
-    assert_eq!(log.matches("nobody waited for").count(), 2);
+    assert_eq!(log.matches("was not awaited").count(), 2);
 }
 
 #[tokio::test(start_paused = true)]

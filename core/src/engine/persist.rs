@@ -11,7 +11,7 @@ use crate::replicated::{Bound, Committed, Made, Merged, Product, Refused};
 use crate::time::{Instant, Now};
 
 /// The error message for clients while the disk is full.
-const DISK_FULL: &str = "the disk of this node has no room: it takes changes again when there is some";
+const DISK_FULL: &str = "this node's disk is full; free some space to resume writes";
 
 impl<S: Product> Engine<S> {
     /// Writes the next batch for the disk, if one is due: see [`Member::poll_persist`](crate::Member::poll_persist).

@@ -8,11 +8,11 @@ use crate::time::{Instant, Now};
 
 /// The error for a client whose reply cannot be queued. The requested change may still take effect.
 const REPLY_QUEUE_FULL: Problem =
-    Problem::Own { code: 13, text: "the disk of this node is too slow: there is no room for the reply to wait for it" };
+    Problem::Own { code: 13, text: "this node's disk is too slow: the reply queue is full; retry later" };
 /// The error for a client whose change would have reused a dot.
 pub(super) const OLDER_DATA: Problem = Problem::Own {
     code: 11,
-    text: "the data of this node was older than what others have of it: the change was not made, try again",
+    text: "this node's data was older than its peers' copy; the write was not applied, so retry it",
 };
 
 /// Identifies a local change. Get it from [`Member::ticket`] and pass it to [`Member::is_durable`].

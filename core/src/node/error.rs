@@ -32,12 +32,12 @@ impl Rejected {
     pub const fn reason(&self) -> &'static str {
         match self {
             Self::Malformed(why) => why.reason(),
-            Self::Unanswerable => "it has no usable src or msg_id, so there is nobody to answer",
+            Self::Unanswerable => "it has no valid src or msg_id to reply to",
             Self::Misdelivered => "it is for another node",
             Self::Stranger => "it is a message between nodes, and its sender is no other member of the cluster",
-            Self::NotGossip => "it is no message between members, and others are not taken here",
-            Self::ReplyPending => "the reply to the line before was not polled",
-            Self::Recovering => "the node waits for what its disk has",
+            Self::NotGossip => "it is not a peer message; only those are accepted here",
+            Self::ReplyPending => "the previous line's reply was not polled",
+            Self::Recovering => "the node is loading its data",
         }
     }
 }
@@ -110,10 +110,8 @@ impl core::fmt::Display for JoinError {
             Self::BadId { max_bytes } => bad_id(*max_bytes, f),
             Self::DuplicateId => f.write_str("an id is listed twice"),
             Self::Absent => f.write_str("this node's own id is not in the list of members"),
-            Self::JoinedAlready => f.write_str("the node is a member of a cluster already"),
-            Self::NotDurable => {
-                f.write_str("a node that goes on with what a disk has needs `durable` in its configuration")
-            }
+            Self::JoinedAlready => f.write_str("the node is already a cluster member"),
+            Self::NotDurable => f.write_str("recovering from disk requires `durable` in the configuration"),
         }
     }
 }
@@ -190,14 +188,14 @@ impl core::fmt::Display for UpdateError {
         match self {
             Self::TooLong { max_bytes } => write!(f, "a string is longer than {max_bytes} bytes"),
             Self::Full(bound) => bound.fmt(f),
-            Self::Overflow => f.write_str("a number would leave the range of its integers"),
+            Self::Overflow => f.write_str("the result would overflow its integer type"),
             Self::Unreadable => f.write_str("no data type takes this entry, or it is too long"),
-            Self::EndOfTime => f.write_str("the clock is at its end"),
-            Self::NoRow => f.write_str("this node has no row to make changes in"),
-            Self::FixedMembers => f.write_str("the members cannot change on the storage of this node"),
+            Self::EndOfTime => f.write_str("the clock is exhausted"),
+            Self::NoRow => f.write_str("this node has no row for its writes"),
+            Self::FixedMembers => f.write_str("this node's storage has a fixed membership"),
             Self::BadId { max_bytes } => bad_id(*max_bytes, f),
             Self::BadName { max_bytes } => {
-                write!(f, "a name must have at most {max_bytes} bytes, with that of the element, and no U+FDD0")
+                write!(f, "a name must have at most {max_bytes} bytes, including the element, and no U+FDD0")
             }
         }
     }
@@ -212,7 +210,7 @@ pub struct Undone;
 
 impl core::fmt::Display for Undone {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("the change was undone before it was durable")
+        f.write_str("the write was rolled back before it was durable")
     }
 }
 

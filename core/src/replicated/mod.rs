@@ -157,19 +157,19 @@ pub enum Bound {
 impl core::fmt::Display for Bound {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
-            Self::Values(max) => write!(f, "set full for good: it holds at most {max} values and only grows"),
+            Self::Values(max) => write!(f, "set full: it holds at most {max} values and never shrinks"),
             Self::SetText(max) => {
-                write!(f, "set full for good: its strings take at most {max} bytes and it only grows")
+                write!(f, "set full: its strings take at most {max} bytes and it never shrinks")
             }
             Self::Keys(max) => write!(f, "store full: it holds at most {max} keys"),
             Self::StoreText(max) => write!(f, "store full: its strings take at most {max} bytes"),
             Self::Nodes(max) => write!(f, "node_ids: a cluster has at most {max} nodes"),
-            Self::NotThere => f.write_str("this node does not have the data type of the change"),
+            Self::NotThere => f.write_str("this node does not support the change's data type"),
             Self::Own(text) | Self::Disk(text) => f.write_str(text),
             Self::Rows(max) => write!(
                 f,
-                "no room for another life of this node: at most {max} lives of all nodes are told apart, and the rest is \
-                 reserved for other nodes"
+                "version vector full: it holds at most {max} epochs, and the free rows are reserved for other nodes; \
+                 raise max_rows"
             ),
         }
     }

@@ -8,8 +8,7 @@ use crate::id::NodeIndex;
 use crate::storage::Limits;
 
 /// The error message for clients of a node that is leaving or was removed.
-const REMOVED: &str =
-    "this node is leaving, or is no member any more: it takes changes again when it was joined or started again";
+const REMOVED: &str = "this node is leaving or is no longer a member; rejoin or restart it to resume writes";
 
 /// The result of merging a peer's entry, or a skip: a range of dots for which the peer sends no entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use crate::wire::{BadField, Key, Kind, Message, Token, Why};
 /// The error for a membership change on storage with a fixed membership.
 const FIXED: Problem = Problem::Own { code: 10, text: "the members cannot change" };
 /// The error for `leave` when no other member would remain.
-const ALONE: Problem = Problem::Own { code: 11, text: "no other member stays to which this node could hand over" };
+const ALONE: Problem = Problem::Own { code: 11, text: "no other member remains to take over this node's data" };
 
 /// Sets the members of the cluster from the first `init`.
 ///
@@ -61,7 +61,7 @@ fn not_a_cluster(why: NotACluster, limits: &Limits) -> Problem {
     match why {
         NotACluster::TooMany => Problem::Full(Bound::Nodes(limits.nodes)),
         NotACluster::BadId => bad(Key::NodeIds, unfit(limits)),
-        NotACluster::Twice => bad(Key::NodeIds, Why::Not("a list in which every id stands once")),
+        NotACluster::Twice => bad(Key::NodeIds, Why::Not("a list without duplicate ids")),
         NotACluster::Absent => bad(Key::NodeId, Why::Not("among node_ids")),
     }
 }

@@ -134,7 +134,7 @@ fn offer(entry: Token<'_>) -> Result<(Scalar<'_>, u64), BadField> {
             false
         };
         if twice {
-            return Err(bad("an object of {value, ts} in which each stands once"));
+            return Err(bad("an object of {value, ts} without duplicate fields"));
         }
     }
     value.zip(stamp).ok_or(form)

@@ -15,11 +15,12 @@ use crate::wire::{BadField, Key, Why};
 const _: () = assert!(NAMES_BYTES_MAX == 160);
 const BAD_NAME: Problem = Problem::Own {
     code: 12,
-    text: "the name of a counter, or those of a set and its element together, have at most 160 bytes and no U+FDD0",
+    text: "a counter name, or a set name plus its element, must have at most 160 bytes and no U+FDD0",
 };
-const TOO_LONG_WITH_TTL: Problem = Problem::Own { code: 12, text: "no data type takes this change, or it is too long" };
-const OVERFLOW: Problem = Problem::Own { code: 12, text: "a number would leave the range of its integers" };
-pub(super) const RESERVED: Why = Why::Not("without U+FDD0 at the beginning, which is reserved");
+const TOO_LONG_WITH_TTL: Problem =
+    Problem::Own { code: 12, text: "no data type accepts the change, or it is too long" };
+const OVERFLOW: Problem = Problem::Own { code: 12, text: "the result would overflow its integer type" };
+pub(super) const RESERVED: Why = Why::Not("free of the reserved prefix U+FDD0");
 
 /// A write requested by a client. Unlike a [`Change`](crate::Change), it cannot touch reserved keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

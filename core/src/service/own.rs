@@ -64,7 +64,7 @@ impl<S: Application> Service<S> {
 const fn check_names(names: &[&str]) {
     let mut at = 0;
     while at < names.len() {
-        assert!(Kind::is_free(names[at]), "Requests::NAMES has the type of a message of rumormill");
+        assert!(Kind::is_free(names[at]), "Requests::NAMES contains a built-in message type");
         at += 1;
     }
 }

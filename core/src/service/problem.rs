@@ -95,10 +95,10 @@ impl core::fmt::Display for Sentence<'_> {
             Problem::NoBareRead => {
                 f.write_str("read is not supported by this workload; the key-value store has kv_read")
             }
-            Problem::ElementAndDelta => f.write_str("element and delta: an add has one of them, not both"),
+            Problem::ElementAndDelta => f.write_str("add takes either element or delta, not both"),
             Problem::ElementOrDelta => f.write_str("element or delta is missing"),
             Problem::FanoutOrInterval => f.write_str("fanout, gossip_interval_ms or strategy is missing"),
-            Problem::EndOfTime => f.write_str("the clock is at its end"),
+            Problem::EndOfTime => f.write_str("the clock is exhausted"),
         }
     }
 }

@@ -77,7 +77,7 @@ impl<'m> Request<'m> {
         'm: 's,
     {
         let scalar = Scalar::of(self.token(field)?);
-        let scalar = scalar.ok_or(bad(field, Why::Not("an integer in the range of 64 bits or a string")))?;
+        let scalar = scalar.ok_or(bad(field, Why::Not("a 64-bit integer or a string")))?;
         let value = scalar.value(text).ok_or(bad(field, too_long(self.limits)))?;
         within_bounds(value, self.limits).map_err(|why| bad(field, why))
     }
@@ -172,8 +172,10 @@ impl<S: Product> RequestContext<'_, S> {
         match refused {
             Refused::Full(bound) => Problem::Full(bound),
             Refused::ClockAhead | Refused::EndOfTime => Problem::EndOfTime,
-            Refused::Overflow => Problem::Own { code: 12, text: "a number would leave the range of its integers" },
-            Refused::Unreadable => Problem::Own { code: 12, text: "no data type takes this change, or it is too long" },
+            Refused::Overflow => Problem::Own { code: 12, text: "the result would overflow its integer type" },
+            Refused::Unreadable => {
+                Problem::Own { code: 12, text: "no data type accepts the change, or it is too long" }
+            }
             Refused::Row(_) | Refused::Impostor => {
                 Problem::Full(crate::replicated::Bound::Rows(self.engine.limits.rows))
             }
@@ -205,7 +207,7 @@ pub(super) fn reply<S: Product>(
     fields(&mut body);
     match body.out.finish() {
         Ok(_) => Ok(Replied(())),
-        Err(_) => Err(RequestError::new(13, "the reply is longer than payload_bytes of the node")),
+        Err(_) => Err(RequestError::new(13, "the reply exceeds the node's payload_bytes")),
     }
 }
 

@@ -55,14 +55,14 @@ pub(super) fn configure<S: Application>(message: &Message<'_>, cx: &mut Context<
     let interval_ms = ranged(Key::GossipIntervalMs, INTERVAL_MS)?;
     let strategy = strategy(message)?;
     if strategy.is_some_and(|strategy| !strategy.is_there::<S>()) {
-        return Err(BadField { key: Key::Strategy, why: Why::Not("\"rumor\": this node has no other") }.into());
+        return Err(BadField { key: Key::Strategy, why: Why::Not("\"rumor\" on this node") }.into());
     }
     if fanout.is_none() && interval_ms.is_none() && strategy.is_none() {
         return Err(Problem::FanoutOrInterval);
     }
     let changed = Config { strategy: strategy.unwrap_or(cx.engine.config.strategy), ..cx.engine.config };
     if changed.max_message_bytes < changed.min_message_bytes(&cx.engine.limits) {
-        return Err(BadField { key: Key::Strategy, why: Why::Not("possible with so small a max_message_bytes") }.into());
+        return Err(BadField { key: Key::Strategy, why: Why::Not("compatible with max_message_bytes") }.into());
     }
     cx.engine.config.strategy = changed.strategy;
     // Both values were range-checked above, so the conversions succeed.

@@ -197,30 +197,27 @@ const TEXT_BYTES_MAX: usize = 256;
 /// Validates a storage's capacities at compile time, and derives `store_text_bytes`.
 #[must_use]
 pub const fn checked(limits: Limits) -> Limits {
-    assert!(limits.nodes >= 1, "nodes: there is at least one, the node itself");
+    assert!(limits.nodes >= 1, "nodes: must be at least 1, for the node itself");
     assert!(
         limits.rows >= limits.nodes,
-        "rows: each node needs a row for its present life, so there are at least as many rows as nodes"
+        "rows: must be at least `nodes`, because each node needs a row for its current epoch"
     );
-    assert!(limits.known_peers >= 1, "known_peers: the vector of at least one peer is kept");
-    assert!(limits.known_peers <= limits.nodes, "known_peers: there are no more peers than nodes");
+    assert!(limits.known_peers >= 1, "known_peers: must be at least 1");
+    assert!(limits.known_peers <= limits.nodes, "known_peers: must not exceed `nodes`");
     assert!(
         limits.dense_values.is_multiple_of(64),
-        "dense_values: the bitmap is made of words of 64 bits, so this is a multiple of 64"
+        "dense_values: must be a multiple of 64, the word size of the bitmap"
     );
     assert!(
         limits.text_bytes >= Limits::LEAST.text_bytes && limits.text_bytes <= TEXT_BYTES_MAX,
-        "text_bytes: must be from 8 to 256; longer strings need the storage on the heap"
+        "text_bytes: must be from 8 to 256; longer strings need heap storage"
     );
     assert!(
         limits.id_bytes >= Limits::LEAST.id_bytes && limits.id_bytes <= ID_BYTES_MAX,
         "id_bytes: must be from 2 to 64"
     );
-    assert!(limits.rumors >= 1, "rumors: at least one rumor can wait");
-    assert!(
-        limits.payload_bytes >= Limits::LEAST.payload_bytes,
-        "payload_bytes: a reply has room for at least 64 bytes"
-    );
+    assert!(limits.rumors >= 1, "rumors: must be at least 1");
+    assert!(limits.payload_bytes >= Limits::LEAST.payload_bytes, "payload_bytes: must be at least 64");
     let limits = Limits { store_text_bytes: 2 * limits.keys * limits.text_bytes, ..limits };
     assert!(limits.first_outside().is_none(), "a capacity is above the one in `Limits::MOST`");
     limits

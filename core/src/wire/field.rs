@@ -128,8 +128,7 @@ impl<'a> Message<'a> {
     /// The field is missing or has another type.
     #[inline]
     pub fn scalar(&self, key: Key) -> Result<Scalar<'a>, BadField> {
-        Scalar::of(self.need(key)?)
-            .ok_or(BadField { key, why: Why::Not("an integer in the range of 64 bits or a string") })
+        Scalar::of(self.need(key)?).ok_or(BadField { key, why: Why::Not("a 64-bit integer or a string") })
     }
 
     /// Returns a required integer field.

@@ -35,7 +35,7 @@ impl Malformed {
             Self::Syntax { .. } => "it is not JSON",
             Self::TooDeep => "it is nested too deeply",
             Self::NotAMessage => "it is not an object with a body",
-            Self::NotCompact => "it is no message in the compact form of this version",
+            Self::NotCompact => "it is not in this version's compact encoding",
         }
     }
 }

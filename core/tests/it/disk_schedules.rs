@@ -191,7 +191,7 @@ fn a_node_without_room_for_another_life_comes_back_with_what_it_acknowledged() {
         sync(&mut node, &mut disk, at(ms));
         lines.extend(said(&mut node, at(ms)));
         made += count(&lines, "add_ok");
-        refused += count(&lines, "no room for another life");
+        refused += count(&lines, "version vector full");
         let larger = node.member().unwrap().session() + 10;
         shows(&mut node, at(ms), "n2", larger, 1);
         ms += 40_000;
@@ -273,7 +273,7 @@ fn a_node_with_the_data_of_a_backup_waits_for_the_peer_that_knows_most() {
     node.handle_timeout(at(5_100));
     assert!(node.member().unwrap().session() > 900);
     let refused = said(&mut node, at(5_100));
-    assert_eq!(count(&refused, "the change was not made"), 1, "{refused:?}");
+    assert_eq!(count(&refused, "the write was not applied"), 1, "{refused:?}");
 }
 
 #[test]

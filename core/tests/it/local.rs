@@ -384,7 +384,7 @@ fn what_is_not_answered_is_counted_and_shown_in_stats() {
     ] {
         assert_eq!(stats[name], count, "{name}: {stats}");
     }
-    assert_eq!(SinkFull.to_string(), "the sink took no more bytes");
+    assert_eq!(SinkFull.to_string(), "the sink is full");
     bench.ask(&json!({"type": "add", "delta": 5}));
     assert_eq!(bench.ask(&json!({"type": "read"}))["value"], 5);
 }
@@ -465,8 +465,8 @@ fn what_is_wrong_is_said_in_words() {
     for (error, words) in [
         (UpdateError::TooLong { max_bytes: 32 }, "longer than 32 bytes"),
         (UpdateError::Full(Bound::Keys(4)), "4"),
-        (UpdateError::Overflow, "range of its integers"),
-        (UpdateError::EndOfTime, "at its end"),
+        (UpdateError::Overflow, "would overflow"),
+        (UpdateError::EndOfTime, "exhausted"),
         (UpdateError::NoRow, "no row"),
     ] {
         assert!(error.to_string().contains(words), "{error}");

@@ -275,10 +275,7 @@ fn requests_with_strings_bounds_and_lists_are_answered_as_those_of_the_built_in_
         &format!(r#""type": "score", "name": "{}""#, "x".repeat(25)),
         r#""error", "code": 12, "text": "name: a text may have at most 24 bytes""#,
     );
-    alone.check(
-        r#""type": "longest""#,
-        r#""error", "code": 13, "text": "the reply is longer than payload_bytes of the node""#,
-    );
+    alone.check(r#""type": "longest""#, r#""error", "code": 13, "text": "the reply exceeds the node's payload_bytes""#);
     // An error leaves nothing behind for the next reply.
     alone.check(r#""type": "echo", "echo": 1"#, r#""echo_ok", "echo": 1"#);
 }

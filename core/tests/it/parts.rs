@@ -74,7 +74,7 @@ fn what_a_node_does_not_have_it_refuses_and_goes_on() {
     let mut small = Member::<Counting>::join(config(), "a", ["a", "b"], now).unwrap();
     for change in [Change::Broadcast(Value::Int(1)), Change::Write { key: Value::Int(1), value: Value::Int(2) }] {
         let refused = small.update(now, change).unwrap_err();
-        assert_eq!(refused.to_string(), "this node does not have the data type of the change");
+        assert_eq!(refused.to_string(), "this node does not support the change's data type");
     }
     // A peer's entry for a missing data type is treated like an entry for a full table.
     let mut whole = Member::<Tiny>::join(config(), "b", ["a", "b"], now).unwrap();
@@ -105,7 +105,7 @@ fn a_strategy_that_is_not_there_cannot_be_chosen() {
         node.poll_transmit(Now::monotonic_ms(1), &mut reply).unwrap();
         String::from_utf8(reply).unwrap()
     };
-    assert!(ask("relay").contains(r#"strategy must be \"rumor\": this node has no other"#), "{}", ask("relay"));
+    assert!(ask("relay").contains(r#"strategy must be \"rumor\" on this node"#), "{}", ask("relay"));
     assert!(ask("rumor").contains("configure_ok"));
     assert!(size_of::<Node<Plain>>() + 1_000 < size_of::<Node<Tiny>>());
 }

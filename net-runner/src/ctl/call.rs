@@ -264,7 +264,7 @@ fn problem(status: StatusCode, text: &str) -> String {
     let detail =
         serde_json::from_str::<Value>(text).ok().and_then(|problem| Some(problem["detail"].as_str()?.to_owned()));
     let detail = detail.unwrap_or_else(|| format!("the node answers {status}: {text}"));
-    if status == StatusCode::UNAUTHORIZED { format!("{detail}: the variable {TOKEN} can have it") } else { detail }
+    if status == StatusCode::UNAUTHORIZED { format!("{detail}; set the token in {TOKEN}") } else { detail }
 }
 
 #[cfg(test)]

@@ -127,7 +127,7 @@ impl Backup {
 fn find_pairs(input: &Spool, verifies: bool) -> Result<Option<(Product, List)>, String> {
     let mut scanner = Scanner::new(input, 0);
     match scanner.peek_after_mark() {
-        Ok(None) => Err("the input is empty, which no export is".into()),
+        Ok(None) => Err("the input is empty, so it is not an export".into()),
         Ok(Some(b'[')) => match scanner.list().and_then(|pairs| scanner.next_line().map(|_| pairs)) {
             Ok(pairs) => Ok(Some((Product::Consul, pairs))),
             Err(scanner::Error::Truncated | scanner::Error::Invalid) => {

@@ -76,7 +76,7 @@ async fn check_key(node: &Node<'_>, name: &str, of: KeyKind) -> Result<(), Strin
         && is_there(integer).await
     {
         return Err(format!(
-            "there is no text {name:?}, but the integer {name} is a key: --integer-key takes that one"
+            "the string key {name:?} does not exist, but the integer key {name} does; use --integer-key"
         ));
     }
     Ok(())
@@ -111,7 +111,7 @@ pub fn exit_code(args: &[OsString]) -> ExitCode {
         let wrong = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
         if let Some(wrong @ ("rm" | "del")) = wrong.as_deref() {
             Options::command()
-                .error(ErrorKind::InvalidSubcommand, format!("there is no {wrong}: `delete` deletes a key"))
+                .error(ErrorKind::InvalidSubcommand, format!("unknown command {wrong}; use `delete` to delete a key"))
                 .exit()
         }
         error.exit()
@@ -131,7 +131,7 @@ fn run(options: &Options) -> Result<(), Failure> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
     let (text, is_good) = runtime.block_on(ask(options))?;
     print(&text)?;
-    if is_good { Ok(()) } else { Err(Failure { why: "the node cannot do its work now".into(), was_done: Done::No }) }
+    if is_good { Ok(()) } else { Err(Failure { why: "the node is unavailable".into(), was_done: Done::No }) }
 }
 
 /// The output of `rumormill-net ctl --node NODE` followed by `command`, for the demo.
@@ -269,7 +269,7 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
         }
         What::Delete { prefix: Some(prefix), of, .. } => {
             if !prefix.ends_with('/') {
-                let why = format!("{prefix:?} has to end in /, so that it deletes nothing that only begins alike");
+                let why = format!("{prefix:?} must end in /, so that keys with a similar prefix are not deleted");
                 return Err(why.into());
             }
             return Ok((

@@ -30,10 +30,10 @@ pub(super) fn text(what: &What, answer: &Value) -> String {
         What::Options => options(answer),
         What::Join { .. } if answer["its_members"].as_u64() > Some(1) => {
             let (here, there) = (plain(&answer["members"]), plain(&answer["its_members"]));
-            format!("ok: this cluster had {here} members and that one {there}, and they become one\n")
+            format!("ok: merging this cluster of {here} members with one of {there}\n")
         }
         What::Remove { name } if answer["was_member"] == false => {
-            format!("ok, but {name} was no member: `members` shows who is one\n")
+            format!("ok, but {name} was not a member; `members` lists them\n")
         }
         What::Join { .. }
         | What::Remove { .. }
@@ -197,7 +197,7 @@ fn list(answer: &Value, name: &str, line: impl Fn(&Value) -> String) -> String {
     let mut text: String = answer[name].as_array().into_iter().flatten().map(|item| line(item) + "\n").collect();
     if !answer["next"].is_null() {
         let next = plain(&answer["next"]);
-        let all = answer["count"].as_u64().map_or_else(String::new, |count| format!("{count} in all: "));
+        let all = answer["count"].as_u64().map_or_else(String::new, |count| format!("{count} in total: "));
         text += &format!("({all}--from {next} shows more)\n");
     }
     text

@@ -20,7 +20,7 @@ pub(super) async fn wrap(stream: TcpStream, address: &str) -> Result<TlsStream<T
     let builder = ClientConfig::builder_with_provider(provider().into()).with_safe_default_protocol_versions();
     let config = builder.map_err(|error| error.to_string())?.with_root_certificates(roots).with_no_client_auth();
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    let name = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host} is no name of a host"))?;
+    let name = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host} is not a valid host name"))?;
     let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-    connected.map_err(|error| format!("{error}. SSL_CERT_FILE can name a file with certificates to trust"))
+    connected.map_err(|error| format!("{error}. Set SSL_CERT_FILE to a file of trusted certificates"))
 }

@@ -45,7 +45,7 @@ pub fn main(args: &[OsString]) -> Result<(), String> {
         let called = called(&args[0]);
         let nodes = tokio::select! {
             biased;
-            () = &mut stopped => Err("the demo was stopped before its end".into()),
+            () = &mut stopped => Err("the demo was interrupted".into()),
             nodes = show(&folder, called) => nodes,
         }?;
         if !options.keep_running {
@@ -104,7 +104,7 @@ async fn show<'f>(folder: &'f Folder, called: &str) -> Result<[Node<'f>; 3], Str
         print(&format!("  {line}\n"))
     };
 
-    print("Three nodes start on this machine, each as a process of its own:\n")?;
+    print("Three nodes start on this machine, each in its own process:\n")?;
     let began = Instant::now();
     let mut n1 = Node::start(folder, "n1", None)?;
     show_start(&n1)?;
@@ -127,7 +127,7 @@ async fn show<'f>(folder: &'f Folder, called: &str) -> Result<[Node<'f>; 3], Str
     n3.until("set", "hello").await?;
 
     sleep(PAUSE).await;
-    print("\nn3 is killed, and the others take changes meanwhile:\n")?;
+    print("\nn3 is killed, and the others keep accepting writes:\n")?;
     print(&format!("  $ kill -9 {}\n", n3.id()))?;
     n3.kill()?;
     write(&n1, "counter 5").await?;

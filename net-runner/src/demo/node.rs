@@ -30,8 +30,8 @@ impl Folder {
     /// Creates the directory, accessible only to this user, and a secret in it.
     pub(super) fn new() -> Result<Self, String> {
         let path = env::temp_dir().join(format!("rumormill-demo-{}", &new_secret()[..8]));
-        let failed = |why: &str| format!("{}: {why}. The variable TMPDIR can name another folder", path.display());
-        let text = path.to_str().ok_or_else(|| failed("the path is no UTF-8"))?.to_owned();
+        let failed = |why: &str| format!("{}: {why}. Set TMPDIR to use another directory", path.display());
+        let text = path.to_str().ok_or_else(|| failed("the path is not valid UTF-8"))?.to_owned();
         DirBuilder::new().mode(0o700).create(&path).map_err(|error| failed(&error.to_string()))?;
         let folder = Self(text);
         let secret = File::options().write(true).create_new(true).mode(0o600).open(folder.path("secret"));
@@ -48,7 +48,7 @@ impl Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            let _ = writeln!(io::stderr(), "{} is left behind: {error}", self.0);
+            let _ = writeln!(io::stderr(), "cannot remove {}: {error}", self.0);
         }
     }
 }
@@ -120,10 +120,10 @@ impl<'f> Node<'f> {
                 return Ok(());
             }
             if let Ok(Some(status)) = self.process.try_wait() {
-                break format!("{} has ended ({status})", self.name);
+                break format!("{} has exited ({status})", self.name);
             }
             if began.elapsed() > TIMEOUT {
-                break format!("`ctl {command}` has to print {line:?}, and prints {:?}", answer.trim_end());
+                break format!("`ctl {command}` should print {line:?}, but printed {:?}", answer.trim_end());
             }
             sleep(POLL_INTERVAL).await;
         };
@@ -169,5 +169,5 @@ fn spawn(folder: &Folder, name: &str) -> Result<Child, String> {
         command.args([super::NODE, "--config", &config(folder, name)]).env_clear().process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn()
     });
-    process.map_err(|error| format!("{name} does not start: {error}"))
+    process.map_err(|error| format!("cannot start {name}: {error}"))
 }

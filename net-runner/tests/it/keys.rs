@@ -143,7 +143,7 @@ pub(crate) fn watch(node: &Node, path: &str, id: &str, mut enough: impl FnMut(&s
             _ => {}
         }
     }
-    panic!("the node has ended the stream");
+    panic!("the node has stopped the stream");
 }
 
 #[test]

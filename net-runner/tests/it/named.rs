@@ -259,7 +259,7 @@ fn counters_and_sets_of_other_nodes_can_be_watched_and_a_cut_misses_nothing() {
     });
     assert_eq!(elements, ["{}", r#"{"value":"x","is_in":true}"#, "{}"]);
     other.answers(&[
-        ("GET", "/counters?watch&limit=5", "", 400, "with watch only prefix is possible"),
+        ("GET", "/counters?watch&limit=5", "", 400, "watch can only be combined with prefix"),
         ("GET", "/sets?watch", "", 400, "Allowed: prefix, from, limit"),
     ]);
 }

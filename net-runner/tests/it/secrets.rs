@@ -151,5 +151,5 @@ fn the_options_in_force_are_shown_with_their_origin() {
     assert_eq!(option("data-dir"), is("none", "default"));
     let line = r#"{"src":"c1","dest":"n1","body":{"type":"configure","msg_id":1,"fanout":7}}"#;
     node.answers(&[("POST", "/lines", line, 200, "configure_ok")]);
-    assert_eq!(option("fanout"), is("7", "the request configure"));
+    assert_eq!(option("fanout"), is("7", "a configure request"));
 }

@@ -54,7 +54,7 @@ fn set_counter_and_store_over_http_have_the_texts_of_the_core() {
     let cases = [
         ("POST", "/set", "42", 200, "{}"),
         ("POST", "/set", "\"hello\"", 200, "{}"),
-        ("POST", "/set", "1.5", 400, "message must be an integer in the range of 64 bits or a string"),
+        ("POST", "/set", "1.5", 400, "message must be a 64-bit integer or a string"),
         ("POST", "/set", "\"nine byte\"", 400, "message: a text may have at most 8 bytes"),
         ("POST", "/set", "1,\"type\":\"leave\"", 400, "the body must be one JSON value"),
         ("GET", "/set", "", 200, r#"{"values":[42,"hello"],"count":2}"#),
@@ -73,7 +73,7 @@ fn set_counter_and_store_over_http_have_the_texts_of_the_core() {
         ("DELETE", "/store/lamp", "", 200, "\"ts\":"),
         ("GET", "/store/lamp", "", 404, "Key not found"),
         ("GET", "/store", "", 200, r#""count":1}"#),
-        ("POST", "/leave", "", 503, "no other member stays to which this node could hand over"),
+        ("POST", "/leave", "", 503, "no other member remains to take over this node's data"),
         ("DELETE", "/members/n1", "", 400, "node_id must be the id of another node"),
         ("GET", "/nothing", "", 404, "no such endpoint"),
         ("PATCH", "/set", "", 405, "this endpoint does not support this method"),
@@ -300,7 +300,7 @@ fn a_join_that_merges_two_clusters_says_so() {
     until("there are two clusters", || [&two, &four].iter().all(|node| node.json("/health")["status"] == "ok"));
     let done = output(&["ctl", "--node", &one.http.to_string(), "join", &format!("n3@{}", three.gossip)]);
     let text = String::from_utf8(done.stdout).unwrap();
-    assert_eq!(text, "ok: this cluster had 2 members and that one 2, and they become one\n");
+    assert_eq!(text, "ok: merging this cluster of 2 members with one of 2\n");
     until("they are one", || four.json("/members")["members"].as_object().is_some_and(|members| members.len() == 4));
 }
 
@@ -313,7 +313,7 @@ fn the_older_of_two_processes_with_one_name_takes_no_changes_and_says_why() {
     let _younger = Node::start("n2", &[&one.join("n1")]);
     until("the older one knows", || older.json("/health")["status"] == "replaced");
     let (status, text) = older.ask("POST", "/set", "1");
-    assert!(status == 503 && text.contains("was started later"), "{status} {text}");
+    assert!(status == 503 && text.contains("has replaced it"), "{status} {text}");
     assert_eq!((older.ask("GET", "/ready", "").0, older.ask("GET", "/live", "").0), (503, 200));
 }
 

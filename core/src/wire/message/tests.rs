@@ -227,7 +227,7 @@ fn type_error_names_the_expected_type() {
         let message = read(&line);
         let bad = |what| Some(BadField { key: Key::Key, why: Why::Not(what) });
         let unless = |is_fit: bool, what| if is_fit { None } else { bad(what) };
-        let scalar = "an integer in the range of 64 bits or a string";
+        let scalar = "a 64-bit integer or a string";
         assert_eq!(message.scalar(Key::Key).err(), unless(fits <= 1, scalar), "{value}");
         assert_eq!(message.text(Key::Key).err(), unless(fits == 1, "a string"), "{value}");
         assert_eq!(message.list(Key::Key).err(), unless(fits == 2, "a list"), "{value}");

@@ -126,7 +126,7 @@ impl Node {
             let Some(line) = self.next_line(deadline.saturating_duration_since(Instant::now())) else {
                 let ended = self.child.try_wait();
                 if matches!(ended, Ok(Some(_))) {
-                    panic!("no reply, the node has ended: {ended:?}, {}", self.take_stderr());
+                    panic!("no reply, the node has stopped: {ended:?}, {}", self.take_stderr());
                 }
                 panic!("no reply");
             };

@@ -148,7 +148,7 @@ impl Runner {
             loop {
                 self.line.clear();
                 let count = self.stdout.read_line(&mut self.line).expect("the node writes text");
-                assert!(count > 0, "the node has ended");
+                assert!(count > 0, "the node has stopped");
                 if !peers.hear(&self.line) {
                     break;
                 }
