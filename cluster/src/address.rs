@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_is_a_node_a_host_or_a_word() {
+    fn a_seed_parses_as_a_node_a_host_or_a_bare_word() {
         assert_eq!(seed("n1@a"), Ok(Seed::Node(Target { name: "n1".into(), host: Some("a:7117".into()) })));
         assert_eq!(seed(" 10.0.0.1:5"), Ok(Seed::Host("10.0.0.1:5".into())));
         assert_eq!(seed("::1"), Ok(Seed::Host("[::1]:7117".into())));

@@ -293,7 +293,7 @@ mod tests {
     const SECRET: &str = "a secret that only a test uses";
 
     #[test]
-    fn each_member_computes_the_keys_of_the_others_and_nobody_else_does() {
+    fn only_members_can_derive_each_others_keys() {
         let (one, two) = (Identity::derived(SECRET, "n1").unwrap(), Identity::derived(SECRET, "n2").unwrap());
         let stranger = Identity::derived("another secret of that length", "n1").unwrap();
         assert_eq!(one.key_of("n2").unwrap(), public(&two.own));
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_secrets_the_first_is_used_and_all_are_accepted() {
+    fn the_first_secret_is_used_and_all_are_accepted() {
         let (old, new) = (new_secret(), new_secret());
         let with = |text: &str| Identity::derived(text, "n1").unwrap();
         let both = with(&format!("{new}\r\n{old}\n\n"));
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_cr_line_ends_are_skipped_and_the_unsplit_text_is_still_accepted() {
+    fn comments_and_cr_are_skipped_but_the_raw_text_still_works() {
         let (old, new) = (new_secret(), new_secret());
         let key = |secret: &str| public(&derive(secret.as_bytes(), "n2"));
         for text in
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_list_only_listed_names_have_a_key() {
+    fn with_a_key_list_only_listed_names_have_a_key() {
         let (one, two) = (new_secret(), new_secret());
         let peer = format!("n2={}", public_key(&two).unwrap());
         let identity = Identity::listed(&one, &[peer]).unwrap();
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_is_refused_with_what_to_do() {
+    fn invalid_input_is_rejected_with_advice() {
         for (error, part) in [
             (Identity::derived("short", "n1").unwrap_err(), "new-secret"),
             (Identity::listed("no key", &[]).unwrap_err(), "new-secret"),

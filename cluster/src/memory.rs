@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_holds_a_million_keys_with_200_byte_values_and_keeps_the_unnamed_set() {
+    fn the_default_budget_holds_a_million_200_byte_values() {
         for is_embedded in [false, true] {
             let (memory, limits) = derive(MemoryOptions { is_embedded, ..MemoryOptions::default() }, Heap::LIMITS);
             let (keys, key_bytes, text_bytes) = (1_000_000, 30_000_000, 230_000_000);

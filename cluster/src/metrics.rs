@@ -276,7 +276,7 @@ mod tests {
     use crate::counts::Count;
 
     #[test]
-    fn every_count_is_a_series_with_help_and_none_is_named_after_a_node() {
+    fn every_stat_has_a_documented_series_without_node_names() {
         let counts = Counts::default();
         counts.add(Count::Stranger, 3);
         assert_eq!(["eval", "eval", "other"].map(|command| counts.refuse(command)), [true, false, true]);

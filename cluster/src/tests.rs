@@ -143,7 +143,7 @@ async fn all_have(nodes: &[&Node], members: &[&str], values: &[i64]) {
 }
 
 #[tokio::test]
-async fn nodes_join_one_of_them_and_what_is_written_at_one_is_read_at_all() {
+async fn nodes_join_through_one_seed_and_replicate_writes() {
     let cluster = Cluster::default();
     let one = cluster.start("n1", &[]);
     one.add(1).await;
@@ -154,7 +154,7 @@ async fn nodes_join_one_of_them_and_what_is_written_at_one_is_read_at_all() {
 }
 
 #[tokio::test]
-async fn nodes_that_were_all_given_the_same_list_become_one_cluster() {
+async fn nodes_with_the_same_seed_list_form_one_cluster() {
     let cluster = Cluster::default();
     let names = ["n1", "n2", "n3", "n4"];
     let nodes = names.map(|name| cluster.start(name, &names));
@@ -163,7 +163,7 @@ async fn nodes_that_were_all_given_the_same_list_become_one_cluster() {
 }
 
 #[tokio::test]
-async fn two_clusters_of_which_one_was_told_of_the_other_become_one() {
+async fn a_one_sided_join_merges_two_clusters() {
     let cluster = Cluster::default();
     let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
     let (three, four) = (cluster.start("n3", &[]), cluster.start("n4", &["n3"]));
@@ -177,7 +177,7 @@ async fn two_clusters_of_which_one_was_told_of_the_other_become_one() {
 }
 
 #[tokio::test]
-async fn a_node_that_waits_to_join_says_so_and_takes_no_changes() {
+async fn a_node_waiting_to_join_reports_it_and_rejects_writes() {
     let cluster = Cluster::default();
     let two = cluster.start("n2", &["n1"]);
     let refused = two.ask(json!({"type": "broadcast", "message": 1})).await;
@@ -189,7 +189,7 @@ async fn a_node_that_waits_to_join_says_so_and_takes_no_changes() {
 }
 
 #[tokio::test]
-async fn a_node_that_has_lost_its_data_joins_again_without_being_told_whom_to_ask() {
+async fn a_node_that_lost_its_data_rejoins_without_seeds() {
     let cluster = Cluster::default();
     let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
     one.add(1).await;
@@ -200,7 +200,7 @@ async fn a_node_that_has_lost_its_data_joins_again_without_being_told_whom_to_as
 }
 
 #[tokio::test]
-async fn a_node_that_was_cut_off_and_those_it_left_behind_lose_nothing() {
+async fn a_partition_loses_no_writes_on_either_side() {
     let cluster = Cluster::default();
     let (one, two, three) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]), cluster.start("n3", &["n1"]));
     all_have(&[&one, &two, &three], &["n1", "n2", "n3"], &[]).await;
@@ -213,7 +213,7 @@ async fn a_node_that_was_cut_off_and_those_it_left_behind_lose_nothing() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_hands_over_what_nobody_else_has() {
+async fn a_stopping_node_hands_over_unreplicated_writes() {
     let cluster = Cluster::default();
     let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
     all_have(&[&one, &two], &["n1", "n2"], &[]).await;
@@ -223,7 +223,7 @@ async fn a_node_that_stops_hands_over_what_nobody_else_has() {
 }
 
 #[tokio::test]
-async fn a_node_goes_on_with_its_data_directory() {
+async fn a_node_resumes_from_its_data_directory() {
     let folder = std::env::temp_dir().join(format!("rumormill-net-{}", std::process::id()));
     let on_disk = |config: &mut Config| {
         config.disk = Disk::new(Some(folder.clone()));
@@ -244,7 +244,7 @@ async fn a_node_goes_on_with_its_data_directory() {
 }
 
 #[tokio::test]
-async fn a_node_that_leaves_hands_over_and_is_not_joined_again_by_the_list_that_it_was_given() {
+async fn a_leaving_node_hands_over_and_does_not_rejoin_its_seeds() {
     let cluster = Cluster::default();
     let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
     all_have(&[&one, &two], &["n1", "n2"], &[]).await;
@@ -301,7 +301,7 @@ impl Guest {
 }
 
 #[tokio::test]
-async fn a_stranger_gets_no_byte_and_is_counted_by_reason() {
+async fn a_stranger_gets_no_data_and_is_counted_by_reason() {
     let cluster = Cluster::default();
     let one = cluster.start("n1", &[]);
     one.add(1).await;
@@ -322,7 +322,7 @@ async fn a_stranger_gets_no_byte_and_is_counted_by_reason() {
 }
 
 #[tokio::test]
-async fn a_member_speaks_for_itself_only_and_asks_nothing_like_a_client() {
+async fn a_peer_cannot_impersonate_others_or_send_client_requests() {
     let cluster = Cluster::default();
     let one = cluster.start("n1", &[]);
     assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
@@ -350,7 +350,7 @@ fn in_seconds(ahead: u64) -> u64 {
 }
 
 #[tokio::test]
-async fn the_later_process_gets_the_link_whatever_its_clock_says() {
+async fn the_newer_process_wins_the_connection_despite_its_clock() {
     const YEAR: u64 = 365 * 86_400;
     for ahead in [30, YEAR] {
         let cluster = Cluster::default();
@@ -366,7 +366,7 @@ async fn the_later_process_gets_the_link_whatever_its_clock_says() {
 }
 
 #[tokio::test]
-async fn a_clock_that_differs_from_the_others_shows_in_the_health() {
+async fn clock_skew_is_reported_in_the_health_status() {
     let cluster = Cluster::default();
     let one = cluster.start("n1", &[]);
     let health = async || one.handle.health().await.to_string();
@@ -381,7 +381,7 @@ async fn a_clock_that_differs_from_the_others_shows_in_the_health() {
 }
 
 #[tokio::test]
-async fn a_member_that_reads_nothing_costs_the_others_nothing() {
+async fn a_stalled_member_does_not_slow_down_the_others() {
     let cluster = Cluster::default();
     let (one, two) = (cluster.start("n1", &[]), cluster.start("n2", &["n1"]));
     all_have(&[&one, &two], &["n1", "n2"], &[]).await;
@@ -403,7 +403,7 @@ async fn a_member_that_reads_nothing_costs_the_others_nothing() {
 }
 
 #[tokio::test]
-async fn clients_with_the_same_id_get_their_own_replies_and_init_is_refused() {
+async fn clients_may_share_an_id_and_init_is_rejected() {
     let cluster = Cluster::default();
     let one = cluster.start("n1", &[]);
     let handle = &one.handle;
@@ -435,7 +435,7 @@ async fn clients_with_the_same_id_get_their_own_replies_and_init_is_refused() {
 }
 
 #[tokio::test]
-async fn a_long_value_is_taken_once_all_members_take_such_values() {
+async fn a_long_value_is_accepted_once_all_members_support_it() {
     let long = |config: &mut Config| {
         let limits = config.core.limits.unwrap();
         config.core.limits =
@@ -466,7 +466,7 @@ async fn a_long_value_is_taken_once_all_members_take_such_values() {
 }
 
 #[tokio::test]
-async fn whoever_follows_the_changes_is_told_who_is_reached_and_with_which_labels() {
+async fn subscribers_receive_reachability_and_labels() {
     let cluster = Cluster::default();
     let one = cluster.start("n1", &[]);
     let mut changes = one.handle.events();
@@ -484,7 +484,7 @@ async fn whoever_follows_the_changes_is_told_who_is_reached_and_with_which_label
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_follows_the_changes_sees_nothing_of_how_things_are_stored() {
+async fn subscribers_do_not_see_the_storage_encoding() {
     let node = Cluster::default().start("n1", &[]);
     let mut changes = node.handle.events();
     for body in [

@@ -473,7 +473,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_options_fit_together() {
+    fn the_option_definitions_are_consistent() {
         command().debug_assert();
     }
 
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_and_letter_case_mean_nothing_and_a_name_that_no_browser_sends_is_refused() {
+    fn whitespace_and_case_are_ignored_and_bad_hosts_rejected() {
         let read = |more: &[&str]| {
             let args = ["x", "--name", "n1"].iter().chain(more);
             command().try_get_matches_from(args).and_then(|found| ServiceOptions::from_arg_matches(&found))
@@ -515,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_with_a_node_have_the_same_profiles() {
+    fn embedding_programs_have_the_same_profiles() {
         for (profile, interval_ms) in rumormill_cluster::runner::PROFILES {
             let found = command().try_get_matches_from(["x", "--name", "n1", "--profile", profile]).unwrap();
             let options = ServiceOptions::from_arg_matches(&found).unwrap();
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_go_before_the_file() {
+    fn flags_override_the_file() {
         let path = std::env::temp_dir().join(format!("rumormill-options-{}.toml", std::process::id()));
         std::fs::write(&path, "name = 'n7'\nfanout = 3\nmax_keys = 9\njoin = ['n1@a', 'n2@b:5']\n").unwrap();
         let args = |more: &[&str]| {

@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rules_for_alerts_ask_for_metrics_that_there_are() {
+    fn alert_rules_use_only_existing_metrics() {
         let tables = vec![Table { name: "store_keys", free: 9, size: 10 }];
         let state = (&Stats::default(), tables, Sizes::default(), Deletion::default());
         let text =

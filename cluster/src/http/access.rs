@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_of_tokens_is_read_as_people_save_it() {
+    fn token_files_tolerate_editor_formatting() {
         let file = "\u{feff}# ours\r\nRead 0123456789abcdef web server\r\tadmin  fedcba9876543210\r\n";
         let tokens = Tokens::parse(file).unwrap();
         assert_eq!(tokens.0.get(&hash("0123456789abcdef")), Some(&Role::Read));

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_addition_with_an_unknown_outcome_gets_a_status_that_clients_do_not_retry() {
+    fn an_unconfirmed_addition_gets_a_non_retryable_status() {
         for (error, status, reason) in
             [(OpError::Unanswered, 409, Some("maybe-counted")), (OpError::Stopping, 503, None)]
         {

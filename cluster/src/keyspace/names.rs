@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_set_matches_a_btree_while_it_grows_to_three_levels_and_empties() {
+    fn the_set_matches_a_btree_while_growing_and_shrinking() {
         let (mut set, mut model, mut state) = (NameSet::default(), BTreeSet::new(), 1_u64);
         let mut random = |below: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

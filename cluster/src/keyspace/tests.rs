@@ -141,7 +141,7 @@ proptest! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_store_is_resynchronized_listed_and_counted_in_steps() {
+async fn a_large_store_is_resynced_listed_and_counted_in_steps() {
     let mut fixture = Fixture::new(16, true);
     let keys: Vec<_> = (0..3_000).map(|number| format!("a/{number}")).collect();
     for (is_deletion, len) in [(false, keys.len()), (true, 0)] {
@@ -179,7 +179,7 @@ async fn an_idle_list_is_released_and_events_are_then_discarded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_gets_one_change_per_transaction_and_the_contents_of_only_a_small_hash() {
+async fn a_watch_gets_one_event_per_transaction_and_small_hashes() {
     let mut fixture = Fixture::new(256, false);
     let mut watch = fixture.keyspace.changelog().subscribe(Filter::Prefix(List::Keys(0), String::new()), None).unwrap();
     for (fields, has_entries) in [(64_u8, true), (65, false)] {

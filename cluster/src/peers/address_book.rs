@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_entry_wins_in_whatever_order_they_come() {
+    fn the_newer_entry_wins_in_any_order() {
         let entries = [entry("n2", 5, 0, 2), entry("n2", 5, 1, 3), entry("n2", 4, 9, 4)];
         for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0]] {
             let mut book = book();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_book_has_a_bound_and_entries_in_it_too() {
+    fn the_address_book_and_its_entries_are_bounded() {
         let mut book = book();
         for at in 0..NODES_MAX + 10 {
             book.merge(entry(&format!("m{at}"), 1, 0, 2));
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_is_there_after_a_restart_and_a_damaged_file_does_no_harm() {
+    fn the_book_survives_a_restart_and_tolerates_a_damaged_file() {
         let folder = std::env::temp_dir().join(format!("rumormill-book-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let open = || AddressBook::open("n1".into(), 1, Vec::new(), Some(folder.clone()));

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_wrong_if_it_differs_from_more_than_half_of_the_others() {
+    fn a_clock_is_skewed_if_it_differs_from_the_majority() {
         for (ahead, expected) in [
             (vec![], 0),
             (vec![600], 600),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_of_this_clock_shows_and_time_that_passes_does_not() {
+    fn a_clock_jump_is_detected_but_elapsed_time_is_not() {
         assert_eq!(ahead_s(8_000_000, 5_000_000, Duration::from_secs(3)), 0);
         assert_eq!(ahead_s(3_608_000_000, 5_000_000, Duration::from_secs(3)), 3_600);
         assert_eq!(ahead_s(0, 5_000_000, Duration::from_secs(95)), -100);

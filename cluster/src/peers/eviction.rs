@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_is_evicted_although_no_process_runs_for_the_whole_timeout() {
+    async fn eviction_timers_carry_over_restarts() {
         let mut nodes = nodes(4);
         run(&mut nodes, SECOND).await;
         let missed: Arc<str> = "n3".into();

@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_has_left_has_time_to_exit_before_it_is_asked_to_join() {
+    async fn a_departed_member_can_exit_before_it_is_asked_to_rejoin() {
         let replica = |names: &[&str]| ReplicaStatus {
             members: Arc::new(names.iter().map(|name| Arc::from(*name)).collect()),
             ..ReplicaStatus::default()

@@ -102,7 +102,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn one_star_of_memory_is_enough(pattern in r"[ab*?\[\]^\\-]{0,7}", name in "[ab]{0,6}") {
+        fn backtracking_to_the_last_star_suffices(pattern in r"[ab*?\[\]^\\-]{0,7}", name in "[ab]{0,6}") {
             let (pattern, name) = (pattern.as_bytes(), name.as_bytes());
             prop_assert_eq!(matches(pattern, name), backtracking(pattern, name));
         }

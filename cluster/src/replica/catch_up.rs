@@ -191,7 +191,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_node_has_caught_up_when_it_has_the_data_of_all_connected_members() {
+    fn catching_up_needs_the_data_of_all_connected_members() {
         let mut tracker = Tracker::new(1);
         for (others, seconds, expected) in [
             // Another node that has just started is no proof.
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_reaches_nobody_is_ready_after_a_while() {
+    fn an_isolated_node_becomes_ready_after_a_timeout() {
         let mut tracker = Tracker::new(1);
         assert_eq!(tracker.judge(&[DOWN], 0, 29 * SECOND), CatchUp::Behind);
         assert_eq!(tracker.judge(&[DOWN], 0, 30 * SECOND), CatchUp::Done);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn two_newcomers_that_lose_their_seed_do_not_vouch_for_each_other() {
+    fn newcomers_without_their_seed_do_not_vouch_for_each_other() {
         let mut tracker = Tracker::new(1);
         tracker.restart(Origin::Joined);
         assert_eq!(tracker.judge(&[Other { is_behind: true, ..SAME }, DOWN], 0, 9 * SECOND), CatchUp::Behind);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_that_loses_its_cluster_during_the_transfer_stays_unready() {
+    fn a_newcomer_partitioned_during_the_transfer_stays_unready() {
         let mut tracker = Tracker::new(1);
         tracker.restart(Origin::Joined);
         assert_eq!(tracker.judge(&[DOWN], 0, 100 * SECOND), CatchUp::Behind);

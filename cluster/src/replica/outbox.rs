@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_lost_its_data_is_notified_by_the_node_that_readmits_it() {
+    async fn the_readmitting_node_notifies_a_member_that_lost_its_data() {
         // n1 is the relay.
         let mut replica = replica("n2", &["n1", "n2", "n3"], Strategy::Relay);
         let earlier =
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_buffered_message_is_sent_on_connect_only_if_it_is_still_current() {
+    async fn only_current_buffered_messages_are_sent_on_connect() {
         let mut replica = replica("n1", &["n1", "n2"], Strategy::Rumor);
         let frontiers = |replica: &mut Replica| {
             let parse = |message: Bytes| serde_json::from_slice::<serde_json::Value>(&message).unwrap();
@@ -313,7 +313,7 @@ mod tests {
 
     /// Datagrams can be lost or reordered, so each message has to be safe on its own.
     #[tokio::test(start_paused = true)]
-    async fn no_message_on_a_new_connection_lets_a_peer_catch_up_without_earlier_writes() {
+    async fn a_reconnected_peer_needs_earlier_writes_to_catch_up() {
         for strategy in Strategy::ALL {
             let mut writer = replica("n1", &["n1", "n2"], strategy);
             let (now, peer) = (writer.clock.now(), NodeIndex(1));

@@ -8,7 +8,7 @@ use super::{Cluster, all_have, until};
 use crate::memory::{Memory, MemoryOptions};
 
 #[tokio::test(start_paused = true)]
-async fn a_member_of_unknown_version_limits_clients_until_it_proves_to_be_new() {
+async fn a_member_of_unknown_version_limits_clients_until_known() {
     let cluster = Cluster::default();
     let folder = std::env::temp_dir().join(format!("rumormill-older-limits-{}", std::process::id()));
     let start = |name, seeds| {

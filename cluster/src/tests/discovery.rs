@@ -162,7 +162,7 @@ async fn start_together(seed: u64) {
 
 /// A seed fixes the names and the faults, but not the nodes' own jitter.
 #[test]
-fn nodes_that_start_together_form_one_cluster_despite_slow_dns_and_packet_loss() {
+fn nodes_form_one_cluster_despite_slow_dns_and_packet_loss() {
     let runs = std::env::var("RUMORMILL_DISCOVERY_RUNS").map_or(6, |runs| runs.parse().unwrap());
     for seed in 0..runs {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -195,7 +195,7 @@ async fn dead_addresses_and_unknown_hosts_do_not_delay_a_join() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_listed_node_with_the_expected_company_starts_a_cluster() {
+async fn bootstrapping_needs_a_listed_node_and_the_expected_members() {
     let site = Site::new("listed");
     site.publish("peers", &[9]);
     let start = |name, port| site.start_with(name, port, "peers", |config| config.expected_members = 3);
@@ -246,7 +246,7 @@ async fn two_clusters_under_one_name_merge_only_while_one_is_new() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_ignores_a_stranger_that_has_inherited_a_seeds_address() {
+async fn a_stranger_at_a_seeds_address_is_ignored() {
     let site = Site::new("inherited");
     site.publish("peers", &[1, 2, 3]);
     let (a, b) = (site.start("a", 1, "peers"), site.start("b", 2, "peers"));
@@ -259,7 +259,7 @@ async fn a_member_ignores_a_stranger_that_has_inherited_a_seeds_address() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_with_another_secret_neither_joins_nor_starts_a_cluster() {
+async fn a_node_with_another_secret_neither_joins_nor_bootstraps() {
     let site = Site::new("secret");
     site.publish("peers", &[1, 2]);
     let member = site.start("a", 1, "");
@@ -383,7 +383,7 @@ async fn a_node_leaves_although_another_member_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiting_write_needs_the_smaller_majority_after_departures_but_not_after_crashes() {
+async fn departures_shrink_the_write_majority_but_crashes_do_not() {
     for (how, expected) in [(Shutdown::Stop, (2, 2)), (Shutdown::Leave, (2, 2)), (Shutdown::Kill, (2, 3))] {
         let site = Site::new("shrink");
         site.publish("peers", &[1, 2, 3, 4, 5]);

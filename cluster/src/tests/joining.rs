@@ -91,7 +91,7 @@ async fn values_when_ready(node: &Node) -> Vec<i64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_with_a_dead_members_name_and_address_does_not_merge_two_clusters() {
+async fn reusing_a_dead_members_name_does_not_merge_clusters() {
     let site = Site::new("reuse");
     let [one, two, three] = site.form(["n1", "n2", "n3"], 1).await;
     site.kill(&two).await;
@@ -111,7 +111,7 @@ async fn a_node_with_a_dead_members_name_and_address_does_not_merge_two_clusters
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_seed_in_another_cluster_is_refused_until_an_operator_joins_it() {
+async fn a_seed_in_another_cluster_needs_an_explicit_join() {
     let site = Site::new("merge");
     let [one, two] = site.form(["n1", "n2"], 1).await;
     let [three, four] = site.form(["n3", "n4"], 3).await;
@@ -131,7 +131,7 @@ async fn a_seed_in_another_cluster_is_refused_until_an_operator_joins_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn different_cluster_names_never_connect_and_a_missing_one_does() {
+async fn cluster_names_must_match_unless_one_is_missing() {
     let site = Site::new("names");
     let start = |name, cluster: Option<&str>| {
         site.start_with(name, &["n1"], |config| config.cluster_name = cluster.map(Into::into))
@@ -146,7 +146,7 @@ async fn different_cluster_names_never_connect_and_a_missing_one_does() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn diskless_members_that_restart_together_return_to_the_survivor() {
+async fn restarted_diskless_members_rejoin_the_survivor() {
     let site = Site::new("reclaim");
     let [one, two, three] = site.form(["n1", "n2", "n3"], 1).await;
     site.cluster.network.cut_off(key("n3"));
@@ -160,7 +160,7 @@ async fn diskless_members_that_restart_together_return_to_the_survivor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_diskless_member_whose_seed_is_down_returns_through_another_member() {
+async fn a_diskless_member_rejoins_while_its_seed_is_down() {
     let site = Site::new("dead-seed");
     let [one, two, _three] = site.form(["n1", "n2", "n3"], 1).await;
     site.kill(&one).await;
@@ -169,7 +169,7 @@ async fn a_diskless_member_whose_seed_is_down_returns_through_another_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_without_an_identity_gets_one_when_all_members_are_connected() {
+async fn a_cluster_gets_an_id_once_all_members_are_connected() {
     let site = Site::new("upgrade");
     let names = ["n1", "n2", "n3"];
     for node in site.form(names, 1).await {
@@ -218,7 +218,7 @@ async fn nodes_that_only_list_each_other_form_one_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_has_left_and_returns_is_ready_only_with_the_writes_that_it_missed() {
+async fn a_returning_member_needs_its_missed_writes_to_be_ready() {
     let site = Site::new("removed");
     let [one, two] = site.form(["n1", "n2"], 1).await;
     assert_eq!(two.ask(json!({"type": "leave"})).await["type"], "leave_ok");
@@ -231,7 +231,7 @@ async fn a_member_that_has_left_and_returns_is_ready_only_with_the_writes_that_i
 }
 
 #[tokio::test(start_paused = true)]
-async fn removed_members_that_return_together_do_not_vouch_for_each_other() {
+async fn returning_removed_members_do_not_vouch_for_each_other() {
     for (second_seeds, outage) in [(&["n4"][..], 0), (&["n4"], 10), (&[], 0), (&[], 10)] {
         let site = Site::new("returners");
         let [one, two, three] = site.form(["n1", "n2", "n3"], 1).await;
@@ -257,7 +257,7 @@ async fn removed_members_that_return_together_do_not_vouch_for_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_restart_together_do_not_wait_for_a_seed_that_is_gone() {
+async fn restarted_members_do_not_wait_for_a_dead_seed() {
     let site = Site::new("gone-seed");
     for node in site.form(["n1", "n2"], 1).await {
         site.kill(&node).await;
@@ -268,7 +268,7 @@ async fn members_that_restart_together_do_not_wait_for_a_seed_that_is_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_whose_clone_has_exited_is_ready_only_with_the_writes_that_it_missed() {
+async fn a_cloned_member_needs_its_missed_writes_to_be_ready() {
     let site = Site::new("clone");
     let [one, two] = site.form(["n1", "n2"], 1).await;
     let clone = site.start("n2", &["n1"]);
@@ -282,7 +282,7 @@ async fn a_member_whose_clone_has_exited_is_ready_only_with_the_writes_that_it_m
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_restarts_alone_may_be_stale_and_remembers_its_peers_limits() {
+async fn a_lone_restarted_node_may_be_stale_and_keeps_peer_limits() {
     let site = Site::new("alone");
     for node in site.form(["n1", "n2"], 1).await {
         site.kill(&node).await;

@@ -49,7 +49,7 @@ async fn large_values(node: &Node) -> usize {
 }
 
 #[tokio::test]
-async fn a_transaction_of_8_mib_is_staged_recovered_and_sent_to_a_late_joiner_over_quic() {
+async fn an_8_mib_transaction_is_recovered_and_sent_over_quic() {
     let folder = std::env::temp_dir().join(format!("rumormill-large-{}", std::process::id()));
     let (one, _) = start("n1", Vec::new(), Disk::new(Some(folder.clone())));
     let write = |key: &str, bytes: usize| json!({"type": "write", "key": key, "value": "x".repeat(bytes)});

@@ -77,7 +77,7 @@ async fn fill(node: &Node, keys: usize) {
 
 /// Set `CATCH_UP_KEYS` to measure another size.
 #[tokio::test(start_paused = true)]
-async fn a_new_member_copies_the_store_once_and_without_waiting_for_timers() {
+async fn a_join_copies_the_store_once_without_waiting_for_timers() {
     let count = std::env::var("CATCH_UP_KEYS").map_or(40_000, |keys| keys.parse().unwrap());
     // `n0` becomes the relay as soon as it has joined.
     for (strategy, name) in [(Strategy::Relay, "n3"), (Strategy::Relay, "n0"), (Strategy::Rumor, "n3")] {
@@ -171,7 +171,7 @@ async fn write_for_a_second(node: &Node, next_key: &mut usize) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_member_slows_the_writer_down_and_its_lag_stays_bounded() {
+async fn a_slow_member_throttles_the_writer_and_has_bounded_lag() {
     let site = Site::new(Strategy::Relay);
     let [one, two, slow] = site.form([30_000; 3]).await;
     // Each of its two connections carries a fifth of the offered load.
@@ -233,7 +233,7 @@ async fn reads_do_not_wait_for_a_slow_member_and_the_health_names_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pipeline_of_lines_stays_in_order_while_writes_are_slowed_down() {
+async fn a_pipeline_stays_in_order_under_backpressure() {
     let (handle, _cluster) = throttled().await;
     let (read, write) =
         (json!({"type": "kv_read", "key": "k"}), |it| json!({"type": "write", "key": "k", "value": it}));
@@ -248,7 +248,7 @@ async fn a_pipeline_of_lines_stays_in_order_while_writes_are_slowed_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_are_dead_unreachable_full_or_joining_do_not_slow_the_writer_down() {
+async fn dead_full_or_joining_members_cause_no_backpressure() {
     let site = Site::new(Strategy::Relay);
     let [_silent, writer, _cut_off, _full] = site.form([20_000, 20_000, 20_000, 1_500]).await;
     let (mut written, mut joining) = (0, None);

@@ -32,7 +32,7 @@ async fn start() -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_library_hides_expired_values_before_the_replica_task_has_resumed() {
+async fn expired_values_are_hidden_before_the_replica_resumes() {
     let node = start().await;
     SUSPENDED.set(Duration::from_secs(20));
     let index = node.handle.index();

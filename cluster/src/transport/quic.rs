@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_is_found_at_any_of_its_addresses_and_only_with_its_key() {
+    async fn a_node_is_reached_at_any_address_but_only_with_its_key() {
         let ((one, key), (two, its_key)) = (node(1, &LISTEN), node(2, &LISTEN));
         let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         for address in two.addresses() {

@@ -55,7 +55,7 @@ async fn one_member_postpones_the_switch_until_it_allows_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_limited_to_level_0_is_told_why_it_cannot_join() {
+async fn a_level_0_node_reports_why_it_cannot_join() {
     let network = Network::new();
     let [a, ..] = &small_cluster(&network).await;
     let old = network.builder("old").feature_level(0).start().await.unwrap();
@@ -65,7 +65,7 @@ async fn a_node_limited_to_level_0_is_told_why_it_cannot_join() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lone_diskless_node_waits_for_former_peers_before_it_switches() {
+async fn a_lone_diskless_node_awaits_former_peers_before_switching() {
     let node = joined(Network::new().builder("restarted")).await;
     node.map::<u8>("map").insert("key", &1).await.unwrap();
     sleep(29 * SECOND).await;
@@ -75,7 +75,7 @@ async fn a_lone_diskless_node_waits_for_former_peers_before_it_switches() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_lived_keys_pass_through_a_small_store_while_a_member_is_down() {
+async fn ttl_keys_cycle_through_a_small_store_with_a_member_down() {
     let network = Network::new();
     let [a, b, c] = small_cluster(&network).await;
     let sessions = a.map::<u8>("sessions");
@@ -142,7 +142,7 @@ async fn an_overfilled_cluster_recovers_when_all_keys_are_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_has_millisecond_resolution_and_survives_restarts_and_joins() {
+async fn a_millisecond_deadline_survives_restarts_and_joins() {
     let (network, folder) = (Network::new(), Folder::new("deadline"));
     let start = async || joined(network.builder("one").data_dir(&folder.0)).await;
     let one = start().await;
@@ -163,7 +163,7 @@ async fn a_deadline_has_millisecond_resolution_and_survives_restarts_and_joins()
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_member_to_stop_saves_the_writes_that_it_has_just_received() {
+async fn the_last_member_to_stop_persists_received_writes() {
     let (network, folder) = (Network::new(), Folder::new("last"));
     let last = joined(network.builder("last").data_dir(&folder.0)).await;
     let writer = joined(network.builder("writer")).await;

@@ -30,7 +30,7 @@ fn reaches(node: &Node, name: &str) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_are_acknowledged_after_an_evicted_member_with_a_disk_has_come_back() {
+async fn writes_succeed_after_an_evicted_durable_member_returns() {
     // The fault needs the epoch change to fall between a staged write and a counter batch, which about one attempt in eight hits.
     // `RUMORMILL_ATTEMPTS=60` makes a miss unlikely, and takes minutes.
     let attempts = std::env::var("RUMORMILL_ATTEMPTS").map_or(12, |count| count.parse().expect("a number"));
@@ -71,7 +71,7 @@ async fn writes_are_acknowledged_after_an_evicted_member_with_a_disk_has_come_ba
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rejected_addition_fails_even_if_a_later_one_was_rejected_first() {
+async fn additions_rejected_out_of_order_all_fail() {
     let node = joined(Network::new().builder("one").max_keys(1)).await;
     node.map::<u8>("map").insert("the only key", &1).await.expect("there is room for one");
     let counter = node.counter("counter");
@@ -83,7 +83,7 @@ async fn a_rejected_addition_fails_even_if_a_later_one_was_rejected_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_element_that_is_inserted_and_then_removed_is_gone_with_a_disk() {
+async fn insert_then_remove_leaves_no_element_with_a_disk() {
     let folder = Folder::new("remove");
     let node = joined(Network::new().builder("one").data_dir(&folder.0)).await;
     let set = node.set_of::<u8>("set");
@@ -94,7 +94,7 @@ async fn an_element_that_is_inserted_and_then_removed_is_gone_with_a_disk() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_that_is_filled_and_then_cleared_is_empty_with_a_disk() {
+async fn fill_then_clear_leaves_an_empty_set_with_a_disk() {
     let folder = Folder::new("clear");
     let node = joined(Network::new().builder("one").data_dir(&folder.0)).await;
     let set = node.set_of::<u8>("set");
@@ -119,7 +119,7 @@ async fn a_counter_that_is_added_to_and_then_reset_is_zero() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_never_evicts_still_connects_after_another_one_was_killed() {
+async fn a_non_evicting_member_connects_after_another_is_killed() {
     let network = Network::new();
     let start = |name| network.builder(name).forget_after(Duration::MAX);
     let _a = joined(start("a")).await;
@@ -212,7 +212,7 @@ async fn a_member_that_was_removed_does_not_report_a_full_table() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn removing_a_member_without_a_name_does_not_report_a_full_table() {
+async fn removing_an_empty_name_does_not_report_a_full_table() {
     let [one, _two] = Network::new().start(["one", "two"]).await;
     let removed = one.remove_member("").await;
     assert!(removed.is_ok() && one.members().len() == 2, "{removed:?}");
@@ -260,7 +260,7 @@ async fn a_killed_node_with_a_disk_can_be_started_again_immediately() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_starts_again_with_its_disk_accepts_a_write_immediately() {
+async fn a_member_restarted_from_disk_accepts_writes_immediately() {
     let (network, folder) = (Network::new(), Folder::new("at-once"));
     let [_other] = network.start(["other"]).await;
     let node = joined(network.builder("one").data_dir(&folder.0)).await;
@@ -300,7 +300,7 @@ async fn an_addition_after_a_reset_survives_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_counters_than_the_write_queue_holds_can_be_added_to_without_yielding() {
+async fn additions_to_many_counters_need_no_yield() {
     let [node] = Network::new().start(["one"]).await;
     for name in 0..20_000 {
         node.counter(&name.to_string()).add(1);

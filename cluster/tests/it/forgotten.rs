@@ -40,7 +40,7 @@ async fn until(node: &Node, names: &[&str]) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_killed_member_is_forgotten_after_the_stated_time_and_others_are_not() {
+async fn only_a_killed_member_is_evicted_after_the_timeout() {
     let network = Network::new();
     let [one, two, three] = start_all(&network, ["one", "two", "three"]).await;
     three.map::<u64>("numbers").insert("a", &1).copies(2).await.unwrap();
@@ -57,7 +57,7 @@ async fn a_killed_member_is_forgotten_after_the_stated_time_and_others_are_not()
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_was_cut_off_forgets_nobody_and_comes_back_with_what_only_it_has() {
+async fn a_partitioned_node_evicts_nobody_and_returns_with_its_data() {
     let network = Network::new();
     let [one, two, three] = start_all(&network, ["one", "two", "three"]).await;
     network.cut_off(&three);
@@ -82,7 +82,7 @@ async fn one_that_was_cut_off_forgets_nobody_and_comes_back_with_what_only_it_ha
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_has_nothing_to_say_comes_back_too_and_hears_what_it_missed() {
+async fn an_idle_evicted_node_rejoins_and_catches_up() {
     let network = Network::new();
     let [one, two, three] = start_all(&network, ["one", "two", "three"]).await;
     network.cut_off(&three);
@@ -95,7 +95,7 @@ async fn one_that_has_nothing_to_say_comes_back_too_and_hears_what_it_missed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_that_do_not_reach_each_other_neither_is_forgotten_before_a_third_one_is_there() {
+async fn two_partitioned_nodes_evict_nothing_without_a_third() {
     let network = Network::new();
     let [one, two] = start_all(&network, ["one", "two"]).await;
     network.kill(&two);
@@ -107,7 +107,7 @@ async fn of_two_that_do_not_reach_each_other_neither_is_forgotten_before_a_third
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_is_told_to_shrink_to_one_forgets_all_others() {
+async fn a_cluster_configured_to_shrink_to_one_evicts_all_others() {
     let network = Network::new();
     let [one, others @ ..] = start_all(&network, ["one", "two", "three", "four", "five"]).await;
     for other in others {
@@ -118,7 +118,7 @@ async fn a_cluster_that_is_told_to_shrink_to_one_forgets_all_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_without_the_option_forgets_nobody_but_lets_others_do_it() {
+async fn a_member_without_the_option_lets_only_others_evict() {
     let network = Network::new();
     let [one] = network.start(["one"]).await;
     let [two, three] = start_all(&network, ["two", "three"]).await;
@@ -131,7 +131,7 @@ async fn a_member_without_the_option_forgets_nobody_but_lets_others_do_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_evicted_member_returns_with_its_own_writes_after_many_instances_have_left() {
+async fn an_evicted_member_keeps_its_writes_after_heavy_turnover() {
     let instances = 130;
     let network = Network::new();
     let [one, two, three] = start_all(&network, ["one", "two", "three"]).await;

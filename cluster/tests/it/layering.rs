@@ -38,7 +38,7 @@ fn top_module(path: &Path) -> &str {
 }
 
 #[test]
-fn a_module_uses_only_those_that_lib_rs_declares_before_it() {
+fn a_module_uses_only_modules_declared_before_it() {
     let sources = sources();
     let declarations = sources[Path::new("lib.rs")].lines().map(|line| line.trim_start_matches("pub "));
     let layers: Vec<_> = declarations.filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';')).collect();
@@ -53,7 +53,7 @@ fn a_module_uses_only_those_that_lib_rs_declares_before_it() {
 }
 
 #[test]
-fn the_files_of_a_module_do_not_import_each_other_in_a_cycle() {
+fn files_of_a_module_have_no_import_cycles() {
     let sources = sources();
     let siblings = |path: &Path, code| -> BTreeSet<PathBuf> {
         let imports =

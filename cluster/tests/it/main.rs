@@ -54,7 +54,7 @@ async fn next(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_tells_what_is_there_and_what_changes_and_reconcile_only_what_differs() {
+async fn a_watch_reports_state_and_changes_and_reconcile_the_diff() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
     let (here, there): (Map<Article>, Map<Article>) = (one.map("articles"), two.map("articles"));
@@ -83,7 +83,7 @@ async fn a_watch_tells_what_is_there_and_what_changes_and_reconcile_only_what_di
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_without_a_disk_removes_nothing_before_it_has_met_a_member() {
+async fn a_diskless_worker_removes_nothing_before_meeting_a_member() {
     let network = Network::new();
     let [one] = network.start(["one"]).await;
     let articles = one.map::<Article>("articles");
@@ -95,7 +95,7 @@ async fn a_worker_without_a_disk_removes_nothing_before_it_has_met_a_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn copies_are_confirmed_by_others_or_the_error_says_how_many_have_it() {
+async fn copies_are_confirmed_or_the_error_reports_their_count() {
     let network = Network::new();
     let [one, two, three] = network.start(["one", "two", "three"]).await;
     let orders = one.map::<u64>("orders");
@@ -118,7 +118,7 @@ async fn copies_are_confirmed_by_others_or_the_error_says_how_many_have_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_not_joined_refuses_changes_and_says_whom_it_asks() {
+async fn an_unjoined_node_rejects_writes_and_lists_its_seeds() {
     let network = Network::new();
     let [one] = network.start(["one"]).await;
     network.cut_off(&one);
@@ -137,7 +137,7 @@ async fn a_node_that_has_not_joined_refuses_changes_and_says_whom_it_asks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn values_of_another_type_are_errors_and_names_of_maps_do_not_overlap() {
+async fn type_mismatches_are_errors_and_map_names_do_not_overlap() {
     let network = Network::new();
     let [one] = network.start(["one"]).await;
     let flags = one.map::<Article>("flags");
@@ -167,7 +167,7 @@ async fn values_of_another_type_are_errors_and_names_of_maps_do_not_overlap() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_show_who_is_reached_and_who_takes_requests() {
+async fn members_report_reachability_and_readiness() {
     let network = Network::new();
     let one = network.builder("one").label("http", "10.0.0.1:80").start().await.unwrap();
     let two = network.builder("two").start().await.unwrap();
@@ -198,7 +198,7 @@ async fn members_show_who_is_reached_and_who_takes_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_end_says_whether_something_may_be_lost() {
+async fn stop_reports_whether_writes_may_be_lost() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
     let numbers = one.map::<u64>("numbers");
@@ -220,7 +220,7 @@ async fn the_end_says_whether_something_may_be_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_ends_with_its_last_handle_and_a_watch_is_none() {
+async fn dropping_the_last_handle_stops_a_node_despite_watches() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
     let (map, ended) = (one.map::<u64>("numbers"), one.stopped());
@@ -240,7 +240,7 @@ async fn a_node_ends_with_its_last_handle_and_a_watch_is_none() {
 }
 
 #[test]
-fn without_a_runtime_start_is_an_error_and_the_rest_runs_anywhere() {
+fn only_start_needs_a_tokio_runtime() {
     let start = std::pin::pin!(Network::new().builder("one").start());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(matches!(start.poll(&mut context), std::task::Poll::Ready(Err(Error::Options(_)))));
@@ -256,7 +256,7 @@ fn without_a_runtime_start_is_an_error_and_the_rest_runs_anywhere() {
 
 /// An unreachable member delays neither another member's start nor its shutdown.
 #[tokio::test(start_paused = true)]
-async fn who_is_away_is_not_waited_for() {
+async fn an_unreachable_member_is_not_waited_for() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
     network.kill(&two);
@@ -273,7 +273,7 @@ async fn who_is_away_is_not_waited_for() {
 
 /// The next counter batch follows a disk write without a pause.
 #[tokio::test(start_paused = true)]
-async fn what_is_added_while_a_sum_is_written_follows_at_once() {
+async fn additions_during_a_flush_are_written_immediately_after() {
     let folder = std::env::temp_dir().join(format!("rumormill-sums-{}", std::process::id()));
     let network = Network::new();
     let node = network.builder("one").data_dir(&folder).start().await.unwrap();
@@ -295,7 +295,7 @@ async fn what_is_added_while_a_sum_is_written_follows_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn counters_and_sets_are_shared_and_nothing_that_was_added_is_lost() {
+async fn counters_and_sets_replicate_without_losing_additions() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
     let (here, there) = (one.counter("requests"), two.counter("requests"));
@@ -344,7 +344,7 @@ async fn counters_and_sets_are_shared_and_nothing_that_was_added_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_with_a_time_is_gone_after_it() {
+async fn a_key_expires_after_its_ttl() {
     let network = Network::new();
     let [one, two] = network.start(["one", "two"]).await;
     one.map::<u64>("sessions").insert_with_ttl("a", &1, Duration::from_secs(30)).await.unwrap();
@@ -358,7 +358,7 @@ async fn a_key_with_a_time_is_gone_after_it() {
 }
 
 #[tokio::test]
-async fn a_wrong_option_of_the_environment_is_named() {
+async fn an_invalid_environment_variable_is_named_in_the_error() {
     const NAME: &str = "RUMORMILL_NAME";
     if std::env::var_os(NAME).is_some() {
         let why = Node::from_env().network(&Network::new()).start().await.unwrap_err();
@@ -373,7 +373,7 @@ async fn a_wrong_option_of_the_environment_is_named() {
     ] {
         // The test runs itself again, because a test cannot safely change its own environment.
         let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
-        let alone = alone.args(["--exact", "a_wrong_option_of_the_environment_is_named", "--nocapture"]);
+        let alone = alone.args(["--exact", "an_invalid_environment_variable_is_named_in_the_error", "--nocapture"]);
         let output = alone.env(NAME, "n1").env(name, value).output().unwrap();
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && said.contains(part), "{said}{}", String::from_utf8_lossy(&output.stderr));
@@ -388,7 +388,7 @@ fn free() -> std::net::SocketAddr {
 }
 
 #[tokio::test]
-async fn over_a_real_network_a_restart_finds_what_was_written_and_what_it_missed() {
+async fn a_restart_over_quic_recovers_stored_and_missed_writes() {
     let folder = std::env::temp_dir().join(format!("rumormill-cluster-{}", std::process::id()));
     let (first, second) = (free(), free());
     let list = [format!("n1@{first}"), format!("n2@{second}")];
@@ -412,7 +412,7 @@ async fn over_a_real_network_a_restart_finds_what_was_written_and_what_it_missed
 }
 
 #[tokio::test]
-async fn a_killed_process_is_unreachable_soon_after() {
+async fn a_killed_process_soon_becomes_unreachable() {
     let at = [free(), free()];
     let list = [format!("n0@{}", at[0]), format!("n1@{}", at[1])];
     let start = |name: &str, listen| Node::builder(name).join(&list).listen(listen).secret(SECRET).start();
@@ -430,7 +430,7 @@ async fn a_killed_process_is_unreachable_soon_after() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_ended_reaches_nobody_and_owns_no_work() {
+async fn a_stopped_node_has_no_reachable_peers_and_owns_no_work() {
     let network = Network::new();
     let [one, two, _three] = network.start(["one", "two", "three"]).await;
     assert!(one.members().iter().all(rumormill_cluster::Member::is_ready));
@@ -446,7 +446,7 @@ async fn a_node_that_has_ended_reaches_nobody_and_owns_no_work() {
 
 /// A writer without a disk is killed right after each reply.
 #[tokio::test(start_paused = true)]
-async fn what_two_of_three_have_outlives_each_killed_writer() {
+async fn a_majority_write_survives_killing_the_writer() {
     let network = Network::new();
     let [one, two, mut writer] = network.start(["one", "two", "writer"]).await;
     for order in 0..100_u64 {
@@ -487,7 +487,7 @@ async fn the_test_network_delays_messages_and_splits_into_groups() {
 }
 
 #[tokio::test]
-async fn the_builder_sets_what_the_environment_can() {
+async fn the_builder_covers_every_environment_variable() {
     let folder = Folder::new("secret");
     std::fs::create_dir_all(&folder.0).unwrap();
     std::fs::write(folder.0.join("secret"), SECRET).unwrap();

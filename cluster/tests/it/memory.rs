@@ -71,7 +71,7 @@ async fn concurrent_writes_to_a_nearly_full_cluster_converge() {
 }
 
 #[tokio::test]
-async fn a_restarted_node_accounts_for_its_data_and_names_the_option_if_it_does_not_fit() {
+async fn a_restart_recounts_memory_and_names_the_option_if_full() {
     let folder = Folder::new("memory");
     let builder = || Network::new().builder("one").data_dir(&folder.0);
     let node = joined(builder()).await;

@@ -29,7 +29,7 @@ async fn call(node: &Node, method: &str, body: &'static str) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_greeting_is_the_same_at_all_instances() {
+async fn a_greeting_is_the_same_on_all_instances() {
     let network = Network::new();
     let [one, two, three] = network.start(["one", "two", "three"]).await;
 
@@ -48,7 +48,7 @@ async fn a_greeting_is_the_same_at_all_instances() {
 
 #[cfg(feature = "http")]
 #[tokio::test(start_paused = true)]
-async fn the_routes_of_the_node_are_a_part_of_the_service() {
+async fn the_service_mounts_the_routes_of_the_node() {
     let network = Network::new();
     let one = network.builder("one").label("zone", "\"a\"").start().await.unwrap();
     one.joined(std::time::Duration::from_mins(1)).await.unwrap();

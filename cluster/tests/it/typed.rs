@@ -57,7 +57,7 @@ async fn any_bytes_up_to_the_limit_are_stored() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_extends_a_key_everywhere_but_not_one_that_is_gone() {
+async fn a_renewal_replicates_but_does_not_revive_a_key() {
     let network = Network::new();
     let (a, b) = (joined(network.builder("a")).await, joined(network.builder("b")).await);
     sleep(5 * SECOND).await;
@@ -100,7 +100,7 @@ async fn additions_leave_a_counter_with_their_window() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn at_level_0_text_is_written_and_other_writes_name_the_lagging_member() {
+async fn level_0_allows_strings_and_names_the_lagging_member() {
     let network = Network::new();
     let _old = joined(network.builder("lagging").feature_level(0)).await;
     let node = joined(network.builder("new")).await;

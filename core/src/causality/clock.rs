@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_without_a_wall_clock_takes_its_time_from_its_peers() {
+    fn a_device_without_a_wall_clock_uses_its_peers_time() {
         let mut clock = HybridClock::new(1_000);
         assert_eq!(clock.observe(1_700_000_000_000_000), Ok(()));
         assert_eq!(clock.tick(), Some(1_700_000_000_000_001));

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_too_long_is_refused() {
+    fn an_overlong_number_is_rejected() {
         let mut bytes = [0xff; VARINT_MAX];
         bytes[VARINT_MAX - 1] = 1;
         assert_eq!(Unpacker::new(&bytes).varint(), Some(u64::MAX));

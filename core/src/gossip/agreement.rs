@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_the_state_leaves_only_this_node() {
+    fn a_state_change_leaves_only_this_node_in_agreement() {
         let mut agreement = of_three();
         agreement.join_all();
         assert!(agreement.refresh(NodeIndex(0), 2, 0));

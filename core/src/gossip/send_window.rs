@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_is_64_kib_at_first_and_stays_between_16_kib_and_8_mib() {
+    fn the_window_starts_at_64_kib_within_16_kib_to_8_mib() {
         let mut flow = SendWindow::NEW;
         assert_eq!(flow.window(), 65_536);
         let grown: std::vec::Vec<usize> = (0..9)

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn two_processes_bumping_above_the_same_number_get_different_incarnations() {
+    fn concurrent_bumps_pick_different_incarnations() {
         const SEEN: u64 = 1_700_000_000_000_000;
         let taken = [(5, 0), (SEEN - 9, 0), (SEEN - 9, 1)].map(|(first, ms)| {
             let mut own = OwnIncarnation::new(first);

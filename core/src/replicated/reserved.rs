@@ -265,7 +265,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read_without_a_panic(text in "\u{fdd0}?[crsxim0-9]{0,4}\\PC{0,6}\u{fdd0}?\\PC{0,3}") {
+        fn decoding_arbitrary_text_does_not_panic(text in "\u{fdd0}?[crsxim0-9]{0,4}\\PC{0,6}\u{fdd0}?\\PC{0,3}") {
             let value = Value::Text(&text);
             prop_assert_eq!(ReservedKey::of(value).is_some(), is_reserved(value));
             prop_assert!(Expiring::of(value).is_none() || is_reserved(value));

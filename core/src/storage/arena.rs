@@ -362,7 +362,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn strings_are_refused_only_when_their_bytes_are_above_the_bound(
+        fn strings_are_rejected_only_above_the_byte_limit(
             owners in 1_usize..40,
             bound in 0_usize..3_000,
             longest in 8_usize..400,

@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_takes_every_slot_of_a_storage_whose_slots_need_more_than_16_bits() {
+    fn an_index_supports_slots_beyond_16_bits() {
         let hash = |slot| mix2(1, u64::from(slot));
         let mut index = Box::new(<Wide as Storage>::ValueIndex::with_limit(40_000));
         let slots = || (0..80_000).step_by(2).map(|slot| slot + 1);
@@ -507,7 +507,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn an_index_finds_exactly_the_slots_that_are_in_it(
+        fn an_index_finds_exactly_its_slots(
             steps in proptest::collection::vec((0_u32..12, proptest::bool::ANY), 0..200),
             spread in 1_u64..8,
         ) {

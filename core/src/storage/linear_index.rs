@@ -116,7 +116,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_finds_exactly_the_slots_that_it_contains(
+        fn an_index_finds_exactly_its_slots(
             limit in 0_usize..40,
             distinct_hashes in 1_u64..80,
             steps in prop::collection::vec((0_u32..80, any::<bool>()), 0..200),

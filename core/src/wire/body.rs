@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_found_by_their_names_wherever_the_body_is() {
+    fn fields_are_found_by_name_wherever_the_body_is() {
         let line = r#" {"src": "c1", "x": {"a": 1}, "body": 3, "body": {"a": 5, "b\u0063": null}, "dest": "n1"}"#;
         let body = body(line).unwrap();
         assert_eq!(body.get("a"), Ok(Some(Token::Int(5))));
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duplicate_field_is_an_error_and_a_missing_body_none() {
+    fn a_duplicate_field_is_an_error_but_a_missing_body_is_not() {
         assert_eq!(body(r#"{"body": {"a": 1, "\u0061": 2}}"#).unwrap().get("a"), Err(Duplicate));
         assert!(body(r#"{"body": [1]}"#).is_none());
         assert!(body("").is_none());

@@ -54,7 +54,7 @@ mod tests {
     use std::string::String;
 
     #[test]
-    fn numbers_overflow_a_double_where_the_standard_library_makes_them_infinite() {
+    fn double_overflow_matches_the_standard_library() {
         let bound = String::from_utf8(INFINITE.to_vec()).unwrap();
         let below = format!("{}1", &bound[..308]);
         let mut numbers = std::vec::Vec::new();

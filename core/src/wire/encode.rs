@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn every_number_of_digits_is_written_right() {
+    fn integers_of_every_length_are_encoded_correctly() {
         for power in 0..20 {
             for int in [10_u64.pow(power) - 1, 10_u64.pow(power), 10_u64.pow(power).saturating_mul(9)] {
                 assert_eq!(text(|out| out.unsigned(int)), std::format!("{int}"));
@@ -405,13 +405,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn integers_are_written_as_the_standard_library_writes_them(int: i64, wide in -(1_i128 << 100)..1_i128 << 100) {
+        fn integer_encoding_matches_the_standard_library(int: i64, wide in -(1_i128 << 100)..1_i128 << 100) {
             prop_assert_eq!(text(|out| out.int(int)), std::format!("{int}"));
             prop_assert_eq!(text(|out| out.wide(wide)), std::format!("{wide}"));
         }
 
         #[test]
-        fn strings_are_written_as_serde_json_writes_them(string: String) {
+        fn string_encoding_matches_serde_json(string: String) {
             prop_assert_eq!(text(|out| out.quoted(&string)), serde_json::to_string(&string).unwrap());
             prop_assert_eq!(crate::id::json_len(&string) + 2, text(|out| out.quoted(&string)).len());
         }

@@ -29,7 +29,7 @@ fn cluster(strategy: Strategy, nodes: usize) -> Sim {
 }
 
 #[test]
-fn each_attack_in_the_documentation_has_its_test() {
+fn each_documented_attack_has_a_test() {
     let read = |path: &str| std::fs::read_to_string(crate::support::repository().join(path)).unwrap();
     let sources = ["attacks", "clocks", "faults", "faults_cluster", "membership"]
         .map(|name| read(&format!("core/tests/it/{name}.rs")))
@@ -65,7 +65,7 @@ fn hex_view(sim: &Sim, at: usize) -> String {
 }
 
 #[test]
-fn an_inflated_name_takes_sessions_at_growing_pauses() {
+fn inflated_incarnations_trigger_bumps_with_backoff() {
     for strategy in Strategy::ALL {
         let mut one = joined(100, strategy);
         let mut taken = Vec::new();
@@ -92,7 +92,7 @@ fn an_inflated_name_takes_sessions_at_growing_pauses() {
 }
 
 #[test]
-fn a_session_of_somebody_else_that_is_made_up_delays_it_and_loses_nothing() {
+fn a_forged_incarnation_delays_its_node_but_loses_nothing() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(strategy, 3);
         sim.run_for_ms(20_000);
@@ -107,7 +107,7 @@ fn a_session_of_somebody_else_that_is_made_up_delays_it_and_loses_nothing() {
 }
 
 #[test]
-fn a_session_that_no_clock_can_have_given_is_refused() {
+fn an_impossible_incarnation_is_rejected() {
     for strategy in Strategy::ALL {
         let mut one = One::new(config(WALL_US, strategy), &[]);
         one.set_wall(WALL_US);
@@ -128,7 +128,7 @@ fn a_session_that_no_clock_can_have_given_is_refused() {
 }
 
 #[test]
-fn a_session_at_the_maximum_uses_up_the_name_of_a_device_without_a_clock() {
+fn the_maximum_incarnation_exhausts_a_clockless_devices_name() {
     let mut one = joined(100, Strategy::Rumor);
     one.hear("n2", &format!(r#""inc":1,"lives":{{"n0":{INCARNATION_MAX}}}"#));
     assert!(one.node().is_name_used_up(), "the driver ends it and says so");
@@ -136,7 +136,7 @@ fn a_session_at_the_maximum_uses_up_the_name_of_a_device_without_a_clock() {
 }
 
 #[test]
-fn a_row_that_is_skipped_to_its_end_costs_its_author_a_session_and_nobody_a_value() {
+fn a_row_skipped_to_its_end_costs_a_bump_but_no_data() {
     for strategy in Strategy::ALL {
         // n3 lies, and sends nothing else.
         let mut sim = cluster(strategy, 4);
@@ -163,7 +163,7 @@ fn a_row_that_is_skipped_to_its_end_costs_its_author_a_session_and_nobody_a_valu
 }
 
 #[test]
-fn rows_that_are_only_named_take_no_room_and_cost_an_answer_each() {
+fn rows_that_are_only_listed_use_no_capacity() {
     for strategy in Strategy::ALL {
         let mut one = joined(100, strategy);
         one.run_for_ms(5_000);
@@ -184,7 +184,7 @@ fn rows_that_are_only_named_take_no_room_and_cost_an_answer_each() {
 }
 
 #[test]
-fn own_cells_and_dots_that_others_claim_change_nothing_here() {
+fn claims_on_own_cells_and_dots_are_ignored() {
     for strategy in Strategy::ALL {
         for claim in [
             r#""data":[["n2@1",0,["p","n0@100",18446744073709551615],["n","n0@100",7]]]"#,
@@ -206,7 +206,7 @@ fn own_cells_and_dots_that_others_claim_change_nothing_here() {
 }
 
 #[test]
-fn a_number_of_somebody_else_that_is_made_up_counts_and_divides_nobody() {
+fn a_forged_counter_value_counts_without_divergence() {
     for strategy in Strategy::ALL {
         for number in ["99", "18446744073709551615"] {
             let mut sim = cluster(strategy, 4);
@@ -241,7 +241,7 @@ fn a_number_of_somebody_else_that_is_made_up_counts_and_divides_nobody() {
 }
 
 #[test]
-fn made_up_numbers_again_and_again_make_no_storm() {
+fn repeated_forged_counter_values_cause_no_storm() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(strategy, 4);
         sim.ask(0, r#""type":"add","delta":5"#);
@@ -276,7 +276,7 @@ fn made_up_numbers_again_and_again_make_no_storm() {
 }
 
 #[test]
-fn a_false_word_that_all_is_well_holds_until_anybody_changes_anything() {
+fn a_false_convergence_claim_lasts_until_the_next_change() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(strategy, 3);
         for at in 0..3 {
@@ -304,7 +304,7 @@ fn a_false_word_that_all_is_well_holds_until_anybody_changes_anything() {
 }
 
 #[test]
-fn a_false_word_about_another_state_or_view_is_not_believed() {
+fn a_convergence_claim_for_another_state_or_view_is_ignored() {
     for strategy in Strategy::ALL {
         let mut one = joined(100, strategy);
         one.hear("n1", &format!(r#""inc":1,"sum":"{NOTHING}","agree":"{}","digest":{{}}"#, view(&[("n1", 1)])));
@@ -325,7 +325,7 @@ fn a_false_word_about_another_state_or_view_is_not_believed() {
 }
 
 #[test]
-fn whoever_asks_for_everything_again_and_again_is_sent_a_window() {
+fn repeated_full_requests_are_limited_to_one_window() {
     for strategy in Strategy::ALL {
         let mut one = joined(100, strategy);
         for value in 0..100_000 {
@@ -352,7 +352,7 @@ fn whoever_asks_for_everything_again_and_again_is_sent_a_window() {
 }
 
 #[test]
-fn long_lines_of_rows_chunks_and_random_dots_change_no_more_than_they_carry() {
+fn long_hostile_lines_change_no_more_than_they_carry() {
     // The tests of the chains of entries count the steps, which show that each line costs its length times a logarithm.
     let mut one = joined(100, Strategy::Relay);
     // The pool is nearly full, so that each search goes through many rows.
@@ -383,7 +383,7 @@ fn long_lines_of_rows_chunks_and_random_dots_change_no_more_than_they_carry() {
 }
 
 #[test]
-fn stamps_that_no_clock_can_have_given_are_held_back_and_hold_back_nothing_else() {
+fn impossible_timestamps_are_deferred_without_blocking_others() {
     let mut one = One::new(config(100, Strategy::Rumor), &[]);
     one.set_wall(WALL_US);
     one.join("n0", &["n0", "n1", "n2"]);
@@ -401,7 +401,7 @@ fn stamps_that_no_clock_can_have_given_are_held_back_and_hold_back_nothing_else(
 }
 
 #[test]
-fn a_floor_that_is_made_up_deletes_nothing_that_a_live_process_writes() {
+fn a_forged_floor_deletes_no_writes_of_a_live_process() {
     let mut one = One::new(config(100, Strategy::Rumor), &[]);
     one.set_wall(WALL_US);
     one.join("n0", &["n0", "n1", "n2"]);
@@ -420,7 +420,7 @@ fn a_floor_that_is_made_up_deletes_nothing_that_a_live_process_writes() {
 }
 
 #[test]
-fn a_stamp_at_the_end_of_time_ends_the_writes_of_a_device_without_a_clock() {
+fn the_maximum_timestamp_stops_a_clockless_devices_writes() {
     let mut one = joined(100, Strategy::Rumor);
     one.hear("n2", &format!(r#""inc":1,"digest":{{"n2@1":1}},"data":[["n2@1",0,["w","k","end",{}]]]"#, i64::MAX - 1));
     let reply = one.ask(r#""type":"write","key":"k","value":1"#);
@@ -430,7 +430,7 @@ fn a_stamp_at_the_end_of_time_ends_the_writes_of_a_device_without_a_clock() {
 }
 
 #[test]
-fn strangers_among_the_sessions_that_are_named_are_no_members() {
+fn listed_incarnations_of_strangers_add_no_members() {
     for strategy in Strategy::ALL {
         let mut one = joined(100, strategy);
         one.hear("n1", r#""inc":1"#);
@@ -444,7 +444,7 @@ fn strangers_among_the_sessions_that_are_named_are_no_members() {
 }
 
 #[test]
-fn replayed_messages_of_an_older_session_are_merged_and_not_believed() {
+fn replays_of_an_older_incarnation_are_merged_but_not_trusted() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(strategy, 3);
         broadcast(&mut sim, 1, 1);
@@ -472,7 +472,7 @@ fn replayed_messages_of_an_older_session_are_merged_and_not_believed() {
 }
 
 #[test]
-fn the_largest_numbers_in_a_forged_header_lose_nothing() {
+fn maximum_values_in_a_forged_header_lose_nothing() {
     for strategy in Strategy::ALL {
         for number in [
             r#""msg_id":9223372036854775807"#,
@@ -513,7 +513,7 @@ fn the_largest_numbers_in_a_forged_header_lose_nothing() {
 }
 
 #[test]
-fn a_relay_that_promises_its_next_flush_in_fifty_days_is_not_waited_for() {
+fn a_flush_announced_in_fifty_days_is_not_waited_for() {
     let mut one = One::new(config(100, Strategy::Relay), &[]);
     one.join("n1", &["n0", "n1", "n2"]);
     let send = |one: &mut One, value: u32| {
@@ -549,7 +549,7 @@ fn a_relay_that_promises_its_next_flush_in_fifty_days_is_not_waited_for() {
 }
 
 #[test]
-fn two_processes_of_one_name_do_not_race_and_lose_nothing() {
+fn two_processes_with_one_name_neither_race_nor_lose_data() {
     for strategy in Strategy::ALL {
         let mut ones = [
             One::new(config(5, strategy), &[]),
@@ -589,7 +589,7 @@ fn two_processes_of_one_name_do_not_race_and_lose_nothing() {
 }
 
 #[test]
-fn the_rule_about_higher_sessions_is_what_makes_two_processes_of_one_name_heard() {
+fn two_processes_with_one_name_need_incarnation_bumps() {
     let heard = |without: &[Rule]| {
         let mut peer = joined(1, Strategy::Rumor);
         let mut one = One::new(config(5, Strategy::Rumor), without);
@@ -602,7 +602,7 @@ fn the_rule_about_higher_sessions_is_what_makes_two_processes_of_one_name_heard(
 }
 
 #[test]
-fn another_entry_under_a_dot_that_its_author_made_is_everywhere_in_the_end_and_divides_nobody() {
+fn a_conflicting_entry_under_a_used_dot_still_converges() {
     for strategy in Strategy::ALL {
         // A value of the same data type as the change that n0 made, and a number of another one.
         for (nodes, entry) in [(2, "99"), (3, "99"), (2, r#"["p",99]"#), (3, r#"["p",99]"#)] {
@@ -636,7 +636,7 @@ fn another_entry_under_a_dot_that_its_author_made_is_everywhere_in_the_end_and_d
 }
 
 #[test]
-fn changes_reach_a_member_that_is_said_to_hold_them() {
+fn changes_reach_a_member_falsely_reported_to_have_them() {
     for strategy in Strategy::ALL {
         let reaches = |nodes: usize| {
             let mut sim = cluster(strategy, nodes);

@@ -21,7 +21,7 @@ use rumormill_sim::{Cluster, Delay, EPOCH_US, Links, Machine};
 use serde_json::json;
 
 #[test]
-fn a_local_change_that_finds_no_room_is_an_error_and_takes_no_dot() {
+fn a_local_write_to_a_full_table_fails_and_uses_no_dot() {
     let mut node = started::<Tiny>("n1", &["n1"], CONFIG);
     for value in 0..128 {
         let reply = ask(&mut node, json!({"type": "broadcast", "message": value}));
@@ -63,7 +63,7 @@ fn a_local_change_that_finds_no_room_is_an_error_and_takes_no_dot() {
 }
 
 #[test]
-fn strings_of_the_set_that_find_no_room_are_an_error_and_take_no_dot() {
+fn a_string_for_a_full_set_fails_and_uses_no_dot() {
     let mut node = started::<Tiny>("n1", &["n1"], CONFIG);
     let text = |at: u32| format!("{at:024}");
     for at in 0..21 {
@@ -79,7 +79,7 @@ fn strings_of_the_set_that_find_no_room_are_an_error_and_take_no_dot() {
 }
 
 #[test]
-fn an_entry_of_a_peer_that_finds_no_room_is_not_marked_is_counted_and_is_offered_again() {
+fn a_peer_entry_for_a_full_table_is_counted_and_offered_again() {
     let ids = ["roomy", "small", "too"];
     let mut net = Net::new(ids);
     net.add::<Small>("roomy", CONFIG);
@@ -108,7 +108,7 @@ fn an_entry_of_a_peer_that_finds_no_room_is_not_marked_is_counted_and_is_offered
 }
 
 #[test]
-fn a_rumor_that_finds_no_room_drives_out_the_oldest_and_anti_entropy_delivers_it() {
+fn anti_entropy_delivers_a_rumor_dropped_from_a_full_queue() {
     let ids = ["n1", "n2", "n3"];
     let mut net = Net::new(ids);
     net.add::<Tiny>("n1", CONFIG);
@@ -134,7 +134,7 @@ fn a_rumor_that_finds_no_room_drives_out_the_oldest_and_anti_entropy_delivers_it
 }
 
 #[test]
-fn a_line_is_refused_unread_while_the_reply_to_the_one_before_waits() {
+fn a_line_is_rejected_while_the_previous_reply_is_pending() {
     let mut node = started::<Tiny>("n1", &["n1", "n2"], CONFIG);
     let mut sent = Bytes::default();
     while node.poll_transmit(NOW, &mut sent) != Ok(None) {}
@@ -156,7 +156,7 @@ fn a_line_is_refused_unread_while_the_reply_to_the_one_before_waits() {
 }
 
 #[test]
-fn a_cluster_larger_than_the_storage_is_an_error_at_init_and_a_smaller_one_may_follow() {
+fn an_oversized_cluster_fails_init_and_a_smaller_one_succeeds() {
     let ids = ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9"];
     let mut node = Node::<Tiny>::new(CONFIG).expect("choices within their bounds");
     let init = |ids: &[&str]| json!({"type": "init", "node_id": "n1", "node_ids": ids});
@@ -170,7 +170,7 @@ fn a_cluster_larger_than_the_storage_is_an_error_at_init_and_a_smaller_one_may_f
 }
 
 #[test]
-fn a_life_that_finds_no_room_in_the_pool_is_not_merged_is_counted_and_is_offered_again() {
+fn an_epoch_beyond_the_row_pool_is_counted_and_offered_again() {
     let ids = ["n1", "n2"];
     let mut net = Net::new(ids);
     net.add::<Tiny>("n1", CONFIG);
@@ -197,7 +197,7 @@ fn a_life_that_finds_no_room_in_the_pool_is_not_merged_is_counted_and_is_offered
 }
 
 #[test]
-fn events_that_nobody_polls_are_dropped_and_the_gap_is_reported() {
+fn unpolled_events_are_dropped_and_the_gap_is_reported() {
     let mut node = started::<Tiny>("n1", &["n1"], Config { events: true, ..CONFIG });
     for value in 0..100 {
         node.update(NOW, Change::Broadcast(Value::Int(value))).expect("room");
@@ -219,7 +219,7 @@ fn events_that_nobody_polls_are_dropped_and_the_gap_is_reported() {
 }
 
 #[test]
-fn a_message_is_cut_at_an_entry_and_the_rest_follows() {
+fn a_message_is_truncated_at_an_entry_and_the_rest_follows() {
     // The longest ids and incarnations, the smallest messages, the largest entries.
     let ids = ["sixteen bytes, a", "sixteen bytes, b", "sixteen bytes, c"];
     let limit = min_message_bytes(&Tiny::LIMITS);
@@ -259,7 +259,7 @@ proptest! {
     #![proptest_config(seeded())]
 
     #[test]
-    fn whatever_is_said_in_messages_of_whatever_size_arrives(
+    fn all_changes_arrive_at_any_message_size(
         ids in prop::collection::btree_set(id(), 2..=8),
         life in prop::sample::select(vec![0, 1, INCARNATION_MAX]),
         above_least in prop_oneof![Just(0_usize), 0_usize..500],
@@ -535,7 +535,7 @@ impl Net {
 }
 
 #[test]
-fn a_change_right_after_everybody_agreed_is_told() {
+fn a_change_right_after_convergence_is_sent() {
     let mut node = started::<Tiny>("n1", &["n1", "n2"], CONFIG);
     let drain = |node: &mut Member<Tiny>| while node.poll_transmit(NOW, &mut Bytes::default()) != Ok(None) {};
     node.update(NOW, Change::Broadcast(Value::Int(1))).unwrap();
@@ -562,7 +562,7 @@ fn a_change_right_after_everybody_agreed_is_told() {
 }
 
 #[test]
-fn a_foreign_vector_says_nothing_about_the_set() {
+fn a_foreign_vector_implies_nothing_about_the_set() {
     let mut node = started::<Tiny>("n1", &["n1", "n2"], CONFIG);
     node.update(NOW, Change::Broadcast(Value::Int(1))).unwrap();
     while node.poll_transmit(NOW, &mut Bytes::default()) != Ok(None) {} // lost on the way
@@ -572,7 +572,7 @@ fn a_foreign_vector_says_nothing_about_the_set() {
 }
 
 #[test]
-fn a_full_set_does_not_hold_the_counter_back() {
+fn a_full_set_does_not_block_the_counter() {
     let mut net = Net::new(["roomy", "small"]);
     net.add::<Small>("roomy", CONFIG);
     net.add::<Tiny>("small", CONFIG);
@@ -585,7 +585,7 @@ fn a_full_set_does_not_hold_the_counter_back() {
 }
 
 #[test]
-fn an_entry_that_cannot_be_read_makes_no_row() {
+fn an_unreadable_entry_creates_no_row() {
     let mut node = started::<Tiny>("n1", &["n1", "n2"], CONFIG);
     let data = json!([["n2@1", 0, ["p", "n2@9", "x"]]]);
     let body = json!({"type": "gossip", "inc": 1, "data": data});
@@ -594,7 +594,7 @@ fn an_entry_that_cannot_be_read_makes_no_row() {
 }
 
 #[test]
-fn events_come_in_order_and_a_gap_is_reported_where_it_is() {
+fn events_are_ordered_and_gaps_are_reported_in_place() {
     let mut node = started::<Tiny>("n1", &["n1"], Config { events: true, ..CONFIG });
     for value in 0..40 {
         node.update(NOW, Change::Broadcast(Value::Int(value))).unwrap();
@@ -616,7 +616,7 @@ fn events_come_in_order_and_a_gap_is_reported_where_it_is() {
 }
 
 #[test]
-fn a_list_of_strings_needs_no_more_room_than_its_strings_one_by_one() {
+fn a_list_of_strings_needs_no_extra_capacity() {
     let mut node = started::<Tiny>("n1", &["n1"], CONFIG);
     let list: Vec<String> = (0..26).map(|at| format!("{:02}{}", at, "\"".repeat(10))).collect();
     let reply = ask(&mut node, json!({"type": "gossip_sync", "messages": list}));

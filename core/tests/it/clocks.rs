@@ -54,7 +54,7 @@ fn cases() -> impl Iterator<Item = (Strategy, i64, String)> {
 }
 
 #[test]
-fn what_a_node_takes_while_its_clock_is_wrong_reaches_all_others() {
+fn writes_made_with_a_wrong_clock_replicate() {
     for (strategy, ahead_us, how) in cases() {
         let mut sim = Sim::new(3, 1, CALM, Config { strategy, ..Config::default() });
         restart(&mut sim, 2, ahead_us);
@@ -69,7 +69,7 @@ fn what_a_node_takes_while_its_clock_is_wrong_reaches_all_others() {
 }
 
 #[test]
-fn what_it_takes_after_its_clock_was_put_right_reaches_them_too() {
+fn writes_made_after_a_clock_correction_replicate() {
     for (strategy, ahead_us, how) in cases() {
         let mut sim = Sim::new(3, 2, CALM, Config { strategy, ..Config::default() });
         restart(&mut sim, 2, ahead_us);
@@ -84,7 +84,7 @@ fn what_it_takes_after_its_clock_was_put_right_reaches_them_too() {
 }
 
 #[test]
-fn a_clock_that_jumps_while_the_node_runs_changes_nothing_for_others() {
+fn a_clock_jump_does_not_affect_other_nodes() {
     for (strategy, ahead_us, how) in cases() {
         let mut sim = Sim::new(3, 3, CALM, Config { strategy, ..Config::default() });
         for (number, ahead_us) in (1..).zip([ahead_us, 0, ahead_us, 0]) {
@@ -104,7 +104,7 @@ fn a_clock_that_jumps_while_the_node_runs_changes_nothing_for_others() {
 }
 
 #[test]
-fn a_key_of_the_future_can_be_written_and_deleted_again_and_again() {
+fn a_future_dated_key_can_be_rewritten_and_deleted_repeatedly() {
     let mut one = One::new(config(100, Strategy::Rumor), &[]);
     one.set_wall(EPOCH_US);
     one.join("n0", &["n0", "n1", "n2"]);

@@ -40,7 +40,7 @@ fn say_the_same<S: Application>(strategy: Strategy) {
 }
 
 #[test]
-fn a_cloned_node_says_what_the_original_says_and_neither_touches_the_other() {
+fn a_cloned_node_is_identical_and_independent() {
     for strategy in Strategy::ALL {
         say_the_same::<Tiny>(strategy);
         say_the_same::<Small>(strategy);

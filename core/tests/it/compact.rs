@@ -76,7 +76,7 @@ fn survive(seed: u64, strategy: Strategy, loss: f64, most: usize) -> u64 {
 }
 
 #[test]
-fn nodes_that_speak_it_converge_under_faults_and_fall_silent() {
+fn compact_nodes_converge_under_faults_and_go_quiet() {
     for strategy in Strategy::ALL {
         let unread: u64 = (0..40).map(|seed| survive(seed, strategy, f64::from(seed as u32 % 4) / 10.0, 1 << 10)).sum();
         assert!(unread > 0, "after a restart the names of the view before are not read");
@@ -84,13 +84,13 @@ fn nodes_that_speak_it_converge_under_faults_and_fall_silent() {
 }
 
 #[test]
-fn so_do_nodes_on_a_radio_that_loses_every_fifth_message() {
+fn compact_nodes_converge_with_20_percent_loss() {
     assert!(Config::default().min_compact_bytes(&LIMITS) <= RADIO_BYTES);
     let _: u64 = (0..40).map(|seed| survive(seed, Strategy::Rumor, 0.2, RADIO_BYTES)).sum();
 }
 
 #[test]
-fn sensors_and_processes_converge_through_a_gateway_that_speaks_both_forms() {
+fn sensors_and_processes_converge_through_a_gateway() {
     let ids = ["gate", "p1", "p2", "s1", "s2", "s3", "s4", "s5"];
     let is_sensor = |id: &str| id.starts_with('s');
     for (seed, strategy) in (0..20).flat_map(|seed| Strategy::ALL.map(|strategy| (seed, strategy))) {
@@ -118,7 +118,7 @@ fn sensors_and_processes_converge_through_a_gateway_that_speaks_both_forms() {
 }
 
 #[test]
-fn a_node_joins_and_leaves_and_others_follow_their_ranks() {
+fn ranks_follow_a_join_and_a_leave() {
     for (seed, strategy) in (0..20).flat_map(|seed| Strategy::ALL.map(|strategy| (seed, strategy))) {
         let ids = ["b", "d", "f", "a", "c", "e"];
         let mut cluster = Sim::vacant(ids, links(0.1), seed);
@@ -241,7 +241,7 @@ fn assert_golden(name: &str, messages: &[(usize, usize, Vec<u8>)]) {
 }
 
 #[test]
-fn messages_are_written_as_the_document_shows() {
+fn messages_match_the_documentation() {
     let mut calm = Calm::new(3, Strategy::Rumor);
     calm.change(0, Change::Broadcast(Value::Int(42)));
     assert_golden("compact value", &[calm.next().unwrap()]);
@@ -264,7 +264,7 @@ fn messages_are_written_as_the_document_shows() {
 }
 
 #[test]
-fn messages_take_so_many_bytes() {
+fn message_sizes_are_stable() {
     let mut calm = Calm::new(3, Strategy::Rumor);
     calm.change(0, Change::Broadcast(Value::Int(42)));
     assert_eq!(calm.lengths(0), (214, 37), "3 nodes, one value");

@@ -66,7 +66,7 @@ fn ends_without_the_key(sim: &mut Sim) -> bool {
 }
 
 #[test]
-fn tombstones_go_when_all_nodes_are_settled() {
+fn tombstones_are_purged_after_convergence() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(strategy, &[]);
         write(&mut sim, 0);
@@ -81,7 +81,7 @@ fn tombstones_go_when_all_nodes_are_settled() {
 }
 
 #[test]
-fn a_node_alone_forgets_at_once() {
+fn a_lone_node_purges_immediately() {
     let mut one = One::new(config(1, Strategy::Rumor), &[]);
     one.join("n1", &["n1"]);
     one.update(Change::Write { key: KEY, value: Value::Int(1) });
@@ -118,7 +118,7 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
 }
 
 #[test]
-fn under_constant_load_the_number_of_tombstones_levels_off() {
+fn tombstones_level_off_under_constant_load() {
     for strategy in Strategy::ALL {
         for nodes in [5, 25] {
             let most = under_load(strategy, nodes, &[]);
@@ -155,7 +155,7 @@ fn a_late_write_of_a_deleted_key_changes_nothing() {
 }
 
 #[test]
-fn a_node_that_has_lost_its_memory_does_not_bring_a_deleted_key_back() {
+fn a_node_that_lost_its_state_revives_no_deleted_key() {
     // It hears the late message before anybody else.
     let restart = |sim: &mut Sim| (1..3).for_each(|at| sim.restart(at, None));
     for strategy in Strategy::ALL {
@@ -165,7 +165,7 @@ fn a_node_that_has_lost_its_memory_does_not_bring_a_deleted_key_back() {
 }
 
 #[test]
-fn what_was_forgotten_outlives_the_memories_that_have_forgotten_it() {
+fn a_purge_outlives_the_processes_that_made_it() {
     let all_in_turn = |sim: &mut Sim| {
         for at in 0..3 {
             sim.restart(at, None);
@@ -179,7 +179,7 @@ fn what_was_forgotten_outlives_the_memories_that_have_forgotten_it() {
 }
 
 #[test]
-fn a_write_that_only_a_late_message_has_of_a_past_life_does_not_come_back() {
+fn a_late_write_from_a_past_epoch_is_not_revived() {
     let run = |strategy, without: &[Rule]| {
         let mut sim = cluster(strategy, without);
         // Nobody hears of this write before its author has lost its memory.
@@ -203,7 +203,7 @@ fn a_write_that_only_a_late_message_has_of_a_past_life_does_not_come_back() {
 }
 
 #[test]
-fn a_member_that_was_away_learns_of_the_deletion() {
+fn a_returning_member_learns_of_the_deletion() {
     let run = |strategy, without: &[Rule]| {
         let mut sim = cluster(strategy, without);
         sim.partition(&[2]);
@@ -248,13 +248,13 @@ fn overtaken(without: &[Rule]) -> bool {
 }
 
 #[test]
-fn under_load_a_tombstone_waits_for_the_writes_that_were_made_before_it_was_seen() {
+fn under_load_a_tombstone_waits_for_concurrent_writes() {
     assert!(!overtaken(&[]));
     assert!(overtaken(&[Rule::SecondRound]));
 }
 
 #[test]
-fn a_floor_from_before_a_restart_counts() {
+fn a_floor_from_before_a_restart_still_applies() {
     let mut one = One::new(config(1, Strategy::Rumor), &[]);
     one.join("n1", &["n1"]);
     one.update(Change::Write { key: KEY, value: Value::Int(1) });

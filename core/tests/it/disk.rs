@@ -11,7 +11,7 @@ use crate::support::disk::{
 use crate::support::{Rng, for_seeds};
 
 #[test]
-fn a_driver_that_never_confirms_sees_no_acknowledgement_and_no_message() {
+fn nothing_is_acknowledged_or_sent_before_the_disk_confirms() {
     let mut disk = Disk::default();
     let mut node = node(&disk, 5, r#"["n1","n2"]"#, at(0));
     assert!(said(&mut node, at(0))[0].contains("init_ok"));
@@ -35,7 +35,7 @@ fn a_driver_that_never_confirms_sees_no_acknowledgement_and_no_message() {
 }
 
 #[test]
-fn a_client_that_has_given_up_is_told_neither_of_a_durable_change_nor_of_a_full_disk() {
+fn a_timed_out_client_gets_no_late_reply() {
     for is_full in [false, true] {
         for (waited_ms, replies) in [(3_999, 1), (4_000, 0)] {
             let mut disk = Disk::default();
@@ -54,7 +54,7 @@ fn a_client_that_has_given_up_is_told_neither_of_a_durable_change_nor_of_a_full_
 }
 
 #[test]
-fn a_node_comes_back_in_its_row_with_what_it_acknowledged() {
+fn a_restart_keeps_the_row_and_acknowledged_writes() {
     let mut disk = Disk::default();
     for session in 1..50 {
         let mut node = node(&disk, 5, r#"["n1"]"#, at(session));
@@ -79,7 +79,7 @@ fn a_node_comes_back_in_its_row_with_what_it_acknowledged() {
 }
 
 #[test]
-fn changes_and_replies_that_find_no_room_to_wait_are_refused_and_change_nothing() {
+fn full_disk_queues_reject_writes_without_side_effects() {
     for (limits, what) in
         [(Limits { held_replies: 4, ..limits() }, "replies"), (Limits { staged_bytes: 40, ..limits() }, "changes")]
     {
@@ -104,7 +104,7 @@ fn changes_and_replies_that_find_no_room_to_wait_are_refused_and_change_nothing(
 }
 
 #[test]
-fn a_disk_without_room_refuses_what_waits_and_is_tried_again_after_a_second() {
+fn a_full_disk_fails_pending_writes_and_is_retried_after_1_s() {
     let mut disk = Disk::default();
     let mut node = begun(limits(), &mut disk, r#"["n1"]"#);
     assert!(ask(&mut node, at(1), r#""type":"add","delta":7"#).is_empty());
@@ -124,7 +124,7 @@ fn a_disk_without_room_refuses_what_waits_and_is_tried_again_after_a_second() {
 }
 
 #[test]
-fn a_log_in_which_many_keys_were_deleted_fits_into_a_node_with_few() {
+fn a_log_with_many_deleted_keys_fits_a_small_node() {
     let few = Limits { keys: 8, ..limits() };
     let (mut disk, mut rng) = (Disk::default(), Rng(5));
     let mut held: BTreeMap<i64, i64> = BTreeMap::new();
@@ -150,7 +150,7 @@ fn a_log_in_which_many_keys_were_deleted_fits_into_a_node_with_few() {
 }
 
 #[test]
-fn a_log_stays_within_a_few_times_the_state() {
+fn the_log_stays_within_a_multiple_of_the_state() {
     let mut disk = Disk::default();
     let mut node = node(&disk, 5, r#"["n1"]"#, at(0));
     let mut most = 0;
@@ -170,7 +170,7 @@ fn a_log_stays_within_a_few_times_the_state() {
 }
 
 #[test]
-fn a_disk_that_is_full_at_the_end_of_a_checkpoint_keeps_the_log_before_it() {
+fn a_disk_that_fills_during_a_checkpoint_keeps_the_old_log() {
     // The state spans several batches, and the log is rewritten every few changes.
     let (mut disk, mut now, mut refused) = (Disk::default(), 0, 0);
     let read = |disk: &Disk, now| node_with(Limits { staged_bytes: 256, ..limits() }, disk, 5, r#"["n1"]"#, at(now));
@@ -201,7 +201,7 @@ fn a_disk_that_is_full_at_the_end_of_a_checkpoint_keeps_the_log_before_it() {
 }
 
 #[test]
-fn the_first_changes_of_a_node_are_in_a_checkpoint_that_begins_when_they_are_durable() {
+fn the_first_changes_are_checkpointed_once_durable() {
     let read = |disk: &Disk| node_with(Limits { staged_bytes: 256, ..limits() }, disk, 5, r#"["n1","n2"]"#, at(0));
     for first in 1..60 {
         let mut disk = Disk::default();
@@ -227,7 +227,7 @@ fn the_first_changes_of_a_node_are_in_a_checkpoint_that_begins_when_they_are_dur
 }
 
 #[test]
-fn a_node_with_the_data_of_a_backup_begins_another_life_before_it_uses_a_number_twice() {
+fn a_restored_backup_starts_a_new_epoch_before_reusing_a_dot() {
     let mut disk = Disk::default();
     let ids = r#"["n1","n2"]"#;
     let mut peer = peer();
@@ -481,7 +481,7 @@ impl Crashes {
 }
 
 #[test]
-fn nothing_that_was_acknowledged_is_lost_by_a_crash_at_any_step() {
+fn a_crash_at_any_step_loses_no_acknowledged_write() {
     for_seeds(60, |seed| {
         let mut run = Crashes::new(seed);
         for life in 0..12 {

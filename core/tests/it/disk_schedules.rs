@@ -14,7 +14,7 @@ fn count(lines: &[String], what: &str) -> usize {
 }
 
 #[test]
-fn a_transaction_is_made_as_a_whole_or_not_at_all_with_a_disk() {
+fn a_transaction_is_atomic_with_a_disk() {
     let mut disk = Disk::default();
     let mut node = begun(Limits { keys: 4, ..limits() }, &mut disk, r#"["n1"]"#);
     let keys = |node: &Node<Heap>| node.member().unwrap().store().map.len();
@@ -45,7 +45,7 @@ fn returned() -> (Disk, Node<Heap>) {
 }
 
 #[test]
-fn before_the_disk_knows_of_a_session_only_what_names_the_session_waits() {
+fn only_output_naming_the_incarnation_waits_for_its_sync() {
     let (mut disk, mut node) = returned();
     assert_eq!(count(&said(&mut node, at(2_000)), "init_ok"), 1);
     let number = write(&mut node, &mut disk, at(2_000)).unwrap();
@@ -59,7 +59,7 @@ fn before_the_disk_knows_of_a_session_only_what_names_the_session_waits() {
 }
 
 #[test]
-fn a_disk_that_is_full_from_the_start_stops_changes_and_no_reads() {
+fn an_initially_full_disk_blocks_writes_but_not_reads() {
     let (_, mut node) = returned();
     let mut lines = said(&mut node, at(2_000));
     for ms in 2_000..6_000 {
@@ -120,7 +120,7 @@ fn live_on(records: &[u8]) {
 }
 
 #[test]
-fn no_numbers_in_a_log_make_a_node_panic() {
+fn arbitrary_numbers_in_a_log_cause_no_panic() {
     const SESSION: u8 = 2;
     const CHANGES: u8 = 3;
     const STATE: u8 = 4;
@@ -153,7 +153,7 @@ fn no_numbers_in_a_log_make_a_node_panic() {
 }
 
 #[test]
-fn the_log_of_a_store_that_is_nearly_full_can_be_read() {
+fn the_log_of_a_nearly_full_store_is_readable() {
     let limits = Limits { text_bytes: 90, store_text_bytes: 200, ..limits() };
     let ids = r#"["n1","n2","n3"]"#;
     let mut disk = Disk::default();
@@ -179,7 +179,7 @@ fn the_log_of_a_store_that_is_nearly_full_can_be_read() {
 }
 
 #[test]
-fn a_node_without_room_for_another_life_comes_back_with_what_it_acknowledged() {
+fn a_node_without_a_free_row_recovers_acknowledged_writes() {
     let limits = Limits { rows: 4, nodes: 2, known_peers: 2, ..limits() };
     let ids = r#"["n1","n2"]"#;
     let mut disk = Disk::default();
@@ -204,7 +204,7 @@ fn a_node_without_room_for_another_life_comes_back_with_what_it_acknowledged() {
 }
 
 #[test]
-fn strings_that_were_allowed_to_be_longer_are_not_damage() {
+fn strings_above_a_lowered_limit_are_not_reported_as_damage() {
     let mut disk = Disk::default();
     let mut node = begun(limits(), &mut disk, r#"["n1"]"#);
     ask(&mut node, at(1), r#""type":"broadcast","message":"0123456789""#);
@@ -238,7 +238,7 @@ fn fill(node: &mut Node<Heap>, disk: &mut Disk, capacity: usize, ms: &mut u64) -
 }
 
 #[test]
-fn a_checkpoint_goes_on_where_a_full_disk_stopped_it() {
+fn a_checkpoint_resumes_after_a_full_disk() {
     let (mut disk, mut ms) = (Disk::default(), 0);
     let mut node = begun(Limits { staged_bytes: 400, ..limits() }, &mut disk, r#"["n1"]"#);
     assert!(fill(&mut node, &mut disk, 12_000, &mut ms) > 1_000);
@@ -256,7 +256,7 @@ fn a_checkpoint_goes_on_where_a_full_disk_stopped_it() {
 }
 
 #[test]
-fn a_node_with_the_data_of_a_backup_waits_for_the_peer_that_knows_most() {
+fn a_restored_backup_waits_for_the_most_advanced_peer() {
     let ids = r#"["n1","n2","n3"]"#;
     let mut disk = Disk::default();
     let mut first = begun(limits(), &mut disk, ids);
@@ -277,7 +277,7 @@ fn a_node_with_the_data_of_a_backup_waits_for_the_peer_that_knows_most() {
 }
 
 #[test]
-fn a_change_that_was_made_is_not_said_to_be_refused() {
+fn an_applied_write_is_never_reported_as_rejected() {
     for is_full in [false, true] {
         let mut disk = Disk::default();
         let mut node = begun(limits(), &mut disk, r#"["n1","n2"]"#);
@@ -301,7 +301,7 @@ fn a_change_that_was_made_is_not_said_to_be_refused() {
 }
 
 #[test]
-fn a_larger_session_is_taken_although_a_batch_is_always_under_way() {
+fn an_incarnation_bump_succeeds_despite_constant_batches() {
     let mut disk = Disk::default();
     let mut node = begun(limits(), &mut disk, r#"["n1","n2"]"#);
     ask(&mut node, at(1), r#""type":"add","delta":1"#);
@@ -339,7 +339,7 @@ fn entries_beyond_a_frontier_are_written_once() {
 }
 
 #[test]
-fn a_deletion_that_was_forgotten_before_it_was_durable_is_made_again() {
+fn a_deletion_purged_before_it_is_durable_is_repeated() {
     let ids = r#"["n1","n2"]"#;
     let keys = |node: &Node<Heap>| node.member().unwrap().store().map.len();
     for crash_at in (0..700).step_by(20) {
@@ -367,7 +367,7 @@ fn a_deletion_that_was_forgotten_before_it_was_durable_is_made_again() {
 }
 
 #[test]
-fn a_value_that_a_peer_knows_as_deleted_is_deleted_on_the_disk_too() {
+fn a_value_deleted_on_a_peer_is_also_deleted_on_disk() {
     let ids = r#"["n1","n2"]"#;
     let keys = |node: &Node<Heap>| node.member().unwrap().store().map.len();
     let (mut disk, mut peer) = (Disk::default(), peer());
@@ -398,7 +398,7 @@ fn a_value_that_a_peer_knows_as_deleted_is_deleted_on_the_disk_too() {
 }
 
 #[test]
-fn the_first_change_after_a_restart_waits_for_the_peers_that_answer_and_not_for_a_dead_one() {
+fn the_first_write_after_a_restart_awaits_only_live_peers() {
     let ids = r#"["n1","n2","n3"]"#;
     let mut disk = Disk::default();
     let mut first = begun(limits(), &mut disk, ids);
@@ -425,7 +425,7 @@ fn the_first_change_after_a_restart_waits_for_the_peers_that_answer_and_not_for_
 }
 
 #[test]
-fn a_node_that_would_not_write_to_its_disk_does_not_go_on_with_what_it_has() {
+fn recovery_requires_a_durable_configuration() {
     let mut node = Node::<Heap>::with_limits(Config { durable: false, ..DURABLE }, limits()).unwrap();
     assert_eq!(node.recover("n1", ["n1"]).err(), Some(JoinError::NotDurable));
     assert!(node.join("n1", ["n1"], at(0)).is_ok(), "nothing changed");

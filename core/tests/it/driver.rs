@@ -40,7 +40,7 @@ fn told(member: &mut Member<Heap>) -> Vec<(String, bool)> {
 }
 
 #[test]
-fn an_event_that_is_kept_says_the_same_after_further_changes() {
+fn a_stored_event_is_unaffected_by_later_changes() {
     let mut ann = member("ann", &["ann"]);
     let key = Value::Text("lamp");
     let mut kept: Vec<OwnedEvent> = Vec::new();
@@ -66,7 +66,7 @@ fn an_event_that_is_kept_says_the_same_after_further_changes() {
 }
 
 #[test]
-fn a_ticket_says_when_its_change_is_durable_and_when_it_was_undone() {
+fn a_ticket_reports_durability_and_rollback() {
     let mut disk = Disk::default();
     let mut node = begun(limits(), &mut disk, r#"["n1"]"#);
     let add = |node: &mut Node<Heap>, ms| {
@@ -108,7 +108,7 @@ fn a_ticket_says_when_its_change_is_durable_and_when_it_was_undone() {
 }
 
 #[test]
-fn who_adds_a_member_learns_why_that_cannot_be() {
+fn adding_a_member_reports_why_it_failed() {
     let mut tiny = Member::<Tiny>::join(Config::default(), "ann", ["ann", "bob"], at(0)).unwrap();
     assert_eq!(tiny.add_member(at(0), "cat"), Err(UpdateError::FixedMembers));
     // As in version 0.1.0.
@@ -127,7 +127,7 @@ fn who_adds_a_member_learns_why_that_cannot_be() {
 }
 
 #[test]
-fn an_event_about_a_member_comes_only_if_it_has_come_or_gone() {
+fn member_events_occur_only_on_joins_and_departures() {
     let lists: [(&str, &[&str]); 3] = [("ann", &["ann", "bob"]), ("bob", &["ann", "bob"]), ("cat", &["cat"])];
     let mut members = lists.map(|(me, ids)| member(me, ids));
     let came = |ids: &[&str]| ids.iter().map(|id| (String::from(*id), true)).collect::<Vec<_>>();
@@ -147,7 +147,7 @@ fn an_event_about_a_member_comes_only_if_it_has_come_or_gone() {
 }
 
 #[test]
-fn a_request_that_comes_as_a_datagram_is_refused() {
+fn a_request_in_a_datagram_is_rejected() {
     let mut ann = member("ann", &["ann", "bob"]);
     let line = |src: &str, body: &str| format!(r#"{{"src":"{src}","dest":"ann","body":{{{body}}}}}"#);
     for (src, body) in [
@@ -179,7 +179,7 @@ fn a_request_that_comes_as_a_datagram_is_refused() {
 }
 
 #[test]
-fn members_that_a_disk_knows_are_no_news_after_a_restart() {
+fn recovered_members_produce_no_events() {
     let mut disk = Disk::default();
     let mut before = begun(limits(), &mut disk, r#"["n1","n2"]"#);
     before.member_mut().unwrap().add_member(at(1), "n3").unwrap();

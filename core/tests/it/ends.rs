@@ -14,7 +14,7 @@ fn cluster(nodes: usize, seed: u64, loss: f64, strategy: Strategy) -> Sim {
 }
 
 #[test]
-fn what_was_counted_before_the_end_is_held_by_those_who_stay() {
+fn remaining_members_keep_a_stopped_nodes_increments() {
     for strategy in Strategy::ALL {
         for_seeds(200, |seed| {
             let mut sim = cluster(2 + seed as usize % 2, seed, 0.1, strategy);
@@ -38,7 +38,7 @@ fn is_handed_over(sim: &mut Sim, since: Instant) -> bool {
 }
 
 #[test]
-fn a_node_is_handed_over_when_two_others_hold_what_it_held() {
+fn a_hand_over_completes_when_two_peers_have_the_data() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(4, 3, 0.0, strategy);
         sim.run_for_ms(1_000);
@@ -61,7 +61,7 @@ fn a_node_is_handed_over_when_two_others_hold_what_it_held() {
 }
 
 #[test]
-fn a_change_that_a_node_makes_while_it_hands_over_is_handed_over_too() {
+fn a_write_during_a_hand_over_is_handed_over_too() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(3, 3, 0.0, strategy);
         let since = sim.with(0, |_, now| now.at);
@@ -82,7 +82,7 @@ fn has_caught_up(node: &Member<Heap>) -> bool {
 }
 
 #[test]
-fn a_node_that_starts_empty_has_caught_up_when_it_holds_everything() {
+fn an_empty_node_catches_up_when_it_has_all_data() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(3, 4, 0.0, strategy);
         sim.links_mut().bytes_per_second = Some(40_000.0);
@@ -106,7 +106,7 @@ fn a_node_that_starts_empty_has_caught_up_when_it_holds_everything() {
 }
 
 #[test]
-fn a_change_is_at_so_many_members_after_a_round_trip() {
+fn a_write_has_the_expected_copies_after_one_round_trip() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(5, 3, 0.0, strategy);
         sim.run_for_ms(1_000);
@@ -132,7 +132,7 @@ fn a_change_is_at_so_many_members_after_a_round_trip() {
 }
 
 #[test]
-fn a_member_that_was_silent_for_long_is_sent_what_it_lacks_when_its_link_is_back() {
+fn a_long_silent_member_catches_up_when_its_link_recovers() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(3, 3, 0.0, strategy);
         sim.run_for_ms(1_000);
@@ -147,7 +147,7 @@ fn a_member_that_was_silent_for_long_is_sent_what_it_lacks_when_its_link_is_back
 }
 
 #[test]
-fn a_change_that_waits_for_the_disk_has_no_copy_elsewhere() {
+fn a_staged_write_has_no_remote_copies() {
     let (mut disk, mut peer) = (Disk::default(), disk::peer());
     let mut node = disk::begun(disk::limits(), &mut disk, r#"["n1","n2"]"#);
     for second in [0, 20] {
@@ -165,7 +165,7 @@ fn a_change_that_waits_for_the_disk_has_no_copy_elsewhere() {
 }
 
 #[test]
-fn no_change_is_only_here_when_another_member_is_known_to_hold_the_same() {
+fn no_write_is_unreplicated_when_a_peer_has_the_same_state() {
     for strategy in Strategy::ALL {
         for_seeds(20, |seed| {
             let mut sim = cluster(7, seed, 0.2, strategy);

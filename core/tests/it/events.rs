@@ -31,7 +31,7 @@ fn stored(member: &Member<Heap>) -> Keys {
 /// A message has so many changes that, after one message is lost, the following changes are too far ahead for their
 /// dots to be marked.
 #[test]
-fn events_tell_of_each_change_also_behind_a_lost_message() {
+fn events_report_every_change_despite_a_lost_message() {
     for strategy in Strategy::ALL {
         for_seeds(4, |seed| {
             let links =
@@ -65,7 +65,7 @@ fn events_tell_of_each_change_also_behind_a_lost_message() {
 }
 
 #[test]
-fn skipping_data_events_stops_at_a_change_of_the_membership() {
+fn skipping_data_events_stops_at_a_membership_change() {
     let now = Now { at: Instant::ZERO, wall_us: Some(1) };
     let options = Options::new(Config { events: true, ..Config::default() });
     let mut member = Member::<Heap>::join_with_options(options, "n0", ["n0", "n1"], now).unwrap();

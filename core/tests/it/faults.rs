@@ -24,7 +24,7 @@ const TWO_FRESH: &str = r#"
 "#;
 
 #[test]
-fn a_new_session_goes_on_asking_after_it_met_one_that_is_as_empty() {
+fn a_new_incarnation_keeps_polling_after_an_empty_peer() {
     for strategy in Strategy::ALL {
         let asked = |without: &[Rule]| {
             let mut one = node(2, strategy, without, TWO_FRESH);
@@ -41,7 +41,7 @@ fn a_new_session_goes_on_asking_after_it_met_one_that_is_as_empty() {
 }
 
 #[test]
-fn a_node_to_which_nobody_speaks_speaks_by_itself_after_12_s() {
+fn an_uncontacted_node_starts_sending_after_12_s() {
     for strategy in Strategy::ALL {
         let init = TWO_FRESH.trim().lines().next().unwrap();
         let mut one = node(2, strategy, &[], init);
@@ -55,7 +55,7 @@ fn a_node_to_which_nobody_speaks_speaks_by_itself_after_12_s() {
 }
 
 #[test]
-fn bits_of_an_earlier_session_do_not_count_for_the_present_one() {
+fn agreement_from_an_earlier_incarnation_does_not_count() {
     let sent = |without: &[Rule]| {
         // In the view of n2, n1 has session 2. In the view of n3 it has session 1.
         let (with_1, with_2) = (view(&[("n1", 1), ("n2", 1), ("n3", 1)]), view(&[("n1", 2), ("n2", 1), ("n3", 1)]));
@@ -82,7 +82,7 @@ fn bits_of_an_earlier_session_do_not_count_for_the_present_one() {
 }
 
 #[test]
-fn who_holds_nothing_and_says_so_is_sent_what_it_lacks() {
+fn a_peer_that_reports_an_empty_state_is_sent_everything() {
     // In one case n3 means the earlier session of n1, so its claim is not about the present one. In the other case n3
     // is mistaken about the present session.
     let answer = |n1: u64, without: &[Rule]| {
@@ -117,7 +117,7 @@ fn who_holds_nothing_and_says_so_is_sent_what_it_lacks() {
 }
 
 #[test]
-fn who_hears_the_last_word_and_sees_that_it_is_behind_asks() {
+fn a_lagging_node_requests_data_on_a_convergence_notice() {
     let asked_ms = |without: &[Rule]| {
         let settled = view(&[("n0", 1), ("n1", 1), ("n2", 1)]);
         let mut one = node(
@@ -144,7 +144,7 @@ fn who_hears_the_last_word_and_sees_that_it_is_behind_asks() {
 }
 
 #[test]
-fn who_writes_from_a_lower_session_is_told_of_the_higher_one() {
+fn a_stale_incarnation_is_notified_of_the_newer_one() {
     let mut one = node(
         1,
         Strategy::Rumor,
@@ -174,7 +174,7 @@ fn who_writes_from_a_lower_session_is_told_of_the_higher_one() {
 }
 
 #[test]
-fn who_sees_a_higher_session_of_its_own_name_takes_one_above_it() {
+fn a_node_bumps_above_a_higher_incarnation_of_its_name() {
     let places = [
         r#""inc":1,"lives":{"n1":9}"#,
         r#""inc":1,"digest":{"n1@9":3}"#,
@@ -198,7 +198,7 @@ fn who_sees_a_higher_session_of_its_own_name_takes_one_above_it() {
 }
 
 #[test]
-fn however_often_everything_is_asked_for_what_is_under_way_is_bounded() {
+fn repeated_full_requests_keep_bytes_in_flight_bounded() {
     const VALUES: i64 = 200_000;
     for strategy in Strategy::ALL {
         let handed = |without: &[Rule]| {
@@ -221,7 +221,7 @@ fn however_often_everything_is_asked_for_what_is_under_way_is_bounded() {
 }
 
 #[test]
-fn what_is_merged_beyond_the_window_is_told() {
+fn entries_merged_beyond_the_window_are_forwarded() {
     for strategy in Strategy::ALL {
         let told = |without: &[Rule]| {
             let mut one = node(
@@ -265,7 +265,7 @@ fn what_is_merged_beyond_the_window_is_told() {
 }
 
 #[test]
-fn a_message_that_only_moves_a_frontier_is_told() {
+fn a_frontier_only_advance_is_forwarded() {
     for strategy in Strategy::ALL {
         let told = |without: &[Rule]| {
             let mut one = node(200, strategy, without, "");
@@ -292,7 +292,7 @@ fn a_message_that_only_moves_a_frontier_is_told() {
 }
 
 #[test]
-fn a_digest_that_names_rows_takes_none_of_them() {
+fn a_digest_allocates_no_rows() {
     let mut one = node(
         1,
         Strategy::Rumor,
@@ -320,7 +320,7 @@ fn a_digest_that_names_rows_takes_none_of_them() {
 }
 
 #[test]
-fn a_skip_to_the_end_of_a_row_is_not_believed() {
+fn a_skip_to_the_end_of_a_row_is_not_trusted() {
     for strategy in Strategy::ALL {
         let mut one = node(
             1,
@@ -342,7 +342,7 @@ fn a_skip_to_the_end_of_a_row_is_not_believed() {
 }
 
 #[test]
-fn an_own_cell_is_nobody_elses_to_change() {
+fn peers_cannot_change_an_own_cell() {
     // The claims name the row in each possible way: in an entry of another row, and as the row of the chunk.
     let claims = [
         r#""inc":1,"data":[["n2@1",0,["p","n1@100",18446744073709551615]]]"#,
@@ -382,7 +382,7 @@ fn an_own_cell_is_nobody_elses_to_change() {
 }
 
 #[test]
-fn equal_vectors_with_unequal_cells_of_the_counter_are_repaired() {
+fn equal_vectors_with_unequal_counter_cells_are_repaired() {
     // n3 has told n1 another number than n2, under the same dot.
     let told = |peer_shows: usize| {
         let mut one = node(1, Strategy::Rumor, &[], "");

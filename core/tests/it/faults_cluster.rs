@@ -33,7 +33,7 @@ fn broadcast(sim: &mut Sim, at: usize, value: u64) {
 }
 
 #[test]
-fn two_of_three_that_restart_at_once_end_as_full_as_the_third() {
+fn two_of_three_nodes_restarted_together_recover_all_data() {
     for strategy in Strategy::ALL {
         let wrong = |without: &[Rule]| {
             let ends_wrong = |seed: &u64| {
@@ -59,7 +59,7 @@ fn two_of_three_that_restart_at_once_end_as_full_as_the_third() {
 }
 
 #[test]
-fn one_that_restarts_with_no_traffic_after_it_is_filled() {
+fn a_restarted_node_catches_up_without_further_traffic() {
     for strategy in Strategy::ALL {
         for nodes in [2, 3, 5] {
             for seed in 0..40 {
@@ -75,7 +75,7 @@ fn one_that_restarts_with_no_traffic_after_it_is_filled() {
 }
 
 #[test]
-fn a_clock_that_went_back_costs_one_session() {
+fn a_backward_clock_jump_costs_one_incarnation() {
     for strategy in Strategy::ALL {
         let end = |without: &[Rule]| {
             let mut sim = Sim::new(3, 5, CALM, config(strategy));
@@ -117,7 +117,7 @@ fn crash_loop(nodes: usize, strategy: Strategy, victim: usize) -> (Sim, Vec<usiz
 }
 
 #[test]
-fn a_node_that_is_killed_64_times_loses_nothing_that_it_had_sent() {
+fn a_node_killed_64_times_loses_nothing_it_had_sent() {
     for strategy in Strategy::ALL {
         for (nodes, victim) in [(5, 0), (5, 3), (25, 0), (25, 7)] {
             let (mut sim, longest) = crash_loop(nodes, strategy, victim);
@@ -161,7 +161,7 @@ fn a_node_that_is_killed_64_times_loses_nothing_that_it_had_sent() {
 }
 
 #[test]
-fn a_node_that_has_used_up_its_rows_refuses_what_nobody_would_take() {
+fn a_node_without_free_rows_rejects_writes() {
     for strategy in Strategy::ALL {
         // Two rows for each node are reserved. A node that has two takes more from the other half.
         let mut sim = Sim::with_limits(3, 7, CALM, config(strategy), Limits { rows: 12, ..limits(3) });
@@ -194,7 +194,7 @@ fn a_node_that_has_used_up_its_rows_refuses_what_nobody_would_take() {
 }
 
 #[test]
-fn a_relay_that_is_full_stops_nobody_else() {
+fn a_full_relay_blocks_no_other_node() {
     // The sizes after a minute in which n1 keeps writing. The first rank has not been handed on yet.
     let sizes = |small: usize, without: &[Rule]| {
         let mut sim = Sim::new(5, 3, CALM, config(Strategy::Relay));
@@ -222,7 +222,7 @@ fn a_relay_that_is_full_stops_nobody_else() {
 }
 
 #[test]
-fn cut_messages_and_loss_make_no_storm() {
+fn truncation_and_loss_cause_no_storm() {
     let worst = |strategy: Strategy, without: &[Rule]| {
         let links = Links { loss: 0.1, delay: Delay::Uniform { least_us: 1_000, most_us: 400_000 }, ..CALM };
         let small = many_rows(5);
@@ -258,7 +258,7 @@ fn cut_messages_and_loss_make_no_storm() {
 }
 
 #[test]
-fn a_standstill_is_no_sample_of_the_way() {
+fn a_suspension_is_not_an_rtt_sample() {
     let caught_up_ms = |stopped_ms: u64| {
         let mut sim = Sim::new(5, 9, CALM, config(Strategy::Relay));
         let busy = |sim: &mut Sim, ms: u64, at: usize| {
@@ -288,7 +288,7 @@ fn a_standstill_is_no_sample_of_the_way() {
 }
 
 #[test]
-fn who_has_no_room_is_offered_ever_more_rarely() {
+fn offers_to_a_full_node_back_off() {
     for strategy in Strategy::ALL {
         let offered = |without: &[Rule], minutes| {
             let large = Limits { values: 41_000, dense_values: 41_000, ..limits(5) };
@@ -329,7 +329,7 @@ fn who_has_no_room_is_offered_ever_more_rarely() {
 }
 
 #[test]
-fn a_new_node_behind_a_slow_link_is_handed_no_more_than_three_times_the_state() {
+fn a_join_over_a_slow_link_sends_at_most_thrice_the_state() {
     for strategy in Strategy::ALL {
         let handed = |without: &[Rule]| {
             let large = Limits { values: 200_000, dense_values: 8, ..limits(5) };
@@ -353,7 +353,7 @@ fn a_new_node_behind_a_slow_link_is_handed_no_more_than_three_times_the_state() 
 }
 
 #[test]
-fn unequal_cells_under_equal_vectors_end_equal() {
+fn unequal_cells_under_equal_vectors_converge() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::new(3, 8, CALM, config(strategy));
         // n2 tells n0 another number than n1, and is then cut off. n0 and n1 are cut off from each other until their
@@ -396,7 +396,7 @@ fn a_counter_catches_up_within_two_seconds_of_a_heal() {
 }
 
 #[test]
-fn a_late_entry_of_any_kind_of_a_former_life_reaches_everybody() {
+fn any_late_entry_of_a_past_epoch_reaches_all_nodes() {
     let entries = [r#"42"#, r#""text""#, r#"["p",42]"#, r#"["n",42]"#, r#"["w","k","v",1700000000000000]"#];
     for strategy in Strategy::ALL {
         for nodes in [2, 3, 5] {

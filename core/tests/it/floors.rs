@@ -108,7 +108,7 @@ fn needs_the_rule(case: fn(&mut World)) {
 }
 
 #[test]
-fn a_node_that_was_alone() {
+fn a_lone_node_joins() {
     needs_the_rule(|world| {
         world.cluster(&[0, 1, 2]);
         world.write_all(0);
@@ -121,7 +121,7 @@ fn a_node_that_was_alone() {
 }
 
 #[test]
-fn two_of_five_that_were_apart() {
+fn two_of_five_nodes_are_partitioned() {
     needs_the_rule(|world| {
         world.cluster(&[0, 1, 2, 3, 4]);
         world.write_all(0);
@@ -135,7 +135,7 @@ fn two_of_five_that_were_apart() {
 }
 
 #[test]
-fn two_clusters_that_are_merged() {
+fn two_clusters_merge() {
     needs_the_rule(|world| {
         world.cluster(&[0, 1]);
         world.cluster(&[2, 3]);
@@ -150,7 +150,7 @@ fn two_clusters_that_are_merged() {
 }
 
 #[test]
-fn members_that_were_removed_and_return() {
+fn removed_members_return() {
     needs_the_rule(|world| {
         world.cluster(&[0, 1, 2, 3, 4]);
         world.sim.partition(&[3, 4]);
@@ -168,7 +168,7 @@ fn members_that_were_removed_and_return() {
 }
 
 #[test]
-fn a_floor_that_is_handed_on() {
+fn a_floor_propagates() {
     needs_the_rule(|world| {
         world.cluster(&[0, 1, 2, 3, 4]);
         world.sim.partition(&[3, 4]);
@@ -189,7 +189,7 @@ fn a_floor_that_is_handed_on() {
 }
 
 #[test]
-fn a_clock_that_is_behind_while_the_members_stay() {
+fn a_clock_lags_with_stable_membership() {
     needs_the_rule(|world| {
         world.cluster(&[0, 1, 2]);
         world.forget_a_deletion(0);
@@ -383,7 +383,7 @@ fn failures(without: &'static [Rule], most: usize) -> Vec<String> {
 }
 
 #[test]
-fn random_runs_lose_no_key_and_bring_none_back() {
+fn random_runs_neither_lose_nor_revive_keys() {
     let failures = failures(&[], usize::MAX);
     assert!(failures.is_empty(), "{failures:#?}");
 }

@@ -61,7 +61,7 @@ fn a_late_uplink_delays_its_changes_by_its_lateness() {
 }
 
 #[test]
-fn an_uplink_that_misses_the_last_flush_of_a_relay_takes_one_more_hop() {
+fn an_uplink_that_misses_the_last_flush_takes_one_more_hop() {
     let [punctual_ms, late_ms] = [0, 50].map(|late_ms| latency_ms(LOW_LATENCY_MS, 63, late_ms, false));
     assert!((punctual_ms + 100..=punctual_ms + 150).contains(&late_ms), "{punctual_ms}, {late_ms}");
 }
@@ -212,11 +212,11 @@ fn assert_limits(interval_ms: u32, max_messages: f64, median_limit_ms: u64, max_
 }
 
 #[test]
-fn low_latency_keeps_the_limits_of_challenge_3d_with_late_messages() {
+fn low_latency_meets_challenge_3d_with_late_messages() {
     assert_limits(LOW_LATENCY_MS, 1.3, 400, 600);
 }
 
 #[test]
-fn low_traffic_keeps_the_limits_of_challenge_3e_with_late_messages() {
+fn low_traffic_meets_challenge_3e_with_late_messages() {
     assert_limits(LOW_TRAFFIC_MS, 0.45, 1_000, 2_000);
 }

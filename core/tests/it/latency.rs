@@ -197,7 +197,7 @@ fn uplinks_are_timed_to_flushes_at_short_intervals_too() {
 }
 
 #[test]
-fn an_interval_that_follows_the_network_adds_little_to_its_delay() {
+fn an_adaptive_interval_adds_little_latency() {
     // One way takes 1 and 40 ms. A change goes two ways, and waits for a flush in between. While the rank of the relay is
     // handed on, it may go two ways more.
     for (delay_us, most_ms) in [(1_000, 25), (40_000, 200)] {
@@ -217,7 +217,7 @@ fn adaptive_cluster() -> Sim {
 }
 
 #[test]
-fn a_light_load_waits_for_no_flush_and_a_heavy_one_shares_its_messages() {
+fn light_load_skips_the_flush_wait_and_heavy_load_is_batched() {
     let mut sim = adaptive_cluster();
     let mut values = 0;
     // Writes for one second. Returns how many writes had reached all nodes a millisecond later, and the number of
@@ -242,7 +242,7 @@ fn a_light_load_waits_for_no_flush_and_a_heavy_one_shares_its_messages() {
 }
 
 #[test]
-fn under_a_light_load_nodes_sleep_from_one_change_to_the_next() {
+fn nodes_sleep_between_changes_under_light_load() {
     let mut sim = adaptive_cluster();
     let mut timers = 0;
     for value in 0..300 {
@@ -258,7 +258,7 @@ fn under_a_light_load_nodes_sleep_from_one_change_to_the_next() {
 }
 
 #[test]
-fn a_link_that_is_nearly_full_delays_changes_by_the_time_that_it_needs() {
+fn a_nearly_saturated_link_adds_only_transmission_delay() {
     // A flush takes 80 to 95 ms of each 100, so messages cross while the first rank moves on.
     for bytes_per_second in [110_000.0, 130_000.0] {
         let links = Links { bytes_per_second: Some(bytes_per_second), ..NEAR };
@@ -268,19 +268,19 @@ fn a_link_that_is_nearly_full_delays_changes_by_the_time_that_it_needs() {
 }
 
 #[test]
-fn a_lost_message_delays_changes_by_a_round_trip_and_an_interval() {
+fn a_lost_message_costs_one_rtt_and_one_interval() {
     assert_soon(&Load { links: Links { loss: 0.01, ..NEAR }, ..Load::default() });
 }
 
 #[test]
-fn messages_that_overtake_each_other_delay_nothing() {
+fn reordered_messages_add_no_delay() {
     let delay = Delay::Uniform { least_us: 0, most_us: 100_000 };
     assert_soon(&Load { links: Links { delay, ..NEAR }, ..Load::default() });
     assert_soon(&Load { links: Links { delay, loss: 0.01, ..NEAR }, ..Load::default() });
 }
 
 #[test]
-fn after_a_cut_of_ten_seconds_everybody_catches_up_at_once() {
+fn all_nodes_catch_up_immediately_after_a_10_s_partition() {
     const CUT: &[(u64, Event)] = &[(1_000, Event::CutOff(4)), (11_000, Event::Heal)];
     assert_soon(&Load { seconds: 13, events: CUT, ..Load::default() });
     const RELAY: &[(u64, Event)] = &[(1_000, Event::CutOff(0)), (11_000, Event::Heal)];
@@ -288,7 +288,7 @@ fn after_a_cut_of_ten_seconds_everybody_catches_up_at_once() {
 }
 
 #[test]
-fn a_node_that_restarts_while_another_one_returns_delays_nobody() {
+fn a_restart_during_another_nodes_return_adds_no_delay() {
     const BOTH: &[(u64, Event)] = &[(1_000, Event::CutOff(4)), (11_000, Event::Heal), (11_000, Event::Restart(1))];
     assert_soon(&Load { seconds: 13, events: BOTH, ..Load::default() });
     const RELAY: &[(u64, Event)] = &[(1_000, Event::CutOff(4)), (11_000, Event::Heal), (11_000, Event::Restart(0))];
@@ -296,7 +296,7 @@ fn a_node_that_restarts_while_another_one_returns_delays_nobody() {
 }
 
 #[test]
-fn on_a_link_that_cannot_carry_the_writes_only_what_it_cannot_carry_waits() {
+fn a_saturated_link_delays_only_the_excess_writes() {
     let bytes_per_second = 60_000.0;
     let links = Links { bytes_per_second: Some(bytes_per_second), ..NEAR };
     let seen = Load { links, ..Load::default() }.worst();

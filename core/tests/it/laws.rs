@@ -32,20 +32,20 @@ macro_rules! laws {
                 #![proptest_config(seeded())]
 
                 #[test]
-                fn order_and_repetition_do_not_matter(
+                fn merge_is_commutative_and_idempotent(
                     (history, order) in history_and_order::<$subject>(),
                 ) {
-                    super::order_and_repetition_do_not_matter::<$subject, $storage>(&history, &order)?;
+                    super::merge_is_commutative_and_idempotent::<$subject, $storage>(&history, &order)?;
                 }
 
                 #[test]
-                fn a_replica_walked_into_an_empty_one_is_the_same(history in any_part::<$subject>()) {
-                    super::a_replica_walked_into_an_empty_one_is_the_same::<$subject, $storage>(&history)?;
+                fn copying_a_replica_into_an_empty_one_preserves_it(history in any_part::<$subject>()) {
+                    super::copying_a_replica_into_an_empty_one_preserves_it::<$subject, $storage>(&history)?;
                 }
 
                 #[test]
-                fn replicas_join_in_any_grouping(parts in three_parts::<$subject>()) {
-                    super::replicas_join_in_any_grouping::<$subject, $storage>(&parts)?;
+                fn merge_is_associative(parts in three_parts::<$subject>()) {
+                    super::merge_is_associative::<$subject, $storage>(&parts)?;
                 }
 
                 #[test]
@@ -58,7 +58,7 @@ macro_rules! laws {
                 }
 
                 #[test]
-                fn no_two_entries_that_differ_in_anything_have_equal_fingerprints(
+                fn distinct_entries_have_distinct_fingerprints(
                     entries in prop::collection::vec(authored::<$subject>(), 2..24),
                 ) {
                     for (at, one) in entries.iter().enumerate() {
@@ -78,11 +78,11 @@ macro_rules! laws {
                 }
 
                 #[test]
-                fn what_is_beyond_the_window_is_not_marked(
+                fn dots_beyond_the_window_are_not_marked(
                     change in $subject::change(),
                     beyond in 2 + WINDOW - 6..2 + WINDOW + 6,
                 ) {
-                    super::what_is_beyond_the_window_is_not_marked::<$subject, $storage>(&change, beyond)?;
+                    super::dots_beyond_the_window_are_not_marked::<$subject, $storage>(&change, beyond)?;
                 }
             }
         })+
@@ -179,7 +179,7 @@ impl Change {
 
 /// In any order, and with any entry any number of times, entries give the state of the definition. Every dot counts as
 /// applied, and a second delivery of everything is no news.
-fn order_and_repetition_do_not_matter<T: Subject, S: Product>(
+fn merge_is_commutative_and_idempotent<T: Subject, S: Product>(
     history: &[Dotted],
     order: &[Dotted],
 ) -> Result<(), TestCaseError> {
@@ -204,7 +204,7 @@ fn order_and_repetition_do_not_matter<T: Subject, S: Product>(
 
 /// A replica that is sent to an empty one, by a walk over the rows as in a message, gives the same state, sum and
 /// vector.
-fn a_replica_walked_into_an_empty_one_is_the_same<T: Subject, S: Product>(
+fn copying_a_replica_into_an_empty_one_preserves_it<T: Subject, S: Product>(
     history: &[Dotted],
 ) -> Result<(), TestCaseError> {
     let replica = observer_of::<S>(history);
@@ -215,7 +215,7 @@ fn a_replica_walked_into_an_empty_one_is_the_same<T: Subject, S: Product>(
 }
 
 /// Joining replicas is commutative, associative and idempotent, and a delta gives what the whole state gives.
-fn replicas_join_in_any_grouping<T: Subject, S: Product>(parts: &[Vec<Dotted>; 3]) -> Result<(), TestCaseError> {
+fn merge_is_associative<T: Subject, S: Product>(parts: &[Vec<Dotted>; 3]) -> Result<(), TestCaseError> {
     let [a, b, c] = parts;
     let join = |into: &[Dotted], others: &[&Replica<S>], since| {
         let mut replica = observer_of::<S>(into);
@@ -288,7 +288,7 @@ fn a_full_store_changes_nothing<T: Subject>(history: &[Dotted], local: &[Change]
 }
 
 /// An entry beyond the window is merged but not marked, and its dot counts once the gap has closed.
-fn what_is_beyond_the_window_is_not_marked<T: Subject, S: Product>(
+fn dots_beyond_the_window_are_not_marked<T: Subject, S: Product>(
     change: &Change,
     beyond: u64,
 ) -> Result<(), TestCaseError> {

@@ -71,7 +71,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
 const FRONT_PAGE: &str = "lib";
 
 #[test]
-fn every_module_knows_only_what_the_table_allows() {
+fn modules_import_only_what_the_table_allows() {
     let mut wrong = Vec::new();
     for source in sources() {
         let module = source.module();
@@ -90,7 +90,7 @@ fn every_module_knows_only_what_the_table_allows() {
 }
 
 #[test]
-fn the_table_has_a_row_for_every_module_and_leads_upwards_only() {
+fn the_table_covers_every_module_and_has_no_cycles() {
     let modules: BTreeSet<String> = sources().iter().map(|source| source.module().to_owned()).collect();
     let rows: BTreeSet<String> = MAY_KNOW.iter().map(|row| row.0.to_owned()).chain([FRONT_PAGE.to_owned()]).collect();
     assert_eq!(modules, rows);
@@ -103,7 +103,7 @@ fn the_table_has_a_row_for_every_module_and_leads_upwards_only() {
 }
 
 #[test]
-fn gossip_and_causality_name_no_data_type_and_the_node_no_workload() {
+fn lower_layers_name_no_data_type_and_the_node_no_workload() {
     let types = data_types();
     let mut wrong = Vec::new();
     for source in sources() {
@@ -123,7 +123,7 @@ const OF_CLIENTS: &[&str] =
     &["Message", "Key", "Json", "Request", "Answer", "Problem", "Service", "service", "in_reply_to"];
 
 #[test]
-fn the_engine_names_nothing_of_lines_requests_and_replies() {
+fn the_engine_does_not_mention_lines_requests_or_replies() {
     let mut wrong = Vec::new();
     for source in sources().iter().filter(|source| source.module() == "engine") {
         let found = source.tokens.iter().filter(|token| OF_CLIENTS.contains(&&*token.text));
@@ -133,7 +133,7 @@ fn the_engine_names_nothing_of_lines_requests_and_replies() {
 }
 
 #[test]
-fn texts_and_sizes_of_messages_between_nodes_are_in_wire_only() {
+fn only_wire_defines_peer_message_encodings_and_sizes() {
     let mut wrong = Vec::new();
     for source in sources() {
         let module = source.module();
@@ -162,7 +162,7 @@ fn texts_and_sizes_of_messages_between_nodes_are_in_wire_only() {
 }
 
 #[test]
-fn gossip_shows_nothing_of_what_it_is_made_of() {
+fn gossip_exposes_no_internals() {
     let sources = sources();
     let front = sources.iter().find(|source| source.path == "gossip/mod.rs").expect("gossip has a front");
     let at = |words: &[&str]| {
@@ -184,7 +184,7 @@ const WITHOUT_CIRCLES: &[&str] =
     &["causality", "engine", "gossip", "journal", "service", "storage", "typed", "engine/level1", "replicated/map"];
 
 #[test]
-fn no_files_of_a_module_know_each_other_in_a_circle() {
+fn files_of_a_module_have_no_import_cycles() {
     let sources = sources();
     for module in WITHOUT_CIRCLES {
         let is_of_it = |source: &&Source| source.path.starts_with(module) && !source.path.ends_with("tests.rs");
@@ -212,7 +212,7 @@ fn no_files_of_a_module_know_each_other_in_a_circle() {
 }
 
 #[test]
-fn paths_are_found_however_they_are_written() {
+fn paths_are_found_in_any_syntax() {
     let source = Source::new(
         "gossip/sample.rs",
         r##"

@@ -82,7 +82,7 @@ fn writes() -> [Json; 3] {
 }
 
 #[test]
-fn own_writes_are_taken_whatever_the_wall_clock_does() {
+fn own_writes_are_accepted_with_any_wall_clock() {
     for (max_clock_ahead_ms, back_ms) in [(0, 0), (0, 1), (60_000, 61_000), (60_000, 3_600_000), (1, 1_600_000_000_000)]
     {
         let mut bench = Bench::start(&["n1"], Config { max_clock_ahead_ms, ..Config::default() });
@@ -108,7 +108,7 @@ fn own_writes_are_taken_whatever_the_wall_clock_does() {
 }
 
 #[test]
-fn stamps_of_clients_stay_within_the_limit() {
+fn client_timestamps_stay_within_the_limit() {
     let mut bench = Bench::start(&["n1", "n2"], Config::default());
     bench.ask(&json!({"type": "write", "key": "k", "value": 1}));
     bench.pass(1, -61_000);
@@ -126,7 +126,7 @@ fn stamps_of_clients_stay_within_the_limit() {
 }
 
 #[test]
-fn a_clock_at_its_end_refuses_writes_and_acknowledges_none() {
+fn an_exhausted_clock_rejects_all_writes() {
     let mut bench = Bench::start(&["n1", "n2"], Config::default());
     bench.now.wall_us = None;
     bench.send("n2", &json!({"type": "gossip", "inc": 1, "data": [["n2@1", 0, ["w", "k", 1, i64::MAX - 1]]]}));
@@ -142,7 +142,7 @@ fn a_clock_at_its_end_refuses_writes_and_acknowledges_none() {
 }
 
 #[test]
-fn a_write_that_is_refused_does_not_move_the_clock() {
+fn a_rejected_write_does_not_advance_the_clock() {
     let mut bench = Bench::start(&["n1"], Config::default());
     for at in 0..Tiny::LIMITS.keys {
         assert_eq!(bench.update(write(&at.to_string(), "x")), Ok(true));
@@ -166,7 +166,7 @@ fn a_write_that_is_refused_does_not_move_the_clock() {
 }
 
 #[test]
-fn a_node_is_a_member_from_the_moment_it_has_joined_and_only_then() {
+fn a_node_is_a_member_exactly_from_its_join() {
     let mut bench = Bench::new(Config::default());
     assert!(bench.node.member_mut().is_none() && !bench.node.is_settled());
     let refused = bench.node.join("n1", ["n2"], bench.now).map(drop);
@@ -180,7 +180,7 @@ fn a_node_is_a_member_from_the_moment_it_has_joined_and_only_then() {
 }
 
 #[test]
-fn why_a_node_cannot_join_is_said_in_words() {
+fn join_errors_have_readable_messages() {
     let join = |config, me, ids: &[&'static str]| {
         Member::<Tiny>::join(config, me, ids.iter().copied(), Now::monotonic_ms(0)).map(drop).unwrap_err()
     };
@@ -203,7 +203,7 @@ fn why_a_node_cannot_join_is_said_in_words() {
 }
 
 #[test]
-fn nobody_is_settled_from_the_moment_of_a_change_on() {
+fn a_change_immediately_ends_convergence() {
     type Step = fn(&mut Bench);
     let changes: [(&str, Step); 8] = [
         ("update", |bench| assert_eq!(bench.update(Change::Broadcast(Value::Int(9))), Ok(true))),
@@ -233,7 +233,7 @@ fn nobody_is_settled_from_the_moment_of_a_change_on() {
 }
 
 #[test]
-fn members_shows_who_keeps_the_others_from_being_settled() {
+fn members_shows_which_node_blocks_convergence() {
     let mut bench = Bench::start(&["n1", "n2", "n3"], Config { incarnation: 7, ..Config::default() });
     let member = |bench: &mut Bench, id: &str| bench.ask(&json!({"type": "members"}))["members"][id].take();
     assert_eq!(member(&mut bench, "n2"), json!({"session": null, "agrees": false, "unanswered": 0, "heard_ms": null}));
@@ -261,7 +261,7 @@ fn members_shows_who_keeps_the_others_from_being_settled() {
 }
 
 #[test]
-fn who_is_alone_is_settled_always() {
+fn a_lone_node_is_always_converged() {
     let mut bench = Bench::start(&["n1"], Config::default());
     assert!(bench.node.is_settled());
     bench.ask(&json!({"type": "broadcast", "message": 1}));
@@ -271,7 +271,7 @@ fn who_is_alone_is_settled_always() {
 }
 
 #[test]
-fn an_init_that_comes_again_is_answered_when_it_says_the_same_as_the_first() {
+fn an_identical_repeated_init_is_answered() {
     let mut bench = Bench::start(&["n1", "n2", "n3"], Config::default());
     let mut again = |me: &str, ids: &[&str]| {
         let reply = bench.ask(&json!({"type": "init", "node_id": me, "node_ids": ids}));
@@ -320,7 +320,7 @@ impl Bench {
 }
 
 #[test]
-fn an_event_says_what_changed_and_by_whom() {
+fn an_event_reports_the_change_and_its_author() {
     let config = Config { events: true, ..Config::default() };
     let mut bench = Bench::start(&["n1", "n2"], config);
     let mut said = Vec::new();
@@ -353,7 +353,7 @@ fn an_event_says_what_changed_and_by_whom() {
 }
 
 #[test]
-fn what_is_not_answered_is_counted_and_shown_in_stats() {
+fn unanswered_lines_are_counted_in_stats() {
     let mut bench = Bench::new(Config::default());
     let early = bench.send("c1", &json!({"type": "read", "msg_id": 1})).expect("an error");
     assert_eq!((&early["code"], &early["text"]), (&json!(11), &json!("not initialised")));
@@ -390,7 +390,7 @@ fn what_is_not_answered_is_counted_and_shown_in_stats() {
 }
 
 #[test]
-fn a_read_counts_as_stale_when_a_write_made_before_it_arrives_by_a_peer_or_a_client() {
+fn a_read_is_stale_if_an_earlier_write_arrives_later() {
     let mut bench = Bench::start(&["n1", "n2"], Config { incarnation: 5, ..Config::default() });
     bench.pass(100, 100);
     let stale = |bench: &mut Bench| bench.ask(&json!({"type": "bench_stats"}))["stale_reads"].clone();
@@ -407,7 +407,7 @@ fn a_read_counts_as_stale_when_a_write_made_before_it_arrives_by_a_peer_or_a_cli
 }
 
 #[test]
-fn what_a_node_that_waits_for_its_cluster_does_not_answer_is_counted() {
+fn unanswered_lines_before_init_are_counted() {
     let mut bench = Bench::new(Config { incarnation: 7, ..Config::default() });
     let now = bench.now;
     let lines = [
@@ -445,7 +445,7 @@ impl Sink for Full {
 }
 
 #[test]
-fn capacities_of_fixed_storage_are_what_they_are() {
+fn fixed_storage_capacities_cannot_be_changed() {
     let limits = Limits { events: Tiny::LIMITS.events + 1, ..Tiny::LIMITS };
     let config = Config { max_message_bytes: 1_024, ..Config::default() };
     assert!(matches!(Node::<Tiny>::with_limits(config, limits), Err(ConfigError::Capacity { .. })));
@@ -456,7 +456,7 @@ fn capacities_of_fixed_storage_are_what_they_are() {
 }
 
 #[test]
-fn what_is_wrong_is_said_in_words() {
+fn errors_have_readable_messages() {
     let reasons = [Rejected::Unanswerable, Rejected::Misdelivered, Rejected::Stranger, Rejected::ReplyPending];
     for (rejected, words) in reasons.into_iter().zip(["src or msg_id", "another node", "no other member", "not polled"])
     {
@@ -477,7 +477,7 @@ fn what_is_wrong_is_said_in_words() {
 }
 
 #[test]
-fn a_member_shows_who_it_is_and_how_it_stands() {
+fn a_member_reports_its_identity_and_status() {
     let mut member = Member::<Heap>::join(Config::default(), "n2", ["n1", "n2"], Now::monotonic_ms(0)).unwrap();
     let shown = format!("{member:?}");
     assert!(shown.contains(r#"id: "n2""#) && shown.contains("settled: false"), "{shown}");
@@ -490,7 +490,7 @@ fn a_member_shows_who_it_is_and_how_it_stands() {
 }
 
 #[test]
-fn a_change_that_was_superseded_hides_none_of_those_after_it() {
+fn a_superseded_change_hides_no_later_ones() {
     let mut bench = Bench::start(&["n1", "n2"], Config { events: true, ..Config::default() });
     bench.update(write("k", "old")).unwrap();
     bench.update(write("k", "new")).unwrap();
@@ -499,7 +499,7 @@ fn a_change_that_was_superseded_hides_none_of_those_after_it() {
 }
 
 #[test]
-fn who_wants_no_events_is_told_of_none() {
+fn disabled_events_are_not_delivered() {
     let mut bench = Bench::start(&["n1", "n2"], Config::default());
     bench.update(Change::Add(3)).unwrap();
     bench.send("n2", &json!({"type": "gossip", "inc": 1, "data": [["n2@1", 0, 7]]}));
@@ -507,7 +507,7 @@ fn who_wants_no_events_is_told_of_none() {
 }
 
 #[test]
-fn a_field_that_stands_twice_is_an_error() {
+fn a_duplicate_field_is_an_error() {
     let mut bench = Bench::start(&["n1", "n2"], Config::default());
     for line in [
         r#"{"src":"c1","dest":"n1","body":{"type":"add","delta":1,"delta":1,"msg_id":1}}"#,
@@ -521,7 +521,7 @@ fn a_field_that_stands_twice_is_an_error() {
 }
 
 #[test]
-fn a_table_that_was_found_full_is_named_once() {
+fn a_full_table_is_reported_once() {
     let mut bench = Bench::start(&["n1", "n2"], Config::default());
     assert_eq!(bench.node.poll_refusal(), None);
     for value in 0..=Tiny::LIMITS.values {
@@ -532,7 +532,7 @@ fn a_table_that_was_found_full_is_named_once() {
 }
 
 #[test]
-fn at_the_end_what_waits_for_its_push_leaves_and_no_timer_runs() {
+fn end_of_input_sends_pending_pushes_and_stops_timers() {
     let mut bench = Bench::start(&["n1", "n2"], Config::default());
     for value in 0..2 {
         bench.ask(&json!({"type": "broadcast", "message": value}));

@@ -64,7 +64,7 @@ fn ok(reply: &serde_json::Value, kind: &str) {
 }
 
 #[test]
-fn the_longest_strings_reach_everybody_through_both_strategies() {
+fn the_longest_strings_replicate_with_both_strategies() {
     for strategy in Strategy::ALL {
         let mut sim = three(strategy, CALM);
         let texts = longest_texts();
@@ -96,7 +96,7 @@ fn the_longest_strings_reach_everybody_through_both_strategies() {
 }
 
 #[test]
-fn one_byte_more_is_an_error_that_names_the_bound() {
+fn one_extra_byte_is_an_error_that_names_the_limit() {
     let mut sim = three(Strategy::Rumor, CALM);
     for text in longest_texts() {
         for long in
@@ -119,7 +119,7 @@ fn one_byte_more_is_an_error_that_names_the_bound() {
 }
 
 #[test]
-fn the_longest_strings_go_through_the_smallest_messages_that_are_allowed_and_through_faults() {
+fn the_longest_strings_survive_tiny_messages_and_faults() {
     for strategy in Strategy::ALL {
         let max_message_bytes = config(strategy).min_message_bytes(&LIMITS);
         let config = Config { max_message_bytes, ..config(strategy) };
@@ -137,7 +137,7 @@ fn the_longest_strings_go_through_the_smallest_messages_that_are_allowed_and_thr
 }
 
 #[test]
-fn a_string_that_is_longer_than_the_window_is_handed_over_all_the_same() {
+fn a_string_longer_than_the_window_is_still_transferred() {
     for strategy in Strategy::ALL {
         let mut sim = three(strategy, CALM);
         // A string takes 3 s, so windows shrink to the smallest one, a quarter of a string.
@@ -165,7 +165,7 @@ fn a_string_that_is_longer_than_the_window_is_handed_over_all_the_same() {
 }
 
 #[test]
-fn values_are_written_over_until_the_arena_was_used_many_times() {
+fn overwrites_reuse_the_arena_many_times() {
     for strategy in Strategy::ALL {
         let limits = Limits { store_text_bytes: 6 * TEXT_BYTES_MAX, ..LIMITS };
         let links = Links { delay: Delay::Uniform { least_us: 1_000, most_us: 5_000 }, ..CALM };
@@ -204,7 +204,7 @@ fn alone(store_text_bytes: usize) -> Sim {
 }
 
 #[test]
-fn a_local_change_that_finds_no_room_for_its_strings_is_an_error_and_takes_no_dot() {
+fn a_local_write_to_a_full_arena_fails_and_uses_no_dot() {
     let mut sim = alone(THREE);
     let long = |byte: &str| byte.repeat(TEXT_BYTES_MAX);
     for key in 0..3 {
@@ -235,7 +235,7 @@ fn a_local_change_that_finds_no_room_for_its_strings_is_an_error_and_takes_no_do
 }
 
 #[test]
-fn a_remote_entry_that_finds_no_room_for_its_strings_is_offered_again_and_taken_when_there_is() {
+fn a_remote_entry_for_a_full_arena_is_accepted_once_it_fits() {
     for strategy in Strategy::ALL {
         let mut sim = three(strategy, CALM);
         sim.replace(2, Limits { store_text_bytes: THREE, ..LIMITS });
@@ -259,7 +259,7 @@ fn a_remote_entry_that_finds_no_room_for_its_strings_is_offered_again_and_taken_
 }
 
 #[test]
-fn a_full_set_text_refuses_long_strings_and_keeps_what_it_has() {
+fn a_full_set_rejects_long_strings_and_keeps_its_contents() {
     let mut sim = alone(THREE);
     let texts = longest_texts();
     let mut kept = 0;

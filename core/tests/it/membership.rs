@@ -74,7 +74,7 @@ fn values(cluster: &Sim, at: usize) -> usize {
 }
 
 #[test]
-fn a_node_that_joins_gets_everything_and_all_fall_silent() {
+fn a_joining_node_gets_all_data_and_the_cluster_goes_quiet() {
     for strategy in Strategy::ALL {
         for seed in 0..20 {
             let mut cluster = cluster(6, 5, with(strategy), seed);
@@ -96,7 +96,7 @@ fn a_node_that_joins_gets_everything_and_all_fall_silent() {
 
 /// `RUMORMILL_NODES` sets another size than those of the test.
 #[test]
-fn a_join_costs_a_few_messages_for_each_node_and_then_there_is_silence() {
+fn a_join_costs_a_few_messages_per_node() {
     let sizes = std::env::var("RUMORMILL_NODES").map_or(vec![5, 25], |nodes| vec![nodes.parse().unwrap()]);
     for (strategy, nodes) in sizes.iter().flat_map(|nodes| Strategy::ALL.map(|strategy| (strategy, *nodes))) {
         let limits = Limits { nodes: nodes + 1, rows: 2 * nodes + 2, ..Heap::LIMITS };
@@ -130,7 +130,7 @@ fn a_join_costs_a_few_messages_for_each_node_and_then_there_is_silence() {
 }
 
 #[test]
-fn a_removed_node_learns_it_and_makes_no_change_any_more_and_comes_back_when_it_is_joined_again() {
+fn a_removed_node_rejects_writes_until_it_rejoins() {
     for strategy in Strategy::ALL {
         for seed in 0..20 {
             let mut cluster = cluster(5, 5, with(strategy), seed);
@@ -160,7 +160,7 @@ fn a_removed_node_learns_it_and_makes_no_change_any_more_and_comes_back_when_it_
 }
 
 #[test]
-fn who_was_forgotten_and_lives_comes_back_with_what_only_it_holds() {
+fn a_live_evicted_node_returns_with_its_unreplicated_data() {
     for strategy in Strategy::ALL {
         for (seed, durable, both_forget) in (0..40).map(|seed| (seed, seed % 2 == 0, seed % 4 < 2)) {
             let mut cluster = cluster(5, 5, Config { durable, ..with(strategy) }, seed);
@@ -199,7 +199,7 @@ fn who_was_forgotten_and_lives_comes_back_with_what_only_it_holds() {
 }
 
 #[test]
-fn who_leaves_hands_over_everything_first() {
+fn a_leaving_node_hands_over_all_data_first() {
     for strategy in Strategy::ALL {
         for seed in 0..40 {
             let mut cluster = cluster(4, 4, with(strategy), seed);
@@ -228,7 +228,7 @@ fn who_leaves_hands_over_everything_first() {
 }
 
 #[test]
-fn of_two_that_leave_at_once_neither_relies_on_the_other() {
+fn nodes_leaving_together_do_not_rely_on_each_other() {
     for strategy in Strategy::ALL {
         for seed in 0..20 {
             let mut cluster = cluster(3, 3, with(strategy), seed);
@@ -252,7 +252,7 @@ fn of_two_that_leave_at_once_neither_relies_on_the_other() {
 }
 
 #[test]
-fn who_was_started_again_stays_when_its_former_process_is_removed() {
+fn removing_an_old_process_keeps_the_restarted_node() {
     for strategy in Strategy::ALL {
         for seed in 0..20 {
             let mut cluster = cluster(4, 4, with(strategy), seed);
@@ -273,7 +273,7 @@ fn who_was_started_again_stays_when_its_former_process_is_removed() {
 
 /// A line, possibly forged, in which n1 claims that n2 has left and that there is another member.
 #[test]
-fn who_removes_others_can_be_undone() {
+fn forged_membership_changes_can_be_undone() {
     for strategy in Strategy::ALL {
         let mut cluster = cluster(4, 4, with(strategy), 1);
         broadcast(&mut cluster, 2, 7);
@@ -295,7 +295,7 @@ fn who_removes_others_can_be_undone() {
 
 /// Its new process does not know of its removal, and the others do not know of its new process.
 #[test]
-fn who_was_removed_or_has_left_is_a_member_again_when_it_starts_again() {
+fn a_removed_or_departed_node_rejoins_on_restart() {
     for strategy in Strategy::ALL {
         for (seed, durable, leaves) in (0..40).map(|seed| (seed, seed % 2 == 0, seed % 4 < 2)) {
             let config = Config { durable, ..with(strategy) };
@@ -331,7 +331,7 @@ fn who_was_removed_or_has_left_is_a_member_again_when_it_starts_again() {
 }
 
 #[test]
-fn who_starts_again_alone_in_a_silent_cluster_is_found_when_it_is_joined_again() {
+fn a_node_restarted_alone_can_rejoin_a_quiet_cluster() {
     for strategy in Strategy::ALL {
         let mut cluster = cluster(4, 3, with(strategy), 1);
         start_alone(&mut cluster, 3, with(strategy));
@@ -352,7 +352,7 @@ fn who_starts_again_alone_in_a_silent_cluster_is_found_when_it_is_joined_again()
 }
 
 #[test]
-fn a_member_of_the_first_list_that_starts_again_alone_is_joined_again_as_well() {
+fn an_initial_member_restarted_alone_can_rejoin_too() {
     for strategy in Strategy::ALL {
         let mut cluster = cluster(3, 3, with(strategy), 1);
         broadcast(&mut cluster, 1, 7);
@@ -368,7 +368,7 @@ fn a_member_of_the_first_list_that_starts_again_alone_is_joined_again_as_well() 
 }
 
 #[test]
-fn a_node_with_a_disk_that_began_alone_lets_others_join_without_a_further_change() {
+fn a_lone_durable_node_admits_others_without_a_write() {
     for strategy in Strategy::ALL {
         for seed in 0..10 {
             let config = Config { durable: true, ..with(strategy) };
@@ -384,7 +384,7 @@ fn a_node_with_a_disk_that_began_alone_lets_others_join_without_a_further_change
 }
 
 #[test]
-fn who_is_leaving_can_stay_or_be_removed_or_start_again() {
+fn a_leaving_node_can_stay_be_removed_or_restart() {
     for strategy in Strategy::ALL {
         for (seed, durable) in (0..10).map(|seed| (seed, seed % 2 == 0)) {
             let config = Config { durable, ..with(strategy) };
@@ -432,7 +432,7 @@ fn who_is_leaving_can_stay_or_be_removed_or_start_again() {
 }
 
 #[test]
-fn a_full_disk_postpones_the_departure_or_prevents_it() {
+fn a_full_disk_delays_or_prevents_a_departure() {
     for strategy in Strategy::ALL {
         for seed in 0..20 {
             let config = Config { durable: true, ..with(strategy) };
@@ -461,7 +461,7 @@ fn a_full_disk_postpones_the_departure_or_prevents_it() {
 
 /// The members that it told may be gone a moment later, and then nobody could tell it.
 #[test]
-fn who_has_left_is_told_so_at_once() {
+fn a_departed_node_is_notified_immediately() {
     for strategy in Strategy::ALL {
         let mut longest = 0;
         for seed in 0..40 {
@@ -484,7 +484,7 @@ fn who_has_left_is_told_so_at_once() {
 
 /// While the disk writes that a node is gone, other members still repeat that it is about to leave.
 #[test]
-fn who_has_left_is_known_to_be_gone_with_slow_disks_too() {
+fn a_departure_propagates_with_slow_disks() {
     for strategy in Strategy::ALL {
         for seed in 0..60 {
             let config = Config { durable: true, ..with(strategy) };
@@ -507,7 +507,7 @@ fn who_has_left_is_known_to_be_gone_with_slow_disks_too() {
 }
 
 #[test]
-fn who_is_leaving_does_not_take_one_that_has_left_for_a_member() {
+fn a_leaving_node_does_not_count_a_departed_one_as_a_member() {
     for strategy in Strategy::ALL {
         let mut cluster = cluster(4, 4, with(strategy), 1);
         cluster.run_for_ms(3_000);
@@ -533,7 +533,7 @@ fn who_is_leaving_does_not_take_one_that_has_left_for_a_member() {
 /// With such a number no operator could let the node join again.
 /// Of three nodes the first and the last do not list each other. Only the last one makes a change.
 #[test]
-fn nodes_that_were_started_with_different_lists_find_out_from_a_change() {
+fn a_change_reconciles_different_initial_member_lists() {
     for config in Strategy::ALL.map(with).into_iter().flat_map(|config| [config, Config { durable: true, ..config }]) {
         for seed in 0..5 {
             let mut cluster = cluster(3, 0, config, seed);
@@ -559,7 +559,7 @@ fn nodes_that_were_started_with_different_lists_find_out_from_a_change() {
 
 /// It has all nodes in its list, and wrote to them in vain before. With `relay` it is the one that has to tell the others when it ranks first.
 #[test]
-fn a_node_that_was_not_listened_to_is_known_to_all_soon_after_it_was_joined() {
+fn a_previously_ignored_node_is_known_soon_after_its_join() {
     for strategy in Strategy::ALL {
         for (seed, new) in (0..4).map(|seed| (seed, seed as usize)) {
             let mut cluster = cluster(4, 0, with(strategy), seed);
@@ -576,7 +576,7 @@ fn a_node_that_was_not_listened_to_is_known_to_all_soon_after_it_was_joined() {
 }
 
 #[test]
-fn a_removal_of_a_process_of_the_far_future_is_refused() {
+fn removing_a_far_future_incarnation_is_rejected() {
     let mut cluster = cluster(3, 3, with(Strategy::Relay), 1);
     for number in [u64::MAX, (1 << 55) + 2, 1 << 55, 4 * 6_000_000_000_000_000 + 2] {
         let forged =

@@ -24,10 +24,10 @@ fn member(strategy: Strategy) -> Member<Heap> {
 }
 
 #[test]
-fn a_name_that_was_a_member_takes_some_130_bytes_and_one_that_made_changes_190() {
+fn a_former_member_takes_130_bytes_or_190_with_writes() {
     // The test starts itself again as a process of its own, because the other tests take memory meanwhile.
     if std::env::var_os("RUMORMILL_ALONE").is_none() {
-        let name = "memory::a_name_that_was_a_member_takes_some_130_bytes_and_one_that_made_changes_190";
+        let name = "memory::a_former_member_takes_130_bytes_or_190_with_writes";
         let mut alone = Command::new(std::env::current_exe().unwrap());
         let output = alone.args(["--exact", name, "--nocapture"]).env("RUMORMILL_ALONE", "").output().unwrap();
         let said = String::from_utf8_lossy(&output.stdout);

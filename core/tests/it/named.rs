@@ -30,7 +30,7 @@ fn elements(node: &Member<Heap>, set: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn requests_count_add_and_remove_by_name() {
+fn requests_update_named_counters_and_sets() {
     let mut one = One::new(Config { incarnation: 7, ..Config::default() }, &[]);
     one.join("n1", &["n1"]);
     for (asked, answered) in [
@@ -68,7 +68,7 @@ fn requests_count_add_and_remove_by_name() {
 }
 
 #[test]
-fn names_that_are_too_long_or_reserved_are_refused_and_change_nothing() {
+fn long_or_reserved_names_are_rejected_without_effect() {
     let mut one = One::new(Config { incarnation: 7, ..Config::default() }, &[]);
     one.join("n1", &["n1"]);
     let long = "n".repeat(161);
@@ -95,7 +95,7 @@ fn names_that_are_too_long_or_reserved_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn a_node_without_peers_has_the_room_of_an_expired_key_back_at_once() {
+fn a_lone_node_frees_an_expired_key_immediately() {
     let mut member = Member::<Heap>::join_with_options(Options::new(Config::default()), "n1", ["n1"], at(0)).unwrap();
     let room = member.store().map.room();
     member.write_with_ttl(at(0), Value::Text("here"), Value::Int(1), 1).unwrap();
@@ -106,7 +106,7 @@ fn a_node_without_peers_has_the_room_of_an_expired_key_back_at_once() {
 }
 
 #[test]
-fn additions_that_wait_for_the_disk_are_all_counted() {
+fn staged_additions_are_all_counted() {
     let limits = Limits { staged_bytes: 4_096, ..roomy(3) };
     let mut disk = Disk::default();
     let mut node = begun(limits, &mut disk, r#"["n1"]"#);
@@ -140,7 +140,7 @@ fn additions_that_wait_for_the_disk_are_all_counted() {
 }
 
 #[test]
-fn old_programs_see_expiring_keys_as_plain_ones_and_nothing_else() {
+fn old_versions_see_expiring_keys_as_plain_keys() {
     let told = |raw_events| {
         let mut options = Options::new(Config { events: true, incarnation: 5, ..Config::default() });
         options.limits = Some(Limits { events: 64, ..roomy(1) });
@@ -180,7 +180,7 @@ fn old_programs_see_expiring_keys_as_plain_ones_and_nothing_else() {
 
 /// Counters, sets and removals at all nodes, with lost, late and repeated messages, cuts, clocks that are wrong, and restarts without a disk.
 #[test]
-fn sums_are_exact_and_sets_have_what_nobody_removed_whatever_happens() {
+fn counters_and_sets_stay_exact_under_faults() {
     for strategy in Strategy::ALL {
         for_seeds(12, |seed| random_run(seed, strategy));
     }
@@ -269,7 +269,7 @@ fn random_run(seed: u64, strategy: Strategy) {
 }
 
 #[test]
-fn a_key_that_is_renewed_stays_and_one_whose_writer_died_goes_in_time() {
+fn a_renewed_key_stays_and_an_abandoned_one_expires() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(5, 3, Links { loss: 0.1, ..CALM }, strategy);
         let key = Value::Text("here/0");
@@ -310,7 +310,7 @@ fn a_key_that_is_renewed_stays_and_one_whose_writer_died_goes_in_time() {
 }
 
 #[test]
-fn a_later_write_without_a_time_makes_a_key_stay() {
+fn a_later_write_without_a_ttl_makes_a_key_persistent() {
     let mut one = One::new(Config { incarnation: 7, ..Config::default() }, &[]);
     one.join("n1", &["n1"]);
     assert_eq!(one.ask(r#""type":"kv_write","key":"a","value":"b","ttl":2"#)["type"], "kv_write_ok");
@@ -327,7 +327,7 @@ fn a_later_write_without_a_time_makes_a_key_stay() {
 }
 
 #[test]
-fn a_device_deletes_keys_whose_time_is_over_when_its_driver_asks() {
+fn a_device_deletes_expired_keys_when_its_driver_asks() {
     let mut member = Member::<Tiny>::join(Config { incarnation: 5, ..Config::default() }, "n1", ["n1"], at(0)).unwrap();
     let mut expiry = Expiry::new(&Tiny::LIMITS);
     member.write_with_ttl(at(0), Value::Text("here"), Value::Text("yes"), 3).unwrap();
@@ -342,7 +342,7 @@ fn a_device_deletes_keys_whose_time_is_over_when_its_driver_asks() {
 }
 
 #[test]
-fn more_counters_than_have_a_kept_total_are_all_right() {
+fn counters_beyond_the_cached_totals_are_correct() {
     let limits = Limits { keys: 5_000, ..roomy(1) };
     let mut sim = Sim::with_limits(1, 1, CALM, Config::default(), limits);
     sim.with(0, |node, now| {

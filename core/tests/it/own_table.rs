@@ -208,7 +208,7 @@ fn converges<S: Storage>(strategy: Strategy, seed: u64) {
 }
 
 #[test]
-fn a_table_of_a_user_converges_on_either_storage_under_both_strategies() {
+fn a_custom_table_converges_with_any_storage_and_strategy() {
     for strategy in Strategy::ALL {
         for seed in 0..20 {
             println!("{} with seed {seed}", strategy.name());
@@ -253,7 +253,7 @@ impl Alone {
 }
 
 #[test]
-fn requests_with_strings_bounds_and_lists_are_answered_as_those_of_the_built_in_types() {
+fn custom_requests_are_answered_like_built_in_ones() {
     let mut alone = Alone::new();
     alone.check(
         r#""type": "score", "name": "a\"n\u006e", "best": 5"#,
@@ -281,7 +281,7 @@ fn requests_with_strings_bounds_and_lists_are_answered_as_those_of_the_built_in_
 }
 
 #[test]
-fn a_full_table_of_a_user_refuses_with_its_own_text_and_tells_the_driver_once() {
+fn a_full_custom_table_has_its_own_error_and_one_event() {
     let mut alone = Alone::new();
     for at in 0..NAMES_MAX {
         let reply = alone.ask(&format!(r#""type": "score", "name": "name {at}""#));
@@ -298,7 +298,7 @@ fn a_full_table_of_a_user_refuses_with_its_own_text_and_tells_the_driver_once() 
 }
 
 #[test]
-fn an_entry_that_no_message_would_have_room_for_is_refused_where_it_is_made() {
+fn an_entry_too_large_for_any_message_is_rejected_locally() {
     let mut alone = Alone::new();
     let now = alone.now;
     let member = alone.node.member_mut().expect("it was told of its cluster");
@@ -316,7 +316,7 @@ fn an_entry_that_no_message_would_have_room_for_is_refused_where_it_is_made() {
 }
 
 #[test]
-fn an_entry_that_this_node_could_not_hand_on_is_not_taken_from_a_peer() {
+fn an_entry_too_large_to_forward_is_rejected_from_a_peer() {
     let mut alone = Alone::new();
     let mut arrive = |seq: u64, name: &str| {
         let data = format!(r#"[["n2@9",{},["s","{name}",1]]]"#, seq - 1);
@@ -331,7 +331,7 @@ fn an_entry_that_this_node_could_not_hand_on_is_not_taken_from_a_peer() {
 }
 
 #[test]
-fn a_table_of_a_user_comes_back_from_a_disk_and_refuses_before_it_is_written() {
+fn a_custom_table_is_recovered_and_validates_before_writing() {
     let now = Now::monotonic_ms(0);
     let mut disk: Vec<Vec<u8>> = Vec::new();
     for life in 1..4 {

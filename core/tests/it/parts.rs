@@ -55,7 +55,7 @@ fn speak<S: rumormill_core::data_type::Application, T: rumormill_core::data_type
 }
 
 #[test]
-fn a_node_that_only_counts_agrees_with_one_that_has_everything_and_both_fall_silent() {
+fn a_counter_only_node_converges_with_a_full_node() {
     let mut now = Now::monotonic_ms(0);
     let mut small = Member::<Counting>::join(config(), "a", ["a", "b"], now).unwrap();
     let mut whole = Member::<Tiny>::join(config(), "b", ["a", "b"], now).unwrap();
@@ -69,7 +69,7 @@ fn a_node_that_only_counts_agrees_with_one_that_has_everything_and_both_fall_sil
 }
 
 #[test]
-fn what_a_node_does_not_have_it_refuses_and_goes_on() {
+fn a_node_rejects_unsupported_data_types_and_continues() {
     let mut now = Now::monotonic_ms(0);
     let mut small = Member::<Counting>::join(config(), "a", ["a", "b"], now).unwrap();
     for change in [Change::Broadcast(Value::Int(1)), Change::Write { key: Value::Int(1), value: Value::Int(2) }] {
@@ -91,7 +91,7 @@ fn what_a_node_does_not_have_it_refuses_and_goes_on() {
 }
 
 #[test]
-fn a_strategy_that_is_not_there_cannot_be_chosen() {
+fn an_unavailable_strategy_cannot_be_selected() {
     let relay = Config { strategy: Strategy::Relay, ..config() };
     let refused = Member::<Counting>::join(relay, "a", ["a"], Now::monotonic_ms(0)).unwrap_err();
     assert_eq!(refused, JoinError::Config(ConfigError::NoStrategy));
@@ -111,7 +111,7 @@ fn a_strategy_that_is_not_there_cannot_be_chosen() {
 }
 
 #[test]
-fn on_the_heap_a_table_without_room_is_a_full_one() {
+fn a_heap_table_with_zero_capacity_is_full() {
     let limits = Limits { values: 0, keys: 0, ..Heap::LIMITS };
     let mut member =
         Member::<Heap>::join_with_limits(Config::default(), limits, "a", ["a"], Now::monotonic_ms(0)).unwrap();

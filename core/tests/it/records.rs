@@ -41,7 +41,7 @@ fn written() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[test]
-fn batches_are_as_the_page_has_them() {
+fn batches_match_the_documentation() {
     let page = include_str!("../../../docs/records.md");
     for (name, bytes) in written() {
         let hex: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -70,7 +70,7 @@ fn recovered(log: &[Vec<u8>]) -> Result<Node<Heap>, RecoveryError> {
 }
 
 #[test]
-fn a_log_that_names_the_nodes_in_another_order_than_they_were_read_gets_a_new_checkpoint() {
+fn a_log_with_another_node_order_gets_a_new_checkpoint() {
     let begin = written().swap_remove(0).1;
     let (cluster, rest) = begin.split_at(15);
     let whole = [cluster, b"\x08\x02\x01a\x01c", rest].concat();
@@ -82,7 +82,7 @@ fn a_log_that_names_the_nodes_in_another_order_than_they_were_read_gets_a_new_ch
 }
 
 #[test]
-fn a_log_of_another_node_cluster_or_version_is_refused_with_a_reason() {
+fn a_foreign_or_incompatible_log_is_rejected_with_a_reason() {
     let log: Vec<Vec<u8>> = written().into_iter().map(|(_, bytes)| bytes).collect();
     assert_eq!(read(&log), Ok(()));
     let changed = |bytes: &[(usize, u8)]| {
@@ -99,7 +99,7 @@ fn a_log_of_another_node_cluster_or_version_is_refused_with_a_reason() {
 }
 
 #[test]
-fn no_change_of_a_byte_makes_a_node_panic() {
+fn no_corrupted_byte_causes_a_panic() {
     let log: Vec<Vec<u8>> = written().into_iter().map(|(_, bytes)| bytes).collect();
     for (number, batch) in log.iter().enumerate() {
         for at in 0..batch.len() {

@@ -37,28 +37,28 @@ fn survive(nodes: usize, seed: u64, links: Links, config: Config, ops: u64) {
 }
 
 #[test]
-fn five_nodes_survive_loss_duplication_reordering_and_cuts() {
+fn five_nodes_survive_network_faults() {
     for_seeds(200, |seed| survive(5, seed, HOSTILE, RELAY, 120));
 }
 
 #[test]
-fn twenty_five_nodes_survive_the_same() {
+fn twenty_five_nodes_survive_network_faults() {
     for_seeds(20, |seed| survive(25, seed, HOSTILE, RELAY, 300));
 }
 
 #[test]
-fn five_nodes_with_small_messages_survive_the_same() {
+fn five_nodes_with_small_messages_survive_network_faults() {
     let max_message_bytes = 512 + control_bytes(&limits(5));
     for_seeds(100, |seed| survive(5, seed, HOSTILE, Config { max_message_bytes, ..RELAY }, 120));
 }
 
 #[test]
-fn twenty_five_nodes_with_small_messages_survive_the_same() {
+fn twenty_five_nodes_with_small_messages_survive_faults() {
     for_seeds(20, |seed| survive(25, seed, HOSTILE, Config { max_message_bytes: 1_300, ..RELAY }, 300));
 }
 
 #[test]
-fn nodes_that_each_know_only_one_peer_in_detail_survive_the_same() {
+fn nodes_with_one_known_peer_survive_network_faults() {
     for_seeds(50, |seed| {
         let tight = Limits { known_peers: 1, rumors: 2, ..limits(5) };
         survive_with(Sim::with_limits(5, seed, HOSTILE, RELAY, tight), seed, 100);
@@ -66,7 +66,7 @@ fn nodes_that_each_know_only_one_peer_in_detail_survive_the_same() {
 }
 
 #[test]
-fn clusters_of_both_strategies_survive_the_same() {
+fn mixed_strategies_survive_network_faults() {
     for_seeds(100, |seed| {
         let mut sim = Sim::new(5, seed, HOSTILE, RELAY);
         for at in (0..5).filter(|at| seed >> at & 1 == 1) {
@@ -77,7 +77,7 @@ fn clusters_of_both_strategies_survive_the_same() {
 }
 
 #[test]
-fn a_change_of_strategy_under_way_loses_nothing() {
+fn switching_strategy_at_runtime_loses_nothing() {
     for_seeds(50, |seed| {
         let mut sim = Sim::new(5, seed, HOSTILE, RELAY);
         let mut rng = Rng(seed);
@@ -98,7 +98,7 @@ fn a_change_of_strategy_under_way_loses_nothing() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_bytes() {
+fn the_same_seed_produces_the_same_bytes() {
     let history = |seed| {
         let mut sim = Sim::new(5, seed, HOSTILE, RELAY);
         abuse(&mut sim, 200, 20_000, |rng| rng.below(3));
@@ -110,7 +110,7 @@ fn the_same_seed_gives_the_same_bytes() {
 }
 
 #[test]
-fn a_quiet_cluster_sends_nothing_however_long_it_waits() {
+fn a_quiet_cluster_stays_quiet() {
     let mut sim = Sim::new(25, 3, CALM, RELAY);
     sim.run_for_ms(10_000);
     sim.ask(4, r#""type":"broadcast","message":1"#);
@@ -143,7 +143,7 @@ fn load(sim: &mut Sim, seed: u64, secs: u64) -> (f64, u64) {
 }
 
 #[test]
-fn twenty_five_nodes_at_rate_100_stay_inside_the_targets() {
+fn twenty_five_nodes_at_rate_100_meet_the_targets() {
     for seed in 0..5 {
         for (interval_ms, most) in [(460, 1.0), (1_730, 0.38)] {
             let mut sim = Sim::new(25, seed, CALM, Config { gossip_interval_ms: Some(interval_ms), ..RELAY });
@@ -157,7 +157,7 @@ fn twenty_five_nodes_at_rate_100_stay_inside_the_targets() {
 }
 
 #[test]
-fn a_restarted_node_loses_nothing_that_had_left_it_and_a_second_restart_in_a_row_does_not_either() {
+fn two_consecutive_restarts_lose_no_sent_data() {
     for_seeds(50, |seed| {
         let mut sim = Sim::new(5, seed, CALM, RELAY);
         let mut rng = Rng(seed);
@@ -184,7 +184,7 @@ fn a_restarted_node_loses_nothing_that_had_left_it_and_a_second_restart_in_a_row
 }
 
 #[test]
-fn a_node_that_restarts_in_a_quiet_cluster_is_brought_up_to_date_even_when_messages_are_lost() {
+fn a_restart_in_a_quiet_cluster_catches_up_despite_loss() {
     for_seeds(50, |seed| {
         let mut sim = Sim::new(5, seed, CALM, RELAY);
         (0..20).for_each(|value| drop(sim.ask(value % 5, &format!(r#""type":"broadcast","message":{value}"#))));
@@ -199,7 +199,7 @@ fn a_node_that_restarts_in_a_quiet_cluster_is_brought_up_to_date_even_when_messa
 }
 
 #[test]
-fn a_dead_member_is_probed_twice_a_second_at_most_and_ever_more_rarely() {
+fn probes_of_a_dead_member_back_off_from_twice_a_second() {
     for dead in [0, 4] {
         let mut sim = Sim::new(5, 11, CALM, RELAY);
         sim.run_for_ms(2_000);
@@ -226,7 +226,7 @@ fn a_dead_member_is_probed_twice_a_second_at_most_and_ever_more_rarely() {
 }
 
 #[test]
-fn a_member_that_cannot_take_what_the_others_have_is_offered_it_ever_more_rarely() {
+fn offers_to_a_full_member_back_off() {
     let mut sim = Sim::new(5, 17, CALM, RELAY);
     let full = Limits { values: 10, ..limits(5) };
     sim.replace(4, full);
@@ -247,7 +247,7 @@ fn a_member_that_cannot_take_what_the_others_have_is_offered_it_ever_more_rarely
 const LINK_MOST: usize = 12;
 
 #[test]
-fn no_fault_makes_a_storm() {
+fn no_fault_causes_a_storm() {
     let nodes = 25;
     let mut rng = Rng(21);
     let (mut link, mut node) = (0, 0);
@@ -289,7 +289,7 @@ fn busy(sim: &mut Sim, rng: &mut Rng, ms: u64) {
 }
 
 #[test]
-fn the_load_of_the_relay_moves_on_without_a_burst() {
+fn the_relay_role_rotates_without_a_burst() {
     let near = Links { delay: Delay::Constant(10_000), ..CALM };
     let mut sim = Sim::new(10, 4, near, Config { gossip_interval_ms: Some(100), ..RELAY });
     let mut rng = Rng(4);
@@ -315,7 +315,7 @@ fn the_load_of_the_relay_moves_on_without_a_burst() {
 }
 
 #[test]
-fn a_root_that_knows_few_peers_in_detail_sends_nobody_much_twice() {
+fn a_root_with_few_known_peers_sends_few_duplicates() {
     let longest_line = |known_peers| {
         let config = RELAY;
         let mut sim = Sim::with_limits(40, 9, CALM, config, Limits { known_peers, ..limits(40) });

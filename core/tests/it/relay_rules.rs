@@ -78,17 +78,17 @@ fn costs_more_without(rule: Rule, at_least: f64, links: Links, fault: impl Fn(&m
 }
 
 #[test]
-fn without_the_tree_rule_everybody_sends_down_to_everybody() {
+fn without_the_tree_rule_every_node_flushes_to_all() {
     costs_more_without(Rule::Tree, 1.2, CALM, cut_to_a_ring);
 }
 
 #[test]
-fn without_alignment_uplinks_leave_one_by_one() {
+fn without_alignment_uplinks_are_not_batched() {
     costs_more_without(Rule::Alignment, 1.05, CALM, |_| {});
 }
 
 #[test]
-fn without_pacing_every_value_is_sent_up_to_a_relay_that_is_gone() {
+fn without_pacing_every_value_is_sent_to_a_dead_relay() {
     let sent_up = |without| {
         let mut sim = slow_sim(3, CALM, without, 1_730);
         let mut rng = Rng(3);
@@ -104,17 +104,17 @@ fn without_pacing_every_value_is_sent_up_to_a_relay_that_is_gone() {
 }
 
 #[test]
-fn with_an_acknowledgement_only_by_what_a_peer_holds_traffic_makes_suspects() {
+fn with_state_based_acks_traffic_causes_suspicion() {
     costs_more_without(Rule::Echo, 1.05, CALM, |_| {});
 }
 
 #[test]
-fn without_the_question_every_lost_message_makes_a_suspect() {
+fn without_reply_requests_any_loss_causes_suspicion() {
     costs_more_without(Rule::Question, 1.05, LOSS, |_| {});
 }
 
 #[test]
-fn with_data_in_every_acknowledgement_peers_chat() {
+fn data_in_every_ack_causes_extra_messages() {
     costs_more_without(Rule::EmptyAcknowledgements, 1.05, CALM, |sim| {
         // The relay is cut off for some time. Another node takes its place, and gives it back.
         sim.partition(&[0, 4, 8]);
@@ -124,7 +124,7 @@ fn with_data_in_every_acknowledgement_peers_chat() {
 }
 
 #[test]
-fn without_probes_a_relay_that_was_cut_off_does_not_come_back() {
+fn without_probes_a_partitioned_relay_does_not_return() {
     let converges = |without| {
         let mut sim = sim(1, CALM, without);
         let mut rng = Rng(1);
@@ -140,7 +140,7 @@ fn without_probes_a_relay_that_was_cut_off_does_not_come_back() {
 }
 
 #[test]
-fn without_random_digests_two_roots_that_do_not_see_each_other_drift_apart_as_long_as_there_is_traffic() {
+fn without_random_digests_two_roots_diverge_under_load() {
     let apart = |without| -> usize {
         let behind = |seed| {
             let mut sim = sim(seed, CALM, without);
@@ -162,7 +162,7 @@ fn without_random_digests_two_roots_that_do_not_see_each_other_drift_apart_as_lo
 }
 
 #[test]
-fn the_last_changes_cross_a_partial_cut_within_seconds() {
+fn the_last_changes_cross_a_partial_partition_in_seconds() {
     let crossed_ms = |seed| {
         let config = Config { strategy: Strategy::Relay, gossip_interval_ms: Some(100), ..Config::default() };
         let mut sim = Sim::new(5, seed, CALM, config);
@@ -184,7 +184,7 @@ fn the_last_changes_cross_a_partial_cut_within_seconds() {
 }
 
 #[test]
-fn without_reading_digests_against_echoes_a_value_that_was_lost_before_another_message_waits_for_the_end() {
+fn without_echo_checks_a_lost_value_waits_for_quiescence() {
     let caught_up_ms = |without| {
         let mut sim = sim(6, CALM, without);
         load(&mut sim, &mut Rng(6), 4_000);
@@ -211,7 +211,7 @@ fn without_reading_digests_against_echoes_a_value_that_was_lost_before_another_m
 }
 
 #[test]
-fn without_asking_for_gaps_what_was_lost_waits_for_a_deadline() {
+fn without_gap_requests_lost_entries_wait_for_a_deadline() {
     let caught_up_ms = |without| -> u64 {
         (0..20)
             .map(|seed| {
@@ -227,7 +227,7 @@ fn without_asking_for_gaps_what_was_lost_waits_for_a_deadline() {
 }
 
 #[test]
-fn without_the_word_a_flush_that_was_lost_with_its_relay_is_missed_for_ever() {
+fn without_stable_a_flush_lost_with_its_relay_stays_lost() {
     let converges = |without| {
         let mut sim = sim(5, CALM, without);
         sim.run_for_ms(5_000);
@@ -244,7 +244,7 @@ fn without_the_word_a_flush_that_was_lost_with_its_relay_is_missed_for_ever() {
 }
 
 #[test]
-fn without_taking_over_a_new_relay_is_sent_and_sends_everything_again() {
+fn without_takeover_a_new_relay_retransmits_everything() {
     let longest_line = |without| {
         let mut sim = sim(2, CALM, without);
         let mut rng = Rng(2);

@@ -255,7 +255,7 @@ fn limits() -> Limits {
 }
 
 #[test]
-fn nodes_say_and_store_the_same_bytes_as_before() {
+fn messages_and_log_batches_are_byte_identical() {
     let hashes: [u64; SAMPLES] = std::array::from_fn(|sample| {
         let hash = Rc::new(RefCell::new(Hash(0xcbf2_9ce4_8422_2325)));
         (sample as u64..SEEDS).step_by(SAMPLES).for_each(|seed| Run::new(seed, &hash).go());

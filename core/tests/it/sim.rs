@@ -23,30 +23,30 @@ fn survive(nodes: usize, seed: u64, links: Links, config: Config, ops: u64) {
 }
 
 #[test]
-fn five_nodes_survive_loss_duplication_reordering_and_cuts() {
+fn five_nodes_survive_network_faults() {
     for_seeds(200, |seed| survive(5, seed, HOSTILE, Config::default(), 120));
 }
 
 #[test]
-fn five_nodes_with_messages_of_512_bytes_survive_the_same() {
+fn five_nodes_survive_faults_with_512_byte_messages() {
     let config = Config { max_message_bytes: 512, ..Config::default() };
     assert!(min_message_bytes(&limits(5)) <= 512);
     for_seeds(100, |seed| survive(5, seed, HOSTILE, config, 120));
 }
 
 #[test]
-fn twenty_five_nodes_with_messages_of_1100_bytes_survive_the_same() {
+fn twenty_five_nodes_survive_faults_with_1100_byte_messages() {
     let config = Config { max_message_bytes: 1_100, ..Config::default() };
     for_seeds(20, |seed| survive(25, seed, HOSTILE, config, 300));
 }
 
 #[test]
-fn twenty_five_nodes_survive_the_same() {
+fn twenty_five_nodes_survive_network_faults() {
     for_seeds(20, |seed| survive(25, seed, HOSTILE, Config::default(), 300));
 }
 
 #[test]
-fn two_nodes_that_each_know_only_one_peer_in_detail_survive_the_same() {
+fn two_nodes_with_one_known_peer_survive_network_faults() {
     for_seeds(50, |seed| {
         let tight = rumormill_core::storage::Limits { known_peers: 1, rumors: 2, ..limits(4) };
         let mut sim = Sim::with_limits(4, seed, HOSTILE, Config::default(), tight);
@@ -60,7 +60,7 @@ fn two_nodes_that_each_know_only_one_peer_in_detail_survive_the_same() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_bytes() {
+fn the_same_seed_produces_the_same_bytes() {
     let history = |seed| {
         let mut sim = Sim::new(5, seed, HOSTILE, Config::default());
         abuse(&mut sim, 200, 20_000, |rng| u64::from(rng.chance(600)));
@@ -72,7 +72,7 @@ fn the_same_seed_gives_the_same_bytes() {
 }
 
 #[test]
-fn a_counter_of_five_nodes_converges_within_a_second_of_the_last_of_a_thousand_increments() {
+fn a_counter_converges_within_1_s_of_the_last_increment() {
     for_seeds(50, |seed| {
         let mut sim = Sim::new(5, seed, CALM, Config::default());
         for op in 0..1_000 {
@@ -89,7 +89,7 @@ fn a_counter_of_five_nodes_converges_within_a_second_of_the_last_of_a_thousand_i
 }
 
 #[test]
-fn a_quiet_cluster_sends_nothing_however_long_it_waits() {
+fn a_quiet_cluster_stays_quiet() {
     let mut sim = Sim::new(25, 3, CALM, Config::default());
     sim.ask(4, r#""type":"broadcast","message":1"#);
     sim.converge(10_000);
@@ -101,7 +101,7 @@ fn a_quiet_cluster_sends_nothing_however_long_it_waits() {
 }
 
 #[test]
-fn a_dead_member_is_probed_ever_more_rarely() {
+fn probes_of_a_dead_member_back_off() {
     let mut sim = Sim::new(5, 11, CALM, Config::default());
     sim.partition(&[4]);
     sim.ask(0, r#""type":"broadcast","message":1"#);
@@ -121,7 +121,7 @@ fn a_dead_member_is_probed_ever_more_rarely() {
 }
 
 #[test]
-fn a_member_that_stays_dead_is_probed_twice_a_second_at_most() {
+fn a_dead_member_is_probed_at_most_twice_a_second() {
     let mut sim = Sim::new(2, 11, CALM, Config::default());
     sim.partition(&[1]);
     sim.ask(0, r#""type":"broadcast","message":1"#);
@@ -135,7 +135,7 @@ fn a_member_that_stays_dead_is_probed_twice_a_second_at_most() {
 }
 
 #[test]
-fn a_restarted_node_loses_nothing_that_had_left_it() {
+fn a_restart_loses_no_sent_data() {
     for_seeds(50, |seed| {
         let mut sim = Sim::new(5, seed, CALM, Config::default());
         let mut rng = Rng(seed);
@@ -158,7 +158,7 @@ fn a_restarted_node_loses_nothing_that_had_left_it() {
 }
 
 #[test]
-fn a_node_that_restarts_in_a_quiet_cluster_is_brought_up_to_date_even_when_messages_are_lost() {
+fn a_restart_in_a_quiet_cluster_catches_up_despite_loss() {
     for_seeds(50, |seed| {
         let mut sim = Sim::new(5, seed, CALM, Config::default());
         (0..20).for_each(|value| drop(sim.ask(value % 5, &format!(r#""type":"broadcast","message":{value}"#))));
@@ -173,7 +173,7 @@ fn a_node_that_restarts_in_a_quiet_cluster_is_brought_up_to_date_even_when_messa
 }
 
 #[test]
-fn a_start_under_the_number_of_the_one_before_is_found_out_and_loses_nothing() {
+fn a_reused_incarnation_is_detected_and_loses_nothing() {
     for strategy in Strategy::ALL {
         for incarnation in [None, Some(1_000_000)] {
             let mut sim = Sim::new(3, 5, CALM, Config { strategy, ..Config::default() });
@@ -193,7 +193,7 @@ fn a_start_under_the_number_of_the_one_before_is_found_out_and_loses_nothing() {
 
 /// 100 operations per second for 20 s, half broadcasts and half reads, as in Gossip Glomers 3d and 3e.
 #[test]
-fn twenty_five_nodes_at_rate_100_stay_inside_the_targets_of_rumor() {
+fn twenty_five_nodes_at_rate_100_meet_the_rumor_targets() {
     let mut worst = (0.0_f64, 0, 0);
     (0..10).for_each(|seed| {
         let mut sim = Sim::new(25, seed, CALM, Config::default());
@@ -257,7 +257,7 @@ fn the_counter_keeps_its_tick_when_the_fanout_reaches_all_peers() {
 }
 
 #[test]
-fn time_that_stands_still_or_jumps_does_no_harm() {
+fn frozen_or_jumping_time_is_harmless() {
     let mut sim = Sim::new(3, 1, CALM, Config::default());
     sim.ask(0, r#""type":"broadcast","message":1"#);
     for at in 0..3 {
@@ -270,7 +270,7 @@ fn time_that_stands_still_or_jumps_does_no_harm() {
 
 /// A cluster can never agree if one member is full. Its messages become rare all the same.
 #[test]
-fn a_member_that_cannot_take_what_the_others_have_is_offered_it_ever_more_rarely() {
+fn offers_to_a_full_member_back_off() {
     let mut sim = Sim::new(5, 17, CALM, Config::default());
     let full = rumormill_core::storage::Limits { values: 10, ..limits(5) };
     sim.replace(4, full);
@@ -288,7 +288,7 @@ fn a_member_that_cannot_take_what_the_others_have_is_offered_it_ever_more_rarely
 
 /// Each node stores values that do not fit on the other, and resends them only with increasing backoff.
 #[test]
-fn two_full_members_that_lack_what_the_other_has_do_not_ask_without_a_pause() {
+fn two_full_members_back_off_their_requests() {
     let links = Links { delay: Delay::Constant(1_000), ..CALM };
     let full = rumormill_core::storage::Limits { values: 12, ..limits(3) };
     let mut sim = Sim::with_limits(3, 17, links, Config::default(), full);

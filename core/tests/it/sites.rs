@@ -193,7 +193,7 @@ fn a_root_that_is_alone_in_its_site_hands_over_to_a_larger_site() {
 }
 
 #[test]
-fn one_site_uniform_distances_and_a_configured_interval_are_unaffected() {
+fn uniform_latency_and_fixed_intervals_are_unaffected() {
     for (of, interval_ms) in [(&[0, 0, 0, 0], None), (&[0, 1, 2, 3], None), (&[0, 0, 1, 1], Some(100))] {
         let [without, with] = [false, true].map(|measures| {
             let mut sites = Sites::unmeasured(of, 1, interval_ms);
@@ -273,7 +273,7 @@ fn the_audit_reaches_a_node_that_its_relay_does_not_serve() {
 }
 
 #[test]
-fn nodes_that_ignore_sites_share_a_cluster_with_nodes_that_use_them() {
+fn nodes_with_and_without_sites_share_a_cluster() {
     // Released versions behave like these nodes.
     for ignoring in [&[0][..], &[3], &[4], &[0, 1, 2], &[3, 4, 5], &[1, 3, 5]] {
         let mut sites = Sites::unmeasured(TWO, 1, None);
@@ -326,7 +326,7 @@ fn nodes_that_disagree_about_sites_still_receive_every_write() {
 }
 
 #[test]
-fn sites_converge_after_loss_partitions_restarts_and_wrong_round_trips() {
+fn sites_converge_despite_faults_and_wrong_round_trips() {
     for_seeds(seeds(), |seed| {
         let mut rng = Rng(seed);
         let mut sites = random_sites(&mut rng, seed);

@@ -27,7 +27,7 @@ macro_rules! assert_sizes {
 }
 
 #[test]
-fn a_node_with_fixed_storage_takes_this_much_memory() {
+fn fixed_storage_node_sizes_are_stable() {
     assert_sizes! {
         Node<Tiny>: 23_168 + FAST,
         Node<Small>: 301_232 + FAST,
@@ -35,7 +35,7 @@ fn a_node_with_fixed_storage_takes_this_much_memory() {
 }
 
 #[test]
-fn the_parts_of_a_node_take_this_much_of_it() {
+fn node_component_sizes_are_stable() {
     assert_sizes! {
         Replica<Tiny>: 12_544,
         Store<Tiny>: 10_448,
@@ -55,7 +55,7 @@ fn the_parts_of_a_node_take_this_much_of_it() {
 }
 
 #[test]
-fn what_there_are_many_of_and_what_lies_on_the_stack_is_this_large() {
+fn record_and_stack_type_sizes_are_stable() {
     assert_sizes! {
         Dot: 16,
         Row: 48,
@@ -70,7 +70,7 @@ fn what_there_are_many_of_and_what_lies_on_the_stack_is_this_large() {
 
 #[cfg(feature = "alloc")]
 #[test]
-fn the_shortest_limits_on_messages_are_as_the_page_says() {
+fn minimum_message_limits_match_the_documentation() {
     use rumormill_core::Strategy;
     use rumormill_core::storage::{Heap, Storage as _};
 

@@ -78,13 +78,13 @@ fn assert_golden(name: &str, lines: &[String]) {
 }
 
 #[test]
-fn a_broadcast_is_pushed_as_the_document_shows() {
+fn a_broadcast_matches_the_documentation() {
     let mut node = Driven::new("n1");
     assert_golden("broadcast", &node.ask(r#""type":"broadcast","message":42"#));
 }
 
 #[test]
-fn a_counter_is_replicated_as_the_document_shows() {
+fn counter_replication_matches_the_documentation() {
     let mut node = Driven::new("n1");
     assert!(node.ask(r#""type":"add","delta":5"#).is_empty());
     assert!(node.ask(r#""type":"add","delta":-2"#).is_empty());
@@ -92,7 +92,7 @@ fn a_counter_is_replicated_as_the_document_shows() {
 }
 
 #[test]
-fn a_superseded_write_is_skipped_and_the_answer_says_who_agrees() {
+fn a_superseded_write_is_skipped_and_agreement_reported() {
     let mut node = Driven::new("n1");
     assert_eq!(node.ask(r#""type":"write","key":"k","value":"old""#).len(), 2);
     assert_eq!(node.ask(r#""type":"write","key":"k","value":"new""#).len(), 0);
@@ -107,7 +107,7 @@ fn a_superseded_write_is_skipped_and_the_answer_says_who_agrees() {
 }
 
 #[test]
-fn a_deletion_travels_as_the_document_shows() {
+fn a_deletion_matches_the_documentation() {
     let mut node = Driven::new("n1");
     assert_eq!(node.ask(r#""type":"write","key":"k","value":"old""#).len(), 2);
     assert_eq!(node.ask(r#""type":"kv_delete","key":"k""#).len(), 0);
@@ -146,7 +146,7 @@ fn until_silent(nodes: &mut [Driven; 3], said: Vec<String>) -> Vec<(u64, String)
 }
 
 #[test]
-fn a_relay_gathers_scatters_and_ends_as_the_document_shows() {
+fn a_relay_exchange_matches_the_documentation() {
     let mut nodes = ["n1", "n2", "n3"].map(|id| Driven::with(id, Strategy::Relay));
     let client = r#"{"src":"c1","dest":"n2","body":{"type":"broadcast","message":42,"msg_id":9}}"#;
     let uplink = nodes[1].line(client)[1..].to_vec();

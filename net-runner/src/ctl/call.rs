@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_silent_connection_and_a_gateway_error_interrupt_a_stream_but_a_rejection_ends_it() {
+    async fn a_stream_resumes_after_a_timeout_but_not_a_rejection() {
         for (response, is_final) in [
             ("200 OK\r\n\r\ndata: 1\n\n", false),
             ("502 Bad Gateway\r\ncontent-length: 0\r\n\r\n", false),
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_understood_as_people_type_it() {
+    fn common_address_spellings_are_accepted() {
         for (typed, address, has_tls) in [
             ("127.0.0.1:5", "127.0.0.1:5", false),
             ("127.0.0.1", "127.0.0.1:7118", false),

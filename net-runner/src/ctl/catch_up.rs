@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_missing_data_makes_a_node_of_any_version_count_as_behind() {
+    fn only_missing_data_counts_as_behind_for_any_version() {
         let (ok, joining) = (json!({"status": "ok"}), json!({"status": "joining", "detail": "why"}));
         let behind = "the node does not hold all that the other members hold yet";
         let (no_data, caveat) = (|| State::Behind("why".into()), || State::CaughtUp(Some("why".into())));

@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_comes_from_the_remaining_time_or_else_from_the_timestamp() {
+    fn a_deadline_uses_the_remaining_time_or_the_timestamp() {
         let mut entry = json!({"key": "a", "value": "b", "ts": 100.5, "ttl": 10});
         assert_eq!(key_line(&entry, 0, 108_000)[EXPIRES_AT], 110_500);
         entry["remaining_ms"] = 7_000.into();

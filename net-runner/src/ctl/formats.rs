@@ -396,7 +396,7 @@ mod tests {
     );
 
     #[test]
-    fn an_export_that_is_truncated_at_any_byte_or_misses_any_line_is_rejected() {
+    fn a_truncated_or_incomplete_export_is_rejected() {
         assert!(parse(EXPORT.as_bytes(), true).unwrap().warnings.is_empty());
         for end in 0..EXPORT.len() {
             assert!(parse(&EXPORT.as_bytes()[..end], true).is_err(), "{end}");
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unusable_file_is_named_for_what_it_is() {
+    fn an_unusable_file_is_identified_in_the_error() {
         for (file, why) in [
             (&b" \n"[..], "is empty"),
             (b"REDIS0011\xfe\x00", "Redis"),

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_scanner_agrees_with_serde_json_after_any_change_of_one_byte() {
+    fn the_scanner_matches_serde_json_after_any_byte_change() {
         let text = r#" {"a\\" : [ {"x":["]\"",{}]} , -1.5e3,"é,", [] ], "b":[ ],"c:":{"d":"}"},"e":null} "#.as_bytes();
         assert!(scan(text).is_ok());
         for at in 0..text.len() {

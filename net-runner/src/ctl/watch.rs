@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_a_new_beginning_only_what_differs_is_told() {
+    fn after_a_reset_only_differences_are_reported() {
         let mut watched = Watched::default();
         let mut take = |event: &str, data: &str| {
             watched.take(Message { event: event.into(), id: Some("1".into()), data: data.into() })

@@ -5,7 +5,7 @@ use std::fs;
 use crate::support::{Folder, Node, binary, until};
 
 #[test]
-fn a_token_opens_what_its_line_says_until_the_file_changes() {
+fn a_token_grants_its_role_until_the_file_changes() {
     let folder = Folder::new("tokens");
     let file = folder.at("tokens");
     let tokens = |read: &str| {

@@ -38,7 +38,7 @@ fn works(one: &Node) {
 }
 
 #[test]
-fn a_node_with_another_secret_learns_nothing_and_is_told_why() {
+fn a_node_with_another_secret_gets_no_data_and_a_reason() {
     let one = Node::start("n1", &[]);
     one.ask("POST", "/set", "42");
     let stranger = Node::start_with_secret("n2", "another secret, as long as the other", &[&one.join("n1")]);
@@ -54,7 +54,7 @@ fn a_node_with_another_secret_learns_nothing_and_is_told_why() {
 }
 
 #[test]
-fn garbage_at_the_port_for_nodes_costs_nothing() {
+fn garbage_on_the_peer_port_is_harmless() {
     let one = Node::start("n1", &[]);
     one.ask("POST", "/set", "42");
     let before = one.memory();
@@ -75,7 +75,7 @@ fn garbage_at_the_port_for_nodes_costs_nothing() {
 }
 
 #[test]
-fn guests_that_say_nothing_are_dismissed_and_members_still_get_in() {
+fn silent_connections_are_dropped_and_members_still_connect() {
     let one = Node::start("n1", &[]);
     one.ask("POST", "/set", "42");
     let before = one.memory();
@@ -136,7 +136,7 @@ fn careless_network(to: SocketAddr) -> (SocketAddr, Arc<AtomicU64>) {
 }
 
 #[test]
-fn packets_that_are_altered_or_replayed_change_nothing() {
+fn altered_or_replayed_packets_change_nothing() {
     let one = Node::start("n1", &[]);
     let (address, changed) = careless_network(one.gossip);
     let two = Node::start("n2", &[&format!("--join=n1@{address}"), "--gossip-interval-ms", "20"]);
@@ -155,7 +155,7 @@ fn packets_that_are_altered_or_replayed_change_nothing() {
 }
 
 #[test]
-fn clients_that_are_slow_huge_or_speak_no_http_do_not_hold_up_others() {
+fn slow_huge_or_non_http_clients_do_not_block_others() {
     let one = Node::start("n1", &["--max-line-bytes", "1000000", "--max-message-bytes", "100000"]);
     let before = one.memory();
     let half = |text: &[u8]| {

@@ -31,7 +31,7 @@ fn line(body: &Value) -> String {
 }
 
 #[test]
-fn a_backup_restores_empty_names_and_deadlines_and_a_truncated_one_writes_nothing() {
+fn a_backup_restores_edge_cases_and_rejects_truncation() {
     let (node, other) = (Node::start("n1", &[]), Node::start("n2", &[]));
     for body in [
         json!({"type": "set_add", "msg_id": 1, "set": "", "element": ""}),
@@ -71,7 +71,7 @@ fn with_little_memory(node: &Node, folder: &Folder, script: &str) -> String {
 }
 
 #[test]
-fn a_backup_that_is_larger_than_the_memory_of_ctl_is_imported_and_exported() {
+fn a_backup_may_exceed_the_memory_of_ctl() {
     // Pages end at a size that follows the budget.
     let (node, folder) = (Node::start("n1", &["--max-memory", "128MiB"]), Folder::new("large-backup"));
     let entries: Vec<_> = (0..2_500).map(|at| json!({"field": format!("{at:04}"), "value": "v".repeat(900)})).collect();
@@ -163,7 +163,7 @@ fn a_full_node_that_is_draining_serves_exports_and_deletions() {
 }
 
 #[test]
-fn a_write_token_changes_data_through_lines_but_not_the_cluster() {
+fn a_write_token_can_change_data_but_not_the_membership() {
     const TOKEN: &str = "write-write-write";
     let folder = Folder::new("write-token");
     fs::write(folder.at("tokens"), format!("write {TOKEN}")).unwrap();

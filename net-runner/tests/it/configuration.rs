@@ -68,7 +68,7 @@ fn two_spellings_of_an_option_are_reported_and_cr_ends_a_line() {
 }
 
 #[test]
-fn the_file_overrides_the_state_directory_of_the_unit_unless_that_has_data() {
+fn the_file_overrides_an_empty_systemd_state_directory() {
     let folder = Folder::new("unit");
     let unit = [("RUMORMILL_DATA_DIR", "state"), ("STATE_DIRECTORY", "state")];
     fs::create_dir(folder.at("state")).unwrap();

@@ -21,7 +21,7 @@ fn is_empty(folder: &Folder) -> bool {
 }
 
 #[test]
-fn the_demo_shows_its_steps_whatever_the_environment_has_and_leaves_nothing_behind() {
+fn the_demo_ignores_the_environment_and_cleans_up() {
     let folder = Folder::new("demo");
     let environment = [
         ("TMPDIR", &*folder.at("")),
@@ -61,7 +61,7 @@ fn the_demo_shows_its_steps_whatever_the_environment_has_and_leaves_nothing_behi
 }
 
 #[test]
-fn a_demo_that_cannot_go_on_says_why_and_what_the_node_wrote() {
+fn a_failed_demo_reports_the_cause_and_the_node_log() {
     let folder = Folder::new("demo-fails");
     let error = |command: &mut Command| {
         let done = command.output().unwrap();
@@ -79,7 +79,7 @@ fn a_demo_that_cannot_go_on_says_why_and_what_the_node_wrote() {
 }
 
 #[test]
-fn no_process_is_left_when_the_demo_is_stopped_or_killed() {
+fn a_stopped_or_killed_demo_leaves_no_process() {
     for (signal, last_line, code) in [
         ("-INT", "They are one cluster", Some(1)),
         ("-INT", "  n3  http://", Some(0)),

@@ -7,7 +7,7 @@ fn is_ready(node: &Node) -> bool {
 }
 
 #[test]
-fn a_node_joins_by_address_and_leaves_on_sigterm_if_it_is_ephemeral() {
+fn an_ephemeral_node_joins_by_address_and_leaves_on_sigterm() {
     let one = Node::start("n1", &[]);
     let join = format!("--join={}", one.gossip);
     let (two, three) = (Node::start("n2", &[&join, "--forget-after=1h"]), Node::start("n3", &[&join]));
@@ -20,7 +20,7 @@ fn a_node_joins_by_address_and_leaves_on_sigterm_if_it_is_ephemeral() {
 }
 
 #[test]
-fn a_node_reports_why_the_node_at_an_address_is_no_seed() {
+fn a_node_reports_why_an_address_is_not_a_seed() {
     let one = Node::start("n1", &[]);
     let join = format!("--join={}", one.gossip);
     let stranger = Node::start_with_secret("n2", "another secret of that length", &[&join]);

@@ -27,7 +27,7 @@ pub(crate) fn ctl_with(node: &Node, args: &[&str], input: &str) -> String {
 }
 
 #[test]
-fn what_is_stored_under_a_key_comes_back_byte_for_byte() {
+fn values_round_trip_byte_for_byte() {
     let node = Node::start("n1", &[]);
     let values = ["{\n  \"port\": 80\r\n}\n", "", "\u{feff}é\t\"\\\0", "<script>", "007"];
     let keys =
@@ -85,7 +85,7 @@ fn keys_are_listed_counted_and_deleted_by_prefix() {
 }
 
 #[test]
-fn lists_and_backups_are_whole_however_long_they_are() {
+fn long_lists_and_backups_are_complete() {
     let (node, folder) = (Node::start("n1", &[]), Folder::new("backup"));
     let mut lines: Vec<_> = (0..12_000).map(|key| format!("{{\"key\":\"k{key}\",\"value\":{key}}}\n")).collect();
     lines.push("{\"set\":null,\"value\":\"a\\nb\"}\r\n\n".into());
@@ -147,7 +147,7 @@ pub(crate) fn watch(node: &Node, path: &str, id: &str, mut enough: impl FnMut(&s
 }
 
 #[test]
-fn a_watch_that_is_cut_again_and_again_misses_no_change() {
+fn a_repeatedly_interrupted_watch_misses_no_change() {
     const CHANGES: usize = 5_000;
     let node = Node::start("n1", &[]);
     node.ask("PUT", "/keys/w/first", "0");
@@ -191,7 +191,7 @@ fn a_watch_that_is_cut_again_and_again_misses_no_change() {
 }
 
 #[test]
-fn a_write_that_waited_for_members_outlives_its_node() {
+fn a_confirmed_write_survives_its_node() {
     let one = Node::start("n1", &[]);
     let two = Node::start("n2", &[&one.join("n1")]);
     for round in 0..5 {
@@ -222,7 +222,7 @@ fn a_write_that_waited_for_members_outlives_its_node() {
 }
 
 #[test]
-fn a_watch_at_any_member_sees_a_deletion_at_any_other() {
+fn a_watch_sees_deletions_on_other_members() {
     let one = Node::start("n1", &[]);
     let joins = one.join("n1");
     let nodes = [Node::start("n2", &[&joins]), Node::start("n3", &[&joins]), one];
@@ -246,7 +246,7 @@ fn a_watch_at_any_member_sees_a_deletion_at_any_other() {
 }
 
 #[test]
-fn a_list_is_sorted_across_its_parts_while_keys_come_and_go() {
+fn a_list_stays_sorted_across_pages_under_writes() {
     let node = Node::start("n1", &[]);
     assert_eq!(node.json("/keys"), json!({"entries": [], "count": 0}));
     let keys = ["k/9", "k", "k/10", "k-", "é", "k/1", "5", "a b", "k/2"];

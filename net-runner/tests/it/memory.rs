@@ -87,7 +87,7 @@ fn a_metrics_token_sees_no_names() {
 }
 
 #[test]
-fn a_line_with_a_ttl_or_members_that_would_be_ignored_is_rejected() {
+fn a_line_with_an_unsupported_ttl_or_members_is_rejected() {
     let node = Node::start("n1", &[]);
     for (request, part) in [
         (json!({"type": "write", "key": "a", "value": 1, "ttl": 5}), "use kv_write"),

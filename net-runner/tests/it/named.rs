@@ -11,7 +11,7 @@ use crate::keys::{ctl, ctl_with, watch};
 use crate::support::{Node, output, until};
 
 #[test]
-fn two_nodes_count_under_a_name_and_share_a_set() {
+fn two_nodes_share_a_named_counter_and_a_set() {
     let one = Node::start("n1", &[]);
     let other = Node::start("n2", &[&one.join("n1")]);
     until("both are members", || other.json("/members")["members"].as_object().is_some_and(|all| all.len() == 2));
@@ -61,7 +61,7 @@ fn two_nodes_count_under_a_name_and_share_a_set() {
 }
 
 #[test]
-fn wrong_requests_for_counters_and_sets_change_nothing_and_say_what_is_right() {
+fn invalid_counter_and_set_requests_fail_with_advice() {
     let node = Node::start("n1", &[]);
     let long = format!("/counters/{}", "x".repeat(161));
     node.answers(&[
@@ -88,7 +88,7 @@ fn wrong_requests_for_counters_and_sets_change_nothing_and_say_what_is_right() {
 }
 
 #[test]
-fn a_key_with_a_time_goes_unless_it_is_renewed_and_looks_like_others() {
+fn a_key_with_a_ttl_expires_unless_renewed() {
     let node = Node::start("n1", &[]);
     let write = |path: &str| assert_eq!(node.ask("PUT", path, "7").0, 200, "{path}");
     write("/keys/renewed?ttl=2");
@@ -112,7 +112,7 @@ fn a_key_with_a_time_goes_unless_it_is_renewed_and_looks_like_others() {
 }
 
 #[test]
-fn the_command_line_counts_and_keeps_sets_and_times() {
+fn ctl_handles_counters_sets_and_ttls() {
     let node = Node::start("n1", &[]);
     for (args, answer) in [
         ("counters add jobs 5", "5\n"),
@@ -165,7 +165,7 @@ fn the_command_line_counts_and_keeps_sets_and_times() {
 }
 
 #[test]
-fn a_backup_has_counters_sets_and_times() {
+fn a_backup_includes_counters_sets_and_ttls() {
     let lines = [
         r#"{"counter":null,"value":3}"#,
         r#"{"set":null,"value":7}"#,
@@ -199,7 +199,7 @@ fn a_backup_has_counters_sets_and_times() {
 }
 
 #[test]
-fn counters_and_sets_of_other_nodes_can_be_watched_and_a_cut_misses_nothing() {
+fn watches_of_remote_counters_and_sets_survive_interruptions() {
     let one = Node::start("n1", &[]);
     let other = Node::start("n2", &[&one.join("n1")]);
     until("both are members", || other.json("/members")["members"].as_object().is_some_and(|all| all.len() == 2));
@@ -265,7 +265,7 @@ fn counters_and_sets_of_other_nodes_can_be_watched_and_a_cut_misses_nothing() {
 }
 
 #[test]
-fn metrics_say_how_many_counters_sets_and_expiring_keys_there_are() {
+fn metrics_count_counters_sets_and_expiring_keys() {
     let node = Node::start("n1", &[]);
     let sizes = || {
         let metrics = node.ask("GET", "/metrics", "").1;

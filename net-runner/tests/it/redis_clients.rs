@@ -128,7 +128,7 @@ fn a_node_refuses_what_its_cluster_is_not_ready_for() {
 }
 
 #[test]
-fn a_token_is_the_password_and_its_role_is_checked_for_every_command() {
+fn a_token_is_the_password_and_every_command_checks_its_role() {
     let folder = Folder::new("redis-tokens");
     let tokens = "read reader-0123456789\nadmin admin-0123456789\n";
     fs::write(folder.at("tokens"), format!("{tokens}write writer-0123456789")).unwrap();

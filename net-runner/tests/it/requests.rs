@@ -53,7 +53,7 @@ fn a_ttl_may_have_a_unit() {
 }
 
 #[test]
-fn size_errors_say_how_bytes_are_counted_and_a_truncated_body_is_no_size_error() {
+fn size_errors_explain_counting_and_exclude_truncated_bodies() {
     let node = Node::start("n1", &["--max-text-bytes", "32"]);
     node.answers(&[
         ("PUT", "/keys/k", &"\n".repeat(17), 413, "the key has 1 bytes and the value 34. To allow more"),

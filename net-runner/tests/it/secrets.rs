@@ -15,7 +15,7 @@ fn secrets(node: &Node, members: &[&str]) -> Vec<u64> {
 }
 
 #[test]
-fn the_secret_of_a_cluster_is_changed_node_by_node_while_it_runs() {
+fn the_secret_can_be_rotated_in_a_running_cluster() {
     let folder = Folder::new("secrets");
     let (old, new) = (new_secret(), new_secret());
     let file = |name: &str| folder.at(name);
@@ -76,7 +76,7 @@ pub(crate) fn certificate(folder: &Folder, name: &str) -> (String, String) {
 }
 
 #[test]
-fn clients_use_https_with_a_certificate_that_is_read_again() {
+fn https_reloads_its_certificate() {
     let folder = Folder::new("https");
     let (chain, key) = certificate(&folder, "first");
     let node = Node::start("n1", &["--tls-cert-file", &chain, "--tls-key-file", &key]);
@@ -110,7 +110,7 @@ fn clients_use_https_with_a_certificate_that_is_read_again() {
 }
 
 #[test]
-fn a_script_can_tell_no_from_failed() {
+fn exit_codes_distinguish_not_found_from_failure() {
     let node = Node::start("n1", &[]);
     let (there, nowhere) = (node.http.to_string(), "127.0.0.1:1");
     for (address, command, code) in [
@@ -133,7 +133,7 @@ fn a_script_can_tell_no_from_failed() {
 }
 
 #[test]
-fn the_options_in_force_are_shown_with_their_origin() {
+fn effective_options_are_shown_with_their_origin() {
     let folder = Folder::new("options");
     let file = folder.at("options.toml");
     fs::write(&file, "max_keys = 1000\nfanout = 3").unwrap();

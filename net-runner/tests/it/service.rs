@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::support::{Folder, Node, SECRET, TIMEOUT, binary, exists, output, until};
 
 #[test]
-fn what_is_wrong_with_an_option_is_said_with_what_to_do() {
+fn invalid_options_are_reported_with_advice() {
     let folder = Folder::new("options");
     std::fs::write(folder.at("secret"), "short").unwrap();
     std::fs::write(folder.at("config"), "nme = 'n1'").unwrap();
@@ -49,7 +49,7 @@ fn what_is_wrong_with_an_option_is_said_with_what_to_do() {
 }
 
 #[test]
-fn set_counter_and_store_over_http_have_the_texts_of_the_core() {
+fn http_routes_use_the_error_messages_of_the_core() {
     let node = Node::start("n1", &["--max-text-bytes", "8"]);
     let cases = [
         ("POST", "/set", "42", 200, "{}"),
@@ -82,7 +82,7 @@ fn set_counter_and_store_over_http_have_the_texts_of_the_core() {
 }
 
 #[test]
-fn changes_are_told_as_they_happen_and_health_and_counts_are_shown() {
+fn changes_are_streamed_and_health_and_stats_are_served() {
     let node = Node::start("n1", &[]);
     let mut events = node.connect();
     write!(events, "GET /changes HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
@@ -104,7 +104,7 @@ fn changes_are_told_as_they_happen_and_health_and_counts_are_shown() {
 }
 
 #[test]
-fn lines_of_clients_are_answered_over_http_and_over_the_socket_in_their_order() {
+fn lines_are_answered_in_order_over_http_and_the_socket() {
     let folder = Folder::new("lines");
     let socket = folder.at("socket");
     let node =
@@ -145,7 +145,7 @@ fn lines_of_clients_are_answered_over_http_and_over_the_socket_in_their_order() 
 }
 
 #[test]
-fn what_a_client_sends_stays_on_one_line_of_the_log() {
+fn client_input_cannot_split_a_log_line() {
     let folder = Folder::new("log");
     let socket = folder.at("socket");
     for form in ["text", "json"] {
@@ -165,7 +165,7 @@ fn what_a_client_sends_stays_on_one_line_of_the_log() {
 }
 
 #[test]
-fn a_killed_node_has_every_value_that_it_acknowledged() {
+fn a_killed_node_keeps_every_acknowledged_value() {
     let folder = Folder::new("killed");
     let data = folder.at("data");
     let mut node = Node::start("n1", &["--data-dir", &data]);
@@ -179,7 +179,7 @@ fn a_killed_node_has_every_value_that_it_acknowledged() {
 }
 
 #[test]
-fn the_command_line_asks_a_node_and_says_what_went_wrong() {
+fn ctl_queries_a_node_and_reports_errors() {
     let (one, two) = (Node::start("n1", &[]), Node::start("n2", &[]));
     let ctl = |args: &[&str]| {
         let done = output(&[&["ctl", "--node", &one.http.to_string()], args].concat());
@@ -213,7 +213,7 @@ fn the_command_line_asks_a_node_and_says_what_went_wrong() {
 }
 
 #[test]
-fn what_people_type_is_what_is_stored() {
+fn ctl_stores_arguments_verbatim() {
     let node = Node::start("n1", &[]);
     let ctl = |args: &[&str]| {
         let done = output(&[&["ctl", "--node", &node.http.to_string()], args].concat());
@@ -238,7 +238,7 @@ fn what_people_type_is_what_is_stored() {
 }
 
 #[test]
-fn a_page_begins_where_the_last_one_ended_whatever_was_deleted_meanwhile() {
+fn pagination_resumes_correctly_after_deletions() {
     let node = Node::start("n1", &[]);
     (0..10).for_each(|key| assert_eq!(node.ask("PUT", &format!("/store/k{key}"), "1").0, 200));
     let (mut seen, mut from) = (Vec::new(), Value::from(0));
@@ -254,7 +254,7 @@ fn a_page_begins_where_the_last_one_ended_whatever_was_deleted_meanwhile() {
 }
 
 #[test]
-fn what_is_full_says_so_and_the_node_goes_on() {
+fn a_full_table_is_reported_and_the_node_keeps_running() {
     let folder = Folder::new("full");
     let node = Node::start("n1", &["--max-values", "1", "--data-dir", &folder.at("data")]);
     assert_eq!(node.ask("POST", "/set", "1").0, 200);
@@ -284,7 +284,7 @@ fn bash_completes_commands_and_their_options() {
 }
 
 #[test]
-fn a_socket_does_not_take_the_place_of_a_file() {
+fn a_socket_does_not_replace_a_file() {
     let folder = Folder::new("socket");
     std::fs::write(folder.at("precious"), "data").unwrap();
     let more = ["--name", "n1", "--listen", "127.0.0.1:0", "--http", "off", "--socket", &folder.at("precious")];
@@ -294,7 +294,7 @@ fn a_socket_does_not_take_the_place_of_a_file() {
 }
 
 #[test]
-fn a_join_that_merges_two_clusters_says_so() {
+fn a_join_reports_a_cluster_merge() {
     let (one, three) = (Node::start("n1", &[]), Node::start("n3", &[]));
     let (two, four) = (Node::start("n2", &[&one.join("n1")]), Node::start("n4", &[&three.join("n3")]));
     until("there are two clusters", || [&two, &four].iter().all(|node| node.json("/health")["status"] == "ok"));
@@ -305,7 +305,7 @@ fn a_join_that_merges_two_clusters_says_so() {
 }
 
 #[test]
-fn the_older_of_two_processes_with_one_name_takes_no_changes_and_says_why() {
+fn a_replaced_process_rejects_writes_with_a_reason() {
     let one = Node::start("n1", &[]);
     let older = Node::start("n2", &[&one.join("n1")]);
     // A process that has never been connected counts as the newer one, whatever its clock says.
@@ -318,7 +318,7 @@ fn the_older_of_two_processes_with_one_name_takes_no_changes_and_says_why() {
 }
 
 #[test]
-fn a_node_that_is_told_to_stop_serves_on_and_says_that_it_is_not_ready() {
+fn a_draining_node_serves_but_reports_not_ready() {
     let one = Node::start("n1", &[]);
     let mut two = Node::start("n2", &[&one.join("n1"), "--drain-seconds", "3600"]);
     until("both are ready", || [&one, &two].iter().all(|node| node.ask("GET", "/ready", "").0 == 200));
@@ -336,7 +336,7 @@ fn a_node_that_is_told_to_stop_serves_on_and_says_that_it_is_not_ready() {
 }
 
 #[test]
-fn a_node_is_ready_when_the_members_are_there_that_are_expected() {
+fn a_node_is_ready_once_the_expected_members_connect() {
     let one = Node::start("n1", &["--expect-members", "2"]);
     until("it waits", || one.json("/ready")["detail"].as_str().is_some_and(|why| why.contains("--expect-members")));
     let done = output(&["ctl", "--node", &one.http.to_string(), "ready"]);
@@ -351,7 +351,7 @@ fn a_node_is_ready_when_the_members_are_there_that_are_expected() {
 }
 
 #[test]
-fn a_node_with_smaller_tables_is_not_ready_when_it_lacks_entries() {
+fn a_node_with_smaller_tables_is_unready_if_it_misses_entries() {
     let one = Node::start("n1", &[]);
     let two = Node::start("n2", &["--max-keys", "10", &one.join("n1")]);
     until("both are members", || two.ask("GET", "/ready", "").0 == 200);
@@ -381,7 +381,7 @@ fn with_listed_keys_only_listed_nodes_are_members() {
 }
 
 #[test]
-fn systemd_hears_that_the_node_is_up_answers_and_stops() {
+fn systemd_is_notified_of_readiness_liveness_and_shutdown() {
     let folder = Folder::new("notify");
     let socket = std::os::unix::net::UnixDatagram::bind(folder.at("socket")).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();

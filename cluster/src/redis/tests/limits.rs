@@ -13,7 +13,7 @@ use crate::redis::parser::ARGUMENT_BYTES_MAX;
 const POOL_BYTES: usize = 2 << 20;
 
 #[tokio::test(start_paused = true)]
-async fn an_invalid_request_closes_the_connection_after_the_earlier_replies() {
+async fn an_invalid_request_disconnects_after_earlier_replies() {
     let server = Server::with_defaults().await;
     let mut client = server.connect();
     client.send("PING\r\n*1\r\n$100000000000\r\nPING\r\n").await;
@@ -63,7 +63,7 @@ async fn a_client_may_send_a_whole_pipeline_before_it_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_that_never_read_stay_within_the_pool_and_are_disconnected() {
+async fn clients_that_never_read_are_bounded_and_disconnected() {
     let server = Server::start(RedisConfig::default(), POOL_BYTES).await;
     let mut polite = server.connect();
     assert_eq!(polite.ask(&[b"SET", b"a", &[b'v'; 100_000]]).await, "+OK");
@@ -82,7 +82,7 @@ async fn clients_that_never_read_stay_within_the_pool_and_are_disconnected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_requests_and_replies_are_refused_when_the_pool_is_exhausted() {
+async fn an_exhausted_pool_rejects_large_requests_and_replies() {
     let server = Server::start(RedisConfig::default(), POOL_BYTES).await;
     let (mut client, value) = (server.connect(), vec![b'v'; 900_000]);
     assert_eq!(client.ask(&[b"SET", b"a", &value]).await, "+OK");

@@ -39,7 +39,7 @@ proptest! {
     }
 
     #[test]
-    fn the_result_does_not_depend_on_the_reads(
+    fn parsing_is_independent_of_read_boundaries(
         input in r#"(\*-?[0-3]\r\n|\$-?[0-2]\r\n|\r\n|\r\n|[ab "'\\x\n\r*$9]){0,24}"#,
         read_bytes in 1..8_usize,
         is_authenticated: bool,
@@ -50,7 +50,7 @@ proptest! {
 }
 
 #[test]
-fn each_limit_applies_as_soon_as_it_is_certain_to_be_exceeded() {
+fn each_limit_is_enforced_as_early_as_possible() {
     use ProtocolError::*;
     for (input, is_authenticated, expected) in [
         ("*65536\r\n$1048576\r\n".into(), true, None),

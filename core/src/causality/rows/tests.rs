@@ -14,7 +14,7 @@ fn rows() -> (Rows<Tiny>, RowId) {
 
 proptest! {
     #[test]
-    fn frontier_and_window_are_exactly_the_dots_that_were_marked(
+    fn frontier_and_window_match_the_marked_dots(
         ops in prop::collection::vec((1_u64..140, 1_u64..9), 0..80),
     ) {
         let (mut rows, row) = rows();
@@ -76,7 +76,7 @@ fn restarting_node_takes_only_unreserved_rows() {
 }
 
 #[test]
-fn in_a_cluster_larger_than_the_pool_one_node_takes_half_of_it_at_most() {
+fn one_node_takes_at_most_half_of_a_small_pool() {
     let mut rows = Rows::<Tiny>::new(32);
     rows.set_nodes(1_000);
     let mut add = |node, epoch| rows.find_or_add(NodeIndex(node), epoch, "n").is_ok();

@@ -73,7 +73,7 @@ fn a_state_change_resets_agreement() {
 }
 
 #[test]
-fn an_excessive_claim_on_an_own_row_is_returned_and_not_recorded() {
+fn an_excessive_claim_on_an_own_row_is_not_recorded() {
     let (mut gossip, mut replica) = cluster();
     change(&mut replica, 1);
     let mut incoming = gossip.meet(PEER, SESSION, NOW);
@@ -120,7 +120,7 @@ fn a_message_with_only_known_entries_makes_no_progress() {
 }
 
 #[test]
-fn a_change_from_the_senders_current_epoch_implies_all_earlier_ones() {
+fn a_change_in_the_senders_epoch_implies_all_earlier_ones() {
     let (mut gossip, mut replica) = cluster();
     let mut row = |node, epoch| {
         let row = replica.open(node, epoch).unwrap();

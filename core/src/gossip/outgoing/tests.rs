@@ -184,7 +184,7 @@ fn a_peer_that_agreed_before_a_change_is_sent_the_change() {
 }
 
 #[test]
-fn entries_of_a_row_that_the_digest_does_not_list_wait_for_the_next_message() {
+fn entries_of_an_unlisted_row_wait_for_the_next_message() {
     let mut sender = Sender::new(3, 1);
     sender.merge(OTHER, 2);
     sender.send(PEER, true, 6);
@@ -253,7 +253,7 @@ fn incarnations_that_did_not_fit_come_first_in_the_next_message() {
 }
 
 #[test]
-fn past_epoch_rows_are_listed_when_they_advance_and_then_four_at_a_time() {
+fn past_epoch_rows_are_listed_on_change_then_four_at_a_time() {
     let mut sender = Sender::new(3, 1);
     for epoch in 1..=6 {
         sender.replica.take_epoch(SESSION + epoch).unwrap();
@@ -302,7 +302,7 @@ fn other_messages_do_not_move_the_repair_position() {
 }
 
 #[test]
-fn a_digest_truncated_at_another_row_moves_the_repair_to_the_start_of_that_row() {
+fn a_digest_truncated_at_another_row_moves_the_repair_there() {
     let mut sender = with_a_diverged_peer();
     sender.send(PEER, true, 1);
     assert_eq!(sender.entries(2).concat(), [(0, 1), (0, 2)]);
@@ -314,7 +314,7 @@ fn a_digest_truncated_at_another_row_moves_the_repair_to_the_start_of_that_row()
 }
 
 #[test]
-fn a_relay_asks_an_unknown_peer_for_its_digest_before_a_bulk_transfer() {
+fn a_relay_requests_a_digest_before_a_bulk_transfer() {
     let few = MAX_UNREQUESTED_CHANGES as usize;
     for (changes, entries, want) in [(few, few, Want::Nothing), (few + 1, 0, Want::Reply)] {
         let mut sender = Sender::new(3, changes as i64);
@@ -407,7 +407,7 @@ fn a_message_truncated_beyond_a_gap_resumes_after_its_last_entry() {
 }
 
 #[test]
-fn a_push_to_a_responsive_peer_includes_missing_entries_of_other_rows() {
+fn a_push_to_a_responsive_peer_includes_other_missing_rows() {
     let mut sender = Sender::new(3, 0);
     sender.merge(OTHER, 2);
     sender.gossip.shared.peers.hear(PEER, NOW);
@@ -464,7 +464,7 @@ fn a_full_window_holds_back_a_repair() {
 }
 
 #[test]
-fn sixteen_messages_with_entries_fill_a_window_and_those_without_do_not() {
+fn only_messages_with_entries_count_toward_the_limit_of_16() {
     let mut sender = Sender::new(3, 1);
     for at in 1..=16 {
         assert!(sender.gossip.shared.peers.may_send_entries(PEER, NOW), "{at}");
@@ -511,7 +511,7 @@ fn rumors_count_against_the_window() {
 }
 
 #[test]
-fn missing_entries_beyond_a_gap_wait_if_their_row_did_not_fit_into_the_digest() {
+fn entries_beyond_a_gap_wait_if_the_digest_omits_their_row() {
     for (shown, entries, want) in
         [(0, &[(0, 1)][..], Want::Reply), (2, &[(0, 1)], Want::Nothing), (5, &[(0, 1)], Want::Nothing)]
     {

@@ -53,7 +53,7 @@ fn a_queued_message_survives_a_new_incarnation() {
 }
 
 #[test]
-fn a_message_is_newest_when_its_number_is_above_all_before_it() {
+fn a_message_is_newest_if_its_number_is_the_highest() {
     let mut peers = peers(3);
     let numbers = [Some(3), Some(3), Some(2), Some(9), Some(8), None, Some(10)];
     let newest: Vec<bool> = numbers.into_iter().map(|number| peers.is_newest(A, number)).collect();
@@ -89,7 +89,7 @@ fn an_unconfirmed_view_counts_as_lost_after_the_timeout() {
 }
 
 #[test]
-fn a_peer_with_a_different_view_keeps_its_confirmed_view_version() {
+fn a_peer_with_another_view_keeps_its_confirmed_version() {
     let mut peers = peers(3);
     peers.record_peer_view(A, 7, (7, 4), LOSS_TIMEOUT_US, MS(0));
     peers.record_peer_view(A, 3, (8, 5), LOSS_TIMEOUT_US, MS(0));
@@ -206,7 +206,7 @@ fn a_silent_peer_gets_exponential_backoff() {
 }
 
 #[test]
-fn backoff_is_capped_by_the_time_from_the_last_change_to_the_last_message() {
+fn backoff_is_capped_by_the_time_since_the_last_change() {
     let mut peers = peers(3);
     (0..20).for_each(|_| peers.sent(A, 7, MS(100_000)));
     let pause = |last_change| peers.next_push(A, MS(last_change)).ms_since(MS(100_000));
@@ -215,7 +215,7 @@ fn backoff_is_capped_by_the_time_from_the_last_change_to_the_last_message() {
 }
 
 #[test]
-fn hearing_a_silent_peer_resets_the_backoff_of_other_silent_peers() {
+fn hearing_a_silent_peer_resets_other_silent_peers_backoff() {
     let mut peers = peers(3);
     for _ in 0..10 {
         peers.sent(A, 7, MS(100_000));
@@ -226,7 +226,7 @@ fn hearing_a_silent_peer_resets_the_backoff_of_other_silent_peers() {
 }
 
 #[test]
-fn hearing_a_responsive_peer_does_not_reset_the_backoff_of_others() {
+fn hearing_a_responsive_peer_resets_no_other_backoff() {
     let mut peers = peers(3);
     peers.sent(A, 7, MS(0));
     (0..10).for_each(|_| peers.sent(B, 7, MS(100_000)));

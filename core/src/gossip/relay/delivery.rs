@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_eight_send_times_are_kept_until_an_hour_of_inactivity() {
+    fn the_last_eight_send_times_expire_after_an_idle_hour() {
         let sample = |delivery: &mut Delivery, ord, ms| delivery.echoed(Ack { ord, held_ms: 0 }, true, MS(ms), 0);
         let mut delivery = *Delivery::UNKNOWN;
         (1..=9).for_each(|ord| delivery.record_send(MS(100 * ord)));
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_incarnation_of_a_peer_keeps_ordinals_and_round_trip_and_nothing_else() {
+    fn a_new_incarnation_keeps_only_ordinals_and_rtt() {
         let mut delivery =
             Delivery { heard_ord: 9, snapshot: 3, told: true, unfit: true, path: measured(200), ..delivery() };
         delivery.on_new_incarnation();

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn one_state_takes_one_snapshot_and_the_fifth_replaces_the_first() {
+    fn snapshots_are_per_state_and_the_fifth_replaces_the_first() {
         let mut rows = rows(3);
         let mut snapshots = Snapshots::<Small>::new(Small::LIMITS.rows);
         for sum in 1..=5 {

@@ -24,7 +24,7 @@ fn questions(messages: Vec<Message>) -> Vec<Message> {
 // Push.
 
 #[test]
-fn the_first_push_after_an_idle_interval_goes_to_fanout_peers_immediately() {
+fn the_first_push_after_an_idle_interval_is_immediate() {
     let mut bench = bench(9, &[]);
     bench.write();
     let pushed = pushes(bench.run(0));
@@ -203,7 +203,7 @@ fn a_tick_goes_only_to_peers_that_are_not_known_to_agree() {
 }
 
 #[test]
-fn an_identical_tick_is_repeated_after_500_ms_with_a_reply_request() {
+fn an_identical_tick_repeats_after_500_ms_requesting_a_reply() {
     let mut bench = bench(2, &[]);
     bench.change(0, None, Lane::Tick);
     let ticked: Vec<_> = bench.run(700).into_iter().filter(|message| message.lane == Some(Lane::Tick)).collect();
@@ -212,7 +212,7 @@ fn an_identical_tick_is_repeated_after_500_ms_with_a_reply_request() {
 }
 
 #[test]
-fn after_a_tick_the_next_one_is_timed_from_it_and_not_from_the_change() {
+fn the_next_tick_is_timed_from_the_previous_tick() {
     let mut bench = bench(3, &[]);
     bench.change(0, None, Lane::Tick);
     bench.run(100);

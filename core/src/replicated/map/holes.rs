@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_gives_up_skipped_holes_first_and_then_parked_ones() {
+    fn a_full_table_drops_skipped_holes_before_parked_ones() {
         let mut holes = table(3);
         for (seq, queue) in [(1, Queue::Open), (2, Queue::Parked), (3, Queue::Skipped), (4, Queue::Open)] {
             holes.open(dot(seq), None, queue);

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digits_are_those_that_the_standard_library_writes() {
+    fn digits_match_the_standard_library() {
         for int in 0..20_000 {
             let int = int * 4_999;
             assert_eq!(eight_digits(int).to_le_bytes().map(|digit| digit + b'0'), std::format!("{int:08}").as_bytes());

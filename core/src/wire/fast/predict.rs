@@ -355,7 +355,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_predicted_line_is_read_as_the_scanner_reads_it(
+        fn a_predicted_line_matches_the_scanner(
             src in "[a-z]{1,3}[0-9]{0,2}",
             numbers in prop::collection::vec((any::<i64>(), any::<u32>(), any::<i16>()), 1..5),
             spaced: bool,
@@ -395,7 +395,7 @@ mod tests {
         }
 
         #[test]
-        fn a_line_that_differs_in_one_byte_is_read_as_the_scanner_reads_it(
+        fn a_line_with_one_changed_byte_matches_the_scanner(
             message in any::<i32>(),
             msg_id in 0_u32..2_000_000,
             changes in prop::collection::vec((any::<prop::sample::Index>(), prop::sample::select(&b"0129-.e\"\\c{}[],: \0\x7f\x80"[..])), 1..20),
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn predictable_lines_have_at_most_one_integer_field_and_no_duplicates() {
+    fn predictable_lines_have_unique_fields_and_one_integer() {
         for (fields, is_predictable) in [
             (r#""type":"read","msg_id":1"#, true),
             (r#""type":"add","msg_id":1,"delta":5"#, true),

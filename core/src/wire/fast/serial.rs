@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_serial_counts_as_the_standard_library_writes() {
+    fn a_serial_matches_the_standard_library() {
         let mut serial = Serial::default();
         for number in 0..12_345_u64 {
             assert_eq!((serial.number(), serial.text().bytes()), (number, std::format!("{number}").as_bytes()));

@@ -408,7 +408,7 @@ fn truncation_sizes_are_stable() {
 }
 
 #[test]
-fn missing_session_is_foreign_and_invalid_session_is_unreadable() {
+fn a_missing_session_is_foreign_and_a_bad_one_unreadable() {
     for (inc, readable) in [("0", true), ("9007199254740991", true), ("9007199254740992", false), ("-1", false)] {
         let line = std::format!("{{\"body\":{{\"type\":\"gossip\",\"inc\":{inc},\"value\":1}}}}");
         let mut message = Message::new();

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_value_said_under_several_dots_is_once_in_the_set_and_all_its_dots_count() {
+fn a_value_under_several_dots_is_stored_once_and_all_count() {
     let said =
         |node, seq| Dotted { node, life: 0, seq, change: Change { tag: Tag::BARE, fields: vec![Field::Number(5)] } };
     let history = [said(0, 1), said(1, 1), said(0, 2)];
@@ -15,7 +15,7 @@ fn a_value_said_under_several_dots_is_once_in_the_set_and_all_its_dots_count() {
 }
 
 #[test]
-fn superseded_entries_count_as_applied_when_they_come_late_and_when_they_never_come() {
+fn superseded_entries_count_as_applied_even_if_never_received() {
     let cell = |seq, number| Dotted {
         node: 2,
         life: 7,
@@ -34,7 +34,7 @@ fn superseded_entries_count_as_applied_when_they_come_late_and_when_they_never_c
 }
 
 #[test]
-fn among_writes_of_one_key_stamp_then_node_then_life_decide_in_every_order_of_arrival() {
+fn writes_are_ordered_by_timestamp_then_node_then_epoch() {
     let write = |node: usize, life, seq, stamp| Dotted {
         node,
         life,
@@ -76,7 +76,7 @@ fn among_writes_of_one_key_stamp_then_node_then_life_decide_in_every_order_of_ar
 }
 
 #[test]
-fn cells_of_foreign_rows_are_kept_apart_from_the_row_that_brought_them() {
+fn foreign_cells_are_separate_from_the_row_that_carried_them() {
     let mut replica = observer::<Tiny>();
     let cell = |seq, sign: Sign, of: &str, number| Dotted {
         node: 0,
@@ -102,7 +102,7 @@ fn cells_of_foreign_rows_are_kept_apart_from_the_row_that_brought_them() {
 }
 
 #[test]
-fn states_that_differ_in_one_place_have_different_fingerprints() {
+fn slightly_different_states_have_different_fingerprints() {
     let one_and_five = [Field::Number(1), Field::Number(5), Field::Text("5".into())];
     let mut changes = Vec::new();
     for first in &one_and_five {
@@ -127,7 +127,7 @@ fn states_that_differ_in_one_place_have_different_fingerprints() {
 }
 
 #[test]
-fn every_table_that_can_be_full_refuses_and_the_refused_dot_fits_where_there_is_room() {
+fn every_full_table_rejects_a_dot_that_fits_elsewhere() {
     let numbers = |from: u64| (from..).map(Field::Number);
     let texts = (0..).map(|at| Field::Text(format!("seven{at:02}")));
     let said = |value| Change { tag: Tag::BARE, fields: vec![value] };
@@ -168,7 +168,7 @@ fn full<T: Subject>(changes: &mut dyn Iterator<Item = Change>, fitting: u64, bou
 }
 
 #[test]
-fn only_this_life_of_this_node_makes_its_own_dots() {
+fn only_the_current_epoch_creates_own_dots() {
     let mut replica = observer::<Tiny>();
     let own = replica.own_row().expect("its life has begun");
     replica.update(&Entry::bare(Arg::Int(1))).expect("there is room");
@@ -182,7 +182,7 @@ fn only_this_life_of_this_node_makes_its_own_dots() {
 }
 
 #[test]
-fn an_own_change_that_was_superseded_is_still_known_and_another_under_its_dot_is_not() {
+fn a_superseded_own_change_is_told_apart_from_a_forgery() {
     let mut replica = observer::<Tiny>();
     let own = replica.own_row().expect("its life has begun");
     let write = |value, stamp_us| Entry::three(WRITE, [Arg::Text("k"), Arg::Int(value), Arg::Int(stamp_us)]);
@@ -207,7 +207,7 @@ fn an_own_change_that_was_superseded_is_still_known_and_another_under_its_dot_is
 }
 
 #[test]
-fn the_counters_of_rows_that_this_memory_makes_change_only_here_by_whatever_name_they_come() {
+fn own_counter_cells_change_only_locally_under_any_name() {
     let mut replica = replica_of::<Tiny>("b", 5);
     let first = replica.own_row().expect("its life has begun");
     let cell = |args: &[Arg<'static>]| Entry::new(Sign::P.tag(), args).expect("two arguments at most");
@@ -245,7 +245,7 @@ fn the_counters_of_rows_that_this_memory_makes_change_only_here_by_whatever_name
 }
 
 #[test]
-fn a_counter_stays_in_64_bits_and_may_come_back_from_beyond() {
+fn a_counter_saturates_at_64_bits_and_recovers() {
     let mut replica = replica_of::<Tiny>("b", 5);
     let own = replica.own_row().expect("its life has begun");
     let other = row(&mut replica, 1, 7);
@@ -281,7 +281,7 @@ fn a_counter_stays_in_64_bits_and_may_come_back_from_beyond() {
 }
 
 #[test]
-fn strings_are_bounded_by_what_they_take_in_a_message_and_an_unknown_tag_changes_nothing() {
+fn strings_are_limited_by_wire_size_and_unknown_tags_ignored() {
     let mut replica = replica_of::<Tiny>("b", 5);
     let own = replica.own_row().expect("its life has begun");
     let (fits, long) = ("\"".repeat(12), "\"".repeat(13));
@@ -307,7 +307,7 @@ fn strings_are_bounded_by_what_they_take_in_a_message_and_an_unknown_tag_changes
 }
 
 #[test]
-fn the_hash_of_a_set_depends_on_its_values_and_not_on_their_order() {
+fn the_set_hash_is_independent_of_order() {
     let set = |values: &[Value<'static>]| {
         let mut replica = replica_of::<Tiny>("b", 5);
         for value in values {
@@ -322,7 +322,7 @@ fn the_hash_of_a_set_depends_on_its_values_and_not_on_their_order() {
 }
 
 #[test]
-fn a_row_is_found_by_name_and_a_name_makes_none() {
+fn looking_up_a_row_by_name_creates_none() {
     let mut replica = replica_of::<Tiny>("b", 5);
     let zero = row(&mut replica, 1, 0);
     let seven = row(&mut replica, 1, 7);
@@ -333,7 +333,7 @@ fn a_row_is_found_by_name_and_a_name_makes_none() {
 }
 
 #[test]
-fn every_row_of_the_pool_has_both_cells_of_a_counter_and_shows_them_in_its_vectors() {
+fn every_pooled_row_has_both_counter_cells_in_its_vectors() {
     fn check<S: Product>() {
         let mut replica = replica_of::<S>("b", 5);
         let mut rows = vec![];
@@ -386,7 +386,7 @@ fn an_entry_travels_on_the_lane_of_its_data_type() {
 }
 
 #[test]
-fn whatever_changes_state_or_vector_is_news_and_nothing_else_is() {
+fn only_state_or_vector_changes_count_as_news() {
     for outcome in
         [Outcome::News, Outcome::Covered, Outcome::TooFarAhead { news: true }, Outcome::SkipTooFar { marked: true }]
     {
@@ -404,13 +404,13 @@ fn whatever_changes_state_or_vector_is_news_and_nothing_else_is() {
 }
 
 #[test]
-fn a_sum_in_short_depends_on_vector_and_state() {
+fn the_digest_depends_on_vector_and_state() {
     let sums = [(0, 0), (0, 1), (1, 0), (1, 1), (1, 2), (2, 1)].map(|(vector, state)| Sum { vector, state }.short());
     assert_eq!(sums.iter().collect::<BTreeSet<_>>().len(), sums.len());
 }
 
 #[test]
-fn a_node_takes_only_a_life_above_all_that_are_known_of_it() {
+fn a_new_epoch_must_exceed_all_known_ones() {
     let mut replica = replica_of::<Tiny>("b", 5);
     replica.update(&Entry::bare(Arg::Int(1))).expect("there is room");
     row(&mut replica, 0, 8);
@@ -427,7 +427,7 @@ fn a_node_takes_only_a_life_above_all_that_are_known_of_it() {
 }
 
 #[test]
-fn a_node_takes_lives_until_the_pool_has_none_for_it() {
+fn a_node_starts_epochs_until_the_pool_is_exhausted() {
     let mut replica = replica_of::<Tiny>("b", 0);
     let nodes = NODES.len();
     let fits = 32 - (nodes - 1) * (16 / nodes);
@@ -440,7 +440,7 @@ fn a_node_takes_lives_until_the_pool_has_none_for_it() {
 }
 
 #[test]
-fn a_row_is_made_only_when_something_in_it_is_applied() {
+fn a_row_is_created_only_by_an_applied_entry() {
     let mut replica = replica_of::<Cramped>("b", 5);
     let rows = |replica: &Replica<Cramped>| replica.causality.rows.len();
     let node = NodeIndex(1);

@@ -6,7 +6,7 @@ proptest! {
     #![proptest_config(seeded())]
 
     #[test]
-    fn a_life_that_reuses_the_dots_of_the_one_before_loses_data(first in 1_u64..40, second in 1_u64..40) {
+    fn an_epoch_that_reuses_earlier_dots_loses_data(first in 1_u64..40, second in 1_u64..40) {
         let Lives { survivor, reborn, said } = two_lives(7, 7, first, second);
         let lacks = |replica: &Replica<Tiny>, lives: &[u64]| -> u64 {
             let values = said.iter().filter(|(life, _)| lives.contains(life));
@@ -24,7 +24,7 @@ proptest! {
     }
 
     #[test]
-    fn a_life_of_its_own_incarnation_loses_nothing(first in 1_u64..40, second in 1_u64..40, later in 1_u64..9) {
+    fn an_epoch_with_its_own_incarnation_loses_nothing(first in 1_u64..40, second in 1_u64..40, later in 1_u64..9) {
         let Lives { survivor, reborn, said } = two_lives(7, 7 + later, first, second);
         for replica in [&survivor, &reborn] {
             for (_, value) in &said {
@@ -36,7 +36,7 @@ proptest! {
     }
 
     #[test]
-    fn a_counter_keeps_what_every_life_added(deltas in prop::collection::vec(prop::collection::vec(-9_i64..10, 0..6), 1..5)) {
+    fn a_counter_keeps_the_additions_of_every_epoch(deltas in prop::collection::vec(prop::collection::vec(-9_i64..10, 0..6), 1..5)) {
         let mut survivor = replica_of::<Tiny>(OBSERVER, 1);
         let mut expected = 0;
         for (life, deltas) in (1..).zip(&deltas) {

@@ -11,7 +11,7 @@ fn totals(sim: &Sim) -> Vec<Option<i128>> {
 }
 
 #[test]
-fn a_reset_removes_all_that_it_saw_while_another_node_is_counting() {
+fn a_reset_removes_all_it_saw_despite_concurrent_additions() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 1_000);
         let (mut added, mut removed) = (0, 0);
@@ -33,7 +33,7 @@ fn a_reset_removes_all_that_it_saw_while_another_node_is_counting() {
 }
 
 #[test]
-fn additions_behind_a_partition_survive_a_reset_without_the_earlier_total() {
+fn only_partitioned_additions_survive_a_reset() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 100);
         sim.add(2, "hits", 1_000);

@@ -9,7 +9,7 @@ fn remaining_ms(sim: &mut Sim, at: usize, key: i64) -> Option<u64> {
 }
 
 #[test]
-fn a_key_expires_at_its_millisecond_and_its_copies_a_transit_time_later() {
+fn a_key_expires_on_time_and_its_copies_one_transit_later() {
     let mut sim = Sim::three(Strategy::Relay, 100);
     sim.put(0, 1, Some(1_250));
     sim.run_for_ms(1_249);
@@ -21,7 +21,7 @@ fn a_key_expires_at_its_millisecond_and_its_copies_a_transit_time_later() {
 }
 
 #[test]
-fn a_deadline_survives_restarts_of_all_nodes_and_a_copy_to_an_empty_one() {
+fn a_deadline_survives_full_restarts_and_state_transfers() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 100);
         let deadline_us = sim.now_us() + 8_000 * HOUR_MS;
@@ -76,7 +76,7 @@ fn one_wrong_clock_expires_nothing_early() {
 }
 
 #[test]
-fn a_node_that_wakes_up_hides_what_has_expired_and_fetches_the_renewals_that_it_missed() {
+fn a_resumed_node_hides_expired_keys_and_fetches_renewals() {
     // The second suspension ends just after the deadline.
     for (strategy, suspended_ms) in
         Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 30_000), (strategy, 9_200)])
@@ -104,7 +104,7 @@ fn a_node_that_wakes_up_hides_what_has_expired_and_fetches_the_renewals_that_it_
 }
 
 #[test]
-fn an_expired_write_does_not_uncover_the_value_that_it_replaced() {
+fn an_expired_write_does_not_uncover_the_previous_value() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 100);
         sim.put(0, 1, None);

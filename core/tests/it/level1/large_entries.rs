@@ -23,7 +23,7 @@ fn stores(sim: &Sim, at: usize, key: &str, value: &str) -> bool {
 }
 
 #[test]
-fn the_largest_entry_passes_the_smallest_messages_despite_loss_and_constant_small_writes() {
+fn the_largest_entry_arrives_despite_tiny_messages_and_loss() {
     // The escape makes the JSON form use the scratch buffers.
     let longest = "x".repeat(LARGE_TEXT_BYTES - 2) + "\n";
     for (strategy, is_compact) in [(Strategy::Relay, true), (Strategy::Rumor, false)] {

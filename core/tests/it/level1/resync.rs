@@ -11,7 +11,7 @@ fn wait_under_load(sim: &mut Sim) -> u64 {
 }
 
 #[test]
-fn a_node_with_an_old_disk_is_not_ready_until_it_has_dropped_deleted_keys() {
+fn a_stale_disk_is_not_ready_until_deleted_keys_are_dropped() {
     let stale = scale("RUMORMILL_STALE_KEYS", 3_000) as i64;
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 2 * stale as usize + 1_000);
@@ -37,7 +37,7 @@ fn a_node_with_an_old_disk_is_not_ready_until_it_has_dropped_deleted_keys() {
 }
 
 #[test]
-fn a_node_that_returns_from_a_partition_drops_keys_whose_tombstones_were_evicted() {
+fn a_returning_node_drops_keys_with_evicted_tombstones() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 40);
         (0..20).for_each(|key| sim.put(2, key, None));
@@ -61,7 +61,7 @@ fn a_node_that_returns_from_a_partition_drops_keys_whose_tombstones_were_evicted
 }
 
 #[test]
-fn a_removed_node_that_returns_with_its_disk_brings_no_deleted_key_back() {
+fn a_removed_node_with_a_disk_revives_no_deleted_key() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 100);
         sim.let_members_change();
@@ -80,7 +80,7 @@ fn a_removed_node_that_returns_with_its_disk_brings_no_deleted_key_back() {
 }
 
 #[test]
-fn writes_survive_a_start_from_an_old_copy_while_their_only_other_holder_is_unreachable() {
+fn writes_survive_an_old_copy_while_their_holder_is_down() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 100);
         sim.put(0, 0, None);
@@ -122,7 +122,7 @@ fn a_late_copy_does_not_revive_a_purged_key() {
 }
 
 #[test]
-fn nodes_agree_when_an_older_write_meets_its_tombstone_at_only_some_of_them() {
+fn nodes_agree_when_only_some_have_a_writes_tombstone() {
     for strategy in Strategy::ALL {
         let mut options = vec![options(strategy, 1_000); 3];
         options[0] = super::options(strategy, 20);
@@ -146,7 +146,7 @@ fn nodes_agree_when_an_older_write_meets_its_tombstone_at_only_some_of_them() {
 }
 
 #[test]
-fn a_node_catches_up_through_short_lossy_messages_under_constant_writes() {
+fn a_node_catches_up_over_short_lossy_messages_under_load() {
     crate::support::for_seeds(scale("RUMORMILL_SEEDS", 4), |seed| {
         for (strategy, level) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 0), (strategy, 1)]) {
             let mut options = options(strategy, 5_000);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn short_lived_keys_pass_through_a_small_store_while_a_member_is_down() {
+fn ttl_keys_cycle_through_a_small_store_with_a_member_down() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 1_000);
         sim.crash(2);
@@ -67,7 +67,7 @@ fn tombstones_are_purged_under_constant_writes() {
 }
 
 #[test]
-fn a_tombstone_waits_for_an_unreachable_member_that_has_an_older_write() {
+fn a_tombstone_waits_for_a_down_member_with_an_older_write() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 100);
         sim.partition(&[2]);
@@ -104,7 +104,7 @@ fn an_overfilled_cluster_recovers_when_its_keys_expire() {
 }
 
 #[test]
-fn a_full_node_learns_of_a_deletion_behind_the_entries_that_it_refuses() {
+fn a_full_node_sees_a_deletion_behind_rejected_entries() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 200);
         sim.put(0, 0, None);
@@ -121,7 +121,7 @@ fn a_full_node_learns_of_a_deletion_behind_the_entries_that_it_refuses() {
 }
 
 #[test]
-fn a_node_that_restarts_with_a_full_store_drops_a_key_whose_tombstone_was_evicted() {
+fn a_full_restarted_node_drops_a_key_with_an_evicted_tombstone() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 20);
         let fill = |sim: &mut Sim, at, keys: std::ops::Range<i64>| {

@@ -16,7 +16,7 @@ fn mixed(strategy: Strategy, is_compact: bool) -> Sim {
 }
 
 #[test]
-fn the_cluster_switches_when_its_last_member_allows_it_and_keeps_its_data() {
+fn the_last_member_triggers_the_switch_and_data_is_kept() {
     for (strategy, is_compact) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, false), (strategy, true)]) {
         let mut sim = mixed(strategy, is_compact);
         (0..3).for_each(|at| sim.put(at, at as i64, None));
@@ -39,7 +39,7 @@ fn the_cluster_switches_when_its_last_member_allows_it_and_keeps_its_data() {
 }
 
 #[test]
-fn a_cluster_goes_from_level_1_to_2_with_its_last_member_under_constant_writes() {
+fn a_cluster_switches_from_level_1_to_2_under_load() {
     for (strategy, is_durable) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, false), (strategy, true)]) {
         let mut options = options(strategy, 1_000);
         (options.feature_level, options.config.durable) = (1, is_durable);
@@ -78,7 +78,7 @@ fn a_member_that_is_down_blocks_the_switch_until_it_is_removed() {
 }
 
 #[test]
-fn a_node_refuses_the_log_and_the_messages_of_a_level_that_it_does_not_allow() {
+fn logs_and_messages_of_a_disallowed_level_are_rejected() {
     [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(allowed, level)| refuses(allowed, level));
 }
 
@@ -105,7 +105,7 @@ fn refuses(allowed: u8, level: u8) {
 }
 
 #[test]
-fn a_copy_from_before_the_switch_follows_the_cluster_and_drops_what_was_deleted() {
+fn a_copy_from_before_the_switch_drops_deleted_keys() {
     let mut sim = mixed(Strategy::Relay, true);
     (0..2).for_each(|key| sim.put(2, key, None));
     sim.fall_silent(10_000);
@@ -123,7 +123,7 @@ fn a_copy_from_before_the_switch_follows_the_cluster_and_drops_what_was_deleted(
 }
 
 #[test]
-fn a_lone_node_switches_with_its_first_key_unless_the_driver_holds_the_level() {
+fn a_lone_node_switches_on_its_first_key_unless_pinned() {
     let mut sim = Sim::start_with(vec![options(Strategy::Rumor, 10)], LAN, 1, false);
     sim.run_for_ms(10_000);
     assert_eq!(levels(&sim), [0]);
@@ -136,7 +136,7 @@ fn a_lone_node_switches_with_its_first_key_unless_the_driver_holds_the_level() {
 }
 
 #[test]
-fn the_longest_entry_with_its_notes_fits_into_the_shortest_message() {
+fn the_longest_entry_with_notes_fits_the_shortest_message() {
     for (strategy, is_compact) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, false), (strategy, true)]) {
         let mut options = options(strategy, 100);
         options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap());

@@ -35,7 +35,7 @@ fn a_transfer_is_paced_by_round_trips_instead_of_timers() {
 }
 
 #[test]
-fn a_message_has_a_bounded_number_of_entries_and_the_rest_follows_despite_faults() {
+fn entries_per_message_are_bounded_and_the_rest_follows() {
     for strategy in Strategy::ALL {
         let mut sim = behind(strategy, 40_000, 1 << 20, true, HOSTILE);
         let deadline_us = sim.now_us() + 300_000_000;

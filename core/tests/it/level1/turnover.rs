@@ -70,7 +70,7 @@ impl Sim {
 
 /// A day is compressed to a minute. `RUMORMILL_DAYS` sets their number; one member is down for a twelfth of them.
 #[test]
-fn instances_that_are_replaced_daily_reject_nothing_while_one_is_unreachable() {
+fn daily_turnover_rejects_nothing_with_a_member_down() {
     const INSTANCES: usize = 3;
     let days = scale("RUMORMILL_DAYS", 24) as usize;
     for strategy in Strategy::ALL {
@@ -136,7 +136,7 @@ fn the_limit_on_nodes_applies_to_members() {
 }
 
 #[test]
-fn a_message_in_flight_does_not_undo_the_removal_of_a_node_that_has_just_joined() {
+fn a_message_in_flight_does_not_undo_a_newcomers_removal() {
     let cluster = Cluster::vacant(["seed", "newcomer"].map(String::from), crate::support::CALM, 1);
     let mut options = options(Strategy::Relay, 10);
     options.config.durable = false;

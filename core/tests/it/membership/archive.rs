@@ -205,7 +205,7 @@ fn turned(config: Config) -> Turnover {
 }
 
 #[test]
-fn a_node_that_joins_learns_no_name_and_no_row_of_those_who_were_archived() {
+fn a_joining_node_learns_no_archived_names_or_rows() {
     for strategy in Strategy::ALL {
         let mut turnover = turned(Config { events: true, ..with(strategy) });
         let changed = |turnover: &mut Turnover, at| {
@@ -230,7 +230,7 @@ fn a_node_that_joins_learns_no_name_and_no_row_of_those_who_were_archived() {
 }
 
 #[test]
-fn a_member_with_a_disk_keeps_the_names_until_its_process_ends() {
+fn a_durable_member_keeps_archived_names_until_it_exits() {
     let mut turnover = turned(Config { durable: true, ..Config::default() });
     assert!(turnover.archive(0));
     // A simulated disk deletes old batches with one of the next ones.
@@ -248,7 +248,7 @@ fn a_member_with_a_disk_keeps_the_names_until_its_process_ends() {
 }
 
 #[test]
-fn a_counter_is_deleted_with_its_archived_parts_and_rows_with_elements_and_values_stay() {
+fn a_reset_covers_archived_parts_and_rows_with_data_stay() {
     let mut turnover = Turnover::new(2 * BATCH, Config::default(), 1);
     for turn in 0..BATCH + 3 {
         turnover.turn();
@@ -271,7 +271,7 @@ fn a_counter_is_deleted_with_its_archived_parts_and_rows_with_elements_and_value
 }
 
 #[test]
-fn a_member_that_was_cut_off_meanwhile_drops_them_too_and_takes_none_for_a_member() {
+fn a_partitioned_member_also_drops_archived_nodes() {
     for strategy in Strategy::ALL {
         let mut turnover = turned(with(strategy));
         turnover.cluster.partition(&[1]);
@@ -296,7 +296,7 @@ fn a_member_that_was_cut_off_meanwhile_drops_them_too_and_takes_none_for_a_membe
 }
 
 #[test]
-fn a_node_that_was_archived_brings_what_only_it_had_and_nothing_is_counted_twice() {
+fn an_archived_node_returns_its_data_without_double_counting() {
     for strategy in Strategy::ALL {
         let mut turnover = Turnover::new(3 * BATCH, Config { durable: true, ..with(strategy) }, 1);
         (0..3).for_each(|_| turnover.turn());
@@ -333,7 +333,7 @@ fn a_node_that_was_archived_brings_what_only_it_had_and_nothing_is_counted_twice
 }
 
 #[test]
-fn a_member_that_restarts_meanwhile_sends_all_again_and_is_no_impostor() {
+fn a_restarted_member_resends_all_and_is_not_an_impostor() {
     let mut turnover = Turnover::new(2 * BATCH, Config { durable: true, ..Config::default() }, 1);
     // All entries about those who have gone are in the row of n0.
     for _ in 0..BATCH {
@@ -355,7 +355,7 @@ fn a_member_that_restarts_meanwhile_sends_all_again_and_is_no_impostor() {
 }
 
 #[test]
-fn a_node_learns_that_it_was_forgotten_although_the_one_who_forgot_it_was_archived() {
+fn a_node_learns_of_its_eviction_by_an_archived_node() {
     let mut turnover = Turnover::new(2 * BATCH, Config::default(), 1);
     (0..BATCH + 2).for_each(|_| turnover.turn());
     let (by, away) = (turnover.present[0], turnover.present[1]);
@@ -374,7 +374,7 @@ fn a_node_learns_that_it_was_forgotten_although_the_one_who_forgot_it_was_archiv
 }
 
 #[test]
-fn peers_that_have_only_a_part_of_an_archive_do_not_bring_the_rows_back() {
+fn a_partial_archive_does_not_revive_rows() {
     for strategy in Strategy::ALL {
         let mut turnover = turned(Config { max_message_bytes: 2_000, ..with(strategy) });
         assert!(turnover.archive(0));
@@ -389,7 +389,7 @@ fn peers_that_have_only_a_part_of_an_archive_do_not_bring_the_rows_back() {
 }
 
 #[test]
-fn a_node_is_killed_at_any_moment_while_its_disk_gets_an_archive() {
+fn a_crash_at_any_step_of_persisting_an_archive_is_safe() {
     let mut turnover = turned(Config { durable: true, ..Config::default() });
     assert!(turnover.archive(0));
     for ms in (0..200).step_by(7) {
@@ -400,7 +400,7 @@ fn a_node_is_killed_at_any_moment_while_its_disk_gets_an_archive() {
 }
 
 #[test]
-fn tombstones_go_under_constant_writes_after_a_peer_has_dropped_its_rows_late() {
+fn tombstones_are_purged_after_a_peer_drops_its_rows_late() {
     let mut turnover = turned(Config::default());
     // Else others would vouch for the late one.
     while let Some(at) = turnover.present.front().copied() {
@@ -467,7 +467,7 @@ fn storm(turnover: &mut Turnover) -> usize {
 
 /// `RUMORMILL_SEEDS` sets how many seeds are tried, from `RUMORMILL_FIRST_SEED` on.
 #[test]
-fn nothing_is_lost_and_no_deleted_key_returns_whatever_happens_while_an_archive_spreads() {
+fn faults_during_archiving_neither_lose_nor_revive_keys() {
     let number = |name, default| std::env::var(name).map_or(default, |number| number.parse().unwrap());
     let first: u64 = number("RUMORMILL_FIRST_SEED", 0);
     for seed in first..first + number("RUMORMILL_SEEDS", 4) {

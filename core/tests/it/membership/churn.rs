@@ -273,11 +273,11 @@ fn churn(durable: bool) {
 }
 
 #[test]
-fn whoever_comes_and_goes_nothing_is_lost_and_the_members_agree() {
+fn churn_loses_nothing_and_members_converge() {
     churn(false);
 }
 
 #[test]
-fn with_disks_nothing_is_lost_with_a_killed_process_either() {
+fn churn_with_disks_and_crashes_loses_nothing() {
     churn(true);
 }

@@ -30,7 +30,7 @@ fn load(cluster: &mut Sim, next: &mut i64, mut is_done: impl FnMut(&Sim, u64) ->
 
 /// `RUMORMILL_VALUES` sets how many values the cluster holds. It prints what the new node is handed, and how long that takes.
 #[test]
-fn who_joins_a_large_cluster_is_handed_its_data_about_once_while_the_others_go_on() {
+fn joining_a_large_busy_cluster_transfers_the_data_about_once() {
     let count = std::env::var("RUMORMILL_VALUES").map_or(50_000, |count| count.parse().unwrap());
     for strategy in Strategy::ALL {
         for seed in 0..3 {
@@ -57,7 +57,7 @@ fn who_joins_a_large_cluster_is_handed_its_data_about_once_while_the_others_go_o
 
 /// With strategy `relay` most members have never written to each other. When they do, each asks first what the other one lacks.
 #[test]
-fn two_members_that_never_met_do_not_hand_each_other_what_both_hold() {
+fn members_that_never_met_do_not_exchange_shared_data() {
     for strategy in Strategy::ALL {
         let mut next = 40_000;
         let mut cluster = large(strategy, 1, next);

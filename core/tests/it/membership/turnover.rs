@@ -35,7 +35,7 @@ fn cost(cluster: &mut Sim, first: i64, members: &[usize]) -> (u64, u64) {
 /// `RUMORMILL_JOINS` sets how many nodes join and leave. It prints what messages cost meanwhile, and the time, which grows as each node that joins
 /// learns of all who were there before it.
 #[test]
-fn messages_stay_as_few_and_as_short_however_many_nodes_have_left() {
+fn message_count_and_size_do_not_grow_with_departures() {
     let joins = std::env::var("RUMORMILL_JOINS").map_or(150, |number| number.parse().unwrap());
     for strategy in Strategy::ALL {
         let nodes = joins + MEMBERS;

@@ -5,7 +5,7 @@ use super::*;
 // What a node believes of a message.
 
 #[test]
-fn a_message_with_this_nodes_own_name_as_its_source_is_a_strangers() {
+fn a_message_from_the_own_name_is_treated_as_a_strangers() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     let line = r#"{"src":"n1","dest":"n1","body":{"type":"gossip","value":7}}"#;
     assert_eq!(one.with(|node, now| node.handle_line(now, line.as_bytes())), Err(Rejected::Stranger));
@@ -13,7 +13,7 @@ fn a_message_with_this_nodes_own_name_as_its_source_is_a_strangers() {
 }
 
 #[test]
-fn who_claims_more_of_a_row_than_was_made_is_sent_what_is_made_in_it_later() {
+fn a_peer_that_overclaims_a_row_still_gets_later_entries() {
     for strategy in Strategy::ALL {
         let mut one = joined(strategy, &["n1", "n2"]);
         // The first claim makes the node take a session at once, so it takes the next one a second later.
@@ -47,7 +47,7 @@ fn sent_to_the_new_session(one: &mut One) -> String {
 }
 
 #[test]
-fn the_digest_of_an_older_session_says_nothing_about_the_newest() {
+fn a_stale_digest_implies_nothing_about_the_new_incarnation() {
     for strategy in Strategy::ALL {
         let mut one = beside_a_new_session(strategy);
         // A skip makes the node search the digest.
@@ -59,7 +59,7 @@ fn the_digest_of_an_older_session_says_nothing_about_the_newest() {
 }
 
 #[test]
-fn a_new_session_does_not_hold_what_an_older_one_made() {
+fn a_new_incarnation_is_not_assumed_to_have_older_writes() {
     for strategy in Strategy::ALL {
         let mut one = beside_a_new_session(strategy);
         one.hear("n1", r#""inc":5,"digest":{"n1@5":1},"data":[["n1@5",0,815]]"#);
@@ -69,7 +69,7 @@ fn a_new_session_does_not_hold_what_an_older_one_made() {
 }
 
 #[test]
-fn a_skip_of_an_older_session_is_believed_as_far_as_its_own_digest() {
+fn a_stale_skip_is_trusted_only_up_to_its_own_digest() {
     let mut one = beside_a_new_session(Strategy::Rumor);
     one.hear("n1", r#""inc":9,"digest":{"n2@1":5}"#);
     one.hear("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,1]]"#);
@@ -79,7 +79,7 @@ fn a_skip_of_an_older_session_is_believed_as_far_as_its_own_digest() {
 }
 
 #[test]
-fn a_session_that_no_clock_can_have_given_is_refused_of_whomever_it_is_named() {
+fn an_impossible_incarnation_is_rejected_for_any_node() {
     const WALL_US: u64 = 1_700_000_000_000_000;
     const CENTURY_US: u64 = 100 * 365 * 86_400_000_000;
     // A line is handled a millisecond after the one before.
@@ -97,7 +97,7 @@ fn a_session_that_no_clock_can_have_given_is_refused_of_whomever_it_is_named() {
 }
 
 #[test]
-fn whoever_sends_changes_of_its_own_holds_them() {
+fn a_peer_is_assumed_to_have_the_own_changes_it_sends() {
     for strategy in Strategy::ALL {
         let mut one = joined(strategy, &["n0", "n1", "n2"]);
         one.hear("n1", r#""inc":1,"ord":1,"relay":"n0","data":[["n1@1",0,4711]]"#);
@@ -109,7 +109,7 @@ fn whoever_sends_changes_of_its_own_holds_them() {
 }
 
 #[test]
-fn a_message_that_was_overtaken_says_nothing_about_its_sender() {
+fn a_reordered_message_implies_nothing_about_its_sender() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.ask(r#""type":"add","delta":1"#);
     let both = view(&[("n1", 1), ("n2", 1)]);
@@ -129,7 +129,7 @@ fn a_message_that_was_overtaken_says_nothing_about_its_sender() {
 }
 
 #[test]
-fn who_cannot_take_everything_may_have_room_for_a_row_of_this_node() {
+fn a_refusing_peer_may_still_accept_this_nodes_row() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     for (refuses, answer) in [(1, "add_ok"), (2, "error"), (1, "add_ok"), (0, "add_ok")] {
         one.hear("n2", &format!(r#""inc":1,"refuses":{refuses}"#));
@@ -138,7 +138,7 @@ fn who_cannot_take_everything_may_have_room_for_a_row_of_this_node() {
 }
 
 #[test]
-fn who_shows_the_same_state_needs_no_repair() {
+fn a_peer_with_the_same_state_needs_no_repair() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.ask(r#""type":"add","delta":1"#);
     let sum = one.sum();
@@ -149,7 +149,7 @@ fn who_shows_the_same_state_needs_no_repair() {
 }
 
 #[test]
-fn a_skip_is_believed_up_to_what_the_message_or_one_before_it_has_shown() {
+fn a_skip_is_trusted_up_to_the_reported_frontier() {
     for (before, now, frontier) in [("2", "5", 5), ("5", "", 5), ("2", "", 2)] {
         let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
         one.hear("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,7]]"#);
@@ -161,7 +161,7 @@ fn a_skip_is_believed_up_to_what_the_message_or_one_before_it_has_shown() {
 }
 
 #[test]
-fn a_row_that_is_given_back_leaves_no_bound_to_the_next_one() {
+fn a_released_row_leaves_no_bound_for_its_successor() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     // Nothing of the first row is believed, so the second one gets its number.
     one.hear("n2", r#""inc":1,"digest":{"n3@2":1},"data":[["n3@1",2,[1]],["n3@2",0,[1]]]"#);
@@ -169,7 +169,7 @@ fn a_row_that_is_given_back_leaves_no_bound_to_the_next_one() {
 }
 
 #[test]
-fn a_name_is_used_up_when_it_is_seen_with_the_largest_number() {
+fn the_maximum_incarnation_exhausts_a_name() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.hear("n2", r#""inc":7,"digest":{"n1@8":1}"#);
     let n2 = one.node().replica().causality.members.find("n2").unwrap();
@@ -184,7 +184,7 @@ fn a_name_is_used_up_when_it_is_seen_with_the_largest_number() {
 // Refusals.
 
 #[test]
-fn who_refuses_entries_is_nobodys_relay() {
+fn a_node_that_refuses_entries_is_never_a_relay() {
     for (refuses, relay) in [(0, "n1"), (1, "n2"), (2, "n2"), (0, "n1")] {
         let mut one = joined(Strategy::Relay, &["n2", "n1", "n3"]);
         one.hear("n1", &format!(r#""inc":1,"ord":1,"relay":"n1","digest":{{}},"refuses":{refuses}"#));
@@ -201,7 +201,7 @@ fn says_of_refusals(one: &mut One, peer: &str, session: u64) -> Json {
 }
 
 #[test]
-fn who_could_not_read_an_entry_says_so_for_a_minute() {
+fn an_unreadable_entry_is_reported_for_a_minute() {
     // An entry that no data type owns, and one that is malformed.
     for entry in [r#"["z",1]"#, r#"["w","k",null,1]"#] {
         let mut one = joined(Strategy::Rumor, &["n0", "n1", "n2"]);
@@ -217,7 +217,7 @@ fn who_could_not_read_an_entry_says_so_for_a_minute() {
 }
 
 #[test]
-fn who_could_not_take_an_entry_that_names_its_own_row_says_so_and_what_claims_to_be_its_own_is_ignored() {
+fn own_row_claims_are_ignored_and_refusals_reported() {
     for (data, says) in [(r#"["n2@1",0,["p","n0@1",99]]"#, 1.into()), (r#"["n0@1",0,["p",99]]"#, Json::Null)] {
         let mut one = joined(Strategy::Rumor, &["n0", "n1", "n2"]);
         one.ask(r#""type":"add","delta":5"#);
@@ -228,7 +228,7 @@ fn who_could_not_take_an_entry_that_names_its_own_row_says_so_and_what_claims_to
 }
 
 #[test]
-fn who_has_no_room_for_a_row_says_so_and_to_its_author_in_particular() {
+fn a_full_row_table_is_reported_especially_to_the_author() {
     let limits = Limits { rows: 6, ..Heap::LIMITS };
     let mut one = One::with_limits(config(1, Strategy::Rumor), limits, &[]);
     one.join("n0", &["n0", "n1", "n2"]);
@@ -243,7 +243,7 @@ fn who_has_no_room_for_a_row_says_so_and_to_its_author_in_particular() {
 }
 
 #[test]
-fn who_finds_no_room_for_a_further_life_refuses_changes() {
+fn a_node_without_a_row_for_a_new_epoch_rejects_writes() {
     let limits = Limits { rows: 2, ..Heap::LIMITS };
     let mut one = One::with_limits(config(1, Strategy::Rumor), limits, &[]);
     one.join("n1", &["n1", "n2"]);
@@ -254,7 +254,7 @@ fn who_finds_no_room_for_a_further_life_refuses_changes() {
 }
 
 #[test]
-fn who_refused_what_a_peer_sent_does_not_ask_for_it_at_once() {
+fn refused_entries_are_not_requested_again_immediately() {
     for (data, want) in [("", 2), (r#","data":[["n1@1",0,["z",1]]]"#, 0)] {
         let mut one = joined(Strategy::Rumor, &["n0", "n1"]);
         let before = one.sent.len();

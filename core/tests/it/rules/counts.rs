@@ -19,7 +19,7 @@ fn counts(one: &mut One, line: &str) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn each_line_of_a_peer_is_counted_as_what_it_is() {
+fn each_peer_line_is_counted_by_kind() {
     let long = r"\u0041".repeat(100_000);
     let peer = |body: &str| format!(r#"{{"src":"n2","dest":"n1","body":{{"type":"gossip",{body}}}}}"#);
     let vectors = |p: &str| {
@@ -68,7 +68,7 @@ fn each_line_of_a_peer_is_counted_as_what_it_is() {
 }
 
 #[test]
-fn a_message_that_the_sink_does_not_take_is_counted_and_lost() {
+fn a_message_rejected_by_the_sink_is_counted_and_dropped() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.with(|node, now| {
         node.update(now, Change::Broadcast(Value::Int(7))).unwrap();
@@ -90,7 +90,7 @@ impl Sink for Full {
 }
 
 #[test]
-fn sessions_that_no_clock_can_have_given_are_counted_wherever_they_are_named() {
+fn impossible_incarnations_are_counted_in_every_field() {
     const WALL_US: u64 = 1_700_000_000_000_000;
     let far = WALL_US + 101 * 365 * 86_400_000_000;
     for body in [
@@ -106,7 +106,7 @@ fn sessions_that_no_clock_can_have_given_are_counted_wherever_they_are_named() {
 }
 
 #[test]
-fn a_repair_is_counted_when_it_begins() {
+fn a_repair_is_counted_when_it_starts() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.ask(r#""type":"add","delta":1"#);
     let vector = one.sum()[..16].to_owned();

@@ -5,7 +5,7 @@ use super::*;
 // Other implementations of the same exercise.
 
 #[test]
-fn a_peer_of_another_implementation_is_pushed_to_as_long_as_it_is_heard() {
+fn a_foreign_peer_gets_pushes_while_it_is_heard() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     for value in 0..30 {
         one.update(Change::Broadcast(Value::Int(value)));
@@ -17,7 +17,7 @@ fn a_peer_of_another_implementation_is_pushed_to_as_long_as_it_is_heard() {
 }
 
 #[test]
-fn a_value_of_another_implementation_goes_to_all_others() {
+fn a_foreign_value_reaches_all_nodes() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.line(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":4711}}"#);
     one.run_for_ms(1);
@@ -26,7 +26,7 @@ fn a_value_of_another_implementation_goes_to_all_others() {
 }
 
 #[test]
-fn who_shows_exactly_this_nodes_counter_agrees_if_there_is_nothing_else() {
+fn a_foreign_peer_with_an_equal_counter_agrees() {
     for (before, p, n, agree) in [
         ("", r#"{"n1@1":5}"#, r#"{"n1@1":0}"#, 1),
         ("", r#"{"n1@1":4}"#, r#"{"n1@1":0}"#, 0),
@@ -46,14 +46,14 @@ fn who_shows_exactly_this_nodes_counter_agrees_if_there_is_nothing_else() {
 }
 
 #[test]
-fn who_shows_no_numbers_does_not_agree_with_a_node_that_has_none() {
+fn a_peer_without_counters_does_not_agree_with_an_empty_node() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.line(r#"{"src":"n2","dest":"n1","body":{"type":"replicate","p_counters":{},"n_counters":{}}}"#);
     assert_eq!(one.ask(r#""type":"gossip_status""#)["peers_synced"], 0);
 }
 
 #[test]
-fn vectors_hold_rows_of_past_lives_for_peers_that_may_be_of_another_implementation() {
+fn vectors_include_past_epochs_for_possibly_foreign_peers() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.ask(r#""type":"add","delta":1"#);
     one.hear("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,["p",5]]],"lives":{"n1":9}"#);
@@ -68,7 +68,7 @@ fn vectors_hold_rows_of_past_lives_for_peers_that_may_be_of_another_implementati
 }
 
 #[test]
-fn numbers_of_another_implementation_decide_what_a_read_means_if_they_are_any() {
+fn foreign_counter_values_determine_the_read_workload() {
     for (name, expected) in [("n1@1", "value"), ("n9", "messages")] {
         let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
         // A change by the program around the node does not decide the meaning of `read`.
@@ -83,7 +83,7 @@ fn numbers_of_another_implementation_decide_what_a_read_means_if_they_are_any() 
 // Rounds on request.
 
 #[test]
-fn a_round_on_request_tells_as_many_peers_as_the_fanout_says_and_counts_the_messages() {
+fn a_manual_round_contacts_fanout_peers_and_counts_messages() {
     for (fanout, changes, told) in [(1, 1, (1, 1)), (2, 1, (2, 2)), (9, 1, (3, 3)), (2, 0, (2, 0))] {
         let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3", "n4"]);
         one.ask(&format!(r#""type":"configure","fanout":{fanout},"gossip_interval_ms":60000"#));
@@ -103,7 +103,7 @@ fn a_round_on_request_tells_as_many_peers_as_the_fanout_says_and_counts_the_mess
 // Input without a dot.
 
 #[test]
-fn a_merge_by_a_client_changes_a_key_only_to_a_later_stamp() {
+fn a_client_merge_applies_only_later_timestamps() {
     // With equal stamps the node's own row would win over that of n0.
     for (ts, value) in [("5.0", "a"), ("4.0", "a"), ("5.000001", "b")] {
         let mut one = joined(Strategy::Rumor, &["n1", "n0"]);
@@ -114,7 +114,7 @@ fn a_merge_by_a_client_changes_a_key_only_to_a_later_stamp() {
 }
 
 #[test]
-fn a_merge_by_a_client_of_which_one_stamp_is_too_far_ahead_changes_nothing() {
+fn one_far_future_timestamp_fails_a_whole_client_merge() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.set_wall(1_000_000_000);
     let reply = one.ask(r#""type":"kv_merge","entries":{"a":{"value":1,"ts":1000.0},"b":{"value":1,"ts":4000.0}}"#);
@@ -126,21 +126,21 @@ fn a_merge_by_a_client_of_which_one_stamp_is_too_far_ahead_changes_nothing() {
 // Requests.
 
 #[test]
-fn a_read_in_a_transaction_gives_the_last_write_before_it() {
+fn a_transaction_reads_its_own_latest_write() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     let reply = one.ask(r#""type":"txn","txn":[["r",1,null],["w",1,10],["w",1,20],["r",1,null]]"#);
     assert_eq!(reply["txn"].to_string(), r#"[["r",1,null],["w",1,10],["w",1,20],["r",1,20]]"#);
 }
 
 #[test]
-fn a_strategy_for_which_messages_are_too_small_is_refused_and_changes_nothing() {
+fn a_strategy_that_needs_larger_messages_is_rejected() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2"], 0);
     assert_eq!(one.ask(r#""type":"configure","strategy":"relay","fanout":3"#)["type"], "error");
     assert_eq!((one.node().config().strategy, one.node().config().fanout), (Strategy::Rumor, 2));
 }
 
 #[test]
-fn of_a_list_of_strings_for_which_there_is_no_room_none_is_taken() {
+fn a_list_of_strings_that_does_not_fit_is_rejected_whole() {
     let limits = Limits { set_text_bytes: 64, ..Heap::LIMITS };
     let mut one = One::with_limits(config(1, Strategy::Rumor), limits, &[]);
     one.join("n1", &["n1", "n2"]);
@@ -150,7 +150,7 @@ fn of_a_list_of_strings_for_which_there_is_no_room_none_is_taken() {
 }
 
 #[test]
-fn a_change_without_effect_is_not_measured() {
+fn a_no_op_change_is_not_measured() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.ask(r#""type":"add","delta":1"#);
     one.run_for_ms(100);
@@ -164,7 +164,7 @@ fn a_change_without_effect_is_not_measured() {
 // Events.
 
 #[test]
-fn that_all_hold_the_same_is_reported_once() {
+fn convergence_is_reported_once() {
     let mut one = One::new(Config { events: true, ..config(1, Strategy::Rumor) }, &[]);
     one.join("n1", &["n1", "n2"]);
     for number in 1..=3 {

@@ -16,7 +16,7 @@ fn hears_all(one: &mut One, peer: &str) {
 }
 
 #[test]
-fn a_member_that_is_joined_again_is_told_that_it_is_one() {
+fn a_rejoined_member_is_notified_of_its_membership() {
     for strategy in Strategy::ALL {
         let mut one = named(strategy);
         hears_all(&mut one, "n2");
@@ -29,7 +29,7 @@ fn a_member_that_is_joined_again_is_told_that_it_is_one() {
 }
 
 #[test]
-fn a_member_that_has_answered_lately_is_sent_values_however_many_messages_are_on_their_way() {
+fn a_responsive_member_gets_values_despite_messages_in_flight() {
     for strategy in Strategy::ALL {
         let mut one = named(strategy);
         hears_all(&mut one, "n2");
@@ -46,7 +46,7 @@ fn a_member_that_has_answered_lately_is_sent_values_however_many_messages_are_on
 }
 
 #[test]
-fn who_is_no_member_is_told_that_and_no_rows() {
+fn a_non_member_gets_a_notice_and_no_rows() {
     for strategy in Strategy::ALL {
         let mut one = named(strategy);
         hears_all(&mut one, "n2");

@@ -5,7 +5,7 @@ use super::*;
 // Messages that are cut.
 
 #[test]
-fn what_does_not_fit_a_message_follows_at_once_and_then_on_request() {
+fn overflow_is_sent_immediately_and_then_on_request() {
     for strategy in Strategy::ALL {
         let mut one = with_small_messages(strategy, &["n1", "n2"], 400);
         broadcast(&mut one, 1_000);
@@ -43,7 +43,7 @@ fn what_does_not_fit_a_message_follows_at_once_and_then_on_request() {
 }
 
 #[test]
-fn after_messages_that_followed_each_other_one_at_a_time_leaves_for_a_while() {
+fn a_burst_is_followed_by_single_messages() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2"], 400);
     broadcast(&mut one, 1_000);
     one.run_for_ms(60_000);
@@ -60,7 +60,7 @@ fn after_messages_that_followed_each_other_one_at_a_time_leaves_for_a_while() {
 }
 
 #[test]
-fn messages_that_follow_each_other_share_a_window() {
+fn consecutive_messages_share_a_window() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2"], 20_000);
     broadcast(&mut one, 30_000);
     one.run_for_ms(60_000);
@@ -71,7 +71,7 @@ fn messages_that_follow_each_other_share_a_window() {
 }
 
 #[test]
-fn a_question_in_a_message_that_is_cut_is_the_greater_of_two() {
+fn a_truncated_message_carries_the_stronger_request() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2"], 400);
     broadcast(&mut one, 1_000);
     one.run_for_ms(10_000);
@@ -81,7 +81,7 @@ fn a_question_in_a_message_that_is_cut_is_the_greater_of_two() {
 }
 
 #[test]
-fn a_peer_that_shows_no_progress_in_one_row_is_sent_the_others_all_the_same() {
+fn a_stalled_row_does_not_block_other_rows() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2", "n3"], 400);
     one.hear("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,7]]"#);
     broadcast(&mut one, 2_000);
@@ -96,7 +96,7 @@ fn a_peer_that_shows_no_progress_in_one_row_is_sent_the_others_all_the_same() {
 }
 
 #[test]
-fn a_digest_that_does_not_fit_lists_every_row_in_turn() {
+fn a_truncated_digest_lists_every_row_in_turn() {
     let ids = names(20);
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
     let rows = ids.iter().map(|id| format!("{id}@1"));
@@ -129,7 +129,7 @@ fn a_digest_that_does_not_fit_lists_every_row_in_turn() {
 }
 
 #[test]
-fn a_list_of_sessions_that_does_not_fit_goes_on_with_those_that_were_not_named() {
+fn a_truncated_incarnation_list_resumes_with_the_rest() {
     for strategy in Strategy::ALL {
         let ids = names(60);
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
@@ -155,7 +155,7 @@ fn a_list_of_sessions_that_does_not_fit_goes_on_with_those_that_were_not_named()
 }
 
 #[test]
-fn a_relay_sends_the_rest_of_a_list_of_sessions_unasked() {
+fn a_relay_sends_remaining_incarnations_unprompted() {
     let ids = names(40);
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
     let mut one = with_small_messages(Strategy::Relay, &ids, 0);
@@ -173,7 +173,7 @@ fn a_relay_sends_the_rest_of_a_list_of_sessions_unasked() {
 }
 
 #[test]
-fn a_peer_that_was_named_only_some_sessions_was_not_told_the_view() {
+fn a_partial_incarnation_list_does_not_count_as_the_view() {
     for (nodes, above_least, told) in [(4, 400, true), (40, 0, false)] {
         let ids = names(nodes);
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
@@ -190,7 +190,7 @@ fn a_peer_that_was_named_only_some_sessions_was_not_told_the_view() {
 }
 
 #[test]
-fn a_repair_that_does_not_fit_goes_on_where_it_was_cut() {
+fn a_truncated_repair_resumes_where_it_stopped() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2", "n3"], 400);
     // n3 has told n2 another number under the same dot, so the vectors are equal.
     one.hear("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,["p",6]]]"#);
@@ -226,7 +226,7 @@ fn all_lives() -> String {
 }
 
 #[test]
-fn rows_of_past_lives_are_listed_a_few_at_a_time_in_turn() {
+fn past_epoch_rows_are_listed_a_few_at_a_time() {
     let mut one = with_past_lives();
     let (all, sum) = (all_lives(), one.sum());
     for at in 0..16 {
@@ -244,7 +244,7 @@ fn rows_of_past_lives_are_listed_a_few_at_a_time_in_turn() {
 }
 
 #[test]
-fn whoever_sends_what_is_here_already_is_listed_that_row_again() {
+fn a_duplicate_entry_makes_its_row_be_listed_again() {
     let mut one = with_past_lives();
     let shown = format!(r#""inc":1,"sum":"{}","agree":"{:016}","digest":{{{}}},"want":1"#, one.sum(), 0, all_lives());
     for life in (3..30).rev() {
@@ -257,7 +257,7 @@ fn whoever_sends_what_is_here_already_is_listed_that_row_again() {
 }
 
 #[test]
-fn what_came_with_a_question_is_told_to_others_when_it_was_all() {
+fn complete_entries_in_a_request_are_forwarded() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.hear("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,4711]],"want":1"#);
     one.run_for_ms(1);
@@ -265,7 +265,7 @@ fn what_came_with_a_question_is_told_to_others_when_it_was_all() {
 }
 
 #[test]
-fn what_came_without_a_question_is_told_to_others_although_its_sender_has_more() {
+fn entries_without_a_request_are_forwarded_even_if_partial() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.hear("n2", r#""inc":1,"digest":{"n2@1":5},"data":[["n2@1",0,4711]]"#);
     one.run_for_ms(1);
@@ -273,7 +273,7 @@ fn what_came_without_a_question_is_told_to_others_although_its_sender_has_more()
 }
 
 #[test]
-fn who_is_not_ahead_and_has_another_vector_although_it_shows_all_rows_is_listed_all_of_them() {
+fn an_unexplained_vector_mismatch_lists_all_rows() {
     let all = all_lives();
     let less = all.replacen(r#""n2@1":1,"#, "", 1);
     let more = format!(r#"{all},"n0@1":0,"n1@1":1"#);
@@ -291,7 +291,7 @@ fn who_is_not_ahead_and_has_another_vector_although_it_shows_all_rows_is_listed_
 }
 
 #[test]
-fn an_entry_beyond_a_gap_that_comes_again_is_known() {
+fn a_repeated_entry_beyond_a_gap_is_a_duplicate() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     for known in 0..3 {
         one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"data":[["n3@1",2,33]],"want":1"#));
@@ -300,7 +300,7 @@ fn an_entry_beyond_a_gap_that_comes_again_is_known() {
 }
 
 #[test]
-fn a_full_message_that_leaves_no_gap_is_not_answered_with_a_question() {
+fn a_full_message_without_a_gap_triggers_no_request() {
     let mut one = joined(Strategy::Relay, &["n1", "n0", "n2"]);
     one.hear("n0", r#""inc":1,"ord":1,"relay":"n0","digest":{"n0@1":1},"data":[["n0@1",0,7]],"full":true"#);
     one.run_for_ms(400);
@@ -308,7 +308,7 @@ fn a_full_message_that_leaves_no_gap_is_not_answered_with_a_question() {
 }
 
 #[test]
-fn who_hands_over_a_part_is_the_only_one_to_tell_the_rest_of_it() {
+fn only_the_source_of_a_partial_transfer_sends_the_rest() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.hear("n2", r#""inc":1,"digest":{"n2@1":5},"data":[["n2@1",0,4711]],"want":1"#);
     one.run_for_ms(100);
@@ -316,7 +316,7 @@ fn who_hands_over_a_part_is_the_only_one_to_tell_the_rest_of_it() {
 }
 
 #[test]
-fn who_asks_and_brings_nothing_is_not_asked_in_return() {
+fn a_request_without_entries_gets_no_counter_request() {
     for (data, want) in [("", Json::Null), (r#","data":[["n2@1",0,7]]"#, 2.into())] {
         let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
         one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n2@1":5}},"want":2{data}"#));
@@ -325,7 +325,7 @@ fn who_asks_and_brings_nothing_is_not_asked_in_return() {
 }
 
 #[test]
-fn a_single_value_is_pushed_in_a_form_that_other_implementations_read() {
+fn a_single_value_is_pushed_in_the_interoperable_format() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.update(Change::Broadcast(Value::Int(4711)));
     one.run_for_ms(1);
@@ -338,7 +338,7 @@ fn a_single_value_is_pushed_in_a_form_that_other_implementations_read() {
 }
 
 #[test]
-fn changes_that_were_superseded_by_another_node_are_told_as_their_number_and_nothing_else_is() {
+fn only_changes_superseded_by_another_node_become_skips() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.ask(r#""type":"write","key":"k","value":1"#);
     one.hear("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,["w","k",2,9000000000000000]]]"#);
@@ -351,7 +351,7 @@ fn changes_that_were_superseded_by_another_node_are_told_as_their_number_and_not
 }
 
 #[test]
-fn a_relay_hears_a_first_change_at_once() {
+fn the_first_change_reaches_the_relay_immediately() {
     let mut one = joined(Strategy::Relay, &["n2", "n1", "n3"]);
     one.update(Change::Broadcast(Value::Int(7)));
     one.run_for_ms(1);
@@ -359,14 +359,14 @@ fn a_relay_hears_a_first_change_at_once() {
 }
 
 #[test]
-fn a_session_that_was_just_begun_is_in_touch_with_nobody() {
+fn a_new_incarnation_has_no_contacts() {
     let mut one = joined(Strategy::Relay, &["n2", "n1", "n3"]);
     one.run_for_ms(1_500);
     assert!(one.sent.iter().any(|sent| sent.body["want"] == 2), "it asks after a second: {:?}", one.sent);
 }
 
 #[test]
-fn a_push_looks_at_few_peers_however_large_the_cluster() {
+fn a_push_inspects_few_peers_at_any_cluster_size() {
     let ids = names(90);
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
     let (last, others) = ids[2..].split_last().unwrap();
@@ -388,7 +388,7 @@ fn a_push_looks_at_few_peers_however_large_the_cluster() {
 }
 
 #[test]
-fn a_strategy_without_a_relay_says_nothing_of_one_and_forgets_rumors_only() {
+fn rumor_reports_no_relay_and_drops_only_rumors() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.update(Change::Broadcast(Value::Int(7)));
     one.run_for_ms(2_000);
@@ -403,7 +403,7 @@ fn a_strategy_without_a_relay_says_nothing_of_one_and_forgets_rumors_only() {
 }
 
 #[test]
-fn who_writes_from_an_older_session_is_told_all_sessions() {
+fn a_stale_incarnation_is_sent_all_incarnations() {
     let mut one = joined(Strategy::Rumor, &["n0", "n1", "n2"]);
     one.hear("n2", r#""inc":4"#);
     let all = view(&[("n0", 1), ("n1", 9), ("n2", 4)]);
@@ -415,7 +415,7 @@ fn who_writes_from_an_older_session_is_told_all_sessions() {
 }
 
 #[test]
-fn a_push_goes_on_in_the_next_message_where_the_last_was_cut() {
+fn a_truncated_push_resumes_in_the_next_message() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2"], 400);
     broadcast(&mut one, 300);
     one.run_for_ms(210);
@@ -429,7 +429,7 @@ fn a_push_goes_on_in_the_next_message_where_the_last_was_cut() {
 }
 
 #[test]
-fn of_a_rumor_that_waits_a_peer_is_sent_what_it_does_not_show() {
+fn a_peer_gets_only_the_missing_part_of_a_queued_rumor() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     broadcast(&mut one, 10);
     one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":4}}"#));
@@ -440,7 +440,7 @@ fn of_a_rumor_that_waits_a_peer_is_sent_what_it_does_not_show() {
 }
 
 #[test]
-fn what_is_sent_as_a_rumor_is_not_sent_again_beside_it() {
+fn a_rumor_is_not_duplicated_in_the_same_message() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     broadcast(&mut one, 5);
     one.run_for_ms(2_000);
@@ -455,7 +455,7 @@ fn what_is_sent_as_a_rumor_is_not_sent_again_beside_it() {
 }
 
 #[test]
-fn who_did_not_ask_is_not_handed_thousands_of_changes_beside_a_rumor() {
+fn a_push_does_not_include_an_unrequested_bulk_transfer() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     broadcast(&mut one, 3_000);
     one.run_for_ms(60_000);
@@ -469,7 +469,7 @@ fn who_did_not_ask_is_not_handed_thousands_of_changes_beside_a_rumor() {
 }
 
 #[test]
-fn what_lies_beyond_a_gap_is_sent_from_its_first_dot_on() {
+fn entries_beyond_a_gap_are_sent_from_their_first_dot() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.hear("n3", r#""inc":1,"digest":{"n3@1":4},"data":[["n3@1",2,33,34]]"#);
     one.run_for_ms(3_000);
@@ -480,7 +480,7 @@ fn what_lies_beyond_a_gap_is_sent_from_its_first_dot_on() {
 }
 
 #[test]
-fn a_repair_goes_on_beyond_the_frontier_where_it_was_cut() {
+fn a_truncated_repair_resumes_beyond_the_frontier() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2", "n3"], 400);
     let values: Vec<String> = (1..=2_000).map(|value| (value * 1_000_003_u64).to_string()).collect();
     one.hear("n3", &format!(r#""inc":1,"digest":{{}},"data":[["n3@1",9,{}]]"#, values.join(",")));
@@ -496,7 +496,7 @@ fn a_repair_goes_on_beyond_the_frontier_where_it_was_cut() {
 }
 
 #[test]
-fn members_are_listed_when_somebody_else_agrees_and_named_in_one_word_when_all_do() {
+fn agreeing_members_are_listed_or_abbreviated_as_all() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.hear("n3", r#""inc":1"#);
     one.hear("n2", r#""inc":1"#);
@@ -515,7 +515,7 @@ fn members_are_listed_when_somebody_else_agrees_and_named_in_one_word_when_all_d
 // Acknowledgements.
 
 #[test]
-fn a_change_has_arrived_when_every_peer_has_shown_it_once() {
+fn a_change_has_arrived_once_every_peer_has_reported_it() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.hear("n2", r#""inc":1"#);
     one.hear("n3", r#""inc":1"#);
@@ -533,7 +533,7 @@ fn a_change_has_arrived_when_every_peer_has_shown_it_once() {
 }
 
 #[test]
-fn an_echo_of_an_earlier_session_acknowledges_nothing() {
+fn an_echo_of_an_earlier_incarnation_acknowledges_nothing() {
     for (session, asked) in [(5, false), (4, true)] {
         let mut one = One::new(config(5, Strategy::Relay), &[]);
         one.join("n1", &["n1", "n2"]);
@@ -550,7 +550,7 @@ fn an_echo_of_an_earlier_session_acknowledges_nothing() {
 }
 
 #[test]
-fn an_echo_names_the_session_whose_message_it_acknowledges() {
+fn an_echo_names_the_incarnation_it_acknowledges() {
     let mut one = One::new(config(5, Strategy::Relay), &[]);
     one.join("n1", &["n1", "n2"]);
     one.hear("n2", r#""inc":3,"ord":7,"relay":"n1","want":1"#);
@@ -558,7 +558,7 @@ fn an_echo_names_the_session_whose_message_it_acknowledges() {
 }
 
 #[test]
-fn a_random_digest_is_marked_by_an_empty_old() {
+fn an_empty_old_field_marks_a_random_digest() {
     let mut one = joined(Strategy::Relay, &["n0", "n1", "n2"]);
     for value in 0..80 {
         one.update(Change::Broadcast(Value::Int(value)));
@@ -574,7 +574,7 @@ fn a_random_digest_is_marked_by_an_empty_old() {
 }
 
 #[test]
-fn what_an_earlier_version_writes_in_old_changes_nothing() {
+fn the_old_field_of_earlier_versions_is_ignored() {
     for old in [r#"{"n3@1":1}"#, "{}"] {
         let mut one = joined(Strategy::Relay, &["n1", "n0", "n2", "n3"]);
         one.hear("n0", r#""inc":1,"ord":1,"relay":"n0","digest":{"n3@1":1},"data":[["n3@1",0,7]]"#);

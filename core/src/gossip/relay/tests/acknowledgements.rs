@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn an_echo_acknowledges_even_if_the_peer_is_missing_newer_changes() {
+fn an_echo_acknowledges_despite_missing_newer_changes() {
     for (off, asked) in [(&[][..], 0), (&[Rule::Echo][..], 1)] {
         let mut bench = bench(2, 0, off);
         bench.write();
@@ -18,7 +18,7 @@ fn an_echo_acknowledges_even_if_the_peer_is_missing_newer_changes() {
 }
 
 #[test]
-fn entries_from_a_peer_are_acknowledged_within_an_interval_by_an_empty_message() {
+fn an_empty_message_acknowledges_entries_within_an_interval() {
     for (off, full) in [(&[][..], false), (&[Rule::EmptyAcknowledgements][..], true)] {
         let mut bench = bench(5, 2, off);
         let data = Observed { data: true, ..next(&bench, 4) };
@@ -41,7 +41,7 @@ fn further_entries_do_not_postpone_an_acknowledgement() {
 }
 
 #[test]
-fn a_flush_is_acknowledged_by_a_full_message_within_an_interval_and_a_second() {
+fn a_full_message_acknowledges_a_flush_in_time() {
     let mut bench = bench(5, 2, &[]);
     let down = Observed { data: true, ..flush(&bench, 0) };
     bench.hear(down);
@@ -118,7 +118,7 @@ fn a_full_confirmation_resets_the_retransmission_backoff() {
 }
 
 #[test]
-fn an_echo_without_a_matching_digest_does_not_trigger_retransmission() {
+fn an_echo_without_a_matching_digest_causes_no_resend() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(10);
@@ -139,7 +139,7 @@ fn the_view_timeout_is_one_rtt_plus_two_deviations() {
 }
 
 #[test]
-fn foreign_flushes_and_non_flush_entries_are_acknowledged_within_an_interval() {
+fn other_entries_are_acknowledged_within_an_interval() {
     for (from, relay, flush_ms) in [(4, 4, Some(T as u32)), (0, 0, None)] {
         let mut bench = bench(5, 2, &[]);
         let observed = next_with(&bench, from, |control| {

@@ -43,7 +43,7 @@ fn gap_requests_back_off() {
 }
 
 #[test]
-fn a_gap_that_has_closed_is_not_asked_for_again() {
+fn a_closed_gap_is_not_requested_again() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 1);
     let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 4) };
@@ -53,7 +53,7 @@ fn a_gap_that_has_closed_is_not_asked_for_again() {
 }
 
 #[test]
-fn the_rest_of_a_truncated_message_is_requested_at_most_every_100_ms() {
+fn a_truncated_remainder_is_requested_at_most_every_100_ms() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
     let part = |bench: &Bench<_>| Observed { behind: true, data: true, news: true, truncated: true, ..next(bench, 4) };
@@ -188,7 +188,7 @@ fn a_change_that_comes_with_a_new_incarnation_counts_as_traffic() {
 }
 
 #[test]
-fn a_gap_request_waits_four_deviations_if_the_deviation_exceeds_30_ms() {
+fn jitter_above_30_ms_delays_a_gap_request_by_four_deviations() {
     // After a single sample, the deviation is one sixteenth of that sample.
     for (sample_us, at) in [(480_000, 0), (496_000, 124)] {
         let mut bench = bench(3, 2, &[]);
@@ -203,7 +203,7 @@ fn a_gap_request_waits_four_deviations_if_the_deviation_exceeds_30_ms() {
 }
 
 #[test]
-fn a_response_is_in_flight_for_one_rtt_plus_two_deviations_or_until_echoed() {
+fn a_response_is_in_flight_until_its_timeout_or_echo() {
     for (ms, echoes, answered) in [(337, false, false), (338, false, true), (50, true, true)] {
         let mut bench = bench(4, 2, &[]);
         bench.write();
@@ -229,7 +229,7 @@ fn answers_to_one_peer_may_be_exactly_100_ms_apart() {
 }
 
 #[test]
-fn a_node_is_busy_until_the_acknowledgement_timeout_after_a_change() {
+fn a_node_is_busy_for_the_ack_timeout_after_a_change() {
     for (ms, full) in [(A, false), (A + 1, true)] {
         let mut bench = bench(5, 2, &[]);
         bench.write();
@@ -240,7 +240,7 @@ fn a_node_is_busy_until_the_acknowledgement_timeout_after_a_change() {
 }
 
 #[test]
-fn an_immediate_gap_request_needs_both_truncation_and_new_entries() {
+fn an_immediate_gap_request_needs_truncation_and_new_entries() {
     for (truncated, news) in [(true, false), (false, true)] {
         let mut bench = bench(5, 2, &[]);
         bench.shows(4, 0, 5);

@@ -24,7 +24,7 @@ fn a_new_incarnation_keeps_polling_after_hearing_a_peer() {
 }
 
 #[test]
-fn a_new_incarnation_in_contact_with_its_relay_polls_no_other_peer() {
+fn a_new_incarnation_that_reaches_its_relay_polls_no_others() {
     let mut bench = bench(5, 2, &[]);
     bench.run(100);
     let observed = next(&bench, 0);

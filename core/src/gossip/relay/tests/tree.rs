@@ -125,7 +125,7 @@ fn an_overdue_relay_gets_one_uplink_per_interval() {
 }
 
 #[test]
-fn without_an_rtt_a_few_uplinks_precede_the_flush_and_the_next_awaits_an_echo() {
+fn uplinks_without_an_rtt_are_limited_until_an_echo() {
     for (off, least) in [(&[][..], 7), (&[Rule::Pacing][..], 60)] {
         let mut bench = bench(3, 2, off);
         let down = flush(&bench, 0);
@@ -180,7 +180,7 @@ fn the_echo_of_any_recent_uplink_yields_an_rtt_sample() {
 }
 
 #[test]
-fn a_relay_that_has_not_flushed_yet_gets_one_uplink_in_a_round_trip() {
+fn a_relay_that_has_not_flushed_gets_one_uplink_per_rtt() {
     for (off, paced) in [(&[][..], true), (&[Rule::Pacing][..], false)] {
         let mut bench = bench(3, 2, off);
         measure(&mut bench, 0, 200);
@@ -259,7 +259,7 @@ fn a_new_relay_clears_suspicion_of_nodes_ranked_after_it() {
 }
 
 #[test]
-fn a_message_that_comes_out_of_order_changes_neither_echo_nor_child() {
+fn a_reordered_message_changes_neither_echo_nor_child() {
     let mut bench = bench(4, 2, &[]);
     let early = next_with(&bench, 3, |control| (control.ord, control.relay) = (7, Some(NodeIndex(2))));
     bench.hear(early);
@@ -330,7 +330,7 @@ fn a_root_rotates_only_with_a_flush_to_the_next_relay() {
 }
 
 #[test]
-fn a_message_from_before_the_rotation_does_not_make_its_sender_a_child() {
+fn a_message_from_before_the_rotation_creates_no_child() {
     let mut bench = bench(3, 0, &[]);
     for _ in 0..FLUSHES_PER_TURN {
         bench.write();
@@ -386,7 +386,7 @@ fn a_rotation_is_adopted_from_the_message_that_announces_it() {
 }
 
 #[test]
-fn the_next_relay_forwards_what_an_uplink_shows_that_overtook_the_last_flush() {
+fn the_next_relay_forwards_uplinks_that_overtake_the_flush() {
     for (flush_ms, forwarded_to) in [(Some(T as u32), &[][..]), (None, &[2])] {
         let mut bench = bench(3, 1, &[]);
         bench.change(0, Some(0), Lane::Push);
@@ -582,7 +582,7 @@ fn the_announced_flush_time_is_capped_at_four_intervals() {
 }
 
 #[test]
-fn the_child_of_another_relay_is_flushed_to_within_one_and_a_half_intervals() {
+fn another_relays_child_is_flushed_within_1_5_intervals() {
     let mut bench = bench(2, 0, &[]);
     let elsewhere = next_with(&bench, 1, |control| control.relay = Some(NodeIndex(1)));
     bench.hear(elsewhere);
@@ -620,7 +620,7 @@ fn without_an_rtt_a_flush_is_overdue_at_its_announced_time() {
 }
 
 #[test]
-fn high_jitter_spaces_uplinks_by_at_least_a_sixth_of_an_interval() {
+fn high_jitter_spaces_uplinks_by_at_least_a_sixth_interval() {
     let mut bench = bench(3, 2, &[]);
     vary(&mut bench, 0, [20, 80]);
     let down = flush(&bench, 0);
@@ -634,7 +634,7 @@ fn high_jitter_spaces_uplinks_by_at_least_a_sixth_of_an_interval() {
 }
 
 #[test]
-fn an_overdue_flush_delays_nothing_if_all_uplinks_are_acknowledged() {
+fn an_overdue_flush_delays_nothing_once_uplinks_are_acked() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
@@ -692,7 +692,7 @@ fn a_late_flush_limits_uplinks_to_one_per_interval() {
 }
 
 #[test]
-fn uplinks_are_aligned_while_jitter_is_within_an_eighth_of_the_interval() {
+fn uplinks_are_aligned_if_jitter_is_under_an_eighth_interval() {
     // The guard is 15 ms, or at most an eighth of the interval. The last interval is too short for a round trip, two
     // guards and 20 ms.
     for (interval_ms, at) in [(128, 128 - 50 - 15), (120, 120 - 50 - 15), (96, 96 - 50 - 12), (93, 10)] {

@@ -108,7 +108,7 @@ fn a_suspected_relay_fails_over_to_the_next_rank_immediately() {
 }
 
 #[test]
-fn a_new_relay_is_contacted_immediately_even_if_it_is_missing_nothing() {
+fn a_new_relay_is_contacted_even_if_it_is_missing_nothing() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     bench.shows(1, 2, 1);
@@ -184,7 +184,7 @@ fn a_root_probes_suspects_in_turn_with_backoff() {
 }
 
 #[test]
-fn a_recovered_suspect_triggers_probes_of_all_others_at_most_every_500_ms() {
+fn a_recovered_suspect_triggers_probes_at_most_every_500_ms() {
     let mut bench = bench(5, 0, &[]);
     bench.write();
     bench.run(A + 2 * RTO);
@@ -201,7 +201,7 @@ fn a_recovered_suspect_triggers_probes_of_all_others_at_most_every_500_ms() {
 }
 
 #[test]
-fn a_non_root_probes_suspects_ranked_before_its_relay_with_backoff() {
+fn a_non_root_probes_higher_ranked_suspects_with_backoff() {
     for (off, expected) in [(&[][..], &[2_000, 4_000, 8_000][..]), (&[Rule::Probes][..], &[][..])] {
         let mut bench = bench(3, 2, off);
         bench.write();
@@ -266,7 +266,7 @@ fn age(bench: &mut Bench<Relay<Small>>) {
 }
 
 #[test]
-fn a_random_digest_is_answered_once_while_the_answer_may_be_in_flight() {
+fn a_random_digest_is_answered_once_per_answer_in_flight() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     age(&mut bench);
@@ -322,7 +322,7 @@ fn probing_stops_when_the_last_suspect_recovers() {
 }
 
 #[test]
-fn a_single_suspect_is_probed_every_500_ms_and_then_after_half_the_idle_time() {
+fn a_lone_suspect_is_probed_every_500_ms_then_backs_off() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     bench.run(A + 2 * RTO);
@@ -397,7 +397,7 @@ fn a_peer_of_another_strategy_is_not_suspected() {
 }
 
 #[test]
-fn a_non_root_assumes_the_old_relays_data_only_of_its_new_relay() {
+fn a_non_root_assumes_data_only_of_its_new_relay() {
     let mut bench = bench(4, 2, &[]);
     bench.shows(0, 0, 5);
     bench.policy.delivery_mut(NodeIndex(0)).suspected = true;

@@ -17,7 +17,7 @@ fn under_load_digests_are_exchanged_every_fifth_interval() {
 }
 
 #[test]
-fn sparse_changes_postpone_digest_exchanges_but_not_for_ever() {
+fn sparse_changes_postpone_digest_exchanges_up_to_a_limit() {
     let mut bench = bench(9, &[]);
     bench.start();
     let mut asked = Vec::new();
@@ -130,7 +130,7 @@ fn a_bulk_transfer_does_not_affect_the_push_in_progress() {
 }
 
 #[test]
-fn a_request_without_new_entries_is_not_answered_with_a_request() {
+fn a_request_without_new_entries_gets_no_counter_request() {
     let mut bench = bench(3, &[]);
     let asks = |want, news| Observed { want, news, can_pull: true, ..message(1) };
     for (want, news, asked) in
@@ -158,7 +158,7 @@ fn the_peer_with_the_earliest_backoff_expiry_is_polled_first() {
 }
 
 #[test]
-fn a_response_requests_nothing_from_other_peers_during_a_bulk_transfer() {
+fn a_bulk_transfer_suppresses_requests_to_other_peers() {
     for (off, want) in [(&[][..], Want::Nothing), (&[Rule::Window][..], Want::Gap)] {
         let mut bench = bench(9, off);
         bench.change(3, Some(3), Lane::Push);
@@ -185,7 +185,7 @@ fn the_first_poll_comes_after_five_intervals_with_jitter() {
 }
 
 #[test]
-fn a_new_incarnation_polls_until_it_converges_whichever_peers_it_has_heard() {
+fn a_new_incarnation_polls_until_it_converges() {
     for (off, asks) in [(&[][..], true), (&[Rule::Asking][..], false)] {
         let mut bench = bench(5, off);
         bench.start();

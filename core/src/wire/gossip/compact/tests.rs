@@ -180,7 +180,7 @@ fn unknown_entry_is_skipped_by_length() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_read_or_refused(mut bytes in prop::collection::vec(any::<u8>(), 0..200), flags in 0_u8..128) {
+    fn arbitrary_bytes_are_decoded_or_rejected(mut bytes in prop::collection::vec(any::<u8>(), 0..200), flags in 0_u8..128) {
         read_all(&bytes);
         if let [first, second, ..] = &mut bytes[..] {
             (*first, *second) = (GOSSIP, flags);
@@ -189,7 +189,7 @@ proptest! {
     }
 
     #[test]
-    fn a_message_that_ends_too_early_or_too_late_is_refused(at in 0..60_usize, int: i64) {
+    fn truncated_or_padded_messages_are_rejected(at in 0..60_usize, int: i64) {
         let header = Header { ranked: true, ..Header::default() };
         let row = name(2, 1, false);
         let mut message = ranked(1_000, (&header, None), &[(row, 1)], &[(row, Entry::bare(Arg::Int(int)))]);
@@ -200,7 +200,7 @@ proptest! {
     }
 
     #[test]
-    fn integers_take_as_few_bytes_as_they_need(int: u64, shift in 0..64_u32) {
+    fn integers_use_the_fewest_bytes(int: u64, shift in 0..64_u32) {
         let int = int >> shift;
         let mut bytes = heapless::Vec::<u8, 16>::new();
         let mut out = Out::new(&mut bytes);
