@@ -256,7 +256,7 @@ async fn a_leaving_node_hands_over_and_does_not_rejoin_its_seeds() {
     sleep(Duration::from_millis(1_500)).await;
     assert_eq!((one.members(), two.members()), (vec!["n1".to_owned()], vec!["n2".to_owned()]));
     let refused = two.ask(json!({"type": "broadcast", "message": 1})).await;
-    assert!(refused["text"].as_str().unwrap().contains("is no member any more"), "{refused}");
+    assert!(refused["text"].as_str().unwrap().contains("is no longer a member"), "{refused}");
     // A member can readmit it.
     assert_eq!(one.ask(json!({"type": "join", "node_id": "n2"})).await["type"], "join_ok");
     all_have(&[&one, &two], &["n1", "n2"], &[2]).await;

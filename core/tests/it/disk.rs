@@ -81,7 +81,7 @@ fn a_restart_keeps_the_row_and_acknowledged_writes() {
 #[test]
 fn full_disk_queues_reject_writes_without_side_effects() {
     for (limits, what) in
-        [(Limits { held_replies: 4, ..limits() }, "replies"), (Limits { staged_bytes: 40, ..limits() }, "changes")]
+        [(Limits { held_replies: 4, ..limits() }, "replies"), (Limits { staged_bytes: 40, ..limits() }, "writes")]
     {
         let mut node = Node::<Heap>::with_limits(DURABLE, limits).unwrap();
         node.recover("n1", ["n1"]).unwrap().finish(at(0)).unwrap();
@@ -113,7 +113,7 @@ fn a_full_disk_fails_pending_writes_and_is_retried_after_1_s() {
     node.handle_disk_full(at(2), full.number);
     let refused = said(&mut node, at(2));
     assert!(refused.len() == 2 && refused.iter().all(|line| line.contains(r#""code": 11"#)), "{refused:?}");
-    assert!(ask(&mut node, at(3), r#""type":"add","delta":1"#)[0].contains("no room"));
+    assert!(ask(&mut node, at(3), r#""type":"add","delta":1"#)[0].contains("disk is full"));
     assert_eq!(write(&mut node, &mut disk, at(900)), None);
     assert_eq!(node.poll_timeout().map(|wakeup| wakeup.at), Some(at(1_002).at));
     sync(&mut node, &mut disk, at(1_002));

@@ -73,7 +73,7 @@ fn an_initially_full_disk_blocks_writes_but_not_reads() {
         node.handle_timeout(at(ms));
         lines.extend(said(&mut node, at(ms)));
     }
-    let counts = ["init_ok", "kv_read_ok", "no room", "add_ok"].map(|what| count(&lines, what));
+    let counts = ["init_ok", "kv_read_ok", "disk is full", "add_ok"].map(|what| count(&lines, what));
     assert_eq!(counts, [1, 4, 4, 0], "{lines:?}");
 }
 

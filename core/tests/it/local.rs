@@ -290,7 +290,7 @@ fn an_identical_repeated_init_is_answered() {
         assert_eq!(again(me, ids), other, "{me} {ids:?}");
     }
     assert!(again("n9", &["n1", "n2", "n3"]).contains("among node_ids"));
-    assert!(again("n1", &["n1", "n2", "n2"]).contains("stands once"));
+    assert!(again("n1", &["n1", "n2", "n2"]).contains("without duplicate ids"));
 }
 
 impl Bench {

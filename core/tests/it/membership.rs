@@ -142,7 +142,7 @@ fn a_removed_node_rejects_writes_until_it_rejoins() {
             cluster.run_for_ms(20_000);
             let refused = ask(&mut cluster, 3, json!({"type": "broadcast", "message": 11}));
             assert_eq!(refused["code"], 11, "{strategy:?} seed {seed}: {refused}");
-            assert!(refused["text"].as_str().unwrap().contains("no member any more"), "{refused}");
+            assert!(refused["text"].as_str().unwrap().contains("no longer a member"), "{refused}");
             for at in [0, 1, 2, 4] {
                 assert_eq!(members(&cluster, at), ["n0", "n1", "n2", "n4"], "n{at}");
                 assert!(cluster.node(at).member().unwrap().is_settled(), "{strategy:?} seed {seed}: n{at}");

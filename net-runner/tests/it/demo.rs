@@ -74,7 +74,7 @@ fn a_failed_demo_reports_the_cause_and_the_node_log() {
     // The demo's own files fit this limit, and a node's data does not.
     let limited = ["-c", "trap '' XFSZ && ulimit -f 2 && exec \"$0\" demo", env!("CARGO_BIN_EXE_rumormill-net")];
     let full = error(Command::new("sh").args(limited).env("TMPDIR", folder.at("")));
-    assert!(full.contains("n1 has ended (exit status: 1)") && full.contains("data/n1 cannot be used: "), "{full}");
+    assert!(full.contains("n1 has exited (exit status: 1)") && full.contains("data/n1 cannot be used: "), "{full}");
     assert!(is_empty(&folder) && processes(&folder) == 0);
 }
 

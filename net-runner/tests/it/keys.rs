@@ -79,7 +79,7 @@ fn keys_are_listed_counted_and_deleted_by_prefix() {
     assert_eq!(ctl(&node, &["keys", "b/"]), "b/1\t5\nb/10\t5\nb/2\t5\nb/text\t5\n");
     assert_eq!(ctl(&node, &["keys", "--keys-only"]), "a\nb/1\nb/10\nb/2\nb/text\nc/1\n");
     assert_eq!(ctl(&node, &["keys", "--count", "b/"]), "4\n");
-    assert!(ctl(&node, &["delete", "--prefix", "b"]).contains("has to end in /"));
+    assert!(ctl(&node, &["delete", "--prefix", "b"]).contains("must end in /"));
     assert_eq!(ctl(&node, &["delete", "--prefix", "b/"]), "ok: 4 keys deleted\n");
     assert_eq!(ctl(&node, &["keys"]), "a\t5\nc/1\t5\n");
 }

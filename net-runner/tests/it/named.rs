@@ -28,7 +28,7 @@ fn two_nodes_share_a_named_counter_and_a_set() {
     assert_eq!(other.ask("PUT", "/sets/other/1", "").0, 200);
     until("the counter is there", || other.ask("GET", "/counters/jobs/a", "") == (200, "-1".into()));
     other.ask("POST", "/counters/jobs/a", "9223372036854775807");
-    other.answers(&[("POST", "/counters/jobs/a", "1", 400, "leave the range")]);
+    other.answers(&[("POST", "/counters/jobs/a", "1", 400, "would overflow")]);
     one.ask("POST", "/counters/jobs/a", "3");
     until("the sum is beyond 64 bits", || other.ask("GET", "/counters/jobs/a", "").1 == "9223372036854775809");
     other.answers(&[
@@ -79,7 +79,7 @@ fn invalid_counter_and_set_requests_fail_with_advice() {
         ("PUT", "/sets/a/b/c", "", 400, "%2F"),
         ("PUT", "/sets/a/b?members=2", "", 503, "nothing was written"),
         ("DELETE", "/sets/a", "", 400, "?all deletes the whole set"),
-        ("GET", "/sets?from=!", "", 400, "from must be the next"),
+        ("GET", "/sets?from=!", "", 400, "from must be the `next`"),
         ("GET", "/sets?limit=0", "", 400, "limit must be from 1"),
         ("GET", "/counters", "", 200, r#""count":0"#),
         ("GET", "/sets", "", 200, r#""count":0"#),

@@ -234,7 +234,7 @@ fn ctl_stores_arguments_verbatim() {
     node.ask("POST", "/lines", r#"{"src":"c","dest":"n1","body":{"type":"write","msg_id":1,"key":"","value":"none"}}"#);
     assert_eq!((ctl(&["get", ""]), ctl(&["delete", ""])), ("none\n".into(), "ok\n".into()));
     assert_eq!(node.json("/store")["count"], 1);
-    assert!(ctl(&["remove", "nosuch"]).contains("nosuch was no member"));
+    assert!(ctl(&["remove", "nosuch"]).contains("nosuch was not a member"));
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn a_socket_does_not_replace_a_file() {
     std::fs::write(folder.at("precious"), "data").unwrap();
     let more = ["--name", "n1", "--listen", "127.0.0.1:0", "--http", "off", "--socket", &folder.at("precious")];
     let done = binary(&more).env("RUMORMILL_SECRET", SECRET).output().unwrap();
-    assert!(!done.status.success() && String::from_utf8_lossy(&done.stderr).contains("no socket"));
+    assert!(!done.status.success() && String::from_utf8_lossy(&done.stderr).contains("not a socket"));
     assert_eq!(std::fs::read(folder.at("precious")).unwrap(), b"data");
 }
 

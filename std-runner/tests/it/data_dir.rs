@@ -246,8 +246,8 @@ fn a_full_disk_refuses_changes_and_takes_them_again_when_there_is_room() {
         acknowledged += 1;
         assert!(acknowledged < 20_000, "the disk is never full");
     };
-    assert_error(&refused, 11, &["no room"], "a broadcast");
-    node.expect_error(r#""type":"add","delta":1"#, 11, &["no room"]);
+    assert_error(&refused, 11, &["disk is full"], "a broadcast");
+    node.expect_error(r#""type":"add","delta":1"#, 11, &["disk is full"]);
     has_what_was_acknowledged(&mut node, acknowledged);
     fs::remove_file(&filler).unwrap();
     let deadline = Instant::now() + PATIENCE;
