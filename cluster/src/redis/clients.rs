@@ -7,9 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::context::Client;
-use super::reply::Replies;
-
 /// The remote and the local address of a TCP connection.
 pub(super) type Addresses = Option<(SocketAddr, SocketAddr)>;
 
@@ -27,14 +24,6 @@ pub(super) struct Activity {
     pub(super) is_blocked: bool,
     pub(super) memory: usize,
     pub(super) at: Option<Instant>,
-}
-
-impl Activity {
-    pub(super) fn update(&mut self, client: &Client, replies: &Replies, command: Option<&'static str>) {
-        self.name.clone_from(&client.name);
-        (self.database, self.is_resp3) = (client.database, replies.is_resp3);
-        (self.command, self.at) = (command.or(self.command), Some(Instant::now()));
-    }
 }
 
 /// What other connections know of a connection.

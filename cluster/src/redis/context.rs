@@ -1,7 +1,7 @@
 //! What a command can use: the server's settings, the state of its connection, and a transaction.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use rumormill_core::Receipt;
@@ -9,7 +9,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key, Kind, Transaction, parse_integer};
 
 use super::budget::Pool;
-use super::clients::{Clients, Profile};
+use super::clients::{Activity, Clients, Profile};
 use super::error::{Cause, Error, Result, quoted};
 use super::glob;
 use super::parser::Args;
@@ -76,6 +76,19 @@ pub(super) struct Client {
 }
 
 impl Client {
+    /// Shows the state of the connection and its latest command to other connections.
+    pub(super) fn publish_activity(
+        &self,
+        replies: &Replies,
+        command: Option<&'static str>,
+    ) -> MutexGuard<'_, Activity> {
+        let mut activity = self.profile.activity();
+        activity.name.clone_from(&self.name);
+        (activity.database, activity.is_resp3) = (self.database, replies.is_resp3);
+        (activity.command, activity.at) = (command.or(activity.command), Some(tokio::time::Instant::now()));
+        activity
+    }
+
     pub(super) fn require(&self, needed: Role, command: &[u8]) -> Result {
         match self.role {
             Some(role) if role >= needed => Ok(()),

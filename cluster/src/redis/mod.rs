@@ -29,6 +29,7 @@ mod context;
 mod error;
 mod glob;
 mod listener;
+mod observer;
 mod outbox;
 mod parser;
 mod refusals;

@@ -1,10 +1,7 @@
-//! Explains why a command of Redis is not supported, and what to use instead. Counts and logs refusals.
+//! Explains why a command of Redis is not supported, and what to use instead.
 
-use super::context::{Client, Shared};
 use super::error::{Cause, Error, quoted};
 use super::parser::Args;
-use super::table::lookup;
-use crate::counts::OTHER_COMMAND;
 
 /// An error for an unknown command repeats arguments until it has this many bytes of them.
 const QUOTED_ARGUMENTS_BYTES: usize = 128;
@@ -45,28 +42,9 @@ const REFUSALS: &[(&str, &str)] = &[
 ];
 
 /// The name of a refused command as a constant, and the reason.
-fn listed(name: &[u8]) -> Option<(&'static str, &'static str)> {
+pub(super) fn listed(name: &[u8]) -> Option<(&'static str, &'static str)> {
     let mut all = REFUSALS.iter().flat_map(|(names, reason)| names.split(' ').map(move |name| (name, *reason)));
     all.find(|(listed, _)| listed.as_bytes().eq_ignore_ascii_case(name))
-}
-
-/// If an error is a refusal, counts it, and logs the first one of its command. Some clients hide errors from their
-/// application, so the log may be the only trace.
-#[cold]
-pub(super) fn record(shared: &Shared, client: &Client, args: Args<'_>, error: &Error) {
-    if error.cause != Cause::Refused || client.role.is_none() {
-        return;
-    }
-    let name = lookup(args.get(0)).map(|command| command.name).or_else(|| Some(listed(args.get(0))?.0));
-    if shared.handle.counts().refuse(name.unwrap_or(OTHER_COMMAND)) {
-        // The error for an unknown command repeats its arguments, which may be secret.
-        let reason = if name.is_some() { error.reason() } else { "Redis 7.0 has no such command" };
-        tracing::warn!(
-            "refused the Redis command {:?}, whose later refusals are only counted: {}",
-            quoted(args.get(0)).to_uppercase(),
-            reason.replace(char::is_control, " ")
-        );
-    }
 }
 
 /// The error for a command that is not in the table.
@@ -92,4 +70,9 @@ pub(super) fn unknown_command(args: Args<'_>) -> Error {
         shown.extend(["'", &quoted(argument), "' "]);
     }
     Error::new(format!("ERR unknown command '{name}', with args beginning with: {shown}")).caused_by(Cause::Refused)
+}
+
+pub(super) fn unknown_subcommand(args: Args<'_>, supported: &str) -> Error {
+    Error::new(format!("ERR unknown subcommand '{}', or wrong arguments. Supported: {supported}", quoted(args.get(1))))
+        .caused_by(Cause::Refused)
 }

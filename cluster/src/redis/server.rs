@@ -16,6 +16,7 @@ use super::connection::{self, CLIENT_TIMEOUT};
 use super::context::{RedisConfig, Shared};
 use super::listener::{Listener, Stream, accept};
 use super::stats::Stats;
+use super::table::commands;
 use crate::counts::Count;
 use crate::handle::Handle;
 use crate::http::{server as http, tls};
@@ -46,7 +47,7 @@ impl Shared {
             pool: Pool::new((budget / 4).max(POOL_BYTES_MIN)),
             connections_max: files.clamp(16, CONNECTIONS_MAX),
             clients: Clients::default(),
-            stats: Stats::default(),
+            stats: Stats::new(commands().iter().map(|command| command.name)),
             last_client_id: 0.into(),
             last_eviction: None.into(),
         }

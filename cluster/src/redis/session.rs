@@ -9,17 +9,16 @@ use rumormill_core::typed::{Key, PREFETCH_KEYS_MAX};
 use rumormill_core::{Member, Receipt};
 
 use super::capacity::{Capacity, make_space};
-use super::commands::client::parse_wait;
+use super::commands::client::{allow_watch, parse_wait};
 use super::context::{Client, Context, Restrictions, Shared, TimeLimit};
 use super::error::{Cause, Error, Result};
+use super::observer::{observe, record_call, record_refusal};
 use super::parser::{Args, Requests, Skip};
-use super::refusals;
 use super::reply::Replies;
 use super::slices::Progress;
-use super::stats::observe;
 use super::table::{Action, Class, Command, Sliced, admit};
 use super::transaction::Queue;
-use super::watch::{self, Watched};
+use super::watch::Watched;
 use crate::counts::Count;
 use crate::http::access::Role;
 use crate::replica::{JobContext, require_level_1};
@@ -127,14 +126,14 @@ impl Session {
             // A queued command is counted when it runs.
             let counted =
                 row.filter(|row| self.queue.is_none() || matches!(row.action, Action::Exec | Action::Discard));
-            let timer = counted.and_then(|row| self.shared.stats.start(row, args));
+            let timer = counted.and_then(|row| self.shared.stats.start(row.id, args));
             match self.dispatch(command, args, node) {
                 Ok(Step::Done) => {}
                 Ok(Step::Yield) => break,
                 Err(error) => self.reply_error(start, &error),
             }
             if let Some(row) = counted {
-                self.shared.stats.finish(timer, row, args, &self.client, self.replies.bytes.get(start) == Some(&b'-'));
+                record_call(&self.shared, &self.client, row, args, timer, self.replies.bytes.get(start) == Some(&b'-'));
             }
             latest = row.map(|row| row.name).or(latest);
             requests.advance();
@@ -164,8 +163,7 @@ impl Session {
     }
 
     fn publish_activity(&self, latest_command: Option<&'static str>) {
-        let mut activity = self.client.profile.activity();
-        activity.update(&self.client, &self.replies, latest_command);
+        let mut activity = self.client.publish_activity(&self.replies, latest_command);
         (activity.queued, activity.memory) = (self.queue.as_ref().map(Queue::len), self.memory());
         activity.is_blocked = matches!(self.pause, Some(Pause::Copies { .. }));
     }
@@ -285,7 +283,7 @@ impl Session {
     /// Abandons the transaction or the sliced command to which a rejected command belongs. Returns the reply.
     #[cold]
     fn reject(&mut self, args: Args<'_>, error: Error) -> Error {
-        refusals::record(&self.shared, &self.client, args, &error);
+        record_refusal(&self.shared, &self.client, args, &error);
         self.queue.iter_mut().for_each(Queue::fail);
         self.progress = Progress::default();
         if args.get(0).eq_ignore_ascii_case(b"exec") { self.abort_exec(&error) } else { error }
@@ -308,7 +306,7 @@ impl Session {
         }
         let mut is_allowed = false;
         let step = self.transact(node, |cx| {
-            watch::allow(cx, args).inspect_err(|error| refusals::record(cx.shared, cx.client, args, error))?;
+            allow_watch(cx, args).inspect_err(|error| record_refusal(cx.shared, cx.client, args, error))?;
             is_allowed = true;
             Ok(())
         });

@@ -5,11 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use super::context::{Client, Context};
-use super::error::Result;
+use super::clients::Profile;
 use super::parser::Args;
-use super::refusals;
-use super::table::{Class, Command, Handler, commands};
 
 pub(super) const SLOW_COMMAND: Duration = Duration::from_millis(10);
 pub(super) const SLOW_ENTRIES_MAX: usize = 128;
@@ -36,7 +33,7 @@ impl Tally {
     }
 
     #[inline]
-    fn add(&self, amount: u64) {
+    pub(super) fn add(&self, amount: u64) {
         self.set(self.get().wrapping_add(amount));
     }
 }
@@ -62,7 +59,7 @@ pub(super) struct SlowCommand {
 /// See the [module](self).
 #[derive(Debug)]
 pub(super) struct Stats {
-    /// By [`Command::id`].
+    /// By the id in the command table.
     pub(super) commands: Vec<CommandStats>,
     pub(super) hits: Tally,
     pub(super) misses: Tally,
@@ -80,11 +77,11 @@ pub(super) struct Stats {
 /// When a command has started, and for how many calls its time stands. `None` if it is not timed.
 pub(super) type Timer = Option<(Instant, u32)>;
 
-impl Default for Stats {
-    fn default() -> Self {
-        let of = |it: &Command| CommandStats { is_sampled: SAMPLED_COMMANDS.contains(&it.name), ..Default::default() };
+impl Stats {
+    pub(super) fn new(commands: impl Iterator<Item = &'static str>) -> Self {
+        let of = |name| CommandStats { is_sampled: SAMPLED_COMMANDS.contains(&name), ..Default::default() };
         Self {
-            commands: commands().iter().map(of).collect(),
+            commands: commands.map(of).collect(),
             hits: Tally::default(),
             misses: Tally::default(),
             expired: Tally::default(),
@@ -95,32 +92,25 @@ impl Default for Stats {
             slow: Mutex::default(),
         }
     }
-}
 
-impl Stats {
     #[inline]
-    pub(super) fn start(&self, command: &Command, args: Args<'_>) -> Timer {
-        let stats = self.commands.get(command.id)?;
+    pub(super) fn start(&self, id: usize, args: Args<'_>) -> Timer {
+        let stats = self.commands.get(id)?;
         if !stats.is_sampled || args.size() > SAMPLED_BYTES_MAX {
             return Some((Instant::now(), 1));
         }
         stats.calls.get().is_multiple_of(SAMPLING_INTERVAL.into()).then(|| (Instant::now(), SAMPLING_INTERVAL))
     }
 
-    /// Records a command that has ended.
+    /// Counts a command that has ended, and returns its duration if it was timed.
     #[inline]
-    pub(super) fn finish(&self, timer: Timer, command: &Command, args: Args<'_>, client: &Client, has_failed: bool) {
-        let Some(stats) = self.commands.get(command.id) else { return };
+    pub(super) fn finish(&self, timer: Timer, id: usize, has_failed: bool) -> Option<Duration> {
+        let stats = self.commands.get(id)?;
         stats.calls.add(1);
         stats.failures.add(has_failed.into());
-        if let Some((started, weight)) = timer {
-            let duration = started.elapsed();
-            stats.nanos.add(duration.as_nanos() as u64 * u64::from(weight));
-            // The commands that need no token can contain one.
-            if duration >= SLOW_COMMAND && command.class != Class::Open {
-                self.log_slow(args, client, duration);
-            }
-        }
+        let (duration, weight) = timer.map(|(started, weight)| (started.elapsed(), weight))?;
+        stats.nanos.add(duration.as_nanos() as u64 * u64::from(weight));
+        Some(duration)
     }
 
     pub(super) fn slow(&self) -> MutexGuard<'_, VecDeque<SlowCommand>> {
@@ -128,14 +118,14 @@ impl Stats {
     }
 
     #[cold]
-    fn log_slow(&self, args: Args<'_>, client: &Client, duration: Duration) {
+    pub(super) fn log_slow(&self, args: Args<'_>, profile: &Profile, client_name: &[u8], duration: Duration) {
         let shorten = |argument: &[u8]| match argument.split_at_checked(SLOW_ARGUMENT_BYTES_MAX) {
             Some((start, rest @ [_, ..])) => [start, format!("... ({} more bytes)", rest.len()).as_bytes()].concat(),
             _ => argument.to_vec(),
         };
         let shown = if args.len() > SLOW_ARGUMENTS_MAX { SLOW_ARGUMENTS_MAX - 1 } else { args.len() };
         let omitted = (shown < args.len()).then(|| format!("... ({} more arguments)", args.len() - shown).into_bytes());
-        let [address, _] = client.profile.address_texts();
+        let [address, _] = profile.address_texts();
         let mut slow = self.slow();
         slow.truncate(SLOW_ENTRIES_MAX - 1);
         slow.push_front(SlowCommand {
@@ -144,27 +134,8 @@ impl Stats {
             duration,
             arguments: args.skip(0).take(shown).map(shorten).chain(omitted).collect(),
             address,
-            client_name: client.name.clone(),
+            client_name: client_name.to_vec(),
         });
         self.slow_count.add(1);
     }
-}
-
-/// Runs a handler, and counts its refusal, or its hits and misses.
-#[inline]
-pub(super) fn observe(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args: Args<'_>) -> Result {
-    let start = cx.out.len();
-    handler(cx, args).inspect_err(|error| refusals::record(cx.shared, cx.client, args, error))?;
-    if command.class == Class::Read && !command.is_scripting() {
-        let stats = &cx.shared.stats;
-        // A value in the reply saves a second lookup.
-        if matches!(cx.out.bytes.get(start..), Some([b'$', b'1'..=b'9', ..])) && command.has_one_key() {
-            stats.hits.add(1);
-            return Ok(());
-        }
-        for name in command.keys(args) {
-            (if cx.tx.get(&cx.key(name)).is_some() { &stats.hits } else { &stats.misses }).add(1);
-        }
-    }
-    Ok(())
 }

@@ -3,8 +3,8 @@
 use super::commands::client;
 use super::context::Context;
 use super::error::{Error, Result};
+use super::observer::{observe, record_call};
 use super::parser::{Args, Commands};
-use super::stats::observe;
 use super::table::{Action, Class, Command, admit};
 use super::watch::Watched;
 
@@ -80,7 +80,7 @@ pub(super) fn run_atomically(cx: &mut Context<'_, '_>, command: &Command, args: 
     command.authorize(args, cx.client, cx.restrictions)?;
     // Otherwise a script could delete a key, and then fail to write it again.
     admit(command.class, cx.restrictions).map_err(Error::into_fatal)?;
-    let timer = cx.shared.stats.start(command, args);
+    let timer = cx.shared.stats.start(command.id, args);
     let result = match command.action {
         Action::Run(handler) | Action::Sliced(_, handler) => observe(cx, command, handler, args),
         Action::Wait => client::wait(cx, args),
@@ -88,6 +88,6 @@ pub(super) fn run_atomically(cx: &mut Context<'_, '_>, command: &Command, args: 
             Err(Error::fixed("ERR Command not allowed inside a transaction or script"))
         }
     };
-    cx.shared.stats.finish(timer, command, args, cx.client, result.is_err());
+    record_call(cx.shared, cx.client, command, args, timer, result.is_err());
     result
 }

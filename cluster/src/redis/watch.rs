@@ -5,9 +5,6 @@ use std::collections::BTreeMap;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, View};
 
-use super::context::Context;
-use super::error::{Error, Result};
-use super::parser::Args;
 use crate::keyspace::versions::Version;
 use crate::replica::JobContext;
 
@@ -21,18 +18,9 @@ pub(super) struct Watched {
     bytes: usize,
 }
 
-fn cost(key: &Key<'_>) -> usize {
+/// The memory that watching a key takes.
+pub(super) fn cost(key: &Key<'_>) -> usize {
     KEY_OVERHEAD_BYTES + 2 * key.as_str().len()
-}
-
-/// Checks that the keys of a `WATCH` are allowed and fit into the connection's memory, and replies.
-pub(super) fn allow(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    args.skip(1).try_for_each(|name| cx.allow_local_check(name))?;
-    if cx.client.watched.bytes + args.skip(1).map(|name| cost(&cx.key(name))).sum::<usize>() > cx.out.limit {
-        return Err(Error::BUFFERS_FULL);
-    }
-    cx.out.ok();
-    Ok(())
 }
 
 impl Watched {

@@ -5,16 +5,12 @@ use crate::http::access::{Role, hash};
 use crate::redis::context::{Context, DATABASES, Keyword, integer};
 use crate::redis::error::{Cause, Error, Result, quoted};
 use crate::redis::parser::Args;
-use crate::redis::watch::Watched;
+pub(in crate::redis) use crate::redis::refusals::unknown_subcommand;
+use crate::redis::watch::{self, Watched};
 
 /// The version of Redis whose replies this server follows. Clients choose commands by it.
 pub(super) const REDIS_VERSION: &str = "7.0.0";
 const CLIENT_NAME_BYTES_MAX: usize = 256;
-
-pub(in crate::redis) fn unknown_subcommand(args: Args<'_>, supported: &str) -> Error {
-    Error::new(format!("ERR unknown subcommand '{}', or wrong arguments. Supported: {supported}", quoted(args.get(1))))
-        .caused_by(Cause::Refused)
-}
 
 /// A failed attempt keeps the previous role.
 fn authenticate(cx: &mut Context<'_, '_>, password: &[u8]) -> Result {
@@ -121,6 +117,16 @@ pub(in crate::redis) fn ping(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
 
 pub(in crate::redis) fn echo(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     cx.out.bulk(args.get(1));
+    Ok(())
+}
+
+/// Checks that the keys of a `WATCH` are allowed and fit into the connection's memory, and replies.
+pub(in crate::redis) fn allow_watch(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    args.skip(1).try_for_each(|name| cx.allow_local_check(name))?;
+    if cx.client.watched.memory() + args.skip(1).map(|name| watch::cost(&cx.key(name))).sum::<usize>() > cx.out.limit {
+        return Err(Error::BUFFERS_FULL);
+    }
+    cx.out.ok();
     Ok(())
 }
 

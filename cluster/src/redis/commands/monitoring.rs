@@ -2,12 +2,12 @@
 
 use std::fmt::Write as _;
 
-use super::client::unknown_subcommand;
 use crate::http::access::Role;
 use crate::redis::clients::{Activity, Profile};
 use crate::redis::context::{Context, Keyword, integer};
 use crate::redis::error::{Error, Result, quoted};
 use crate::redis::parser::Args;
+use crate::redis::refusals::unknown_subcommand;
 
 /// About what an entry takes in the store, apart from its strings.
 const ENTRY_BYTES: usize = 64;
@@ -81,16 +81,13 @@ pub(super) fn list_clients(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
         _ => return Err(Error::SYNTAX),
     }
     ids.sort_unstable();
+    drop(cx.client.publish_activity(cx.out, Some("client")));
     let mut text = String::new();
     for (&id, profile) in cx.shared.clients.all().iter() {
         if filter.is_none_or(|it| it.matches(id, profile))
             && (ids.is_empty() || ids.binary_search(&(id as i64)).is_ok())
         {
-            let mut activity = profile.activity();
-            if id == cx.client.id {
-                activity.update(cx.client, cx.out, Some("client"));
-            }
-            describe(id, profile, &activity, &mut text);
+            describe(id, profile, &profile.activity(), &mut text);
         }
     }
     cx.out.verbatim(&text);
@@ -129,9 +126,9 @@ pub(super) fn kill_clients(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
             return true;
         }
         if is_self {
-            cx.client.is_closing = true
+            cx.client.is_closing = true;
         } else {
-            profile.killed.notify_one()
+            profile.killed.notify_one();
         }
         killed += 1;
         false

@@ -8,8 +8,8 @@ use super::limits::{CHECK_INTERVAL, Limits, MEMORY_BYTES_MAX, OUT_OF_MEMORY, SCR
 use super::values::{Converter, excerpt, from_reply, text_field, to_command};
 use crate::redis::context::{Context, TimeLimit};
 use crate::redis::error::{Cause, Error, Result};
+use crate::redis::observer::record_refusal;
 use crate::redis::parser::{Args, Commands};
-use crate::redis::refusals;
 use crate::redis::reply::Replies;
 use crate::redis::table::{Action, Class, Command, lookup};
 use crate::redis::transaction::run_atomically;
@@ -149,7 +149,7 @@ fn run_command(cx: &mut Context<'_, '_>, args: Args<'_>, is_read_only: bool) -> 
         Some(_) if error.is_fatal => error,
         Some(_) => Error::fixed("ERR Wrong number of args calling Redis command from script"),
         None => {
-            refusals::record(cx.shared, cx.client, args, &error);
+            record_refusal(cx.shared, cx.client, args, &error);
             Error::new(format!("ERR Unknown Redis command called from script: {}", error.reason()))
         }
     })?;

@@ -1,12 +1,12 @@
 //! Tests of the front end on in-memory streams, with paused time. `net-runner/tests` has those with real processes.
 
+mod command_table;
 mod limits;
 mod monitoring;
 mod parsing;
 mod replies;
 #[cfg(feature = "redis-scripts")]
 mod scripts;
-mod table;
 mod watched;
 
 use std::sync::Arc;

@@ -6,6 +6,7 @@ use tokio::time::sleep;
 
 use super::{Client, Server};
 use crate::redis::context;
+use crate::redis::observer::record_call;
 use crate::redis::parser::Commands;
 use crate::redis::stats::SLOW_ENTRIES_MAX;
 use crate::redis::table::Command;
@@ -87,7 +88,7 @@ async fn the_slow_log_is_bounded_and_has_no_passwords() {
     }
     for args in commands.iter() {
         let (command, client) = (Command::find(args).unwrap(), context::Client::default());
-        server.shared.stats.finish(Some((started, 1)), command, args, &client, false);
+        record_call(&server.shared, &client, command, args, Some((started, 1)), false);
     }
     let mut client = server.connect();
     let newest = client.ask(&[b"SLOWLOG", b"GET", b"1"]).await;
