@@ -10,6 +10,7 @@ use rumormill_core::Options;
 use rumormill_store::node::Disk;
 
 use crate::address::Seed;
+use crate::ballot::{Endpoint, PrimaryMode};
 use crate::clock::Clock;
 use crate::counts::Counts;
 use crate::memory::Memory;
@@ -53,6 +54,9 @@ pub struct Config {
     pub is_standalone: bool,
     /// The encoding of outgoing gossip.
     pub form: Form,
+    pub primary_mode: PrimaryMode,
+    /// What the Sentinel ports report about this node.
+    pub redis_endpoint: Option<Endpoint>,
     pub clock: Clock,
     pub counts: Arc<Counts>,
 }
@@ -76,6 +80,8 @@ impl Config {
             is_embedded: false,
             is_standalone: false,
             form: Form::Compact,
+            primary_mode: PrimaryMode::Off,
+            redis_endpoint: None,
             clock: Clock::system(),
             counts: Arc::default(),
         }

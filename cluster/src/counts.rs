@@ -74,6 +74,17 @@ counts! {
     RedisClosed = redis_connections "closed",
     /// The socket or the TLS handshake failed, or the client stopped reading.
     RedisBroken = redis_connections "broken",
+    /// A client of this node was connected to the primary on another member.
+    RedisForwarded = redis_connections "forwarded",
+    RedisNoPrimary = redis_connections "no_primary",
+    /// This node has begun or ceased to reach a primary, which may be itself.
+    PrimaryFound = redis_primary_events "found",
+    PrimaryLost = redis_primary_events "lost",
+    /// A term of this node has begun. It ends in one of the three following ways.
+    PrimaryElected = redis_primary_events "elected",
+    PrimaryHandedOver = redis_primary_events "handed_over",
+    PrimaryUnconfirmed = redis_primary_events "unconfirmed",
+    PrimaryDeposed = redis_primary_events "deposed",
     RedisRead = redis_commands "read",
     RedisWrite = redis_commands "write",
     RedisOther = redis_commands "other",
@@ -133,6 +144,17 @@ impl Counts {
 
     pub fn refusals(&self) -> BTreeMap<&'static str, u64> {
         self.1.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether this node is the Redis primary.
+    pub fn is_primary(&self) -> bool {
+        let ended = [Count::PrimaryHandedOver, Count::PrimaryUnconfirmed, Count::PrimaryDeposed];
+        self.get(Count::PrimaryElected) > ended.into_iter().map(|count| self.get(count)).sum()
+    }
+
+    /// Whether this node reaches a Redis primary.
+    pub fn has_primary(&self) -> bool {
+        self.get(Count::PrimaryFound) > self.get(Count::PrimaryLost)
     }
 
     /// Each counter with its metric name and label, grouped by metric.

@@ -158,6 +158,8 @@ mod identity;
 
 mod address;
 
+mod ballot;
+
 mod protocol;
 
 mod config;
@@ -174,6 +176,8 @@ mod peers;
 mod handle;
 
 mod readiness_log;
+
+mod primary;
 
 mod supervisor;
 

@@ -33,7 +33,7 @@ struct Snapshot {
     node_labels: Vec<(String, String)>,
     core: Vec<(String, u64)>,
     runner: Vec<((&'static str, &'static str), u64)>,
-    gauges: [(&'static str, &'static str, i64); 9],
+    gauges: [(&'static str, &'static str, i64); 11],
     tables: Vec<Table>,
 }
 
@@ -147,6 +147,8 @@ pub fn encode(
             unshared.as_secs() as i64,
         ),
         ("redis_clients", "Open connections of Redis clients", counts.redis_clients() as i64),
+        ("redis_is_primary", "1 if this node is the Redis primary", counts.is_primary().into()),
+        ("redis_has_primary", "1 if this node is or reaches the Redis primary", counts.has_primary().into()),
         ("named_counters", "Number of named counters", sizes.counters as i64),
         ("named_sets", "Number of named sets", sizes.sets as i64),
         ("expiring_keys", "Number of keys with a TTL", sizes.expiring as i64),
@@ -206,7 +208,8 @@ fn help(metric: &str) -> &'static str {
         "links_refused" => "Connections that were refused or discarded, by reason",
         SECONDS => "Time spent writing batches to disk",
         "http_requests" => "HTTP requests, by result",
-        "redis_connections" => "Redis connections that were accepted, refused or ended",
+        "redis_connections" => "Redis connections that were accepted, refused, forwarded or ended",
+        "redis_primary_events" => "Changes of the Redis primary, and of this node's own terms",
         "redis_commands" => "Redis commands, by kind",
         "redis_errors" => "Error replies to Redis clients, by cause",
         "redis_evicted_keys" => "Keys that this node has deleted because of --eviction",
@@ -319,6 +322,6 @@ mod tests {
         let helped = text.lines().filter(|line| line.starts_with("# HELP") && line.len() > 30).count();
         let types = text.lines().filter(|line| line.starts_with("# TYPE")).count();
         assert_eq!(helped, types);
-        assert_eq!(series, 2 + 9 + 9 + 3 + size_of::<Stats>() / 8 + counts.all().count() + counts.refusals().len());
+        assert_eq!(series, 2 + 11 + 9 + 3 + size_of::<Stats>() / 8 + counts.all().count() + counts.refusals().len());
     }
 }

@@ -14,6 +14,8 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::ballot::Ballot;
+
 pub const HELLO_BYTES_MAX: usize = 4 << 10;
 /// Keeps [`NodeMetadata::supplies`] within the size limit of a [`Hello`].
 pub(crate) const SUPPLIED_MAX: usize = 4;
@@ -80,6 +82,9 @@ pub struct NodeMetadata {
     /// meanwhile, because they would carry the same entries. At most `SUPPLIED_MAX`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub supplies: BTreeSet<Arc<str>>,
+    /// The node's part in the election of the Redis primary. Released versions omit it, and do not vote.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ballot: Option<Arc<Ballot>>,
 }
 
 /// What a node that has restarted with its data knows about those of its seeds that are not in its list of members.
@@ -179,6 +184,9 @@ pub struct Hello {
     /// The sender only asks for the receiver's `Hello`, and then closes the connection.
     #[serde(default, rename = "probe", skip_serializing_if = "is_default")]
     pub is_probe: bool,
+    /// The connection carries streams instead of gossip. Such a `Hello` has neither metadata nor a cluster.
+    #[serde(default, rename = "tunnel", skip_serializing_if = "is_default")]
+    pub is_tunnel: bool,
 }
 
 /// Any later control message.
@@ -264,6 +272,7 @@ mod tests {
             outside_seeds: OutsideSeeds::Unavailable,
             supplies: (0..SUPPLIED_MAX).map(|at| format!("{at:064}").into()).collect(),
             ready: false,
+            ballot: Some(Ballot { is_eligible: true, ..Ballot::default() }.placeholder().into()),
         };
         let (addresses, missing) = (vec![address; ADDRESSES_MAX], vec![u32::MAX; MISSING_MAX]);
         let hello = Hello {
@@ -277,6 +286,7 @@ mod tests {
             metadata: Some(metadata.into()),
             cluster: Some(ClusterClaim { name: Some(name), ids, missing, ..ClusterClaim::default() }),
             is_probe: true,
+            is_tunnel: false,
         };
         assert!(encode(&hello).len() <= HELLO_BYTES_MAX, "{}", encode(&hello).len());
     }

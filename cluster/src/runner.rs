@@ -18,6 +18,7 @@ macro_rules! export {
 
 export!(
     address,
+    ballot,
     counts,
     duration,
     home,

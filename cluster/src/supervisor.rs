@@ -22,9 +22,10 @@ use crate::handle::{COMMAND_QUEUE_CAPACITY, Handle, Shared};
 use crate::identity::{Identity, new_secret};
 use crate::keyspace::{Index, Keyspace};
 use crate::peers::{self, PeerCommand, PeerManager};
+use crate::primary::{Elector, resign};
 use crate::readiness_log;
 use crate::replica::{self, Command, OpenBatches, Replica};
-use crate::status::{PeerStatus, Phase, ProcessStatus, Status};
+use crate::status::{PeerStatus, Phase, PrimaryRole, ProcessStatus, Status};
 use crate::transport::Transport;
 
 /// With eviction every new instance has a new name, and at feature level 0 all of them count against the limit of nodes.
@@ -38,6 +39,7 @@ const STAGED_BYTES: usize = 16 << 20;
 const READ_QUEUE_CAPACITY: usize = 4_096;
 const NETWORK_QUEUE_CAPACITY: usize = 64;
 const PEER_COMMAND_QUEUE_CAPACITY: usize = 64;
+const STREAM_QUEUE_CAPACITY: usize = 64;
 /// Events queued per subscriber of `/changes`.
 const EVENT_QUEUE_CAPACITY: usize = 1_024;
 /// The time that shutdown may take beyond the hand-over timeout.
@@ -148,6 +150,7 @@ impl Supervisor {
         let (reads, read_queue) = mpsc::channel(READ_QUEUE_CAPACITY);
         let (network, network_queue) = mpsc::channel(NETWORK_QUEUE_CAPACITY);
         let (peer_commands, peer_command_queue) = mpsc::channel(PEER_COMMAND_QUEUE_CAPACITY);
+        let (streams, stream_queue) = mpsc::channel(STREAM_QUEUE_CAPACITY);
         let (disk_lease, disk_released) = mpsc::channel(1);
         let events = broadcast::Sender::new(EVENT_QUEUE_CAPACITY);
 
@@ -160,12 +163,14 @@ impl Supervisor {
         let (name, allowed_level) = (Arc::clone(&config.name), config.core.feature_level);
         let mut status = Status::new(name, limits.text_bytes, allowed_level, &replica_status, &peer_status, &process);
         status.memory = config.memory;
+        status.role = Arc::new(PrimaryRole { mode: config.primary_mode, ..PrimaryRole::default() });
 
         let shared = Shared {
             status: status.clone(),
             commands: commands.clone(),
             reads,
             peer_commands,
+            streams: stream_queue.into(),
             open_batches: Arc::new(OpenBatches::new()),
             index: Arc::new(Index::new(config.is_embedded, config.clock)),
             events: events.clone(),
@@ -184,7 +189,8 @@ impl Supervisor {
             line_tag: Arc::clone(&shared.line_tag),
             disk_lease,
         };
-        let peer_wiring = peers::Wiring { status, publisher: peer_status, identity, network, commands, events };
+        let peer_wiring =
+            peers::Wiring { status, publisher: peer_status, identity, network, commands, streams, events };
         let (born, folder) = (member.config().incarnation, disk.folder().map(Into::into));
         let has_data = member.replica().causality.rows.iter().any(|(_, row)| row.highest() > 0);
         let start = peers::Start { born, has_data, folder };
@@ -192,6 +198,7 @@ impl Supervisor {
         let manager = PeerManager::new(&config, transport, start, limits.nodes, peer_wiring);
 
         let handle = Handle(Arc::new(shared));
+        tokio::spawn(Elector::new(&config, handle.clone(), process.clone()).run());
         let tasks = Tasks {
             replica: Task(Some(tokio::spawn(replica.run(network_queue, read_queue, command_queue)))),
             peers: Task(Some(tokio::spawn(manager.run(peer_command_queue)))),
@@ -266,8 +273,11 @@ impl Tasks {
             request = requests.recv() => Ok(request),
             never = readiness_log::run(&self.handle) => match never {},
         };
-        self.process.send_modify(|process| process.phase = Phase::Stopping);
         let is_graceful = matches!(request, Ok(Some(Shutdown::Stop | Shutdown::Leave)));
+        if is_graceful {
+            resign(&self.handle, &self.process).await;
+        }
+        self.process.send_modify(|process| process.phase = Phase::Stopping);
         let hand_over_timeout = if is_graceful { hand_over_timeout } else { Duration::ZERO };
         let deadline = deadline_after(hand_over_timeout.saturating_add(SHUTDOWN_GRACE));
         let outcome = match request {

@@ -4,6 +4,7 @@
 
 mod capacity;
 mod discovery;
+mod election;
 mod joining;
 mod large_entries;
 mod load;
@@ -288,6 +289,7 @@ impl Guest {
             metadata: None,
             cluster: None,
             is_probe: false,
+            is_tunnel: false,
         })
         .into()
     }

@@ -19,6 +19,7 @@ mod environment;
 mod failure;
 mod in_force;
 pub mod options;
+mod primary;
 mod redis;
 mod redis_listeners;
 mod service;

@@ -57,7 +57,19 @@ const SECTIONS: [(&str, &[&str]); 7] = [
     ),
     ("Authentication between nodes", &["secret-file", "key-file", "peer"]),
     ("Clients", &["http", "http-name", "tokens-file", "tls-cert-file", "tls-key-file", "socket"]),
-    ("Redis clients", &["redis", "redis-tls", "redis-local-nx", "redis-scripts", "eviction"]),
+    (
+        "Redis clients",
+        &[
+            "redis",
+            "redis-tls",
+            "redis-primary",
+            "redis-sentinel",
+            "redis-advertise",
+            "redis-local-nx",
+            "redis-scripts",
+            "eviction",
+        ],
+    ),
     ("Gossip", &["profile", "strategy", "gossip-interval-ms", "fanout", "max-clock-ahead-ms"]),
     (DEBUGGING, &["workload", "form", "seed", "incarnation"]),
 ];

@@ -1,13 +1,17 @@
 //! The options and the listener of the Redis front end.
 
+use std::sync::Arc;
+
 use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
 use rumormill_cluster::runner::Handle;
+use rumormill_cluster::runner::ballot::Endpoint;
 use rumormill_cluster::runner::http::{access, tls};
 use rumormill_cluster::runner::redis::{RedisConfig, serve};
 use tokio::sync::watch;
 
 use crate::failure::Failure;
+use crate::primary::PrimaryOptions;
 use crate::redis_listeners::{RedisAddress, Sockets};
 
 /// The options for Redis clients.
@@ -21,6 +25,9 @@ pub(crate) struct RedisOptions {
     /// Require TLS from Redis clients, with the certificate of --tls-cert-file
     #[arg(long, env = "RUMORMILL_REDIS_TLS", value_parser = BoolishValueParser::new())]
     redis_tls: bool,
+
+    #[command(flatten)]
+    pub(crate) primary: PrimaryOptions,
 
     /// Allow SET NX, SETNX, HSETNX and GETDEL for keys that match these glob patterns. They check only this node, so they
     /// are not locks
@@ -50,6 +57,7 @@ pub(crate) struct RedisListener {
     sockets: Sockets,
     tls: Option<tls::InForce>,
     config: RedisConfig,
+    pub(crate) endpoint: Option<Endpoint>,
 }
 
 impl RedisOptions {
@@ -58,7 +66,9 @@ impl RedisOptions {
         &self,
         tokens: Option<&access::InForce>,
         tls: Option<&tls::InForce>,
+        cluster_name: Option<Arc<str>>,
     ) -> Result<Option<RedisListener>, Failure> {
+        self.primary.check(&self.redis, tokens.is_some())?;
         if self.redis.iter().all(|address| *address == RedisAddress::Off) {
             return Ok(None);
         }
@@ -75,14 +85,17 @@ impl RedisOptions {
                 "--redis-scripts requires a build with the Cargo feature redis-scripts".into(),
             ));
         }
+        let mut sockets = Sockets::bind("--redis", &self.redis, self.redis_tls).await?;
+        let endpoint = self.primary.bind(&mut sockets, self.redis_tls).await?;
         let config = RedisConfig {
+            sentinel_port: endpoint.as_ref().and_then(|endpoint| endpoint.sentinel_port),
+            master_name: cluster_name,
             runs_scripts: self.redis_scripts,
             tokens: tokens.cloned(),
             local_nx: self.redis_local_nx.iter().map(|pattern| pattern.trim().to_owned()).collect(),
             evicts_volatile_keys: self.eviction == Eviction::VolatileTtl,
         };
-        let sockets = Sockets::bind(&self.redis, self.redis_tls).await?;
-        Ok(Some(RedisListener { sockets, tls: tls.filter(|_| self.redis_tls).cloned(), config }))
+        Ok(Some(RedisListener { sockets, tls: tls.filter(|_| self.redis_tls).cloned(), config, endpoint }))
     }
 }
 

@@ -52,6 +52,10 @@ impl Display for RedisAddress {
 }
 
 impl RedisAddress {
+    pub(crate) fn port(&self) -> Option<u16> {
+        if let Self::Tcp(address) = self { Some(address.port()) } else { None }
+    }
+
     /// Whether other machines can reach the address.
     pub(crate) fn is_public(&self) -> bool {
         matches!(self, Self::Tcp(address) if !address.ip().to_canonical().is_loopback())
@@ -68,10 +72,10 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
-    pub(crate) async fn bind(addresses: &[RedisAddress], has_tls: bool) -> Result<Self, Failure> {
+    pub(crate) async fn bind(option: &str, addresses: &[RedisAddress], has_tls: bool) -> Result<Self, Failure> {
         let mut sockets = Self::default();
         for address in addresses {
-            let failed = |why| format!("--redis {address}: {why}");
+            let failed = |why| format!("{option} {address}: {why}");
             match address {
                 RedisAddress::Off => {}
                 RedisAddress::Tcp(at) => {

@@ -73,7 +73,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
         }
         None => None,
     };
-    let redis = options.redis.bind(tokens.as_ref(), tls.as_ref()).await?;
+    let redis = options.redis.bind(tokens.as_ref(), tls.as_ref(), options.cluster_name.clone()).await?;
     // This validates the core's options, with error messages that name the flags.
     drop(options.core.node::<Heap>().map_err(Failure::Options)?);
     let counts = Arc::new(Counts::default());
@@ -105,6 +105,8 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
         negotiate_text_limit,
         is_standalone: options.is_standalone(),
         form: options.form.into(),
+        primary_mode: options.redis.primary.mode(),
+        redis_endpoint: redis.as_ref().and_then(|redis| redis.endpoint.clone()),
         counts,
         ..Config::new(&options.name, core)
     };

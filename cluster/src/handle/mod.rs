@@ -24,6 +24,7 @@ use crate::keyspace::{Index, Keyspace, Sizes};
 use crate::peers::{ConnectionInfo, PeerCommand};
 use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, Queue, WriteResult};
 use crate::status::{Health, NotReady, Phase, Status};
+use crate::transport::Stream;
 
 pub use copies::Required;
 #[cfg(feature = "http")]
@@ -95,6 +96,9 @@ pub(crate) struct Shared {
     /// [`Queue::Reads`].
     pub(crate) reads: mpsc::Sender<Command>,
     pub(crate) peer_commands: mpsc::Sender<PeerCommand>,
+    /// The streams that peers have opened.
+    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end forwards clients"))]
+    pub(crate) streams: tokio::sync::Mutex<mpsc::Receiver<Stream>>,
     pub(crate) open_batches: Arc<OpenBatches<WriteResult>>,
     pub(crate) index: Arc<Index>,
     pub(crate) events: broadcast::Sender<Arc<str>>,
@@ -373,6 +377,20 @@ impl Handle {
         let command = PeerCommand::HasOtherClusterName { name, host, reply };
         self.0.peer_commands.send(command).await.map_err(|_| OpError::Unanswered)?;
         differs.await.map_err(|_| OpError::Unanswered)
+    }
+
+    /// Opens a byte stream to the Redis primary. Returns `None` if the member is unreachable.
+    #[cfg(feature = "redis")]
+    pub(crate) async fn open_stream(&self, primary: Arc<str>) -> Option<Stream> {
+        let (reply, stream) = oneshot::channel();
+        self.0.peer_commands.send(PeerCommand::OpenStream(primary, reply)).await.ok()?;
+        stream.await.ok()
+    }
+
+    /// The next stream that a peer has opened, or `None` once the node has stopped.
+    #[cfg(feature = "redis")]
+    pub(crate) async fn accept_stream(&self) -> Option<Stream> {
+        self.0.streams.lock().await.recv().await
     }
 
     fn sender(&self, queue: Queue) -> &mpsc::Sender<Command> {

@@ -25,7 +25,7 @@ pub(crate) enum Role {
 }
 
 /// The valid tokens, stored as hashes so that the timing of a lookup reveals nothing.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tokens(HashMap<TokenHash, Role>);
 
 /// The current tokens.
@@ -39,7 +39,7 @@ pub(crate) fn hash(token: impl AsRef<[u8]>) -> TokenHash {
 
 impl Tokens {
     /// Parses lines with a role, a token and an optional comment.
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let mut tokens = HashMap::new();
         for (line, at) in lines(text.trim_start_matches('\u{feff}')).zip(1..) {
             let mut words = line.split_whitespace();
@@ -85,6 +85,34 @@ impl Tokens {
             Some(_) => Err(Problem::new(StatusCode::FORBIDDEN, format!("this needs a token for {}", name(needed)))),
             None => Err(Problem::new(StatusCode::UNAUTHORIZED, "the token is missing or unknown")),
         }
+    }
+}
+
+/// The size of a token's hash and role between nodes.
+#[cfg(feature = "redis")]
+pub(crate) const TOKEN_RECORD_BYTES: usize = size_of::<TokenHash>() + 1;
+
+#[cfg(feature = "redis")]
+impl Tokens {
+    /// A role's code between nodes is its index.
+    const ROLES: [Role; 4] = [Role::Metrics, Role::Read, Role::Write, Role::Admin];
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = [u8; TOKEN_RECORD_BYTES]> {
+        self.0.iter().map(|(hash, role)| {
+            let code = Self::ROLES.iter().take_while(|other| *other != role).count() as u8;
+            std::array::from_fn(|at| hash.get(at).copied().unwrap_or(code))
+        })
+    }
+
+    /// Skips tokens with an unknown role.
+    pub(crate) fn from_records(records: &[[u8; TOKEN_RECORD_BYTES]]) -> Self {
+        let token = |&[hash @ .., code]: &[u8; TOKEN_RECORD_BYTES]| Some((hash, *Self::ROLES.get(usize::from(code))?));
+        Self(records.iter().filter_map(token).collect())
+    }
+
+    /// Whether each of the `earlier` tokens still has at least its role.
+    pub(crate) fn includes(&self, earlier: &Self) -> bool {
+        earlier.0.iter().all(|(token, role)| self.role(token) >= Some(*role))
     }
 }
 

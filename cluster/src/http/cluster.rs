@@ -45,6 +45,10 @@ pub(super) async fn members(State(app): State<App>) -> Reply {
         member["secret"] = link.map_or_else(|| is_me.then_some(1), |link| Some(link.secret)).into();
         member["allowed_level"] = app.handle.status().level_allowed_by(name).into();
     }
+    let primary = app.handle.status().primary();
+    if primary.is_some() || app.handle.status().role.is_on() {
+        reply["redis_primary"] = primary.as_deref().into();
+    }
     reply["feature_level"] = app.handle.status().replica().feature_level.into();
     Ok(json(&reply))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
-use axum::http::{HeaderMap, Response, StatusCode};
+use axum::http::{HeaderMap, Response, StatusCode, Uri};
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::stream::{self, StreamExt as _};
@@ -61,9 +61,13 @@ pub(super) async fn live(State(app): State<App>) -> Response<Body> {
 }
 
 /// Readiness: whether clients should be sent here.
-pub(super) async fn ready(State(app): State<App>) -> Response<Body> {
+pub(super) async fn ready(State(app): State<App>, uri: Uri) -> Response<Body> {
+    let asks_for_redis = uri.query().is_some_and(|query| query.split(['&', '=']).any(|word| word == "redis"));
     let (readiness, stale) = (app.handle.readiness().await, app.handle.status().may_be_stale());
     let (is_ok, status, detail) = match readiness {
+        Ok(()) if asks_for_redis && app.handle.status().is_missing_primary() => {
+            (false, "no", "the node cannot reach a Redis primary".to_owned())
+        }
         Ok(()) if stale => {
             let detail = "the node has not caught up with any member; it serves its local data, which may be stale";
             (true, "ok", detail.to_owned())

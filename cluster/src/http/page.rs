@@ -54,6 +54,8 @@ struct Snapshot {
     shows_prefixes: bool,
     /// A member whose version lowers the store's capacities.
     older_member: Option<Arc<str>>,
+    primary: Option<Arc<str>>,
+    is_missing_primary: bool,
 }
 
 impl Snapshot {
@@ -122,6 +124,7 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
     let sizes = app.handle.sizes().await?;
     let not_ready = app.handle.readiness().await.err().map(|why| why.to_string());
     let clock_ahead_s = app.handle.status().peers().clock_ahead_s;
+    let (primary, is_missing_primary) = (app.handle.status().primary(), app.handle.status().is_missing_primary());
     let snapshot = app.handle.read(move |member, now| {
         let stats = member.stats();
         let mut links: HashMap<_, _> = links.into_iter().map(|link| (link.name.to_string(), link)).collect();
@@ -148,6 +151,8 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
             max_memory,
             shows_prefixes,
             older_member,
+            primary,
+            is_missing_primary,
         }
     });
     let snapshot = snapshot.await?;
@@ -162,6 +167,9 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
 /// The current problems, most serious first.
 fn faults(snapshot: &Snapshot) -> Vec<Fault> {
     let mut faults: Vec<_> = snapshot.not_ready.iter().map(|why| Fault("Not ready for clients", why.clone())).collect();
+    if snapshot.is_missing_primary {
+        faults.push(Fault("No Redis primary", "this node reaches none, and refuses Redis clients".into()));
+    }
     let unreachable: Vec<_> = snapshot.members.iter().filter(|member| !member.is_me && member.link.is_none()).collect();
     if !unreachable.is_empty() {
         let mut names: Vec<_> = unreachable.iter().take(NAMES).map(|member| &*member.name).collect();
@@ -301,9 +309,10 @@ fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
             true => "in sync",
             false => "not in sync",
         };
+        let role = if snapshot.primary.as_deref() == Some(name) { " <b>Redis primary</b>" } else { "" };
         write!(
             to,
-            "<tr><td>{}<td>{agrees}<td>{address}<td class=\"number\">{round_trip}<td class=\"number\">{heard}</tr>",
+            "<tr><td>{}{role}<td>{agrees}<td>{address}<td class=\"number\">{round_trip}<td class=\"number\">{heard}</tr>",
             Escaped(name)
         )?;
     }
@@ -393,6 +402,8 @@ mod tests {
             max_memory: None,
             shows_prefixes: true,
             older_member: None,
+            primary: None,
+            is_missing_primary: false,
         }
     }
 

@@ -130,6 +130,9 @@ impl<T: Transport> PeerManager<T> {
             return;
         }
         let Some(peer) = self.connections.remove(name) else { return };
+        if *why == Disconnect::Closed(CloseReason::NewKey) {
+            self.note_key_rotation();
+        }
         // After `Duplicate`, another connection is about to arrive. If it does not, dialing marks the peer as down.
         if *why != Disconnect::Closed(CloseReason::Duplicate) {
             self.directory.on_disconnected(name);

@@ -105,9 +105,10 @@ impl<T: Transport> PeerManager<T> {
             clock_us: Some(self.clock.wall_us()),
             members: Some(self.members.len()),
             version: Some(env!("CARGO_PKG_VERSION").into()),
-            metadata: Some(self.directory.own()),
+            metadata: Some(self.directory.for_hello()),
             cluster: Some(self.cluster_claim(to)),
             is_probe: false,
+            is_tunnel: false,
         }
     }
 

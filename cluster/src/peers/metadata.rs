@@ -73,6 +73,12 @@ impl Directory {
         Arc::clone(&self.own)
     }
 
+    /// The first message after the `Hello` has the complete metadata.
+    pub(super) fn for_hello(&self) -> Arc<NodeMetadata> {
+        let ballot = self.own.ballot.as_ref().map(|ballot| ballot.placeholder().into());
+        Arc::new(NodeMetadata { ballot, ..(*self.own).clone() })
+    }
+
     pub(super) fn on_connected(
         &mut self,
         name: &Arc<str>,
@@ -155,6 +161,7 @@ impl<T: Transport> PeerManager<T> {
         let is_joining = status.joining().is_some();
         let outside_seeds = status.peers().outside_seeds;
         let supplies = (*status.replica().supplies).clone();
+        let ballot = Some(Arc::clone(&status.process().election.ballot));
         let own = NodeMetadata {
             ready,
             labels: status.process().labels.clone(),
@@ -168,6 +175,7 @@ impl<T: Transport> PeerManager<T> {
             is_candidate: is_joining && self.joiner.is_candidate(),
             outside_seeds,
             supplies,
+            ballot,
         };
         if *directory.own != own {
             directory.own = Arc::new(NodeMetadata { revision: own.revision.saturating_add(1), ..own });

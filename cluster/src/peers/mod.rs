@@ -18,6 +18,7 @@ mod metadata;
 mod probe;
 mod seed_list;
 mod state_file;
+mod tunnel;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -37,7 +38,7 @@ use crate::identity::Identity;
 use crate::protocol::{ControlMessage, Hello};
 use crate::replica::{Command, NetworkEvent};
 use crate::status::{Names, PeerStatus, Status};
-use crate::transport::{CloseReason, Connection, Disconnect, Transport};
+use crate::transport::{CloseReason, Connection, Disconnect, Stream, Transport};
 
 /// The period of heartbeats and housekeeping.
 const TICK: Duration = Duration::from_millis(250);
@@ -61,6 +62,9 @@ pub(crate) enum PeerCommand {
         host: Arc<str>,
         reply: oneshot::Sender<bool>,
     },
+    /// Opens a byte stream to a member that claims to be the Redis primary.
+    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end forwards clients"))]
+    OpenStream(Arc<str>, oneshot::Sender<Stream>),
     List(oneshot::Sender<Vec<ConnectionInfo>>),
     /// Sends what is queued, closes all connections, and ends the task.
     Stop,
@@ -133,6 +137,8 @@ pub(crate) struct Wiring {
     pub(crate) identity: watch::Receiver<Identity>,
     pub(crate) network: mpsc::Sender<NetworkEvent>,
     pub(crate) commands: mpsc::Sender<Command>,
+    /// The streams that peers open.
+    pub(crate) streams: mpsc::Sender<Stream>,
     /// The subscribers of `/changes`, who also learn of changes in reachability.
     pub(crate) events: broadcast::Sender<Arc<str>>,
 }
@@ -147,6 +153,8 @@ pub(crate) struct PeerManager<T: Transport> {
     members: Names,
     connections: HashMap<Arc<str>, Established<T::Connection>>,
     connections_max: usize,
+    /// By peer, and by whether this node has dialed.
+    tunnels: HashMap<(Arc<str>, bool), tunnel::Tunnel>,
     /// The id of the latest connection; 0 before the first.
     last_id: u64,
     dials: HashMap<Arc<str>, dialer::Dial>,
@@ -191,6 +199,7 @@ impl<T: Transport> PeerManager<T> {
             members: Names::default(),
             connections: HashMap::new(),
             connections_max: 2 * live_nodes,
+            tunnels: HashMap::new(),
             last_id: 0,
             dials: HashMap::new(),
             dial_permits: Arc::new(Semaphore::new(CONCURRENT_DIALS)),
@@ -252,6 +261,7 @@ impl<T: Transport> PeerManager<T> {
                     Some(PeerCommand::HasOtherClusterName { name, host, reply }) => {
                         self.check_cluster_name(name, host, reply);
                     }
+                    Some(PeerCommand::OpenStream(peer, reply)) => self.open_stream(peer, reply),
                     Some(PeerCommand::List(reply)) => drop(reply.send(self.list())),
                     Some(PeerCommand::Stop) | None => return self.stop().await,
                 },
@@ -283,6 +293,7 @@ impl<T: Transport> PeerManager<T> {
             std::mem::replace(&mut status.joining, joining) != status.joining
         });
         self.exchange_metadata();
+        self.prune_tunnels();
         self.save_addresses();
         self.save_cluster_state();
         if let Some((peer, request)) = self.joiner.next_request(&replica, |name| self.connections.contains_key(name)) {
@@ -311,6 +322,9 @@ impl<T: Transport> PeerManager<T> {
             Event::Authenticated { connection, hello, is_outgoing: false } if hello.is_probe => {
                 self.answer_probe(connection, &hello.entry.name);
             }
+            Event::Authenticated { connection, hello, is_outgoing: false } if hello.is_tunnel => {
+                self.accept_tunnel(connection, &hello);
+            }
             Event::Authenticated { connection, hello, is_outgoing } => {
                 self.on_authenticated(connection, hello, is_outgoing).await;
             }
@@ -333,6 +347,11 @@ impl<T: Transport> PeerManager<T> {
             Err(error) => return tracing::error!("the new secret cannot be used: {error}"),
         }
         self.connections.values().for_each(|peer| peer.connection.close(CloseReason::NewKey));
+        self.note_key_rotation();
+    }
+
+    fn note_key_rotation(&self) {
+        self.wiring.publisher.send_modify(|status| status.key_rotated_at = Some(Instant::now()));
     }
 
     /// Whether this process started after the given process of a peer.

@@ -71,6 +71,7 @@ impl<T: Transport> PeerManager<T> {
             metadata: Some(metadata.into()),
             cluster: None,
             is_probe: true,
+            is_tunnel: false,
         };
         Prober { transport: Arc::clone(&self.transport), identity: self.wiring.identity.clone(), request }
     }

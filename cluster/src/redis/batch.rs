@@ -1,16 +1,17 @@
 //! The buffers of a connection, which travel to the replica task and back once per batch of commands.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use rumormill_core::Member;
 use rumormill_core::storage::Heap;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::budget::{CONNECTION_BYTES, Reservation};
 use super::context::Shared;
 use super::parser::Requests;
 use super::reply::OUTPUT_BYTES_MAX;
-use super::session::Session;
+use super::session::{Pause, Session};
 use crate::replica::{Job, JobContext};
 
 /// The first size of the input buffer.
@@ -30,15 +31,17 @@ pub(super) struct Batch {
     pub(super) requests: Requests,
     pub(super) session: Session,
     reservation: Reservation,
+    /// In primary mode, becomes true when the term in which the client has connected ends.
+    stops: watch::Receiver<bool>,
     /// The way back to the connection. The channel closes if the replica task drops the batch.
     connection: mpsc::Sender<Box<Self>>,
 }
 
 impl Batch {
-    pub(super) fn new(shared: &Arc<Shared>) -> (Box<Self>, mpsc::Receiver<Box<Self>>) {
+    pub(super) fn new(shared: &Arc<Shared>, stops: watch::Receiver<bool>) -> (Box<Self>, mpsc::Receiver<Box<Self>>) {
         let (connection, returns) = mpsc::channel(1);
         let (session, reservation) = (Session::new(shared), Reservation::new(&shared.pool));
-        (Box::new(Self { requests: Requests::default(), session, reservation, connection }), returns)
+        (Box::new(Self { requests: Requests::default(), session, reservation, stops, connection }), returns)
     }
 
     fn memory(&self) -> usize {
@@ -80,6 +83,14 @@ impl Batch {
 
 impl Job for Batch {
     fn run(&mut self, node: &mut JobContext<'_>) {
+        // Checked here, because a batch can wait in a queue until after the hand-over has begun.
+        if node.status.role.is_on() {
+            self.session.client.is_closing |= *self.stops.borrow();
+            if self.session.client.is_closing || node.now.at.as_micros() > node.status.role.lease_us.load(Relaxed) {
+                self.session.pause = Some(Pause::FeatureLevel);
+                return;
+            }
+        }
         // Batches run one at a time, so two of them never count on the same free memory.
         let reserved = self.session.unfinished_memory().min(self.reservation.bytes());
         let available = OWN_OUTPUT_BYTES + reserved + self.reservation.pool().free();

@@ -29,7 +29,7 @@ use crate::replica::Queue;
 /// timeout, because clients keep pools of connections.
 pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a closing connection discards input. Closing with unread input would reset it, and lose the last reply.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A client that accepts no output for this long may be waiting to send the rest of its pipeline.
 const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 const LEVEL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -43,9 +43,11 @@ pub(super) async fn serve(
     addresses: Addresses,
     shared: &Arc<Shared>,
     stops: watch::Receiver<bool>,
+    entry_tokens: Option<Arc<access::Tokens>>,
 ) -> io::Result<()> {
-    let ((mut batch, returns), profile) = (Batch::new(shared), Arc::new(Profile::new(addresses)));
+    let ((mut batch, returns), profile) = (Batch::new(shared, stops.clone()), Arc::new(Profile::new(addresses)));
     batch.session.client.profile = Arc::clone(&profile);
+    batch.session.client.entry_tokens = entry_tokens;
     let _registration = shared.clients.register(batch.session.client.id, &profile);
     let mut connection = Connection {
         stream,
@@ -127,7 +129,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let (handle, client) = (&self.shared.handle, &mut batch.session.client);
         if let Some(tokens) = self.tokens.as_mut().filter(|tokens| tokens.has_changed().unwrap_or(false)) {
             let tokens = tokens.borrow_and_update();
-            client.role = client.token.and_then(|token| tokens.role(&token));
+            client.role = client.token.and_then(|token| client.role_of(&token, &tokens));
         }
         let writes = handle
             .admit(Access::Write)

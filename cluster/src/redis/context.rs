@@ -37,6 +37,10 @@ pub struct RedisConfig {
     pub evicts_volatile_keys: bool,
     /// Whether `EVAL` is allowed. It also needs the feature `redis-scripts`.
     pub runs_scripts: bool,
+    /// Clients that connect to this TCP port are served as by Redis Sentinel.
+    pub sentinel_port: Option<u16>,
+    /// The name by which Sentinel clients ask for the primary, if it is not `mymaster`.
+    pub master_name: Option<Arc<str>>,
 }
 
 /// Runs `EVAL`, `EVALSHA` and `SCRIPT`.
@@ -69,6 +73,8 @@ pub(super) struct Client {
     pub(super) watched: Watched,
     /// The token that the client has presented. Its role changes with the tokens file.
     pub(super) token: Option<TokenHash>,
+    /// The tokens of the node that has forwarded the client, if that node has any.
+    pub(super) entry_tokens: Option<Arc<access::Tokens>>,
     /// `None` until the client is authenticated.
     pub(super) role: Option<Role>,
     /// The connection closes after the replies so far.
@@ -87,6 +93,12 @@ impl Client {
         (activity.database, activity.is_resp3) = (self.database, replies.is_resp3);
         (activity.command, activity.at) = (command.or(activity.command), Some(tokio::time::Instant::now()));
         activity
+    }
+
+    /// The role of a token. It never exceeds the role on the node that the client has reached.
+    pub(super) fn role_of(&self, token: &TokenHash, tokens: &access::Tokens) -> Option<Role> {
+        let role = tokens.role(token);
+        self.entry_tokens.as_ref().map_or(role, |entry| role.min(entry.role(token)))
     }
 
     pub(super) fn require(&self, needed: Role, command: &[u8]) -> Result {
@@ -173,12 +185,13 @@ impl Context<'_, '_> {
 
     /// Checks that a command that looks like a lock is allowed for a key.
     pub(super) fn allow_local_check(&self, name: &[u8]) -> Result {
-        if self.shared.config.local_nx.iter().any(|pattern| glob::matches(pattern.as_bytes(), name)) {
+        let is_listed = || self.shared.config.local_nx.iter().any(|pattern| glob::matches(pattern.as_bytes(), name));
+        if self.shared.handle.status().role.is_on() || is_listed() {
             return Ok(());
         }
         Err(Error::fixed(
             "ERR NX and GETDEL check only this node, so two nodes can both grant a lock or redeem a token. If that is \
-             harmless for this key, allow it with --redis-local-nx PATTERN",
+             harmless for this key, allow it with --redis-local-nx PATTERN. Otherwise use --redis-primary",
         )
         .caused_by(Cause::Refused))
     }

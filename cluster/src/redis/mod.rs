@@ -27,6 +27,7 @@ mod commands;
 mod connection;
 mod context;
 mod error;
+mod forward;
 mod glob;
 mod listener;
 mod observer;
@@ -36,6 +37,7 @@ mod refusals;
 mod reply;
 #[cfg(feature = "redis-scripts")]
 mod scripts;
+mod sentinel;
 mod server;
 mod session;
 mod slices;

@@ -26,8 +26,9 @@ const REFUSALS: &[(&str, &str)] = &[
         "geo commands are not planned. Store geohashes as the scores of a sorted set",
     ),
     ("bzpopmin bzpopmax bzmpop", "blocking commands are not implemented. Poll with ZPOPMIN or ZPOPMAX"),
+    ("sentinel", "this is the data port. Use --redis-primary, and the address of --redis-sentinel"),
     (
-        "cluster readonly readwrite asking sentinel replicaof slaveof failover sync psync replconf",
+        "cluster readonly readwrite asking replicaof slaveof failover sync psync replconf",
         "every node stores all keys and accepts writes. Connect to any node as to a standalone server",
     ),
     (

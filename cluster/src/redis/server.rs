@@ -1,20 +1,24 @@
 //! The listener: the connection limit, socket options, TLS and shutdown.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::ServerConfig;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::sync::{Semaphore, watch};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::budget::Pool;
 use super::clients::Clients;
-use super::connection::{self, CLIENT_TIMEOUT};
+use super::connection::CLIENT_TIMEOUT;
 use super::context::{RedisConfig, Shared};
+use super::forward::{Router, TOO_MANY_CLIENTS};
 use super::listener::{Listener, Stream, accept};
+use super::sentinel;
 use super::stats::Stats;
 use super::table::commands;
 use crate::counts::Count;
@@ -61,7 +65,8 @@ pub async fn serve(
     config: RedisConfig,
     mut stops: watch::Receiver<bool>,
 ) {
-    let shared = Arc::new(Shared::new(handle, config));
+    let router = Router::new(Shared::new(handle, config));
+    let (shared, permits) = (&router.shared, &router.permits);
     if shared.connections_max < CONNECTIONS_MAX {
         let (files, clients) = (http::open_files_max(), shared.connections_max);
         tracing::warn!(
@@ -69,7 +74,7 @@ pub async fn serve(
              {CONNECTIONS_MAX}"
         );
     }
-    let (permits, connection_stops) = (Arc::new(Semaphore::new(shared.connections_max)), stops.clone());
+    let connection_stops = stops.clone();
     let accept_all = async {
         loop {
             let stream = match accept(&mut listeners).await {
@@ -81,26 +86,27 @@ pub async fn serve(
                     continue;
                 }
             };
-            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
+            let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
                 shared.handle.counts().one(Count::RedisRefused);
                 // The message fits into the buffer of a new socket, and the client may be gone.
-                let _ = stream.socket().send(b"-ERR max number of clients reached\r\n");
+                let _ = stream.socket().send(TOO_MANY_CLIENTS.as_bytes());
                 continue;
             };
             shared.handle.counts().one(Count::RedisAccepted);
-            let (shared, stops) = (Arc::clone(&shared), connection_stops.clone());
+            let (router, stops) = (Arc::clone(&router), connection_stops.clone());
             let tls = tls.as_ref().map(|tls| Arc::clone(&tls.borrow()));
             tokio::spawn(async move {
-                let result = serve_one(stream, tls, &shared, stops).await;
+                let result = serve_one(stream, tls, &router, stops).await;
                 let result = result.inspect_err(|why| tracing::debug!("Redis connection failed: {why}"));
-                shared.handle.counts().one(if result.is_ok() { Count::RedisClosed } else { Count::RedisBroken });
+                router.shared.handle.counts().one(if result.is_ok() { Count::RedisClosed } else { Count::RedisBroken });
                 drop(permit);
             });
         }
     };
     tokio::select! {
         () = accept_all => {}
-        _ = stops.wait_for(|stops| *stops) => {}
+        () = router.serve_forwarded() => {}
+        _ = async { stops.wait_for(|stops| *stops).await.is_ok() } => {}
     }
     drop(listeners);
     // All permits are free once the last connection has closed.
@@ -110,18 +116,18 @@ pub async fn serve(
 async fn serve_one(
     stream: Stream,
     tls: Option<Arc<ServerConfig>>,
-    shared: &Arc<Shared>,
+    router: &Router,
     stops: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let stream = match stream {
         Stream::Tcp(stream) => stream,
-        Stream::Unix(stream) => return connection::serve(stream, None, shared, stops).await,
+        Stream::Unix(stream) => return router.serve(stream, None, stops).await,
     };
     // Nagle's algorithm would delay replies.
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL))?;
-    let addresses = stream.peer_addr().ok().zip(stream.local_addr().ok());
-    let Some(tls) = tls else { return connection::serve(stream, addresses, shared, stops).await };
+    let addresses = (stream.peer_addr()?, stream.local_addr()?);
+    let Some(tls) = tls else { return serve_port(stream, addresses, router, stops).await };
     // Boxed, so that the tasks of plain connections stay small.
     Box::pin(async move {
         let mut first = [http::TLS_HANDSHAKE];
@@ -139,7 +145,20 @@ async fn serve_one(
         let mut tls = Arc::unwrap_or_clone(tls);
         tls.alpn_protocols.clear();
         let stream = timeout(CLIENT_TIMEOUT, TlsAcceptor::from(Arc::new(tls)).accept(stream)).await??;
-        connection::serve(stream, addresses, shared, stops).await
+        serve_port(stream, addresses, router, stops).await
     })
     .await
+}
+
+async fn serve_port(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    (peer, local): (SocketAddr, SocketAddr),
+    router: &Router,
+    stops: watch::Receiver<bool>,
+) -> io::Result<()> {
+    if router.shared.config.sentinel_port == Some(local.port()) {
+        Box::pin(sentinel::serve(stream, &router.shared, local.ip(), stops)).await
+    } else {
+        router.serve(stream, Some((peer, local)), stops).await
+    }
 }

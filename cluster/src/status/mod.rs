@@ -3,6 +3,7 @@
 //! Each part has one writer: the replica task publishes [`ReplicaStatus`], the peer manager [`PeerStatus`], and the
 //! supervisor and the application [`ProcessStatus`]. [`Status`] combines them, and decides [readiness](Status::readiness).
 
+mod election;
 #[warn(missing_docs)]
 mod member;
 mod readiness;
@@ -10,6 +11,7 @@ mod readiness;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rumormill_core::Bound;
 use rumormill_core::storage::LARGE_TEXT_BYTES;
@@ -20,9 +22,15 @@ use crate::error::{Error, UnobservedErrors};
 use crate::memory::Memory;
 use crate::protocol::{NodeMetadata, OutsideSeeds};
 
+#[cfg(feature = "http")]
+pub(crate) use election::VACANCY_TIMEOUT;
+pub(crate) use election::{ElectionStatus, Primary, PrimaryRole};
 pub use member::Member;
 pub use readiness::NotReady;
 pub(crate) use readiness::{CatchUp, Health, describe_clock_skew, describe_throttling};
+
+/// How long the connections may take to return after a secret has changed.
+const KEY_ROTATION_GRACE: Duration = Duration::from_secs(2);
 
 /// A set of node names, cheap to clone.
 pub(crate) type Names = Arc<BTreeSet<Arc<str>>>;
@@ -73,6 +81,17 @@ pub struct PeerStatus {
     /// Members that have shut down cleanly and will be evicted.
     pub departed: Names,
     pub peers: Peers,
+    /// When connections were last closed because the secrets of this node or of a peer had changed.
+    pub key_rotated_at: Option<Instant>,
+}
+
+impl PeerStatus {
+    /// Whether a peer is connected, or is about to reconnect with another key.
+    pub(crate) fn is_linked(&self, name: &str) -> bool {
+        let is_recent = |at: Instant| at.elapsed() < KEY_ROTATION_GRACE;
+        let is_rotating = || self.key_rotated_at.is_some_and(is_recent);
+        self.peers.get(name).is_some_and(|peer| peer.is_connected || is_rotating() && is_recent(peer.since))
+    }
 }
 
 /// Another node, as the peer manager sees it.
@@ -138,13 +157,15 @@ pub struct ProcessStatus {
     pub phase: Phase,
     pub is_application_ready: bool,
     pub labels: BTreeMap<String, String>,
+    pub(crate) election: ElectionStatus,
     /// The result of the shutdown, once the node has stopped.
     pub outcome: Option<Result<(), Error>>,
 }
 
 impl Default for ProcessStatus {
     fn default() -> Self {
-        Self { phase: Phase::Serving, is_application_ready: true, labels: BTreeMap::new(), outcome: None }
+        let (labels, election) = (BTreeMap::new(), ElectionStatus::default());
+        Self { phase: Phase::Serving, is_application_ready: true, labels, election, outcome: None }
     }
 }
 
@@ -158,6 +179,7 @@ pub struct Status {
     /// The highest feature level that this node allows.
     pub(crate) allowed_level: u8,
     pub(crate) memory: Option<Memory>,
+    pub(crate) role: Arc<PrimaryRole>,
     pub(crate) unobserved: Arc<UnobservedErrors>,
     pub(crate) replica: watch::Receiver<ReplicaStatus>,
     peers: watch::Receiver<PeerStatus>,
@@ -174,8 +196,8 @@ impl Status {
         process: &watch::Sender<ProcessStatus>,
     ) -> Self {
         let (replica, peers, process) = (replica.subscribe(), peers.subscribe(), process.subscribe());
-        let (started, unobserved) = (Instant::now(), Arc::default());
-        Self { name, started, text_bytes, allowed_level, memory: None, unobserved, replica, peers, process }
+        let (started, role, unobserved) = (Instant::now(), Arc::default(), Arc::default());
+        Self { name, started, text_bytes, allowed_level, memory: None, role, unobserved, replica, peers, process }
     }
 
     pub fn replica(&self) -> watch::Ref<'_, ReplicaStatus> {
@@ -188,6 +210,23 @@ impl Status {
 
     pub fn process(&self) -> watch::Ref<'_, ProcessStatus> {
         self.process.borrow()
+    }
+
+    #[cfg(feature = "redis")]
+    pub(crate) fn watch_process(&self) -> watch::Receiver<ProcessStatus> {
+        self.process.clone()
+    }
+
+    /// The name of the Redis primary, if this node reaches one.
+    #[cfg(feature = "http")]
+    pub(crate) fn primary(&self) -> Option<Arc<str>> {
+        self.process().election.primary.as_ref().ok().map(|primary| Arc::clone(&primary.name))
+    }
+
+    /// Whether the node refuses Redis clients, because it has not reached a primary for some time.
+    #[cfg(feature = "http")]
+    pub(crate) fn is_missing_primary(&self) -> bool {
+        self.role.is_on() && self.process().election.primary.as_ref().is_err_and(|at| at.elapsed() >= VACANCY_TIMEOUT)
     }
 
     /// See [`PeerStatus::joining`].

@@ -135,6 +135,14 @@ impl LossyConnection {
 }
 
 impl Connection for LossyConnection {
+    async fn open_stream(&self) -> Result<crate::transport::Stream, Disconnect> {
+        Err(Disconnect::Failed("this test forwards no clients".into()))
+    }
+
+    async fn accept_stream(&self) -> Result<crate::transport::Stream, Disconnect> {
+        self.open_stream().await
+    }
+
     fn key(&self) -> Key {
         self.inner.key()
     }

@@ -6,14 +6,17 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use tokio::io::{AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::{Mutex as AsyncMutex, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{Bytes, CloseReason, Connection, Disconnect, Inbox, Key, Transport};
+use super::{Bytes, CloseReason, Connection, Disconnect, Inbox, Key, Stream, Transport};
 use crate::clock::deadline_after;
 
 /// Messages in flight on a connection, per direction.
 const IN_FLIGHT_MAX: usize = 64;
+/// The buffer at each end of a stream.
+const STREAM_BYTES: usize = 64 << 10;
 
 /// Why a connection was closed, if it was. Both sides share it.
 type End = Arc<watch::Sender<Option<Disconnect>>>;
@@ -146,6 +149,7 @@ impl Transport for Memory {
     async fn dial(&self, keys: &[Key], addresses: &[SocketAddr]) -> Result<MemoryConnection, Disconnect> {
         let failed = |why: &str| Disconnect::Failed(why.to_owned());
         let (there, back) = (mpsc::channel(IN_FLIGHT_MAX), mpsc::channel(IN_FLIGHT_MAX));
+        let (opened, returned) = (mpsc::channel(IN_FLIGHT_MAX), mpsc::channel(IN_FLIGHT_MAX));
         let end = Arc::new(watch::Sender::new(None));
         let (key, address, peer) = self.network.with(|shared| {
             let key = *keys
@@ -162,18 +166,20 @@ impl Transport for Memory {
             Ok((key, address, peer))
         })?;
         let keys = [self.key, key];
-        let link = |key, address, out, inbox, end| MemoryConnection {
+        let link = |key, address, (out, inbox), (opens, accepts), end| MemoryConnection {
             key,
             keys,
             address,
             network: self.network.clone(),
             out,
             inbox: AsyncMutex::new(inbox),
+            opens,
+            accepts: AsyncMutex::new(accepts),
             end,
         };
-        let theirs = link(self.key, self.address, back.0, there.1, Arc::clone(&end));
+        let theirs = link(self.key, self.address, (back.0, there.1), (returned.0, opened.1), Arc::clone(&end));
         peer.send(theirs).await.map_err(|_| failed("the node has stopped"))?;
-        Ok(link(key, address, there.0, back.1, end))
+        Ok(link(key, address, (there.0, back.1), (opened.0, returned.1), end))
     }
 
     async fn dial_unknown(&self, address: SocketAddr) -> Result<MemoryConnection, Disconnect> {
@@ -219,7 +225,15 @@ pub struct MemoryConnection {
     /// Each message carries its arrival time.
     out: mpsc::Sender<(Instant, Bytes)>,
     inbox: AsyncMutex<mpsc::Receiver<(Instant, Bytes)>>,
+    opens: mpsc::Sender<Stream>,
+    accepts: AsyncMutex<mpsc::Receiver<Stream>>,
     end: End,
+}
+
+/// Carries one direction of a stream, without latency.
+async fn carry(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) {
+    let _ = tokio::io::copy(&mut from, &mut to).await;
+    let _ = to.shutdown().await;
 }
 
 impl MemoryConnection {
@@ -302,6 +316,28 @@ impl Connection for MemoryConnection {
                 }
                 Err(why) => return why,
             }
+        }
+    }
+
+    async fn open_stream(&self) -> Result<Stream, Disconnect> {
+        let ((ours, near), (theirs, far)) = (duplex(STREAM_BYTES), duplex(STREAM_BYTES));
+        let ((from_near, to_near), (from_far, to_far), mut end) = (split(near), split(far), self.end.subscribe());
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = async { end.wait_for(Option::is_some).await.is_ok() } => {}
+                _ = async { tokio::join!(carry(from_near, to_far), carry(from_far, to_near)) } => {}
+            }
+        });
+        self.opens.send(Box::new(theirs)).await.map_err(|_| Disconnect::Failed("the other end is gone".into()))?;
+        Ok(Box::new(ours))
+    }
+
+    async fn accept_stream(&self) -> Result<Stream, Disconnect> {
+        tokio::select! {
+            biased;
+            why = self.ended() => Err(why),
+            Some(stream) = async { self.accepts.lock().await.recv().await } => Ok(stream),
         }
     }
 

@@ -7,6 +7,7 @@ pub mod memory;
 pub mod quic;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 mod resolver;
+pub mod stream;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 pub mod tls;
 
@@ -16,6 +17,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quinn::VarInt;
+
+pub use stream::Stream;
 
 #[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
 pub(crate) const NO_TLS_PROVIDER: &str =
@@ -120,6 +123,15 @@ pub trait Transport: Send + Sync + 'static {
     /// Connects to whichever node is at the address. The caller has to check the connection's key.
     fn dial_unknown(&self, address: SocketAddr) -> impl Future<Output = Result<Self::Connection, Disconnect>> + Send;
 
+    /// Like [`Transport::dial`], for a connection that carries [streams](Connection::open_stream).
+    fn dial_tunnel(
+        &self,
+        key: Key,
+        address: SocketAddr,
+    ) -> impl Future<Output = Result<Self::Connection, Disconnect>> + Send {
+        async move { self.dial(&[key], &[address]).await }
+    }
+
     /// Looks up the addresses of `host:port`.
     fn resolve(&self, host: &str) -> impl Future<Output = io::Result<Vec<SocketAddr>>> + Send {
         async move { Ok(tokio::net::lookup_host(host).await?.collect()) }
@@ -185,6 +197,15 @@ pub trait Connection: Send + Sync + 'static {
     /// Delivers all further messages to `inbox`, in any order, until the connection closes. A full inbox applies
     /// backpressure.
     fn receive(&self, inbox: Arc<impl Inbox>) -> impl Future<Output = Disconnect> + Send;
+
+    /// Lets the peer open streams. Call it only for an authenticated peer, because streams take memory.
+    fn allow_streams(&self) {}
+
+    /// Opens a stream, once the peer allows it. The peer may not notice the stream before its first byte.
+    fn open_stream(&self) -> impl Future<Output = Result<Stream, Disconnect>> + Send;
+
+    /// The next stream that the peer has opened.
+    fn accept_stream(&self) -> impl Future<Output = Result<Stream, Disconnect>> + Send;
 
     /// Closes the connection. Messages that are still in flight may be lost.
     fn close(&self, why: CloseReason);

@@ -25,8 +25,9 @@ use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::resolver::Resolver;
+use super::stream::{STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES};
 use super::tls::{Tls, shown_key};
-use super::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, Inbox, Key, Transport};
+use super::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, Inbox, Key, Stream, Transport};
 use crate::counts::{Count, Counts};
 
 /// The ALPN protocol name. Nodes with another name fail the handshake.
@@ -51,6 +52,8 @@ const HANDSHAKES_MAX: usize = 128;
 const ACCEPTED_MAX: usize = 32;
 /// Streams in flight per connection and direction.
 const STREAMS_MAX: u32 = 8;
+/// Open streams per tunnel. It exceeds the limit of Redis clients, because closed streams are credited in batches.
+const TUNNEL_STREAMS_MAX: u32 = 12_000;
 /// A stream is abandoned when none of its bytes arrive for this long. On a slow link, the whole stream can take longer.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30);
 /// The datagram buffer per connection.
@@ -273,6 +276,17 @@ impl Transport for Quic {
         self.resolver.resolve(host, async move { Ok(lookup.await?.collect()) }).await
     }
 
+    async fn dial_tunnel(&self, key: Key, address: SocketAddr) -> Result<QuicConnection, Disconnect> {
+        let (key_generation, mut client) = (self.common.keys.load(Relaxed), self.client(Some(&[key]))?);
+        let mut settings = settings(self.common.message_bytes, Some(KEEP_ALIVE));
+        settings
+            .send_fairness(true)
+            .receive_window(TUNNEL_WINDOW_BYTES.into())
+            .stream_receive_window(STREAM_WINDOW_BYTES.into());
+        client.transport_config(Arc::new(settings));
+        QuicConnection::new(self.reach(client, address).await?, key_generation, &self.common)
+    }
+
     fn set_key(&self, secret: &Key) -> io::Result<()> {
         let tls = Tls::new(secret, PROTOCOL).map_err(io::Error::other)?;
         let server = server(&tls, self.common.message_bytes)?;
@@ -453,6 +467,21 @@ impl Connection for QuicConnection {
         ended.err().unwrap_or_else(|| Disconnect::Failed("the node is no longer listening".into()))
     }
 
+    fn allow_streams(&self) {
+        self.connection.set_receive_window(TUNNEL_WINDOW_BYTES.into());
+        self.connection.set_max_concurrent_bi_streams(TUNNEL_STREAMS_MAX.into());
+    }
+
+    async fn open_stream(&self) -> Result<Stream, Disconnect> {
+        let (send, receive) = self.connection.open_bi().await?;
+        Ok(Box::new(tokio::io::join(receive, send)))
+    }
+
+    async fn accept_stream(&self) -> Result<Stream, Disconnect> {
+        let (send, receive) = self.connection.accept_bi().await?;
+        Ok(Box::new(tokio::io::join(receive, send)))
+    }
+
     fn close(&self, why: CloseReason) {
         self.connection.close(why.code(), why.text().as_bytes());
     }
@@ -492,6 +521,33 @@ mod tests {
         for size in sizes {
             assert_eq!(received.recv().await, Some(size));
         }
+    }
+
+    #[tokio::test]
+    async fn streams_that_nobody_reads_take_a_bounded_amount_and_delay_neither_other_streams_nor_messages() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+        let ((one, _), (two, key)) = (node(1, &LISTEN[..1]), node(2, &LISTEN[..1]));
+        let (keys, addresses) = ([key], two.addresses());
+        let (gossip, gossip_end) = tokio::join!(one.dial(&keys, &addresses), two.accept());
+        let (tunnel, tunnel_end) = tokio::join!(one.dial_tunnel(key, addresses[0]), two.accept());
+        let (tunnel, tunnel_end) = (tunnel.unwrap(), tunnel_end.unwrap());
+        tunnel_end.allow_streams();
+        let window = STREAM_WINDOW_BYTES as usize;
+        let mut streams = Vec::new();
+        for _ in 0..8 {
+            let mut opened = tunnel.open_stream().await.unwrap();
+            opened.write_u8(1).await.unwrap();
+            let mut accepted = tunnel_end.accept_stream().await.unwrap();
+            accepted.write_all(&vec![7; window]).await.unwrap();
+            assert!(timeout(Duration::from_millis(20), accepted.write_u8(7)).await.is_err());
+            streams.push((opened, accepted));
+        }
+        gossip_end.as_ref().unwrap().send_reliable(Bytes::from_static(b"hello")).await.unwrap();
+        assert_eq!(gossip.unwrap().receive_first(5).await.unwrap(), "hello");
+        let (mut last, accepted) = streams.pop().unwrap();
+        drop(accepted);
+        assert_eq!(last.read_to_end(&mut Vec::new()).await.unwrap(), window);
     }
 
     #[tokio::test]

@@ -108,7 +108,10 @@ fn members(answer: &Value) -> String {
             known(&member["secret"]),
         ]);
     }
-    lines(table, 3) + &feature_level(answer)
+    let primary = answer.get("redis_primary").map(|name| name.as_str().unwrap_or("none that this node reaches"));
+    lines(table, 3)
+        + &primary.map(|name| format!("Redis primary: {name}\n")).unwrap_or_default()
+        + &feature_level(answer)
 }
 
 /// Names the members that keep the cluster from switching to the next feature level. Empty if there is none.

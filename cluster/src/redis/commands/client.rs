@@ -9,7 +9,7 @@ pub(in crate::redis) use crate::redis::refusals::unknown_subcommand;
 use crate::redis::watch::{self, Watched};
 
 /// The version of Redis whose replies this server follows. Clients choose commands by it.
-pub(super) const REDIS_VERSION: &str = "7.0.0";
+pub(in crate::redis) const REDIS_VERSION: &str = "7.0.0";
 const CLIENT_NAME_BYTES_MAX: usize = 256;
 
 /// A failed attempt keeps the previous role.
@@ -18,7 +18,8 @@ fn authenticate(cx: &mut Context<'_, '_>, password: &[u8]) -> Result {
     let token = hash(password);
     let unknown = "WRONGPASS invalid username-password pair or user is disabled. The password is a token from \
                    --tokens-file";
-    cx.client.role = Some(tokens.borrow().role(&token).ok_or(Error::fixed(unknown).caused_by(Cause::Denied))?);
+    cx.client.role =
+        Some(cx.client.role_of(&token, &tokens.borrow()).ok_or(Error::fixed(unknown).caused_by(Cause::Denied))?);
     cx.client.token = Some(token);
     Ok(())
 }
@@ -105,8 +106,10 @@ pub(in crate::redis) fn select(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
 }
 
 pub(in crate::redis) fn ping(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    // Load balancers probe with this command.
-    cx.shared.handle.status().readiness().map_err(|why| Error::not_ready(&why))?;
+    // Load balancers probe with this command. A primary answers for all nodes, so its drain must not fail the probe.
+    if !cx.shared.handle.status().role.is_on() {
+        cx.shared.handle.status().readiness().map_err(|why| Error::not_ready(&why))?;
+    }
     match args.len() {
         1 => cx.out.status(b"PONG"),
         2 => cx.out.bulk(args.get(1)),

@@ -4,6 +4,7 @@ mod command_table;
 mod limits;
 mod monitoring;
 mod parsing;
+mod primary;
 mod replies;
 #[cfg(feature = "redis-scripts")]
 mod scripts;
@@ -74,7 +75,7 @@ fn encode(args: &[&[u8]]) -> Vec<u8> {
 impl Client {
     fn connect(shared: Arc<Shared>, stops: watch::Receiver<bool>) -> Self {
         let (ours, theirs) = tokio::io::duplex(SOCKET_BYTES);
-        tokio::spawn(async move { serve(theirs, None, &shared, stops).await });
+        tokio::spawn(async move { serve(theirs, None, &shared, stops, None).await });
         Self(BufReader::new(ours))
     }
 

@@ -1,0 +1,262 @@
+//! The task that elects the Redis primary. It feeds `rules.rs` with the peers' ballots, and publishes the result.
+//!
+//! Every node runs it, because every member's vote counts. It sets no timer until the node has the option or sees a
+//! claim. It knows nothing of Redis connections, and stores nothing on disk.
+
+mod rules;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use rumormill_core::Member;
+use rumormill_core::storage::Heap;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::ballot::{Ballot, Frontiers, PrimaryMode};
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::counts::Count;
+use crate::handle::Handle;
+use crate::status::{Phase, Primary, ProcessStatus};
+use rules::{Election, Link, View, WAIT_TIMEOUT, Withdrawal};
+
+const TICK: Duration = Duration::from_millis(250);
+/// The tick while this node waits for changes, whose arrival does not wake the task.
+const FAST_TICK: Duration = Duration::from_millis(10);
+/// How often offered changes are sent. The relay would take up to a second.
+const PUSH_INTERVAL: Duration = Duration::from_millis(50);
+/// A longer gap between two steps means that the process was suspended, and may have been replaced.
+const LEASE: Duration = Duration::from_secs(2);
+/// How long a primary then waits to learn which of its links have closed.
+const RESUME_DELAY: Duration = Duration::from_secs(1);
+/// How long shutdown waits for the last replies on forwarded connections.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node offers at most this many rows: those that have changed last.
+const OFFERED_ROWS_MAX: usize = 256;
+
+/// The version vector, including this node's changes that are not durable yet. All members store the dormant rows.
+fn stored(member: &Member<Heap>) -> Frontiers {
+    let own = member.replica().own_row();
+    let mut rows: Vec<_> = member.replica().causality.rows.awake(false).collect();
+    rows.sort_unstable_by_key(|(id, row)| std::cmp::Reverse((Some(*id) == own, row.moved)));
+    let frontiers =
+        rows.iter().map(|(id, row)| (row.hash, if Some(*id) == own { member.latest_change() } else { row.frontier }));
+    frontiers.filter(|(_, frontier)| *frontier > 0).take(OFFERED_ROWS_MAX).collect()
+}
+
+/// O(rows).
+fn stores(member: &Member<Heap>, offered: &Frontiers) -> bool {
+    let offered: HashMap<_, _> = offered.iter().copied().collect();
+    let rows = member.replica().causality.rows.iter();
+    rows.filter(|(_, row)| offered.get(&row.hash).is_some_and(|at| row.frontier >= *at)).count() >= offered.len()
+}
+
+/// See the [module](self).
+pub(crate) struct Elector {
+    handle: Handle,
+    process: watch::Sender<ProcessStatus>,
+    clock: Clock,
+    election: Election,
+    /// The latest ballots of the linked members.
+    ballots: BTreeMap<Arc<str>, Arc<Ballot>>,
+    /// Ends the current term of this node.
+    term: Option<watch::Sender<bool>>,
+    next_push: Instant,
+    /// When the wait after a suspension has ended, on the core's clock.
+    resumed_us: Option<u64>,
+}
+
+impl Elector {
+    pub(crate) fn new(config: &Config, handle: Handle, process: watch::Sender<ProcessStatus>) -> Self {
+        let election = Election::new(Arc::clone(&config.name), config.primary_mode, config.redis_endpoint.clone());
+        let (ballots, next_push) = (BTreeMap::new(), Instant::now());
+        Self { handle, process, clock: config.clock, election, ballots, term: None, next_push, resumed_us: None }
+    }
+
+    /// Runs until the node has stopped.
+    pub(crate) async fn run(mut self) {
+        let mut status = self.handle.status().clone();
+        loop {
+            self.collect_ballots();
+            let is_active = status.role.is_on()
+                || self.election.ballot.follows.is_some()
+                || self.ballots.values().any(|ballot| ballot.follows.is_some());
+            if is_active {
+                self.step().await;
+            }
+            let tick = if self.is_waiting() { FAST_TICK } else { TICK };
+            tokio::select! {
+                changed = status.changed() => if changed.is_err() { return self.end_term() },
+                () = sleep(tick), if is_active => {}
+            }
+        }
+    }
+
+    fn collect_ballots(&mut self) {
+        let members = Arc::clone(&self.handle.status().replica().members);
+        let peers = self.handle.status().peers();
+        let linked = peers.peers.iter().filter(|(name, _)| members.contains(*name) && peers.is_linked(name));
+        let ballots = linked.filter_map(|(name, peer)| {
+            let ballot = peer.metadata.as_ref()?.ballot.as_ref()?;
+            // A connection that replaces another one must not interrupt the vote.
+            let ballot = if ballot.is_omitted { self.ballots.get(name)? } else { ballot };
+            Some((Arc::clone(name), Arc::clone(ballot)))
+        });
+        self.ballots = ballots.collect();
+    }
+
+    /// Whether this node is about to receive or deliver offered changes.
+    fn is_waiting(&self) -> bool {
+        let Election { ballot, waits_since, .. } = &self.election;
+        let Some(claim) = &ballot.follows else { return false };
+        let is_handing_over = self.ballots.get(&claim.name).is_some_and(|primary| primary.offered.is_some());
+        let is_recent = self.handle.status().started.elapsed() < *waits_since + WAIT_TIMEOUT;
+        is_handing_over || is_recent && (!claim.is_elected() || ballot.offered.is_some())
+    }
+
+    /// The members that are missing the changes that this node offers, if it is time to send them.
+    fn push_targets(&mut self) -> Vec<Arc<str>> {
+        let ballot = &self.election.ballot;
+        let Some(claim) = ballot.follows.as_ref().filter(|_| ballot.offered.is_some()) else { return Vec::new() };
+        if Instant::now() < self.next_push {
+            return Vec::new();
+        }
+        self.next_push = Instant::now() + PUSH_INTERVAL;
+        if *claim.name != *self.handle.name() {
+            return vec![Arc::clone(&claim.name)];
+        }
+        self.ballots.iter().filter(|(_, ballot)| !ballot.has_received).map(|(name, _)| Arc::clone(name)).collect()
+    }
+
+    async fn step(&mut self) {
+        let link = |(name, ballot): (&Arc<str>, &Arc<Ballot>)| Link {
+            name: Arc::clone(name),
+            ballot: Arc::clone(ballot),
+            is_received: false,
+        };
+        let (mut links, targets): (Vec<_>, _) = (self.ballots.iter().map(link).collect(), self.push_targets());
+        let read = self.handle.read(move |member, _| {
+            for name in targets {
+                if let Some(peer) = member.replica().causality.members.find(&name) {
+                    member.copy_now_to(peer);
+                }
+            }
+            for link in &mut links {
+                link.is_received = link.ballot.offered.as_ref().is_some_and(|offered| stores(member, offered));
+            }
+            (links, stored(member))
+        });
+        let Ok((links, stored)) = read.await else { return };
+        let (status, now_us) = (self.handle.status().clone(), self.clock.monotonic().as_micros());
+        let claims = self.election.ballot.claim_of(&status.name).is_some();
+        if claims && now_us > status.role.lease_us.load(Relaxed) && self.await_resume().await {
+            return;
+        }
+        let (members, is_seeking_cluster) = (status.replica().members.len(), status.peers().is_seeking_cluster);
+        // A node that has given up on its seeds is not a majority of their cluster.
+        let is_ready = status.readiness().is_ok() && !(is_seeking_cluster && status.role.mode == PrimaryMode::Majority);
+        let view = View {
+            is_linked_to_all: links.len() + 1 >= members && (members > 1 || is_ready),
+            links,
+            stored,
+            majority: self.handle.majority(),
+            is_ready,
+            is_resigning: status.process().election.is_resigning,
+            uptime: status.started.elapsed(),
+            wall_us: self.clock.wall_us(),
+        };
+        let withdrawal = self.election.step(&view);
+        self.publish(withdrawal);
+        status.role.lease_us.store(now_us + LEASE.as_micros() as u64, Relaxed);
+    }
+
+    /// Waits after a suspension. Returns false if that is already done, so that the step can continue.
+    async fn await_resume(&mut self) -> bool {
+        if self.resumed_us.take().is_some_and(|at| self.clock.monotonic().as_micros() < at + LEASE.as_micros() as u64) {
+            return false;
+        }
+        tracing::warn!("this process was suspended or overloaded; checking whether it is still the Redis primary");
+        sleep(RESUME_DELAY).await;
+        self.resumed_us = Some(self.clock.monotonic().as_micros());
+        true
+    }
+
+    fn end_term(&mut self) {
+        if let Some(term) = self.term.take() {
+            term.send_replace(true);
+        }
+    }
+
+    fn primary(&self) -> Option<Primary> {
+        let own = &self.election.ballot;
+        let claim = own.follows.as_ref().filter(|claim| claim.is_elected())?;
+        let ballot = match self.election.term() {
+            Some(_) => own,
+            None => self.ballots.get(&claim.name).filter(|primary| primary.offered.is_none())?,
+        };
+        let endpoint = ballot.endpoint.clone().unwrap_or_default();
+        Some(Primary { name: Arc::clone(&claim.name), since: claim.since, endpoint })
+    }
+
+    fn publish(&mut self, withdrawal: Option<Withdrawal>) {
+        let counts = Arc::clone(self.handle.counts());
+        if self.election.term().is_none() {
+            self.end_term();
+        } else if self.term.is_none() {
+            self.term = Some(watch::Sender::new(false));
+            counts.one(Count::PrimaryElected);
+        }
+        match withdrawal {
+            Some(Withdrawal::HandedOver) => counts.one(Count::PrimaryHandedOver),
+            Some(Withdrawal::Unconfirmed) => counts.one(Count::PrimaryUnconfirmed),
+            Some(Withdrawal::Deposed) => counts.one(Count::PrimaryDeposed),
+            None => {}
+        }
+        let has_peers = self.handle.status().replica().members.len() > 1;
+        if withdrawal.is_some_and(|how| how != Withdrawal::HandedOver) && has_peers {
+            tracing::warn!(
+                "this node has stopped being the Redis primary without a complete hand-over; the next primary may be \
+                 missing acknowledged writes until they merge"
+            );
+        }
+        let (ballot, primary) = (&self.election.ballot, self.primary());
+        self.process.send_if_modified(|process| {
+            let status = &mut process.election;
+            let has_changed = status.primary.as_ref().ok() != primary.as_ref();
+            if has_changed {
+                match (&status.primary, &primary) {
+                    (_, Some(primary)) => tracing::info!("the Redis primary is {}", primary.name),
+                    (Ok(previous), None) => tracing::info!("{} is no longer the Redis primary", previous.name),
+                    (Err(_), None) => {}
+                }
+                counts.add(Count::PrimaryLost, status.primary.is_ok().into());
+                counts.add(Count::PrimaryFound, primary.is_some().into());
+                status.primary = primary.ok_or_else(Instant::now);
+                status.term_ended = self.term.as_ref().map(watch::Sender::subscribe);
+            }
+            let is_new = *status.ballot != *ballot;
+            if is_new {
+                status.ballot = Arc::new(ballot.clone());
+            }
+            has_changed || is_new
+        });
+    }
+}
+
+/// The first step of a graceful shutdown: hands the role over, and lets forwarded connections deliver their replies.
+pub(crate) async fn resign(handle: &Handle, process: &watch::Sender<ProcessStatus>) {
+    let role = &handle.status().role;
+    if !role.is_on() {
+        return;
+    }
+    process.send_modify(|process| {
+        (process.phase, process.election.is_resigning) = (process.phase.max(Phase::Draining), true);
+    });
+    let mut process = process.subscribe();
+    let withdrawn = process.wait_for(|process| process.election.ballot.claim_of(handle.name()).is_none());
+    let _ = timeout(WAIT_TIMEOUT + RESUME_DELAY, withdrawn).await.is_ok();
+    let _ = timeout(DRAIN_TIMEOUT, role.forwarded.closed()).await;
+}

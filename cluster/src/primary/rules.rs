@@ -1,0 +1,243 @@
+//! The rules of the election, without I/O. `docs/redis-primary.md` lists them under the same numbers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::ballot::{Ballot, Claim, Endpoint, Frontiers, Level, PrimaryMode};
+
+/// How long a candidate or a primary that hands over waits for all linked members.
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// After this uptime, the failure detectors of all members have dropped the previous process.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// With `any`, this uptime replaces the majority.
+const ALONE_TIME: Duration = Duration::from_secs(10);
+
+/// A linked member that votes.
+#[derive(Clone, Debug)]
+pub(super) struct Link {
+    pub(super) name: Arc<str>,
+    pub(super) ballot: Arc<Ballot>,
+    /// This node stores everything that the member has offered.
+    pub(super) is_received: bool,
+}
+
+/// What a node knows in one step.
+#[derive(Clone, Debug, Default)]
+pub(super) struct View {
+    pub(super) links: Vec<Link>,
+    pub(super) stored: Frontiers,
+    pub(super) majority: usize,
+    pub(super) is_ready: bool,
+    pub(super) is_resigning: bool,
+    pub(super) is_linked_to_all: bool,
+    pub(super) uptime: Duration,
+    pub(super) wall_us: u64,
+}
+
+/// Why a primary has withdrawn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Withdrawal {
+    HandedOver,
+    /// The hand-over has timed out, or no member was linked.
+    Unconfirmed,
+    Deposed,
+}
+
+/// One node's state in the election.
+#[derive(Debug)]
+pub(super) struct Election {
+    name: Arc<str>,
+    mode: PrimaryMode,
+    pub(super) ballot: Ballot,
+    /// The primary has stopped executing, and is handing over.
+    is_frozen: bool,
+    /// The uptime at which the node began to follow its claim, or to hand over.
+    pub(super) waits_since: Duration,
+    last_claim_us: u64,
+}
+
+impl Election {
+    pub(super) fn new(name: Arc<str>, mode: PrimaryMode, endpoint: Option<Endpoint>) -> Self {
+        let ballot = Ballot { endpoint, ..Ballot::default() };
+        Self { name, mode, ballot, is_frozen: false, waits_since: Duration::ZERO, last_claim_us: 0 }
+    }
+
+    /// The claim under which this node may execute commands.
+    pub(super) fn term(&self) -> Option<&Claim> {
+        self.ballot.claim_of(&self.name).filter(|claim| claim.is_elected() && !self.is_frozen)
+    }
+
+    /// Applies the rules once. A step that ends a term neither follows nor offers, so whatever the node offers later
+    /// includes all writes of the term.
+    pub(super) fn step(&mut self, view: &View) -> Option<Withdrawal> {
+        // Rule 1.
+        let has_majority = view.links.len() + 1 >= view.majority;
+        self.ballot.is_eligible = view.is_ready
+            && match self.mode {
+                PrimaryMode::Off => false,
+                PrimaryMode::Majority => has_majority,
+                PrimaryMode::Any => has_majority || view.uptime >= ALONE_TIME,
+            };
+        self.ballot.is_settled |= view.is_linked_to_all || view.uptime >= SETTLE_TIME;
+        let Some(claim) = self.ballot.claim_of(&self.name).cloned() else {
+            self.follow(view);
+            self.claim(view);
+            return None;
+        };
+        let was_elected = claim.is_elected();
+        let withdrawal = self.lead(claim, view)?;
+        (self.ballot.follows, self.ballot.offered, self.is_frozen) = (None, None, false);
+        was_elected.then_some(withdrawal)
+    }
+
+    /// Rule 2.
+    fn claim(&mut self, view: &View) {
+        let defers = |link: &Link| link.ballot.follows.is_some() || link.ballot.is_eligible && link.name < self.name;
+        if self.ballot.is_eligible && !view.links.iter().any(defers) {
+            self.last_claim_us = view.wall_us.max(self.last_claim_us + 1);
+            let (since, name) = (self.last_claim_us, Arc::clone(&self.name));
+            (self.ballot.follows, self.waits_since) =
+                (Some(Claim { level: Level::Candidate, since, name }), view.uptime);
+        }
+    }
+
+    /// Rule 3.
+    fn follow(&mut self, view: &View) {
+        let claims = || view.links.iter().filter_map(|link| Some((link.ballot.claim_of(&link.name)?, link)));
+        let (standing, best) =
+            (claims().find(|(claim, _)| self.ballot.supports(claim)), claims().max_by_key(|(claim, _)| *claim));
+        let chosen = best.filter(|(best, _)| best.is_elected()).or(standing).or(best);
+        if chosen.is_some_and(|(claim, _)| !self.ballot.supports(claim)) {
+            (self.ballot.offered, self.waits_since) = (Some(view.stored.clone()), view.uptime);
+        }
+        if chosen.is_none_or(|(claim, _)| claim.is_elected()) {
+            self.ballot.offered = None;
+        }
+        self.ballot.has_received = chosen.is_some_and(|(_, claimant)| claimant.is_received);
+        self.ballot.follows = chosen.map(|(claim, _)| claim.clone());
+    }
+
+    /// Rules 4 and 5.
+    fn lead(&mut self, mut claim: Claim, view: &View) -> Option<Withdrawal> {
+        let followers: Vec<_> = view.links.iter().filter(|link| link.ballot.supports(&claim)).collect();
+        let is_late = view.uptime >= self.waits_since + WAIT_TIMEOUT;
+        let synced = || followers.iter().filter(|link| link.is_received);
+        let votes = synced().filter(|link| link.ballot.is_settled).count() + usize::from(self.ballot.is_settled);
+        let wins = self.ballot.is_eligible
+            && (is_late || synced().count() == view.links.len())
+            && (self.mode == PrimaryMode::Any || votes >= view.majority);
+        if claim.is_elected() || wins {
+            claim.level = if followers.len() + 1 >= view.majority { Level::Majority } else { Level::Minority };
+        }
+        let mut followed = view.links.iter().filter_map(|link| link.ballot.follows.as_ref());
+        let is_deposed = followed.any(|other| *other > claim && other.name != self.name)
+            || claim.level == Level::Minority && self.mode == PrimaryMode::Majority
+            || claim.level == Level::Candidate && !self.ballot.is_eligible;
+        let is_elected = claim.is_elected();
+        self.ballot.follows = Some(claim);
+        if is_deposed { Some(Withdrawal::Deposed) } else { is_elected.then(|| self.hand_over(view, is_late)).flatten() }
+    }
+
+    /// Rule 6.
+    fn hand_over(&mut self, view: &View, is_late: bool) -> Option<Withdrawal> {
+        if !self.is_frozen {
+            let has_successor = view.links.iter().any(|link| link.ballot.is_eligible);
+            self.is_frozen = view.is_resigning || !view.is_ready && has_successor;
+            if self.is_frozen {
+                self.waits_since = view.uptime;
+            }
+            return None;
+        }
+        self.ballot.offered.get_or_insert_with(|| view.stored.clone());
+        let claim = self.ballot.follows.as_ref()?;
+        if view.links.iter().all(|link| link.ballot.supports(claim) && link.ballot.has_received) {
+            return Some(if view.links.is_empty() { Withdrawal::Unconfirmed } else { Withdrawal::HandedOver });
+        }
+        is_late.then_some(Withdrawal::Unconfirmed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Three members that exchange their ballots instantly, and store each other's changes unless `lags` is set.
+    struct Trio {
+        nodes: [Election; 3],
+        views: [View; 3],
+        cut: Vec<(usize, usize)>,
+        lags: bool,
+    }
+
+    fn node(at: usize) -> Election {
+        Election::new(format!("n{at}").into(), PrimaryMode::Majority, None)
+    }
+
+    impl Trio {
+        fn new() -> Self {
+            let view = View { majority: 2, is_ready: true, uptime: Duration::from_mins(1), ..View::default() };
+            let views = [view.clone(), view.clone(), view];
+            Self { nodes: [0, 1, 2].map(node), views, cut: Vec::new(), lags: false }
+        }
+
+        /// Returns the nodes that execute afterwards, and the withdrawals.
+        fn run(&mut self, seconds: u64) -> (Vec<usize>, Vec<Withdrawal>) {
+            let mut withdrawals = Vec::new();
+            for at in (0..3).cycle().take(30 * seconds as usize) {
+                let others =
+                    (0..3).filter(|other| *other != at && !self.cut.contains(&(at.min(*other), at.max(*other))));
+                let link = |Election { name, ballot, .. }: &Election| Link {
+                    name: Arc::clone(name),
+                    is_received: ballot.offered.is_some() && !self.lags,
+                    ballot: ballot.clone().into(),
+                };
+                self.views[at].links = others.map(|other| link(&self.nodes[other])).collect();
+                self.views[at].uptime += Duration::from_millis(100);
+                withdrawals.extend(self.nodes[at].step(&self.views[at]));
+            }
+            ((0..3).filter(|at| self.nodes[*at].term().is_some()).collect(), withdrawals)
+        }
+    }
+
+    #[test]
+    fn a_candidate_serves_only_when_it_stores_the_changes_of_its_followers() {
+        let mut trio = Trio { lags: true, ..Trio::new() };
+        assert!(trio.run(20).0.is_empty());
+        trio.lags = false;
+        assert_eq!(trio.run(1).0, [0]);
+    }
+
+    #[test]
+    fn a_primary_withdraws_once_its_followers_store_its_changes_and_does_not_return() {
+        let mut trio = Trio::new();
+        assert_eq!(trio.run(1).0, [0]);
+        (trio.lags, trio.views[0].is_ready) = (true, false);
+        assert_eq!(trio.run(4), (vec![], vec![]));
+        trio.lags = false;
+        assert_eq!(trio.run(1), (vec![1], vec![Withdrawal::HandedOver]));
+        trio.views[0].is_ready = true;
+        assert_eq!(trio.run(20), (vec![1], vec![]));
+        (trio.lags, trio.views[1].is_ready) = (true, false);
+        assert_eq!(trio.run(6).1, [Withdrawal::Unconfirmed]);
+    }
+
+    #[test]
+    fn one_broken_link_changes_nothing_and_an_isolated_primary_withdraws() {
+        let mut trio = Trio::new();
+        trio.run(1);
+        trio.cut = vec![(0, 2)];
+        assert_eq!(trio.run(20), (vec![0], vec![]));
+        trio.cut.push((0, 1));
+        assert_eq!(trio.run(1), (vec![1], vec![Withdrawal::Deposed]));
+    }
+
+    #[test]
+    fn a_restarted_neighbour_elects_nobody_while_the_primary_may_count_on_its_previous_process() {
+        let mut trio = Trio::new();
+        trio.run(1);
+        (trio.nodes[1], trio.views[1].uptime) = (node(1), Duration::ZERO);
+        trio.cut = vec![(0, 1), (0, 2)];
+        assert!(trio.run(4).0.is_empty());
+        assert_eq!(trio.run(2).0, [1]);
+    }
+}

@@ -1,0 +1,337 @@
+//! The Sentinel port: tells Redis clients which member is the primary, and notifies them when that changes.
+//!
+//! It is never forwarded, and reads only the published status. A token of any role suffices.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::watch;
+use tokio::time::{sleep_until, timeout};
+
+use super::commands::client::{REDIS_VERSION, unknown_subcommand};
+use super::connection::CLIENT_TIMEOUT;
+use super::context::{Keyword, Shared};
+use super::error::{Error, Result, quoted};
+use super::glob;
+use super::parser::{Args, Requests};
+use super::reply::Replies;
+use crate::ballot::Endpoint;
+use crate::clock::deadline_after;
+use crate::http::access::{TokenHash, hash};
+use crate::status::Primary;
+
+const SUBSCRIPTIONS_MAX: usize = 32;
+const CHANNEL_BYTES_MAX: usize = 128;
+/// The size limit of a request. No command of this port needs more.
+const INPUT_BYTES_MAX: usize = 4 << 10;
+const OUTPUT_BYTES_MAX: usize = 4 << 20;
+
+/// The state of one connection.
+struct Sentinel<'s> {
+    shared: &'s Shared,
+    /// The address at which the client has reached this node.
+    local_ip: IpAddr,
+    token: Option<TokenHash>,
+    /// Channels, and with `true`, patterns.
+    subscriptions: Vec<(bool, Vec<u8>)>,
+    /// The host and the port of the latest primary.
+    announced: Option<(String, u16)>,
+    out: Replies,
+    is_closing: bool,
+}
+
+/// Serves a client until it disconnects, or until `stops` becomes true.
+pub(super) async fn serve(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    shared: &Shared,
+    local_ip: IpAddr,
+    mut stops: watch::Receiver<bool>,
+) -> io::Result<()> {
+    let (out, subscriptions) = (Replies::new(OUTPUT_BYTES_MAX), Vec::new());
+    let mut it = Sentinel { shared, local_ip, token: None, subscriptions, announced: None, out, is_closing: false };
+    let (mut requests, mut process) = (Requests::default(), shared.handle.status().watch_process());
+    let login_deadline = deadline_after(CLIENT_TIMEOUT);
+    while !it.is_closing {
+        it.announce_change();
+        // One command at a time bounds the output.
+        let parsed = requests.parse(false);
+        if let Some(args) = requests.peek() {
+            let start = it.out.len();
+            it.execute(args).unwrap_or_else(|error| it.out.replace(start, &error));
+            requests.advance();
+        } else if parsed.is_err() || requests.input().len() >= INPUT_BYTES_MAX {
+            it.out
+                .line(b'-', b"ERR Protocol error: the Sentinel port accepts commands of up to 10 arguments and 4 KiB");
+            it.is_closing = true;
+        } else if it.out.bytes.is_empty() {
+            requests.input().reserve(INPUT_BYTES_MAX / 8);
+            tokio::select! {
+                read = stream.read_buf(requests.input()) => it.is_closing = read.unwrap_or(0) == 0,
+                Ok(()) = process.changed() => {}
+                () = sleep_until(login_deadline), if !it.is_authenticated() => return Err(io::ErrorKind::TimedOut.into()),
+                _ = async { stops.wait_for(|stops| *stops).await.is_ok() } => return Ok(()),
+            }
+            continue;
+        }
+        let write = async {
+            stream.write_all(&std::mem::take(&mut it.out.bytes)).await?;
+            stream.flush().await
+        };
+        timeout(CLIENT_TIMEOUT, write).await??;
+    }
+    timeout(CLIENT_TIMEOUT, stream.shutdown()).await?
+}
+
+impl<'s> Sentinel<'s> {
+    fn is_authenticated(&self) -> bool {
+        let tokens = self.shared.config.tokens.as_ref();
+        tokens.is_none_or(|tokens| self.token.is_some_and(|token| tokens.borrow().role(&token).is_some()))
+    }
+
+    fn authenticate(&mut self, password: &[u8]) -> Result {
+        let token = hash(password);
+        if self.shared.config.tokens.as_ref().is_some_and(|tokens| tokens.borrow().role(&token).is_none()) {
+            return Err(Error::fixed("WRONGPASS invalid username-password pair or user is disabled"));
+        }
+        self.token = Some(token);
+        Ok(())
+    }
+
+    fn require_token(&self) -> Result {
+        let missing = "NOAUTH Authentication required. The Sentinel password is a token from --tokens-file";
+        if self.is_authenticated() { Ok(()) } else { Err(Error::fixed(missing)) }
+    }
+
+    fn master_name(&self) -> &'s str {
+        self.shared.config.master_name.as_deref().unwrap_or("mymaster")
+    }
+
+    fn primary(&self) -> Option<Primary> {
+        self.shared.handle.status().process().election.primary.clone().ok()
+    }
+
+    fn host(&self, name: &str, endpoint: &Endpoint) -> String {
+        let seen = || self.shared.handle.status().peers().peers.get(name)?.address.map(|address| address.ip());
+        endpoint.host.as_deref().map_or_else(|| seen().unwrap_or(self.local_ip).to_canonical().to_string(), Into::into)
+    }
+
+    /// The name, the host and the Sentinel port of each connected member that has one.
+    fn other_sentinels(&self) -> Vec<(Arc<str>, String, u16)> {
+        let peers = Arc::clone(&self.shared.handle.status().peers().peers);
+        let sentinels = peers.iter().filter(|(_, peer)| peer.is_connected).filter_map(|(name, peer)| {
+            let endpoint = peer.metadata.as_ref()?.ballot.as_ref()?.endpoint.as_ref()?;
+            Some((Arc::clone(name), self.host(name, endpoint), endpoint.sentinel_port?))
+        });
+        sentinels.collect()
+    }
+
+    fn strings(&mut self, strings: &[&str]) {
+        strings.iter().for_each(|string| self.out.bulk(string.as_bytes()));
+    }
+
+    fn record(&mut self, fields: &[[&str; 2]]) {
+        self.out.map(fields.len());
+        self.strings(fields.as_flattened());
+    }
+
+    fn push(&mut self, len: usize) {
+        self.out.line(if self.out.is_resp3 { b'>' } else { b'*' }, len.to_string().as_bytes());
+    }
+
+    fn execute(&mut self, args: Args<'_>) -> Result {
+        let command = Keyword::new(args.get(0));
+        if !matches!(command.bytes(), b"auth" | b"hello" | b"quit") {
+            self.require_token()?;
+        }
+        match (command.bytes(), args.len()) {
+            (b"auth", 2 | 3) => self.authenticate(args.get(args.len() - 1)).map(|()| self.out.ok())?,
+            (b"hello", _) => self.hello(args)?,
+            (b"quit", _) => {
+                self.is_closing = true;
+                self.out.ok();
+            }
+            (b"ping", 1 | 2) if !self.subscriptions.is_empty() && !self.out.is_resp3 => {
+                self.out.array(2);
+                self.out.bulk(b"pong");
+                self.out.bulk(args.get(1));
+            }
+            (b"ping", 1) => self.out.status(b"PONG"),
+            (b"ping" | b"echo", 2) => self.out.bulk(args.get(1)),
+            (b"client", _) => match Keyword::new(args.get(1)).bytes() {
+                b"setname" | b"setinfo" => self.out.ok(),
+                _ => return Err(unknown_subcommand(args, "CLIENT SETNAME and SETINFO")),
+            },
+            (b"info", _) => self.out.verbatim(&format!(
+                "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\nrumormill_node:{}\r\n\r\n\
+                 # Sentinel\r\nsentinel_masters:1\r\n",
+                self.shared.handle.name()
+            )),
+            (b"role", 1) => {
+                self.out.array(2);
+                self.out.bulk(b"sentinel");
+                self.out.array(1);
+                self.strings(&[self.master_name()]);
+            }
+            (b"sentinel", 2..) => self.sentinel(args)?,
+            (b"subscribe" | b"psubscribe", 2..) => self.subscribe(command.bytes(), args)?,
+            (b"unsubscribe" | b"punsubscribe", _) => self.unsubscribe(command.bytes(), args),
+            _ => {
+                let name = quoted(args.get(0));
+                return Err(Error::new(format!(
+                    "ERR unknown command '{name}', or wrong arguments, on the Sentinel port"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn hello(&mut self, args: Args<'_>) -> Result {
+        let is_resp3 = match args.get(1) {
+            b"" => self.out.is_resp3,
+            version @ (b"2" | b"3") => version == b"3",
+            _ => return Err(Error::fixed("NOPROTO unsupported protocol version")),
+        };
+        let mut words = args.skip(2);
+        while let Some(option) = words.next() {
+            match Keyword::new(option).bytes() {
+                b"auth" if words.len() >= 2 => self.authenticate(words.nth(1).unwrap_or_default())?,
+                b"setname" if words.next().is_some() => {}
+                _ => return Err(Error::SYNTAX),
+            }
+        }
+        self.require_token()?;
+        self.out.is_resp3 = is_resp3;
+        self.out.map(5);
+        self.strings(&["server", "redis", "version", REDIS_VERSION, "proto"]);
+        self.out.integer(if is_resp3 { 3 } else { 2 });
+        self.strings(&["mode", "sentinel", "modules"]);
+        self.out.array(0);
+        Ok(())
+    }
+
+    fn sentinel(&mut self, args: Args<'_>) -> Result {
+        let is_ours = args.get(2) == self.master_name().as_bytes();
+        match (Keyword::new(args.get(1)).bytes(), args.len(), self.primary()) {
+            (b"masters", 2, primary) => {
+                self.out.array(primary.iter().len());
+                primary.iter().for_each(|primary| self.master(primary));
+            }
+            (b"get-master-addr-by-name", 3, Some(Primary { name, endpoint, .. })) if is_ours => {
+                self.out.array(2);
+                self.strings(&[&self.host(&name, &endpoint), &endpoint.port.to_string()]);
+            }
+            (b"get-master-addr-by-name", 3, _) if self.out.is_resp3 => self.out.null(),
+            (b"get-master-addr-by-name", 3, _) => self.out.line(b'*', b"-1"),
+            (b"master" | b"replicas" | b"slaves" | b"sentinels", 3, _) if !is_ours => {
+                return Err(Error::new(format!("ERR No such master with that name. Use {}", self.master_name())));
+            }
+            (b"master", 3, Some(primary)) => self.master(&primary),
+            (b"master", 3, None) => return Err(Error::fixed("ERR this node cannot reach a primary; retry")),
+            (b"replicas" | b"slaves", 3, _) => self.out.array(0),
+            (b"sentinels", 3, _) => {
+                let sentinels = self.other_sentinels();
+                self.out.array(sentinels.len());
+                for (name, host, port) in sentinels {
+                    let port = port.to_string();
+                    self.record(&[
+                        ["name", &name],
+                        ["ip", &host],
+                        ["port", &port],
+                        ["runid", &name],
+                        ["flags", "sentinel"],
+                    ]);
+                }
+            }
+            _ => {
+                let supported = "SENTINEL GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS, REPLICAS, SLAVES and SENTINELS";
+                return Err(unknown_subcommand(args, supported));
+            }
+        }
+        Ok(())
+    }
+
+    fn master(&mut self, Primary { name, since, endpoint }: &Primary) {
+        self.record(&[
+            ["name", self.master_name()],
+            ["ip", &self.host(name, endpoint)],
+            ["port", &endpoint.port.to_string()],
+            ["runid", name],
+            ["flags", "master"],
+            ["num-slaves", "0"],
+            ["num-other-sentinels", &self.other_sentinels().len().to_string()],
+            ["quorum", &self.shared.handle.majority().to_string()],
+            ["config-epoch", &since.to_string()],
+        ]);
+    }
+
+    fn subscribe(&mut self, command: &[u8], args: Args<'_>) -> Result {
+        let is_too_long = args.skip(1).any(|channel| channel.len() > CHANNEL_BYTES_MAX);
+        if is_too_long || self.subscriptions.len() + args.len() - 1 > SUBSCRIPTIONS_MAX {
+            return Err(Error::fixed("ERR a Sentinel client may have 32 subscriptions of 128 bytes each"));
+        }
+        for channel in args.skip(1) {
+            let subscription = (command.starts_with(b"p"), channel.to_vec());
+            if !self.subscriptions.contains(&subscription) {
+                self.subscriptions.push(subscription);
+            }
+            self.confirm(command, Some(channel));
+        }
+        Ok(())
+    }
+
+    fn unsubscribe(&mut self, command: &[u8], args: Args<'_>) {
+        let is_pattern = command.starts_with(b"p");
+        let mut channels: Vec<_> = args.skip(1).map(<[u8]>::to_vec).collect();
+        if channels.is_empty() {
+            channels.extend(self.subscriptions.iter().filter(|it| it.0 == is_pattern).map(|it| it.1.clone()));
+        }
+        if channels.is_empty() {
+            self.confirm(command, None);
+        }
+        for channel in channels {
+            self.subscriptions.retain(|it| it.0 != is_pattern || it.1 != channel);
+            self.confirm(command, Some(&channel));
+        }
+    }
+
+    fn confirm(&mut self, command: &[u8], channel: Option<&[u8]>) {
+        self.push(3);
+        self.out.bulk(command);
+        match channel {
+            Some(channel) => self.out.bulk(channel),
+            None => self.out.null(),
+        }
+        self.out.count(self.subscriptions.len());
+    }
+
+    /// Notifies the subscriptions if the primary has moved.
+    fn announce_change(&mut self) {
+        let Some(Primary { name, endpoint, .. }) = self.primary() else { return };
+        let new = (self.host(&name, &endpoint), endpoint.port);
+        // A client that has connected during an election may know an older primary from another node.
+        let old = self.announced.replace(new.clone());
+        if old.as_ref() == Some(&new) || !self.is_authenticated() {
+            return;
+        }
+        let (master, (old_host, old_port)) = (self.master_name(), old.unwrap_or_else(|| new.clone()));
+        // node-redis subscribes to `switch-master` without the plus sign, so only this event reaches it.
+        self.publish("+sdown", &format!("master {master} {old_host} {old_port}"));
+        self.publish("+switch-master", &format!("{master} {old_host} {old_port} {} {}", new.0, new.1));
+    }
+
+    fn publish(&mut self, channel: &str, message: &str) {
+        for (is_pattern, name) in self.subscriptions.clone() {
+            if is_pattern && glob::matches(&name, channel.as_bytes()) {
+                self.push(4);
+                self.out.bulk(b"pmessage");
+                self.out.bulk(&name);
+                self.strings(&[channel, message]);
+            } else if !is_pattern && name == channel.as_bytes() {
+                self.push(3);
+                self.strings(&["message", channel, message]);
+            }
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Three nodes in primary mode: forwarding, access control, hand-over, stalled clients and the Sentinel port.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use rumormill_core::storage::{Heap, Storage as _};
+use tokio::io::{BufReader, duplex};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Client, SOCKET_BYTES};
+use crate::address::{Seed, Target};
+use crate::ballot::{Endpoint, PrimaryMode};
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::counts::Count;
+use crate::http::access::Tokens;
+use crate::identity::Identity;
+use crate::redis::context::{RedisConfig, Shared};
+use crate::redis::forward::Router;
+use crate::redis::sentinel;
+use crate::supervisor::{Shutdown, Supervisor};
+use crate::transport::Key;
+use crate::transport::memory::Network;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Node {
+    supervisor: Supervisor,
+    router: Arc<Router>,
+    key: Key,
+    tokens: Option<watch::Sender<Tokens>>,
+    stop: watch::Sender<bool>,
+}
+
+impl Node {
+    fn start(network: &Network, port: u16, mode: PrimaryMode, tokens: Option<&str>) -> Self {
+        let name = format!("n{port}");
+        let core = rumormill_core::Config { gossip_interval_ms: Some(1_650), incarnation: 1, ..Default::default() };
+        let mut options = rumormill_core::Options::new(core);
+        (options.feature_level, options.limits) = (1, Some(Heap::LIMITS));
+        let config = Config {
+            clock: Clock::simulated(1_800_000_000_000_000),
+            seeds: vec![Seed::Node(Target { name: "n1".into(), host: Some("127.0.0.1:1".into()) })],
+            expected_members: 3,
+            primary_mode: mode,
+            redis_endpoint: Some(Endpoint { host: None, port: 6_000 + port, sentinel_port: Some(26_000 + port) }),
+            ..Config::new(&name, options)
+        };
+        let identity = Identity::derived("a secret that only a test uses", &name).unwrap();
+        let key = identity.key_of(&name).unwrap();
+        let supervisor =
+            Supervisor::start(config.recover().unwrap(), watch::channel(identity).1, network.node(key, port)).unwrap();
+        let tokens = tokens.map(|text| watch::Sender::new(Tokens::parse(text).unwrap()));
+        let config = RedisConfig { tokens: tokens.as_ref().map(watch::Sender::subscribe), ..RedisConfig::default() };
+        let router = Router::new(Shared::new(supervisor.handle().clone(), config));
+        let serving = Arc::clone(&router);
+        tokio::spawn(async move { serving.serve_forwarded().await });
+        Self { supervisor, router, key, tokens, stop: watch::Sender::new(false) }
+    }
+
+    fn connect(&self) -> Client {
+        let ((ours, theirs), router, stops) = (duplex(SOCKET_BYTES), Arc::clone(&self.router), self.stop.subscribe());
+        tokio::spawn(async move { router.serve(theirs, None, stops).await });
+        Client(BufReader::new(ours))
+    }
+
+    fn sentinel(&self) -> Client {
+        let ((ours, theirs), router, stops) = (duplex(SOCKET_BYTES), Arc::clone(&self.router), self.stop.subscribe());
+        tokio::spawn(async move { sentinel::serve(theirs, &router.shared, Ipv4Addr::LOCALHOST.into(), stops).await });
+        Client(BufReader::new(ours))
+    }
+
+    fn count(&self, count: Count) -> u64 {
+        self.supervisor.handle().counts().get(count)
+    }
+}
+
+/// Starts three nodes, of which the first becomes the primary.
+async fn cluster_with(modes: [PrimaryMode; 3], tokens: [Option<&str>; 3]) -> (Network, [Node; 3]) {
+    let network = Network::default();
+    network.set_latency(Duration::from_millis(2));
+    let nodes = [0, 1, 2].map(|at| Node::start(&network, at as u16 + 1, modes[at], tokens[at]));
+    sleep(15 * SECOND).await;
+    if nodes[0].count(Count::PrimaryElected) == 0 {
+        // Another node was ready first. The successor has the lowest name.
+        let first = nodes.iter().find(|node| node.count(Count::PrimaryElected) > 0).unwrap();
+        first.supervisor.set_ready(false);
+        sleep(SECOND).await;
+        first.supervisor.set_ready(true);
+        sleep(SECOND).await;
+    }
+    assert!(nodes.iter().all(|node| node.supervisor.handle().status().primary().as_deref() == Some("n1")));
+    (network, nodes)
+}
+
+async fn cluster() -> (Network, [Node; 3]) {
+    cluster_with([PrimaryMode::Majority; 3], [None; 3]).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_of_all_nodes_see_one_server() {
+    let (_network, [one, two, three]) = cluster().await;
+    two.connect().expect("SET lock two NX => +OK").await;
+    three.connect().expect("SET lock three NX => $-1\nGETDEL lock => two").await;
+    one.connect().expect("GET lock => $-1").await;
+    assert_eq!([&one, &two, &three].map(|node| node.count(Count::RedisForwarded)), [0, 1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_the_option_votes_but_serves_its_own_clients() {
+    let (network, [one, two, three]) =
+        cluster_with([PrimaryMode::Majority, PrimaryMode::Off, PrimaryMode::Majority], [None; 3]).await;
+    two.connect().expect("SET lock two NX => -ERR ...").await;
+    network.kill(one.key);
+    three.connect().expect("SET lock three NX => +OK").await;
+    assert!(three.supervisor.handle().counts().is_primary());
+}
+
+#[tokio::test(start_paused = true)]
+async fn planned_stops_answer_every_command_that_runs_and_lose_no_write() {
+    for stopping in [0, 1] {
+        let (_network, nodes) = cluster().await;
+        let clients = [0, 1, 2].map(|at| {
+            let mut client = nodes[at].connect();
+            tokio::spawn(async move {
+                let mut answered = 0;
+                while answered < 400 && client.ask(&[b"INCR", b"n"]).await.starts_with(':') {
+                    answered += 1;
+                    sleep(Duration::from_millis(1)).await;
+                }
+                answered
+            })
+        });
+        sleep(SECOND / 10).await;
+        let started = Instant::now();
+        nodes[stopping].supervisor.shut_down(Shutdown::Stop);
+        let answered: u32 = futures_util::future::try_join_all(clients).await.unwrap().into_iter().sum();
+        nodes[2].connect().expect(&format!("GET n => {answered}")).await;
+        assert!((100..1_200).contains(&answered), "{answered}");
+        assert!(stopping > 0 || started.elapsed() < SECOND / 2, "{:?}", started.elapsed());
+        assert_eq!(nodes[0].count(Count::PrimaryHandedOver), u64::from(stopping == 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_minority_disconnects_its_clients_and_refuses_new_ones() {
+    let (network, [one, two, _three]) = cluster().await;
+    let mut clients = [one.connect(), two.connect()];
+    for client in &mut clients {
+        client.expect("PING => +PONG").await;
+    }
+    network.cut_off(one.key);
+    for client in &mut clients {
+        assert_eq!(client.reply().await, "");
+    }
+    two.connect().expect("SET a 1 NX => +OK").await;
+    one.connect().expect("SET a 2 NX => -LOADING this node cannot reach a primary...").await;
+    assert!(one.supervisor.handle().status().is_missing_primary());
+    one.sentinel().expect("SENTINEL MASTERS => *0\nSENTINEL GET-MASTER-ADDR-BY-NAME mymaster => *-1").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_primary_that_was_suspended_executes_nothing_before_it_has_checked_its_followers() {
+    let (network, [one, _two, _three]) = cluster().await;
+    let mut client = one.connect();
+    client.expect("PING => +PONG").await;
+    one.supervisor.handle().status().role.lease_us.store(0, Relaxed);
+    client.send("SET a 1\r\n").await;
+    assert!(timeout(SECOND / 2, client.reply()).await.is_err());
+    network.cut_off(one.key);
+    assert_eq!(client.reply().await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forwarded_client_has_the_lower_role_of_both_nodes() {
+    let primary = "admin 0000000000000000\nadmin 1111111111111111\nread 2222222222222222\nadmin 3333333333333333";
+    let entry = "read 1111111111111111\nadmin 2222222222222222\nwrite 3333333333333333\nadmin 4444444444444444";
+    let (_network, [one, two, three]) =
+        cluster_with([PrimaryMode::Majority; 3], [Some(primary), Some(entry), None]).await;
+    let cases = "
+        GET a => -NOAUTH ...
+        AUTH 0000000000000000 => -WRONGPASS ...
+        AUTH 4444444444444444 => -WRONGPASS ...
+        AUTH 1111111111111111 => +OK
+        SET a 1 => -NOPERM ...
+        HELLO 2 AUTH default 2222222222222222 => *14 ...
+        SET a 1 => -NOPERM ...
+        AUTH 3333333333333333 => +OK
+        SET a 1 => +OK";
+    let mut client = two.connect();
+    client.expect(cases).await;
+    three.connect().expect("GET a => -NOAUTH ...").await;
+
+    let edit = |node: &Node, text: &str| node.tokens.as_ref().unwrap().send_replace(Tokens::parse(text).unwrap());
+    edit(&two, &format!("{entry}\nread 5555555555555555"));
+    client.expect("SET a 2 => +OK").await;
+    let mut reader = two.connect();
+    reader.expect("AUTH 1111111111111111 => +OK").await;
+    edit(&one, primary);
+    reader.expect("SET a 3 => -NOPERM ...").await;
+    edit(&two, "read 3333333333333333");
+    assert_eq!(client.ask(&[b"SET", b"a", b"4"]).await, "");
+    two.connect().expect("AUTH 3333333333333333 => +OK\nSET a 5 => -NOPERM ...\nGET a => 2").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_primary_without_tokens_refuses_the_clients_of_a_node_that_has_them() {
+    let tokens = [None, Some("admin 0000000000000000"), None];
+    let (_network, [_one, two, _three]) = cluster_with([PrimaryMode::Majority; 3], tokens).await;
+    two.connect().expect("FLUSHALL => -ERR this node requires a password...").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_clients_are_disconnected_and_delay_nobody() {
+    let (_network, [one, two, _three]) = cluster().await;
+    let mut active = two.connect();
+    assert_eq!(active.ask(&[b"SET", b"large", &[b'x'; 100_000]]).await, "+OK");
+    let mut stalled: Vec<_> = (0..70).map(|_| two.connect()).collect();
+    for client in &mut stalled {
+        client.send("GET large\r\n").await;
+    }
+    let connected = || one.supervisor.handle().counts().redis_clients();
+    for (seconds, expected) in [(2, 1 + 64), (15, 1)] {
+        sleep(seconds * SECOND).await;
+        active.expect("INCR n => :...\nWAIT 2 100 => :2").await;
+        assert_eq!(connected(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_sentinel_port_names_the_primary_and_announces_its_successor() {
+    let (network, [one, two, _three]) =
+        cluster_with([PrimaryMode::Majority; 3], [Some("metrics 0000000000000000"); 3]).await;
+    let cases = "
+        SENTINEL MASTERS => -NOAUTH ...
+        AUTH 1111111111111111 => -WRONGPASS ...
+        AUTH 0000000000000000 => +OK
+        GET a => -ERR unknown command 'GET'...
+        ROLE => *2 sentinel *1 mymaster
+        SENTINEL GET-MASTER-ADDR-BY-NAME mymaster => *2 127.0.0.1 6001
+        SENTINEL GET-MASTER-ADDR-BY-NAME other => *-1
+        SENTINEL MASTER other => -ERR No such master ...
+        SENTINEL MASTERS => *1 *18 name mymaster ip 127.0.0.1 port 6001 runid n1 flags master num-slaves 0 num-other-sentinels 2 ...
+        SENTINEL REPLICAS mymaster => *0
+        SENTINEL SENTINELS mymaster => *2 *10 name n1 ip 127.0.0.1 port 26001 ...
+        SUBSCRIBE +switch-master => *3 subscribe +switch-master :1
+        PING => *2 pong ...";
+    let (mut old, mut new) = (two.sentinel(), two.sentinel());
+    old.expect(cases).await;
+    new.expect("HELLO 3 AUTH default 0000000000000000 => %5 ...\nPSUBSCRIBE [-+]sdown => >3...").await;
+    network.kill(one.key);
+    assert_eq!(old.reply().await, "*3 message +switch-master mymaster 127.0.0.1 6001 127.0.0.1 6002");
+    old.expect("UNSUBSCRIBE => *3 unsubscribe +switch-master :0\nPING => +PONG").await;
+    let mut words = Vec::new();
+    while words.last().is_none_or(|word: &String| !word.contains("master")) {
+        words.push(new.reply().await);
+    }
+    assert!(words.join(" ").ends_with(">4 pmessage [-+]sdown +sdown master mymaster 127.0.0.1 6001"), "{words:?}");
+    old.send([b'x'; 5_000]).await;
+    assert!(old.reply().await.starts_with("-ERR Protocol error"));
+}

@@ -1,0 +1,137 @@
+//! The options of the Redis primary mode and of the Sentinel port.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use clap::{Args, ValueEnum};
+use rumormill_cluster::runner::address::with_port;
+use rumormill_cluster::runner::ballot::{Endpoint, PrimaryMode};
+use rumormill_cluster::runner::redis::Listener;
+
+use crate::failure::Failure;
+use crate::redis_listeners::{RedisAddress, Sockets};
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PrimaryOptions {
+    /// Let one elected member execute the Redis commands of all nodes, so that locks and rate limits work at any address.
+    /// Use the same value on all nodes
+    #[arg(long, env = "RUMORMILL_REDIS_PRIMARY", value_enum, default_value = "off", value_name = "MODE")]
+    redis_primary: Mode,
+
+    /// TCP address on which Sentinel clients find the primary, such as 0.0.0.0:26379, or `off`. The master's name is
+    /// --cluster-name, or `mymaster`
+    #[arg(long, env = "RUMORMILL_REDIS_SENTINEL", default_value = "off", value_name = "ADDRESS")]
+    redis_sentinel: RedisAddress,
+
+    /// The host, and optionally the Redis port, that Sentinel clients are given for this node. The default is the first
+    /// address of --redis or, if that is a wildcard, the node's peer address
+    #[arg(long, env = "RUMORMILL_REDIS_ADVERTISE", value_name = "HOST[:PORT]")]
+    redis_advertise: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Mode {
+    /// Each node executes its own clients' commands
+    Off,
+    /// A primary needs a majority of the members
+    Majority,
+    /// Each side of a partition gets a primary. For caches and two nodes, not for locks
+    Any,
+}
+
+fn first_tcp_address(sockets: &Sockets) -> Option<SocketAddr> {
+    sockets.listeners.iter().find_map(|listener| match listener {
+        Listener::Tcp(listener) => listener.local_addr().ok(),
+        Listener::Unix(_) => None,
+    })
+}
+
+/// Splits `HOST[:PORT]`. An IPv6 address loses its brackets, as in the replies of Sentinel.
+fn host_and_port(text: &str, default_port: u16) -> Result<(Arc<str>, u16), String> {
+    let address = with_port(text.trim(), default_port)?;
+    let (host, port) = address.rsplit_once(':').unwrap_or((&address, ""));
+    Ok((host.trim_matches(['[', ']']).into(), port.parse().unwrap_or(default_port)))
+}
+
+impl PrimaryOptions {
+    pub(crate) fn mode(&self) -> PrimaryMode {
+        match self.redis_primary {
+            Mode::Off => PrimaryMode::Off,
+            Mode::Majority => PrimaryMode::Majority,
+            Mode::Any => PrimaryMode::Any,
+        }
+    }
+
+    /// Checks the options against the addresses of `--redis`.
+    pub(crate) fn check(&self, redis: &[RedisAddress], has_tokens: bool) -> Result<(), Failure> {
+        let sentinel = &self.redis_sentinel;
+        let ports = || redis.iter().filter_map(RedisAddress::port);
+        let problem = if self.redis_primary != Mode::Off && redis.iter().all(|address| *address == RedisAddress::Off) {
+            "--redis-primary requires --redis; a node without Redis clients votes without either option".into()
+        } else if *sentinel == RedisAddress::Off {
+            return Ok(());
+        } else if self.redis_primary == Mode::Off {
+            "--redis-sentinel requires --redis-primary".into()
+        } else if sentinel.port().is_none() || ports().next().is_none() {
+            "--redis-sentinel must be a TCP address, and --redis must have one too".into()
+        } else if ports().any(|port| port != 0 && Some(port) == sentinel.port()) {
+            "--redis-sentinel needs another port than --redis, such as 26379".into()
+        } else if sentinel.is_public() && !has_tokens {
+            format!("--redis-sentinel {sentinel} is not a loopback address, so it requires --tokens-file")
+        } else {
+            return Ok(());
+        };
+        Err(Failure::Options(problem))
+    }
+
+    /// Adds the Sentinel port to the sockets of `--redis`. Returns what the other members report about this node.
+    pub(crate) async fn bind(&self, sockets: &mut Sockets, has_tls: bool) -> Result<Option<Endpoint>, Failure> {
+        let Some(redis) = first_tcp_address(sockets).filter(|_| self.redis_primary != Mode::Off) else {
+            return Ok(None);
+        };
+        let specific = Some(redis.ip()).filter(|ip: &IpAddr| !ip.is_unspecified());
+        let mut endpoint =
+            Endpoint { host: specific.map(|ip| ip.to_string().into()), port: redis.port(), sentinel_port: None };
+        if let Some(text) = &self.redis_advertise {
+            let advertised = host_and_port(text, redis.port());
+            let (host, port) = advertised.map_err(|why| Failure::Options(format!("--redis-advertise {why}")))?;
+            (endpoint.host, endpoint.port) = (Some(host), port);
+        }
+        let sentinel = Sockets::bind("--redis-sentinel", std::slice::from_ref(&self.redis_sentinel), has_tls).await?;
+        endpoint.sentinel_port = first_tcp_address(&sentinel).map(|address| address.port());
+        sockets.listeners.extend(sentinel.listeners);
+        sockets.urls.extend(sentinel.urls.iter().map(|url| format!("{url} (Sentinel)")));
+        Ok(Some(endpoint))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_advertised_address_has_an_optional_port() {
+        for (text, host, port) in
+            [("n1.example", "n1.example", 6379), ("10.0.0.1:7", "10.0.0.1", 7), ("[::1]:7", "::1", 7)]
+        {
+            assert_eq!(host_and_port(text, 6379), Ok((host.into(), port)));
+        }
+        assert!(host_and_port("redis://n1", 6379).is_err());
+    }
+
+    #[test]
+    fn the_sentinel_port_needs_the_mode_a_port_of_its_own_and_tokens() {
+        for (redis_primary, redis, sentinel, expected) in [
+            (Mode::Any, "off", "off", "requires --redis;"),
+            (Mode::Off, "6379", "26379", "requires --redis-primary"),
+            (Mode::Any, "./redis.sock", "26379", "must be a TCP address"),
+            (Mode::Any, "6379", "127.0.0.2:6379", "another port"),
+            (Mode::Any, "6379", "0.0.0.0:26379", "requires --tokens-file"),
+        ] {
+            let options =
+                PrimaryOptions { redis_primary, redis_sentinel: sentinel.parse().unwrap(), redis_advertise: None };
+            let error = options.check(&[redis.parse().unwrap()], false).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}
