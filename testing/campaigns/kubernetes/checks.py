@@ -5,7 +5,10 @@ import socket
 from pathlib import Path
 
 from container import Container
+from control_plane import NAMESPACE
 from support import request, require
+
+RECONNECTS_MAX = 3
 
 
 def require_confined(container: Container) -> None:
@@ -30,6 +33,27 @@ def require_redis(ip: str, port: int, token: str) -> None:
             connection.sendall(f"*{len(command)}\r\n{words}".encode())
             reply = replies.readline()
             require(reply == b"+OK\r\n", f"Redis {command[0]} at {ip} returned {reply!r}")
+
+
+def ask_redis(ip: str, port: int, token: str, command: str) -> str:
+    """Returns the words of a reply, or an error. A change of primary closes connections, so the client reconnects."""
+    for _ in range(RECONNECTS_MAX):
+        try:
+            with socket.create_connection((ip, port), timeout=15) as connection, connection.makefile() as replies:
+                connection.sendall(f"AUTH {token}\r\n{command}\r\nQUIT\r\n".encode())
+                words = replies.read().split()
+        except OSError as error:
+            return str(error)
+        if words not in ([], ["+OK"]):
+            return " ".join(words).removeprefix("+OK ").removesuffix(" +OK")
+    return "the connection was closed"
+
+
+def require_one_primary(ips: list[str], token: str) -> None:
+    grants = [ask_redis(ip, 6379, token, "SET lock held NX") for ip in ips]
+    require(grants == ["+OK", "$-1", "$-1"], f"three Pods answered SET NX with {grants}")
+    found = {ask_redis(ip, 26379, token, f"SENTINEL GET-MASTER-ADDR-BY-NAME {NAMESPACE}") for ip in ips}
+    require(len(found) == 1 and set(min(found).split()) & set(ips), f"the Sentinel ports name {found}")
 
 
 def membership_problem(address: str, token: str, names: list[str]) -> str | None:

@@ -46,6 +46,9 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--deploy", type=Path, default=ROOT / "deploy", help="an edited copy of deploy/ to test")
     parser.add_argument("--dns-cache", type=int, default=30, metavar="SECONDS", help="default: 30, as in CoreDNS")
     parser.add_argument("--ipv6", action="store_true", help="an IPv6-only cluster; skips compose")
+    parser.add_argument(
+        "--redis-primary", action="store_true", help="the StatefulSet with its overlay, and Redis writers"
+    )
     parser.add_argument("--logs", type=Path, help="where to keep the logs; default: a temporary directory")
     options = parser.parse_args()
     if unknown := set(options.parts) - set(PARTS):
@@ -74,7 +77,7 @@ def campaign(options: argparse.Namespace, work: Path) -> None:
     cluster = Cluster(control_plane, Kubelet(api, lambda pod: translate(api, pod, images, work), work), Endpoints(api))
     dns.lookup = cluster.endpoints.lookup
     if "statefulset" in options.parts:
-        scenarios.statefulset(cluster, deploy)
+        scenarios.statefulset(cluster, deploy, options.redis_primary)
     if "deployment" in options.parts:
         scenarios.deployment(cluster, deploy)
 

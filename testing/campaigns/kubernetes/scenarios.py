@@ -2,9 +2,10 @@
 
 import signal
 import time
+from dataclasses import replace
 from pathlib import Path
 
-from checks import require_confined, require_redis, require_tokens
+from checks import require_confined, require_one_primary, require_redis, require_tokens
 from pod_spec import PREFIX
 from support import require, wait_until
 from workload import Cluster, Manifests, Workload
@@ -15,11 +16,14 @@ DEPLOYMENT = Manifests("embedded", "deployment", "notes", "/notes/{}", "/notes/{
 WATCH_DELAY_S = 3
 
 
-def statefulset(cluster: Cluster, deploy: Path) -> None:
-    workload = Workload(cluster, STATEFULSET, deploy)
+def statefulset(cluster: Cluster, deploy: Path, has_primary: bool) -> None:
+    manifests = replace(STATEFULSET, overlay="redis-primary") if has_primary else STATEFULSET
+    workload = Workload(cluster, manifests, deploy)
     _install(workload)
     require_tokens(workload.addresses()[0])
     require_redis(*cluster.endpoints.ready("rumormill-redis")[0], workload.token)
+    if has_primary:
+        require_one_primary([ip for ip, _ in cluster.endpoints.ready("rumormill")], workload.token)
     _operate(workload)
     with workload.step("rollout restart while a Pod is down", disruptive=True):
         _roll_out_while_down(workload)
@@ -111,7 +115,7 @@ def _wait_until_stopped(workload: Workload, uids: list[str]) -> None:
 
 
 def _rotate_secret(workload: Workload) -> None:
-    file = workload.folder / "secrets/secret"
+    file = workload.secrets / "secret"
     old, new = file.read_text(), workload.container("rumormill-0").execute(["rumormill-net", "new-secret"])
     for secrets in [old + new, new + old, new]:
         file.write_text(secrets)

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from checks import membership_problem
+from checks import ask_redis, membership_problem
 from clients import Clients
 from container import Container
 from control_plane import ControlPlane
@@ -32,15 +32,21 @@ class Manifests:
     # The paths for one key, with {} in its place.
     read_path: str
     write_path: str
+    # The folder of an overlay with --redis-primary. Clients then write through the Redis port.
+    overlay: str | None = None
 
 
 class Workload:
     def __init__(self, cluster: Cluster, manifests: Manifests, deploy: Path) -> None:
         self.cluster, self.manifests = cluster, manifests
         self.kubectl = cluster.control_plane.kubectl
-        self.folder, self.resource = deploy / manifests.folder, f"{manifests.kind}/{manifests.name}"
-        run(deploy / "new-secrets", self.folder)
-        self.token = (self.folder / "secrets/write-token").read_text()
+        self.folder, self.secrets = (
+            deploy / (manifests.overlay or manifests.folder),
+            deploy / manifests.folder / "secrets",
+        )
+        self.resource = f"{manifests.kind}/{manifests.name}"
+        run(deploy / "new-secrets", self.secrets.parent)
+        self.token = (self.secrets / "write-token").read_text()
         self.clients = Clients(self.addresses, self._write)
 
     def addresses(self) -> list[str]:
@@ -93,6 +99,9 @@ class Workload:
         return len(keys)
 
     def _write(self, address: str, key: str) -> tuple[int, str]:
+        if self.manifests.overlay:
+            reply = ask_redis(address.rpartition(":")[0].strip("[]"), 6379, self.token, f'SET {key} "value of {key}"')
+            return 200 if reply == "+OK" else 0, reply
         return request(address, self.manifests.write_path.format(key), "PUT", f"value of {key}", self.token)
 
     def _membership_problem(self) -> str | None:

@@ -1,0 +1,11 @@
+# The three nodes of ../statefulset as one Redis server with failover. See docs/redis-failover.md.
+#     deploy/new-secrets deploy/statefulset && kubectl apply -k deploy/redis-primary
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+
+resources:
+  - ../statefulset
+
+patches:
+  - path: statefulset.yaml
+  - path: service.yaml

@@ -1,0 +1,13 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: rumormill-redis
+spec:
+  # Every Pod leads to the primary.
+  sessionAffinity: None
+  ports:
+    - name: redis
+      port: 6379
+    - name: sentinel
+      port: 26379
+      targetPort: sentinel
