@@ -10,12 +10,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
 
-use super::commands::client::{REDIS_VERSION, unknown_subcommand};
+use super::commands::client::REDIS_VERSION;
 use super::connection::CLIENT_TIMEOUT;
 use super::context::{Keyword, Shared};
 use super::error::{Error, Result, quoted};
 use super::glob;
 use super::parser::{Args, Requests};
+use super::refusals::unknown_subcommand;
 use super::reply::Replies;
 use crate::ballot::Endpoint;
 use crate::clock::deadline_after;
