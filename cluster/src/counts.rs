@@ -44,6 +44,8 @@ counts! {
     QueueFull = messages_dropped "queue_full",
     /// A peer sent something other than its own gossip or a known control message.
     Foreign = messages_dropped "foreign",
+    /// A peer message, such as a `PUBLISH`, found the peer's queue full.
+    PeerMessageDropped = messages_dropped "peer_message",
     /// A handshake failed or timed out.
     Handshake = links_refused "handshake",
     /// Too many handshakes were in flight.

@@ -162,6 +162,9 @@ mod ballot;
 
 mod protocol;
 
+#[allow(dead_code, reason = "each front end uses only some kinds of sending")]
+mod messages;
+
 mod config;
 
 mod status;

@@ -1,9 +1,9 @@
 //! The control protocol between nodes: identity, addresses, joining, metadata and eviction.
 //!
 //! A control message is `#` followed by JSON. Gossip starts with `{`, or with a byte below 32 in the compact form, so the
-//! first byte tells them apart. A connection starts with the dialer's [`Hello`], followed by the other node's. A node
-//! sends nothing before its peer has proved its name, except that a [probe](Hello::is_probe) states the sender's name
-//! and string limit.
+//! first byte tells them apart, also from peer messages, which start with `!`. A connection starts with the dialer's
+//! [`Hello`], followed by the other node's. A node sends nothing before its peer has proved its name, except that a
+//! [probe](Hello::is_probe) states the sender's name and string limit.
 //!
 //! The serialized names are part of the wire format, and [`AddressEntry`] also of the data directory.
 
@@ -85,6 +85,9 @@ pub struct NodeMetadata {
     /// The node's part in the election of the Redis primary. Released versions omit it, and do not vote.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ballot: Option<Arc<Ballot>>,
+    /// The node understands peer messages (`messages.rs`). Version 0.1.2 and earlier would count them as foreign.
+    #[serde(default, rename = "messages", skip_serializing_if = "is_default")]
+    pub accepts_messages: bool,
 }
 
 /// What a node that has restarted with its data knows about those of its seeds that are not in its list of members.
@@ -271,6 +274,7 @@ mod tests {
             is_candidate: true,
             outside_seeds: OutsideSeeds::Unavailable,
             supplies: (0..SUPPLIED_MAX).map(|at| format!("{at:064}").into()).collect(),
+            accepts_messages: true,
             ready: false,
             ballot: Some(Ballot { is_eligible: true, ..Ballot::default() }.placeholder().into()),
         };

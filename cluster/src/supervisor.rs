@@ -21,6 +21,7 @@ use crate::error::Error;
 use crate::handle::{COMMAND_QUEUE_CAPACITY, Handle, Shared};
 use crate::identity::{Identity, new_secret};
 use crate::keyspace::{Index, Keyspace};
+use crate::messages::Messenger;
 use crate::peers::{self, PeerCommand, PeerManager};
 use crate::primary::{Elector, resign};
 use crate::readiness_log;
@@ -175,6 +176,7 @@ impl Supervisor {
             index: Arc::new(Index::new(config.is_embedded, config.clock)),
             events: events.clone(),
             counts: Arc::clone(&config.counts),
+            messenger: Messenger::new(&config.counts),
             expected_members: config.expected_members,
             has_disk: disk.is_on(),
             line_tag: format!("{}.", &new_secret()[..16]).into(),
@@ -186,11 +188,13 @@ impl Supervisor {
             publisher: replica_status,
             keyspace: Keyspace::new(Arc::clone(&shared.index), events.clone(), member, config.clock),
             open_batches: Arc::clone(&shared.open_batches),
+            messenger: Arc::clone(&shared.messenger),
             line_tag: Arc::clone(&shared.line_tag),
             disk_lease,
         };
+        let messenger = Arc::clone(&shared.messenger);
         let peer_wiring =
-            peers::Wiring { status, publisher: peer_status, identity, network, commands, streams, events };
+            peers::Wiring { status, publisher: peer_status, identity, network, commands, streams, messenger, events };
         let (born, folder) = (member.config().incarnation, disk.folder().map(Into::into));
         let has_data = member.replica().causality.rows.iter().any(|(_, row)| row.highest() > 0);
         let start = peers::Start { born, has_data, folder };

@@ -9,6 +9,7 @@ mod joining;
 mod large_entries;
 mod load;
 mod lossy;
+mod messages;
 #[cfg(feature = "redis-scripts")]
 mod redis;
 mod suspend;

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use crate::address::Target;
 use crate::counts::Counts;
 use crate::keyspace::{Index, Keyspace, Sizes};
+use crate::messages::Messenger;
 use crate::peers::{ConnectionInfo, PeerCommand};
 use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, Queue, WriteResult};
 use crate::status::{Health, NotReady, Phase, Status};
@@ -103,6 +104,7 @@ pub(crate) struct Shared {
     pub(crate) index: Arc<Index>,
     pub(crate) events: broadcast::Sender<Arc<str>>,
     pub(crate) counts: Arc<Counts>,
+    pub(crate) messenger: Arc<Messenger>,
     pub(crate) expected_members: usize,
     pub(crate) has_disk: bool,
     pub(crate) line_tag: Arc<str>,
@@ -128,6 +130,11 @@ impl Handle {
 
     pub fn counts(&self) -> &Arc<Counts> {
         &self.0.counts
+    }
+
+    #[allow(dead_code, reason = "only some front ends send messages")]
+    pub(crate) fn messenger(&self) -> &Messenger {
+        &self.0.messenger
     }
 
     /// The index for direct reads. Only an embedded node fills it.

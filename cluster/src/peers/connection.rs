@@ -9,6 +9,7 @@ use super::clock_skew::ClockSample;
 use super::{Established, Event, PeerManager};
 use crate::address::Target;
 use crate::counts::{Count, Counts};
+use crate::messages::{Messenger, Outgoing, parse_frame};
 use crate::protocol::{ControlMessage, Hello, decode, encode, is_compact};
 use crate::replica::NetworkEvent;
 use crate::transport::{Bytes, CloseReason, Connection, Disconnect, Inbox, Transport};
@@ -91,15 +92,19 @@ impl<T: Transport> PeerManager<T> {
         let (queue, gossip_queue) = mpsc::channel(GOSSIP_QUEUE_CAPACITY);
         let (control, control_queue) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
         let reply = (!is_outgoing).then(|| encode(&self.hello(&name, connection.address())));
-        let writer = tokio::spawn(write(Arc::clone(&connection), reply, control_queue, gossip_queue));
+        let accepts_messages = hello.metadata.as_ref().is_some_and(|metadata| metadata.accepts_messages);
+        let (registration, messages) = self.wiring.messenger.register(&name, id, accepts_messages);
+        let writer = tokio::spawn(write(Arc::clone(&connection), reply, control_queue, gossip_queue, messages));
         let reader = Reader {
+            id,
+            messenger: Arc::clone(&self.wiring.messenger),
             peer: Arc::clone(&name),
             json_prefix: format!("{{\"src\": \"{name}\", \"dest\": \"{}\", \"body\": {{\"type\": \"", self.name),
             network: self.wiring.network.clone(),
             events: self.events.clone(),
             counts: Arc::clone(&self.counts),
         };
-        tokio::spawn(Arc::new(reader).run(Arc::clone(&connection), id));
+        tokio::spawn(Arc::new(reader).run(Arc::clone(&connection)));
         // This only fails during shutdown.
         let _ = self.wiring.network.send(NetworkEvent::Connected { peer: Arc::clone(&name), id, queue }).await;
         tracing::debug!("connected to {name}");
@@ -116,6 +121,7 @@ impl<T: Transport> PeerManager<T> {
             packets_received: 0,
             silent_ticks: 0,
             control,
+            _messages: registration,
             writer,
         };
         if let Some(earlier) = self.connections.insert(name, established) {
@@ -170,29 +176,44 @@ impl<T: Transport> PeerManager<T> {
     }
 }
 
-/// Sends `hello`, and then the two queues until both have closed or the connection fails. The reader reports a failure.
+/// Sends `hello`, and then the three queues until all have closed or the connection fails. The reader reports a failure.
 async fn write(
     connection: Arc<impl Connection>,
     hello: Option<Vec<u8>>,
     mut control: mpsc::Receiver<Vec<u8>>,
     mut gossip: mpsc::Receiver<Bytes>,
+    mut messages: Outgoing,
 ) {
     let mut sent = match hello {
         Some(hello) => connection.send_reliable(hello.into()).await,
         None => Ok(()),
     };
     while sent.is_ok() {
+        // Neither gossip nor peer messages may starve the other.
+        let data = async {
+            tokio::select! {
+                Some(message) = gossip.recv() => Some((message, false)),
+                Some(frame) = messages.next_frame() => Some((frame, true)),
+                else => None,
+            }
+        };
         sent = tokio::select! {
             biased;
             Some(message) = control.recv() => connection.send_reliable(message.into()).await,
-            Some(message) = gossip.recv() => connection.send_unreliable(message).await,
+            Some((message, is_reliable)) = data => match is_reliable {
+                true => connection.send_reliable(message).await,
+                false => connection.send_unreliable(message).await,
+            },
             else => return,
         };
     }
 }
 
-/// Routes a peer's gossip to the replica task, and its control messages to the peer manager.
+/// Routes a peer's gossip to the replica task, its control messages to the peer manager, and its peer messages to
+/// their listeners.
 struct Reader<C> {
+    id: u64,
+    messenger: Arc<Messenger>,
     peer: Arc<str>,
     /// What the peer's JSON gossip starts with, up to the type.
     json_prefix: String,
@@ -202,9 +223,24 @@ struct Reader<C> {
 }
 
 impl<C: Connection> Reader<C> {
-    async fn run(self: Arc<Self>, connection: Arc<C>, id: u64) {
+    async fn run(self: Arc<Self>, connection: Arc<C>) {
         let why = connection.receive(Arc::clone(&self)).await;
-        let _ = self.events.send(Event::Closed { name: Arc::clone(&self.peer), id, why }).await;
+        let _ = self.events.send(Event::Closed { name: Arc::clone(&self.peer), id: self.id, why }).await;
+    }
+
+    /// Delivers the messages of a frame that need not wait for writes, and returns whether others are left. Returns
+    /// `None` if the bytes are not a frame.
+    fn deliver_frame(&self, frame: &[u8]) -> Option<bool> {
+        let (messages, mut has_others) = (parse_frame(frame)?, false);
+        if self.messenger.is_current(&self.peer, self.id) {
+            for message in messages {
+                match message.after {
+                    Some(_) => has_others = true,
+                    None => self.messenger.deliver(&self.peer, message.topic, message.body),
+                }
+            }
+        }
+        Some(has_others)
     }
 }
 
@@ -215,6 +251,9 @@ impl<C: Connection> Inbox for Reader<C> {
         let is_json = kind.is_some_and(|kind| kind.starts_with(b"gossip\"") || kind.starts_with(b"replicate\""));
         if is_json || is_compact(&message) {
             self.network.send(NetworkEvent::Gossip { peer: Arc::clone(&self.peer), message }).await.is_ok()
+        } else if let Some(follows_writes) = self.deliver_frame(&message) {
+            let event = NetworkEvent::Messages { peer: Arc::clone(&self.peer), frame: message };
+            !follows_writes || self.network.send(event).await.is_ok()
         } else if let Some(message) = decode(&message) {
             self.events.send(Event::Received { name: Arc::clone(&self.peer), message }).await.is_ok()
         } else {

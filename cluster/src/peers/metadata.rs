@@ -176,6 +176,7 @@ impl<T: Transport> PeerManager<T> {
             outside_seeds,
             supplies,
             ballot,
+            accepts_messages: true,
         };
         if *directory.own != own {
             directory.own = Arc::new(NodeMetadata { revision: own.revision.saturating_add(1), ..own });

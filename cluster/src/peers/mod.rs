@@ -35,6 +35,7 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::counts::Counts;
 use crate::identity::Identity;
+use crate::messages::{Messenger, Registration};
 use crate::protocol::{ControlMessage, Hello};
 use crate::replica::{Command, NetworkEvent};
 use crate::status::{Names, PeerStatus, Status};
@@ -110,6 +111,7 @@ struct Established<C> {
     /// Ticks since the last packet.
     silent_ticks: u32,
     control: mpsc::Sender<Vec<u8>>,
+    _messages: Registration,
     writer: JoinHandle<()>,
 }
 
@@ -139,6 +141,7 @@ pub(crate) struct Wiring {
     pub(crate) commands: mpsc::Sender<Command>,
     /// The streams that peers open.
     pub(crate) streams: mpsc::Sender<Stream>,
+    pub(crate) messenger: Arc<Messenger>,
     /// The subscribers of `/changes`, who also learn of changes in reachability.
     pub(crate) events: broadcast::Sender<Arc<str>>,
 }

@@ -212,4 +212,9 @@ pub(crate) enum NetworkEvent {
         peer: Arc<str>,
         message: Bytes,
     },
+    /// A frame with peer messages that have to follow the peer's writes.
+    Messages {
+        peer: Arc<str>,
+        frame: Bytes,
+    },
 }

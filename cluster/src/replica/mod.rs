@@ -9,6 +9,7 @@ mod capacity;
 mod catch_up;
 mod command;
 mod counters;
+mod held;
 mod jobs;
 mod level;
 mod lines;
@@ -37,12 +38,15 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::counts::{Count, Counts};
 use crate::keyspace::Keyspace;
+use crate::messages::Messenger;
 use crate::protocol::Form;
 use crate::status::{ReplicaStatus, Status};
 
 pub(crate) use command::{Command, NetworkEvent, Queue, WriteResult};
 pub use command::{Op, OpError, Restored};
 pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
+#[cfg_attr(not(test), allow(unused_imports, reason = "for publishers"))]
+pub(crate) use held::own_position;
 #[cfg(feature = "redis")]
 pub(crate) use {command::Job, command::JobContext, level::require_level_1};
 
@@ -59,6 +63,7 @@ pub(crate) struct Wiring {
     pub(crate) publisher: watch::Sender<ReplicaStatus>,
     pub(crate) keyspace: Keyspace,
     pub(crate) open_batches: Arc<OpenBatches<WriteResult>>,
+    pub(crate) messenger: Arc<Messenger>,
     /// The unguessable prefix of the `src` of request lines.
     pub(crate) line_tag: Arc<str>,
     /// Never sent on. The channel closes when the data directory has been released.
@@ -98,6 +103,8 @@ pub(crate) struct Replica {
     open_batches: Arc<OpenBatches<WriteResult>>,
     lines: lines::Lines,
     outbox: outbox::Outbox,
+    messenger: Arc<Messenger>,
+    held: held::Held,
     /// Members that came back without their data, and are being removed and admitted again.
     readmissions: HashMap<Arc<str>, admission::Readmission>,
     holds_level: bool,
@@ -141,6 +148,8 @@ impl Replica {
             open_batches: wiring.open_batches,
             lines: lines::Lines::new(&config.name, &wiring.line_tag),
             outbox: outbox::Outbox::default(),
+            messenger: wiring.messenger,
+            held: held::Held::default(),
             readmissions: HashMap::new(),
             holds_level: false,
             is_standalone: config.is_standalone,
@@ -285,6 +294,8 @@ impl Replica {
         self.publish_status(is_tick);
         self.continue_readmissions(now);
         self.acknowledge_writes();
+        self.push_awaited_changes();
+        self.release_messages();
         if std::mem::take(&mut self.needs_gossip_round) {
             self.gossip_now(now);
         }
@@ -346,6 +357,7 @@ impl Replica {
         let core = self.node.poll_timeout().map(|wakeup| self.clock.instant_of(wakeup.at));
         [core, self.keyspace.resync_due(), self.pending_copies.next_retry(), self.throttle.paused_until()]
             .into_iter()
+            .chain([self.held.next_deadline()])
             .flatten()
             .fold(self.next_tick, Instant::min)
     }

@@ -108,6 +108,7 @@ impl Replica {
                     self.outbox.connections.remove(&peer);
                 }
             }
+            NetworkEvent::Messages { peer, frame } => self.hold_messages(&peer, &frame),
             NetworkEvent::Gossip { peer, message } => {
                 let now = self.clock.now();
                 let handled = match is_compact(&message) {
@@ -252,7 +253,9 @@ mod tests {
             &watch::Sender::default(),
         );
         let (open_batches, disk_lease) = (Arc::new(OpenBatches::new()), mpsc::channel(1).0);
-        let wiring = Wiring { status, publisher, keyspace, open_batches, line_tag: "tag.".into(), disk_lease };
+        let messenger = crate::messages::Messenger::new(&config.counts);
+        let wiring =
+            Wiring { status, publisher, keyspace, open_batches, messenger, line_tag: "tag.".into(), disk_lease };
         Replica::new(&config, node, Disk::new(None), wiring)
     }
 

@@ -194,8 +194,8 @@ pub trait Connection: Send + Sync + 'static {
     /// Receives the peer's first message, of at most `most` bytes. Call it before [`Connection::receive`].
     fn receive_first(&self, most: usize) -> impl Future<Output = Result<Bytes, Disconnect>> + Send;
 
-    /// Delivers all further messages to `inbox`, in any order, until the connection closes. A full inbox applies
-    /// backpressure.
+    /// Delivers all further messages to `inbox` until the connection closes. Reliable messages keep their order. A full
+    /// inbox applies backpressure.
     fn receive(&self, inbox: Arc<impl Inbox>) -> impl Future<Output = Disconnect> + Send;
 
     /// Lets the peer open streams. Call it only for an authenticated peer, because streams take memory.

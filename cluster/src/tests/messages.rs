@@ -1,0 +1,93 @@
+//! Peer messages between whole nodes.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Cluster, Guest, Node, all_have, key, until};
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::messages::{Position, Topic};
+use crate::replica::own_position;
+use crate::transport::{Connection as _, Transport as _};
+
+/// Starts two nodes whose gossip rounds are further apart than a message is held.
+async fn pair(cluster: &Cluster) -> (Node, Node) {
+    let clock = Clock::simulated(1_800_000_000_000_000);
+    let slow = |config: &mut Config| (config.clock, config.core.config.gossip_interval_ms) = (clock, Some(1_650));
+    let (one, two) = (cluster.start_with("n1", &[], slow), cluster.start_with("n2", &["n1"], slow));
+    all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+    (one, two)
+}
+
+/// The bodies that a node receives from now on.
+fn listen(node: &Node) -> Arc<Mutex<Vec<Vec<u8>>>> {
+    let received = Arc::new(Mutex::new(Vec::new()));
+    let shared = Arc::clone(&received);
+    node.handle.messenger().listen(Topic::Publish, move |_, body| shared.lock().unwrap().push(body.to_vec()));
+    received
+}
+
+/// Broadcasts a message that waits for the node's changes, and for `future_changes` more.
+async fn publish(node: &Node, future_changes: u64, body: &'static [u8]) {
+    let handle = node.handle.clone();
+    let sent = node.handle.read(move |member, _| {
+        let latest = own_position(member);
+        handle.messenger().broadcast_after(Position { seq: latest.seq + future_changes, ..latest }, body);
+    });
+    sent.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_follows_the_writes_before_it_without_waiting_for_a_gossip_round() {
+    let (one, two) = pair(&Cluster::default()).await;
+    let (received, started) = (listen(&two), Instant::now());
+    for value in 1..=5 {
+        one.add(value).await;
+        publish(&one, 0, b"changed").await;
+        until("delivered", async || received.lock().unwrap().len() == value as usize).await;
+        assert!(two.values().await.contains(&value));
+    }
+    assert!(started.elapsed() < Duration::from_millis(500), "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_whose_write_never_arrives_is_delivered_after_a_second_and_is_not_overtaken() {
+    let (one, two) = pair(&Cluster::default()).await;
+    let received = listen(&two);
+    publish(&one, 1_000, b"first").await;
+    publish(&one, 0, b"second").await;
+    sleep(Duration::from_millis(990)).await;
+    assert!(received.lock().unwrap().is_empty());
+    sleep(Duration::from_millis(20)).await;
+    assert_eq!(*received.lock().unwrap(), [&b"first"[..], b"second"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_sent_again_after_a_reconnection() {
+    let cluster = Cluster::default();
+    let (one, two) = pair(&cluster).await;
+    let received = listen(&two);
+    cluster.network.cut_off(key("n2"));
+    one.add(1).await;
+    publish(&one, 0, b"lost").await;
+    cluster.network.heal(key("n2"));
+    all_have(&[&two], &["n1", "n2"], &[1]).await;
+    publish(&one, 0, b"delivered").await;
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(*received.lock().unwrap(), [b"delivered"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_version_is_sent_no_messages() {
+    let cluster = Cluster::default();
+    let (one, guest) = (cluster.start("n1", &[]), Guest::new(&cluster, key("n9")));
+    let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
+    link.send_reliable(Guest::hello("n9")).await.unwrap();
+    link.receive_first(usize::MAX).await.unwrap();
+    publish(&one, 0, b"new").await;
+    while let Ok(message) = timeout(Duration::from_secs(1), link.receive_first(usize::MAX)).await {
+        assert_ne!(message.unwrap()[0], b'!');
+    }
+}
