@@ -9,6 +9,7 @@ mod joining;
 mod large_entries;
 mod load;
 mod lossy;
+#[cfg(feature = "redis")]
 mod messages;
 #[cfg(feature = "redis-scripts")]
 mod redis;

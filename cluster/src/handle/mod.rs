@@ -132,7 +132,7 @@ impl Handle {
         &self.0.counts
     }
 
-    #[allow(dead_code, reason = "only some front ends send messages")]
+    #[cfg(feature = "redis")]
     pub(crate) fn messenger(&self) -> &Messenger {
         &self.0.messenger
     }

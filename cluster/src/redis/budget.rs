@@ -21,6 +21,10 @@ impl Pool {
         Arc::new(Self { size, used: AtomicUsize::new(0) })
     }
 
+    pub(super) fn size(&self) -> usize {
+        self.size
+    }
+
     pub(super) fn free(&self) -> usize {
         self.size.saturating_sub(self.used.load(Relaxed))
     }

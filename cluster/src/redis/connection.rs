@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::batch::{Batch, READ_AHEAD_BYTES};
 use super::clients::{Addresses, Profile};
-use super::context::{Restrictions, Shared};
+use super::context::{Client, Restrictions, Shared};
 use super::error::{Cause, Error};
 use super::outbox::Outbox;
 use super::session::Pause;
@@ -97,10 +97,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 Ok(true) => {}
                 Ok(false) if self.has_ended => return Ok(()),
                 Ok(false) => {
+                    let (mailbox, is_idle) = (batch.session.client.pubsub.mailbox().cloned(), self.outbox.is_empty());
                     tokio::select! {
                         biased;
                         result = self.await_request(&mut batch) => result?,
                         () = &mut stopped => return Ok(()),
+                        Some(messages) = async { Some(mailbox?.receive(is_idle).await) } => {
+                            self.send_messages(&mut batch, messages).await?;
+                        }
                     }
                     continue;
                 }
@@ -125,12 +129,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Ok(())
     }
 
-    async fn execute(&mut self, queue: Queue, mut batch: Box<Batch>) -> Option<Box<Batch>> {
-        let (handle, client) = (&self.shared.handle, &mut batch.session.client);
+    /// Applies a change of the tokens file.
+    fn refresh_role(&mut self, client: &mut Client) {
         if let Some(tokens) = self.tokens.as_mut().filter(|tokens| tokens.has_changed().unwrap_or(false)) {
             let tokens = tokens.borrow_and_update();
             client.role = client.token.and_then(|token| client.role_of(&token, &tokens));
         }
+    }
+
+    async fn execute(&mut self, queue: Queue, mut batch: Box<Batch>) -> Option<Box<Batch>> {
+        self.refresh_role(&mut batch.session.client);
+        let handle = &self.shared.handle;
         let writes = handle
             .admit(Access::Write)
             .err()
@@ -243,9 +252,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Passes the batch's replies to the socket without waiting.
     async fn send(&mut self, batch: &mut Batch) -> io::Result<()> {
         self.shared.stats.output_bytes.fetch_add(batch.session.replies.len() as u64, Relaxed);
+        if let Some(messages) = batch.session.client.pubsub.mailbox().map(|mailbox| mailbox.take_sealed()) {
+            self.send_messages(batch, messages).await?;
+        }
         poll_fn(|cx| Poll::Ready(self.outbox.send(cx, &mut self.stream, &mut batch.session.replies.bytes))).await?;
         batch.account();
         Ok(())
+    }
+
+    /// Passes published messages to the socket without waiting. `None` means that the client has missed one.
+    async fn send_messages(&mut self, batch: &mut Batch, messages: Option<Vec<u8>>) -> io::Result<()> {
+        let client = &mut batch.session.client;
+        let Some(mut messages) = messages else {
+            tracing::warn!("disconnecting Redis client {}, which reads its published messages too slowly", client.id);
+            return Err(io::ErrorKind::OutOfMemory.into());
+        };
+        self.shared.stats.output_bytes.fetch_add(messages.len() as u64, Relaxed);
+        self.refresh_role(client);
+        if client.pubsub.is_subscribed() && client.role < Some(access::Role::Read) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        poll_fn(|cx| Poll::Ready(self.outbox.send(cx, &mut self.stream, &mut messages))).await
     }
 
     /// Waits until some output was written.

@@ -13,6 +13,7 @@ use super::clients::{Activity, Clients, Profile};
 use super::error::{Cause, Error, Result, quoted};
 use super::glob;
 use super::parser::Args;
+use super::pubsub::{Hub, PubSub};
 use super::reply::Replies;
 use super::stats::Stats;
 use super::watch::Watched;
@@ -54,6 +55,7 @@ pub(super) struct Shared {
     pub(super) handle: Handle,
     pub(super) config: RedisConfig,
     pub(super) pool: Arc<Pool>,
+    pub(super) hub: Arc<Hub>,
     pub(super) interpreter: Option<Box<dyn Interpreter>>,
     pub(super) clients: Clients,
     pub(super) stats: Stats,
@@ -77,6 +79,7 @@ pub(super) struct Client {
     pub(super) entry_tokens: Option<Arc<access::Tokens>>,
     /// `None` until the client is authenticated.
     pub(super) role: Option<Role>,
+    pub(super) pubsub: PubSub,
     /// The connection closes after the replies so far.
     pub(super) is_closing: bool,
 }

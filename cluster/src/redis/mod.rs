@@ -33,6 +33,7 @@ mod listener;
 mod observer;
 mod outbox;
 mod parser;
+mod pubsub;
 mod refusals;
 mod reply;
 #[cfg(feature = "redis-scripts")]

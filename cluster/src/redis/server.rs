@@ -18,6 +18,7 @@ use super::connection::CLIENT_TIMEOUT;
 use super::context::{RedisConfig, Shared};
 use super::forward::{Router, TOO_MANY_CLIENTS};
 use super::listener::{Listener, Stream, accept};
+use super::pubsub::Hub;
 use super::sentinel;
 use super::stats::Stats;
 use super::table::commands;
@@ -46,6 +47,7 @@ impl Shared {
             interpreter: config.runs_scripts.then(|| Box::new(super::scripts::Scripts::default()) as _),
             #[cfg(not(feature = "redis-scripts"))]
             interpreter: None,
+            hub: Hub::new(handle.messenger()),
             handle,
             config,
             pool: Pool::new((budget / 4).max(POOL_BYTES_MIN)),

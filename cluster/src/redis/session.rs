@@ -92,12 +92,15 @@ impl Session {
     /// The allocated bytes.
     pub(super) fn memory(&self) -> usize {
         let uncommitted = self.uncommitted.capacity() * size_of::<(Range<usize>, Receipt)>();
-        self.replies.bytes.capacity() + uncommitted + self.unfinished_memory()
+        self.replies.bytes.capacity() + uncommitted + self.unfinished_memory() + self.client.pubsub.unsent_bytes()
     }
 
-    /// The bytes that a transaction or a sliced command has allocated in earlier batches.
+    /// The bytes that a transaction, a sliced command or subscriptions have allocated in earlier batches.
     pub(super) fn unfinished_memory(&self) -> usize {
-        self.queue.as_ref().map_or(0, Queue::memory) + self.progress.memory() + self.client.watched.memory()
+        self.queue.as_ref().map_or(0, Queue::memory)
+            + self.progress.memory()
+            + self.client.watched.memory()
+            + self.client.pubsub.subscription_bytes()
     }
 
     pub(super) fn shrink(&mut self) {
@@ -148,13 +151,14 @@ impl Session {
                 && (node.member.latest_change().wrapping_sub(first_change) >= node.changes_max
                     || node.member.is_backlogged());
             if has_written_enough
-                || self.replies.len() >= output_bytes
+                || self.replies.len() + self.client.pubsub.unsent_weight() >= output_bytes
                 || self.pause.is_some()
                 || self.client.is_closing
             {
                 break;
             }
         }
+        self.client.pubsub.end_batch(self.replies.is_resp3);
         let counts = [(Count::RedisRead, reads), (Count::RedisWrite, writes), (Count::RedisOther, others)];
         for (count, commands) in counts.into_iter().filter(|(_, commands)| *commands > 0) {
             self.shared.handle.counts().add(count, commands);
@@ -190,6 +194,7 @@ impl Session {
         }
         self.uncommitted.clear();
         self.barrier = None;
+        self.client.pubsub.send(&self.shared.hub, self.shared.handle.messenger(), member);
         true
     }
 
@@ -220,6 +225,9 @@ impl Session {
 
     #[inline]
     fn dispatch(&mut self, command: Result<&Command>, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
+        if self.client.pubsub.is_subscribed() && !self.replies.is_resp3 {
+            command.clone()?.allow_while_subscribed(args)?;
+        }
         let checked = command.and_then(|it| it.authorize(args, &self.client, &self.restrictions).map(|()| it));
         let command @ &Command { action, class, .. } = checked.map_err(|error| self.reject(args, error))?;
         if class == Class::Connection {
@@ -230,6 +238,7 @@ impl Session {
                 self.client.is_closing = true;
                 self.replies.ok();
             }
+            (Action::Reset, _) => self.reset(),
             (Action::Http, _) => {
                 self.client.is_closing = true;
                 self.shared.handle.counts().one(Count::RedisProtocolError);
@@ -258,7 +267,7 @@ impl Session {
                 fits.and_then(|()| queue.push(class, args)).inspect_err(|_| queue.fail())?;
                 self.replies.status(b"QUEUED");
             }
-            (Action::Run(handler), None) => {
+            (Action::Run(handler) | Action::Subscribe(handler), None) => {
                 if self.prepare(class, node)? == Step::Yield {
                     return Ok(Step::Yield);
                 }
@@ -278,6 +287,19 @@ impl Session {
             }
         }
         Ok(Step::Done)
+    }
+
+    /// Returns the connection to its initial state.
+    #[cold]
+    fn reset(&mut self) {
+        let client = &mut self.client;
+        client.pubsub.unsubscribe_all();
+        client.name.clear();
+        (client.database, client.token) = (0, None);
+        client.role = self.shared.config.tokens.is_none().then_some(Role::Admin);
+        self.end_transaction();
+        self.replies.is_resp3 = false;
+        self.replies.status(b"RESET");
     }
 
     /// Abandons the transaction or the sliced command to which a rejected command belongs. Returns the reply.
@@ -406,6 +428,8 @@ impl Session {
             }
             (result, has_writes)
         });
+        let is_discarded = matches!(result, Err(Error { is_fatal: true, .. })) || has_writes && !may_write;
+        self.client.pubsub.end_transaction(receipt.as_ref().ok().filter(|_| !is_discarded));
         if has_writes && !may_write {
             self.replies.truncate(start);
             self.pause = Some(Pause::Write);

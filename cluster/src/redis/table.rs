@@ -6,10 +6,11 @@ use rumormill_core::typed::{Kind, parse_integer};
 
 use super::commands::collections::{self, Contents};
 use super::commands::expiry::{self, Unit};
-use super::commands::{client, describe, info, keys, listing, monitoring, strings};
+use super::commands::{client, describe, info, keys, listing, monitoring, pubsub, strings};
 use super::context::{Client, Context, NAME_BYTES_MAX, Restrictions};
 use super::error::{Cause, Error, Result};
 use super::parser::Args;
+use super::pubsub::Scope;
 use super::refusals::unknown_command;
 use crate::http::access::Role;
 use Class::{Connection, Grow, Open, Probe, Read, Script, Write};
@@ -72,6 +73,8 @@ pub(super) enum Action {
     Run(Handler),
     /// The handler is for transactions and scripts.
     Sliced(Sliced, Handler),
+    /// Changes the subscriptions. It has a reply for each name, so it cannot be in a transaction or script.
+    Subscribe(Handler),
     /// Blocks the connection, unless it is in a transaction or script.
     Wait,
     Watch,
@@ -79,6 +82,7 @@ pub(super) enum Action {
     Exec,
     Discard,
     Quit,
+    Reset,
     /// The start of an HTTP request, with which a web page may try to reach this port.
     Http,
 }
@@ -96,7 +100,6 @@ pub(super) struct Command {
     pub(super) arity: i8,
     pub(super) names: Names,
     /// The supported subcommands, separated by spaces.
-    #[cfg_attr(not(test), allow(dead_code, reason = "a test writes the documentation"))]
     pub(super) subcommands: &'static str,
     /// Whether the handler always calls [`Context::allow_local_check`].
     #[cfg_attr(not(test), allow(dead_code, reason = "a test writes the documentation"))]
@@ -124,6 +127,7 @@ pub(super) static GROUPS: &[Group] = &[
     Group { title: "expiry", name: "generic", commands: EXPIRY },
     Group { title: "hashes", name: "hash", commands: HASHES },
     Group { title: "sets", name: "set", commands: SETS },
+    Group { title: "[pub/sub](#publish-and-subscribe)", name: "pubsub", commands: PUBSUB },
     Group { title: "transactions", name: "transactions", commands: TRANSACTIONS },
     Group { title: "connection", name: "connection", commands: CONNECTION },
     Group { title: "server", name: "server", commands: SERVER },
@@ -206,6 +210,19 @@ const TRANSACTIONS: &[Command] = &[
     run("unwatch", Connection, 1, NoKeys, client::unwatch),
 ];
 
+const PUBSUB: &[Command] = &[
+    run("publish", Connection, 3, NoKeys, |cx, args| pubsub::publish(cx, args, Scope::Channel)),
+    run("spublish", Connection, 3, NoKeys, |cx, args| pubsub::publish(cx, args, Scope::Shard)),
+    subscription("subscribe", -2, |cx, args| pubsub::subscribe(cx, args, Scope::Channel)),
+    subscription("psubscribe", -2, |cx, args| pubsub::subscribe(cx, args, Scope::Pattern)),
+    subscription("ssubscribe", -2, |cx, args| pubsub::subscribe(cx, args, Scope::Shard)),
+    subscription("unsubscribe", -1, |cx, args| pubsub::unsubscribe(cx, args, Scope::Channel)),
+    subscription("punsubscribe", -1, |cx, args| pubsub::unsubscribe(cx, args, Scope::Pattern)),
+    subscription("sunsubscribe", -1, |cx, args| pubsub::unsubscribe(cx, args, Scope::Shard)),
+    run("pubsub", Connection, -2, NoKeys, pubsub::pubsub)
+        .subcommands("CHANNELS NUMSUB NUMPAT SHARDCHANNELS SHARDNUMSUB"),
+];
+
 const CONNECTION: &[Command] = &[
     run("auth", Open, -2, NoKeys, client::auth),
     run("hello", Open, -1, NoKeys, client::hello),
@@ -215,6 +232,7 @@ const CONNECTION: &[Command] = &[
     run("ping", Probe, -1, NoKeys, client::ping),
     run("echo", Connection, 2, NoKeys, client::echo),
     special("wait", Read, 3, Action::Wait),
+    special("reset", Open, 1, Action::Reset),
     special("quit", Open, -1, Action::Quit),
     special("post", Open, -1, Action::Http),
     special("host:", Open, -1, Action::Http),
@@ -246,6 +264,10 @@ const SCRIPTS: &[Command] = &[
 
 const fn run(name: &'static str, class: Class, arity: i8, names: Names, handler: Handler) -> Command {
     Command { names, ..special(name, class, arity, Action::Run(handler)) }
+}
+
+const fn subscription(name: &'static str, arity: i8, handler: Handler) -> Command {
+    special(name, Connection, arity, Action::Subscribe(handler))
 }
 
 const fn special(name: &'static str, class: Class, arity: i8, action: Action) -> Command {
@@ -355,6 +377,14 @@ impl Command {
             }
         };
         has_destination.then(|| args.get(1)).into_iter().chain(args.skip(first).step_by(step).take(count))
+    }
+
+    /// Checks that a subscribed RESP2 client may run the command.
+    pub(super) fn allow_while_subscribed(&self, args: Args<'_>) -> Result {
+        if matches!(self.action, Action::Subscribe(_) | Action::Quit | Action::Reset) || self.name == "ping" {
+            return Ok(());
+        }
+        Err(pubsub::not_while_subscribed(args, !self.subcommands.is_empty()))
     }
 
     /// Checks that the client may run the command, and that the node has the data for it.

@@ -84,9 +84,14 @@ pub(super) fn run_atomically(cx: &mut Context<'_, '_>, command: &Command, args: 
     let result = match command.action {
         Action::Run(handler) | Action::Sliced(_, handler) => observe(cx, command, handler, args),
         Action::Wait => client::wait(cx, args),
-        Action::Watch | Action::Multi | Action::Exec | Action::Discard | Action::Quit | Action::Http => {
-            Err(Error::fixed("ERR Command not allowed inside a transaction or script"))
-        }
+        Action::Subscribe(_)
+        | Action::Reset
+        | Action::Watch
+        | Action::Multi
+        | Action::Exec
+        | Action::Discard
+        | Action::Quit
+        | Action::Http => Err(Error::fixed("ERR Command not allowed inside a transaction or script")),
     };
     record_call(cx.shared, cx.client, command, args, timer, result.is_err());
     result

@@ -48,7 +48,11 @@ pub(super) struct Held {
 
 impl Held {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.queues.values().filter_map(|queue| Some(queue.front()?.deadline)).chain(self.push.map(|push| push.due)).min()
+        self.queues
+            .values()
+            .filter_map(|queue| Some(queue.front()?.deadline))
+            .chain(self.push.map(|push| push.due))
+            .min()
     }
 }
 

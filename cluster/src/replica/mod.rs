@@ -45,7 +45,7 @@ use crate::status::{ReplicaStatus, Status};
 pub(crate) use command::{Command, NetworkEvent, Queue, WriteResult};
 pub use command::{Op, OpError, Restored};
 pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
-#[cfg_attr(not(test), allow(unused_imports, reason = "for publishers"))]
+#[cfg(feature = "redis")]
 pub(crate) use held::own_position;
 #[cfg(feature = "redis")]
 pub(crate) use {command::Job, command::JobContext, level::require_level_1};
@@ -195,7 +195,9 @@ impl Replica {
             }
             tokio::select! {
                 Some(event) = network.recv() => {
-                    is_yield_due = matches!(&event, NetworkEvent::Gossip { message, .. } if message.len() >= YIELD_AFTER_BYTES);
+                    is_yield_due = matches!(&event, NetworkEvent::Gossip { message, .. } if message.len() >= YIELD_AFTER_BYTES)
+                        // Subscribers' connections have to empty their mailboxes.
+                        || matches!(event, NetworkEvent::Messages { .. });
                     self.handle_network(event);
                 }
                 command = writes.recv(), if accepts_writes => {

@@ -43,7 +43,7 @@ class Connection:
         kind, text = chr(line[0]), line[1:-2]
         if kind in "$=" and text != b"-1":
             return Reply(kind, self.reader.read(int(text) + 2)[:-2])
-        if kind in "*~%" and text != b"-1":
+        if kind in "*~%>" and text != b"-1":
             return Reply(kind, [self.read() for _ in range(int(text) * (2 if kind == "%" else 1))])
         return Reply(kind, text)
 

@@ -18,6 +18,8 @@ from contextlib import closing
 from pathlib import Path
 
 from commands import Command, Generator, covered_commands
+from pubsub import COMMANDS as PUBSUB_COMMANDS
+from pubsub import compare_pubsub
 from replies import Connection, Reply, is_equivalent
 from scripts import compare_scripts
 from server import COVERED, compare_server
@@ -82,7 +84,7 @@ def main() -> None:
     documented = documented_commands()
     if not documented:
         sys.exit("docs/redis.md has no table of commands")
-    if missing := documented - covered_commands() - COVERED:
+    if missing := documented - covered_commands() - COVERED - PUBSUB_COMMANDS:
         sys.exit(f"commands.py has no template for {', '.join(sorted(missing))}, which docs/redis.md lists")
     rumormill = Product(RUMORMILL, str(options.program.resolve()), ("--redis-local-nx", "*", "--redis-scripts"))
     commands = 0
@@ -99,6 +101,7 @@ def main() -> None:
                     closing(Connection(node.port)) as two,
                 ):
                     commands += compare(seed, one, two)
+                commands += compare_pubsub(seed, redis.port, node.port)
             except OSError as error:
                 sys.exit(f"seed {seed}: {error}")
     print(f"{options.seeds} seeds: a node and Redis gave equivalent replies to {commands} commands")

@@ -111,6 +111,11 @@ pub(in crate::redis) fn ping(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
         cx.shared.handle.status().readiness().map_err(|why| Error::not_ready(&why))?;
     }
     match args.len() {
+        1 | 2 if cx.client.pubsub.is_subscribed() && !cx.out.is_resp3 => {
+            cx.out.array(2);
+            cx.out.bulk(b"pong");
+            cx.out.bulk(args.get(1));
+        }
         1 => cx.out.status(b"PONG"),
         2 => cx.out.bulk(args.get(1)),
         _ => return Err(Error::arity(args.get(0))),

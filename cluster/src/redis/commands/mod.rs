@@ -8,4 +8,5 @@ pub(super) mod info;
 pub(super) mod keys;
 pub(super) mod listing;
 pub(super) mod monitoring;
+pub(super) mod pubsub;
 pub(super) mod strings;

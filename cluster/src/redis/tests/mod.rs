@@ -5,6 +5,7 @@ mod limits;
 mod monitoring;
 mod parsing;
 mod primary;
+mod pubsub;
 mod replies;
 #[cfg(feature = "redis-scripts")]
 mod scripts;
@@ -16,6 +17,7 @@ use rumormill_core::storage::{Heap, Storage as _};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 use tokio::sync::watch;
 
+use crate::address::{Seed, Target};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::handle::Handle;
@@ -37,13 +39,27 @@ struct Server {
 
 impl Server {
     async fn start(config: RedisConfig, pool_bytes: usize) -> Self {
+        Self::start_in(&Network::default(), 1, config, pool_bytes, |_| {}).await
+    }
+
+    /// Starts the node with this number, which joins `n1`, after `change` has adjusted its configuration.
+    async fn start_in(
+        network: &Network,
+        number: u16,
+        config: RedisConfig,
+        pool_bytes: usize,
+        change: impl FnOnce(&mut Config),
+    ) -> Self {
         let mut options = rumormill_core::Options::new(rumormill_core::Config::default());
         (options.feature_level, options.limits) = (1, Some(Heap::LIMITS));
-        let recovered =
-            Config { clock: Clock::simulated(1_800_000_000_000_000), ..Config::new("n1", options) }.recover();
-        let identity = Identity::derived("a secret that only a test uses", "n1").unwrap();
-        let transport = Network::default().node(identity.key_of("n1").unwrap(), 1);
-        let node = Supervisor::start(recovered.unwrap(), watch::channel(identity).1, transport).unwrap();
+        let name = format!("n{number}");
+        let seed = (number > 1).then(|| Seed::Node(Target { name: "n1".into(), host: Some("127.0.0.1:1".into()) }));
+        let (clock, seeds) = (Clock::simulated(1_800_000_000_000_000), seed.into_iter().collect());
+        let mut node_config = Config { clock, seeds, ..Config::new(&name, options) };
+        change(&mut node_config);
+        let identity = Identity::derived("a secret that only a test uses", &name).unwrap();
+        let transport = network.node(identity.key_of(&name).unwrap(), number);
+        let node = Supervisor::start(node_config.recover().unwrap(), watch::channel(identity).1, transport).unwrap();
         node.handle().status().clone().wait_until_joined().await.unwrap();
         let shared = Shared { pool: Pool::new(pool_bytes), ..Shared::new(node.handle().clone(), config) };
         Self { node, shared: Arc::new(shared), stop: watch::Sender::new(false) }
@@ -95,7 +111,7 @@ impl Client {
                     self.0.read_exact(&mut bytes).await.unwrap();
                     line = String::from_utf8_lossy(&bytes).into_owned();
                 }
-                (Some("*" | "~"), Ok(len)) => missing += len,
+                (Some("*" | "~" | ">"), Ok(len)) => missing += len,
                 (Some("%"), Ok(len)) => missing += 2 * len,
                 _ => {}
             }

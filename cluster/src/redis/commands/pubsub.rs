@@ -1,0 +1,142 @@
+//! Publish and subscribe.
+
+use std::sync::Arc;
+
+use super::client::unknown_subcommand;
+use crate::http::access::Role;
+use crate::redis::context::{Context, Keyword};
+use crate::redis::error::{Error, Result, quoted};
+use crate::redis::glob::Pattern;
+use crate::redis::parser::Args;
+use crate::redis::pubsub::{ITEM_BYTES, Scope};
+
+const CHANNEL_BYTES_MAX: usize = 1_024;
+const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+/// The distinct patterns of a node. Each message is matched with all of them.
+const PATTERN_BYTES_MAX: usize = 64 << 10;
+/// The subscriptions of a connection, and the messages of a transaction or script.
+const TOTAL_BYTES_MAX: usize = 8 << 20;
+
+fn check_name(name: &[u8]) -> Result {
+    let too_long = Error::fixed("ERR a channel or pattern may have 1024 bytes; use a hash of the name");
+    if name.len() <= CHANNEL_BYTES_MAX { Ok(()) } else { Err(too_long) }
+}
+
+/// Appends the confirmation of one name. It is a push in RESP3.
+fn confirm(cx: &mut Context<'_, '_>, scope: Scope, command: &[u8], name: Option<&[u8]>) {
+    let count = |scope| cx.client.pubsub.names(scope).len();
+    let count = if scope == Scope::Shard { count(scope) } else { count(Scope::Channel) + count(Scope::Pattern) };
+    cx.out.bytes.extend_from_slice(if cx.out.is_resp3 { b">3\r\n" } else { b"*3\r\n" });
+    cx.out.bulk(Keyword::new(command).bytes());
+    match name {
+        Some(name) => cx.out.bulk(name),
+        None => cx.out.null(),
+    }
+    cx.out.count(count);
+}
+
+pub(in crate::redis) fn subscribe(cx: &mut Context<'_, '_>, args: Args<'_>, scope: Scope) -> Result {
+    cx.client.require(Role::Read, args.get(0))?;
+    args.skip(1).try_for_each(check_name)?;
+    let added: usize = args.skip(1).map(|name| name.len() + ITEM_BYTES).sum();
+    let total = cx.client.pubsub.subscription_bytes() + added;
+    if total > TOTAL_BYTES_MAX {
+        return Err(Error::fixed("ERR the subscriptions of a connection may have 8 MiB; use a pattern"));
+    }
+    // The confirmations must fit too, because an error would not undo the subscriptions.
+    if cx.out.len() + total + added > cx.out.limit {
+        return Err(Error::BUFFERS_FULL);
+    }
+    if scope == Scope::Pattern {
+        let registry = cx.shared.hub.registry();
+        let new = args.skip(1).filter(|pattern| registry.subscribers(scope, pattern) == 0);
+        if registry.pattern_bytes() + new.map(|pattern| pattern.len() + 1).sum::<usize>() > PATTERN_BYTES_MAX {
+            return Err(Error::fixed("ERR the patterns of a node's subscribers may have 64 KiB; use SUBSCRIBE"));
+        }
+    }
+    for name in args.skip(1) {
+        cx.client.pubsub.subscribe(&cx.shared.hub, &cx.shared.pool, scope, name);
+        confirm(cx, scope, args.get(0), Some(name));
+    }
+    Ok(())
+}
+
+/// Without names, it ends all subscriptions of the scope.
+pub(in crate::redis) fn unsubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, scope: Scope) -> Result {
+    let all: Vec<Arc<[u8]>> =
+        if args.len() == 1 { cx.client.pubsub.names(scope).iter().cloned().collect() } else { Vec::new() };
+    for name in args.skip(1).chain(all.iter().map(|name| &**name)) {
+        cx.client.pubsub.unsubscribe(scope, name);
+        confirm(cx, scope, args.get(0), Some(name));
+    }
+    if args.len() == 1 && all.is_empty() {
+        confirm(cx, scope, args.get(0), None);
+    }
+    Ok(())
+}
+
+/// Replies with the number of receivers on this node.
+pub(in crate::redis) fn publish(cx: &mut Context<'_, '_>, args: Args<'_>, scope: Scope) -> Result {
+    let (channel, payload) = (args.get(1), args.get(2));
+    cx.client.require(Role::Write, args.get(0))?;
+    check_name(channel)?;
+    if payload.len() > PAYLOAD_BYTES_MAX {
+        return Err(Error::fixed("ERR a message may have 1 MiB; store the data in a key, and publish its name"));
+    }
+    match cx.client.pubsub.unsent_bytes() + channel.len() + payload.len() {
+        total if total > TOTAL_BYTES_MAX => {
+            return Err(Error::fatal("ERR a transaction or script may publish 8 MiB; nothing was changed"));
+        }
+        total if total > cx.out.limit => return Err(Error::BUFFERS_FULL),
+        _ => {}
+    }
+    let registry = cx.shared.hub.registry();
+    let work = registry.pattern_bytes() * channel.len() / 512;
+    cx.time_limit.spend(work)?;
+    cx.client.pubsub.matching_work += work;
+    cx.client.pubsub.publish(scope, channel, payload);
+    cx.out.count(registry.receivers(scope, channel));
+    Ok(())
+}
+
+/// Describes the subscriptions on this node.
+pub(in crate::redis) fn pubsub(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    cx.client.require(Role::Read, args.get(0))?;
+    let (registry, keyword) = (cx.shared.hub.registry(), Keyword::new(args.get(1)));
+    let scope = if keyword.bytes().starts_with(b"shard") { Scope::Shard } else { Scope::Channel };
+    match (keyword.bytes(), args.len()) {
+        (b"channels" | b"shardchannels", 2 | 3) => {
+            let pattern = if args.len() == 3 { Pattern::new(args.get(2))? } else { Pattern::ALL };
+            let (start, mut count) = (cx.out.len(), 0);
+            for name in registry.names(scope) {
+                cx.time_limit.spend(pattern.cost(name))?;
+                if pattern.matches(name) {
+                    cx.out.bulk(name);
+                    count += 1;
+                }
+            }
+            cx.out.wrap_in_array(start, count);
+        }
+        (b"numsub" | b"shardnumsub", _) => {
+            cx.out.array(2 * (args.len() - 2));
+            for name in args.skip(2) {
+                cx.out.bulk(name);
+                cx.out.count(registry.subscribers(scope, name));
+            }
+        }
+        (b"numpat", 2) => cx.out.count(registry.names(Scope::Pattern).len()),
+        _ => return Err(unknown_subcommand(args, "PUBSUB CHANNELS, NUMSUB, NUMPAT, SHARDCHANNELS and SHARDNUMSUB")),
+    }
+    Ok(())
+}
+
+/// The error for other commands of a subscribed RESP2 client, which could not tell their replies from messages.
+#[cold]
+pub(in crate::redis) fn not_while_subscribed(args: Args<'_>, has_subcommand: bool) -> Error {
+    let subcommand = if has_subcommand && args.len() > 1 { format!("|{}", quoted(args.get(1))) } else { String::new() };
+    Error::new(format!(
+        "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
+         context",
+        format!("{}{subcommand}", quoted(args.get(0))).to_lowercase()
+    ))
+}
