@@ -13,6 +13,7 @@ use crate::address::Seed;
 use crate::ballot::{Endpoint, PrimaryMode};
 use crate::clock::Clock;
 use crate::counts::Counts;
+use crate::eviction::Policy;
 use crate::memory::Memory;
 use crate::protocol::Form;
 
@@ -32,6 +33,8 @@ pub struct Config {
     pub core: Options,
     /// Without a budget, only the capacities in `core` limit the node.
     pub memory: Option<Memory>,
+    /// Which keys a write deletes when the store is nearly full.
+    pub eviction: Policy,
     pub disk: Disk,
     /// Nodes with a different cluster name are refused.
     pub cluster_name: Option<Arc<str>>,
@@ -68,6 +71,7 @@ impl Config {
             name: name.into(),
             core,
             memory: None,
+            eviction: Policy::NoEviction,
             disk: Disk::new(None),
             cluster_name: None,
             seeds: Vec::new(),

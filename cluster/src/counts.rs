@@ -99,7 +99,10 @@ counts! {
     RedisUnavailable = redis_errors "unavailable",
     /// A request was malformed, too large or too slow.
     RedisProtocolError = redis_errors "protocol",
+    /// Keys that this node has evicted, by policy. The metric is older than eviction for other interfaces.
     RedisEvicted = redis_evicted_keys "volatile_ttl",
+    EvictedAllKeysLru = redis_evicted_keys "allkeys_lru",
+    EvictedVolatileLru = redis_evicted_keys "volatile_lru",
     /// Clients' writes that were rejected for lack of capacity.
     StoreFull = refused_full_writes "store",
     SetFull = refused_full_writes "set",
@@ -157,6 +160,11 @@ impl Counts {
     /// Whether this node reaches a Redis primary.
     pub fn has_primary(&self) -> bool {
         self.get(Count::PrimaryFound) > self.get(Count::PrimaryLost)
+    }
+
+    /// The number of keys that this node has evicted.
+    pub fn evicted_keys(&self) -> u64 {
+        self.get(Count::RedisEvicted) + self.get(Count::EvictedAllKeysLru) + self.get(Count::EvictedVolatileLru)
     }
 
     /// Each counter with its metric name and label, grouped by metric.

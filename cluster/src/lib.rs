@@ -87,6 +87,8 @@
 //! value may have 64 KiB of JSON. If members have different limits for the size of a value, the lowest applies to the
 //! whole cluster. Version 0.1.0 has a lower default.
 //!
+//! A full node rejects writes, unless it is a cache with an [eviction policy](Builder::eviction).
+//!
 //! Each map entry and set element uses one key. A counter uses one key per writer until it is [reset](Counter::reset),
 //! and a diskless node is a new writer after each restart. A counter's name is limited to 160 bytes. The same limit
 //! applies to a set's name plus one element.
@@ -152,6 +154,8 @@ mod memory;
 
 mod counts;
 
+mod eviction;
+
 mod transport;
 
 mod identity;
@@ -162,7 +166,7 @@ mod ballot;
 
 mod protocol;
 
-#[allow(dead_code, reason = "each front end uses only some kinds of sending")]
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end publishes"))]
 mod messages;
 
 mod config;

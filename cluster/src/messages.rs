@@ -31,6 +31,8 @@ const FRAME_MARKER: u8 = b'!';
 pub(crate) enum Topic {
     /// A `PUBLISH` of a Redis client. It is sent with [`Messenger::broadcast_after`].
     Publish = 1,
+    /// Keys that clients have used, for LRU eviction.
+    Touch = 2,
 }
 
 /// A change of the sender, by epoch and sequence number.

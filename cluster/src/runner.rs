@@ -21,6 +21,7 @@ export!(
     ballot,
     counts,
     duration,
+    eviction,
     home,
     identity,
     memory,

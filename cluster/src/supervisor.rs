@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::clock::deadline_after;
 use crate::config::Config;
 use crate::error::Error;
+use crate::eviction::AccessTimes;
 use crate::handle::{COMMAND_QUEUE_CAPACITY, Handle, Shared};
 use crate::identity::{Identity, new_secret};
 use crate::keyspace::{Index, Keyspace};
@@ -25,7 +26,7 @@ use crate::messages::Messenger;
 use crate::peers::{self, PeerCommand, PeerManager};
 use crate::primary::{Elector, resign};
 use crate::readiness_log;
-use crate::replica::{self, Command, OpenBatches, Replica};
+use crate::replica::{self, Command, Evictor, OpenBatches, Replica};
 use crate::status::{PeerStatus, Phase, PrimaryRole, ProcessStatus, Status};
 use crate::transport::Transport;
 
@@ -54,6 +55,7 @@ pub struct Recovered {
     config: Config,
     node: Node<Heap>,
     disk: Disk,
+    access_times: Option<Arc<AccessTimes>>,
 }
 
 impl Config {
@@ -87,6 +89,7 @@ impl Config {
             let limits = options.limits.get_or_insert(Heap::LIMITS);
             (options.large_entries, limits.staged_bytes) = (true, limits.staged_bytes.max(STAGED_BYTES));
         }
+        let access_times = self.eviction.is_lru().then(|| self.access_times(&options.limits.unwrap_or(Heap::LIMITS)));
         let mut node = Node::with_options(options).map_err(|why| invalid(&why))?;
         let (mut disk, members) = (std::mem::replace(&mut self.disk, Disk::new(None)), [&*self.name]);
         let with_advice = |why: io::Error| {
@@ -113,7 +116,18 @@ impl Config {
             member.set_store_budget(memory.store);
             member.set_level_2_budget(memory.level_2_store);
         }
-        Ok(Recovered { config: self, node, disk })
+        Ok(Recovered { config: self, node, disk, access_times })
+    }
+
+    /// Creates the table for LRU eviction, and charges it to the store's budget.
+    fn access_times(&mut self, limits: &Limits) -> Arc<AccessTimes> {
+        let budget_bytes = self.memory.map_or(usize::MAX, |memory| memory.level_2_store.bytes);
+        let bytes = AccessTimes::bytes_for(limits.keys, budget_bytes);
+        if let Some(memory) = &mut self.memory {
+            memory.store.bytes = memory.store.bytes.saturating_sub(bytes);
+            memory.level_2_store.bytes = memory.level_2_store.bytes.saturating_sub(bytes);
+        }
+        Arc::new(AccessTimes::new(bytes, self.clock.wall_us() / 1_000))
     }
 }
 
@@ -142,7 +156,7 @@ impl Supervisor {
     /// # Errors
     /// The core has not finished its recovery, which [`Config::recover`] rules out.
     pub fn start<T: Transport>(
-        Recovered { config, node, disk }: Recovered,
+        Recovered { config, node, disk, access_times }: Recovered,
         identity: watch::Receiver<Identity>,
         transport: T,
     ) -> Result<Self, Error> {
@@ -177,6 +191,8 @@ impl Supervisor {
             events: events.clone(),
             counts: Arc::clone(&config.counts),
             messenger: Messenger::new(&config.counts),
+            eviction: config.eviction,
+            access_times: access_times.clone(),
             expected_members: config.expected_members,
             has_disk: disk.is_on(),
             line_tag: format!("{}.", &new_secret()[..16]).into(),
@@ -189,6 +205,7 @@ impl Supervisor {
             keyspace: Keyspace::new(Arc::clone(&shared.index), events.clone(), member, config.clock),
             open_batches: Arc::clone(&shared.open_batches),
             messenger: Arc::clone(&shared.messenger),
+            evictor: Evictor::new(&config, access_times, &shared.messenger),
             line_tag: Arc::clone(&shared.line_tag),
             disk_lease,
         };

@@ -17,6 +17,7 @@ use crate::redis::RedisOptions;
 use crate::{environment, in_force};
 use rumormill_cluster::runner::address::{Seed, is_host, seed};
 use rumormill_cluster::runner::duration::{parse_duration, parse_millis};
+use rumormill_cluster::runner::eviction::Policy;
 use rumormill_cluster::runner::home::expand_home;
 use rumormill_cluster::runner::http::in_force::InForce;
 use rumormill_cluster::runner::identity::{Identity, check_name, host_name, read_secret};
@@ -40,7 +41,7 @@ Durations may have a unit: 250ms, 30s, 5m, 1h or 7d. A bare number is seconds, o
 
 /// The sections of `--help` with their options, in order. All other options are capacities.
 const SECTIONS: [(&str, &[&str]); 7] = [
-    ("Node", &["name", "data-dir", "max-memory", "config", "label", "threads", "log", "log-format"]),
+    ("Node", &["name", "data-dir", "max-memory", "eviction", "config", "label", "threads", "log", "log-format"]),
     (
         "Cluster",
         &[
@@ -67,7 +68,6 @@ const SECTIONS: [(&str, &[&str]); 7] = [
             "redis-advertise",
             "redis-local-nx",
             "redis-scripts",
-            "eviction",
         ],
     ),
     ("Gossip", &["profile", "strategy", "gossip-interval-ms", "fanout", "max-clock-ahead-ms"]),
@@ -75,6 +75,12 @@ const SECTIONS: [(&str, &[&str]); 7] = [
 ];
 /// This section comes last, and `-h` omits it.
 const DEBUGGING: &str = "Maelstrom and debugging";
+
+fn eviction_parser() -> impl clap::builder::TypedValueParser<Value = Policy> {
+    use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+    let find = |name: String| Policy::ALL.into_iter().find(|policy| policy.name() == name).unwrap_or_default();
+    PossibleValuesParser::new(Policy::ALL.map(Policy::name)).map(find)
+}
 
 /// The options of a node.
 #[derive(Clone, Debug, Parser)]
@@ -186,6 +192,12 @@ pub struct ServiceOptions {
     /// same value on all nodes [default: 1GiB]
     #[arg(long, env = "RUMORMILL_MAX_MEMORY", value_parser = parse_budget, value_name = "SIZE")]
     max_memory: Option<usize>,
+
+    /// Which keys a write deletes, on all nodes, from 90 % of the capacity: the least recently used ones, the same among
+    /// those with a TTL, or older ones that expire first. Use the same value on all nodes
+    #[arg(long, env = "RUMORMILL_EVICTION", value_parser = eviction_parser(), default_value = "noeviction")]
+    #[arg(value_name = "POLICY")]
+    pub(crate) eviction: Policy,
 
     /// TOML file with options. Flags and environment variables override it
     #[arg(long, env = "RUMORMILL_CONFIG", value_name = "FILE")]

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use clap::Args;
 use clap::builder::BoolishValueParser;
-use clap::{Args, ValueEnum};
 use rumormill_cluster::runner::Handle;
 use rumormill_cluster::runner::ballot::Endpoint;
 use rumormill_cluster::runner::http::{access, tls};
@@ -37,19 +37,6 @@ pub(crate) struct RedisOptions {
     /// Allow Lua scripts (EVAL) for tokens that can write. Many rate limiters need them
     #[arg(long, env = "RUMORMILL_REDIS_SCRIPTS", value_parser = BoolishValueParser::new())]
     redis_scripts: bool,
-
-    /// What a Redis write does when the store is nearly full
-    #[arg(long, env = "RUMORMILL_EVICTION", value_enum, default_value = "noeviction", value_name = "POLICY")]
-    eviction: Eviction,
-}
-
-/// The eviction policy, with the names of Redis.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Eviction {
-    /// Fail with OOM from 95 % of the capacity
-    Noeviction,
-    /// From 90 %, first delete the keys nearest their deadlines, on all nodes
-    VolatileTtl,
 }
 
 /// A bound listener that does not accept connections yet.
@@ -93,7 +80,6 @@ impl RedisOptions {
             runs_scripts: self.redis_scripts,
             tokens: tokens.cloned(),
             local_nx: self.redis_local_nx.iter().map(|pattern| pattern.trim().to_owned()).collect(),
-            evicts_volatile_keys: self.eviction == Eviction::VolatileTtl,
         };
         Ok(Some(RedisListener { sockets, tls: tls.filter(|_| self.redis_tls).cloned(), config, endpoint }))
     }

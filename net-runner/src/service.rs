@@ -94,6 +94,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
     core.feature_level = options.core.feature_level().unwrap_or(FEATURE_LEVEL_MAX);
     let config = Config {
         memory: core.limits.as_mut().map(|limits| Memory::derive(options.memory(), limits)),
+        eviction: options.eviction,
         disk: Disk::new(options.data_path.clone()),
         cluster_name: options.cluster_name.clone(),
         seeds: options.join.clone(),

@@ -200,6 +200,22 @@ impl Builder {
         self.set("MAX_MEMORY", size.to_string())
     }
 
+    /// Which map entries a write deletes, on all members, when the store is 90 % full. Use the same policy on all
+    /// members. Counters without a TTL and sets are never evicted.
+    ///
+    /// | Policy | Deletes |
+    /// |---|---|
+    /// | `noeviction` (the default) | nothing: a write that does not fit fails with [`Error::Full`] |
+    /// | `allkeys-lru` | the entries that no member has read or written for the longest time |
+    /// | `volatile-lru` | the same, among the entries with a TTL |
+    /// | `volatile-ttl` | the older entries and counters that expire first |
+    ///
+    /// [`Map::get`](crate::Map::get) and [`Map::get_bytes`](crate::Map::get_bytes) count as reads; iterating and
+    /// watching do not.
+    pub fn eviction(self, policy: impl Into<String>) -> Self {
+        self.set("EVICTION", policy.into())
+    }
+
     numeric_options! {
         /// Makes [`Node::joined`] wait until this many members have been connected since the start, including this
         /// node. The default is 1.

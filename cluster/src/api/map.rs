@@ -61,6 +61,12 @@ impl<V> Map<V> {
         Key::new(0, self.full_key(key).as_bytes()).into_owned()
     }
 
+    /// Reads a value, which counts as a use of its key.
+    fn lookup(&self, key: &str) -> Option<Cached> {
+        let (handle, key) = (self.node.handle(), self.full_key(key));
+        handle.index().get(&key).inspect(|_| handle.touch(&key))
+    }
+
     /// Whether the key has a value, of any type.
     #[must_use]
     pub fn contains_key(&self, key: &str) -> bool {
@@ -185,7 +191,7 @@ impl<V> Map<V> {
             Cached::Binary(bytes) => Ok(bytes.to_vec()),
             Cached::Collection(_) => Err(wrong_type(key, &value)),
         };
-        self.node.handle().index().get(&self.full_key(key)).map(bytes).transpose()
+        self.lookup(key).map(bytes).transpose()
     }
 
     fn put<Q: Serialize + ?Sized>(&self, key: &str, value: &Q, ttl_ms: Option<u64>) -> PendingWrite {
@@ -204,7 +210,7 @@ impl<V: DeserializeOwned> Map<V> {
     /// [`Error::Serde`] if the value has another type, for example because a newer version of your program wrote it,
     /// or because it is binary, a hash or a set.
     pub fn get(&self, key: &str) -> Result<Option<V>, Error> {
-        self.node.handle().index().get(&self.full_key(key)).map(|value| read(key, &value)).transpose()
+        self.lookup(key).map(|value| read(key, &value)).transpose()
     }
 
     /// All entries in key order. Binary values, hashes and sets are skipped.

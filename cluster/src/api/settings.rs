@@ -16,6 +16,7 @@ use crate::clock::Clock;
 use crate::config::{Config, PROFILES, warn_of_other_names};
 use crate::duration::{parse_duration, parse_millis};
 use crate::error::Error;
+use crate::eviction::Policy;
 use crate::home::expand_home;
 use crate::identity::{Identity, check_name, host_name, read_secret};
 use crate::memory::{Memory, MemoryOptions, parse_budget};
@@ -126,6 +127,7 @@ impl Settings {
         Ok(Config {
             memory: core.limits.as_mut().map(|limits| Memory::derive(memory_options, limits)),
             disk: Disk::new(data_dir),
+            eviction: self.choice("EVICTION", &Policy::ALL.map(|policy| (policy.name(), policy)))?.unwrap_or_default(),
             cluster_name: self.text("CLUSTER_NAME").map(|name| cluster_name(&name)).transpose().map_err(invalid)?,
             seeds: self.list("JOIN").into_iter().map(parse_seed).collect::<Result<_, _>>()?,
             advertise: self.addresses("ADVERTISE")?,

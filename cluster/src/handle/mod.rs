@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::address::Target;
 use crate::counts::Counts;
+use crate::eviction::{AccessTimes, Policy};
 use crate::keyspace::{Index, Keyspace, Sizes};
 use crate::messages::Messenger;
 use crate::peers::{ConnectionInfo, PeerCommand};
@@ -105,6 +106,10 @@ pub(crate) struct Shared {
     pub(crate) events: broadcast::Sender<Arc<str>>,
     pub(crate) counts: Arc<Counts>,
     pub(crate) messenger: Arc<Messenger>,
+    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end reports it"))]
+    pub(crate) eviction: Policy,
+    /// Only the LRU policies have it.
+    pub(crate) access_times: Option<Arc<AccessTimes>>,
     pub(crate) expected_members: usize,
     pub(crate) has_disk: bool,
     pub(crate) line_tag: Arc<str>,
@@ -135,6 +140,12 @@ impl Handle {
     #[cfg(feature = "redis")]
     pub(crate) fn messenger(&self) -> &Messenger {
         &self.0.messenger
+    }
+
+    /// Notes for LRU eviction that a client has read the key with this stored spelling.
+    #[inline]
+    pub(crate) fn touch(&self, key: &str) {
+        self.0.access_times.iter().for_each(|access_times| access_times.touch(key));
     }
 
     /// The index for direct reads. Only an embedded node fills it.

@@ -69,6 +69,7 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
                     if read_info(app, of()).await?["type"] == "string" {
                         return Err(wrong_type("the key is a string and has no entries"));
                     }
+                    app.handle.touch(key.as_str());
                     list::respond(app, List::Fields(key), [None, from, limit, None], Detail::Full, request.headers())
                         .await
                 }
@@ -114,6 +115,7 @@ async fn read_info(app: &App, (list, name): (List, Name)) -> Result<serde_json::
 
 async fn get(app: &App, key: Key<'static>) -> Reply {
     app.handle.admit(Access::Read)?;
+    app.handle.touch(key.as_str());
     let (value, remaining_ms) = app.handle.read(move |member, now| read(member, now, &key)).await??;
     Ok(stored(value, remaining_ms))
 }

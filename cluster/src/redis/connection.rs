@@ -145,8 +145,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             .err()
             .map(|why| Error::new(format!("READONLY {why}")).caused_by(Cause::Unavailable));
         let reads = handle.status().exclusion().map(|why| Error::not_ready(&why));
-        batch.session.restrictions =
-            Restrictions { is_loading: !handle.has_caught_up(), reads, writes, is_full: false };
+        batch.session.restrictions = Restrictions { is_loading: !handle.has_caught_up(), reads, writes, full: None };
         handle.submit_job(queue, batch).await;
         let batch = self.returns.recv().await?;
         if batch.session.client.role.is_some() {

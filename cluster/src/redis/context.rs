@@ -1,10 +1,9 @@
 //! What a command can use: the server's settings, the state of its connection, and a transaction.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
-use rumormill_core::Receipt;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key, Kind, Transaction, parse_integer};
 
@@ -17,6 +16,7 @@ use super::pubsub::{Hub, PubSub};
 use super::reply::Replies;
 use super::stats::Stats;
 use super::watch::Watched;
+use crate::eviction::Policy;
 use crate::handle::Handle;
 use crate::http::access::{self, Role, TokenHash};
 
@@ -34,8 +34,6 @@ pub struct RedisConfig {
     pub tokens: Option<access::InForce>,
     /// Glob patterns of the keys for which `NX` and `GETDEL` are allowed, although they check only this node.
     pub local_nx: Vec<String>,
-    /// Whether the keys nearest their deadlines are deleted when the store is nearly full.
-    pub evicts_volatile_keys: bool,
     /// Whether `EVAL` is allowed. It also needs the feature `redis-scripts`.
     pub runs_scripts: bool,
     /// Clients that connect to this TCP port are served as by Redis Sentinel.
@@ -61,8 +59,6 @@ pub(super) struct Shared {
     pub(super) stats: Stats,
     pub(super) connections_max: usize,
     pub(super) last_client_id: AtomicU64,
-    /// The latest eviction. Its space is not free until it is committed.
-    pub(super) last_eviction: Mutex<Option<Receipt>>,
 }
 
 /// The state of a connection that commands can change.
@@ -128,8 +124,8 @@ pub(super) struct Restrictions {
     pub(super) reads: Option<Error>,
     /// The error for all writes.
     pub(super) writes: Option<Error>,
-    /// Writes that add data are refused.
-    pub(super) is_full: bool,
+    /// Writes that add data are refused, because this policy finds nothing to evict.
+    pub(super) full: Option<Policy>,
 }
 
 /// The time limit of a transaction, which blocks the whole node.

@@ -6,6 +6,7 @@ use rumormill_core::typed::TypeError;
 use rumormill_core::{Bound, OperationError, OperationErrorKind};
 
 use crate::counts::Count;
+use crate::eviction::Policy;
 use crate::status::{NotReady, Status};
 
 /// Maximum number of bytes of a client's argument that an error repeats.
@@ -81,6 +82,20 @@ impl Error {
 
     pub(super) fn arity(command: &[u8]) -> Self {
         Self::new(format!("ERR wrong number of arguments for '{}' command", quoted(command).to_lowercase()))
+    }
+
+    /// The refusal of a write that adds data, if `policy` finds no key to evict.
+    #[cold]
+    pub(super) fn store_full(policy: Policy) -> Self {
+        let advice = match policy {
+            Policy::NoEviction => "raise --max-memory, delete keys, or run a cache with --eviction allkeys-lru",
+            Policy::VolatileLru | Policy::VolatileTtl => {
+                "no key with a TTL is left to evict, so raise --max-memory, set TTLs, or use --eviction allkeys-lru"
+            }
+            Policy::AllKeysLru => "no key was found to evict, so raise --max-memory, or delete named counters and sets",
+        };
+        let text = format!("OOM command not allowed when live data exceeds 95 % of the capacity; {advice}");
+        Self::new(text).caused_by(Cause::StoreFull)
     }
 
     /// Translates the core's rejection of a transaction.

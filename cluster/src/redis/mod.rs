@@ -21,7 +21,6 @@
 
 mod batch;
 mod budget;
-mod capacity;
 mod clients;
 mod commands;
 mod connection;

@@ -12,6 +12,7 @@ use crate::counts::OTHER_COMMAND;
 #[inline]
 pub(super) fn observe(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args: Args<'_>) -> Result {
     let start = cx.out.len();
+    command.touch(cx, args);
     handler(cx, args).inspect_err(|error| record_refusal(cx.shared, cx.client, args, error))?;
     if command.class == Class::Read && !command.is_scripting() {
         let stats = &cx.shared.stats;

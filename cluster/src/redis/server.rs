@@ -55,7 +55,6 @@ impl Shared {
             clients: Clients::default(),
             stats: Stats::new(commands().iter().map(|command| command.name)),
             last_client_id: 0.into(),
-            last_eviction: None.into(),
         }
     }
 }

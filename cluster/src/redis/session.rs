@@ -8,12 +8,12 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, PREFETCH_KEYS_MAX};
 use rumormill_core::{Member, Receipt};
 
-use super::capacity::{Capacity, make_space};
 use super::commands::client::{allow_watch, parse_wait};
 use super::context::{Client, Context, Restrictions, Shared, TimeLimit};
 use super::error::{Cause, Error, Result};
 use super::observer::{observe, record_call, record_refusal};
 use super::parser::{Args, Requests, Skip};
+use super::pubsub::Scope;
 use super::reply::Replies;
 use super::slices::Progress;
 use super::table::{Action, Class, Command, Sliced, admit};
@@ -21,7 +21,7 @@ use super::transaction::Queue;
 use super::watch::Watched;
 use crate::counts::Count;
 use crate::http::access::Role;
-use crate::replica::{JobContext, require_level_1};
+use crate::replica::{Capacity, JobContext, require_level_1};
 
 /// A batch ends when its replies have this size.
 const BATCH_OUTPUT_BYTES: usize = 256 << 10;
@@ -169,6 +169,8 @@ impl Session {
     fn publish_activity(&self, latest_command: Option<&'static str>) {
         let mut activity = self.client.publish_activity(&self.replies, latest_command);
         (activity.queued, activity.memory) = (self.queue.as_ref().map(Queue::len), self.memory());
+        let count = |scope| self.client.pubsub.names(scope).len();
+        activity.subscriptions = (count(Scope::Channel) + count(Scope::Shard), count(Scope::Pattern));
         activity.is_blocked = matches!(self.pause, Some(Pause::Copies { .. }));
     }
 
@@ -268,7 +270,7 @@ impl Session {
                 self.replies.status(b"QUEUED");
             }
             (Action::Run(handler) | Action::Subscribe(handler), None) => {
-                if self.prepare(class, node)? == Step::Yield {
+                if self.prepare(class, args.size(), node)? == Step::Yield {
                     return Ok(Step::Yield);
                 }
                 admit(class, &self.restrictions)?;
@@ -342,7 +344,7 @@ impl Session {
         if !self.is_batch_start && !self.client.watched.is_empty() {
             return Ok(Step::Yield);
         }
-        let prepared = self.prepare(class, node);
+        let prepared = self.prepare(class, self.queue.as_ref().map_or(0, Queue::memory), node);
         if prepared == Ok(Step::Yield) {
             return prepared;
         }
@@ -358,7 +360,7 @@ impl Session {
 
     fn run_slice(&mut self, command: Sliced, class: Class, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
         // At the start of a batch, this connection's writes are committed and the scan index has them.
-        if !self.is_batch_start || self.prepare(class, node)? == Step::Yield {
+        if !self.is_batch_start || self.prepare(class, 0, node)? == Step::Yield {
             return Ok(Step::Yield);
         }
         let is_done = admit(class, &self.restrictions)
@@ -372,9 +374,9 @@ impl Session {
         is_done.map(|_| Step::Done)
     }
 
-    /// Makes the node ready for a class of writes as far as possible. [`admit`] then decides.
+    /// Makes the node ready for a write of this class and size as far as possible. [`admit`] then decides.
     #[inline]
-    fn prepare(&mut self, class: Class, node: &mut JobContext<'_>) -> Result<Step> {
+    fn prepare(&mut self, class: Class, bytes: usize, node: &mut JobContext<'_>) -> Result<Step> {
         if class < Class::Write || self.restrictions.writes.is_some() {
             return Ok(Step::Done);
         }
@@ -388,8 +390,8 @@ impl Session {
         }
         if class >= Class::Script && node.may_write {
             let uncommitted = self.uncommitted.last().map(|(_, receipt)| receipt);
-            let capacity = make_space(&self.shared, node.member, uncommitted, node.now);
-            self.restrictions.is_full = matches!(capacity, Capacity::Full);
+            let capacity = node.evictor.make_space(node.member, bytes, uncommitted, node.now);
+            self.restrictions.full = matches!(capacity, Capacity::Full).then_some(self.shared.handle.0.eviction);
             if let Capacity::After(receipt) = capacity {
                 self.barrier = Some(receipt);
                 return Ok(Step::Yield);

@@ -212,13 +212,13 @@ const TRANSACTIONS: &[Command] = &[
 
 const PUBSUB: &[Command] = &[
     run("publish", Connection, 3, NoKeys, |cx, args| pubsub::publish(cx, args, Scope::Channel)),
-    run("spublish", Connection, 3, NoKeys, |cx, args| pubsub::publish(cx, args, Scope::Shard)),
-    subscription("subscribe", -2, |cx, args| pubsub::subscribe(cx, args, Scope::Channel)),
-    subscription("psubscribe", -2, |cx, args| pubsub::subscribe(cx, args, Scope::Pattern)),
-    subscription("ssubscribe", -2, |cx, args| pubsub::subscribe(cx, args, Scope::Shard)),
-    subscription("unsubscribe", -1, |cx, args| pubsub::unsubscribe(cx, args, Scope::Channel)),
-    subscription("punsubscribe", -1, |cx, args| pubsub::unsubscribe(cx, args, Scope::Pattern)),
-    subscription("sunsubscribe", -1, |cx, args| pubsub::unsubscribe(cx, args, Scope::Shard)),
+    run("spublish", Connection, 3, First, |cx, args| pubsub::publish(cx, args, Scope::Shard)),
+    subscription("subscribe", -2, NoKeys, |cx, args| pubsub::subscribe(cx, args, Scope::Channel)),
+    subscription("psubscribe", -2, NoKeys, |cx, args| pubsub::subscribe(cx, args, Scope::Pattern)),
+    subscription("ssubscribe", -2, All, |cx, args| pubsub::subscribe(cx, args, Scope::Shard)),
+    subscription("unsubscribe", -1, NoKeys, |cx, args| pubsub::unsubscribe(cx, args, Scope::Channel)),
+    subscription("punsubscribe", -1, NoKeys, |cx, args| pubsub::unsubscribe(cx, args, Scope::Pattern)),
+    subscription("sunsubscribe", -1, All, |cx, args| pubsub::unsubscribe(cx, args, Scope::Shard)),
     run("pubsub", Connection, -2, NoKeys, pubsub::pubsub)
         .subcommands("CHANNELS NUMSUB NUMPAT SHARDCHANNELS SHARDNUMSUB"),
 ];
@@ -266,8 +266,8 @@ const fn run(name: &'static str, class: Class, arity: i8, names: Names, handler:
     Command { names, ..special(name, class, arity, Action::Run(handler)) }
 }
 
-const fn subscription(name: &'static str, arity: i8, handler: Handler) -> Command {
-    special(name, Connection, arity, Action::Subscribe(handler))
+const fn subscription(name: &'static str, arity: i8, names: Names, handler: Handler) -> Command {
+    Command { names, ..special(name, Connection, arity, Action::Subscribe(handler)) }
 }
 
 const fn special(name: &'static str, class: Class, arity: i8, action: Action) -> Command {
@@ -379,6 +379,19 @@ impl Command {
         has_destination.then(|| args.get(1)).into_iter().chain(args.skip(first).step_by(step).take(count))
     }
 
+    /// Notes for LRU eviction that the command uses its keys.
+    #[inline]
+    pub(super) fn touch(&self, cx: &Context<'_, '_>, args: Args<'_>) {
+        // A new value has its timestamp. As in Redis, inspecting a key does not count as using it.
+        let is_exempt = || {
+            let replaces = matches!(self.name, "set" | "setex" | "psetex" | "mset" | "del" | "unlink");
+            replaces || matches!(self.name, "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime")
+        };
+        if cx.shared.handle.0.eviction.is_lru() && self.class >= Class::Read && !is_exempt() {
+            self.keys(args).for_each(|name| cx.shared.handle.touch(cx.key(name).as_str()));
+        }
+    }
+
     /// Checks that a subscribed RESP2 client may run the command.
     pub(super) fn allow_while_subscribed(&self, args: Args<'_>) -> Result {
         if matches!(self.action, Action::Subscribe(_) | Action::Quit | Action::Reset) || self.name == "ping" {
@@ -413,11 +426,11 @@ impl Command {
 pub(super) fn admit(class: Class, restrictions: &Restrictions) -> Result {
     match &restrictions.writes {
         Some(error) if class >= Class::Write => Err(error.clone()),
-        _ if class == Class::Grow && restrictions.is_full => Err(Error::fixed(
-            "OOM command not allowed when live data exceeds 95 % of the capacity; delete keys, raise --max-memory, or \
-             set TTLs and --eviction volatile-ttl",
-        )
-        .caused_by(Cause::StoreFull)),
+        _ if class == Class::Grow
+            && let Some(policy) = restrictions.full =>
+        {
+            Err(Error::store_full(policy))
+        }
         _ => Ok(()),
     }
 }

@@ -9,6 +9,7 @@ use rumormill_core::{Member, Node, Now, OperationError, Receipt};
 use tokio::sync::{mpsc, oneshot};
 
 use super::counters::Batch;
+use super::evictor::Evictor;
 use crate::keyspace::scan::ScanIndex;
 use crate::keyspace::versions::Versions;
 use crate::keyspace::{Keyspace, Stored};
@@ -42,6 +43,37 @@ pub enum Op {
     Join { name: String },
     Expel { name: String },
     Leave,
+}
+
+impl Op {
+    /// About how many bytes the write adds to the store. `None` if it adds nothing.
+    pub(super) fn added_bytes(&self) -> Option<usize> {
+        let len = |stored: &Stored| if let Stored::Text(text) = stored { text.len() } else { 0 };
+        match self {
+            Self::Put { value, .. } | Self::Write { value: Some(value), .. } => Some(len(value)),
+            Self::Set { value, .. } | Self::Restore { value: Restored::String(value), .. } => Some(value.len()),
+            Self::Restore { value: Restored::Collection { entries, .. }, .. } => {
+                Some(entries.iter().map(|(name, value)| name.len() + value.len()).sum())
+            }
+            Self::SetInteger { .. }
+            | Self::Expire { .. }
+            | Self::CounterAdd { .. }
+            | Self::CounterAddWithTtl { .. }
+            | Self::SetAdd { .. } => Some(0),
+            Self::Delete { .. }
+            | Self::Remove { .. }
+            | Self::Write { value: None, .. }
+            | Self::CounterDelete { .. }
+            | Self::SetRemove { .. }
+            | Self::SetDelete { .. }
+            | Self::RemoveMember { .. }
+            | Self::Broadcast { .. }
+            | Self::Add { .. }
+            | Self::Join { .. }
+            | Self::Expel { .. }
+            | Self::Leave => None,
+        }
+    }
 }
 
 /// The value of a key from a backup.
@@ -135,6 +167,7 @@ pub(crate) struct JobContext<'a> {
     pub(crate) scan_index: &'a mut ScanIndex,
     /// Current as of the start of the job.
     pub(crate) versions: &'a mut Versions,
+    pub(crate) evictor: &'a mut Evictor,
     pub(crate) status: &'a Status,
     pub(crate) now: Now,
     /// If false, the job must return before its first write, and continue in [`Queue::Writes`].

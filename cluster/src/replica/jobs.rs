@@ -42,7 +42,17 @@ impl Replica {
         let first_change = member.latest_change();
         let changes_max = if self.keyspace.is_watched() { WATCHED_JOB_CHANGES_MAX } else { JOB_CHANGES_MAX };
         let (scan_index, versions) = self.keyspace.for_job();
-        job.run(&mut JobContext { member, scan_index, versions, status: &self.status, now, may_write, changes_max });
+        let evictor = &mut self.evictor;
+        job.run(&mut JobContext {
+            member,
+            scan_index,
+            versions,
+            evictor,
+            status: &self.status,
+            now,
+            may_write,
+            changes_max,
+        });
         self.jobs.changes_since_flush += member.latest_change().saturating_sub(first_change);
         let is_committed = job.poll_committed(member);
         self.apply_events();

@@ -9,6 +9,7 @@ mod capacity;
 mod catch_up;
 mod command;
 mod counters;
+mod evictor;
 mod held;
 mod jobs;
 mod level;
@@ -40,15 +41,16 @@ use crate::counts::{Count, Counts};
 use crate::keyspace::Keyspace;
 use crate::messages::Messenger;
 use crate::protocol::Form;
-use crate::status::{ReplicaStatus, Status};
+use crate::status::{CatchUp, Phase, ReplicaStatus, Status};
 
 pub(crate) use command::{Command, NetworkEvent, Queue, WriteResult};
 pub use command::{Op, OpError, Restored};
 pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
-#[cfg(feature = "redis")]
-pub(crate) use held::own_position;
+pub(crate) use evictor::Evictor;
 #[cfg(feature = "redis")]
 pub(crate) use {command::Job, command::JobContext, level::require_level_1};
+#[cfg(feature = "redis")]
+pub(crate) use {evictor::Capacity, held::own_position};
 
 /// After merging a message of this size, the task lets the other tasks of its thread run.
 const YIELD_AFTER_BYTES: usize = 32 << 10;
@@ -64,6 +66,7 @@ pub(crate) struct Wiring {
     pub(crate) keyspace: Keyspace,
     pub(crate) open_batches: Arc<OpenBatches<WriteResult>>,
     pub(crate) messenger: Arc<Messenger>,
+    pub(crate) evictor: Evictor,
     /// The unguessable prefix of the `src` of request lines.
     pub(crate) line_tag: Arc<str>,
     /// Never sent on. The channel closes when the data directory has been released.
@@ -97,6 +100,8 @@ pub(crate) struct Replica {
     uncommitted: VecDeque<(Receipt, writes::Waiter)>,
     /// Events of local writes were missed, so the writes are not acknowledged until the library's index shows them.
     awaits_resync: bool,
+    evictor: Evictor,
+    deferred: Option<writes::Deferred>,
     jobs: jobs::Jobs,
     pending_copies: pending::PendingCopies,
     counter_batches: VecDeque<counters::Batch<WriteResult>>,
@@ -142,6 +147,8 @@ impl Replica {
             asked_for_digest: HashSet::new(),
             uncommitted: VecDeque::new(),
             awaits_resync: false,
+            evictor: wiring.evictor,
+            deferred: None,
             jobs: jobs::Jobs::default(),
             pending_copies: pending::PendingCopies::default(),
             counter_batches: VecDeque::new(),
@@ -248,7 +255,7 @@ impl Replica {
             self.flush_counters(now);
         }
         match command {
-            Command::Write { op, reply } => self.write(&op, reply, now),
+            Command::Write { op, reply } => self.write(op, reply, now),
             Command::AddToCounter(batch) => self.queue_batch(batch),
             Command::AwaitCopies { receipt, members, reply } => match self.node.member_mut() {
                 Some(member) if member.members().count() < members => drop(reply.send(member.copies_of(&receipt))),
@@ -256,7 +263,12 @@ impl Replica {
             },
             Command::Query(query) => query(&mut self.node, &mut self.keyspace, now),
             Command::Job(job) => self.run_job(job, may_write, now),
-            Command::Line { bytes, id, reply } => self.handle_line(&bytes, id, reply, now),
+            Command::Line { bytes, id, reply } => {
+                if may_write {
+                    self.make_space(bytes.len(), now);
+                }
+                self.handle_line(&bytes, id, reply, now);
+            }
             Command::Admit { peer, session, refusal } => {
                 if let Err(why) = self.admit(&peer, session, now) {
                     let _ = refusal.send(why);
@@ -282,12 +294,18 @@ impl Replica {
         }
         self.request_missing_digests(is_tick);
         self.hold_level_while_alone(now);
+        self.resume_deferred(now);
         // During a disk write, additions could only wait in the core, so their batches stay open and grow instead.
         if self.disk_write.is_none() {
             self.flush_counters(now);
         }
         if let Some(member) = self.node.member_mut() {
             self.pending_copies.poll(member);
+            // A node that is behind may store keys that the others have already deleted.
+            self.evictor.poll(member, now, || {
+                let is_behind = self.status.replica().catch_up == CatchUp::Behind;
+                !is_behind && self.status.joining().is_none() && self.status.process().phase != Phase::Stopping
+            });
         }
         self.transmit(now);
         self.start_disk_write(now);
@@ -359,7 +377,7 @@ impl Replica {
         let core = self.node.poll_timeout().map(|wakeup| self.clock.instant_of(wakeup.at));
         [core, self.keyspace.resync_due(), self.pending_copies.next_retry(), self.throttle.paused_until()]
             .into_iter()
-            .chain([self.held.next_deadline()])
+            .chain([self.held.next_deadline(), self.evictor.next_deadline()])
             .flatten()
             .fold(self.next_tick, Instant::min)
     }

@@ -101,6 +101,7 @@ impl Replica {
         match event {
             NetworkEvent::Connected { peer, id, queue } => {
                 self.resume(&peer, &queue);
+                self.evictor.on_connected(&peer);
                 self.outbox.connections.insert(peer, Link { id, queue, token: Arc::default(), has_supplied: false });
             }
             NetworkEvent::Disconnected { peer, id } => {
@@ -254,8 +255,17 @@ mod tests {
         );
         let (open_batches, disk_lease) = (Arc::new(OpenBatches::new()), mpsc::channel(1).0);
         let messenger = crate::messages::Messenger::new(&config.counts);
-        let wiring =
-            Wiring { status, publisher, keyspace, open_batches, messenger, line_tag: "tag.".into(), disk_lease };
+        let evictor = crate::replica::Evictor::new(&config, None, &messenger);
+        let wiring = Wiring {
+            status,
+            publisher,
+            keyspace,
+            open_batches,
+            messenger,
+            evictor,
+            line_tag: "tag.".into(),
+            disk_lease,
+        };
         Replica::new(&config, node, Disk::new(None), wiring)
     }
 

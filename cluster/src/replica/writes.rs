@@ -1,11 +1,13 @@
 //! Executes writes in order, and acknowledges them once they are durable.
 
-use rumormill_core::{Bound, Now, OperationError, OperationErrorKind as Kind};
+use rumormill_core::{Bound, Now, OperationError, OperationErrorKind as Kind, Receipt};
 use tokio::sync::{oneshot, watch};
 
 use super::Replica;
 use super::command::{Op, OpError, WriteResult};
 use super::counters::{Batch, OPEN_BATCHES_MAX};
+use super::evictor::Capacity;
+use super::level::require_level_1;
 use super::operations::Executor;
 use crate::counts::Count;
 use crate::error::Error;
@@ -15,6 +17,13 @@ use crate::status::Status;
 pub(super) enum Waiter {
     One(oneshot::Sender<WriteResult>),
     Batch(watch::Sender<Option<WriteResult>>),
+}
+
+/// A write that waits for space. Later writes stay in their queue meanwhile.
+pub(super) struct Deferred {
+    op: Op,
+    reply: oneshot::Sender<WriteResult>,
+    awaited: Receipt,
 }
 
 impl OpError {
@@ -61,7 +70,48 @@ impl OpError {
 }
 
 impl Replica {
-    pub(super) fn write(&mut self, op: &Op, reply: oneshot::Sender<WriteResult>, now: Now) {
+    pub(super) fn write(&mut self, op: Op, reply: oneshot::Sender<WriteResult>, now: Now) {
+        if let Some(awaited) = op.added_bytes().and_then(|bytes| self.make_space(bytes, now)) {
+            self.deferred = Some(Deferred { op, reply, awaited });
+            return;
+        }
+        if let Op::Expire { key, .. } = &op {
+            self.evictor.touch(key);
+        }
+        self.write_now(&op, reply, now);
+    }
+
+    /// Evicts keys for a write of this size. Returns the receipt of a change that the disk has to commit first.
+    pub(super) fn make_space(&mut self, bytes: usize, now: Now) -> Option<Receipt> {
+        loop {
+            let member = self.node.member_mut().filter(|member| self.evictor.is_due(member, bytes))?;
+            require_level_1(member, &self.status, now).ok()?;
+            let uncommitted = self.uncommitted.back().map(|(receipt, _)| receipt);
+            let uncommitted = uncommitted.filter(|receipt| member.is_committed(receipt) == Ok(false));
+            let awaited = match self.evictor.make_space(member, bytes, uncommitted, now) {
+                Capacity::After(receipt) => Some((receipt, member.is_committed(&receipt))),
+                // The core decides whether the write fits.
+                Capacity::Available | Capacity::Full => None,
+            };
+            self.awaits_resync |= self.apply_events();
+            // Each further round follows an eviction that has freed space.
+            if let (receipt, Ok(false)) = awaited? {
+                return Some(receipt);
+            }
+        }
+    }
+
+    /// Continues a write that has waited for the disk to commit an eviction.
+    pub(super) fn resume_deferred(&mut self, now: Now) {
+        let state = self.deferred.as_ref().zip(self.node.member()).map(|(it, member)| member.is_committed(&it.awaited));
+        match self.deferred.take_if(|_| state != Some(Ok(false))) {
+            Some(Deferred { op, reply, .. }) if state == Some(Ok(true)) => self.write(op, reply, now),
+            Some(Deferred { op, reply, .. }) => self.write_now(&op, reply, now),
+            None => {}
+        }
+    }
+
+    fn write_now(&mut self, op: &Op, reply: oneshot::Sender<WriteResult>, now: Now) {
         // A write must not overtake counter additions that were queued before it.
         let result = if self.counter_batches.is_empty() { self.execute(op, now) } else { Err(OpError::QueueFull) };
         self.track(result, Waiter::One(reply));
@@ -81,6 +131,8 @@ impl Replica {
             return;
         }
         while let Some(batch) = self.counter_batches.pop_front() {
+            // An addition is small, so it need not wait for an eviction to commit.
+            self.make_space(0, now);
             let op = Op::CounterAdd { name: batch.name.clone(), delta: self.open_batches.take(&batch) };
             match self.execute(&op, now) {
                 Err(OpError::DiskBacklog(_)) => return self.counter_batches.push_front(batch),

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
 mod deletion;
+mod eviction;
 mod faults;
 mod forgotten;
 mod layering;

@@ -188,7 +188,7 @@ fn unsafe_or_incomplete_options_exit_with_2() {
     for (options, part) in [
         (&["--redis=0.0.0.0:0"][..], "requires --tokens-file"),
         (&[REDIS, "--redis-tls"], "requires --tls-cert-file"),
-        (&[REDIS, "--eviction=allkeys-lru"], "volatile-ttl"),
+        (&[REDIS, "--eviction=allkeys-lfu"], "volatile-ttl"),
     ] {
         let mut command = binary(&["--name=n1", "--listen=127.0.0.1:0", "--http=off"]);
         let output = command.args(options).env("RUMORMILL_SECRET", SECRET).output().unwrap();

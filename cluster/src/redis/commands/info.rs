@@ -12,6 +12,7 @@ use crate::redis::context::{Context, DATABASES};
 use crate::redis::error::{Cause, Error, Result};
 use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
+use crate::redis::pubsub::Scope;
 use crate::redis::stats::{SLOW_COMMAND, SLOW_ENTRIES_MAX};
 use crate::redis::table::commands;
 
@@ -83,7 +84,7 @@ fn human(bytes: usize) -> String {
 }
 
 fn eviction_policy(cx: &Context<'_, '_>) -> &'static str {
-    if cx.shared.config.evicts_volatile_keys { "volatile-ttl" } else { "noeviction" }
+    cx.shared.handle.0.eviction.name()
 }
 
 fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
@@ -140,7 +141,14 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
             field("expired_keys", &stats.expired.get());
             field("rumormill_refused_commands", &counts.refusals().values().sum::<u64>());
             field("rejected_connections", &counts.get(Count::RedisRefused));
-            field("evicted_keys", &counts.get(Count::RedisEvicted));
+            field("evicted_keys", &counts.evicted_keys());
+            for (name, scope) in [
+                ("pubsub_channels", Scope::Channel),
+                ("pubsub_patterns", Scope::Pattern),
+                ("pubsubshard_channels", Scope::Shard),
+            ] {
+                field(name, &cx.shared.hub.registry().names(scope).len());
+            }
         }
         "Replication" => {
             field("role", &"master");

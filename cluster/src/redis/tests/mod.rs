@@ -1,6 +1,7 @@
 //! Tests of the front end on in-memory streams, with paused time. `net-runner/tests` has those with real processes.
 
 mod command_table;
+mod eviction;
 mod limits;
 mod monitoring;
 mod parsing;

@@ -1,0 +1,334 @@
+//! Makes space for local writes by evicting keys, and exchanges access times with the peers.
+//!
+//! The writer pays: a node evicts before its own clients' writes, not for its peers' entries, so nodes rarely evict for
+//! the same excess. An eviction deletes a key as seen, so a concurrent write of it survives.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rumormill_core::id::{hash_bytes, mix};
+use rumormill_core::storage::Heap;
+use rumormill_core::typed::{COUNTER_DATABASE, Found, Key, Transaction, View};
+use rumormill_core::{LwwMap, Member, Now, Receipt};
+use tokio::time::Instant;
+
+use crate::config::Config;
+use crate::counts::{Count, Counts};
+use crate::eviction::{AccessTimes, Policy};
+use crate::messages::{Messenger, Topic};
+
+/// The share of the capacity from which Redis writes that add data are refused, so that peers' entries still fit.
+const FULL: f64 = 0.95;
+/// The share of the capacity from which writes evict keys.
+const EVICTING: f64 = 0.90;
+/// An eviction frees up to this much more than necessary, so that several writes share the cost of a sample.
+const HYSTERESIS: f64 = 0.002;
+/// The keys that one round compares.
+const SAMPLE_SIZE: usize = 128;
+/// A round evicts at most one in this many keys of its sample.
+const SAMPLED_PER_VICTIM: usize = 8;
+/// The random slots that a sample tries for each key that it needs.
+const ATTEMPTS_PER_KEY: usize = 32;
+/// The rounds of one transaction.
+const ROUNDS_MAX: usize = 64;
+/// The period of background work while there is any.
+const STEP_INTERVAL: Duration = Duration::from_millis(25);
+/// The keys from which each step estimates how long keys stay idle.
+const IDLE_SAMPLE_SIZE: usize = 16;
+/// The bounds on the time between two touches of one key.
+const RESOLUTION_MS: (u64, u64) = (10, 10_000);
+/// What one step sends of the table to a new peer: at most so many cells, and so many bytes.
+const EXPORT_BATCH_SIZE: (usize, usize) = (64 << 10, 32 << 10);
+const SWEEP_BATCH_SIZE: usize = 256;
+
+/// Whether a write that adds data may run.
+pub(crate) enum Capacity {
+    Available,
+    Full,
+    /// Ask again when this write is committed or rolled back.
+    After(Receipt),
+}
+
+/// An amount of data.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    entries: usize,
+    bytes: usize,
+}
+
+impl Size {
+    fn live(map: &LwwMap<Heap>) -> Self {
+        let [entries, bytes, _] = map.live_use().map(|table| table.map_or(0, |(used, _)| used));
+        Self { entries, bytes }
+    }
+
+    fn add_key(&mut self, key: &Key<'_>, found: &Found<'_, '_, Heap>) {
+        // The size of a large collection is estimated from its first page.
+        let ((sample, _), members, key_bytes) = (found.scan(0, 16), found.len_at_most(), key.as_str().len());
+        let sizes = sample.iter().map(|(name, value)| key_bytes + name.to_bytes().len() + value.to_bytes().len());
+        self.entries += 1 + members;
+        self.bytes += key_bytes + found.string_len();
+        self.bytes += (sizes.sum::<usize>() / sample.len().max(1)).saturating_mul(members);
+    }
+}
+
+/// The share of the capacity that live data would use after adding and removing some.
+fn usage_with(map: &LwwMap<Heap>) -> impl Fn(Size, Size) -> f64 + use<> {
+    let (tables, budget) = (map.live_use(), map.budget());
+    move |added, removed| {
+        let amounts = |Size { entries, bytes }| {
+            [entries, bytes, budget.map_or(0, |(budget, _)| budget.cost(entries, 0, bytes))].map(|amount| amount as f64)
+        };
+        let changes = amounts(added).into_iter().zip(amounts(removed)).map(|(added, removed)| added - removed);
+        let share = |((used, limit), change): ((usize, usize), f64)| (used as f64 + change) / limit.max(1) as f64;
+        tables.into_iter().zip(changes).filter_map(|(table, change)| Some(share((table?, change)))).fold(0.0, f64::max)
+    }
+}
+
+/// A key that the policy allows to evict.
+struct Candidate<'a> {
+    key: Key<'a>,
+    last_used_us: u64,
+    deadline_ms: Option<u64>,
+}
+
+/// See the [module](self).
+pub(crate) struct Evictor {
+    policy: Policy,
+    /// Only the LRU policies have it.
+    access_times: Option<Arc<AccessTimes>>,
+    messenger: Arc<Messenger>,
+    counts: Arc<Counts>,
+    /// The latest eviction. Its space is not free until it is committed.
+    last_eviction: Option<Receipt>,
+    /// The state of the random sequence. It differs between nodes, so that they choose different keys.
+    random: u64,
+    next_step: Instant,
+    /// The last step has evicted keys.
+    is_draining: bool,
+    /// The peers that are being sent the table of access times, each with its next cell.
+    exports: VecDeque<(Arc<str>, usize)>,
+    next_swept: usize,
+}
+
+impl Evictor {
+    pub(crate) fn new(config: &Config, access_times: Option<Arc<AccessTimes>>, messenger: &Arc<Messenger>) -> Self {
+        if let Some(access_times) = access_times.clone() {
+            messenger.listen(Topic::Touch, move |_, touches| access_times.receive(touches));
+        }
+        Self {
+            policy: config.eviction,
+            access_times,
+            messenger: Arc::clone(messenger),
+            counts: Arc::clone(&config.counts),
+            last_eviction: None,
+            random: hash_bytes(config.name.as_bytes()) ^ mix(config.core.config.seed),
+            next_step: Instant::now(),
+            is_draining: false,
+            exports: VecDeque::new(),
+            next_swept: 0,
+        }
+    }
+
+    /// Notes that a write has used a key without replacing it.
+    pub(super) fn touch(&self, key: &Key<'_>) {
+        self.access_times.iter().for_each(|access_times| access_times.touch(key.as_str()));
+    }
+
+    /// Whether a write of this many bytes would evict keys.
+    pub(super) fn is_due(&self, member: &Member<Heap>, bytes: usize) -> bool {
+        let usage = || usage_with(&member.store().map)(staged(member, bytes), Size::default());
+        self.policy != Policy::NoEviction && usage() >= EVICTING
+    }
+
+    /// Evicts keys if a write of about `bytes` bytes needs their space. `uncommitted` is the writer's latest change that
+    /// waits for the disk.
+    #[inline]
+    pub(crate) fn make_space(
+        &mut self,
+        member: &mut Member<Heap>,
+        bytes: usize,
+        uncommitted: Option<&Receipt>,
+        now: Now,
+    ) -> Capacity {
+        let (map, nothing) = (&member.store().map, Size::default());
+        let usage = map.live_fraction();
+        // The usage is about to drop by an unknown amount. Until then only the store's own limit applies.
+        if usage >= EVICTING && map.is_hiding() {
+            return Capacity::Available;
+        }
+        // Staged changes are not counted as live yet, and may as well be overwrites or deletions.
+        if let Some(receipt) = uncommitted.filter(|_| usage_with(map)(staged(member, 0), nothing) >= FULL) {
+            return Capacity::After(*receipt);
+        }
+        let mut eviction = None;
+        if self.policy != Policy::NoEviction {
+            let usage_with = usage_with(map);
+            // A write that cannot fit must not empty the store.
+            let is_possible = |write: &Size| usage_with(*write, Size::live(map)) < EVICTING;
+            let write = Some(Size { entries: 0, bytes }).filter(is_possible).unwrap_or_default();
+            let needed = usage_with(write, nothing);
+            eviction = (needed >= EVICTING).then(|| self.evict(member, write, EVICTING, now)).flatten();
+            eviction = eviction.filter(|_| needed >= FULL);
+        }
+        match eviction {
+            Some(receipt) => Capacity::After(receipt),
+            None if usage < FULL => Capacity::Available,
+            None => Capacity::Full,
+        }
+    }
+
+    /// Evicts one batch of keys, or fewer if the usage with `write` falls below `target`. Returns the receipt of an
+    /// eviction that frees space, if there is one.
+    #[cold]
+    fn evict(&mut self, member: &mut Member<Heap>, write: Size, target: f64, now: Now) -> Option<Receipt> {
+        if self.last_eviction.is_some_and(|receipt| member.is_committed(&receipt) == Ok(false)) {
+            return self.last_eviction;
+        }
+        let (usage_with, mut freed, mut evicted) = (usage_with(&member.store().map), Size::default(), 0);
+        let ((), receipt) = member.transact(now, |tx| {
+            for _ in 0..ROUNDS_MAX {
+                let victims = self.choose(tx.view());
+                for key in &victims {
+                    if usage_with(write, freed) < target - HYSTERESIS {
+                        return;
+                    }
+                    evicted += u64::from(discard(tx, key, &mut freed));
+                }
+                if victims.is_empty() || usage_with(write, freed) < target {
+                    return;
+                }
+            }
+        });
+        // Without progress, waiting for the receipt would repeat forever.
+        self.last_eviction = receipt.ok().filter(|receipt| evicted > 0 || member.is_committed(receipt) == Ok(false));
+        let count = match self.policy {
+            Policy::AllKeysLru => Count::EvictedAllKeysLru,
+            Policy::VolatileLru => Count::EvictedVolatileLru,
+            Policy::VolatileTtl | Policy::NoEviction => Count::RedisEvicted,
+        };
+        self.counts.add(count, self.last_eviction.map_or(0, |_| evicted));
+        self.last_eviction
+    }
+
+    /// The keys of one sample that should go first, in that order.
+    fn choose(&mut self, view: View<'_, Heap>) -> Vec<Key<'static>> {
+        let mut candidates = self.sample(view, SAMPLE_SIZE);
+        let victims = candidates.len().div_ceil(SAMPLED_PER_VICTIM).max(1);
+        candidates.sort_by_key(|candidate| candidate.last_used_us);
+        if self.policy == Policy::VolatileTtl {
+            // A new short-lived key, such as the window of a rate limit, has the nearest deadline. So the younger half
+            // of the keys goes last.
+            let median_us = candidates.get(candidates.len() / 2).map_or(u64::MAX, |median| median.last_used_us);
+            candidates.extend(self.nearest_deadlines(view, SAMPLE_SIZE));
+            candidates.sort_by_key(|candidate| (candidate.last_used_us > median_us, candidate.deadline_ms));
+        }
+        candidates.into_iter().take(victims).map(|candidate| candidate.key.into_owned()).collect()
+    }
+
+    /// Up to `size` random candidates, possibly with duplicates.
+    fn sample<'a>(&mut self, view: View<'a, Heap>, size: usize) -> Vec<Candidate<'a>> {
+        if self.policy != Policy::AllKeysLru && view.expiring_keys().next().is_none() {
+            return Vec::new();
+        }
+        let (first, attempts) = (self.random, (size * ATTEMPTS_PER_KEY) as u64);
+        self.random = first.wrapping_add(attempts);
+        let slots = (0..attempts).filter_map(|at| mix(first.wrapping_add(at)).checked_rem(view.slots().into()));
+        let keys = slots.filter_map(|slot| view.key_in(slot as u32));
+        let mut sample: Vec<_> = keys.filter_map(|key| self.candidate(view, key)).take(size).collect();
+        // Candidates can be too rare to be found at random.
+        sample.extend(self.nearest_deadlines(view, size - sample.len()));
+        sample
+    }
+
+    fn nearest_deadlines<'a>(&self, view: View<'a, Heap>, size: usize) -> impl Iterator<Item = Candidate<'a>> {
+        // The keys that the transaction has already evicted are still in the queue.
+        let keys = view.expiring_keys().take(size + ROUNDS_MAX * SAMPLE_SIZE / SAMPLED_PER_VICTIM);
+        keys.filter_map(move |key| self.candidate(view, key)).take(size)
+    }
+
+    fn candidate<'a>(&self, view: View<'a, Heap>, key: Key<'a>) -> Option<Candidate<'a>> {
+        let (stamp_us, deadline_ms) = view.get(&key).map(|found| (found.stamp_us(), found.deadline_ms()))?;
+        let last_used_us = match &self.access_times {
+            // The use of a named counter is not tracked.
+            Some(_) if key.database() == COUNTER_DATABASE => return None,
+            Some(access_times) => access_times.last_used_us(key.as_str(), stamp_us),
+            None => stamp_us,
+        };
+        let is_allowed = self.policy == Policy::AllKeysLru || deadline_ms.is_some();
+        is_allowed.then_some(Candidate { key, last_used_us, deadline_ms })
+    }
+
+    /// Starts to send the access times to a peer, which may have restarted or missed some.
+    pub(super) fn on_connected(&mut self, peer: &Arc<str>) {
+        if self.access_times.is_some() {
+            self.exports.retain(|(name, _)| name != peer);
+            self.exports.push_back((Arc::clone(peer), 0));
+        }
+    }
+
+    /// When [`Evictor::poll`] has work that must not wait for other input.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let has_touches = || self.access_times.as_ref().is_some_and(|access_times| access_times.has_unsent());
+        (self.is_draining || !self.exports.is_empty() || has_touches()).then_some(self.next_step)
+    }
+
+    /// Does the background work that is due. `may_evict` tells whether the node accepts writes and has current data.
+    pub(super) fn poll(&mut self, member: &mut Member<Heap>, now: Now, may_evict: impl FnOnce() -> bool) {
+        if self.policy == Policy::NoEviction {
+            return;
+        }
+        // Access times are compared with timestamps, so they use the same clock.
+        let clock_us = member.replica().causality.clock.read().max(now.wall_us.unwrap_or(0));
+        let now_ms = self.access_times.as_ref().map(|access_times| access_times.advance(clock_us / 1_000));
+        if Instant::now() < self.next_step {
+            return;
+        }
+        self.next_step = Instant::now() + STEP_INTERVAL;
+        if let Some((access_times, now_ms)) = self.access_times.clone().zip(now_ms) {
+            self.exchange(&access_times);
+            self.adapt_resolution(&access_times, member.keys(now), now_ms);
+            self.next_swept = access_times.sweep(self.next_swept, SWEEP_BATCH_SIZE);
+        }
+        // After a partition, the data of both sides may not fit. The cluster has to converge even without writes.
+        let map = &member.store().map;
+        let is_overfull = map.live_fraction() >= FULL && !map.is_hiding() && may_evict();
+        self.is_draining = is_overfull && self.evict(member, Size::default(), FULL, now).is_some();
+    }
+
+    fn exchange(&mut self, access_times: &AccessTimes) {
+        let touches = access_times.take_unsent();
+        if !touches.is_empty() {
+            self.messenger.broadcast(Topic::Touch, &[&touches]);
+        }
+        if let Some((peer, first)) = self.exports.pop_front() {
+            let (touches, next) = access_times.export(first, EXPORT_BATCH_SIZE.0, EXPORT_BATCH_SIZE.1);
+            let is_sent = touches.is_empty() || self.messenger.send(&peer, Topic::Touch, &touches);
+            self.exports.extend(next.filter(|_| is_sent).map(|next| (peer, next)));
+        }
+    }
+
+    /// Keeps a key that is in constant use among the youngest quarter, far from those that are evicted.
+    fn adapt_resolution(&mut self, access_times: &AccessTimes, view: View<'_, Heap>, now_ms: u64) {
+        let sample = self.sample(view, IDLE_SAMPLE_SIZE);
+        let mut idle_ms: Vec<_> = sample.iter().map(|it| now_ms.saturating_sub(it.last_used_us / 1_000)).collect();
+        idle_ms.sort_unstable();
+        let quartile_ms = idle_ms.get(idle_ms.len() / 4).copied().unwrap_or(0);
+        access_times.set_resolution((quartile_ms / 2).clamp(RESOLUTION_MS.0, RESOLUTION_MS.1) as u32);
+    }
+}
+
+/// The changes that wait for the disk, and `bytes` more.
+fn staged(member: &Member<Heap>, bytes: usize) -> Size {
+    Size { entries: member.replica().staged() as usize, bytes: member.replica().staged_bytes().len() + bytes }
+}
+
+/// Evicts a key, and returns whether it existed.
+fn discard(tx: &mut Transaction<'_, Heap>, key: &Key<'_>, freed: &mut Size) -> bool {
+    let existed = tx.get(key).map(|found| freed.add_key(key, &found)).is_some();
+    if existed {
+        tx.discard(key);
+    }
+    existed
+}

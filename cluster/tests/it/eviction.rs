@@ -1,0 +1,49 @@
+//! Eviction for the library's maps.
+
+use std::time::Duration;
+
+use rumormill_cluster::test_util::Network;
+use rumormill_cluster::{Builder, Node};
+use tokio::time::sleep;
+
+use super::{Folder, MINUTE};
+
+/// About 90 of these fit into the smallest budget.
+const VALUE_BYTES: usize = 30_000;
+
+async fn cache(builder: Builder) -> Node {
+    let node = builder.max_memory("32MiB").eviction("allkeys-lru").start().await.unwrap();
+    node.joined(MINUTE).await.unwrap();
+    node
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entry_that_another_member_reads_is_not_evicted() {
+    let network = Network::new();
+    let (reader, writer) = (cache(network.builder("one")).await, cache(network.builder("two")).await);
+    let (pages, value) = (writer.map::<String>("pages"), "v".repeat(VALUE_BYTES));
+    pages.insert("read", &value).await.unwrap();
+    pages.insert("unread", &value).await.unwrap();
+    writer.counter("hits").add(1).await.unwrap();
+    network.settled().await;
+    for number in 0..500 {
+        pages.insert(&number.to_string(), &value).await.unwrap();
+        assert!(reader.map::<String>("pages").get("read").unwrap().is_some(), "{number}");
+        sleep(Duration::from_millis(20)).await;
+    }
+    assert!(!pages.contains_key("unread") && (80..100).contains(&pages.len()), "{}", pages.len());
+    assert_eq!(reader.counter("hits").get(), 1);
+}
+
+#[tokio::test]
+async fn writes_wait_in_order_for_the_disk_to_commit_evictions() {
+    let folder = Folder::new("eviction");
+    let node = cache(Network::new().builder("one").data_dir(&folder.0)).await;
+    let (pages, value) = (node.map::<String>("pages"), "v".repeat(VALUE_BYTES));
+    let write = |number: u32| [pages.insert(&number.to_string(), &value), pages.insert("last", &number.to_string())];
+    for write in (0..400).flat_map(write).collect::<Vec<_>>() {
+        write.await.unwrap();
+    }
+    assert_eq!(pages.get("last").unwrap().as_deref(), Some("399"));
+    assert!(pages.contains_key("399") && (70..100).contains(&pages.len()), "{}", pages.len());
+}
