@@ -6,7 +6,7 @@ use rumormill_core::typed::{Kind, parse_integer};
 
 use super::commands::collections::{self, Contents};
 use super::commands::expiry::{self, Unit};
-use super::commands::{client, describe, info, keys, listing, monitoring, pubsub, strings};
+use super::commands::{channels, client, describe, info, keys, listing, monitoring, strings};
 use super::context::{Client, Context, NAME_BYTES_MAX, Restrictions};
 use super::error::{Cause, Error, Result};
 use super::parser::Args;
@@ -211,15 +211,15 @@ const TRANSACTIONS: &[Command] = &[
 ];
 
 const PUBSUB: &[Command] = &[
-    run("publish", Connection, 3, NoKeys, |cx, args| pubsub::publish(cx, args, Scope::Channel)),
-    run("spublish", Connection, 3, First, |cx, args| pubsub::publish(cx, args, Scope::Shard)),
-    subscription("subscribe", -2, NoKeys, |cx, args| pubsub::subscribe(cx, args, Scope::Channel)),
-    subscription("psubscribe", -2, NoKeys, |cx, args| pubsub::subscribe(cx, args, Scope::Pattern)),
-    subscription("ssubscribe", -2, All, |cx, args| pubsub::subscribe(cx, args, Scope::Shard)),
-    subscription("unsubscribe", -1, NoKeys, |cx, args| pubsub::unsubscribe(cx, args, Scope::Channel)),
-    subscription("punsubscribe", -1, NoKeys, |cx, args| pubsub::unsubscribe(cx, args, Scope::Pattern)),
-    subscription("sunsubscribe", -1, All, |cx, args| pubsub::unsubscribe(cx, args, Scope::Shard)),
-    run("pubsub", Connection, -2, NoKeys, pubsub::pubsub)
+    run("publish", Connection, 3, NoKeys, |cx, args| channels::publish(cx, args, Scope::Channel)),
+    run("spublish", Connection, 3, First, |cx, args| channels::publish(cx, args, Scope::Shard)),
+    subscription("subscribe", -2, NoKeys, |cx, args| channels::subscribe(cx, args, Scope::Channel)),
+    subscription("psubscribe", -2, NoKeys, |cx, args| channels::subscribe(cx, args, Scope::Pattern)),
+    subscription("ssubscribe", -2, All, |cx, args| channels::subscribe(cx, args, Scope::Shard)),
+    subscription("unsubscribe", -1, NoKeys, |cx, args| channels::unsubscribe(cx, args, Scope::Channel)),
+    subscription("punsubscribe", -1, NoKeys, |cx, args| channels::unsubscribe(cx, args, Scope::Pattern)),
+    subscription("sunsubscribe", -1, All, |cx, args| channels::unsubscribe(cx, args, Scope::Shard)),
+    run("pubsub", Connection, -2, NoKeys, channels::pubsub)
         .subcommands("CHANNELS NUMSUB NUMPAT SHARDCHANNELS SHARDNUMSUB"),
 ];
 
@@ -397,7 +397,7 @@ impl Command {
         if matches!(self.action, Action::Subscribe(_) | Action::Quit | Action::Reset) || self.name == "ping" {
             return Ok(());
         }
-        Err(pubsub::not_while_subscribed(args, !self.subcommands.is_empty()))
+        Err(channels::not_while_subscribed(args, !self.subcommands.is_empty()))
     }
 
     /// Checks that the client may run the command, and that the node has the data for it.

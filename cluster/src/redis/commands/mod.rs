@@ -1,5 +1,6 @@
 //! The commands, by group. Each is a [`Handler`](super::table::Handler) whose arity and role have been checked.
 
+pub(super) mod channels;
 pub(super) mod client;
 pub(super) mod collections;
 pub(super) mod describe;
@@ -8,5 +9,4 @@ pub(super) mod info;
 pub(super) mod keys;
 pub(super) mod listing;
 pub(super) mod monitoring;
-pub(super) mod pubsub;
 pub(super) mod strings;
