@@ -37,6 +37,11 @@ impl Scope {
     const ALL: [Self; 3] = [Self::Channel, Self::Shard, Self::Pattern];
 }
 
+/// As in Redis, a channel with an empty name matches only the empty pattern.
+pub(super) fn matches(pattern: &[u8], channel: &[u8]) -> bool {
+    glob::matches(pattern, channel) && (pattern.is_empty() || !channel.is_empty())
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -157,7 +162,7 @@ impl Registry {
     /// The subscribers of a channel, and those of each matching pattern with that pattern.
     fn matching(&self, scope: Scope, channel: &[u8]) -> impl Iterator<Item = (Option<&[u8]>, &Subscribers)> {
         let patterns = self.names[Scope::Pattern as usize].iter().take_while(move |_| scope == Scope::Channel);
-        let patterns = patterns.filter(move |(pattern, _)| glob::matches(pattern, channel));
+        let patterns = patterns.filter(move |(pattern, _)| matches(pattern, channel));
         let direct = self.names[scope as usize].get(channel).map(|subscribers| (None, subscribers));
         direct.into_iter().chain(patterns.map(|(pattern, subscribers)| (Some(&**pattern), subscribers)))
     }

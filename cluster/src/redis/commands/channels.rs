@@ -8,7 +8,7 @@ use crate::redis::context::{Context, Keyword};
 use crate::redis::error::{Error, Result, quoted};
 use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
-use crate::redis::pubsub::{ITEM_BYTES, Scope};
+use crate::redis::pubsub::{ITEM_BYTES, Scope, matches};
 
 const CHANNEL_BYTES_MAX: usize = 1_024;
 const PAYLOAD_BYTES_MAX: usize = 1 << 20;
@@ -110,7 +110,7 @@ pub(in crate::redis) fn pubsub(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
             let (start, mut count) = (cx.out.len(), 0);
             for name in registry.names(scope) {
                 cx.time_limit.spend(pattern.cost(name))?;
-                if pattern.matches(name) {
+                if args.len() == 2 || matches(args.get(2), name) {
                     cx.out.bulk(name);
                     count += 1;
                 }
