@@ -27,13 +27,19 @@ TRANSACTIONS = ("MULTI ; PUBLISH C M ; SPUBLISH C M ; EXEC", "MULTI ; PUBLISH C 
 COMMANDS = {template.split()[0] for template in TEMPLATES}
 
 
-def converse(client: Connection, commands: list[Command]) -> list[Reply]:
-    """Returns all that the client receives up to the reply to a final PING, without any order that is undefined."""
+def receive(client: Connection, commands: list[Command]) -> list[Reply]:
+    """Returns all that the client receives up to the reply to a final PING."""
     received = client.pipeline([*commands, [b"PING", b"end"]])
     while (last := received[-1]).content != b"end" and last.content != [Reply("$", b"pong"), Reply("$", b"end")]:
         received.append(client.read())
+    return received
+
+
+def converse(client: Connection, commands: list[Command]) -> list[Reply]:
+    """Returns the replies and messages that follow from the commands, without any order that is undefined."""
     normalized = []
-    for reply in received:
+    # A node publishes after the whole pipeline, so a client's own message can follow the first PING.
+    for reply in receive(client, commands) + (receive(client, []) if commands else []):
         if not isinstance(reply.content, list) or not reply.content:
             normalized.append(reply)
         elif commands and commands[0][1:2] in ([b"CHANNELS"], [b"SHARDCHANNELS"]):
