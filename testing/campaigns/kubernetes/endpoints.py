@@ -11,9 +11,9 @@ class Endpoints:
         self._slices = Watch(api, f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices")
 
     def ready(self, service: str) -> list[tuple[str, int]]:
-        """The addresses and ports to which a Service sends new connections."""
+        """The addresses and ports to which a Service sends new connections. Of several ports, the lowest."""
         return [
-            (endpoint["addresses"][0], found["ports"][0]["port"])
+            (endpoint["addresses"][0], min(it["port"] for it in found["ports"]))
             for found in self._slices.all()
             if found["metadata"]["labels"]["kubernetes.io/service-name"] == service
             for endpoint in found["endpoints"] or []
