@@ -123,7 +123,7 @@ struct Field {
     /// All nodes except the gateway.
     nodes: Vec<Node>,
     inputs: Receiver<Input>,
-    began: Instant,
+    started: Instant,
     random: u64,
     datagrams: u64,
     bytes: u64,
@@ -133,7 +133,7 @@ struct Field {
 
 impl Field {
     fn now(&self) -> Now {
-        let at = rumormill_core::Instant::from_micros(self.began.elapsed().as_micros() as u64);
+        let at = rumormill_core::Instant::from_micros(self.started.elapsed().as_micros() as u64);
         Now { at, wall_us: Some(wall_us()) }
     }
 
@@ -174,7 +174,7 @@ impl Field {
     }
 
     /// Sends the gateway's pending messages: lines to processes, and datagrams to sensors.
-    fn speak(&mut self) -> Result<(), Failure> {
+    fn flush_gateway(&mut self) -> Result<(), Failure> {
         while let Some(NodeIndex(peer)) = self.gate.next_peer() {
             let (now, address) = (self.now(), peer as u16);
             let mut message = Vec::new();
@@ -200,45 +200,45 @@ impl Field {
                 Ok(Input::Frame(to, datagram)) => self.transmit(to, datagram),
                 Ok(Input::Line(line)) => self.route(&line)?,
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return Err("all nodes have ended".into()),
+                Err(RecvTimeoutError::Disconnected) => return Err("all nodes have exited".into()),
             }
             self.gate.handle_timeout(self.now());
-            self.speak()?;
+            self.flush_gateway()?;
         }
         Ok(())
     }
 
-    fn ask(&mut self, process: usize, body: &str) -> Result<(), Failure> {
+    fn request(&mut self, process: usize, body: &str) -> Result<(), Failure> {
         let id = IDS[process];
         Ok(writeln!(self.nodes[process - 1].input, r#"{{"src":"c1","dest":"{id}","body":{{{body}}}}}"#)?)
     }
 
     /// Checks that every event is counted once and that the cluster goes quiet.
-    fn judge(&mut self) -> Result<(), Failure> {
+    fn check(&mut self) -> Result<(), Failure> {
         let mut expected: BTreeSet<i64> =
             (3..8).flat_map(|at| (1..=EVENTS).map(move |event| 100 * at + event)).collect();
         expected.extend((1..3).flat_map(|at| (0..REQUESTS).map(move |request| 1_000 * at + request)));
-        let began = Instant::now();
+        let started = Instant::now();
         while !self.gate.is_settled() || self.gate.store().set.len() < expected.len() {
-            if began.elapsed() > CONVERGENCE_TIMEOUT {
+            if started.elapsed() > CONVERGENCE_TIMEOUT {
                 let set = self.gate.store().set.len();
                 return Err(format!("INVALID: {set} values after {CONVERGENCE_TIMEOUT:?}, {:?}", self.gate).into());
             }
             self.run(Duration::from_millis(10))?;
         }
-        println!("all hold the same {:.1} s after the last power cut", began.elapsed().as_secs_f64());
+        println!("converged {:.1} s after the last power cut", started.elapsed().as_secs_f64());
         // Agreement has to spread through the gateway, because sensors and processes cannot reach each other.
         let mut last = (self.datagrams, Instant::now());
         while last.1.elapsed() < SILENCE {
-            if began.elapsed() > CONVERGENCE_TIMEOUT {
-                return Err("INVALID: the cluster does not fall silent".into());
+            if started.elapsed() > CONVERGENCE_TIMEOUT {
+                return Err("INVALID: the cluster does not go quiet".into());
             }
             self.run(Duration::from_millis(10))?;
             if self.datagrams > last.0 {
                 last = (self.datagrams, Instant::now());
             }
         }
-        println!("silent {:.1} s after the last power cut", (last.1 - began).as_secs_f64());
+        println!("silent {:.1} s after the last power cut", (last.1 - started).as_secs_f64());
         let int = |value: Value<'_>| if let Value::Int(int) = value { Some(int) } else { None };
         let found: BTreeSet<i64> = self.gate.store().set.values().filter_map(int).collect();
         let counted = self.gate.store().counter.value();
@@ -246,9 +246,9 @@ impl Field {
         println!("{} datagrams of {average} bytes on average, {} of them lost", self.datagrams, self.lost);
         let all = expected.len();
         if found != expected || counted != all as i128 || self.acknowledged != 4 * REQUESTS {
-            let lacking: Vec<_> = expected.difference(&found).collect();
+            let missing: Vec<_> = expected.difference(&found).collect();
             return Err(format!(
-                "INVALID: counted {counted} of {all}, {} acknowledged, lacking {lacking:?}",
+                "INVALID: counted {counted} of {all}, {} acknowledged, missing {missing:?}",
                 self.acknowledged
             )
             .into());
@@ -265,7 +265,7 @@ fn wall_us() -> u64 {
 fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [sensor, process, directory, rest @ ..] = &arguments[..] else {
-        return Err("the arguments are the script that runs a sensor, the program of a process, and a directory".into());
+        return Err("usage: field SENSOR_SCRIPT NODE_BINARY DIRECTORY [SEED]".into());
     };
     let seed = rest.first().map_or(Ok(1), |seed| seed.parse())?;
     std::fs::create_dir_all(directory)?;
@@ -280,16 +280,16 @@ fn main() -> Result<(), Failure> {
     let limits = Limits { id_bytes: 8, text_bytes: 24, ..Heap::LIMITS };
     let seal = Seal::new(SECRET, 0, config.incarnation)?;
     let gate = Member::join_with_limits(config, limits, "gate", IDS, Now::monotonic_ms(0))?;
-    let began = Instant::now();
+    let started = Instant::now();
     let mut field =
-        Field { gate, seal, nodes, inputs, began, random: seed, datagrams: 0, bytes: 0, lost: 0, acknowledged: 0 };
+        Field { gate, seal, nodes, inputs, started, random: seed, datagrams: 0, bytes: 0, lost: 0, acknowledged: 0 };
     for (at, id) in IDS.iter().enumerate().take(FIRST_SENSOR).skip(1) {
-        field.ask(at, &format!(r#""type":"init","msg_id":1,"node_id":"{id}","node_ids":{IDS:?}"#))?;
+        field.request(at, &format!(r#""type":"init","msg_id":1,"node_id":"{id}","node_ids":{IDS:?}"#))?;
     }
     for cut in 0..CUTS {
         for at in (1..FIRST_SENSOR).filter(|_| cut < REQUESTS) {
-            field.ask(at, &format!(r#""type":"broadcast","msg_id":2,"message":{}"#, 1_000 * at as i64 + cut))?;
-            field.ask(at, r#""type":"add","msg_id":3,"delta":1"#)?;
+            field.request(at, &format!(r#""type":"broadcast","msg_id":2,"message":{}"#, 1_000 * at as i64 + cut))?;
+            field.request(at, r#""type":"add","msg_id":3,"delta":1"#)?;
         }
         let time = Duration::from_millis(field.random() as u64 % 700);
         field.run(time)?;
@@ -297,6 +297,6 @@ fn main() -> Result<(), Failure> {
         field.nodes[at - 1].kill();
         field.nodes[at - 1] = Node::sensor(sensor, directory, at, &to)?;
     }
-    println!("{CUTS} power cuts in {:.1} s", began.elapsed().as_secs_f64());
-    field.judge()
+    println!("{CUTS} power cuts in {:.1} s", started.elapsed().as_secs_f64());
+    field.check()
 }

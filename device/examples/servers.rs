@@ -21,7 +21,7 @@ const ADDRESSES: [&str; 3] = ["127.0.0.1:7201", "127.0.0.1:7202", "127.0.0.1:720
 const SECRET: &[u8] = b"a secret for the test bench";
 const DATAGRAM: usize = 1_024;
 /// Each server's share, and the count that the microcontroller must reach before they exit.
-const HERE: i64 = 100;
+const SHARE: i64 = 100;
 const PULSES: i128 = 5;
 
 fn main() {
@@ -35,9 +35,9 @@ fn main() {
 fn serve(me: usize) -> Result<(), Box<dyn Error>> {
     let socket = UdpSocket::bind(ADDRESSES[me])?;
     let addresses: Vec<SocketAddr> = ADDRESSES.iter().map(|address| address.parse()).collect::<Result<_, _>>()?;
-    let began = Clock::now();
+    let started = Clock::now();
     let now = || Now {
-        at: Instant::from_micros(began.elapsed().as_micros() as u64),
+        at: Instant::from_micros(started.elapsed().as_micros() as u64),
         wall_us: SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_micros() as u64),
     };
     // Must increase with each start, because peers reject a reused session.
@@ -45,10 +45,10 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
     let mut seal = Seal::<ShortTag, 2>::new(SECRET, me as u16, session)?;
     let config = Config { incarnation: session, seed: session ^ (me as u64) << 48, ..Config::default() };
     let mut node = Member::<Heap>::join(config, IDS[me], IDS, now())?;
-    node.update(now(), Change::Add(HERE))?;
+    node.update(now(), Change::Add(SHARE))?;
 
     let (mut message, mut datagram) = (Vec::new(), [0; DATAGRAM]);
-    let all = 2 * i128::from(HERE) + PULSES;
+    let all = 2 * i128::from(SHARE) + PULSES;
     while node.store().counter.value() < all || node.copies(node.latest_change()) < IDS.len() {
         while let Some(to) = node.next_peer() {
             let address = to.at() as u16;
@@ -58,7 +58,7 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
             let _ = socket.send_to(&datagram[..len], addresses[to.at()]);
             message.clear();
         }
-        // Sleeps until a datagram comes or a timer is due.
+        // Sleep until a datagram arrives or a timer is due.
         let due_us = node.poll_timeout().map_or(u64::MAX, |wakeup| wakeup.at.as_micros());
         let wait_us = due_us.saturating_sub(now().at.as_micros()).clamp(1, 100_000);
         socket.set_read_timeout(Some(Duration::from_micros(wait_us)))?;

@@ -94,7 +94,7 @@ use rumormill_seal::{Dropped, Seal, SealError, ShortTag};
 use log::{HEAD, Log, NotWritten, Unreadable};
 
 /// The message for a flash failure.
-const NO_FLASH: &str = "the flash is too small for the state, or does not keep what is written";
+const NO_FLASH: &str = "the flash is too small for the state, or does not retain writes";
 
 /// Why a device cannot start. The data in flash is left unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -203,7 +203,7 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         flash: F,
         now: Now,
     ) -> Result<Self, StartError> {
-        const { assert!(!S::MEMBERS_CHANGE, "changing_members must be 0: an address is a place in the list of members") }
+        const { assert!(!S::MEMBERS_CHANGE, "changing_members must be 0: an address is an index into the member list") }
         const { assert!(PEERS + 1 >= S::LIMITS.nodes, "PEERS is too small: a node may write to each other node") }
         const { assert!(BUFFER >= buffer_bytes(&S::LIMITS), "BUFFER is too small: see `buffer_bytes`") }
         let config = Config { durable: true, incarnation: config.incarnation.max(1), ..config };
@@ -236,9 +236,9 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     #[inline(never)]
     pub fn receive(&mut self, now: Now, datagram: &mut [u8]) -> Result<(), Refused> {
         let (from, message) = self.seal.open(datagram).map_err(Refused::Dropped)?;
-        let mut room = [0; ID_BYTES_MAX];
+        let mut id_buffer = [0; ID_BYTES_MAX];
         let id = self.member.id(NodeIndex(from.into()));
-        let place = room.get_mut(..id.len()).unwrap_or_default();
+        let place = id_buffer.get_mut(..id.len()).unwrap_or_default();
         place.copy_from_slice(id.as_bytes());
         let done = self.member.handle_compact(now, core::str::from_utf8(place).unwrap_or(""), message);
         self.persist(now);
@@ -297,9 +297,9 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
             // The new session is already in flash; otherwise no message would be pending.
             self.seal.begin(session);
         }
-        let most = datagram.len().saturating_sub(self.seal.overhead(address(to))).min(BUFFER);
-        let mut message = Room { bytes: &mut self.buffer, len: 0 };
-        let to = self.member.poll_compact(now, most, &mut message).ok()??;
+        let max_bytes = datagram.len().saturating_sub(self.seal.overhead(address(to))).min(BUFFER);
+        let mut message = SliceSink { bytes: &mut self.buffer, len: 0 };
+        let to = self.member.poll_compact(now, max_bytes, &mut message).ok()??;
         let len = message.len;
         let sealed = self.seal.seal(address(to), self.buffer.get(..len)?, datagram).ok()?;
         Some((to, sealed))
@@ -323,12 +323,12 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         let mut first = None;
         // This terminates: the state is copied at most once, and the staged changes are bounded.
         loop {
-            if first.is_none() && !self.log.has_room(BUFFER) {
+            if first.is_none() && !self.log.has_space(BUFFER) {
                 self.log.change_bank()?;
                 self.member.restart_log();
                 first = Some(u64::MAX);
             }
-            let mut batch = Room { bytes: self.buffer.get_mut(HEAD..).unwrap_or_default(), len: 0 };
+            let mut batch = SliceSink { bytes: self.buffer.get_mut(HEAD..).unwrap_or_default(), len: 0 };
             let Some(due) = self.member.poll_persist(now, &mut batch).map_err(|_| NotWritten)? else { return Ok(()) };
             let len = batch.len;
             self.log.append(due.number as u32, &mut self.buffer, len)?;
@@ -336,7 +336,7 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
             if first.is_some_and(|first| due.forget_before >= first) {
                 self.log.complete()?;
                 first = None;
-                if !self.log.has_room(BUFFER) {
+                if !self.log.has_space(BUFFER) {
                     // The state alone fills the bank.
                     return Err(NotWritten);
                 }
@@ -352,12 +352,12 @@ fn address(member: NodeIndex) -> u16 {
 }
 
 /// A sink that writes into a fixed buffer.
-struct Room<'b> {
+struct SliceSink<'b> {
     bytes: &'b mut [u8],
     len: usize,
 }
 
-impl Sink for Room<'_> {
+impl Sink for SliceSink<'_> {
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
         let place = self.bytes.get_mut(self.len..).and_then(|rest| rest.get_mut(..bytes.len())).ok_or(SinkFull)?;
         place.copy_from_slice(bytes);

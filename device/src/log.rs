@@ -44,13 +44,13 @@ pub(crate) struct Log<F> {
 impl<F: NorFlash> Log<F> {
     const ALIGN: usize = if F::WRITE_SIZE > 4 { F::WRITE_SIZE } else { 4 };
 
-    /// Opens the log and passes its batches to `show` in order, stopping at the first error.
+    /// Opens the log and passes its batches to `each` in order, stopping at the first error.
     pub(crate) fn open<E>(
         flash: F,
         buffer: &mut [u8],
-        mut show: impl FnMut(u32, &[u8]) -> Result<(), E>,
+        mut each: impl FnMut(u32, &[u8]) -> Result<(), E>,
     ) -> Result<Self, Unreadable<E>> {
-        const { assert!(F::READ_SIZE <= 4 && F::WRITE_SIZE <= 64, "READ_SIZE is at most 4, and WRITE_SIZE at most 64") }
+        const { assert!(F::READ_SIZE <= 4 && F::WRITE_SIZE <= 64, "READ_SIZE must be <= 4, and WRITE_SIZE <= 64") }
         let mut log = Self { flash, bank: 1, at: usize::MAX, epoch: 0 };
         for bank in [0, 1] {
             let epoch = log.mark(bank).ok_or(Unreadable::Flash)?;
@@ -65,7 +65,7 @@ impl<F: NorFlash> Log<F> {
         while let Some((number, len)) = log.next().ok_or(Unreadable::Flash)? {
             let bytes = buffer.get_mut(..len.next_multiple_of(4)).ok_or(Unreadable::TooLong)?;
             log.flash.read(log.place(log.at + HEAD), bytes).map_err(|_| Unreadable::Flash)?;
-            show(number, bytes.get(..len).unwrap_or(&[])).map_err(Unreadable::Refused)?;
+            each(number, bytes.get(..len).unwrap_or(&[])).map_err(Unreadable::Refused)?;
             log.at += Self::aligned(HEAD + len);
         }
         // The last batch may be torn, but nothing can follow it, and an active bank has at least one batch.
@@ -81,7 +81,7 @@ impl<F: NorFlash> Log<F> {
     }
 
     /// Whether the bank has space for a batch of `buffer` bytes.
-    pub(crate) fn has_room(&self, buffer: usize) -> bool {
+    pub(crate) fn has_space(&self, buffer: usize) -> bool {
         self.at.checked_add(Self::aligned(buffer)).is_some_and(|end| end <= self.size())
     }
 
@@ -105,7 +105,7 @@ impl<F: NorFlash> Log<F> {
     /// Durably appends the `len` bytes that follow the header space in `buffer`.
     pub(crate) fn append(&mut self, number: u32, buffer: &mut [u8], len: usize) -> Result<(), NotWritten> {
         let all = Self::aligned(HEAD + len);
-        let bytes = buffer.get_mut(..all).filter(|_| self.has_room(all)).ok_or(NotWritten)?;
+        let bytes = buffer.get_mut(..all).filter(|_| self.has_space(all)).ok_or(NotWritten)?;
         let (head, rest) = bytes.split_at_mut(HEAD);
         let (batch, padding) = rest.split_at_mut(len);
         padding.fill(ERASED);
@@ -146,12 +146,12 @@ impl<F: NorFlash> Log<F> {
 
     /// Returns the number and length of the next batch, if it is intact. The outer `None` is a flash error.
     fn next(&mut self) -> Option<Option<(u32, usize)>> {
-        let Some(room) = self.size().checked_sub(self.at + HEAD) else { return Some(None) };
+        let Some(space) = self.size().checked_sub(self.at + HEAD) else { return Some(None) };
         let mut piece = [0; HEAD];
         self.flash.read(self.place(self.at), &mut piece).ok()?;
         let [number, len, check] = words(&piece);
         let len = len as usize;
-        if len > room {
+        if len > space {
             return Some(None);
         }
         let mut sum = checksum(number, &[]);

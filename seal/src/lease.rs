@@ -32,26 +32,26 @@ pub fn next_session(flash: &mut impl Cells) -> Result<u64, LeaseError> {
     let kept = [flash.read(0), flash.read(1)].map(|cell| number(&cell).unwrap_or(0));
     let older = usize::from(kept[1] < kept[0]);
     let next = kept[0].max(kept[1]) + 1;
-    let cell = with_check(next);
+    let cell = encode_cell(next);
     flash.write(older, &cell);
     if flash.read(older) == cell { Ok(next) } else { Err(LeaseError) }
 }
 
-fn with_check(number: u64) -> [u8; CELL_BYTES] {
+fn encode_cell(number: u64) -> [u8; CELL_BYTES] {
     let mut cell = [0; CELL_BYTES];
     let (place, check) = cell.split_at_mut(8);
     place.copy_from_slice(&number.to_le_bytes());
-    check.copy_from_slice(&check_of(number).to_le_bytes());
+    check.copy_from_slice(&checksum(number).to_le_bytes());
     cell
 }
 
 fn number(cell: &[u8; CELL_BYTES]) -> Option<u64> {
     let number = u64::from_le_bytes(*cell.first_chunk()?);
-    (with_check(number) == *cell && number < u64::MAX).then_some(number)
+    (encode_cell(number) == *cell && number < u64::MAX).then_some(number)
 }
 
 /// 32 bits of the SplitMix64 finalizer. Erased flash, all ones or all zeros, fails this check.
-const fn check_of(number: u64) -> u32 {
+const fn checksum(number: u64) -> u32 {
     let mut bits = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);

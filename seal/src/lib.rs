@@ -79,7 +79,7 @@ const FULL: u8 = 0b0010_0000;
 const KNOWS: u8 = 0b0001_0000;
 const KNOWN_BITS: u8 = 0b0000_1111;
 /// After this many unanswered messages, full headers are sent again, because the peer may have restarted.
-const UNHEARD_MAX: u8 = 16;
+const UNCONFIRMED_MAX: u8 = 16;
 /// Every nth message has a full header, so that a peer can resynchronize after the short sequence number has wrapped.
 const FULL_EVERY: u64 = 64;
 
@@ -158,13 +158,20 @@ struct Peer {
     window: Window,
     /// Number of messages sealed for this peer.
     sent: u64,
-    /// Messages sealed since the peer last confirmed this node's session; [`UNHEARD_MAX`] if it has not.
-    unheard: u8,
+    /// Messages sealed since the peer last confirmed this node's session; [`UNCONFIRMED_MAX`] if it has not.
+    unconfirmed: u8,
 }
 
 impl Peer {
     fn new(address: Address) -> Self {
-        Self { address, session: 0, key: [0; KEY_BYTES], window: Window::default(), sent: 0, unheard: UNHEARD_MAX }
+        Self {
+            address,
+            session: 0,
+            key: [0; KEY_BYTES],
+            window: Window::default(),
+            sent: 0,
+            unconfirmed: UNCONFIRMED_MAX,
+        }
     }
 }
 
@@ -221,7 +228,7 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         if session > self.session {
             (self.session, self.key) = (session, key_of(&self.root, self.me, session));
             for peer in self.peers.iter_mut().flatten() {
-                (peer.sent, peer.unheard) = (0, UNHEARD_MAX);
+                (peer.sent, peer.unconfirmed) = (0, UNCONFIRMED_MAX);
             }
         }
     }
@@ -272,7 +279,7 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         text.copy_from_slice(message);
         let made = cipher::<M>(&key).encrypt_inout_detached(&nonce::<M>(to, number), header, InOutBuf::from(text));
         tag.copy_from_slice(&made.map_err(|_| SealError::NoRoom)?);
-        (peer.sent, peer.unheard) = (number, (peer.unheard + 1).min(UNHEARD_MAX));
+        (peer.sent, peer.unconfirmed) = (number, (peer.unconfirmed + 1).min(UNCONFIRMED_MAX));
         Ok(len)
     }
 
@@ -282,7 +289,7 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
     /// The reason for dropping the datagram, whose contents are then undefined. Only authentic messages change peer
     /// state.
     pub fn open<'d>(&mut self, datagram: &'d mut [u8]) -> Result<(Address, &'d [u8]), Dropped> {
-        let read = Read::of(datagram).ok_or(Dropped::Malformed)?;
+        let read = ParsedHeader::of(datagram).ok_or(Dropped::Malformed)?;
         let known = self.peers.iter().flatten().find(|known| known.address == read.from).copied();
         if known.is_none() && self.peers.iter().all(Option::is_some) {
             return Err(Dropped::TooManyPeers);
@@ -290,7 +297,7 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         let present = known.filter(|known| known.session > 0);
         let (session, number) = match (read.full, &present) {
             (Some(full), _) => full,
-            (None, Some(known)) => (known.session, known.window.complete(read.short)),
+            (None, Some(known)) => (known.session, known.window.expand(read.short)),
             (None, None) => return Err(Dropped::Unheard),
         };
         let (key, mut window) = match present {
@@ -298,7 +305,7 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
             Some(known) if session == known.session => (known.key, known.window),
             Some(_) | None => (key_of(&self.root, read.from, session), Window::default()),
         };
-        if session == 0 || !window.note(number) {
+        if session == 0 || !window.record(number) {
             return Err(Dropped::Repeated);
         }
         let (header, rest) = datagram.split_at_mut_checked(read.len).ok_or(Dropped::Malformed)?;
@@ -316,7 +323,7 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         // The peer table's capacity was checked above.
         let peer = self.peer(read.from).ok_or(Dropped::TooManyPeers)?;
         (peer.session, peer.key, peer.window) = (session, key, window);
-        peer.unheard = if knows_me { 0 } else { UNHEARD_MAX };
+        peer.unconfirmed = if knows_me { 0 } else { UNCONFIRMED_MAX };
         Ok((read.from, text))
     }
 
@@ -368,7 +375,7 @@ impl Header {
     /// Builds the header of the next message to `peer`.
     fn next(me: Address, session: u64, peer: &Peer) -> Self {
         let number = peer.sent + 1;
-        let is_full = peer.unheard >= UNHEARD_MAX || number.is_multiple_of(FULL_EVERY);
+        let is_full = peer.unconfirmed >= UNCONFIRMED_MAX || number.is_multiple_of(FULL_EVERY);
         let known = if peer.session > 0 { KNOWS | peer.session as u8 & KNOWN_BITS } else { 0 };
         let mut header = Self::default();
         header.push(VERSION | if is_full { FULL } else { 0 } | known);
@@ -404,7 +411,7 @@ impl Header {
 }
 
 /// A decoded header.
-struct Read {
+struct ParsedHeader {
     from: Address,
     /// Session and sequence number, in a full header.
     full: Option<(u64, u64)>,
@@ -415,7 +422,7 @@ struct Read {
     len: usize,
 }
 
-impl Read {
+impl ParsedHeader {
     fn of(datagram: &[u8]) -> Option<Self> {
         let mut rest = datagram.iter().copied();
         let first = rest.next().filter(|first| first & VERSION_BITS == VERSION)?;

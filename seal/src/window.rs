@@ -11,7 +11,7 @@ pub(crate) struct Window {
 
 impl Window {
     /// Records a number. Returns false if it is a replay or older than the window.
-    pub(crate) fn note(&mut self, number: u64) -> bool {
+    pub(crate) fn record(&mut self, number: u64) -> bool {
         if number == 0 {
             return false;
         }
@@ -28,7 +28,7 @@ impl Window {
     }
 
     /// Expands the low eight bits to a full number, between 63 below the highest and 192 above it.
-    pub(crate) fn complete(&self, short: u8) -> u64 {
+    pub(crate) fn expand(&self, short: u8) -> u64 {
         let lowest = self.highest.saturating_sub(63);
         lowest + u64::from(short.wrapping_sub(lowest as u8))
     }
@@ -55,17 +55,17 @@ mod tests {
             (136, false),
             (137, true),
         ] {
-            assert_eq!(window.note(number), is_new, "{number}");
+            assert_eq!(window.record(number), is_new, "{number}");
         }
     }
 
     #[test]
-    fn a_short_number_is_completed_around_the_highest() {
+    fn a_short_number_is_expanded_around_the_highest() {
         for highest in [0, 1, 62, 63, 64, 255, 256, 1_000, 1 << 40] {
             let mut window = Window::default();
-            window.note(highest);
+            window.record(highest);
             for number in highest.saturating_sub(63)..=highest + 192 {
-                assert_eq!(window.complete(number as u8), number, "{highest}");
+                assert_eq!(window.expand(number as u8), number, "{highest}");
             }
         }
     }

@@ -7,7 +7,7 @@ use rumormill_device::{Device, StartError, buffer_bytes};
 use crate::support::Flash;
 
 fixed_storage! {
-    /// A meter: it counts, and does nothing else.
+    /// A meter, which has only the counter.
     struct Meter { nodes: 4, rows: 8, id_bytes: 8, rumors: 8, staged_bytes: 64, ..Limits::LEAST }
 }
 
@@ -17,11 +17,11 @@ const IDS: [&str; 2] = ["house", "meter"];
 type Node<'n> = Device<'n, Meter, Flash, 3, { buffer_bytes(&Meter::LIMITS) }>;
 
 #[test]
-fn a_meter_counts_on_after_thousands_of_power_cuts_in_its_first_life_and_uses_no_session_twice() {
+fn power_cuts_keep_the_count_and_reuse_no_session() {
     let flash = Flash::new(4);
     let (mut known, mut session) = (0, 0);
     for start in 1_usize..=5_000 {
-        // The first start is left alone, so that the meter has a first life.
+        // The first start is not interrupted, so that the meter records its first epoch.
         flash.cut_after((start > 1).then_some(1 + start * 37 % 700));
         let mut place = None;
         let mut now = Now::monotonic_ms(0);
@@ -30,7 +30,7 @@ fn a_meter_counts_on_after_thousands_of_power_cuts_in_its_first_life_and_uses_no
             started => started.unwrap(),
         };
         let value = node.member().store().counter.value();
-        // The last addition may be in the flash although the power was cut before anybody could know.
+        // The last addition may have reached flash even though power failed before it was acknowledged.
         assert!((known..=known + 1).contains(&value), "start {start}: {value} instead of {known}");
         known = value;
         if !flash.is_off() {
@@ -56,7 +56,7 @@ fn start_meter<'n>(flash: &Flash, place: &'n mut Option<rumormill_core::Node<Met
 }
 
 #[test]
-fn flash_that_is_too_small_or_worn_out_is_refused_and_nothing_is_said_that_could_be_forgotten() {
+fn small_or_worn_flash_is_rejected_and_nothing_is_sent() {
     assert_eq!(start_meter(&Flash::new(1), &mut None).map(drop), Err(StartError::Flash));
     let flash = Flash::new(4);
     let mut place = None;
@@ -69,7 +69,7 @@ fn flash_that_is_too_small_or_worn_out_is_refused_and_nothing_is_said_that_could
     node.handle_timeout(Now::monotonic_ms(60_000));
     assert_eq!(node.poll(Now::monotonic_ms(60_000), &mut [0; 222]), None);
     flash.cut_after(None);
-    assert!(node.update(Now::monotonic_ms(60_001), Change::Add(1)).is_err(), "until it starts again");
+    assert!(node.update(Now::monotonic_ms(60_001), Change::Add(1)).is_err(), "writes fail until a restart");
     let mut place = None;
     let mut node = start_meter(&flash, &mut place).unwrap();
     assert_eq!(node.member().store().counter.value(), 5);
@@ -79,8 +79,8 @@ fn flash_that_is_too_small_or_worn_out_is_refused_and_nothing_is_said_that_could
 }
 
 #[test]
-fn damaged_flash_is_an_error_and_not_a_new_beginning() {
-    // The mark and its batch are at the beginning of the first bank; later batches have the additions.
+fn corrupt_flash_is_an_error_rather_than_a_fresh_start() {
+    // The mark and its batch are at the start of the first bank; later batches have the additions.
     for damaged in [20, 300] {
         let flash = Flash::new(16);
         let (mut place, mut now) = (None, Now::monotonic_ms(0));
@@ -92,14 +92,14 @@ fn damaged_flash_is_an_error_and_not_a_new_beginning() {
         flash.damage(damaged);
         let why = start_meter(&flash, &mut None).map(drop).unwrap_err();
         assert_eq!(why, StartError::Recovery(RecoveryError::Damaged), "byte {damaged}");
-        // It was one bit, and the flash is as it was.
+        // Flipping the same bit again restores the flash.
         flash.damage(damaged);
         assert!(start_meter(&flash, &mut None).is_ok());
     }
 }
 
 #[test]
-fn a_state_that_fills_its_bank_is_refused_and_does_not_wear_out_the_flash() {
+fn a_state_that_fills_its_bank_fails_without_flash_wear() {
     fixed_storage! { struct Wide { nodes: 2, rows: 4, id_bytes: 8, rumors: 8, values: 512, staged_bytes: 64, ..Limits::LEAST } }
     let (flash, mut place, mut now) = (Flash::new(8), None, Now::monotonic_ms(0));
     let started = Device::<Wide, Flash, 3, { buffer_bytes(&Wide::LIMITS) }>::start(
@@ -124,11 +124,13 @@ fn a_state_that_fills_its_bank_is_refused_and_does_not_wear_out_the_flash() {
 }
 
 #[test]
-fn flash_of_another_cluster_is_refused_and_stays() {
+fn flash_of_another_cluster_is_rejected_unchanged() {
     let flash = Flash::new(4);
     let start = |ids: [&'static str; 2], place: &mut Option<_>| {
         let started = Node::start(place, Config::default(), "meter", ids, SECRET, flash.clone(), Now::monotonic_ms(0));
-        started.map(|mut node| node.update(Now::monotonic_ms(0), Change::Add(3)).map(drop).unwrap()).map_err(drop_text)
+        started
+            .map(|mut node| node.update(Now::monotonic_ms(0), Change::Add(3)).map(drop).unwrap())
+            .map_err(check_message)
     };
     assert_eq!(start(IDS, &mut None), Ok(()));
     let written = flash.written();
@@ -139,7 +141,7 @@ fn flash_of_another_cluster_is_refused_and_stays() {
     assert_eq!(node.unwrap().member().store().counter.value(), 3);
 }
 
-fn drop_text(error: StartError) -> StartError {
+fn check_message(error: StartError) -> StartError {
     assert!(!error.to_string().is_empty());
     error
 }

@@ -1,4 +1,4 @@
-//! Sensors on a radio that loses every fifth datagram, and processes behind a gateway: one cluster.
+//! A cluster of sensors on a radio that loses every fifth datagram, and processes behind a gateway.
 
 use std::collections::BTreeSet;
 
@@ -22,14 +22,14 @@ const LIMITS: Limits = Limits { id_bytes: 8, text_bytes: 24, ..Heap::LIMITS };
 const IDS: [&str; 8] = ["gate", "p1", "p2", "s1", "s2", "s3", "s4", "s5"];
 const FIRST_SENSOR: usize = 3;
 const SECRET: &[u8] = b"sixteen or more bytes";
-/// What a radio carries.
+/// The radio's maximum datagram size.
 const RADIO_BYTES: usize = 222;
-/// Stands before a datagram, since the simulated network also carries lines.
+/// The prefix of a datagram, because the simulated network also carries lines.
 const SEALED: u8 = 2;
 
 enum Node {
     Sensor(Box<Device<'static, Sensor, Flash, 7, { buffer_bytes(&Sensor::LIMITS) }>>, Flash),
-    /// It speaks to sensors with the radio, and to processes in lines.
+    /// The gateway exchanges datagrams with sensors and lines with processes.
     Gate(Box<Member<Heap>>, Box<Seal<ShortTag, 8>>),
     Process(Box<Member<Heap>>),
 }
@@ -83,7 +83,7 @@ impl Machine for Node {
         match self {
             Self::Sensor(device, _) => match device.receive(now, &mut datagram) {
                 Err(Refused::Rejected(why)) => Err(why),
-                // A start is not known yet, or a copy came late.
+                // The sender's new session is not known yet, or this is a late duplicate.
                 Ok(()) | Err(_) => Ok(()),
             },
             Self::Gate(member, seal) if !datagram.is_empty() => {
@@ -161,7 +161,7 @@ fn make(seat: Seat<'_>, flash: &[Flash]) -> Node {
         };
     };
     flash.cut_after(None);
-    // A device has its node in static memory.
+    // A device keeps its node in static memory.
     let place = Box::leak(Box::new(None));
     let config = Config { seed: seat.seed, ..Config::default() };
     let device = Device::start(place, config, seat.id, seat.ids(), SECRET, flash.clone(), seat.now).unwrap();
@@ -198,7 +198,7 @@ fn survive(seed: u64) {
             tried.push((at, value));
         }
         cluster.run_for_ms(next(&mut random) as u64 % 1_500);
-        // What a sensor shows is in its flash, and stays.
+        // A value that is visible on a sensor is in its flash and must survive.
         known.extend(
             tried
                 .iter()
@@ -222,7 +222,7 @@ fn survive(seed: u64) {
     (FIRST_SENSOR..8).for_each(|sensor| cluster.start(sensor, |seat| make(seat, &flash)));
     cluster.links_mut().loss = 0.0;
     cluster.converge(120_000);
-    // Sensors and processes do not reach each other: the gateway tells each of them that all agree.
+    // Sensors and processes cannot reach each other, so agreement spreads through the gateway.
     cluster.fall_silent(60_000);
     let first = cluster.node(0).state();
     assert!(cluster.nodes().all(|node| node.state() == first && node.is_settled()), "seed {seed}");
@@ -239,6 +239,6 @@ fn survive(seed: u64) {
 }
 
 #[test]
-fn sensors_with_sealed_datagrams_and_processes_converge_through_a_gateway_and_fall_silent() {
+fn sensors_and_processes_converge_through_a_gateway() {
     (0..60).for_each(survive);
 }

@@ -7,10 +7,10 @@ use rumormill_seal::{CELL_BYTES, Cells, Seal, ShortTag, next_session};
 const SECRET: &[u8] = b"sixteen or more bytes";
 const RESETS: u64 = 1_000_000;
 
-/// SplitMix64, so that a run can be repeated.
-struct Chance(u64);
+/// SplitMix64, which makes runs reproducible.
+struct Rng(u64);
 
-impl Chance {
+impl Rng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let bits = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -23,10 +23,10 @@ impl Chance {
     }
 }
 
-/// Two pages of flash. The power may go while one is written.
+/// Two pages of flash. Power may fail during a write.
 struct Flash {
     cells: [[u8; CELL_BYTES]; 2],
-    chance: Chance,
+    rng: Rng,
     has_power: bool,
 }
 
@@ -36,11 +36,11 @@ impl Cells for Flash {
     }
 
     fn write(&mut self, at: usize, cell: &[u8; CELL_BYTES]) {
-        if self.chance.once_in(4) {
-            // A part of it was written, and one byte may have anything.
-            let done = self.chance.next() as usize % CELL_BYTES;
+        if self.rng.once_in(4) {
+            // A torn write: only a prefix is written, followed by one arbitrary byte.
+            let done = self.rng.next() as usize % CELL_BYTES;
             self.cells[at][..done].copy_from_slice(&cell[..done]);
-            self.cells[at][done] = self.chance.next() as u8;
+            self.cells[at][done] = self.rng.next() as u8;
             self.has_power = false;
         } else {
             self.cells[at] = *cell;
@@ -49,10 +49,10 @@ impl Cells for Flash {
 }
 
 #[test]
-fn after_a_million_resets_no_nonce_came_twice_and_replays_change_nothing() {
-    let mut flash = Flash { cells: [[0xff; CELL_BYTES]; 2], chance: Chance(7), has_power: true };
+fn a_million_resets_reuse_no_nonce_and_accept_no_replay() {
+    let mut flash = Flash { cells: [[0xff; CELL_BYTES]; 2], rng: Rng(7), has_power: true };
     let mut receiver = Seal::<ShortTag, 1>::new(SECRET, 2, 1).unwrap();
-    let (mut seen, mut sent, mut taken) = (HashSet::new(), Vec::new(), 0_u64);
+    let (mut seen, mut sent, mut accepted) = (HashSet::new(), Vec::new(), 0_u64);
     let (mut before, mut starts) = (0, 0);
     for reset in 0..RESETS {
         flash.has_power = true;
@@ -61,18 +61,18 @@ fn after_a_million_resets_no_nonce_came_twice_and_replays_change_nothing() {
         assert!(session > before, "reset {reset}");
         (before, starts) = (session, starts + 1);
         let mut sender = Seal::<ShortTag, 1>::new(SECRET, 1, session).unwrap();
-        // The same message each time: with the same key and nonce it would be the same bytes.
-        for _ in 0..flash.chance.next() % 3 {
+        // The message is constant, so a reused key and nonce would produce identical bytes.
+        for _ in 0..flash.rng.next() % 3 {
             let mut datagram = [0; 40];
             let len = sender.seal(2, b"same", &mut datagram).unwrap();
             assert!(seen.insert(<[u8; 12]>::try_from(&datagram[len - 12..len]).unwrap()), "reset {reset}");
             if reset % 64 == 0 {
                 sent.push((datagram, len));
             }
-            taken += u64::from(receiver.open(&mut datagram[..len]).is_ok());
+            accepted += u64::from(receiver.open(&mut datagram[..len]).is_ok());
         }
     }
-    assert!(starts > RESETS / 2 && taken == seen.len() as u64, "{starts} starts, {taken} messages");
+    assert!(starts > RESETS / 2 && accepted == seen.len() as u64, "{starts} starts, {accepted} messages");
     let known = receiver.session_of(1);
     for (mut datagram, len) in sent {
         assert!(receiver.open(&mut datagram[..len]).is_err());

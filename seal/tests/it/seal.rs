@@ -1,4 +1,4 @@
-//! Which datagrams a node accepts and which it drops.
+//! Tests which datagrams a node accepts and which it drops.
 
 use proptest::prelude::*;
 use rumormill_seal::{Address, Dropped, LongTag, Seal, SealError, ShortTag};
@@ -23,12 +23,12 @@ fn opened(by: &mut Node, datagram: &[u8]) -> Result<(Address, Vec<u8>), Dropped>
 }
 
 #[test]
-fn once_both_have_heard_each_other_a_message_is_11_bytes_longer() {
+fn the_overhead_is_11_bytes_after_an_exchange() {
     let (mut one, mut two) = (node(1, 1_700_000_000_000_000), node(2, 5));
     let first = sealed(&mut one, 2, b"1234567");
-    assert_eq!(first.len(), 7 + 2 + 8 + 1 + 8, "session and number are full");
+    assert_eq!(first.len(), 7 + 2 + 8 + 1 + 8, "the header is full");
     assert_eq!(opened(&mut two, &first), Ok((1, b"1234567".to_vec())));
-    assert_eq!(sealed(&mut one, 2, b"1234567").len(), first.len(), "nothing was heard");
+    assert_eq!(sealed(&mut one, 2, b"1234567").len(), first.len(), "the peer has not replied yet");
     let answer = sealed(&mut two, 1, b"answer");
     assert_eq!(opened(&mut one, &answer), Ok((2, b"answer".to_vec())));
     assert_eq!(sealed(&mut one, 2, b"1234567").len(), 7 + 11);
@@ -38,7 +38,7 @@ fn once_both_have_heard_each_other_a_message_is_11_bytes_longer() {
 }
 
 #[test]
-fn whoever_starts_again_is_heard_at_once_and_its_old_messages_are_not() {
+fn a_restart_is_accepted_and_invalidates_old_messages() {
     let (mut one, mut two) = (node(1, 1), node(2, 1));
     for _ in 0..3 {
         let message = sealed(&mut one, 2, b"to two");
@@ -48,12 +48,12 @@ fn whoever_starts_again_is_heard_at_once_and_its_old_messages_are_not() {
     }
     let late = sealed(&mut one, 2, b"late");
     let mut one = node(1, 2);
-    // It does not know the session of its peer yet, and cannot read a short number.
+    // The restarted node does not know its peer's session yet, so it cannot expand a short sequence number.
     let early = sealed(&mut two, 1, b"early");
     assert_eq!(opened(&mut one, &early), Err(Dropped::Unheard));
     let message = sealed(&mut one, 2, b"again");
     assert_eq!(opened(&mut two, &message), Ok((1, b"again".to_vec())));
-    assert_eq!(opened(&mut two, &late), Err(Dropped::Forged), "its short number is one of the new session now");
+    assert_eq!(opened(&mut two, &late), Err(Dropped::Forged), "its short number now refers to the new session");
     let message = sealed(&mut two, 1, b"full again");
     assert_eq!(opened(&mut one, &message), Ok((2, b"full again".to_vec())));
     assert_eq!((two.session_of(1), one.session_of(2), one.session_of(3)), (Some(2), Some(1), None));
@@ -71,7 +71,7 @@ fn a_peer_that_missed_hundreds_of_messages_catches_up() {
     both_talk(&mut one, &mut two).unwrap();
     for lost in [10, 150, 300, 1_000] {
         for _ in 0..lost {
-            // The other direction works, so the sender believes that all is well.
+            // The reverse direction works, so the sender does not notice the loss.
             let message = sealed(&mut two, 1, b"");
             opened(&mut one, &message).unwrap();
             sealed(&mut one, 2, b"");
@@ -82,7 +82,7 @@ fn a_peer_that_missed_hundreds_of_messages_catches_up() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_a_reason() {
+fn invalid_input_is_rejected_with_a_reason() {
     assert_eq!(Node::new(b"short", 1, 1).unwrap_err(), SealError::ShortSecret);
     assert_eq!(Node::new(SECRET, 1, 0).unwrap_err(), SealError::NoSession);
     let mut one = node(1, 1);
@@ -99,12 +99,12 @@ fn what_cannot_be_is_refused_with_a_reason() {
     assert_eq!(opened(&mut two, &foreign), Err(Dropped::Forged));
     let for_three = sealed(&mut node(1, 9), 3, b"");
     assert_eq!(opened(&mut two, &for_three), Err(Dropped::Forged));
-    assert_eq!(two.session_of(1), Some(5), "neither has changed anything");
+    assert_eq!(two.session_of(1), Some(5), "neither datagram changed the state");
 }
 
 proptest! {
     #[test]
-    fn a_changed_datagram_is_dropped_and_the_right_one_is_still_taken(
+    fn a_modified_datagram_is_dropped_and_the_original_accepted(
         message in prop::collection::vec(any::<u8>(), 0..60),
         bit in any::<prop::sample::Index>(),
         heard: bool,
@@ -126,7 +126,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_dropped(mut bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+    fn arbitrary_bytes_are_dropped(mut bytes in prop::collection::vec(any::<u8>(), 0..60)) {
         let mut one = node(1, 1);
         prop_assert!(one.open(&mut bytes).is_err());
         if let Some(first) = bytes.first_mut() {
@@ -137,7 +137,7 @@ proptest! {
 }
 
 #[test]
-fn a_node_that_takes_a_larger_session_uses_no_key_twice_and_is_heard() {
+fn a_new_session_uses_a_new_key_and_is_accepted() {
     let (mut one, mut two) = (node(1, 5), node(2, 1));
     let before = sealed(&mut one, 2, b"same");
     opened(&mut two, &before).unwrap();
@@ -153,7 +153,7 @@ fn a_node_that_takes_a_larger_session_uses_no_key_twice_and_is_heard() {
 }
 
 #[test]
-fn the_overhead_of_the_next_message_is_known_before() {
+fn the_overhead_of_the_next_message_is_predicted() {
     let (mut one, mut two) = (node(1, 1 << 40), node(2, 300));
     for round in 0..200 {
         let (expected, message) = (one.overhead(2), sealed(&mut one, 2, b"message"));

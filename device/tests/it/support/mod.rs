@@ -9,35 +9,35 @@ use embedded_storage::nor_flash::{
 
 const PAGE: usize = 512;
 
-/// The chip. It stays when the power is cut, and a test keeps a handle to it.
+/// A handle to the chip, whose contents survive power cuts.
 #[derive(Clone, Debug)]
 pub(crate) struct Flash(Rc<RefCell<Chip>>);
 
 #[derive(Debug)]
 struct Chip {
     bytes: Vec<u8>,
-    /// How many more bytes can be written before the power is cut. To erase 32 bytes counts as one.
+    /// The number of bytes that can be written before power fails. Erasing 32 bytes counts as one.
     power: Option<usize>,
     written: usize,
 }
 
 impl Flash {
-    /// An erased chip.
+    /// Returns an erased chip.
     pub(crate) fn new(pages: usize) -> Self {
         Self(Rc::new(RefCell::new(Chip { bytes: vec![0xff; pages * PAGE], power: None, written: 0 })))
     }
 
-    /// The power will be cut after so many bytes; `None` switches it on again.
+    /// Cuts the power after `bytes` more bytes. `None` restores it.
     pub(crate) fn cut_after(&self, bytes: Option<usize>) {
         self.0.borrow_mut().power = bytes;
     }
 
-    /// Damages a byte.
+    /// Flips one bit of a byte.
     pub(crate) fn damage(&self, at: usize) {
         self.0.borrow_mut().bytes[at] ^= 0x10;
     }
 
-    /// Whether the power was cut: the program has stopped.
+    /// Whether the power was cut, which stops the program.
     pub(crate) fn is_off(&self) -> bool {
         self.0.borrow().power == Some(0)
     }
@@ -91,7 +91,7 @@ impl NorFlash for Flash {
     fn write(&mut self, offset: u32, bytes: &[u8]) -> Result<(), Self::Error> {
         check_write(self, offset, bytes.len())?;
         let is_erased = self.0.borrow().bytes[offset as usize..][..bytes.len()].iter().all(|byte| *byte == 0xff);
-        assert!(is_erased || self.is_off(), "a word is written once between two erasures");
+        assert!(is_erased || self.is_off(), "a word was written twice without an erase");
         self.0.borrow_mut().written += bytes.len();
         self.change(offset, bytes.iter().copied(), false)
     }
