@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_that_never_pauses_is_discarded_only_until_the_timeout() {
+    fn discarding_stops_at_the_timeout_if_the_writer_never_pauses() {
         assert_eq!(discarded(CAPACITY_LINES, u64::MAX, 10), 11 * CAPACITY_LINES);
     }
 }

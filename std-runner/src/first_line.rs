@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_mistake_has_its_sentence_and_the_example_none() {
+    fn each_mistake_has_a_hint_and_the_example_is_valid() {
         let node = || Node::<Heap>::with_options(Options::new(Config::default())).unwrap();
         let now = Now::monotonic_ms(0);
         for (line, words) in [

@@ -52,7 +52,7 @@ impl Lines {
         if self.start == self.end {
             self.reset();
         } else if self.bytes.len() - self.end < BLOCK / 2 {
-            self.make_room();
+            self.compact_or_grow();
         }
         &mut self.bytes[self.end..]
     }
@@ -65,7 +65,7 @@ impl Lines {
         }
     }
 
-    fn make_room(&mut self) {
+    fn compact_or_grow(&mut self) {
         self.bytes.copy_within(self.start..self.end, 0);
         self.end -= self.start;
         self.searched -= self.start;
@@ -148,7 +148,7 @@ impl Lines {
 mod tests {
     use super::*;
 
-    /// Feeds `input` in pieces and collects the lines; `None` for one that was too long.
+    /// Feeds `input` in pieces and collects the lines, with `None` for an oversized one.
     fn lines(input: &[u8], piece: usize, max_line: usize) -> Vec<Option<Vec<u8>>> {
         let mut lines = Lines::new(max_line);
         let mut found = Vec::new();
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_come_out_whole_however_the_blocks_fall() {
+    fn lines_are_intact_for_any_block_size() {
         let mut input = Vec::new();
         let mut expected = Vec::new();
         for len in [0, 1, 5, 100_000, 300_000, 300_001, 700_000, 3, 0, 2] {
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_discarded_is_counted_and_the_line_after_it_is_whole() {
+    fn discarded_lines_are_counted_and_the_next_is_intact() {
         for (waiting, count, rest, expected) in [
             (&b"a\nb\n"[..], 2, &b"c\n"[..], &[Next::Line(b"c")][..]),
             (b"a\nbeg", 2, b"un\nc\n", &[Next::Stale, Next::Line(b"c")]),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_stays_bounded_by_the_line_bound() {
+    fn memory_is_bounded_by_the_line_limit() {
         let mut lines = Lines::new(1 << 20);
         for _ in 0..1_000 {
             let room = lines.room();

@@ -128,16 +128,16 @@ mod tests {
     use std::time::Instant;
 
     /// A writer that blocks until it is released.
-    struct Halted {
-        go_on: Receiver<()>,
+    struct BlockedWriter {
+        release_rx: Receiver<()>,
         begun: Sender<()>,
         written: Arc<Mutex<String>>,
     }
 
-    impl Write for Halted {
+    impl Write for BlockedWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             let _ = self.begun.send(());
-            let _ = self.go_on.recv();
+            let _ = self.release_rx.recv();
             self.written.lock().unwrap().push_str(std::str::from_utf8(bytes).unwrap());
             Ok(bytes.len())
         }
@@ -148,13 +148,13 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_dropped_and_counted_where_it_is_missing() {
+    fn overflow_is_dropped_and_counted_in_place() {
         let log = Log::default();
-        let (goes_on, go_on) = channel();
+        let (release_tx, release_rx) = channel();
         let (begun, is_begun) = channel();
         let written = Arc::new(Mutex::new(String::new()));
-        let halted = Halted { go_on, begun, written: Arc::clone(&written) };
-        assert!(*log.0.thread.get_or_init(|| log.start(halted)));
+        let blocked = BlockedWriter { release_rx, begun, written: Arc::clone(&written) };
+        assert!(*log.0.thread.get_or_init(|| log.start(blocked)));
         log.write(b"first\n");
         is_begun.recv().unwrap();
         // Three buffers' worth of 64-byte lines.
@@ -162,8 +162,8 @@ mod tests {
         (0..3 * fitting).for_each(|line| log.write(format!("{line:063}\n").as_bytes()));
         let before = Instant::now();
         log.finish();
-        assert!(before.elapsed() < 4 * FLUSH_TIMEOUT, "a halted log holds up the end");
-        drop(goes_on);
+        assert!(before.elapsed() < 4 * FLUSH_TIMEOUT, "a blocked log delays the exit");
+        drop(release_tx);
         log.finish();
         log.write(b"last\n");
         log.finish();

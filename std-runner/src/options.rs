@@ -35,7 +35,7 @@ pub struct Options {
     /// Preset for strategy and interval; --strategy and --gossip-interval-ms override it. Figures are for 25 nodes, 100
     /// ms apart, and a total of 50 writes per second
     #[arg(short, long, env = "RUMORMILL_PROFILE", value_enum)]
-    profile: Option<Purpose>,
+    profile: Option<Preset>,
 
     /// Random peers per gossip round, 1 to 255. Ignored by strategy relay
     #[arg(short, long, env = "RUMORMILL_FANOUT", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=255), value_name = "PEERS")]
@@ -162,7 +162,7 @@ fn strategies() -> impl TypedValueParser<Value = Strategy> {
 
 /// The values of `--profile`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Purpose {
+enum Preset {
     /// Strategy relay, flushes 350 ms apart: a write reaches all nodes in 0.35 s (median) to 0.58 s (max), at 1.16
     /// messages per operation
     LowLatency,
@@ -177,7 +177,7 @@ enum Purpose {
     Adaptive,
 }
 
-impl Purpose {
+impl Preset {
     /// The gossip interval. `None` means adaptive, which only strategy `relay` supports.
     const fn interval_ms(self, strategy: Strategy) -> Option<u32> {
         match (self, strategy) {
@@ -233,7 +233,7 @@ impl Options {
     pub fn of_node(&self) -> rumormill_core::Options {
         let mut options = rumormill_core::Options::new(self.config());
         options.limits = Some(self.limits());
-        options.adaptive_interval = matches!(self.profile, Some(Purpose::Adaptive));
+        options.adaptive_interval = matches!(self.profile, Some(Preset::Adaptive));
         options.feature_level = self.feature_level.unwrap_or(0);
         options
     }
@@ -256,7 +256,8 @@ impl Options {
     }
 
     #[doc(hidden)]
-    /// Whether an option or a small profile sets the store's keys, its strings, the set's values and its strings.
+    /// Whether an option or a small profile sets each of these limits: store keys, store strings, set values, set
+    /// strings.
     #[must_use]
     pub fn explicit_capacities(&self) -> [bool; 4] {
         [self.max_keys, self.max_store_text_bytes, self.max_values, self.max_set_text_bytes]
@@ -286,7 +287,7 @@ impl Options {
             (Some(strategy), _) => strategy,
             (
                 None,
-                Some(Purpose::LowLatency | Purpose::Balanced | Purpose::LowTraffic | Purpose::Lan | Purpose::Adaptive),
+                Some(Preset::LowLatency | Preset::Balanced | Preset::LowTraffic | Preset::Lan | Preset::Adaptive),
             ) => Strategy::Relay,
             (None, None) => Strategy::default(),
         }

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_is_taken_and_memory_beyond_the_bound_is_given_back() {
+    fn output_grows_and_releases_excess_memory() {
         let mut output = Output::default();
         let mut expected = Vec::new();
         for len in [3, START, 5, 2 * KEEP] {

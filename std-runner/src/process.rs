@@ -44,11 +44,11 @@ pub(crate) struct Process<S: Application> {
     /// A batch that is due to be written.
     write: Option<Write>,
     /// Input is paused because the queue of staged changes is full.
-    held_up: bool,
+    paused: bool,
     /// A wait for the disk timed out, so input does not pause again until a batch completes.
     slow: bool,
     /// Whether the hint for an invalid first line has been logged.
-    is_explained: bool,
+    has_logged_hint: bool,
     /// Whether the hint to pass `--workload` has been logged.
     has_logged_guess: bool,
 }
@@ -58,7 +58,7 @@ pub(crate) struct Process<S: Application> {
 fn refused<S: Application>(
     node: &mut Node<S>,
     limit: &mut RateLimit,
-    is_explained: &mut bool,
+    has_logged_hint: &mut bool,
     now: Now,
     (mut why, mut line): (Rejected, &[u8]),
 ) {
@@ -69,7 +69,7 @@ fn refused<S: Application>(
                 Err(other) => (why, line) = (other, rest),
             }
         }
-        if !std::mem::replace(is_explained, true) {
+        if !std::mem::replace(has_logged_hint, true) {
             tracing::warn!("{}. Example: {EXAMPLE}", explain(&why, line));
         }
     }
@@ -92,9 +92,9 @@ impl<S: Application> Process<S> {
             durable: disk.is_on(),
             disk,
             write: None,
-            held_up: false,
+            paused: false,
             slow: false,
-            is_explained: false,
+            has_logged_hint: false,
             has_logged_guess: false,
         }
     }
@@ -116,8 +116,8 @@ impl<S: Application> Process<S> {
 
     /// Whether input is paused because the queue of staged changes is full.
     #[must_use]
-    pub(crate) fn is_held_up(&self) -> bool {
-        self.held_up
+    pub(crate) fn is_paused(&self) -> bool {
+        self.paused
     }
 
     /// Whether the queue of staged changes is full.
@@ -126,7 +126,7 @@ impl<S: Application> Process<S> {
     }
 
     /// Records a wait for the disk, so that it is not mistaken for a suspension. `timed_out` means that it timed out.
-    pub(crate) fn has_waited(&mut self, timed_out: bool) {
+    pub(crate) fn record_wait(&mut self, timed_out: bool) {
         self.slow |= timed_out;
         self.standstill.look(Doing::Blocked);
     }
@@ -204,12 +204,12 @@ impl<S: Application> Process<S> {
         if self.more_is_likely {
             let is_open = self.read_block()?;
             if self.was_suspended(Doing::Blocked) {
-                self.drop_what_waited();
+                self.drop_stale_input();
             }
             return Ok(is_open);
         }
         if self.was_suspended(Doing::Waiting) {
-            self.drop_what_waited();
+            self.drop_stale_input();
             return Ok(true);
         }
         if is_ready { self.read_block() } else { Ok(true) }
@@ -239,14 +239,14 @@ impl<S: Application> Process<S> {
 
     #[inline]
     fn handle_lines(&mut self, now: Now) -> io::Result<()> {
-        if self.durable && self.has_to_wait() {
+        if self.durable && self.must_wait() {
             return Ok(());
         }
         loop {
             match self.lines.next_line() {
                 Next::Line(line) => {
                     if let Err(why) = self.node.handle_line(now, line) {
-                        refused(&mut self.node, &mut self.limit, &mut self.is_explained, now, (why, line));
+                        refused(&mut self.node, &mut self.limit, &mut self.has_logged_hint, now, (why, line));
                     }
                 }
                 Next::TooLong => self.too_long(),
@@ -257,7 +257,7 @@ impl<S: Application> Process<S> {
                 // The line may have been `init`.
                 let started = self.started;
                 self.disk.recover(&mut self.node, || self::now(started))?;
-                if self.has_to_wait() {
+                if self.must_wait() {
                     return self.transmit(now);
                 }
             }
@@ -266,12 +266,12 @@ impl<S: Application> Process<S> {
     }
 
     /// Whether the next line must wait because a change in it could not be staged.
-    fn has_to_wait(&mut self) -> bool {
-        self.held_up = self.node.is_backlogged() && {
+    fn must_wait(&mut self) -> bool {
+        self.paused = self.node.is_backlogged() && {
             self.write = self.next_write();
             self.disk.is_busy() && !self.slow
         };
-        self.held_up
+        self.paused
     }
 
     fn too_long(&mut self) {
@@ -298,12 +298,12 @@ impl<S: Application> Process<S> {
         }
         let (mut written, mut end) = (0, self.out.len());
         if self.was_suspended(Doing::Handling) {
-            end = self.drop_what_is_late(written);
+            end = self.drop_stale_output(written);
         }
         while written < end {
             written += write(&self.out.bytes()[written..end])?;
             if self.was_suspended(Doing::Blocked) {
-                end = self.drop_what_is_late(written);
+                end = self.drop_stale_output(written);
             }
         }
         self.out.clear();
@@ -312,11 +312,11 @@ impl<S: Application> Process<S> {
 
     /// After a suspension, drops unwritten output lines and queued input. Returns the new end of the output.
     #[cold]
-    fn drop_what_is_late(&mut self, written: usize) -> usize {
+    fn drop_stale_output(&mut self, written: usize) -> usize {
         let end = self.end_of_line(written);
         let late = memchr::memchr_iter(b'\n', &self.out.bytes()[end..]).count() as u64;
         self.node.skipped(Skipped::Stale, late);
-        self.drop_what_waited();
+        self.drop_stale_input();
         end
     }
 
@@ -331,7 +331,7 @@ impl<S: Application> Process<S> {
 
     /// After a suspension, drops the input that is already readable.
     #[cold]
-    fn drop_what_waited(&mut self) {
+    fn drop_stale_input(&mut self) {
         let lines = self.lines.discard() + backlog::discard(&mut Stdin { lines: &mut self.lines, since: Clock::now() });
         self.node.skipped(Skipped::Stale, lines);
         tracing::warn!(lines, "the process was suspended for more than 4 s; dropped the queued lines");
@@ -360,7 +360,7 @@ impl<S: Application> Process<S> {
         match self.lines.rest() {
             Next::Line(line) => {
                 if let Err(why) = self.node.handle_line(now, line) {
-                    refused(&mut self.node, &mut self.limit, &mut self.is_explained, now, (why, line));
+                    refused(&mut self.node, &mut self.limit, &mut self.has_logged_hint, now, (why, line));
                 }
             }
             Next::TooLong => self.too_long(),
@@ -442,8 +442,8 @@ impl backlog::Pipe for Stdin<'_> {
 }
 
 /// Waits until stdin is readable or the timeout expires.
-fn wait_for_input(at_most: Duration) {
-    let timeout = Timespec { tv_sec: at_most.as_secs() as i64, tv_nsec: i64::from(at_most.subsec_nanos()) };
+fn wait_for_input(max_wait: Duration) {
+    let timeout = Timespec { tv_sec: max_wait.as_secs() as i64, tv_nsec: i64::from(max_wait.subsec_nanos()) };
     let _ = poll(&mut [PollFd::new(&rustix::stdio::stdin(), PollFlags::IN)], Some(&timeout));
 }
 

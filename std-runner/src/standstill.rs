@@ -29,7 +29,7 @@ pub enum Doing {
 /// A suspension detector, based on the time of the last check and on `SIGCONT`.
 #[derive(Debug)]
 pub struct Standstill {
-    looked: Instant,
+    checked: Instant,
     continued: Arc<AtomicBool>,
 }
 
@@ -42,19 +42,19 @@ impl Standstill {
         if let Err(error) = signal_hook::flag::register(signal_hook::consts::SIGCONT, Arc::clone(&continued)) {
             tracing::warn!(%error, "cannot listen for SIGCONT");
         }
-        Self { looked: Instant::now(), continued }
+        Self { checked: Instant::now(), continued }
     }
 
     /// Returns whether the process was suspended since the last call.
     pub fn look(&mut self, doing: Doing) -> bool {
-        let gone = std::mem::replace(&mut self.looked, Instant::now()).elapsed();
+        let gap = std::mem::replace(&mut self.checked, Instant::now()).elapsed();
         let continued = self.continued.swap(false, Ordering::Relaxed);
-        is_standstill(doing, gone, continued)
+        is_suspension(doing, gap, continued)
     }
 }
 
-fn is_standstill(doing: Doing, gone: Duration, continued: bool) -> bool {
-    gone > LIMIT
+fn is_suspension(doing: Doing, gap: Duration, continued: bool) -> bool {
+    gap > LIMIT
         && match doing {
             Doing::Waiting | Doing::Handling => true,
             Doing::Blocked => continued,
@@ -68,31 +68,31 @@ mod tests {
     const ALL: [Doing; 3] = [Doing::Waiting, Doing::Handling, Doing::Blocked];
 
     #[test]
-    fn what_takes_as_long_as_it_may_is_no_standstill() {
+    fn a_gap_within_the_limit_is_not_a_suspension() {
         for doing in ALL {
             for continued in [false, true] {
-                assert!(!is_standstill(doing, BEAT, continued), "{doing:?}");
-                assert!(!is_standstill(doing, LIMIT, continued), "{doing:?}");
+                assert!(!is_suspension(doing, BEAT, continued), "{doing:?}");
+                assert!(!is_suspension(doing, LIMIT, continued), "{doing:?}");
             }
         }
     }
 
     #[test]
-    fn a_stop_is_a_standstill_whatever_it_interrupted() {
+    fn a_long_stop_is_a_suspension_in_any_state() {
         for doing in ALL {
-            assert!(is_standstill(doing, Duration::from_secs(5), true), "{doing:?}");
+            assert!(is_suspension(doing, Duration::from_secs(5), true), "{doing:?}");
         }
     }
 
     #[test]
-    fn a_reader_that_takes_its_time_is_no_standstill() {
-        assert!(!is_standstill(Doing::Blocked, Duration::from_secs(60), false));
+    fn a_slow_reader_is_not_a_suspension() {
+        assert!(!is_suspension(Doing::Blocked, Duration::from_secs(60), false));
     }
 
     #[test]
-    fn each_look_begins_a_new_time() {
+    fn each_check_resets_the_gap() {
         let mut standstill = Standstill::watch();
-        standstill.looked -= Duration::from_secs(10);
+        standstill.checked -= Duration::from_secs(10);
         assert!(standstill.look(Doing::Waiting));
         assert!(!standstill.look(Doing::Waiting));
     }

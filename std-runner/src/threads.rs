@@ -41,7 +41,7 @@ where
 {
     let signal = if disk.is_on() { Some(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?) } else { None };
     let shared =
-        Shared { process: Process::new(node, max_line, disk), is_led: false, has_ended: false, polls_until: None };
+        Shared { process: Process::new(node, max_line, disk), has_leader: false, is_exiting: false, polls_until: None };
     let threads = Threads { shared: Mutex::new(shared), change: Condvar::new(), signal };
     let done = if threads.signal.is_some() {
         thread::scope(|scope| {
@@ -62,9 +62,9 @@ where
 struct Shared<S: Application> {
     process: Process<S>,
     /// Whether a thread is currently the leader.
-    is_led: bool,
+    has_leader: bool,
     /// Tells both threads to exit.
-    has_ended: bool,
+    is_exiting: bool,
     /// When the leader's poll times out.
     polls_until: Option<Instant>,
 }
@@ -80,11 +80,11 @@ struct Threads<S: Application> {
 type Guard<'a, S> = MutexGuard<'a, Shared<S>>;
 
 /// A guard that stops the other thread when this one exits for any reason.
-struct End<'a, S: Application>(&'a Threads<S>);
+struct ExitGuard<'a, S: Application>(&'a Threads<S>);
 
-impl<S: Application> Drop for End<'_, S> {
+impl<S: Application> Drop for ExitGuard<'_, S> {
     fn drop(&mut self) {
-        self.0.lock().has_ended = true;
+        self.0.lock().is_exiting = true;
         self.0.change.notify_all();
         self.0.wake_leader();
     }
@@ -105,16 +105,16 @@ impl<S: Application> Threads<S> {
 
     /// The main loop of each thread.
     fn work(&self) -> io::Result<()> {
-        let _end = End(self);
+        let _end = ExitGuard(self);
         let mut shared = self.lock();
         loop {
-            while shared.is_led && !shared.has_ended {
+            while shared.has_leader && !shared.is_exiting {
                 shared = self.change.wait(shared).unwrap_or_else(PoisonError::into_inner);
             }
-            if shared.has_ended {
+            if shared.is_exiting {
                 return Ok(());
             }
-            shared.is_led = true;
+            shared.has_leader = true;
             let Some(write) = self.lead(shared)? else { return Ok(()) };
             shared = self.write(write)?;
         }
@@ -123,16 +123,16 @@ impl<S: Application> Threads<S> {
     /// Handles input until a batch is due, then gives up the leader role and returns the batch. Returns `None` on exit.
     fn lead<'a>(&'a self, mut shared: Guard<'a, S>) -> io::Result<Option<Write>> {
         loop {
-            if !shared.process.is_held_up() {
+            if !shared.process.is_paused() {
                 let mut is_ready = true;
-                if let Some(at_most) = shared.process.time_to_wait() {
-                    shared.polls_until = Some(Instant::now() + at_most);
+                if let Some(max_wait) = shared.process.time_to_wait() {
+                    shared.polls_until = Some(Instant::now() + max_wait);
                     drop(shared);
-                    is_ready = self.wait_for_input(at_most)?;
+                    is_ready = self.wait_for_input(max_wait)?;
                     shared = self.lock();
                     shared.polls_until = None;
                 }
-                if shared.has_ended {
+                if shared.is_exiting {
                     return Ok(None);
                 }
                 if !shared.process.read(is_ready)? {
@@ -141,13 +141,13 @@ impl<S: Application> Threads<S> {
             }
             shared.process.handle_input()?;
             if let Some(write) = shared.process.next_write() {
-                shared.is_led = false;
+                shared.has_leader = false;
                 drop(shared);
                 self.change.notify_all();
                 return Ok(Some(write));
             }
-            if shared.process.is_held_up() {
-                shared = self.wait_for_room(shared);
+            if shared.process.is_paused() {
+                shared = self.wait_for_capacity(shared);
             }
         }
     }
@@ -173,11 +173,11 @@ impl<S: Application> Threads<S> {
     }
 
     /// Waits until more changes can be staged, or the timeout expires.
-    fn wait_for_room<'a>(&self, shared: Guard<'a, S>) -> Guard<'a, S> {
-        let is_full = |shared: &mut Shared<S>| shared.process.is_backlogged() && !shared.has_ended;
+    fn wait_for_capacity<'a>(&self, shared: Guard<'a, S>) -> Guard<'a, S> {
+        let is_full = |shared: &mut Shared<S>| shared.process.is_backlogged() && !shared.is_exiting;
         let (mut shared, result) =
             self.change.wait_timeout_while(shared, BACKLOG_TIMEOUT, is_full).unwrap_or_else(PoisonError::into_inner);
-        shared.process.has_waited(result.timed_out());
+        shared.process.record_wait(result.timed_out());
         shared
     }
 
@@ -188,7 +188,7 @@ impl<S: Application> Threads<S> {
             shared = self.drive_disk(shared)?;
         }
         shared.process.handle_last_line()?;
-        while shared.process.is_waiting_for_disk() && !shared.has_ended {
+        while shared.process.is_waiting_for_disk() && !shared.is_exiting {
             shared = self.drive_disk(shared)?;
         }
         shared.process.finish()
@@ -202,18 +202,18 @@ impl<S: Application> Threads<S> {
         }
         let (mut shared, _) =
             self.change.wait_timeout(shared, SHUTDOWN_POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner);
-        shared.process.has_waited(false);
+        shared.process.record_wait(false);
         Ok(shared)
     }
 
     /// Waits for input or a wake-up. Returns true if stdin is readable or closed.
-    fn wait_for_input(&self, at_most: Duration) -> io::Result<bool> {
+    fn wait_for_input(&self, max_wait: Duration) -> io::Result<bool> {
         let stdin = rustix::stdio::stdin();
         // Without an eventfd the second slot is a placeholder and is not polled.
         let signal = self.signal.as_ref().map_or(stdin, |signal| signal.as_fd());
         let mut fds = [PollFd::from_borrowed_fd(stdin, PollFlags::IN), PollFd::from_borrowed_fd(signal, PollFlags::IN)];
         let fds = &mut fds[..1 + usize::from(self.signal.is_some())];
-        let timeout = Timespec { tv_sec: at_most.as_secs() as i64, tv_nsec: i64::from(at_most.subsec_nanos()) };
+        let timeout = Timespec { tv_sec: max_wait.as_secs() as i64, tv_nsec: i64::from(max_wait.subsec_nanos()) };
         match poll(fds, Some(&timeout)) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),

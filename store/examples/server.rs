@@ -30,9 +30,9 @@ const IDS: [&str; 3] = ["ann", "bob", "cat"];
 const MESSAGE_BYTES: usize = 1_400;
 /// The maximum request size, and the length of the node's input queue.
 const REQUEST_BYTES: u64 = 1_000;
-const WAITING: usize = 1_000;
+const QUEUE_LEN: usize = 1_000;
 
-type Done = Result<(), Box<dyn Error>>;
+type Outcome = Result<(), Box<dyn Error>>;
 
 enum Input {
     Datagram(Vec<u8>),
@@ -44,19 +44,19 @@ fn address(port: u16, member: usize) -> SocketAddr {
     ([127, 0, 0, 1], port + member as u16).into()
 }
 
-fn main() -> Done {
+fn main() -> Outcome {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [name, data] = &arguments[..] else { return Err("the arguments are a name and a directory".into()) };
-    let me = IDS.iter().position(|id| id == name).ok_or("the name is ann, bob or cat")?;
+    let [name, data] = &arguments[..] else { return Err("usage: server NAME DIRECTORY".into()) };
+    let me = IDS.iter().position(|id| id == name).ok_or("the name must be ann, bob or cat")?;
     let socket = UdpSocket::bind(address(7301, me))?;
     let clients = TcpListener::bind(address(7311, me))?;
-    let (to_node, inputs) = sync_channel(WAITING);
+    let (to_node, inputs) = sync_channel(QUEUE_LEN);
 
-    let (heard, to) = (socket.try_clone()?, to_node.clone());
+    let (receiver, to) = (socket.try_clone()?, to_node.clone());
     std::thread::spawn(move || {
         let mut datagram = [0; MESSAGE_BYTES];
         loop {
-            if let Ok((len, from)) = heard.recv_from(&mut datagram)
+            if let Ok((len, from)) = receiver.recv_from(&mut datagram)
                 && (0..IDS.len()).any(|member| from == address(7301, member))
             {
                 let _ = to.send(Input::Datagram(datagram[..len].to_vec()));
@@ -74,7 +74,7 @@ fn main() -> Done {
 }
 
 /// Serves one request per line.
-fn serve(mut client: &TcpStream, node: &SyncSender<Input>) -> Done {
+fn serve(mut client: &TcpStream, node: &SyncSender<Input>) -> Outcome {
     let (reply_to, reply) = sync_channel(1);
     let (mut lines, mut line) = (BufReader::new(client), String::new());
     while lines.by_ref().take(REQUEST_BYTES).read_line(&mut line)? > 0 {
@@ -85,10 +85,10 @@ fn serve(mut client: &TcpStream, node: &SyncSender<Input>) -> Done {
 }
 
 /// Runs the node's event loop.
-fn run(id: &str, data: &str, socket: &UdpSocket, inputs: &Receiver<Input>) -> Done {
-    let began = Clock::now();
+fn run(id: &str, data: &str, socket: &UdpSocket, inputs: &Receiver<Input>) -> Outcome {
+    let started = Clock::now();
     let wall_us = || SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_micros() as u64);
-    let now = || Now { at: Instant::from_micros(began.elapsed().as_micros() as u64), wall_us: wall_us() };
+    let now = || Now { at: Instant::from_micros(started.elapsed().as_micros() as u64), wall_us: wall_us() };
     let seed = wall_us().ok_or("the clock is before 1970")?;
     let config = Config { durable: true, seed, max_message_bytes: MESSAGE_BYTES, ..Config::default() };
     let mut node = Node::<Heap>::new(config)?;
@@ -103,7 +103,7 @@ fn run(id: &str, data: &str, socket: &UdpSocket, inputs: &Receiver<Input>) -> Do
         while let Some(write) = disk.next_write(&mut node, now()) {
             disk.handle_written(&mut node, now(), write.run())?;
         }
-        let member = node.member_mut().ok_or("the directory is that of another cluster")?;
+        let member = node.member_mut().ok_or("the directory belongs to another cluster")?;
         while let Some(to) = member.poll_transmit(now(), &mut out)? {
             if let Transmit::Gossip(peer) = to {
                 // Gossip retransmits the contents of lost datagrams.
@@ -124,7 +124,7 @@ fn run(id: &str, data: &str, socket: &UdpSocket, inputs: &Receiver<Input>) -> Do
         let wait_us = due_us.saturating_sub(now().at.as_micros()).min(1_000_000);
         let first = inputs.recv_timeout(Duration::from_micros(wait_us)).ok();
         // Group commit: all queued inputs share one disk write.
-        for input in first.into_iter().chain(inputs.try_iter()).take(WAITING) {
+        for input in first.into_iter().chain(inputs.try_iter()).take(QUEUE_LEN) {
             match input {
                 Input::Datagram(message) => {
                     member.handle_gossip(now(), &message).unwrap_or_else(|why| eprintln!("{id}: {why}"));

@@ -87,8 +87,8 @@ pub(crate) fn read(before: u32, bytes: &[u8]) -> Option<(Head, &[u8], u32)> {
 
 /// Returns the place of the fragment that follows `end`, skipping a segment tail too short for any payload.
 pub(crate) fn next_place(end: u64) -> u64 {
-    let room = SEGMENT - end % SEGMENT;
-    if room <= HEAD as u64 { end.saturating_add(room) } else { end }
+    let space = SEGMENT - end % SEGMENT;
+    if space <= HEAD as u64 { end.saturating_add(space) } else { end }
 }
 
 fn checksum(before: u32, bytes: &[u8]) -> u32 {

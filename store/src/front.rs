@@ -31,7 +31,7 @@ const SEAL_LEN: usize = 20;
 
 /// Why a first page is invalid.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Wrong {
+pub(crate) enum FrontError {
     /// The magic bytes are missing.
     Magic,
     /// The format version is unsupported.
@@ -96,19 +96,19 @@ pub(crate) struct Front {
     pub(crate) durable: u64,
 }
 
-pub(crate) fn read(page: &[u8; LEN]) -> Result<Front, Wrong> {
+pub(crate) fn read(page: &[u8; LEN]) -> Result<Front, FrontError> {
     if page[..16] != *MAGIC {
-        return Err(Wrong::Magic);
+        return Err(FrontError::Magic);
     }
     let version = u32_at(page, 16);
     if version != VERSION {
-        return Err(Wrong::Version(version));
+        return Err(FrontError::Version(version));
     }
     if crc32fast::hash(&page[..CHECKSUM_AT]) != u32_at(page, CHECKSUM_AT) {
-        return Err(Wrong::Checksum);
+        return Err(FrontError::Checksum);
     }
     let id = ID_AT..ID_AT.saturating_add(u32_at(page, 24) as usize);
-    let node = page.get(id).and_then(|id| std::str::from_utf8(id).ok()).ok_or(Wrong::Checksum)?;
+    let node = page.get(id).and_then(|id| std::str::from_utf8(id).ok()).ok_or(FrontError::Checksum)?;
     let seals = SEALS_AT.map(|at| {
         let seal = Seal { number: u64_at(page, at), place: u64_at(page, at + 8) };
         (page[at..at + SEAL_LEN] == seal.to_bytes()).then_some(seal)
@@ -119,7 +119,7 @@ pub(crate) fn read(page: &[u8; LEN]) -> Result<Front, Wrong> {
         // A power cut can tear a seal. The torn seal was for a later record, which was already durable.
         [Some(first), None] => (first, false, first.number.saturating_add(1)),
         [None, Some(second)] => (second, true, second.number.saturating_add(1)),
-        [None, None] => return Err(Wrong::Seals),
+        [None, None] => return Err(FrontError::Seals),
     };
     Ok(Front { node: node.to_owned(), key: u32_at(page, 20), sealed, is_second, durable })
 }

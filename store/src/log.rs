@@ -14,7 +14,7 @@ use std::sync::Arc;
 use crate::AppendError;
 use crate::disk::{self, Disk};
 use crate::fragment::{self, HEAD, Head, SEGMENT};
-use crate::front::{self, Front, Seal, Wrong};
+use crate::front::{self, Front, FrontError, Seal};
 use crate::segments::Segments;
 
 /// Why a log cannot be read.
@@ -53,7 +53,7 @@ fn damaged(what: impl Display) -> Refusal {
 
 /// A record's number, oldest needed record and position.
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct RecordInfo {
     number: u64,
     keep: u64,
     place: u64,
@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the next record into `self.record`. Returns `None`, without advancing, if no complete record follows.
-    fn next(&mut self) -> io::Result<Option<Found>> {
+    fn next(&mut self) -> io::Result<Option<RecordInfo>> {
         let mut record = std::mem::take(&mut self.record);
         record.clear();
         let (mut end, mut before) = (self.place, self.key);
@@ -112,7 +112,8 @@ impl<'a> Reader<'a> {
         let is_complete = loop {
             let (place, begins) = (fragment::next_place(end), found.is_none());
             let Some((head, bytes, checksum)) = fragment::read(before, self.rest(place)?) else { break false };
-            let Found { number, .. } = *found.get_or_insert(Found { number: head.number, keep: head.keep, place });
+            let RecordInfo { number, .. } =
+                *found.get_or_insert(RecordInfo { number: head.number, keep: head.keep, place });
             if (head.number, head.begins) != (number, begins) {
                 break false;
             }
@@ -136,7 +137,7 @@ pub(crate) struct Log {
     key: u32,
     segments: Segments,
     /// The last record. The number is 0 if there is none.
-    last: Found,
+    last: RecordInfo,
     /// Where the last record ends.
     end: u64,
     /// The last seal that was written, and the last one that is durable.
@@ -167,9 +168,11 @@ impl Log {
         let Front { key, sealed, is_second, durable, .. } = match front::read(&page) {
             Ok(front) if front.node == node => front,
             Ok(front) => return Err(Refusal::Foreign(front.node)),
-            Err(Wrong::Version(version)) => return Err(Refusal::Version(version)),
-            Err(Wrong::Magic) => return Err(damaged("the file is not a rumormill log")),
-            Err(Wrong::Checksum | Wrong::Seals) => return Err(damaged("the first page of the file is corrupt")),
+            Err(FrontError::Version(version)) => return Err(Refusal::Version(version)),
+            Err(FrontError::Magic) => return Err(damaged("the file is not a rumormill log")),
+            Err(FrontError::Checksum | FrontError::Seals) => {
+                return Err(damaged("the first page of the file is corrupt"));
+            }
         };
         let segments = Segments::claimed(&*disk)?;
         let (last, end) = find_last(&mut Reader::new(&*disk, &segments, key, sealed.place), sealed.number)?;
@@ -190,7 +193,7 @@ impl Log {
         };
         log.read(|_, _| Ok(()), |refusal| refusal)?;
         // The log is valid, so remove the remains of a torn record.
-        log.segments.take_back(&*log.disk, end)?;
+        log.segments.roll_back(&*log.disk, end)?;
         // After a kill, the last record may exist only in the page cache, but the reader will rely on it.
         log.disk.sync()?;
         log.segments.forget(&*log.disk, last.keep, sealed.place);
@@ -207,7 +210,7 @@ impl Log {
         mut each: impl FnMut(u64, &[u8]) -> Result<(), E>,
         refuse: impl Fn(Refusal) -> E,
     ) -> Result<(), E> {
-        let Found { number: last, keep, place } = self.last;
+        let RecordInfo { number: last, keep, place } = self.last;
         if last == 0 {
             return Ok(());
         }
@@ -244,12 +247,15 @@ impl Log {
         if number != self.next_number() {
             return Err(failed("writing records", &format_args!("record {number} instead of {}", self.next_number())));
         }
-        let record =
-            Found { number, keep: forget_before.clamp(self.last.keep, number), place: fragment::next_place(self.end) };
+        let record = RecordInfo {
+            number,
+            keep: forget_before.clamp(self.last.keep, number),
+            place: fragment::next_place(self.end),
+        };
         let end = match self.put(record, bytes) {
             Ok(end) => end,
             Err(error) if disk::is_full(&error) => {
-                let undone = self.segments.take_back(&*self.disk, self.end);
+                let undone = self.segments.roll_back(&*self.disk, self.end);
                 undone.map_err(|error| failed("rolling back a record on a full disk", &error))?;
                 self.is_failed = false;
                 return Err(AppendError::NoRoom);
@@ -266,13 +272,13 @@ impl Log {
     }
 
     /// Writes the fragments of a record, and returns where the last one ends.
-    fn put(&mut self, record: Found, mut bytes: &[u8]) -> io::Result<u64> {
-        let Found { number, keep, mut place } = record;
+    fn put(&mut self, record: RecordInfo, mut bytes: &[u8]) -> io::Result<u64> {
+        let RecordInfo { number, keep, mut place } = record;
         let mut before = self.key;
         loop {
             let begins = place == record.place;
-            let room = (SEGMENT - place % SEGMENT) as usize - HEAD;
-            let (part, following) = bytes.split_at(bytes.len().min(room));
+            let space = (SEGMENT - place % SEGMENT) as usize - HEAD;
+            let (part, following) = bytes.split_at(bytes.len().min(space));
             let head = Head { place, number, keep, len: part.len() as u16, begins, ends: following.is_empty() };
             if place % SEGMENT == 0 {
                 self.segments.add(&*self.disk, place, head.first_to_begin())?;
@@ -300,8 +306,8 @@ impl Log {
 }
 
 /// Returns the last complete record and its end. The reader must be positioned at record `sealed`, or at the first one.
-fn find_last(reader: &mut Reader<'_>, sealed: u64) -> io::Result<(Found, u64)> {
-    let mut last = Found { number: 0, keep: 1, place: 0 };
+fn find_last(reader: &mut Reader<'_>, sealed: u64) -> io::Result<(RecordInfo, u64)> {
+    let mut last = RecordInfo { number: 0, keep: 1, place: 0 };
     let (mut expected, mut end) = (sealed.max(1), reader.place);
     while let Some(found) = reader.next()?.filter(|found| found.number == expected) {
         (last, expected, end) = (found, expected + 1, reader.place);

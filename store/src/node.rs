@@ -32,10 +32,10 @@ impl std::error::Error for Unusable {
 
 /// The state of the node's directory.
 #[derive(Debug)]
-enum Place {
+enum DirectoryState {
     /// The node's id is not known yet, or there is no disk.
     Unknown,
-    Here(Directory),
+    Idle(Directory),
     /// Lent to the [`Write`] in flight.
     Lent,
 }
@@ -45,7 +45,7 @@ enum Place {
 pub struct Disk {
     /// The directory that contains each node's subdirectory.
     parent: Option<PathBuf>,
-    directory: Place,
+    directory: DirectoryState,
     /// The previous batch's buffer, kept for reuse.
     bytes: Vec<u8>,
     /// The last write found the disk full.
@@ -56,7 +56,7 @@ impl Disk {
     /// Creates a disk under `parent`. With `None`, nothing is persisted.
     #[must_use]
     pub fn new(parent: Option<PathBuf>) -> Self {
-        Self { parent, directory: Place::Unknown, bytes: Vec::new(), full: false }
+        Self { parent, directory: DirectoryState::Unknown, bytes: Vec::new(), full: false }
     }
 
     /// Returns whether persistence is enabled.
@@ -69,15 +69,15 @@ impl Disk {
     #[must_use]
     pub fn folder(&self) -> Option<&Path> {
         match &self.directory {
-            Place::Here(directory) => Some(directory.path()),
-            Place::Unknown | Place::Lent => None,
+            DirectoryState::Idle(directory) => Some(directory.path()),
+            DirectoryState::Unknown | DirectoryState::Lent => None,
         }
     }
 
     /// Returns whether a batch is in flight.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        matches!(self.directory, Place::Lent)
+        matches!(self.directory, DirectoryState::Lent)
     }
 
     /// Returns whether the last write found the disk full.
@@ -92,7 +92,7 @@ impl Disk {
     /// The directory cannot be used. It is left unchanged. If the node has refused its data, the error's
     /// [source](std::error::Error::source) is the [`RecoveryError`].
     pub fn recover<S: Application>(&mut self, node: &mut Node<S>, now: impl Fn() -> Now) -> io::Result<()> {
-        let (Some(parent), Place::Unknown) = (&self.parent, &self.directory) else { return Ok(()) };
+        let (Some(parent), DirectoryState::Unknown) = (&self.parent, &self.directory) else { return Ok(()) };
         let Some(mut recovery) = node.recovery() else { return Ok(()) };
         let began = Clock::now();
         let directory = Directory::open(parent, recovery.id()).map_err(io::Error::other)?;
@@ -115,18 +115,20 @@ impl Disk {
         } else {
             tracing::info!(took_ms, "created the data directory {path}");
         }
-        self.directory = Place::Here(directory);
+        self.directory = DirectoryState::Idle(directory);
         Ok(())
     }
 
     /// Returns the next batch, if one is due and none is in flight.
     pub fn next_write<S: Application>(&mut self, node: &mut Node<S>, now: Now) -> Option<Write> {
-        if !matches!(self.directory, Place::Here(_)) {
+        if !matches!(self.directory, DirectoryState::Idle(_)) {
             return None;
         }
         // A `Vec` sink is never full.
         let batch = node.poll_persist(now, &mut self.bytes).ok()??;
-        let Place::Here(directory) = std::mem::replace(&mut self.directory, Place::Lent) else { return None };
+        let DirectoryState::Idle(directory) = std::mem::replace(&mut self.directory, DirectoryState::Lent) else {
+            return None;
+        };
         Some(Write { directory, batch, bytes: std::mem::take(&mut self.bytes) })
     }
 
@@ -136,7 +138,7 @@ impl Disk {
     /// The disk's content is unknown, so the process must exit.
     pub fn handle_written<S: Application>(&mut self, node: &mut Node<S>, now: Now, written: Written) -> io::Result<()> {
         let Written { write, result } = written;
-        (self.directory, self.bytes) = (Place::Here(write.directory), write.bytes);
+        (self.directory, self.bytes) = (DirectoryState::Idle(write.directory), write.bytes);
         self.bytes.clear();
         match result {
             Ok(()) => {

@@ -79,7 +79,7 @@ impl Segments {
     }
 
     /// Frees and invalidates the segments from `end` on, which contain parts of an unfinished record.
-    pub(crate) fn take_back(&mut self, disk: &dyn Disk, end: u64) -> io::Result<()> {
+    pub(crate) fn roll_back(&mut self, disk: &dyn Disk, end: u64) -> io::Result<()> {
         for segment in self.used.split_off(&end.div_ceil(SEGMENT)).into_values() {
             self.free.insert(segment.slot);
             match disk.write(offset(segment.slot), &[0; HEAD]) {

@@ -1,30 +1,30 @@
-//! The table of bad input in the client protocol, row by row: a clear error, no data lost, and the next line is
-//! answered as if nothing had happened.
+//! Tests each row of the client protocol's table of bad input: the error is clear, no data is lost, and the next line
+//! is answered normally.
 
 use std::time::Duration;
 
 use crate::support::Node;
 use crate::support::bad_lines::{
-    BAD_FIELDS, BAD_INITS, EVERY_REQUEST, KNOWN_KEYS_TWICE, LONG, NOBODY_TO_ANSWER, NOT_A_LINE, NOT_A_VALUE, NOT_UTF8,
-    UNKNOWN_KEYS_TWICE, UNSUPPORTED_VALUES, VALUE_PLACES,
+    BAD_FIELDS, BAD_INITS, DUPLICATE_KNOWN_KEYS, DUPLICATE_UNKNOWN_KEYS, EVERY_REQUEST, LONG, NOT_A_LINE, NOT_A_VALUE,
+    NOT_UTF8, UNANSWERABLE, UNSUPPORTED_VALUES, VALUE_PLACES,
 };
 
 fn with_long_strings(template: &str) -> String {
     template.replace(LONG, &"x".repeat(1_000_000))
 }
 
-/// The request is refused with error 12, and the next request is answered.
+/// Asserts that the request fails with error 12, and that the next request is answered.
 #[track_caller]
 fn assert_malformed(node: &mut Node, fields: &str, needles: &[&str]) {
     let reply = node.expect_error(&with_long_strings(fields), 12, needles);
     if fields.contains(LONG) {
         let text = reply.string("text");
-        assert!(text.contains(|c: char| c.is_ascii_digit()), "the bound is not in {text:?}, to {fields}");
+        assert!(text.contains(|c: char| c.is_ascii_digit()), "the limit is not in {text:?}, to {fields}");
     }
     node.still_answers();
 }
 
-/// The line is not answered, and the next request is answered.
+/// Asserts that the line gets no reply, and that the next request does.
 #[track_caller]
 fn assert_ignored(node: &mut Node, line: &[u8]) {
     node.send_bytes(line);
@@ -32,7 +32,7 @@ fn assert_ignored(node: &mut Node, line: &[u8]) {
     node.still_answers();
 }
 
-/// The set has no value, the store has no key, and the counter is 0.
+/// Asserts that the set and the store are empty, and that the counter is 0.
 #[track_caller]
 fn assert_nothing_was_stored(node: &mut Node) {
     node.expect(
@@ -60,39 +60,39 @@ fn an_unknown_type_is_error_10_and_named() {
     }
     node.expect_error(r#""type":"""#, 10, &[]);
     node.still_answers();
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn an_endless_unknown_type_is_an_error_too() {
+fn a_very_long_unknown_type_is_an_error() {
     let mut node = Node::start(1, &[]);
     let reply = node.ask(&with_long_strings(r#""type":"LONG""#));
     assert_eq!(reply.kind(), "error", "{}", reply.text);
     assert!(matches!(reply.integer("code"), 10 | 12), "{}", reply.text);
     node.still_answers();
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_read_without_a_key_is_error_10_in_the_key_value_store() {
+fn a_read_without_a_key_is_error_10_in_the_kv_workload() {
     let mut node = Node::start(1, &["--workload", "kv"]);
     node.expect_error(r#""type":"read""#, 10, &["read"]);
     node.still_answers();
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_field_that_is_missing_or_wrong_is_error_12_and_named_and_nothing_is_changed() {
+fn an_invalid_field_is_named_in_error_12_without_effect() {
     let mut node = Node::start(1, &[]);
     for (fields, needles) in BAD_FIELDS {
         assert_malformed(&mut node, fields, needles);
     }
     assert_nothing_was_stored(&mut node);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_value_of_an_unsupported_kind_is_error_12_wherever_it_stands_and_nothing_is_changed() {
+fn an_unsupported_value_is_error_12_in_any_position() {
     let mut node = Node::start(1, &[]);
     for (template, field) in VALUE_PLACES {
         for value in UNSUPPORTED_VALUES {
@@ -100,11 +100,11 @@ fn a_value_of_an_unsupported_kind_is_error_12_wherever_it_stands_and_nothing_is_
         }
     }
     assert_nothing_was_stored(&mut node);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_configuration_of_which_one_half_is_out_of_range_changes_neither_half() {
+fn a_partly_invalid_configuration_changes_nothing() {
     let mut node = Node::start(9, &[]);
     let contacted = |node: &mut Node| node.ask(r#""type":"gossip_round""#).integer("peers_contacted");
     let before = contacted(&mut node);
@@ -119,35 +119,35 @@ fn a_configuration_of_which_one_half_is_out_of_range_changes_neither_half() {
     }
     node.expect(r#""type":"configure","fanout":7"#, r#""type": "configure_ok""#);
     assert_eq!(contacted(&mut node), 7);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_known_key_twice_is_error_12_and_an_unknown_key_twice_is_ignored() {
+fn only_a_duplicate_known_key_is_error_12() {
     let mut node = Node::start(1, &[]);
-    for (fields, key) in KNOWN_KEYS_TWICE {
+    for (fields, key) in DUPLICATE_KNOWN_KEYS {
         assert_malformed(&mut node, fields, &[key]);
     }
     assert_nothing_was_stored(&mut node);
-    for (fields, reply) in UNKNOWN_KEYS_TWICE {
+    for (fields, reply) in DUPLICATE_UNKNOWN_KEYS {
         node.expect(fields, reply);
         node.still_answers();
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn an_unknown_key_twice_in_the_envelope_is_ignored() {
+fn a_duplicate_unknown_envelope_key_is_ignored() {
     let mut node = Node::start(1, &[]);
     node.send(r#"{"id":1,"src":"c1","x":[],"dest":"n1","id":2,"x":{},"body":{"type":"echo","echo":1,"msg_id":77}}"#);
     let reply = node.reply();
     assert_eq!((reply.kind(), reply.in_reply_to()), ("echo_ok", Some(77)), "{}", reply.text);
     node.still_answers();
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_full_set_refuses_new_values_with_error_11_and_the_bound_for_good() {
+fn a_full_set_returns_error_11_with_the_limit() {
     let mut node = Node::start(2, &["--max-values", "4"]);
     for fields in [
         r#""type":"broadcast","message":1"#,
@@ -168,17 +168,17 @@ fn a_full_set_refuses_new_values_with_error_11_and_the_bound_for_good() {
         node.expect_error(fields, 11, &["4"]);
         node.still_answers();
     }
-    // A value that is in the set already needs no room.
+    // A value that is already in the set needs no capacity.
     node.expect(r#""type":"broadcast","message":"a""#, r#""type": "broadcast_ok""#);
     node.expect(r#""type":"gossip_sync","messages":[2,1]"#, r#""type": "gossip_sync_ok", "new_count": 0"#);
-    // A value of a peer is not merged, and no line is written.
+    // A peer's value is not merged, and no line is written.
     assert_ignored(&mut node, br#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":6}}"#);
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": [1, "a", 2, "b"]"#);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn several_values_of_which_only_some_fit_change_nothing() {
+fn a_partly_fitting_list_of_values_changes_nothing() {
     let mut node = Node::start(1, &["--max-values", "4"]);
     node.expect(r#""type":"broadcast","message":1"#, r#""type": "broadcast_ok""#);
     for fields in [
@@ -189,11 +189,11 @@ fn several_values_of_which_only_some_fit_change_nothing() {
         node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": [1]"#);
     }
     node.expect(r#""type":"gossip_sync","messages":[2,3,4]"#, r#""type": "gossip_sync_ok", "new_count": 3"#);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_full_store_refuses_new_keys_with_error_11_and_the_bound() {
+fn a_full_store_returns_error_11_with_the_limit() {
     let mut node = Node::start(1, &["--max-keys", "2"]);
     node.ask(r#""type":"write","key":"a","value":1"#).string("type");
     node.expect(r#""type":"kv_merge","entries":{"b":{"value":1,"ts":1.5}}"#, r#""type": "kv_merge_ok", "updated": 1"#);
@@ -211,14 +211,14 @@ fn a_full_store_refuses_new_keys_with_error_11_and_the_bound() {
         let b = r#""type": "kv_read_ok", "key": "b", "value": 1, "ts": 1.500000"#;
         node.expect(r#""type":"kv_read","key":"b""#, b);
     }
-    // Keys that are in the store already can still be written.
+    // Existing keys can still be written.
     assert_eq!(node.ask(r#""type":"write","key":"a","value":2"#).kind(), "write_ok");
     assert_eq!(node.ask(r#""type":"kv_read","key":"a""#).integer("value"), 2);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_store_whose_strings_have_no_room_refuses_longer_ones_with_error_11_and_the_bound() {
+fn a_full_string_arena_returns_error_11_with_the_limit() {
     let mut node = Node::start(1, &["--max-store-text-bytes", "10"]);
     assert_eq!(node.ask(r#""type":"write","key":"a","value":"12345678""#).kind(), "write_ok");
     for fields in [
@@ -234,24 +234,24 @@ fn a_store_whose_strings_have_no_room_refuses_longer_ones_with_error_11_and_the_
         assert_eq!(node.ask(r#""type":"kv_read","key":"a""#).string("value"), "12345678");
         node.expect_error(r#""type":"kv_read","key":1"#, 20, &["Key not found"]);
     }
-    // A value that is overwritten makes room.
+    // Overwriting a value frees its space.
     assert_eq!(node.ask(r#""type":"write","key":"a","value":"123456789""#).kind(), "write_ok");
     assert_eq!(node.ask(r#""type":"txn","txn":[["w","a",1],["w",1,"123456789"]]"#).kind(), "txn_ok");
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn more_nodes_than_the_table_holds_are_error_11_and_the_bound() {
+fn too_many_nodes_return_error_11_with_the_limit() {
     let mut node = Node::spawn(&["--max-nodes", "4"]);
     node.expect_error(r#""type":"init","node_id":"n1","node_ids":["n1","n2","n3","n4","n5","n6"]"#, 11, &["4"]);
     node.expect_error(r#""type":"echo","echo":1"#, 11, &["not initialised"]);
     node.init(4);
     node.still_answers();
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn an_addition_that_would_overflow_the_counter_is_error_12_and_changes_nothing() {
+fn a_counter_overflow_is_error_12_and_changes_nothing() {
     let mut up = Node::start(1, &["--workload", "pn-counter"]);
     up.expect(r#""type":"add","delta":9223372036854775807"#, r#""type": "add_ok""#);
     for delta in ["1", "2", "9223372036854775807"] {
@@ -260,7 +260,7 @@ fn an_addition_that_would_overflow_the_counter_is_error_12_and_changes_nothing()
     }
     up.expect(r#""type":"add","delta":-7"#, r#""type": "add_ok""#);
     up.expect(r#""type":"read""#, r#""type": "read_ok", "value": 9223372036854775800"#);
-    up.finish_in_peace();
+    up.finish_cleanly();
 
     let mut down = Node::start(1, &["--workload", "pn-counter"]);
     down.expect(r#""type":"add","delta":-9223372036854775807"#, r#""type": "add_ok""#);
@@ -270,11 +270,11 @@ fn an_addition_that_would_overflow_the_counter_is_error_12_and_changes_nothing()
     }
     down.expect(r#""type":"add","delta":7"#, r#""type": "add_ok""#);
     down.expect(r#""type":"read""#, r#""type": "read_ok", "value": -9223372036854775800"#);
-    down.finish_in_peace();
+    down.finish_cleanly();
 }
 
 #[test]
-fn counters_of_peers_that_overflow_together_do_no_harm() {
+fn overflowing_peer_counters_are_harmless() {
     let mut node = Node::start(3, &["--workload", "pn-counter"]);
     for counters in [
         r#""p_counters":{"n2":9223372036854775807},"n_counters":{}"#,
@@ -288,26 +288,26 @@ fn counters_of_peers_that_overflow_together_do_no_harm() {
         let read = node.ask(r#""type":"read""#);
         assert!(read.field("value").is_number(), "{}", read.text);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn every_request_before_init_is_error_11_in_the_name_it_was_sent_to() {
+fn requests_before_init_get_error_11_from_their_destination() {
     let mut node = Node::spawn(&[]);
     for fields in EVERY_REQUEST {
         node.expect_error(fields, 11, &["not initialised"]);
     }
-    node.may_be_called("n7");
+    node.allow_source("n7");
     node.send(r#"{"src":"c1","dest":"n7","body":{"type":"read","msg_id":900}}"#);
     let reply = node.reply();
     assert_eq!((&*reply.src, &*reply.dest, reply.integer("code")), ("n7", "c1", 11), "{}", reply.text);
-    // Neither kind of message between nodes is answered or remembered.
+    // Neither kind of peer message is answered or stored.
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":1}}"#);
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"replicate","p_counters":{"n2":1},"n_counters":{}}}"#);
     node.init(1);
     assert_nothing_was_stored(&mut node);
     node.still_answers();
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -319,12 +319,12 @@ fn a_bad_init_is_error_12_and_a_good_one_can_follow() {
         node.expect_error(r#""type":"echo","echo":1"#, 11, &["not initialised"]);
         node.init(1);
         node.still_answers();
-        node.finish_in_peace();
+        node.finish_cleanly();
     }
 }
 
 #[test]
-fn init_again_is_fine_with_the_same_content_and_error_22_with_another() {
+fn a_repeated_init_is_error_22_only_if_it_differs() {
     let mut node = Node::start(3, &[]);
     node.init(3);
     for fields in [
@@ -338,11 +338,11 @@ fn init_again_is_fine_with_the_same_content_and_error_22_with_another() {
         node.still_answers();
         node.init(3);
     }
-    // Nothing changed: n3 is still a peer, n4 is none.
+    // Nothing changed: n3 is still a peer, and n4 is not.
     assert_ignored(&mut node, br#"{"src":"n4","dest":"n1","body":{"type":"gossip","value":4}}"#);
     assert_ignored(&mut node, br#"{"src":"n3","dest":"n1","body":{"type":"gossip","value":3}}"#);
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": [3]"#);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -354,7 +354,7 @@ fn a_line_for_another_node_is_not_answered() {
     }
     assert_ignored(&mut node, br#"{"src":"n2","dest":"n3","body":{"type":"gossip","value":2}}"#);
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": []"#);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -372,11 +372,11 @@ fn gossip_from_a_stranger_is_ignored() {
         }
     }
     assert_nothing_was_stored(&mut node);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn gossip_that_makes_no_sense_is_neither_merged_nor_answered() {
+fn invalid_gossip_is_neither_merged_nor_answered() {
     let mut node = Node::start(2, &[]);
     for body in [
         r#""type":"gossip""#,
@@ -404,7 +404,7 @@ fn gossip_that_makes_no_sense_is_neither_merged_nor_answered() {
         assert_ignored(&mut node, line.as_bytes());
     }
     assert_nothing_was_stored(&mut node);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -427,20 +427,20 @@ fn a_message_that_is_a_reply_is_never_answered() {
             assert_ignored(&mut node, line.as_bytes());
         }
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_line_without_somebody_to_answer_is_not_answered() {
+fn a_line_without_a_valid_sender_is_not_answered() {
     let mut node = Node::start(1, &[]);
-    for line in NOBODY_TO_ANSWER {
+    for line in UNANSWERABLE {
         assert_ignored(&mut node, with_long_strings(line).as_bytes());
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_line_that_is_not_json_is_not_answered_wherever_the_fault_is() {
+fn invalid_json_is_never_answered() {
     let mut node = Node::start(1, &[]);
     for bad in NOT_A_VALUE {
         for line in [
@@ -449,37 +449,37 @@ fn a_line_that_is_not_json_is_not_answered_wherever_the_fault_is() {
             format!(r#"{{"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":900,"q":[{bad}],"echo":1}}}}"#),
             format!(r#"{{"q":{bad},"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":900,"echo":1}}}}"#),
         ] {
-            // An empty text is a fault where a value has to be, but not between brackets.
+            // An empty string is invalid as a value, but valid between brackets.
             if !bad.is_empty() || !line.contains("[]") {
                 assert_ignored(&mut node, line.as_bytes());
             }
         }
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_line_that_is_no_message_is_not_answered() {
+fn a_non_message_is_not_answered() {
     let mut node = Node::start(1, &[]);
     let good = r#"{"src":"c1","dest":"n1","body":{"type":"echo","echo":1,"msg_id":900}}"#;
     for line in NOT_A_LINE {
         assert_ignored(&mut node, line.replace("GOOD", good).as_bytes());
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_line_cut_off_anywhere_is_not_answered() {
+fn a_truncated_line_is_not_answered() {
     let mut node = Node::start(1, &[]);
     let good = r#"{"src":"c1","dest":"n1","body":{"type":"echo","echo":[-1.5e3,"\n\u00e9",null],"msg_id":900}}"#;
     for end in 0..good.len() {
         assert_ignored(&mut node, &good.as_bytes()[..end]);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_line_that_is_not_utf8_is_not_answered_wherever_the_fault_is() {
+fn invalid_utf8_is_never_answered() {
     let mut node = Node::start(1, &[]);
     for bad in NOT_UTF8 {
         for (before, after) in [
@@ -492,7 +492,7 @@ fn a_line_that_is_not_utf8_is_not_answered_wherever_the_fault_is() {
             assert_ignored(&mut node, &[before, bad, after].concat());
         }
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -519,7 +519,7 @@ fn a_line_nested_too_deeply_is_not_answered() {
         }
     }
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": []"#);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -528,7 +528,7 @@ fn an_empty_line_is_not_answered() {
     for line in ["", " ", "    ", "\t", "\r", " \t \r", "\n", "\n\n\n", "\r\n\r\n"] {
         assert_ignored(&mut node, line.as_bytes());
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 /// An echo request of `length` bytes, without its newline.
@@ -539,7 +539,7 @@ fn echo_of_length(node: &mut Node, length: usize) -> String {
 }
 
 #[test]
-fn a_line_longer_than_the_bound_is_not_answered_and_a_shorter_one_is() {
+fn only_lines_within_the_limit_are_answered() {
     for (args, bound) in [(&[][..], 4_194_304), (&["--max-line-bytes", "65536"][..], 65_536)] {
         let mut node = Node::start(1, args);
         for excess in [1, 2, 4_096, bound, 3 * bound] {
@@ -550,12 +550,12 @@ fn a_line_longer_than_the_bound_is_not_answered_and_a_shorter_one_is() {
             let reply = node.reply();
             assert_eq!((reply.kind(), reply.string("echo")), ("echo_ok", "padded"), "{}", reply.text);
         }
-        node.finish_in_peace();
+        node.finish_cleanly();
     }
 }
 
 #[test]
-fn bad_lines_are_mentioned_on_stderr_but_do_not_flood_it() {
+fn bad_lines_are_logged_with_a_rate_limit() {
     const LINES: usize = 20_000;
     let mut one = Node::start(1, &[]);
     assert_ignored(&mut one, b"this is not JSON");
@@ -573,7 +573,7 @@ fn bad_lines_are_mentioned_on_stderr_but_do_not_flood_it() {
 }
 
 #[test]
-fn a_byte_order_mark_before_the_first_line_is_skipped_and_a_wrong_first_line_is_explained() {
+fn a_bom_is_skipped_and_a_bad_first_line_is_explained() {
     let mut node = Node::spawn(&[]);
     node.send_bytes(b"\xef\xbb\xbf{\"src\":\"c1\",\"dest\":\"n1\",\"body\":{\"type\":\"init\",\"msg_id\":1,\"node_id\":\"n1\",\"node_ids\":[\"n1\"]}}\n");
     assert!(node.next_line(Duration::from_secs(5)).is_some(), "`init` is not answered");
@@ -586,7 +586,7 @@ fn a_byte_order_mark_before_the_first_line_is_skipped_and_a_wrong_first_line_is_
 }
 
 #[test]
-fn a_node_alone_with_bad_lines_says_nothing_at_all() {
+fn a_lone_node_prints_nothing_for_bad_lines() {
     let mut node = Node::spawn(&[]);
     node.send_bytes(b"\n{}\nword\n[[[[\n{\"src\":\"c1\"}\n\xff\n\n");
     assert!(node.next_line(Duration::from_millis(300)).is_none());

@@ -30,7 +30,7 @@ fn number_of_nodes(conversation: &str) -> usize {
     init["body"]["node_ids"].as_array().unwrap().len()
 }
 
-/// Feeds a whole conversation and returns all lines of the answer.
+/// Feeds a whole conversation and returns all output lines.
 fn answers(conversation: &str) -> Vec<Line> {
     let mut node = Node::spawn(&[]);
     conversation.lines().for_each(|line| node.send(line));
@@ -49,7 +49,7 @@ fn reply_to(lines: &[Line], msg_id: u64) -> &Line {
 }
 
 #[test]
-fn every_sample_conversation_is_answered_with_the_expected_bytes() {
+fn sample_conversations_get_the_expected_bytes() {
     let conversations = conversations();
     assert_eq!(conversations.len(), 8);
     for (file, lines, expected) in conversations {
@@ -83,7 +83,7 @@ fn a_broadcast_is_acknowledged_and_then_gossiped_to_both_peers() {
 }
 
 #[test]
-fn a_broadcast_right_before_the_end_of_input_still_reaches_both_peers() {
+fn a_broadcast_just_before_end_of_input_reaches_both_peers() {
     let lines = answers(&conversation("gossip-fanout/01.in.jsonl"));
     assert_eq!(lines[1].kind(), "broadcast_ok");
     let gossip: Vec<Line> = lines.into_iter().filter(|line| line.in_reply_to().is_none()).collect();
@@ -93,7 +93,7 @@ fn a_broadcast_right_before_the_end_of_input_still_reaches_both_peers() {
 fn assert_is_gossip_of_42_to_both_peers(lines: &[Line]) {
     let mut peers: Vec<&str> = lines.iter().map(|line| &*line.dest).collect();
     peers.sort_unstable();
-    // At the end of input each message goes several times.
+    // At end of input each message is sent several times.
     peers.dedup();
     assert_eq!(peers, ["n2", "n3"]);
     for line in lines {
@@ -103,7 +103,7 @@ fn assert_is_gossip_of_42_to_both_peers(lines: &[Line]) {
 }
 
 #[test]
-fn an_added_one_is_the_local_value_of_the_gossip_status() {
+fn gossip_status_reports_a_local_addition() {
     let lines = answers(&conversation("gossip-counter/01.in.jsonl"));
     let added = reply_to(&lines, 2);
     assert_eq!(added.keys(), ["type", "in_reply_to", "msg_id"], "{}", added.text);
@@ -116,7 +116,7 @@ fn an_added_one_is_the_local_value_of_the_gossip_status() {
 }
 
 #[test]
-fn a_replicated_ten_is_read_and_replicate_itself_is_not_answered() {
+fn replicate_is_merged_and_not_answered() {
     let lines = answers(&conversation("gossip-counter/02.in.jsonl"));
     let read = reply_to(&lines, 3);
     assert_eq!(read.keys(), ["type", "value", "in_reply_to", "msg_id"], "{}", read.text);
@@ -141,7 +141,7 @@ fn a_read_before_the_workload_is_known_names_the_option_once() {
 }
 
 #[test]
-fn a_reply_to_configure_is_followed_by_nothing_when_there_is_nothing_to_gossip() {
+fn configure_causes_no_gossip_on_an_idle_node() {
     let lines = answers(&conversation("tuning/01.in.jsonl"));
     assert_eq!(lines.len(), 2, "{lines:#?}");
 }

@@ -9,32 +9,32 @@ use serde_json::{Value, json};
 
 use crate::support::{Cluster, Node};
 
-/// Every node has to have everything within this time after the last acknowledgement. The bound is generous: it only
+/// All nodes must converge within this time after the last acknowledgement. The limit is generous, because it only
 /// keeps a test from hanging.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(30);
-/// If no line comes for this long, the conversation counts as ended.
+/// The cluster counts as quiet after this long without a line.
 const QUIET: Duration = Duration::from_secs(2);
-/// The conversation has to end within this time.
+/// The cluster must go quiet within this time.
 const SILENT_WITHIN: Duration = Duration::from_secs(60);
-/// After its end no node may send anything for this long.
+/// After that, no node may send anything for this long.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// Clusters under load take turns, so that the times that are printed can be compared. Silent clusters may overlap.
+/// Clusters under load run one at a time, so that the printed times are comparable. Quiet clusters may overlap.
 static LOAD: Mutex<()> = Mutex::new(());
 
 struct Workload {
     name: &'static str,
     load: fn(&Cluster),
-    /// Says what is not yet as it should be.
+    /// Reports what has not converged yet.
     check: fn(&Cluster) -> Result<(), String>,
-    /// What has to hold once all nodes are silent.
+    /// Assertions to run once all nodes are quiet.
     epilogue: fn(&Cluster),
 }
 
 const WORKLOADS: [Workload; 4] = [
     Workload { name: "broadcast", load: broadcast, check: all_have_all_messages, epilogue: no_more },
     Workload { name: "g-set", load: add_elements, check: all_have_all_elements, epilogue: no_more },
-    Workload { name: "pn-counter", load: increment, check: all_count_to_1000, epilogue: all_know_all_are_in_step },
+    Workload { name: "pn-counter", load: increment, check: all_count_to_1000, epilogue: all_know_convergence },
     Workload { name: "kv", load: write, check: all_stores_are_equal, epilogue: no_more },
 ];
 
@@ -68,7 +68,7 @@ fn increment(cluster: &Cluster) {
     }
 }
 
-/// Every key is written at several nodes, at some of them at the same moment.
+/// Writes every key on several nodes, sometimes concurrently.
 fn write(cluster: &Cluster) {
     for round in 0..VALUES / cluster.len() {
         let fields = |node: usize| {
@@ -98,7 +98,7 @@ fn all_have_all_values(cluster: &Cluster, field: &str) -> Result<(), String> {
         let read = reply.field(field).as_array().unwrap_or_else(|| panic!("no list in {}", reply.text));
         let distinct: BTreeSet<String> = read.iter().map(Value::to_string).collect();
         assert_eq!(distinct.len(), read.len(), "a value twice: {}", reply.text);
-        assert!(distinct.is_subset(&expected), "a value nobody added: {}", reply.text);
+        assert!(distinct.is_subset(&expected), "a value that was never added: {}", reply.text);
         if distinct != expected {
             return Err(format!("{} has {} of {VALUES} values", reply.src, read.len()));
         }
@@ -137,8 +137,8 @@ fn all_stores_are_equal(cluster: &Cluster) -> Result<(), String> {
 
 fn no_more(_: &Cluster) {}
 
-/// When all nodes are silent, every node knows that every peer has its state.
-fn all_know_all_are_in_step(cluster: &Cluster) {
+/// Once the cluster is quiet, every node knows that every peer has its state.
+fn all_know_convergence(cluster: &Cluster) {
     let others = i64::try_from(cluster.len() - 1).unwrap();
     let statuses = cluster.ask_all(r#""type":"gossip_status""#);
     for status in &statuses {
@@ -153,7 +153,7 @@ fn all_know_all_are_in_step(cluster: &Cluster) {
     }
 }
 
-/// Starts, loads and waits until all nodes agree.
+/// Starts a cluster, runs the workload and waits for convergence.
 fn converged(workload: &Workload, nodes: usize, delay: Duration) -> Cluster {
     let _turn = LOAD.lock().unwrap_or_else(PoisonError::into_inner);
     let cluster = Cluster::start(nodes, &["--workload", workload.name], delay);
@@ -172,10 +172,10 @@ fn converged(workload: &Workload, nodes: usize, delay: Duration) -> Cluster {
     cluster
 }
 
-fn falls_silent_for_good(workload: &Workload, cluster: Cluster) {
+fn stays_quiet(workload: &Workload, cluster: Cluster) {
     let name = format!("{} on {} nodes", workload.name, cluster.len());
     let waiting = Instant::now();
-    assert!(cluster.wait_until_silent(QUIET, SILENT_WITHIN), "{name}: still talking after {SILENT_WITHIN:?}");
+    assert!(cluster.wait_until_silent(QUIET, SILENT_WITHIN), "{name}: still sending after {SILENT_WITHIN:?}");
     let lines = cluster.peer_lines();
     eprintln!("{name}: {lines} lines between nodes, silent {:.1?} after all were equal", waiting.elapsed());
     let more = cluster.lines_during(SILENCE);
@@ -185,37 +185,37 @@ fn falls_silent_for_good(workload: &Workload, cluster: Cluster) {
     cluster.finish();
 }
 
-/// Runs one workload after the other, and waits for the silence of all of them at the same time.
+/// Runs the workloads one after another, then waits for all clusters to go quiet concurrently.
 fn all_workloads_converge_and_fall_silent(nodes: usize, delay: Duration) {
     thread::scope(|scope| {
         for workload in &WORKLOADS {
-            scope.spawn(move || falls_silent_for_good(workload, converged(workload, nodes, delay)));
+            scope.spawn(move || stays_quiet(workload, converged(workload, nodes, delay)));
         }
     });
 }
 
 #[test]
-fn five_nodes_converge_and_fall_silent_in_every_workload() {
+fn five_nodes_converge_and_go_quiet_in_every_workload() {
     all_workloads_converge_and_fall_silent(5, Duration::ZERO);
 }
 
 #[test]
-fn twenty_five_nodes_converge_and_fall_silent_in_every_workload() {
+fn twenty_five_nodes_converge_and_go_quiet_in_every_workload() {
     all_workloads_converge_and_fall_silent(25, Duration::ZERO);
 }
 
 #[test]
-fn five_nodes_converge_and_fall_silent_over_a_slow_network() {
+fn five_nodes_converge_and_go_quiet_over_a_slow_network() {
     all_workloads_converge_and_fall_silent(5, Duration::from_millis(100));
 }
 
 #[test]
-fn two_nodes_converge_and_fall_silent_in_every_workload() {
+fn two_nodes_converge_and_go_quiet_in_every_workload() {
     all_workloads_converge_and_fall_silent(2, Duration::ZERO);
 }
 
 #[test]
-fn nothing_goes_to_a_peer_before_the_first_message_that_follows_init() {
+fn no_gossip_precedes_the_first_message_after_init() {
     let cluster = Cluster::start(5, &[], Duration::ZERO);
     assert_eq!(cluster.lines_during(Duration::from_millis(2_500)), 0);
     assert_eq!(cluster.peer_lines(), 0);
@@ -223,7 +223,7 @@ fn nothing_goes_to_a_peer_before_the_first_message_that_follows_init() {
 }
 
 #[test]
-fn a_node_that_has_heard_no_peer_looks_for_one_about_a_second_after_the_first_message() {
+fn an_uncontacted_node_polls_a_second_after_its_first_message() {
     let mut node = Node::start(3, &[]);
     thread::sleep(Duration::from_millis(500));
     let asked = Instant::now();
@@ -233,13 +233,12 @@ fn a_node_that_has_heard_no_peer_looks_for_one_about_a_second_after_the_first_me
     let waited = asked.elapsed();
     // Five push intervals, minus up to a quarter.
     assert!(waited >= Duration::from_millis(750), "after {waited:?}: {}", node.peer_lines[0].text);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn strings_of_65536_bytes_go_from_process_to_process_through_both_strategies() {
-    // Both strings have the largest allowed length. The second one is written in a form that is twelve times as long as
-    // its text.
+fn strings_of_65536_bytes_replicate_with_both_strategies() {
+    // Both strings have the maximum length. The second is sent in an escaped form twelve times as long as its contents.
     let (plain, quotes) = ("a".repeat(65_536), "\"".repeat(32_768));
     let escaped = format!("\"{}\"", "\\u0022".repeat(32_768));
     for strategy in ["rumor", "relay"] {
@@ -252,7 +251,7 @@ fn strings_of_65536_bytes_go_from_process_to_process_through_both_strategies() {
         ] {
             assert_eq!(cluster.ask(0, &fields).kind(), kind);
         }
-        // There are so many writes that the room for strings is used many times over.
+        // These writes reuse the string arena many times.
         for n in 0..40 {
             let fields = format!(r#""type":"write","key":1,"value":{}"#, json!(format!("{n}{}", &plain[2..])));
             assert_eq!(cluster.ask(n % 3, &fields).kind(), "write_ok");

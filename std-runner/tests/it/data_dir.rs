@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::{Finished, Node, PATIENCE, assert_error};
+use crate::support::{Finished, Node, TIMEOUT, assert_error};
 
-/// A folder of a test, which is deleted in the end.
+/// A temporary directory for one test.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -22,7 +22,7 @@ impl Folder {
         self.0.to_str().unwrap()
     }
 
-    /// The file in which the node `n1` has its records.
+    /// The log file of node `n1`.
     fn records(&self) -> PathBuf {
         self.0.join("n1/records")
     }
@@ -43,7 +43,7 @@ fn kill(node: Node) {
     drop(node);
 }
 
-/// A node that is introduced and ends without an answer, because it cannot use its directory.
+/// A node that receives `init` and exits without a reply, because it cannot use its directory.
 #[track_caller]
 fn refused(folder: &Folder) -> Finished {
     let mut node = Node::spawn(&["--data-dir", folder.path()]);
@@ -78,7 +78,7 @@ fn has_everything(node: &mut Node) {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_a_kill() {
+fn acknowledged_writes_survive_a_kill() {
     let folder = Folder::new("kill");
     let mut node = start(&folder, 1);
     write_everything(&mut node);
@@ -89,23 +89,23 @@ fn what_was_acknowledged_is_there_after_a_kill() {
     }
     let stats = node.ask(r#""type":"stats""#);
     assert!(stats.text.contains(r#""rows":1"#), "restarts leave no rows: {}", stats.text);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_whole_cluster_that_is_killed_at_once_has_everything_when_it_comes_back() {
+fn killing_the_whole_cluster_loses_nothing() {
     let folder = Folder::new("cluster");
     let mut node = start(&folder, 3);
     write_everything(&mut node);
     kill(node);
-    // Nobody else is there.
+    // No other node is running.
     let mut node = start(&folder, 3);
     has_everything(&mut node);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn at_the_end_of_input_everything_is_acknowledged_and_durable() {
+fn all_writes_are_acknowledged_and_durable_at_end_of_input() {
     let folder = Folder::new("end");
     let mut node = start(&folder, 1);
     let lines: String =
@@ -128,10 +128,10 @@ fn a_second_process_on_the_same_directory_is_refused() {
 }
 
 #[test]
-fn the_directory_of_another_node_is_refused_and_stays_as_it_is() {
+fn the_directory_of_another_node_is_rejected_unchanged() {
     let folder = Folder::new("foreign");
     let mut other = Node::spawn(&["--data-dir", folder.path()]);
-    other.may_be_called("n2");
+    other.allow_source("n2");
     other.send(r#"{"src":"c1","dest":"n2","body":{"type":"init","msg_id":1,"node_id":"n2","node_ids":["n2"]}}"#);
     other.reply();
     kill(other);
@@ -143,7 +143,7 @@ fn the_directory_of_another_node_is_refused_and_stays_as_it_is() {
 }
 
 #[test]
-fn a_cluster_without_any_other_member_of_the_directory_gets_error_22() {
+fn a_directory_of_another_cluster_gets_error_22() {
     let folder = Folder::new("members");
     let mut node = start(&folder, 2);
     write_everything(&mut node);
@@ -154,29 +154,29 @@ fn a_cluster_without_any_other_member_of_the_directory_gets_error_22() {
     node.expect_error(other, 22, &["other node_ids"]);
     node.init(2);
     has_everything(&mut node);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_node_comes_back_with_the_members_of_today_and_those_of_then() {
+fn a_restart_combines_current_and_stored_members() {
     let folder = Folder::new("today");
     let mut node = start(&folder, 2);
     write_everything(&mut node);
     kill(node);
     for ids in [r#"["n3","n2","n1"]"#, r#"["n1","n2"]"#, r#"["n4","n1","n3"]"#] {
         let mut node = Node::spawn(&["--data-dir", folder.path()]);
-        ["n2", "n3"].iter().for_each(|id| node.may_speak_to(id));
+        ["n2", "n3"].iter().for_each(|id| node.allow_destination(id));
         let reply = node.ask(&format!(r#""type":"init","node_id":"n1","node_ids":{ids}"#));
         assert_eq!(reply.kind(), "init_ok", "{ids}: {}", reply.text);
         has_everything(&mut node);
-        // This is answered when the disk has the session, and the names with it.
+        // The reply waits until the incarnation and the member names are durable.
         assert_eq!(node.ask(r#""type":"generate""#).kind(), "generate_ok");
         kill(node);
     }
 }
 
 #[test]
-fn a_folder_that_cannot_be_made_is_named() {
+fn an_uncreatable_directory_is_named_in_the_error() {
     let folder = Folder::new("file");
     fs::write(folder.0.join("n1"), "no folder").unwrap();
     let finished = refused(&folder);
@@ -184,21 +184,21 @@ fn a_folder_that_cannot_be_made_is_named() {
 }
 
 #[test]
-fn a_byte_that_is_damaged_is_refused_or_does_not_matter() {
+fn a_corrupt_byte_is_rejected_or_harmless() {
     let folder = Folder::new("damage");
     let mut node = start(&folder, 1);
     write_everything(&mut node);
     kill(node);
     let records = fs::read(folder.records()).unwrap();
     let mut refusals = 0;
-    // Each byte in turn is done by the tests of the store.
+    // The store's own tests corrupt every byte.
     for at in (0..records.len()).step_by(records.len() / 150) {
         let mut damaged = records.clone();
         damaged[at] ^= 1 << (at % 8);
         fs::write(folder.records(), &damaged).unwrap();
         let mut node = Node::spawn(&["--data-dir", folder.path()]);
         node.send(r#"{"src":"c1","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#);
-        match node.next_line(PATIENCE) {
+        match node.next_line(TIMEOUT) {
             Some(_) => has_everything(&mut node),
             None => {
                 refusals += 1;
@@ -215,7 +215,7 @@ fn a_byte_that_is_damaged_is_refused_or_does_not_matter() {
 }
 
 #[test]
-fn a_full_disk_refuses_changes_and_takes_them_again_when_there_is_room() {
+fn a_full_disk_rejects_writes_until_space_is_freed() {
     let folder = Folder::new("full");
     let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=1m", "tmpfs", folder.path()]).output();
     if !mounted.is_ok_and(|mounted| mounted.status.success()) {
@@ -224,7 +224,7 @@ fn a_full_disk_refuses_changes_and_takes_them_again_when_there_is_room() {
     }
     let mut node = start(&folder, 1);
     write_everything(&mut node);
-    // Something else takes the rest of the disk.
+    // Another file fills the rest of the disk.
     let mut size = 4 << 20;
     let filler = folder.0.join("filler");
     let mut fill = vec![0_u8; 0];
@@ -250,9 +250,9 @@ fn a_full_disk_refuses_changes_and_takes_them_again_when_there_is_room() {
     node.expect_error(r#""type":"add","delta":1"#, 11, &["disk is full"]);
     has_what_was_acknowledged(&mut node, acknowledged);
     fs::remove_file(&filler).unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while node.ask(r#""type":"broadcast","message":"later""#).kind() == "error" {
-        assert!(Instant::now() < deadline, "there is room, and changes are refused");
+        assert!(Instant::now() < deadline, "changes are rejected despite free space");
         std::thread::sleep(Duration::from_millis(50));
     }
     kill(node);
@@ -269,7 +269,7 @@ fn has_what_was_acknowledged(node: &mut Node, values: usize) {
     assert!(node.ask(r#""type":"kv_read","key":"k""#).text.contains(r#""value": "v""#));
 }
 
-/// A node whose disk has the faults that are named by files in the second folder.
+/// Starts a node whose disk has the faults named by the files in `faults`.
 fn with_faults(folder: &Folder, faults: &Folder) -> Node {
     let library =
         Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("disk-{}.so", faults.0.file_name().unwrap().display()));
@@ -284,7 +284,7 @@ fn with_faults(folder: &Folder, faults: &Folder) -> Node {
 }
 
 #[test]
-fn a_disk_that_stands_still_holds_up_acknowledgements_and_nothing_else() {
+fn a_stalled_disk_delays_only_acknowledgements() {
     let (folder, faults) = (Folder::new("stall"), Folder::new("stall-faults"));
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
@@ -292,12 +292,12 @@ fn a_disk_that_stands_still_holds_up_acknowledgements_and_nothing_else() {
     let (line, held) = node.request(r#""type":"broadcast","message":3"#);
     node.send(&line);
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","inc":5,"digest":{"n2@5":1},"data":[["n2@5",0,77]],"want":1,"msg_id":1}}"#);
-    // The value of the peer is there, and that which waits for the disk is not.
+    // The peer's value is visible, and the staged value is not.
     let read = node.expect(r#""type":"digest""#, &node_digest(&[1, 77]));
     assert_eq!(read.integer("count"), 3);
     has_everything_but_the_count(&mut node);
     let answered = |node: &Node| node.peer_lines.iter().any(|line| line.text.contains(r#""n2@5": 1"#));
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !answered(&node) {
         assert!(Instant::now() < deadline, "gossip waits for the disk");
         if let Some(line) = node.next_line(Duration::from_millis(20)) {
@@ -310,7 +310,7 @@ fn a_disk_that_stands_still_holds_up_acknowledgements_and_nothing_else() {
     assert_eq!(node.reply().in_reply_to(), Some(held));
 }
 
-/// The reply to `digest` of a set with the string `two` and these integers.
+/// The reply to `digest` for a set with the string `two` and these integers.
 fn node_digest(integers: &[i64]) -> String {
     let mut node = Node::start(1, &[]);
     node.ask(r#""type":"broadcast","message":"two""#);
@@ -327,7 +327,7 @@ fn has_everything_but_the_count(node: &mut Node) {
 }
 
 #[test]
-fn a_failed_sync_ends_the_process_with_a_sentence_and_loses_nothing_that_was_acknowledged() {
+fn a_failed_sync_exits_and_loses_no_acknowledged_write() {
     let (folder, faults) = (Folder::new("fail"), Folder::new("fail-faults"));
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
@@ -345,12 +345,12 @@ fn a_failed_sync_ends_the_process_with_a_sentence_and_loses_nothing_that_was_ack
 }
 
 #[test]
-fn reads_go_on_while_no_more_changes_can_wait_for_the_disk() {
+fn reads_continue_while_the_staging_queue_is_full() {
     let (folder, faults) = (Folder::new("backlog"), Folder::new("backlog-faults"));
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
     fs::write(faults.0.join("stall"), "").unwrap();
-    // More than can wait.
+    // More changes than can be staged.
     let changes: String =
         (0..17_000).map(|value| node.request(&format!(r#""type":"broadcast","message":{value}"#)).0 + "\n").collect();
     node.send_bytes(changes.as_bytes());
@@ -360,14 +360,14 @@ fn reads_go_on_while_no_more_changes_can_wait_for_the_disk() {
     }
     let mut answered = 0;
     while answered < 20 {
-        let line = node.next_line(PATIENCE).expect("reads do not wait for the disk");
+        let line = node.next_line(TIMEOUT).expect("reads do not wait for the disk");
         answered += u32::from(line.kind() == "kv_read_ok");
     }
     fs::remove_file(faults.0.join("stall")).unwrap();
 }
 
 #[test]
-fn a_slow_disk_at_the_end_of_input_costs_no_last_push() {
+fn a_slow_disk_does_not_prevent_the_final_push() {
     let (folder, faults) = (Folder::new("slow-end"), Folder::new("slow-end-faults"));
     let mut node = with_faults(&folder, &faults);
     write_everything(&mut node);
@@ -375,7 +375,7 @@ fn a_slow_disk_at_the_end_of_input_costs_no_last_push() {
     let (line, _) = node.request(r#""type":"broadcast","message":333"#);
     node.send(&line);
     let stall = faults.0.join("stall");
-    // A process that stands still for so long drops what waits.
+    // A process that is suspended for this long drops its queued input.
     let heals = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(5_500));
         fs::remove_file(stall).unwrap();

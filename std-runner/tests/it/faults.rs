@@ -7,12 +7,12 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::support::bad_lines::{BAD_INITS, LONG};
-use crate::support::{Node, PATIENCE, command, wait_for_exit};
+use crate::support::{Node, TIMEOUT, command, wait_for_exit};
 
 #[test]
-fn own_writes_are_taken_with_a_limit_of_nothing() {
+fn own_writes_are_accepted_with_a_zero_skew_limit() {
     let mut node = Node::start(1, &["--max-clock-ahead-ms", "0"]);
-    // All requests are sent at once, so that they have the same wall time.
+    // All requests are sent together, so that they have the same wall time.
     let mut lines = String::new();
     for round in 0..50 {
         for fields in [
@@ -36,14 +36,14 @@ fn own_writes_are_taken_with_a_limit_of_nothing() {
             last = stamp;
         }
     }
-    // The limit still holds for stamps of others.
+    // The limit still applies to the timestamps of others.
     let far = format!(r#""type":"kv_merge","entries":{{"m":{{"value":1,"ts":{}}}}}"#, last + 10.0);
     node.expect_error(&far, 12, &["entries"]);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_message_whose_in_reply_to_is_null_is_no_reply() {
+fn a_null_in_reply_to_does_not_mark_a_reply() {
     let mut node = Node::start(2, &[]);
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":5,"msg_id":null,"in_reply_to":null}}"#);
     node.send(r#"{"src":"n2","dest":"n1","body":{"in_reply_to":null,"type":"gossip","value":6}}"#);
@@ -56,7 +56,7 @@ fn a_message_whose_in_reply_to_is_null_is_no_reply() {
         ));
         node.still_answers();
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn an_optional_field_that_is_null_is_absent() {
     ] {
         node.expect_error(fields, 12, needles);
     }
-    // A message of another implementation. Its fields have no meaning in this one.
+    // A message from another implementation, whose fields mean nothing to this one.
     let nothing = [
         "inc", "sum", "agree", "digest", "data", "want", "ord", "echoed", "relay", "flush", "full", "stable", "old",
         "turn",
@@ -94,22 +94,22 @@ fn an_optional_field_that_is_null_is_absent() {
     ));
     node.expect(r#""type":"read""#, r#""type": "read_ok", "value": ["a", 7]"#);
     assert_eq!(node.ask(r#""type":"gossip_status""#).integer("local_value"), 9);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_message_of_this_implementation_whose_optional_fields_are_null_is_read_without_them() {
+fn null_optional_gossip_fields_are_absent() {
     // The peer is ahead, so it is asked for the missing entries, unless it has just sent entries that were refused.
     let ahead = r#""type":"gossip","inc":1,"sum":"00000000000000010000000000000001","digest":{"n2@1":3}"#;
     let told = |nulls: &str| {
         let mut node = Node::start(2, &["--incarnation", "1", "--seed", "1"]);
         node.send(&format!(r#"{{"src":"n2","dest":"n1","body":{{{ahead}{nulls}}}}}"#));
         let line = node.next_line(Duration::from_secs(3)).map(|line| line.text);
-        node.finish_in_peace();
+        node.finish_cleanly();
         line
     };
     let asked = told("");
-    assert!(asked.is_some(), "the node asks for what it lacks");
+    assert!(asked.is_some(), "the node requests the missing entries");
     let nulls: String =
         ["value", "agree", "data", "want", "ord", "echoed", "relay", "flush", "full", "stable", "old", "turn"]
             .map(|name| format!(r#","{name}":null"#))
@@ -118,7 +118,7 @@ fn a_message_of_this_implementation_whose_optional_fields_are_null_is_read_witho
 }
 
 #[test]
-fn a_second_init_is_held_to_the_rules_of_the_first() {
+fn a_second_init_is_validated_like_the_first() {
     let mut node = Node::start(3, &[]);
     for ids in [
         r#"["n2","n2"]"#,
@@ -149,11 +149,11 @@ fn a_second_init_is_held_to_the_rules_of_the_first() {
     }
     node.expect_error(r#""type":"init","node_id":"n2","node_ids":["n1","n2","n3"]"#, 22, &[]);
     node.expect(r#""type":"init","node_id":"n1","node_ids":["n3","n1","n2"]"#, r#""type": "init_ok""#);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn what_is_refused_does_not_decide_what_read_means() {
+fn a_rejected_request_does_not_select_the_workload() {
     let messages = r#""type": "read_ok", "messages": [7]"#;
     let mut node = Node::start(2, &["--max-values", "1"]);
     node.expect(r#""type":"add","delta":9223372036854775807"#, r#""type": "add_ok""#);
@@ -169,7 +169,7 @@ fn what_is_refused_does_not_decide_what_read_means() {
         node.expect_error(fields, code, &[]);
         node.expect(r#""type":"read""#, messages);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 
     let mut node = Node::start(1, &[]);
     node.expect(r#""type":"add","delta":9223372036854775807"#, r#""type": "add_ok""#);
@@ -182,11 +182,11 @@ fn what_is_refused_does_not_decide_what_read_means() {
         node.expect_error(fields, code, &[]);
         node.expect(r#""type":"read""#, r#""type": "read_ok", "value": 9223372036854775807"#);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn what_a_peer_says_in_vain_does_not_decide_what_read_means() {
+fn ineffective_gossip_does_not_select_the_workload() {
     let mut node = Node::start(2, &[]);
     for body in [
         r#""type":"replicate","p_counters":{},"n_counters":{}"#,
@@ -198,11 +198,11 @@ fn what_a_peer_says_in_vain_does_not_decide_what_read_means() {
     }
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"replicate","p_counters":{"n2":5},"n_counters":{}}}"#);
     node.expect(r#""type":"read""#, r#""type": "read_ok", "value": 5"#);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn stats_are_the_counters_of_the_node_by_name() {
+fn stats_lists_the_counters_by_name() {
     let mut node = Node::start(1, &["--max-line-bytes", "2048"]);
     node.send_bytes(b"no json\n");
     node.send_bytes(&[b'x'; 5_000]);
@@ -220,11 +220,11 @@ fn stats_are_the_counters_of_the_node_by_name() {
     }
     assert!(stats.values().all(serde_json::Value::is_u64), "{}", reply.text);
     assert!(reply.text.contains(r#""stats": {"lines":5,"#), "compact: {}", reply.text);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn each_table_that_is_full_is_named_once_on_stderr() {
+fn each_full_table_is_logged_once() {
     let mut node = Node::start(2, &["--max-values", "2", "--max-keys", "1", "--incarnation", "1"]);
     for round in 0..50 {
         for value in 0..4 {
@@ -244,7 +244,7 @@ fn each_table_that_is_full_is_named_once_on_stderr() {
     assert!(finished.stderr.lines().filter(|line| line.contains("refused")).all(|line| line.contains("WARN")));
 }
 
-/// The session in an id that the node generates.
+/// Returns the incarnation in an id that the node generates.
 fn session(node: &mut Node) -> u64 {
     let reply = node.ask(r#""type":"generate""#);
     let id = reply.string("id");
@@ -252,17 +252,17 @@ fn session(node: &mut Node) -> u64 {
 }
 
 #[test]
-fn a_session_is_the_wall_clock_in_microseconds_unless_it_is_given() {
+fn the_incarnation_defaults_to_wall_clock_microseconds() {
     let now_us = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros() as u64;
     let before = now_us();
     let mut node = Node::start(1, &[]);
     let (session_us, after) = (session(&mut node), now_us());
     assert!((before..=after).contains(&session_us), "{session_us} is not between {before} and {after}");
-    node.finish_in_peace();
+    node.finish_cleanly();
     for given in ["0", "7", "9007199254740991"] {
         let mut node = Node::start(1, &["--incarnation", given]);
         assert_eq!(session(&mut node).to_string(), given);
-        node.finish_in_peace();
+        node.finish_cleanly();
     }
     for wrong in ["9007199254740992", "-1", "1.5", "18446744073709551616"] {
         let output = command().args([&format!("--incarnation={wrong}")]).output().unwrap();
@@ -277,7 +277,7 @@ fn with_full_stderr(args: &[&str]) -> (Child, std::io::PipeReader) {
     let (reader, writer) = std::io::pipe().unwrap();
     let mut filler = writer.try_clone().unwrap();
     let (filled, is_filled) = mpsc::channel();
-    // The thread blocks in the write that finds no more room, until the test reads.
+    // Once the pipe is full, the thread blocks until the test reads.
     thread::spawn(move || {
         for _ in 0..1 << 20 {
             if filler.write_all(&[b'.'; 256]).is_err() || filled.send(()).is_err() {
@@ -291,7 +291,7 @@ fn with_full_stderr(args: &[&str]) -> (Child, std::io::PipeReader) {
     (child, reader)
 }
 
-/// Sends lines and waits until the same number was printed.
+/// Sends lines and waits for as many output lines.
 #[track_caller]
 fn exchange(child: &mut Child, lines: &str, expected: usize) -> Vec<String> {
     let stdin = child.stdin.as_mut().unwrap();
@@ -309,7 +309,7 @@ fn exchange(child: &mut Child, lines: &str, expected: usize) -> Vec<String> {
         sender.send(text).unwrap();
         stdout
     });
-    let Ok(text) = printed.recv_timeout(PATIENCE) else {
+    let Ok(text) = printed.recv_timeout(TIMEOUT) else {
         child.kill().unwrap();
         panic!("no answer to {lines}");
     };
@@ -318,7 +318,7 @@ fn exchange(child: &mut Child, lines: &str, expected: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_stderr_that_nobody_reads_does_not_hold_up_the_node() {
+fn an_unread_stderr_does_not_block_the_node() {
     for level in ["warn", "trace"] {
         let (mut child, mut stderr) = with_full_stderr(&["--log", level]);
         let init = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#;
@@ -329,9 +329,9 @@ fn a_stderr_that_nobody_reads_does_not_hold_up_the_node() {
             let bad = "bad\n".repeat(1_000);
             exchange(&mut child, &format!("{bad}{echo}\n{bad}"), 1);
         }
-        // The full pipe does not keep the process from ending either.
+        // The full pipe does not keep the process from exiting either.
         drop(child.stdin.take());
-        let status = wait_for_exit(&mut child, PATIENCE);
+        let status = wait_for_exit(&mut child, TIMEOUT);
         if status.is_none() {
             child.kill().unwrap();
         }
@@ -343,7 +343,7 @@ fn a_stderr_that_nobody_reads_does_not_hold_up_the_node() {
 }
 
 #[test]
-fn log_lines_that_waited_are_written_when_somebody_reads() {
+fn queued_log_lines_are_written_once_stderr_is_read() {
     let (mut child, mut stderr) = with_full_stderr(&[]);
     let init = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#;
     let echo = r#"{"src":"c1","dest":"n1","body":{"type":"echo","echo":1,"msg_id":2}}"#;
@@ -356,7 +356,7 @@ fn log_lines_that_waited_are_written_when_somebody_reads() {
     });
     exchange(&mut child, &format!("third\n{echo}\n"), 1);
     drop(child.stdin.take());
-    assert!(wait_for_exit(&mut child, PATIENCE).is_some());
+    assert!(wait_for_exit(&mut child, TIMEOUT).is_some());
     drop(child);
     let text = reading.join().unwrap();
     let lines: Vec<&str> = ["first", "second", "third"].into_iter().filter(|line| text.contains(line)).collect();

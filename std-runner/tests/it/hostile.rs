@@ -5,7 +5,7 @@ use std::io::Write;
 use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::{Line, Node, PATIENCE, command, wait_for_exit, without_thousands_separators};
+use crate::support::{Line, Node, TIMEOUT, command, wait_for_exit, without_thousands_separators};
 
 const MIB: usize = 1 << 20;
 
@@ -20,7 +20,7 @@ fn memory_kib(pid: u32, row: &str) -> u64 {
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// Runs `attack`. Afterwards the next line is answered, and memory has grown by at most [`GROWTH_KIB`].
+/// Runs `attack`, then asserts that the next line is answered and that memory grew by at most [`GROWTH_KIB`].
 #[cfg(target_os = "linux")]
 fn survives(name: &str, node: &mut Node, attack: impl FnOnce(&mut Node)) {
     node.still_answers();
@@ -51,7 +51,7 @@ fn a_gigabyte_on_one_line_is_skipped_in_bounded_memory() {
             }
             node.send_bytes(b"\n");
         });
-        node.finish_in_peace();
+        node.finish_cleanly();
     }
 }
 
@@ -74,7 +74,7 @@ fn a_hundred_thousand_opening_brackets_are_survived() {
             node.send_bytes(b"\n");
         });
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 /// An echo request with many unknown keys before all others.
@@ -85,7 +85,7 @@ fn echo_with_unknown_keys(node: &mut Node, count: usize) -> String {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_hundred_thousand_unknown_keys_are_skipped_and_the_request_is_answered() {
+fn a_request_with_100000_unknown_keys_is_answered() {
     let mut node = Node::start(1, &[]);
     let line = echo_with_unknown_keys(&mut node, 100_000);
     assert!(line.len() < 4 * MIB);
@@ -95,12 +95,12 @@ fn a_hundred_thousand_unknown_keys_are_skipped_and_the_request_is_answered() {
         let reply = node.reply();
         assert_eq!((reply.kind(), reply.string("echo")), ("echo_ok", "many keys"), "{}", reply.text);
     });
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_million_unknown_keys_are_longer_than_a_line_may_be_and_are_not_answered() {
+fn a_million_unknown_keys_exceed_the_line_limit() {
     let mut node = Node::start(1, &[]);
     let line = echo_with_unknown_keys(&mut node, 1_000_000);
     assert!(line.len() > 4 * MIB);
@@ -108,7 +108,7 @@ fn a_million_unknown_keys_are_longer_than_a_line_may_be_and_are_not_answered() {
         node.send_bytes(line.as_bytes());
         node.send_bytes(b"\n");
     });
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -121,11 +121,11 @@ fn a_million_bad_lines_are_survived() {
             node.send_bytes(lines.as_bytes());
         }
     });
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn requests_that_come_byte_by_byte_or_all_at_once_are_answered_alike() {
+fn replies_are_independent_of_read_boundaries() {
     let mut node = Node::start(1, &[]);
     let (line, _) = node.request(r#""type":"echo","echo":"slow é 😀""#);
     for byte in line.as_bytes() {
@@ -147,7 +147,7 @@ fn requests_that_come_byte_by_byte_or_all_at_once_are_answered_alike() {
         let reply = node.reply();
         assert_eq!((reply.integer("echo"), reply.in_reply_to()), (n, Some(msg_id)), "{}", reply.text);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn an_unterminated_last_line_is_handled() {
 }
 
 #[test]
-fn an_unterminated_last_line_that_is_no_message_is_dropped() {
+fn an_invalid_unterminated_last_line_is_dropped() {
     let long = "[".repeat(5 * MIB);
     for last in [r#"{"src":"c1","dest":"n1","body":{"type":"echo""#, "word", " ", "\\", &long] {
         let mut node = Node::start(1, &[]);
@@ -175,7 +175,7 @@ fn an_unterminated_last_line_that_is_no_message_is_dropped() {
 }
 
 #[test]
-fn a_node_that_is_told_nothing_says_nothing_and_ends_with_status_0() {
+fn empty_input_produces_no_output_and_status_0() {
     let finished = Node::spawn(&[]).finish();
     assert!(finished.status.success() && finished.stdout.is_empty(), "{finished:?}");
 }
@@ -197,8 +197,8 @@ fn all_queued_requests_are_answered_before_the_end() {
 }
 
 #[test]
-fn waiting_rumors_are_pushed_to_all_at_the_end_of_input_and_again_in_case_they_are_lost() {
-    // The first value is pushed at once. The others would wait for a minute.
+fn pending_rumors_are_pushed_repeatedly_at_end_of_input() {
+    // The first value is pushed immediately. The others would wait for a minute.
     let mut node = Node::start(3, &["--gossip-interval-ms", "60000"]);
     node.ask(r#""type":"broadcast","message":"first""#);
     node.wait_for_peer_lines(2);
@@ -219,7 +219,7 @@ fn waiting_rumors_are_pushed_to_all_at_the_end_of_input_and_again_in_case_they_a
 }
 
 #[test]
-fn a_waiting_change_of_the_counter_is_pushed_at_the_end_of_input() {
+fn a_pending_counter_change_is_pushed_at_end_of_input() {
     let mut node = Node::start(3, &["--workload", "pn-counter", "--gossip-interval-ms", "60000"]);
     node.ask(r#""type":"add","delta":5"#);
     let finished = node.finish();
@@ -230,19 +230,19 @@ fn a_waiting_change_of_the_counter_is_pushed_at_the_end_of_input() {
 }
 
 #[test]
-fn a_closed_stdout_ends_the_node_quietly() {
+fn a_closed_stdout_stops_the_node_quietly() {
     let mut child = command().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
     let mut stdin = child.stdin.take().unwrap();
     let init = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1","n2"]}}"#;
-    // The pipe may be closed already: the node is expected to close it.
+    // The node is expected to close the pipe, and may already have done so.
     let _ = stdin.write_all(format!("{init}\n").as_bytes());
     for msg_id in 2..100 {
         let line = format!(r#"{{"src":"c1","dest":"n1","body":{{"type":"broadcast","message":1,"msg_id":{msg_id}}}}}"#);
         let _ = stdin.write_all(format!("{line}\n").as_bytes());
     }
     // The input stays open.
-    let status = wait_for_exit(&mut child, PATIENCE);
+    let status = wait_for_exit(&mut child, TIMEOUT);
     if status.is_none() {
         child.kill().unwrap();
     }
@@ -274,15 +274,15 @@ fn a_closed_stderr_does_not_stop_the_node() {
 }
 
 #[test]
-fn the_most_talkative_log_leaves_stdout_alone() {
+fn the_trace_log_does_not_write_to_stdout() {
     let mut node = Node::start(3, &["--log", "trace"]);
     node.ask(r#""type":"broadcast","message":1"#);
     node.send_bytes(b"word\n\n[[[\n\xff\n");
     node.still_answers();
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
-/// Every option, its environment variable, and the words that `--help` has to have beside its name.
+/// Every option, its environment variable, and the words that its `--help` entry must contain.
 const OPTIONS: &[(&str, &str, &[&str])] = &[
     (
         "--workload",
@@ -316,7 +316,7 @@ fn plain_numbers(text: &[u8]) -> String {
     without_thousands_separators(&String::from_utf8_lossy(text))
 }
 
-/// The part of the help text that belongs to one option: from its name to the next one's.
+/// Returns the help text of one option, from its name to the next option's.
 fn section<'a>(help: &'a str, option: &str) -> Option<String> {
     // A list of possible values has dashes too, but not before a letter.
     let is_option = |line: &&'a str| {
@@ -331,7 +331,7 @@ fn section<'a>(help: &'a str, option: &str) -> Option<String> {
 }
 
 #[test]
-fn help_names_every_option_with_its_default_its_bounds_and_its_variable() {
+fn help_lists_each_default_range_and_variable() {
     let output = run(&["--help"], &[]);
     assert!(output.status.success(), "{:?}", output.status);
     let help = plain_numbers(&output.stdout);
@@ -343,7 +343,7 @@ fn help_names_every_option_with_its_default_its_bounds_and_its_variable() {
     }
 }
 
-/// Values that are refused, for each option, and the words that the error has to contain.
+/// Invalid values for each option, and the words that the error must contain.
 const WRONG_VALUES: &[(&str, &str, &[&str])] = &[
     ("--fanout", "0", &["fanout", "1", "255"]),
     ("--fanout", "256", &["fanout", "1", "255"]),
@@ -386,7 +386,7 @@ fn assert_refused(output: &Output, needles: &[&str], how: &str) {
 }
 
 #[test]
-fn a_wrong_value_of_an_option_ends_with_status_2_and_a_sentence_on_stderr() {
+fn an_invalid_option_exits_with_status_2_and_a_message() {
     for (option, value, needles) in WRONG_VALUES {
         let argument = format!("{option}={value}");
         assert_refused(&run(&[&argument], &[]), needles, &argument);
@@ -397,7 +397,7 @@ fn a_wrong_value_of_an_option_ends_with_status_2_and_a_sentence_on_stderr() {
 }
 
 #[test]
-fn a_message_limit_that_is_too_low_is_refused_with_one_that_is_not() {
+fn a_too_low_message_limit_error_names_a_valid_one() {
     let stderr = plain_numbers(&run(&["--max-message-bytes", "10"], &[]).stderr);
     let numbers = stderr.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse::<u64>().ok());
     let accepted = |number: u64| run(&[&format!("--max-message-bytes={number}")], &[]).status.success();
@@ -405,7 +405,7 @@ fn a_message_limit_that_is_too_low_is_refused_with_one_that_is_not() {
 }
 
 #[test]
-fn a_wrong_value_of_an_environment_variable_is_refused_like_that_of_its_option() {
+fn an_invalid_variable_is_rejected_like_its_option() {
     for (option, value, needles) in WRONG_VALUES {
         // An empty variable may also count as unset.
         if value.is_empty() {
@@ -417,7 +417,7 @@ fn a_wrong_value_of_an_environment_variable_is_refused_like_that_of_its_option()
 }
 
 #[test]
-fn options_are_taken_from_the_environment_and_the_command_line_comes_first() {
+fn the_command_line_overrides_the_environment() {
     let contacted = |args: &[&str], env: &[(&str, &str)]| {
         let mut node = Node::spawn_with_env(args, env);
         node.init(9);
@@ -478,5 +478,5 @@ fn every_option_is_accepted_together_with_all_others() {
         ],
     );
     node.still_answers();
-    node.finish_in_peace();
+    node.finish_cleanly();
 }

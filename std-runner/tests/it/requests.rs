@@ -1,5 +1,5 @@
-//! The tables of requests in the client protocol, row by row: the bytes of the reply, and the effect of the request.
-//! The file follows the order of the tables, so it is not split, although it is long.
+//! Tests each row of the client protocol's request tables: the bytes of the reply and the effect of the request. The
+//! file is long because it follows the order of the tables.
 
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::support::{Line, Node};
 
-/// Values of `echo` as they are sent, and as they come back.
+/// Values of `echo`, as sent and as returned.
 const ECHOES: &[(&str, &str)] = &[
     ("0", "0"),
     ("1", "1"),
@@ -69,7 +69,7 @@ const ECHOES_BY_MEANING: &[&str] = &[
     r#"{"\u0061":1,"\ud83d\ude00":[2]}"#,
 ];
 
-/// The extreme values that set and store take, as they are sent and as they are printed.
+/// The extreme values that the set and the store accept, as sent and as printed.
 const VALUES: &[(&str, &str)] = &[
     ("0", "0"),
     ("1", "1"),
@@ -108,7 +108,7 @@ const SAME_STRINGS: &[(&str, &str, &str)] = &[
     (r#""x\u0000y""#, r#""x\u0000y""#, "x\0y"),
 ];
 
-/// Reads seconds with exactly six decimals, as microseconds.
+/// Parses seconds with exactly six decimals as microseconds.
 #[track_caller]
 fn micros(ts: &str) -> i64 {
     let (seconds, decimals) = ts.split_once('.').unwrap_or_else(|| panic!("no decimals in {ts}"));
@@ -157,11 +157,11 @@ fn init_and_topology_are_acknowledged() {
     for topology in [r#"{}"#, r#"{"n1":["n2","n3"],"n2":["n1"],"n3":["n1"]}"#, r#"{"n1":[]}"#] {
         node.expect(&format!(r#""type":"topology","topology":{topology}"#), r#""type": "topology_ok""#);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_whole_session_is_answered_line_by_line_with_consecutive_msg_ids() {
+fn replies_have_consecutive_msg_ids() {
     let mut node = Node::spawn(&[]);
     let session = [
         (
@@ -181,16 +181,16 @@ fn a_whole_session_is_answered_line_by_line_with_consecutive_msg_ids() {
             r#"{"src": "n3", "dest": "c2", "body": {"type": "read_ok", "messages": [1000], "in_reply_to": 4294967297, "msg_id": 3}}"#,
         ),
     ];
-    node.may_be_called("n3");
+    node.allow_source("n3");
     for (request, reply) in session {
         node.send(request);
         assert_eq!(node.reply().text, reply);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn requests_are_understood_in_any_order_of_keys_with_white_space_and_with_keys_nobody_knows() {
+fn key_order_whitespace_and_unknown_keys_are_ignored() {
     let mut node = Node::start(1, &[]);
     let lines = [
         r#"{"body":{"msg_id":70,"echo":1,"type":"echo"},"dest":"n1","src":"c1"}"#,
@@ -207,22 +207,22 @@ fn requests_are_understood_in_any_order_of_keys_with_white_space_and_with_keys_n
         assert_keys(&reply, &["echo"]);
         assert_eq!((&*reply.dest, reply.integer("echo"), reply.in_reply_to()), ("c1", 1, Some(70)), "{line}");
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn requests_are_answered_whoever_sends_them() {
+fn requests_from_any_sender_are_answered() {
     let mut node = Node::start(2, &[]);
     for src in ["c1", "c99", "n2", "n9", "somebody", "ü"] {
         node.send(&format!(r#"{{"src":"{src}","dest":"n1","body":{{"type":"echo","echo":1,"msg_id":5}}}}"#));
         let reply = node.reply();
         assert_eq!((&*reply.dest, reply.kind(), reply.in_reply_to()), (src, "echo_ok", Some(5)));
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn echo_gives_any_json_value_back_with_the_usual_separators() {
+fn echo_returns_any_json_value_with_canonical_separators() {
     let mut node = Node::start(1, &[]);
     for (sent, back) in ECHOES {
         node.expect(&format!(r#""type":"echo","echo":{sent}"#), &format!(r#""type": "echo_ok", "echo": {back}"#));
@@ -232,11 +232,11 @@ fn echo_gives_any_json_value_back_with_the_usual_separators() {
         assert_keys(&reply, &["echo"]);
         assert_eq!(reply.field("echo"), &serde_json::from_str::<Value>(sent).unwrap(), "{}", reply.text);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn generated_ids_are_strings_and_differ_between_requests_nodes_and_lives() {
+fn generated_ids_are_unique_across_nodes_and_restarts() {
     let mut seen = HashSet::new();
     let init = |id: &str| format!(r#""type":"init","node_id":"{id}","node_ids":["n1","n2"]"#);
     for (args, id, dest) in [
@@ -246,7 +246,7 @@ fn generated_ids_are_strings_and_differ_between_requests_nodes_and_lives() {
         (&["--incarnation", "2"][..], "n1", "n1"),
     ] {
         let mut node = Node::spawn(args);
-        node.may_be_called(dest);
+        node.allow_source(dest);
         let ask = |node: &mut Node, fields: &str, msg_id: u32| {
             node.send(&format!(r#"{{"src":"c1","dest":"{dest}","body":{{{fields},"msg_id":{msg_id}}}}}"#));
             node.reply()
@@ -263,7 +263,7 @@ fn generated_ids_are_strings_and_differ_between_requests_nodes_and_lives() {
 }
 
 #[test]
-fn read_gives_what_the_workload_option_says() {
+fn read_follows_the_workload_option() {
     let broadcast = r#""type":"broadcast","message":7"#;
     let element = r#""type":"add","element":7"#;
     let delta = r#""type":"add","delta":7"#;
@@ -277,11 +277,11 @@ fn read_gives_what_the_workload_option_says() {
         node.expect(r#""type":"read""#, &format!(r#""type": "read_ok", {read_before}"#));
         assert!(node.ask(first).kind().ends_with("_ok"), "{workload}");
         node.expect(r#""type":"read""#, &format!(r#""type": "read_ok", {read_after}"#));
-        node.finish_in_peace();
+        node.finish_cleanly();
     }
     let mut node = Node::start(1, &["--workload", "kv"]);
     node.expect_error(r#""type":"read""#, 10, &[]);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -289,12 +289,12 @@ fn every_workload_starts_and_echoes() {
     for workload in ["broadcast", "g-set", "g-counter", "pn-counter", "kv", "echo", "unique-ids", "txn-rw-register"] {
         let mut node = Node::start(1, &["--workload", workload]);
         node.still_answers();
-        node.finish_in_peace();
+        node.finish_cleanly();
     }
 }
 
 #[test]
-fn without_the_workload_option_the_latest_typed_request_of_a_client_decides_what_read_gives() {
+fn by_default_the_latest_typed_request_selects_the_workload() {
     let key_of_read = |node: &mut Node| {
         let reply = node.ask(r#""type":"read""#);
         let kind = match &reply.body {
@@ -322,14 +322,14 @@ fn without_the_workload_option_the_latest_typed_request_of_a_client_decides_what
         node.ask(fields);
         assert_eq!(key_of_read(&mut node), expected, "after {fields}");
     }
-    // Data from a peer no longer decides.
+    // Data from a peer no longer determines the workload.
     node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":9}}"#);
     assert_eq!(key_of_read(&mut node), "integer");
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn before_any_typed_request_the_first_data_from_a_peer_decides_what_read_gives() {
+fn peer_data_selects_the_workload_before_any_typed_request() {
     let counters = r#""type":"replicate","p_counters":{"n2":4},"n_counters":{"n2":1}"#;
     let value = r#""type":"gossip","value":9"#;
     for (first, second, expected) in [
@@ -341,7 +341,7 @@ fn before_any_typed_request_the_first_data_from_a_peer_decides_what_read_gives()
             node.send(&format!(r#"{{"src":"n2","dest":"n1","body":{{{body}}}}}"#));
             node.expect(r#""type":"read""#, expected);
         }
-        node.finish_in_peace();
+        node.finish_cleanly();
     }
 }
 
@@ -353,18 +353,18 @@ fn broadcast_values_are_read_once_each_in_order_of_arrival() {
     }
     let printed: Vec<&str> = VALUES.iter().rev().map(|(_, printed)| *printed).collect();
     node.expect(r#""type":"read""#, &format!(r#""type": "read_ok", "messages": [{}]"#, printed.join(", ")));
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn elements_of_the_grow_only_set_are_read_once_each_in_order_of_arrival() {
+fn g_set_elements_are_read_once_each_in_arrival_order() {
     let mut node = Node::start(1, &["--workload", "g-set"]);
     for (sent, _) in VALUES.iter().chain(VALUES) {
         node.expect(&format!(r#""type":"add","element":{sent}"#), r#""type": "add_ok""#);
     }
     let printed: Vec<&str> = VALUES.iter().map(|(_, printed)| *printed).collect();
     node.expect(r#""type":"read""#, &format!(r#""type": "read_ok", "value": [{}]"#, printed.join(", ")));
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -389,11 +389,11 @@ fn a_string_is_the_same_value_however_it_is_escaped() {
         );
     }
     assert_eq!(node.ask(r#""type":"bench_report""#).integer("keys_stored"), i64::try_from(SAME_STRINGS.len()).unwrap());
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn configure_takes_any_of_its_fields_up_to_the_edges_of_their_ranges() {
+fn configure_accepts_the_full_range_of_each_field() {
     let mut node = Node::start(9, &[]);
     for fields in [
         r#""fanout":1"#,
@@ -409,11 +409,11 @@ fn configure_takes_any_of_its_fields_up_to_the_edges_of_their_ranges() {
     ] {
         node.expect(&format!(r#""type":"configure",{fields}"#), r#""type": "configure_ok""#);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_gossip_round_contacts_as_many_peers_as_the_fanout_says_at_once() {
+fn a_gossip_round_immediately_contacts_fanout_peers() {
     let mut node = Node::start(9, &[]);
     let round = |peers: u32| format!(r#""type": "gossip_round_ok", "peers_contacted": {peers}, "messages_sent": 0"#);
     node.expect(r#""type":"gossip_round""#, &round(2));
@@ -421,7 +421,7 @@ fn a_gossip_round_contacts_as_many_peers_as_the_fanout_says_at_once() {
         node.expect(&format!(r#""type":"configure","fanout":{fanout}"#), r#""type": "configure_ok""#);
         node.expect(r#""type":"gossip_round""#, &round(peers));
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 
     let mut with_option = Node::start(9, &["--fanout", "5"]);
     with_option.expect(r#""type":"gossip_round""#, &round(5));
@@ -430,8 +430,8 @@ fn a_gossip_round_contacts_as_many_peers_as_the_fanout_says_at_once() {
 }
 
 #[test]
-fn a_gossip_round_with_news_sends_it() {
-    // The first value is pushed at once. The second one would wait for a minute.
+fn a_gossip_round_sends_new_values() {
+    // The first value is pushed immediately. The second would wait for a minute.
     let mut node = Node::start(3, &["--gossip-interval-ms", "60000"]);
     node.ask(r#""type":"broadcast","message":"first""#);
     node.wait_for_peer_lines(2);
@@ -443,7 +443,7 @@ fn a_gossip_round_with_news_sends_it() {
     let second = node.peer_lines.iter().filter(|line| line.text.contains(r#""second""#));
     let dests: HashSet<&str> = second.map(|line| &*line.dest).collect();
     assert_eq!(dests, HashSet::from(["n2", "n3"]));
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -459,13 +459,13 @@ fn gossip_stats_count_broadcasts_lines_to_peers_and_values() {
         assert_eq!(stats.integer("gossip_messages_sent"), sent, "{}", stats.text);
         assert_eq!(stats.integer("unique_messages"), i64::try_from(distinct.len()).unwrap(), "{}", stats.text);
         assert_ratio(&stats, "messages_per_op", sent, round);
-        // Every third value is known already. It counts as a broadcast all the same.
+        // Every third value is a duplicate, which still counts as a broadcast.
         let value = if round % 3 == 2 { round - 1 } else { round };
         distinct.insert(value);
         node.ask(&format!(r#""type":"broadcast","message":{value}"#));
         std::thread::sleep(Duration::from_millis(7));
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -481,7 +481,7 @@ fn gossip_stats_of_a_node_alone_have_an_integer_ratio() {
         node.ask(&format!(r#""type":"broadcast","message":{message}"#));
         node.expect(r#""type":"gossip_stats""#, &stats(broadcasts, unique));
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -500,7 +500,7 @@ fn gossip_sync_merges_values_and_is_answered_even_to_a_node() {
     assert_keys(&reply, &["new_count"]);
     assert_eq!((&*reply.dest, reply.integer("new_count"), reply.in_reply_to()), ("n2", 1, Some(5)));
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": [1, "1", -5, 2, 3, 4]"#);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[track_caller]
@@ -513,7 +513,7 @@ fn digest_of(node: &mut Node, count: usize) -> String {
 }
 
 #[test]
-fn digests_are_equal_for_equal_sets_whatever_the_order_of_arrival() {
+fn digests_are_independent_of_arrival_order() {
     let mut forth = Node::start(1, &[]);
     let mut back = Node::start(2, &[]);
     let mut digests = vec![digest_of(&mut forth, 0)];
@@ -539,7 +539,7 @@ fn digests_are_equal_for_equal_sets_whatever_the_order_of_arrival() {
 }
 
 #[test]
-fn digest_sync_compares_and_on_a_mismatch_merges_and_gives_the_set() {
+fn digest_sync_merges_and_returns_the_set_on_a_mismatch() {
     let mut node = Node::start(1, &[]);
     let empty = digest_of(&mut node, 0);
     let matching = r#""type": "digest_sync_ok", "match": true, "transferred": 0"#;
@@ -561,7 +561,7 @@ fn digest_sync_compares_and_on_a_mismatch_merges_and_gives_the_set() {
     node.expect(&sync(&full, r#"[3,"a"]"#), matching);
     node.expect(&sync("nonsense", r#"["a",-1]"#), &mismatch(1, r#"3, "a", -1"#));
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": [3, "a", -1]"#);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -573,11 +573,11 @@ fn the_counter_adds_positive_and_negative_deltas() {
         node.expect(&format!(r#""type":"add","delta":{delta}"#), r#""type": "add_ok""#);
         node.expect(r#""type":"read""#, &format!(r#""type": "read_ok", "value": {value}"#));
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn gossip_status_tells_the_value_the_rounds_the_peers_in_step_and_the_time_that_took() {
+fn gossip_status_reports_value_rounds_peers_and_latency() {
     let keys = ["local_value", "gossip_rounds", "peers_synced", "convergence_ms"];
     let mut node = Node::start(3, &["--workload", "pn-counter", "--gossip-interval-ms", "20"]);
     let status = node.ask(r#""type":"gossip_status""#);
@@ -596,7 +596,7 @@ fn gossip_status_tells_the_value_the_rounds_the_peers_in_step_and_the_time_that_
     let later = node.ask(r#""type":"gossip_status""#);
     assert!(later.integer("convergence_ms") >= waiting.integer("convergence_ms") + 60, "{}", later.text);
     assert!(later.integer("gossip_rounds") >= waiting.integer("gossip_rounds"), "{}", later.text);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -606,7 +606,8 @@ fn an_addition_is_replicated_as_whole_vectors() {
     node.ask(r#""type":"add","delta":-2"#);
     // A tick may have run between the two replies.
     let total = |line: &Line, name: &str| {
-        let slots = line.field(name).as_object().unwrap_or_else(|| panic!("`{name}` is no object in {}", line.text));
+        let slots =
+            line.field(name).as_object().unwrap_or_else(|| panic!("`{name}` is not an object in {}", line.text));
         slots.values().filter_map(Value::as_i64).sum::<i64>()
     };
     let is_all =
@@ -619,7 +620,7 @@ fn an_addition_is_replicated_as_whole_vectors() {
 }
 
 #[test]
-fn an_addition_is_not_replicated_in_the_moment_it_is_made() {
+fn an_addition_is_not_replicated_immediately() {
     let mut node = Node::start(3, &["--workload", "pn-counter", "--gossip-interval-ms", "60000"]);
     node.ask(r#""type":"add","delta":5"#);
     std::thread::sleep(Duration::from_millis(300));
@@ -645,7 +646,7 @@ fn replicate_is_merged_slot_by_slot_with_max_and_not_answered() {
             node.expect(r#""type":"read""#, &format!(r#""type": "read_ok", "value": {value}"#));
         }
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -658,11 +659,11 @@ fn gossip_with_a_bare_value_is_merged_and_not_answered() {
         }
     }
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": [5, "5", -6]"#);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_bare_value_from_a_peer_goes_on_to_the_others_and_not_back() {
+fn a_bare_value_is_forwarded_but_not_to_its_sender() {
     for value in 0..6 {
         let mut node = Node::start(3, &[]);
         node.send(&format!(r#"{{"src":"n2","dest":"n1","body":{{"type":"gossip","value":{value}}}}}"#));
@@ -678,7 +679,7 @@ fn a_bare_value_from_a_peer_goes_on_to_the_others_and_not_back() {
 }
 
 #[test]
-fn a_write_is_stamped_with_seconds_and_six_decimals_that_never_repeat_or_go_back() {
+fn write_timestamps_have_six_decimals_and_always_increase() {
     let mut node = Node::start(1, &["--workload", "kv"]);
     let mut last = wall_micros() - 10_000_000;
     for n in 0..500 {
@@ -689,7 +690,7 @@ fn a_write_is_stamped_with_seconds_and_six_decimals_that_never_repeat_or_go_back
         last = ts(&reply);
     }
     assert!(last < wall_micros() + 10_000_000, "{}", seconds(last));
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -702,7 +703,7 @@ fn a_written_value_is_read_with_its_key_and_timestamp() {
             format!(r#""type": "kv_read_ok", "key": {printed}, "value": {value_printed}, "ts": {}"#, written.raw("ts"));
         node.expect(&format!(r#""type":"kv_read","key":{key}"#), &expected);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -714,7 +715,7 @@ fn the_keys_1_and_quoted_1_are_two_keys() {
     assert_eq!(node.ask(r#""type":"kv_read","key":1"#).string("value"), "integer");
     assert_eq!(node.ask(r#""type":"kv_read","key":"1""#).string("value"), "string");
     assert_eq!(node.ask(r#""type":"bench_report""#).integer("keys_stored"), 2);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -724,11 +725,11 @@ fn a_missing_key_is_error_20() {
         let fields = format!(r#""type":"kv_read","key":{key}"#);
         node.expect(&fields, r#""type": "error", "code": 20, "text": "Key not found""#);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn kv_merge_keeps_the_timestamp_it_is_given_and_changes_a_key_only_for_a_greater_one() {
+fn kv_merge_keeps_timestamps_and_applies_only_later_ones() {
     let mut node = Node::start(1, &["--workload", "kv"]);
     for (ts, value, updated, read, read_ts) in [
         ("1000.000001", "1", 1, "1", "1000.000001"),
@@ -752,7 +753,7 @@ fn kv_merge_keeps_the_timestamp_it_is_given_and_changes_a_key_only_for_a_greater
         let expected = format!(r#""type": "kv_read_ok", "key": "k", "value": {read}, "ts": {read_ts}"#);
         node.expect(r#""type":"kv_read","key":"k""#, &expected);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -773,7 +774,7 @@ fn kv_merge_counts_the_keys_it_changed() {
     node.expect(r#""type":"kv_read","key":"b""#, r#""type": "kv_read_ok", "key": "b", "value": "y", "ts": 6.500000"#);
     node.expect(r#""type":"kv_read","key":"1""#, r#""type": "kv_read_ok", "key": "1", "value": 2, "ts": 5.500000"#);
     node.expect_error(r#""type":"kv_read","key":1"#, 20, &["Key not found"]);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -785,7 +786,7 @@ fn a_write_is_later_than_everything_merged_before_it() {
     let written = node.ask(r#""type":"write","key":"k","value":2"#);
     assert!(ts(&written) > ahead, "{} is not after {}", written.text, seconds(ahead));
     assert_eq!(node.ask(r#""type":"kv_read","key":"k""#).integer("value"), 2);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -807,7 +808,7 @@ fn bench_writes_are_numbered_and_reported() {
         node.expect(r#""type":"bench_report""#, &report(id, keys));
         assert_eq!(node.ask(&format!(r#""type":"kv_read","key":"{key}""#)).integer("value"), i64::from(id));
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -823,11 +824,11 @@ fn the_bench_report_counts_lines_to_peers_per_write() {
         node.ask(&format!(r#""type":"bench_write","key":{},"value":{writes}"#, writes % 4));
         std::thread::sleep(Duration::from_millis(7));
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn bench_stats_are_the_report_and_reads_staleness_and_convergence() {
+fn bench_stats_add_reads_staleness_and_convergence() {
     let mut node = Node::start(1, &["--workload", "kv"]);
     let keys = [
         "total_writes",
@@ -853,11 +854,11 @@ fn bench_stats_are_the_report_and_reads_staleness_and_convergence() {
         node.ask(r#""type":"kv_read","key":"k""#);
         assert_stats(&mut node, [1, 0, 0, 1, reads, 0]);
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_transaction_is_applied_in_order_and_its_reads_are_filled_in() {
+fn a_transaction_applies_in_order_and_returns_its_reads() {
     let mut node = Node::start(1, &["--workload", "txn-rw-register"]);
     for (txn, done) in [
         ("[]", "[]"),
@@ -879,11 +880,11 @@ fn a_transaction_is_applied_in_order_and_its_reads_are_filled_in() {
         node.expect(&format!(r#""type":"txn","txn":{txn}"#), &format!(r#""type": "txn_ok", "txn": {done}"#));
     }
     assert_eq!(node.ask(r#""type":"kv_read","key":1"#).string("value"), "x");
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn all_writes_of_a_transaction_share_one_timestamp_later_than_any_before() {
+fn the_writes_of_a_transaction_share_one_new_timestamp() {
     let mut node = Node::start(1, &["--workload", "txn-rw-register"]);
     let mut last = ts(&node.ask(r#""type":"write","key":"k","value":0"#));
     for n in 0..50 {
@@ -894,7 +895,7 @@ fn all_writes_of_a_transaction_share_one_timestamp_later_than_any_before() {
         last = ts(&node.ask(r#""type":"write","key":"k","value":1"#));
         assert!(last > a, "{} is not after {}", seconds(last), seconds(a));
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
@@ -908,11 +909,11 @@ fn a_refused_transaction_leaves_nothing_behind() {
             r#""type": "txn_ok", "txn": [["r", 1, 1], ["r", 2, null]]"#,
         );
     }
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn the_same_input_gives_the_same_bytes() {
+fn the_same_input_produces_the_same_bytes() {
     let session = || {
         let mut node = Node::start(1, &["--seed", "7", "--incarnation", "3"]);
         for fields in [

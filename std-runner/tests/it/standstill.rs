@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use crate::support::{Line, Node, command};
 
-/// A stop that is longer than requests may wait.
+/// A suspension long enough for queued requests to be dropped.
 const LONG_STOP: Duration = Duration::from_millis(5_200);
-/// A stop that is shorter than that.
+/// A suspension too short for that.
 const SHORT_STOP: Duration = Duration::from_millis(2_500);
 
 fn signal(pid: u32, name: &str) {
@@ -22,12 +22,12 @@ fn signal(pid: u32, name: &str) {
     assert!(sent.success());
 }
 
-/// Runs the test for all cases at the same time, since most of it is waiting.
-fn for_each_at_once<T: Send>(cases: impl IntoIterator<Item = T>, test: impl Fn(T) + Sync) {
+/// Runs the test for all cases concurrently, since it mostly waits.
+fn for_each_concurrently<T: Send>(cases: impl IntoIterator<Item = T>, test: impl Fn(T) + Sync) {
     thread::scope(|scope| cases.into_iter().for_each(|case| drop(scope.spawn(|| test(case)))));
 }
 
-/// Stops the process for a while. `meanwhile` runs right after it has stopped.
+/// Suspends the process for a while. `meanwhile` runs right after it has stopped.
 fn stop(node: &mut Node, how_long: Duration, meanwhile: impl FnOnce(&mut Node)) {
     signal(node.pid(), "-STOP");
     let until = Instant::now() + how_long;
@@ -36,7 +36,7 @@ fn stop(node: &mut Node, how_long: Duration, meanwhile: impl FnOnce(&mut Node)) 
     signal(node.pid(), "-CONT");
 }
 
-/// Broadcasts a value, without waiting for the answer.
+/// Broadcasts a value without waiting for the reply.
 fn broadcast(node: &mut Node, value: u32) -> u64 {
     let (line, msg_id) = node.request(&format!(r#""type":"broadcast","message":{value}"#));
     node.send(&line);
@@ -53,7 +53,7 @@ fn stale(node: &mut Node) -> u64 {
     node.ask(r#""type":"stats""#).field("stats")["lines_stale"].as_u64().unwrap()
 }
 
-/// All lines of the node until it is silent for a second.
+/// Returns the node's output until it is quiet for a second.
 fn replies_until_silence(node: &mut Node) -> Vec<Line> {
     let mut replies = Vec::new();
     while let Some(line) = node.next_line(Duration::from_secs(1)) {
@@ -65,7 +65,7 @@ fn replies_until_silence(node: &mut Node) -> Vec<Line> {
 }
 
 #[test]
-fn an_idle_node_without_timers_drops_what_waited_and_answers_what_comes_then() {
+fn a_node_without_timers_drops_only_stale_requests() {
     let mut node = Node::start(1, &[]);
     node.still_answers();
     stop(&mut node, LONG_STOP, broadcast_three);
@@ -78,8 +78,8 @@ fn an_idle_node_without_timers_drops_what_waited_and_answers_what_comes_then() {
 }
 
 #[test]
-fn a_node_with_timers_drops_what_waited_and_answers_what_comes_then() {
-    for_each_at_once([&[][..], &["--strategy", "relay"]], |args| {
+fn a_node_with_timers_drops_only_stale_requests() {
+    for_each_concurrently([&[][..], &["--strategy", "relay"]], |args| {
         let mut node = Node::start(3, args);
         // Its peers do not answer, so timers run.
         node.expect(r#""type":"broadcast","message":7"#, r#""type": "broadcast_ok""#);
@@ -90,16 +90,16 @@ fn a_node_with_timers_drops_what_waited_and_answers_what_comes_then() {
         thread::sleep(Duration::from_millis(300));
         node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": [7]"#);
         assert_eq!(stale(&mut node), 4);
-        node.finish_in_peace();
+        node.finish_cleanly();
     });
 }
 
 #[test]
 fn a_short_stop_drops_nothing() {
-    for_each_at_once([1, 3], |nodes| {
+    for_each_concurrently([1, 3], |nodes| {
         let mut node = Node::start(nodes, &[]);
         node.still_answers();
-        // The process is idle for longer than requests may wait, and then stopped for less.
+        // The process is idle for longer than the suspension threshold, and then stopped for less.
         thread::sleep(Duration::from_secs(5));
         let mut asked = Vec::new();
         stop(&mut node, SHORT_STOP, |node| asked = (0..3).map(|value| broadcast(node, value)).collect());
@@ -107,28 +107,28 @@ fn a_short_stop_drops_nothing() {
             assert_eq!(node.reply().in_reply_to(), Some(msg_id));
         }
         assert_eq!(stale(&mut node), 0);
-        node.finish_in_peace();
+        node.finish_cleanly();
     });
 }
 
 #[test]
-fn a_node_that_was_idle_for_long_answers_at_once() {
+fn a_long_idle_node_answers_immediately() {
     let mut node = Node::start(1, &[]);
     node.still_answers();
     thread::sleep(Duration::from_secs(9));
     node.still_answers();
-    // The signal alone is no standstill.
+    // The signal alone is not a suspension.
     signal(node.pid(), "-CONT");
     thread::sleep(Duration::from_secs(5));
     signal(node.pid(), "-CONT");
     node.still_answers();
     assert_eq!(stale(&mut node), 0);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn under_load_nothing_is_answered_that_was_asked_before_the_end_of_a_long_stop() {
-    for_each_at_once([1, 3], |nodes| {
+fn under_load_no_request_from_before_a_resume_is_answered() {
+    for_each_concurrently([1, 3], |nodes| {
         let mut node = Node::start(nodes, &[]);
         let mut value = 0;
         let mut load = |node: &mut Node, lines: u32| {
@@ -155,12 +155,12 @@ fn under_load_nothing_is_answered_that_was_asked_before_the_end_of_a_long_stop()
         let answered: Vec<u64> = replies_until_silence(&mut node).iter().filter_map(Line::in_reply_to).collect();
         assert_eq!(answered, after, "{nodes} nodes");
         assert_eq!(stale(&mut node), during.len() as u64);
-        node.finish_in_peace();
+        node.finish_cleanly();
     });
 }
 
 #[test]
-fn a_backlog_larger_than_the_pipe_is_dropped_from_its_start_without_gaps() {
+fn a_backlog_beyond_the_pipe_is_dropped_without_gaps() {
     let mut node = Node::start(1, &[]);
     node.still_answers();
     signal(node.pid(), "-STOP");
@@ -171,7 +171,7 @@ fn a_backlog_larger_than_the_pipe_is_dropped_from_its_start_without_gaps() {
     });
     // A pipe holds 64 KiB. The rest waits in the writer, which is this test.
     let lines = 5_000_u32;
-    // In one write: the node drops input for a limited time, and a slow machine needs longer to make the lines.
+    // Use one write: the node drops input for a limited time, and a slow machine needs longer to generate the lines.
     let line = |value| node.request(&format!(r#""type":"broadcast","message":{value}"#));
     let (all, ids): (String, Vec<u64>) = (0..lines).map(line).map(|(line, msg_id)| (line + "\n", msg_id)).unzip();
     node.send_bytes(all.as_bytes());
@@ -183,11 +183,11 @@ fn a_backlog_larger_than_the_pipe_is_dropped_from_its_start_without_gaps() {
     assert!(dropped >= in_the_pipe, "{dropped} of {in_the_pipe}");
     let answered: Vec<u64> = answered.iter().filter_map(Line::in_reply_to).collect();
     assert_eq!(answered, ids[dropped as usize..]);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn a_line_that_was_cut_in_two_by_a_stop_is_dropped_as_a_whole() {
+fn a_line_split_by_a_suspension_is_dropped_whole() {
     let mut node = Node::start(1, &[]);
     let (line, _) = node.request(r#""type":"broadcast","message":5"#);
     let (first, second) = line.split_at(40);
@@ -199,25 +199,25 @@ fn a_line_that_was_cut_in_two_by_a_stop_is_dropped_as_a_whole() {
     node.send_bytes(b"\n");
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": []"#);
     assert_eq!(stale(&mut node), 1);
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
 #[test]
-fn an_init_that_waited_is_answered() {
+fn a_queued_init_is_answered() {
     let mut node = Node::spawn(&[]);
     thread::sleep(Duration::from_millis(300));
     let (line, _) = node.request(r#""type":"init","node_id":"n1","node_ids":["n1"]"#);
     stop(&mut node, LONG_STOP, |node| node.send(&line));
     assert_eq!(node.reply().kind(), "init_ok");
     node.still_answers();
-    node.finish_in_peace();
+    node.finish_cleanly();
 }
 
-/// Requests whose answers do not fit the pipe.
+/// Enough requests for their replies to overflow the pipe.
 const REQUESTS: u64 = 3_000;
 
-/// Sends more requests than can be answered while nobody reads, for longer than requests may wait. Then reads, and
-/// sends one more. Returns the requests that were answered, and the last one that was in the pipe while it waited.
+/// Sends more requests than can be answered while stdout is not read, for longer than the suspension threshold. Then
+/// reads, and sends one more. Returns the answered requests, and the last request that was in the pipe during the wait.
 fn answered_to_a_slow_reader(is_stopped: bool) -> (Vec<u64>, u64) {
     let mut child = command().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let (mut stdin, stdout, pid) = (child.stdin.take().unwrap(), child.stdout.take().unwrap(), child.id());
@@ -265,18 +265,18 @@ fn answered_to_a_slow_reader(is_stopped: bool) -> (Vec<u64>, u64) {
 }
 
 #[test]
-fn a_reader_that_takes_its_time_gets_all_answers() {
+fn a_slow_reader_gets_all_replies() {
     assert_eq!(answered_to_a_slow_reader(false).0, (0..=REQUESTS + 1).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_stop_while_nobody_reads_drops_what_is_not_written() {
+fn a_suspension_with_blocked_output_drops_unwritten_replies() {
     let (mut answered, waited) = answered_to_a_slow_reader(true);
-    assert_eq!(answered.pop(), Some(REQUESTS + 1), "what comes afterwards is answered");
-    // The others were written after the stop. If their writer makes a pause, the node is right to take the rest for new ones.
+    assert_eq!(answered.pop(), Some(REQUESTS + 1), "later requests are answered");
+    // The others were written after the stop. If their writer pauses, the node correctly treats the rest as new.
     assert!(answered.is_sorted_by(|one, next| one < next), "{answered:?}");
     answered.retain(|msg_id| *msg_id <= waited);
-    // Replies that fit the pipe were written before the stop. A line that was begun is written to its end.
+    // Replies that fit the pipe were written before the stop. A partly written line is completed.
     let fitting = answered.len() as u64;
     assert!(fitting < waited.min(REQUESTS / 2), "{fitting} answers to {waited} requests");
     assert_eq!(answered, (0..fitting).collect::<Vec<_>>());

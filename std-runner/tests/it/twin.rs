@@ -13,16 +13,16 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use crate::support::bad_lines::{
-    BAD_FIELDS, BAD_INITS, EVERY_REQUEST, KNOWN_KEYS_TWICE, LONG, NOBODY_TO_ANSWER, NOT_A_LINE, NOT_A_VALUE, NOT_UTF8,
-    UNKNOWN_KEYS_TWICE, UNSUPPORTED_VALUES, VALUE_PLACES,
+    BAD_FIELDS, BAD_INITS, DUPLICATE_KNOWN_KEYS, DUPLICATE_UNKNOWN_KEYS, EVERY_REQUEST, LONG, NOT_A_LINE, NOT_A_VALUE,
+    NOT_UTF8, UNANSWERABLE, UNSUPPORTED_VALUES, VALUE_PLACES,
 };
 use crate::support::{command, node_ids};
 
-/// The longest line that both take, in bytes.
+/// The line limit of both programs, in bytes.
 const LINE_BYTES: usize = 1_024;
-/// Options that make two nodes do the same at different times.
+/// Options that make a node's output independent of when it runs.
 const SAME: [&str; 6] = ["--incarnation", "7", "--seed", "7", "--gossip-interval-ms", "60000"];
-/// Capacities of the twin, for the process.
+/// The options that give the process the twin's capacities.
 const CAPACITIES: [&str; 6] = ["--capacity-profile", "tiny", "--max-line-bytes", "1024", "--max-message-bytes", "1024"];
 
 fn process() -> Command {
@@ -39,7 +39,7 @@ fn with_capacities(mut process: Command) -> Command {
     process
 }
 
-/// The output of the program for this input. It has to end when its input ends, with status 0.
+/// Returns the program's output for this input. The program must exit with status 0 at end of input.
 fn answers(mut program: Command, args: &[&str], input: &[u8]) -> String {
     let mut child =
         program.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -54,7 +54,7 @@ fn answers(mut program: Command, args: &[&str], input: &[u8]) -> String {
     printed
 }
 
-/// Removes the numbers that depend on the time: stamps, and how long this node's last change has been waiting.
+/// Removes time-dependent numbers: timestamps, and the age of this node's last change.
 fn timeless(text: &str) -> String {
     ["\"ts\": ", "\"convergence_ms\": "].iter().fold(text.to_owned(), |text, key| without(&text, key))
 }
@@ -78,8 +78,8 @@ fn assert_same(expected: &str, answered: &str, what: &str) {
     assert_eq!(expected.lines().count(), answered.lines().count(), "{what}: lines of process and twin");
 }
 
-/// At the end of its input the process says several times what nobody has confirmed, first perhaps as `replicate` and then as
-/// `gossip`: here each message counts once.
+/// Removes repeated messages. At end of input the process sends unconfirmed changes several times, possibly first as
+/// `replicate` and then as `gossip`.
 fn without_repetitions(text: &str) -> String {
     let mut said = HashSet::new();
     let is_new = |line: &&str| {
@@ -91,7 +91,7 @@ fn without_repetitions(text: &str) -> String {
     text.lines().filter(is_new).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// Both print the same bytes, except for stamps. Returns them.
+/// Asserts that both programs print the same bytes, except for timestamps, and returns them.
 #[track_caller]
 fn assert_same_bytes(args: &[&str], input: &[u8], what: &str) -> String {
     let args = [args, &SAME].concat();
@@ -134,14 +134,14 @@ impl Session {
         self.line(line);
     }
 
-    /// A line that may get no answer, and then a request that gets one.
-    fn abuse(&mut self, line: impl AsRef<[u8]>) {
+    /// Adds a line that may get no reply, followed by a request that gets one.
+    fn bad_line(&mut self, line: impl AsRef<[u8]>) {
         self.line(line);
         self.ask(r#""type":"echo","echo":"still here""#);
     }
 
-    /// Reads of the whole state, and of the counters.
-    fn look(&mut self) {
+    /// Adds reads of the whole state and of the counters.
+    fn read_state(&mut self) {
         for fields in [
             r#""type":"digest_sync","remote_digest":"x","remote_messages":[]"#,
             r#""type":"digest""#,
@@ -156,7 +156,7 @@ impl Session {
     }
 }
 
-/// A line that is not too long, with a string that is longer than any bound.
+/// Returns a line within the line limit, with a string that exceeds every string limit.
 fn with_long_strings(template: &str) -> String {
     template.replace(LONG, &"x".repeat(300))
 }
@@ -185,25 +185,25 @@ fn bad_requests_get_the_same_errors() {
         // Only a node with a wall clock knows that this is the future.
         if !fields.contains("99999999999.0") {
             let line = session.request(&with_long_strings(fields));
-            session.abuse(line);
+            session.bad_line(line);
         }
     }
     for (template, _) in VALUE_PLACES {
         for value in UNSUPPORTED_VALUES {
             let line = session.request(&with_long_strings(&template.replace("VALUE", value)));
-            session.abuse(line);
+            session.bad_line(line);
         }
     }
-    for (fields, _) in KNOWN_KEYS_TWICE.iter().chain(UNKNOWN_KEYS_TWICE) {
+    for (fields, _) in DUPLICATE_KNOWN_KEYS.iter().chain(DUPLICATE_UNKNOWN_KEYS) {
         let line = session.request(fields);
-        session.abuse(line);
+        session.bad_line(line);
     }
-    session.look();
+    session.read_state();
     assert_same_bytes(&[], &session.lines, "bad requests");
 }
 
 #[test]
-fn what_comes_before_init_and_bad_inits_get_the_same_errors() {
+fn early_requests_and_bad_inits_get_the_same_errors() {
     let mut session = Session::new();
     for fields in EVERY_REQUEST {
         session.ask(fields);
@@ -216,69 +216,73 @@ fn what_comes_before_init_and_bad_inits_get_the_same_errors() {
     for nodes in [9, 8] {
         session.ask(&format!(r#""type":"init","node_id":"n1","node_ids":{:?}"#, node_ids(nodes)));
     }
-    session.look();
+    session.read_state();
     assert_same_bytes(&[], &session.lines, "before init");
 }
 
 #[test]
-fn lines_that_are_no_messages_are_met_with_the_same_silence() {
+fn both_ignore_non_messages() {
     let mut session = Session::of(1);
     let good = r#"{"src":"c1","dest":"n1","body":{"type":"echo","echo":[-1.5e3,"\n\u00e9",null],"msg_id":900}}"#;
     for bad in NOT_A_VALUE {
-        session.abuse(format!(r#"{{"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":900,"echo":{bad}}}}}"#));
-        session
-            .abuse(format!(r#"{{"q":{bad},"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":900,"echo":1}}}}"#));
+        session.bad_line(format!(r#"{{"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":900,"echo":{bad}}}}}"#));
+        session.bad_line(format!(
+            r#"{{"q":{bad},"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":900,"echo":1}}}}"#
+        ));
     }
     for line in NOT_A_LINE {
-        session.abuse(line.replace("GOOD", good));
+        session.bad_line(line.replace("GOOD", good));
     }
-    for line in NOBODY_TO_ANSWER {
-        session.abuse(with_long_strings(line));
+    for line in UNANSWERABLE {
+        session.bad_line(with_long_strings(line));
     }
     for bad in NOT_UTF8 {
-        session.abuse([br#"{"src":"c1","dest":"n1","body":{"type":"echo","msg_id":9,"q":""#, *bad, br#""}}"#].concat());
-        session.abuse(bad);
+        session
+            .bad_line([br#"{"src":"c1","dest":"n1","body":{"type":"echo","msg_id":9,"q":""#, *bad, br#""}}"#].concat());
+        session.bad_line(bad);
     }
     for end in 0..good.len() {
-        session.abuse(&good.as_bytes()[..end]);
+        session.bad_line(&good.as_bytes()[..end]);
     }
     for control in 0..=b' ' {
-        session.abuse([&[control], good.as_bytes()].concat());
-        session.abuse([control, control]);
+        session.bad_line([&[control], good.as_bytes()].concat());
+        session.bad_line([control, control]);
     }
-    session.look();
+    session.read_state();
     assert_same_bytes(&[], &session.lines, "no messages");
 }
 
 #[test]
-fn deep_nesting_is_met_with_the_same_silence() {
+fn both_ignore_deep_nesting() {
     let mut session = Session::of(1);
     for depth in [1, 2, 28, 29, 30, 31, 32, 33, 34, 64, 150, 400, 10_000, 100_000] {
         for (open, close) in [("[", "]"), (r#"{"a":"#, "}"), ("[[", "],0]")] {
             for value in [format!("{}1{}", open.repeat(depth), close.repeat(depth)), open.repeat(depth)] {
+                session.bad_line(format!(
+                    r#"{{"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":9,"echo":{value}}}}}"#
+                ));
                 session
-                    .abuse(format!(r#"{{"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":9,"echo":{value}}}}}"#));
-                session.abuse(format!(r#"{{"q":{value},"src":"c1","dest":"n1","body":{{"type":"read","msg_id":9}}}}"#));
-                // A line beyond the bound on lines would be skipped in any form.
+                    .bad_line(format!(r#"{{"q":{value},"src":"c1","dest":"n1","body":{{"type":"read","msg_id":9}}}}"#));
+                // A line beyond the line limit would be skipped whatever it contains.
                 if depth < LINE_BYTES {
-                    session.abuse(value);
+                    session.bad_line(value);
                 } else {
                     break;
                 }
             }
         }
     }
-    session.look();
+    session.read_state();
     assert_same_bytes(&[], &session.lines, "nesting");
 }
 
 #[test]
-fn lines_up_to_the_bound_are_answered_and_longer_ones_are_not() {
+fn both_answer_only_lines_within_the_limit() {
     let mut session = Session::of(1);
     for length in [1_000, 1_023, 1_024, 1_025, 1_026, 2_047, 2_048, 2_049, 4_096, 300_000, 1_024] {
         let line = session.request(r#""type":"echo","echo":"padded","pad":"PAD""#);
         let missing = length - (line.len() - "PAD".len());
-        session.abuse(line.replace("PAD", &"x".repeat(missing)));
+        session.bad_line(line.replace("PAD", &"x".repeat(missing)));
     }
     // The last line is not terminated.
     let line = session.request(r#""type":"echo","echo":"last""#);
@@ -292,7 +296,7 @@ fn lines_up_to_the_bound_are_answered_and_longer_ones_are_not() {
 }
 
 #[test]
-fn every_capacity_of_the_profile_ends_at_the_same_item() {
+fn both_reach_each_capacity_at_the_same_item() {
     let mut session = Session::of(3);
     for bytes in [22, 23, 24, 25, 26] {
         session.ask(&format!(r#""type":"broadcast","message":"{}""#, "v".repeat(bytes)));
@@ -333,19 +337,19 @@ fn every_workload_reads_and_adds_alike() {
         }
         session.ask(r#""type":"add","delta":-5"#);
         session.ask(r#""type":"read""#);
-        session.look();
+        session.read_state();
         assert_same_bytes(&["--workload", workload], &session.lines, workload);
     }
     for strategy in ["rumor", "relay"] {
         let mut session = Session::of(1);
         session.ask(r#""type":"broadcast","message":1"#);
         session.ask(r#""type":"configure","strategy":"relay"#);
-        session.look();
+        session.read_state();
         assert_same_bytes(&["--strategy", strategy], &session.lines, strategy);
     }
 }
 
-/// Both give the same replies, whatever they send to peers between them. Returns the replies of the twin.
+/// Asserts that both programs return the same replies, ignoring lines to peers. Returns the twin's replies.
 #[track_caller]
 fn assert_same_replies(args: &[&str], session: &Session, what: &str) -> String {
     let args = [args, &SAME].concat();
@@ -362,7 +366,7 @@ fn assert_same_replies(args: &[&str], session: &Session, what: &str) -> String {
 const LINES: u32 = 100_000;
 
 #[test]
-fn a_hundred_thousand_lines_are_answered_alike_without_a_reset() {
+fn a_hundred_thousand_lines_are_answered_alike() {
     let mut session = Session::of(2);
     for number in 0..LINES {
         let value = number / 16 % 128;

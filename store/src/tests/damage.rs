@@ -10,7 +10,7 @@ use crate::fragment::HEAD;
 use crate::front::{self, Seal};
 use crate::log::{Log, Refusal};
 
-/// The file of a log with a few records, some of them forgotten, after a kill. One of the records has `len` bytes.
+/// Returns the file of a killed log with a few records, some of them dropped. One record has `len` bytes.
 fn file(len: usize) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
     let disk = MemoryDisk::with_log();
     let mut log = Log::open(as_disk(&disk), "n1").unwrap();
@@ -25,9 +25,9 @@ fn file(len: usize) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
     (bytes, expected)
 }
 
-/// Opens and reads a damaged file, which must be refused or right. A file that is right takes a further record. Returns
-/// whether the file was refused.
-fn refused_or_right(damaged: &[u8], expected: &[(u64, Vec<u8>)], how: &str) -> bool {
+/// Checks that a damaged file is either rejected, or reads correctly and accepts another record. Returns whether it was
+/// rejected.
+fn rejected_or_correct(damaged: &[u8], expected: &[(u64, Vec<u8>)], how: &str) -> bool {
     let disk = MemoryDisk::new(damaged.to_owned());
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut log = Log::open(as_disk(&disk), "n1").ok()?;
@@ -47,24 +47,24 @@ fn refused_or_right(damaged: &[u8], expected: &[(u64, Vec<u8>)], how: &str) -> b
 }
 
 #[test]
-fn a_changed_byte_is_refused_or_does_no_harm() {
+fn a_changed_byte_is_rejected_or_harmless() {
     let (file, expected) = file(1_000);
     let mut rng = XorShiftRng::seed_from_u64(1);
     let mut refused = 0;
     for (sector, bytes) in file.chunks(SECTOR).enumerate() {
-        // Space that is not used is all alike.
+        // Unused space is uniform, so one byte represents it.
         let count = if bytes.iter().all(|byte| *byte == bytes[0]) { 1 } else { bytes.len() };
         for place in sector * SECTOR..sector * SECTOR + count {
             let mut damaged = file.clone();
             damaged[place] ^= 1 << rng.random_range(0..8);
-            refused += u32::from(refused_or_right(&damaged, &expected, &format!("byte {place}")));
+            refused += u32::from(rejected_or_correct(&damaged, &expected, &format!("byte {place}")));
         }
     }
     assert!(refused > 2_000, "{refused} changes refused");
 }
 
 #[test]
-fn a_lost_or_foreign_sector_is_refused_or_does_no_harm() {
+fn a_lost_or_misplaced_sector_is_rejected_or_harmless() {
     let (file, expected) = file(20_000);
     let sectors = file.len() / SECTOR;
     let mut rng = XorShiftRng::seed_from_u64(2);
@@ -77,22 +77,22 @@ fn a_lost_or_foreign_sector_is_refused_or_does_no_harm() {
         {
             let mut damaged = file.clone();
             damaged[place.clone()].copy_from_slice(bytes);
-            refused_or_right(&damaged, &expected, &format!("sector {sector}, {what}"));
+            rejected_or_correct(&damaged, &expected, &format!("sector {sector}, {what}"));
         }
     }
 }
 
 #[test]
-fn a_file_that_was_cut_off_is_refused_or_does_no_harm() {
+fn a_truncated_file_is_rejected_or_harmless() {
     let (file, expected) = file(20_000);
-    assert!(refused_or_right(&[], &expected, "empty"), "an empty file is not a new one");
+    assert!(rejected_or_correct(&[], &expected, "empty"), "an empty file is not a new one");
     for len in (1..file.len()).step_by(SECTOR / 2) {
-        refused_or_right(&file[..len], &expected, &format!("{len} bytes"));
+        rejected_or_correct(&file[..len], &expected, &format!("{len} bytes"));
     }
 }
 
 #[test]
-fn a_last_record_that_was_durable_is_not_dropped_as_if_it_had_been_interrupted() {
+fn a_corrupt_durable_record_is_not_taken_for_a_torn_write() {
     let disk = MemoryDisk::with_log();
     let mut log = Log::open(as_disk(&disk), "n1").unwrap();
     log.append(1, b"first", 0).unwrap();
@@ -106,42 +106,42 @@ fn a_last_record_that_was_durable_is_not_dropped_as_if_it_had_been_interrupted()
 }
 
 #[test]
-fn half_a_seal_is_no_damage() {
+fn a_torn_seal_is_not_corruption() {
     for number in 1..=4_u64 {
         for written in 0..=20 {
             let disk = MemoryDisk::with_log();
             let mut log = Log::open(as_disk(&disk), "n1").unwrap();
             (1..=number).for_each(|number| log.append(number, b"record", 0).unwrap());
             drop(log);
-            // The place has the seal before the last one again, but for its first bytes.
+            // Restore the slot's previous seal, except for the first `written` bytes.
             let seal = |number: u64| {
                 let place = number.saturating_sub(1) * (HEAD + b"record".len()) as u64;
                 front::seal(number % 2 == 1, Seal { number, place })
             };
             let (at, seal, (_, before)) = (seal(number).0 as usize, seal(number).1, seal(number.saturating_sub(2)));
-            assert!(disk.state().bytes[at..at + seal.len()] == seal, "the test knows where a seal is");
+            assert!(disk.state().bytes[at..at + seal.len()] == seal, "wrong seal offset in the test");
             disk.state().bytes[at..at + before.len()].copy_from_slice(&before);
             disk.state().bytes[at..at + written].copy_from_slice(&seal[..written]);
             let file = disk.state().bytes.clone();
             let how = format!("{written} bytes of seal {number}");
             let expected = (1..=number).map(|number| (number, b"record".to_vec())).collect::<Vec<_>>();
-            assert!(!refused_or_right(&file, &expected, &how), "{how}: refused");
+            assert!(!rejected_or_correct(&file, &expected, &how), "{how}: refused");
         }
     }
 }
 
-/// Many bytes at once, for as many seeds as `RUMORMILL_STORE_SEEDS` says.
+/// Corrupts many bytes per run. `RUMORMILL_STORE_SEEDS` sets the number of seeds.
 #[test]
-fn random_damage_is_refused_or_does_no_harm() {
+fn random_damage_is_rejected_or_harmless() {
     let (file, expected) = file(20_000);
     for seed in 0..seeds(2_000) {
         let mut rng = XorShiftRng::seed_from_u64(seed);
         let mut damaged = file.clone();
-        // Most of what decides how a file is read is in its first pages.
+        // Most of the file's metadata is in its first pages.
         let end = if rng.random_range(0..2) == 0 { 8_192 } else { file.len() };
         for _ in 0..rng.random_range(2..20) {
             damaged[rng.random_range(0..end)] = rng.random_range(0..=255);
         }
-        refused_or_right(&damaged, &expected, &format!("seed {seed}"));
+        rejected_or_correct(&damaged, &expected, &format!("seed {seed}"));
     }
 }

@@ -16,10 +16,10 @@ use rand_xorshift::XorShiftRng;
 use crate::disk::Disk;
 use crate::log::{Log, Refusal};
 
-/// What a disk writes in one piece or not at all.
+/// The unit of atomic writes.
 const SECTOR: usize = 512;
 
-/// What happened to a disk, in order.
+/// A recorded disk operation.
 #[derive(Clone, Debug)]
 enum Event {
     Write(u64, Vec<u8>),
@@ -35,12 +35,12 @@ struct State {
     events: Vec<Event>,
     /// The offset at which the disk is full. As on a real file system, the file can be longer, but writes beyond this
     /// fail.
-    room: Option<u64>,
-    /// With which error syncs fail.
+    capacity: Option<u64>,
+    /// The error that syncs return.
     sync_error: Option<ErrorKind>,
 }
 
-/// A file in memory that remembers its events.
+/// An in-memory file that records its operations.
 #[derive(Default)]
 struct MemoryDisk(Mutex<State>);
 
@@ -55,7 +55,7 @@ impl MemoryDisk {
         Arc::new(MemoryDisk(Mutex::new(State { bytes, ..State::default() })))
     }
 
-    /// The file of a new log.
+    /// Returns a disk with an empty log.
     fn with_log() -> Arc<MemoryDisk> {
         let disk = MemoryDisk::new(Vec::new());
         Log::make(&as_disk(&disk), "n1", 7).unwrap();
@@ -66,8 +66,8 @@ impl MemoryDisk {
         self.0.lock().unwrap()
     }
 
-    fn mark(&self, durable: usize, is_under_way: bool) {
-        self.state().events.push(Event::Mark(durable, is_under_way));
+    fn mark(&self, durable: usize, is_in_flight: bool) {
+        self.state().events.push(Event::Mark(durable, is_in_flight));
     }
 }
 
@@ -91,7 +91,7 @@ impl Disk for MemoryDisk {
     fn write(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.state();
         let end = at as usize + bytes.len();
-        if state.room.is_some_and(|room| end as u64 > room) {
+        if state.capacity.is_some_and(|capacity| end as u64 > capacity) {
             return Err(ErrorKind::StorageFull.into());
         }
         apply_write(&mut state.bytes, at, bytes);
@@ -116,7 +116,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// As `Vec::resize`, which writes byte by byte in a debug build.
+/// A faster `Vec::resize`, which writes byte by byte in a debug build.
 fn set_len(file: &mut Vec<u8>, len: usize) {
     file.truncate(len);
     file.append(&mut vec![0; len - file.len()]);
@@ -130,7 +130,6 @@ fn apply_write(file: &mut Vec<u8>, at: u64, bytes: &[u8]) {
     file[at..end].copy_from_slice(bytes);
 }
 
-/// Makes the changes of `events`.
 fn apply(file: &mut Vec<u8>, events: &[Event]) {
     for event in events {
         match event {
@@ -141,13 +140,13 @@ fn apply(file: &mut Vec<u8>, events: &[Event]) {
     }
 }
 
-/// What a power cut leaves of a file: `durable`, and of the events since the last sync what chance lets through. Sectors
-/// reach a disk in any order. So an old version of a sector can survive a newer one, and a new length can be lost with
-/// all that was written behind the old one.
+/// Returns the file after a power cut: `durable` plus a random subset of the events since the last sync. Sectors reach
+/// the disk in any order, so an old version of a sector can outlast a newer one, and a new length can be lost along
+/// with everything written beyond the old length.
 fn after_power_cut(durable: &[u8], unsynced: &[Event], rng: &mut XorShiftRng) -> Vec<u8> {
     let mut len = durable.len();
     let mut sectors: BTreeMap<usize, Vec<(usize, &[u8])>> = BTreeMap::new();
-    let survive_in_100 = [0, 2, 50, 98, 100][rng.random_range(0..5_usize)];
+    let survival_percent = [0, 2, 50, 98, 100][rng.random_range(0..5_usize)];
     for event in unsynced {
         match event {
             Event::Write(at, bytes) => {
@@ -158,17 +157,17 @@ fn after_power_cut(durable: &[u8], unsynced: &[Event], rng: &mut XorShiftRng) ->
                     (at, bytes) = (at + head.len(), rest);
                 }
             }
-            Event::SetLen(new) if rng.random_range(0..100) < survive_in_100 => len = *new as usize,
+            Event::SetLen(new) if rng.random_range(0..100) < survival_percent => len = *new as usize,
             Event::SetLen(_) | Event::Sync | Event::Mark(..) => {}
         }
     }
     let mut file = durable.to_vec();
     set_len(&mut file, len);
     for versions in sectors.values() {
-        // A sector reaches the disk as it was at some moment: with all writes up to then.
-        let count = match rng.random_range(0..100) < survive_in_100 {
+        // A sector reaches the disk with a prefix of its writes.
+        let count = match rng.random_range(0..100) < survival_percent {
             true => versions.len(),
-            false if survive_in_100 == 50 => rng.random_range(0..versions.len()),
+            false if survival_percent == 50 => rng.random_range(0..versions.len()),
             false => 0,
         };
         for (at, bytes) in &versions[..count] {
@@ -180,12 +179,11 @@ fn after_power_cut(durable: &[u8], unsynced: &[Event], rng: &mut XorShiftRng) ->
     file
 }
 
-/// How many seeds a test tries: `usual`, or what `RUMORMILL_STORE_SEEDS` says.
-fn seeds(usual: u64) -> u64 {
-    std::env::var("RUMORMILL_STORE_SEEDS").map_or(usual, |seeds| seeds.parse().unwrap())
+/// Returns the number of seeds: `RUMORMILL_STORE_SEEDS`, or `default`.
+fn seeds(default: u64) -> u64 {
+    std::env::var("RUMORMILL_STORE_SEEDS").map_or(default, |seeds| seeds.parse().unwrap())
 }
 
-/// All records of a log.
 fn records(log: &Log) -> Result<Vec<(u64, Vec<u8>)>, Refusal> {
     let mut records = Vec::new();
     log.read(

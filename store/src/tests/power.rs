@@ -10,22 +10,22 @@ use rand_xorshift::XorShiftRng;
 use super::{Event, MemoryDisk, after_power_cut, apply, as_disk, records, seeds};
 use crate::log::Log;
 
-/// All records that were ever handed to a log, and which of them it may drop.
+/// All records ever appended to a log, and which of them it may drop.
 #[derive(Debug, Default)]
 struct History {
     records: Vec<Vec<u8>>,
-    /// The first number that is kept once the record at the same place is durable.
+    /// The oldest record to keep once the record at the same index is durable.
     first: Vec<u64>,
 }
 
 impl History {
-    /// Thinks of the next record. Returns its number, its bytes and from where on records are kept.
+    /// Generates the next record. Returns its number, its bytes and the oldest record to keep.
     fn add(&mut self, rng: &mut XorShiftRng) -> (u64, Vec<u8>, u64) {
         let len = match rng.random_range(0..10) {
             0 => 0,
             1 => rng.random_range(3_000..5_000),
             2 => rng.random_range(10_000..60_000),
-            // Such a record has several segments.
+            // This record spans several segments.
             3 if rng.random_range(0..3) == 0 => rng.random_range(60_000..200_000),
             _ => rng.random_range(1..200),
         };
@@ -42,35 +42,41 @@ impl History {
         (number, bytes, forget_before)
     }
 
-    /// What a log has when the first `durable` records are durable.
+    /// Returns the expected contents of the log when the first `durable` records are durable.
     fn kept(&self, durable: usize) -> Vec<(u64, Vec<u8>)> {
         let first = durable.checked_sub(1).map_or(1, |last| self.first[last]);
         (first..=durable as u64).map(|number| (number, self.records[number as usize - 1].clone())).collect()
     }
 
-    /// Checks what a log has after its process ended. Returns how many records were durable.
-    fn check(&self, log: &Log, durable: usize, is_under_way: bool) -> usize {
+    /// Checks a log after its process exited. Returns the number of durable records.
+    fn check(&self, log: &Log, durable: usize, is_in_flight: bool) -> usize {
         let found = records(log).unwrap();
-        let is_one_more = is_under_way && log.next_number() == durable as u64 + 2;
+        let is_one_more = is_in_flight && log.next_number() == durable as u64 + 2;
         let durable = durable + usize::from(is_one_more);
-        assert!(found == self.kept(durable), "not the records that were durable: {durable} expected");
+        assert!(found == self.kept(durable), "wrong records: expected {durable} durable ones");
         assert_eq!(log.next_number(), durable as u64 + 1);
         durable
     }
 }
 
-/// One of the ends that a process could have had.
-struct End {
+/// One possible state of the disk after a crash.
+struct Crash {
     /// The durable content of the disk.
     synced: Vec<u8>,
-    /// What is in the memory of the system. It is lost with the power, and not with the process.
+    /// The page cache, which survives a kill but not a power cut.
     unsynced: Vec<Event>,
     durable: usize,
-    is_under_way: bool,
+    is_in_flight: bool,
 }
 
-/// Cuts the power at each event, and returns one of the ends.
-fn cut_everywhere(history: &History, mut end: End, events: Vec<Event>, rng: &mut XorShiftRng, cuts: &mut u64) -> End {
+/// Simulates a power cut at each event, and returns one of the resulting states.
+fn cut_everywhere(
+    history: &History,
+    mut end: Crash,
+    events: Vec<Event>,
+    rng: &mut XorShiftRng,
+    cuts: &mut u64,
+) -> Crash {
     let chosen = rng.random_range(0..events.len());
     let mut next = None;
     for (place, event) in events.into_iter().enumerate() {
@@ -80,10 +86,10 @@ fn cut_everywhere(history: &History, mut end: End, events: Vec<Event>, rng: &mut
             *cuts += 1;
             let log = Log::open(as_disk(&MemoryDisk::new(file)), "n1")
                 .unwrap_or_else(|refusal| panic!("event {place}: {refusal:?}"));
-            history.check(&log, end.durable, end.is_under_way);
+            history.check(&log, end.durable, end.is_in_flight);
         }
         match event {
-            Event::Mark(durable, is_under_way) => (end.durable, end.is_under_way) = (durable, is_under_way),
+            Event::Mark(durable, is_in_flight) => (end.durable, end.is_in_flight) = (durable, is_in_flight),
             Event::Sync => {
                 apply(&mut end.synced, &end.unsynced);
                 end.unsynced.clear();
@@ -91,29 +97,29 @@ fn cut_everywhere(history: &History, mut end: End, events: Vec<Event>, rng: &mut
             Event::Write(..) | Event::SetLen(_) => {}
         }
         if place == chosen {
-            let (durable, is_under_way) = (end.durable, end.is_under_way);
+            let (durable, is_in_flight) = (end.durable, end.is_in_flight);
             next = Some(if rng.random_range(0..3) == 0 {
-                End { synced: end.synced.clone(), unsynced: end.unsynced.clone(), durable, is_under_way }
+                Crash { synced: end.synced.clone(), unsynced: end.unsynced.clone(), durable, is_in_flight }
             } else {
                 let synced = after_power_cut(&end.synced, &end.unsynced, rng);
-                End { synced, unsynced: Vec::new(), durable, is_under_way }
+                Crash { synced, unsynced: Vec::new(), durable, is_in_flight }
             });
         }
     }
     next.unwrap()
 }
 
-fn live(seed: u64, cuts: &mut u64) {
+fn run_seed(seed: u64, cuts: &mut u64) {
     let mut rng = XorShiftRng::seed_from_u64(seed);
     let mut history = History::default();
     let synced = MemoryDisk::with_log().state().bytes.clone();
-    let mut end = End { synced, unsynced: Vec::new(), durable: 0, is_under_way: false };
+    let mut end = Crash { synced, unsynced: Vec::new(), durable: 0, is_in_flight: false };
     for _ in 0..4 {
         let mut file = end.synced.clone();
         apply(&mut file, &end.unsynced);
         let disk = MemoryDisk::new(file);
         let mut log = Log::open(as_disk(&disk), "n1").unwrap();
-        let mut durable = history.check(&log, end.durable, end.is_under_way);
+        let mut durable = history.check(&log, end.durable, end.is_in_flight);
         disk.mark(durable, false);
         history.records.truncate(durable);
         history.first.truncate(durable);
@@ -131,17 +137,17 @@ fn live(seed: u64, cuts: &mut u64) {
 }
 
 #[test]
-fn every_durable_record_is_there_after_a_power_cut_at_any_event() {
+fn durable_records_survive_a_power_cut_at_any_event() {
     let mut cuts = 0;
     for seed in 0..seeds(100) {
         println!("seed {seed}");
-        live(seed, &mut cuts);
+        run_seed(seed, &mut cuts);
     }
     println!("{cuts} power cuts");
 }
 
 #[test]
-fn a_new_log_is_durable_before_it_gets_its_name() {
+fn a_new_log_is_durable_before_it_is_renamed() {
     let disk = MemoryDisk::with_log();
     let events = &disk.state().events;
     assert!(matches!(events.last(), Some(Event::Sync)), "{:?} was not synced", events.last());

@@ -8,7 +8,7 @@ use crate::log::Log;
 
 /// `RUMORMILL_STORE_SEEDS` sets the number of thousands of records.
 #[test]
-fn the_space_of_forgotten_records_is_used_again() {
+fn the_space_of_dropped_records_is_reused() {
     let disk = MemoryDisk::with_log();
     let mut log = Log::open(as_disk(&disk), "n1").unwrap();
     let mut rng = XorShiftRng::seed_from_u64(1);
@@ -26,6 +26,6 @@ fn the_space_of_forgotten_records_is_used_again() {
         if round < rounds / 4 {
             longest = longest.max(len);
         }
-        assert!(len <= 2 * longest.max(8 << 20), "the file grows for ever");
+        assert!(len <= 2 * longest.max(8 << 20), "the file grows without bound");
     }
 }

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use rumormill_store::{AppendError, Directory, OpenError, ReadError};
 
-/// A folder for one test, removed at its end.
+/// A temporary directory for one test.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -35,7 +35,7 @@ fn records(directory: &Directory) -> Vec<(u64, Vec<u8>)> {
 }
 
 #[test]
-fn each_node_has_a_folder_of_its_own_whatever_its_id() {
+fn every_node_id_gets_its_own_directory() {
     let parent = Folder::new("own");
     let ids = ["n1", "N1", "", "..", "a/b", "a%2fb", "ä", "n1\0"];
     for (id, bytes) in ids.iter().zip(1_u8..) {
@@ -50,8 +50,8 @@ fn each_node_has_a_folder_of_its_own_whatever_its_id() {
 }
 
 #[test]
-fn a_second_process_is_refused_with_a_sentence_that_names_the_directory() {
-    // The test starts itself again as the second process.
+fn a_second_process_is_rejected_with_the_path() {
+    // The test runs itself as the second process.
     if let Some(parent) = std::env::var_os("RUMORMILL_STORE_SECOND") {
         match Directory::open(Path::new(&parent), "n1") {
             Ok(_) => println!("opened"),
@@ -61,7 +61,7 @@ fn a_second_process_is_refused_with_a_sentence_that_names_the_directory() {
     }
     let parent = Folder::new("lock");
     let second = || {
-        let name = "directory::a_second_process_is_refused_with_a_sentence_that_names_the_directory";
+        let name = "directory::a_second_process_is_rejected_with_the_path";
         let output = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", name, "--nocapture"])
             .env("RUMORMILL_STORE_SECOND", &parent.0)
@@ -71,17 +71,17 @@ fn a_second_process_is_refused_with_a_sentence_that_names_the_directory() {
     };
     let directory = Directory::open(&parent.0, "n1").unwrap();
     let refusal = format!("another process uses the data directory {}/n1", parent.0.display());
-    let said = second();
-    assert!(said.contains(&refusal), "{said}");
+    let output_text = second();
+    assert!(output_text.contains(&refusal), "{output_text}");
     drop(directory);
-    let said = second();
-    assert!(said.contains("opened"), "{said}");
+    let output_text = second();
+    assert!(output_text.contains("opened"), "{output_text}");
 }
 
 #[test]
-fn every_durable_record_is_there_after_a_kill() {
+fn durable_records_survive_a_kill() {
     let record = |number: u64| vec![number as u8; (number * 37 % 3_000) as usize];
-    // The test starts itself again as the process that is killed.
+    // The test runs itself as the process to kill.
     if let Some(parent) = std::env::var_os("RUMORMILL_STORE_KILLED") {
         let mut directory = Directory::open(Path::new(&parent), "n1").unwrap();
         loop {
@@ -94,7 +94,7 @@ fn every_durable_record_is_there_after_a_kill() {
     let mut durable = 0;
     for round in 0..10 {
         let mut process = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "directory::every_durable_record_is_there_after_a_kill", "--nocapture"])
+            .args(["--exact", "directory::durable_records_survive_a_kill", "--nocapture"])
             .env("RUMORMILL_STORE_KILLED", &parent.0)
             .stdout(Stdio::piped())
             .spawn()
@@ -109,14 +109,14 @@ fn every_durable_record_is_there_after_a_kill() {
         process.wait().unwrap();
         let directory = Directory::open(&parent.0, "n1").unwrap();
         let last = directory.next_number() - 1;
-        assert!(durable > 0 && (durable..=durable + 1).contains(&last), "{durable} was durable, {last} is there");
+        assert!(durable > 0 && (durable..=durable + 1).contains(&last), "{durable} was durable, {last} was recovered");
         let expected = (last.saturating_sub(20).max(1)..=last).map(|number| (number, record(number)));
         assert!(records(&directory).into_iter().eq(expected), "wrong records after {last}");
     }
 }
 
 #[test]
-fn a_directory_of_another_node_or_version_is_refused_and_not_changed() {
+fn a_foreign_directory_or_version_is_rejected_unchanged() {
     let parent = Folder::new("foreign");
     drop(Directory::open(&parent.0, "n1").unwrap());
     fs::rename(parent.0.join("n1"), parent.0.join("n2")).unwrap();
@@ -132,7 +132,7 @@ fn a_directory_of_another_node_or_version_is_refused_and_not_changed() {
 }
 
 #[test]
-fn a_directory_whose_making_was_interrupted_is_made_anew_and_an_empty_file_is_damage() {
+fn creation_is_retried_but_an_empty_log_is_corrupt() {
     let parent = Folder::new("unfinished");
     let folder = parent.0.join("n1");
     fs::create_dir_all(&folder).unwrap();
@@ -140,21 +140,21 @@ fn a_directory_whose_making_was_interrupted_is_made_anew_and_an_empty_file_is_da
     let mut directory = Directory::open(&parent.0, "n1").unwrap();
     directory.append(1, b"one", 0).unwrap();
     drop(directory);
-    // A file of that name was complete once.
+    // `records` only ever names a complete file, so an empty one is corrupt.
     fs::write(folder.join("records"), b"").unwrap();
     let refusal = Directory::open(&parent.0, "n1").unwrap_err();
     assert!(matches!(refusal, OpenError::Damaged(..)), "{refusal}");
     assert_eq!(fs::metadata(folder.join("records")).unwrap().len(), 0);
 }
 
-/// A small file system in memory. It needs the right to mount one; `full.rs` has the same test on a simulated disk.
+/// Uses a small tmpfs, which needs permission to mount. `full.rs` has the same test on a simulated disk.
 #[test]
-fn a_full_file_system_refuses_records_and_takes_them_again_when_there_is_room() {
+fn a_full_file_system_rejects_records_until_space_is_freed() {
     let parent = Folder::new("full");
     fs::create_dir_all(&parent.0).unwrap();
     let mount = Command::new("mount").args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"]).arg(&parent.0).output();
     if !mount.is_ok_and(|output| output.status.success()) {
-        println!("not run: no right to mount a file system");
+        println!("not run: no permission to mount a file system");
         return;
     }
     let result = std::panic::catch_unwind(|| {

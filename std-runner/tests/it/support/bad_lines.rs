@@ -1,9 +1,9 @@
 //! The table of bad input in the client protocol, row by row, as requests and lines.
 
-/// Stands for a string longer than any bound on values, keys and ids.
+/// A placeholder for a string that exceeds every limit on values, keys and ids.
 pub(crate) const LONG: &str = "LONG";
 
-/// Values of a kind that neither set nor store takes. Integers are written without fraction and exponent.
+/// Values of a kind that neither the set nor the store accepts. Integers must have no fraction or exponent.
 pub(crate) const UNSUPPORTED_VALUES: [&str; 19] = [
     "1.5",
     "1.0",
@@ -26,7 +26,7 @@ pub(crate) const UNSUPPORTED_VALUES: [&str; 19] = [
     r#""LONG""#,
 ];
 
-/// Every place of a request that holds a value or a key (`VALUE`), and the field the error has to name.
+/// Every position of a value or key in a request (`VALUE`), and the field that the error must name.
 pub(crate) const VALUE_PLACES: [(&str, &str); 16] = [
     (r#""type":"broadcast","message":VALUE"#, "message"),
     (r#""type":"add","element":VALUE"#, "element"),
@@ -46,7 +46,7 @@ pub(crate) const VALUE_PLACES: [(&str, &str); 16] = [
     (r#""type":"txn","txn":[["w","k",1],["w","l",VALUE]]"#, "txn|value"),
 ];
 
-/// Fields that are missing, of the wrong kind, out of range or too long, and the words that the error has to contain.
+/// Fields that are missing, of the wrong type, out of range or too long, and the words that the error must contain.
 pub(crate) const BAD_FIELDS: &[(&str, &[&str])] = &[
     // type
     (r#""echo":1"#, &["type"]),
@@ -193,8 +193,8 @@ pub(crate) const BAD_FIELDS: &[(&str, &[&str])] = &[
     (r#""type":"txn","txn":[["w","k",1],5]"#, &["txn"]),
 ];
 
-/// A known key twice in one object, and the word that the error has to contain.
-pub(crate) const KNOWN_KEYS_TWICE: &[(&str, &str)] = &[
+/// Objects with a duplicate known key, and the word that the error must contain.
+pub(crate) const DUPLICATE_KNOWN_KEYS: &[(&str, &str)] = &[
     (r#""type":"echo","type":"echo","echo":1"#, "type"),
     (r#""type":"echo","type":"read","echo":1"#, "type"),
     (r#""type":"echo","echo":1,"echo":1"#, "echo"),
@@ -222,15 +222,15 @@ pub(crate) const KNOWN_KEYS_TWICE: &[(&str, &str)] = &[
     (r#""type":"txn","txn":[["w",1,2]],"txn":[]"#, "txn"),
 ];
 
-/// An unknown key twice in one object, and the reply, which is not an error.
-pub(crate) const UNKNOWN_KEYS_TWICE: &[(&str, &str)] = &[
+/// Objects with a duplicate unknown key, and their successful reply.
+pub(crate) const DUPLICATE_UNKNOWN_KEYS: &[(&str, &str)] = &[
     (r#""q":1,"type":"echo","q":2,"echo":1"#, r#""type": "echo_ok", "echo": 1"#),
     (r#""q":1,"type":"echo","\u0071":[2],"echo":1,"q":{}"#, r#""type": "echo_ok", "echo": 1"#),
     (r#""type":"echo","echo":1,"q":{"a":1,"a":2,"type":1,"type":2}"#, r#""type": "echo_ok", "echo": 1"#),
     (r#""type":"gossip_sync","messages":[],"":1,"":2"#, r#""type": "gossip_sync_ok", "new_count": 0"#),
 ];
 
-/// Texts that are no JSON values. Each is used once as the value of an echo, and once in a field that nobody reads.
+/// Invalid JSON values. Each is used once as the value of an echo, and once in an ignored field.
 pub(crate) const NOT_A_VALUE: &[&str] = &[
     "",
     "tru",
@@ -355,7 +355,7 @@ pub(crate) const NOT_A_VALUE: &[&str] = &[
     r#"tr ue"e\ [{ 12"#,
 ];
 
-/// Whole lines that are not one JSON object of the right form. `GOOD` is a request that would be answered.
+/// Lines that are not a single well-formed message. `GOOD` stands for a valid request.
 pub(crate) const NOT_A_LINE: &[&str] = &[
     "word",
     "hello world",
@@ -418,8 +418,8 @@ pub(crate) const NOT_A_LINE: &[&str] = &[
     r#""{\"src\":\"c1\",\"dest\":\"n1\",\"body\":{\"type\":\"echo\",\"echo\":1,\"msg_id\":900}}""#,
 ];
 
-/// Objects without what a reply needs. `LONG` is too long for the id of a client.
-pub(crate) const NOBODY_TO_ANSWER: &[&str] = &[
+/// Objects that are missing what a reply needs. `LONG` is too long for a client id.
+pub(crate) const UNANSWERABLE: &[&str] = &[
     r#"{"dest":"n1","body":{"type":"echo","echo":1,"msg_id":900}}"#,
     r#"{"src":null,"dest":"n1","body":{"type":"echo","echo":1,"msg_id":900}}"#,
     r#"{"src":5,"dest":"n1","body":{"type":"echo","echo":1,"msg_id":900}}"#,
@@ -472,7 +472,7 @@ pub(crate) const NOT_UTF8: &[&[u8]] = &[
     b"\xff\xfe{\x00}\x00",
 ];
 
-/// One good request of every type, apart from `init`.
+/// One valid request of every type except `init`.
 pub(crate) const EVERY_REQUEST: &[&str] = &[
     r#""type":"topology","topology":{"n1":[]}"#,
     r#""type":"echo","echo":1"#,
@@ -498,7 +498,7 @@ pub(crate) const EVERY_REQUEST: &[&str] = &[
     r#""type":"txn","txn":[["w",1,1]]"#,
 ];
 
-/// Bad `init` messages, and the word that the error has to contain.
+/// Invalid `init` messages, and the word that the error must contain.
 pub(crate) const BAD_INITS: &[(&str, &str)] = &[
     (r#""type":"init""#, "node_id"),
     (r#""type":"init","node_ids":["n1"]"#, "node_id"),

@@ -1,5 +1,4 @@
-//! Several processes, and the network between them. The network is a thread of the test: the emulator of
-//! `rumormill-sim` in real time.
+//! Several processes and the network between them: a thread that runs the emulator of `rumormill-sim` in real time.
 
 use std::collections::HashMap;
 use std::io::Write;
@@ -12,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use rumormill_sim::{Delay, Links, Micros, Network};
 
-use super::{Check, Line, PATIENCE, all_of, command, for_each_line, node_ids, wait_for_exit};
+use super::{Check, Line, TIMEOUT, all_of, command, for_each_line, node_ids, wait_for_exit};
 
-/// Nodes `n1` … `n<count>` that have been through `init`, a router between them, and one client `c1`.
+/// Initialized nodes `n1` … `n<count>`, a router between them, and one client `c1`.
 pub(crate) struct Cluster {
     ids: Vec<String>,
     children: Vec<Child>,
@@ -40,18 +39,18 @@ struct Seen {
     lines: u64,
     peer_lines: u64,
     last_peer_line: Option<Instant>,
-    /// Lines that broke a rule. The router goes on, and the next wait of the test reports them.
+    /// Lines that broke a rule. The router continues, and the test's next wait reports them.
     violations: Vec<String>,
 }
 
 impl Cluster {
-    /// Starts `count` nodes. A line from node to node takes `delay`; lines of clients take no time.
+    /// Starts `count` nodes. Lines between nodes take `delay`; client lines take no time.
     #[track_caller]
     pub(crate) fn start(count: usize, args: &[&str], delay: Duration) -> Self {
         Self::start_apart(count, count, args, delay)
     }
 
-    /// The same, but only the first `members` nodes are told of each other. The others begin alone.
+    /// Like `start`, but only the first `members` nodes know each other. The others start alone.
     #[track_caller]
     pub(crate) fn start_apart(count: usize, members: usize, args: &[&str], delay: Duration) -> Self {
         let ids = node_ids(count);
@@ -98,7 +97,7 @@ impl Cluster {
         self.ids.len()
     }
 
-    /// Sends a request of client `c1` to a node and returns its `msg_id`.
+    /// Sends a request from client `c1` to a node and returns its `msg_id`.
     pub(crate) fn post(&self, node: usize, fields: &str) -> u64 {
         let msg_id = self.next_request.fetch_add(1, Ordering::Relaxed);
         let dest = &self.ids[node];
@@ -109,10 +108,10 @@ impl Cluster {
         msg_id
     }
 
-    /// The reply to a posted request.
+    /// Waits for the reply to a posted request.
     #[track_caller]
     pub(crate) fn wait(&self, request: u64) -> Line {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut seen = self.seen();
         loop {
             assert!(seen.violations.is_empty(), "{:#?}", seen.violations);
@@ -130,24 +129,24 @@ impl Cluster {
         self.wait(self.post(node, fields))
     }
 
-    /// The replies of all nodes to the same request, asked at once.
+    /// Sends a request to all nodes concurrently and returns their replies.
     #[track_caller]
     pub(crate) fn ask_all(&self, fields: &str) -> Vec<Line> {
         let requests: Vec<u64> = (0..self.len()).map(|node| self.post(node, fields)).collect();
         requests.into_iter().map(|request| self.wait(request)).collect()
     }
 
-    /// Lines from node to node since the start.
+    /// The number of lines between nodes since the start.
     pub(crate) fn peer_lines(&self) -> u64 {
         self.seen().peer_lines
     }
 
-    /// When the last line from node to node was seen.
+    /// The time of the last line between nodes.
     pub(crate) fn last_peer_line(&self) -> Option<Instant> {
         self.seen().last_peer_line
     }
 
-    /// Waits until no line has gone from node to node for `quiet`. False if that takes longer than `limit`.
+    /// Waits until the nodes have exchanged no line for `quiet`. Returns false if that takes longer than `limit`.
     pub(crate) fn wait_until_silent(&self, quiet: Duration, limit: Duration) -> bool {
         let deadline = Instant::now() + limit;
         loop {
@@ -162,21 +161,21 @@ impl Cluster {
         }
     }
 
-    /// How many lines of any kind come during `time`, while no request is sent.
+    /// Counts the lines of any kind during `time`, without sending requests.
     pub(crate) fn lines_during(&self, time: Duration) -> u64 {
         let before = self.seen().lines;
         thread::sleep(time);
         self.seen().lines - before
     }
 
-    /// Ends the input of all nodes. Each has to end by itself, with status 0 and without a panic or a bad line.
+    /// Closes the input of all nodes. Each must exit with status 0, without a panic or an invalid line.
     #[track_caller]
     pub(crate) fn finish(mut self) {
         for stdin in &self.stdins {
             *lock(stdin) = None;
         }
         for (child, id) in self.children.iter_mut().zip(&self.ids) {
-            let status = wait_for_exit(child, PATIENCE).unwrap_or_else(|| panic!("{id} does not end with its input"));
+            let status = wait_for_exit(child, TIMEOUT).unwrap_or_else(|| panic!("{id} did not exit at end of input"));
             assert!(status.success(), "{id}: {status:?}");
         }
         for (stderr, id) in self.stderrs.drain(..).zip(&self.ids) {
@@ -185,7 +184,7 @@ impl Cluster {
         }
         let seen = self.seen();
         assert!(seen.violations.is_empty(), "{:#?}", seen.violations);
-        assert!(seen.replies.is_empty(), "replies nobody waited for: {:#?}", seen.replies);
+        assert!(seen.replies.is_empty(), "unexpected replies: {:#?}", seen.replies);
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
@@ -202,7 +201,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Takes every line of every node, checks it, and delivers it or keeps it.
+/// Checks every output line of every node, and delivers or stores it.
 struct Router {
     checks: Vec<Check>,
     by_id: HashMap<String, usize>,
@@ -238,7 +237,7 @@ impl Router {
             self.deliver_what_is_due();
             let next_due = self.network.poll_timeout();
             let pause = next_due.map(|due| Duration::from_micros(due.saturating_sub(self.now())));
-            match from_nodes.recv_timeout(pause.unwrap_or(PATIENCE)) {
+            match from_nodes.recv_timeout(pause.unwrap_or(TIMEOUT)) {
                 Ok((node, raw)) => self.route(node, &raw),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -281,14 +280,14 @@ fn micros(duration: Duration) -> Micros {
     Micros::try_from(duration.as_micros()).unwrap_or(Micros::MAX)
 }
 
-/// Writes one line to a node, unless the node or its input has ended.
+/// Writes one line to a node, unless the node has exited or its input is closed.
 fn deliver(stdin: &Stdin, line: &str) {
     if let Some(stdin) = lock(stdin).as_mut() {
         let _ = stdin.write_all(format!("{line}\n").as_bytes());
     }
 }
 
-/// The content of a mutex, also after another test thread has failed while holding it.
+/// Locks a mutex, even if a failed test thread has poisoned it.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

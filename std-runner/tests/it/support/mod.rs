@@ -19,9 +19,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value};
 
-/// How long a test waits for anything that has to happen. The bound is generous, because a test only waits so long if
-/// it fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for anything that must happen. It is generous, because only a failing test waits this long.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The program under test, with nothing in its environment that would change its options.
 pub(crate) fn command() -> Command {
@@ -69,12 +68,12 @@ impl Line {
 
     #[track_caller]
     pub(crate) fn integer(&self, name: &str) -> i64 {
-        self.field(name).as_i64().unwrap_or_else(|| panic!("`{name}` is no integer in {}", self.text))
+        self.field(name).as_i64().unwrap_or_else(|| panic!("`{name}` is not an integer in {}", self.text))
     }
 
     #[track_caller]
     pub(crate) fn string(&self, name: &str) -> &str {
-        self.field(name).as_str().unwrap_or_else(|| panic!("`{name}` is no string in {}", self.text))
+        self.field(name).as_str().unwrap_or_else(|| panic!("`{name}` is not a string in {}", self.text))
     }
 
     /// The bytes of a top-level field as they were printed, for fields whose text matters.
@@ -87,12 +86,12 @@ impl Line {
     }
 }
 
-/// The rules for every line of one process, and the `msg_id` that the next line has to have.
+/// The rules for every line of one process, and the expected next `msg_id`.
 #[derive(Debug)]
 pub(crate) struct Check {
-    /// Names that the process may use as `src`: its own, and before `init` those that requests gave it.
+    /// Names that the process may use as `src`: its own, and before `init` the destinations of its requests.
     pub(crate) sources: BTreeSet<String>,
-    /// Names that a line may go to: clients that have sent a request, and the nodes of the cluster.
+    /// Valid destinations: clients that have sent a request, and the nodes of the cluster.
     pub(crate) known: BTreeSet<String>,
     next_msg_id: u64,
 }
@@ -102,7 +101,7 @@ impl Check {
         Self { sources: BTreeSet::from([id.to_owned()]), known: ["c0", "c1"].map(str::to_owned).into(), next_msg_id: 0 }
     }
 
-    /// Notes the names in a request that is about to be sent.
+    /// Records the names in a request that is about to be sent.
     pub(crate) fn sending(&mut self, line: &str) {
         let Ok(message) = serde_json::from_str::<Value>(line) else {
             return;
@@ -127,7 +126,7 @@ impl Check {
 
     fn text(&mut self, text: &str) -> Result<Line, String> {
         let mut message: Map<String, Value> = serde_json::from_str(text).map_err(|e| e.to_string())?;
-        // The counters have no white space, inside the usual reply.
+        // Unlike the rest of the reply, the counters contain no whitespace.
         let counters =
             text.split_once("\"stats\": {").and_then(|(_, rest)| rest.split_once('}')).map_or("", |(all, _)| all);
         if !separators_are_canonical(&text.replacen(counters, "", usize::from(!counters.is_empty()))) {
@@ -185,7 +184,7 @@ fn separators_are_canonical(text: &str) -> bool {
     true
 }
 
-/// Lines of a pipe, newline included, read by a thread so that a test can wait for them with a limit.
+/// Returns the lines of a pipe, including newlines. A thread reads them, so that a test can wait with a timeout.
 fn lines_of(pipe: impl Read + Send + 'static) -> Receiver<Vec<u8>> {
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || for_each_line(pipe, |line| sender.send(line).is_ok()));
@@ -216,9 +215,9 @@ fn all_of(mut pipe: impl Read + Send + 'static) -> JoinHandle<String> {
     })
 }
 
-/// The exit status, unless the process is still there after `patience`.
-pub(crate) fn wait_for_exit(child: &mut Child, patience: Duration) -> Option<ExitStatus> {
-    let deadline = Instant::now() + patience;
+/// Returns the exit status, or `None` if the process is still running after `timeout`.
+pub(crate) fn wait_for_exit(child: &mut Child, timeout: Duration) -> Option<ExitStatus> {
+    let deadline = Instant::now() + timeout;
     loop {
         if let Some(status) = child.try_wait().expect("the child can be waited for") {
             return Some(status);

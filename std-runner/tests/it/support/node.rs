@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::{Check, Line, PATIENCE, all_of, command, lines_of, wait_for_exit};
+use super::{Check, Line, TIMEOUT, all_of, command, lines_of, wait_for_exit};
 
 /// A running node `n1`.
 pub(crate) struct Node {
@@ -18,11 +18,11 @@ pub(crate) struct Node {
     check: Check,
     next_request: u64,
     printed: Vec<u8>,
-    /// Lines to peers that came while the test was waiting for something else, in their order.
+    /// Lines to peers that arrived while the test was waiting for something else, in order.
     pub(crate) peer_lines: Vec<Line>,
 }
 
-/// What is left of a process that has ended.
+/// The results of a process that has exited.
 #[derive(Debug)]
 pub(crate) struct Finished {
     pub(crate) status: ExitStatus,
@@ -59,7 +59,7 @@ impl Node {
         }
     }
 
-    /// A node `n1` that has been through `init` in a cluster `n1` … `n<nodes>`.
+    /// Starts node `n1` and initializes it in the cluster `n1` … `n<nodes>`.
     #[track_caller]
     pub(crate) fn start(nodes: usize, args: &[&str]) -> Self {
         let mut node = Self::spawn(args);
@@ -77,13 +77,13 @@ impl Node {
         self.child.id()
     }
 
-    /// Allows the process to use the name `id`, as it has to before `init` in the reply to a request for `id`.
-    pub(crate) fn may_be_called(&mut self, id: &str) {
+    /// Allows the process to use the name `id`, as it must before `init` when replying to a request for `id`.
+    pub(crate) fn allow_source(&mut self, id: &str) {
         self.check.sources.insert(id.to_owned());
     }
 
-    /// The node knows another one from its data directory.
-    pub(crate) fn may_speak_to(&mut self, id: &str) {
+    /// Allows lines to a node that the process knows from its data directory.
+    pub(crate) fn allow_destination(&mut self, id: &str) {
         self.check.known.insert(id.to_owned());
     }
 
@@ -95,18 +95,18 @@ impl Node {
         self.send_bytes(b"\n");
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     #[track_caller]
     pub(crate) fn send_bytes(&mut self, bytes: &[u8]) {
         let stdin = self.stdin.as_mut().expect("stdin is open");
         if let Err(why) = stdin.write_all(bytes) {
             self.stdin = None;
             let ended = wait_for_exit(&mut self.child, Duration::from_secs(2));
-            panic!("the node does not read any more ({why}, {ended:?}): {}", self.take_stderr());
+            panic!("the node has stopped reading ({why}, {ended:?}): {}", self.take_stderr());
         }
     }
 
-    /// The next line, of whatever kind; `None` after the time limit or at the end of output.
+    /// Returns the next line of any kind, or `None` on timeout or at end of output.
     #[track_caller]
     pub(crate) fn next_line(&mut self, limit: Duration) -> Option<Line> {
         match self.stdout.recv_timeout(limit) {
@@ -118,10 +118,10 @@ impl Node {
         }
     }
 
-    /// The next reply. Lines to peers that come before it are kept in `peer_lines`.
+    /// Returns the next reply. Earlier lines to peers are kept in `peer_lines`.
     #[track_caller]
     pub(crate) fn reply(&mut self) -> Line {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let Some(line) = self.next_line(deadline.saturating_duration_since(Instant::now())) else {
                 let ended = self.child.try_wait();
@@ -140,23 +140,23 @@ impl Node {
     /// Waits until there are `count` lines to peers since the start.
     #[track_caller]
     pub(crate) fn wait_for_peer_lines(&mut self, count: usize) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.peer_lines.len() < count {
             let line = self.next_line(deadline.saturating_duration_since(Instant::now()));
-            let line = line.unwrap_or_else(|| panic!("{} of {count} lines to peers came", self.peer_lines.len()));
-            assert!(line.in_reply_to().is_none(), "a reply nobody waited for: {}", line.text);
+            let line = line.unwrap_or_else(|| panic!("{} of {count} lines to peers arrived", self.peer_lines.len()));
+            assert!(line.in_reply_to().is_none(), "an unexpected reply: {}", line.text);
             self.peer_lines.push(line);
         }
     }
 
-    /// A request of client `c1` as a line, and the `msg_id` in it.
+    /// Returns a request line from client `c1`, and its `msg_id`.
     pub(crate) fn request(&mut self, fields: &str) -> (String, u64) {
         let msg_id = self.next_request;
         self.next_request += 1;
         (format!(r#"{{"src":"c1","dest":"n1","body":{{{fields},"msg_id":{msg_id}}}}}"#), msg_id)
     }
 
-    /// Sends a request and returns its reply, which has to be the next one.
+    /// Sends a request and returns its reply, which must be the next one.
     #[track_caller]
     pub(crate) fn ask(&mut self, fields: &str) -> Line {
         let (line, msg_id) = self.request(fields);
@@ -183,7 +183,7 @@ impl Node {
         reply
     }
 
-    /// Sends a request that has to be refused. The text has to contain each of `needles`; `a|b` means one of the two.
+    /// Sends a request that must be rejected. The error text must contain each of `needles`; `a|b` accepts either.
     #[track_caller]
     pub(crate) fn expect_error(&mut self, fields: &str, code: i64, needles: &[&str]) -> Line {
         let reply = self.ask(fields);
@@ -191,7 +191,7 @@ impl Node {
         reply
     }
 
-    /// The node still answers, and has written nothing more about the lines before.
+    /// Asserts that the node still answers, and has written nothing else for earlier lines.
     #[track_caller]
     pub(crate) fn still_answers(&mut self) {
         self.expect(r#""type":"echo","echo":"still here""#, r#""type": "echo_ok", "echo": "still here""#);
@@ -201,28 +201,28 @@ impl Node {
         self.stdin = None;
     }
 
-    /// Ends the input, and waits until the process has ended by itself.
+    /// Closes the input and waits for the process to exit.
     #[track_caller]
     pub(crate) fn finish(mut self) -> Finished {
         self.close_stdin();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut rest = Vec::new();
         while let Some(line) = self.next_line(deadline.saturating_duration_since(Instant::now())) {
             rest.push(line);
         }
         let status = wait_for_exit(&mut self.child, deadline.saturating_duration_since(Instant::now()));
-        let status = status.expect("the node ends at the end of its input");
+        let status = status.expect("the node exits at end of input");
         Finished { status, rest, stdout: std::mem::take(&mut self.printed), stderr: self.take_stderr() }
     }
 
-    /// [`finish`](Self::finish) for a session in which nothing may be left over or go wrong.
+    /// Like [`finish`](Self::finish), and asserts a clean exit without leftover output.
     #[track_caller]
-    pub(crate) fn finish_in_peace(self) {
+    pub(crate) fn finish_cleanly(self) {
         let finished = self.finish();
         assert!(finished.status.success(), "{:?}: {}", finished.status, finished.stderr);
         assert!(!finished.stderr.contains("panicked"), "{}", finished.stderr);
         if let Some(reply) = finished.rest.iter().find(|line| line.in_reply_to().is_some()) {
-            panic!("a reply nobody waited for: {}", reply.text);
+            panic!("an unexpected reply: {}", reply.text);
         }
     }
 
