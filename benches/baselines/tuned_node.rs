@@ -32,7 +32,7 @@ fn main() -> io::Result<()> {
         let batch_start = filled;
         filled += count;
 
-        // The rest of the last batch has no newline, so the search starts after it.
+        // The remainder of the last batch has no newline, so the search starts after it.
         let mut line_start = 0;
         let mut searched = batch_start;
         while let Some(newline) = find_newline(&input[searched..filled]) {
@@ -65,7 +65,7 @@ struct Node {
 
 impl Node {
     fn handle_line(&mut self, line: &[u8], output: &mut Vec<u8>) -> io::Result<()> {
-        // To check the UTF-8 of the whole line once is cheaper than to check each key and string in `from_slice`.
+        // Validating the UTF-8 of the whole line once is cheaper than validating each key and string in `from_slice`.
         let Ok(line) = str::from_utf8(line) else {
             eprintln!("line skipped: not UTF-8");
             return Ok(());
@@ -176,7 +176,7 @@ struct ReplyBody<'a> {
     msg_id: u64,
 }
 
-/// The offset of the first newline. `skip_until` is the only public way to the fast search of the standard library.
+/// Returns the offset of the first newline. Only `skip_until` exposes the standard library's fast search.
 fn find_newline(mut bytes: &[u8]) -> Option<usize> {
     let all = bytes;
     let length = bytes.skip_until(b'\n').ok()?;

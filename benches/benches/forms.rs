@@ -32,7 +32,7 @@ criterion_group! {
 }
 criterion_main!(forms);
 
-/// What `postcard` writes.
+/// The message as plain data, for `postcard`.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Plain {
     sum: [u64; 2],
@@ -85,10 +85,10 @@ fn write<F: Form>(plain: &Plain, ids: &[String], message: &mut Vec<u8>) {
         data.end();
     }
     writer.finish(&header);
-    out.finish().expect("a vector takes everything");
+    out.finish().expect("a Vec is never full");
 }
 
-/// The sum of all numbers that were read.
+/// Returns the sum of all decoded numbers.
 fn read<'a, L: Lists<'a>>(received: &Received<'a, L>) -> u64 {
     let mut sum = received.lists.digest().map(|(_, frontier)| frontier).sum();
     if let Some(mut data) = received.lists.data() {
@@ -109,7 +109,7 @@ fn read_compact(message: &[u8]) -> u64 {
 }
 
 fn read_line<'l>(line: &'l [u8], predictor: &mut Predictor, message: &mut Message<'l>) -> u64 {
-    predictor.decode(line, message).expect("it was written");
+    predictor.decode(line, message).expect("the benchmark encoded this message");
     match Letter::decode(Kind::Gossip, message) {
         Letter::Ours(received) => read(&received),
         Letter::Foreign(_) | Letter::Unreadable => 0,
@@ -117,7 +117,7 @@ fn read_line<'l>(line: &'l [u8], predictor: &mut Predictor, message: &mut Messag
 }
 
 fn read_postcard(bytes: &[u8]) -> u64 {
-    let plain: Plain = postcard::from_bytes(bytes).expect("it was written");
+    let plain: Plain = postcard::from_bytes(bytes).expect("the benchmark encoded this message");
     let data: u64 = plain.data.iter().map(|(_, from, values)| from + values.iter().sum::<i64>() as u64).sum();
     plain.digest.iter().map(|(_, frontier)| frontier).sum::<u64>() + data
 }
@@ -132,9 +132,9 @@ fn encode(c: &mut Criterion) {
     let mut message = Vec::with_capacity(1 << 12);
     group.bench_function("compact", |b| b.iter(|| write::<Compact>(black_box(&plain), &ids, &mut message)));
     group.bench_function("JSON", |b| b.iter(|| write::<Json>(black_box(&plain), &ids, &mut message)));
-    let mut room = [0; 4_096];
+    let mut buffer = [0; 4_096];
     group.bench_function("postcard", |b| {
-        b.iter(|| postcard::to_slice(black_box(&plain), &mut room).expect("there is room").len());
+        b.iter(|| postcard::to_slice(black_box(&plain), &mut buffer).expect("the buffer is large enough").len());
     });
 }
 
@@ -144,7 +144,7 @@ fn decode(c: &mut Criterion) {
     write::<Compact>(&plain, &ids, &mut compact);
     write::<Json>(&plain, &ids, &mut line);
     let line = line.trim_ascii_end();
-    let postcard = postcard::to_stdvec(&plain).expect("it is plain data");
+    let postcard = postcard::to_stdvec(&plain).expect("plain data always serializes");
     let mut predictor = Predictor::default();
     let expected = read_postcard(&postcard);
     assert_eq!((read_compact(&compact), read_line(line, &mut predictor, &mut Message::new())), (expected, expected));

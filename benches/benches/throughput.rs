@@ -28,11 +28,11 @@ use rumormill_core::{Config, Node, NodeIndex, Now, Transmit, Value};
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 use serde::{Deserialize as DeriveDeserialize, Serialize};
 
-/// How many lines a benchmark goes through in turn.
+/// The number of lines that a benchmark cycles through.
 const LINES: usize = 512;
-/// How many values a reply to `read` lists.
+/// The number of values in a reply to `read`.
 const LISTED: usize = 1_000;
-/// Members of the cluster, as in the Gossip Glomers.
+/// The cluster size, as in the Gossip Glomers challenges.
 const NODES: usize = 25;
 
 criterion_group! {
@@ -45,7 +45,7 @@ criterion_group! {
 }
 criterion_main!(throughput);
 
-/// From bytes to a message, until every field was read.
+/// Measures decoding a line and reading every field.
 fn decode(c: &mut Criterion) {
     for kind in Kind::ALL {
         let lines = kind.lines(LINES);
@@ -63,17 +63,19 @@ fn decode(c: &mut Criterion) {
         let mut group = c.benchmark_group(format!("throughput/decode/{}", kind.name()));
         group.throughput(Throughput::Bytes(lines[0].len() as u64));
         let mut predictor = Predictor::default();
-        in_turn(&mut group, "predicted", &lines, |line| {
+        bench_lines(&mut group, "predicted", &lines, |line| {
             ours(&mut |line, message| predictor.decode(line, message).is_ok(), line)
         });
-        in_turn(&mut group, "general", &lines, |line| ours(&mut |line, message| message.decode(line).is_ok(), line));
-        in_turn(&mut group, "serde_json", &lines, with_serde_json);
-        in_turn(&mut group, "serde-json-core", &lines, with_serde_json_core);
+        bench_lines(&mut group, "general", &lines, |line| {
+            ours(&mut |line, message| message.decode(line).is_ok(), line)
+        });
+        bench_lines(&mut group, "serde_json", &lines, with_serde_json);
+        bench_lines(&mut group, "serde-json-core", &lines, with_serde_json_core);
         group.finish();
     }
 }
 
-fn in_turn<T>(
+fn bench_lines<T>(
     group: &mut BenchmarkGroup<'_, WallTime>,
     name: &str,
     lines: &[Vec<u8>],
@@ -87,12 +89,12 @@ fn in_turn<T>(
 
 /// The result of reading a line: the lengths of its strings, and the sum of its numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Gist {
+struct Summary {
     strings: usize,
     numbers: i64,
 }
 
-impl Gist {
+impl Summary {
     fn string(&mut self, length: usize) {
         self.strings += length;
     }
@@ -103,34 +105,34 @@ impl Gist {
 }
 
 #[inline]
-fn ours<'a>(decode: &mut impl FnMut(&'a [u8], &mut Message<'a>) -> bool, line: &'a [u8]) -> Option<Gist> {
+fn ours<'a>(decode: &mut impl FnMut(&'a [u8], &mut Message<'a>) -> bool, line: &'a [u8]) -> Option<Summary> {
     let mut message = Message::new();
     if !decode(line, &mut message) {
         return None;
     }
-    let mut gist = Gist::default();
+    let mut summary = Summary::default();
     for string in [message.src, message.dest, message.type_name].into_iter().flatten() {
-        gist.string(string.raw().len());
+        summary.string(string.raw().len());
     }
-    gist.number(message.msg_id.unwrap_or_default());
+    summary.number(message.msg_id.unwrap_or_default());
     for key in [Key::Message, Key::Delta, Key::Key, Key::Value, Key::Incarnation] {
         match message.get(key) {
-            Some(Token::Int(int)) => gist.number(int),
-            Some(Token::Text(text)) => gist.string(text.raw().len()),
+            Some(Token::Int(int)) => summary.number(int),
+            Some(Token::Text(text)) => summary.string(text.raw().len()),
             _ => {}
         }
     }
     if let Some(mut chunks) = message.chunks() {
         let mut scratch = Scratch::default();
         while let Some(chunk) = chunks.chunk() {
-            gist.string(chunk.row.raw().len());
-            gist.number(chunk.from.cast_signed());
+            summary.string(chunk.row.raw().len());
+            summary.number(chunk.from.cast_signed());
             while let Some(item) = chunks.item() {
                 match item {
-                    Item::Int(int) => gist.number(int),
+                    Item::Int(int) => summary.number(int),
                     Item::Entry(raw) => {
                         if let Some([Arg::Int(int)]) = raw.resolve(&mut scratch).as_ref().map(Entry::args) {
-                            gist.number(*int);
+                            summary.number(*int);
                         }
                     }
                     Item::Skip(_) => {}
@@ -138,7 +140,7 @@ fn ours<'a>(decode: &mut impl FnMut(&'a [u8], &mut Message<'a>) -> bool, line: &
             }
         }
     }
-    Some(gist)
+    Some(summary)
 }
 
 /// Every field of every request, borrowed. One flat struct decodes in one pass.
@@ -198,39 +200,39 @@ impl<'de: 'a, 'a, Values: Default + Extend<i64>> Deserialize<'de> for Chunk<'a, 
     }
 }
 
-fn gist<Values>(request: &Request<'_, Values>) -> Gist
+fn summary<Values>(request: &Request<'_, Values>) -> Summary
 where
     for<'v> &'v Values: IntoIterator<Item = &'v i64>,
 {
     let Request { src, dest, body } = request;
-    let mut gist = Gist::default();
+    let mut summary = Summary::default();
     for string in [Some(*src), Some(*dest), Some(body.kind), body.key].into_iter().flatten() {
-        gist.string(string.len());
+        summary.string(string.len());
     }
-    gist.number(body.msg_id);
+    summary.number(body.msg_id);
     for number in [body.message, body.delta, body.value, body.inc].into_iter().flatten() {
-        gist.number(number);
+        summary.number(number);
     }
     if let Some([chunk]) = &body.data {
-        gist.string(chunk.row.len());
-        gist.number(chunk.from);
-        chunk.values.into_iter().for_each(|value| gist.number(*value));
+        summary.string(chunk.row.len());
+        summary.number(chunk.from);
+        chunk.values.into_iter().for_each(|value| summary.number(*value));
     }
-    gist
+    summary
 }
 
-fn with_serde_json(line: &[u8]) -> Option<Gist> {
-    // To check the UTF-8 of the whole line once is cheaper than to check each string in `from_slice`.
+fn with_serde_json(line: &[u8]) -> Option<Summary> {
+    // Validating the UTF-8 of the whole line once is cheaper than validating each string in `from_slice`.
     let line = str::from_utf8(line).ok()?;
-    serde_json::from_str::<Request<'_, Vec<i64>>>(line).ok().map(|request| gist(&request))
+    serde_json::from_str::<Request<'_, Vec<i64>>>(line).ok().map(|request| summary(&request))
 }
 
-fn with_serde_json_core(line: &[u8]) -> Option<Gist> {
+fn with_serde_json_core(line: &[u8]) -> Option<Summary> {
     type Values = heapless::Vec<i64, GOSSIP_VALUES>;
-    serde_json_core::from_slice::<Request<'_, Values>>(line).ok().map(|(request, _)| gist(&request))
+    serde_json_core::from_slice::<Request<'_, Values>>(line).ok().map(|(request, _)| summary(&request))
 }
 
-/// A node of a cluster of [`NODES`]. No time passes, so no timer runs while something is measured.
+/// A node in a cluster of [`NODES`]. Time is frozen, so no timer fires during a measurement.
 struct Bench {
     node: Node<Heap>,
     output: Vec<u8>,
@@ -244,7 +246,7 @@ impl Bench {
     fn new() -> Self {
         let limits = Limits { values: 1 << 17, dense_values: 1 << 20, keys: 1 << 10, ..Heap::LIMITS };
         let node = Node::with_limits(Config { seed: 1, ..Config::default() }, limits);
-        let mut bench = Self { node: node.expect("within the bounds"), output: Vec::with_capacity(64 << 10) };
+        let mut bench = Self { node: node.expect("the limits are valid"), output: Vec::with_capacity(64 << 10) };
         bench.line(&init(NODES));
         bench
     }
@@ -256,7 +258,7 @@ impl Bench {
         bench
     }
 
-    /// Hands a line to the node, and polls all its messages. Returns the number of bytes.
+    /// Passes a line to the node and polls all its messages. Returns their total size in bytes.
     #[inline]
     fn line(&mut self, line: &[u8]) -> usize {
         let accepted = self.node.handle_line(NOW, line);
@@ -278,7 +280,7 @@ impl Bench {
     }
 }
 
-/// From a line to all messages that it causes.
+/// Measures handling a line and polling all resulting messages.
 fn handle(c: &mut Criterion) {
     let mut group = c.benchmark_group("throughput/node");
     let broadcasts = Kind::Broadcast.lines(LISTED);
@@ -331,7 +333,7 @@ struct ReplyBody<'a> {
     msg_id: u64,
 }
 
-/// From a message that waits to its text.
+/// Measures encoding a pending message.
 fn encode(c: &mut Criterion) {
     let broadcasts = Kind::Broadcast.lines(LISTED);
     let mut group = c.benchmark_group("throughput/encode");
@@ -342,7 +344,7 @@ fn encode(c: &mut Criterion) {
     };
     let waiting_gossip = || {
         let mut bench = Bench::new();
-        // The first value is pushed at once. Those after it wait for the round.
+        // The first value is pushed immediately. Later ones wait for the round.
         bench.lines(&broadcasts[..=GOSSIP_VALUES]);
         bench.node.handle_timeout(LATER);
         bench
@@ -374,7 +376,7 @@ fn encode(c: &mut Criterion) {
     group.finish();
 }
 
-/// Membership in the broadcast set. Both sets also keep the order of arrival; that of this crate keeps dots as well.
+/// Measures membership in the broadcast set. Both sets also keep the arrival order, and ours keeps dots as well.
 fn seen_set(c: &mut Criterion) {
     const VALUES: i64 = 10_000;
     let limits = Limits { values: 1 << 14, dense_values: 1 << 16, rows: 1_024, ..Heap::LIMITS };
@@ -425,7 +427,7 @@ fn seen_set(c: &mut Criterion) {
     group.finish();
 }
 
-/// Drawing peers at random, without repetition.
+/// Measures drawing random peers without replacement.
 fn fanout(c: &mut Criterion) {
     let mut group = c.benchmark_group("throughput/fanout");
     for peers in [25, 10_000] {

@@ -35,7 +35,7 @@ fn rustls_has_only_the_provider_that_the_program_chose() {
 
 #[cfg(not(feature = "none"))]
 #[tokio::test]
-async fn floats_reach_another_member_exactly_and_non_finite_ones_are_rejected() {
+async fn floats_replicate_exactly_and_must_be_finite() {
     let address = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let one = joined(Node::builder("one").listen(address)).await;
     let two =

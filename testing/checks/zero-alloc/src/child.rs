@@ -1,4 +1,4 @@
-//! The runner with an allocator that counts.
+//! The runner with a counting allocator.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ffi::OsStr;
@@ -12,7 +12,7 @@ use clap::Parser as _;
 use rumormill::options::Options;
 use rumormill::threads;
 
-/// The allocator of the system, with counts of its calls.
+/// The system allocator, with call counts.
 pub struct Counting;
 
 static ALLOCATED: AtomicU64 = AtomicU64::new(0);
@@ -20,7 +20,7 @@ static REALLOCATED: AtomicU64 = AtomicU64::new(0);
 static FREED: AtomicU64 = AtomicU64::new(0);
 static BYTES: AtomicU64 = AtomicU64::new(0);
 
-// SAFETY: every call goes to the allocator of the system as it is; counting allocates nothing.
+// SAFETY: every call is forwarded unchanged to the system allocator, and counting does not allocate.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(&ALLOCATED, layout.size());
@@ -48,12 +48,12 @@ fn count(what: &AtomicU64, bytes: usize) {
     BYTES.fetch_add(bytes as u64, Ordering::SeqCst);
 }
 
-/// The calls of the allocator since the process began.
+/// The allocator calls since the process started.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Counts([u64; 4]);
 
 impl Counts {
-    /// The length of the counts as the child sends them, in bytes.
+    /// The encoded size of the counts.
     pub const BYTES: usize = 32;
 
     fn now() -> Self {
@@ -80,11 +80,11 @@ impl Counts {
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [allocated, reallocated, freed, bytes] = self.0;
-        write!(f, "{allocated} allocations, {reallocated} reallocations, {freed} frees, {bytes} bytes in all")
+        write!(f, "{allocated} allocations, {reallocated} reallocations, {freed} frees, {bytes} bytes in total")
     }
 }
 
-/// Does what `main` of the runner does, beside a thread that sends the counts on request.
+/// Runs the runner's `main`, plus a thread that sends the counts on request.
 pub fn run(control: &OsStr) -> ExitCode {
     let mut control = UnixStream::connect(control).expect("the parent listens");
     std::thread::spawn(move || {
@@ -92,7 +92,7 @@ pub fn run(control: &OsStr) -> ExitCode {
         while control.read_exact(&mut question).is_ok() && control.write_all(&Counts::now().to_bytes()).is_ok() {}
     });
     let options = Options::parse();
-    let node = options.node::<rumormill_core::storage::Heap>().expect("choices within their bounds");
+    let node = options.node::<rumormill_core::storage::Heap>().expect("the options are valid");
     let _log = options.start_log();
     threads::run(node, options.max_line_bytes(), options.disk()).expect("the pipes work");
     ExitCode::SUCCESS

@@ -1,4 +1,4 @@
-//! The load of the node: a client that sends every request, and two peers.
+//! The node's load: a client that sends every kind of request, and two peers.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -9,16 +9,16 @@ use rumormill_core::wire::gossip::{Letter, ProbeKind};
 use rumormill_core::wire::{Kind, Message};
 use rumormill_core::{Change, Config, Instant, Node, Now, Operation, Options, Transmit, Value};
 
-/// How many values, keys and deltas are in use before the counting begins.
+/// The number of values, keys and deltas in use before counting starts.
 const KNOWN_VALUES: u64 = 1_000;
 const KEYS: u64 = 500;
-/// One request of this many has a new value, so that lists of all values stay shorter than a block of output.
+/// One in this many requests has a new value, which keeps the list of all values shorter than an output block.
 const NEW_VALUE: u64 = 100;
 
 /// All clients.
 #[derive(Default)]
 pub struct Client {
-    /// How many requests were made.
+    /// The number of requests sent.
     pub requests: u64,
     pub feature_level: u8,
     random: u64,
@@ -65,10 +65,11 @@ impl Client {
                 _ => write!(body, r#""type":"txn","txn":[["r",{key},null],["w","key {key}",{value}]]"#),
             }
         };
-        done.expect("a string takes everything");
+        done.expect("writing to a String cannot fail");
         self.ask(batch, &body);
         self.body = body;
-        // Lines that get no reply: those of other implementations, replies, and lines of no sender and of strangers.
+        // Lines that get no reply: those of other implementations, replies, and lines from no sender or from
+        // non-members.
         let foreign = match self.requests % 50 {
             1 => format!(r#"{{"src":"n2","dest":"n1","body":{{"type":"gossip","value":{value}}}}}"#),
             2 => format!(
@@ -80,7 +81,7 @@ impl Client {
             5 => r#"{"src":"x1","dest":"n1","body":{"type":"gossip","value":1}}"#.into(),
             _ => return,
         };
-        writeln!(batch, "{foreign}").expect("a vector takes everything");
+        writeln!(batch, "{foreign}").expect("writing to a Vec cannot fail");
     }
 
     /// Writes a request for short-lived keys, named counters or named sets. No short-lived key is used twice.
@@ -132,14 +133,14 @@ impl Client {
         }
     }
 
-    /// Adds a request of this body to the batch.
+    /// Adds a request with this body to the batch.
     pub fn ask(&mut self, batch: &mut Vec<u8>, body: &str) {
         let id = self.requests;
         writeln!(batch, r#"{{"src":"c{}","dest":"n1","body":{{"msg_id":{id},{body}}}}}"#, id % 7)
-            .expect("a vector takes everything");
+            .expect("writing to a Vec cannot fail");
     }
 
-    /// Takes a reply.
+    /// Checks a reply.
     pub fn reply(&mut self, line: &str) {
         // A key may be read before it is written.
         if line.contains(r#""type": "error""#) && !line.contains(r#""code": 20"#) {
@@ -149,9 +150,9 @@ impl Client {
 
     /// Checks that all changes have arrived at the peers.
     pub fn check(&self, peers: &Peers) {
-        assert_eq!(self.errors, 0, "a request that is wrong got no error");
+        assert_eq!(self.errors, 0, "an invalid request got no error");
         for node in &peers.nodes {
-            let set = &node.member().expect("it has joined").store().set;
+            let set = &node.member().expect("the node has joined").store().set;
             let values = 1 + KNOWN_VALUES..=KNOWN_VALUES + self.new_values;
             let lost = values.filter(|value| {
                 let text = format!("über {value}");
@@ -169,17 +170,17 @@ impl Client {
 
 /// The nodes `n2` and `n3`.
 pub struct Peers {
-    /// How many lines the node sent them.
+    /// The number of lines received from the node.
     pub received: u64,
-    /// How many lines they sent the node.
+    /// The number of lines sent to the node.
     pub sent: u64,
-    /// How many check-in requests the node sent them.
+    /// The number of check-in requests received from the node.
     pub check_ins: u64,
     feature_level: u8,
     nodes: [Node<Heap>; 2],
-    /// Their own time, which passes faster than that of the node: two milliseconds per batch.
+    /// The peers' clock, which runs faster than the node's: two milliseconds per batch.
     now_ms: u64,
-    news: u64,
+    changes: u64,
     silent: bool,
 }
 
@@ -192,49 +193,49 @@ impl Peers {
             let config = Config { incarnation, gossip_interval_ms: Some(1), seed: incarnation, ..Config::default() };
             let mut options = Options::new(config);
             (options.limits, options.feature_level) = (Some(limits), feature_level);
-            Node::with_options(options).expect("choices within their bounds")
+            Node::with_options(options).expect("the options are valid")
         });
         for (me, node) in IDS[1..].iter().zip(&mut nodes) {
             node.join(me, IDS, now(0)).expect("a cluster");
         }
-        Self { received: 0, sent: 0, check_ins: 0, feature_level, nodes, now_ms: 0, news: 0, silent: false }
+        Self { received: 0, sent: 0, check_ins: 0, feature_level, nodes, now_ms: 0, changes: 0, silent: false }
     }
 
-    /// From now on the peers make no changes.
-    pub fn be_silent(&mut self) {
+    /// Stops the peers from making changes.
+    pub fn stop_writing(&mut self) {
         self.silent = true;
     }
 
-    /// How many keys have expired at `n2`.
+    /// Returns the number of keys that have expired at `n2`.
     pub fn expired(&self) -> u64 {
-        self.nodes[0].member().expect("it has joined").deletion_stats().expired
+        self.nodes[0].member().expect("the node has joined").deletion_stats().expired
     }
 
     pub fn are_settled(&self) -> bool {
         self.nodes.iter().all(Node::is_settled)
     }
 
-    /// Adds the lines that they send the node to the batch.
-    pub fn speak(&mut self, batch: &mut Vec<u8>) {
+    /// Adds the peers' lines for the node to the batch.
+    pub fn send(&mut self, batch: &mut Vec<u8>) {
         if self.now_ms == 0 {
             let ids = r#"["n1","n2","n3"]"#;
             let body = format!(r#""type":"init","node_id":"n1","node_ids":{ids}"#);
             // The reply counts as a line to a peer.
             writeln!(batch, r#"{{"src":"n2","dest":"n1","body":{{"msg_id":0,{body}}}}}"#)
-                .expect("a vector takes everything");
+                .expect("writing to a Vec cannot fail");
         }
         self.now_ms += 2;
         let now = now(self.now_ms);
         if !self.silent {
-            self.news += 1;
-            let (at, number) = ((self.news % 2) as usize, self.news as i64);
+            self.changes += 1;
+            let (at, number) = ((self.changes % 2) as usize, self.changes as i64);
             let change = match number % 3 {
                 0 => Change::Broadcast(Value::Int(50_000 + number % 10_000)),
                 1 => Change::Add(number % 100 - 50),
                 _ => Change::Write { key: Value::Int(number % 100), value: Value::Text("of a peer") },
             };
-            let member = self.nodes[at].member_mut().expect("it has joined");
-            member.update(now, change).expect("there is room");
+            let member = self.nodes[at].member_mut().expect("the node has joined");
+            member.update(now, change).expect("the node has capacity");
             if member.feature_level() > 0 {
                 let operation = match number % 3 {
                     0 => Operation::CounterAdd { name: "hits 0", delta: 1 },
@@ -260,15 +261,15 @@ impl Peers {
     /// Polls one message. Returns its receiver.
     fn poll(&mut self, now: Now, line: &mut Vec<u8>) -> Option<usize> {
         self.nodes.iter_mut().find_map(|node| {
-            match node.poll_transmit(now, line).expect("a vector takes everything")? {
+            match node.poll_transmit(now, line).expect("writing to a Vec cannot fail")? {
                 Transmit::Gossip(to) => Some(to.at()),
-                Transmit::Reply => panic!("nobody asked a peer"),
+                Transmit::Reply => panic!("a peer replied without a request"),
             }
         })
     }
 
-    /// Takes a line of the node, if it is for a peer.
-    pub fn hear(&mut self, line: &str) -> bool {
+    /// Delivers a line from the node if it is addressed to a peer. Returns whether it was.
+    pub fn receive(&mut self, line: &str) -> bool {
         let Some(at) = IDS[1..].iter().position(|id| line.starts_with(&format!(r#"{{"src": "n1", "dest": "{id}""#)))
         else {
             return false;

@@ -1,5 +1,5 @@
-//! Sends 300,000 mixed lines through the whole runner process, with an allocator that counts. After the warm-up the
-//! process must not call it.
+//! Sends 300,000 mixed lines through the whole runner process, with a counting allocator. After the warm-up the process
+//! must not allocate.
 //!
 //! The program starts itself as a child. The child is the runner, from its command line to its end, with the counting
 //! allocator and a thread that sends the counts on request. The parent plays the clients and the two other nodes of the
@@ -20,14 +20,14 @@ use clap::Parser as _;
 use load::{Client, Peers};
 use rumormill::options::Options;
 
-/// How many requests clients send before the counting begins, and during it.
+/// The number of client requests before and during counting.
 const WARM_UP: u64 = 100_000;
 const COUNTED: u64 = 300_000;
 /// The same at feature level 1, where the load is paced so that TTLs and check-ins elapse however fast the machine is.
 const PACED_WARM_UP: u64 = 40_000;
 const PACED_COUNTED: u64 = 60_000;
 const PACED_BATCH_INTERVAL: Duration = Duration::from_millis(4);
-/// How many requests are under way at once. Their lines and those of the peers fit into the buffer of a pipe.
+/// The number of requests in flight. Their lines and those of the peers fit into a pipe buffer.
 const BATCH: u64 = 100;
 
 /// The environment variable by which the child finds its parent.
@@ -40,18 +40,18 @@ fn main() -> ExitCode {
     if let Some(control) = std::env::var_os(CONTROL) {
         return child::run(&control);
     }
-    // All arguments of the command line go to the node.
+    // All command-line arguments are passed to the node.
     let feature_level = Options::parse().of_node().feature_level;
     let (warm_up, counted) = if feature_level > 0 { (PACED_WARM_UP, PACED_COUNTED) } else { (WARM_UP, COUNTED) };
     let mut runner = Runner::start();
     let mut client = Client::new(feature_level);
     let mut peers = Peers::new(feature_level);
-    runner.converse(&mut client, &mut peers, warm_up);
+    runner.run_load(&mut client, &mut peers, warm_up);
     let before = runner.counts();
     let (sent, received) = (peers.sent, peers.received);
     let (check_ins, expired) = (peers.check_ins, peers.expired());
     let seconds = Instant::now();
-    runner.converse(&mut client, &mut peers, counted);
+    runner.run_load(&mut client, &mut peers, counted);
     let seconds = seconds.elapsed().as_secs_f64();
     let after = runner.counts();
     if feature_level > 0 {
@@ -66,8 +66,8 @@ fn main() -> ExitCode {
     println!("before: {before}");
     println!("after:  {after}");
     client.check(&peers);
-    assert!(sent > counted / BATCH, "the peers had little to say");
-    assert!(received > counted / BATCH / 10, "the node had little to say to its peers");
+    assert!(sent > counted / BATCH, "the peers sent too few lines");
+    assert!(received > counted / BATCH / 10, "the node sent too few lines to its peers");
     runner.end();
     if before == after {
         println!("zero allocations: ok");
@@ -77,7 +77,7 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// The child, as the parent sees it.
+/// A handle to the child process.
 struct Runner {
     process: Child,
     stdin: ChildStdin,
@@ -90,8 +90,8 @@ struct Runner {
 impl Runner {
     fn start() -> Self {
         let path = std::env::temp_dir().join(format!("rumormill-zero-alloc-{}", std::process::id()));
-        let listener = UnixListener::bind(&path).expect("a socket in the folder for temporary files");
-        let mut process = Command::new(std::env::current_exe().expect("this program knows where it is"))
+        let listener = UnixListener::bind(&path).expect("the temporary directory allows a socket");
+        let mut process = Command::new(std::env::current_exe().expect("the path of this program is known"))
             .args(["--gossip-interval-ms", "1", "--incarnation", "1", "--seed", "1"])
             .args(std::env::args_os().skip(1))
             .env(CONTROL, &path)
@@ -104,19 +104,19 @@ impl Runner {
         Self {
             stdin: process.stdin.take().expect("it is piped"),
             stdout: BufReader::new(process.stdout.take().expect("it is piped")),
-            control: control.expect("the child calls"),
+            control: control.expect("the child connects"),
             process,
             batch: Vec::new(),
             line: String::new(),
         }
     }
 
-    /// Sends requests in batches, each after the lines of the peers, and hands the node's lines to the peers.
-    fn converse(&mut self, client: &mut Client, peers: &mut Peers, requests: u64) {
+    /// Sends requests in batches, each after the peers' lines, and delivers the node's lines to the peers.
+    fn run_load(&mut self, client: &mut Client, peers: &mut Peers, requests: u64) {
         let end = client.requests + requests;
         while client.requests < end {
             self.batch.clear();
-            peers.speak(&mut self.batch);
+            peers.send(&mut self.batch);
             let count = BATCH.min(end - client.requests);
             for _ in 0..count {
                 client.request(&mut self.batch);
@@ -128,15 +128,15 @@ impl Runner {
         }
     }
 
-    /// Ends the changes, and waits until peers and node agree.
+    /// Stops all changes and waits for convergence.
     fn settle(&mut self, client: &mut Client, peers: &mut Peers) {
         let deadline = Instant::now() + Duration::from_secs(60);
-        peers.be_silent();
+        peers.stop_writing();
         while !peers.are_settled() {
-            assert!(Instant::now() < deadline, "the nodes do not agree");
+            assert!(Instant::now() < deadline, "the nodes did not converge");
             std::thread::sleep(Duration::from_millis(1));
             self.batch.clear();
-            peers.speak(&mut self.batch);
+            peers.send(&mut self.batch);
             client.ask(&mut self.batch, r#""type":"gossip_stats""#);
             self.exchange(client, peers, 1);
         }
@@ -149,7 +149,7 @@ impl Runner {
                 self.line.clear();
                 let count = self.stdout.read_line(&mut self.line).expect("the node writes text");
                 assert!(count > 0, "the node has stopped");
-                if !peers.hear(&self.line) {
+                if !peers.receive(&self.line) {
                     break;
                 }
             }
@@ -157,7 +157,7 @@ impl Runner {
         }
     }
 
-    /// The present counts of the child.
+    /// Returns the child's current counts.
     fn counts(&mut self) -> Counts {
         self.control.write_all(b"?").expect("the child listens");
         let mut bytes = [0; Counts::BYTES];
@@ -168,7 +168,7 @@ impl Runner {
     fn end(self) {
         let Self { mut process, stdin, mut stdout, .. } = self;
         drop(stdin);
-        stdout.read_to_end(&mut Vec::new()).expect("what is left can be read");
+        stdout.read_to_end(&mut Vec::new()).expect("the remaining output is readable");
         let status = process.wait().expect("the child can be waited for");
         assert!(status.success(), "{status}");
     }

@@ -1,4 +1,4 @@
-//! After its warm-up the whole runner process does not call its allocator, whatever options it has.
+//! After its warm-up, the runner process does not allocate, with any of these options.
 
 use std::process::Command;
 
@@ -18,16 +18,16 @@ fn mixed_lines_allocate_nothing() {
 }
 
 #[test]
-fn deadlines_deletions_and_check_ins_allocate_nothing_at_feature_level_1() {
+fn ttls_and_deletions_allocate_nothing_at_level_1() {
     runs(&["--feature-level", "1"]);
 }
 
 #[test]
-fn deadlines_deletions_and_check_ins_allocate_nothing_at_feature_level_2() {
+fn ttls_and_deletions_allocate_nothing_at_level_2() {
     runs(&["--feature-level", "2"]);
 }
 
 #[test]
-fn mixed_lines_allocate_nothing_if_one_peer_is_known_in_detail() {
+fn mixed_lines_allocate_nothing_with_one_known_peer() {
     runs(&["--max-known-peers", "1"]);
 }

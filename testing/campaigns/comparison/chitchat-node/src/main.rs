@@ -1,7 +1,8 @@
-//! A node of [chitchat](https://github.com/quickwit-oss/chitchat) with as much of the interface of `rumormill-net` as `testing/campaigns/service/scale`
-//! uses. So both are measured by the same script, in the same run.
+//! A [chitchat](https://github.com/quickwit-oss/chitchat) node with the part of the `rumormill-net` interface that
+//! `testing/campaigns/service/scale` uses, so that one script measures both in the same run.
 //!
-//! A value is a key of the node that was asked. Nothing else is added to chitchat: who reads one value has to look at the keys of all nodes.
+//! A value is stored as a key of the node that received the request. Nothing else is added to chitchat, so reading one
+//! value means searching the keys of all nodes.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -27,14 +28,14 @@ use tokio::sync::broadcast;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Messages and bytes that were sent.
+/// Counts of sent messages and bytes.
 #[derive(Default)]
 struct Sent {
     messages: AtomicU64,
     bytes: AtomicU64,
 }
 
-/// UDP that counts what is sent.
+/// A UDP transport that counts its traffic.
 struct Counted(Arc<Sent>);
 
 struct CountedSocket(Box<dyn Socket>, Arc<Sent>);
@@ -70,7 +71,7 @@ struct Node {
     changes: broadcast::Sender<String>,
 }
 
-/// The options, each as `--name value`. Those that chitchat has no use for are ignored.
+/// Parses options of the form `--name value`. Options that do not apply to chitchat are ignored.
 fn options() -> HashMap<String, String> {
     let mut options = HashMap::new();
     let mut args = std::env::args().skip(1);
@@ -104,7 +105,7 @@ async fn start(options: &HashMap<String, String>) -> Result<Node, Failure> {
     let changes = broadcast::channel(4096).0;
     let tell = changes.clone();
     let listener = move |change: chitchat::KeyChangeEvent<'_>| {
-        // Nobody may listen.
+        // There may be no subscribers.
         let _ = tell.send(format!("{{\"value\":{},\"by\":\"{}\"}}", change.value, change.node.node_id));
     };
     chitchat.with_chitchat(|chitchat| chitchat.subscribe_event("", listener.clone()).forever()).await;
@@ -113,7 +114,7 @@ async fn start(options: &HashMap<String, String>) -> Result<Node, Failure> {
 
 async fn add(State(node): State<Arc<Node>>, value: String) -> &'static str {
     node.chitchat.with_chitchat(|chitchat| chitchat.self_node_state().set(&value, &value)).await;
-    // Listeners hear of the changes of others only.
+    // chitchat notifies listeners only of remote changes.
     let _ = node.changes.send(format!("{{\"value\":{value},\"by\":\"me\"}}"));
     "{}"
 }
@@ -136,7 +137,7 @@ async fn links(State(node): State<Arc<Node>>) -> String {
 
 async fn stats(State(node): State<Arc<Node>>) -> String {
     let known = node.chitchat.with_chitchat(|chitchat| chitchat.node_states().len()).await;
-    // chitchat never falls silent, so there is nothing to wait for.
+    // chitchat never goes quiet, so there is nothing to wait for.
     json!({"members": known, "settled": 1}).to_string()
 }
 

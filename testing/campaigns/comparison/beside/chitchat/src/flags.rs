@@ -1,4 +1,5 @@
-//! The web service of `cluster/examples/flags.rs` with chitchat, where a node writes only keys of its own, and reads those of all.
+//! The web service of `cluster/examples/flags.rs`, built on chitchat, where a node writes only its own keys and reads
+//! those of all nodes.
 
 use std::env;
 use std::net::SocketAddr;
@@ -21,7 +22,7 @@ struct Flag {
     percent: u8,
 }
 
-/// A flag as one node has written it. The last one of all nodes counts.
+/// One node's write of a flag. The latest write among all nodes wins.
 #[derive(Serialize, Deserialize)]
 struct Written {
     at_ms: u64,
@@ -64,7 +65,7 @@ async fn main() -> anyhow::Result<()> {
     }
 }
 
-/// How many requests the nodes have counted, each its own.
+/// Sums the per-node request counts.
 fn requests<'a>(nodes: impl IntoIterator<Item = &'a chitchat::NodeState>) -> u64 {
     nodes.into_iter().filter_map(|node| node.get("requests")?.parse::<u64>().ok()).sum()
 }

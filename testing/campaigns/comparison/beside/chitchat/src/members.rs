@@ -1,5 +1,5 @@
-//! Prints `+n1` when the node `n1` is there, and `-n1` when it is not any more, by the failure detector of chitchat with its own settings.
-//! The variables are `NAME`, `LISTEN`, `JOIN` and `INTERVAL_MS`.
+//! Prints `+n1` when node `n1` is up and `-n1` when it is down, according to chitchat's failure detector with its
+//! default settings. The environment variables are `NAME`, `LISTEN`, `JOIN` and `INTERVAL_MS`.
 
 use std::collections::BTreeSet;
 use std::env;

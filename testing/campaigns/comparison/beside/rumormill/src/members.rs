@@ -1,4 +1,5 @@
-//! Prints `+n1` when the member `n1` can be reached, and `-n1` when it cannot any more. The variables are those of `Node::from_env`.
+//! Prints `+n1` when member `n1` becomes reachable and `-n1` when it becomes unreachable. The environment variables are
+//! those of `Node::from_env`.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,10 @@
-//! What a read costs in eight threads while another node writes 1,000 values per second, and how long the slowest one takes. Twenty seconds.
+//! Measures the typical and worst read latency in eight threads while another node writes 1,000 values per second. Runs
+//! for twenty seconds.
 //!
 //!     cargo run --release --manifest-path testing/campaigns/comparison/beside/Cargo.toml --bin reads
 //!
-//! Each thread reads in turn: nothing, an entry of a `RwLock<HashMap>` which gets as many writes, and the same entry of a `Map`. The line for
-//! nothing shows what the clock costs, and how long the machine takes a thread its processor away.
+//! Each thread alternates between an empty measurement, an entry of a `RwLock<HashMap>` that gets as many writes, and
+//! the same entry of a `Map`. The empty measurement shows the cost of the clock and of preemption.
 
 use std::collections::HashMap;
 use std::hint::black_box;
@@ -20,7 +21,7 @@ const THREADS: usize = 8;
 const KEYS: u32 = 1_000;
 const WRITES_PER_SECOND: u32 = 1_000;
 const SECONDS: u32 = 20;
-/// Reads of each kind between two pauses, so that the threads do not wait for a processor all the time.
+/// The number of reads of each kind between pauses, which keep the threads from constantly waiting for a CPU.
 const ROUND: u32 = 50;
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -38,7 +39,7 @@ fn key(write: u32) -> String {
     format!("flag {}", write % KEYS)
 }
 
-/// How long each read takes, in nanoseconds: of nothing, of the `HashMap` and of the `Map`.
+/// Returns the latencies in nanoseconds of the empty measurement, the `HashMap` and the `Map`.
 fn read(shared: &RwLock<HashMap<String, Flag>>, map: &Map<Flag>, is_over: &AtomicBool) -> [Vec<u32>; 3] {
     let mut took = [const { Vec::new() }; 3];
     let mut note =
@@ -105,7 +106,7 @@ async fn main() -> anyhow::Result<()> {
     let took_s = began.elapsed().as_secs_f64();
     is_over.store(true, Relaxed);
     let times = threads.into_iter().map(|thread| thread.join().expect("no reader panics")).collect::<Vec<_>>();
-    // All of them have arrived when a later one has.
+    // Once a later write has arrived, all earlier ones have too.
     written_there.insert("last", &flag(0)).copies(2).await?;
     for write in last - KEYS..last {
         anyhow::ensure!(read_here.get(&key(write))? == Some(flag(write)), "write {write} has not arrived");
