@@ -11,25 +11,25 @@ use rumormill_core::storage::{Limits, Storage, Tiny};
 use rumormill_core::{Change, Config, Member, Strategy};
 use rumormill_sim::{Cluster, Delay, Links, Seat};
 
-/// The largest integer that was written anywhere (a join semilattice: Shapiro et al., "A comprehensive study of
-/// Convergent and Commutative Replicated Data Types", 2011).
+/// The largest integer written on any node (a join semilattice: Shapiro et al., "A comprehensive study of Convergent
+/// and Commutative Replicated Data Types", 2011).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MaxRegister {
     /// The value, and the change that wrote it.
     largest: Option<(i64, Dot)>,
 }
 
-/// The tag of its entries. The set has 0, the counter `p` and `n`, the store `w`.
+/// The tag of the register's entries. The set uses 0, the counter `p` and `n`, and the store `w`.
 const MAX: Tag = Tag(b'm');
 
 impl MaxRegister {
-    /// The largest integer that was written, if any was.
+    /// Returns the largest integer written, if any.
     #[must_use]
     pub(crate) fn value(&self) -> Option<i64> {
         self.largest.map(|largest| largest.0)
     }
 
-    /// The change that writes an integer.
+    /// Returns the change that writes an integer.
     #[must_use]
     pub(crate) fn write(value: i64) -> Change<'static> {
         Change::Entry(Entry::one(MAX, Arg::Int(value)))
@@ -116,19 +116,19 @@ impl<S: Product<Own = Self>> Requests<S> for MaxRegister {
     }
 }
 
-/// A node with the capacities of `Tiny`, and with the register besides the set, the counter and the store.
+/// A node with the capacities of `Tiny`, and the register in addition to the set, the counter and the store.
 pub(crate) type Node = Member<With<Tiny, MaxRegister>>;
 
 /// Sends a request to a node, and returns the reply.
 pub(crate) fn ask(cluster: &mut Cluster<Node>, at: usize, body: &str) -> String {
     let line = format!(r#"{{"src": "c1", "dest": "n{at}", "body": {{"msg_id": 1, {body}}}}}"#);
-    let reply = cluster.deliver(at, line.as_bytes()).expect("a request that can be answered");
+    let reply = cluster.deliver(at, line.as_bytes()).expect("the request is valid");
     reply.expect("a reply to the request")
 }
 
-/// Runs five nodes on a network that loses one message in ten and delivers one in ten twice. There are writes on both
-/// sides of a partition, and a crash in which the node that wrote the largest integer loses its memory. In the end all
-/// nodes hold that integer.
+/// Runs five nodes on a network that loses one message in ten and duplicates one in ten. There are writes on both sides
+/// of a partition, and the node that wrote the largest integer crashes and loses its state. All nodes must converge on
+/// that integer.
 ///
 /// # Panics
 /// The nodes do not converge on the largest integer, or do not go quiet.
@@ -145,7 +145,7 @@ pub(crate) fn simulate(strategy: Strategy, seed: u64) -> Cluster<Node> {
     }
     // Wait until the integer has spread within this side of the partition, then restart its writer without its data.
     while cluster.node(3).store().own.value() != Some(90) {
-        assert!(cluster.now_us() < 60_000_000, "n3 is not told of 90 within a minute");
+        assert!(cluster.now_us() < 60_000_000, "n3 did not receive 90 within a minute");
         cluster.run_for_ms(10);
     }
     assert_eq!(cluster.node(0).store().own.value(), Some(12), "n0 is on the other side");

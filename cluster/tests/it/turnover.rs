@@ -8,15 +8,15 @@ use tokio::time::sleep;
 
 use super::MINUTE;
 
-/// Instances that run at once.
-const AT_ONCE: usize = 5;
+/// The number of concurrent instances.
+const CONCURRENT: usize = 5;
 /// The time between two starts.
-const EACH: Duration = Duration::from_secs(5);
-/// Writes that are timed.
+const START_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of timed writes.
 const WRITES: u64 = 50;
 
 async fn start(network: &Network, number: u64) -> Node {
-    // Names of one length.
+    // All names have the same length.
     let node = network.builder(&format!("web-{number:06}")).forget_after(MINUTE).start().await.unwrap();
     node.joined(MINUTE).await.unwrap();
     node
@@ -97,7 +97,7 @@ async fn turnover_loses_nothing_and_keeps_the_cluster_small() {
         if number < orders {
             node.map::<u64>("orders").insert(&number.to_string(), &number).copies(copies).await.unwrap();
         }
-        if nodes.len() > AT_ONCE {
+        if nodes.len() > CONCURRENT {
             let oldest = nodes.remove(0);
             if number % 2 == 0 {
                 network.kill(&oldest);
@@ -105,7 +105,7 @@ async fn turnover_loses_nothing_and_keeps_the_cluster_small() {
                 oldest.stop().await.unwrap();
             }
         }
-        sleep(EACH).await;
+        sleep(START_INTERVAL).await;
         if number == 10 || (number + 1) % (count / 4).max(1) == 0 {
             let cost = cost(&network, &nodes, number + 1, &joins).await;
             // Until then, hash tables are still touching their reserved pages.
@@ -120,14 +120,14 @@ async fn turnover_loses_nothing_and_keeps_the_cluster_small() {
     );
     sleep(3 * MINUTE).await;
     let last = cost(&network, &nodes, count, &joins).await;
-    assert_eq!(last.members, AT_ONCE, "those who have gone are forgotten");
+    assert_eq!(last.members, CONCURRENT, "those who have gone are forgotten");
     for node in &nodes {
         let map = node.map::<u64>("orders");
         let missing: Vec<u64> = (0..orders).filter(|order| map.get(&order.to_string()).unwrap().is_none()).collect();
         assert!(missing.is_empty(), "{} lacks {missing:?}", node.name());
         assert_eq!(node.counter("requests").get(), count as i64, "{}", node.name());
     }
-    let each = last.bytes.saturating_sub(halfway) / AT_ONCE / (count as usize / 2);
+    let each = last.bytes.saturating_sub(halfway) / CONCURRENT / (count as usize / 2);
     let what = if orders > 0 { "one counter and one order" } else { "one counter" };
     println!("{each} bytes at each member for each instance of the second half, with {what}");
     let rows = rows(&start(&network, count).await).await;

@@ -13,7 +13,7 @@ use crate::support::{CALM, Rng, Sim, limits};
 
 const NOTHING: &str = "00000000000000000000000000000000";
 const WALL_US: u64 = 1_700_000_000_000_000;
-/// Further ahead than any clock can be, and still a possible number of a session.
+/// Further ahead than any real clock, but still a valid incarnation number.
 const CENTURIES_US: u64 = 200 * 365 * 86_400_000_000;
 
 fn joined(session: u64, strategy: Strategy) -> One {
@@ -45,7 +45,7 @@ fn each_documented_attack_has_a_test() {
     }
 }
 
-/// A message in the name of a member. `body` is the text after the type.
+/// Delivers a message forged in a member's name. `body` is the text after the type.
 fn forge(sim: &mut Sim, src: usize, dest: usize, body: &str) {
     let line = format!(r#"{{"src":"n{src}","dest":"n{dest}","body":{{"type":"gossip",{body}}}}}"#);
     assert_eq!(sim.deliver(dest, line.as_bytes()), Ok(None));
@@ -76,7 +76,7 @@ fn inflated_incarnations_trigger_bumps_with_backoff() {
             if one.session() != before {
                 taken.push(second);
             }
-            // It makes a change in each of these lives, so each takes a row.
+            // The node writes in each of these epochs, so each uses a row.
             if second % 60 == 0 {
                 one.ask(&format!(r#""type":"broadcast","message":{second}"#));
             }
@@ -84,8 +84,8 @@ fn inflated_incarnations_trigger_bumps_with_backoff() {
         let pauses: Vec<u64> = taken.windows(2).map(|pair| pair[1] - pair[0]).collect();
         assert_eq!(pauses[..9], [1, 2, 4, 8, 16, 32, 64, 128, 256], "{strategy:?}");
         assert!(pauses[9..].iter().all(|pause| (300..=301).contains(pause)), "{strategy:?}: {pauses:?}");
-        // After the first ten there are twelve sessions in an hour. With 2,048 rows, the half that is not reserved is
-        // enough for more than three days.
+        // After the first ten bumps there are twelve per hour. With 2,048 rows, the unreserved half lasts more than
+        // three days.
         assert!(taken.len() <= 20 && one.rows() <= taken.len() + 1, "{strategy:?}: {taken:?}");
         assert_eq!(one.node().stats().sessions_taken, taken.len() as u64);
     }
@@ -96,7 +96,7 @@ fn a_forged_incarnation_delays_its_node_but_loses_nothing() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(strategy, 3);
         sim.run_for_ms(20_000);
-        // n2 names a new session of n1, to n0 only.
+        // n2 reports a new incarnation of n1, to n0 only.
         forge(&mut sim, 2, 0, r#""inc":1000002,"lives":{"n1":5000000}"#);
         broadcast(&mut sim, 1, 42);
         let took_ms = sim.converge(60_000);
@@ -121,7 +121,7 @@ fn an_impossible_incarnation_is_rejected() {
         }
         assert_eq!(one.session(), WALL_US, "{strategy:?}");
         assert_eq!(one.node().stats().refused_sessions, 10, "{strategy:?}");
-        // Messages of the present session of n1 count as before.
+        // Messages from the current incarnation of n1 are still accepted.
         one.hear("n1", &format!(r#""inc":{WALL_US},"digest":{{"n1@{WALL_US}":1}},"data":[["n1@{WALL_US}",0,7]]"#));
         assert_eq!(one.node().stats().old_sessions, 0);
     }
@@ -145,7 +145,7 @@ fn a_row_skipped_to_its_end_costs_a_bump_but_no_data() {
         }
         sim.run_for_ms(20_000);
         sim.partition(&[3]);
-        // A digest in the same message vouches for the skip, so n0 believes it.
+        // A digest in the same message covers the skip, so n0 trusts it.
         let end = 4_611_686_018_427_387_000_u64;
         let lie = format!(r#""digest":{{"n1@1000001":{end}}},"data":[["n1@1000001",3,[{}]]]"#, end - 3);
         forge(&mut sim, 3, 0, &format!(r#""inc":1000003,{lie}"#));
@@ -175,7 +175,7 @@ fn rows_that_are_only_listed_use_no_capacity() {
         let (lines, bytes) = (one.sent.len() - before.0, one.bytes() - before.1);
         assert_eq!(one.rows(), 1, "{strategy:?}");
         assert!(lines <= 101 && bytes <= 101 * 300, "{strategy:?}: {lines} lines, {bytes} bytes");
-        // Entries that are named and never come are asked for at growing intervals.
+        // Entries that are announced but never arrive are requested with backoff.
         let before = one.sent.len();
         one.run_for_ms(600_000);
         let asked = one.sent.len() - before;
@@ -226,8 +226,8 @@ fn a_forged_counter_value_counts_without_divergence() {
                 assert_eq!(node.digest(), sim.node(1).digest(), "{strategy:?} {number}: {}", sim.summary());
             }
             assert_eq!(sim.node(0).session(), 1_000_001, "{strategy:?}");
-            // Additions still work, except for those that lead further beyond 64 bits. That would also be so if an
-            // honest node had written the large number.
+            // Additions still work, unless they move further beyond 64 bits. The same would hold if an honest node had
+            // written the large number.
             let before = sim.node(2).store().counter.value();
             let (delta, refused) = if number == "99" { (1, false) } else { (-1, true) };
             assert_eq!(sim.ask(0, r#""type":"add","delta":2"#)["body"]["code"] == 12, refused, "{strategy:?}");
@@ -267,7 +267,7 @@ fn repeated_forged_counter_values_cause_no_storm() {
         eprintln!("{strategy:?}: {sent} messages in ten minutes, {} sessions", sim.node(0).stats().sessions_taken);
         assert!(sim.node(0).stats().sessions_taken <= 11, "{strategy:?}");
         assert!(sent <= 600 * 40, "{strategy:?}: {sent} messages");
-        // This is longer than the pause before the last session that is wanted.
+        // This exceeds the backoff before the last expected bump.
         sim.run_for_ms(600_000);
         for node in sim.nodes().take(3) {
             assert_eq!(node.digest(), sim.node(1).digest(), "{strategy:?}: {}", sim.summary());
@@ -283,7 +283,7 @@ fn a_false_convergence_claim_lasts_until_the_next_change() {
             broadcast(&mut sim, at, at as u64);
         }
         sim.fall_silent(120_000);
-        // n0 writes, n1 does not hear of it, and n2 says that n1 has it.
+        // n0 writes, n1 does not receive the write, and n2 claims that n1 has it.
         [(0, 1), (2, 0), (2, 1)].into_iter().for_each(|(from, to)| sim.cuts_mut().add(from, to));
         broadcast(&mut sim, 0, 42);
         sim.run_for_ms(50);
@@ -291,8 +291,8 @@ fn a_false_convergence_claim_lasts_until_the_next_change() {
         forge(&mut sim, 2, 0, &format!(r#""inc":1000002,"sum":"{sum}","agree":"{name}:all","msg_id":99999"#));
         assert!(sim.node(0).is_settled(), "{strategy:?}: it has no reason to doubt that");
         sim.run_for_ms(60_000);
-        // Even then n1 gets the value only if another node sends it. Authentication does not help against a member that
-        // says what is false.
+        // Even then n1 gets the value only if another node sends it. Authentication does not help against a lying
+        // member.
         sim.heal();
         let lacks = |sim: &Sim| !State::of(sim.node(1)).set.contains("Int(42)");
         eprintln!("{strategy:?}: a minute later n1 lacks it: {}", lacks(&sim));
@@ -311,7 +311,7 @@ fn a_convergence_claim_for_another_state_or_view_is_ignored() {
         one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","agree":"{}","digest":{{}}"#, view(&[("n2", 1)])));
         one.ask(r#""type":"broadcast","message":1"#);
         let (sum, mine) = (one.sum(), one.view());
-        // In each of these claims at most one of the two names is right.
+        // In each claim, at most one of the two hashes is correct.
         for (sum, view) in [(NOTHING, &*mine), (&*sum, "0123456789abcdef"), ("x", "y"), (&*sum, "")] {
             one.hear(
                 "n2",
@@ -340,7 +340,7 @@ fn repeated_full_requests_are_limited_to_one_window() {
         let bytes = one.bytes() - before;
         eprintln!("{strategy:?}: {bytes} bytes for a thousand questions in a second");
         assert!(bytes <= 2 * (64 << 10) + 1_000 * 260, "{strategy:?}: {bytes}");
-        // A new session is sent a window at once. So each message of the attacker costs one window.
+        // A new incarnation is sent a window immediately, so each of the attacker's messages costs one window.
         let before = one.bytes();
         for session in 2..=51 {
             one.hear("n2", &format!(r#""inc":{session},"ord":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
@@ -353,9 +353,9 @@ fn repeated_full_requests_are_limited_to_one_window() {
 
 #[test]
 fn long_hostile_lines_change_no_more_than_they_carry() {
-    // The tests of the chains of entries count the steps, which show that each line costs its length times a logarithm.
+    // The unit tests of the entry chains count steps, and show that a line costs O(length · log state).
     let mut one = joined(100, Strategy::Relay);
-    // The pool is nearly full, so that each search goes through many rows.
+    // The pool is nearly full, so that each search covers many rows.
     let lives: Vec<String> = (0..1_000).map(|life| format!(r#"["n1@{life}",0,{life}]"#)).collect();
     one.hear("n2", &format!(r#""inc":1,"data":[{}]"#, lives.join(",")));
     assert!(one.rows() >= 990, "{} rows", one.rows());
@@ -372,7 +372,7 @@ fn long_hostile_lines_change_no_more_than_they_carry() {
         one.hear("n2", &body);
     }
     assert!(one.rows() <= 2_048 && one.values() == values, "{} rows, {} values", one.rows(), one.values());
-    // 200,000 entries at random dots, each a run of its own, in lines of one megabyte.
+    // 200,000 entries at random dots, each in its own run, in lines of one megabyte.
     let mut rng = Rng(1);
     for _ in 0..4 {
         let entries: Vec<String> =
@@ -392,7 +392,7 @@ fn impossible_timestamps_are_deferred_without_blocking_others() {
     assert_eq!(one.node().stats().refused_clock_ahead, 1);
     assert_eq!(one.frontier("n2", 1), 0, "it is offered again");
     assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["code"], 20);
-    // Values in the same row, other rows, and this node's own writes go on, with present stamps.
+    // Values in the same row, other rows and this node's own writes still work, with current timestamps.
     one.hear("n1", &format!(r#""inc":1,"digest":{{"n1@1":1}},"data":[["n1@1",0,["w","k","now",{WALL_US}]]]"#));
     assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["value"], "now");
     let ts = one.ask(r#""type":"write","key":"k","value":"mine""#)["ts"].as_f64().unwrap();
@@ -425,7 +425,7 @@ fn the_maximum_timestamp_stops_a_clockless_devices_writes() {
     one.hear("n2", &format!(r#""inc":1,"digest":{{"n2@1":1}},"data":[["n2@1",0,["w","k","end",{}]]]"#, i64::MAX - 1));
     let reply = one.ask(r#""type":"write","key":"k","value":1"#);
     assert_eq!(reply["type"], "error", "{reply}: nothing is acknowledged that nobody would take");
-    // Set and counter go on.
+    // The set and the counter still work.
     assert_eq!(one.ask(r#""type":"broadcast","message":1"#)["type"], "broadcast_ok");
 }
 
@@ -487,7 +487,7 @@ fn maximum_values_in_a_forged_header_lose_nothing() {
                 forge(&mut sim, 1, dest, &format!(r#""inc":1000001,"sum":"{NOTHING}",{number}"#));
             }
             for value in 0..10 {
-                // A change that is refused meanwhile, because n1 is said to have no row for it, is not acknowledged.
+                // A write that is rejected meanwhile, because n1 reportedly has no row for it, is not acknowledged.
                 broadcast(&mut sim, value as usize % 3, value);
                 sim.run_for_ms(300);
             }
@@ -501,7 +501,7 @@ fn maximum_values_in_a_forged_header_lose_nothing() {
                 "{strategy:?} {number}: {} messages in a minute",
                 sim.counts().sent - before
             );
-            // A new session of n1 ends it.
+            // A new incarnation of n1 ends the attack.
             sim.restart(1, None);
             sim.converge(60_000);
             broadcast(&mut sim, 0, 100);
@@ -519,8 +519,8 @@ fn a_flush_announced_in_fifty_days_is_not_waited_for() {
     let send = |one: &mut One, value: u32| {
         let before = one.sent_to("n0").len();
         one.ask(&format!(r#""type":"broadcast","message":{value}"#));
-        // A value waits for the next flush. If the relay says that the flush is an interval away, the value waits no
-        // longer than that.
+        // A value waits for the next flush. If the relay announces it one interval ahead, the value waits no longer
+        // than that.
         let begun_ms = one.now_us / 1_000;
         while one.sent_to("n0").len() == before {
             assert!(one.now_us / 1_000 < begun_ms + 120_000, "value {value} waits for ever");
@@ -570,7 +570,7 @@ fn two_processes_with_one_name_neither_race_nor_lose_data() {
                 for from in 0..3 {
                     ones[from].run_for_ms(100);
                     for sent in std::mem::take(&mut ones[from].sent) {
-                        // Messages for this name go to one of the two processes in turn.
+                        // Messages for this name alternate between the two processes.
                         turn = (turn + 1) % 2;
                         let to = if sent.to == "n2" { 2 } else { turn };
                         let line = serde_json::json!({"src": names[from], "dest": sent.to, "body": sent.body});
@@ -604,11 +604,11 @@ fn two_processes_with_one_name_need_incarnation_bumps() {
 #[test]
 fn a_conflicting_entry_under_a_used_dot_still_converges() {
     for strategy in Strategy::ALL {
-        // A value of the same data type as the change that n0 made, and a number of another one.
+        // A value of the same data type as n0's change, and a number of another type.
         for (nodes, entry) in [(2, "99"), (3, "99"), (2, r#"["p",99]"#), (3, r#"["p",99]"#)] {
             let mut sim = cluster(strategy, nodes);
-            // A liar tells n1 about the first change of n0 before n1 hears of it. With two nodes the liar is on the
-            // link between them.
+            // An attacker sends n1 a forged first change of n0 before the real one arrives. With two nodes, the
+            // attacker is on the link between them.
             sim.cuts_mut().add(0, 1);
             broadcast(&mut sim, 0, 1);
             let liar = nodes - 1;
@@ -645,7 +645,7 @@ fn changes_reach_a_member_falsely_reported_to_have_them() {
             broadcast(&mut sim, 1, 1);
             broadcast(&mut sim, 1, 2);
             forge(&mut sim, 0, 1, r#""inc":1000000,"digest":{"n1@1000001":50}"#);
-            // What n0 shows by itself does not fit, and shows that twice.
+            // n0's own digests contradict the claim, and do so twice.
             let took_ms = sim.converge(120_000);
             eprintln!("{strategy:?}, {nodes} nodes: equal after {took_ms} ms");
             assert_eq!(State::of(sim.node(0)).set.len(), 2);

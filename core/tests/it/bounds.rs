@@ -100,7 +100,7 @@ fn a_peer_entry_for_a_full_table_is_counted_and_offered_again() {
     net.update("roomy", Change::Add(5)).expect("a counter has room");
     net.run_for(5_000);
     assert!(ids.iter().all(|id| net.get(id).count() == 12));
-    // The value is offered again and again, and no node takes the others for equal.
+    // The value is offered repeatedly, and no node considers the cluster converged.
     net.run_for(60_000);
     assert!(net.get("small").stats().refused_full > refused);
     assert_eq!(of_roomy(&net, "small"), 128);
@@ -117,9 +117,9 @@ fn anti_entropy_delivers_a_rumor_dropped_from_a_full_queue() {
     net.cut("n2", "n3");
     net.cut("n1", "n3");
     for at in 0..40 {
-        // The nodes take turns, so that no two changes of a row are one range.
-        net.update("n1", Change::Broadcast(Value::Int(at))).expect("room");
-        net.update("n2", Change::Broadcast(Value::Int(100 + at))).expect("room");
+        // The nodes alternate, so that no two changes of a row form one range.
+        net.update("n1", Change::Broadcast(Value::Int(at))).expect("the node has capacity");
+        net.update("n2", Change::Broadcast(Value::Int(100 + at))).expect("the node has capacity");
         net.run_for(2);
     }
     let forgotten = net.get("n1").stats().rumors_forgotten;
@@ -177,16 +177,16 @@ fn an_epoch_beyond_the_row_pool_is_counted_and_offered_again() {
     // Of 32 rows, n1 is guaranteed 8.
     for life in 1..=24 {
         net.add::<Tiny>("n2", Config { incarnation: life, ..CONFIG });
-        net.update("n2", Change::Broadcast(Value::Int(life as i64))).expect("room");
+        net.update("n2", Change::Broadcast(Value::Int(life as i64))).expect("the node has capacity");
         net.run_until_settled();
     }
     assert_eq!(net.get("n1").stats().refused_rows, 0);
     net.add::<Tiny>("n2", Config { incarnation: 25, ..CONFIG });
-    net.update("n2", Change::Broadcast(Value::Int(25))).expect("room");
-    net.update("n1", Change::Broadcast(Value::Int(100))).expect("room");
+    net.update("n2", Change::Broadcast(Value::Int(25))).expect("the node has capacity");
+    net.update("n1", Change::Broadcast(Value::Int(100))).expect("the node has capacity");
     net.run_for(5_000);
     assert_eq!(net.get("n1").values().len(), 25);
-    // The last life has a row at the node itself, besides the other lives that fit there.
+    // The node has a row for its last epoch, in addition to the other epochs that fit.
     assert_eq!(net.get("n2").values().len(), 25);
     assert!(!net.get("n1").is_settled() && !net.get("n2").is_settled());
     let refused = net.get("n1").stats().refused_rows;
@@ -200,7 +200,7 @@ fn an_epoch_beyond_the_row_pool_is_counted_and_offered_again() {
 fn unpolled_events_are_dropped_and_the_gap_is_reported() {
     let mut node = started::<Tiny>("n1", &["n1"], Config { events: true, ..CONFIG });
     for value in 0..100 {
-        node.update(NOW, Change::Broadcast(Value::Int(value))).expect("room");
+        node.update(NOW, Change::Broadcast(Value::Int(value))).expect("the node has capacity");
     }
     let mut applied = 0;
     let mut missed = 0;
@@ -212,7 +212,7 @@ fn unpolled_events_are_dropped_and_the_gap_is_reported() {
         }
     }
     assert_eq!((applied, applied + missed), (32, 100));
-    node.update(NOW, Change::Add(1)).expect("room").expect("a change");
+    node.update(NOW, Change::Add(1)).expect("the node has capacity").expect("a change");
     let counted = Event::Changed { by: "n1", change: Applied::Counted(1) };
     assert_eq!(node.poll_event(), Some(counted));
     assert_eq!(node.poll_event(), None);
@@ -238,8 +238,8 @@ fn a_message_is_truncated_at_an_entry_and_the_rest_follows() {
     for at in 1..16 {
         let (key, value) = (text(at), text(at + 1));
         let (key, value) = (Value::Text(&key), Value::Text(&value));
-        net.update(ids[0], Change::Write { key, value }).expect("room");
-        net.update(ids[1], Change::Broadcast(Value::Int(i64::MIN + at))).expect("room");
+        net.update(ids[0], Change::Write { key, value }).expect("the node has capacity");
+        net.update(ids[1], Change::Broadcast(Value::Int(i64::MIN + at))).expect("the node has capacity");
         net.update(ids[2], Change::Add((at - 7) << 58)).expect("far from overflow");
     }
     net.run_until_settled();
@@ -273,10 +273,10 @@ proptest! {
         for (seed, id) in (0..).zip(&ids) {
             net.add::<Tiny>(id, Config { max_message_bytes, incarnation: life, fanout, seed, ..CONFIG });
         }
-        // Nodes that never sent anything do not know that they are equal.
-        net.update(ids[0], Change::Broadcast(Value::Int(77))).expect("room");
+        // Nodes that have never sent anything do not know that they have converged.
+        net.update(ids[0], Change::Broadcast(Value::Int(77))).expect("the node has capacity");
         for (index, change) in &changes {
-            // If a table is full already, the change is left out.
+            // If a table is already full, the change is skipped.
             let _ = net.update(ids[index.index(ids.len())], change.get());
             net.run_for(pause);
         }
@@ -292,7 +292,7 @@ proptest! {
     }
 }
 
-/// A configuration whose seed is printed when a test fails. The environment variable with its name repeats the run.
+/// A configuration whose seed is printed on failure. Setting the printed environment variable repeats the run.
 fn seeded() -> ProptestConfig {
     let mut config = ProptestConfig { failure_persistence: None, max_shrink_iters: 2_000, ..ProptestConfig::default() };
     if config.rng_seed == RngSeed::Random {
@@ -308,7 +308,7 @@ fn same<T: PartialEq + Debug>(what: &str, one: T, other: T) -> Result<(), TestCa
     Ok(())
 }
 
-/// An id whose JSON form is at most sixteen bytes long, with escapes and without.
+/// An id whose JSON form has at most sixteen bytes, with or without escapes.
 fn id() -> impl Strategy<Value = String> {
     let piece = prop::sample::select(vec!["a", "b", "0", "ä", "\"", "\\", "\n", "\u{1}", "😀", " "]);
     prop::collection::vec(piece, 1..20).prop_map(|pieces| {
@@ -319,9 +319,9 @@ fn id() -> impl Strategy<Value = String> {
     })
 }
 
-/// A change, owned.
+/// An owned change.
 #[derive(Clone, Debug)]
-enum Wish {
+enum OwnedChange {
     Say(String),
     SayInt(i64),
     Add(i64),
@@ -329,7 +329,7 @@ enum Wish {
     WriteText(i64, String),
 }
 
-impl Wish {
+impl OwnedChange {
     fn get(&self) -> Change<'_> {
         match self {
             Self::Say(text) => Change::Broadcast(Value::Text(text)),
@@ -341,8 +341,8 @@ impl Wish {
     }
 }
 
-fn change() -> impl Strategy<Value = Wish> {
-    // There are few of each, so that no table is full: the nodes have to become equal.
+fn change() -> impl Strategy<Value = OwnedChange> {
+    // Use few of each, so that no table fills up and the nodes must converge.
     let text = || {
         prop::sample::select(vec![
             "",
@@ -355,11 +355,11 @@ fn change() -> impl Strategy<Value = Wish> {
     };
     let int = || prop_oneof![Just(i64::MIN), Just(i64::MAX), -2_i64..3];
     prop_oneof![
-        text().prop_map(|text| Wish::Say(text.into())),
-        int().prop_map(Wish::SayInt),
-        int().prop_map(Wish::Add),
-        (text(), int()).prop_map(|(key, value)| Wish::Write(key.into(), value)),
-        (int(), text()).prop_map(|(key, value)| Wish::WriteText(key, value.into())),
+        text().prop_map(|text| OwnedChange::Say(text.into())),
+        int().prop_map(OwnedChange::SayInt),
+        int().prop_map(OwnedChange::Add),
+        (text(), int()).prop_map(|(key, value)| OwnedChange::Write(key.into(), value)),
+        (int(), text()).prop_map(|(key, value)| OwnedChange::WriteText(key, value.into())),
     ]
 }
 
@@ -376,16 +376,16 @@ const CONFIG: Config = Config {
     durable: false,
 };
 
-/// Wall time at the start: late enough for stamps of nineteen digits.
+/// The initial wall time, late enough for timestamps of nineteen digits.
 const WALL_US: u64 = 9_000_000_000_000_000_000;
 const WALL_AHEAD_US: i64 = (WALL_US - EPOCH_US) as i64;
 
 const NOW: Now = Now::monotonic_ms(0);
 
-/// A bound on lines that is far above what any test needs.
+/// A limit on lines that is far above what any test needs.
 const LINES_MAX: u64 = 20_000;
 
-/// A sink that takes everything.
+/// An unbounded sink.
 #[derive(Default)]
 struct Bytes(Vec<u8>);
 
@@ -400,7 +400,7 @@ fn started<S: Application>(me: &str, ids: &[&str], config: Config) -> Member<S> 
     Member::join(config, me, ids.iter().copied(), NOW).expect("choices within their bounds, and a cluster")
 }
 
-/// The body of the reply to a request of a client.
+/// Sends a client request and returns the body of the reply.
 fn ask(node: &mut impl Machine, mut body: serde_json::Value) -> serde_json::Value {
     body["msg_id"] = json!(1);
     let line = json!({"src": "c1", "dest": "n1", "body": body}).to_string();
@@ -457,7 +457,7 @@ impl<S: Application> Resident for Member<S> {
     }
 }
 
-/// Nodes of several storages in one cluster, by their names. A line takes a millisecond, unless its link is cut.
+/// A cluster of named nodes with different storages. A line takes a millisecond unless its link is partitioned.
 struct Net(Cluster<Box<dyn Resident>>);
 
 impl Net {
@@ -467,7 +467,7 @@ impl Net {
         Self(cluster)
     }
 
-    /// Starts a node, in place of the one that had its id before.
+    /// Starts a node, replacing any earlier one with its id.
     fn add<S: Application + 'static>(&mut self, id: &str, config: Config) {
         let at = self.at(id);
         self.0.start(at, |seat| {
@@ -502,7 +502,7 @@ impl Net {
         self.0.with(at, |node, now| node.update(now, change))
     }
 
-    /// Hands a line to a node that the test has made.
+    /// Delivers a line that the test has constructed.
     fn deliver(&mut self, id: &str, line: &serde_json::Value) {
         let at = self.at(id);
         assert_eq!(self.0.deliver(at, line.to_string().as_bytes()), Ok(None));
@@ -517,7 +517,7 @@ impl Net {
         assert!(self.lines() < LINES_MAX, "the nodes do not stop talking");
     }
 
-    /// Runs until all members know that all hold the same state, which has to be soon.
+    /// Runs until all members know that they have converged, which must happen soon.
     #[track_caller]
     fn run_until_settled(&mut self) {
         self.0.fall_silent(120_000);
@@ -565,7 +565,7 @@ fn a_change_right_after_convergence_is_sent() {
 fn a_foreign_vector_implies_nothing_about_the_set() {
     let mut node = started::<Tiny>("n1", &["n1", "n2"], CONFIG);
     node.update(NOW, Change::Broadcast(Value::Int(1))).unwrap();
-    while node.poll_transmit(NOW, &mut Bytes::default()) != Ok(None) {} // lost on the way
+    while node.poll_transmit(NOW, &mut Bytes::default()) != Ok(None) {} // lost in transit
     let body = json!({"type": "replicate", "p_counters": {}, "n_counters": {}});
     node.handle_line(NOW, json!({"src": "n2", "dest": "n1", "body": body}).to_string().as_bytes()).unwrap();
     assert!(!node.is_settled());

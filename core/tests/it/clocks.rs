@@ -10,17 +10,17 @@ use crate::support::{CALM, Sim};
 
 const HOUR_US: i64 = 3_600_000_000;
 const YEAR_US: i64 = 365 * 24 * HOUR_US;
-/// How far a clock is ahead: after an empty battery, most clocks begin in 1970 or 2000.
+/// Clock offsets. After a battery failure, most clocks restart in 1970 or 2000.
 const WRONG: [i64; 6] = [61_000_000, HOUR_US, 70 * YEAR_US, -HOUR_US, -24 * YEAR_US, -50 * YEAR_US];
 
-/// A process that begins now, and takes its session from its clock as processes do.
+/// Restarts a node with an incarnation from its clock, as real processes do.
 fn restart(sim: &mut Sim, at: usize, ahead_us: i64) {
     let session = (EPOCH_US + sim.now_us()).saturating_add_signed(ahead_us);
     sim.set_clock(at, Some(ahead_us));
     sim.restart(at, Some(session));
 }
 
-/// A node takes a change of each kind. `number` tells them from others.
+/// Makes a change of each kind, identified by `number`.
 fn write(sim: &mut Sim, at: usize, number: i64) {
     sim.with(at, |node, now| {
         node.update(now, Change::Broadcast(Value::Int(number))).unwrap();
@@ -30,7 +30,7 @@ fn write(sim: &mut Sim, at: usize, number: i64) {
     });
 }
 
-/// All nodes have all that was written under the numbers up to `last`, and the last write has won.
+/// Asserts that all nodes have all changes up to `last`, and that the last write has won.
 fn check(sim: &mut Sim, last: i64, how: &str) {
     let took_ms = sim.converge(5_000);
     for node in sim.nodes() {
@@ -92,7 +92,7 @@ fn a_clock_jump_does_not_affect_other_nodes() {
             write(&mut sim, 2, number);
             check(&mut sim, number, &how);
         }
-        // Only what was written under the wrong clock has stamps of another time.
+        // Only writes made with the wrong clock have wrong timestamps.
         for at in 0..3 {
             sim.with(at, |node, now| {
                 node.update(now, Change::Write { key: Value::Int(9), value: Value::Int(9) }).unwrap();

@@ -9,7 +9,7 @@ use rumormill_core::{Change, Config, Node, Now, Strategy, Value};
 
 use rumormill_sim::{Joined as _, Machine as _};
 
-/// The messages of a node while it runs `rounds` timers.
+/// Returns the messages that a node sends during `rounds` timers.
 fn lines<S: Application>(node: &mut Node<S>, from_ms: u64, rounds: u64) -> Vec<u8> {
     let mut out = Vec::new();
     for round in 0..rounds {

@@ -20,7 +20,7 @@ const LIMITS: Limits = Limits {
     payload_bytes: 1 << 12,
     ..Heap::LIMITS
 };
-/// What a radio carries.
+/// The radio's maximum datagram size.
 const RADIO_BYTES: usize = 222;
 
 fn links(loss: f64) -> Links {
@@ -28,12 +28,12 @@ fn links(loss: f64) -> Links {
     Links { delay, loss, duplicates: loss / 2.0, ..Links::default() }
 }
 
-/// A member that speaks the compact form to all, in messages of at most `most` bytes.
+/// A member that sends the compact form to all peers, in messages of at most `most` bytes.
 fn speaker(seat: Seat<'_>, strategy: Strategy, most: usize) -> Speaker<Heap> {
     Speaker::new(seat.member_with(Config { strategy, ..Config::default() }, LIMITS), |_| true, most)
 }
 
-/// Changes of all data types, by `op`.
+/// Makes a change whose data type depends on `op`.
 fn change(cluster: &mut Sim, at: usize, op: u64) {
     let text = format!("text {op}");
     let change = match op % 5 {
@@ -97,7 +97,7 @@ fn sensors_and_processes_converge_through_a_gateway() {
         let mut cluster = Sim::vacant(ids, links(0.2), seed);
         let make = |seat: Seat<'_>| {
             let member = seat.member_with(Config { strategy, ..Config::default() }, LIMITS);
-            // A sensor reads nothing else, and a process reads only lines.
+            // A sensor reads only the compact form, and a process only lines.
             Speaker::new(member, if is_sensor(seat.id) { |_| true } else { |id| id.starts_with('s') }, 1 << 10)
         };
         (0..ids.len()).for_each(|at| cluster.start(at, make));
@@ -112,7 +112,7 @@ fn sensors_and_processes_converge_through_a_gateway() {
                 cluster.start((op + seed) as usize % 8, make);
             }
         }
-        // Sensors and processes do not reach each other: the gateway tells each of them that all agree.
+        // Sensors and processes cannot reach each other, so agreement spreads through the gateway.
         ends_equal(&mut cluster, seed, 60_000);
     }
 }
@@ -126,7 +126,7 @@ fn ranks_follow_a_join_and_a_leave() {
         let config = Config { strategy, ..Config::default() };
         for at in 0..ids.len() {
             cluster.start(at, |seat| {
-                // The first three begin as a cluster, and the others alone.
+                // The first three start as a cluster, and the others alone.
                 let members = if at < 3 { &ids[..3] } else { &ids[at..=at] };
                 let joined =
                     Member::join_with_limits(seat.config(config), LIMITS, seat.id, members.iter().copied(), seat.now);
@@ -150,14 +150,14 @@ fn ranks_follow_a_join_and_a_leave() {
     }
 }
 
-/// Members that hand each other their messages at once.
+/// Members whose messages are delivered without delay.
 struct Calm {
     members: Vec<Member<Heap>>,
     now: Now,
 }
 
 impl Calm {
-    /// A cluster of `n1`, `n2` and so on, all in session 7, that has fallen silent.
+    /// A quiescent cluster of `n1`, `n2` and so on, all in incarnation 7.
     fn new(count: usize, strategy: Strategy) -> Self {
         let ids: Vec<String> = (1..=count).map(|at| format!("n{at}")).collect();
         let now = Now::monotonic_ms(0);
@@ -168,7 +168,7 @@ impl Calm {
         calm
     }
 
-    /// Lets messages and time pass until all members are settled.
+    /// Delivers messages and advances time until all members have converged.
     fn fall_silent(&mut self) {
         for turn in 0.. {
             if self.pass().is_empty() && self.members.iter().all(Member::is_settled) {
@@ -179,14 +179,14 @@ impl Calm {
         }
     }
 
-    /// Lets time pass until a timer is due.
+    /// Advances time to the next timer.
     fn wait(&mut self) {
         let due = self.members.iter().filter_map(Member::poll_timeout).map(|wakeup| wakeup.at).min();
         self.now.at = due.unwrap_or(self.now.at).max(self.now.at);
         self.members.iter_mut().for_each(|member| member.handle_timeout(self.now));
     }
 
-    /// Makes a change, and waits until the member speaks.
+    /// Makes a change, and waits until the member has a message to send.
     fn change(&mut self, at: usize, change: Change<'_>) {
         self.members[at].update(self.now, change).unwrap();
         while self.members[at].next_peer().is_none() {
@@ -229,7 +229,7 @@ impl Calm {
     }
 }
 
-/// A block of `docs/wire.md`.
+/// Compares messages with a block of `docs/wire.md`.
 fn assert_golden(name: &str, messages: &[(usize, usize, Vec<u8>)]) {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!(" {byte:02x}")).collect::<String>();
     let line =
@@ -277,7 +277,7 @@ fn message_sizes_are_stable() {
     calm.change(3, Change::Broadcast(Value::Int(99)));
     assert_eq!(calm.lengths(3), (502, 90), "25 nodes, one value and the whole digest");
     calm.pass();
-    // The first one leaves at once, and the others an interval later.
+    // The first value is sent immediately, and the others an interval later.
     for value in 100..150 {
         calm.members[3].update(calm.now, Change::Broadcast(Value::Int(value))).unwrap();
     }

@@ -59,7 +59,7 @@ fn tombstones(sim: &Sim) -> Vec<usize> {
     sim.nodes().map(|node| node.store().map.tombstones()).collect()
 }
 
-/// Whether all nodes end equal, and without the key.
+/// Whether all nodes converge without the key.
 fn ends_without_the_key(sim: &mut Sim) -> bool {
     sim.run_for_ms(120_000);
     sim.is_converged() && sim.nodes().all(|node| node.store().map.get(KEY).is_none())
@@ -89,9 +89,9 @@ fn a_lone_node_purges_immediately() {
     assert_eq!((one.node().store().map.len(), one.node().store().map.tombstones()), (0, 0));
 }
 
-/// The largest number of tombstones at any node, second by second, while clients write and delete keys that nobody used before.
+/// Returns the maximum tombstone count on any node for each second, while clients write and delete fresh keys.
 fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> {
-    // Strategy `relay` repairs a lost message only when less is written. Until then no tombstone can go.
+    // Strategy `relay` repairs a lost message only when the load drops. Until then no tombstone can be purged.
     let loss = if strategy == Strategy::Relay { 0.0 } else { 0.02 };
     let links = Links { delay: Delay::Uniform { least_us: 20_000, most_us: 180_000 }, loss, ..CALM };
     let limits = Limits { keys: 8_192, store_text_bytes: 1 << 20, ..limits(nodes) };
@@ -156,7 +156,7 @@ fn a_late_write_of_a_deleted_key_changes_nothing() {
 
 #[test]
 fn a_node_that_lost_its_state_revives_no_deleted_key() {
-    // It hears the late message before anybody else.
+    // The restarted nodes receive the late message first.
     let restart = |sim: &mut Sim| (1..3).for_each(|at| sim.restart(at, None));
     for strategy in Strategy::ALL {
         assert!(late(strategy, &[], restart));
@@ -182,7 +182,7 @@ fn a_purge_outlives_the_processes_that_made_it() {
 fn a_late_write_from_a_past_epoch_is_not_revived() {
     let run = |strategy, without: &[Rule]| {
         let mut sim = cluster(strategy, without);
-        // Nobody hears of this write before its author has lost its memory.
+        // No peer receives this write before its author loses its state.
         sim.partition(&[0]);
         let late = write_and_copy(&mut sim, 0);
         sim.restart(0, None);
@@ -208,7 +208,7 @@ fn a_returning_member_learns_of_the_deletion() {
         let mut sim = cluster(strategy, without);
         sim.partition(&[2]);
         write(&mut sim, 2);
-        // The clock of `n0` has seen nothing of that, and is later.
+        // The clock of `n0` has observed none of that, and is later.
         sim.run_for_ms(1_000);
         delete(&mut sim, 0);
         sim.run_for_ms(600_000);
@@ -232,7 +232,7 @@ fn overtaken(without: &[Rule]) -> bool {
         one.hear(peer, &format!(r#""inc":{session},"sum":"{nothing}","agree":"{view}","msg_id":1"#));
     }
     one.update(Change::Delete { key: KEY });
-    // A round begins after the deletion, and then another one.
+    // Two rounds start after the deletion.
     let sum = one.sum();
     for round in [1, 2] {
         let said = format!(r#""inc":5,"sum":"{sum}","agree":"{view}","cut":"{round}""#);

@@ -179,7 +179,7 @@ fn a_disk_that_fills_during_a_checkpoint_keeps_the_old_log() {
     for turn in 0..2_000 {
         let change = Change::Write { key: Value::Int(turn % 60), value: Value::Int(turn) };
         node.member_mut().unwrap().update(at(now), change).expect("there is room");
-        // The disk refuses each batch that would let it forget others, once.
+        // The disk rejects, once, each batch that would let it drop earlier ones.
         let (mut bytes, mut was_refused) = (Vec::new(), false);
         while let Some(batch) = node.poll_persist(at(now), &mut bytes).unwrap() {
             let forgets = disk.0.keys().next().is_some_and(|first| *first < batch.forget_before);
@@ -191,7 +191,7 @@ fn a_disk_that_fills_during_a_checkpoint_keeps_the_old_log() {
             } else {
                 disk.keep(batch, std::mem::take(&mut bytes));
                 node.handle_persisted(at(now), batch.number);
-                // The power may be cut here.
+                // Power may fail here.
                 read(&disk, now);
             }
             bytes.clear();
@@ -268,9 +268,9 @@ fn a_restored_backup_starts_a_new_epoch_before_reusing_a_dot() {
 struct Acknowledged {
     values: BTreeSet<u64>,
     sum: i128,
-    /// Key: the last value that was acknowledged, and those that may have overwritten it since.
+    /// For each key, the last acknowledged value and the values that may have overwritten it since.
     keys: BTreeMap<u64, (u64, BTreeSet<u64>)>,
-    /// Changes whose requests were not answered before a crash: each was made or not.
+    /// Changes that were unanswered at a crash, each of which may have been applied.
     open: Vec<(u64, Op)>,
 }
 
@@ -309,7 +309,7 @@ impl Acknowledged {
         }
     }
 
-    /// Holds a node against it that has just come back. Requests without an answer are decided by what it shows.
+    /// Checks a node that has just recovered. Its state determines the outcome of unanswered requests.
     fn check(&mut self, node: &Node<Heap>, seed: u64) {
         let store = node.member().unwrap().store();
         for value in &self.values {
@@ -320,7 +320,7 @@ impl Acknowledged {
             .iter()
             .filter_map(|(_, op)| if let Op::Add(d) = op { Some(i128::from(*d)) } else { None })
             .collect();
-        // Changes are durable in their order: the first of the open ones were made, the others were not.
+        // Changes become durable in order, so a prefix of the unanswered ones was applied.
         let possible: Vec<i128> = (0..=open.len()).map(|made| self.sum + open[..made].iter().sum::<i128>()).collect();
         assert!(
             possible.contains(&store.counter.value()),
@@ -349,7 +349,7 @@ impl Acknowledged {
     }
 }
 
-/// A node whose power is cut again and again, with its client, its disk and a peer.
+/// A node that repeatedly loses power, with its client, its disk and a peer.
 struct Crashes {
     seed: u64,
     rng: Rng,
@@ -357,12 +357,12 @@ struct Crashes {
     id: u64,
     told: Acknowledged,
     disk: Disk,
-    /// The batch that is being written.
-    under_way: Option<(Batch, Vec<u8>)>,
+    /// The batch being written.
+    in_flight: Option<(Batch, Vec<u8>)>,
     peer: Member<Heap>,
-    /// What the dots of the node stand for that the peer has seen.
+    /// The change behind each of the node's dots that the peer has seen.
     dots: BTreeMap<(u64, u64), String>,
-    /// How often the node was shown a session that may be larger than its own.
+    /// How often the node received an incarnation that may be higher than its own.
     shown: usize,
 }
 
@@ -375,7 +375,7 @@ impl Crashes {
             id: 1,
             told: Acknowledged::default(),
             disk: Disk::default(),
-            under_way: None,
+            in_flight: None,
             peer: peer(),
             dots: BTreeMap::new(),
             shown: 0,
@@ -388,7 +388,7 @@ impl Crashes {
         node
     }
 
-    /// A client asks for a change, or the peer makes one.
+    /// Makes a change through a client request or on the peer.
     fn change(&mut self, node: &mut Node<Heap>) {
         self.id += 1;
         let id = self.id;
@@ -414,33 +414,33 @@ impl Crashes {
 
     /// Rejects or commits the batch in flight, or polls the next batch.
     fn write(&mut self, node: &mut Node<Heap>) {
-        match self.under_way.take() {
+        match self.in_flight.take() {
             Some((batch, _)) if self.rng.chance(100) => node.handle_disk_full(at(self.ms), batch.number),
             Some((batch, bytes)) if self.rng.chance(500) => {
                 self.disk.keep(batch, bytes);
                 node.handle_persisted(at(self.ms), batch.number);
             }
-            Some(waits) => self.under_way = Some(waits),
+            Some(waits) => self.in_flight = Some(waits),
             None => self.poll(node),
         }
         if self.rng.chance(10) {
             node.member_mut().unwrap().compact_log();
         }
         if self.rng.chance(300) {
-            // The driver looks for a batch again before it polls the lines.
+            // The driver polls for a batch again before it polls for lines.
             node.handle_timeout(at(self.ms));
             self.poll(node);
         }
     }
 
     fn poll(&mut self, node: &mut Node<Heap>) {
-        if self.under_way.is_none() {
+        if self.in_flight.is_none() {
             let mut bytes = Vec::new();
-            self.under_way = node.poll_persist(at(self.ms), &mut bytes).unwrap().map(|batch| (batch, bytes));
+            self.in_flight = node.poll_persist(at(self.ms), &mut bytes).unwrap().map(|batch| (batch, bytes));
         }
     }
 
-    /// The client and the peer hear what the node says, and the peer may show it a larger session.
+    /// Delivers the node's output to the client and the peer. The peer may report a higher incarnation.
     fn talk(&mut self, node: &mut Node<Heap>) {
         let mut lines = said(node, at(self.ms));
         if self.rng.chance(8) {
@@ -459,7 +459,7 @@ impl Crashes {
         }
     }
 
-    /// No dot that the peer has seen stands for two changes.
+    /// Checks that no dot seen by the peer identifies two changes.
     fn check_dots(&mut self) {
         let rows = &self.peer.replica().causality;
         for (row, _) in rows.rows.iter().filter(|(row, _)| rows.name(*row).0 == "n1") {
@@ -474,7 +474,7 @@ impl Crashes {
 
     /// Simulates a power failure, which the batch in flight may or may not survive.
     fn cut(&mut self) {
-        if let Some((batch, bytes)) = self.under_way.take().filter(|_| self.rng.chance(500)) {
+        if let Some((batch, bytes)) = self.in_flight.take().filter(|_| self.rng.chance(500)) {
             self.disk.keep(batch, bytes);
         }
     }

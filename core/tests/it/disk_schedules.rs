@@ -8,7 +8,7 @@ use crate::support::disk::{
     talk_once, talk_with_loss, write,
 };
 
-/// How many of the lines have this in them.
+/// Counts the lines that contain `what`.
 fn count(lines: &[String], what: &str) -> usize {
     lines.iter().filter(|line| line.contains(what)).count()
 }
@@ -33,7 +33,7 @@ fn a_transaction_is_atomic_with_a_disk() {
     assert_eq!(keys(&node), 4);
 }
 
-/// The second life of a node that has written the value 7 under the key 1, with its disk.
+/// Returns the disk and the restarted process of a node that has written the value 7 under the key 1.
 fn returned() -> (Disk, Node<Heap>) {
     let mut disk = Disk::default();
     let ids = r#"["n1","n2"]"#;
@@ -87,7 +87,7 @@ fn varint(mut n: u64) -> Vec<u8> {
     out
 }
 
-/// A record as `journal/record.rs` writes it: its kind, numbers, and entries.
+/// Encodes a record like `journal/record.rs`: its kind, numbers and entries.
 fn record(kind: u8, numbers: &[u64], rest: &[u8]) -> Vec<u8> {
     let numbers = numbers.iter().flat_map(|n| varint(*n));
     [kind].into_iter().chain(numbers).chain(rest.iter().copied()).collect()
@@ -109,7 +109,7 @@ fn live_on(records: &[u8]) {
         sync(&mut node, &mut disk, at(ms));
         let write = Change::Write { key: Value::Int(1), value: Value::Int(3) };
         for change in [Change::Add(1), Change::Add(-1), Change::Broadcast(Value::Int(ms as i64)), write] {
-            // It may be refused.
+            // The change may be rejected.
             let _ = node.member_mut().unwrap().update(at(ms), change);
         }
         hear(&mut node, at(ms), "n2", ms, "1");
@@ -221,7 +221,7 @@ fn fill(node: &mut Node<Heap>, disk: &mut Disk, capacity: usize, ms: &mut u64) -
     let before = node.member().unwrap().store().set.len();
     for _ in 0..3_000 {
         *ms += 100;
-        // It is refused while the disk is full.
+        // The change is rejected while the disk is full.
         let _ = node.member_mut().unwrap().update(at(*ms), Change::Broadcast(Value::Int(*ms as i64)));
         let mut bytes = Vec::new();
         while let Some(batch) = node.poll_persist(at(*ms), &mut bytes).unwrap() {
@@ -243,7 +243,7 @@ fn a_checkpoint_resumes_after_a_full_disk() {
     let mut node = begun(Limits { staged_bytes: 400, ..limits() }, &mut disk, r#"["n1"]"#);
     assert!(fill(&mut node, &mut disk, 12_000, &mut ms) > 1_000);
     let first = *disk.0.keys().next().unwrap();
-    // Room comes bit by bit, and never enough for the whole state at once.
+    // Space is freed gradually, never enough for the whole state at once.
     for _ in 0..16 {
         let capacity = disk.size() + 1_000;
         let made = fill(&mut node, &mut disk, capacity, &mut ms);
@@ -262,7 +262,7 @@ fn a_restored_backup_waits_for_the_most_advanced_peer() {
     let mut first = begun(limits(), &mut disk, ids);
     ask(&mut first, at(1), r#""type":"broadcast","message":1"#);
     sync(&mut first, &mut disk, at(1));
-    // After the backup there was a second change, of which only `n3` has heard.
+    // After the backup there was a second change, which only `n3` received.
     let mut node = node(&disk, 900, ids, at(5_000));
     sync(&mut node, &mut disk, at(5_000));
     said(&mut node, at(5_000));
@@ -285,12 +285,12 @@ fn an_applied_write_is_never_reported_as_rejected() {
         let number = write(&mut node, &mut disk, at(1)).unwrap();
         ask(&mut node, at(2), r#""type":"add","delta":10"#);
         if !is_full {
-            // The larger session is taken as soon as the batch is durable, and the second change is undone.
+            // The incarnation is bumped as soon as the batch is durable, and the second change is rolled back.
             shows(&mut node, at(3), "n2", 77, 1);
         }
         node.handle_persisted(at(50), number);
         if is_full {
-            // The driver looks for the next batch before it polls the reply to the first change.
+            // The driver polls for the next batch before the reply to the first change.
             let batch = node.poll_persist(at(50), &mut Vec::new()).unwrap().unwrap();
             node.handle_disk_full(at(51), batch.number);
         }
@@ -308,7 +308,7 @@ fn an_incarnation_bump_succeeds_despite_constant_batches() {
     let mut number = write(&mut node, &mut disk, at(1));
     shows(&mut node, at(2), "n2", 77, 1);
     for ms in 3..1_000 {
-        // A batch takes 2 ms, and there are changes at any time.
+        // A batch takes 2 ms, and changes arrive constantly.
         ask(&mut node, at(ms), r#""type":"add","delta":1"#);
         if ms % 2 == 0 {
             node.handle_persisted(at(ms), number.unwrap());
@@ -385,7 +385,7 @@ fn a_value_deleted_on_a_peer_is_also_deleted_on_disk() {
     let mut node = recovered(Node::with_options(options).unwrap(), &disk, ids, at(4_000));
     assert_eq!(keys(&node), 1);
     for ms in 4_000..14_000 {
-        // The peer never sees the value, so it cannot delete it again: it only says that there is nothing.
+        // The peer never sees the value, so it cannot delete it again; it only reports that the dot has no entry.
         talk_with_loss(&mut node, &mut peer, ms, |line| line.contains("data"));
         sync(&mut node, &mut disk, at(ms));
     }
@@ -404,7 +404,7 @@ fn the_first_write_after_a_restart_awaits_only_live_peers() {
     let mut first = begun(limits(), &mut disk, ids);
     ask(&mut first, at(1), r#""type":"write","key":1,"value":7"#);
     sync(&mut first, &mut disk, at(1));
-    // The time of a round trip, and after which time since the restart the change is acknowledged. n3 never answers.
+    // The round-trip time, and the time from the restart to the acknowledgement. n3 never answers.
     for (trip_ms, expected) in [(1, 51), (40, 160), (400, 1_000)] {
         let mut disk = disk.clone();
         let mut node = node(&disk, 900, ids, at(2_000));

@@ -10,7 +10,7 @@ fn member(me: &str, ids: &[&str]) -> Member<Heap> {
     Member::join_with_limits(config, Limits { nodes: 4, ..limits() }, me, ids.iter().copied(), at(0)).unwrap()
 }
 
-/// Lets members talk for two seconds.
+/// Lets the members gossip for two seconds.
 fn talk(members: &mut [Member<Heap>], from_ms: u64) {
     for now in (0..200).map(|turn| at(from_ms + turn * 10)) {
         for from in 0..members.len() {
@@ -19,7 +19,7 @@ fn talk(members: &mut [Member<Heap>], from_ms: u64) {
             while let Some(to) = members[from].poll_compact(now, 10_000, &mut line).unwrap() {
                 let [to, from] = [members[from].id(to), members[from].id(members[from].me())].map(str::to_owned);
                 if let Some(to) = members.iter_mut().find(|member| member.id(member.me()) == to) {
-                    // A node that was just added knows nobody.
+                    // A node that was just added knows no peers.
                     let _ = to.handle_compact(now, &from, &line);
                 }
                 line.clear();
@@ -28,7 +28,7 @@ fn talk(members: &mut [Member<Heap>], from_ms: u64) {
     }
 }
 
-/// The nodes of which a member tells that they have come or gone.
+/// Returns the joins and departures that a member's events report.
 fn told(member: &mut Member<Heap>) -> Vec<(String, bool)> {
     let mut told = Vec::new();
     while let Some(event) = member.poll_event() {
@@ -84,7 +84,7 @@ fn a_ticket_reports_durability_and_rollback() {
     node.handle_persisted(at(2), batch);
     assert_eq!(ask(&node, &[first, second]), [Ok(true), Ok(false)]);
 
-    // The disk is full. The next change gets the number of the one that was undone.
+    // The disk is full. The next change reuses the number of the one that was rolled back.
     let batch = write(&mut node, &mut disk, at(3)).unwrap();
     disk.0.remove(&batch);
     node.handle_disk_full(at(3), batch);
@@ -95,7 +95,7 @@ fn a_ticket_reports_durability_and_rollback() {
     sync(&mut node, &mut disk, at(2_001));
     assert_eq!(ask(&node, &[first, second, third]), [Ok(true), Err(Undone), Ok(true)]);
 
-    // Once more: it is never said that a change is durable which is not.
+    // Even after a second rollback, no change is falsely reported as durable.
     let fourth = add(&mut node, 2_002);
     let batch = write(&mut node, &mut disk, at(2_002)).unwrap();
     disk.0.remove(&batch);
@@ -132,12 +132,12 @@ fn member_events_occur_only_on_joins_and_departures() {
     let mut members = lists.map(|(me, ids)| member(me, ids));
     let came = |ids: &[&str]| ids.iter().map(|id| (String::from(*id), true)).collect::<Vec<_>>();
     let went = |ids: &[&str]| ids.iter().map(|id| (String::from(*id), false)).collect::<Vec<_>>();
-    // The first change of the members also names those who are members already.
+    // The first membership change also lists the existing members.
     members[0].add_member(at(0), "cat").unwrap();
     talk(&mut members, 0);
     let all = members.each_mut().map(told);
     assert_eq!(all, [came(&["cat"]), came(&["cat"]), came(&["ann", "bob"])]);
-    // One that never was a member is removed, and one says that it is about to leave before it does.
+    // One node is removed without ever having been a member, and another announces its departure before it leaves.
     members[0].expel(at(2_000), "zoe").unwrap();
     talk(&mut members, 2_000);
     members[1].leave(at(4_000)).unwrap();
@@ -173,7 +173,7 @@ fn a_request_in_a_datagram_is_rejected() {
     );
     ann.handle_gossip(at(1), line("bob", gossip).as_bytes()).unwrap();
     assert!(ann.store().set.contains(Value::Int(7)));
-    // A client is answered through the other door.
+    // A client request is answered through `handle_line`.
     ann.handle_line(at(1), line("c1", r#""type":"add","msg_id":1,"delta":7"#).as_bytes()).unwrap();
     assert_eq!(ann.handle_gossip(at(1), line("bob", gossip).as_bytes()), Err(Rejected::ReplyPending));
 }

@@ -23,7 +23,7 @@ fn remaining_members_keep_a_stopped_nodes_increments() {
                 sim.with(0, |node, now| node.update(now, Change::Add(1))).unwrap();
                 sim.run_for_ms(10);
             }
-            // As a process does at the end of its input.
+            // A process does the same at end of input.
             (0..5).for_each(|_| sim.with(0, Member::finish));
             sim.run_for_ms(50);
             sim.crash(0);
@@ -42,7 +42,7 @@ fn a_hand_over_completes_when_two_peers_have_the_data() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(4, 3, 0.0, strategy);
         sim.run_for_ms(1_000);
-        // Only one node hears the change.
+        // Only one peer receives the change.
         sim.partition(&[0, 1]);
         sim.with(0, |node, now| node.update(now, Change::Broadcast(Value::Int(1)))).unwrap();
         let since = sim.with(0, |_, now| now.at);
@@ -94,7 +94,7 @@ fn an_empty_node_catches_up_when_it_has_all_data() {
         sim.restart(2, None);
         let mut behind = 0;
         while !has_caught_up(sim.node(2)) {
-            // The others go on writing.
+            // The others keep writing.
             sim.with(1, |node, now| node.update(now, Change::Add(1))).unwrap();
             sim.run_for_ms(20);
             behind += u32::from(sim.node(2).store().set.len() < 3_000);
@@ -172,7 +172,7 @@ fn no_write_is_unreplicated_when_a_peer_has_the_same_state() {
             for step in 0..1_000 {
                 match step % 250 {
                     0 => drop(sim.with(3, |node, now| node.update(now, Change::Add(1))).unwrap()),
-                    // What a node has acknowledged is forgotten when it restarts.
+                    // A node's acknowledgements are discarded when it restarts.
                     100 => sim.restart(step / 250 % 3, None),
                     _ => sim.run_for_ms(10),
                 }

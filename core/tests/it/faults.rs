@@ -10,14 +10,14 @@ use crate::support::one::{One, config, view};
 
 const NOTHING: &str = "00000000000000000000000000000000";
 
-/// A node in this session, which has handled its first lines.
+/// Returns a node in this incarnation that has handled these lines.
 fn node(session: u64, strategy: Strategy, without: &[Rule], lines: &str) -> One {
     let mut one = One::new(config(session, strategy), without);
     one.lines(lines);
     one
 }
 
-/// The lines of the trail `f1-two-fresh-lives`.
+/// The lines of the trace `f1-two-fresh-lives`.
 const TWO_FRESH: &str = r#"
 {"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1","n2","n3"]}}
 {"src":"n2","dest":"n1","body":{"type":"gossip","inc":2,"sum":"00000000000000000000000000000000","digest":{},"want":1}}
@@ -31,7 +31,7 @@ fn a_new_incarnation_keeps_polling_after_an_empty_peer() {
             one.run_for_ms(120_000);
             one.sent_to("n3").iter().filter(|sent| sent.body["want"].as_u64() > Some(0)).count()
         };
-        // With `relay` there is a second reason to ask: no relay has said `stable`.
+        // With `relay` there is a second reason to poll: no relay has announced `stable`.
         let old = if strategy == Strategy::Relay { &[Rule::Asking, Rule::StableWord][..] } else { &[Rule::Asking] };
         let (with, without) = (asked(&[]), asked(old));
         eprintln!("{strategy:?}: {with} questions to n3 in two minutes");
@@ -57,7 +57,7 @@ fn an_uncontacted_node_starts_sending_after_12_s() {
 #[test]
 fn agreement_from_an_earlier_incarnation_does_not_count() {
     let sent = |without: &[Rule]| {
-        // In the view of n2, n1 has session 2. In the view of n3 it has session 1.
+        // n1 has incarnation 2 in the view of n2, and 1 in the view of n3.
         let (with_1, with_2) = (view(&[("n1", 1), ("n2", 1), ("n3", 1)]), view(&[("n1", 2), ("n2", 1), ("n3", 1)]));
         let mut one = node(
             1,
@@ -83,8 +83,8 @@ fn agreement_from_an_earlier_incarnation_does_not_count() {
 
 #[test]
 fn a_peer_that_reports_an_empty_state_is_sent_everything() {
-    // In one case n3 means the earlier session of n1, so its claim is not about the present one. In the other case n3
-    // is mistaken about the present session.
+    // In one case n3's claim refers to n1's earlier incarnation, so it does not apply to the current one. In the other
+    // case n3 is wrong about the current incarnation.
     let answer = |n1: u64, without: &[Rule]| {
         let named = view(&[("n1", n1), ("n2", 1), ("n3", 1)]);
         let mut one = node(
@@ -168,7 +168,7 @@ fn a_stale_incarnation_is_notified_of_the_newer_one() {
     one.run_for_ms(100);
     one.hear("n1", &lower);
     assert_eq!(one.sent.len(), before + 2);
-    // A change that it makes in session 5 is merged all the same.
+    // A change from incarnation 5 is still merged.
     one.hear("n1", r#""inc":5,"digest":{"n1@5":1},"data":[["n1@5",0,77]]"#);
     assert_eq!(one.frontier("n1", 5), 1);
 }
@@ -206,7 +206,7 @@ fn repeated_full_requests_keep_bytes_in_flight_bounded() {
             one.join("n0", &["n0", "n1"]);
             (0..VALUES).for_each(|value| one.update(Change::Broadcast(Value::Int(value * 1_000_003))));
             let before = one.bytes();
-            // The question comes once from a peer without ordinals, and once from a peer with them.
+            // The request comes once from a peer without ordinals, and once from a peer with them.
             for at in 1..=50 {
                 one.hear("n1", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":1"#));
                 one.hear("n1", &format!(r#""inc":1,"ord":{at},"relay":"n0","sum":"{NOTHING}","digest":{{}},"want":2"#));
@@ -233,7 +233,7 @@ fn entries_merged_beyond_the_window_are_forwarded() {
 {"src":"n1","dest":"n0","body":{"type":"gossip","inc":200,"sum":"00000000000000000000000000000000","digest":{},"want":1}}
 "#,
             );
-            // Both hold nothing and know that, so n0 is settled and silent.
+            // Both are empty and know it, so n0 is converged and quiescent.
             let both = view(&[("n0", 200), ("n1", 200)]);
             one.hear("n1", &format!(r#""inc":200,"sum":"{NOTHING}","agree":"{both}:all","digest":{{}}"#));
             one.run_for_ms(10_000);
@@ -246,7 +246,7 @@ fn entries_merged_beyond_the_window_are_forwarded() {
             );
             assert_eq!(one.ask(r#""type":"read""#)["messages"].to_string(), "[42]");
             let mut others = 0;
-            // n1 is alive and holds nothing, and shows that whenever it is asked.
+            // n1 is alive and empty, and reports that whenever it is polled.
             for _ in 0..20 {
                 let before = one.sent.len();
                 one.run_for_ms(2_000);
@@ -305,7 +305,7 @@ fn a_digest_allocates_no_rows() {
     assert_eq!(one.rows(), 1);
     let many: Vec<String> = (10..5_000).map(|life| format!(r#""n1@{life}":1"#)).collect();
     one.hear("n2", &format!(r#""inc":1,"digest":{{{}}}"#, many.join(",")));
-    // Skips that the digest does not cover, and entries that cannot be read, take no row either.
+    // Skips that the digest does not cover, and unreadable entries, allocate no row either.
     let skips: Vec<String> = (10..5_000).map(|life| format!(r#"["n1@{life}",0,[9],["z",1]]"#)).collect();
     one.hear("n2", &format!(r#""inc":1,"data":[{}]"#, skips.join(",")));
     assert_eq!(one.rows(), 1, "own row, and no other");
@@ -383,7 +383,7 @@ fn peers_cannot_change_an_own_cell() {
 
 #[test]
 fn equal_vectors_with_unequal_counter_cells_are_repaired() {
-    // n3 has told n1 another number than n2, under the same dot.
+    // n3 has sent n1 and n2 different numbers under the same dot.
     let told = |peer_shows: usize| {
         let mut one = node(1, Strategy::Rumor, &[], "");
         one.join("n1", &["n1", "n2", "n3"]);

@@ -14,7 +14,7 @@ fn config(strategy: Strategy) -> Config {
     Config { strategy, gossip_interval_ms, ..Config::default() }
 }
 
-/// As many rows as a node on the heap has by default.
+/// The default row capacity of a heap node.
 fn many_rows(nodes: usize) -> Limits {
     Limits { rows: 2_048, ..limits(nodes) }
 }
@@ -51,8 +51,8 @@ fn two_of_three_nodes_restarted_together_recover_all_data() {
         assert_eq!(wrong(&[]), 0, "{strategy:?}");
         let (asking, all) = (wrong(&[Rule::Asking]), wrong(&[Rule::Asking, Rule::Views, Rule::ShowsAnother]));
         eprintln!("{strategy:?}: {asking} of 60 end wrong without asking, {all} with agreement by names as well");
-        // With `relay` the flush that names the new session would mend this as well, except if agreement belongs to
-        // names.
+        // With `relay`, the flush that announces the new incarnation would also repair this, unless agreement is
+        // tracked by name only.
         assert!(asking > 0 || strategy == Strategy::Relay);
         assert_eq!(all, 60, "{strategy:?}");
     }
@@ -89,10 +89,10 @@ fn a_backward_clock_jump_costs_one_incarnation() {
             let sizes: Vec<usize> = sim.nodes().map(|node| node.store().set.len()).collect();
             (session, sizes, sim.is_silent())
         };
-        // It began as session 1,000,001. As session 500 it sees that number.
+        // The node started as incarnation 1,000,001, and learns that number as incarnation 500.
         assert_eq!(end(&[]), (1_000_002, vec![2, 2, 2], true), "{strategy:?}");
         let (session, sizes, silent) = end(&[Rule::HigherSession]);
-        // It writes from an older session for ever, and its headers are never believed.
+        // The node stays in an older incarnation, so its headers are never trusted.
         assert_eq!((session, sizes, silent), (500, vec![2, 1, 2], false), "{strategy:?}");
     }
 }
@@ -125,9 +125,8 @@ fn a_node_killed_64_times_loses_nothing_it_had_sent() {
                 assert_eq!((node.store().set.len(), node.store().counter.value()), (128, 64), "{strategy:?}, {nodes}");
             }
             sim.fall_silent(120_000);
-            // A line that tells settled peers of a value is hardly longer than in a cluster in which no node was ever
-            // killed. (Peers that have not sent anything since are listed all rows once. The test lets that pass
-            // first.)
+            // A line that sends a value to converged peers is barely longer than in a cluster without kills. Peers that
+            // have sent nothing since get one listing of all rows, so the test waits for that first.
             let line = |sim: &mut Sim, value: u64| {
                 sim.take_longest();
                 broadcast(sim, (victim + 1) % nodes, value);
@@ -152,8 +151,7 @@ fn a_node_killed_64_times_loses_nothing_it_had_sent() {
                 killed <= before + 4 * r#", "n0@1000000": 1"#.len() + 8,
                 "{strategy:?}, {nodes}: {killed}, {before}"
             );
-            // A restarted node is sent everything. From life to life that line grows by its further contents: a value,
-            // a row, and a row of the digest.
+            // A restarted node is sent everything. With each epoch, that line grows by a value, a row and a digest row.
             let grown = (longest[63] - longest[0]) / 63;
             assert!(grown <= 60, "{strategy:?}, {nodes}: {grown} bytes for each life");
         }
@@ -163,7 +161,7 @@ fn a_node_killed_64_times_loses_nothing_it_had_sent() {
 #[test]
 fn a_node_without_free_rows_rejects_writes() {
     for strategy in Strategy::ALL {
-        // Two rows for each node are reserved. A node that has two takes more from the other half.
+        // Two rows are reserved for each node. Further rows come from the shared half.
         let mut sim = Sim::with_limits(3, 7, CALM, config(strategy), Limits { rows: 12, ..limits(3) });
         let mut taken = Vec::new();
         let mut refused = 0;
@@ -182,7 +180,7 @@ fn a_node_without_free_rows_rejects_writes() {
         }
         broadcast(&mut sim, 0, 100);
         broadcast(&mut sim, 2, 200);
-        // The node itself also has its present row, and lacks one of the other rows for it. So it is never settled.
+        // The node also needs its current row, which displaces one of the others, so it never converges.
         sim.run_for_ms(60_000);
         assert_eq!(sim.node(0).digest(), sim.node(2).digest());
         assert!(!sim.node(1).is_settled());
@@ -195,7 +193,7 @@ fn a_node_without_free_rows_rejects_writes() {
 
 #[test]
 fn a_full_relay_blocks_no_other_node() {
-    // The sizes after a minute in which n1 keeps writing. The first rank has not been handed on yet.
+    // Returns the set sizes after a minute in which n1 keeps writing. The relay role has not rotated yet.
     let sizes = |small: usize, without: &[Rule]| {
         let mut sim = Sim::new(5, 3, CALM, config(Strategy::Relay));
         sim.switch_off(without);
@@ -215,7 +213,7 @@ fn a_full_relay_blocks_no_other_node() {
     let (early, late) = sizes(0, &[]);
     assert!(early[2..].iter().all(|size| *size > 2_400), "{early:?}");
     assert_eq!(late, [1_000, 3_000, 3_000, 3_000, 3_000]);
-    // The small node is at another rank. Rotation would bring it to the first rank later.
+    // The small node has another rank. Rotation would make it the relay later.
     assert_eq!(sizes(2, &[]).1, [3_000, 3_000, 1_000, 3_000, 3_000]);
     let (early, _) = sizes(0, &[Rule::FitRelay]);
     assert_eq!(early, [1_000, 2_500, 1_000, 1_000, 1_000]);
@@ -249,7 +247,7 @@ fn truncation_and_loss_cause_no_storm() {
     for strategy in Strategy::ALL {
         let (with, without) = (worst(strategy, &[]), worst(strategy, &[Rule::Window]));
         eprintln!("{strategy:?}: in the worst second {with:?} on a link and from a node, {without:?} without the rule");
-        // The bound of docs/relay.md for a link. Messages that are cut into six pieces stay below it.
+        // The per-link limit of docs/relay.md. Even messages split into six pieces stay below it.
         assert!(with.0 <= 28 && with.1 <= 4 * 28, "{strategy:?}: {with:?}");
         if strategy == Strategy::Rumor {
             assert!(without.1 > 2 * with.1);
@@ -319,9 +317,9 @@ fn offers_to_a_full_node_back_off() {
         let ((loaded, with), (old_loaded, without)) = (offered(&[], 6), offered(&[Rule::Window], 1));
         eprintln!("{strategy:?}: {loaded} bytes a second under load, {old_loaded} without the rule");
         eprintln!("{strategy:?}: in each minute after it {with:?}, without {without:?}");
-        // Each peer sends 16 KiB, the smallest window, once in 30 s.
+        // Each peer sends 16 KiB, the smallest window, every 30 s.
         assert!(with.iter().all(|bytes| *bytes <= 4 * 3 * (18 << 10)), "{strategy:?}: {with:?}");
-        // One offer more or less falls into a minute.
+        // A minute may include one offer more or less.
         assert!(with[5] <= with[0] + (20 << 10), "{strategy:?}: {with:?}");
         assert!(loaded < 10_000 && old_loaded > 10 * loaded, "{strategy:?}: {loaded}, {old_loaded}");
         assert!(without.iter().all(|bytes| *bytes > 1_000_000), "{strategy:?}: {without:?}");
@@ -356,8 +354,8 @@ fn a_join_over_a_slow_link_sends_at_most_thrice_the_state() {
 fn unequal_cells_under_equal_vectors_converge() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::new(3, 8, CALM, config(strategy));
-        // n2 tells n0 another number than n1, and is then cut off. n0 and n1 are cut off from each other until their
-        // rumors are forgotten.
+        // n2 sends n0 and n1 different numbers, and is then partitioned. n0 and n1 are partitioned from each other
+        // until their rumors have been dropped.
         sim.partition(&[2]);
         sim.partition(&[0]);
         for (at, number) in [(0, 6), (1, 5)] {
@@ -401,7 +399,7 @@ fn any_late_entry_of_a_past_epoch_reaches_all_nodes() {
     for strategy in Strategy::ALL {
         for nodes in [2, 3, 5] {
             for entry in entries {
-                // Dots within the window beyond the frontier, and beyond the window. All nodes are silent before.
+                // Dots beyond the frontier, both within the window and beyond it. The cluster is quiescent beforehand.
                 for dot in [1, 7, 60, 166] {
                     let mut sim = Sim::new(nodes, dot, CALM, config(strategy));
                     broadcast(&mut sim, 1, 7);

@@ -15,7 +15,7 @@ const KEYS: i64 = 100;
 const USUAL: Delay = Delay::Uniform { least_us: 1_000, most_us: 60_000 };
 const LATE: Delay = Delay::Uniform { least_us: 1_000, most_us: 30_000_000 };
 
-/// Seats for five nodes without disks.
+/// A simulated cluster of up to five diskless nodes.
 struct World {
     sim: Cluster<Member<Heap>>,
     strategy: Strategy,
@@ -55,7 +55,7 @@ impl World {
         self.sim.run_for_ms(s * 1_000);
     }
 
-    /// `None` if the node refuses: it was removed.
+    /// Returns `None` if the node rejects the write because it was removed.
     fn write(&mut self, at: usize, key: i64) -> Option<Dot> {
         let change = Change::Write { key: Value::Int(key), value: Value::Int(0) };
         self.sim.with(at, |node, now| node.update(now, change)).ok().flatten()
@@ -70,7 +70,7 @@ impl World {
         self.run_for_s(5);
     }
 
-    /// A key is written and deleted. The members of this node forget that, and keep a floor.
+    /// Writes and deletes a key. This node's cluster purges the tombstone and keeps a floor.
     fn forget_a_deletion(&mut self, at: usize) {
         assert!(self.write(at, -1).and(self.delete(at, -1)).is_some());
         self.run_for_s(20);
@@ -78,7 +78,7 @@ impl World {
         assert!(map.tombstones() == 0 && map.watermark().stamp_us > 0);
     }
 
-    /// A member is asked to join a node. It refuses if it was removed.
+    /// Asks a member to admit a node. A removed member refuses.
     fn join(&mut self, at: usize, other: usize) {
         let _ = self.sim.with(at, |node, now| node.admit(now, &format!("n{other}")));
     }
@@ -88,7 +88,7 @@ impl World {
     }
 }
 
-/// Whether all nodes end with all keys, with both strategies and some seeds.
+/// Whether all nodes end with all keys, with both strategies and several seeds.
 fn keeps_all(case: fn(&mut World), without: &'static [Rule]) -> bool {
     let run = |strategy, seed| {
         let mut world = World::new(seed, strategy, without);
@@ -181,7 +181,7 @@ fn a_floor_propagates() {
         world.forget_a_deletion(0);
         world.sim.heal();
         world.sim.partition(&[3, 4]);
-        // n1 and n2 never met a deletion.
+        // n1 and n2 have never seen a deletion.
         world.join(1, 0);
         world.run_for_s(30);
         world.sim.heal();
@@ -206,12 +206,12 @@ fn a_clock_lags_with_stable_membership() {
 struct Write {
     key: i64,
     stamp_us: u64,
-    /// Node, life and number.
+    /// Node, epoch and sequence number.
     dot: (String, u64, u64),
-    /// Whether some node held it, and whether some node held any value of the key, when time began to pass.
+    /// Whether any node stored this write, and whether any node stored a value of the key, before time advanced.
     was_held: bool,
     was_there: bool,
-    /// Whether it was gone at all nodes at one time, and some node remembers that.
+    /// Whether the write was once deleted on all nodes, and some node still knows that.
     is_gone: bool,
 }
 
@@ -224,7 +224,7 @@ impl Write {
         node.store().map.get(Value::Int(self.key)).is_some_and(|(_, stamp_us)| stamp_us == self.stamp_us)
     }
 
-    /// Whether a node has seen the write, or something newer, and does not hold it.
+    /// Whether a node has seen the write, or a newer one, and does not store it.
     fn is_gone_at(&self, node: &Member<Heap>) -> bool {
         let causality = &node.replica().causality;
         let row = causality.members.find(&self.dot.0).and_then(|node| causality.rows.find(node, self.dot.1));
@@ -232,9 +232,9 @@ impl Write {
     }
 }
 
-/// A random run. Clients write and delete all the time; keys below 0 are deleted, the others are not. Meanwhile links
-/// are cut, nodes start again, alone or with the list of all, nodes and clusters are joined, members are removed, and
-/// messages are late.
+/// A random run. Clients constantly write keys, and delete only the negative ones. Meanwhile links are partitioned,
+/// nodes restart alone or with the full member list, nodes and clusters join, members are removed, and messages are
+/// delayed.
 struct Run {
     world: World,
     rng: Rng,
@@ -255,7 +255,7 @@ impl Run {
                 0 => _ = self.world.delete(at, deleted),
                 1 => self.write(at, deleted),
                 _ => {
-                    // Half of them are new.
+                    // Half of the keys are new.
                     let key = self.rng.below(2 * self.last as u64 + 2) as i64;
                     self.last += i64::from(key > self.last);
                     self.write(at, key.min(self.last));
@@ -269,7 +269,7 @@ impl Run {
         let node = self.world.sim.node(at);
         let (author, life) = node.replica().causality.name(dot.row);
         let (dot, stamp_us) = ((author.to_owned(), life, dot.seq), node.store().map.get(Value::Int(key)).unwrap().1);
-        // Of two writes that did not know of each other, the later one wins.
+        // Of two concurrent writes, the later one wins.
         if key < 0 || self.writes.get(&key).is_none_or(|before| before.stamp_us < stamp_us) {
             self.writes.insert(key, Write { key, stamp_us, dot, was_held: false, was_there: false, is_gone: false });
         }
@@ -302,8 +302,8 @@ impl Run {
         }
     }
 
-    /// Time passes, and no process ends. So what nobody deletes stays at some node, and what all nodes have seen deleted
-    /// does not come back.
+    /// Advances time without crashes. An undeleted key must stay on some node, and a deletion seen by all nodes must
+    /// not be undone.
     fn pass(&mut self, ms: u64) -> Result<(), String> {
         let Self { world: World { sim, .. }, writes, .. } = self;
         for write in writes.values_mut() {
@@ -328,7 +328,7 @@ impl Run {
         Ok(())
     }
 
-    /// The faults end, and an operator joins all nodes.
+    /// Ends the faults and joins all nodes, as an operator would.
     fn end(&mut self) -> Result<(), String> {
         self.world.sim.heal();
         let is_whole = |run: &Self| run.world.sim.nodes().all(|node| node.members().count() == 5);
@@ -336,7 +336,7 @@ impl Run {
             if is_whole(self) {
                 break;
             }
-            // All are asked, because one side may have removed nodes that the other side has joined again.
+            // Ask every node, because one side may have removed nodes that the other side has readmitted.
             (0..25).for_each(|pair| self.world.join(pair / 5, pair % 5));
             self.pass(30_000)?;
         }
@@ -364,8 +364,8 @@ fn random_run(seed: u64, strategy: Strategy, without: &'static [Rule]) -> Result
     run.end()
 }
 
-/// The random runs that fail, at most so many. `RUMORMILL_SEEDS` sets how many run with each strategy, and `RUMORMILL_SEED`
-/// the first one.
+/// Returns up to `most` failing random runs. `RUMORMILL_SEEDS` sets the number of runs per strategy, and
+/// `RUMORMILL_SEED` the first seed.
 fn failures(without: &'static [Rule], most: usize) -> Vec<String> {
     let number = |name: &str, usual: u64| std::env::var(name).map_or(usual, |number| number.parse().unwrap());
     let first = number("RUMORMILL_SEED", 0);

@@ -1,7 +1,7 @@
 //! Replication latency of the `relay` strategy under sustained load, on good and bad links, in simulated time.
 //!
-//! Strings are written continuously while the first rank moves many times. The *lag* of a change at a node is the time
-//! until that node has all changes up to it. After a fault, the lag is measured from the end of the fault.
+//! Strings are written continuously while the relay role rotates many times. The *lag* of a change at a node is the
+//! time until that node has all changes up to it. After a fault, the lag is measured from the end of the fault.
 
 use rumormill_core::storage::Limits;
 use rumormill_core::{Change, Config, NodeIndex, Options, Strategy, Value};
@@ -10,16 +10,16 @@ use rumormill_sim::{Delay, Links};
 use crate::support::{Sim, limits};
 
 const NODES: usize = 5;
-/// Writes per second, of all nodes together.
+/// Total writes per second.
 const RATE: u64 = 1_000;
-/// Keys of each node. They are written again and again.
+/// Keys per node, which are overwritten repeatedly.
 const KEYS: u64 = 500;
 
-/// The first writes, while delays are not known yet, are not measured. Of the others one in so many is.
+/// The first writes are not measured, because delays are still unknown. The remaining writes are sampled.
 const UNMEASURED: u64 = RATE / 2;
 const MARKED: u64 = 19;
 
-/// A network of a machine room.
+/// A data center network.
 const NEAR: Links = Links {
     delay: Delay::Constant(1_000),
     loss: 0.0,
@@ -28,7 +28,7 @@ const NEAR: Links = Links {
     delivery: rumormill_sim::Delivery::Precise,
 };
 
-/// What happens to the cluster, and when, in milliseconds after the first write.
+/// A fault and its time, in milliseconds after the first write.
 #[derive(Clone, Copy)]
 enum Event {
     CutOff(usize),
@@ -40,7 +40,7 @@ struct Load {
     links: Links,
     seconds: u64,
     text_bytes: usize,
-    /// `None`: it follows the network.
+    /// `None` selects the adaptive interval.
     interval_ms: Option<u32>,
     events: &'static [(u64, Event)],
 }
@@ -51,14 +51,14 @@ impl Default for Load {
     }
 }
 
-/// What was seen.
+/// The measurements of a run.
 #[derive(Debug)]
 struct Seen {
     /// The longest lag of any change at any node, in milliseconds.
     lag_ms: u64,
-    /// The bytes that nodes were sent, for each byte that they had to be sent.
+    /// Bytes sent to nodes, divided by the bytes that they needed.
     times_sent: f64,
-    /// Of all nodes, while changes were written.
+    /// Total messages during the writes.
     messages: u64,
 }
 
@@ -99,7 +99,7 @@ impl Load {
                     Event::CutOff(node) => sim.partition(&[node]),
                     Event::Heal => sim.heal(),
                     Event::Restart(node) => {
-                        // What had not left the node is lost. It needs all that the others have made.
+                        // Changes that the node had not sent are lost, and it needs all changes of the others.
                         marks.retain(|mark| mark.node != node);
                         for other in (0..NODES).filter(|other| *other != node) {
                             let replica = sim.node(other).replica();
@@ -114,7 +114,7 @@ impl Load {
             }
             let node = op as usize % NODES;
             let (key, value) = (format!("{node}-{}", op / NODES as u64 % KEYS), format!("{op}{text}"));
-            // Names, stamp and signs of an entry take some 40 bytes.
+            // An entry's names, timestamp and punctuation take about 40 bytes.
             written += key.len() + value.len() + 40;
             let (life, dot) = sim.with(node, |node, now| {
                 let change = Change::Write { key: Value::Text(&key), value: Value::Text(&value) };
@@ -138,7 +138,7 @@ impl Load {
         Seen { lag_ms: lag_us / 1_000, times_sent: sent as f64 / (written * (NODES - 1)) as f64, messages }
     }
 
-    /// The worst of some runs.
+    /// Returns the worst measurements of several runs.
     fn worst(&self) -> Seen {
         let worst = |a: Seen, b: Seen| Seen {
             lag_ms: a.lag_ms.max(b.lag_ms),
@@ -151,7 +151,7 @@ impl Load {
     }
 }
 
-/// Drops the marks that all nodes hold. Returns the longest lag, in microseconds.
+/// Drops the marks that all nodes have. Returns the longest lag, in microseconds.
 fn look(sim: &Sim, marks: &mut Vec<Mark>, whole_since_us: u64) -> u64 {
     let mut lag_us = 0;
     marks.retain_mut(|mark| {
@@ -168,10 +168,10 @@ fn look(sim: &Sim, marks: &mut Vec<Mark>, whole_since_us: u64) -> u64 {
     lag_us
 }
 
-/// The longest lag, in milliseconds, on a link that carries the writes: an interval, two delays, and one round trip more if something was
-/// lost.
+/// The maximum lag in milliseconds on a link with enough bandwidth: an interval, two delays, and one more round trip
+/// after a loss.
 const SOON_MS: u64 = 1_000;
-/// Nobody is sent more than this many times what it has to be sent.
+/// The maximum ratio of bytes sent to bytes needed.
 const TIMES_SENT: f64 = 3.0;
 
 fn assert_soon(load: &Load) {
@@ -198,8 +198,8 @@ fn uplinks_are_timed_to_flushes_at_short_intervals_too() {
 
 #[test]
 fn an_adaptive_interval_adds_little_latency() {
-    // One way takes 1 and 40 ms. A change goes two ways, and waits for a flush in between. While the rank of the relay is
-    // handed on, it may go two ways more.
+    // The one-way delays are 1 and 40 ms. A change takes two hops and waits for a flush in between. While the relay
+    // role rotates, it may take two more hops.
     for (delay_us, most_ms) in [(1_000, 25), (40_000, 200)] {
         let links = Links { delay: Delay::Constant(delay_us), ..NEAR };
         let seen = Load { links, interval_ms: None, ..Load::default() }.worst();
@@ -207,7 +207,7 @@ fn an_adaptive_interval_adds_little_latency() {
     }
 }
 
-/// A silent cluster on very short links, whose interval follows the network.
+/// A quiescent cluster with very low latency and an adaptive interval.
 fn adaptive_cluster() -> Sim {
     let mut options = Options::new(Config { strategy: Strategy::Relay, ..Config::default() });
     (options.limits, options.adaptive_interval) = (Some(Limits { values: 4_096, ..limits(NODES) }), true);
@@ -259,7 +259,7 @@ fn nodes_sleep_between_changes_under_light_load() {
 
 #[test]
 fn a_nearly_saturated_link_adds_only_transmission_delay() {
-    // A flush takes 80 to 95 ms of each 100, so messages cross while the first rank moves on.
+    // A flush takes 80 to 95 ms of each 100, so messages cross while the relay role rotates.
     for bytes_per_second in [110_000.0, 130_000.0] {
         let links = Links { bytes_per_second: Some(bytes_per_second), ..NEAR };
         let seen = Load { links, ..Load::default() }.worst();
@@ -300,6 +300,6 @@ fn a_saturated_link_delays_only_the_excess_writes() {
     let bytes_per_second = 60_000.0;
     let links = Links { bytes_per_second: Some(bytes_per_second), ..NEAR };
     let seen = Load { links, ..Load::default() }.worst();
-    // All keys with their values have some 350 kB. A change that is overwritten before its turn comes is not sent.
+    // All keys and values total about 350 kB. A change that is overwritten while queued is not sent.
     assert!(seen.lag_ms <= 20_000 && seen.times_sent <= TIMES_SENT, "{seen:?}");
 }

@@ -108,7 +108,7 @@ const WRITE: Tag = Tag(b'w');
 const DELETE: Tag = Tag(b'd');
 
 fixed_storage! {
-    /// A storage with room for four values, sixteen bytes of strings in the set, and two keys.
+    /// A storage with capacity for four values, sixteen bytes of set strings, and two keys.
     struct Cramped {
         values: 4,
         set_text_bytes: 16,
@@ -126,7 +126,7 @@ fixed_storage! {
 trait Subject {
     /// Any change that a node could make.
     fn change() -> BoxedStrategy<Change>;
-    /// Whether no node makes both of these changes in one row. A history keeps only the first of them.
+    /// Whether a node can never make both changes in one row. A history keeps only the first of them.
     fn excludes(_: &Change, _: &Change) -> bool {
         false
     }
@@ -138,7 +138,7 @@ trait Subject {
     fn fingerprint<S: Product>(store: &Store<S>) -> u64;
 }
 
-/// An argument of an entry, owned.
+/// An owned entry argument.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Field {
     Number(u64),
@@ -146,14 +146,14 @@ enum Field {
     Text(String),
 }
 
-/// An entry, owned.
+/// An owned entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Change {
     tag: Tag,
     fields: Vec<Field>,
 }
 
-/// An entry under its dot.
+/// An entry with its dot.
 #[derive(Clone, Debug)]
 struct Dotted {
     node: usize,
@@ -177,8 +177,8 @@ impl Change {
     }
 }
 
-/// In any order, and with any entry any number of times, entries give the state of the definition. Every dot counts as
-/// applied, and a second delivery of everything is no news.
+/// In any order and with any duplicates, entries produce the state of the model. Every dot counts as applied, and a
+/// second delivery changes nothing.
 fn merge_is_commutative_and_idempotent<T: Subject, S: Product>(
     history: &[Dotted],
     order: &[Dotted],
@@ -202,8 +202,7 @@ fn merge_is_commutative_and_idempotent<T: Subject, S: Product>(
     Ok(())
 }
 
-/// A replica that is sent to an empty one, by a walk over the rows as in a message, gives the same state, sum and
-/// vector.
+/// Transferring a replica row by row to an empty one, as messages do, preserves its state, digest and vector.
 fn copying_a_replica_into_an_empty_one_preserves_it<T: Subject, S: Product>(
     history: &[Dotted],
 ) -> Result<(), TestCaseError> {
@@ -214,7 +213,7 @@ fn copying_a_replica_into_an_empty_one_preserves_it<T: Subject, S: Product>(
     Ok(())
 }
 
-/// Joining replicas is commutative, associative and idempotent, and a delta gives what the whole state gives.
+/// Joining replicas is commutative, associative and idempotent, and a delta has the same effect as the whole state.
 fn merge_is_associative<T: Subject, S: Product>(parts: &[Vec<Dotted>; 3]) -> Result<(), TestCaseError> {
     let [a, b, c] = parts;
     let join = |into: &[Dotted], others: &[&Replica<S>], since| {
@@ -306,7 +305,7 @@ fn dots_beyond_the_window_are_not_marked<T: Subject, S: Product>(
     prop_assert_eq!(deliver(&mut replica, &dotted), Outcome::TooFarAhead { news: false });
     prop_assert!(!replica.causality.rows.get(id).contains(beyond));
     prop_assert_eq!(replica.causality.rows.get(id).highest(), 0);
-    // The deletion of a key that is not there shows nowhere.
+    // Deleting a missing key has no visible effect.
     prop_assert_eq!(before == whole(&replica, T::content), change.tag == DELETE);
     replica.skip(id, 0, beyond - 1, u64::MAX);
     prop_assert_eq!(deliver(&mut replica, &dotted), Outcome::Covered);
@@ -314,7 +313,7 @@ fn dots_beyond_the_window_are_not_marked<T: Subject, S: Product>(
     Ok(())
 }
 
-/// A configuration whose seed is printed when a test fails. The environment variable with its name repeats the run.
+/// A configuration whose seed is printed on failure. Setting the printed environment variable repeats the run.
 fn seeded() -> ProptestConfig {
     let mut config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
     if config.rng_seed == RngSeed::Random {
@@ -402,7 +401,7 @@ fn any_part<T: Subject>() -> impl Strategy<Value = Vec<Dotted>> {
     three_parts::<T>().prop_map(|[part, _, _]| part)
 }
 
-/// Three parts of one history, each in an order of its own, that overlap and need not make up the whole.
+/// Three overlapping parts of one history, each in its own order. Together they need not cover the history.
 fn three_parts<T: Subject>() -> impl Strategy<Value = [Vec<Dotted>; 3]> {
     let weights = prop::sample::select(vec![0.3, 0.8, 0.97]);
     (history::<T>(), weights).prop_flat_map(|(history, weight)| {
@@ -450,12 +449,12 @@ fn deliver<S: Product>(replica: &mut Replica<S>, dotted: &Dotted) -> Outcome {
     dotted.change.with_entry(|entry| replica.merge(dot, entry))
 }
 
-/// The point from which on a replica sends entries.
+/// The point from which a replica sends entries.
 #[derive(Clone, Copy)]
 enum Since {
-    /// It sends everything.
+    /// Everything.
     TheBeginning,
-    /// It sends what the receiver's version vector lacks.
+    /// The entries beyond the receiver's version vector.
     TheDigest,
 }
 

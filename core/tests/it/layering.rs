@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-/// A module, and the modules that it may know. All modules below `time`, `storage` and `id` in this list may know these
-/// three.
-const MAY_KNOW: &[(&str, &[&str])] = &[
+/// Each module, and the modules that it may import. All modules listed after `time`, `storage` and `id` may also import
+/// those three.
+const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("time", &[]),
     ("storage", &[]),
     ("stats", &[]),
@@ -67,15 +67,15 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The front page. It only re-exports.
-const FRONT_PAGE: &str = "lib";
+/// The crate root, which only re-exports.
+const CRATE_ROOT: &str = "lib";
 
 #[test]
 fn modules_import_only_what_the_table_allows() {
     let mut wrong = Vec::new();
     for source in sources() {
         let module = source.module();
-        if module == FRONT_PAGE {
+        if module == CRATE_ROOT {
             continue;
         }
         let (_, allowed) = row(module).unwrap_or_else(|| panic!("`{module}` has no row in the table"));
@@ -92,10 +92,10 @@ fn modules_import_only_what_the_table_allows() {
 #[test]
 fn the_table_covers_every_module_and_has_no_cycles() {
     let modules: BTreeSet<String> = sources().iter().map(|source| source.module().to_owned()).collect();
-    let rows: BTreeSet<String> = MAY_KNOW.iter().map(|row| row.0.to_owned()).chain([FRONT_PAGE.to_owned()]).collect();
+    let rows: BTreeSet<String> = MAY_IMPORT.iter().map(|row| row.0.to_owned()).chain([CRATE_ROOT.to_owned()]).collect();
     assert_eq!(modules, rows);
-    for (at, (module, allowed)) in MAY_KNOW.iter().enumerate() {
-        let above: Vec<&str> = MAY_KNOW[..at].iter().map(|row| row.0).collect();
+    for (at, (module, allowed)) in MAY_IMPORT.iter().enumerate() {
+        let above: Vec<&str> = MAY_IMPORT[..at].iter().map(|row| row.0).collect();
         for known in *allowed {
             assert!(above.contains(known), "`{module}` and `{known}` could know each other");
         }
@@ -118,15 +118,15 @@ fn lower_layers_name_no_data_type_and_the_node_no_workload() {
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
-/// What only clients need: the lines of the protocol, requests, and replies to them.
-const OF_CLIENTS: &[&str] =
+/// Names that only the client protocol needs: lines, requests and replies.
+const CLIENT_NAMES: &[&str] =
     &["Message", "Key", "Json", "Request", "Answer", "Problem", "Service", "service", "in_reply_to"];
 
 #[test]
 fn the_engine_does_not_mention_lines_requests_or_replies() {
     let mut wrong = Vec::new();
     for source in sources().iter().filter(|source| source.module() == "engine") {
-        let found = source.tokens.iter().filter(|token| OF_CLIENTS.contains(&&*token.text));
+        let found = source.tokens.iter().filter(|token| CLIENT_NAMES.contains(&&*token.text));
         wrong.extend(found.map(|token| format!("{}:{}: names `{}`", source.path, token.line, token.text)));
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
@@ -140,12 +140,12 @@ fn only_wire_defines_peer_message_encodings_and_sizes() {
         if !matches!(module, "node" | "engine" | "gossip" | "config") {
             continue;
         }
-        // Code that measures a piece of a message knows its text.
+        // Code that measures part of a message depends on its encoding.
         let measures = source.tokens.iter().filter(|token| matches!(&*token.text, "length" | "Count"));
         wrong.extend(measures.map(|token| format!("{}:{}: measures by `{}`", source.path, token.line, token.text)));
         let texts = source.tokens.iter().filter(|token| token.is_text_of_json());
         wrong.extend(texts.map(|token| format!("{}:{}: has {}", source.path, token.line, token.text)));
-        // The functions of `config` about bytes take their numbers from `wire` and add none.
+        // The size functions in `config` take all their numbers from `wire`.
         let functions =
             source.tokens.windows(2).enumerate().filter(|(_, window)| {
                 module == "config" && window[0].text == "fn" && window[1].text.ends_with("_bytes")
@@ -178,15 +178,15 @@ fn gossip_exposes_no_internals() {
     assert!(open.is_empty(), "gossip/mod.rs:{open:?}: a field of `Gossip` is open");
 }
 
-/// Modules whose files may not know each other in a circle. A folder counts as one file, and the front of a module does
-/// not count. In `wire`, parts of the folder `fast` stand below the scanner and others above it.
-const WITHOUT_CIRCLES: &[&str] =
+/// Modules whose files must have no import cycles. A folder counts as one file, and the module's root file is exempt.
+/// In `wire`, the folder `fast` has parts both below and above the scanner.
+const ACYCLIC: &[&str] =
     &["causality", "engine", "gossip", "journal", "service", "storage", "typed", "engine/level1", "replicated/map"];
 
 #[test]
 fn files_of_a_module_have_no_import_cycles() {
     let sources = sources();
-    for module in WITHOUT_CIRCLES {
+    for module in ACYCLIC {
         let is_of_it = |source: &&Source| source.path.starts_with(module) && !source.path.ends_with("tests.rs");
         let files: Vec<&Source> = sources.iter().filter(is_of_it).collect();
         let parts: BTreeSet<&str> = files.iter().filter_map(|source| source.part(module)).collect();
@@ -200,7 +200,7 @@ fn files_of_a_module_have_no_import_cycles() {
                 known.entry(part).or_default().extend(other.filter(|other| *other != part));
             }
         }
-        // What knows nobody who is left is taken away, until only circles are left.
+        // Remove files without remaining dependencies until only cycles are left.
         while let Some(free) = known.iter().find(|(_, others)| others.is_empty()).map(|(part, _)| *part) {
             known.remove(free);
             for others in known.values_mut() {
@@ -244,7 +244,7 @@ fn paths_are_found_in_any_syntax() {
 }
 
 fn row(module: &str) -> Option<&'static (&'static str, &'static [&'static str])> {
-    MAY_KNOW.iter().find(|row| row.0 == module)
+    MAY_IMPORT.iter().find(|row| row.0 == module)
 }
 
 /// The data types that the product is made of: the lines `name: Type<S> = place` of `product!`.
@@ -313,18 +313,18 @@ impl Source {
         self.path.split(['/', '.']).next().expect("a split has one part at least")
     }
 
-    /// How many modules deep the module of the file is.
+    /// The nesting depth of the file's module.
     fn depth(&self) -> usize {
         let parts = self.path.trim_end_matches(".rs").split('/');
         parts.filter(|part| *part != "mod").count()
     }
 
-    /// The file or folder directly below a module that this file belongs to; `None` for the front of the module.
+    /// The file or folder directly below a module that contains this file, or `None` for the module's root file.
     fn part(&self, module: &str) -> Option<&str> {
         self.path.strip_prefix(module)?.strip_prefix('/')?.split(['/', '.']).next().filter(|part| *part != "mod")
     }
 
-    /// What the front of a module takes from its parts, and the part of each name.
+    /// The names that a module's root file imports from its parts, each with its part.
     fn exported<'s>(&self, parts: &BTreeSet<&'s str>) -> BTreeMap<String, &'s str> {
         let mut exported = BTreeMap::new();
         for at in 1..self.tokens.len() {
@@ -339,7 +339,7 @@ impl Source {
         exported
     }
 
-    /// The first names of all paths that begin at the module of this file.
+    /// The first segments of all paths that start at this file's module.
     fn paths_in(&self, module: &str) -> Vec<(String, usize)> {
         let mut found = self.paths(module.split('/').count());
         for at in 0..self.tokens.len() {
@@ -350,12 +350,13 @@ impl Source {
         found
     }
 
-    /// The first names of all paths that begin at the root of the crate, by `crate` or by enough of `super`.
+    /// The first segments of all paths that start at the crate root, through `crate` or repeated `super`.
     fn paths_out(&self) -> Vec<(String, usize)> {
         self.paths(0)
     }
 
-    /// The first names of all paths that begin `below` the root of the crate, by enough of `super`, or with 0 also by `crate`.
+    /// The first segments of all paths that start `below` levels under the crate root, through repeated `super`, or for
+    /// 0 also through `crate`.
     fn paths(&self, below: usize) -> Vec<(String, usize)> {
         let mut found = Vec::new();
         let mut braces = 0;
@@ -424,7 +425,7 @@ impl Source {
     }
 }
 
-/// Leaves out the body of every `mod tests`.
+/// Removes the body of every `mod tests`.
 fn without_tests(tokens: Vec<Token>) -> Vec<Token> {
     let mut kept: Vec<Token> = Vec::new();
     let mut depth = 0;
@@ -440,7 +441,8 @@ fn without_tests(tokens: Vec<Token>) -> Vec<Token> {
     kept
 }
 
-/// Words, `::`, strings as a whole and single signs, without comments and characters.
+/// Splits source into words, `::`, whole strings and single punctuation marks, omitting comments and character
+/// literals.
 fn tokens(text: &str) -> Vec<Token> {
     let mut tokens = Vec::new();
     let mut rest = text;
@@ -482,7 +484,7 @@ fn string_len(rest: &str) -> usize {
     rest.len()
 }
 
-/// A character with its quotes, or the quote of a lifetime.
+/// The length of a character literal, or of the quote of a lifetime.
 fn char_len(rest: &str) -> usize {
     let mut chars = rest.char_indices().skip(1);
     match (chars.next(), chars.next()) {

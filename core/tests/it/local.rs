@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 
 use rumormill_sim::{Joined as _, Machine as _};
 
-/// Wall time at which the tests begin.
+/// The initial wall time.
 const WALL_US: u64 = 1_700_000_000_000_000;
 
 /// A node and its clocks.
@@ -32,14 +32,14 @@ impl Bench {
         Self { node: Node::new(config).unwrap(), now }
     }
 
-    /// Lets time pass; the wall clock may go back.
+    /// Advances time. The wall clock may go back.
     fn pass(&mut self, ms: u64, wall_ms: i64) {
         self.now.at = self.now.at.plus_ms(ms);
         self.now.wall_us = self.now.wall_us.map(|us| us.saturating_add_signed(wall_ms * 1_000));
         self.node.handle_timeout(self.now);
     }
 
-    /// Hands over a request or a message, and returns the reply, if there is one.
+    /// Delivers a request or a message, and returns the reply, if any.
     fn send(&mut self, src: &str, body: &Json) -> Option<Json> {
         let line = json!({"src": src, "dest": "n1", "body": body}).to_string();
         let _ = self.node.handle_line(self.now, line.as_bytes());
@@ -114,7 +114,7 @@ fn client_timestamps_stay_within_the_limit() {
     bench.pass(1, -61_000);
     bench.ask(&json!({"type": "write", "key": "k", "value": 2}));
     let before = bench.node.digest();
-    // The stamp is less far ahead of the wall clock than this node's own clock, and still too far.
+    // The timestamp is less far ahead of the wall clock than this node's own clock is, but still too far.
     let ts = WALL_US as f64 / 1e6 - 0.5;
     let reply = bench.ask(&json!({"type": "kv_merge", "entries": {"l": {"value": 1, "ts": ts}}}));
     assert_eq!(reply["code"], 12, "{reply}");
@@ -137,7 +137,7 @@ fn an_exhausted_clock_rejects_all_writes() {
     }
     assert_eq!(bench.update(write("k", "e")), Err(UpdateError::EndOfTime));
     assert_eq!(bench.node.digest(), before);
-    // A transaction that only reads needs no stamp.
+    // A read-only transaction needs no timestamp.
     assert_eq!(bench.ask(&json!({"type": "txn", "txn": [["r", "k", null]]}))["txn"], json!([["r", "k", 1]]));
 }
 
@@ -218,7 +218,7 @@ fn a_change_immediately_ends_convergence() {
     for (name, change) in changes {
         let mut bench = Bench::start(&["n1", "n2"], Config { incarnation: 7, ..Config::default() });
         bench.ask(&json!({"type": "broadcast", "message": 1}));
-        // A peer shows the same state.
+        // A peer reports the same state.
         let line = {
             let mut peer = Bench::new(Config { incarnation: 7, ..Config::default() });
             peer.node.join("n2", ["n1", "n2"], peer.now).unwrap();
@@ -237,7 +237,7 @@ fn members_shows_which_node_blocks_convergence() {
     let mut bench = Bench::start(&["n1", "n2", "n3"], Config { incarnation: 7, ..Config::default() });
     let member = |bench: &mut Bench, id: &str| bench.ask(&json!({"type": "members"}))["members"][id].take();
     assert_eq!(member(&mut bench, "n2"), json!({"session": null, "agrees": false, "unanswered": 0, "heard_ms": null}));
-    // With its first message n2 comes into the view, and with the second one it shows that view.
+    // The first message adds n2 to the view, and the second reports that view.
     for _ in 0..2 {
         let member = bench.node.member().unwrap();
         let (sum, view) = (member.digest(), member.gossip().view_name());
@@ -305,7 +305,7 @@ impl Bench {
         }
     }
 
-    /// Hands over a message for `me` from `src`, and returns the message that answers it, now or within a minute.
+    /// Delivers a message for `me` from `src`, and returns the response, which must come within a minute.
     fn send_as(&mut self, me: &str, src: &str, body: &Json) -> String {
         let line = json!({"src": src, "dest": me, "body": body}).to_string();
         self.node.handle_line(self.now, line.as_bytes()).unwrap();
@@ -435,7 +435,7 @@ fn unanswered_lines_before_init_are_counted() {
     assert_eq!((bench.node.session(), bench.node.is_name_used_up()), (7, false));
 }
 
-/// A sink that takes nothing.
+/// A sink that is always full.
 struct Full;
 
 impl Sink for Full {

@@ -50,7 +50,7 @@ fn escaped(text: &str) -> String {
     text.encode_utf16().map(|unit| format!("\\u{unit:04x}")).collect()
 }
 
-/// The reply of a node to a client.
+/// Sends a client request and returns the reply.
 fn ask(sim: &mut Sim, at: usize, body: &str) -> serde_json::Value {
     sim.ask(at, body)["body"].take()
 }
@@ -190,7 +190,7 @@ fn overwrites_reuse_the_arena_many_times() {
     }
 }
 
-/// Room for three of the longest strings.
+/// Capacity for three maximum-length strings.
 const THREE: usize = 3 * TEXT_BYTES_MAX;
 
 fn alone(store_text_bytes: usize) -> Sim {
@@ -250,7 +250,7 @@ fn a_remote_entry_for_a_full_arena_is_accepted_once_it_fits() {
         assert!(refused >= 2, "{refused} were counted");
         sim.run_for_ms(60_000);
         assert!(sim.node(2).stats().refused_full > refused && !sim.nodes().any(Member::is_settled));
-        // Values that are overwritten make room for those that wait.
+        // Overwriting values frees space for the pending ones.
         (0..3).for_each(|key| write(&mut sim, key, "short"));
         sim.converge(120_000);
         sim.fall_silent(120_000);

@@ -12,10 +12,10 @@ use serde_json::{Value as Json, json};
 
 type Sim = Cluster<Node<Heap>>;
 
-/// A batch takes at most this long to be durable, in milliseconds.
+/// The maximum time until a batch is durable, in milliseconds.
 const DISK_MS: u64 = 20;
 
-/// Seats for `seats` nodes, of which the first `members` begin as a cluster.
+/// A cluster of up to `seats` nodes, of which the first `members` start as members.
 fn cluster(seats: usize, members: usize, config: Config, seed: u64) -> Sim {
     let links = Links { delay: Delay::Uniform { least_us: 1_000, most_us: 60_000 }, ..Links::default() };
     let mut cluster = Sim::vacant((0..seats).map(|at| format!("n{at}")), links, seed);
@@ -42,7 +42,7 @@ fn start(cluster: &mut Sim, at: usize, ids: &[String], config: Config) {
     });
 }
 
-/// Starts a node that knows nobody.
+/// Starts a node that knows no peers.
 fn start_alone(cluster: &mut Sim, at: usize, config: Config) {
     let ids = [cluster.ids()[at].clone()];
     start(cluster, at, &ids, config);
@@ -52,7 +52,7 @@ fn with(strategy: Strategy) -> Config {
     Config { strategy, ..Config::default() }
 }
 
-/// A request, and the reply to it. With a disk the reply comes later, and is not seen here.
+/// Sends a request and returns the reply. With a disk the reply comes later and is not returned.
 fn ask(cluster: &mut Sim, at: usize, body: Json) -> Json {
     let mut body = body;
     body["msg_id"] = json!(1);
@@ -94,7 +94,7 @@ fn a_joining_node_gets_all_data_and_the_cluster_goes_quiet() {
     }
 }
 
-/// `RUMORMILL_NODES` sets another size than those of the test.
+/// `RUMORMILL_NODES` overrides the cluster sizes.
 #[test]
 fn a_join_costs_a_few_messages_per_node() {
     let sizes = std::env::var("RUMORMILL_NODES").map_or(vec![5, 25], |nodes| vec![nodes.parse().unwrap()]);
@@ -182,7 +182,8 @@ fn a_live_evicted_node_returns_with_its_unreplicated_data() {
             cluster.run_for_ms(20_000);
             assert_eq!(members(&cluster, 0), ["n0", "n1", "n2"], "{strategy:?} seed {seed}");
             cluster.heal();
-            // Each of them learns it when it speaks, and halves that have forgotten each other have no reason to.
+            // A node learns of its removal only when it sends, and halves that have evicted each other have no reason
+            // to send.
             if both_forget {
                 ask(&mut cluster, 1, json!({"type": "join", "node_id": "n3"}));
             }
@@ -204,7 +205,7 @@ fn a_leaving_node_hands_over_all_data_first() {
         for seed in 0..40 {
             let mut cluster = cluster(4, 4, with(strategy), seed);
             cluster.run_for_ms(3_000);
-            // Nobody else has this value when the node is asked to leave.
+            // No other node has this value when the node is asked to leave.
             cluster.partition(&[2]);
             broadcast(&mut cluster, 2, 7);
             assert_eq!(ask(&mut cluster, 2, json!({"type": "leave"}))["type"], "leave_ok");
@@ -293,7 +294,7 @@ fn forged_membership_changes_can_be_undone() {
     }
 }
 
-/// Its new process does not know of its removal, and the others do not know of its new process.
+/// The new process does not know of its removal, and the others do not know of the new process.
 #[test]
 fn a_removed_or_departed_node_rejoins_on_restart() {
     for strategy in Strategy::ALL {
@@ -301,7 +302,7 @@ fn a_removed_or_departed_node_rejoins_on_restart() {
             let config = Config { durable, ..with(strategy) };
             let mut cluster = cluster(4, 4, config, seed);
             broadcast(&mut cluster, 3, 1);
-            // Until the disk has it.
+            // Wait until the change is durable.
             cluster.run_for_ms(1_000);
             cluster.converge(30_000);
             if leaves {
@@ -391,7 +392,7 @@ fn a_leaving_node_can_stay_be_removed_or_restart() {
             let mut cluster = cluster(3, 3, config, seed);
             broadcast(&mut cluster, 2, 1);
             cluster.converge(30_000);
-            // All leave, so that there is nobody to whom they could hand over. Then one stays.
+            // All nodes leave, so none can hand over its data. Then one cancels its departure.
             (0..3).for_each(|at| drop(ask(&mut cluster, at, json!({"type": "leave"}))));
             cluster.run_for_ms(20_000);
             assert_eq!(ask(&mut cluster, 0, json!({"type": "broadcast", "message": 8}))["code"], 11);
@@ -403,7 +404,7 @@ fn a_leaving_node_can_stay_be_removed_or_restart() {
                 "{strategy:?} seed {seed}"
             );
             broadcast(&mut cluster, 0, 2);
-            // One starts again, is cut off, begins to leave, and is removed meanwhile.
+            // One node restarts, is partitioned, starts to leave, and is removed meanwhile.
             let all = cluster.ids().to_vec();
             start(&mut cluster, 1, &all, config);
             cluster.run_for_ms(20_000);
@@ -415,7 +416,7 @@ fn a_leaving_node_can_stay_be_removed_or_restart() {
             cluster.heal();
             cluster.run_for_ms(30_000);
             (0..2).for_each(|at| assert_eq!(members(&cluster, at).len(), 1, "{strategy:?} seed {seed}: n{at}"));
-            // One begins to leave, and starts again before it is done.
+            // One node starts to leave, and restarts before it has finished.
             start(&mut cluster, 1, &all, config);
             cluster.run_for_ms(20_000);
             cluster.partition(&[1]);
@@ -438,7 +439,7 @@ fn a_full_disk_delays_or_prevents_a_departure() {
             let config = Config { durable: true, ..with(strategy) };
             let mut cluster = cluster(3, 3, config, seed);
             cluster.run_for_ms(3_000);
-            // The node cannot say that it leaves: the client gets an error, and the node stays.
+            // The node cannot record that it is leaving, so the client gets an error and the node stays.
             cluster.with_disk(2, |disk| disk.set_condition(Condition::Full));
             ask(&mut cluster, 2, json!({"type": "leave"}));
             cluster.run_for_ms(5_000);
@@ -447,7 +448,7 @@ fn a_full_disk_delays_or_prevents_a_departure() {
             broadcast(&mut cluster, 2, 1);
             cluster.run_for_ms(5_000);
             assert_eq!((members(&cluster, 0).len(), values(&cluster, 0)), (3, 1), "{strategy:?} seed {seed}");
-            // The node says that it leaves, and cannot say that it is gone.
+            // The node records that it is leaving, but cannot record that it has left.
             ask(&mut cluster, 2, json!({"type": "leave"}));
             cluster.run_for_ms(DISK_MS + seed * 10);
             cluster.with_disk(2, |disk| disk.set_condition(Condition::Full));
@@ -459,7 +460,7 @@ fn a_full_disk_delays_or_prevents_a_departure() {
     }
 }
 
-/// The members that it told may be gone a moment later, and then nobody could tell it.
+/// The members that it notified may exit a moment later, and then no member could confirm its departure.
 #[test]
 fn a_departed_node_is_notified_immediately() {
     for strategy in Strategy::ALL {
@@ -482,7 +483,7 @@ fn a_departed_node_is_notified_immediately() {
     }
 }
 
-/// While the disk writes that a node is gone, other members still repeat that it is about to leave.
+/// While a node's departure is being written to disk, other members still report it as leaving.
 #[test]
 fn a_departure_propagates_with_slow_disks() {
     for strategy in Strategy::ALL {
@@ -518,7 +519,7 @@ fn a_leaving_node_does_not_count_a_departed_one_as_a_member() {
         cluster.partition(&[3]);
         ask(&mut cluster, 3, json!({"type": "leave"}));
         assert_eq!(members(&cluster, 3), ["n0", "n2", "n3"]);
-        // It was sent before the node had left, and comes late.
+        // This late message was sent before the node left.
         let row = format!("n1@{session}");
         let mut body =
             json!({"type": "gossip", "inc": session, "sum": "1".repeat(32), "agree": "2".repeat(16), "msg_id": 99});
@@ -530,8 +531,7 @@ fn a_leaving_node_does_not_count_a_departed_one_as_a_member() {
     }
 }
 
-/// With such a number no operator could let the node join again.
-/// Of three nodes the first and the last do not list each other. Only the last one makes a change.
+/// The first and the last of three nodes do not list each other. Only the last one makes a change.
 #[test]
 fn a_change_reconciles_different_initial_member_lists() {
     for config in Strategy::ALL.map(with).into_iter().flat_map(|config| [config, Config { durable: true, ..config }]) {
@@ -557,7 +557,8 @@ fn a_change_reconciles_different_initial_member_lists() {
     }
 }
 
-/// It has all nodes in its list, and wrote to them in vain before. With `relay` it is the one that has to tell the others when it ranks first.
+/// The node lists all others, which ignored its earlier messages. With `relay`, it must forward to the others when it
+/// ranks first.
 #[test]
 fn a_previously_ignored_node_is_known_soon_after_its_join() {
     for strategy in Strategy::ALL {

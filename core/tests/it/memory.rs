@@ -8,8 +8,8 @@ use rumormill_core::{Config, Member, Now, Strategy};
 
 const NAMES: usize = 4_000;
 
-/// Memory of this process that was touched, in bytes, without the pages of files, such as the program itself. A node
-/// reserves more, and touches it when it needs it.
+/// This process's resident memory in bytes, excluding file-backed pages such as the program itself. A node reserves
+/// more, and touches it on demand.
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap();
     let pages: Vec<usize> = text.split_whitespace().map(|number| number.parse().unwrap()).collect();
@@ -25,7 +25,7 @@ fn member(strategy: Strategy) -> Member<Heap> {
 
 #[test]
 fn a_former_member_takes_130_bytes_or_190_with_writes() {
-    // The test starts itself again as a process of its own, because the other tests take memory meanwhile.
+    // The test runs itself in a separate process, because other tests allocate concurrently.
     if std::env::var_os("RUMORMILL_ALONE").is_none() {
         let name = "memory::a_former_member_takes_130_bytes_or_190_with_writes";
         let mut alone = Command::new(std::env::current_exe().unwrap());
@@ -46,7 +46,7 @@ fn a_former_member_takes_130_bytes_or_190_with_writes() {
         let mut other = member(strategy);
         let before = resident();
         for name in 0..NAMES {
-            // n2 tells of a node that has made one change: it has left.
+            // n2 reports a node that made one change and has left.
             let line = format!(
                 r#"{{"src":"n2","dest":"n1","body":{{"type":"gossip","inc":1,"data":[["x{name}@1",0,["@","x{name}",10]]],"digest":{{"x{name}@1":1}}}}}}"#
             );

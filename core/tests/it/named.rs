@@ -178,7 +178,8 @@ fn old_versions_see_expiring_keys_as_plain_keys() {
     assert_eq!(raw.iter().filter(|event| event.1 == Some(30)).count(), 2, "{raw:?}");
 }
 
-/// Counters, sets and removals at all nodes, with lost, late and repeated messages, cuts, clocks that are wrong, and restarts without a disk.
+/// Counters, sets and removals on all nodes, with lost, late and duplicate messages, partitions, wrong clocks and
+/// diskless restarts.
 #[test]
 fn counters_and_sets_stay_exact_under_faults() {
     for strategy in Strategy::ALL {
@@ -193,7 +194,7 @@ fn random_run(seed: u64, strategy: Strategy) {
         sim.set_clock(node, Some(rng.below(40_000_000) as i64 - 20_000_000));
     }
     let mut sums = BTreeMap::<String, i128>::new();
-    // Each addition by its key and stamp, and whether a removal saw it.
+    // Each addition's key and timestamp, and whether a removal observed it.
     let mut added: Vec<(String, u64, bool)> = Vec::new();
     for phase in 0..3 {
         for _ in 0..60 {

@@ -18,7 +18,7 @@ const SCORE: Tag = Tag(b's');
 struct Score {
     name: String,
     best: i64,
-    /// The note is the row.
+    /// The link's note stores the row.
     link: Link,
 }
 
@@ -235,7 +235,7 @@ impl Alone {
         alone
     }
 
-    /// The body of the reply to a request.
+    /// Sends a request and returns the body of the reply.
     fn ask(&mut self, fields: &str) -> String {
         let line = format!(r#"{{"src": "c1", "dest": "n1", "body": {{"msg_id": 1, {fields}}}}}"#);
         self.node.handle_line(self.now, line.as_bytes()).expect("a request that can be answered");

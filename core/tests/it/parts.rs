@@ -7,12 +7,12 @@ use rumormill_core::{
 };
 
 fixed_storage! {
-    /// It counts, and does nothing else: it has no set, no store, no clients and no strategy `relay`.
+    /// A node with only the counter: no set, store, clients or strategy `relay`.
     struct Counting { nodes: 4, rows: 8, known_peers: 2, id_bytes: 8, rumors: 4, ..Limits::LEAST }
 }
 
 fixed_storage! {
-    /// It answers clients, and cannot change its strategy.
+    /// A node that answers clients but cannot change its strategy.
     struct Plain { relay: 0, ..Tiny::LIMITS }
 }
 
@@ -36,7 +36,7 @@ fn deliver<S: rumormill_core::data_type::Application, T: rumormill_core::data_ty
     count
 }
 
-/// Two nodes speak for `ms` milliseconds.
+/// Lets two nodes gossip for `ms` milliseconds.
 fn speak<S: rumormill_core::data_type::Application, T: rumormill_core::data_type::Application>(
     one: &mut Member<S>,
     other: &mut Member<T>,
@@ -84,7 +84,7 @@ fn a_node_rejects_unsupported_data_types_and_continues() {
     assert_eq!(small.store().counter.value(), 3);
     assert!(small.stats().refused_full > 0 && !small.is_settled() && !whole.is_settled());
     assert!(small.poll_refusal().is_some());
-    // It has no client.
+    // This node does not serve clients.
     let request = br#"{"src":"c1","dest":"a","body":{"type":"read","msg_id":1}}"#;
     assert_eq!(small.handle_line(now, request), Err(Rejected::Unanswerable));
     assert_eq!(small.poll_transmit(now, &mut Vec::new()), Ok(None));

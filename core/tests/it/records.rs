@@ -17,7 +17,7 @@ const CONFIG: Config = Config {
     events: false,
 };
 
-/// The next batch, which is durable at once.
+/// Returns the next batch, and confirms it immediately.
 fn batch(member: &mut Member<Heap>) -> Vec<u8> {
     let mut bytes = Vec::new();
     let batch = member.poll_persist(Now::monotonic_ms(0), &mut bytes).unwrap().unwrap();
@@ -51,7 +51,7 @@ fn batches_match_the_documentation() {
     }
 }
 
-/// Reads a log; the error, if there is one.
+/// Recovers from a log.
 fn read(log: &[Vec<u8>]) -> Result<(), RecoveryError> {
     recovered(log).map(drop)
 }
@@ -74,10 +74,10 @@ fn a_log_with_another_node_order_gets_a_new_checkpoint() {
     let begin = written().swap_remove(0).1;
     let (cluster, rest) = begin.split_at(15);
     let whole = [cluster, b"\x08\x02\x01a\x01c", rest].concat();
-    // The first checkpoint has left out b.
-    for (nodes, begins_anew) in [(b"\x08\x03\x01a\x01c\x01b", false), (b"\x08\x03\x01a\x01b\x01c", true)] {
+    // The first checkpoint omitted b.
+    for (nodes, needs_checkpoint) in [(b"\x08\x03\x01a\x01c\x01b", false), (b"\x08\x03\x01a\x01b\x01c", true)] {
         let mut node = recovered(&[whole.clone(), [cluster, nodes].concat()]).unwrap();
-        assert_eq!(batch(node.member_mut().unwrap()).starts_with(cluster), begins_anew);
+        assert_eq!(batch(node.member_mut().unwrap()).starts_with(cluster), needs_checkpoint);
     }
 }
 
@@ -92,7 +92,7 @@ fn a_foreign_or_incompatible_log_is_rejected_with_a_reason() {
     };
     assert_eq!(changed(&[(1, 9)]), Err(RecoveryError::Version { found: 9 }));
     assert_eq!(changed(&[(4, b'2')]), Err(RecoveryError::OtherNode));
-    // Of the list in the log n2 is a member still, and then none is.
+    // First n2 is the only member of the logged list that remains, and then none does.
     assert_eq!(changed(&[(14, b'4')]), Ok(()));
     assert_eq!(changed(&[(11, b'4'), (14, b'5')]), Err(RecoveryError::OtherMembers));
     assert_eq!(read(&log[1..]), Err(RecoveryError::Damaged), "the first batch is missing");
@@ -106,7 +106,7 @@ fn no_corrupted_byte_causes_a_panic() {
             for byte in [0, 1, 0x7f, 0x80, 0xfe, 0xff, batch[at] ^ 1] {
                 let mut log = log.clone();
                 log[number][at] = byte;
-                // Right, or refused: the checksum of the store would have seen it before.
+                // Either result is fine, because the store's checksum would have caught the corruption earlier.
                 let _ = read(&log);
                 log[number].truncate(at);
                 let _ = read(&log);

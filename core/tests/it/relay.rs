@@ -26,8 +26,8 @@ fn survive_with(mut sim: Sim, seed: u64, ops: u64) {
     sim.converge(120_000);
     sim.assert_equal_states();
     assert_eq!(sim.node(0).store().counter.value(), total, "seed {seed}");
-    // A node that still asks does so once in 30 s, and three of ten questions or answers are lost: with seed 33 ten in
-    // a row.
+    // A node that is still polling does so every 30 s, and three in ten requests or responses are lost; seed 33 loses
+    // ten in a row.
     sim.fall_silent(600_000);
     sim.assert_equal_states();
 }
@@ -212,8 +212,8 @@ fn probes_of_a_dead_member_back_off_from_twice_a_second() {
         sim.run_for_ms(600_000);
         let late: Vec<u64> = sim.sent_by().iter().zip(&most).map(|(now, before)| now - before).collect();
         eprintln!("{dead} dead: {} messages in 600 s, by node {late:?}", sim.counts().sent - before);
-        // Each of them probes the dead node, and sends a random digest or asks the root, once in 30 s, plus or minus a
-        // quarter. The root answers three of them.
+        // Every 30 s, plus or minus a quarter, each node probes the dead node and either sends a random digest or polls
+        // the root. The root answers three of them.
         let root = usize::from(dead == 0);
         assert!(
             late.iter().enumerate().all(|(at, late)| *late <= if at == root { 5 } else { 2 } * 600 / 22),
@@ -235,15 +235,15 @@ fn offers_to_a_full_member_back_off() {
     assert_eq!(sim.node(4).store().set.len(), 10);
     let before = sim.counts().sent;
     sim.run_for_ms(600_000);
-    // Once in 30 s each node asks its relay. A session that was never settled also asks a peer that differs: a
-    // question, an answer, the missing entries, their acknowledgement.
+    // Each node polls its relay every 30 s. An incarnation that has never converged also polls a differing peer: a
+    // request, a response, the missing entries and their acknowledgement.
     let most = 5 * 5 * 600 / 22;
     assert!(sim.counts().sent - before <= most, "{} messages, {most} allowed", sim.counts().sent - before);
     assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 30));
 }
 
-/// The bound on messages of a node to one peer within a second, with T = 460 ms and a round trip of 200 ms.
-/// docs/relay.md derives a bound of 28. At most 9 are seen; there were 26 before the rule *pacing*.
+/// The limit on messages per second from a node to one peer, with T = 460 ms and a round trip of 200 ms. docs/relay.md
+/// derives a bound of 28. At most 9 are observed; there were 26 before the rule *pacing*.
 const LINK_MOST: usize = 12;
 
 #[test]
@@ -255,8 +255,8 @@ fn no_fault_causes_a_storm() {
         let lossy = Links { loss: 0.1, ..CALM };
         let mut sim = Sim::new(nodes, seed, if seed % 3 == 0 { lossy } else { CALM }, RELAY);
         sim.keep_log();
-        // Cuts of all lengths, some of which end when suspicion begins, in one direction or both, with and without the
-        // relay.
+        // Partitions of all lengths, in one direction or both, with and without the relay. Some end just as suspicion
+        // starts.
         for step in 0..12 {
             let side: Vec<usize> = (0..nodes).filter(|at| *at == step % 3 || rng.chance(200)).collect();
             sim.cut(&side, rng.chance(500));

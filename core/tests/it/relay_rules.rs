@@ -36,7 +36,7 @@ fn load(sim: &mut Sim, rng: &mut Rng, ms: u64) -> usize {
     ops
 }
 
-/// Cuts links so that every node sees a majority, and no two see the same one: "sees" is not transitive.
+/// Partitions links so that every node reaches a different majority. Reachability is then not transitive.
 fn cut_to_a_ring(sim: &mut Sim) {
     let reach = NODES / 4 + 1;
     let mut place: Vec<usize> = (0..NODES).collect();
@@ -52,7 +52,7 @@ fn cut_to_a_ring(sim: &mut Sim) {
     }
 }
 
-/// Messages per operation over some seeds: 6 s of load, then 10 s of load with a fault, then the end.
+/// Returns the messages per operation over several seeds: 6 s of load, 10 s of load with a fault, then quiescence.
 fn messages_per_op(links: Links, without: Option<Rule>, fault: impl Fn(&mut Sim)) -> f64 {
     let (mut sent, mut ops) = (0, 0);
     for seed in 0..8 {
@@ -68,8 +68,7 @@ fn messages_per_op(links: Links, without: Option<Rule>, fault: impl Fn(&mut Sim)
     sent as f64 / ops as f64
 }
 
-/// Compares the messages per operation with and without a rule. Without it there have to be at least `at_least` times
-/// as many.
+/// Asserts that disabling a rule costs at least `at_least` times as many messages per operation.
 fn costs_more_without(rule: Rule, at_least: f64, links: Links, fault: impl Fn(&mut Sim)) {
     let with = messages_per_op(links, None, &fault);
     let without = messages_per_op(links, Some(rule), &fault);
@@ -116,7 +115,7 @@ fn without_reply_requests_any_loss_causes_suspicion() {
 #[test]
 fn data_in_every_ack_causes_extra_messages() {
     costs_more_without(Rule::EmptyAcknowledgements, 1.05, CALM, |sim| {
-        // The relay is cut off for some time. Another node takes its place, and gives it back.
+        // The relay is partitioned for a while. Another node takes over the role and later returns it.
         sim.partition(&[0, 4, 8]);
         load(sim, &mut Rng(sim.rng.0), 4_000);
         sim.heal();
@@ -146,7 +145,7 @@ fn without_random_digests_two_roots_diverge_under_load() {
             let mut sim = sim(seed, CALM, without);
             let mut rng = Rng(seed);
             load(&mut sim, &mut rng, 3_000);
-            // Every other node sees both, and is the child of one of them.
+            // Every other node reaches both, and is the child of one of them.
             sim.cuts_mut().add(0, 1);
             sim.cuts_mut().add(1, 0);
             load(&mut sim, &mut rng, 20_000);
@@ -157,7 +156,7 @@ fn without_random_digests_two_roots_diverge_under_load() {
     };
     let (with, without) = (apart(None) / 10, apart(Some(Rule::RandomDigests)) / 10);
     eprintln!("values by which nodes differ under load, mean: {with} with random digests, {without} without");
-    // The difference is not larger, because a node that sees that it is behind asks after a while.
+    // The difference is small, because a lagging node eventually requests the missing entries.
     assert!(5 * without > 6 * with);
 }
 
@@ -167,7 +166,7 @@ fn the_last_changes_cross_a_partial_partition_in_seconds() {
         let config = Config { strategy: Strategy::Relay, gossip_interval_ms: Some(100), ..Config::default() };
         let mut sim = Sim::new(5, seed, CALM, config);
         sim.run_for_ms(5_000);
-        // Only n2 is in touch with both sides.
+        // Only n2 reaches both sides.
         for (one, other) in [(0, 3), (0, 4), (1, 3), (1, 4)] {
             sim.cuts_mut().add(one, other);
             sim.cuts_mut().add(other, one);
@@ -190,7 +189,7 @@ fn without_echo_checks_a_lost_value_waits_for_quiescence() {
         load(&mut sim, &mut Rng(6), 4_000);
         sim.converge(5_000);
         sim.fall_silent(10_000);
-        // n7 misses a flush, and just before the next one its own value is lost on the way up.
+        // n7 misses a flush, and just before the next one its own uplink is lost.
         sim.cuts_mut().add(0, 7);
         sim.ask(0, r#""type":"broadcast","message":1"#);
         sim.run_for_ms(400);
@@ -202,7 +201,7 @@ fn without_echo_checks_a_lost_value_waits_for_quiescence() {
         sim.run_for_ms(10);
         assert_eq!(sim.traffic()[7].sent, before + 1);
         sim.heal();
-        // The next flush shows n7 that it missed one. It asks, and the answer has the echo of the question.
+        // The next flush shows n7 that it missed one. It sends a request, which the response echoes.
         sim.converge(120_000)
     };
     let (with, without) = (caught_up_ms(None), caught_up_ms(Some(Rule::HiddenLoss)));
@@ -233,7 +232,7 @@ fn without_stable_a_flush_lost_with_its_relay_stays_lost() {
         sim.run_for_ms(5_000);
         sim.cuts_mut().add(0, 3);
         sim.ask(0, r#""type":"broadcast","message":1"#);
-        // The flush reaches all nodes but n3. Then the relay is cut off.
+        // The flush reaches all nodes but n3. Then the relay is partitioned.
         sim.run_for_ms(150);
         sim.partition(&[0]);
         sim.run_for_ms(60_000);
@@ -256,6 +255,6 @@ fn without_takeover_a_new_relay_retransmits_everything() {
     };
     let (with, without) = (longest_line(None), longest_line(Some(Rule::TakeOver)));
     eprintln!("longest message after the relay is gone: {with} bytes, {without} without taking over");
-    // The difference is not larger, because a node that sees that it is behind asks after a while.
+    // The difference is small, because a lagging node eventually requests the missing entries.
     assert!(5 * without > 6 * with);
 }

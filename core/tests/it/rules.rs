@@ -19,17 +19,17 @@ use serde_json::Value as Json;
 use crate::support::one::{One, Sent, config, view};
 
 const NOTHING: &str = "00000000000000000000000000000000";
-/// How many messages may be sent at once.
+/// The maximum number of messages in a burst.
 const BURST: usize = 6;
 
-/// A node in session 1 that has joined as the first of these ids.
+/// Returns a node in incarnation 1 that has joined as the first of these ids.
 fn joined(strategy: Strategy, ids: &[&str]) -> One {
     let mut one = One::new(config(1, strategy), &[]);
     one.join(ids[0], ids);
     one
 }
 
-/// The same, with a limit on messages that is `above_least` bytes above the smallest one.
+/// Like `joined`, with a message limit of `above_least` bytes above the minimum.
 fn with_small_messages(strategy: Strategy, ids: &[&str], above_least: usize) -> One {
     let limits = Limits { text_bytes: 32, id_bytes: 8, ..Heap::LIMITS };
     let config = config(1, strategy);
@@ -52,13 +52,13 @@ fn keys(sent: &[Sent], field: &str) -> BTreeSet<String> {
     objects.flat_map(|object| object.keys().cloned()).collect()
 }
 
-/// The rows of which the messages have entries.
+/// The rows for which the messages have entries.
 fn rows_with_data(sent: &[Sent]) -> BTreeSet<String> {
     let chunks = sent.iter().filter_map(|sent| sent.body["data"].as_array()).flatten();
     chunks.map(|chunk| chunk[0].as_str().unwrap().to_owned()).collect()
 }
 
-/// The dots of a row that a message covers: those after the first number, up to the second.
+/// The ranges of a row's dots that a message covers, excluding the start and including the end.
 fn covered(sent: &Sent, row: &str) -> Vec<(u64, u64)> {
     let dots = |item: &Json| match item.as_array().map(Vec::as_slice) {
         Some([skipped]) => skipped.as_u64().unwrap(),

@@ -15,9 +15,10 @@ use rumormill_sim::{Cluster, Condition, Disk, Frame, Machine};
 use crate::support::{self, HOSTILE, Rng};
 
 const SEEDS: u64 = 200;
-/// Nodes that begin as a cluster. In some runs one more joins.
+/// The number of initial members. In some runs one more joins.
 const NODES: usize = 4;
-/// What a sample of runs has in common: its strategies, whether there are disks, and whether members come and go.
+/// The number of samples. The runs of a sample share their strategies, whether they have disks, and whether the
+/// membership changes.
 const SAMPLES: usize = 12;
 
 /// The hash of each sample.
@@ -49,7 +50,7 @@ impl Hash {
     }
 }
 
-/// A node that adds to the hash of its run whatever it gives out.
+/// A node that adds all its output to the hash of its run.
 struct Recorded {
     node: Node<Heap>,
     hash: Rc<RefCell<Hash>>,
@@ -63,7 +64,7 @@ impl Recorded {
         hash.add(bytes);
     }
 
-    /// The next message of the node, in its form.
+    /// Writes the node's next message in its format.
     fn write(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit> {
         if !self.is_compact || self.node.next_peer().is_none() {
             return Machine::poll_transmit(&mut self.node, now, line);
@@ -165,7 +166,7 @@ impl Run {
         self.seed / 6 % 2 == 1
     }
 
-    /// Starts a node with the list of the first members, or a further one that knows only itself.
+    /// Starts a node with the initial member list, or an additional node that knows only itself.
     fn start(&mut self, at: usize) {
         let strategy = match self.seed % 3 {
             0 => Strategy::Rumor,
@@ -217,7 +218,7 @@ impl Run {
         self.ask(at, &body);
     }
 
-    /// What happens besides requests.
+    /// Injects faults between requests.
     fn disturb(&mut self) {
         let at = self.rng.below(NODES as u64) as usize;
         match self.rng.below(12) {

@@ -181,7 +181,7 @@ fn a_reused_incarnation_is_detected_and_loses_nothing() {
             sim.converge(10_000);
             sim.fall_silent(20_000);
             sim.restart(0, incarnation);
-            // Under its old number this would be another change with a dot that peers know already.
+            // Under the old incarnation, this change would reuse a dot that peers already have.
             sim.ask(0, r#""type":"broadcast","message":2"#);
             sim.converge(60_000);
             sim.fall_silent(60_000);
@@ -268,7 +268,7 @@ fn frozen_or_jumping_time_is_harmless() {
     }
 }
 
-/// A cluster can never agree if one member is full. Its messages become rare all the same.
+/// A cluster with a full member can never converge, but its messages must still back off.
 #[test]
 fn offers_to_a_full_member_back_off() {
     let mut sim = Sim::new(5, 17, CALM, Config::default());
@@ -280,7 +280,7 @@ fn offers_to_a_full_member_back_off() {
     assert!(sim.node(4).stats().refused_full > 0);
     let before = sim.counts().sent;
     sim.run_for_ms(600_000);
-    // Each of five nodes exchanges digests once in 30 s: a question, an answer, the missing entries.
+    // Each of five nodes exchanges digests every 30 s: a request, a response and the missing entries.
     let most = 5 * 3 * 600 / 22;
     assert!(sim.counts().sent - before <= most, "{} messages, {most} allowed", sim.counts().sent - before);
     assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 30));

@@ -10,7 +10,7 @@ use rumormill_core::storage::{Small, Tiny};
 use rumormill_core::wire::{Message, Out, Predictor, Token};
 use rumormill_core::{Config, Event, Node, Stats};
 
-/// What the feature `fast` adds to a node: the layouts of earlier lines, and the text of a number.
+/// The bytes that the feature `fast` adds to a node: the layouts of earlier lines, and the digits of a number.
 const FAST: usize = if cfg!(feature = "fast") { 784 } else { 0 };
 
 /// Compares the sizes of types with the expected ones, and reports all differences at once.

@@ -30,7 +30,7 @@ impl Driven {
         Now::monotonic_ms(self.now_ms)
     }
 
-    /// Handles a line. Returns all messages that are sent then.
+    /// Handles a line and returns the resulting messages.
     fn line(&mut self, line: &str) -> Vec<String> {
         self.node.handle_line(self.now(), line.as_bytes()).unwrap();
         self.drain()
@@ -53,7 +53,7 @@ impl Driven {
         }
     }
 
-    /// Lets time pass until a message is sent.
+    /// Advances time until a message is sent.
     fn wait(&mut self) -> Vec<String> {
         loop {
             self.now_ms = self.node.poll_timeout().unwrap().at.as_micros().div_ceil(1_000);
@@ -115,7 +115,7 @@ fn a_deletion_matches_the_documentation() {
     assert_golden("delete", &node.wait());
 }
 
-/// Delivers those of the lines that are for `id`, at a moment. Returns what is sent then.
+/// Delivers the lines addressed to `id` at the given time, and returns the resulting messages.
 fn delivered(to: &mut Driven, at_ms: u64, lines: &[String], id: &str) -> Vec<String> {
     to.now_ms = at_ms;
     let dest = format!(r#""dest": "{id}""#);
@@ -123,7 +123,7 @@ fn delivered(to: &mut Driven, at_ms: u64, lines: &[String], id: &str) -> Vec<Str
     mine.into_iter().flat_map(|line| to.line(line)).collect()
 }
 
-/// All messages from now on until no node has anything left to send, in their order. Each message takes 100 ms.
+/// Returns all messages, in order, until the nodes are quiescent. Each message takes 100 ms.
 fn until_silent(nodes: &mut [Driven; 3], said: Vec<String>) -> Vec<(u64, String)> {
     let mut under_way: Vec<(u64, String)> = said.into_iter().map(|line| (100, line)).collect();
     let mut all = Vec::new();

@@ -1,4 +1,4 @@
-//! `rumormill-net demo` as a newcomer meets it.
+//! `rumormill-net demo` as a new user runs it.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};

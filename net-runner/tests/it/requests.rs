@@ -1,4 +1,4 @@
-//! Requests do what they say or are rejected, and rejections are visible in the metrics.
+//! Requests are either honored in full or rejected, and rejections are visible in the metrics.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::Shutdown;

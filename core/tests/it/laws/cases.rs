@@ -48,7 +48,7 @@ fn writes_are_ordered_by_timestamp_then_node_then_epoch() {
             ],
         },
     };
-    // In ascending order: by stamp, then by the bytes of the id (`n10` before `n2`), then by life as a number.
+    // In ascending order: by timestamp, then by the bytes of the id (`n10` before `n2`), then numerically by epoch.
     let ascending = [
         write(4, 12, 1, 8),
         write(0, 12, 1, 9),
@@ -139,7 +139,8 @@ fn every_full_table_rejects_a_dot_that_fits_elsewhere() {
     full::<LwwMap>(&mut numbers(0).map(write), 2, Bound::Keys(2));
 }
 
-/// The first `fitting` changes fit, and the next one finds `bound` full: as local changes, and as entries of a peer.
+/// Asserts that the first `fitting` changes fit and the next one fails with `bound`, both as local changes and as a
+/// peer's entries.
 fn full<T: Subject>(changes: &mut dyn Iterator<Item = Change>, fitting: u64, bound: Bound) {
     let changes: Vec<Change> = changes.take(fitting as usize + 1).collect();
     let (last, first) = changes.split_last().expect("there is one more");
@@ -149,7 +150,7 @@ fn full<T: Subject>(changes: &mut dyn Iterator<Item = Change>, fitting: u64, bou
     let mut roomy = observer::<Tiny>();
     let dotted = |seq: u64, change: &Change| Dotted { node: 1, life: 7, seq, change: change.clone() };
     for (seq, change) in (1..).zip(first) {
-        let dot = change.with_entry(|entry| local.update(entry)).expect("there is room");
+        let dot = change.with_entry(|entry| local.update(entry)).expect("the replica has capacity");
         assert_eq!(dot.map(|dot| dot.seq), Some(seq));
         assert_eq!(deliver(&mut remote, &dotted(seq, change)), Outcome::News);
         assert_eq!(deliver(&mut roomy, &dotted(seq, change)), Outcome::News);
@@ -162,7 +163,7 @@ fn full<T: Subject>(changes: &mut dyn Iterator<Item = Change>, fitting: u64, bou
     assert_eq!((local.own_seq(), frontiers(&remote)), (fitting, vec![("n10@7".into(), fitting)]));
     assert_eq!(deliver(&mut roomy, &last), Outcome::News);
     assert_eq!(frontiers(&roomy), [("n10@7".into(), fitting + 1)]);
-    // The dot was not used up: a change that fits takes it.
+    // The dot was not consumed, so the next change that fits gets it.
     let cell = Entry::new(Sign::P.tag(), &[Arg::Int(1)]).expect("a cell has one argument");
     assert_eq!(local.update(&cell).map(|dot| dot.map(|dot| dot.seq)), Ok(Some(fitting + 1)));
 }
@@ -171,7 +172,7 @@ fn full<T: Subject>(changes: &mut dyn Iterator<Item = Change>, fitting: u64, bou
 fn only_the_current_epoch_creates_own_dots() {
     let mut replica = observer::<Tiny>();
     let own = replica.own_row().expect("its life has begun");
-    replica.update(&Entry::bare(Arg::Int(1))).expect("there is room");
+    replica.update(&Entry::bare(Arg::Int(1))).expect("the replica has capacity");
     let before = whole(&replica, Together::content);
     let forged = Entry::bare(Arg::Int(2));
     assert_eq!(replica.merge(Dot { row: own, seq: 2 }, &forged), Outcome::Impostor);
@@ -189,7 +190,7 @@ fn a_superseded_own_change_is_told_apart_from_a_forgery() {
     for entry in
         [write(1, 10), write(2, 20), Entry::one(Sign::P.tag(), Arg::Int(3)), Entry::one(Sign::P.tag(), Arg::Int(5))]
     {
-        replica.update(&entry).expect("there is room").expect("it is new");
+        replica.update(&entry).expect("the replica has capacity").expect("it is new");
     }
     let cell = |number| Entry::one(Sign::P.tag(), Arg::Int(number));
     let other = Entry::three(WRITE, [Arg::Text("z"), Arg::Int(1), Arg::Int(10)]);
@@ -211,9 +212,9 @@ fn own_counter_cells_change_only_locally_under_any_name() {
     let mut replica = replica_of::<Tiny>("b", 5);
     let first = replica.own_row().expect("its life has begun");
     let cell = |args: &[Arg<'static>]| Entry::new(Sign::P.tag(), args).expect("two arguments at most");
-    replica.update(&cell(&[Arg::Int(7)])).expect("there is room");
-    let second = replica.take_epoch(9).expect("there is room");
-    replica.update(&cell(&[Arg::Int(1)])).expect("there is room");
+    replica.update(&cell(&[Arg::Int(7)])).expect("the replica has capacity");
+    let second = replica.take_epoch(9).expect("the replica has capacity");
+    replica.update(&cell(&[Arg::Int(1)])).expect("the replica has capacity");
     assert_eq!((replica.own_row(), replica.own_seq()), (Some(second), 1));
     let other = row(&mut replica, 1, 3);
     let number = |replica: &Replica<Tiny>| [first, second].map(|row| replica.store.counter.cell(row, Sign::P));
@@ -227,7 +228,7 @@ fn own_counter_cells_change_only_locally_under_any_name() {
         assert_eq!(replica.merge(Dot { row: other, seq }, &structured), Outcome::Impostor);
         assert_eq!(replica.update(&structured), Err(Refused::Impostor));
         assert_eq!(before, whole(&replica, Together::content));
-        // A change that it has made itself is no claim.
+        // One of the node's own changes is not a false claim.
         let known = cell(&[Arg::Text(name), Arg::Int(1)]);
         assert_eq!(replica.merge(Dot { row: other, seq }, &known), Outcome::Covered);
     }
@@ -257,9 +258,9 @@ fn a_counter_saturates_at_64_bits_and_recovers() {
         row(&mut replica, 1, 7);
         let most = if sign == Sign::P { max } else { max + 1 };
         assert_eq!(after(&replica, 0), Some((Sign::P, 0)));
-        replica.update(&cell(sign, most - 1)).expect("there is room");
+        replica.update(&cell(sign, most - 1)).expect("the replica has capacity");
         assert_eq!((after(&replica, one), after(&replica, 2 * one)), (Some((sign, most)), None));
-        replica.update(&cell(sign, most)).expect("there is room");
+        replica.update(&cell(sign, most)).expect("the replica has capacity");
         assert_eq!((after(&replica, one), after(&replica, -one)), (None, Some((against, 1))));
         // A peer that did not know that number has added more.
         assert_eq!(replica.merge(Dot { row: other, seq: 1 }, &cell(sign, 10)), Outcome::News);
@@ -270,13 +271,13 @@ fn a_counter_saturates_at_64_bits_and_recovers() {
         );
         assert_eq!(replica.store.counter.cells(), 2);
     }
-    // A cell is full before the value is.
-    replica.update(&cell(Sign::P, u64::MAX - 1)).expect("there is room");
-    replica.update(&cell(Sign::N, u64::MAX - 1)).expect("there is room");
+    // A cell saturates before the counter's value does.
+    replica.update(&cell(Sign::P, u64::MAX - 1)).expect("the replica has capacity");
+    replica.update(&cell(Sign::N, u64::MAX - 1)).expect("the replica has capacity");
     assert_eq!((after(&replica, 1), after(&replica, 2)), (Some((Sign::P, u64::MAX)), None));
     assert_eq!((after(&replica, -1), after(&replica, -2)), (Some((Sign::N, u64::MAX)), None));
     assert_eq!((replica.store.counter.value(), replica.store.counter.cells()), (0, 2));
-    replica.update(&cell(Sign::P, u64::MAX)).expect("there is room");
+    replica.update(&cell(Sign::P, u64::MAX)).expect("the replica has capacity");
     assert_eq!(replica.store.counter.cells(), 2);
 }
 
@@ -311,7 +312,7 @@ fn the_set_hash_is_independent_of_order() {
     let set = |values: &[Value<'static>]| {
         let mut replica = replica_of::<Tiny>("b", 5);
         for value in values {
-            replica.update(&Entry::bare((*value).into())).expect("there is room");
+            replica.update(&Entry::bare((*value).into())).expect("the replica has capacity");
         }
         replica.store.set.hash()
     };
@@ -362,9 +363,9 @@ fn every_pooled_row_has_both_counter_cells_in_its_vectors() {
             [expected(1), expected(2)]
         );
         assert_eq!([shown[0].0, shown[1].0], ["p_counters", "n_counters"]);
-        // A row with one of the numbers shows both.
+        // A row with one of the two cells reports both.
         let cell = Entry::new(Sign::N.tag(), &[Arg::Int(3)]).expect("one argument");
-        replica.update(&cell).expect("there is room");
+        replica.update(&cell).expect("the replica has capacity");
         let mut numbers = vec![];
         replica.store.vectors(Lane::Tick, |_, number| numbers.push(number(own)));
         assert_eq!(numbers, [Some(0), Some(3)]);
@@ -412,16 +413,16 @@ fn the_digest_depends_on_vector_and_state() {
 #[test]
 fn a_new_epoch_must_exceed_all_known_ones() {
     let mut replica = replica_of::<Tiny>("b", 5);
-    replica.update(&Entry::bare(Arg::Int(1))).expect("there is room");
+    replica.update(&Entry::bare(Arg::Int(1))).expect("the replica has capacity");
     row(&mut replica, 0, 8);
     let before = whole(&replica, Together::content);
     for life in [0, 4, 5, 7, 8] {
         assert_eq!(replica.take_epoch(life), Err(RowRefused::Taken));
     }
     assert_eq!((replica.own_seq(), &before), (1, &whole(&replica, Together::content)));
-    let row = replica.take_epoch(9).expect("there is room");
+    let row = replica.take_epoch(9).expect("the replica has capacity");
     assert_eq!(replica.causality.name(row), ("b", 9));
-    let dot = replica.update(&Entry::bare(Arg::Int(2))).expect("there is room");
+    let dot = replica.update(&Entry::bare(Arg::Int(2))).expect("the replica has capacity");
     assert_eq!(dot, Some(Dot { row, seq: 1 }));
     assert_eq!(frontiers(&replica), [("b@5".into(), 1), ("b@9".into(), 1)]);
 }
@@ -453,36 +454,36 @@ fn a_row_is_created_only_by_an_applied_entry() {
         (write, Outcome::Refused(Refused::ClockAhead)),
         (Entry::bare(Arg::Big(u64::MAX)), Outcome::Refused(Refused::Unreadable)),
     ] {
-        let row = replica.open(node, 7).expect("there is room");
+        let row = replica.open(node, 7).expect("the replica has capacity");
         assert_eq!(replica.merge(Dot { row, seq: 1 }, &entry), outcome);
         assert_eq!((replica.close(row), rows(&replica)), (None, 1), "{entry:?}");
     }
-    // The number 0 is known already, and its dot counts. The row that it names is not made.
-    let row = replica.open(node, 7).expect("there is room");
+    // The number 0 is already known, and its dot counts. The row that it names is not created.
+    let row = replica.open(node, 7).expect("the replica has capacity");
     assert_eq!(replica.merge(Dot { row, seq: 1 }, &cell(&[Arg::Text("n10@8"), Arg::Int(0)])), Outcome::Covered);
     assert_eq!((replica.close(row), rows(&replica)), (Some(row), 2));
     // An entry too far ahead is kept in its row.
-    let row = replica.open(node, 9).expect("there is room");
+    let row = replica.open(node, 9).expect("the replica has capacity");
     assert_eq!(replica.merge(Dot { row, seq: 999 }, &Entry::bare(Arg::Int(3))), Outcome::TooFarAhead { news: true });
     assert_eq!((replica.close(row), rows(&replica)), (Some(row), 3));
-    let row = replica.open(node, 10).expect("there is room");
+    let row = replica.open(node, 10).expect("the replica has capacity");
     assert_eq!(replica.merge(Dot { row, seq: 999 }, &Entry::bare(Arg::Int(3))), Outcome::TooFarAhead { news: false });
     assert_eq!(replica.skip(row, 500, 600, u64::MAX), Outcome::TooFarAhead { news: false });
     assert_eq!((replica.close(row), rows(&replica)), (None, 3));
-    // An entry too far ahead that names another row is kept as well, and that row is made.
-    let row = replica.open(node, 11).expect("there is room");
+    // An entry too far ahead that names another row is also kept, and that row is created.
+    let row = replica.open(node, 11).expect("the replica has capacity");
     let named = cell(&[Arg::Text("n10@12"), Arg::Int(4)]);
     assert_eq!(replica.merge(Dot { row, seq: 999 }, &named), Outcome::TooFarAhead { news: true });
     assert_eq!((replica.close(row), rows(&replica)), (Some(row), 5));
     // A full set refuses a value, but not a skip.
     for value in 10..13 {
-        replica.update(&Entry::bare(Arg::Int(value))).expect("there is room");
+        replica.update(&Entry::bare(Arg::Int(value))).expect("the replica has capacity");
     }
-    let row = replica.open(node, 13).expect("there is room");
+    let row = replica.open(node, 13).expect("the replica has capacity");
     let refused = replica.merge(Dot { row, seq: 1 }, &Entry::bare(Arg::Int(99)));
     assert_eq!(refused, Outcome::Refused(Refused::Full(Bound::Values(4))));
     assert_eq!((replica.close(row), rows(&replica)), (None, 5));
-    let row = replica.open(node, 13).expect("there is room");
+    let row = replica.open(node, 13).expect("the replica has capacity");
     assert_eq!(replica.skip(row, 4, 5, u64::MAX), Outcome::Covered);
     assert_eq!((replica.close(row), rows(&replica)), (Some(row), 6));
 }

@@ -12,12 +12,12 @@ proptest! {
             let values = said.iter().filter(|(life, _)| lives.contains(life));
             values.filter(|(_, value)| !replica.store.set.contains(Value::Int(*value))).count() as u64
         };
-        // Changes of the first life that others know never come back. Changes of the second life under the same dots
-        // are taken for known.
+        // Changes of the first epoch that peers have never return. Changes of the second epoch under the same dots are
+        // mistaken for duplicates.
         prop_assert_eq!(lacks(&reborn, &[1]), first);
         prop_assert_eq!(lacks(&survivor, &[2]), first.min(second));
         if second >= first {
-            // No version vector shows it; the fingerprint does.
+            // The version vectors are equal; only the fingerprints differ.
             prop_assert_eq!(survivor.sum().vector, reborn.sum().vector);
         }
         prop_assert_ne!(survivor.sum().state, reborn.sum().state);
@@ -45,7 +45,7 @@ proptest! {
                 let row = node.own_row().expect("its life has begun");
                 let (sign, number) = node.store.counter.after(row, *delta).expect("small numbers");
                 let cell = Entry::new(sign.tag(), &[Arg::unsigned(number)]).expect("one argument");
-                node.update(&cell).expect("there is room");
+                node.update(&cell).expect("the replica has capacity");
                 expected += i128::from(*delta);
             }
             transfer(&node, &mut survivor, Since::TheDigest);
@@ -56,11 +56,11 @@ proptest! {
     }
 }
 
-/// A node that died and came back, and a node that has heard both lives.
+/// A node that crashed and restarted, and a peer that has received changes from both epochs.
 struct Lives {
     survivor: Replica<Tiny>,
     reborn: Replica<Tiny>,
-    /// Every value that was sent, with the number of the life that sent it.
+    /// Every value that was sent, with the epoch that sent it.
     said: Vec<(u64, i64)>,
 }
 
@@ -70,7 +70,7 @@ fn two_lives(life: u64, next_life: u64, first: u64, second: u64) -> Lives {
     let mut say = |replica: &mut Replica<Tiny>, life: u64, count: u64| {
         for at in 0..count {
             let value = (1_000 * life + at) as i64;
-            replica.update(&Entry::bare(Arg::Int(value))).expect("there is room");
+            replica.update(&Entry::bare(Arg::Int(value))).expect("the replica has capacity");
             said.push((life, value));
         }
     };
@@ -79,7 +79,7 @@ fn two_lives(life: u64, next_life: u64, first: u64, second: u64) -> Lives {
     transfer(&node, &mut survivor, Since::TheDigest);
     let mut reborn = replica_of::<Tiny>("b", next_life);
     say(&mut reborn, 2, second);
-    // Four times is more than needed.
+    // Four rounds are more than enough.
     for _ in 0..4 {
         transfer(&reborn, &mut survivor, Since::TheDigest);
         transfer(&survivor, &mut reborn, Since::TheDigest);

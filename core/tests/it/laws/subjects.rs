@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Stamp, whether it is a deletion, member and life of a write: the largest wins.
+/// A write's timestamp, deletion flag, member and epoch. The largest rank wins.
 type Rank = (u64, bool, usize, u64);
 
 /// The set of `broadcast`.
@@ -100,7 +100,7 @@ impl Subject for LwwMap {
         prop_oneof![2 => write, 1 => delete].boxed()
     }
 
-    /// Stamps of one node never repeat for a key.
+    /// One node never repeats a timestamp for a key.
     fn excludes(one: &Change, other: &Change) -> bool {
         let is_own = |change: &Change| change.tag == WRITE || change.tag == DELETE;
         is_own(one)
@@ -118,7 +118,7 @@ impl Subject for LwwMap {
                 let (key, value, stamp) = store.map.slot(here.slot).expect("a place that was found");
                 assert_eq!(store.map.get(key), value.map(|value| (value, stamp)));
                 let (node, life) = causality.name(row);
-                // A tombstone counts as nothing.
+                // A tombstone has no content.
                 content.extend(value.map(|value| write_line(key, value, stamp, node, life)));
                 at = store.map.next(here);
             }
@@ -135,7 +135,7 @@ impl Subject for LwwMap {
                 [key, Field::Number(stamp)] if change.tag == DELETE => (key, None, stamp),
                 _ => continue,
             };
-            // Of a write and a deletion with one stamp the deletion wins.
+            // A deletion wins over a write with the same timestamp.
             let said = ((*stamp, value.is_none(), *node, *life), value);
             let winner = winners.entry(key).or_insert(said);
             if said.0 > winner.0 {

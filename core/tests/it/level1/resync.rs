@@ -1,4 +1,4 @@
-//! Deleted values stay gone and acknowledged writes stay, whoever returns.
+//! Deleted values stay deleted and acknowledged writes survive, whichever node returns.
 
 use super::*;
 

@@ -10,22 +10,22 @@ use super::*;
 
 /// Number of nodes per archive.
 const BATCH: usize = 64;
-/// With batches of this size a disk gets an archive in parts.
+/// With batches of this size, an archive is written to disk in parts.
 const BATCH_BYTES: usize = 4 << 10;
-/// The seats of the two members that stay.
+/// The indices of the two permanent members.
 const STAY: [usize; 2] = [0, 1];
 
-/// Two members that stay, instances that come and go, and what all of them have to hold.
+/// Two permanent members, short-lived instances, and their expected state.
 struct Turnover {
     cluster: Sim,
     config: Config,
     rng: XorShiftRng,
-    /// The instances that run, the oldest first.
+    /// The running instances, oldest first.
     present: VecDeque<usize>,
     next: usize,
     keys: BTreeMap<i64, i64>,
     counted: i128,
-    /// The keys that were written once, by the instance of that number, each with its place among the changes of that one.
+    /// The keys written once, by the instance with that number, each with its position among that instance's changes.
     once: BTreeMap<i64, u64>,
 }
 
@@ -90,7 +90,7 @@ impl Turnover {
         STAY.into_iter().chain(self.present.iter().copied()).collect()
     }
 
-    /// A new instance is admitted by a member.
+    /// Starts a new instance, which a member admits.
     fn join(&mut self, by: usize) -> usize {
         let (at, id) = (self.next, self.cluster.ids()[self.next].clone());
         self.next += 1;
@@ -100,7 +100,7 @@ impl Turnover {
         at
     }
 
-    /// An instance is killed, and forgotten.
+    /// Kills and evicts an instance.
     fn end(&mut self, at: usize, by: usize) {
         self.cluster.crash(at);
         self.present.retain(|present| *present != at);
@@ -127,7 +127,8 @@ impl Turnover {
         self.counted += 1;
     }
 
-    /// Runs for a time. A node that counts a write as applied has to hold it at each moment, or it would take it for deleted.
+    /// Advances time. A node that counts a write as applied must store it at all times, or it would consider it
+    /// deleted.
     fn run_for_ms(&mut self, ms: u64) {
         let until_us = self.cluster.now_us() + 1_000 * ms;
         while let Some(at) = self.cluster.step(until_us) {
@@ -148,7 +149,7 @@ impl Turnover {
         self.cluster.run_until(until_us);
     }
 
-    /// Runs until all hold the same, and checks that this is what was written.
+    /// Runs until convergence, and checks the state against the writes.
     fn converge(&mut self) {
         let has_converged = (0..1_200).any(|_| {
             self.cluster.run_for_ms(100);
@@ -169,7 +170,7 @@ impl Turnover {
         }
     }
 
-    /// An instance comes, writes a key and counts, and the oldest one goes.
+    /// Starts an instance that writes a key and adds to the counter, and removes the oldest instance.
     fn turn(&mut self) {
         let at = self.join(self.present.back().copied().unwrap_or(STAY[0]));
         self.converge();
@@ -182,13 +183,13 @@ impl Turnover {
         }
     }
 
-    /// The first call only notes who has gone.
+    /// The first call only records which nodes have left.
     #[expect(deprecated, reason = "archives of earlier versions still have to be read")]
     fn archive(&mut self, at: usize) -> bool {
         (0..2).any(|_| self.with(at, Member::archive).unwrap())
     }
 
-    /// How many names and rows a node knows that joins now.
+    /// Returns the numbers of names and rows that a node learns if it joins now.
     fn learned(&mut self) -> (usize, usize) {
         let at = self.join(STAY[0]);
         self.converge();
@@ -197,7 +198,7 @@ impl Turnover {
     }
 }
 
-/// Enough instances have come and gone for an archive.
+/// Returns a cluster with enough departed instances for an archive.
 fn turned(config: Config) -> Turnover {
     let mut turnover = Turnover::new(3 * BATCH, config, 1);
     (0..BATCH + 3).for_each(|_| turnover.turn());
@@ -222,7 +223,7 @@ fn a_joining_node_learns_no_archived_names_or_rows() {
         assert!(turnover.archive(0) && !turnover.archive(0));
         turnover.converge();
         assert_eq!(STAY.map(|at| changed(&mut turnover, at)), [0, 0], "nothing has changed for readers");
-        // Five members, the new one and the archive. Rows of some have no entry.
+        // Five members, the new node and the archive. Some of their rows have no entries.
         let (names, rows) = turnover.learned();
         assert!(names == 7 && rows <= 7, "{strategy:?}: {names} names, {rows} rows");
         turnover.cluster.fall_silent(60_000);
@@ -276,7 +277,7 @@ fn a_partitioned_member_also_drops_archived_nodes() {
         let mut turnover = turned(with(strategy));
         turnover.cluster.partition(&[1]);
         turnover.end(turnover.present[0], 0);
-        // One that is still in the next batch would hide whether the marker ends a membership.
+        // A node that is still in the next batch would hide whether the marker ends a membership.
         let id = turnover.cluster.ids()[2].clone();
         turnover.with(0, |member, now| member.admit(now, &id)).unwrap();
         turnover.cluster.heal();
@@ -324,7 +325,7 @@ fn an_archived_node_returns_its_data_without_double_counting() {
         turnover.converge();
         turnover.count(away);
         turnover.converge();
-        // Its name is on the disks of the others again.
+        // The node's name is on the other members' disks again.
         for at in STAY {
             turnover.restart(at);
             turnover.converge();
@@ -335,7 +336,7 @@ fn an_archived_node_returns_its_data_without_double_counting() {
 #[test]
 fn a_restarted_member_resends_all_and_is_not_an_impostor() {
     let mut turnover = Turnover::new(2 * BATCH, Config { durable: true, ..Config::default() }, 1);
-    // All entries about those who have gone are in the row of n0.
+    // All entries about departed nodes are in the row of n0.
     for _ in 0..BATCH {
         let at = turnover.join(0);
         turnover.cluster.fall_silent(60_000);
@@ -402,7 +403,7 @@ fn a_crash_at_any_step_of_persisting_an_archive_is_safe() {
 #[test]
 fn tombstones_are_purged_after_a_peer_drops_its_rows_late() {
     let mut turnover = turned(Config::default());
-    // Else others would vouch for the late one.
+    // Otherwise other members would vouch for the late node.
     while let Some(at) = turnover.present.front().copied() {
         turnover.end(at, 0);
     }
@@ -420,7 +421,7 @@ fn tombstones_are_purged_after_a_peer_drops_its_rows_late() {
     assert_eq!(turnover.member(0).store().map.tombstones(), 0);
 }
 
-/// What may happen just when an archive is made.
+/// Injects faults at the moment an archive is created.
 fn storm(turnover: &mut Turnover) -> usize {
     let running = turnover.running();
     let any = |turnover: &mut Turnover| running[turnover.rng.random_range(0..running.len())];
@@ -459,7 +460,7 @@ fn storm(turnover: &mut Turnover) -> usize {
     turnover.converge();
     turnover.cluster.links_mut().loss = 0.0;
     if !turnover.running().contains(&first) {
-        // Others may know of a later session of it.
+        // Other members may know a later incarnation of it.
         turnover.end(first, STAY[0]);
     }
     archives
@@ -473,7 +474,7 @@ fn faults_during_archiving_neither_lose_nor_revive_keys() {
     for seed in first..first + number("RUMORMILL_SEEDS", 4) {
         println!("seed {seed}");
         let strategy = Strategy::ALL[seed as usize % 2];
-        // In short messages an archive comes in parts.
+        // With short messages, an archive arrives in parts.
         let max_message_bytes = if seed & 4 == 0 { 4_000 } else { Config::default().max_message_bytes };
         let config = Config { durable: seed & 2 != 0, max_message_bytes, ..with(strategy) };
         let mut turnover = Turnover::new(3 * BATCH, config, seed);
@@ -481,7 +482,7 @@ fn faults_during_archiving_neither_lose_nor_revive_keys() {
         for turn in 1..=2 * BATCH + 12 {
             turnover.turn();
             if turn % 16 == 0 {
-                // From now on there is a watermark above the stamps of what is archived.
+                // From now on, the watermark is above the timestamps of the archived entries.
                 turnover.write(STAY[0], -1, None);
             }
             if turn % (BATCH + 6) == 0 {
@@ -494,7 +495,7 @@ fn faults_during_archiving_neither_lose_nor_revive_keys() {
             turnover.restart(STAY[1]);
             turnover.run_for_ms(1_000);
         }
-        // What was sent again is in the next archives.
+        // Retransmitted entries go into the next archives.
         let is_done = (0..4).any(|_| {
             turnover.cluster.run_for_ms(20_000);
             turnover.converge();

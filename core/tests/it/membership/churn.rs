@@ -7,27 +7,27 @@ use rand_xorshift::XorShiftRng;
 
 use super::*;
 
-/// A cluster in which nodes come and go at random, and what has to be there in the end.
+/// A cluster with random membership changes, and its expected final state.
 struct Churn {
     cluster: Sim,
     config: Config,
-    /// The lists of members with which the nodes were started.
+    /// The member list with which each node was started.
     lists: BTreeMap<usize, Vec<String>>,
     rng: XorShiftRng,
-    /// The members that run, those that are leaving, and the seats of which nobody is a member.
+    /// The running members, the leaving members, and the indices without a member.
     running: BTreeSet<usize>,
     leaving: BTreeSet<usize>,
     free: BTreeSet<usize>,
     next: i64,
-    /// Values, and the seat where each was added, with the life there.
+    /// Each added value, with the index of the node that added it.
     added: Vec<(i64, usize)>,
     counted: Vec<(i64, usize)>,
-    /// The last change of each key, and where it was made.
+    /// The last change of each key, and the node that made it.
     keys: BTreeMap<i64, (Option<i64>, usize)>,
-    /// The seats in which a process was killed: what it had not sent is lost.
+    /// The indices of killed processes, whose unsent changes are lost.
     killed: BTreeSet<usize>,
-    /// Seats that were left, and how many others had been killed by then: one of those killed later may have been the only one that held
-    /// what the leaver had handed over.
+    /// The indices of departed nodes, each with the number of kills before it left. A node killed later may have had
+    /// the only copy of the data that it handed over.
     left: BTreeMap<usize, usize>,
 }
 
@@ -58,7 +58,7 @@ impl Churn {
         of.iter().copied().nth(self.rng.random_range(0..of.len().max(1)))
     }
 
-    /// A node that was joined: one that is alone does not know yet that it is a member.
+    /// Picks a node that has joined; a lone node does not know yet that it is a member.
     fn sponsor(&mut self) -> Option<usize> {
         let joined = self.running.iter().copied().filter(|at| members(&self.cluster, *at).len() > 1).collect();
         self.one_of(&joined)
@@ -114,7 +114,7 @@ impl Churn {
         }
     }
 
-    /// Nodes that have left end.
+    /// Stops the nodes that have left.
     fn end_those_that_left(&mut self) {
         for at in self.leaving.clone() {
             if members(&self.cluster, at).len() == 1 {
@@ -125,7 +125,7 @@ impl Churn {
         }
     }
 
-    /// A process dies, and an operator removes the node, or it starts again.
+    /// Kills a process. Then either an operator removes the node, or it restarts.
     fn kill(&mut self) {
         if self.running.len() < 4 {
             return;
@@ -137,7 +137,7 @@ impl Churn {
             return;
         };
         if self.config.durable {
-            // What was acknowledged is on the disk.
+            // Acknowledged writes are on disk.
             self.cluster.run_for_ms(5 * DISK_MS);
         }
         self.cluster.crash(at);
@@ -153,7 +153,7 @@ impl Churn {
         }
     }
 
-    /// A member starts again. Without a disk it has forgotten everything, and knows one other.
+    /// Restarts a member. Without a disk it has lost its state and knows one contact.
     fn start_again(&mut self, at: usize, contact: usize) {
         if !self.config.durable {
             self.killed.insert(at);
@@ -191,7 +191,7 @@ impl Churn {
                 break;
             }
         }
-        // A node that started again and whose only contact died has nobody to whom it could hand over.
+        // A restarted node whose only contact has died cannot hand over its data.
         for at in std::mem::take(&mut self.leaving) {
             let known = members(&self.cluster, at);
             let is_known = |at: &usize| known.contains(&self.cluster.ids()[*at]);
@@ -200,7 +200,7 @@ impl Churn {
             self.cluster.crash(at);
             self.killed.insert(at);
         }
-        // A join or removal can be lost with a process that was killed. An operator sees that, and repeats it.
+        // A join or removal can be lost with a killed process. An operator would notice and repeat it.
         let wanted: BTreeSet<String> = self.running.iter().map(|at| self.cluster.ids()[*at].clone()).collect();
         let mut was_apart = false;
         for _ in 0..5 {
@@ -249,7 +249,7 @@ impl Churn {
             [sure.map(|(add, _)| i128::from(*add)).sum::<i128>(), all.map(|(add, _)| i128::from(*add)).sum()];
         let counted = member.store().counter.value();
         assert!((sure..=all).contains(&counted), "{counted} counted, {sure} to {all} expected");
-        // While a node was no member, others did not wait for it before they forgot what was deleted.
+        // While a node was not a member, the others purged tombstones without waiting for it.
         let keys = std::mem::take(&mut self.keys);
         for (key, (value, _)) in keys.iter().filter(|(_, (_, at))| is_safe(at) && !was_apart) {
             let found = member.store().map.get(Value::Int(*key)).map(|(value, _)| value);

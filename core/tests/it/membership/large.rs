@@ -4,7 +4,7 @@ use super::*;
 
 const BYTES_PER_SECOND: f64 = 200_000.0;
 
-/// Five members hold so many values; the sixth node is not there yet.
+/// Five members that store `count` values. The sixth node has not started yet.
 fn large(strategy: Strategy, seed: u64, count: i64) -> Sim {
     let mut cluster = cluster(6, 5, with(strategy), seed);
     (0..count).for_each(|value| broadcast(&mut cluster, 0, value));
@@ -14,8 +14,8 @@ fn large(strategy: Strategy, seed: u64, count: i64) -> Sim {
     cluster
 }
 
-/// Clients write a value every 100 ms, at the members in turn, until `is_done`. Returns how long that took, in milliseconds, and how many
-/// values a member lacked at worst.
+/// Writes a value every 100 ms, on the members in turn, until `is_done`. Returns the duration in milliseconds, and the
+/// most values that a member was missing.
 fn load(cluster: &mut Sim, next: &mut i64, mut is_done: impl FnMut(&Sim, u64) -> bool) -> (u64, usize) {
     let (mut ms, mut behind) = (0, 0);
     while !is_done(cluster, ms) {
@@ -28,7 +28,7 @@ fn load(cluster: &mut Sim, next: &mut i64, mut is_done: impl FnMut(&Sim, u64) ->
     (ms, behind)
 }
 
-/// `RUMORMILL_VALUES` sets how many values the cluster holds. It prints what the new node is handed, and how long that takes.
+/// `RUMORMILL_VALUES` sets the number of values. Prints the size and duration of the transfer to the new node.
 #[test]
 fn joining_a_large_busy_cluster_transfers_the_data_about_once() {
     let count = std::env::var("RUMORMILL_VALUES").map_or(50_000, |count| count.parse().unwrap());
@@ -47,7 +47,7 @@ fn joining_a_large_busy_cluster_transfers_the_data_about_once() {
             let handed: usize = cluster.log().iter().filter(|sent| sent.to == 5).map(|sent| sent.bytes).sum();
             let shown = format!("{strategy:?} seed {seed}: {handed} bytes in {ms} ms for a state of {state} bytes");
             println!("{shown}, which take {least_ms} ms; others lacked up to {behind} values, usually {usual}");
-            // A second member may have begun as well: then one window comes twice.
+            // A second member may have started a transfer too, in which case one window arrives twice.
             assert!(handed < state + state / 3 + (64 << 10), "{shown}");
             assert!(ms < 3 * least_ms + 2_000, "{shown}");
             assert!(behind <= usual + 10, "{shown}: others lacked {behind} values, and {usual} before");
@@ -55,7 +55,8 @@ fn joining_a_large_busy_cluster_transfers_the_data_about_once() {
     }
 }
 
-/// With strategy `relay` most members have never written to each other. When they do, each asks first what the other one lacks.
+/// With strategy `relay`, most members have never exchanged messages. When they do, each first asks what the other is
+/// missing.
 #[test]
 fn members_that_never_met_do_not_exchange_shared_data() {
     for strategy in Strategy::ALL {
@@ -63,7 +64,7 @@ fn members_that_never_met_do_not_exchange_shared_data() {
         let mut cluster = large(strategy, 1, next);
         load(&mut cluster, &mut next, |_, ms| ms >= 2_000);
         cluster.keep_log();
-        // One relay after the other is gone, and the others choose a new one.
+        // The relays fail one after another, and the others elect a new one each time.
         for at in 0..3 {
             cluster.crash(at);
             for _ in 0..100 {

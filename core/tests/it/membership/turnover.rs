@@ -2,9 +2,9 @@
 
 use super::*;
 
-/// Members at a time.
+/// The number of concurrent members.
 const MEMBERS: usize = 5;
-/// How many values are added to see what one costs.
+/// The number of values added to measure the cost of one.
 const VALUES: i64 = 20;
 
 fn start_with_room(cluster: &mut Sim, at: usize, ids: &[String], strategy: Strategy, limits: Limits) {
@@ -15,12 +15,12 @@ fn start_with_room(cluster: &mut Sim, at: usize, ids: &[String], strategy: Strat
     });
 }
 
-/// All messages so far, and their bytes.
+/// Returns the total messages and bytes sent so far.
 fn sent(cluster: &Sim) -> (u64, u64) {
     (cluster.counts().sent, cluster.traffic().iter().map(|node| node.sent_bytes).sum())
 }
 
-/// The messages of some values, and their bytes.
+/// Returns the messages and bytes needed to replicate some values.
 fn cost(cluster: &mut Sim, first: i64, members: &[usize]) -> (u64, u64) {
     cluster.fall_silent(60_000);
     let before = sent(cluster);
@@ -32,8 +32,8 @@ fn cost(cluster: &mut Sim, first: i64, members: &[usize]) -> (u64, u64) {
     (after.0 - before.0, after.1 - before.1)
 }
 
-/// `RUMORMILL_JOINS` sets how many nodes join and leave. It prints what messages cost meanwhile, and the time, which grows as each node that joins
-/// learns of all who were there before it.
+/// `RUMORMILL_JOINS` sets how many nodes join and leave. Prints the message cost, and the run time, which grows because
+/// each new node learns of all earlier ones.
 #[test]
 fn message_count_and_size_do_not_grow_with_departures() {
     let joins = std::env::var("RUMORMILL_JOINS").map_or(150, |number| number.parse().unwrap());
@@ -41,7 +41,7 @@ fn message_count_and_size_do_not_grow_with_departures() {
         let nodes = joins + MEMBERS;
         let limits = Limits { nodes, rows: 2 * nodes, known_peers: 16, values: 1 << 16, ..Heap::LIMITS };
         let links = Links { delay: Delay::Constant(5_000), ..Links::default() };
-        // Ids of one length: messages do not grow with them.
+        // All ids have the same length, so that they do not affect message sizes.
         let mut cluster = Sim::vacant((0..nodes).map(|at| format!("n{at:05}")), links, 1);
         cluster.let_members_change();
         let ids = cluster.ids().to_vec();
@@ -67,7 +67,7 @@ fn message_count_and_size_do_not_grow_with_departures() {
                 let after = sent(&cluster);
                 let join = (after.0 - before.0, after.1 - before.1);
                 println!("{strategy:?}: the last one cost {} messages, {} bytes", join.0, join.1);
-                // The new node is handed all names once, and a few messages list all rows.
+                // The new node receives all names once, and a few messages list all rows.
                 assert!(strategy != Strategy::Relay || join.1 <= 25_000 + 300 * joined as u64, "{} bytes", join.1);
                 let began = std::time::Instant::now();
                 let (now, long) = cost(&mut cluster, VALUES * joined as i64, &present);

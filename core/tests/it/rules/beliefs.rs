@@ -2,7 +2,7 @@
 
 use super::*;
 
-// What a node believes of a message.
+// Trust in messages.
 
 #[test]
 fn a_message_from_the_own_name_is_treated_as_a_strangers() {
@@ -16,7 +16,7 @@ fn a_message_from_the_own_name_is_treated_as_a_strangers() {
 fn a_peer_that_overclaims_a_row_still_gets_later_entries() {
     for strategy in Strategy::ALL {
         let mut one = joined(strategy, &["n1", "n2"]);
-        // The first claim makes the node take a session at once, so it takes the next one a second later.
+        // The first claim causes an immediate bump, so the next bump comes a second later.
         one.hear("n2", r#""inc":1,"ord":1,"relay":"n1","digest":{"n1@1":50}"#);
         assert_eq!(one.session(), 2);
         one.hear("n2", r#""inc":1,"ord":2,"relay":"n1","digest":{"n1@2":50}"#);
@@ -28,7 +28,7 @@ fn a_peer_that_overclaims_a_row_still_gets_later_entries() {
     }
 }
 
-/// Node n0 with a value. It has heard session 9 of n1, which holds nothing.
+/// Node n0 with a value, after it has heard incarnation 9 of n1, which is empty.
 fn beside_a_new_session(strategy: Strategy) -> One {
     let mut one = joined(strategy, &["n0", "n1", "n2"]);
     one.ask(r#""type":"broadcast","message":4711"#);
@@ -37,7 +37,7 @@ fn beside_a_new_session(strategy: Strategy) -> One {
     one
 }
 
-/// The entries that session 9 of n1 is sent when it asks for them.
+/// Returns the entries that incarnation 9 of n1 receives when it requests them.
 fn sent_to_the_new_session(one: &mut One) -> String {
     one.run_for_ms(5_000);
     let before = one.sent.len();
@@ -82,7 +82,7 @@ fn a_stale_skip_is_trusted_only_up_to_its_own_digest() {
 fn an_impossible_incarnation_is_rejected_for_any_node() {
     const WALL_US: u64 = 1_700_000_000_000_000;
     const CENTURY_US: u64 = 100 * 365 * 86_400_000_000;
-    // A line is handled a millisecond after the one before.
+    // Each line is handled a millisecond after the previous one.
     for (ahead_us, taken) in [(CENTURY_US + 1_000, true), (CENTURY_US + 1_001, false)] {
         let mut one = joined(Strategy::Rumor, &["n0", "n1", "n2"]);
         one.set_wall(WALL_US);
@@ -90,7 +90,7 @@ fn an_impossible_incarnation_is_rejected_for_any_node() {
         let expected = view(&[("n0", 1), ("n1", 1), ("n2", WALL_US + ahead_us)]);
         assert_eq!(one.view() == expected, taken, "{ahead_us}");
         assert_eq!(one.node().stats().refused_sessions, u64::from(!taken));
-        // Sessions that are counts are below all clocks.
+        // Incarnations that are boot counts are below any clock.
         one.hear("n1", r#""inc":2"#);
         assert_eq!(one.node().stats().refused_sessions, u64::from(!taken));
     }
@@ -163,7 +163,7 @@ fn a_skip_is_trusted_up_to_the_reported_frontier() {
 #[test]
 fn a_released_row_leaves_no_bound_for_its_successor() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
-    // Nothing of the first row is believed, so the second one gets its number.
+    // Nothing in the first row is trusted, so the second row gets its index.
     one.hear("n2", r#""inc":1,"digest":{"n3@2":1},"data":[["n3@1",2,[1]],["n3@2",0,[1]]]"#);
     assert_eq!((one.frontier("n3", 1), one.frontier("n3", 2)), (0, 1));
 }
@@ -193,7 +193,7 @@ fn a_node_that_refuses_entries_is_never_a_relay() {
     }
 }
 
-/// The value of `refuses` in the next message to a peer that asks.
+/// Returns the value of `refuses` in the response to a peer's request.
 fn says_of_refusals(one: &mut One, peer: &str, session: u64) -> Json {
     one.run_for_ms(1_000);
     one.hear(peer, &format!(r#""inc":{session},"sum":"{NOTHING}","digest":{{}},"want":1"#));
@@ -232,7 +232,7 @@ fn a_full_row_table_is_reported_especially_to_the_author() {
     let limits = Limits { rows: 6, ..Heap::LIMITS };
     let mut one = One::with_limits(config(1, Strategy::Rumor), limits, &[]);
     one.join("n0", &["n0", "n1", "n2"]);
-    // One row is held back for n2.
+    // One row is reserved for n2.
     for life in 1..=4 {
         one.hear("n1", &format!(r#""inc":{life},"digest":{{"n1@{life}":1}},"data":[["n1@{life}",0,{life}]]"#));
         assert_eq!(says_of_refusals(&mut one, "n1", life), Json::Null);

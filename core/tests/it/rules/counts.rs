@@ -4,7 +4,7 @@ use rumormill_core::{Sink, SinkFull};
 
 use super::*;
 
-/// The counters that a line moves, and by how much.
+/// Returns the counters that a line changes, with their increments.
 fn counts(one: &mut One, line: &str) -> Vec<(String, u64)> {
     let counters = |one: &One| serde_json::to_value(one.node().stats()).unwrap();
     let before = counters(one);
@@ -31,14 +31,14 @@ fn each_peer_line_is_counted_by_kind() {
         (r#"{"src":"c1","dest":"n1","body":{"type":"read_ok","in_reply_to":1}}"#.to_owned(), &["replies_received"]),
         (r#"{"src":"c1","dest":"n1","body":{"type":"gossip","value":1}}"#.to_owned(), &["strangers"]),
         ("{".to_owned(), &["malformed_lines"]),
-        // Of another implementation.
+        // Messages of another implementation.
         (peer(r#""value":7"#), &["entries_applied"]),
         (peer(r#""value":7"#), &["entries_known"]),
         (peer(&format!(r#""value":"{long}""#)), &["refused_unreadable"]),
         (vectors("7"), &["refused_unreadable"]),
         (vectors(r#"{"n3@1":5}"#), &["entries_applied"]),
         (vectors(r#"{"n9":5}"#), &["refused_rows"]),
-        // Of this implementation.
+        // Messages of this implementation.
         (peer(r#""inc":-1"#), &["refused_unreadable"]),
         (peer(r#""inc":1,"inc":1"#), &["refused_unreadable"]),
         (peer(r#""inc":1,"digest":{"n9@1":1}"#), &["refused_rows"]),
@@ -60,7 +60,7 @@ fn each_peer_line_is_counted_by_kind() {
         let mut moved = counts(&mut one, &line);
         // Timers may run as well.
         moved.retain(|(name, _)| !["gossip_rounds", "sessions_taken"].contains(&&**name));
-        // The order in which serde_json keeps names depends on a feature that another crate of a build may switch on.
+        // The key order of serde_json depends on a feature that another crate in the build may enable.
         moved.sort();
         assert_eq!(moved, expected, "{line}");
     }
@@ -80,7 +80,7 @@ fn a_message_rejected_by_the_sink_is_counted_and_dropped() {
     });
 }
 
-/// A sink that takes nothing.
+/// A sink that is always full.
 struct Full;
 
 impl Sink for Full {

@@ -71,7 +71,7 @@ fn vectors_include_past_epochs_for_possibly_foreign_peers() {
 fn foreign_counter_values_determine_the_read_workload() {
     for (name, expected) in [("n1@1", "value"), ("n9", "messages")] {
         let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
-        // A change by the program around the node does not decide the meaning of `read`.
+        // A change by the embedding program does not determine the meaning of `read`.
         one.update(Change::Add(5));
         one.line(&format!(
             r#"{{"src":"n2","dest":"n1","body":{{"type":"replicate","p_counters":{{"{name}":5}},"n_counters":{{}}}}}}"#
@@ -80,7 +80,7 @@ fn foreign_counter_values_determine_the_read_workload() {
     }
 }
 
-// Rounds on request.
+// Manual rounds.
 
 #[test]
 fn a_manual_round_contacts_fanout_peers_and_counts_messages() {
@@ -104,7 +104,7 @@ fn a_manual_round_contacts_fanout_peers_and_counts_messages() {
 
 #[test]
 fn a_client_merge_applies_only_later_timestamps() {
-    // With equal stamps the node's own row would win over that of n0.
+    // With equal timestamps, the node's own row would win over that of n0.
     for (ts, value) in [("5.0", "a"), ("4.0", "a"), ("5.000001", "b")] {
         let mut one = joined(Strategy::Rumor, &["n1", "n0"]);
         one.hear("n0", r#""inc":1,"digest":{"n0@1":1},"data":[["n0@1",0,["w","k","a",5000000]]]"#);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Three members that are known to be some: an entry names each of them.
+/// Three members, each named by a membership entry.
 fn named(strategy: Strategy) -> One {
     let mut one = joined(strategy, &["n1", "n2", "n3"]);
     one.ask(r#""type":"join","node_id":"n4""#);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-// Messages that are cut.
+// Truncated messages.
 
 #[test]
 fn overflow_is_sent_immediately_and_then_on_request() {
@@ -14,7 +14,7 @@ fn overflow_is_sent_immediately_and_then_on_request() {
         while held < 1_000 {
             one.run_for_ms(1_000);
             let before = one.sent.len();
-            // All messages are acknowledged, so nothing is sent again by itself.
+            // All messages are acknowledged, so nothing is retransmitted.
             let echoed = one.sent.last().map_or(0, |sent| sent.body["ord"].as_u64().unwrap_or(0));
             let shown = format!(r#""sum":"{NOTHING}","digest":{{"n1@1":{held}}}"#);
             let control = format!(r#""ord":{},"echoed":[{echoed},1,0],"relay":"n1""#, questions + 1);
@@ -164,7 +164,7 @@ fn a_relay_sends_remaining_incarnations_unprompted() {
     }
     for ord in 1..=450 {
         one.run_for_ms(200);
-        // n11 acknowledges, and does not show a view.
+        // n11 acknowledges without reporting a view.
         let echoed = one.sent_to("n11").last().map_or(0, |sent| sent.body["ord"].as_u64().unwrap());
         one.hear("n11", &format!(r#""inc":1,"ord":{ord},"echoed":[{echoed},1,0],"relay":"n10","digest":{{}}"#));
     }
@@ -192,7 +192,7 @@ fn a_partial_incarnation_list_does_not_count_as_the_view() {
 #[test]
 fn a_truncated_repair_resumes_where_it_stopped() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2", "n3"], 400);
-    // n3 has told n2 another number under the same dot, so the vectors are equal.
+    // n3 has sent n2 a different number under the same dot, so the vectors are equal.
     one.hear("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,["p",6]]]"#);
     broadcast(&mut one, 2_000);
     one.run_for_ms(10_000);
@@ -208,7 +208,7 @@ fn a_truncated_repair_resumes_where_it_stopped() {
     assert!(one.sent_to("n2").iter().any(|sent| sent.data().contains(r#"["p",6]"#)));
 }
 
-// What a node sends.
+// Message contents.
 
 /// Node n0, which knows 30 past epochs of n2 and has listed all of them to n1.
 fn with_past_lives() -> One {
@@ -237,7 +237,7 @@ fn past_epoch_rows_are_listed_a_few_at_a_time() {
         // An equal state in another view.
         one.hear("n1", &format!(r#""inc":1,"sum":"{sum}","agree":"{at:016}","digest":{{{all}}},"want":1"#));
     }
-    // The rows of newest lives, and a few others.
+    // The rows of current epochs, and a few others.
     let listed: Vec<_> = one.sent_to("n1").into_iter().map(|sent| keys(&[sent], "digest")).collect();
     assert!(listed.iter().all(|rows| rows.len() <= 5), "{listed:?}");
     assert_eq!(listed.into_iter().flatten().collect::<BTreeSet<_>>().len(), 31);
@@ -382,7 +382,7 @@ fn a_push_inspects_few_peers_at_any_cluster_size() {
         one.hear("n11", &format!(r#""inc":1,"digest":{{}},"data":[["n11@1",{value},{value}]]"#));
         one.run_for_ms(198);
     }
-    // It looks at 34 of 89.
+    // The push inspects 34 of 89 peers.
     let told = one.sent_to(last).iter().filter(|sent| !sent.data().is_empty()).count();
     assert!((60..124).contains(&told), "{told}");
 }
@@ -520,7 +520,7 @@ fn a_change_has_arrived_once_every_peer_has_reported_it() {
     one.hear("n2", r#""inc":1"#);
     one.hear("n3", r#""inc":1"#);
     one.ask(r#""type":"add","delta":1"#);
-    // n2 shows an equal state. After the next change n3 shows that it holds the first change.
+    // n2 reports an equal state. After the next change, n3 reports that it has the first change.
     one.hear("n2", &format!(r#""inc":1,"sum":"{}","agree":"{}","digest":{{}}"#, one.sum(), one.view()));
     one.ask(r#""type":"broadcast","message":1"#);
     one.run_for_ms(100);
@@ -563,7 +563,7 @@ fn an_empty_old_field_marks_a_random_digest() {
     for value in 0..80 {
         one.update(Change::Broadcast(Value::Int(value)));
         one.run_for_ms(250);
-        // n1 is gone.
+        // n1 is down.
         let ord = value + 1;
         let echoed = one.sent_to("n2").last().map_or(0, |sent| sent.body["ord"].as_u64().unwrap());
         one.hear("n2", &format!(r#""inc":1,"ord":{ord},"echoed":[{echoed},1,0],"relay":"n0""#));

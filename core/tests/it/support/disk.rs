@@ -17,7 +17,7 @@ pub(crate) const DURABLE: Config = Config {
     max_clock_ahead_ms: 60_000,
     events: false,
 };
-/// The wall clock of a test begins here, in microseconds.
+/// The initial wall time, in microseconds.
 pub(crate) const WALL_US: u64 = 1_700_000_000_000_000;
 
 pub(crate) fn limits() -> Limits {
@@ -28,13 +28,13 @@ pub(crate) fn limits() -> Limits {
 pub(crate) struct Disk(pub(crate) BTreeMap<u64, Vec<u8>>);
 
 impl Disk {
-    /// The disk has this batch now, and forgets those that are not needed any more.
+    /// Stores a batch and drops the obsolete ones.
     pub(crate) fn keep(&mut self, batch: Batch, bytes: Vec<u8>) {
         self.0.insert(batch.number, bytes);
         self.0.retain(|number, _| *number >= batch.forget_before);
     }
 
-    /// Bytes of all batches.
+    /// The total size of all batches.
     pub(crate) fn size(&self) -> usize {
         self.0.values().map(Vec::len).sum()
     }
@@ -44,7 +44,7 @@ pub(crate) fn at(ms: u64) -> Now {
     Now { at: rumormill_core::Instant::from_millis(ms), wall_us: Some(WALL_US + ms * 1_000) }
 }
 
-/// The node `n1` comes back with what the disk has.
+/// Recovers node `n1` from the disk.
 pub(crate) fn node(disk: &Disk, session: u64, ids: &str, now: Now) -> Node<Heap> {
     node_with(limits(), disk, session, ids, now)
 }
@@ -53,7 +53,7 @@ pub(crate) fn node_with(limits: Limits, disk: &Disk, session: u64, ids: &str, no
     recovered(Node::with_limits(Config { incarnation: session, ..DURABLE }, limits).unwrap(), disk, ids, now)
 }
 
-/// Makes a new node n1, and lets it read a disk.
+/// Initializes a new node as `n1` and recovers it from the disk.
 pub(crate) fn recovered(mut node: Node<Heap>, disk: &Disk, ids: &str, now: Now) -> Node<Heap> {
     let init =
         format!(r#"{{"src":"c0","dest":"n1","body":{{"type":"init","msg_id":1,"node_id":"n1","node_ids":{ids}}}}}"#);
@@ -66,7 +66,7 @@ pub(crate) fn recovered(mut node: Node<Heap>, disk: &Disk, ids: &str, now: Now) 
     node
 }
 
-/// A node in session 5 whose disk knows of it, and that has answered `init`.
+/// Returns a node that has answered `init` and has persisted its incarnation, 5.
 pub(crate) fn begun(limits: Limits, disk: &mut Disk, ids: &str) -> Node<Heap> {
     let mut node = node_with(limits, disk, 5, ids, at(0));
     sync(&mut node, disk, at(0));
@@ -104,7 +104,7 @@ pub(crate) fn said(node: &mut Node<Heap>, now: Now) -> Vec<String> {
     lines
 }
 
-/// A client asks, and the node says what it has to say at once.
+/// Sends a client request and returns the node's immediate output.
 pub(crate) fn ask(node: &mut Node<Heap>, now: Now, body: &str) -> Vec<String> {
     let line = format!(r#"{{"src":"c1","dest":"n1","body":{{{body},"msg_id":9}}}}"#);
     node.handle_line(now, line.as_bytes()).unwrap();
@@ -119,24 +119,24 @@ pub(crate) fn hear(node: &mut Node<Heap>, now: Now, from: &str, seq: u64, entry:
     node.handle_line(now, line.as_bytes()).unwrap();
 }
 
-/// A peer shows that it knows `n1` in this life, and how many of its changes.
+/// Delivers a peer's digest that reports `n1` in this epoch, with this frontier.
 pub(crate) fn shows(node: &mut Node<Heap>, now: Now, from: &str, life: u64, frontier: u64) {
     let body = format!(r#"{{"type":"gossip","inc":7,"digest":{{"n1@{life}":{frontier}}}}}"#);
     let line = format!(r#"{{"src":"{from}","dest":"n1","body":{body}}}"#);
     node.handle_line(now, line.as_bytes()).unwrap();
 }
 
-/// Hands over what the two have to say, once.
+/// Exchanges the pending messages of both nodes once.
 pub(crate) fn talk_once(node: &mut Node<Heap>, peer: &mut Member<Heap>, ms: u64) {
     talk_with_loss(node, peer, ms, |_| false);
 }
 
-/// The same, where the peer does not get some of the lines.
+/// Like `talk_once`, but drops some lines to the peer.
 pub(crate) fn talk_with_loss(node: &mut Node<Heap>, peer: &mut Member<Heap>, ms: u64, is_lost: fn(&str) -> bool) {
     node.handle_timeout(at(ms));
     peer.handle_timeout(at(ms));
     for line in said(node, at(ms)).iter().filter(|line| !is_lost(line)) {
-        // Replies to clients are none of the peer's business.
+        // The peer rejects replies to clients.
         let _ = peer.handle_line(at(ms), line.trim_end().as_bytes());
     }
     let mut line = Vec::new();

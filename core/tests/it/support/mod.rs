@@ -42,7 +42,7 @@ pub(crate) fn limits(nodes: usize) -> Limits {
     }
 }
 
-/// SplitMix64, the random generator of a test, apart from those of the network and the nodes.
+/// SplitMix64, the test's own random generator, independent of those of the network and the nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(pub(crate) u64);
 
@@ -75,7 +75,7 @@ pub(crate) const HOSTILE: Links =
 pub(crate) struct Sim {
     cluster: Cluster<Member<Heap>>,
     pub(crate) rng: Rng,
-    /// Rules that are switched off in all nodes, also after a restart.
+    /// Rules that are disabled on all nodes, even after a restart.
     without: Vec<Rule>,
     options: Vec<Options>,
     msg_id: u64,
@@ -95,7 +95,7 @@ impl DerefMut for Sim {
     }
 }
 
-/// A node for this seat, in the life that its configuration names.
+/// Creates the node for this seat, in the incarnation from its configuration.
 fn joined(seat: Seat<'_>, options: Options) -> Member<Heap> {
     Member::join_with_options(options, seat.id, seat.ids(), seat.now).unwrap()
 }
@@ -127,7 +127,7 @@ impl Sim {
         self.with(at, |node, _| without.iter().for_each(|rule| node.switch_off(*rule)));
     }
 
-    /// Switches rules off in all nodes, and in those that start later.
+    /// Disables rules on all nodes, including those that start later.
     pub(crate) fn switch_off(&mut self, rules: &[Rule]) {
         self.without.extend_from_slice(rules);
         for at in 0..self.len() {
@@ -150,12 +150,12 @@ impl Sim {
         self.start_with(at, options);
     }
 
-    /// Cuts the links between the two sides, or only those from the first to the second.
+    /// Partitions the two sides, or only the direction from the first to the second.
     pub(crate) fn cut(&mut self, side: &[usize], one_way: bool) {
         if one_way { self.mute(side) } else { self.partition(side) }
     }
 
-    /// Sends a request of a client, without delay. Returns the reply as JSON.
+    /// Sends a client request without delay. Returns the reply as JSON.
     pub(crate) fn ask(&mut self, at: usize, body: &str) -> serde_json::Value {
         self.msg_id += 1;
         let line = format!(r#"{{"src":"c1","dest":"n{at}","body":{{{body},"msg_id":{}}}}}"#, self.msg_id);
@@ -168,8 +168,8 @@ impl Sim {
         self.traffic().iter().map(|node| node.sent).collect()
     }
 
-    /// The largest number of messages within any second. `of` groups the messages, and each group is counted by itself.
-    /// Needs [`Cluster::keep_log`].
+    /// Returns the most messages of one group within any second, where `of` assigns the groups. Needs
+    /// [`Cluster::keep_log`].
     pub(crate) fn worst_second<K: Ord>(&self, of: impl Fn(usize, usize) -> K) -> usize {
         let mut times: BTreeMap<K, Vec<u64>> = BTreeMap::new();
         for sent in self.log() {
@@ -182,7 +182,7 @@ impl Sim {
         times.values().map(within).max().unwrap_or(0)
     }
 
-    /// All nodes hold the same state, and not only the same digest.
+    /// Asserts that all nodes have the same state, not just the same digest.
     pub(crate) fn assert_equal_states(&self) {
         let first = State::of(self.node(0));
         for (at, node) in self.nodes().enumerate() {
@@ -214,7 +214,7 @@ pub(crate) fn operate(sim: &mut Sim, rng: &mut Rng, op: u64) -> i128 {
     0
 }
 
-/// Runs a test for the seeds from 0 on, and names the seed that fails.
+/// Runs a test for `count` seeds from 0, and reports the one that fails.
 pub(crate) fn for_seeds(count: u64, run: impl Fn(u64) + std::panic::RefUnwindSafe) {
     for seed in 0..count {
         if let Err(panic) = std::panic::catch_unwind(|| run(seed)) {
@@ -224,9 +224,8 @@ pub(crate) fn for_seeds(count: u64, run: impl Fn(u64) + std::panic::RefUnwindSaf
     }
 }
 
-/// Runs mixed operations at random nodes, with cuts that come and go, some of them in one direction only. `cuts` draws
-/// how many there are at once; with several of them "sees" is not transitive. Returns the expected value of the
-/// counter.
+/// Runs mixed operations on random nodes, with changing partitions, some of them one-way. `cuts` draws the number of
+/// concurrent partitions; with several, reachability is not transitive. Returns the expected value of the counter.
 pub(crate) fn abuse(sim: &mut Sim, ops: u64, mean_gap_us: u64, cuts: impl Fn(&mut Rng) -> u64) -> i128 {
     let nodes = sim.len();
     let mut rng = Rng(sim.rng.next());

@@ -17,7 +17,7 @@ pub(crate) struct Sent {
 }
 
 impl Sent {
-    /// Whether it says that all members agree.
+    /// Whether the message claims that all members agree.
     pub(crate) fn says_all(&self) -> bool {
         self.body["agree"].as_str().is_some_and(|agree| agree.ends_with(":all"))
     }
@@ -37,12 +37,12 @@ pub(crate) struct One {
     without: Vec<Rule>,
 }
 
-/// The default configuration, with this session and strategy.
+/// The default configuration, with this incarnation and strategy.
 pub(crate) fn config(incarnation: u64, strategy: Strategy) -> Config {
     Config { incarnation, strategy, seed: 1, ..Config::default() }
 }
 
-/// The name of the view with these sessions.
+/// The hash of the view with these incarnations.
 pub(crate) fn view(sessions: &[(&str, u64)]) -> String {
     let term = |(id, session): &(&str, u64)| mix2(hash_bytes(id.as_bytes()), session + 1);
     format!("{:016x}", sessions.iter().map(term).fold(0, u64::wrapping_add))
@@ -61,7 +61,7 @@ impl One {
         Self { nodes, now_us: 0, sent: Vec::new(), me: String::new(), msg_id: 1_000, without: without.to_vec() }
     }
 
-    /// Lets the node join, and send messages from now on.
+    /// Joins the cluster, after which the node sends messages.
     pub(crate) fn join(&mut self, me: &str, ids: &[&str]) {
         self.with(|node, now| node.join(me, ids.iter().copied(), now).map(drop)).unwrap();
         self.begun(me);
@@ -78,7 +78,7 @@ impl One {
         self.nodes.get(0).unwrap()
     }
 
-    /// Does something to the node, without polling the messages that it has then.
+    /// Calls `change` on the node without polling its messages.
     pub(crate) fn with<R>(&mut self, change: impl FnOnce(&mut Node<Heap>, Now) -> R) -> R {
         self.nodes.with(self.now_us, 0, change).unwrap()
     }
@@ -114,7 +114,7 @@ impl One {
         assert!(self.line(&line).is_none(), "a reply to {line}");
     }
 
-    /// Handles a request of a client. Returns the body of the reply.
+    /// Handles a client request. Returns the body of the reply.
     pub(crate) fn ask(&mut self, body: &str) -> Json {
         self.msg_id += 1;
         let line = format!(r#"{{"src":"c1","dest":"{}","body":{{{body},"msg_id":{}}}}}"#, self.me, self.msg_id);
@@ -165,17 +165,17 @@ impl One {
         self.sent.iter().filter(|sent| sent.to == peer).cloned().collect()
     }
 
-    /// How many bytes were sent.
+    /// The number of bytes sent.
     pub(crate) fn bytes(&self) -> usize {
         self.sent.iter().map(|sent| sent.bytes).sum()
     }
 
-    /// The present session.
+    /// The current incarnation.
     pub(crate) fn session(&self) -> u64 {
         self.node().gossip().session()
     }
 
-    /// The name of the node's view.
+    /// The hash of the node's view.
     pub(crate) fn view(&self) -> String {
         format!("{:016x}", self.node().gossip().view_name())
     }
@@ -186,12 +186,12 @@ impl One {
         format!("{:016x}{:016x}", sum.vector, sum.state)
     }
 
-    /// How many values the set has.
+    /// The number of values in the set.
     pub(crate) fn values(&self) -> usize {
         self.node().store().set.len()
     }
 
-    /// How many rows are in use.
+    /// The number of rows in use.
     pub(crate) fn rows(&self) -> usize {
         self.node().replica().causality.rows.len()
     }
