@@ -6,6 +6,7 @@ use std::num::ParseIntError;
 
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
+use rumormill_core::id::json_len;
 use rumormill_core::{Bound, OperationErrorKind as Kind, Value};
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
@@ -68,10 +69,18 @@ fn scalar(field: &str, json: &str) -> Result<Stored, Problem> {
 }
 
 fn problem(error: OpError) -> Problem {
+    problem_of_value(error, None)
+}
+
+/// `value_bytes` is the size of the request's string, as the limit counts it.
+fn problem_of_value(error: OpError, value_bytes: Option<usize>) -> Problem {
     let kind = if let OpError::Rejected(error) | OpError::Full(error, _) = &error { Some(error.kind()) } else { None };
     let problem = Problem::from(error);
     match kind {
-        Some(Kind::TooLong { .. }) => Problem { detail: format!("{}. {HOW_BYTES_COUNT}", problem.detail), ..problem },
+        Some(Kind::TooLong { .. }) => {
+            let size = value_bytes.map(|bytes| format!(": the value has {bytes}")).unwrap_or_default();
+            Problem { detail: format!("{}. {HOW_BYTES_COUNT}{size}", problem.detail), ..problem }
+        }
         // The set only grows, so once it is full a retry cannot succeed.
         Some(Kind::Full(Bound::Values(_) | Bound::SetText(_))) => {
             Problem { status: StatusCode::INSUFFICIENT_STORAGE, ..problem }
@@ -190,6 +199,8 @@ async fn read_key(app: &App, key: Stored) -> Reply {
 }
 
 async fn write_key(app: &App, key: Stored, value: Option<Stored>) -> Reply {
-    let receipt = app.handle.execute(Op::Write { key, value }).await.map_err(problem)?;
+    let value_bytes = if let Some(Stored::Text(text)) = &value { Some(json_len(text)) } else { None };
+    let written = app.handle.execute(Op::Write { key, value }).await;
+    let receipt = written.map_err(|error| problem_of_value(error, value_bytes))?;
     Ok(json(&json!({"ts": seconds(receipt.stamp_us)})))
 }
