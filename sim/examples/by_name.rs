@@ -61,7 +61,8 @@ fn one_counter(per_second: u64) {
     let after = sent(&cluster);
     let rate = |before: u64, after: u64| (after - before) as f64 / 10.0 / NODES as f64;
     println!(
-        "{per_second:>6} additions a second at each of {NODES} nodes: {busy_ms:.1} ms of processor, {:.0} messages and {:.1} kB a second and node",
+        "{per_second:>6} additions per second at each of {NODES} nodes: {busy_ms:.1} ms of CPU, {:.0} messages and \
+         {:.1} kB per second per node",
         rate(before.0, after.0),
         rate(before.1, after.1) / 1e3,
     );
@@ -76,7 +77,7 @@ fn many_counters() {
     }
     let bytes = (memory() - before) * f64::from(1 << 20) / KEYS as f64;
     println!(
-        "{KEYS} counters: {bytes:.0} bytes each, {:.1} µs to make one",
+        "{KEYS} counters: {bytes:.0} bytes each, {:.1} µs to create one",
         began.elapsed().as_secs_f64() * 1e6 / KEYS as f64
     );
 }
@@ -102,9 +103,10 @@ fn leases() {
         cluster.run_for_ms(1);
     }
     let busy_ms = began.elapsed().as_secs_f64() * 1e3 / (KEYS as f64 / 1e3) / 2.0;
-    assert_eq!(cluster.node(1).store().map.len() as u64, KEYS, "none goes while it is renewed");
+    assert_eq!(cluster.node(1).store().map.len() as u64, KEYS, "renewed keys must not expire");
     println!(
-        "{KEYS} keys that expire: {bytes:.0} bytes each; with 1,000 renewed a second {busy_ms:.1} ms of processor a second and node"
+        "{KEYS} expiring keys: {bytes:.0} bytes each; 1,000 renewals per second cost {busy_ms:.1} ms of CPU per \
+         second per node"
     );
     let end_us = cluster.now_us();
     let mut latest_ms = 0;
@@ -117,7 +119,7 @@ fn leases() {
         }
         cluster.run_for_ms(10);
     }
-    println!("afterwards each is gone at the other node at most {latest_ms} ms after its time");
+    println!("without renewals, each key expires on the other node at most {latest_ms} ms late");
 }
 
 fn main() {

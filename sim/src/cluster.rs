@@ -14,7 +14,7 @@ use crate::nodes::{Fate, Nodes};
 use crate::seat::{Roster, Seat};
 
 /// The polling interval of [`Cluster::converge`] and [`Cluster::fall_silent`], in milliseconds.
-const LOOK_EVERY_MS: u64 = 10;
+const POLL_INTERVAL_MS: u64 = 10;
 
 /// A log entry for a message between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub struct Cluster<N> {
     nodes: Nodes<N>,
     network: Network<Arc<[u8]>>,
     /// The number of starts in each seat.
-    lives: Vec<u64>,
+    incarnations: Vec<u64>,
     seed: u64,
     now_us: Micros,
     last_sent_us: Micros,
@@ -73,7 +73,7 @@ impl<N: Machine> Cluster<N> {
             roster,
             nodes: Nodes::new(count),
             network: Network::new(count, links, seed),
-            lives: vec![0; count],
+            incarnations: vec![0; count],
             seed,
             now_us: 0,
             last_sent_us: 0,
@@ -106,12 +106,12 @@ impl<N: Machine> Cluster<N> {
         let node = make(Seat {
             at,
             id: &self.roster.ids()[at],
-            life: self.lives[at] + 1,
+            life: self.incarnations[at] + 1,
             seed: self.seed ^ at as u64,
             now: self.nodes.clock(self.now_us, at),
             roster: &self.roster,
         })?;
-        self.lives[at] += 1;
+        self.incarnations[at] += 1;
         self.nodes.start(at, node);
         let read = self.nodes.recover(self.now_us, at);
         read.unwrap_or_else(|why| panic!("{} cannot recover from its disk: {why}", self.roster.ids()[at]));
@@ -147,7 +147,7 @@ impl<N: Machine> Cluster<N> {
     /// Resumes a suspended node and delivers its queued messages.
     pub fn resume(&mut self, at: usize) {
         for line in self.nodes.resume(self.now_us, at).lines {
-            self.hand_over(at, &line);
+            self.deliver_from_peer(at, &line);
         }
         self.time_out(at);
     }
@@ -227,15 +227,15 @@ impl<N: Machine> Cluster<N> {
 
     /// Partitions `side` from all other nodes until [`Cluster::heal`]. Existing partitions remain.
     pub fn partition(&mut self, side: &[usize]) {
-        self.cut_off(side, false);
+        self.block(side, false);
     }
 
     /// Blocks messages from `side` to all other nodes, but not the reverse. Existing partitions remain.
     pub fn mute(&mut self, side: &[usize]) {
-        self.cut_off(side, true);
+        self.block(side, true);
     }
 
-    fn cut_off(&mut self, side: &[usize], one_way: bool) {
+    fn block(&mut self, side: &[usize], one_way: bool) {
         let others = |at: &usize| !side.contains(at);
         for from in side.iter().copied() {
             for to in (0..self.nodes.len()).filter(others) {
@@ -271,7 +271,7 @@ impl<N: Machine> Cluster<N> {
                     self.now_us = self.now_us.max(due);
                     // A partition may drop the due message.
                     let Some(arrived) = self.network.poll(self.now_us) else { continue };
-                    self.hand_over(arrived.to, &arrived.payload);
+                    self.deliver_from_peer(arrived.to, &arrived.payload);
                     return Some(arrived.to);
                 }
                 (_, Some((due, at))) if due <= until_us => {
@@ -314,12 +314,12 @@ impl<N: Machine> Cluster<N> {
         self.last_sent_us.saturating_sub(start_us) / 1_000
     }
 
-    fn run_while(&mut self, within_ms: u64, what: &str, goes_on: impl Fn(&mut Self) -> bool) -> u64 {
+    fn run_while(&mut self, within_ms: u64, what: &str, keep_running: impl Fn(&mut Self) -> bool) -> u64 {
         let start_us = self.now_us;
-        while goes_on(self) {
+        while keep_running(self) {
             let passed_ms = (self.now_us - start_us) / 1_000;
             assert!(passed_ms < within_ms, "not {what} after {passed_ms} ms: {}", self.summary());
-            self.run_for_ms(LOOK_EVERY_MS);
+            self.run_for_ms(POLL_INTERVAL_MS);
         }
         (self.now_us - start_us) / 1_000
     }
@@ -336,8 +336,8 @@ impl<N: Machine> Cluster<N> {
     /// Returns whether no message is in flight, no timer is armed and no node is suspended.
     #[must_use]
     pub fn is_silent(&mut self) -> bool {
-        let stands_still = (0..self.len()).any(|at| self.nodes.is_paused(at));
-        !stands_still && !self.is_under_way() && self.nodes.poll_timeout().is_none()
+        let any_paused = (0..self.len()).any(|at| self.nodes.is_paused(at));
+        !any_paused && !self.is_under_way() && self.nodes.poll_timeout().is_none()
     }
 
     /// Returns whether any message is in flight.
@@ -403,7 +403,7 @@ impl<N: Machine> Cluster<N> {
     // Inputs and outputs of a node.
 
     /// Delivers a peer's message to a node, dropping any reply.
-    fn hand_over(&mut self, at: usize, line: &[u8]) {
+    fn deliver_from_peer(&mut self, at: usize, line: &[u8]) {
         match self.nodes.handle_line(self.now_us, at, line) {
             Fate::Taken => drop(self.drain(at)),
             Fate::Waits => {}
@@ -448,8 +448,8 @@ impl<N: Machine> Cluster<N> {
     }
 
     fn send(&mut self, from: usize, to: usize, line: &[u8]) {
-        let (bytes, most) = (line.len(), self.node(from).max_message_bytes());
-        assert!(bytes <= most, "{bytes} bytes, {most} are allowed: {}", String::from_utf8_lossy(line));
+        let (bytes, limit) = (line.len(), self.node(from).max_message_bytes());
+        assert!(bytes <= limit, "{bytes} bytes, {limit} are allowed: {}", String::from_utf8_lossy(line));
         self.longest = self.longest.max(bytes);
         self.last_sent_us = self.now_us;
         self.fingerprint = line.iter().fold(self.fingerprint ^ from as u64, |hash, byte| {

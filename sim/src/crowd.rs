@@ -107,7 +107,7 @@ impl<T: Clone> Buf<T> for Shared<T> {
 
 /// A table becomes dense once more than one in this many items is modified, when a sparse list would be as large and
 /// slower.
-const DENSE: usize = 8;
+const DENSE_RATIO: usize = 8;
 
 /// A table that stores only modified items, and computes the others on demand.
 #[derive(Clone)]
@@ -195,7 +195,7 @@ impl<T: Copy + 'static> PeerTable<T> for Sparse<T> {
     fn item_mut(&mut self, at: usize) -> &mut T {
         let item = self.item(at).unwrap_or_else(|| panic!("there is no item {at}"));
         if let Touched::Few(few) = &self.touched
-            && few.len() >= self.len / DENSE
+            && few.len() >= self.len / DENSE_RATIO
         {
             self.touched = Touched::All((0..self.len).filter_map(|at| self.item(at)).collect());
         }
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_sends_the_same_messages_with_this_storage_as_on_the_heap() {
+    fn sends_the_same_messages_as_heap_storage() {
         for strategy in Strategy::ALL {
             for nodes in [5, 150] {
                 let heap = messages::<Heap>(strategy, nodes, false);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_gives_the_same_items_whether_few_or_all_were_touched() {
+    fn sparse_and_dense_tables_agree() {
         let mut sparse = Sparse::for_items(100);
         sparse.fill_from(100, &7, |add, at| at + add);
         let mut model: Vec<u32> = (7..107).collect();
@@ -318,11 +318,11 @@ mod tests {
             assert!(touched.iter().all(|at| order.iter().any(|(found, _)| *found as usize == *at) || step == 0));
             assert_eq!(sparse.all_touched().count(), order.len());
         }
-        assert_eq!(sparse.all_touched().count(), 100, "it keeps all of them by now");
+        assert_eq!(sparse.all_touched().count(), 100, "the table is dense by now");
     }
 
     #[test]
-    fn a_clone_shares_its_items_until_one_of_the_two_is_changed() {
+    fn clone_is_copy_on_write() {
         let mut one = Shared::with_limit(3);
         assert!(one.extend_all(&[1, 2]) && !one.extend_all(&[3, 4]));
         let mut other = one.clone();

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_sides_do_not_hear_each_other_and_each_hears_itself() {
+    fn sides_block_only_links_between_them() {
         let cuts = Cuts::sides(5, &[1, 4], false);
         let cut = [(0, 1), (1, 0), (0, 4), (4, 0), (1, 2), (2, 1), (1, 3), (3, 1), (2, 4), (4, 2), (3, 4), (4, 3)];
         assert_eq!(listed(&cuts, 5), HashSet::from(cut));
@@ -156,14 +156,14 @@ mod tests {
     }
 
     #[test]
-    fn one_way_means_that_nothing_gets_out_of_the_cut_off_side() {
+    fn one_way_blocks_only_the_isolated_sides_output() {
         let cuts = Cuts::sides(4, &[2], true);
         assert_eq!(listed(&cuts, 4), HashSet::from([(2, 0), (2, 1), (2, 3)]));
         assert_eq!(cuts.count(), 3);
     }
 
     #[test]
-    fn in_a_ring_each_hears_its_neighbours_in_the_order_of_the_ring() {
+    fn ring_connects_only_neighbours() {
         let cuts = Cuts::ring(&[1, 2, 0, 3, 4], 1, None);
         let cut: HashSet<_> = [(1, 0), (1, 3), (2, 3), (2, 4), (0, 4)].into_iter().flat_map(both_ways).collect();
         assert_eq!(listed(&cuts, 5), cut);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_one_way_ring_each_cut_link_is_cut_in_exactly_one_direction_and_neither_is_preferred() {
+    fn one_way_ring_blocks_one_unbiased_direction() {
         let order: Vec<_> = (0..100).collect();
         let (both, one) = (Cuts::ring(&order, 25, None), Cuts::ring(&order, 25, Some(7)));
         let mut up = 0;
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn single_links_come_beside_a_partition_and_are_counted_once() {
+    fn single_links_add_to_a_partition_and_count_once() {
         let mut cuts = Cuts::sides(4, &[0], false);
         for (from, to) in [(1, 2), (1, 2), (0, 3), (2, 2)] {
             cuts.add(from, to);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_count_is_the_number_of_cut_links_in_every_shape() {
+    fn count_matches_blocked_links_in_every_shape() {
         for nodes in 1..20 {
             let order: Vec<_> = (0..nodes).rev().collect();
             for one_way in [false, true] {
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_node_is_never_cut_off() {
+    fn unknown_indices_are_never_blocked() {
         let (sides, ring) = (Cuts::sides(5, &[0], false), Cuts::ring(&[0, 1, 2, 3, 4], 1, None));
         for cuts in [sides, ring, Cuts::default()] {
             assert!(!cuts.is_cut(0, 5) && !cuts.is_cut(5, 0) && !cuts.is_cut(7, 8));

@@ -35,7 +35,7 @@ pub enum Written {
 }
 
 #[derive(Clone, Debug)]
-struct UnderWay {
+struct InFlight {
     batch: Batch,
     bytes: Arc<[u8]>,
     due_us: Micros,
@@ -49,7 +49,7 @@ struct UnderWay {
 #[derive(Clone, Debug)]
 pub struct Disk {
     batches: VecDeque<(u64, Arc<[u8]>)>,
-    under_way: Option<UnderWay>,
+    in_flight: Option<InFlight>,
     condition: Condition,
     most_us: Micros,
     random: XorShiftRng,
@@ -60,7 +60,7 @@ impl Disk {
     #[must_use]
     pub fn new(most_us: Micros, seed: u64) -> Self {
         let random = XorShiftRng::seed_from_u64(seed ^ u64::from_be_bytes(*b"the disk"));
-        Self { batches: VecDeque::new(), under_way: None, condition: Condition::Works, most_us, random }
+        Self { batches: VecDeque::new(), in_flight: None, condition: Condition::Works, most_us, random }
     }
 
     /// Iterates over the stored batches in order.
@@ -71,7 +71,7 @@ impl Disk {
     /// Returns whether a batch is in flight.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.under_way.is_some()
+        self.in_flight.is_some()
     }
 
     /// Sets the maximum duration of later writes.
@@ -89,47 +89,47 @@ impl Disk {
     /// # Panics
     /// Another batch is in flight.
     pub fn write(&mut self, now: Micros, batch: Batch, bytes: &[u8]) {
-        assert!(self.under_way.is_none(), "one batch is in flight at a time");
+        assert!(self.in_flight.is_none(), "one batch is in flight at a time");
         let due_us = now + 1 + self.random.next_u64() % self.most_us.max(1);
         let fits = self.condition != Condition::Full;
-        self.under_way = Some(UnderWay { batch, bytes: Arc::from(bytes), due_us, fits });
+        self.in_flight = Some(InFlight { batch, bytes: Arc::from(bytes), due_us, fits });
     }
 
     /// Returns when the batch in flight completes; `None` if there is none or the disk is stalled.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Micros> {
-        self.under_way.as_ref().filter(|_| self.condition != Condition::Stands).map(|under_way| under_way.due_us)
+        self.in_flight.as_ref().filter(|_| self.condition != Condition::Stands).map(|in_flight| in_flight.due_us)
     }
 
     /// Returns the number and result of the batch that has completed by `now`, if any.
     pub fn poll(&mut self, now: Micros) -> Option<(u64, Written)> {
         self.poll_timeout().filter(|due_us| *due_us <= now)?;
-        let number = self.under_way.as_ref()?.batch.number;
+        let number = self.in_flight.as_ref()?.batch.number;
         if self.condition == Condition::Fails {
             self.condition = Condition::Works;
             self.cut_power();
             return Some((number, Written::Failed));
         }
-        let under_way = self.under_way.take()?;
-        if !under_way.fits {
+        let in_flight = self.in_flight.take()?;
+        if !in_flight.fits {
             return Some((number, Written::NoRoom));
         }
-        self.keep(under_way);
+        self.keep(in_flight);
         Some((number, Written::Durable))
     }
 
     /// Simulates a power cut or crash: the batch in flight is randomly kept or lost.
     pub fn cut_power(&mut self) {
         let survives = self.random.next_u64().is_multiple_of(2);
-        if let Some(under_way) = self.under_way.take().filter(|under_way| under_way.fits && survives) {
-            self.keep(under_way);
+        if let Some(in_flight) = self.in_flight.take().filter(|in_flight| in_flight.fits && survives) {
+            self.keep(in_flight);
         }
     }
 
-    fn keep(&mut self, UnderWay { batch, bytes, .. }: UnderWay) {
+    fn keep(&mut self, InFlight { batch, bytes, .. }: InFlight) {
         debug_assert!(
             self.batches.back().is_none_or(|(last, _)| last + 1 == batch.number),
-            "batches follow each other"
+            "batch numbers are consecutive"
         );
         self.batches.push_back((batch.number, bytes));
         let later = self.random.next_u64().is_multiple_of(4);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_durable_when_its_time_has_passed_and_not_before() {
+    fn batch_is_durable_only_after_its_delay() {
         let mut disk = Disk::new(1_000, 1);
         disk.write(5, batch(1), b"one");
         let due_us = disk.poll_timeout().unwrap();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_power_cut_keeps_the_batch_under_way_in_half_of_all_cases_and_never_another_one() {
+    fn power_cut_loses_at_most_the_batch_in_flight() {
         let survived = |seed| {
             let mut disk = Disk::new(1_000, seed);
             disk.write(0, batch(1), b"one");
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_has_nothing_of_the_batch_and_takes_the_same_one_later() {
+    fn full_disk_stores_nothing_and_allows_a_retry() {
         let mut disk = Disk::new(1_000, 1);
         disk.set_condition(Condition::Full);
         disk.write(0, batch(1), b"one");
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_stands_still_goes_on_with_its_batch() {
+    fn stalled_disk_resumes_its_batch() {
         let mut disk = Disk::new(1_000, 1);
         disk.write(0, batch(1), b"one");
         disk.set_condition(Condition::Stands);

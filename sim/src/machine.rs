@@ -130,7 +130,7 @@ impl<S: Application> Machine for Node<S> {
     }
 
     fn summary(&self) -> String {
-        self.member().map_or_else(|| "waits for its cluster".to_owned(), Machine::summary)
+        self.member().map_or_else(|| "waiting for init".to_owned(), Machine::summary)
     }
 }
 

@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_waits_behind_a_message_in_delivery_in_compat_mode_only() {
+    fn only_compat_queues_clients_behind_messages() {
         for (mode, expected) in [(Delivery::Compat, 100 * MS), (Delivery::Precise, 20 * MS)] {
             let mut network = network(mode, CONSTANT);
             network.send(0, 1, 0, 10, 7);
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_sent_at_once_to_one_receiver_arrive_at_once() {
+    fn simultaneous_messages_arrive_together() {
         let mut network = network(Delivery::Compat, CONSTANT);
         (0..5).for_each(|payload| network.send(0, 1, 0, 10, payload));
         let expected: Vec<_> = (0..5).map(|payload| (100 * MS, 0, payload)).collect();
@@ -446,15 +446,15 @@ mod tests {
     }
 
     #[test]
-    fn compat_checks_a_cut_when_the_receiver_takes_the_message() {
+    fn compat_checks_partitions_on_dequeue() {
         let mut network = network(Delivery::Compat, CONSTANT);
         network.send(0, 1, 0, 10, 1);
         network.send(0, 1, 0, 10, 2);
-        // The first was taken before the cut; the second is taken after it.
+        // The first message was dequeued before the partition; the second is dequeued after it.
         network.cuts_mut().add(1, 0);
         assert_eq!(drain(&mut network, 150 * MS), [(100 * MS, 0, 1)]);
         assert_eq!(network.counts().cut, 1);
-        // Sent while the receiver sleeps over another message, and taken after the heal: it arrives.
+        // A message that is queued behind another one and dequeued after the heal arrives.
         network.send(200 * MS, 2, 0, 10, 3);
         network.send(250 * MS, 1, 0, 10, 4);
         network.cuts_mut().clear();
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn precise_drops_what_leaves_or_arrives_while_the_link_is_cut() {
+    fn precise_checks_partitions_on_send_and_arrival() {
         let mut network = network(Delivery::Precise, CONSTANT);
         network.send(0, 1, 0, 10, 1);
         network.cuts_mut().add(1, 0);
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_and_duplication_have_the_rates_that_were_asked_for() {
+    fn loss_and_duplication_match_their_rates() {
         for mode in [Delivery::Compat, Delivery::Precise] {
             let mut network = network(mode, UNIFORM);
             network.links_mut().loss = 0.3;
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_of_one_direction_of_a_link_with_a_bandwidth_follow_each_other() {
+    fn bandwidth_serializes_each_link_direction() {
         for mode in [Delivery::Compat, Delivery::Precise] {
             let links = Links { delivery: mode, bytes_per_second: Some(1_000.0), ..Links::default() };
             let mut network = Network::new(3, links, 0);
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_have_the_mean_and_the_shape_that_were_asked_for() {
+    fn delays_match_their_distribution() {
         for (dist, most) in [(UNIFORM, 200 * MS), (EXPONENTIAL, 2_000 * MS)] {
             let mut network = network(Delivery::Precise, dist);
             (0..20_000).for_each(|payload| network.send(0, 0, 1, 10, payload));

@@ -35,7 +35,7 @@ pub struct Stood {
 }
 
 #[derive(Clone, Debug)]
-struct Life<N> {
+struct Process<N> {
     node: N,
     /// When the node was suspended.
     paused_us: Option<Micros>,
@@ -52,7 +52,7 @@ struct Life<N> {
 /// the next timer.
 #[derive(Clone, Debug)]
 pub struct Nodes<N> {
-    lives: Vec<Option<Life<N>>>,
+    processes: Vec<Option<Process<N>>>,
     /// Each node's wall clock, if it has one.
     clocks: Vec<Option<WallClock>>,
     /// Each node's disk, if it has one. A disk outlives its node.
@@ -68,7 +68,7 @@ impl<N: Machine> Nodes<N> {
     #[must_use]
     pub fn new(count: usize) -> Self {
         Self {
-            lives: (0..count).map(|_| None).collect(),
+            processes: (0..count).map(|_| None).collect(),
             clocks: vec![Some(WallClock::new(0)); count],
             disks: vec![None; count],
             batch: Vec::new(),
@@ -79,42 +79,42 @@ impl<N: Machine> Nodes<N> {
     /// Returns the number of seats.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.lives.len()
+        self.processes.len()
     }
 
     /// Returns whether there are no seats.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.lives.is_empty()
+        self.processes.is_empty()
     }
 
     /// Returns the running or suspended node in seat `at`.
     #[must_use]
     pub fn get(&self, at: usize) -> Option<&N> {
-        self.lives.get(at)?.as_ref().map(|life| &life.node)
+        self.processes.get(at)?.as_ref().map(|process| &process.node)
     }
 
     /// Iterates over all running and suspended nodes, with their indices.
     pub fn iter(&self) -> impl Iterator<Item = (usize, &N)> {
-        self.lives.iter().enumerate().filter_map(|(at, life)| Some((at, &life.as_ref()?.node)))
+        self.processes.iter().enumerate().filter_map(|(at, process)| Some((at, &process.as_ref()?.node)))
     }
 
     /// Returns whether the node in seat `at` is suspended.
     #[must_use]
     pub fn is_paused(&self, at: usize) -> bool {
-        self.lives.get(at).and_then(Option::as_ref).is_some_and(|life| life.paused_us.is_some())
+        self.processes.get(at).and_then(Option::as_ref).is_some_and(|process| process.paused_us.is_some())
     }
 
     /// Starts a node, replacing any previous one. It recovers from its disk after `init`.
     pub fn start(&mut self, at: usize, node: N) {
         self.crash(at);
-        self.lives[at] = Some(Life { node, paused_us: None, inbox: Vec::new(), timer: None });
+        self.processes[at] = Some(Process { node, paused_us: None, inbox: Vec::new(), timer: None });
     }
 
     /// Crashes a node and returns it. Its queued input is lost; its disk survives.
     pub fn crash(&mut self, at: usize) -> Option<N> {
         self.disks[at].iter_mut().for_each(Disk::cut_power);
-        self.lives[at].take().map(|life| life.node)
+        self.processes[at].take().map(|process| process.node)
     }
 
     /// Replaces a seat's disk. Call it only while the seat is empty.
@@ -135,17 +135,17 @@ impl<N: Machine> Nodes<N> {
 
     /// Suspends a node. Its timer is rearmed when it resumes.
     pub fn pause(&mut self, now: Micros, at: usize) {
-        if let Some(life) = &mut self.lives[at] {
-            life.paused_us.get_or_insert(now);
-            life.timer = None;
+        if let Some(process) = &mut self.processes[at] {
+            process.paused_us.get_or_insert(now);
+            process.timer = None;
         }
     }
 
     /// Resumes a node. Deliver any of the returned lines, then call [`Nodes::handle_timeout`].
     pub fn resume(&mut self, now: Micros, at: usize) -> Stood {
-        let Some(life) = &mut self.lives[at] else { return Stood::default() };
-        let Some(since) = life.paused_us.take() else { return Stood::default() };
-        Stood { for_us: now - since, lines: std::mem::take(&mut life.inbox) }
+        let Some(process) = &mut self.processes[at] else { return Stood::default() };
+        let Some(since) = process.paused_us.take() else { return Stood::default() };
+        Stood { for_us: now - since, lines: std::mem::take(&mut process.inbox) }
     }
 
     /// Returns a node's wall clock, if it has one, for injecting clock faults.
@@ -168,13 +168,13 @@ impl<N: Machine> Nodes<N> {
     /// Delivers a line, without its newline, to a node.
     pub fn handle_line(&mut self, now: Micros, at: usize, line: &[u8]) -> Fate {
         let clock = self.clock(now, at);
-        match &mut self.lives[at] {
+        match &mut self.processes[at] {
             None => Fate::Lost,
-            Some(life) if life.paused_us.is_some() => {
-                life.inbox.push(line.to_vec());
+            Some(process) if process.paused_us.is_some() => {
+                process.inbox.push(line.to_vec());
                 Fate::Waits
             }
-            Some(life) => match life.node.handle_line(clock, line) {
+            Some(process) => match process.node.handle_line(clock, line) {
                 Ok(()) => self.recover(now, at).map_or_else(Fate::NotRecovered, |()| Fate::Taken),
                 Err(why) => Fate::Refused(why),
             },
@@ -188,8 +188,8 @@ impl<N: Machine> Nodes<N> {
     /// The node cannot recover from the disk's contents.
     pub fn recover(&mut self, now: Micros, at: usize) -> Result<(), RecoveryError> {
         let clock = self.clock(now, at);
-        match (&mut self.lives[at], &self.disks[at]) {
-            (Some(life), Some(disk)) => life.node.recover(clock, &mut disk.batches()),
+        match (&mut self.processes[at], &self.disks[at]) {
+            (Some(process), Some(disk)) => process.node.recover(clock, &mut disk.batches()),
             (None, _) | (_, None) => Ok(()),
         }
     }
@@ -198,11 +198,11 @@ impl<N: Machine> Nodes<N> {
     /// is suspended. If the disk failed, the node crashes and is returned.
     pub fn handle_timeout(&mut self, now: Micros, at: usize) -> Option<N> {
         let clock = self.clock(now, at);
-        let life = self.lives[at].as_mut().filter(|life| life.paused_us.is_none())?;
+        let process = self.processes[at].as_mut().filter(|process| process.paused_us.is_none())?;
         match self.disks[at].as_mut().and_then(|disk| disk.poll(now)) {
-            None => life.node.handle_timeout(clock),
-            Some((number, Written::Durable)) => life.node.handle_persisted(clock, number),
-            Some((number, Written::NoRoom)) => life.node.handle_disk_full(clock, number),
+            None => process.node.handle_timeout(clock),
+            Some((number, Written::Durable)) => process.node.handle_persisted(clock, number),
+            Some((number, Written::NoRoom)) => process.node.handle_disk_full(clock, number),
             Some((_, Written::Failed)) => return self.crash(at),
         }
         None
@@ -212,7 +212,7 @@ impl<N: Machine> Nodes<N> {
     /// nothing until it resumes.
     pub fn with<R>(&mut self, now: Micros, at: usize, change: impl FnOnce(&mut N, Now) -> R) -> Option<R> {
         let clock = self.clock(now, at);
-        self.lives[at].as_mut().map(|life| change(&mut life.node, clock))
+        self.processes[at].as_mut().map(|process| change(&mut process.node, clock))
     }
 
     /// Replaces the contents of `line` with the next pending message, including its newline. If there is none, starts
@@ -220,8 +220,8 @@ impl<N: Machine> Nodes<N> {
     pub fn poll_transmit(&mut self, now: Micros, at: usize, line: &mut Vec<u8>) -> Option<Transmit> {
         line.clear();
         let clock = self.clock(now, at);
-        let life = self.running(at)?;
-        let sent = life.node.poll_transmit(clock, line);
+        let process = self.running(at)?;
+        let sent = process.node.poll_transmit(clock, line);
         if sent.is_none() {
             self.persist(now, at);
             self.set_timer(now, at);
@@ -233,9 +233,9 @@ impl<N: Machine> Nodes<N> {
     fn persist(&mut self, now: Micros, at: usize) {
         let clock = self.clock(now, at);
         let Some(disk) = self.disks[at].as_mut().filter(|disk| !disk.is_busy()) else { return };
-        let Some(life) = &mut self.lives[at] else { return };
+        let Some(process) = &mut self.processes[at] else { return };
         self.batch.clear();
-        if let Some(batch) = life.node.poll_persist(clock, &mut self.batch) {
+        if let Some(batch) = process.node.poll_persist(clock, &mut self.batch) {
             disk.write(now, batch, &self.batch);
         }
     }
@@ -243,7 +243,7 @@ impl<N: Machine> Nodes<N> {
     /// Returns the earliest timer deadline and its node.
     pub fn poll_timeout(&mut self) -> Option<(Micros, usize)> {
         while let Some(Reverse((due, at))) = self.timers.peek().copied() {
-            if self.lives[at].as_ref().is_some_and(|life| life.timer == Some(due)) {
+            if self.processes[at].as_ref().is_some_and(|process| process.timer == Some(due)) {
                 return Some((due, at));
             }
             self.timers.pop();
@@ -251,18 +251,18 @@ impl<N: Machine> Nodes<N> {
         None
     }
 
-    fn running(&mut self, at: usize) -> Option<&mut Life<N>> {
-        self.lives[at].as_mut().filter(|life| life.paused_us.is_none())
+    fn running(&mut self, at: usize) -> Option<&mut Process<N>> {
+        self.processes[at].as_mut().filter(|process| process.paused_us.is_none())
     }
 
     fn set_timer(&mut self, now: Micros, at: usize) {
         let written = self.disks[at].as_ref().and_then(Disk::poll_timeout);
-        let Some(life) = self.running(at) else { return };
-        let due = life.node.poll_timeout().map(Instant::as_micros);
+        let Some(process) = self.running(at) else { return };
+        let due = process.node.poll_timeout().map(Instant::as_micros);
         // Schedule strictly in the future, or time would never advance.
         let timer = [due, written].into_iter().flatten().min().map(|due| due.max(now + 1));
-        if timer != life.timer {
-            life.timer = timer;
+        if timer != process.timer {
+            process.timer = timer;
             self.timers.extend(timer.map(|due| Reverse((due, at))));
         }
     }

@@ -53,6 +53,6 @@ pub fn rewrite<'a, F: Form, L: Lists<'a>>(
         }
     }
     writer.finish(&received.header);
-    out.finish().expect("a vector takes everything");
+    out.finish().expect("a Vec is never full");
     message
 }

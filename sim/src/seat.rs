@@ -16,8 +16,8 @@ impl Roster {
     pub(crate) fn new(ids: Vec<String>) -> Self {
         let mut by_rank: Vec<usize> = (0..ids.len()).collect();
         by_rank.sort_by(|one, other| ids[*one].cmp(&ids[*other]));
-        let is_unlike = |pair: &[usize]| ids[pair[0]] != ids[pair[1]];
-        assert!(by_rank.windows(2).all(is_unlike), "two nodes of the cluster have one name");
+        let differ = |pair: &[usize]| ids[pair[0]] != ids[pair[1]];
+        assert!(by_rank.windows(2).all(differ), "two nodes of the cluster have the same id");
         Self { ids, by_rank }
     }
 
@@ -105,13 +105,13 @@ impl<'a> Seat<'a> {
     pub fn node_with_options<S: Application>(&self, mut options: Options) -> Node<S> {
         options.config = self.config(options.config);
         let made = Node::with_options(options);
-        let mut node = made.unwrap_or_else(|why| panic!("{} cannot be made: {why}", self.id));
+        let mut node = made.unwrap_or_else(|why| panic!("{} cannot be created: {why}", self.id));
         let ids: Vec<String> = self.ids().map(|id| format!("{id:?}")).collect();
         let (id, ids) = (self.id, ids.join(","));
         let body = format!(r#"{{"type":"init","msg_id":1,"node_id":{id:?},"node_ids":[{ids}]}}"#);
         let init = format!(r#"{{"src":"c0","dest":{id:?},"body":{body}}}"#);
         let read = node.handle_line(self.now, init.as_bytes());
-        read.unwrap_or_else(|why| panic!("{id} refuses {init}: {why:?}"));
+        read.unwrap_or_else(|why| panic!("{id} rejected {init}: {why:?}"));
         node
     }
 }

@@ -62,7 +62,8 @@ impl<S: Application> Machine for Speaker<S> {
             return Machine::poll_transmit(&mut self.member, now, line);
         }
         let mut message = Vec::new();
-        let to = self.member.poll_compact(now, self.most, &mut message).expect("the messages of the test have room");
+        let to =
+            self.member.poll_compact(now, self.most, &mut message).expect("the message fits within the size limit");
         Frame::put(self.member.id(self.member.me()), &message, line);
         to.map(Transmit::Gossip)
     }

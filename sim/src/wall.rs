@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_jumps_stands_still_runs_too_fast_and_is_put_right() {
+    fn clock_jumps_stops_drifts_and_resets() {
         let mut clock = WallClock::new(-5);
         clock.jump(105);
         assert_eq!((clock.ahead_us(0), clock.ahead_us(9_000), clock.drifts()), (100, 100, false));

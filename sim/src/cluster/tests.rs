@@ -26,7 +26,7 @@ fn broadcast(cluster: &mut Cluster<Member<Tiny>>, at: usize, value: i64) {
 // Tests with toys.
 
 #[test]
-fn messages_and_timers_happen_in_the_order_of_time_and_messages_first() {
+fn events_run_in_time_order_with_messages_first() {
     let mut cluster = toys(Links::default());
     cluster.with(0, |toy, _| {
         toy.say(1, "late");
@@ -43,7 +43,7 @@ fn messages_and_timers_happen_in_the_order_of_time_and_messages_first() {
 }
 
 #[test]
-fn what_is_due_at_the_end_of_a_run_happens_and_what_is_due_later_does_not() {
+fn run_until_includes_its_deadline() {
     let mut cluster = toys(Links::default());
     cluster.with(0, |toy, _| toy.say(1, "now"));
     cluster.run_until(1);
@@ -56,7 +56,7 @@ fn what_is_due_at_the_end_of_a_run_happens_and_what_is_due_later_does_not() {
 }
 
 #[test]
-fn a_node_that_stands_still_gets_what_waited_and_its_timers_when_it_goes_on() {
+fn resumed_node_gets_queued_input_then_timers() {
     let mut cluster = toys(Links::default());
     cluster.with(1, |toy, _| toy.due_us = Some(50 * MS));
     cluster.pause(1);
@@ -73,7 +73,7 @@ fn a_node_that_stands_still_gets_what_waited_and_its_timers_when_it_goes_on() {
 }
 
 #[test]
-fn a_node_that_is_gone_gets_nothing_and_the_next_one_is_told_that_it_is_another_life() {
+fn crash_drops_input_and_restart_is_a_new_incarnation() {
     let mut cluster = toys(Links::default());
     cluster.with(1, |toy, _| toy.due_us = Some(50 * MS));
     cluster.with(0, |toy, _| toy.say(1, "lost"));
@@ -81,21 +81,21 @@ fn a_node_that_is_gone_gets_nothing_and_the_next_one_is_told_that_it_is_another_
     assert_eq!(cluster.deliver(1, b"lost as well"), Ok(None));
     cluster.run_for_ms(200);
     assert_eq!((cluster.counts().to_dead, cluster.nodes().count()), (1, 2));
-    let mut lives = Vec::new();
+    let mut starts = Vec::new();
     for _ in 0..2 {
         cluster.start(1, |seat| {
-            lives.push((seat.at, seat.id.to_owned(), seat.life, seat.now.at.as_micros()));
+            starts.push((seat.at, seat.id.to_owned(), seat.life, seat.now.at.as_micros()));
             Toy::default()
         });
     }
-    assert_eq!(lives, [(1, "n1".to_owned(), 2, 200 * MS), (1, "n1".to_owned(), 3, 200 * MS)]);
+    assert_eq!(starts, [(1, "n1".to_owned(), 2, 200 * MS), (1, "n1".to_owned(), 3, 200 * MS)]);
     assert_eq!(cluster.try_start(1, |_| Err("no node")), Err("no node"));
     cluster.run_for_ms(200);
     assert!(cluster.node(1).log().is_empty());
 }
 
 #[test]
-fn wall_clocks_are_ahead_or_missing_as_they_were_set() {
+fn wall_clocks_can_be_skewed_or_absent() {
     let mut cluster = toys(Links::default());
     cluster.set_clock(1, Some(-5));
     cluster.set_clock(2, None);
@@ -106,7 +106,7 @@ fn wall_clocks_are_ahead_or_missing_as_they_were_set() {
 }
 
 #[test]
-fn a_message_goes_to_the_node_that_its_number_names_in_the_order_of_ids() {
+fn peers_are_indexed_in_id_order() {
     // Nodes number each other by the order of their ids, in which n10 comes before n2.
     let mut cluster = Cluster::vacant(["n2", "n10", "b"], Links::default(), 0);
     (0..3).for_each(|at| {
@@ -121,7 +121,7 @@ fn a_message_goes_to_the_node_that_its_number_names_in_the_order_of_ids() {
 }
 
 #[test]
-fn a_reply_goes_to_whoever_handed_the_request_over() {
+fn deliver_returns_the_reply() {
     let mut cluster = toys(Links::default());
     cluster.with(0, |toy, _| toy.outbox.push_back((Transmit::Reply, "nobody asked")));
     assert_eq!(cluster.deliver(0, b"a request\n"), Ok(None));
@@ -148,14 +148,14 @@ fn messages_are_counted_and_listed() {
 
 #[test]
 #[should_panic(expected = "17 bytes, 16 are allowed: 0123456789abcdef")]
-fn a_message_that_is_longer_than_it_may_be_ends_the_test() {
+fn oversized_message_panics() {
     assert_eq!(BYTES_MAX, 16);
     toys(Links::default()).with(0, |toy, _| toy.say(1, "0123456789abcdef"));
 }
 
 #[test]
 #[should_panic(expected = "n1 refused (Stranger): refused")]
-fn a_message_that_its_receiver_refuses_ends_the_test() {
+fn rejected_message_panics() {
     let mut cluster = toys(Links::default());
     cluster.with(0, |toy, _| toy.say(1, "refused"));
     cluster.run_for_ms(100);
@@ -163,22 +163,22 @@ fn a_message_that_its_receiver_refuses_ends_the_test() {
 
 #[test]
 #[should_panic(expected = "not silent after 500 ms: at 500 ms\nn0: ")]
-fn who_talks_for_ever_ends_the_test() {
+fn fall_silent_panics_on_timeout() {
     let mut cluster = toys(Links::default());
     cluster.with(0, |toy, _| toy.due_us = Some(u64::MAX));
     cluster.fall_silent(500);
 }
 
 #[test]
-#[should_panic(expected = "two nodes of the cluster have one name")]
-fn no_two_nodes_have_one_name() {
+#[should_panic(expected = "two nodes of the cluster have the same id")]
+fn duplicate_ids_panic() {
     drop(Cluster::<Toy>::vacant(["a", "b", "a"], Links::default(), 0));
 }
 
 // Tests with nodes.
 
 #[test]
-fn the_same_seed_gives_the_same_run_and_another_one_gives_another() {
+fn seed_determines_the_run() {
     let run = |seed| {
         let delay = Delay::Exponential { mean_us: 50 * MS };
         let mut cluster = nodes(5, Links { delay, loss: 0.2, duplicates: 0.1, ..Links::default() }, seed);
@@ -193,7 +193,7 @@ fn the_same_seed_gives_the_same_run_and_another_one_gives_another() {
 }
 
 #[test]
-fn a_partition_keeps_values_apart_until_it_is_healed() {
+fn partition_blocks_values_until_healed() {
     let mut cluster = nodes(5, Links::default(), 1);
     cluster.partition(&[0, 1]);
     broadcast(&mut cluster, 0, 1);
@@ -209,7 +209,7 @@ fn a_partition_keeps_values_apart_until_it_is_healed() {
 }
 
 #[test]
-fn a_mute_node_hears_and_is_not_heard() {
+fn muted_node_receives_but_cannot_send() {
     let mut cluster = nodes(3, Links::default(), 1);
     cluster.mute(&[2]);
     broadcast(&mut cluster, 0, 1);
@@ -222,7 +222,7 @@ fn a_mute_node_hears_and_is_not_heard() {
 }
 
 #[test]
-fn nodes_of_several_storages_and_strategies_make_one_cluster() {
+fn mixed_storages_and_strategies_converge() {
     let mut cluster = Cluster::<Box<dyn Machine>>::new(3, Links::default(), 1, |seat| match seat.at {
         0 => Box::new(seat.member::<Tiny>(Config::default())),
         1 => Box::new(seat.member::<Small>(Config { strategy: Strategy::Relay, ..Config::default() })),
@@ -238,7 +238,7 @@ fn nodes_of_several_storages_and_strategies_make_one_cluster() {
 }
 
 #[test]
-fn a_node_comes_back_with_its_disk_and_without_what_was_not_durable() {
+fn restart_recovers_only_durable_changes() {
     let make = |seat: Seat<'_>| {
         let config = Config { durable: true, ..Config::default() };
         seat.node::<Heap>(config, Limits { nodes: 4, staged_bytes: 1_024, held_replies: 16, ..Heap::LIMITS })

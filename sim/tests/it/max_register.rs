@@ -10,7 +10,7 @@ use rumormill_core::{Applied, Config, Event, Strategy};
 use rumormill_sim::{Cluster, Links};
 
 #[test]
-fn a_data_type_of_a_user_converges_under_both_strategies() {
+fn custom_type_converges_under_both_strategies() {
     for strategy in Strategy::ALL {
         for seed in 0..50 {
             println!("{} with seed {seed}", strategy.name());
@@ -19,9 +19,10 @@ fn a_data_type_of_a_user_converges_under_both_strategies() {
     }
 }
 
-/// Another implementation has no such type. When it shows the whole counter of a node, it does not hold the register.
+/// Another implementation does not know the custom type. A peer that reports a node's whole counter may still be
+/// missing the register.
 #[test]
-fn a_foreign_vector_says_nothing_about_a_data_type_of_a_user() {
+fn foreign_vector_does_not_cover_a_custom_type() {
     for (has_register, is_settled) in [(false, true), (true, false)] {
         let config = Config { max_message_bytes: 1_024, ..Config::default() };
         let mut two = Cluster::<Node>::new(2, Links::default(), 1, |seat| seat.member(config));
@@ -47,7 +48,7 @@ fn body(cluster: &mut Cluster<Node>, fields: &str) -> String {
 }
 
 #[test]
-fn requests_of_a_user_get_replies_and_errors_in_the_form_of_the_protocol() {
+fn custom_requests_get_protocol_replies_and_errors() {
     let mut one = alone();
     for (request, reply) in [
         (r#""type": "max_read""#, r#"{"type": "max_read_ok", "value": null, "#),
@@ -75,7 +76,7 @@ fn requests_of_a_user_get_replies_and_errors_in_the_form_of_the_protocol() {
 }
 
 #[test]
-fn a_change_of_a_users_data_type_is_an_event_with_its_entry() {
+fn custom_change_emits_an_event_with_its_entry() {
     let mut one = alone();
     one.with(0, |node, now| {
         node.update(now, MaxRegister::write(5)).unwrap().expect("a dot");
