@@ -1,15 +1,15 @@
 // A node. It reads one message per line from stdin and writes one per line to stdout.
 //
-// `handle` has a case for each type of request. Use System.err when you look for a mistake: the lab keeps what it prints.
+// `handle` has a case for each type of request. Use System.err for debugging: the lab saves its output.
 
 import java.util.*;
 import java.util.function.Consumer;
 
 public class Node {
-    static String id; // our own name, from the first message
-    static List<Object> ids; // the names of all nodes, our own included
+    static String id; // this node's id, from init
+    static List<Object> ids; // the ids of all nodes, including this one
     static long lastId = 0;
-    static final Map<Long, Consumer<Map<String, Object>>> callbacks = new HashMap<>(); // by number of our own request
+    static final Map<Long, Consumer<Map<String, Object>>> callbacks = new HashMap<>(); // by msg_id of the request
     static final Timer timer = new Timer(true);
 
     /** Handles a request. */
@@ -25,7 +25,7 @@ public class Node {
         }
     }
 
-    /** Sends a message that wants no reply. */
+    /** Sends a message that needs no reply. */
     static void send(String dest, Map<String, Object> body) {
         System.out.println(Json.write(Map.of("src", id, "dest", dest, "body", body)));
         System.out.flush();
@@ -39,8 +39,8 @@ public class Node {
     }
 
     /**
-     * Asks another node, or a service such as "seq-kv". `then` gets the body of the reply, if one comes. Do not wait for it in
-     * `handle`: the reply is only read when `handle` has returned.
+     * Sends a request to a node, or a service such as "seq-kv". `then` gets the reply's body, if one arrives.
+     * Do not wait for it in `handle`: the reply is only read when `handle` has returned.
      */
     static void request(String dest, Map<String, Object> body, Consumer<Map<String, Object>> then) {
         Map<String, Object> all = new HashMap<>(body);
@@ -49,7 +49,7 @@ public class Node {
         send(dest, all);
     }
 
-    /** Does something after some time, for example to ask again when no reply has come. */
+    /** Runs a function after a delay, for example to retry a request that got no reply. */
     static void later(long millis, Runnable function) {
         timer.schedule(new TimerTask() {
             public void run() {

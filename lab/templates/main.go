@@ -1,6 +1,6 @@
 // A node. It reads one message per line from stdin and writes one per line to stdout.
 //
-// For each type of request there is a function in handlers. Print to os.Stderr when you look for a mistake: the lab keeps it.
+// handlers has a function for each type of request. Print to os.Stderr for debugging: the lab saves that output.
 package main
 
 import (
@@ -12,10 +12,10 @@ import (
 	"time"
 )
 
-// Body is what a message says: its type, and the fields of that type. Numbers are float64.
+// Body is the content of a message: its type, and the fields of that type. Numbers are float64.
 type Body map[string]any
 
-// Message is a line.
+// Message is one line of input or output.
 type Message struct {
 	Src  string `json:"src"`
 	Dest string `json:"dest"`
@@ -23,10 +23,10 @@ type Message struct {
 }
 
 var (
-	nodeID    string   // our own name, from the first message
-	nodeIDs   []string // the names of all nodes, our own included
+	nodeID    string   // this node's id, from init
+	nodeIDs   []string // the ids of all nodes, including this one
 	lastID    float64
-	callbacks = map[float64]func(Body){} // what to do with the reply to each of our own requests
+	callbacks = map[float64]func(Body){} // the reply callback of each pending request
 	lock      sync.Mutex                 // only one function runs at a time
 )
 
@@ -43,7 +43,7 @@ var handlers = map[string]func(Message){
 	},
 }
 
-// send sends a message that wants no reply.
+// send sends a message that needs no reply.
 func send(dest string, body Body) {
 	line, err := json.Marshal(Message{nodeID, dest, body})
 	if err != nil {
@@ -58,8 +58,8 @@ func reply(m Message, body Body) {
 	send(m.Src, body)
 }
 
-// request asks another node, or a service such as "seq-kv". then gets the body of the reply, if one comes. Do not wait for it
-// in a handler: the reply is only read when the handler has returned.
+// request sends a request to a node, or a service such as "seq-kv". then gets the reply's body, if one arrives.
+// Do not wait for it in a handler: the reply is only read when the handler has returned.
 func request(dest string, body Body, then func(Body)) {
 	lastID++
 	callbacks[lastID] = then
@@ -67,7 +67,7 @@ func request(dest string, body Body, then func(Body)) {
 	send(dest, body)
 }
 
-// later calls a function after some time, for example to ask again when no reply has come.
+// later calls a function after a delay, for example to retry a request that got no reply.
 func later(wait time.Duration, function func()) {
 	time.AfterFunc(wait, func() {
 		lock.Lock()

@@ -1,6 +1,6 @@
 //! A node. It reads one message per line from stdin and writes one per line to stdout.
 //!
-//! `handle` has an arm for each type of request. Use `eprintln!` when you look for a mistake: the lab keeps what it prints.
+//! `handle` has an arm for each type of request. Use `eprintln!` for debugging: the lab saves its output.
 
 use std::collections::HashMap;
 use std::io::BufRead;
@@ -12,15 +12,15 @@ use serde_json::{Value, json};
 
 type Then = Box<dyn FnOnce(&mut Node, &Value)>;
 
-/// Put here what the node remembers.
+/// The node's state. Add your own fields here.
 #[derive(Default)]
 struct Node {
-    /// Our own name, from the first message.
+    /// This node's id, from `init`.
     id: String,
-    /// The names of all nodes, our own included.
+    /// The ids of all nodes, including this one.
     ids: Vec<String>,
     last_id: u64,
-    /// What to do with the reply to each of our own requests.
+    /// The reply callback of each pending request.
     callbacks: HashMap<u64, Then>,
     timers: Vec<(Instant, Then)>,
 }
@@ -41,7 +41,7 @@ impl Node {
         }
     }
 
-    /// Sends a message that wants no reply.
+    /// Sends a message that needs no reply.
     fn send(&self, dest: &str, body: &Value) {
         println!("{}", json!({"src": self.id, "dest": dest, "body": body}));
     }
@@ -52,7 +52,8 @@ impl Node {
         self.send(message["src"].as_str().unwrap_or_default(), &body);
     }
 
-    /// Asks another node, or a service such as "seq-kv". `then` gets the body of the reply, if one comes.
+    /// Sends a request to another node, or to a service such as "seq-kv". `then` receives the reply's body, if one
+    /// arrives.
     fn request(&mut self, dest: &str, mut body: Value, then: impl FnOnce(&mut Self, &Value) + 'static) {
         self.last_id += 1;
         self.callbacks.insert(self.last_id, Box::new(then));
@@ -60,7 +61,7 @@ impl Node {
         self.send(dest, &body);
     }
 
-    /// Does something after some time, for example to ask again when no reply has come.
+    /// Runs `then` after a delay, for example to retry a request that got no reply.
     fn later(&mut self, wait: Duration, then: impl FnOnce(&mut Self) + 'static) {
         self.timers.push((Instant::now() + wait, Box::new(|node, _| then(node))));
     }

@@ -1,15 +1,15 @@
 #!/usr/bin/env node
 // A node. It reads one message per line from stdin and writes one per line to stdout.
 //
-// For each type of request there is a function in `handlers`. Use console.error when you look for a mistake: the lab keeps
-// what it prints. console.log would write into the messages.
+// `handlers` has a function for each type of request. Use console.error for debugging: the lab saves its output.
+// console.log would corrupt the messages.
 
-let nodeId = null; // our own name, from the first message
-let nodeIds = []; // the names of all nodes, our own included
+let nodeId = null; // this node's id, from init
+let nodeIds = []; // the ids of all nodes, including this one
 let lastId = 0;
-const callbacks = new Map(); // what to do with the reply to each of our own requests
+const callbacks = new Map(); // the reply callback of each pending request
 
-// Sends a message that wants no reply.
+// Sends a message that needs no reply.
 function send(dest, body) {
   process.stdout.write(JSON.stringify({ src: nodeId, dest, body }) + '\n');
 }
@@ -19,8 +19,8 @@ function reply(message, body) {
   send(message.src, { ...body, in_reply_to: message.body.msg_id });
 }
 
-// Asks another node, or a service such as 'seq-kv'. `then` gets the body of the reply, if one comes. With setTimeout you can
-// ask again.
+// Sends a request to a node, or a service such as 'seq-kv'. `then` gets the reply's body, if one arrives.
+// Use setTimeout to retry.
 function request(dest, body, then) {
   lastId += 1;
   callbacks.set(lastId, then);

@@ -1,19 +1,19 @@
 #!/usr/bin/env python3
 """A node. It reads one message per line from stdin and writes one per line to stdout.
 
-For each type of request there is a function below, with the mark @on. Print to stderr when you look for a mistake:
-print("…", file=sys.stderr). The lab keeps it.
+Each type of request has a handler below, decorated with @on. Print to stderr for debugging:
+print("…", file=sys.stderr). The lab saves that output.
 """
 
 import json
 import sys
 import threading
 
-node_id = None  # our own name, from the first message
-node_ids = []  # the names of all nodes, our own included
+node_id = None  # this node's id, from init
+node_ids = []  # the ids of all nodes, including this one
 
 handlers = {}  # functions by type of request
-callbacks = {}  # what to do with the reply to each of our own requests
+callbacks = {}  # the reply callback of each pending request
 lock = threading.RLock()  # only one function runs at a time
 last_id = 0
 
@@ -29,7 +29,7 @@ def on(kind):
 
 
 def send(dest, body):
-    """Sends a message that wants no reply."""
+    """Sends a message that needs no reply."""
     print(json.dumps({"src": node_id, "dest": dest, "body": body}), flush=True)
 
 
@@ -39,9 +39,9 @@ def reply(message, body):
 
 
 def request(dest, body, then):
-    """Asks another node, or a service such as "seq-kv". `then` gets the body of the reply, if one comes.
+    """Sends a request to a node, or a service such as "seq-kv". `then` gets the reply's body, if one arrives.
 
-    Do not wait for it here: the reply is only read when the present function has returned.
+    Do not wait for it here: the reply is only read when the current function has returned.
     """
     global last_id
     last_id += 1
@@ -50,7 +50,7 @@ def request(dest, body, then):
 
 
 def later(seconds, function, *args):
-    """Calls a function after some time, for example to ask again when no reply has come."""
+    """Calls a function after a delay, for example to retry a request that got no reply."""
 
     def run():
         with lock:
