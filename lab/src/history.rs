@@ -129,9 +129,9 @@ impl Elements {
         self.len == 0
     }
 
-    /// Calls `look` with the values. `look` must not call this method on a list that shares memory with this one.
-    pub fn with<R>(&self, look: impl FnOnce(&[i64]) -> R) -> R {
-        look(&self.list.lock().unwrap_or_else(PoisonError::into_inner)[..self.len])
+    /// Calls `visit` with the values. `visit` must not call this method on a list that shares memory with this one.
+    pub fn with<R>(&self, visit: impl FnOnce(&[i64]) -> R) -> R {
+        visit(&self.list.lock().unwrap_or_else(PoisonError::into_inner)[..self.len])
     }
 
     /// Copies the values into a vector.
@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_that_begin_alike_share_their_memory_and_others_do_not() {
+    fn lists_with_a_common_prefix_share_memory() {
         let first = Elements::from(vec![5, 1]);
         let longer = Elements::from(vec![5, 1, 7]).after(&first);
         let shorter = Elements::from(vec![5]).after(&longer);

@@ -9,10 +9,10 @@ use crate::judgement::{Finding, Judgement, Validity};
 use crate::settings::{Settings, Workload};
 use crate::trace::{Complaint, Trace};
 
-/// Checkers whose findings prove nothing when the machine stood still: they are about times.
-const OF_TIMES: [&str; 4] = ["availability", "throughput", "storm", "silence"];
+/// The checkers that depend on timing. Their findings prove nothing if the machine stalled.
+const TIMING_CHECKERS: [&str; 4] = ["availability", "throughput", "storm", "silence"];
 
-/// The checker that names nodes that failed.
+/// The checker that reports failed nodes.
 const PROTOCOL: &str = "protocol";
 
 impl Workload {
@@ -42,13 +42,13 @@ pub fn checkers() -> Vec<Checker> {
 pub fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement {
     let view = View::new(settings, history, trace);
     let mut judgement = figures::plain(&view, |call| settings.workload.request(call));
-    let stood_still = machine::stood_still(&view);
+    let was_stalled = machine::was_stalled(&view);
     let is_ignored = |name: &str| settings.ignore.iter().any(|ignored| ignored == name);
-    // What a run lacks that was ended before its time proves nothing.
+    // Missing results prove nothing in an aborted run.
     let softened = |validity: Validity| if trace.is_cut_short { validity.min(Validity::Unknown) } else { validity };
-    let is_dumb = history.ops.iter().all(|op| op.answer().is_none());
-    // What a node did wrong explains why nothing was acknowledged, and what a failed node leaves undone.
-    let explains = |complaint: &Complaint| is_dumb || complaint.what.is_failure();
+    let nothing_acknowledged = history.ops.iter().all(|op| op.answer().is_none());
+    // A protocol violation explains why nothing was acknowledged, and a node failure explains unfinished work.
+    let explains = |complaint: &Complaint| nothing_acknowledged || complaint.what.is_failure();
     let has_failed = !is_ignored(PROTOCOL) && trace.complaints.iter().any(explains);
     for checker in settings.workload.checkers() {
         let found = (checker.run)(&view);
@@ -57,7 +57,8 @@ pub fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement
             judgement.passed.push(checker.name);
         }
         for (validity, message) in found.notes {
-            let proves_nothing = validity == Validity::Invalid && stood_still && OF_TIMES.contains(&checker.name);
+            let proves_nothing =
+                validity == Validity::Invalid && was_stalled && TIMING_CHECKERS.contains(&checker.name);
             let validity = if proves_nothing { Validity::Unknown } else { validity };
             let validity = if checker.name == PROTOCOL { validity } else { softened(validity) };
             judgement.findings.push(Finding { checker: checker.name, validity, is_warning: false, follows, message });
@@ -86,7 +87,7 @@ pub fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement
     judgement
 }
 
-/// Whether nodes that have to tell each other something never did, while clients changed it.
+/// Whether nodes never sent each other a message, although the workload is replicated and operations were acknowledged.
 fn is_silent(view: &View<'_>) -> bool {
     let is_shared = view.settings.workload.is_replicated() && view.settings.nodes > 1;
     is_shared && view.trace.messages.is_empty() && view.history.ops.iter().any(|op| op.answer().is_some())

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_have_the_mean_that_was_asked_for() {
+    fn delays_have_the_requested_mean() {
         for dist in [LatencyDist::Constant, LatencyDist::Uniform, LatencyDist::Exponential] {
             let settings = Settings { latency_us: 100_000, latency_dist: dist, nodes: 2, ..Settings::default() };
             let mut network = Network::new(2, Links { delivery: Delivery::Precise, ..links(&settings) }, 0);

@@ -27,28 +27,28 @@ use crate::trace::Trace;
 
 use cause::Cause;
 use clocks::Clocks;
-use examine::{Late, Silent, WATCHED, is_busy, look};
+use examine::{Late, SAMPLE_INTERVAL, Silent, is_busy, sample};
 
 pub use clocks::library as faketime;
 
-/// The most lines of all nodes that wait for the lab. If there are so many, nodes have to wait.
-const WAITING_LINES: usize = 65_536;
-/// A line that is longer than this is cut, and is then malformed.
+/// The capacity of the queue of lines from all nodes. When it is full, nodes block.
+const MAX_QUEUED_LINES: usize = 65_536;
+/// A longer line is truncated, which makes it malformed.
 const LINE_MAX: u64 = 64 << 20;
-/// The longest wait between two looks at the clock.
+/// The maximum time between checks of the clock.
 const TICK: Duration = Duration::from_millis(100);
-/// The lab counts as late when it comes back this much later than it had to.
+/// The lab counts as late when it wakes this long after its deadline.
 const LATE_US: Micros = 20_000;
-/// The environment variable that names a node's folder for what outlives its process. The built-in node reads it.
+/// The environment variable that names a node's data directory. The built-in node reads it.
 const DATA_DIR: &str = "RUMORMILL_DATA_DIR";
-/// The word in an argument that stands for this folder, for programs that do not read the variable.
+/// The placeholder for the data directory in arguments, for programs that do not read the variable.
 const FOLDER: &str = "{data}";
-/// The most bytes of a node's log in which the cause of its end is looked for.
-const SEARCHED: u64 = 1 << 20;
-/// The most nodes that are examined because they do not answer.
-const EXAMINED: usize = 16;
-/// How long such a node may take to end when its stdin is closed.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+/// How many bytes of a node's log are searched for the cause of its exit.
+const LOG_SEARCH_BYTES: u64 = 1 << 20;
+/// The maximum number of unresponsive nodes that are diagnosed.
+const MAX_EXAMINED: usize = 16;
+/// How long such a node may take to exit after its stdin is closed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The program under test.
 #[derive(Clone, Debug)]
@@ -116,37 +116,37 @@ impl std::fmt::Debug for Output<'_> {
 
 struct Line {
     node: usize,
-    life: u64,
-    said: Said,
+    incarnation: u64,
+    event: StdoutEvent,
 }
 
-enum Said {
+enum StdoutEvent {
     Line(Vec<u8>),
-    /// Text without a line end, before the end of stdout.
-    Open,
+    /// Text without a newline at the end of stdout.
+    Unterminated,
     /// The end of stdout.
     End,
 }
 
-struct Life {
+struct Process {
     child: Child,
     number: u64,
-    /// `None` when its stdin is closed.
+    /// `None` once its stdin is closed.
     stdin: Option<Sender<Vec<u8>>>,
-    /// Where its part of the log begins.
+    /// The offset in the log at which its output starts.
     log_from: u64,
 }
 
 struct Processes<'a, 'b> {
     program: &'a Program,
     output: &'a mut Output<'b>,
-    lives: Vec<Option<Life>>,
+    children: Vec<Option<Process>>,
     to_lab: SyncSender<Line>,
-    next_life: u64,
+    next_number: u64,
     clocks: Option<Clocks>,
-    /// Messages that wait to be written until it is known when clients begin, because times count from there.
+    /// Messages that are buffered until the clients start, because logged times are relative to that moment.
     early: Vec<(Micros, String)>,
-    /// When clients began.
+    /// When the clients started.
     began_us: Option<Micros>,
 }
 
@@ -155,14 +155,22 @@ struct Processes<'a, 'b> {
 /// # Errors
 /// The program cannot be started, or a log cannot be written. Any started processes have been killed.
 pub fn run(mut bench: Bench, program: &Program, output: &mut Output<'_>) -> io::Result<(Settings, History, Trace)> {
-    let (to_lab, from_nodes) = mpsc::sync_channel(WAITING_LINES);
+    let (to_lab, from_nodes) = mpsc::sync_channel(MAX_QUEUED_LINES);
     let nodes = bench.settings().seats();
-    let lives = (0..nodes).map(|_| None).collect();
+    let running = (0..nodes).map(|_| None).collect();
     let clocks = output.faketime.filter(|_| bench.settings().has_wrong_clocks());
     let clocks =
         clocks.map(|library| Clocks::new(bench.settings(), library, output.logs.join("clocks"))).transpose()?;
-    let mut processes =
-        Processes { program, output, lives, to_lab, next_life: 0, clocks, early: Vec::new(), began_us: None };
+    let mut processes = Processes {
+        program,
+        output,
+        children: running,
+        to_lab,
+        next_number: 0,
+        clocks,
+        early: Vec::new(),
+        began_us: None,
+    };
     processes.run(&mut bench, &from_nodes)?;
     processes.write_early(0)?;
     processes.examine(&mut bench, &from_nodes);
@@ -185,7 +193,7 @@ impl Processes<'_, '_> {
             self.act(bench, now())?;
             if shown.elapsed() >= TICK {
                 shown = Instant::now();
-                self.clocks.as_ref().map_or(Ok(()), |clocks| clocks.go_on(now()))?;
+                self.clocks.as_ref().map_or(Ok(()), |clocks| clocks.update_drift(now()))?;
                 match (self.output.progress)(&bench.progress()) {
                     Go::On => {}
                     Go::WithoutClients => bench.stop_clients(now()),
@@ -198,9 +206,9 @@ impl Processes<'_, '_> {
             let due = bench.poll_timeout().unwrap_or(due);
             let wait = Duration::from_micros(due.saturating_sub(now())).min(TICK);
             awaited_us = now() + wait.as_micros() as Micros;
-            // The lab itself holds a sender, so the only error is that nothing came.
+            // The lab itself holds a sender, so the only possible error is a timeout.
             let first = from_nodes.recv_timeout(wait).ok();
-            for line in first.into_iter().chain(from_nodes.try_iter().take(WAITING_LINES)) {
+            for line in first.into_iter().chain(from_nodes.try_iter().take(MAX_QUEUED_LINES)) {
                 self.take(bench, now(), &line)?;
             }
         }
@@ -223,13 +231,13 @@ impl Processes<'_, '_> {
                 Action::Clock(node, change) => {
                     self.clocks.as_mut().map_or(Ok(()), |clocks| clocks.change(node, now, change))?;
                 }
-                // `test` takes no plan with this fault.
+                // `test` rejects plans with this fault.
                 Action::Disk(..) => {}
                 Action::Deliver(node, mut line) => {
                     self.note_message(bench, now, "->", node, &line)?;
                     line.push(b'\n');
-                    if let Some(stdin) = self.lives[node].as_ref().and_then(|life| life.stdin.as_ref()) {
-                        // The writer ends with its process, which is noticed by the end of stdout.
+                    if let Some(stdin) = self.children[node].as_ref().and_then(|process| process.stdin.as_ref()) {
+                        // The writer fails only if the process exited, which is detected at the end of its stdout.
                         let _ = stdin.send(line);
                     }
                 }
@@ -239,17 +247,17 @@ impl Processes<'_, '_> {
     }
 
     fn take(&mut self, bench: &mut Bench, now: Micros, line: &Line) -> io::Result<()> {
-        if self.lives[line.node].as_ref().is_none_or(|life| life.number != line.life) {
+        if self.children[line.node].as_ref().is_none_or(|process| process.number != line.incarnation) {
             return Ok(());
         }
-        match &line.said {
-            Said::Line(text) => {
+        match &line.event {
+            StdoutEvent::Line(text) => {
                 self.note_message(bench, now, "<-", line.node, text)?;
                 bench.handle_line(now, line.node, text);
             }
-            // Without its line end a line does not count, as under Maelstrom.
-            Said::Open => {}
-            Said::End => {
+            // As in Maelstrom, a line without a newline is ignored.
+            StdoutEvent::Unterminated => {}
+            StdoutEvent::End => {
                 let how = self.end_of(line.node);
                 bench.handle_exit(now, line.node, &how);
             }
@@ -268,7 +276,7 @@ impl Processes<'_, '_> {
         bench.began_us().map_or(Ok(()), |began_us| self.write_early(began_us))
     }
 
-    /// Writes the messages that came before clients began.
+    /// Writes the messages that were sent before the clients started.
     fn write_early(&mut self, began_us: Micros) -> io::Result<()> {
         let Some(messages) = &mut self.output.messages else { return Ok(()) };
         self.began_us.get_or_insert(began_us);
@@ -293,22 +301,22 @@ impl Processes<'_, '_> {
             }
         }
         if let Some(clocks) = &self.clocks {
-            clocks.give(node, &mut command);
+            clocks.configure(node, &mut command);
         }
         let folder = data.unwrap_or_default();
         let mut child = command
             .args(program.args.iter().map(|arg| with_folder(arg, &folder)))
-            // Ctrl-C is for the lab, and not for the nodes. What a node starts itself ends with it.
+            // A separate process group keeps Ctrl-C from the nodes, and lets the lab kill their child processes.
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(if self.output.show_stderr { Stdio::piped() } else { Stdio::from(log.try_clone()?) })
             .spawn()?;
         let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(io::Error::other("a process without pipes"));
+            return Err(io::Error::other("the process has no stdin or stdout pipe"));
         };
-        self.next_life += 1;
-        let (number, to_lab) = (self.next_life, self.to_lab.clone());
+        self.next_number += 1;
+        let (number, to_lab) = (self.next_number, self.to_lab.clone());
         thread::spawn(move || read_lines(stdout, node, number, &to_lab));
         let (to_stdin, lines) = mpsc::channel();
         thread::spawn(move || write_lines(stdin, &lines));
@@ -316,11 +324,11 @@ impl Processes<'_, '_> {
             let id = settings.id(node);
             thread::spawn(move || show_stderr(stderr, log, &id));
         }
-        self.lives[node] = Some(Life { child, number, stdin: Some(to_stdin), log_from });
+        self.children[node] = Some(Process { child, number, stdin: Some(to_stdin), log_from });
         Ok(())
     }
 
-    /// The folder of a node for what outlives its process.
+    /// A node's data directory.
     fn data(&self, node: usize) -> Option<PathBuf> {
         Some(self.output.data?.join(format!("n{node}")))
     }
@@ -334,18 +342,18 @@ impl Processes<'_, '_> {
     }
 
     fn kill(&mut self, node: usize) -> Option<ExitStatus> {
-        let mut life = self.lives[node].take()?;
-        signal_group(&life.child, Signal::KILL);
-        life.child.wait().ok()
+        let mut process = self.children[node].take()?;
+        signal_group(&process.child, Signal::KILL);
+        process.child.wait().ok()
     }
 
     fn signal(&mut self, node: usize, signal: Signal) {
-        self.lives[node].iter().for_each(|life| signal_group(&life.child, signal));
+        self.children[node].iter().for_each(|process| signal_group(&process.child, signal));
     }
 
-    /// A process closed its stdout. Says why it ended, and how.
+    /// Describes how and why a process exited, after it closed its stdout.
     fn end_of(&mut self, node: usize) -> String {
-        let ended = self.lives[node].as_mut().and_then(|life| wait_a_little(&mut life.child));
+        let ended = self.children[node].as_mut().and_then(|process| wait_briefly(&mut process.child));
         let cause = self.cause(node);
         let how = match ended {
             None => "it closed its stdout but is still running".to_owned(),
@@ -357,73 +365,77 @@ impl Processes<'_, '_> {
         };
         self.kill(node);
         match cause {
-            Some(cause) if cause.is_error && how != "status 0" => cause.words(),
-            Some(cause) => format!("{how}; last line on stderr: {}", cause.words()),
+            Some(cause) if cause.is_error && how != "status 0" => cause.describe(),
+            Some(cause) => format!("{how}; last line on stderr: {}", cause.describe()),
             None => format!("{how}; nothing on its stderr"),
         }
     }
 
-    /// Why the present process of a node failed, by what it printed on stderr.
+    /// The cause of the current process's failure, according to its stderr.
     fn cause(&self, node: usize) -> Option<Cause> {
-        let from = self.lives[node].as_ref()?.log_from;
+        let from = self.children[node].as_ref()?.log_from;
         let log = self.log(node);
         let length = fs::metadata(&log).ok()?.len();
-        cause_at(&log, from.max(length.saturating_sub(SEARCHED)))
+        cause_at(&log, from.max(length.saturating_sub(LOG_SEARCH_BYTES)))
     }
 
-    /// The run is over. Looks at nodes that live and left their last requests unanswered, and tells the bench why.
+    /// At the end of the run, diagnoses the running nodes that left their last requests unanswered.
     fn examine(&mut self, bench: &mut Bench, from_nodes: &Receiver<Line>) {
         let mut silent = bench.silent();
-        silent.truncate(EXAMINED);
-        let pid = |node: usize| self.lives[node].as_ref().map(|life| (node, life.child.id()));
+        silent.truncate(MAX_EXAMINED);
+        let pid = |node: usize| self.children[node].as_ref().map(|process| (node, process.child.id()));
         let watched: Vec<(usize, u32)> = silent.into_iter().filter_map(pid).collect();
         if watched.is_empty() {
             return;
         }
         let length = |node| fs::metadata(self.log(node)).map_or(0, |log| log.len());
-        let before: Vec<_> = watched.iter().map(|(node, pid)| (look(*pid), self.cause(*node), length(*node))).collect();
-        // A node that reads takes a blank line at once. What it says to that is removed from its log.
+        let before: Vec<_> =
+            watched.iter().map(|(node, pid)| (sample(*pid), self.cause(*node), length(*node))).collect();
+        // A node that is reading consumes a blank line immediately. Its reaction is later removed from its log.
         for (node, _) in &watched {
-            let stdin = self.lives[*node].as_ref().and_then(|life| life.stdin.as_ref());
+            let stdin = self.children[*node].as_ref().and_then(|process| process.stdin.as_ref());
             stdin.iter().for_each(|stdin| drop(stdin.send(b"\n".to_vec())));
         }
-        thread::sleep(WATCHED);
+        thread::sleep(SAMPLE_INTERVAL);
         let (mut found, mut logs) = (Vec::new(), Vec::new());
         for ((node, pid), (before, cause, log)) in watched.into_iter().zip(before) {
-            let mut silent = Silent { is_busy: is_busy(before, look(pid)), cause, ..Silent::default() };
-            silent.look_at_stdin(pid);
-            // A node that reads ends now, and may print what it has kept to itself.
-            self.lives[node].iter_mut().for_each(|life| life.stdin = None);
+            let mut silent = Silent { is_busy: is_busy(before, sample(pid)), cause, ..Silent::default() };
+            silent.drain_stdin(pid);
+            // A node that is reading exits now, and may flush buffered output.
+            self.children[node].iter_mut().for_each(|process| process.stdin = None);
             found.push((node, silent));
             logs.push((node, log));
         }
-        self.hear_last_words(&mut found, from_nodes);
+        self.collect_final_output(&mut found, from_nodes);
         for (node, length) in logs {
             self.kill(node);
             let log = OpenOptions::new().write(true).open(self.log(node));
-            // If the log cannot be shortened, it has a line too many.
+            // If truncation fails, the log merely has an extra line.
             let _ = log.and_then(|log| log.set_len(length));
         }
         for (node, silent) in found {
-            bench.note_silence(node, &silent.words());
+            bench.note_silence(node, &silent.describe());
         }
     }
 
-    fn hear_last_words(&self, found: &mut [(usize, Silent)], from_nodes: &Receiver<Line>) {
-        let until = Instant::now() + LAST_WORDS;
-        let mut alive = found.iter().filter(|(_, silent)| !silent.is_deaf).count();
+    fn collect_final_output(&self, found: &mut [(usize, Silent)], from_nodes: &Receiver<Line>) {
+        let until = Instant::now() + EXIT_TIMEOUT;
+        let mut alive = found.iter().filter(|(_, silent)| !silent.has_unread_input).count();
         while alive > 0
             && let Ok(line) = from_nodes.recv_timeout(until.saturating_duration_since(Instant::now()))
         {
-            let is_present = self.lives[line.node].as_ref().is_some_and(|life| life.number == line.life);
+            let is_present =
+                self.children[line.node].as_ref().is_some_and(|process| process.number == line.incarnation);
             let Some((_, silent)) = found.iter_mut().find(|(node, _)| *node == line.node && is_present) else {
                 continue;
             };
             let Late { replies, open } = &mut silent.late;
-            match line.said {
-                Said::Line(text) => *replies += usize::from(memchr::memmem::find(&text, b"in_reply_to").is_some()),
-                Said::Open => *open = true,
-                Said::End => alive = alive.saturating_sub(1),
+            match line.event {
+                StdoutEvent::Line(text) => {
+                    *replies += usize::from(memchr::memmem::find(&text, b"in_reply_to").is_some());
+                }
+                StdoutEvent::Unterminated => *open = true,
+                StdoutEvent::End => alive = alive.saturating_sub(1),
             }
         }
     }
@@ -437,33 +449,33 @@ pub(crate) fn log_path(logs: &Path, node: usize) -> PathBuf {
 /// Describes an exception or panic in a node's log, whether or not the process survived it.
 pub(crate) fn exception(log: &Path) -> Option<String> {
     // The windows overlap, so that a traceback on the edge of one is complete in the next.
-    let mut windows = (0..fs::metadata(log).ok()?.len()).step_by(SEARCHED as usize / 2);
-    windows.find_map(|from| cause_at(log, from).filter(|cause| cause.is_error)).map(|cause| cause.words())
+    let mut windows = (0..fs::metadata(log).ok()?.len()).step_by(LOG_SEARCH_BYTES as usize / 2);
+    windows.find_map(|from| cause_at(log, from).filter(|cause| cause.is_error)).map(|cause| cause.describe())
 }
 
-/// Searches up to [`SEARCHED`] bytes of a log, starting at the offset `from`.
+/// Searches up to [`LOG_SEARCH_BYTES`] bytes of a log, starting at the offset `from`.
 fn cause_at(log: &Path, from: u64) -> Option<Cause> {
     let mut log = File::open(log).ok()?;
     log.seek(SeekFrom::Start(from)).ok()?;
     let mut bytes = Vec::new();
-    log.take(SEARCHED).read_to_end(&mut bytes).ok()?;
+    log.take(LOG_SEARCH_BYTES).read_to_end(&mut bytes).ok()?;
     Cause::find(&String::from_utf8_lossy(&bytes))
 }
 
-/// Sends a signal to a process and to all that it has started. They may be gone already.
+/// Signals a process and its descendants, which may have exited already.
 fn signal_group(child: &Child, signal: Signal) {
     let _ = Pid::from_raw(child.id().cast_signed()).map(|pid| kill_process_group(pid, signal));
 }
 
 impl Drop for Processes<'_, '_> {
     fn drop(&mut self) {
-        (0..self.lives.len()).for_each(|node| {
+        (0..self.children.len()).for_each(|node| {
             self.kill(node);
         });
     }
 }
 
-/// An argument, with the folder of its node in place of [`FOLDER`].
+/// Replaces [`FOLDER`] in an argument with the node's data directory.
 fn with_folder(arg: &OsStr, folder: &Path) -> OsString {
     match arg.to_str() {
         Some(text) if text.contains(FOLDER) => text.replace(FOLDER, &folder.to_string_lossy()).into(),
@@ -471,7 +483,7 @@ fn with_folder(arg: &OsStr, folder: &Path) -> OsString {
     }
 }
 
-fn wait_a_little(child: &mut Child) -> Option<ExitStatus> {
+fn wait_briefly(child: &mut Child) -> Option<ExitStatus> {
     let until = Instant::now() + Duration::from_millis(500);
     while Instant::now() < until {
         if let Ok(Some(status)) = child.try_wait() {
@@ -482,23 +494,23 @@ fn wait_a_little(child: &mut Child) -> Option<ExitStatus> {
     None
 }
 
-fn read_lines(stdout: ChildStdout, node: usize, life: u64, to_lab: &SyncSender<Line>) {
+fn read_lines(stdout: ChildStdout, node: usize, incarnation: u64, to_lab: &SyncSender<Line>) {
     let mut stdout = BufReader::with_capacity(64 << 10, stdout);
     loop {
         let mut text = Vec::new();
         let read = (&mut stdout).take(LINE_MAX).read_until(b'\n', &mut text);
-        let said = if !matches!(read, Ok(count) if count > 0) {
-            Said::End
+        let event = if !matches!(read, Ok(count) if count > 0) {
+            StdoutEvent::End
         } else if text.last() == Some(&b'\n') {
             text.pop();
-            Said::Line(text)
+            StdoutEvent::Line(text)
         } else if text.len() < LINE_MAX as usize {
-            Said::Open
+            StdoutEvent::Unterminated
         } else {
-            Said::Line(text)
+            StdoutEvent::Line(text)
         };
-        let is_end = matches!(said, Said::End);
-        if to_lab.send(Line { node, life, said }).is_err() || is_end {
+        let is_end = matches!(event, StdoutEvent::End);
+        if to_lab.send(Line { node, incarnation, event }).is_err() || is_end {
             return;
         }
     }

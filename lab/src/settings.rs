@@ -317,7 +317,7 @@ pub enum ValueKind {
     Mixed,
 }
 
-/// The end of each text, after the number: a quote, a letter of two bytes, one of four, and a backslash.
+/// The suffix of each string value: a quote, a two-byte character, a four-byte character and a backslash.
 const TEXT_END: &str = " \"\u{e9}\u{1f600}\\";
 
 /// The number that a string value sent by the lab represents.
@@ -419,10 +419,10 @@ pub struct Settings {
     /// Whether nodes must stop sending once converged. Maelstrom does not require this, so for unknown programs it is
     /// only reported.
     pub falls_silent: bool,
-    /// The most messages from one node to one peer within a second; more make a run invalid. `Some(0)` stands for the
-    /// bound of the built-in node, `None` for no bound.
+    /// The maximum messages per second from one node to one peer; more make a run invalid. `Some(0)` selects the bound
+    /// of the built-in node, and `None` disables the check.
     pub storm_above: Option<u64>,
-    /// The longest time until all nodes have a value; a longer one makes a run invalid. `None` for no limit.
+    /// The maximum time until all nodes have a value; a longer one makes a run invalid. `None` for no limit.
     pub max_latency_us: Option<Micros>,
     /// The bandwidth of each link in each direction, in bytes per second; `None` for unlimited.
     pub bandwidth: Option<f64>,
@@ -499,16 +499,16 @@ impl Settings {
     /// Whether nodes join, leave, or are removed or replaced.
     #[must_use]
     pub fn members_change(&self) -> bool {
-        let by_chance = self.faults.schedule.is_empty() && self.faults.kinds.contains(&FaultKind::Membership);
-        by_chance || self.faults.schedule.iter().any(|event| event.what.is_of_members())
+        let is_random = self.faults.schedule.is_empty() && self.faults.kinds.contains(&FaultKind::Membership);
+        is_random || self.faults.schedule.iter().any(|event| event.what.is_of_members())
     }
 
     /// Whether the wall clock of a node can be wrong.
     #[must_use]
     pub fn has_wrong_clocks(&self) -> bool {
         let planned = self.faults.schedule.iter().any(|event| matches!(event.what, Planned::Clock(..)));
-        let by_chance = self.faults.schedule.is_empty() && self.faults.kinds.contains(&FaultKind::Clock);
-        planned || by_chance || !self.clocks_us.is_empty() || self.has_far_clocks()
+        let is_random = self.faults.schedule.is_empty() && self.faults.kinds.contains(&FaultKind::Clock);
+        planned || is_random || !self.clocks_us.is_empty() || self.has_far_clocks()
     }
 
     /// Whether a wall clock can be so far off that other nodes reject its timestamps.
@@ -519,8 +519,8 @@ impl Settings {
             Planned::Clock(_, ClockChange::Jump(us)) => us.unsigned_abs() > FAR_US,
             _ => false,
         };
-        let by_chance = self.faults.schedule.is_empty() && self.faults.kinds.contains(&FaultKind::ClockYears);
-        by_chance
+        let is_random = self.faults.schedule.is_empty() && self.faults.kinds.contains(&FaultKind::ClockYears);
+        is_random
             || self.faults.schedule.iter().any(is_far)
             || self.clocks_us.iter().any(|(_, us)| us.unsigned_abs() > FAR_US)
     }

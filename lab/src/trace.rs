@@ -200,7 +200,7 @@ pub struct Views {
     pub wanted: BTreeSet<usize>,
     /// The nodes that had not finished joining, leaving or being removed at the end.
     pub unfinished: Vec<usize>,
-    /// The members that each of these nodes listed in the end.
+    /// The members that each of these nodes listed at the end.
     pub listed: BTreeMap<usize, BTreeSet<usize>>,
     /// The groups into which the live nodes had split. No node lists a member of another group, so the groups cannot
     /// reconnect.

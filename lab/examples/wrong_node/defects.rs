@@ -2,95 +2,96 @@
 
 use clap::ValueEnum;
 
-/// What is wrong with the node. `--list` prints what is said here.
+/// The node's defect. `--list` prints these descriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum)]
 pub(crate) enum Defect {
-    /// Tells its peers nothing
+    /// Sends nothing to its peers
     NeverGossips,
-    /// Acknowledges one value in --every and stores it nowhere
+    /// Acknowledges one in --every values without storing it
     ForgetsOneInAThousand,
-    /// Adds one delta in --every twice
+    /// Adds one in --every deltas twice
     CountsAnAddTwice,
-    /// One reply in --every has a key too many
+    /// One in --every replies has an extra key
     ExtraKey,
-    /// One reply to a read in --every lacks the values
+    /// One in --every read replies omits the values
     MissingKey,
-    /// One reply to a read in --every lists strings instead of integers
+    /// One in --every read replies lists strings instead of integers
     WrongType,
-    /// Prints a log line to stdout at one request in --every
+    /// Prints a log line to stdout on one in --every requests
     LogsOnStdout,
-    /// One reply in --every is cut off before its end
+    /// One in --every replies is truncated
     BadJson,
-    /// Prints a blank line after one reply in --every
+    /// Prints a blank line after one in --every replies
     BlankLine,
-    /// Sends a message to a node that does not exist at one request in --every
+    /// Sends a message to a nonexistent node on one in --every requests
     UnknownDestination,
-    /// One reply in --every claims to come from another node
+    /// One in --every replies claims to come from another node
     WrongSource,
-    /// One reply in --every has a key beside src, dest and body
+    /// One in --every replies has a key besides src, dest and body
     ExtraEnvelopeKey,
-    /// Answers all reads from what it held when it first held --every values
+    /// Answers all reads from a snapshot taken when it first stored --every values
     StaleForEver,
-    /// The first node answers all reads from what it held when it first held --every values, the others are right
+    /// The first node answers all reads from a snapshot taken when it first stored --every values; the others are
+    /// correct
     StaleNode,
-    /// Stamps are whole seconds and of equal stamps the first to arrive wins, so replicas differ
+    /// Timestamps are whole seconds and the first to arrive wins a tie, so replicas diverge
     LwwWithoutTieBreak,
-    /// Compares stamps the wrong way round, so replicas agree on the oldest write
+    /// Compares timestamps the wrong way round, so replicas agree on the oldest write
     LwwLosesNewest,
-    /// Ends with status 0 after --every requests
+    /// Exits with status 0 after --every requests
     Exits,
-    /// Ends with status 1 before it reads a line
+    /// Exits with status 1 before it reads a line
     CrashesAtStart,
-    /// Reads init and says nothing
+    /// Reads init and never replies
     NeverAnswersInit,
-    /// Sends a message to a peer every 100 ms although all is known
+    /// Sends a message to a peer every 100 ms, even after convergence
     ChatsForEver,
-    /// One id in --every is the one before it again
+    /// One in --every ids repeats the previous one
     DuplicateIds,
-    /// One id in --every is an integer, the others are strings
+    /// One in --every ids is an integer, and the others are strings
     MixedIds,
-    /// One echo in --every is not what was said
+    /// One in --every echoes is altered
     EchoChanged,
     /// Reads list the smallest value twice
     DuplicatesInRead,
-    /// Reads list a value that nobody added
+    /// Reads list a value that was never added
     PhantomValue,
-    /// One read in --every, while values arrive, shows less than the one before it
+    /// While values arrive, one in --every reads returns less than the previous one
     ReadsGoBack,
-    /// Answers one request in --every after six seconds
+    /// Answers one in --every requests after six seconds
     LateReply,
-    /// Answers one request in --every twice
+    /// Answers one in --every requests twice
     SecondReply,
-    /// Speaks to a peer right after init
+    /// Sends to a peer right after init
     EarlyGossip,
-    /// Others get the first write of a key in a transaction instead of the last: intermediate reads
+    /// Replicates a transaction's first write to a key instead of its last: intermediate reads
     TxnDirty,
-    /// Answers one transaction in --every with error 30 and applies it all the same: aborted reads
+    /// Answers one in --every transactions with error 30 but applies it anyway: aborted reads
     TxnAborted,
-    /// Reads in a transaction do not see the writes before them in it
+    /// Reads in a transaction do not see its earlier writes
     TxnNotOwnWrites,
-    /// Holds transactions on every other node back until one comes that sees them, and that they can see as well
+    /// Every second node delays a transaction until it can form a read cycle with another one
     TxnCircular,
-    /// Repeats what a peer has not acknowledged every --every milliseconds, so that a cut link makes a flood
+    /// Retransmits unacknowledged values every --every milliseconds, which floods a partitioned link
     FloodsWhenCut,
     /// Acknowledges changes before they are durable: they are written --every milliseconds later
     AcknowledgesEarly,
-    /// Acknowledges one removal from a set in --every and removes nothing
+    /// Acknowledges one in --every set removals without removing anything
     KeepsRemoved,
-    /// Acknowledges one element of a set by name in --every and adds it nowhere
+    /// Acknowledges one in --every additions to a named set without adding it
     ForgetsElements,
-    /// Gives keys that expire half of their time
+    /// Halves the TTL of expiring keys
     ExpiresEarly,
 }
 
-/// What the list says about a defect.
+/// A defect's entry in the list.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Facts {
-    /// The workload that shows it.
+    /// The workload that exposes it.
     pub(crate) workload: &'static str,
-    /// The checker that is to see it.
+    /// The checker that should detect it.
     pub(crate) checker: &'static str,
-    /// How often it happens unless told otherwise: one time in so many.
+    /// The default of `--every`.
     pub(crate) every: u64,
 }
 
@@ -100,13 +101,12 @@ impl Defect {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// What it does, in a sentence.
+    /// A one-sentence description.
     pub(crate) fn what(self) -> String {
         let value = self.to_possible_value();
         value.and_then(|value| value.get_help().map(ToString::to_string)).unwrap_or_default()
     }
 
-    /// Where it shows, and who sees it.
     pub(crate) fn facts(self) -> Facts {
         let (workload, checker, every) = match self {
             Self::NeverGossips => ("broadcast", "final-state", 1),
@@ -144,7 +144,7 @@ impl Defect {
     }
 }
 
-/// A line for each defect: name, workload, checker and what it does, with tabs between.
+/// One tab-separated line per defect: name, workload, checker and description.
 pub(crate) fn list() -> String {
     let line = |defect: &Defect| {
         let Facts { workload, checker, .. } = defect.facts();

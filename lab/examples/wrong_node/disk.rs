@@ -5,7 +5,7 @@ use rumormill_core::{Node, Now};
 
 use super::defects::Defect;
 
-/// Bytes before each batch: its number and its length.
+/// The size of each batch's header: its number and its length.
 const HEAD: usize = 16;
 
 /// Whether the node has a disk.
@@ -13,7 +13,7 @@ pub(crate) fn is_used(defect: Defect) -> bool {
     defect == Defect::AcknowledgesEarly
 }
 
-/// A node that waits for its disk reads what was kept. What it cannot read it does not miss.
+/// Recovers a node that is waiting for its disk from the stored batches. Unreadable data is silently dropped.
 pub(crate) fn recover(node: &mut Node<Heap>, now: Now, mut kept: &[u8]) {
     let Some(mut recovery) = node.recovery() else { return };
     while let Some((head, rest)) = kept.split_at_checked(HEAD) {
@@ -27,7 +27,7 @@ pub(crate) fn recover(node: &mut Node<Heap>, now: Now, mut kept: &[u8]) {
     let _ = recovery.finish(now);
 }
 
-/// Tells the node that all its batches are durable. Gives them, to be kept later.
+/// Reports all the node's batches as durable, and returns them to be written later.
 pub(crate) fn claim_durable(node: &mut Node<Heap>, now: Now) -> Vec<Vec<u8>> {
     let (mut claimed, mut batch) = (Vec::new(), Vec::new());
     while let Ok(Some(written)) = node.poll_persist(now, &mut batch) {

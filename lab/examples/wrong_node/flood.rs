@@ -5,43 +5,43 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-/// A peer that works acknowledges within this time.
-const PATIENCE_MS: u64 = 100;
+/// A healthy peer acknowledges within this time.
+const ACK_TIMEOUT_MS: u64 = 100;
 
-/// What peers have not acknowledged.
+/// The values that peers have not acknowledged.
 #[derive(Debug, Default)]
 pub(crate) struct Flood {
-    /// Peer, value as text, and when it was first sent, in milliseconds.
+    /// The peer, the value as a string, and when it was first sent, in milliseconds.
     open: BTreeSet<(String, String, u64)>,
 }
 
 impl Flood {
-    /// A client has added a value: tells it to all peers.
+    /// Sends a value that a client added to all peers.
     pub(crate) fn add(&mut self, me: &str, peers: &[String], value: &Value, now_ms: u64) -> Vec<String> {
         let value = value.to_string();
         self.open.extend(peers.iter().map(|peer| (peer.clone(), value.clone(), now_ms)));
-        peers.iter().map(|peer| told(me, peer, &[value.as_str()])).collect()
+        peers.iter().map(|peer| flood_message(me, peer, &[value.as_str()])).collect()
     }
 
-    /// A peer acknowledges values.
+    /// Handles a peer's acknowledgement.
     pub(crate) fn acknowledged(&mut self, message: &Value) {
         let values: Vec<&str> =
             message["body"]["told"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
         self.open.retain(|(peer, value, _)| message["src"] != peer.as_str() || !values.contains(&value.as_str()));
     }
 
-    /// Everything that is late, once more: one message for each peer.
+    /// Retransmits all overdue values, in one message per peer.
     pub(crate) fn repeat(&self, me: &str, peers: &[String], now_ms: u64) -> Vec<String> {
         let late = |of: &str| -> Vec<&str> {
-            let late = self.open.iter().filter(|(peer, _, since)| peer == of && since + PATIENCE_MS <= now_ms);
+            let late = self.open.iter().filter(|(peer, _, since)| peer == of && since + ACK_TIMEOUT_MS <= now_ms);
             late.map(|(_, value, _)| value.as_str()).collect()
         };
         let messages = peers.iter().map(|peer| (peer, late(peer))).filter(|(_, late)| !late.is_empty());
-        messages.map(|(peer, late)| told(me, peer, &late)).collect()
+        messages.map(|(peer, late)| flood_message(me, peer, &late)).collect()
     }
 }
 
-/// The values are texts, because the node does not take them from here: it has them from its gossip.
-fn told(me: &str, peer: &str, values: &[&str]) -> String {
+/// The values are strings, because the node ignores them and gets the real values from its gossip.
+fn flood_message(me: &str, peer: &str, values: &[&str]) -> String {
     json!({"src": me, "dest": peer, "body": {"type": "told", "told": values}}).to_string()
 }

@@ -27,14 +27,14 @@ use rumormill_core::{Instant, Now};
 use self::defects::Defect;
 use self::node::{Output, WrongNode};
 
-/// A gossip node that is right but for one defect.
+/// A gossip node that is correct except for one defect.
 #[derive(Parser)]
 struct Options {
-    /// What is wrong with it
+    /// The defect to inject
     #[arg(long, required_unless_present = "list")]
     defect: Option<Defect>,
 
-    /// One time in so many, or after so many, as the defect says [default: depends on the defect]
+    /// The defect's period or threshold, as its description says [default: depends on the defect]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     every: Option<u64>,
 
@@ -42,7 +42,7 @@ struct Options {
     #[arg(long)]
     workload: Option<String>,
 
-    /// Prints all defects: name, workload, checker expected to find it, and what it does, with tabs between
+    /// Print all defects, tab-separated: name, workload, the checker that should detect it, and description
     #[arg(long)]
     list: bool,
 }
@@ -56,18 +56,18 @@ fn main() -> ExitCode {
     let facts = defect.facts();
     let workload = options.workload.as_deref().unwrap_or(facts.workload);
     let started = Clock::now();
-    let life = now(started).wall_us.unwrap_or_default() / 1_000;
+    let incarnation = now(started).wall_us.unwrap_or_default() / 1_000;
     let file = std::env::var_os("RUMORMILL_DATA_DIR").map(|folder| Path::new(&folder).join("kept"));
     let kept = file.as_ref().and_then(|file| fs::read(file).ok()).unwrap_or_default();
-    let Some(node) = WrongNode::new(defect, options.every.unwrap_or(facts.every), workload, life, kept) else {
+    let Some(node) = WrongNode::new(defect, options.every.unwrap_or(facts.every), workload, incarnation, kept) else {
         eprintln!("error: unknown workload '{workload}'");
         return ExitCode::from(2);
     };
-    // A closed stdout ends the process quietly.
+    // The process exits quietly if stdout is closed.
     run(node, &lines(), file.as_deref(), started).unwrap_or(ExitCode::SUCCESS)
 }
 
-/// Drives the node until the end of input, or until it wants to end.
+/// Drives the node until the end of input, or until it exits.
 fn run(mut node: WrongNode, lines: &Receiver<String>, file: Option<&Path>, started: Clock) -> io::Result<ExitCode> {
     let mut stdout = io::stdout().lock();
     loop {
@@ -91,7 +91,7 @@ fn run(mut node: WrongNode, lines: &Receiver<String>, file: Option<&Path>, start
     }
 }
 
-/// The next line, unless a timer is due before it comes.
+/// Waits for the next line, or until a timer is due.
 fn next(lines: &Receiver<String>, due: Option<Instant>, now: Now) -> Result<String, RecvTimeoutError> {
     match due {
         Some(due) => lines.recv_timeout(Duration::from_micros(due.as_micros().saturating_sub(now.at.as_micros()))),
@@ -99,7 +99,7 @@ fn next(lines: &Receiver<String>, due: Option<Instant>, now: Now) -> Result<Stri
     }
 }
 
-/// Lines of stdin, read by a thread of its own.
+/// Reads the lines of stdin on a separate thread.
 fn lines() -> Receiver<String> {
     let (sender, receiver) = channel();
     thread::spawn(move || {

@@ -6,22 +6,22 @@ use serde_json::{Value, json};
 
 use super::defects::Defect;
 
-/// How long a transaction waits for one that it could see and that sees it. Clients give up after 5 s.
+/// How long a transaction waits for a partner to form a read cycle with. Clients time out after 5 s.
 pub(crate) const HOLD_MS: u64 = 3_000;
 
 /// Values by key.
 #[derive(Debug, Default)]
 pub(crate) struct Naive {
     cells: BTreeMap<String, Cell>,
-    /// The last stamp given or seen.
+    /// The latest timestamp issued or seen.
     last_us: u64,
     /// Transactions with writes so far.
     txns: u64,
-    /// A transaction that has written, and waits.
+    /// A transaction that has written and is waiting to reply.
     held: Option<Held>,
 }
 
-/// A value, and which write it is from. Ordered by stamp, then node, which decides who wins.
+/// A value and the write that produced it. The later timestamp wins, then the larger node id.
 #[derive(Clone, Debug, PartialEq)]
 struct Cell {
     stamp_us: u64,
@@ -29,20 +29,20 @@ struct Cell {
     value: Value,
 }
 
-/// What a request leads to.
+/// The result of handling a request.
 #[derive(Debug, Default)]
 pub(crate) struct Done {
-    /// The body of the reply, without `in_reply_to`. When the request is held, the reply comes later.
+    /// The reply's body, without `in_reply_to`. `None` if the request is held.
     pub(crate) reply: Option<Value>,
     /// The body of a message to every peer.
     pub(crate) spread: Option<Value>,
-    /// Whether the request is the held one from now on.
+    /// Whether this request is now the held one.
     pub(crate) is_held: bool,
-    /// The body of the reply to the request that was held until now.
+    /// The reply's body for the previously held request.
     pub(crate) release: Option<Value>,
 }
 
-/// A transaction that has written, and waits for one that sees it.
+/// A transaction that has written and is waiting for another one to read from it.
 #[derive(Clone, Debug)]
 struct Held {
     /// Its writes, as others see them.
@@ -66,7 +66,7 @@ impl Naive {
         }
     }
 
-    /// The time of the transaction that is held is over: its reply, without what another could have shown it.
+    /// Times out the held transaction, and returns its reply without any other transaction's writes.
     pub(crate) fn give_up(&mut self) -> Option<Value> {
         self.held.take().map(|held| txn_ok(held.filled))
     }
@@ -79,7 +79,7 @@ impl Naive {
             self.stamp(wall_us)
         };
         let cell = Cell { stamp_us, node: me.to_owned(), value: body["value"].clone() };
-        // The newest to arrive at the node that takes the write; with stamps compared the wrong way round, only a first.
+        // Locally the latest write to arrive wins. With the reversed comparison, only the first is stored.
         let key = name(&body["key"]);
         if defect != Defect::LwwLosesNewest || !self.cells.contains_key(&key) {
             self.cells.insert(key.clone(), cell);
@@ -118,7 +118,7 @@ impl Naive {
         self.txns += 1;
         let spread = store(stamp_us, me, if defect == Defect::TxnDirty { &first } else { &last }, &filled);
         let release = self.release(&spread);
-        // Were all to wait, none would come.
+        // If all nodes waited, no partner would arrive.
         let waits = defect == Defect::TxnCircular && me.ends_with(['0', '2', '4', '6', '8']);
         let is_held = waits && self.hold(&last, &filled);
         let refused = defect == Defect::TxnAborted && self.txns.is_multiple_of(every);
@@ -126,7 +126,7 @@ impl Naive {
         Done { reply: (!is_held).then_some(reply), spread: Some(spread), is_held, release }
     }
 
-    /// Holds a transaction back if another could come that sees it, and that it could see. One at a time.
+    /// Holds a transaction if it could form a read cycle with a later one. At most one is held at a time.
     fn hold(&mut self, writes: &BTreeMap<String, Value>, filled: &[Value]) -> bool {
         let reads = filled.iter().any(|op| op[0] == "r" && !writes.contains_key(&name(&op[1])));
         if self.held.is_some() || !reads {
@@ -136,7 +136,8 @@ impl Naive {
         true
     }
 
-    /// The reply of the held transaction, if that of a `store` message has seen it, or nobody can see it any more.
+    /// Returns the held transaction's reply if the transaction in a `store` message read from it, or if its writes are
+    /// no longer visible.
     fn release(&mut self, other: &Value) -> Option<Value> {
         let seen = self.seen_by(other);
         let is_held = |(key, value): (&String, &Value)| self.cells.get(key).is_some_and(|cell| cell.value == *value);
@@ -144,8 +145,8 @@ impl Naive {
         if in_sight { seen } else { self.give_up() }
     }
 
-    /// If the transaction of a `store` message has seen the held one, and has written what that one reads: the reply of
-    /// the held one, in which it has seen the other.
+    /// If the transaction in a `store` message read from the held one and wrote a key that the held one reads, returns
+    /// the held transaction's reply with that write filled in.
     fn seen_by(&mut self, other: &Value) -> Option<Value> {
         let held = self.held.as_ref()?;
         let ops = other["txn"].as_array()?;
@@ -176,7 +177,7 @@ impl Naive {
         }
     }
 
-    /// A stamp above all that were given or seen.
+    /// Issues a timestamp above all that were issued or seen.
     fn stamp(&mut self, wall_us: u64) -> u64 {
         self.last_us = wall_us.max(self.last_us + 1);
         self.last_us
@@ -187,7 +188,7 @@ impl Naive {
     }
 }
 
-/// Whether what arrives takes the place of what is held.
+/// Whether a new cell replaces the stored one.
 fn wins(defect: Defect, new: &Cell, held: &Cell) -> bool {
     let (new, held) = ((new.stamp_us, &new.node), (held.stamp_us, &held.node));
     match defect {
@@ -197,7 +198,7 @@ fn wins(defect: Defect, new: &Cell, held: &Cell) -> bool {
     }
 }
 
-/// The transaction with its reads filled in from `before` and, if wanted, from its own writes.
+/// Fills in a transaction's reads from `before` and, if `own` is set, from its own writes.
 fn filled(txn: &[Value], before: &BTreeMap<String, Value>, own: bool) -> Vec<Value> {
     let mut seen = before.clone();
     let fill = |op: &Value| {
@@ -236,7 +237,7 @@ fn error(code: i64, text: &str) -> Value {
     json!({"type": "error", "code": code, "text": text})
 }
 
-/// A key as text. No workload uses both 1 and "1".
+/// A key as a string. No workload uses both 1 and "1".
 fn name(key: &Value) -> String {
     key.as_str().map_or_else(|| key.to_string(), str::to_owned)
 }

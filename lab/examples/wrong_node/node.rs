@@ -16,20 +16,20 @@ use super::naive::{HOLD_MS, Naive};
 const CHAT_INTERVAL_MS: u64 = 100;
 const LATE_MS: u64 = 6_000;
 /// A node that does not exist.
-const NOBODY: &str = "n99999";
+const UNKNOWN_NODE: &str = "n99999";
 /// A value that no workload adds.
 const PHANTOM: i64 = -987_654_321;
-/// What `reads-go-back` takes for the end of all changes.
+/// `reads-go-back` assumes that all changes are over after this long without one.
 const QUIET_MS: u64 = 3_000;
 
-/// What a node wants its driver to do.
+/// An action for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Output {
-    /// Print this line; it comes without its newline.
+    /// Print this line, which has no newline yet.
     Line(String),
-    /// Add this to what the next process is given.
+    /// Append this to the data that the next process recovers.
     Keep(Vec<u8>),
-    /// End the process with this status.
+    /// Exit with this status.
     Exit(u8),
 }
 
@@ -41,21 +41,21 @@ pub(crate) struct WrongNode {
     me: String,
     peers: Vec<String>,
     output: VecDeque<Output>,
-    /// What happens later, in order of time.
+    /// Scheduled actions, in time order.
     later: VecDeque<(Instant, Later)>,
     chatting: bool,
     chats: u64,
-    /// Chances for the defect so far.
-    chances: u64,
-    /// Whom the request came from that is held, and its number there.
+    /// The number of opportunities for the defect so far.
+    opportunities: u64,
+    /// The sender and `msg_id` of the held request.
     held: Option<(Value, Value)>,
     /// Requests held so far.
     holds: u64,
     last_id: Option<Value>,
     snapshot: Option<Vec<Value>>,
-    /// How long the last honest list was, and since when.
+    /// The length of the last correct list, and when it last changed.
     listed: (usize, Instant),
-    /// What earlier processes have kept.
+    /// The data that earlier processes stored.
     kept: Vec<u8>,
     flood: Flood,
 }
@@ -66,26 +66,26 @@ enum Base {
 }
 
 enum Later {
-    Say(String),
+    Emit(String),
     Keep(Vec<u8>),
     Chat,
-    /// What is late is told again.
+    /// Retransmit overdue values.
     Repeat,
-    /// The time of the so-manieth held request is over.
+    /// The held request with this number times out.
     GiveUp(u64),
 }
 
 impl WrongNode {
-    /// A node in its `life`-th life, with what earlier ones have kept. `None` when there is no such workload.
-    pub(crate) fn new(defect: Defect, every: u64, workload: &str, life: u64, kept: Vec<u8>) -> Option<Self> {
+    /// Creates a node with the data that earlier incarnations stored. `None` if the workload is unknown.
+    pub(crate) fn new(defect: Defect, every: u64, workload: &str, incarnation: u64, kept: Vec<u8>) -> Option<Self> {
         let base = match defect.facts().checker {
             "lww" | "txn" => Base::Naive(Naive::default()),
             _ => {
                 let workload = Some(Workload::from_str(workload, false).ok()?.of_node());
                 let config = Config {
                     workload,
-                    incarnation: life,
-                    seed: life,
+                    incarnation,
+                    seed: incarnation,
                     durable: disk::is_used(defect),
                     ..Config::default()
                 };
@@ -103,7 +103,7 @@ impl WrongNode {
             later: VecDeque::new(),
             chatting: false,
             chats: 0,
-            chances: 0,
+            opportunities: 0,
             held: None,
             holds: 0,
             last_id: None,
@@ -114,12 +114,12 @@ impl WrongNode {
         })
     }
 
-    /// What the node does next, `None` when it waits.
+    /// The next action for the driver; `None` if the node is waiting.
     pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.output.pop_front()
     }
 
-    /// When [`WrongNode::handle_timeout`] is to be called.
+    /// The deadline for [`WrongNode::handle_timeout`].
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let real = match &self.base {
             Base::Real(node) => node.poll_timeout().map(|wakeup| wakeup.at),
@@ -128,11 +128,11 @@ impl WrongNode {
         self.later.front().map(|(at, _)| *at).into_iter().chain(real).min()
     }
 
-    /// Does what is due.
+    /// Runs everything that is due.
     pub(crate) fn handle_timeout(&mut self, now: Now) {
         while self.later.front().is_some_and(|(at, _)| *at <= now.at) {
             match self.later.pop_front() {
-                Some((_, Later::Say(line))) => self.say(line),
+                Some((_, Later::Emit(line))) => self.emit(line),
                 Some((_, Later::Keep(batch))) => self.output.push_back(Output::Keep(batch)),
                 Some((_, Later::Chat)) => self.chat(now),
                 Some((_, Later::Repeat)) => self.repeat(now),
@@ -159,12 +159,12 @@ impl WrongNode {
         };
         match message["body"]["type"].as_str().unwrap_or_default() {
             "init" => self.init(now, &message, line),
-            // Only for its own sake.
+            // A ping needs no reaction.
             "ping" => {}
             "told" => {
                 let told = &message["body"]["told"];
                 let body = json!({"type": "heard", "told": told});
-                self.say(json!({"src": self.me, "dest": message["src"], "body": body}).to_string());
+                self.emit(json!({"src": self.me, "dest": message["src"], "body": body}).to_string());
             }
             "heard" => self.flood.acknowledged(&message),
             _ => self.request(now, message),
@@ -181,7 +181,7 @@ impl WrongNode {
             return;
         }
         match &mut self.base {
-            // What the real node refuses it counts by itself.
+            // The real node counts rejected lines itself.
             Base::Real(node) => {
                 let _ = node.handle_line(now, line.as_bytes());
                 disk::recover(node, now, &self.kept);
@@ -197,14 +197,14 @@ impl WrongNode {
     fn request(&mut self, now: Now, mut message: Value) {
         if self.defect == Defect::ChatsForEver && !self.chatting {
             self.chatting = true;
-            self.in_ms(now, CHAT_INTERVAL_MS, Later::Chat);
+            self.schedule(now, CHAT_INTERVAL_MS, Later::Chat);
         }
         let from_client = message["src"].as_str().is_some_and(|src| !self.peers.iter().any(|peer| peer == src));
-        if from_client && self.spoil_request(now, &mut message) {
+        if from_client && self.corrupt_request(now, &mut message) {
             return;
         }
         match &mut self.base {
-            // What the real node refuses it counts by itself.
+            // The real node counts rejected lines itself.
             Base::Real(node) => drop(node.handle_line(now, message.to_string().as_bytes())),
             Base::Naive(naive) => {
                 let wall_us = now.wall_us.unwrap_or(now.at.as_micros());
@@ -214,7 +214,7 @@ impl WrongNode {
                 if done.is_held {
                     self.holds += 1;
                     self.held = Some((to.clone(), in_reply_to.clone()));
-                    self.in_ms(now, HOLD_MS, Later::GiveUp(self.holds));
+                    self.schedule(now, HOLD_MS, Later::GiveUp(self.holds));
                 }
                 if let Some(body) = done.reply {
                     self.reply(&to, &in_reply_to, body);
@@ -227,14 +227,14 @@ impl WrongNode {
         }
     }
 
-    /// Defects on the way in. True when the request goes no further.
-    fn spoil_request(&mut self, now: Now, message: &mut Value) -> bool {
+    /// Applies the defects that affect requests. Returns true if the request is consumed.
+    fn corrupt_request(&mut self, now: Now, message: &mut Value) -> bool {
         let kind = message["body"]["type"].as_str().unwrap_or_default().to_owned();
         match self.defect {
             Defect::ForgetsOneInAThousand => {
                 let body = &message["body"];
                 let value = body["message"].as_i64().or(body["element"].as_i64()).filter(|_| is_add(&kind));
-                // By value, so that it is one in so many of all, and the same on every node.
+                // Select by value, so that the rate holds across the cluster and all nodes agree.
                 let every = i64::try_from(self.every).unwrap_or(i64::MAX);
                 if value.is_none_or(|value| value.rem_euclid(every) != 1 % every) {
                     return false;
@@ -245,15 +245,15 @@ impl WrongNode {
             }
             Defect::CountsAnAddTwice => {
                 let delta = message["body"]["delta"].as_i64().filter(|delta| *delta != 0);
-                if let Some(delta) = delta.filter(|_| self.has_its_turn()) {
+                if let Some(delta) = delta.filter(|_| self.should_trigger()) {
                     message["body"]["delta"] = json!(2 * delta);
                 }
                 false
             }
             Defect::KeepsRemoved | Defect::ForgetsElements => {
                 let wanted = if self.defect == Defect::KeepsRemoved { "set_remove" } else { "set_add" };
-                // Another set has no such element, or nobody reads it.
-                if kind == wanted && self.has_its_turn() {
+                // Redirect it to another set, which does not have the element and is never read.
+                if kind == wanted && self.should_trigger() {
                     message["body"]["set"] = json!("other");
                 }
                 false
@@ -267,16 +267,16 @@ impl WrongNode {
             Defect::FloodsWhenCut => {
                 let value = &message["body"]["message"];
                 if is_add(&kind) && !value.is_null() {
-                    let told = self.flood.add(&self.me, &self.peers, value, now.at.as_micros() / 1_000);
-                    told.into_iter().for_each(|line| self.say(line));
+                    let lines = self.flood.add(&self.me, &self.peers, value, now.at.as_micros() / 1_000);
+                    lines.into_iter().for_each(|line| self.emit(line));
                     if !std::mem::replace(&mut self.chatting, true) {
-                        self.in_ms(now, self.every, Later::Repeat);
+                        self.schedule(now, self.every, Later::Repeat);
                     }
                 }
                 false
             }
             Defect::Exits => {
-                let exits = self.has_its_turn();
+                let exits = self.should_trigger();
                 if exits {
                     self.output.push_back(Output::Exit(0));
                 }
@@ -286,16 +286,16 @@ impl WrongNode {
         }
     }
 
-    /// Everything that the real node has to send.
+    /// Sends the real node's pending output.
     fn transmit(&mut self, now: Now) {
         let mut lines = Vec::new();
         if let Base::Real(node) = &mut self.base {
             let batches = disk::claim_durable(node, now);
-            batches.into_iter().for_each(|batch| self.in_ms(now, self.every, Later::Keep(batch)));
+            batches.into_iter().for_each(|batch| self.schedule(now, self.every, Later::Keep(batch)));
         }
         if let Base::Real(node) = &mut self.base {
             let mut line = Vec::new();
-            // A `Vec` takes everything.
+            // A `Vec` is never full.
             while let Ok(Some(_)) = node.poll_transmit(now, &mut line) {
                 lines.push(String::from_utf8_lossy(line.trim_ascii_end()).into_owned());
                 line.clear();
@@ -308,41 +308,41 @@ impl WrongNode {
             let body = &message["body"];
             if body.get("in_reply_to").is_none() {
                 if self.defect != Defect::NeverGossips {
-                    self.say(line);
+                    self.emit(line);
                 }
             } else if body["type"] == "init_ok" || body["type"] == "error" {
-                self.say(line);
+                self.emit(line);
             } else {
-                self.spoil_reply(now, message, line);
+                self.corrupt_reply(now, message, line);
             }
         }
     }
 
-    /// Defects on the way out, of a reply that is right so far.
-    fn spoil_reply(&mut self, now: Now, mut message: Value, line: String) {
-        if !self.spoil_content(now, &mut message["body"]) {
-            return self.spoil_line(now, message, line);
+    /// Applies the defects that affect replies.
+    fn corrupt_reply(&mut self, now: Now, mut message: Value, line: String) {
+        if !self.corrupt_content(now, &mut message["body"]) {
+            return self.corrupt_line(now, message, line);
         }
-        self.say(message.to_string());
+        self.emit(message.to_string());
     }
 
-    /// Defects in what a reply says. True when it was changed.
-    fn spoil_content(&mut self, now: Now, body: &mut Value) -> bool {
+    /// Applies the defects in a reply's content. Returns true if it was changed.
+    fn corrupt_content(&mut self, now: Now, body: &mut Value) -> bool {
         let defect = self.defect;
         match defect {
-            Defect::EchoChanged if self.has_its_turn() => {
+            Defect::EchoChanged if self.should_trigger() => {
                 body["echo"] = json!(format!("{}!", body["echo"].as_str().unwrap_or_default()));
                 true
             }
-            Defect::DuplicateIds | Defect::MixedIds if body.get("id").is_some() => self.spoil_id(&mut body["id"]),
+            Defect::DuplicateIds | Defect::MixedIds if body.get("id").is_some() => self.corrupt_id(&mut body["id"]),
             Defect::MissingKey | Defect::WrongType
-                if body["type"] == "read_ok" && body.get("messages").is_some() && self.has_its_turn() =>
+                if body["type"] == "read_ok" && body.get("messages").is_some() && self.should_trigger() =>
             {
-                self.spoil_messages(body)
+                self.corrupt_messages(body)
             }
             _ => match ["messages", "value"].into_iter().find(|key| body[key].is_array()) {
                 Some(key) => match body[key].as_array_mut() {
-                    Some(list) => self.spoil_list(now, list),
+                    Some(list) => self.corrupt_list(now, list),
                     None => false,
                 },
                 None => false,
@@ -350,27 +350,27 @@ impl WrongNode {
         }
     }
 
-    fn spoil_id(&mut self, id: &mut Value) -> bool {
+    fn corrupt_id(&mut self, id: &mut Value) -> bool {
         let last = self.last_id.replace(id.clone());
-        if !self.has_its_turn() {
+        if !self.should_trigger() {
             return false;
         }
         *id = match last {
-            // Unique all the same.
-            _ if self.defect == Defect::MixedIds => json!((self.chances << 32) + number(&self.me)),
+            // The id is still unique.
+            _ if self.defect == Defect::MixedIds => json!((self.opportunities << 32) + number(&self.me)),
             Some(last) => last,
             None => return false,
         };
         true
     }
 
-    fn spoil_messages(&mut self, body: &mut Value) -> bool {
+    fn corrupt_messages(&mut self, body: &mut Value) -> bool {
         match body.as_object_mut() {
             Some(object) if self.defect == Defect::MissingKey => {
                 object.shift_remove("messages");
             }
             _ => {
-                // Of an empty list nobody could say of what kind its values are.
+                // An empty list would not reveal the type of its values.
                 let list = body["messages"].as_array().cloned().unwrap_or_default();
                 if list.is_empty() {
                     return false;
@@ -381,8 +381,8 @@ impl WrongNode {
         true
     }
 
-    /// Defects in the values that a read lists.
-    fn spoil_list(&mut self, now: Now, list: &mut Vec<Value>) -> bool {
+    /// Applies the defects in the values that a read lists.
+    fn corrupt_list(&mut self, now: Now, list: &mut Vec<Value>) -> bool {
         if list.len() != self.listed.0 {
             self.listed = (list.len(), now.at);
         }
@@ -393,10 +393,10 @@ impl WrongNode {
                 let held = self.snapshot.get_or_insert_with(|| list.clone());
                 list.clone_from(held);
             }
-            // The same on every node, whatever the order in which values came.
+            // Pick the same value on every node, regardless of the order of arrival.
             Defect::DuplicatesInRead => list.extend(list.iter().min_by_key(|value| value.as_i64()).cloned()),
             Defect::PhantomValue => list.push(json!(PHANTOM)),
-            Defect::ReadsGoBack if now.at.ms_since(self.listed.1) < QUIET_MS && self.has_its_turn() => {
+            Defect::ReadsGoBack if now.at.ms_since(self.listed.1) < QUIET_MS && self.should_trigger() => {
                 list.truncate(list.len() / 2);
             }
             _ => return false,
@@ -404,58 +404,58 @@ impl WrongNode {
         true
     }
 
-    /// Defects in how a reply is sent.
-    fn spoil_line(&mut self, now: Now, mut message: Value, line: String) {
-        if !is_in_the_line(self.defect) || !self.has_its_turn() {
-            return self.say(line);
+    /// Applies the defects in how a reply is sent.
+    fn corrupt_line(&mut self, now: Now, mut message: Value, line: String) {
+        if !affects_framing(self.defect) || !self.should_trigger() {
+            return self.emit(line);
         }
         match self.defect {
             Defect::ExtraKey => message["body"]["cached"] = json!(false),
-            Defect::WrongSource => message["src"] = json!(self.peers.first().map_or(NOBODY, String::as_str)),
+            Defect::WrongSource => message["src"] = json!(self.peers.first().map_or(UNKNOWN_NODE, String::as_str)),
             Defect::ExtraEnvelopeKey => message["via"] = json!(self.me),
-            Defect::BadJson => return self.say(line[..line.len() - 2].to_owned()),
-            Defect::LateReply => return self.in_ms(now, LATE_MS, Later::Say(line)),
-            Defect::LogsOnStdout => self.say(format!("INFO answered {}", message["dest"])),
+            Defect::BadJson => return self.emit(line[..line.len() - 2].to_owned()),
+            Defect::LateReply => return self.schedule(now, LATE_MS, Later::Emit(line)),
+            Defect::LogsOnStdout => self.emit(format!("INFO answered {}", message["dest"])),
             Defect::UnknownDestination => {
-                self.say(json!({"src": self.me, "dest": NOBODY, "body": {"type": "ping"}}).to_string());
+                self.emit(json!({"src": self.me, "dest": UNKNOWN_NODE, "body": {"type": "ping"}}).to_string());
             }
             Defect::BlankLine => {
-                self.say(line);
-                return self.say(String::new());
+                self.emit(line);
+                return self.emit(String::new());
             }
-            Defect::SecondReply => self.say(line),
+            Defect::SecondReply => self.emit(line),
             _ => {}
         }
-        self.say(message.to_string());
+        self.emit(message.to_string());
     }
 
     fn is_first(&self) -> bool {
         self.peers.iter().all(|peer| number(&self.me) < number(peer))
     }
 
-    /// A chance for the defect: true one time in `every`.
-    fn has_its_turn(&mut self) -> bool {
-        self.chances += 1;
-        self.chances.is_multiple_of(self.every)
+    /// Counts an opportunity for the defect, and returns true once in `every` times.
+    fn should_trigger(&mut self) -> bool {
+        self.opportunities += 1;
+        self.opportunities.is_multiple_of(self.every)
     }
 
     fn chat(&mut self, now: Now) {
         self.ping();
-        self.in_ms(now, CHAT_INTERVAL_MS, Later::Chat);
+        self.schedule(now, CHAT_INTERVAL_MS, Later::Chat);
     }
 
     fn repeat(&mut self, now: Now) {
         let late = self.flood.repeat(&self.me, &self.peers, now.at.as_micros() / 1_000);
-        late.into_iter().for_each(|line| self.say(line));
-        self.in_ms(now, self.every, Later::Repeat);
+        late.into_iter().for_each(|line| self.emit(line));
+        self.schedule(now, self.every, Later::Repeat);
     }
 
-    /// A message to one peer after the other that says nothing.
+    /// Sends an empty message to the next peer in turn.
     fn ping(&mut self) {
         if let Some(peer) = self.peers.get(self.chats as usize % self.peers.len().max(1)) {
             let line = json!({"src": self.me, "dest": peer, "body": {"type": "ping"}}).to_string();
             self.chats += 1;
-            self.say(line);
+            self.emit(line);
         }
     }
 
@@ -471,23 +471,23 @@ impl WrongNode {
     fn reply(&mut self, to: &Value, in_reply_to: &Value, mut body: Value) {
         if !in_reply_to.is_null() {
             body["in_reply_to"] = in_reply_to.clone();
-            self.say(json!({"src": self.me, "dest": to, "body": body}).to_string());
+            self.emit(json!({"src": self.me, "dest": to, "body": body}).to_string());
         }
     }
 
-    fn say(&mut self, line: String) {
+    fn emit(&mut self, line: String) {
         self.output.push_back(Output::Line(line));
     }
 
-    fn in_ms(&mut self, now: Now, ms: u64, what: Later) {
+    fn schedule(&mut self, now: Now, ms: u64, what: Later) {
         let at = now.at.plus_ms(ms);
         let place = self.later.partition_point(|(other, _)| *other <= at);
         self.later.insert(place, (at, what));
     }
 }
 
-/// Whether the defect lies in how a reply is sent, and not in what it says.
-fn is_in_the_line(defect: Defect) -> bool {
+/// Whether the defect affects how a reply is sent, and not its content.
+fn affects_framing(defect: Defect) -> bool {
     matches!(
         defect,
         Defect::ExtraKey

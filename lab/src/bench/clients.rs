@@ -13,25 +13,24 @@ use crate::recording::Request;
 use crate::settings::{Micros, SECOND, Settings};
 use crate::workload::Calls;
 
-use super::operator::Ask;
+use super::operator::Command;
 use super::{INIT_TIMEOUT_US, topology};
 
-/// The lab itself is a client too: it introduces nodes, and inspects them in the end.
+/// The client index that the lab itself uses to initialize nodes and to inspect them at the end.
 pub(super) const LAB: usize = usize::MAX;
 
-/// The time between two reads of a client at the end of the run.
-const READS_APART_US: Micros = SECOND / 5;
+/// The interval between a client's final reads.
+const FINAL_READ_INTERVAL_US: Micros = SECOND / 5;
 
-/// What a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum Purpose {
     Init,
     Topology,
-    /// A request of the lab itself. The type of its reply is this type with `_ok` at the end.
+    /// A request from the lab itself. The reply's type is this type followed by `_ok`.
     Lab(&'static str),
-    /// A request about the members.
-    Operator(Ask),
-    /// An operation: its place in the history.
+    /// A membership request.
+    Operator(Command),
+    /// An operation, by its index in the history.
     Op(usize),
 }
 
@@ -39,38 +38,37 @@ pub(super) enum What {
 pub(super) enum State {
     Waiting,
     Answered,
-    GivenUp,
+    TimedOut,
 }
 
-/// One request. Its `msg_id` is its place in the list, counted from 1.
+/// A request. Its `msg_id` is its index in the list plus 1.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
     /// Number of the client id: `c<number>`.
     pub client: usize,
     pub node: usize,
-    pub what: What,
+    pub what: Purpose,
     pub state: State,
     pub sent_us: Micros,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Worker {
-    /// Number of its present client id.
+    /// The number of its current client id.
     id: usize,
     is_busy: bool,
 }
 
-/// All clients.
 #[derive(Debug)]
 pub(super) struct Clients {
     pub history: History,
     pub acknowledged: usize,
-    /// When the next operation is to be invoked, in the load stage.
+    /// When the next operation is due, during the load stage.
     pub next_op_us: Micros,
-    /// When clients stop, if they stop before the load stage ends. Faults go on without them.
+    /// When clients stop, if before the end of the load stage. Faults continue without them.
     pub ends_us: Option<Micros>,
     workers: Vec<Worker>,
-    /// The nodes that clients use. Client i uses the i-th of them, and begins again after the last one.
+    /// The nodes that clients use, assigned round-robin.
     used: Vec<usize>,
     free: usize,
     turn: usize,
@@ -79,21 +77,21 @@ pub(super) struct Clients {
     deadlines: BinaryHeap<Reverse<(Micros, usize)>>,
     waiting: usize,
     timeout_us: Micros,
-    /// The operations of a run that is repeated, in order of time. `None` if chance decides.
+    /// The operations of a replayed run, in time order. `None` if operations are generated randomly.
     recorded: Option<VecDeque<Request>>,
     rng: XorShiftRng,
     calls: Box<dyn Calls>,
-    /// What clients ask because their last operation has ended: when, which client, which node, and in which phase.
+    /// Follow-up calls triggered by completed operations: time, client, node, phase and call.
     next: VecDeque<(Micros, usize, usize, Phase, Call)>,
-    /// The clients that still read at the end of the run, each with the moment of its next request.
+    /// The clients that are still making final reads, each with the time of its next request.
     last: Vec<(Micros, usize)>,
-    /// Whether clients read on at the end until they have everything.
-    reads_on: bool,
-    /// The ids of all first nodes as `init` lists them, which is long if there are many. It is empty until they are needed.
+    /// Whether clients repeat their final reads until they have read everything.
+    keeps_reading: bool,
+    /// The ids of all initial nodes as `init` lists them. Built on first use, because the list can be long.
     all_ids: String,
 }
 
-/// The ids of nodes, quoted, with commas between them.
+/// Formats node ids as a quoted, comma-separated list.
 fn ids(nodes: impl Iterator<Item = usize>) -> String {
     let mut all = String::new();
     for node in nodes {
@@ -126,12 +124,12 @@ impl Clients {
             calls: settings.workload.data_type().calls(settings),
             next: VecDeque::new(),
             last: Vec::new(),
-            reads_on: false,
+            keeps_reading: false,
             all_ids: String::new(),
         }
     }
 
-    /// From now on clients make these operations, in order of time, and no others.
+    /// Makes the clients replay exactly these operations, which are in time order.
     pub(super) fn repeat(&mut self, requests: Vec<Request>) {
         self.recorded = Some(requests.into());
     }
@@ -146,14 +144,14 @@ impl Clients {
         &self.used
     }
 
-    /// Clients use a node that has joined.
+    /// Makes a node that has joined available to clients.
     pub(super) fn begin_using(&mut self, node: usize) {
         if !self.used.contains(&node) {
             self.used.push(node);
         }
     }
 
-    /// Clients use a node no longer, unless it is the last one.
+    /// Stops clients from using a node, unless it is the last one.
     pub(super) fn stop_using(&mut self, node: usize) {
         if self.used.len() > 1 {
             self.used.retain(|used| *used != node);
@@ -178,7 +176,7 @@ impl Clients {
     /// The number of operations in flight. Requests of the lab itself do not count.
     pub(super) fn ops_in_flight(&self) -> usize {
         let is_op =
-            |at: usize| self.requests[at].state == State::Waiting && matches!(self.requests[at].what, What::Op(_));
+            |at: usize| self.requests[at].state == State::Waiting && matches!(self.requests[at].what, Purpose::Op(_));
         self.deadlines.iter().filter(|Reverse((_, at))| is_op(*at)).count() + self.next.len()
     }
 
@@ -195,9 +193,9 @@ impl Clients {
         self.deadlines.peek().map(|Reverse((at, _))| *at)
     }
 
-    /// The request `init` with these members, or with all first nodes.
+    /// Builds an `init` request that lists `members`, or all initial nodes.
     pub(super) fn init(&mut self, now: Micros, node: usize, members: Option<&[usize]>, settings: &Settings) -> Vec<u8> {
-        let msg_id = self.ask(now, 0, node, What::Init, INIT_TIMEOUT_US);
+        let msg_id = self.register(now, 0, node, Purpose::Init, INIT_TIMEOUT_US);
         let id = settings.id(node);
         if self.all_ids.is_empty() {
             self.all_ids = ids(0..settings.nodes);
@@ -209,19 +207,19 @@ impl Clients {
     }
 
     pub(super) fn topology(&mut self, now: Micros, node: usize, settings: &Settings) -> Vec<u8> {
-        let msg_id = self.ask(now, 0, node, What::Topology, INIT_TIMEOUT_US);
+        let msg_id = self.register(now, 0, node, Purpose::Topology, INIT_TIMEOUT_US);
         let neighbours = topology::json(settings, node);
         let body = format!(r#"{{"type":"topology","topology":{neighbours},"msg_id":{msg_id}}}"#);
         line(msg_id, 0, &settings.id(node), &body)
     }
 
-    /// Requests that give the first node the values it begins with.
+    /// Builds the requests that preload the first node with values.
     pub(super) fn preload(&mut self, now: Micros, settings: &Settings) -> Vec<Vec<u8>> {
         let requests = settings.workload.data_type().preload(settings).into_iter();
         requests.map(|(kind, fields)| self.lab_request(now, 0, kind, &fields, settings)).collect()
     }
 
-    /// A request of the lab itself. There is a comma before each of its fields.
+    /// Builds a request from the lab itself. Each of `fields` is preceded by a comma.
     pub(super) fn lab_request(
         &mut self,
         now: Micros,
@@ -230,12 +228,18 @@ impl Clients {
         fields: &str,
         settings: &Settings,
     ) -> Vec<u8> {
-        self.request_of_lab(now, node, (kind, fields), What::Lab(kind), settings)
+        self.request_of_lab(now, node, (kind, fields), Purpose::Lab(kind), settings)
     }
 
-    /// A request about the members. There is a comma before each of its fields.
-    pub(super) fn operator_request(&mut self, now: Micros, node: usize, ask: Ask, settings: &Settings) -> Vec<u8> {
-        self.request_of_lab(now, node, (ask.kind(), &ask.fields()), What::Operator(ask), settings)
+    /// Builds a membership request.
+    pub(super) fn operator_request(
+        &mut self,
+        now: Micros,
+        node: usize,
+        command: Command,
+        settings: &Settings,
+    ) -> Vec<u8> {
+        self.request_of_lab(now, node, (command.kind(), &command.fields()), Purpose::Operator(command), settings)
     }
 
     fn request_of_lab(
@@ -243,10 +247,10 @@ impl Clients {
         now: Micros,
         node: usize,
         (kind, fields): (&str, &str),
-        what: What,
+        what: Purpose,
         settings: &Settings,
     ) -> Vec<u8> {
-        let msg_id = self.ask(now, 0, node, what, INIT_TIMEOUT_US);
+        let msg_id = self.register(now, 0, node, what, INIT_TIMEOUT_US);
         line(msg_id, 0, &settings.id(node), &format!(r#"{{"type":"{kind}"{fields},"msg_id":{msg_id}}}"#))
     }
 
@@ -271,10 +275,10 @@ impl Clients {
         Some((client, self.node_of(client), call))
     }
 
-    /// The next operation of a run that is repeated, if it is due. Its client need not be free: when a reply takes longer
-    /// than in the recorded run, the client goes on under another id.
+    /// The next replayed operation, if it is due. If its client is still busy because a reply is slower than in the
+    /// recorded run, the client continues under a new id.
     fn repeat_next(&mut self, now: Micros) -> Option<(usize, usize, Call)> {
-        // Nothing is drawn, so this stays the moment when clients began.
+        // A replay never advances this field, so it still holds the time at which the clients started.
         let began_us = self.next_op_us;
         let recorded = self.recorded.as_mut()?;
         recorded.front().filter(|next| began_us + next.at_us <= now)?;
@@ -287,8 +291,8 @@ impl Clients {
         Some((client, node, call))
     }
 
-    /// Invokes an operation. If the node is known to be down, the operation has failed and nothing is sent: `None`.
-    #[allow(clippy::too_many_arguments, reason = "an operation has that many parts")]
+    /// Invokes an operation. If the node is known to be down, the operation fails and `None` is returned.
+    #[allow(clippy::too_many_arguments, reason = "each argument is a field of the operation")]
     pub(super) fn invoke(
         &mut self,
         now: Micros,
@@ -312,7 +316,7 @@ impl Clients {
             return None;
         }
         let id = self.workers.get(client).map_or(0, |worker| worker.id);
-        let msg_id = self.ask(now, id, node, What::Op(index), self.timeout_us);
+        let msg_id = self.register(now, id, node, Purpose::Op(index), self.timeout_us);
         if let Some(worker) = self.workers.get_mut(client) {
             self.free -= usize::from(!worker.is_busy);
             worker.is_busy = true;
@@ -321,7 +325,7 @@ impl Clients {
         Some(line(msg_id, id, &settings.id(node), &body))
     }
 
-    fn ask(&mut self, now: Micros, client: usize, node: usize, what: What, timeout_us: Micros) -> usize {
+    fn register(&mut self, now: Micros, client: usize, node: usize, what: Purpose, timeout_us: Micros) -> usize {
         let at = self.requests.len();
         self.requests.push(Sent { client, node, what, state: State::Waiting, sent_us: now });
         self.deadlines.push(Reverse((now + timeout_us, at)));
@@ -329,35 +333,35 @@ impl Clients {
         at + 1
     }
 
-    /// A request got its reply.
+    /// Records that a request was answered.
     pub(super) fn answered(&mut self, at: usize) {
         self.end(at, State::Answered);
     }
 
-    /// An operation ended. Its reply was read, or could not be read.
+    /// Records the outcome of an operation.
     pub(super) fn complete(&mut self, now: Micros, op: usize, outcome: Outcome) {
         self.acknowledged += usize::from(matches!(outcome, Outcome::Ok { .. }));
-        // If an operation has waited for this client, it is made a microsecond later. Then it comes after all that nodes do
-        // now, also in a run that repeats it at its time.
+        // Delay an operation that was waiting for this client by a microsecond. It then follows everything that nodes
+        // do at this instant, as it will in a replay.
         if self.recorded.is_none() && self.free <= 1 {
             self.next_op_us = self.next_op_us.max(now + 1);
         }
         let op = &mut self.history.ops[op];
         op.outcome = outcome;
         op.completed_us = now;
-        // The list of a run that is repeated has the requests that followed.
+        // A recording already contains the follow-up requests.
         let (client, node, phase) = (op.client, op.node, op.phase);
         let next = self.calls.ended(op).filter(|_| self.recorded.is_none() || phase == Phase::Final);
         if let Some(call) = next {
-            // It comes after all that nodes do now, also in a run that repeats it at its time.
+            // Run it after everything that nodes do at this instant, as a replay will.
             self.next.push_back((now + 1, client, node, phase, call));
             self.reserve(client, true);
-        } else if phase == Phase::Final && self.reads_on {
-            self.last.push((now + READS_APART_US, client));
+        } else if phase == Phase::Final && self.keeps_reading {
+            self.last.push((now + FINAL_READ_INTERVAL_US, client));
         }
     }
 
-    /// Keeps a client for its next request, or lets it go.
+    /// Reserves a client for its follow-up call, or releases it.
     fn reserve(&mut self, client: usize, is_busy: bool) {
         let Some(worker) = self.workers.get_mut(client) else { return };
         match (std::mem::replace(&mut worker.is_busy, is_busy), is_busy) {
@@ -367,7 +371,7 @@ impl Clients {
         }
     }
 
-    /// What a client asks because its last operation has ended, if it is its time.
+    /// Returns the next follow-up call, if one is due.
     pub(super) fn next(&mut self, now: Micros) -> Option<(usize, usize, Phase, Call)> {
         self.next.front().filter(|(at, ..)| *at <= now)?;
         let (_, client, node, phase, call) = self.next.pop_front()?;
@@ -375,40 +379,38 @@ impl Clients {
         Some((client, node, phase, call))
     }
 
-    /// When a client asks because its last operation has ended.
+    /// When the next follow-up call is due.
     pub(super) fn next_us(&self) -> Option<Micros> {
         self.next.front().map(|(at, ..)| *at)
     }
 
-    /// All clients read at the end of the run.
-    pub(super) fn begin_last(&mut self, now: Micros) {
+    /// Schedules a final read for every client.
+    pub(super) fn begin_final_reads(&mut self, now: Micros) {
         self.last = (0..self.workers.len()).map(|client| (now, client)).collect();
     }
 
-    /// When the next client reads at the end of the run.
-    pub(super) fn next_last(&self) -> Option<Micros> {
+    pub(super) fn next_final_read_us(&self) -> Option<Micros> {
         self.last.iter().map(|(at, _)| *at).min()
     }
 
-    /// What a client reads at the end of the run, if it is its time. Clients that have everything are left out.
+    /// Returns the next final read, if one is due. Clients that have read everything are skipped.
     pub(super) fn last(&mut self, now: Micros) -> Option<(usize, Call)> {
         while let Some(place) = self.last.iter().position(|(at, _)| *at <= now) {
             let (_, client) = self.last.remove(place);
             if let Some(call) = self.calls.last(client) {
-                self.reads_on = true;
+                self.keeps_reading = true;
                 return Some((client, call));
             }
         }
         None
     }
 
-    /// Nobody reads any more.
-    pub(super) fn end_last(&mut self) {
+    pub(super) fn end_final_reads(&mut self) {
         self.last.clear();
     }
 
-    /// The next request that got no reply in time, if there is one: its node, what it was for, and when it was made.
-    pub(super) fn give_up(&mut self, now: Micros) -> Option<(usize, What, Micros)> {
+    /// Expires the next request that timed out, if any. Returns its node, purpose and send time.
+    pub(super) fn poll_timed_out(&mut self, now: Micros) -> Option<(usize, Purpose, Micros)> {
         loop {
             let Reverse((deadline, at)) = *self.deadlines.peek()?;
             let request = self.requests[at];
@@ -425,9 +427,9 @@ impl Clients {
         }
     }
 
-    /// A node is gone: its requests will not be answered any more.
+    /// Abandons the pending requests of a node that went down.
     pub(super) fn lose_node(&mut self, now: Micros, node: usize, why: &str) {
-        // Old deadlines are gone, so there are few to look at.
+        // Old deadlines have been removed, so this scan is short.
         let lost: Vec<usize> = self
             .deadlines
             .iter()
@@ -439,17 +441,17 @@ impl Clients {
 
     fn lose(&mut self, now: Micros, at: usize, why: &str) {
         let request = self.requests[at];
-        if let What::Op(op) = request.what {
+        if let Purpose::Op(op) = request.what {
             self.complete(now, op, Outcome::Info { why: why.to_owned() });
         }
-        // The client goes on under another id, so that a late reply can be told from others.
+        // The client continues under a new id, so that a late reply can be recognized.
         if let Some(worker) = self.workers.iter_mut().find(|worker| worker.id == request.client) {
             worker.id = self.next_id;
             self.next_id += 1;
             self.free += usize::from(worker.is_busy);
             worker.is_busy = false;
         }
-        self.end_state(at, State::GivenUp);
+        self.end_state(at, State::TimedOut);
     }
 
     fn end(&mut self, at: usize, state: State) {
@@ -464,30 +466,30 @@ impl Clients {
     fn end_state(&mut self, at: usize, state: State) {
         self.requests[at].state = state;
         self.waiting -= 1;
-        // Deadlines of requests that are over are removed from the front, so that they cause no needless wake-up.
+        // Remove the deadlines of finished requests from the front, to avoid needless wake-ups.
         while self.deadlines.peek().is_some_and(|Reverse((_, at))| self.requests[*at].state != State::Waiting) {
             self.deadlines.pop();
         }
     }
 
-    /// What the lab asks a node in the end. It asks nothing if a client that talks to this node has read it already.
+    /// The calls with which the lab inspects a node at the end. Empty if a client has already read this node.
     pub(super) fn inspection(&self, node: usize, settings: &Settings) -> Vec<Call> {
         let mut read = self.used.iter().take(settings.concurrency);
         let is_read = settings.workload.data_type().final_read().is_some() && read.any(|used| *used == node);
         if is_read { Vec::new() } else { self.calls.inspection() }
     }
 
-    /// The run is over.
+    /// Sets the completion time of all operations that are still in flight when the run ends.
     pub(super) fn close(&mut self, now: Micros) {
         for at in 0..self.requests.len() {
-            if let (State::Waiting, What::Op(op)) = (self.requests[at].state, self.requests[at].what) {
+            if let (State::Waiting, Purpose::Op(op)) = (self.requests[at].state, self.requests[at].what) {
                 self.history.ops[op].completed_us = now;
             }
         }
     }
 }
 
-/// A line as Maelstrom writes it.
+/// Formats a line as Maelstrom does.
 fn line(id: usize, client: usize, node: &str, body: &str) -> Vec<u8> {
     format!(r#"{{"id":{id},"src":"c{client}","dest":"{node}","body":{body}}}"#).into_bytes()
 }

@@ -9,10 +9,10 @@ use crate::trace::Death;
 
 use super::holdings::{Carried, Holdings};
 
-/// A process that was stopped for about four seconds drops what waited for it meanwhile. It drops nothing if it was
-/// stopped for less than this.
+/// A process that was suspended for about four seconds drops its queued input. After a suspension shorter than this, it
+/// drops nothing.
 const MAY_DROP_US: Micros = 3_750_000;
-/// A node may speak by itself after this time, counted from `init`. By then every node of a run is up.
+/// A node may send unprompted messages this long after `init`. By then every node of a run is up.
 const ALL_UP_US: Micros = 12_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,41 +25,39 @@ enum State {
 #[derive(Clone, Debug)]
 struct Member {
     state: State,
-    /// The number of its present process, or of the last one.
+    /// The number of its current or most recent process.
     session: usize,
-    /// Lines handed to this process.
+    /// The number of lines delivered to this process.
     lines: u64,
-    /// When the first of these lines was handed over.
+    /// When the first line was delivered.
     first_us: Micros,
-    /// Whether an earlier process may have used its disk. Then the node may speak at once.
+    /// Whether an earlier process may have used its disk. If so, the node may send immediately.
     has_used_disk: bool,
-    /// Whether its disk fails with the next batch, after which the process has to end.
+    /// Whether its disk will fail on the next batch, after which the process must exit.
     is_disk_failing: bool,
-    /// Whether the lab has stopped reading what this process prints.
+    /// Whether the lab ignores this process's output.
     muted: bool,
-    /// When the first of the requests was made that this process has not answered, if it has answered none since.
+    /// The send time of the first request that timed out since the process last replied.
     unanswered_us: Option<Micros>,
-    /// The longest list of values that this process has shown.
+    /// The longest list of values that this process has returned.
     listed: Option<Elements>,
-    /// Since when the process is stopped, if it is.
+    /// When the process was suspended, if it is suspended now.
     paused_us: Option<Micros>,
-    /// What the messages carry that wait for a stopped process. It is not known yet whether the process will read them.
+    /// The contents of the messages queued for a suspended process, which may still drop them.
     waiting: Vec<Arc<Carried>>,
-    /// When the process was last stopped or went on. `None` if it was never stopped.
+    /// When the process was last suspended or resumed. `None` if it was never suspended.
     stopped_us: Option<Micros>,
 }
 
-/// All nodes.
 #[derive(Debug)]
 pub(super) struct Cluster {
     members: Vec<Member>,
     up: usize,
     has_disks: bool,
-    /// What the messages carry that are handed over next, one for each of them.
+    /// The contents of each message that is about to be delivered.
     arriving: VecDeque<Option<Arc<Carried>>>,
-    /// The node to which a message was handed over last, and what that carries. The node may still refuse it.
+    /// The receiver and contents of the last delivered message. The node may still reject it.
     latest: Option<(usize, Arc<Carried>)>,
-    /// What they hold.
     pub(super) holdings: Holdings,
 }
 
@@ -97,7 +95,7 @@ impl Cluster {
         self.members[node].state == State::Down
     }
 
-    /// The number of a node's present process.
+    /// The number of a node's current process.
     pub(super) fn session(&self, node: usize) -> usize {
         self.members[node].session
     }
@@ -106,11 +104,11 @@ impl Cluster {
         self.up
     }
 
-    /// A new process begins.
+    /// Records the start of a new process.
     pub(super) fn start(&mut self, node: usize) {
         self.holdings.start(node);
         let member = &mut self.members[node];
-        // The first line of an earlier process was `init`, which is the first that a disk hears of.
+        // An earlier process may have written to the disk once it received its first line, `init`.
         member.has_used_disk |= self.has_disks && member.lines > 0;
         member.state = State::Starting;
         member.session += 1;
@@ -120,7 +118,7 @@ impl Cluster {
         member.listed = None;
     }
 
-    /// The node has been introduced.
+    /// Records that the node has completed initialization.
     pub(super) fn set_up(&mut self, node: usize) {
         if self.members[node].state == State::Starting {
             self.members[node].state = State::Up;
@@ -128,64 +126,61 @@ impl Cluster {
         }
     }
 
-    /// The present process did not answer a request that was made at `since`.
-    pub(super) fn leaves_unanswered(&mut self, node: usize, since: Micros) {
+    /// Records that a request sent at `since` timed out.
+    pub(super) fn note_timeout(&mut self, node: usize, since: Micros) {
         self.members[node].unanswered_us.get_or_insert(since);
     }
 
-    /// The present process answered something.
+    /// Records that the process replied to a request.
     pub(super) fn answers(&mut self, node: usize) {
         self.members[node].unanswered_us = None;
     }
 
-    /// Since when the present process has answered nothing, although it was asked. `None` for a dead one.
+    /// Since when the process has left all requests unanswered. `None` if it is down.
     pub(super) fn silent_since(&self, node: usize) -> Option<Micros> {
         self.members[node].unanswered_us.filter(|_| !self.is_down(node) && !self.is_muted(node))
     }
 
-    /// The lab stops reading what the present process prints.
+    /// Ignores all further output of the current process.
     pub(super) fn mute(&mut self, node: usize) {
         self.members[node].muted = true;
     }
 
-    /// Whether the lab has stopped reading what the present process prints.
     pub(super) fn is_muted(&self, node: usize) -> bool {
         self.members[node].muted
     }
 
-    /// The node is stopped.
     pub(super) fn pause(&mut self, node: usize, now: Micros) {
         self.members[node].stopped_us = Some(now);
         self.members[node].paused_us = Some(now);
     }
 
-    /// The node goes on. If it was stopped for long, it may have dropped what waited, so it does not count as having
-    /// it.
+    /// Resumes the node. After a long suspension it may drop its queued messages, so they do not count as received.
     pub(super) fn resume(&mut self, node: usize, now: Micros) {
         let member = &mut self.members[node];
         member.stopped_us = Some(now);
         let since = member.paused_us.take().unwrap_or(now);
         let waiting = std::mem::take(&mut member.waiting);
-        self.holdings.stood(node, since, now);
+        self.holdings.note_pause(node, since, now);
         if now - since < MAY_DROP_US {
-            waiting.iter().for_each(|carried| self.holdings.takes(node, carried, now));
+            waiting.iter().for_each(|carried| self.holdings.receives(node, carried, now));
         }
     }
 
-    /// Whether the node was stopped at some time since `since`, so that it cannot be blamed for being late.
+    /// Whether the node was suspended at any time since `since`, which excuses late replies.
     pub(super) fn was_stopped_since(&self, node: usize, since: Micros) -> bool {
         self.members[node].stopped_us.is_some_and(|at| at >= since)
     }
 
-    /// Whether a node may speak to its peers. It may after its process was handed a line beyond `init`, or when enough time
-    /// has passed since `init`. A node that finds a used disk may speak at once: then all others were up before.
+    /// Whether a node may send to its peers: once it has received a line after `init`, or long enough after `init`. A
+    /// node that finds a used disk may send immediately, because all other nodes were up before.
     pub(super) fn may_talk(&self, node: usize, now: Micros) -> bool {
         let Member { lines, first_us, has_used_disk, .. } = self.members[node];
         lines >= 2 || (lines == 1 && (has_used_disk || now >= first_us + ALL_UP_US))
     }
 
-    /// A message arrives at a node. It is false if the node cannot take it: its process is down, or the message is from
-    /// a peer and the node has not answered `init` yet.
+    /// Queues a message for a node. Returns false if its process is down, or if the message is from a peer and the node
+    /// has not answered `init` yet.
     pub(super) fn deliver(
         &mut self,
         to: usize,
@@ -209,26 +204,26 @@ impl Cluster {
         true
     }
 
-    /// The next of the messages that have arrived is handed over.
-    pub(super) fn hand_over(&mut self, to: usize) {
+    /// Records that the next queued message is being delivered.
+    pub(super) fn pop_delivery(&mut self, to: usize) {
         self.latest = self.arriving.pop_front().flatten().map(|carried| (to, carried));
     }
 
-    /// The node has taken the message that was handed over last, unless it has refused it.
+    /// Credits the receiver with whatever it did not reject of the last delivered message.
     pub(super) fn settle(&mut self, now: Micros) {
         if let Some((to, carried)) = self.latest.take().filter(|(to, _)| !self.is_down(*to)) {
-            self.holdings.takes(to, &carried, now);
+            self.holdings.receives(to, &carried, now);
         }
     }
 
-    /// Of the message that was handed over last, the node has taken only these values, and changes of these lives.
-    pub(super) fn takes_only(&mut self, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
+    /// Restricts the last delivered message to the values and frontiers that the node accepted.
+    pub(super) fn receives_only(&mut self, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
         let kept = |(to, carried): (usize, Arc<Carried>)| (to, Arc::new(carried.only(values, frontier)));
         self.latest = self.latest.take().map(kept);
     }
 
-    /// A node listed its values. Returns the list, in shared memory with earlier lists of this process, and how many of
-    /// its values those had.
+    /// Records the values that a node returned. Returns the list, sharing memory with this process's earlier lists, and
+    /// the length of the shared prefix.
     pub(super) fn listed(&mut self, node: usize, values: Elements) -> (Elements, usize) {
         let member = &mut self.members[node];
         let Some(before) = &member.listed else {
@@ -243,23 +238,23 @@ impl Cluster {
         (values, known)
     }
 
-    /// The disk of a node fails with the next batch, or no longer.
+    /// Sets whether a node's disk will fail on the next batch.
     pub(super) fn set_disk_failing(&mut self, node: usize, is_failing: bool) {
         self.members[node].is_disk_failing = is_failing;
     }
 
-    /// Whether the process of a node has to end by itself, because its disk fails.
+    /// Whether a node's process is expected to exit because its disk fails.
     pub(super) fn is_disk_failing(&self, node: usize) -> bool {
         self.members[node].is_disk_failing
     }
 
-    /// The process is gone. See [`Holdings::kill`].
+    /// Records that the process died. See [`Holdings::kill`].
     pub(super) fn kill(&mut self, node: usize, now: Micros) -> Death {
         self.end(node);
         self.holdings.kill(node, now)
     }
 
-    /// The process of a node ends that was asked to leave at `since`. See [`Holdings::leave`].
+    /// Records the exit of a node that was asked to leave at `since`. See [`Holdings::leave`].
     pub(super) fn leave(&mut self, node: usize, since: Micros, now: Micros) -> Death {
         self.end(node);
         self.holdings.leave(node, since, now)
@@ -280,7 +275,7 @@ impl Cluster {
         self.holdings.lose(node, now)
     }
 
-    /// The disk of a dead node is lost. See [`Holdings::lose`].
+    /// Records the loss of a dead node's disk. See [`Holdings::lose`].
     pub(super) fn lose_disk(&mut self, node: usize, now: Micros) -> Death {
         let member = &mut self.members[node];
         (member.lines, member.has_used_disk) = (0, false);

@@ -41,7 +41,7 @@ impl Bench {
                 self.set_disk(node, state);
                 FaultChange::Disk { node, state }
             }
-            // The disk was to fail, and the process has not written since.
+            // The disk was set to fail, but the process has not written since.
             Fault::Restart(node) if !self.cluster.is_down(node) => return self.set_disk(node, DiskState::Works),
             Fault::Restart(_) if self.abort.is_some() => return,
             Fault::Restart(node) => {
@@ -82,8 +82,8 @@ impl Bench {
             Fault::Join(node, through) => self.joins(node, through),
             Fault::Leave(node) => self.leaves(node),
             Fault::Remove(node) => {
-                self.end_for_good(node);
-                self.dies_for_good(node)
+                self.destroy(node);
+                self.mark_dead(node)
             }
             Fault::Replace(node) => self.replace(node),
         };
@@ -92,7 +92,7 @@ impl Bench {
 
     fn kill(&mut self, node: usize) {
         if !self.settings.has_disks {
-            self.forgets(node);
+            self.note_state_lost(node);
         }
         self.actions.push_back(Action::Kill(node));
         self.node_is_gone(node, "the process was killed");
@@ -100,29 +100,29 @@ impl Bench {
 
     fn lose_disk(&mut self, node: usize) {
         self.actions.push_back(Action::LoseDisk(node));
-        self.forgets(node);
+        self.note_state_lost(node);
         let death = self.cluster.lose_disk(node, self.now);
         self.note_death(death);
     }
 
     fn restore_disk(&mut self, node: usize) {
         self.actions.push_back(Action::Restore(node));
-        self.forgets(node);
+        self.note_state_lost(node);
         let death = self.cluster.restore_disk(node, self.now);
         self.note_death(death);
     }
 
-    /// A node dies for good, and another process takes its name and place.
+    /// Destroys a node and starts a new process under the same id.
     fn replace(&mut self, node: usize) -> FaultChange {
-        self.end_for_good(node);
+        self.destroy(node);
         let label = format!("n{node} killed permanently");
         self.trace.faults.push(FaultEvent { at_us: self.now, what: FaultChange::Kill { node }, label });
         self.start_node(node);
         FaultChange::Restart { node }
     }
 
-    /// A process dies, if it lives, and its disk is lost.
-    fn end_for_good(&mut self, node: usize) {
+    /// Kills the process, if it is running, and erases its disk.
+    fn destroy(&mut self, node: usize) {
         if !self.cluster.is_down(node) {
             self.kill(node);
         }
@@ -131,15 +131,15 @@ impl Bench {
         }
     }
 
-    /// A node loses its memory. If its clock may be wrong, its next process may begin with numbers that it has had.
-    fn forgets(&mut self, node: usize) {
+    /// Records that a node lost its state. If its clock may be wrong, its next process may reuse numbers.
+    fn note_state_lost(&mut self, node: usize) {
         self.operator.forget_list(node);
         if self.settings.has_wrong_clocks() {
             self.numbers.forget(node);
         }
     }
 
-    /// A process is gone with its memory.
+    /// Records that a process died and lost its memory.
     pub(super) fn node_is_gone(&mut self, node: usize, why: &str) {
         let death = self.cluster.kill(node, self.now);
         self.note_death(death);
@@ -157,8 +157,8 @@ impl Bench {
         self.actions.push_back(Action::Disk(node, state));
     }
 
-    /// A process ended because its disk has failed, as it has to. It is started again like one that was killed.
-    pub(super) fn ended_with_disk(&mut self, node: usize) {
+    /// Records the expected exit of a process whose disk failed. It is restarted like a killed process.
+    pub(super) fn exited_on_disk_failure(&mut self, node: usize) {
         self.node_is_gone(node, "the process exited because its disk failed");
         let label = format!("n{node} exited: its disk failed");
         self.trace.faults.push(FaultEvent { at_us: self.now, what: FaultChange::Kill { node }, label });

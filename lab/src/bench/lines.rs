@@ -9,9 +9,9 @@ use crate::settings::{Micros, Service};
 use crate::trace::{End, Misdeed, PeerMessage};
 use crate::workload::Fields;
 
-use super::clients::{State, What};
+use super::clients::{Purpose, State};
 use super::id::number;
-use super::{Bench, Payload, SHOWN, observe, reply};
+use super::{Bench, MAX_EXCERPT_BYTES, Payload, observe, reply};
 
 impl Bench {
     /// Handles a line that a node printed. `line` has no newline; a trailing carriage return counts as whitespace.
@@ -57,7 +57,7 @@ impl Bench {
         self.advance();
     }
 
-    /// A message between nodes.
+    /// Forwards a message between nodes.
     fn forward(&mut self, from: usize, to: usize, line: &[u8], compact: Option<&[u8]>) {
         if !self.cluster.may_talk(from, self.now) {
             self.complain(from, Misdeed::TooEarly, shown(line));
@@ -69,7 +69,11 @@ impl Bench {
             to: to as u32,
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
         });
-        let seen = observe::look(line, self.cluster.holdings.follows_values(), self.cluster.holdings.has_two_cells());
+        let seen = observe::inspect_message(
+            line,
+            self.cluster.holdings.follows_values(),
+            self.cluster.holdings.has_two_cells(),
+        );
         if let Some(wrong) = self.numbers.sends(from, self.cluster.session(from), &seen) {
             self.complain(from, Misdeed::NumberTwice, format!("{wrong}: {}", shown(line)));
         }
@@ -92,7 +96,7 @@ impl Bench {
         }
     }
 
-    /// A service gets a message of a node, and replies.
+    /// Delivers a node's message to a service and sends the reply.
     pub(super) fn serve(&mut self, at: usize, node: usize, line: &[u8]) {
         let service = Service::ALL[at - self.settings.seats()];
         let Ok(envelope) = reply::envelope(line) else { return };
@@ -103,8 +107,8 @@ impl Bench {
         }
     }
 
-    /// Sends a message to or from a service. As under Maelstrom it counts among the messages between nodes and takes as long,
-    /// and no fault meets it.
+    /// Sends a message to or from a service. As in Maelstrom, it counts as a message between nodes and has the same
+    /// delay, but faults do not affect it.
     fn send_between(&mut self, from: usize, to: usize, line: Vec<u8>) {
         let bytes = line.len() + 1;
         let sent = PeerMessage {
@@ -127,7 +131,8 @@ impl Bench {
             let detail = format!("it lacks the key \"in_reply_to\": {}", shown(line));
             return self.complain(node, Misdeed::BadReply, detail);
         }
-        // A text instead of the integer: Maelstrom's client ignores the reply. Here it ends the request, so that nobody waits.
+        // Maelstrom's client ignores a reply whose `in_reply_to` is a string. Here it completes the request, to avoid
+        // waiting for the timeout.
         let text = fields.text("in_reply_to");
         let msg_id = text.as_ref().map_or_else(|| fields.int("in_reply_to"), |text| text.parse().ok());
         let found = msg_id.and_then(|msg_id| self.clients.request(msg_id));
@@ -142,7 +147,7 @@ impl Bench {
         match request.state {
             State::Waiting => {}
             State::Answered => return self.complain(node, Misdeed::SecondReply, shown(line)),
-            State::GivenUp if self.settings.mute_late => {
+            State::TimedOut if self.settings.mute_late => {
                 self.cluster.mute(node);
                 return self.complain(
                     node,
@@ -150,49 +155,49 @@ impl Bench {
                     format!("its output is ignored from now on: {}", shown(line)),
                 );
             }
-            State::GivenUp if self.cluster.was_stopped_since(node, request.sent_us) => return,
-            State::GivenUp => return self.complain(node, Misdeed::LateReply, shown(line)),
+            State::TimedOut if self.cluster.was_stopped_since(node, request.sent_us) => return,
+            State::TimedOut => return self.complain(node, Misdeed::LateReply, shown(line)),
         }
         self.clients.answered(at);
         match what {
-            What::Init => self.init_answered(node, &fields, line),
-            What::Topology => {
+            Purpose::Init => self.init_answered(node, &fields, line),
+            Purpose::Topology => {
                 if !reply::is_kind(&fields, "topology_ok") {
                     self.complain(node, Misdeed::NoTopology, format!("it sent {}", shown(line)));
                 }
                 self.node_is_up(node);
             }
-            What::Lab(kind) => {
+            Purpose::Lab(kind) => {
                 if !reply::is_kind(&fields, &format!("{kind}_ok")) {
-                    self.complain(node, Misdeed::BadReply, format!("{kind}_ok is due: {}", shown(line)));
+                    self.complain(node, Misdeed::BadReply, format!("expected {kind}_ok: {}", shown(line)));
                 }
             }
-            What::Operator(ask) => self.operator_answered(node, ask, &fields, &shown(line)),
-            What::Op(op) => self.op_answered(node, op, &fields, line),
+            Purpose::Operator(command) => self.operator_answered(node, command, &fields, &shown(line)),
+            Purpose::Op(op) => self.op_answered(node, op, &fields, line),
         }
     }
 
-    /// A node wrote the number of a request as a text.
-    fn answered_with_text(&mut self, node: usize, at: usize, what: What, line: &[u8]) {
+    /// Handles a reply whose `in_reply_to` is a string.
+    fn answered_with_text(&mut self, node: usize, at: usize, what: Purpose, line: &[u8]) {
         let why = "\"in_reply_to\" is a string, but must be the integer from \"msg_id\"";
         self.complain(node, Misdeed::BadReply, format!("{why}: {}", shown(line)));
         self.clients.answered(at);
-        if let What::Op(op) = what {
+        if let Purpose::Op(op) = what {
             self.clients.complete(self.now, op, Outcome::Info { why: why.to_owned() });
         }
-        if matches!(what, What::Init | What::Topology) {
+        if matches!(what, Purpose::Init | Purpose::Topology) {
             self.abort.get_or_insert_with(|| why.to_owned());
         }
     }
 
     fn init_answered(&mut self, node: usize, fields: &Fields<'_>, line: &[u8]) {
         if !reply::is_kind(fields, "init_ok") {
-            self.complain(node, Misdeed::NoInit, format!("init_ok is due: {}", shown(line)));
+            self.complain(node, Misdeed::NoInit, format!("expected init_ok: {}", shown(line)));
             let name = self.settings.id(node);
             self.abort.get_or_insert_with(|| format!("{name} rejected init"));
             return;
         }
-        if self.settings.workload.data_type().is_told_topology() {
+        if self.settings.workload.data_type().needs_topology() {
             let line = self.clients.topology(self.now, node, &self.settings);
             self.send_request(node, line);
         } else {
@@ -202,7 +207,7 @@ impl Bench {
 
     fn node_is_up(&mut self, node: usize) {
         self.cluster.set_up(node);
-        self.operator_sees_up(node);
+        self.operator_notes_up(node);
         self.start_nodes();
     }
 
@@ -236,10 +241,10 @@ impl Bench {
     }
 }
 
-/// A line as a complaint shows it: cut short, and without control characters.
+/// Formats a line for a complaint: truncated, and without control characters.
 fn shown(line: &[u8]) -> String {
-    let cut = &line[..line.len().min(SHOWN)];
+    let cut = &line[..line.len().min(MAX_EXCERPT_BYTES)];
     let text: String =
         String::from_utf8_lossy(cut).chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
-    if line.len() > SHOWN { format!("{text}… ({} bytes)", line.len()) } else { text }
+    if line.len() > MAX_EXCERPT_BYTES { format!("{text}… ({} bytes)", line.len()) } else { text }
 }

@@ -38,7 +38,7 @@ use crate::recording::Request;
 use crate::settings::{ClockChange, DiskState, Micros, SECOND, Scheduled, Settings};
 use crate::trace::{Complaint, End, Misdeed, Trace};
 
-use clients::{Clients, What};
+use clients::{Clients, Purpose};
 use cluster::Cluster;
 use holdings::Carried;
 use numbers::Numbers;
@@ -47,14 +47,14 @@ use services::Services;
 
 /// The timeout for the reply to `init`, as in Maelstrom.
 pub const INIT_TIMEOUT_US: Micros = 10 * SECOND;
-/// Clients that read on at the end of the run end after this time.
-const LAST_READS_US: Micros = 10 * SECOND;
-/// The most `init` requests under way at once, so that a cluster of 10,000 nodes does not start at one moment.
-const INITS_AT_ONCE: usize = 64;
-/// The most complaints that are kept for each kind and node. Further ones are only counted.
-const COMPLAINTS_KEPT: usize = 100;
-/// The most bytes of a line that a complaint shows.
-const SHOWN: usize = 300;
+/// Clients stop repeating their final reads after this time.
+const FINAL_READS_TIMEOUT_US: Micros = 10 * SECOND;
+/// Limits the `init` requests in flight, so that a cluster of 10,000 nodes does not start at the same instant.
+const MAX_CONCURRENT_INITS: usize = 64;
+/// The number of complaints kept per kind and node. Further ones are only counted.
+const MAX_COMPLAINTS_PER_KIND: usize = 100;
+/// A complaint quotes at most this many bytes of a line.
+const MAX_EXCERPT_BYTES: usize = 300;
 
 /// An action for the driver to execute.
 #[derive(Clone, Debug, PartialEq)]
@@ -88,21 +88,21 @@ enum Stage {
     Draining,
     Healing,
     Quiet,
-    /// The members are asked for the members.
+    /// Each member is asked for its member list.
     Views,
     FinalReads,
     Inspection,
     Done,
 }
 
-/// What a message from a client or node carries through the network.
+/// The payload of a message from a client or node.
 #[derive(Clone, Debug)]
 struct Payload {
     line: Vec<u8>,
     carried: Option<std::sync::Arc<Carried>>,
-    /// A message between nodes, by its place in the trace.
+    /// For a message between nodes, its index in the trace.
     message: Option<usize>,
-    /// The process that a client talks to. The connection ends with it.
+    /// The process that a client is connected to. The connection closes when that process exits.
     session: Option<usize>,
 }
 
@@ -139,12 +139,12 @@ pub struct Bench {
     operator: Operator,
     actions: VecDeque<Action>,
     trace: Trace,
-    /// How many complaints there were of each node and kind.
+    /// The number of complaints per node and kind.
     complaints: HashMap<(usize, Misdeed), usize>,
     next_init: usize,
-    /// Whether the first node has been sent the values that it begins with.
+    /// Whether the preload requests have been sent to the first node.
     is_preloaded: bool,
-    /// Why the run ends before its time.
+    /// The reason for aborting the run.
     abort: Option<String>,
 }
 
@@ -255,8 +255,8 @@ impl Bench {
         self.cluster.settle(self.now);
         let action = self.actions.pop_front();
         if let Some(Action::Deliver(to, _)) = &action {
-            self.cluster.hand_over(*to);
-            self.operator.hand_over(*to);
+            self.cluster.pop_delivery(*to);
+            self.operator.pop_delivery(*to);
         }
         action
     }
@@ -277,7 +277,7 @@ impl Bench {
             }
             Stage::Quiet => Some(self.stage_until),
             Stage::Draining | Stage::Healing => self.operator.poll_timeout(false),
-            Stage::FinalReads => self.clients.next_last(),
+            Stage::FinalReads => self.clients.next_final_read_us(),
             Stage::Views | Stage::Inspection | Stage::Done => None,
         };
         let (deadline, next) = (self.clients.next_deadline(), self.clients.next_us());
@@ -289,14 +289,14 @@ impl Bench {
         self.cluster.settle(self.now);
         self.now = self.now.max(now);
         self.start_nodes();
-        self.give_up_requests();
+        self.expire_requests();
         self.run_nemesis();
         self.run_operator();
         while let Some((client, node, phase, call)) = self.clients.next(self.now) {
             self.invoke(client, node, phase, call);
         }
         self.run_clients();
-        self.run_last_reads();
+        self.run_final_reads();
         self.advance();
         self.deliver();
     }
@@ -333,7 +333,7 @@ impl Bench {
             return;
         }
         if self.cluster.is_disk_failing(node) {
-            self.ended_with_disk(node);
+            self.exited_on_disk_failure(node);
         } else {
             self.complain(node, Misdeed::Exit, how.to_owned());
             self.node_is_gone(node, "the process exited");
@@ -372,18 +372,18 @@ impl Bench {
         self.trace.sent_bytes = by_node(|node| node.sent_bytes);
         self.trace.delivered = by_node(|node| node.delivered);
         self.trace.delivered_bytes = by_node(|node| node.delivered_bytes);
-        self.note_under_way();
+        self.note_in_flight();
         self.trace.arrivals = self.cluster.holdings.take_arrivals();
         self.clients.close(self.now);
         (self.settings, self.clients.history, self.trace)
     }
 
-    /// Starts nodes that have not been started yet, as many as may be under way at once.
+    /// Starts further nodes, up to [`MAX_CONCURRENT_INITS`] at a time.
     fn start_nodes(&mut self) {
         while self.stage == Stage::Starting
             && self.abort.is_none()
             && self.next_init < self.settings.nodes
-            && self.next_init - self.cluster.up_count() < INITS_AT_ONCE
+            && self.next_init - self.cluster.up_count() < MAX_CONCURRENT_INITS
         {
             self.start_node(self.next_init);
             self.next_init += 1;
@@ -406,40 +406,40 @@ impl Bench {
         );
     }
 
-    fn give_up_requests(&mut self) {
-        while let Some((node, what, since)) = self.clients.give_up(self.now) {
+    fn expire_requests(&mut self) {
+        while let Some((node, what, since)) = self.clients.poll_timed_out(self.now) {
             if !self.cluster.was_stopped_since(node, since) {
-                self.cluster.leaves_unanswered(node, since);
+                self.cluster.note_timeout(node, since);
             }
             match what {
-                // The lab itself has stopped the node, so it asks again.
-                What::Init if self.cluster.was_stopped_since(node, since) => {
+                // The lab itself suspended the node, so it retries.
+                Purpose::Init if self.cluster.was_stopped_since(node, since) => {
                     let line = self.clients.init(self.now, node, self.operator.list(node), &self.settings);
                     self.send_request(node, line);
                 }
-                What::Init => {
+                Purpose::Init => {
                     let name = self.settings.id(node);
                     let why = "no `init_ok` arrived within 10 s. The reply must be one line on stdout, and each line must \
                          be flushed";
                     self.complain(node, Misdeed::NoInit, why.to_owned());
                     self.abort.get_or_insert_with(|| format!("{name} did not answer init within 10 s"));
                 }
-                // A process that stood still for long has dropped the lines that waited.
-                What::Topology if self.cluster.was_stopped_since(node, since) => {
+                // A process drops its queued input after a long suspension.
+                Purpose::Topology if self.cluster.was_stopped_since(node, since) => {
                     let line = self.clients.topology(self.now, node, &self.settings);
                     self.send_request(node, line);
                 }
-                What::Topology => {
+                Purpose::Topology => {
                     self.complain(node, Misdeed::NoTopology, "no reply within 10 s".to_owned());
                     self.cluster.set_up(node);
                 }
-                // A node that the lab has stopped cannot answer in time.
-                What::Lab(_) if self.cluster.was_stopped_since(node, since) => {}
-                What::Lab(kind) => {
+                // A node that the lab suspended cannot answer in time.
+                Purpose::Lab(_) if self.cluster.was_stopped_since(node, since) => {}
+                Purpose::Lab(kind) => {
                     self.complain(node, Misdeed::BadReply, format!("no {kind}_ok within 10 s"));
                 }
-                // The operator asks again.
-                What::Operator(_) | What::Op(_) => {}
+                // The operator retries.
+                Purpose::Operator(_) | Purpose::Op(_) => {}
             }
         }
     }
@@ -471,9 +471,9 @@ impl Bench {
         }
     }
 
-    /// Goes on to the next stage when this one is over.
+    /// Moves to the next stage if the current one is complete.
     fn advance(&mut self) {
-        // Each turn enters a later stage, or ends the loop.
+        // Each iteration enters a later stage or ends the loop.
         loop {
             let before = self.stage;
             match self.stage {
@@ -484,20 +484,20 @@ impl Bench {
                     self.stage = Stage::Draining;
                 }
                 Stage::Draining if self.clients.ops_in_flight() == 0 => {
-                    self.take_back_faults();
+                    self.heal_faults();
                     self.stage = Stage::Healing;
                 }
                 Stage::Healing if self.clients.in_flight() == 0 && self.operator_is_done() => {
                     self.trace.healed_us = self.now;
                     let is_shared =
-                        self.settings.workload.data_type().rests_in_the_end() || self.settings.members_change();
+                        self.settings.workload.data_type().needs_recovery_time() || self.settings.members_change();
                     let quiet = if is_shared && self.abort.is_none() { self.settings.recovery_us } else { 0 };
                     self.stage_until = self.now + quiet;
                     self.stage = Stage::Quiet;
                 }
                 Stage::Quiet if self.now >= self.stage_until => {
                     self.stage = Stage::Views;
-                    self.look_at_members();
+                    self.request_views();
                 }
                 Stage::Views if self.clients.in_flight() == 0 => {
                     if self.repeat_lost_requests() {
@@ -509,7 +509,7 @@ impl Bench {
                         self.final_reads();
                     }
                 }
-                Stage::FinalReads if self.clients.in_flight() == 0 && self.clients.next_last().is_none() => {
+                Stage::FinalReads if self.clients.in_flight() == 0 && self.clients.next_final_read_us().is_none() => {
                     self.stage = Stage::Inspection;
                     self.inspect();
                 }
@@ -530,7 +530,7 @@ impl Bench {
         }
     }
 
-    /// Gives the first node what it begins with, and lets clients begin once it has taken that.
+    /// Preloads the first node, and starts the clients once it has acknowledged the values.
     fn preload_or_load(&mut self) {
         if !self.is_preloaded {
             self.is_preloaded = true;
@@ -555,36 +555,36 @@ impl Bench {
         self.run_clients();
     }
 
-    fn take_back_faults(&mut self) {
+    fn heal_faults(&mut self) {
         let faults = self.nemesis.as_mut().map(Nemesis::take_back).unwrap_or_default();
         faults.into_iter().for_each(|fault| self.apply(fault));
     }
 
-    /// Each client reads once, as under Maelstrom. Figures count these reads.
+    /// Each client reads once, as in Maelstrom. These reads count in the statistics.
     fn final_reads(&mut self) {
         let Some(read) = self.settings.workload.data_type().final_read() else {
-            self.clients.begin_last(self.now);
-            return self.run_last_reads();
+            self.clients.begin_final_reads(self.now);
+            return self.run_final_reads();
         };
         for client in 0..self.settings.concurrency {
             self.invoke(client, self.clients.node_of(client), Phase::Final, read.clone());
         }
     }
 
-    /// Clients read on until they have everything, or until they have had time enough.
-    fn run_last_reads(&mut self) {
+    /// Repeats the final reads until the clients have read everything or time out.
+    fn run_final_reads(&mut self) {
         if self.stage != Stage::FinalReads {
             return;
         }
-        if self.now >= self.trace.final_us + LAST_READS_US {
-            self.clients.end_last();
+        if self.now >= self.trace.final_us + FINAL_READS_TIMEOUT_US {
+            self.clients.end_final_reads();
         }
         while let Some((client, call)) = self.clients.last(self.now) {
             self.invoke(client, self.clients.node_of(client), Phase::Final, call);
         }
     }
 
-    /// The lab reads everything that no client has read. Figures do not count these reads.
+    /// Reads everything that no client has read. These reads do not count in the statistics.
     fn inspect(&mut self) {
         for node in self.clients.used().to_vec() {
             for call in self.clients.inspection(node, &self.settings) {
@@ -603,8 +603,8 @@ impl Bench {
                 continue;
             }
             let is_over = payload.session.is_some_and(|session| session != self.cluster.session(to));
-            // A member refuses what was under way from a node that it has removed meanwhile. A node that leaves hands over only what it
-            // held when it was asked to leave.
+            // A member rejects messages in flight from a node that it has since removed. A leaving node hands over only
+            // what it stored when it was asked to leave.
             let carried = payload
                 .carried
                 .as_ref()
@@ -628,8 +628,8 @@ impl Bench {
         }
     }
 
-    /// Takes all messages from the network that have not arrived by the end of the run.
-    fn note_under_way(&mut self) {
+    /// Drains the messages that are still in flight at the end of the run.
+    fn note_in_flight(&mut self) {
         self.network.cuts_mut().clear();
         while let Some(Arrival { payload, .. }) = self.network.poll(Micros::MAX) {
             self.note_end(payload.message, End::UnderWay);
@@ -640,13 +640,13 @@ impl Bench {
         self.trace.complaints_total += 1;
         let kept = self.complaints.entry((node, what)).or_default();
         *kept += 1;
-        if *kept <= COMPLAINTS_KEPT {
+        if *kept <= MAX_COMPLAINTS_PER_KIND {
             self.trace.complaints.push(Complaint { at_us: self.now, node, what, detail });
         }
     }
 
-    /// Notes what an acknowledged operation tells about what its node holds. The first `known` values of a list were
-    /// listed before by the same life.
+    /// Records what an acknowledged operation reveals about its node's state. The same process has already returned the
+    /// first `known` values of a list.
     fn learn(&mut self, op: usize, known: usize) {
         let record = &self.clients.history.ops[op];
         let Outcome::Ok { answer } = &record.outcome else { return };

@@ -11,13 +11,13 @@ impl Bench {
     /// node may reject values because it does not know the members yet. Drivers with access to node state call this
     /// before the next input.
     pub fn note_taken(&mut self, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
-        self.cluster.takes_only(values, frontier);
+        self.cluster.receives_only(values, frontier);
     }
 
     /// Like [`Bench::note_taken`], but for the node's entire state, after the node has resumed and processed its queued
     /// input.
     pub fn note_held(&mut self, node: usize, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
-        self.cluster.holdings.has_only(node, values, frontier);
+        self.cluster.holdings.stores_only(node, values, frontier);
     }
 
     /// Records that a node rejected the last delivered message because it does not know the sender.

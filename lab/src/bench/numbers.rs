@@ -10,30 +10,29 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::observe::{Change, Seen};
+use super::observe::{Change, Observed};
 
-/// The most changes that are remembered. Beyond that only sessions are watched.
+/// The maximum number of changes remembered. Beyond it, only sessions are checked.
 const CHANGES_MAX: usize = 1 << 20;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Numbers {
-    /// The process of a node that showed a session first.
+    /// The process that first used each session of a node.
     sessions: HashMap<(usize, u64), usize>,
-    /// Changes by node, life and number.
+    /// Changes by node, epoch and sequence number.
     changes: BTreeMap<(usize, u64, u64), (u64, Option<u64>)>,
-    /// The stamps of all changes.
+    /// The timestamps of all changes.
     stamps: HashSet<u64>,
-    stamps_go_back: bool,
+    stamps_may_decrease: bool,
 }
 
 impl Numbers {
-    pub(super) fn new(stamps_go_back: bool) -> Self {
-        Self { stamps_go_back, ..Self::default() }
+    pub(super) fn new(stamps_may_decrease: bool) -> Self {
+        Self { stamps_may_decrease, ..Self::default() }
     }
 
-    /// The process `process` of a node sends a message. Gives what is wrong with its numbers, in words.
-    pub(super) fn sends(&mut self, node: usize, process: usize, seen: &Seen) -> Option<String> {
+    /// Checks a message sent by process `process` of a node, and describes any violation.
+    pub(super) fn sends(&mut self, node: usize, process: usize, seen: &Observed) -> Option<String> {
         let mut wrong = None;
         if let Some(session) = seen.incarnation {
             let first = *self.sessions.entry((node, session)).or_insert(process);
@@ -41,40 +40,41 @@ impl Numbers {
                 wrong = Some(format!("session {session} was already used by an earlier process"));
             }
         }
-        seen.changes.iter().filter_map(|change| self.shows(change)).last().or(wrong)
+        seen.changes.iter().filter_map(|change| self.check_change(change)).last().or(wrong)
     }
 
-    /// A node has lost its disk, and its clock may be wrong. So it may take a session that it has had, until its peers tell it.
+    /// Clears the records of a node that lost its disk and whose clock may be wrong. It may reuse a session until its
+    /// peers correct it.
     pub(super) fn forget(&mut self, node: usize) {
         self.sessions.retain(|(other, _), _| *other != node);
         self.changes.retain(|(other, _, _), _| *other != node);
     }
 
-    /// A message has a change. The same one may come again, with the same content.
-    fn shows(&mut self, change: &Change) -> Option<String> {
-        let Change { node, life, seq, content, stamp_us } = *change;
-        let at = (node, life, seq);
+    /// Checks one change. A change may be sent repeatedly, but always with the same content.
+    fn check_change(&mut self, change: &Change) -> Option<String> {
+        let Change { node, epoch, seq, content, stamp_us } = *change;
+        let at = (node, epoch, seq);
         if let Some((before, _)) = self.changes.get(&at) {
             let is_other = *before != content;
-            return is_other.then(|| format!("change {seq} of n{node}@{life} previously had different content"));
+            return is_other.then(|| format!("change {seq} of n{node}@{epoch} previously had different content"));
         }
         if self.changes.len() >= CHANGES_MAX {
             return None;
         }
         self.changes.insert(at, (content, stamp_us));
-        let stamp_us = stamp_us.filter(|_| !self.stamps_go_back)?;
+        let stamp_us = stamp_us.filter(|_| !self.stamps_may_decrease)?;
         if !self.stamps.insert(stamp_us) {
-            // The stamp of another change.
+            // Another change has the same timestamp.
             return None;
         }
         let stamp = |(at, (_, stamp_us)): (&(usize, u64, u64), &(u64, Option<u64>))| Some((at.2, (*stamp_us)?));
-        let earlier = self.changes.range((node, life, 0)..at).next_back().and_then(stamp);
-        let later = self.changes.range((node, life, seq + 1)..=(node, life, u64::MAX)).next().and_then(stamp);
-        // The writes of one transaction have one stamp.
+        let earlier = self.changes.range((node, epoch, 0)..at).next_back().and_then(stamp);
+        let later = self.changes.range((node, epoch, seq + 1)..=(node, epoch, u64::MAX)).next().and_then(stamp);
+        // The writes of a transaction share one timestamp.
         let is_behind =
             |(other, other_us): &(u64, u64)| *other_us != stamp_us && (*other < seq) != (*other_us < stamp_us);
         let (other, other_us) = earlier.into_iter().chain(later).find(is_behind)?;
-        Some(format!("change {seq} of n{node}@{life} has timestamp {stamp_us}, and change {other} has {other_us}"))
+        Some(format!("change {seq} of n{node}@{epoch} has timestamp {stamp_us}, and change {other} has {other_us}"))
     }
 }
 
@@ -82,22 +82,22 @@ impl Numbers {
 mod tests {
     use super::*;
 
-    fn change(seq: u64, content: u64, stamp_us: Option<u64>) -> Seen {
-        let change = Change { node: 1, life: 7, seq, content, stamp_us };
-        Seen { incarnation: Some(7), changes: vec![change], ..Seen::default() }
+    fn change(seq: u64, content: u64, stamp_us: Option<u64>) -> Observed {
+        let change = Change { node: 1, epoch: 7, seq, content, stamp_us };
+        Observed { incarnation: Some(7), changes: vec![change], ..Observed::default() }
     }
 
     #[test]
-    fn a_number_with_another_content_is_noticed_whoever_sends_it() {
+    fn reused_number_is_detected_from_any_sender() {
         let mut numbers = Numbers::default();
         assert_eq!(numbers.sends(1, 0, &change(1, 42, None)), None);
         assert_eq!(numbers.sends(2, 0, &change(1, 42, None)), None);
-        let said = numbers.sends(2, 0, &change(1, 43, None)).unwrap();
-        assert!(said.contains("change 1 of n1@7 previously had different content"), "{said}");
+        let error = numbers.sends(2, 0, &change(1, 43, None)).unwrap();
+        assert!(error.contains("change 1 of n1@7 previously had different content"), "{error}");
     }
 
     #[test]
-    fn stamps_never_go_back_in_whatever_order_the_changes_come() {
+    fn decreasing_stamps_are_detected_in_any_order() {
         let mut numbers = Numbers::default();
         for (seq, stamp_us) in [(5, 50), (1, 10), (3, 30)] {
             assert_eq!(numbers.sends(1, 0, &change(seq, seq, Some(stamp_us))), None);
@@ -107,11 +107,11 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_deleted_again_has_the_stamp_of_the_write() {
+    fn repeated_deletion_may_reuse_the_writes_stamp() {
         let mut numbers = Numbers::default();
         for (node, seq, stamp_us) in [(2, 1, 20), (1, 1, 30), (1, 2, 20)] {
-            let change = Change { node, life: 7, seq, content: seq, stamp_us: Some(stamp_us) };
-            assert_eq!(numbers.sends(1, 0, &Seen { changes: vec![change], ..Seen::default() }), None);
+            let change = Change { node, epoch: 7, seq, content: seq, stamp_us: Some(stamp_us) };
+            assert_eq!(numbers.sends(1, 0, &Observed { changes: vec![change], ..Observed::default() }), None);
         }
         assert!(numbers.sends(1, 0, &change(3, 3, Some(19))).is_some());
     }

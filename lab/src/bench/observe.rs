@@ -14,59 +14,59 @@ use crate::settings::value_of;
 
 use super::id::number;
 
-/// Entries of the store have these tags, and end with a stamp.
+/// The tags of map entries, which end with a timestamp.
 const WRITE: Tag = Tag(b'w');
 const DELETE: Tag = Tag(b'd');
-/// Entries about members have this tag.
+/// The tag of membership entries.
 const MEMBER: Tag = Tag(b'@');
 
-/// What was seen in a message.
+/// The observed contents of a message.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct Observed {
     /// Values of the set.
     pub values: Vec<i64>,
     /// The changes that it carries, by the node that made them.
     pub rows: Rows,
-    /// These changes one by one, without those that were superseded.
+    /// The individual changes, except superseded ones.
     pub changes: Vec<Change>,
     /// The session of the sender.
     pub incarnation: Option<u64>,
     /// Whether the sender has switched to feature level 1.
     pub is_level_1: bool,
-    /// The lives of the sender that its digest lists, each with the number of its changes.
+    /// The sender's epochs that its digest lists, each with its number of changes.
     pub own_rows: Vec<(u64, u64)>,
 }
 
 /// The changes that a message carries.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Rows {
-    /// These stretches.
-    Named(Vec<Stretch>),
-    /// The changes cannot be seen. They may be all that the sender knows.
+    /// The message names these ranges.
+    Named(Vec<DotRange>),
+    /// The changes are not visible. The message may carry everything that the sender stores.
     Unknown,
 }
 
-/// The changes after `from` and up to `to` that a node made in one of its lives.
+/// The changes in `(from, to]` that a node made in one epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stretch {
+pub(super) struct DotRange {
     pub node: usize,
     pub incarnation: u64,
     pub from: u64,
     pub to: u64,
-    /// The last of these changes that the message has itself, or `from` if it has none. The changes after it were
-    /// superseded. What superseded them may come in another message, or never.
+    /// The last of these changes whose entry is in the message, or `from` if there is none. The later ones were
+    /// superseded, by changes that may arrive in another message or never.
     pub shown: u64,
 }
 
-/// One change, under the number that its node gave it.
+/// A change and its dot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Change {
     pub node: usize,
-    pub life: u64,
+    pub epoch: u64,
     pub seq: u64,
-    /// A hash of what it says.
+    /// A hash of its content.
     pub content: u64,
-    /// Its stamp, if it is a write of the store.
+    /// Its timestamp, if it is a write to the map.
     pub stamp_us: Option<u64>,
 }
 
@@ -76,24 +76,26 @@ impl Default for Rows {
     }
 }
 
-/// Looks into a message. `values` says whether values are followed, `two_cells` whether clients add to a counter and subtract from it.
-pub(super) fn look(line: &[u8], values: bool, two_cells: bool) -> Seen {
+/// Parses a message. `values` is whether individual values are tracked, and `two_cells` whether clients both add to and
+/// subtract from a counter.
+pub(super) fn inspect_message(line: &[u8], values: bool, two_cells: bool) -> Observed {
     let mut message = Message::new();
     if message.decode(line).is_ok()
         && let Letter::Ours(Received { header, .. }) = Letter::decode(Kind::Gossip, &message)
     {
-        let sender = Seen { incarnation: Some(header.session), is_level_1: header.level.is_some(), ..Seen::default() };
+        let sender =
+            Observed { incarnation: Some(header.session), is_level_1: header.level.is_some(), ..Observed::default() };
         // The lists of a probe describe dots, and transfer none.
         if header.level.is_some_and(|level| level.probe.is_some()) {
             return sender;
         }
-        let Seen { values, rows, changes, .. } = match message.get(Key::Data) {
+        let Observed { values, rows, changes, .. } = match message.get(Key::Data) {
             Some(Token::Array(data)) => ours(data, values, two_cells),
-            _ => Seen::default(),
+            _ => Observed::default(),
         };
-        return Seen { values, rows, changes, own_rows: own_rows(&message), ..sender };
+        return Observed { values, rows, changes, own_rows: own_rows(&message), ..sender };
     }
-    let mut seen = Seen { rows: Rows::Unknown, ..Seen::default() };
+    let mut seen = Observed { rows: Rows::Unknown, ..Observed::default() };
     if values && let Ok(serde_json::Value::Object(message)) = serde_json::from_slice(line) {
         for (key, value) in message.get("body").and_then(serde_json::Value::as_object).into_iter().flatten() {
             if !["msg_id", "in_reply_to"].contains(&key.as_str()) {
@@ -108,14 +110,14 @@ fn own_rows(message: &Message<'_>) -> Vec<(u64, u64)> {
     let me = message.src.and_then(|src| number(std::str::from_utf8(src.raw()).ok()?, 'n'));
     let (Some(me), Some(Token::Object(digest))) = (me, message.get(Key::Digest)) else { return Vec::new() };
     let own = |(name, frontier): (Str<'_>, Token<'_>)| match (row(name.raw()), frontier) {
-        (Some((node, life)), Token::Int(frontier)) if node == me => Some((life, u64::try_from(frontier).ok()?)),
+        (Some((node, epoch)), Token::Int(frontier)) if node == me => Some((epoch, u64::try_from(frontier).ok()?)),
         _ => None,
     };
     Pairs::new(digest).filter_map(own).collect()
 }
 
-fn ours(data: &str, values: bool, two_cells: bool) -> Seen {
-    let mut seen = Seen::default();
+fn ours(data: &str, values: bool, two_cells: bool) -> Observed {
+    let mut seen = Observed::default();
     let mut rows = Vec::new();
     let mut chunks = Chunks::new(data);
     let mut scratch = Scratch::default();
@@ -132,13 +134,13 @@ fn ours(data: &str, values: bool, two_cells: bool) -> Seen {
                 to += count;
             } else {
                 to += 1;
-                // The entry of a member says nothing of the changes of clients before it.
+                // A membership entry proves nothing about the client changes before it.
                 if let Some(tag) = tag(&item, &mut scratch).filter(|tag| *tag != MEMBER) {
                     shown = to;
                     cells.insert(tag.0);
                 }
-                if let (Some((node, life)), Some((content, stamp_us))) = (row, content(&item, &mut scratch)) {
-                    seen.changes.push(Change { node, life, seq: to, content, stamp_us });
+                if let (Some((node, epoch)), Some((content, stamp_us))) = (row, content(&item, &mut scratch)) {
+                    seen.changes.push(Change { node, epoch, seq: to, content, stamp_us });
                 }
             }
             match item {
@@ -147,19 +149,19 @@ fn ours(data: &str, values: bool, two_cells: bool) -> Seen {
                 Item::Int(_) | Item::Entry(_) | Item::Skip(_) => {}
             }
         }
-        // A sum that is not shown may have changed after `to`, and then nothing of it is.
+        // An omitted total may have changed after `to`, in which case the message carries none of it.
         if let Some(before_skip) = before_skip.filter(|_| two_cells && cells.len() < 2) {
             shown = before_skip;
         }
         if let Some((node, incarnation)) = row {
-            rows.push(Stretch { node, incarnation, from: chunk.from, to, shown });
+            rows.push(DotRange { node, incarnation, from: chunk.from, to, shown });
         }
     }
     seen.rows = Rows::Named(rows);
     seen
 }
 
-/// The tag of an entry; `None` for what was superseded.
+/// The tag of an entry; `None` for a skip.
 fn tag(item: &Item<'_>, scratch: &mut Scratch) -> Option<Tag> {
     match item {
         Item::Entry(raw) => raw.resolve(scratch).map(|entry| entry.tag),
@@ -168,8 +170,8 @@ fn tag(item: &Item<'_>, scratch: &mut Scratch) -> Option<Tag> {
     }
 }
 
-/// A hash of what an entry says, and its stamp if it has one. A node that repeats a deletion puts it in the place of the
-/// write, with the same stamp. So the value of a write does not count.
+/// Returns a hash of an entry's content, and its timestamp if any. A repeated deletion replaces the write and keeps its
+/// timestamp, so the written value is not hashed.
 fn content(item: &Item<'_>, scratch: &mut Scratch) -> Option<(u64, Option<u64>)> {
     let mut hasher = DefaultHasher::new();
     let mut hash = |arg: &Arg<'_>| match arg {
@@ -200,7 +202,7 @@ fn content(item: &Item<'_>, scratch: &mut Scratch) -> Option<(u64, Option<u64>)>
     Some((hasher.finish(), stamp_us))
 }
 
-/// The value in an entry of the set, if it is an integer or a text of the lab.
+/// The value of a set entry, if it is an integer or a string that the lab generated.
 fn value(raw: &RawEntry<'_>, scratch: &mut Scratch) -> Option<i64> {
     raw.bare_int().or_else(|| match raw.resolve(scratch)? {
         entry if entry.tag == Tag::BARE => match entry.args() {
@@ -211,7 +213,7 @@ fn value(raw: &RawEntry<'_>, scratch: &mut Scratch) -> Option<i64> {
     })
 }
 
-/// The node and life of a name: `n1@7` is node 1 in life 7, and `n1` is node 1 in life 0.
+/// Parses a row name into node and epoch: `n1@7` is node 1 in epoch 7, and `n1` is node 1 in epoch 0.
 fn row(name: &[u8]) -> Option<(usize, u64)> {
     let name = std::str::from_utf8(name).ok()?;
     let (id, incarnation) = name.split_once('@').unwrap_or((name, "0"));
@@ -234,43 +236,53 @@ mod tests {
     use super::*;
 
     #[test]
-    fn our_own_messages_are_read_entry_by_entry() {
+    fn built_in_messages_are_parsed_entry_by_entry() {
         let line = br#"{"src": "n1", "dest": "n2", "body": {"type": "gossip", "inc": 7, "sum": "0", "digest": {"n1@7": 99}, "data": [["n1@7", 0, 42, "x", [2], 12345678901234], ["n11", 5, 43, [2]]], "want": 1, "msg_id": 3}}"#;
-        let first = Stretch { node: 1, incarnation: 7, from: 0, to: 5, shown: 5 };
-        let second = Stretch { node: 11, incarnation: 0, from: 5, to: 8, shown: 6 };
+        let first = DotRange { node: 1, incarnation: 7, from: 0, to: 5, shown: 5 };
+        let second = DotRange { node: 11, incarnation: 0, from: 5, to: 8, shown: 6 };
         let rows = || Rows::Named(vec![first, second]);
         let values = vec![42, 12_345_678_901_234, 43];
-        let number = |change: &Change| (change.node, change.life, change.seq);
-        let numbers: Vec<_> = look(line, true, false).changes.iter().map(number).collect();
+        let number = |change: &Change| (change.node, change.epoch, change.seq);
+        let numbers: Vec<_> = inspect_message(line, true, false).changes.iter().map(number).collect();
         assert_eq!(numbers, [(1, 7, 1), (1, 7, 2), (1, 7, 5), (11, 0, 6)]);
-        let look = |line: &[u8], values| Seen { changes: Vec::new(), ..super::look(line, values, false) };
+        let inspect_message =
+            |line: &[u8], values| Observed { changes: Vec::new(), ..super::inspect_message(line, values, false) };
         assert_eq!(
-            look(line, true),
-            Seen { values, rows: rows(), incarnation: Some(7), own_rows: vec![(7, 99)], ..Seen::default() }
+            inspect_message(line, true),
+            Observed { values, rows: rows(), incarnation: Some(7), own_rows: vec![(7, 99)], ..Observed::default() }
         );
         assert_eq!(
-            look(line, false),
-            Seen { values: vec![], rows: rows(), incarnation: Some(7), own_rows: vec![(7, 99)], ..Seen::default() }
+            inspect_message(line, false),
+            Observed {
+                values: vec![],
+                rows: rows(),
+                incarnation: Some(7),
+                own_rows: vec![(7, 99)],
+                ..Observed::default()
+            }
         );
         let digest =
             br#"{"src": "n1", "dest": "n2", "body": {"type": "gossip", "inc": 7, "digest": {"n1@7": 9}, "msg_id": 3}}"#;
-        assert_eq!(look(digest, true), Seen { incarnation: Some(7), own_rows: vec![(7, 9)], ..Seen::default() });
+        assert_eq!(
+            inspect_message(digest, true),
+            Observed { incarnation: Some(7), own_rows: vec![(7, 9)], ..Observed::default() }
+        );
     }
 
     #[test]
-    fn an_entry_about_a_member_shows_no_change_of_a_client() {
+    fn membership_entry_proves_no_client_change() {
         let line = br#"{"src": "n1", "dest": "n2", "body": {"type": "gossip", "inc": 7, "sum": "0", "digest": {"n1@7": 9}, "data": [["n1@7", 0, [2], ["p", 5], [1], ["@", "n4", 4]]], "msg_id": 3}}"#;
-        let stretch = Stretch { node: 1, incarnation: 7, from: 0, to: 5, shown: 3 };
-        assert_eq!(look(line, false, false).rows, Rows::Named(vec![stretch]));
+        let range = DotRange { node: 1, incarnation: 7, from: 0, to: 5, shown: 3 };
+        assert_eq!(inspect_message(line, false, false).rows, Rows::Named(vec![range]));
     }
 
     #[test]
-    fn a_sum_that_is_not_shown_may_have_changed_later() {
+    fn omitted_total_may_have_changed_later() {
         let shown = |data: &str, two_cells| {
             let line = format!(
                 r#"{{"src": "n1", "dest": "n2", "body": {{"type": "gossip", "inc": 7, "sum": "0", "digest": {{"n1@7": 37}}, "data": [["n1@7", 0, {data}]], "msg_id": 3}}}}"#
             );
-            match look(line.as_bytes(), false, two_cells).rows {
+            match inspect_message(line.as_bytes(), false, two_cells).rows {
                 Rows::Named(rows) => rows[0].shown,
                 Rows::Unknown => panic!("the message names its rows"),
             }
@@ -284,19 +296,25 @@ mod tests {
     #[test]
     fn in_foreign_messages_every_integer_may_be_a_value() {
         let line = br#"{"src":"n1","dest":"n2","body":{"type":"share","msg_id":9,"values":[1,{"x":2}],"message":3}}"#;
-        assert_eq!(look(line, true, false), Seen { values: vec![1, 2, 3], rows: Rows::Unknown, ..Seen::default() });
+        assert_eq!(
+            inspect_message(line, true, false),
+            Observed { values: vec![1, 2, 3], rows: Rows::Unknown, ..Observed::default() }
+        );
     }
 
     #[test]
-    fn notes_and_probes_of_feature_level_1_take_no_dots() {
+    fn level_1_notes_and_probes_use_no_dots() {
         let seen = |inc: &str| {
             let data = r#"[["n1@7", 0, ["!", 2, 2], [2], ["!", 1, 500], ["w", "k", 1, 9]]]"#;
             let line = format!(r#"{{"src":"n1","dest":"n2","body":{{"type":"gossip","inc":{inc},"data":{data}}}}}"#);
-            look(line.as_bytes(), false, false)
+            inspect_message(line.as_bytes(), false, false)
         };
         let gossip = seen("[7, 1, 1000]");
-        assert_eq!(gossip.rows, Rows::Named(vec![Stretch { node: 1, incarnation: 7, from: 0, to: 3, shown: 3 }]));
+        assert_eq!(gossip.rows, Rows::Named(vec![DotRange { node: 1, incarnation: 7, from: 0, to: 3, shown: 3 }]));
         assert_eq!(gossip.changes.iter().map(|change| change.seq).collect::<Vec<_>>(), [3]);
-        assert_eq!(seen("[7, 1, 1000, 5, 1]"), Seen { incarnation: Some(7), is_level_1: true, ..Seen::default() });
+        assert_eq!(
+            seen("[7, 1, 1000, 5, 1]"),
+            Observed { incarnation: Some(7), is_level_1: true, ..Observed::default() }
+        );
     }
 }

@@ -10,7 +10,7 @@ use crate::settings::Settings;
 use crate::trace::Misdeed;
 use crate::workload::{Fields, Wrong};
 
-/// A message around its body.
+/// A message with its body left unparsed.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Envelope<'a> {
@@ -21,11 +21,11 @@ pub(super) struct Envelope<'a> {
     #[serde(borrow)]
     pub body: &'a RawValue,
     #[serde(default)]
-    #[allow(dead_code, reason = "it is allowed, and that is all")]
+    #[allow(dead_code, reason = "accepted but unused")]
     id: Option<i64>,
 }
 
-/// Reads the envelope of a line, or says why the line is no message.
+/// Parses the envelope of a line, or explains why the line is not a message.
 pub(super) fn envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Err((Misdeed::MalformedLine, "a blank line".to_owned()));
@@ -38,7 +38,7 @@ pub(super) fn envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
                 None => (Misdeed::MalformedLine, format!("not an envelope: {error}")),
             }
         }
-        Err(_) if line.trim_ascii_start().first() != Some(&b'{') => (Misdeed::MalformedLine, "no JSON".to_owned()),
+        Err(_) if line.trim_ascii_start().first() != Some(&b'{') => (Misdeed::MalformedLine, "not JSON".to_owned()),
         Err(_) => (Misdeed::MalformedLine, format!("not JSON: {error}")),
     })
 }
@@ -49,18 +49,18 @@ fn bad<T>(detail: impl Into<String>) -> Read<T> {
     Err((Misdeed::BadReply, detail.into()))
 }
 
-/// Reads an `error` body: the operation has failed for sure, or its outcome is unknown.
+/// Parses an `error` body into a definite failure or an unknown outcome.
 pub(super) fn error(fields: &Fields<'_>) -> Read<Outcome> {
     let Some(code) = fields.int("code") else { return bad("an error without an integer \"code\"") };
     let text = fields.text("text").unwrap_or_default().into_owned();
-    // 0 is a timeout and 13 a crash. The operation may have happened all the same.
+    // Code 0 is a timeout and 13 a crash. The operation may still have taken effect.
     let is_definite = !matches!(code, 0 | 13);
     let outcome =
         if is_definite { Outcome::Fail { code, text } } else { Outcome::Info { why: format!("error {code}: {text}") } };
     Ok(outcome)
 }
 
-/// Reads the reply to an operation. It must have the type that is due, and exactly the keys that are due.
+/// Parses the reply to an operation. It must have the expected type and exactly the expected keys.
 pub(super) fn answer(call: &Call, settings: &Settings, fields: &Fields<'_>) -> Read<Answer> {
     let data_type = settings.workload.data_type();
     let (request, keys) = (data_type.request(call), data_type.keys(call));
@@ -71,9 +71,9 @@ pub(super) fn answer(call: &Call, settings: &Settings, fields: &Fields<'_>) -> R
     for (at, (key, _)) in fields.0.iter().enumerate() {
         let is_known = ["type", "in_reply_to", "msg_id"].contains(&key.as_ref()) || keys.contains(&key.as_ref());
         if !is_known {
-            let due = keys.iter().find(|key| fields.get(key).is_none());
-            let due = due.map(|due| format!(" and lacks \"{due}\"")).unwrap_or_default();
-            return Err((Misdeed::ExtraKey, format!("{kind} has the key \"{key}\"{due}")));
+            let expected = keys.iter().find(|key| fields.get(key).is_none());
+            let expected = expected.map(|expected| format!(" and lacks \"{expected}\"")).unwrap_or_default();
+            return Err((Misdeed::ExtraKey, format!("{kind} has the key \"{key}\"{expected}")));
         }
         if fields.0[..at].iter().any(|(other, _)| other == key) {
             return bad(format!("{kind} has the key \"{key}\" twice"));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_with_exactly_its_keys_is_read_in_any_order() {
+    fn reply_keys_may_come_in_any_order() {
         for body in [
             r#"{"type":"read_ok","messages":[1,2],"in_reply_to":3,"msg_id":0}"#,
             r#"{"in_reply_to":3,"messages":[1,2],"type":"read_ok"}"#,
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_that_maelstrom_would_refuse_are_refused_with_the_reason() {
+    fn replies_that_maelstrom_rejects_are_rejected() {
         let extra = r#"{"type":"read_ok","messages":[],"count":0,"in_reply_to":3}"#;
         assert_eq!(misdeed(&Call::Read, extra), Misdeed::ExtraKey);
         for body in [
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_that_answers_with_a_number_and_a_counter_that_answers_with_a_list_are_refused() {
+    fn value_of_the_wrong_type_is_rejected() {
         let number = r#"{"type":"read_ok","value":5,"in_reply_to":1}"#;
         let list = r#"{"type":"read_ok","value":[5],"in_reply_to":1}"#;
         for (workload, body) in [(Workload::GSet, number), (Workload::GCounter, list), (Workload::PnCounter, list)] {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn envelopes_that_silence_a_node_under_maelstrom_are_named() {
+    fn invalid_envelopes_are_classified() {
         let what = |line: &str| envelope(line.as_bytes()).map_or_else(|(what, _)| what, |_| panic!("accepted {line}"));
         assert_eq!(what(""), Misdeed::MalformedLine);
         assert_eq!(what("starting up"), Misdeed::MalformedLine);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_comes_back_with_its_reads_filled_in_and_nothing_else_changed() {
+    fn txn_reply_may_only_fill_in_reads() {
         let asked = Call::Txn(vec![Micro::Read(1, None), Micro::Write(2, 7)]);
         let done = |txn: &str| {
             read(&asked, Workload::TxnRwRegister, &format!(r#"{{"type":"txn_ok","txn":{txn},"in_reply_to":1}}"#))

@@ -12,11 +12,11 @@ use serde_json::{Map, Value, json};
 
 use crate::settings::Service;
 
-/// A read of `seq-kv` may see any of so many states, the newest included.
+/// A read of `seq-kv` may see any of this many most recent states.
 const SEQUENTIAL_STATES: u64 = 32;
-/// Copies of `lww-kv`.
-const COPIES: usize = 5;
-/// The most keys of a service. Writes of further keys get error 11.
+/// The number of replicas of `lww-kv`.
+const REPLICAS: usize = 5;
+/// The maximum number of keys in a service. Writes of further keys get error 11.
 const KEYS_MAX: usize = 1_000_000;
 
 /// The error codes of Maelstrom that services use.
@@ -29,20 +29,18 @@ const PRECONDITION_FAILED: u64 = 22;
 /// A body, or an error code with its text.
 type Answer = Result<Value, (u64, String)>;
 
-/// All services of a run.
 #[derive(Debug)]
 pub(super) struct Services {
     sequential: Sequential,
     linear: HashMap<String, Value>,
-    copies: [HashMap<String, (u64, Value)>; COPIES],
-    /// Stamps of writes to `lww-kv`. The order of the lab's clock, without ties.
+    replicas: [HashMap<String, (u64, Value)>; REPLICAS],
+    /// The timestamp of the last write to `lww-kv`. Timestamps follow the lab's clock, without ties.
     writes: u64,
     next_ts: u64,
     rng: XorShiftRng,
 }
 
-/// What a request wants of a key-value service.
-enum Wish {
+enum KvRequest {
     Read,
     Write(Value),
     Cas { from: Value, to: Value, creates: bool },
@@ -53,15 +51,15 @@ impl Services {
         Self {
             sequential: Sequential::default(),
             linear: HashMap::new(),
-            copies: Default::default(),
+            replicas: Default::default(),
             writes: 0,
             next_ts: 0,
-            // Another generator than those of network and nodes.
+            // Decorrelate this generator from those of the network and the nodes.
             rng: XorShiftRng::seed_from_u64(seed ^ 0x7365_7276_6963_6573),
         }
     }
 
-    /// The body of the reply to a request of a node. None if the body is a reply itself: nobody answers a reply.
+    /// Returns the body of the reply to a node's request, or `None` if `body` is itself a reply.
     pub(super) fn handle(&mut self, service: Service, node: usize, body: &str) -> Option<Value> {
         let Ok(Value::Object(body)) = serde_json::from_str(body) else {
             return Some(error((MALFORMED, "the body is not an object".to_owned()), None));
@@ -73,7 +71,7 @@ impl Services {
         let answer = match service {
             Service::LinTso => self.time(&body),
             Service::SeqKv | Service::LinKv | Service::LwwKv => {
-                wish(&body).and_then(|(key, wish)| self.wish(service, node, &key, wish))
+                kv_request(&body).and_then(|(key, kv_request)| self.kv_request(service, node, &key, kv_request))
             }
         };
         Some(match answer {
@@ -93,49 +91,49 @@ impl Services {
         Ok(json!({"type": "ts_ok", "ts": self.next_ts - 1}))
     }
 
-    fn wish(&mut self, service: Service, node: usize, key: &str, wish: Wish) -> Answer {
-        let Self { sequential, linear, copies, writes, rng, .. } = self;
+    fn kv_request(&mut self, service: Service, node: usize, key: &str, kv_request: KvRequest) -> Answer {
+        let Self { sequential, linear, replicas, writes, rng, .. } = self;
         match service {
-            Service::SeqKv => match wish {
-                Wish::Read => read(sequential.read(node, key, rng.next_u64()).cloned(), key),
+            Service::SeqKv => match kv_request {
+                KvRequest::Read => read(sequential.read(node, key, rng.next_u64()).cloned(), key),
                 change => {
                     let (value, reply) = changed(sequential.newest(key), key, change)?;
-                    has_room(sequential.keys.len(), sequential.keys.contains_key(key))?;
+                    check_capacity(sequential.keys.len(), sequential.keys.contains_key(key))?;
                     sequential.write(node, key, value);
                     Ok(reply)
                 }
             },
             Service::LwwKv => {
-                // A copy answers alone, whatever the others hold. Before that it may hear from another one.
-                let [at, other] = [rng.next_u64(), rng.next_u64()].map(|random| (random % COPIES as u64) as usize);
-                let heard = copies[other].get(key).cloned();
-                let copy = &mut copies[at];
+                // One replica answers without consulting the others, but may first sync with one of them.
+                let [at, other] = [rng.next_u64(), rng.next_u64()].map(|random| (random % REPLICAS as u64) as usize);
+                let heard = replicas[other].get(key).cloned();
+                let replica = &mut replicas[at];
                 if let Some((stamp, value)) = heard
-                    && copy.get(key).is_none_or(|(own, _)| *own < stamp)
+                    && replica.get(key).is_none_or(|(own, _)| *own < stamp)
                 {
-                    copy.insert(key.to_owned(), (stamp, value));
+                    replica.insert(key.to_owned(), (stamp, value));
                 }
-                let present = copy.get(key).map(|(_, value)| value);
-                match wish {
-                    Wish::Read => read(present.cloned(), key),
-                    Wish::Write(_) | Wish::Cas { .. } => {
-                        let wish = match wish {
-                            Wish::Cas { from, to, .. } => Wish::Cas { from, to, creates: false },
+                let current = replica.get(key).map(|(_, value)| value);
+                match kv_request {
+                    KvRequest::Read => read(current.cloned(), key),
+                    KvRequest::Write(_) | KvRequest::Cas { .. } => {
+                        let kv_request = match kv_request {
+                            KvRequest::Cas { from, to, .. } => KvRequest::Cas { from, to, creates: false },
                             other => other,
                         };
-                        let (value, reply) = changed(present, key, wish)?;
-                        has_room(copy.len(), copy.contains_key(key))?;
+                        let (value, reply) = changed(current, key, kv_request)?;
+                        check_capacity(replica.len(), replica.contains_key(key))?;
                         *writes += 1;
-                        copy.insert(key.to_owned(), (*writes, value));
+                        replica.insert(key.to_owned(), (*writes, value));
                         Ok(reply)
                     }
                 }
             }
-            Service::LinKv | Service::LinTso => match wish {
-                Wish::Read => read(linear.get(key).cloned(), key),
+            Service::LinKv | Service::LinTso => match kv_request {
+                KvRequest::Read => read(linear.get(key).cloned(), key),
                 change => {
                     let (value, reply) = changed(linear.get(key), key, change)?;
-                    has_room(linear.len(), linear.contains_key(key))?;
+                    check_capacity(linear.len(), linear.contains_key(key))?;
                     linear.insert(key.to_owned(), value);
                     Ok(reply)
                 }
@@ -144,10 +142,10 @@ impl Services {
     }
 }
 
-/// A store with its last states. Each node goes forward through them, at its own pace.
+/// A store that keeps its recent states. Each node advances through them at its own pace.
 #[derive(Debug, Default)]
 struct Sequential {
-    /// For each key its values, each with the state in which it came. Of those older than the oldest state that can be read
+    /// Each key's values, with the state in which each was written. Of the values older than the oldest readable state,
     /// only the last is kept.
     keys: HashMap<String, VecDeque<(u64, Value)>>,
     /// The number of the newest state.
@@ -172,7 +170,7 @@ impl Sequential {
         }
     }
 
-    /// The value in any state that the node may see next.
+    /// Reads the value in a random state that the node may see next.
     fn read(&mut self, node: usize, key: &str, random: u64) -> Option<&Value> {
         let from = self.seen.get(&node).copied().unwrap_or(0).max(self.oldest());
         let state = from + random % (self.state - from + 1);
@@ -185,41 +183,41 @@ impl Sequential {
     }
 }
 
-/// Reads what a request wants, and the key. A key can be any value of JSON.
-fn wish(body: &Map<String, Value>) -> Result<(String, Wish), (u64, String)> {
+/// Parses a request and its key, which can be any JSON value.
+fn kv_request(body: &Map<String, Value>) -> Result<(String, KvRequest), (u64, String)> {
     let field = |name: &str| {
         body.get(name).cloned().ok_or_else(|| (MALFORMED, format!("the request lacks the key \"{name}\"")))
     };
-    let wish = match body.get("type").and_then(Value::as_str) {
-        Some("read") => Wish::Read,
-        Some("write") => Wish::Write(field("value")?),
+    let kv_request = match body.get("type").and_then(Value::as_str) {
+        Some("read") => KvRequest::Read,
+        Some("write") => KvRequest::Write(field("value")?),
         Some("cas") => {
             let creates = body.get("create_if_not_exists").and_then(Value::as_bool).unwrap_or(false);
-            Wish::Cas { from: field("from")?, to: field("to")?, creates }
+            KvRequest::Cas { from: field("from")?, to: field("to")?, creates }
         }
         Some(_) | None => return Err(not_supported(body)),
     };
-    Ok((field("key")?.to_string(), wish))
+    Ok((field("key")?.to_string(), kv_request))
 }
 
 fn read(value: Option<Value>, key: &str) -> Answer {
     value.map(|value| json!({"type": "read_ok", "value": value})).ok_or_else(|| no_such(key))
 }
 
-/// The value after a change, and the reply. `present` is the value before.
-fn changed(present: Option<&Value>, key: &str, wish: Wish) -> Result<(Value, Value), (u64, String)> {
-    match (wish, present) {
-        (Wish::Write(value), _) => Ok((value, json!({"type": "write_ok"}))),
-        (Wish::Cas { to, creates: true, .. }, None) => Ok((to, json!({"type": "cas_ok"}))),
-        (Wish::Cas { from, to, .. }, Some(value)) if *value == from => Ok((to, json!({"type": "cas_ok"}))),
-        (Wish::Cas { from, .. }, Some(value)) => {
+/// Applies a change to the `current` value. Returns the new value and the reply.
+fn changed(current: Option<&Value>, key: &str, kv_request: KvRequest) -> Result<(Value, Value), (u64, String)> {
+    match (kv_request, current) {
+        (KvRequest::Write(value), _) => Ok((value, json!({"type": "write_ok"}))),
+        (KvRequest::Cas { to, creates: true, .. }, None) => Ok((to, json!({"type": "cas_ok"}))),
+        (KvRequest::Cas { from, to, .. }, Some(value)) if *value == from => Ok((to, json!({"type": "cas_ok"}))),
+        (KvRequest::Cas { from, .. }, Some(value)) => {
             Err((PRECONDITION_FAILED, format!("the value of {key} is {value}, not {from}")))
         }
-        (Wish::Cas { .. } | Wish::Read, _) => Err(no_such(key)),
+        (KvRequest::Cas { .. } | KvRequest::Read, _) => Err(no_such(key)),
     }
 }
 
-fn has_room(keys: usize, is_known: bool) -> Result<(), (u64, String)> {
+fn check_capacity(keys: usize, is_known: bool) -> Result<(), (u64, String)> {
     if is_known || keys < KEYS_MAX {
         return Ok(());
     }
@@ -254,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_linearizable_store_shows_every_node_the_newest_value() {
+    fn lin_kv_always_returns_the_newest_value() {
         let mut services = Services::new(1);
         assert_eq!(ask(&mut services, Service::LinKv, 0, READ)["code"], 20);
         for value in 0..100 {
@@ -267,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swap_needs_the_present_value_or_leave_to_create() {
+    fn cas_needs_the_current_value_or_the_create_flag() {
         for service in [Service::SeqKv, Service::LinKv, Service::LwwKv] {
             let mut services = Services::new(1);
             let cas = |from: u64, to: u64, creates: bool| {
@@ -286,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sequential_store_may_show_old_states_but_none_older_than_the_node_has_seen() {
+    fn seq_kv_reads_are_stale_but_monotonic() {
         let mut services = Services::new(7);
         let (mut newest, mut behind) = (0, 0);
         for value in 1..=2_000 {
@@ -301,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_the_last_writer_wins_store_may_go_back_and_agree_in_the_end() {
+    fn lww_kv_reads_may_regress_but_converge() {
         let mut services = Services::new(7);
         let mut back = 0;
         let mut last = 0;
@@ -317,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn timestamps_only_grow_and_other_requests_are_refused() {
+    fn lin_tso_increases_and_bad_requests_are_rejected() {
         let mut services = Services::new(1);
         for ts in 0..10 {
             let reply = ask(&mut services, Service::LinTso, 3, r#"{"type":"ts","msg_id":4}"#);

@@ -2,7 +2,7 @@
 
 use crate::settings::{Settings, Topology};
 
-/// Above this many nodes each is told its own neighbours only.
+/// Above this many nodes, each node receives only its own neighbours.
 const WHOLE_MAX: usize = 256;
 
 /// The neighbours of one node.
@@ -44,8 +44,8 @@ fn tree(arity: usize, node: usize) -> Vec<usize> {
 /// The `topology` field for one node.
 pub(super) fn json(settings: &Settings, node: usize) -> String {
     // A node that joins later has no place in the topology.
-    let told = if settings.nodes > WHOLE_MAX || node >= settings.nodes { node..node + 1 } else { 0..settings.nodes };
-    let rows: Vec<String> = told
+    let listed = if settings.nodes > WHOLE_MAX || node >= settings.nodes { node..node + 1 } else { 0..settings.nodes };
+    let rows: Vec<String> = listed
         .map(|node| {
             let ids: Vec<String> = neighbours(settings.topology, settings.nodes, node)
                 .into_iter()
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_are_mutual_and_reach_everyone_in_every_topology() {
+    fn every_topology_is_symmetric_and_connected() {
         for topology in Topology::value_variants() {
             for nodes in 1..40 {
                 let mut reached = vec![false; nodes];

@@ -9,7 +9,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let mut main = view.history.ops.iter().filter(|op| op.phase == Phase::Main).peekable();
     if main.peek().is_none() {
-        // Nodes that did not come up are named by `protocol`.
+        // The `protocol` checker reports nodes that failed to start.
         if view.trace.complaints.iter().any(|complaint| matches!(complaint.what, Misdeed::NoInit | Misdeed::Exit)) {
             return found;
         }

@@ -6,9 +6,9 @@ use super::Found;
 use super::view::View;
 use crate::history::Outcome;
 
-/// If nodes refuse more than this share of the operations, and more than a few, a person is told.
-const REFUSED: f64 = 0.05;
-const FEW: usize = 5;
+/// Warn if nodes reject more than this fraction of the operations, and more than [`WARN_COUNT`].
+const WARN_FRACTION: f64 = 0.05;
+const WARN_COUNT: usize = 5;
 
 #[allow(clippy::cast_precision_loss)]
 pub(crate) fn check(view: &View<'_>) -> Found {
@@ -29,7 +29,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found
 }
 
-/// A sentence if nodes refused a good part of the operations. Operations at a node that is down do not count.
+/// Returns a warning if nodes rejected many operations. Operations on a node that is down do not count.
 fn refused(view: &View<'_>) -> Option<String> {
     let mut all = 0;
     let mut refusals: BTreeMap<(i64, &str), usize> = BTreeMap::new();
@@ -45,7 +45,7 @@ fn refused(view: &View<'_>) -> Option<String> {
     }
     let count: usize = refusals.values().sum();
     let (&(code, text), most) = refusals.iter().max_by_key(|(_, count)| **count)?;
-    (count > FEW && count as f64 > REFUSED * all as f64).then(|| {
+    (count > WARN_COUNT && count as f64 > WARN_FRACTION * all as f64).then(|| {
         let which = if *most == count { "with" } else { "most of them with" };
         format!(
             "Nodes rejected {count} of {all} operations, {which} error {code}: \"{text}\". With --availability 0.99 \
@@ -70,12 +70,12 @@ mod tests {
     }
 
     #[test]
-    fn without_a_wish_anything_is_available_enough() {
+    fn any_availability_passes_without_a_target() {
         half(None).is_silent("availability");
     }
 
     #[test]
-    fn a_node_that_refuses_much_is_named_and_valid() {
+    fn many_rejections_only_warn() {
         let mut run = half(None);
         for at in 0..6 {
             run.fail(0, 300 + at, Call::Add(9));
@@ -84,12 +84,12 @@ mod tests {
     }
 
     #[test]
-    fn exactly_the_wanted_share_is_enough() {
+    fn exactly_the_target_passes() {
         half(Some(0.5)).is_silent("availability");
     }
 
     #[test]
-    fn less_than_the_wanted_share_is_invalid() {
+    fn below_the_target_is_invalid() {
         half(Some(0.51)).finds("availability", Validity::Invalid, &["1 of 2", "50.00 %", "51.00 %"]);
     }
 }

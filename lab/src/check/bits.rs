@@ -5,7 +5,7 @@ pub(crate) fn has(row: &[u64], bit: usize) -> bool {
     row[bit / 64] >> (bit % 64) & 1 == 1
 }
 
-/// Calls `each` with every bit of a word, counted from the beginning of its row.
+/// Calls `each` with the row-relative index of every set bit in a word.
 pub(crate) fn for_each_bit(word_number: usize, mut word: u64, mut each: impl FnMut(usize)) {
     while word != 0 {
         each(word_number * 64 + word.trailing_zeros() as usize);
@@ -13,7 +13,7 @@ pub(crate) fn for_each_bit(word_number: usize, mut word: u64, mut each: impl FnM
     }
 }
 
-/// The bits of one word that lie below `len`, counted from the beginning of the row.
+/// The mask of a word's bits whose row-relative index is below `len`.
 pub(crate) fn prefix(word_number: usize, len: usize) -> u64 {
     match len.saturating_sub(word_number * 64) {
         0 => 0,

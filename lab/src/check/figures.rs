@@ -9,7 +9,7 @@ use crate::judgement::{Judgement, OpCount, Quantiles, Validity};
 use crate::settings::{Micros, SECOND};
 use crate::trace::PeerMessage;
 
-/// A judgement with the figures that need no checker. `name` gives the type of a request.
+/// Returns a judgement with the statistics that need no checker. `name` returns a call's request type.
 pub(crate) fn plain(view: &View<'_>, name: impl Fn(&Call) -> &'static str) -> Judgement {
     let invocations = view.history.counted().filter(|op| !op.call.is_part()).count();
     let net = &view.trace.net;
@@ -81,14 +81,14 @@ fn operations(view: &View<'_>, name: impl Fn(&Call) -> &'static str) -> Vec<OpCo
         .collect()
 }
 
-/// The share of messages that the busiest node sent, and the most that one node sent within one second.
+/// The busiest node's fraction of all messages, and the most messages that one node sent within a second.
 #[allow(clippy::cast_precision_loss)]
 fn load(view: &View<'_>) -> (f64, u64) {
-    // Services send messages, too, and are no nodes.
+    // Exclude messages sent by services.
     let is_of_node = |message: &&PeerMessage| (message.from as usize) < view.settings.seats();
     let messages: Vec<PeerMessage> = view.trace.messages.iter().filter(is_of_node).copied().collect();
     let nodes = messages.iter().map(|message| message.from as usize + 1).max().unwrap_or(0);
-    // A counting sort by sender brings the times of each sender together, in order.
+    // A counting sort groups the send times by sender, keeping their order.
     let mut starts = vec![0; nodes + 1];
     for message in &messages {
         starts[message.from as usize + 1] += 1;
@@ -109,7 +109,7 @@ fn load(view: &View<'_>) -> (f64, u64) {
     (share, worst.unwrap_or(0))
 }
 
-/// How many of these times lie in one window [t, t + 1 s), at most. The times are in order.
+/// The maximum number of these sorted times in any window [t, t + 1 s).
 fn most_in_a_second(times: &[Micros]) -> u64 {
     let (mut from, mut most) = (0, 0);
     for (place, &time) in times.iter().enumerate() {
@@ -129,7 +129,7 @@ mod tests {
     use crate::settings::Workload;
 
     #[test]
-    fn quantiles_are_taken_as_maelstrom_takes_them() {
+    fn quantiles_match_maelstrom() {
         let all = quantiles((1..=100).rev().map(f64::from).collect());
         assert_eq!((all.count, all.min, all.median, all.p95, all.p99, all.max), (100, 1.0, 51.0, 96.0, 100.0, 100.0));
         assert_eq!(quantiles(vec![3.0]).median, 3.0);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_counted_by_their_name_on_the_wire_without_the_own_look() {
+    fn operations_are_counted_by_type_without_inspection() {
         let mut run = Run::new(Workload::Broadcast, 2);
         run.add(0, 100, 130, 7);
         run.info(0, 200, Call::Add(8));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_divided_by_operations_and_told_by_sender() {
+    fn messages_are_counted_per_operation_and_sender() {
         let mut run = Run::new(Workload::Broadcast, 3);
         run.add(0, 100, 101, 7);
         run.end(&[7]);
@@ -168,14 +168,14 @@ mod tests {
     }
 
     #[test]
-    fn a_second_includes_its_beginning_and_not_its_end() {
+    fn window_is_half_open() {
         assert_eq!(most_in_a_second(&[0, 1_000_000]), 1);
         assert_eq!(most_in_a_second(&[0, 999_999, 1_000_000]), 2);
         assert_eq!(most_in_a_second(&[]), 0);
     }
 
     #[test]
-    fn convergence_is_timed_from_the_heal_and_only_if_all_agree() {
+    fn convergence_is_timed_from_the_heal_if_all_agree() {
         let mut run = Run::new(Workload::Kv, 1);
         run.ok(0, 100, 101, Call::Write { key: 0, value: 0 }, Answer::Stamp(1));
         run.trace.converged_us = Some(10_500_000);

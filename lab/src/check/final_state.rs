@@ -10,32 +10,32 @@ use super::words::{count, examples};
 use super::{Checker, Found};
 use crate::history::Call;
 
-/// The checker of a data type.
+/// Wraps a data type's implementation of this checker.
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
     Checker { name: "final-state", meaning: "all nodes end in the same state", run }
 }
 
-/// The part that needs no data type: nodes whose memories differ, and nodes that do not answer. `shows` tells the calls
-/// that only show the state.
-pub(crate) fn common(view: &View<'_>, shows: impl Fn(&Call) -> bool, found: &mut Found) {
+/// The checks that are independent of the data type: nodes whose state differs in memory, and nodes that do not answer.
+/// `is_read` selects the read-only calls.
+pub(crate) fn common(view: &View<'_>, is_read: impl Fn(&Call) -> bool, found: &mut Found) {
     if !view.trace.diverged.is_empty() {
-        let (n, hint) = (count(view.trace.diverged.len(), "node"), view.quiet_hint());
+        let (n, hint) = (count(view.trace.diverged.len(), "node"), view.recovery_hint());
         let list = examples(view.trace.diverged.iter().cloned());
         let message = format!("In the end {n} had a different state from the first{hint}: {list}.");
-        found.note(view.in_the_end(), message);
+        found.note(view.final_validity(), message);
     }
-    silent(view, shows, found);
+    silent(view, is_read, found);
 }
 
-/// Nodes that were asked for their state in the end and did not answer.
-fn silent(view: &View<'_>, shows: impl Fn(&Call) -> bool, found: &mut Found) {
+/// Reports nodes that answered none of their final reads.
+fn silent(view: &View<'_>, is_read: impl Fn(&Call) -> bool, found: &mut Found) {
     let mut answered: BTreeMap<usize, bool> = BTreeMap::new();
-    for op in view.closing().filter(|op| shows(&op.call)) {
+    for op in view.closing().filter(|op| is_read(&op.call)) {
         *answered.entry(op.node).or_default() |= op.answer().is_some();
     }
     let silent: Vec<String> = answered
         .iter()
-        .filter(|&(&node, &answered)| !answered && view.lives.alive_at_end(node))
+        .filter(|&(&node, &answered)| !answered && view.uptime.alive_at_end(node))
         .map(|(&node, _)| view.node(node))
         .collect();
     if !silent.is_empty() {
@@ -46,19 +46,19 @@ fn silent(view: &View<'_>, shows: impl Fn(&Call) -> bool, found: &mut Found) {
     }
 }
 
-/// Three parts of a sentence: a text for each key for which nodes show different things, the number of these keys, and
-/// a hint where the end of the run cannot be judged.
+/// Returns the parts of a finding: a description of each key on which nodes disagree, the number of these keys, and a
+/// hint if the final state cannot be judged.
 pub(crate) fn differing(view: &View<'_>, keys: BTreeMap<u64, Vec<(String, usize)>>) -> (Vec<String>, String, String) {
     let differ: Vec<String> = keys
         .into_iter()
         .filter_map(|(key, shown)| disagreement(view, shown).map(|who| format!("k{key} is {who}")))
         .collect();
     let n = count(differ.len(), "key");
-    (differ, n, view.quiet_hint())
+    (differ, n, view.recovery_hint())
 }
 
-/// What nodes show, and which nodes: `41 at n0, n1, n2 and 4 more; 40 at n3`. The most frequent comes first. `None`
-/// when all show the same.
+/// Lists the distinct results and the nodes that returned them, most frequent first:
+/// `41 at n0, n1, n2 and 4 more; 40 at n3`. `None` if all agree.
 pub(crate) fn disagreement(view: &View<'_>, shown: impl IntoIterator<Item = (String, usize)>) -> Option<String> {
     let mut groups: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
     for (what, node) in shown {
@@ -88,7 +88,7 @@ mod tests {
     use crate::trace::FaultChange;
 
     #[test]
-    fn memories_that_differ_are_invalid_though_all_reads_agree() {
+    fn diverged_memory_is_invalid_even_if_reads_agree() {
         let mut run = Run::new(Workload::Broadcast, 2);
         run.add(0, 100, 101, 7);
         run.end(&[7]);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_does_not_answer_in_the_end_is_invalid_unless_it_is_down() {
+    fn unanswered_final_read_is_invalid_unless_down() {
         let mut run = Run::new(Workload::Broadcast, 2);
         run.add(0, 100, 101, 7);
         run.read(0, 20_000, 20_001, &[7]);

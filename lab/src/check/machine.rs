@@ -5,15 +5,15 @@ use super::view::View;
 use super::words::{millis, seconds};
 use crate::settings::{Micros, SECOND};
 
-/// A person is told of a lab that was later than this.
-const LATE_US: Micros = SECOND / 4;
-/// If the lab was later than this, findings about times do not make a run invalid.
-const STOOD_STILL_US: Micros = SECOND;
+/// Warn if the lab ran at least this late.
+const WARN_DELAY_US: Micros = SECOND / 4;
+/// If the lab ran at least this late, timing findings do not make a run invalid.
+const STALL_US: Micros = SECOND;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let late = view.trace.lateness;
-    if late.worst_us >= LATE_US {
+    if late.worst_us >= WARN_DELAY_US {
         found.warn(format!(
             "The machine was overloaded or suspended: the lab itself ran up to {:.0} ms late ({}; {:.1} s in \
              total). This, and not the nodes, may have caused slow replies and timeouts.",
@@ -25,9 +25,9 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found
 }
 
-/// Whether the machine stood still for so long that findings about times prove nothing.
-pub(crate) fn stood_still(view: &View<'_>) -> bool {
-    view.trace.lateness.worst_us >= STOOD_STILL_US
+/// Whether the machine stalled for so long that timing findings prove nothing.
+pub(crate) fn was_stalled(view: &View<'_>) -> bool {
+    view.trace.lateness.worst_us >= STALL_US
 }
 
 #[cfg(test)]
@@ -37,7 +37,7 @@ mod tests {
     use crate::trace::Lateness;
 
     #[test]
-    fn a_lab_that_came_late_says_so() {
+    fn late_lab_produces_a_warning() {
         let mut run = Run::new(Workload::Broadcast, 1);
         run.trace.lateness = Lateness { worst_us: 249_000, at_us: 5_000_000, sum_us: 300_000 };
         run.is_silent("machine");

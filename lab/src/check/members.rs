@@ -30,12 +30,12 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             "In the end the nodes were split into {} groups that no longer know each other: {list}.",
             views.parts.len()
         );
-        found.note(view.in_the_end(), message);
+        found.note(view.final_validity(), message);
     }
     if !views.unfinished.is_empty() {
         let list = names(&mut views.unfinished.iter().copied());
         found.note(
-            view.in_the_end(),
+            view.final_validity(),
             format!(
                 "Two minutes after the load, these nodes had not finished joining, leaving or being removed: {list}."
             ),
@@ -46,7 +46,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         let (more, less) = (names(&mut more.copied()), names(&mut less.copied()));
         match (more.is_empty(), less.is_empty()) {
             (true, true) => None,
-            (false, true) => Some(format!("{more}, no member")),
+            (false, true) => Some(format!("{more} (not a member)")),
             (true, false) => Some(format!("all but {less}")),
             (false, false) => Some(format!("{more} (not a member), and omitted {less}")),
         }
@@ -58,8 +58,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         .collect();
     if !wrong.is_empty() {
         let n = count(wrong.len(), "node");
-        let message = format!("In the end {n} listed the wrong members{}: {}.", view.quiet_hint(), examples(wrong));
-        found.note(view.in_the_end(), message);
+        let message = format!("In the end {n} listed the wrong members{}: {}.", view.recovery_hint(), examples(wrong));
+        found.note(view.final_validity(), message);
     }
     if views.repeated > 0 {
         found.remark(format!(
@@ -70,7 +70,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found
 }
 
-/// Counts who came and went, and how many members there were.
+/// Counts the membership changes, and the members over time.
 fn figures(view: &View<'_>) -> MemberFigures {
     let trace = view.trace;
     let mut members: BTreeSet<usize> = (0..view.settings.nodes).collect();
@@ -103,7 +103,7 @@ mod tests {
     use crate::settings::{FaultKind, Workload};
     use crate::trace::{FaultChange, Step, Views};
 
-    /// Of three nodes n0 has left, and n3 has joined. Both others list these members.
+    /// A run of three nodes in which n0 left and n3 joined. n1 lists the right members, and n2 lists `listed`.
     fn run(listed: &[usize]) -> Run {
         let mut run = Run::new(Workload::Broadcast, 3);
         run.settings.faults.kinds = vec![FaultKind::Membership];
@@ -123,7 +123,7 @@ mod tests {
         run
     }
 
-    /// 7 is acknowledged by n0, which leaves. The members show these values in the end.
+    /// A run in which n0 acknowledges 7 and then leaves. The final reads return `shown`.
     fn leaves_behind(shown: &[i64]) -> Run {
         let mut run = run(&[1, 2, 3]);
         run.add(0, 100, 110, 7);
@@ -143,18 +143,18 @@ mod tests {
     }
 
     #[test]
-    fn in_the_end_all_members_list_the_same_members() {
+    fn all_members_must_list_the_same_members() {
         run(&[1, 2, 3]).is_silent("members");
         let quiet = |mut run: Run| {
             run.trace.final_us = 40_000_000;
             run
         };
         quiet(run(&[1, 2])).finds("members", Validity::Invalid, &["n2 lists all but n3"]);
-        quiet(run(&[0, 1, 2, 3])).finds("members", Validity::Invalid, &["n2 lists n0, no member"]);
+        quiet(run(&[0, 1, 2, 3])).finds("members", Validity::Invalid, &["n2 lists n0 (not a member)"]);
     }
 
     #[test]
-    fn nodes_that_no_longer_know_each_other_are_named_by_parts() {
+    fn split_cluster_is_reported_by_group() {
         let mut run = run(&[1, 2, 3]);
         run.trace.final_us = 40_000_000;
         run.trace.views.parts = vec![[1].into(), [2, 3].into()];
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_gone_does_not_come_back_and_who_was_asked_to_leave_leaves() {
+    fn departures_must_finish_and_be_permanent() {
         let mut returned = run(&[1, 2, 3]);
         returned.trace.views.returned.push((5_000_000, 1, 0));
         returned.finds("members", Validity::Invalid, &["n1 listed n0 at 5.00 s"]);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_that_has_left_had_acknowledged_is_at_every_member() {
+    fn writes_of_a_departed_node_reach_every_member() {
         leaves_behind(&[7]).is_silent("convergence");
         leaves_behind(&[7]).is_silent("set-full");
         leaves_behind(&[]).finds("convergence", Validity::Invalid, &["acknowledged value (7)"]);

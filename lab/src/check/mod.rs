@@ -7,19 +7,19 @@
 mod acknowledged;
 mod availability;
 pub(crate) mod bits;
+mod deadline;
 pub(crate) mod figures;
 pub(crate) mod final_state;
-mod lives;
 pub(crate) mod machine;
 mod members;
 pub(crate) mod monotonic;
-mod patience;
 pub(crate) mod phantom;
 mod protocol;
 mod silence;
 pub(crate) mod staleness;
 mod storm;
 mod throughput;
+mod uptime;
 pub(crate) mod view;
 pub(crate) mod words;
 
@@ -27,7 +27,7 @@ pub(crate) mod words;
 pub(crate) mod testing;
 
 use crate::judgement::{Judgement, MemberFigures, Quantiles, SetFigures, Slow, Validity};
-pub use patience::recovery_us;
+pub use deadline::recovery_us;
 use view::View;
 
 /// A checker's name and the property that it checks.
@@ -64,14 +64,13 @@ pub(crate) const AFTER: [Checker; 6] = [
     Checker { name: "silence", meaning: "nodes stop sending once they have converged", run: silence::check },
 ];
 
-/// What a checker found.
+/// A checker's result.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    /// What it has to say, each with how bad it is.
+    /// The findings, each with its severity.
     pub(crate) notes: Vec<(Validity, String)>,
-    /// What makes no run invalid, and what a person should know before anything else.
+    /// Messages that are shown prominently but do not make the run invalid.
     pub(crate) warnings: Vec<String>,
-    /// What it counted.
     pub(crate) figures: Figures,
 }
 
@@ -97,27 +96,35 @@ impl Found {
     }
 }
 
-/// Figures that a checker computes on its way.
+/// Statistics that a checker computes as a by-product.
 #[derive(Debug, Default)]
 pub(crate) enum Figures {
     #[default]
     None,
-    /// What set-full sees.
+    /// The statistics of set-full.
     Set(SetFigures),
-    /// What arrivals tell.
-    Arrivals { true_latency_ms: Quantiles, incomplete: usize, catch_up_ms: Vec<f64>, heals: usize, slowest: Vec<Slow> },
+    /// Statistics derived from the arrival times of values.
+    Arrivals {
+        true_latency_ms: Quantiles,
+        incomplete: usize,
+        catch_up_ms: Vec<f64>,
+        heals: usize,
+        slowest: Vec<Slow>,
+    },
     /// Reads of the main phase, and the stale ones among them.
-    Reads { reads: usize, stale: usize },
-    /// Most messages of one node to one peer within a second.
+    Reads {
+        reads: usize,
+        stale: usize,
+    },
+    /// The most messages from one node to one peer within a second.
     WorstLink(u64),
-    /// The last message after everything else had ended.
+    /// The time of the last message after the load and faults ended.
     LastMessage(Option<f64>),
-    /// How members came and went.
     Members(MemberFigures),
 }
 
 impl Figures {
-    /// Writes them into the judgement.
+    /// Stores the statistics in the judgement.
     pub(crate) fn add_to(self, judgement: &mut Judgement) {
         match self {
             Self::None => {}

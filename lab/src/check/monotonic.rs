@@ -10,13 +10,13 @@ use super::words::{count, examples};
 use super::{Checker, Found};
 use crate::history::Op;
 
-/// The checker of a data type. Its function ends with [`told`].
+/// Wraps a data type's implementation of this checker, which ends by calling [`findings`].
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
     Checker { name: "monotonic", meaning: "reads from one process are monotonic", run }
 }
 
-/// The finding for these reads: each of them showed less than an earlier read of the same process.
-pub(crate) fn told(broken: Vec<String>) -> Found {
+/// Builds the finding for reads that returned less than an earlier read from the same process.
+pub(crate) fn findings(broken: Vec<String>) -> Found {
     let mut found = Found::default();
     if !broken.is_empty() {
         let what = count(broken.len(), "read");
@@ -26,13 +26,13 @@ pub(crate) fn told(broken: Vec<String>) -> Found {
     found
 }
 
-/// The acknowledged operations of one process life, sorted twice: by invocation and by completion.
-struct Life<'a> {
+/// The acknowledged operations of one incarnation, sorted both by invocation and by completion.
+struct Incarnation<'a> {
     invoked: Vec<&'a Op>,
     completed: Vec<&'a Op>,
 }
 
-/// Calls `each` with every operation of a process life, in order of invocation. Before that it calls `past` with all
+/// Calls `each` with every operation of an incarnation, in order of invocation, after calling `past` with all
 /// operations that had completed by then.
 pub(crate) fn replay<'a, K: Ord, S: Default>(
     view: &View<'a>,
@@ -40,20 +40,24 @@ pub(crate) fn replay<'a, K: Ord, S: Default>(
     mut past: impl FnMut(&mut S, &'a Op),
     mut each: impl FnMut(&S, &'a Op),
 ) {
-    let mut lives: BTreeMap<(usize, usize, K), Life<'a>> = BTreeMap::new();
+    let mut incarnations: BTreeMap<(usize, usize, K), Incarnation<'a>> = BTreeMap::new();
     for op in view.history.ops.iter().filter(|op| op.answer().is_some()) {
-        let (Some(key), Some(life)) = (relevant(op), view.lives.life(op.node, op.invoked_us, op.completed_us)) else {
+        let (Some(key), Some(incarnation)) =
+            (relevant(op), view.uptime.incarnation(op.node, op.invoked_us, op.completed_us))
+        else {
             continue;
         };
-        let life = lives.entry((op.node, life, key)).or_insert_with(|| Life { invoked: vec![], completed: vec![] });
-        life.invoked.push(op);
-        life.completed.push(op);
+        let incarnation = incarnations
+            .entry((op.node, incarnation, key))
+            .or_insert_with(|| Incarnation { invoked: vec![], completed: vec![] });
+        incarnation.invoked.push(op);
+        incarnation.completed.push(op);
     }
-    for mut life in lives.into_values() {
-        life.completed.sort_by_key(|op| op.completed_us);
+    for mut incarnation in incarnations.into_values() {
+        incarnation.completed.sort_by_key(|op| op.completed_us);
         let mut state = S::default();
-        let mut done = life.completed.into_iter().peekable();
-        for op in life.invoked {
+        let mut done = incarnation.completed.into_iter().peekable();
+        for op in incarnation.invoked {
             while let Some(before) = done.next_if(|before| before.completed_us < op.invoked_us) {
                 past(&mut state, before);
             }

@@ -9,28 +9,27 @@ use super::{Checker, Found};
 use crate::history::Op;
 use crate::settings::Micros;
 
-/// The checker of a data type.
+/// Wraps a data type's implementation of this checker.
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
     Checker { name: "phantom", meaning: "reads return only values that were written", run }
 }
 
-/// Reads that show a value which they must not show. Each read is described in words.
+/// Descriptions of the reads that returned an impossible value.
 #[derive(Debug, Default)]
 pub(crate) struct Phantoms {
-    /// A value that nobody ever wrote.
+    /// The value was never written.
     pub(crate) never: Vec<String>,
-    /// A value whose write had failed.
+    /// The value's write had failed.
     pub(crate) failed: Vec<String>,
-    /// A value that nobody had asked to write yet.
+    /// The value's write had not been invoked yet.
     pub(crate) early: Vec<String>,
 }
 
 impl Phantoms {
-    /// The findings for these reads.
-    pub(crate) fn told(self) -> Found {
+    pub(crate) fn findings(self) -> Found {
         let mut found = Found::default();
         for (list, what) in [
-            (self.never, "that nobody ever wrote"),
+            (self.never, "that was never written"),
             (self.failed, "whose write had failed"),
             (self.early, "before its write was invoked"),
         ] {
@@ -49,8 +48,8 @@ fn shows(n: usize) -> String {
 /// Pairs of a key and a value.
 type Entries = Vec<(u64, i64)>;
 
-/// The phantoms of a data type that writes values under keys. `written` gives the pairs that an operation writes,
-/// `shown` those that its answer shows.
+/// Finds the phantoms of a key-value data type. `written` returns the pairs that an operation writes, and `shown` those
+/// in its reply.
 pub(crate) fn under_keys(
     view: &View<'_>,
     written: impl Fn(&Op) -> Entries,
@@ -67,11 +66,11 @@ pub(crate) fn under_keys(
     let mut phantoms = Phantoms::default();
     for op in &view.history.ops {
         for (key, value) in shown(op) {
-            let says = || format!("k{key}={value} by {} at {}", view.node(op.node), view.time(op.completed_us));
+            let describe = || format!("k{key}={value} by {} at {}", view.node(op.node), view.time(op.completed_us));
             match writes.get(&(key, value)) {
-                None => phantoms.never.push(says()),
-                Some((_, false)) => phantoms.failed.push(says()),
-                Some(&(invoked_us, true)) if invoked_us > op.completed_us => phantoms.early.push(says()),
+                None => phantoms.never.push(describe()),
+                Some((_, false)) => phantoms.failed.push(describe()),
+                Some(&(invoked_us, true)) if invoked_us > op.completed_us => phantoms.early.push(describe()),
                 Some((_, true)) => {}
             }
         }

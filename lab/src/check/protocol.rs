@@ -14,11 +14,12 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         kinds.entry(complaint.what).or_default().push(complaint);
     }
     let mut kinds: Vec<_> = kinds.into_iter().collect();
-    // A process that ended says why. One that only stopped answering may have done so because of something else.
+    // A process exit comes first, because it states its cause. A node that only stopped answering may be a consequence
+    // of something else.
     kinds.sort_by_key(|(what, _)| (*what != Misdeed::Exit, *what));
     for (what, complaints) in kinds {
         let message = describe(view, what, &complaints);
-        if what == Misdeed::NoInit && nobody_came_up(view, &complaints) {
+        if what == Misdeed::NoInit && no_node_started(view, &complaints) {
             found.unknown(format!("No node came up. {message}"));
         } else {
             found.invalid(message);
@@ -31,7 +32,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found
 }
 
-fn nobody_came_up(view: &View<'_>, complaints: &[&Complaint]) -> bool {
+fn no_node_started(view: &View<'_>, complaints: &[&Complaint]) -> bool {
     let down: BTreeSet<usize> = complaints.iter().map(|complaint| complaint.node).collect();
     down.len() >= view.settings.nodes
 }
@@ -41,7 +42,7 @@ fn nobody_came_up(view: &View<'_>, complaints: &[&Complaint]) -> bool {
 fn describe(view: &View<'_>, what: Misdeed, complaints: &[&Complaint]) -> String {
     let Some((first, more)) = complaints.split_first() else { return String::new() };
     let (node, at, detail) = (view.node(first.node), view.time(first.at_us), first.detail.trim_end_matches('.'));
-    let (deed, consequence) = words(what);
+    let (violation, consequence) = explanation(what);
     let rest = if more.is_empty() {
         String::new()
     } else {
@@ -50,13 +51,13 @@ fn describe(view: &View<'_>, what: Misdeed, complaints: &[&Complaint]) -> String
         format!(" {} more of this kind, by {nodes}.", more.len())
     };
     let stop = if detail.ends_with(['?', '!']) { "" } else { "." };
-    format!("{node} {deed} at {at}: {detail}{stop}{rest} {consequence}").trim_end().to_owned()
+    format!("{node} {violation} at {at}: {detail}{stop}{rest} {consequence}").trim_end().to_owned()
 }
 
 const MUTED: &str = "Maelstrom would stop reading the node permanently, and every later request to it would time out.";
 
-/// What the node did, and what Maelstrom would do.
-fn words(what: Misdeed) -> (&'static str, &'static str) {
+/// Describes the violation, and how Maelstrom would react.
+fn explanation(what: Misdeed) -> (&'static str, &'static str) {
     match what {
         Misdeed::MalformedLine => (
             "printed a line that is not a message",
@@ -105,7 +106,7 @@ fn words(what: Misdeed) -> (&'static str, &'static str) {
 
 #[cfg(test)]
 mod tests {
-    use super::words;
+    use super::explanation;
     use crate::check::testing::Run;
     use crate::judgement::Validity;
     use crate::settings::Workload;
@@ -131,17 +132,17 @@ mod tests {
     ];
 
     #[test]
-    fn every_misdeed_is_invalid_and_said_in_words() {
+    fn every_violation_is_invalid_and_explained() {
         for what in ALL {
             let mut run = Run::new(Workload::Broadcast, 3);
             run.complain(2310, 1, what, "the detail");
-            let (deed, consequence) = words(what);
-            run.finds("protocol", Validity::Invalid, &["n1", "2.31 s", "the detail", deed, consequence]);
+            let (violation, consequence) = explanation(what);
+            run.finds("protocol", Validity::Invalid, &["n1", "2.31 s", "the detail", violation, consequence]);
         }
     }
 
     #[test]
-    fn complaints_of_one_kind_are_one_finding_that_names_the_others() {
+    fn complaints_of_one_kind_form_one_finding() {
         let mut run = Run::new(Workload::Broadcast, 3);
         run.complain(100, 1, Misdeed::MalformedLine, "\"hello\": no JSON");
         run.complain(200, 2, Misdeed::MalformedLine, "x");
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_in_which_no_node_came_up_is_unknown_with_a_hint() {
+    fn run_where_no_node_started_is_unknown() {
         let mut run = Run::new(Workload::Broadcast, 2);
         run.complain(10_000, 0, Misdeed::NoInit, "nothing came: flush");
         run.complain(10_000, 1, Misdeed::NoInit, "nothing came");
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn complaints_that_were_not_kept_are_mentioned() {
+    fn dropped_complaints_are_counted() {
         let mut run = Run::new(Workload::Broadcast, 2);
         run.complain(100, 0, Misdeed::LateReply, "x");
         run.trace.complaints_total = 500;

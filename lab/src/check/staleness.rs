@@ -7,12 +7,12 @@
 use super::view::View;
 use super::{Checker, Figures, Found};
 
-/// The checker of a data type.
+/// Wraps a data type's implementation of this checker.
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
     Checker { name: "staleness", meaning: "counts reads that miss a previously acknowledged change; never fails", run }
 }
 
-/// The figures: the number of reads, and the number of stale ones among them.
-pub(crate) fn told((reads, stale): (usize, usize)) -> Found {
+/// Builds the result from the number of reads and of stale reads.
+pub(crate) fn findings((reads, stale): (usize, usize)) -> Found {
     Found { figures: Figures::Reads { reads, stale }, ..Found::default() }
 }

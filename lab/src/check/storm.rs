@@ -7,12 +7,12 @@ use super::words::examples;
 use super::{Figures, Found};
 use crate::settings::{Micros, SECOND, Settings};
 
-/// The most messages of one node to one peer within a second, where rounds are at least [`INTERVAL_US`] apart.
+/// The maximum messages per second from one node to one peer, if rounds are at least [`INTERVAL_US`] apart.
 const LINK_SECOND_MAX: u64 = 28;
-/// Where rounds follow each other faster than this, the bound is larger.
+/// With shorter rounds than this, the bound grows.
 const INTERVAL_US: Micros = 100_000;
 
-/// The bound for a run. `None` where the settings ask for none.
+/// The bound for a run, or `None` if the settings disable it.
 fn bound(settings: &Settings) -> Option<u64> {
     let rounds = INTERVAL_US.div_ceil(settings.fastest_interval_us.max(1)).max(1);
     settings.storm_above.map(|most| if most == 0 { LINK_SECOND_MAX * rounds } else { most })
@@ -41,7 +41,12 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     if let Some(bound) = bound(view.settings).filter(|&bound| most > bound) {
         let loud = worst.iter().filter(|(_, (most, _))| *most > bound);
         let list = examples(loud.map(|&((from, to), (most, at))| {
-            format!("{} sent {} {most} until {}", view.node(from as usize), view.node(to as usize), view.time(at))
+            format!(
+                "{} sent {} {most} in the second up to {}",
+                view.node(from as usize),
+                view.node(to as usize),
+                view.time(at)
+            )
         }));
         found.invalid(format!("More than {bound} messages from one node to one peer within a second: {list}."));
     }
@@ -67,16 +72,16 @@ mod tests {
     }
 
     #[test]
-    fn messages_of_one_node_to_one_peer_within_a_second_are_bounded() {
+    fn messages_per_link_and_second_are_bounded() {
         run(28, 10).is_silent("storm");
         assert_eq!(run(28, 10).judge().worst_link_second, 28);
-        let parts = ["More than 28 messages", "n0 sent n1 29 until 1.28 s", "n1 sent n2 29"];
+        let parts = ["More than 28 messages", "n0 sent n1 29 in the second up to 1.28 s", "n1 sent n2 29"];
         run(29, 10).finds("storm", Validity::Invalid, &parts);
         run(200, 40).is_silent("storm");
     }
 
     #[test]
-    fn the_bound_can_be_chosen_or_left_out_and_grows_with_faster_rounds() {
+    fn bound_is_configurable_and_grows_with_faster_rounds() {
         let mut chosen = run(29, 10);
         chosen.settings.storm_above = Some(40);
         chosen.is_silent("storm");

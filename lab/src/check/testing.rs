@@ -10,7 +10,7 @@ use crate::judgement::{Finding, Judgement, Validity};
 use crate::settings::{Micros, SECOND, Settings, Workload};
 use crate::trace::{Complaint, Death, FaultChange, FaultEvent, Misdeed, PeerMessage, Trace};
 
-/// A run in the making. Times are in milliseconds.
+/// A run under construction. Times are in milliseconds.
 pub(crate) struct Run {
     pub(crate) settings: Settings,
     pub(crate) history: History,
@@ -18,9 +18,9 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// A run of 10 s with a quiet time of 10 s.
+    /// A run of 10 s with a recovery time of 10 s.
     pub(crate) fn new(workload: Workload, nodes: usize) -> Self {
-        // No test has as many operations as clients usually invoke.
+        // A low rate, because tests have far fewer operations than real clients invoke.
         let settings = Settings { workload, nodes, rate: 0.1, ..Settings::default() };
         let trace = Trace {
             main_until_us: 10 * SECOND,
@@ -50,7 +50,7 @@ impl Run {
         self.op(node, from, until, call, Outcome::Ok { answer })
     }
 
-    /// An operation that was certainly refused.
+    /// An operation that definitely failed.
     pub(crate) fn fail(&mut self, node: usize, from: Micros, call: Call) -> usize {
         self.op(node, from, from + 1, call, Outcome::Fail { code: 11, text: "full".to_owned() })
     }
@@ -60,7 +60,7 @@ impl Run {
         self.op(node, from, from + 5000, call, Outcome::Info { why: "no reply".to_owned() })
     }
 
-    /// An acknowledged add that arrives everywhere in the next moment.
+    /// An acknowledged add that reaches all nodes immediately.
     pub(crate) fn add(&mut self, node: usize, from: Micros, until: Micros, value: i64) -> usize {
         self.trace.arrivals.insert(value, vec![until * 1000; self.settings.nodes]);
         self.ok(node, from, until, Call::Add(value), Answer::Done)
@@ -70,7 +70,7 @@ impl Run {
         self.ok(node, from, until, Call::Read, Answer::Elements(values.to_vec().into()))
     }
 
-    /// Final reads of all nodes that show these values.
+    /// Final reads that return these values on all nodes.
     pub(crate) fn end(&mut self, values: &[i64]) {
         for node in 0..self.settings.nodes {
             self.read(node, 20_000, 20_001, values);
@@ -85,7 +85,7 @@ impl Run {
         self.ok(node, from, from + 1, Call::Increment(delta), Answer::Done)
     }
 
-    /// Final reads of all nodes that show this total.
+    /// Final reads that return this total on all nodes.
     pub(crate) fn end_total(&mut self, total: i64) {
         for node in 0..self.settings.nodes {
             self.total(node, 20_000, 20_001, total);
@@ -96,7 +96,7 @@ impl Run {
         self.trace.faults.push(FaultEvent { at_us: at * 1000, what, label: String::new() });
     }
 
-    /// A process is killed. It starts again 1 s later and speaks at once. The operations given may have died with it.
+    /// Kills a process, which restarts 1 s later and sends immediately. The given operations may be lost with it.
     pub(crate) fn kill(&mut self, node: usize, at: Micros, unsent: &[usize], undelivered: &[usize]) {
         self.fault(at, FaultChange::Kill { node });
         self.fault(at + 1000, FaultChange::Restart { node });
@@ -121,13 +121,13 @@ impl Run {
         judge(&self.settings, &self.history, &self.trace)
     }
 
-    /// What one checker finds.
+    /// The findings of one checker.
     pub(crate) fn findings(&self, checker: &str) -> Vec<Finding> {
         let findings = self.judge().findings;
         findings.into_iter().filter(|finding| finding.checker == checker).collect()
     }
 
-    /// The run is valid, and no checker has anything to say.
+    /// Asserts that the run is valid and has no findings.
     #[track_caller]
     pub(crate) fn passes(&self) {
         let judgement = self.judge();
@@ -135,25 +135,25 @@ impl Run {
         assert_eq!(judgement.validity, Validity::Valid);
     }
 
-    /// A checker has nothing to say.
+    /// Asserts that a checker has no findings.
     #[track_caller]
     pub(crate) fn is_silent(&self, checker: &str) {
         let findings = self.findings(checker);
         assert!(findings.is_empty(), "{findings:#?}");
     }
 
-    /// A checker warns of one thing, and its message contains all of this.
+    /// Asserts that a checker has exactly one finding, a warning that contains all `parts`.
     #[track_caller]
     pub(crate) fn warns(&self, checker: &str, parts: &[&str]) {
         self.finds(checker, Validity::Valid, parts);
         assert!(self.findings(checker).iter().all(|finding| finding.is_warning));
     }
 
-    /// A checker finds exactly one thing, of this kind, and its message contains all of this.
+    /// Asserts that a checker has exactly one finding, which has this severity and contains all `parts`.
     #[track_caller]
     pub(crate) fn finds(&self, checker: &str, validity: Validity, parts: &[&str]) {
         let findings = self.findings(checker);
-        let [finding] = findings.as_slice() else { panic!("{checker} should find one thing: {findings:#?}") };
+        let [finding] = findings.as_slice() else { panic!("{checker} should have exactly one finding: {findings:#?}") };
         assert_eq!(finding.validity, validity, "{}", finding.message);
         for part in parts {
             assert!(finding.message.contains(part), "{part:?} is not in {:?}", finding.message);
@@ -181,7 +181,7 @@ prop_compose! {
         for (index, (add, length, kind, shown, inspect, node)) in ops.into_iter().enumerate() {
             let call = if add { Call::Add(next * stride) } else { Call::Read };
             next += i64::from(add);
-            // A read shows some elements that were added, some that will be, and some that nobody adds.
+            // A read returns some elements that were added, some that will be, and some that never are.
             let values = (0..75).filter(|i| shown >> i & 1 == 1 && *i < next + 3).map(|i| i * stride).collect();
             let answer = if add { Answer::Done } else { Answer::Elements(Vec::into(values)) };
             // Invocations are at whole milliseconds. Completions are in between, and no two at the same time.

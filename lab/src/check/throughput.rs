@@ -7,10 +7,10 @@ use super::view::View;
 use super::words::{millis, seconds};
 use crate::history::Phase;
 
-/// With less than this share of the operations a person is warned.
-const USUAL: f64 = 0.8;
-/// Clients that wait for this share of the time are what limits the rate.
-const MOSTLY: f64 = 0.5;
+/// Warn if the clients invoke less than this fraction of the requested operations.
+const WARN_BELOW: f64 = 0.8;
+/// If clients spend at least this fraction of the time waiting, the replies are what limits the rate.
+const WAIT_THRESHOLD: f64 = 0.5;
 
 #[allow(clippy::cast_precision_loss)]
 pub(crate) fn check(view: &View<'_>) -> Found {
@@ -20,22 +20,22 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let wanted = settings.rate * seconds(settings.ops_until_us.map_or(lasted_us, |until| until.min(lasted_us)));
     let main: Vec<_> = view.history.ops.iter().filter(|op| op.phase == Phase::Main).collect();
     let share = main.len() as f64 / wanted.max(1.0);
-    // The gaps between operations are random. Their number is within four standard deviations of what was asked for.
-    let is_chance = (wanted - main.len() as f64) < 4.0 * (wanted / 3.0).sqrt() + 1.0;
-    if main.is_empty() || is_chance || share >= settings.throughput.unwrap_or(USUAL) {
+    // The gaps between operations are random, so tolerate four standard deviations from the requested count.
+    let is_noise = (wanted - main.len() as f64) < 4.0 * (wanted / 3.0).sqrt() + 1.0;
+    if main.is_empty() || is_noise || share >= settings.throughput.unwrap_or(WARN_BELOW) {
         return found;
     }
     let answered: Vec<f64> =
         main.iter().filter(|op| op.answer().is_some()).map(|op| millis(op.completed_us - op.invoked_us)).collect();
-    // Nodes that do not answer are named by other checkers.
+    // Other checkers report nodes that do not answer.
     if 2 * answered.len() < main.len() {
         return found;
     }
-    // How much of the time clients have waited for nodes.
+    // The fraction of the time that clients spent waiting for replies.
     let waits = main.iter().map(|op| millis(op.completed_us - op.invoked_us)).sum::<f64>();
     let waited = waits / (settings.concurrency as f64 * millis(lasted_us)).max(1.0);
     let latency = quantiles(answered);
-    let why = if waited < MOSTLY {
+    let why = if waited < WAIT_THRESHOLD {
         "Clients rarely had to wait, so the lab itself was late, most likely because this machine is busy.".into()
     } else {
         format!(
@@ -60,7 +60,7 @@ mod tests {
     use crate::judgement::Validity;
     use crate::settings::{SECOND, Workload};
 
-    /// `count` reads in ten seconds, where 20 a second were asked for.
+    /// A run with `count` operations in ten seconds, at a requested rate of 20 per second.
     fn run(count: u64) -> Run {
         let mut run = Run::new(Workload::Broadcast, 1);
         (run.settings.rate, run.settings.throughput) = (20.0, None);
@@ -72,13 +72,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_too_slow_for_the_rate_is_named_and_valid() {
+    fn slow_node_only_warns() {
         run(150).warns("throughput", &["150 of about 200 operations"]);
         run(170).is_silent("throughput");
     }
 
     #[test]
-    fn clients_that_wait_are_told_from_a_machine_that_is_busy() {
+    fn slow_replies_are_distinguished_from_a_busy_machine() {
         run(150).warns("throughput", &["the lab itself was late"]);
         let mut run = run(0);
         run.settings.concurrency = 1;
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn less_than_the_wanted_share_is_invalid() {
+    fn below_the_target_is_invalid() {
         let mut run = run(150);
         run.settings.throughput = Some(0.9);
         run.finds("throughput", Validity::Invalid, &["150 of about 200 operations"]);

@@ -8,7 +8,7 @@ use super::window::window;
 use crate::report::About;
 use crate::settings::Micros;
 
-/// What is said of a run that began so many microseconds ago.
+/// The metadata of a run that started `ago_us` microseconds ago.
 pub(super) fn about(options: &RunOptions, ago_us: Micros) -> Result<About, String> {
     let began = SystemTime::now().checked_sub(Duration::from_micros(ago_us)).unwrap_or(UNIX_EPOCH);
     let digits = date(began.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());

@@ -21,9 +21,9 @@ pub(super) struct Candidate {
     pub(super) name: String,
     pub(super) program: Program,
     pub(super) tuning: Option<Tuning>,
-    /// Whether its nodes have to be silent when there is nothing left to tell.
+    /// Whether its nodes must stop sending once they have converged.
     pub(super) falls_silent: bool,
-    /// The program as a recording names it.
+    /// The program's description in a recording.
     pub(super) recorded: recording::Program,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Selection<'a> {
     pub(super) args: &'a [OsString],
 }
 
-/// The program of `--bin`, or the built-in node, with the settings that go with it.
+/// Returns the `--bin` program or the built-in node, with the settings adjusted for it.
 pub(super) fn first(options: &Selection<'_>, mut settings: Settings) -> Result<(Candidate, Settings), String> {
     let mut tuning = None;
     let (mut name, mut program) = match options.bin {
@@ -61,7 +61,7 @@ pub(super) fn first(options: &Selection<'_>, mut settings: Settings) -> Result<(
     }
     options.run.node_for.iter().chain(options.bin_for).for_each(|text| name.push_str(&format!(", {text}")));
     let recorded = recording::Program {
-        // Its path from everywhere.
+        // The absolute path, so that the recording works from any directory.
         bin: options.bin.map(|_| program.path.display().to_string()),
         interval: options.interval,
         bin_for: options.bin_for.to_vec(),
@@ -75,9 +75,9 @@ pub(super) fn first(options: &Selection<'_>, mut settings: Settings) -> Result<(
     Ok((Candidate { name, program, tuning, falls_silent, recorded }, settings))
 }
 
-/// A program of `--compare`, with the settings that go with it.
+/// Returns a `--compare` program, with the settings adjusted for it.
 pub(super) fn compared(text: &str, run: &RunOptions, settings: Settings) -> Result<(Candidate, Settings), String> {
-    // A path may have blanks in it.
+    // A path may contain spaces.
     let is_path = Path::new(text).exists();
     let mut words = text.split_whitespace().filter(|_| !is_path);
     let bin = words.next().unwrap_or(text);
@@ -95,14 +95,14 @@ pub(super) fn compared(text: &str, run: &RunOptions, settings: Settings) -> Resu
     Ok((Candidate { name: text.to_owned(), program, tuning: None, falls_silent: false, recorded }, settings))
 }
 
-/// The node in this very executable.
+/// The node that is built into this executable.
 fn built_in(settings: &Settings, args: &[OsString]) -> Result<(String, Program), String> {
     if settings.workload == Workload::Kafka {
         let path = std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
         let args = [&["log-node".into()], args].concat();
-        return Ok(("the log node of the lab".to_owned(), Program { path, args, others: Vec::new() }));
+        return Ok(("the lab's log node".to_owned(), Program { path, args, others: Vec::new() }));
     }
-    // A mistake in them is reported once here, and not by 25 processes.
+    // Validate the arguments here, so that an error is reported once and not by every process.
     node_options(args)?;
     let path = std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
     let given = |name: &str| args.iter().any(|arg| arg.to_string_lossy().starts_with(name));
@@ -129,7 +129,7 @@ fn program(path: &Path, args: Vec<OsString>) -> Result<Program, String> {
     Ok(Program { path: find(path)?, args, others: Vec::new() })
 }
 
-/// What `--bin-for` says, for a cluster of `nodes`.
+/// Parses `--bin-for` for a cluster of `nodes` nodes.
 fn others(text: &str, nodes: usize) -> Result<Vec<(usize, Program)>, String> {
     let wrong = || {
         let last = nodes - 1;

@@ -17,13 +17,12 @@ use crate::settings::{Settings, Workload};
 use crate::sim::Program;
 use crate::studies::coverage::{self, Case, Spreading};
 
-/// Most nodes of a cluster.
 const NODES_MAX: usize = 200_000;
-/// Most nodes of a cluster that is simulated until all have the value. Each node learns there of each other node, so memory
-/// grows with the square.
-const WHOLE_MAX: usize = 20_000;
-/// From this many nodes on clusters are simulated one after the other: one fills the memory of a small machine.
-const ALONE_FROM: usize = 5_000;
+/// The largest cluster that is simulated until every node has the value. Each node then learns about every other, so
+/// memory grows quadratically.
+const FULL_RUN_NODES_MAX: usize = 20_000;
+/// Clusters of at least this size are simulated one at a time, because one fills the memory of a small machine.
+const SEQUENTIAL_FROM: usize = 5_000;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Options {
@@ -77,26 +76,28 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let settings = Settings { workload: Workload::Broadcast, ..Settings::default() };
     let mut program = self::program(&settings, &options.args)?;
     if program.limits == self::program(&settings, &[])?.limits {
-        // No capacity was chosen, so each cluster has those that it needs.
+        // No capacity was set, so size each cluster as needed.
         program.limits = None;
     }
     let relays = program.config.strategy == Strategy::Relay;
-    if relays && (options.push_only || options.node_counts.iter().any(|nodes| *nodes > WHOLE_MAX)) {
-        return Err(format!("strategy relay does not push: omit --push-only, and use at most {WHOLE_MAX} nodes"));
+    if relays && (options.push_only || options.node_counts.iter().any(|nodes| *nodes > FULL_RUN_NODES_MAX)) {
+        return Err(format!(
+            "strategy relay does not push: omit --push-only, and use at most {FULL_RUN_NODES_MAX} nodes"
+        ));
     }
     let cases = cases(options, relays);
     let started = Instant::now();
     let bar =
         indicatif::ProgressBar::with_draw_target(Some(cases.len() as u64), indicatif::ProgressDrawTarget::stderr());
     let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1);
-    let (small, large): (Vec<Case>, Vec<Case>) = cases.iter().partition(|case| case.nodes < ALONE_FROM);
+    let (small, large): (Vec<Case>, Vec<Case>) = cases.iter().partition(|case| case.nodes < SEQUENTIAL_FROM);
     let interrupts = interrupt::listen()?;
-    let tell = || {
+    let on_progress = || {
         bar.inc(1);
         interrupts.load(Ordering::Relaxed) == 0
     };
-    let mut runs = measure(&small, jobs, &program, &tell)?;
-    runs.extend(measure(&large, 1, &program, &tell)?);
+    let mut runs = measure(&small, jobs, &program, &on_progress)?;
+    runs.extend(measure(&large, 1, &program, &on_progress)?);
     bar.finish_and_clear();
     if runs.len() < cases.len() {
         print(&format!("Interrupted after {} of {} measurements.\n", runs.len(), cases.len()))?;
@@ -118,12 +119,13 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     Ok(if coverage::is_as_expected(&groups) { End::Valid } else { End::Invalid })
 }
 
-/// Every size with every fanout and seed, each once. With strategy `relay` the fanout has no effect, so there is one.
+/// Returns each combination of size, fanout and seed once. Strategy `relay` ignores the fanout, so it uses only the
+/// first.
 fn cases(options: &Options, relays: bool) -> Vec<Case> {
     let mut cases: Vec<Case> = Vec::new();
     let (latency_us, interval_ms) = (options.latency * 1_000, options.interval_ms);
     for nodes in &options.node_counts {
-        let push_only = options.push_only || *nodes > WHOLE_MAX;
+        let push_only = options.push_only || *nodes > FULL_RUN_NODES_MAX;
         for fanout in options.fanouts.iter().take(if relays { 1 } else { usize::MAX }) {
             for at in 0..options.seeds {
                 let seed = options.seed.wrapping_add(at);
@@ -137,23 +139,23 @@ fn cases(options: &Options, relays: bool) -> Vec<Case> {
     cases
 }
 
-/// Measures cases on several threads; the results come in the order of the cases. No other begins once `tell` has returned false.
+/// Measures cases in parallel and returns the results in order. No further case starts once `on_progress` returns
+/// false.
 fn measure(
     cases: &[Case],
     jobs: usize,
     program: &Program,
-    tell: &(dyn Fn() -> bool + Sync),
+    on_progress: &(dyn Fn() -> bool + Sync),
 ) -> Result<Vec<Spreading>, String> {
     let next = AtomicUsize::new(0);
     let done: Mutex<Vec<(usize, Result<Spreading, String>)>> = Mutex::new(Vec::new());
     let work = || {
-        // Ends when all cases are taken.
         while let Some((at, case)) =
             Some(next.fetch_add(1, Ordering::Relaxed)).and_then(|at| Some((at, cases.get(at)?)))
         {
             let run = coverage::spread(*case, program);
             done.lock().unwrap_or_else(PoisonError::into_inner).push((at, run));
-            if !tell() {
+            if !on_progress() {
                 next.store(cases.len(), Ordering::Relaxed);
             }
         }

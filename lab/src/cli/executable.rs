@@ -4,11 +4,11 @@ use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-/// The most bytes of a first line that name an interpreter.
-const FIRST_LINE: u64 = 256;
+/// The maximum length of a shebang line.
+const SHEBANG_MAX: u64 = 256;
 
-/// A program that is there and can be executed. A bare name is looked for in the present folder first, then in the
-/// path. A link stays a link, because Python finds its virtual environment by it.
+/// Locates an executable program. A bare name is looked up in the current directory first, then on the `PATH`. Symbolic
+/// links are not resolved, because Python uses them to find its virtual environment.
 pub(super) fn find(path: &Path) -> Result<PathBuf, String> {
     use std::os::unix::fs::PermissionsExt as _;
     let found = if path.exists() {
@@ -19,9 +19,10 @@ pub(super) fn find(path: &Path) -> Result<PathBuf, String> {
             let text = path.to_string_lossy();
             match text.split_once(' ') {
                 Some((program, args)) => format!(
-                    "there is no program \"{text}\"; arguments of a program follow \"--\": --bin {program} -- {args}"
+                    "cannot find the program \"{text}\"; arguments of a program follow \"--\": --bin {program} -- \
+                     {args}"
                 ),
-                None => format!("there is no program {text}; build it first, or give its path"),
+                None => format!("cannot find the program {text}; build it first, or give its path"),
             }
         })?
     };
@@ -47,7 +48,7 @@ fn ending(path: &Path) -> &str {
     path.extension().and_then(|ending| ending.to_str()).unwrap_or_default()
 }
 
-/// What to do with source code that has to be compiled.
+/// Advice for a source file that must be compiled first.
 fn source(path: &Path) -> Option<&'static str> {
     match ending(path) {
         "go" => Some("build it with go build -o node . and use --bin ./node"),
@@ -72,8 +73,8 @@ fn script(path: &Path) -> Option<&'static str> {
 /// Checks the interpreter that the first line of a script names.
 fn interpreter(path: &Path) -> Result<(), String> {
     let mut first = Vec::new();
-    // A program that may be executed and not be read is no script.
-    let read = fs::File::open(path).and_then(|file| file.take(FIRST_LINE).read_to_end(&mut first));
+    // A program that is executable but not readable is not a script.
+    let read = fs::File::open(path).and_then(|file| file.take(SHEBANG_MAX).read_to_end(&mut first));
     let text = first.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let Some(line) = text.strip_prefix(b"#!") else {
         let missing = script(path).filter(|_| read.is_ok());
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_cannot_be_started_is_explained() {
+    fn unstartable_program_is_explained() {
         refused(
             "a.py",
             "#!/usr/local/bin/no-such-python\n",
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_and_a_program_in_the_path_are_found() {
+    fn scripts_and_programs_on_the_path_are_found() {
         assert_eq!(find(Path::new("sh")).map(|found| found.is_absolute()), Ok(true));
         assert_eq!(interpreter(Path::new("/bin/sh")), Ok(()));
     }

@@ -175,8 +175,8 @@ fn kind(text: &str) -> Result<Option<Kind>, String> {
     found.map(Some).ok_or_else(|| "a write is set, counter, store or delete".to_owned())
 }
 
-/// How often a line says how far the search is where stderr is no terminal.
-const PLAIN_EVERY: Duration = Duration::from_secs(10);
+/// The interval between progress lines when stderr is not a terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) fn run(options: &Options) -> Result<End, String> {
     match &options.trail {
@@ -218,9 +218,9 @@ fn run_trail(file: &Path) -> Result<End, String> {
     Ok(if is_valid { End::Valid } else { End::Invalid })
 }
 
-/// The choices of the command line, and those of the file that the search begins with.
-fn choices(options: &Options) -> Result<explore::Options, String> {
-    let choices = explore::Options {
+/// The search options from the command line, merged with those of the `--from` file.
+fn search_options(options: &Options) -> Result<explore::Options, String> {
+    let search_options = explore::Options {
         nodes: options.nodes,
         members: options.members,
         joins: options.joins,
@@ -254,7 +254,7 @@ fn choices(options: &Options) -> Result<explore::Options, String> {
         max_time: options.max_seconds.map_or(Duration::MAX, Duration::from_secs),
         max_bytes: options.max_memory_mb.saturating_mul(1 << 20),
     };
-    let Some(file) = &options.from else { return Ok(choices) };
+    let Some(file) = &options.from else { return Ok(search_options) };
     let Trail { options: of_file, steps } = read(file)?;
     Ok(explore::Options {
         nodes: of_file.nodes,
@@ -269,30 +269,30 @@ fn choices(options: &Options) -> Result<explore::Options, String> {
         greeted: of_file.greeted,
         lenient: of_file.lenient,
         clocks: of_file.clocks,
-        without: of_file.without.into_iter().chain(choices.without).collect(),
+        without: of_file.without.into_iter().chain(search_options.without).collect(),
         from: steps,
-        ..choices
+        ..search_options
     })
 }
 
 fn search(options: &Options) -> Result<End, String> {
-    let choices = choices(options)?;
+    let search_options = search_options(options)?;
     let bar = indicatif::ProgressBar::with_draw_target(None, indicatif::ProgressDrawTarget::stderr())
         .with_style(indicatif::ProgressStyle::default_spinner());
-    let mut told = Instant::now();
+    let mut last_printed = Instant::now();
     let interrupts = interrupt::listen()?;
-    let report = explore::run_with(&choices, &mut |progress| {
+    let report = explore::run_with(&search_options, &mut |progress| {
         if !bar.is_hidden() {
-            bar.set_message(line(progress, choices.reach));
+            bar.set_message(line(progress, search_options.reach));
             bar.tick();
-        } else if told.elapsed() >= PLAIN_EVERY {
-            told = Instant::now();
-            eprintln!("{}", line(progress, choices.reach));
+        } else if last_printed.elapsed() >= PROGRESS_INTERVAL {
+            last_printed = Instant::now();
+            eprintln!("{}", line(progress, search_options.reach));
         }
         interrupts.load(Ordering::Relaxed) == 0
     })?;
     bar.finish_and_clear();
-    print(&tell(&report, choices.reach))?;
+    print(&format_report(&report, search_options.reach))?;
     if let (Some(found), Some(file)) = (&report.found, &options.trail_out) {
         std::fs::write(file, found.trail.to_string()).map_err(|error| format!("{}: {error}", file.display()))?;
     }
@@ -321,20 +321,20 @@ fn line(progress: &Progress, reach: Reach) -> String {
     )
 }
 
-/// Processor time of this process so far, in seconds; `None` where the system does not tell.
-fn processor_seconds() -> Option<f64> {
+/// The CPU time of this process in seconds, or `None` if the system does not report it.
+fn cpu_seconds() -> Option<f64> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name of the program, in parentheses, is the only field that may have blanks. Times are in hundredths.
+    // The program name, in parentheses, is the only field that may contain spaces. Times are in hundredths of a second.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks = |at: usize| fields.get(at)?.parse::<f64>().ok();
     Some((ticks(11)? + ticks(12)?) / 100.0)
 }
 
-fn tell(report: &Report, reach: Reach) -> String {
+fn format_report(report: &Report, reach: Reach) -> String {
     let Report { ended, progress, jobs, found, other_on_heap } = report;
     let mut text = String::new();
     if let Some(found) = found {
-        tell_found(&mut text, found, reach);
+        format_violation(&mut text, found, reach);
     }
     if let Some(trail) = other_on_heap {
         let _ = writeln!(text, "This trail produces different output on the heap:\n\n{trail}");
@@ -343,7 +343,7 @@ fn tell(report: &Report, reach: Reach) -> String {
     let so_far = match progress.complete {
         0 => so_far,
         complete => {
-            // The first pass is that of depth 1, or of no detours.
+            // The first pass has depth 1, or zero detours.
             let last = complete - u8::from(matches!(reach, Reach::Detours(_)));
             format!("all of {} and {so_far}", within(reach, last))
         }
@@ -359,13 +359,12 @@ fn tell(report: &Report, reach: Reach) -> String {
     let Progress { states, distinct, leaves, leaf_steps, handled, sampled, elapsed, bytes, .. } = progress;
     let seconds = elapsed.as_secs_f64();
     let steps = (states + leaf_steps) as f64;
-    let by_processor = processor_seconds().filter(|seconds| *seconds > 0.0);
-    let by_processor =
-        by_processor.map_or(String::new(), |seconds| format!(" ({:.0} per CPU second)", steps / seconds));
+    let per_cpu = cpu_seconds().filter(|seconds| *seconds > 0.0);
+    let per_cpu = per_cpu.map_or(String::new(), |seconds| format!(" ({:.0} per CPU second)", steps / seconds));
     let _ = writeln!(
         text,
         "{states} states reached, {distinct} distinct, and {leaves} distinct leaves with {leaf_steps} steps of fair \
-         runs, in {seconds:.1} s on {jobs} threads: {:.0} states and steps per second and thread{by_processor}. \
+         runs, in {seconds:.1} s on {jobs} threads: {:.0} states and steps per second and thread{per_cpu}. \
          Nodes handled {handled} inputs; the other steps were cached. {} MB of visited states. {sampled} trails \
          produced the same output on the heap.",
         steps / seconds.max(1e-9) / *jobs as f64,
@@ -374,7 +373,7 @@ fn tell(report: &Report, reach: Reach) -> String {
     text
 }
 
-fn tell_found(text: &mut String, found: &Found, reach: Reach) {
+fn format_violation(text: &mut String, found: &Found, reach: Reach) {
     let Found { violation, trail, found_steps, found_reach, found_after, on_heap } = found;
     let _ = writeln!(
         text,

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use signal_hook::consts::SIGINT;
 
-/// How often the flag of the signal is looked at.
-const LOOK: Duration = Duration::from_millis(30);
+/// The polling interval of the signal flag.
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
-/// Counts how often Ctrl-C was pressed, from now on.
+/// Starts counting Ctrl-C presses.
 pub(super) fn listen() -> Result<Arc<AtomicUsize>, String> {
     let failed = |error: std::io::Error| format!("cannot install the Ctrl-C handler: {error}");
     let (pressed, ends) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
@@ -19,10 +19,10 @@ pub(super) fn listen() -> Result<Arc<AtomicUsize>, String> {
     signal_hook::flag::register(SIGINT, Arc::clone(&pressed)).map_err(failed)?;
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
-    // It ends with the program.
+    // The thread runs until the program exits.
     thread::spawn(move || {
         loop {
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
             if pressed.swap(false, Ordering::SeqCst) {
                 let before = counted.fetch_add(1, Ordering::SeqCst);
                 ends.store(before > 0, Ordering::SeqCst);

@@ -10,7 +10,7 @@ use clap::Args;
 use super::End;
 use crate::sim::log_node::{Defect, LogNode};
 
-/// How often the node looks at what others lack.
+/// How often the node checks what its peers are missing.
 const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Args)]
@@ -41,7 +41,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         let mut all = out.join(&b'\n');
         if !all.is_empty() {
             all.push(b'\n');
-            // A closed stdout ends the node.
+            // The node exits when stdout is closed.
             if io::stdout().write_all(&all).and_then(|()| io::stdout().flush()).is_err() {
                 return Ok(End::Valid);
             }

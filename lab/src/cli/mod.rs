@@ -74,7 +74,7 @@ enum Subcommands {
     Node(Box<rumormill::options::Options>),
 }
 
-/// The checked-out result of a command: what the process ends with.
+/// The outcome of a command, which determines the exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Valid,
@@ -129,20 +129,20 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// The options of the built-in node, from what follows `--`.
+/// Parses the options of the built-in node, which follow `--`.
 fn node_options(args: &[OsString]) -> Result<rumormill::options::Options, String> {
     let name = OsString::from("rumormill-lab [OPTIONS] --");
     rumormill::options::Options::try_parse_from(std::iter::once(name).chain(args.iter().cloned()))
         .map_err(|error| format!("invalid options for the built-in node after `--`: {error}"))
 }
 
-/// This command as it was given, so that it can be repeated.
+/// The current command line, quoted so that it can be rerun.
 fn this_command() -> String {
     let words = std::env::args().skip(1).map(|word| quoted(&word));
     std::iter::once("rumormill-lab".to_owned()).chain(words).collect::<Vec<_>>().join(" ")
 }
 
-/// A word as a shell takes it.
+/// Quotes a word for a shell.
 fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,@%+".contains(c);
     let is_plain = !word.is_empty() && word.chars().all(plain);

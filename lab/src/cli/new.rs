@@ -30,13 +30,13 @@ enum Language {
     Java,
 }
 
-/// A node in one language.
+/// A starter node in one language.
 struct Template {
-    /// Names and texts of its files.
+    /// The names and contents of its files.
     files: &'static [(&'static str, &'static str)],
-    /// What makes a program of it, if that is needed.
+    /// The build command, if it needs one.
     build: Option<&'static str>,
-    /// What `--bin` takes, and the arguments after `--`.
+    /// The value for `--bin`, and the arguments after `--`.
     run: (&'static str, &'static str),
 }
 

@@ -14,13 +14,12 @@ use crate::settings::{
     Topology, ValueKind, Workload,
 };
 
-/// The most nodes of a run.
 const NODES_MAX: usize = 100_000;
 
 /// The interval of strategy `rumor` for which the bounds of the protocol hold, in milliseconds.
 const RUMOR_MS: u32 = 200;
-/// A longer interval costs this much more time until all nodes are silent. Measured: 2.9 s at 200 ms, 5.2 s at 460 ms, 21 s
-/// at 1,730 ms and 44 s at 4,000 ms, the worst of 60 runs with 25 nodes.
+/// How much an increase of the interval delays quiescence, as a multiple of that increase. Measured as the worst of 60
+/// runs with 25 nodes: 2.9 s at 200 ms, 5.2 s at 460 ms, 21 s at 1,730 ms and 44 s at 4,000 ms.
 const ROUNDS: u32 = 7;
 
 #[derive(Clone, Debug, Args)]
@@ -213,7 +212,7 @@ pub(super) struct RunOptions {
 }
 
 fn micros(name: &str, value: f64, unit: Micros, (min, max): (f64, f64)) -> Result<Micros, String> {
-    // The least number above 0 is a microsecond.
+    // The smallest positive value is one microsecond.
     let in_bounds = value.is_finite() && value >= min && value <= max;
     in_bounds.then_some((value * unit as f64).round() as Micros).ok_or_else(|| {
         let bounds = if min == 0.0 { format!("from 0 to {max}") } else { format!("above 0 and at most {max}") };
@@ -221,7 +220,7 @@ fn micros(name: &str, value: f64, unit: Micros, (min, max): (f64, f64)) -> Resul
     })
 }
 
-/// `n1=30000` for a cluster of `nodes`: a node, and microseconds.
+/// Parses `n1=30000` into a node and an offset in microseconds.
 fn clock(text: &str, nodes: usize) -> Result<(usize, i64), String> {
     let wrong =
         || format!("--clock must be a node from n0 to n{} and milliseconds, such as n1=-500, not {text}", nodes - 1);
@@ -230,7 +229,7 @@ fn clock(text: &str, nodes: usize) -> Result<(usize, i64), String> {
     Ok((node_number(node, nodes).ok_or_else(wrong)?, ms * 1_000))
 }
 
-/// What `--node-for` says, for a cluster of `nodes`: the nodes, and all options of each.
+/// Parses `--node-for` into nodes, each with its complete options.
 pub(super) fn node_for(
     texts: &[String],
     args: &[OsString],
@@ -246,7 +245,7 @@ pub(super) fn node_for(
             )
         };
         let (names, more) = text.split_once('=').ok_or_else(wrong)?;
-        // An option that is given again counts as given last.
+        // If an option is repeated, the last occurrence wins.
         let more: Vec<OsString> = more.split_whitespace().map(OsString::from).collect();
         let is_replaced =
             |arg: &OsString| more.iter().any(|other| other == arg && other.to_string_lossy().starts_with('-'));
@@ -283,10 +282,10 @@ fn share(name: &str, value: f64) -> Result<f64, String> {
 }
 
 impl RunOptions {
-    /// The settings of the run that was asked for.
+    /// Builds the settings of the run.
     ///
     /// # Errors
-    /// A sentence that says which option is wrong and what is allowed.
+    /// An option is invalid. The message names it and the allowed values.
     pub(super) fn settings(&self) -> Result<Settings, String> {
         let nodes = self.node_count;
         if !(1..=NODES_MAX).contains(&nodes) {
@@ -352,7 +351,8 @@ impl RunOptions {
         Ok(settings)
     }
 
-    /// The same settings for nodes whose interval is known. The quiet time is chosen again, unless it was given.
+    /// Adjusts the settings for nodes with a known interval. The recovery time is recomputed unless it was given
+    /// explicitly.
     ///
     /// # Errors
     /// As for [`RunOptions::settings`].
@@ -365,7 +365,8 @@ impl RunOptions {
         Ok(Settings { recovery_us: self.recovery_us(&settings)?, ..settings })
     }
 
-    /// The same for the built-in node. With random pushes news needs several rounds, and with a fanout of 1 twice as many.
+    /// Adjusts the settings for the built-in node. With random pushes an update needs several rounds, and twice as many
+    /// with a fanout of 1.
     pub(super) fn with_node(&self, settings: Settings, config: &Config) -> Result<Settings, String> {
         let settings = self.with_interval(settings, config.gossip_interval_ms)?;
         let Some(ms) = config.gossip_interval_ms.or(Some(RUMOR_MS)).filter(|_| config.strategy == Strategy::Rumor)
@@ -404,7 +405,7 @@ impl RunOptions {
         }
     }
 
-    /// Refuses an option that would change nothing, because another one is not there.
+    /// Rejects an option that has no effect without another one.
     pub(super) fn check_effects(&self) -> Result<(), String> {
         let has = |kinds: &[FaultKind]| kinds.iter().any(|kind| self.nemesis.contains(kind));
         let stops = [FaultKind::Kill, FaultKind::KillDisk, FaultKind::Pause];
@@ -521,7 +522,7 @@ fn name_of<T: ValueEnum>(value: &T) -> String {
     value.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
 }
 
-/// The options that make a run, for a command that repeats it. A schedule is left out: it has no file.
+/// Formats the options that reproduce a run. A schedule is omitted, because it has no file.
 pub(super) fn command_options(settings: &Settings) -> String {
     let seconds = |us: Micros| us as f64 / SECOND as f64;
     let faults = &settings.faults;

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::settings::Settings;
 
-/// Lets `latest` lead to the results of this run. The link is a convenience. Without it nothing is missing.
+/// Points `latest` at this run's results. The link is only a convenience, so errors are ignored.
 pub(super) fn link_latest(results: &Path, folder: &Path) {
     let latest = results.join("latest");
     let _ = fs::remove_file(&latest);
@@ -16,7 +16,7 @@ pub(super) fn link_latest(results: &Path, folder: &Path) {
     }
 }
 
-/// Prints; a closed stdout is no error.
+/// Prints to stdout, ignoring a closed pipe.
 pub(super) fn print(text: &str) -> Result<(), String> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(format!("stdout: {error}")),
@@ -32,13 +32,13 @@ pub(super) fn width() -> u16 {
     comfy_table::Table::new().width().unwrap_or(100).clamp(60, 120)
 }
 
-/// A folder of its own for each run: `broadcast-20251121-031500`, with a number behind it where that is taken.
+/// Creates a folder for a run, such as `broadcast-20251121-031500`, with a numeric suffix if that name is taken.
 pub(super) fn new_folder(results: &Path, settings: &Settings) -> Result<PathBuf, String> {
     let failed = |error: io::Error| format!("results cannot be written to {}: {error}", results.display());
     fs::create_dir_all(results).map_err(failed)?;
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let name = format!("{}-{}", settings.workload.name(), date(since_1970));
-    // Bounded by the runs that can begin in one second.
+    // Bounded by the number of runs that can start in one second.
     for number in 1..10_000 {
         let folder = if number == 1 { results.join(&name) } else { results.join(format!("{name}-{number}")) };
         match fs::create_dir(&folder) {
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
+    fn dates_match_the_calendar() {
         assert_eq!(date(0), "19700101-000000");
         assert_eq!(date(951_782_400), "20000229-000000");
         assert_eq!(date(1_700_000_000), "20231114-221320");

@@ -15,7 +15,7 @@ use crate::trace::Trace;
 
 /// The options that `test` and `sim` share.
 #[derive(Clone, Debug, Args)]
-pub(super) struct AgainOptions {
+pub(super) struct ReplayOptions {
     /// Replay a recorded run from its results folder or its events.txt, with the same requests, faults, times and
     /// settings. Options on the command line override the recorded ones
     #[arg(long, value_name = "FOLDER|FILE", conflicts_with_all = ["nemesis", "schedule"], help_heading = "Results")]
@@ -28,8 +28,8 @@ pub(super) struct AgainOptions {
     pub shrink: Option<u64>,
 }
 
-/// Reads a recorded run. `None` if none was given.
-pub(super) fn read(options: &AgainOptions) -> Result<Option<Recording>, String> {
+/// Reads the recording that `--replay` names, if any.
+pub(super) fn read(options: &ReplayOptions) -> Result<Option<Recording>, String> {
     let Some(path) = &options.replay else { return Ok(None) };
     let file = if path.is_dir() { path.join(recording::FILE) } else { path.clone() };
     let failed = |why: String| format!("--replay {}: {why}", file.display());
@@ -37,10 +37,10 @@ pub(super) fn read(options: &AgainOptions) -> Result<Option<Recording>, String> 
     Recording::parse(&text).map(Some).map_err(failed)
 }
 
-/// The options of a command as if the recorded ones had been given before those that were given. `program` are those that
-/// name the program.
+/// Parses a command's options as if the recorded ones preceded those on the command line. `program` supplies the
+/// options that select the program.
 pub(super) fn with_recorded<T: Args>(recording: &Recording, program: &Program) -> Result<T, String> {
-    // The name of this program, and the command.
+    // Skip the program name and the subcommand.
     let given: Vec<OsString> = std::env::args_os().skip(2).collect();
     merged(recording, program, &given)
 }
@@ -71,7 +71,7 @@ fn merged<T: Args>(recording: &Recording, program: &Program, given: &[OsString])
     T::from_arg_matches(&matches).map_err(|error| format!("a recorded run: {error}"))
 }
 
-/// Puts the events of a recorded run into the settings. Returns the requests that clients make instead of those by chance.
+/// Applies the events of a recording to the settings. Returns the requests that replace the random ones.
 pub(super) fn apply(events: Vec<Event>, settings: &mut Settings) -> Result<Vec<Request>, String> {
     recording::check(&events, settings).map_err(|why| format!("--replay: {why}"))?;
     let (with_faults, requests) = Case::new(settings, events).parts();
@@ -79,21 +79,21 @@ pub(super) fn apply(events: Vec<Event>, settings: &mut Settings) -> Result<Vec<R
     Ok(requests)
 }
 
-/// A run as it is recorded.
+/// Builds the recording of a run.
 pub(super) fn record(settings: &Settings, history: &History, trace: &Trace, program: Program) -> Recording {
     let events = recording::events(history, trace);
-    // The faults are events, so no option has to name them.
+    // The faults are recorded as events, so the options omit them.
     let plain = Case::new(settings, Vec::new()).settings;
     Recording { options: command_options(&plain), program, events }
 }
 
-/// Writes the file of a run into its results.
+/// Writes a recording into a results folder.
 pub(super) fn write(folder: &Path, recording: &Recording) -> Result<(), String> {
     let file = folder.join(recording::FILE);
     std::fs::write(&file, recording.text()).map_err(|error| format!("{}: {error}", file.display()))
 }
 
-/// How a person repeats the run in this folder.
+/// Describes how to reproduce the run in this folder.
 pub(super) fn hint(command: &str, folder: &Path) -> String {
     format!("To reproduce: rumormill-lab {command} --replay {}\n", quoted(&folder.display().to_string()))
 }
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_options_in_the_file_give_the_settings_of_the_run_and_options_that_are_given_count_more() {
+    fn recorded_options_restore_settings_and_can_be_overridden() {
         let settings = Settings {
             workload: Workload::Kv,
             nodes: 7,

@@ -8,29 +8,29 @@ use super::units::node_number;
 use crate::recording::Program;
 use crate::shrink::{Case, Runner, Smallest, Stop, smallest};
 
-/// The most events that are shown on the screen.
-const SHOWN: usize = 20;
-/// With real processes a smaller run counts if it fails so many times. Otherwise the search would end at a run that fails
-/// by luck.
+/// The maximum number of events printed.
+const MAX_EVENTS_SHOWN: usize = 20;
+/// With real processes, a smaller run is accepted only if it fails this many times. Otherwise the search would end at a
+/// run that failed by chance.
 const COPIES: usize = 4;
-/// How often the smallest run is repeated in the end.
+/// How often the minimal run is repeated at the end.
 const REPEATS: usize = 5;
 
-/// How runs are made.
+/// How runs are executed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Time {
-    /// In virtual time: the same run gives the same result.
+    /// In virtual time, where results are deterministic.
     Virtual,
-    /// In real time: a run takes as long as its settings say, and its result can differ from time to time.
+    /// In real time, where a run takes its full duration and results can vary.
     Real,
 }
 
-/// Makes runs, some of them at once, until the time is over.
-pub(super) struct Tries<F> {
-    /// Whether a run fails in the same way as the first one. The number tells runs apart.
+/// Executes runs, several in parallel, until the time limit.
+pub(super) struct Trials<F> {
+    /// Returns whether a run fails in the same way as the original. The number identifies the run.
     fails: F,
-    /// The most runs at once.
-    at_once: usize,
+    /// The maximum number of parallel runs.
+    parallelism: usize,
     time: Time,
     started: Instant,
     limit: Duration,
@@ -39,11 +39,11 @@ pub(super) struct Tries<F> {
     runs: usize,
 }
 
-impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Tries<F> {
-    pub(super) fn new(limit_s: u64, at_once: usize, time: Time, fails: F) -> Self {
+impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Trials<F> {
+    pub(super) fn new(limit_s: u64, parallelism: usize, time: Time, fails: F) -> Self {
         let limit = Duration::from_secs(limit_s);
         let started = Instant::now();
-        Self { fails, at_once, time, started, limit, longest: Duration::ZERO, runs: 0 }
+        Self { fails, parallelism, time, started, limit, longest: Duration::ZERO, runs: 0 }
     }
 
     /// Whether there is time for another run.
@@ -55,21 +55,21 @@ impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Tries<F> {
         self.started.elapsed().saturating_add(needs) < self.limit
     }
 
-    /// Looks for the smallest case, and says in a few lines what was found.
+    /// Searches for the smallest case, and returns it with a short summary.
     pub(super) fn smallest(&mut self, first: Case) -> Result<(Smallest, String), String> {
         let size = |case: &Case| (case.events.len(), case.nodes.len());
-        let said = |(events, nodes)| format!("{} and {}", count(events, "event"), count(nodes, "node"));
+        let describe = |(events, nodes)| format!("{} and {}", count(events, "event"), count(nodes, "node"));
         let before = size(&first);
         let found = smallest(first, self)?;
         let after = size(&found.case);
         let what = match after == before {
-            true => format!("Nothing could be removed from {}", said(before)),
-            false => format!("Shrunk from {} to {}", said(before), said(after)),
+            true => format!("Nothing could be removed from {}", describe(before)),
+            false => format!("Shrunk from {} to {}", describe(before), describe(after)),
         };
         let took = self.started.elapsed().as_secs_f64();
         let mut text = format!("\n{what}, by {} in {took:.1} s\n", count(self.runs, "run"));
-        found.case.events.iter().take(SHOWN).for_each(|event| text.push_str(&format!("  {event}\n")));
-        let more = found.case.events.len().saturating_sub(SHOWN);
+        found.case.events.iter().take(MAX_EVENTS_SHOWN).for_each(|event| text.push_str(&format!("  {event}\n")));
+        let more = found.case.events.len().saturating_sub(MAX_EVENTS_SHOWN);
         if more > 0 {
             text.push_str(&format!("  … and {more} more\n"));
         }
@@ -84,8 +84,9 @@ impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Tries<F> {
         Ok((found, text))
     }
 
-    /// Makes some of the runs `copies` times each. For each run that was made: its place, and whether it failed.
-    fn make(&mut self, cases: &[Case], copies: usize) -> Result<Vec<(usize, bool)>, String> {
+    /// Runs each case `copies` times, as far as time allows. Returns the case index of each executed run, and whether
+    /// it failed.
+    fn execute(&mut self, cases: &[Case], copies: usize) -> Result<Vec<(usize, bool)>, String> {
         if cases.is_empty() {
             return Ok(Vec::new());
         }
@@ -94,7 +95,7 @@ impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Tries<F> {
         let (this, all) = (&*self, cases.len() * copies);
         let work = || {
             loop {
-                // The first copies of all cases come first.
+                // Run every case once before any second copy.
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 let at = number % cases.len();
                 if number >= all || !this.has_time_for(&cases[at]) {
@@ -105,32 +106,32 @@ impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Tries<F> {
                 done.lock().unwrap_or_else(PoisonError::into_inner).push((at, fails, began.elapsed()));
             }
         };
-        std::thread::scope(|scope| (0..self.at_once.min(all)).for_each(|_| drop(scope.spawn(work))));
+        std::thread::scope(|scope| (0..self.parallelism.min(all)).for_each(|_| drop(scope.spawn(work))));
         let done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
         self.runs += done.len();
         self.longest = done.iter().map(|(_, _, took)| *took).fold(self.longest, Duration::max);
         done.into_iter().map(|(at, fails, _)| Ok((at, fails?))).collect()
     }
 
-    /// Repeats a run of real processes, and says how often it failed.
+    /// Repeats a run of real processes, and reports how often it failed.
     pub(super) fn repeat(&mut self, case: &Case) -> Result<String, String> {
-        // These few runs are short, and are made even if the time is over.
+        // These few runs are short, so they ignore the time limit.
         self.limit = Duration::MAX;
-        let failed = self.make(std::slice::from_ref(case), REPEATS)?.iter().filter(|(_, fails)| *fails).count();
+        let failed = self.execute(std::slice::from_ref(case), REPEATS)?.iter().filter(|(_, fails)| *fails).count();
         Ok(format!("Of {REPEATS} further runs with these events, {failed} failed in the same way\n"))
     }
 }
 
-impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Runner for Tries<F> {
+impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Runner for Trials<F> {
     fn fail(&mut self, cases: &[Case], surely: bool) -> Result<Vec<bool>, Stop> {
         let copies = match self.time {
             Time::Real if surely => COPIES,
             Time::Real | Time::Virtual => 1,
         };
-        let done = self.make(cases, copies).map_err(Stop::Error)?;
+        let done = self.execute(cases, copies).map_err(Stop::Error)?;
         let failed = |at: usize| done.iter().filter(|(other, fails)| *other == at && *fails).count();
         let fail: Vec<bool> = (0..cases.len()).map(|at| failed(at) == copies).collect();
-        // What was found before the time was over still counts.
+        // Failures found before the time limit still count.
         if done.len() == cases.len() * copies || fail.contains(&true) { Ok(fail) } else { Err(Stop::Time) }
     }
 }
@@ -139,13 +140,13 @@ fn count(number: usize, what: &str) -> String {
     format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
-/// The same program for a cluster in which only some of the nodes are left; `nodes` are their numbers before.
+/// Adapts a program to a cluster that is reduced to `nodes`, given by their original numbers.
 pub(super) fn for_nodes(program: &Program, nodes: &[usize]) -> Program {
     let renamed = |texts: &[String]| texts.iter().filter_map(|text| renamed(text, nodes)).collect();
     Program { bin_for: renamed(&program.bin_for), node_for: renamed(&program.node_for), ..program.clone() }
 }
 
-/// `n1,n3=COMMAND` with the new names of these nodes. `None` if none of them is left.
+/// Renumbers the nodes in `n1,n3=COMMAND`. `None` if none of them remains.
 fn renamed(text: &str, nodes: &[usize]) -> Option<String> {
     let (names, command) = text.split_once('=')?;
     let place = |name: &str| {
@@ -161,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_of_single_nodes_follow_them_to_their_new_names() {
+    fn per_node_options_follow_renumbering() {
         let program =
             Program { node_for: vec!["n1,n3=--fanout 3".to_owned(), "n0=--fanout 1".to_owned()], ..Program::default() };
         assert_eq!(for_nodes(&program, &[1, 2, 3]).node_for, ["n0,n2=--fanout 3"]);

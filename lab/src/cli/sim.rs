@@ -15,7 +15,7 @@ use super::about::about;
 use super::interrupt;
 use super::options::{RunOptions, node_for};
 use super::output::{is_coloured, link_latest, new_folder, print, width};
-use super::shrink::{self, Time, Tries};
+use super::shrink::{self, Time, Trials};
 use super::{End, node_options, replay, this_command};
 use crate::explore::{rule_name, rule_named};
 use crate::judge;
@@ -42,7 +42,7 @@ pub(super) struct Options {
     jobs: Option<usize>,
 
     #[command(flatten)]
-    again: replay::AgainOptions,
+    again: replay::ReplayOptions,
 
     /// Also write the totals of all runs to a file, one name and number per line; for campaigns
     #[arg(long, value_name = "FILE", help_heading = "Simulation")]
@@ -73,10 +73,10 @@ pub(super) struct Options {
     args: Vec<OsString>,
 }
 
-/// The shortest interval that a node chooses by itself.
-const ADAPTED_LEAST_US: Micros = 8_000;
+/// The shortest adaptive interval of a node.
+const MIN_ADAPTIVE_INTERVAL_US: Micros = 8_000;
 
-/// The form of the messages between nodes.
+/// The encoding of messages between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Form {
     /// JSON lines, as a process prints them
@@ -85,10 +85,10 @@ enum Form {
     Compact,
 }
 
-/// What is simulated, but for the seed.
+/// The parameters of a simulation, except the seed.
 struct Task {
     settings: Settings,
-    /// What clients ask. `None` if chance decides.
+    /// The clients' requests. `None` if they are generated randomly.
     requests: Option<Vec<Request>>,
     program: Program,
 }
@@ -107,7 +107,7 @@ pub(super) fn run(given: &Options) -> Result<End, String> {
         given.run.check_effects()?;
         return run_with(given, None);
     };
-    // The options of another program are not for the built-in node, but those for single nodes are.
+    // Another program's arguments do not apply to the built-in node, but the per-node options do.
     let node_for = recording.program.node_for.clone();
     let args = if recording.program.bin.is_none() { recording.program.args.clone() } else { Vec::new() };
     let without = recording.program.without.clone();
@@ -133,7 +133,7 @@ fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String
         settings.storm_above.get_or_insert(0);
     }
     if program.adaptive_interval {
-        settings.fastest_interval_us = ADAPTED_LEAST_US;
+        settings.fastest_interval_us = MIN_ADAPTIVE_INTERVAL_US;
     }
     let task = Task { settings, requests, program };
     if options.seeds == 1 && options.summary.is_none() {
@@ -142,7 +142,7 @@ fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String
     many(options, &task)
 }
 
-/// The node that is simulated, and the nodes that have other options.
+/// Builds the simulated program, including the nodes that have different options.
 fn programs(settings: &Settings, options: &Options, others: &[String]) -> Result<Program, String> {
     let mut program = program(settings, &options.args)?;
     program.without.clone_from(&options.without);
@@ -157,7 +157,7 @@ fn programs(settings: &Settings, options: &Options, others: &[String]) -> Result
     Ok(program)
 }
 
-/// The node that is simulated, from the arguments after `--`.
+/// Builds the simulated program from the arguments after `--`.
 pub(super) fn program(settings: &Settings, args: &[OsString]) -> Result<Program, String> {
     let node = node_options(args)?;
     let mut config = node.config();
@@ -172,7 +172,7 @@ pub(super) fn program(settings: &Settings, args: &[OsString]) -> Result<Program,
     })
 }
 
-/// Capacities: those that were chosen, and as much as the run needs for all others.
+/// Keeps the capacities that were set explicitly, and sizes all others for the run.
 fn chosen(settings: &Settings, given: &Limits) -> Limits {
     let (shipped, enough) = (Heap::LIMITS, sim::limits_for(settings));
     let either = |given: usize, shipped: usize, enough: usize| if given == shipped { enough } else { given };
@@ -209,7 +209,7 @@ fn one(options: &Options, task: &Task) -> Result<End, String> {
     let (done, judgement) = simulate(task.settings.clone(), task.requests.clone(), &task.program)?;
     let took = started.elapsed().as_secs_f64();
     let tuning = tuning(&task.program);
-    let (folder, screen) = keep(options, &done, &judgement, recorded(options), tuning)?;
+    let (folder, screen) = save(options, &done, &judgement, recorded(options), tuning)?;
     print(&screen)?;
     if is_interrupted(&task.program.interrupts) {
         print("Interrupted: these results are partial.\n")?;
@@ -224,13 +224,13 @@ fn one(options: &Options, task: &Task) -> Result<End, String> {
     ))?;
     if judgement.validity != Validity::Valid {
         print(&replay::hint("sim", &folder))?;
-        fewest_events(options, &done, &judgement)?;
+        shrink_failure(options, &done, &judgement)?;
     }
     Ok(judgement.validity.into())
 }
 
-/// Writes the results of a run into a folder of their own. Returns the folder, and what is shown on the screen.
-fn keep(
+/// Writes a run's results into a new folder. Returns the folder and the terminal output.
+fn save(
     options: &Options,
     done: &Simulated,
     judgement: &Judgement,
@@ -243,7 +243,7 @@ fn keep(
         settings: &done.settings,
         tuning,
         program: if done.settings.workload == Workload::Kafka {
-            "the log node of the lab, simulated"
+            "the lab's log node, simulated"
         } else {
             "rumormill, simulated"
         },
@@ -259,12 +259,12 @@ fn keep(
     Ok((folder, report::screen(&run, width(), is_coloured())))
 }
 
-/// The settings of the nodes, if all have the same.
+/// The nodes' settings, if all nodes have the same.
 fn tuning(program: &Program) -> Option<Tuning> {
     Tuning::of(&program.config).filter(|_| program.others.is_empty())
 }
 
-/// The node as its options name it.
+/// The program's description in a recording.
 fn recorded(options: &Options) -> recording::Program {
     let args = options.args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
     let without = options.without.iter().map(|rule| rule_name(*rule)).collect();
@@ -278,8 +278,8 @@ fn recorded(options: &Options) -> recording::Program {
     }
 }
 
-/// Looks for the fewest events with which a run fails in the same way, if that was asked for.
-fn fewest_events(options: &Options, done: &Simulated, judgement: &Judgement) -> Result<(), String> {
+/// With `--shrink`, searches for the fewest events that reproduce the failure.
+fn shrink_failure(options: &Options, done: &Simulated, judgement: &Judgement) -> Result<(), String> {
     let Some(limit_s) = options.again.shrink else { return Ok(()) };
     let Some(complaint) = Complaint::of(&done.settings, judgement) else { return Ok(()) };
     let whole = recorded(options);
@@ -291,18 +291,18 @@ fn fewest_events(options: &Options, done: &Simulated, judgement: &Judgement) -> 
     };
     let fails = |case: &Case, _| run(case).map(|(_, judgement)| complaint.is_in(&judgement));
     let first = Case::new(&done.settings, recording::events(&done.history, &done.trace));
-    let (found, text) = Tries::new(limit_s, jobs(options), Time::Virtual, fails).smallest(first)?;
+    let (found, text) = Trials::new(limit_s, jobs(options), Time::Virtual, fails).smallest(first)?;
     let (done, judgement) = run(&found.case)?;
-    let (folder, _) = keep(options, &done, &judgement, shrink::for_nodes(&whole, &found.case.nodes), None)?;
+    let (folder, _) = save(options, &done, &judgement, shrink::for_nodes(&whole, &found.case.nodes), None)?;
     print(&(text + &complaint.shown(&judgement) + &replay::hint("sim", &folder)))
 }
 
-/// The most runs at once.
+/// The maximum number of parallel runs.
 fn jobs(options: &Options) -> usize {
     options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1)
 }
 
-/// The peak memory of this process, in all and per node. Empty if the system does not tell.
+/// The peak memory of this process, in total and per node. Empty if the system does not report it.
 pub(super) fn memory(nodes: usize) -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let peak_kb = status
@@ -315,19 +315,19 @@ pub(super) fn memory(nodes: usize) -> String {
     }
 }
 
-/// What is kept of each of many runs.
-struct Kept {
+/// The summary of one of many runs.
+struct RunSummary {
     seed: u64,
     validity: Validity,
     reason: Option<(String, String)>,
-    /// Checkers that found something wrong.
+    /// The checkers that found a violation.
     wrong: Vec<&'static str>,
     figures: [f64; FIGURES.len()],
     ops: usize,
-    /// Processes that were killed, or ended because their disks had failed.
+    /// The number of processes that were killed or exited after a disk failure.
     kills: usize,
     steps: u64,
-    /// Whether the nodes ended in parts that no longer know each other.
+    /// Whether the cluster ended split into groups that no longer know each other.
     is_split: bool,
 }
 
@@ -347,14 +347,14 @@ const FIGURES: [&str; 13] = [
     "share of the busiest node",
 ];
 
-impl Kept {
-    /// Whether nodes differed in the end.
+impl RunSummary {
+    /// Whether the final states differed.
     fn differs(&self) -> bool {
         self.wrong.iter().any(|name| ["final-state", "convergence"].contains(name))
     }
 
-    /// Whether nodes talked for too long.
-    fn talks(&self) -> bool {
+    /// Whether nodes kept sending for too long.
+    fn kept_sending(&self) -> bool {
         self.wrong.contains(&"silence")
     }
 
@@ -408,7 +408,7 @@ impl Kept {
 fn many(options: &Options, task: &Task) -> Result<End, String> {
     let started = Instant::now();
     let next = AtomicU64::new(0);
-    let kept: Mutex<Vec<Kept>> = Mutex::new(Vec::new());
+    let summaries: Mutex<Vec<RunSummary>> = Mutex::new(Vec::new());
     let failure: Mutex<Option<String>> = Mutex::new(None);
     let bar = indicatif::ProgressBar::with_draw_target(Some(options.seeds), indicatif::ProgressDrawTarget::stderr());
     std::thread::scope(|scope| {
@@ -421,10 +421,13 @@ fn many(options: &Options, task: &Task) -> Result<End, String> {
                     }
                     let settings = Settings { seed: options.run.seed.wrapping_add(at), ..task.settings.clone() };
                     match simulate(settings, task.requests.clone(), &task.program) {
-                        // A run that was cut short would be judged by chance.
+                        // The verdict of an aborted run would be arbitrary.
                         Ok(_) if is_interrupted(&task.program.interrupts) => return,
                         Ok((done, judgement)) => {
-                            kept.lock().unwrap_or_else(PoisonError::into_inner).push(Kept::of(&done, &judgement));
+                            summaries
+                                .lock()
+                                .unwrap_or_else(PoisonError::into_inner)
+                                .push(RunSummary::of(&done, &judgement));
                         }
                         Err(error) => {
                             *failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
@@ -440,25 +443,25 @@ fn many(options: &Options, task: &Task) -> Result<End, String> {
     if let Some(error) = failure.into_inner().unwrap_or_else(PoisonError::into_inner) {
         return Err(error);
     }
-    let mut kept = kept.into_inner().unwrap_or_else(PoisonError::into_inner);
-    kept.sort_by_key(|kept| kept.seed);
+    let mut summaries = summaries.into_inner().unwrap_or_else(PoisonError::into_inner);
+    summaries.sort_by_key(|run| run.seed);
     let took = started.elapsed().as_secs_f64();
     if is_interrupted(&task.program.interrupts) {
-        print(&format!("Interrupted after {} of {} runs.\n", kept.len(), options.seeds))?;
+        print(&format!("Interrupted after {} of {} runs.\n", summaries.len(), options.seeds))?;
     }
-    print(&summary(&kept, took))?;
+    print(&summary(&summaries, took))?;
     if let Some(path) = &options.summary {
-        write_counts(path, &kept, took)?;
+        write_counts(path, &summaries, took)?;
     }
     if options.again.shrink.is_some()
-        && let Some(failing) = kept.iter().find(|kept| kept.validity != Validity::Valid)
+        && let Some(failing) = summaries.iter().find(|run| run.validity != Validity::Valid)
     {
         let settings = Settings { seed: failing.seed, ..task.settings.clone() };
         let (done, judgement) = simulate(settings, task.requests.clone(), &task.program)?;
-        fewest_events(options, &done, &judgement)?;
+        shrink_failure(options, &done, &judgement)?;
     }
-    let counts = |kept: &&Kept| !(options.unjudged_ok && kept.validity == Validity::Unknown);
-    Ok(kept.iter().filter(counts).map(|kept| End::from(kept.validity)).max().unwrap_or(End::Unknown))
+    let counts = |run: &&RunSummary| !(options.unjudged_ok && run.validity == Validity::Unknown);
+    Ok(summaries.iter().filter(counts).map(|run| End::from(run.validity)).max().unwrap_or(End::Unknown))
 }
 
 fn is_interrupted(interrupts: &AtomicUsize) -> bool {
@@ -466,26 +469,26 @@ fn is_interrupted(interrupts: &AtomicUsize) -> bool {
 }
 
 /// Whether a run is counted.
-type Counted = fn(&Kept) -> bool;
+type Counted = fn(&RunSummary) -> bool;
 
-/// Counts for campaigns: what was found wrong, each with the first seed.
-fn write_counts(path: &Path, kept: &[Kept], took: f64) -> Result<(), String> {
+/// Writes the counts for campaigns: each kind of failure, with its first seed.
+fn write_counts(path: &Path, summaries: &[RunSummary], took: f64) -> Result<(), String> {
     use std::fmt::Write as _;
     let rows: [(&str, Counted); 7] = [
-        ("invalid", |kept| kept.validity == Validity::Invalid),
-        ("unknown", |kept| kept.validity == Validity::Unknown),
-        ("apart", |kept| kept.validity == Validity::Invalid && kept.is_split),
-        ("differ", Kept::differs),
-        ("talk", Kept::talks),
-        ("storm", Kept::storms),
-        ("other", |kept| !kept.wrong.is_empty() && !kept.differs() && !kept.talks() && !kept.storms()),
+        ("invalid", |run| run.validity == Validity::Invalid),
+        ("unknown", |run| run.validity == Validity::Unknown),
+        ("apart", |run| run.validity == Validity::Invalid && run.is_split),
+        ("differ", RunSummary::differs),
+        ("talk", RunSummary::kept_sending),
+        ("storm", RunSummary::storms),
+        ("other", |run| !run.wrong.is_empty() && !run.differs() && !run.kept_sending() && !run.storms()),
     ];
-    let kills: usize = kept.iter().map(|kept| kept.kills).sum();
-    let mut text = format!("runs {}\nkills {kills}\nseconds {took:.2}\n", kept.len());
-    for (name, is_so) in rows {
+    let kills: usize = summaries.iter().map(|run| run.kills).sum();
+    let mut text = format!("runs {}\nkills {kills}\nseconds {took:.2}\n", summaries.len());
+    for (name, predicate) in rows {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "{name} {}", kept.iter().filter(|kept| is_so(kept)).count());
-        if let Some(first) = kept.iter().find(|kept| is_so(kept)) {
+        let _ = writeln!(text, "{name} {}", summaries.iter().filter(|run| predicate(run)).count());
+        if let Some(first) = summaries.iter().find(|run| predicate(run)) {
             let _ = writeln!(text, "seed-{name} {}", first.seed);
         }
     }
@@ -495,16 +498,16 @@ fn write_counts(path: &Path, kept: &[Kept], took: f64) -> Result<(), String> {
     std::fs::write(path, text).map_err(|error| format!("--summary {}: {error}", path.display()))
 }
 
-/// Failing seeds that are listed.
-const LISTED: usize = 10;
+/// The maximum number of failing seeds listed.
+const MAX_SEEDS_LISTED: usize = 10;
 
-/// A campaign of so many runs should have come to every rare place of the node.
-const MANY: usize = 100;
+/// A campaign of at least this many runs should reach every rare code path of the node.
+const MIN_RUNS_FOR_COVERAGE: usize = 100;
 
-/// Which rare places of the node the runs never came to. Empty after few runs.
+/// Lists the rare code paths that no run reached. Empty if there were few runs.
 fn never_reached(runs: usize) -> String {
     let never: Vec<String> = Rare::ALL.iter().filter(|place| place.count() == 0).map(|place| name_of(*place)).collect();
-    match runs < MANY || never.is_empty() {
+    match runs < MIN_RUNS_FOR_COVERAGE || never.is_empty() {
         true => String::new(),
         false => format!("Not covered, because no node reached these code paths: {}\n", never.join(", ")),
     }
@@ -522,23 +525,23 @@ fn name_of(place: Rare) -> String {
     name
 }
 
-fn summary(kept: &[Kept], took: f64) -> String {
+fn summary(summaries: &[RunSummary], took: f64) -> String {
     use std::fmt::Write as _;
-    let invalid: Vec<&Kept> = kept.iter().filter(|kept| kept.validity == Validity::Invalid).collect();
-    let unknown: Vec<&Kept> = kept.iter().filter(|kept| kept.validity == Validity::Unknown).collect();
-    let ops: usize = kept.iter().map(|kept| kept.ops).sum();
-    let kills: usize = kept.iter().map(|kept| kept.kills).sum();
-    let steps: u64 = kept.iter().map(|kept| kept.steps).sum();
+    let invalid: Vec<&RunSummary> = summaries.iter().filter(|run| run.validity == Validity::Invalid).collect();
+    let unknown: Vec<&RunSummary> = summaries.iter().filter(|run| run.validity == Validity::Unknown).collect();
+    let ops: usize = summaries.iter().map(|run| run.ops).sum();
+    let kills: usize = summaries.iter().map(|run| run.kills).sum();
+    let steps: u64 = summaries.iter().map(|run| run.steps).sum();
     let mut text = format!(
         "{} runs: {} valid, {} invalid, {} could not be judged\n{ops} operations, {kills} kills, {steps} steps in {took:.1} s: {:.0} runs/s, {:.0} steps/s\n",
-        kept.len(),
-        kept.len() - invalid.len() - unknown.len(),
+        summaries.len(),
+        summaries.len() - invalid.len() - unknown.len(),
         invalid.len(),
         unknown.len(),
-        kept.len() as f64 / took,
+        summaries.len() as f64 / took,
         steps as f64 / took,
     );
-    let split = invalid.iter().filter(|kept| kept.is_split).count();
+    let split = invalid.iter().filter(|run| run.is_split).count();
     if split > 0 {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{split} of the invalid runs ended in groups that no longer know each other");
@@ -548,7 +551,7 @@ fn summary(kept: &[Kept], took: f64) -> String {
     table.set_header(["", "median", "mean", "95 %", "worst", "seed of the worst"]);
     for (at, name) in FIGURES.iter().enumerate() {
         let mut found: Vec<(f64, u64)> =
-            kept.iter().map(|kept| (kept.figures[at], kept.seed)).filter(|(figure, _)| !figure.is_nan()).collect();
+            summaries.iter().map(|run| (run.figures[at], run.seed)).filter(|(figure, _)| !figure.is_nan()).collect();
         found.sort_by(|a, b| a.0.total_cmp(&b.0));
         let Some(worst) = found.last() else { continue };
         let digits = if at == 0 || at + 3 > FIGURES.len() { 3 } else { 0 };
@@ -566,19 +569,19 @@ fn summary(kept: &[Kept], took: f64) -> String {
     }
     // Writing to a string cannot fail.
     let _ = writeln!(text, "{table}");
-    text.push_str(&never_reached(kept.len()));
-    for failing in invalid.iter().chain(&unknown).take(LISTED) {
+    text.push_str(&never_reached(summaries.len()));
+    for failing in invalid.iter().chain(&unknown).take(MAX_SEEDS_LISTED) {
         let (checker, message) = failing.reason.clone().unwrap_or_default();
         let _ = writeln!(text, "seed {}: {checker}: {message}\n  {}", failing.seed, command_of(failing.seed));
     }
-    let more = (invalid.len() + unknown.len()).saturating_sub(LISTED);
+    let more = (invalid.len() + unknown.len()).saturating_sub(MAX_SEEDS_LISTED);
     if more > 0 {
         let _ = writeln!(text, "… and {more} more");
     }
     text
 }
 
-/// The command that repeats one seed of this one.
+/// The command that repeats this one for a single seed.
 fn command_of(seed: u64) -> String {
     let mut words: Vec<String> = Vec::new();
     let command = this_command();

@@ -16,9 +16,8 @@ use crate::settings::{FaultKind, Planned, SECOND, Scheduled, Settings, Workload}
 use crate::sim::{self, Program, Simulated};
 use crate::studies::sweep::{self, Cell, Condition, Sweep};
 
-/// Most runs of a sweep.
 const RUNS_MAX: u64 = 1_000_000;
-/// Nodes of the counter whose replicas are drawn, at most: more lines cannot be told apart.
+/// The maximum number of replicas in the counter plot. More lines would be indistinguishable.
 const COUNTER_NODES_MAX: usize = 9;
 
 #[derive(Clone, Debug, Args)]
@@ -66,7 +65,7 @@ pub(super) struct Options {
 pub(super) fn run(options: &Options) -> Result<End, String> {
     options.run.check_effects()?;
     let mut settings = options.run.settings()?;
-    // How long nodes talk is a figure here: a slow setting is not wrong.
+    // A sweep measures how long nodes keep sending, so a slow setting is not a failure.
     settings.ignore.push("silence".to_owned());
     if !settings.faults.schedule.is_empty() {
         return Err(
@@ -89,11 +88,11 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let bar = progress(runs);
     let interrupts = interrupt::listen()?;
     cells.iter_mut().for_each(|(_, program)| program.interrupts = Arc::clone(&interrupts));
-    let goes_on = || {
+    let keep_running = || {
         bar.inc(1);
         interrupts.load(Ordering::Relaxed) == 0
     };
-    let points = sweep::run(&settings, &cells, (options.seeds, jobs), &goes_on);
+    let points = sweep::run(&settings, &cells, (options.seeds, jobs), &keep_running);
     bar.finish_and_clear();
     let points = points?;
     let counter = if interrupts.load(Ordering::Relaxed) == 0 {
@@ -113,8 +112,8 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     Ok(if valid { End::Valid } else { End::Invalid })
 }
 
-/// Every fanout with every interval, strategy and condition; each as often as once, and a strategy for which the fanout has
-/// no meaning with the first one only.
+/// Returns each combination of fanout, interval, strategy and condition once. A strategy that ignores the fanout uses
+/// only the first.
 fn cells(options: &Options, settings: &Settings) -> Result<Vec<(Cell, Program)>, String> {
     let asked_partition = settings.faults.kinds.contains(&FaultKind::Partition);
     let conditions: &[Condition] = match (options.calm_only, options.partition_only || asked_partition) {
@@ -146,7 +145,7 @@ fn cells(options: &Options, settings: &Settings) -> Result<Vec<(Cell, Program)>,
     Ok(cells)
 }
 
-/// The node with these choices, by its own options: what it does not know, it says itself.
+/// Builds the program through the node's own options, so that the node reports invalid values itself.
 fn node(
     options: &Options,
     settings: &Settings,
@@ -171,7 +170,7 @@ fn node(
     program(settings, &args)
 }
 
-/// A counter whose nodes are cut in two for a third of the time: for the plot of its replicas.
+/// Simulates a counter whose cluster is partitioned for a third of the time, for the plot of its replicas.
 fn counter(options: &Options, common: &Settings) -> Result<(String, Simulated), String> {
     let nodes = common.nodes.min(COUNTER_NODES_MAX);
     let time_limit_us = common.time_limit_us.min(20 * SECOND);
@@ -203,7 +202,7 @@ fn counter(options: &Options, common: &Settings) -> Result<(String, Simulated), 
 }
 
 fn progress(runs: u64) -> indicatif::ProgressBar {
-    // Nothing is drawn when stderr is no terminal.
+    // Nothing is drawn when stderr is not a terminal.
     let bar = indicatif::ProgressBar::with_draw_target(Some(runs), indicatif::ProgressDrawTarget::stderr());
     if let Ok(style) = indicatif::ProgressStyle::with_template("{bar:30} {pos} of {len} runs, {eta} left") {
         bar.set_style(style);
@@ -227,7 +226,7 @@ mod tests {
         Line::try_parse_from(std::iter::once("sweep").chain(args.split_whitespace())).unwrap().options
     }
 
-    /// What the command says to these options before it runs anything.
+    /// The error that the command returns for these options before it runs anything.
     fn refusal(args: &str) -> String {
         let options = parsed(args);
         let settings = options.run.settings().unwrap();
@@ -235,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn without_options_it_is_the_setting_that_others_published_for() {
+    fn defaults_match_the_published_benchmarks() {
         let settings = parsed("").run.settings().unwrap();
         assert!(sweep::floors::is_standard(&settings), "{settings:?}");
         assert_eq!(cells(&parsed(""), &settings).unwrap().len(), 4 * 5 * 2);
@@ -243,13 +242,13 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_strategy_gets_the_sentence_of_the_node() {
-        let said = refusal("--strategies rumor,whisper");
-        assert!(said.contains("invalid value 'whisper' for '--strategy"), "{said}");
+    fn unknown_strategy_gets_the_nodes_error() {
+        let message = refusal("--strategies rumor,whisper");
+        assert!(message.contains("invalid value 'whisper' for '--strategy"), "{message}");
     }
 
     #[test]
-    fn wrong_options_get_a_sentence() {
+    fn invalid_options_are_explained() {
         assert!(refusal("-- --fanout 3").contains("--fanouts takes a list"));
         assert!(refusal("--calm-only --nemesis partition").contains("conflicts with"));
         assert!(refusal("--seeds 100000 --fanouts 1,2,3,4,5,6").contains("the limit is 1000000"));
@@ -259,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn each_setting_is_run_once_under_the_conditions_that_were_asked_for() {
+    fn each_setting_runs_once_per_requested_condition() {
         let count = |args: &str| {
             let options = parsed(args);
             cells(&options, &options.run.settings().unwrap()).unwrap().len()
@@ -269,7 +268,7 @@ mod tests {
         assert_eq!(count("--fanouts 2 --intervals-ms 100 --partition-only"), 1);
         assert_eq!(count("--fanouts 2 --intervals-ms 100 --nemesis partition,loss"), 1);
         assert_eq!(count("--fanouts 2 --intervals-ms 100 --nemesis loss"), 2);
-        // The fanout has no meaning for a relay.
+        // Strategy `relay` ignores the fanout.
         assert_eq!(count("--fanouts 1,2,3 --intervals-ms 100 --calm-only --strategies rumor,relay"), 4);
     }
 }

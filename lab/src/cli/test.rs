@@ -14,7 +14,7 @@ use super::candidate::{Candidate, Selection, compared, first};
 use super::interrupt;
 use super::options::RunOptions;
 use super::output::{is_coloured, link_latest, new_folder, print, width};
-use super::shrink::{self, Time, Tries};
+use super::shrink::{self, Time, Trials};
 use super::{End, replay, this_command};
 use crate::bench::{Bench, Progress};
 use crate::history::History;
@@ -28,11 +28,10 @@ use crate::shrink::{Case, Complaint};
 use crate::trace::Trace;
 
 /// Steps of the progress bar.
-const BAR: u64 = 1_000;
-/// While the lab looks for the fewest events, runs are made at once: so many at most, and with so many processes. They
-/// wait most of their time.
-const RUNS_AT_ONCE: usize = 16;
-const PROCESSES: usize = 60;
+const PROGRESS_STEPS: u64 = 1_000;
+/// The limits on parallel runs and processes while shrinking. Runs spend most of their time waiting.
+const MAX_CONCURRENT_RUNS: usize = 16;
+const MAX_PROCESSES: usize = 60;
 /// The subfolder of the results that holds the logs of the nodes.
 const LOGS: &str = "nodes";
 
@@ -68,7 +67,7 @@ pub(super) struct Options {
     interval: Option<u32>,
 
     #[command(flatten)]
-    again: replay::AgainOptions,
+    again: replay::ReplayOptions,
 
     /// Show the nodes' stderr, which is always saved in the results
     #[arg(long, display_order = 10)]
@@ -83,7 +82,7 @@ pub(super) struct Options {
     args: Vec<OsString>,
 }
 
-/// A program that was put through a run.
+/// A program with the results of one run.
 struct Tested {
     candidate: Candidate,
     settings: Settings,
@@ -100,7 +99,7 @@ pub(super) fn run(given: &Options) -> Result<End, String> {
         given.run.check_effects()?;
         return run_with(given, None);
     };
-    // Another program has options of its own.
+    // A different program takes its own options.
     let program = if given.bin.is_none() { recording.program.clone() } else { recording::Program::default() };
     let program = recording::Program { without: Vec::new(), compact: false, ..program };
     run_with(&replay::with_recorded(&recording, &program)?, Some(recording.events))
@@ -139,7 +138,7 @@ fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String
     test_each(options, &settings, requests.as_deref(), &candidates, interrupt::listen()?.as_ref())
 }
 
-/// Puts each program through the same runs, and shows the results. Without `requests`, chance decides what clients ask.
+/// Runs each program with the same seeds and prints the results. Without `requests`, the requests are random.
 fn test_each(
     options: &Options,
     settings: &Settings,
@@ -148,7 +147,7 @@ fn test_each(
     stop: &AtomicUsize,
 ) -> Result<End, String> {
     let mut all: Vec<Vec<Tested>> = candidates.iter().map(|_| Vec::new()).collect();
-    // The programs take turns, so that a busy machine is unfair to none of them.
+    // Alternate between the programs, so that load on the machine affects them equally.
     for at in 0..options.seeds {
         let settings = Settings { seed: settings.seed.wrapping_add(at), ..settings.clone() };
         for (candidate, side) in candidates.iter().zip(&mut all) {
@@ -173,7 +172,7 @@ fn test_each(
                 print(&format!("Interrupted: {what}, and nothing else is run.\n"))?;
                 return Ok(tested.judgement.validity.into());
             }
-            fewest_events(options, &tested, stop)?;
+            shrink_failure(options, &tested, stop)?;
             print(&report::challenges(&tested.run("")))?;
             side.push(tested);
         }
@@ -266,7 +265,7 @@ fn log(folder: &Path, node: usize) -> PathBuf {
     process::log_path(&folder.join(LOGS), node)
 }
 
-/// Runs processes that have their logs and their data in this folder.
+/// Runs the processes, with their logs and data in this folder.
 fn run_in(
     folder: &Path,
     bench: Bench,
@@ -277,7 +276,7 @@ fn run_in(
 ) -> io::Result<(Settings, History, Trace)> {
     let logs = folder.join(LOGS);
     fs::create_dir(&logs)?;
-    // A process may have another working folder in mind than the lab.
+    // An absolute path, because a process may use a different working directory.
     let data = fs::canonicalize(folder)?.join("data");
     let data = bench.settings().has_disks.then_some(&*data);
     let messages = messages.map(|messages| messages as &mut dyn io::Write);
@@ -286,8 +285,8 @@ fn run_in(
     process::run(bench, program, &mut Output { logs: &logs, data, faketime, show_stderr, messages, progress })
 }
 
-/// Looks for the fewest events with which a run fails in the same way, if that was asked for.
-fn fewest_events(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Result<(), String> {
+/// With `--shrink`, searches for the fewest events that reproduce the failure.
+fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Result<(), String> {
     let Some(limit_s) = options.again.shrink else { return Ok(()) };
     let Some(complaint) = Complaint::of(&tested.settings, &tested.judgement) else { return Ok(()) };
     let program = &tested.candidate.program;
@@ -312,11 +311,11 @@ fn fewest_events(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Resu
         Ok(complaint.is_in(&judge::judge(&settings, &history, &trace)))
     };
     let first = Case::new(&tested.settings, recording::events(&tested.history, &tested.trace));
-    let at_once = (PROCESSES / first.nodes.len()).clamp(1, RUNS_AT_ONCE);
-    let mut runs = Tries::new(limit_s, at_once, Time::Real, fails);
+    let parallelism = (MAX_PROCESSES / first.nodes.len()).clamp(1, MAX_CONCURRENT_RUNS);
+    let mut runs = Trials::new(limit_s, parallelism, Time::Real, fails);
     let (found, text) = runs.smallest(first)?;
     let again = runs.repeat(&found.case)?;
-    // The folder is empty by now. If it stays, nothing is wrong.
+    // The folder is empty by now, and leaving it behind is harmless.
     let _ = fs::remove_dir_all(&tries);
     let (bench, program) = make(&found.case);
     let recorded = shrink::for_nodes(&tested.candidate.recorded, &found.case.nodes);
@@ -325,7 +324,7 @@ fn fewest_events(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Resu
     print(&(text + &again + &complaint.shown(&smallest.judgement) + &replay::hint("test", &smallest.folder)))
 }
 
-/// Writes the results of a run. Returns what is shown on the screen.
+/// Writes a run's results, and returns the terminal output.
 fn show(tested: &Tested, options: &RunOptions) -> Result<String, String> {
     let command = this_command();
     let run = tested.run(&command);
@@ -338,7 +337,7 @@ fn show(tested: &Tested, options: &RunOptions) -> Result<String, String> {
     Ok(report::screen(&run, width(), is_coloured()))
 }
 
-/// Names the page of the report, and the log of the first node that failed, if it has one.
+/// Returns the path of the report, and of the first failed node's log if that is not empty.
 fn report_line(tested: &Tested) -> String {
     let log = |node| log(&tested.folder, node);
     let has_text = |node: &usize| fs::metadata(log(*node)).is_ok_and(|data| data.len() > 0);
@@ -349,8 +348,8 @@ fn report_line(tested: &Tested) -> String {
 }
 
 fn progress_bar(name: &str) -> ProgressBar {
-    // Nothing is drawn when stderr is no terminal.
-    let bar = ProgressBar::with_draw_target(Some(BAR), ProgressDrawTarget::stderr());
+    // Nothing is drawn when stderr is not a terminal.
+    let bar = ProgressBar::with_draw_target(Some(PROGRESS_STEPS), ProgressDrawTarget::stderr());
     if let Ok(style) = ProgressStyle::with_template("{prefix} {bar:24} {msg}") {
         bar.set_style(style);
     }
@@ -359,7 +358,7 @@ fn progress_bar(name: &str) -> ProgressBar {
 }
 
 fn show_progress(bar: &ProgressBar, progress: &Progress) {
-    bar.set_position((progress.share * BAR as f64) as u64);
+    bar.set_position((progress.share * PROGRESS_STEPS as f64) as u64);
     let per_op = progress.messages as f64 / (progress.invoked.max(1)) as f64;
     let complaints = match progress.complaints {
         0 => String::new(),

@@ -14,21 +14,22 @@ pub(super) fn millis(text: &str) -> Result<f64, String> {
     time(text, 1e3).ok_or_else(|| "expected a number of milliseconds, such as 100, 100ms or 0.1s".to_owned())
 }
 
-/// The number of a node of a cluster of `nodes`: `n12` is 12.
+/// Parses the name of a node in a cluster of `nodes` nodes: `n12` is 12.
 pub(super) fn node_number(name: &str, nodes: usize) -> Option<usize> {
     let number = name.trim().strip_prefix('n')?.parse::<usize>().ok()?;
     (number < nodes).then_some(number)
 }
 
-/// A number in this unit, which is so many microseconds, or with a unit of its own.
-fn time(text: &str, usual: f64) -> Option<f64> {
+/// Parses a duration with an optional unit. `default_unit` is the unit of the result and of a bare number, in
+/// microseconds.
+fn time(text: &str, default_unit: f64) -> Option<f64> {
     let text = text.trim();
     let (number, unit) =
-        UNITS.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit))).unwrap_or((text, usual));
-    Some(number.trim_end().parse::<f64>().ok()? * unit / usual)
+        UNITS.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit))).unwrap_or((text, default_unit));
+    Some(number.trim_end().parse::<f64>().ok()? * unit / default_unit)
 }
 
-/// A share: `0.1` or `10%`.
+/// A fraction: `0.1` or `10%`.
 pub(super) fn share(text: &str) -> Result<f64, String> {
     let (number, unit) = text.trim().strip_suffix('%').map_or((text, 1.0), |number| (number, 100.0));
     number
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_may_have_a_unit_and_have_the_usual_one_without() {
+    fn durations_take_an_optional_unit() {
         for (text, as_seconds) in [("10", 10.0), ("10s", 10.0), ("500ms", 0.5), ("2 min", 120.0), ("-5", -5.0)] {
             assert_eq!(seconds(text), Ok(as_seconds), "{text}");
         }

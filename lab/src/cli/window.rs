@@ -4,13 +4,13 @@ use super::units::node_number;
 use crate::report::Window;
 use crate::settings::{Micros, SECOND};
 
-/// The last second that `--diagram` takes: a day.
+/// The latest time that `--diagram` accepts: one day.
 const LAST_S: f64 = 86_400.0;
 
-/// The part of the run that `--diagram` names.
+/// Parses the range that `--diagram` selects.
 ///
 /// # Errors
-/// A sentence that says what is allowed.
+/// The range is invalid. The message describes the format.
 pub(super) fn window(diagram: Option<&str>, nodes: usize) -> Result<Option<Window>, String> {
     let Some(text) = diagram else { return Ok(None) };
     let last = nodes.saturating_sub(1);
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_a_run_is_two_times_and_perhaps_nodes() {
+    fn range_is_two_times_and_optional_nodes() {
         let window = |from_us, until_us, nodes: &[usize]| Some(Window { from_us, until_us, nodes: nodes.to_vec() });
         assert_eq!(read("4.5..6", 3), window(4_500_000, 6_000_000, &[]));
         assert_eq!(read("0..0.25,n2, n0", 3), window(0, 250_000, &[2, 0]));

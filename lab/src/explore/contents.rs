@@ -39,7 +39,7 @@ impl Kind {
         }
     }
 
-    /// The body of a request that writes this number, without braces and `msg_id`.
+    /// The body of a request that writes `number`, without braces and `msg_id`.
     pub(super) fn request(self, number: u64) -> String {
         match self {
             Self::Set => format!("\"type\":\"broadcast\",\"message\":{number}"),
@@ -49,7 +49,7 @@ impl Kind {
         }
     }
 
-    /// The stamp of a write, if this is the latest one that its node gave out; 0 for kinds without stamps.
+    /// A write's timestamp, given the latest one that its node issued; 0 for kinds without timestamps.
     pub(super) fn stamp_us(self, latest_us: u64) -> u64 {
         match self {
             Self::Set | Self::Counter => 0,
@@ -57,8 +57,8 @@ impl Kind {
         }
     }
 
-    /// Whether a node that holds a write holds it for good. In the store a later write takes the place of an earlier one.
-    pub(super) fn is_lasting(self) -> bool {
+    /// Whether a node keeps a write permanently. In the map, a later write replaces an earlier one.
+    pub(super) fn is_permanent(self) -> bool {
         match self {
             Self::Set | Self::Counter | Self::Delete => true,
             Self::Store => false,
@@ -71,62 +71,62 @@ impl Kind {
 pub(super) struct Write {
     pub(super) kind: Kind,
     pub(super) node: usize,
-    pub(super) life: u64,
+    pub(super) epoch: u64,
     pub(super) seq: u64,
-    /// The number that was written. For the counter it is what the cell has held since then.
+    /// The written number. For the counter, the cell's total after the write.
     pub(super) number: u64,
-    /// The stamp of a write of the store or a deletion; 0 for the other kinds.
+    /// The timestamp of a map write or deletion; 0 for other kinds.
     pub(super) stamp_us: u64,
 }
 
-/// What a node holds.
+/// The data that a node stores.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents {
     /// The values of the set.
     values: Vec<u64>,
-    /// The increments of the counter: node, life, number.
+    /// The counter's increments: node, epoch and total.
     cells: Vec<(usize, u64, u64)>,
-    /// The value of the key, and its stamp.
+    /// The key's value and timestamp.
     stored: Option<(u64, u64)>,
-    /// Something that no client can have written, in words.
-    strange: Option<String>,
-    aside: Aside,
+    /// A description of data that no client can have written.
+    unexpected: Option<String>,
+    ignored: Ignored,
 }
 
-/// What does not count when contents are compared.
+/// State that is ignored when contents are compared.
 #[derive(Debug, Default)]
-struct Aside {
-    /// The stamp of the tombstone of the key.
+struct Ignored {
+    /// The timestamp of the key's tombstone.
     deleted_us: Option<u64>,
-    /// Node, life and frontier of each row.
+    /// The node, epoch and frontier of each row.
     frontiers: Vec<(usize, u64, u64)>,
 }
 
-impl PartialEq for Aside {
+impl PartialEq for Ignored {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Aside {}
+impl Eq for Ignored {}
 
 impl Contents {
     pub(super) fn of<S: Application>(node: &Node<S>) -> Self {
-        // All data types are named here, so a new one does not compile without its part of the contents.
+        // Destructured exhaustively, so that a new data type does not compile until it is handled here.
         let Store { set, counter, map, members: _, own: _ } = observe::member(node).store();
         let Causality { members, rows, .. } = &observe::member(node).replica().causality;
         let mut contents = Self::default();
         for value in set.values() {
             match value {
                 Value::Int(value) if value > 0 => contents.values.push(value.unsigned_abs()),
-                Value::Int(_) | Value::Text(_) => contents.strange = Some(format!("{value:?} in the set")),
+                Value::Int(_) | Value::Text(_) => contents.unexpected = Some(format!("{value:?} in the set")),
             }
         }
         contents.values.sort_unstable();
         let mut total = 0;
         for (id, row) in (0..rows.len() as u32).map(RowId).map(|id| (id, rows.get(id))) {
             let maker = observe::number(members, row.node);
-            contents.aside.frontiers.push((maker, row.epoch, row.frontier));
+            contents.ignored.frontiers.push((maker, row.epoch, row.frontier));
             let number = counter.cell(id, Sign::P);
             if number > 0 {
                 contents.cells.push((maker, row.epoch, number));
@@ -135,83 +135,84 @@ impl Contents {
         }
         contents.cells.sort_unstable();
         if counter.value() != total {
-            contents.strange = Some(format!("a counter of {}", counter.value()));
+            contents.unexpected = Some(format!("a counter of {}", counter.value()));
         }
         if map.get(Value::Text(KEY)).is_none() {
-            contents.aside.deleted_us = map.stamp_us(Value::Text(KEY));
+            contents.ignored.deleted_us = map.stamp_us(Value::Text(KEY));
         }
         for (key, value, stamp_us) in map.iter() {
             match (key, value) {
                 (Value::Text(KEY), Value::Int(value)) if value > 0 => {
                     contents.stored = Some((value.unsigned_abs(), stamp_us));
                 }
-                (Value::Text(_) | Value::Int(_), _) => contents.strange = Some(format!("{value:?} under {key:?}")),
+                (Value::Text(_) | Value::Int(_), _) => contents.unexpected = Some(format!("{value:?} under {key:?}")),
             }
         }
         contents
     }
 
-    /// What the cell of this node and life holds before a write of the counter, with writes that wait for a disk; 0 for the
-    /// other kinds.
-    pub(super) fn counted_before(&self, kind: Kind, node: usize, life: u64, writes: &[Write]) -> u64 {
-        let of_cell = |write: &&Write| (write.kind, write.node, write.life) == (Kind::Counter, node, life);
+    /// The total in the cell of this node and epoch before a counter write, including writes that are waiting for the
+    /// disk; 0 for other kinds.
+    pub(super) fn counted_before(&self, kind: Kind, node: usize, epoch: u64, writes: &[Write]) -> u64 {
+        let of_cell = |write: &&Write| (write.kind, write.node, write.epoch) == (Kind::Counter, node, epoch);
         match kind {
             Kind::Counter => {
                 let waiting = writes.iter().filter(of_cell).map(|write| write.number).max();
-                self.cell(node, life).max(waiting).unwrap_or(0)
+                self.cell(node, epoch).max(waiting).unwrap_or(0)
             }
             Kind::Set | Kind::Store | Kind::Delete => 0,
         }
     }
 
-    /// The stamp of the key, or of its deletion; 0 for the other kinds.
+    /// The timestamp of the key or of its deletion; 0 for other kinds.
     fn stamp_us(&self, kind: Kind) -> u64 {
         match kind {
             Kind::Store => self.stored.map_or(0, |(_, stamp_us)| stamp_us),
-            Kind::Delete => self.aside.deleted_us.unwrap_or(0),
+            Kind::Delete => self.ignored.deleted_us.unwrap_or(0),
             Kind::Set | Kind::Counter => 0,
         }
     }
 
-    /// Whether a write is held; `writes` are all of them, in their order. A cell of the counter also holds all earlier
-    /// writes of the same cell. A deletion is held as long as no value shows that was written before it.
+    /// Whether the node stores a write; `writes` lists all writes in order. A counter cell includes all earlier writes
+    /// to that cell. A deletion counts as stored as long as no older value is visible.
     pub(super) fn holds(&self, write: &Write, writes: &[Write]) -> bool {
         match write.kind {
             Kind::Delete => {
-                let Write { node, life, seq, stamp_us, .. } = *write;
-                let is_before = |other: &&Write| (other.node, other.life, other.seq) != (node, life, seq);
+                let Write { node, epoch, seq, stamp_us, .. } = *write;
+                let is_before = |other: &&Write| (other.node, other.epoch, other.seq) != (node, epoch, seq);
                 let older = writes.iter().take_while(is_before).filter(|older| older.stamp_us <= stamp_us);
-                let is_known = |row: &(usize, u64, u64)| (row.0, row.1) == (node, life) && row.2 >= seq;
-                self.aside.frontiers.iter().any(is_known)
+                let is_known = |row: &(usize, u64, u64)| (row.0, row.1) == (node, epoch) && row.2 >= seq;
+                self.ignored.frontiers.iter().any(is_known)
                     && !older.into_iter().any(|older| older.kind == Kind::Store && self.holds(older, writes))
             }
             Kind::Set => self.values.contains(&write.number),
-            Kind::Counter => self.cell(write.node, write.life).is_some_and(|number| number >= write.number),
+            Kind::Counter => self.cell(write.node, write.epoch).is_some_and(|number| number >= write.number),
             Kind::Store => self.stored.is_some_and(|(number, _)| number == write.number),
         }
     }
 
-    /// Whether a write that is not held may be missing, because a later one has taken its place, or deleted it.
+    /// Whether a write may be missing because a later one replaced or deleted it.
     pub(super) fn supersedes(&self, write: &Write, writes: &[Write]) -> bool {
-        !write.kind.is_lasting() && (write.stamp_us <= self.stamp_us(write.kind) || is_deleted(write.stamp_us, writes))
+        !write.kind.is_permanent()
+            && (write.stamp_us <= self.stamp_us(write.kind) || is_deleted(write.stamp_us, writes))
     }
 
-    /// Whether the key had a value before and has none now, although nobody has deleted it.
+    /// Whether the key has lost its value without being deleted.
     pub(super) fn has_lost_the_key(&self, before: &Self, writes: &[Write]) -> bool {
         let lost = before.stored.filter(|_| self.stored.is_none());
         lost.is_some_and(|(_, stamp_us)| !is_deleted(stamp_us, writes))
     }
 
-    /// Something that is held and that nobody wrote, in words.
+    /// Describes any stored data that no client wrote.
     pub(super) fn invented(&self, writes: &[Write]) -> Option<String> {
-        let Self { values, cells, stored, strange, aside: _ } = self;
+        let Self { values, cells, stored, unexpected, ignored: _ } = self;
         let is_written =
             |kind: Kind, number: u64| writes.iter().any(|write| (write.kind, write.number) == (kind, number));
         let is_counted = |cell: &(usize, u64, u64)| {
-            writes.iter().any(|write| write.kind == Kind::Counter && (write.node, write.life, write.number) == *cell)
+            writes.iter().any(|write| write.kind == Kind::Counter && (write.node, write.epoch, write.number) == *cell)
         };
         match () {
-            () if strange.is_some() => strange.clone(),
+            () if unexpected.is_some() => unexpected.clone(),
             () if values.iter().any(|value| !is_written(Kind::Set, *value)) => Some(format!("{values:?} in the set")),
             () if !cells.iter().all(is_counted) => Some(format!("{cells:?} in the cells of the counter")),
             () if stored.is_some_and(|(value, _)| !is_written(Kind::Store, value)) => {
@@ -221,12 +222,12 @@ impl Contents {
         }
     }
 
-    fn cell(&self, node: usize, life: u64) -> Option<u64> {
-        self.cells.iter().find(|cell| (cell.0, cell.1) == (node, life)).map(|cell| cell.2)
+    fn cell(&self, node: usize, epoch: u64) -> Option<u64> {
+        self.cells.iter().find(|cell| (cell.0, cell.1) == (node, epoch)).map(|cell| cell.2)
     }
 }
 
-/// Whether a deletion is not older than a write with this stamp.
+/// Whether some deletion is at least as new as this timestamp.
 fn is_deleted(stamp_us: u64, writes: &[Write]) -> bool {
     writes.iter().any(|write| write.kind == Kind::Delete && write.stamp_us >= stamp_us)
 }

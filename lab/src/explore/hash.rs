@@ -6,7 +6,7 @@
 /// Odd constants with about as many ones as zeros.
 const KEYS: [u64; 4] = [0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb, 0xd6e8_feb8_6659_fd93];
 
-/// Adds a word to a hash. The order of words counts.
+/// Adds a word to a hash. The result depends on the order of the words.
 #[must_use]
 pub(super) fn word(hash: u128, word: u64) -> u128 {
     let (high, low) = ((hash >> 64) as u64, hash as u64);
@@ -15,7 +15,7 @@ pub(super) fn word(hash: u128, word: u64) -> u128 {
     u128::from(high) << 64 | u128::from(low)
 }
 
-/// Adds bytes and their number to a hash.
+/// Adds bytes and their length to a hash.
 #[must_use]
 pub(super) fn bytes(hash: u128, bytes: &[u8]) -> u128 {
     let (words, rest) = bytes.as_chunks::<8>();
@@ -28,7 +28,7 @@ pub(super) fn bytes(hash: u128, bytes: &[u8]) -> u128 {
     word(hash, u64::from_le_bytes(last))
 }
 
-/// Spreads the hash of a part over all bits. Such hashes may be added where the order of the parts does not count.
+/// Mixes a component's hash over all bits. The results can be summed to combine components regardless of order.
 #[must_use]
 pub(super) fn part(hash: u128, kind: u64) -> u128 {
     word(word(hash, kind), (hash >> 64) as u64)
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_that_differ_in_one_place_or_in_length_have_different_hashes() {
+    fn one_byte_or_the_length_changes_the_hash() {
         let mut seen = std::collections::HashSet::new();
         for len in 0..40 {
             let mut text = vec![0_u8; len];

@@ -26,11 +26,11 @@ mod contents;
 mod disk;
 mod fair;
 mod hash;
-mod life;
 mod observe;
 mod packet;
 mod recipe;
 mod search;
+mod snapshot;
 mod step;
 mod trail;
 mod violation;
@@ -57,7 +57,7 @@ pub const WRITES_MAX: usize = 8;
 fixed_storage! {
     /// The storage of a search. It is small, because every step copies a node.
     pub struct Few {
-        // Names that wait for a disk take a place each.
+        // Names that are waiting for the disk take one slot each.
         nodes: 2 * NODES_MAX,
         rows: 12,
         known_peers: 4,
@@ -79,12 +79,12 @@ fixed_storage! {
 }
 
 fixed_storage! {
-    /// The storage of a node with room for one value and one key.
+    /// The storage of a node whose capacity is one value and one key.
     pub struct Fewer { values: 1, keys: 1, ..Few::LIMITS }
 }
 
-/// Capacities for a trail that is run on the heap. They differ from those of the search, so that behaviour that depends
-/// on capacities is seen.
+/// The capacities for rerunning a trail on the heap. They differ from those of the search, to expose behaviour that
+/// depends on capacities.
 const HEAP_LIMITS: Limits = Limits {
     nodes: 16,
     rows: 128,
@@ -267,7 +267,7 @@ impl Options {
             return Err(format!("from 1 to {} nodes can start as a cluster, not {members}", self.nodes));
         }
         if self.writes.len() > WRITES_MAX {
-            return Err(format!("there can be {WRITES_MAX} writes at most, not {}", self.writes.len()));
+            return Err(format!("at most {WRITES_MAX} writes are allowed, not {}", self.writes.len()));
         }
         if let Some(small) = self.small.filter(|small| usize::from(*small) >= self.nodes) {
             return Err(format!("there is no n{small} among {} nodes", self.nodes));
@@ -372,7 +372,7 @@ mod tests {
     use rumormill_core::Node;
 
     #[test]
-    fn a_node_of_a_search_is_a_few_kilobytes() {
+    fn node_fits_in_16_kib() {
         let size = size_of::<Node<Few>>();
         assert!(size <= 16 << 10, "{size} bytes");
     }

@@ -9,44 +9,44 @@ use super::NODES_MAX;
 /// The ids of the nodes of a search.
 const IDS: [&str; NODES_MAX] = ["n0", "n1", "n2", "n3"];
 
-/// The member that a node is from the first line of its life on.
+/// The node's member, which exists from its first input on.
 pub(super) fn member<S: Application>(node: &Node<S>) -> &Member<S> {
-    node.member().unwrap_or_else(|| unreachable!("a life begins with `init`"))
+    node.member().unwrap_or_else(|| unreachable!("the first input is `init`"))
 }
 
-/// The number of this start of the node's process.
+/// The node's incarnation number.
 pub(super) fn session<S: Application>(node: &Node<S>) -> u64 {
     node.session()
 }
 
-/// The newest session of the member `of` that the node's view names. `None` if the view names none.
+/// The newest session of member `of` in the node's view, if any.
 pub(super) fn view_session<S: Application>(node: &Node<S>, of: usize) -> Option<u64> {
     let members = &member(node).replica().causality.members;
-    // In a cluster that began with all of them, nodes are numbered as they are here.
+    // If all nodes were initial members, the node's indices match those of the search.
     let (id, same) = (IDS[of], NodeIndex(of as u32));
     let found = if members.id(same) == id { Some(same) } else { members.find(id) };
     member(node).gossip().session_of(found?)
 }
 
-/// The number in the search of a node that a node knows under a number of its own.
+/// Maps a node's own index for a member to that member's number in the search.
 pub(super) fn number<S: Application>(members: &Members<S>, node: NodeIndex) -> usize {
     members.id(node).strip_prefix('n').and_then(|number| number.parse().ok()).unwrap_or(NODES_MAX)
 }
 
-/// The members of the cluster as a node knows them, one bit each.
+/// A bitmap of the members that a node knows.
 pub(super) fn members<S: Application>(node: &Node<S>) -> u8 {
     let members = &member(node).replica().causality.members;
     members.ranks().iter().fold(0, |all, node| all | 1_u8.checked_shl(number(members, node) as u32).unwrap_or(0))
 }
 
-/// The life in which the node makes its changes now, and how many it has made in it, those included that wait for its disk.
+/// The node's current epoch and the number of changes that it has made in it, including those waiting for the disk.
 pub(super) fn own_changes<S: Application>(node: &Node<S>) -> (u64, u64) {
     let replica = member(node).replica();
-    let life = replica.own_row().map_or(0, |own| replica.causality.rows.get(own).epoch);
-    (life, replica.last_seq())
+    let epoch = replica.own_row().map_or(0, |own| replica.causality.rows.get(own).epoch);
+    (epoch, replica.last_seq())
 }
 
-/// The latest stamp that the node gave out or saw.
+/// The latest timestamp that the node issued or saw.
 pub(super) fn clock_us<S: Application>(node: &Node<S>) -> u64 {
     member(node).replica().causality.clock.last()
 }

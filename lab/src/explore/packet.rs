@@ -4,10 +4,9 @@ use rumormill_core::causality::Sum;
 
 use super::hash;
 
-/// All numbers that clients write are above this one, and no other number in a message is.
+/// Every number that clients write is above this one, and no other number in a message is.
 pub(super) const NUMBER: u64 = 7_000_000;
 
-/// A message.
 pub(super) struct Packet {
     pub(super) from: u8,
     pub(super) to: u8,
@@ -15,14 +14,14 @@ pub(super) struct Packet {
     pub(super) hash: u128,
     /// The numbers above [`NUMBER`] in its entries.
     pub(super) numbers: Vec<u64>,
-    /// The sender's session, the number of the message in it, and the state that it shows.
+    /// The sender's session, the message's number in that session, and the digest that it reports.
     pub(super) session: u64,
     pub(super) number: u64,
     pub(super) sum: Sum,
 }
 
 impl Packet {
-    /// A line that a node sent. None of the strings in it has a quote.
+    /// Parses a line that a node sent. No string in it contains a quote.
     pub(super) fn new(from: usize, to: usize, line: &[u8], hash: u128) -> Self {
         let mut packet = Self {
             from: from as u8,
@@ -34,7 +33,7 @@ impl Packet {
             number: 0,
             sum: Sum::default(),
         };
-        // Whatever is between two quotes may be a key. Other texts are none of the words that are looked for.
+        // Treat any text between two quotes as a key. Other strings never equal the keys of interest.
         let mut rest = line;
         while let Some(at) = memchr::memchr(b'"', rest) {
             let (part, after) = (&rest[..at], &rest[at + 1..]);
@@ -53,7 +52,7 @@ impl Packet {
         packet
     }
 
-    /// A hash of all that came before and of this message.
+    /// Extends the hash of earlier inputs by this message.
     pub(super) fn after(&self, history: u128) -> u128 {
         hash::word(hash::word(history, self.hash as u64), (self.hash >> 64) as u64)
     }
@@ -68,7 +67,7 @@ fn digits(text: &[u8], radix: u32) -> u128 {
 
 /// The numbers above [`NUMBER`] in the first list of a text.
 fn numbers(text: &[u8]) -> Vec<u64> {
-    // Entries are nested in lists, and none of the strings in them has a bracket.
+    // Entries are nested lists, and no string in them contains a bracket.
     let mut depth = 0_usize;
     let end = text.iter().position(|byte| {
         depth = match byte {
@@ -88,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_search_reads_of_a_message_is_what_it_says() {
+    fn packet_fields_match_the_message() {
         let sum = "9aae8ebd4423987d03019af5dcb3166a";
         let entries = r#"[["n0@10", 0, 7000001, ["w", "k", 7000002, 1700000000000000], [3]], ["n1", 4, ["p", 12]]]"#;
         let line = format!(

@@ -6,33 +6,33 @@ use rumormill_core::{Config, ConfigError, Strategy};
 
 use super::{Clocks, Fewer, NODES_MAX, Options, Reach, Strategies};
 
-/// How far wall clocks may differ, in milliseconds. It is longer than any trail, because the search is not about stamps
-/// that are refused for a while.
+/// The allowed wall clock skew, in milliseconds. It exceeds any trail, because temporarily rejected timestamps are
+/// outside the scope of the search.
 const CLOCK_AHEAD_MS: u64 = 1 << 40;
 
-/// How the nodes of a search are made.
+/// The parameters for creating the nodes of a search.
 pub(super) struct Recipe {
     pub(super) configs: [Config; NODES_MAX],
     pub(super) limits: Limits,
     pub(super) nodes: usize,
-    /// So many of them begin as a cluster. The others begin alone.
+    /// The number of nodes that start as a cluster. The others start alone.
     pub(super) members: usize,
     pub(super) without: Vec<Rule>,
     pub(super) greeted: bool,
-    /// One bit for each node. It is set if the node has the small capacities.
+    /// A bitmap of the nodes with the small capacities.
     pub(super) small: u8,
     pub(super) lenient: bool,
     pub(super) clocks: Clocks,
-    /// Whether states with the same messages in flight differ if the messages were sent in another order. They do in a
-    /// search by detours, because the oldest message decides which step is fair.
+    /// Whether the order of the messages in flight distinguishes states. It does in a search by detours, because the
+    /// oldest message determines the fair step.
     pub(super) in_order: bool,
-    /// How long nodes have to become the same in the end, in microseconds.
+    /// The time allowed for final convergence, in microseconds.
     pub(super) recovery_us: u64,
 }
 
 impl Recipe {
     /// # Errors
-    /// The node cannot be made with these choices.
+    /// The options are invalid for the node.
     pub(super) fn new(options: &Options, limits: Limits) -> Result<Self, ConfigError> {
         let config = |at: usize| Config {
             strategy: match options.strategies {

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use rumormill_core::storage::Storage as _;
 
-use super::life::Said;
 use super::recipe::Recipe;
+use super::snapshot::StepCache;
 use super::step::Step;
 use super::trail::{Trail, replay_quietly};
 use super::violation::Violation;
@@ -21,15 +21,15 @@ use super::visited::Visited;
 use super::world::{Left, World};
 use super::{Ended, Few, Found, HEAP_LIMITS, Options, Reach, Report, fair};
 
-/// One leaf in so many is run again on the heap.
+/// One in this many leaves is rerun on the heap.
 const SAMPLE: u64 = 20_000;
-/// The most steps of a trail, far more than nodes need to fall silent. A trail that reaches them ends as a leaf.
+/// The step limit of a trail, far above what nodes need to go quiet. A trail that reaches it ends as a leaf.
 const STEPS_MAX: usize = 2_000;
-/// The number of states of a fair run that are remembered. Runs that begin alike meet early, and further states would
-/// only cost memory.
+/// The number of initial states of a fair run that are recorded. Similar runs merge early, so more would only cost
+/// memory.
 const KNOWN_STEPS: u32 = 3;
-/// A worker reports what it did after so many expansions.
-const TELL_EVERY: u32 = 64;
+/// A worker reports its progress after this many expansions.
+const REPORT_EVERY: u32 = 64;
 
 /// The statistics of a search so far.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,10 +58,10 @@ pub struct Progress {
     pub elapsed: Duration,
 }
 
-/// The way to a state. States share the beginnings of their ways.
-struct Way {
+/// The path to a state. States share common prefixes.
+struct Path {
     step: Step,
-    before: Option<Rc<Way>>,
+    before: Option<Rc<Path>>,
 }
 
 /// A state that is to be expanded.
@@ -69,27 +69,27 @@ struct Job {
     world: World<Few>,
     budget: u8,
     weight: f64,
-    way: Option<Rc<Way>>,
+    path: Option<Rc<Path>>,
     steps: usize,
 }
 
-/// A job on its way to another worker. Threads share no states, so the other worker takes the steps again.
-struct Parcelled {
+/// A job that is handed to another worker. Threads share no states, so that worker replays the steps.
+struct SharedJob {
     steps: Vec<Step>,
     budget: u8,
     weight: f64,
 }
 
-/// What workers share.
+/// The state that workers share.
 struct Shared<'o> {
     options: &'o Options,
     recipe: Recipe,
     jobs: usize,
-    /// States, with the budget that was left.
+    /// Visited states, with their remaining budgets.
     visited: Visited,
-    /// Leaves, whatever faults were left, and the first states of fair runs.
+    /// Leaves, regardless of their remaining faults, and the first states of fair runs.
     fair: Visited,
-    queue: Mutex<Vec<Parcelled>>,
+    queue: Mutex<Vec<SharedJob>>,
     more: Condvar,
     idle: AtomicUsize,
     stop: AtomicBool,
@@ -165,7 +165,7 @@ impl Shared<'_> {
 
     /// Runs one pass. `None` if it was completed without a violation.
     fn pass(&self, reach: u8, started: Instant, tell: &mut dyn FnMut(&Progress) -> bool) -> Option<Ended> {
-        lock(&self.queue).push(Parcelled { steps: Vec::new(), budget: reach, weight: 1.0 });
+        lock(&self.queue).push(SharedJob { steps: Vec::new(), budget: reach, weight: 1.0 });
         self.idle.store(0, Ordering::SeqCst);
         let running = AtomicUsize::new(self.jobs);
         let mut bound = None;
@@ -181,8 +181,8 @@ impl Shared<'_> {
                 std::thread::sleep(pause);
                 pause = (pause * 2).min(Duration::from_millis(50));
                 let progress = self.now(started);
-                let goes_on = tell(&progress);
-                bound = bound.or_else(|| self.bound(&progress)).or((!goes_on).then_some(Ended::Interrupted));
+                let keep_running = tell(&progress);
+                bound = bound.or_else(|| self.bound(&progress)).or((!keep_running).then_some(Ended::Interrupted));
                 if bound.is_some() {
                     self.stop();
                 }
@@ -214,7 +214,7 @@ impl Shared<'_> {
 
     fn stop(&self) {
         self.stop.store(true, Ordering::SeqCst);
-        // A worker that is about to wait holds the lock, and looks at `stop` before it waits.
+        // A worker that is about to wait holds the lock and checks `stop` first.
         drop(lock(&self.queue));
         self.more.notify_all();
     }
@@ -238,11 +238,11 @@ impl Shared<'_> {
         Found { violation, trail, found_steps, found_reach: lock(&self.progress).reach, found_after, on_heap }
     }
 
-    /// The next state to expand, from another worker. `None` when the search is over.
-    fn wait(&self) -> Option<Parcelled> {
+    /// Waits for a job from another worker. `None` when the search is over.
+    fn wait(&self) -> Option<SharedJob> {
         let mut queue = lock(&self.queue);
         if self.idle.fetch_add(1, Ordering::SeqCst) + 1 == self.jobs && queue.is_empty() {
-            // All workers are idle, so none can give anything any more.
+            // All workers are idle, so no more jobs can arrive.
             self.more.notify_all();
             return None;
         }
@@ -270,14 +270,14 @@ struct Worker<'s, 'o> {
     shared: &'s Shared<'o>,
     stack: Vec<Job>,
     steps: Vec<Step>,
-    said: Said<Few>,
-    /// What this worker has not reported yet.
+    cache: StepCache<Few>,
+    /// Counts that this worker has not reported yet.
     states: u64,
     leaf_steps: u64,
     sampled: u64,
     share: f64,
     leaves: u64,
-    leaves_told: u64,
+    leaves_reported: u64,
 }
 
 impl<'s, 'o> Worker<'s, 'o> {
@@ -286,59 +286,59 @@ impl<'s, 'o> Worker<'s, 'o> {
             shared,
             stack: Vec::new(),
             steps: Vec::new(),
-            said: Said::default(),
+            cache: StepCache::default(),
             states: 0,
             leaf_steps: 0,
             sampled: 0,
             share: 0.0,
             leaves: 0,
-            leaves_told: 0,
+            leaves_reported: 0,
         }
     }
 
     fn work(&mut self) {
-        let mut untold = 0;
+        let mut unreported = 0;
         while !self.shared.stop.load(Ordering::Relaxed) {
             let Some(job) = self.next() else { break };
             self.expand(&job);
-            untold += 1;
-            if untold >= TELL_EVERY || self.stack.is_empty() {
-                untold = 0;
-                self.tell();
+            unreported += 1;
+            if unreported >= REPORT_EVERY || self.stack.is_empty() {
+                unreported = 0;
+                self.report_progress();
             }
             if self.stack.len() > 1 && self.shared.idle.load(Ordering::Relaxed) > 0 {
-                self.give();
+                self.share_work();
             }
         }
-        self.tell();
+        self.report_progress();
     }
 
-    /// The next state to expand, from the own stack or from another worker. `None` when the search is over.
+    /// The next job, from this worker's stack or from another worker. `None` when the search is over.
     fn next(&mut self) -> Option<Job> {
         self.stack.pop().or_else(|| {
-            let parcelled = self.shared.wait()?;
-            self.unpack(parcelled)
+            let shared_job = self.shared.wait()?;
+            self.unpack(shared_job)
         })
     }
 
-    /// Takes the steps that lead to a job. `None` if a step breaks a rule. Only the first state of all can do that
-    /// here, because all other states were reached before.
-    fn unpack(&mut self, Parcelled { steps, budget, weight }: Parcelled) -> Option<Job> {
+    /// Replays the steps that lead to a job. `None` if a step violates an invariant, which can happen only for the
+    /// initial state, because all others were reached before.
+    fn unpack(&mut self, SharedJob { steps, budget, weight }: SharedJob) -> Option<Job> {
         let Shared { recipe, options, .. } = self.shared;
-        let mut way = None;
-        let mut world = World::<Few>::start(recipe, Left::PLENTY, &mut self.said);
+        let mut path = None;
+        let mut world = World::<Few>::start(recipe, Left::UNLIMITED, &mut self.cache);
         for step in &options.from {
-            world = world.and_then(|mut world| world.take(*step, recipe, &mut self.said).map(|_| world));
+            world = world.and_then(|mut world| world.take(*step, recipe, &mut self.cache).map(|_| world));
         }
         if let Ok(world) = &mut world {
             world.left = options.left();
         }
         for step in &steps {
-            way = Some(Rc::new(Way { step: *step, before: way.take() }));
-            world = world.and_then(|mut world| world.take(*step, recipe, &mut self.said).map(|_| world));
+            path = Some(Rc::new(Path { step: *step, before: path.take() }));
+            world = world.and_then(|mut world| world.take(*step, recipe, &mut self.cache).map(|_| world));
         }
         match world {
-            Ok(world) => Some(Job { world, budget, weight, way, steps: steps.len() }),
+            Ok(world) => Some(Job { world, budget, weight, path, steps: steps.len() }),
             Err(violation) => {
                 self.shared.report(steps, violation);
                 None
@@ -346,22 +346,22 @@ impl<'s, 'o> Worker<'s, 'o> {
         }
     }
 
-    fn tell(&mut self) {
+    fn report_progress(&mut self) {
         let mut progress = lock(&self.shared.progress);
         progress.states += std::mem::take(&mut self.states);
         progress.leaf_steps += std::mem::take(&mut self.leaf_steps);
-        progress.leaves += self.leaves - std::mem::replace(&mut self.leaves_told, self.leaves);
-        progress.handled += std::mem::take(&mut self.said.handled);
+        progress.leaves += self.leaves - std::mem::replace(&mut self.leaves_reported, self.leaves);
+        progress.handled += std::mem::take(&mut self.cache.handled);
         progress.sampled += std::mem::take(&mut self.sampled);
         progress.share += std::mem::take(&mut self.share);
     }
 
-    fn give(&mut self) {
+    fn share_work(&mut self) {
         let mut queue = lock(&self.shared.queue);
         if queue.is_empty() {
             let older = self.stack.drain(..self.stack.len() / 2);
-            queue.extend(older.map(|Job { budget, weight, way, .. }| Parcelled {
-                steps: list(way.as_ref()),
+            queue.extend(older.map(|Job { budget, weight, path, .. }| SharedJob {
+                steps: list(path.as_ref()),
                 budget,
                 weight,
             }));
@@ -377,7 +377,7 @@ impl<'s, 'o> Worker<'s, 'o> {
         let fair = job.world.fair_step();
         let by_detours = matches!(self.shared.options.reach, Reach::Detours(_));
         if by_detours {
-            // The fair step comes last and so is taken first: a trail first runs to its end.
+            // Push the fair step last, so that it is popped first and a trail first runs to its end.
             steps.retain(|step| Some(*step) != fair);
             steps.extend(fair);
         }
@@ -385,12 +385,12 @@ impl<'s, 'o> Worker<'s, 'o> {
         if steps.is_empty() || is_over || job.steps >= STEPS_MAX {
             self.steps = steps;
             self.share += job.weight;
-            return self.leaf(&job.world, job.way.as_ref());
+            return self.leaf(&job.world, job.path.as_ref());
         }
         let weight = job.weight / steps.len() as f64;
         for step in steps.drain(..) {
             let cost = u8::from(!(by_detours && Some(step) == fair));
-            // In a search by detours the budget of a job may be used up. Then only the fair step is left.
+            // In a search by detours, a job whose budget is exhausted can take only the fair step.
             match job.budget.checked_sub(cost) {
                 Some(budget) => self.take(job, step, budget, weight),
                 None => self.share += weight,
@@ -402,44 +402,44 @@ impl<'s, 'o> Worker<'s, 'o> {
     fn take(&mut self, job: &Job, step: Step, budget: u8, weight: f64) {
         self.states += 1;
         let mut world = job.world.clone();
-        let taken = world.take(step, &self.shared.recipe, &mut self.said);
-        let way = || Some(Rc::new(Way { step, before: job.way.clone() }));
+        let taken = world.take(step, &self.shared.recipe, &mut self.cache);
+        let path = || Some(Rc::new(Path { step, before: job.path.clone() }));
         match taken {
-            Err(violation) => return self.shared.report(list(way().as_ref()), violation),
-            Ok(taken) => assert!(taken, "a step that is offered can be taken"),
+            Err(violation) => return self.shared.report(list(path().as_ref()), violation),
+            Ok(taken) => assert!(taken, "an offered step must be possible"),
         }
         let key = world.key();
         if budget == 0 {
             self.share += weight;
             if !self.shared.visited.contains(key) {
-                self.leaf(&world, way().as_ref());
+                self.leaf(&world, path().as_ref());
             }
         } else if self.shared.visited.offer(key, budget) {
-            self.stack.push(Job { world, budget, weight, way: way(), steps: job.steps + 1 });
+            self.stack.push(Job { world, budget, weight, path: path(), steps: job.steps + 1 });
         } else {
             self.share += weight;
         }
     }
 
-    /// Heals a state, and runs it fairly to the end.
-    fn leaf(&mut self, world: &World<Few>, way: Option<&Rc<Way>>) {
+    /// Heals a state and runs the fair schedule to the end.
+    fn leaf(&mut self, world: &World<Few>, path: Option<&Rc<Path>>) {
         if !self.shared.fair.offer(world.fair_key(), 0) {
             return;
         }
         let mut world = world.clone();
-        let before = self.said.inputs;
+        let before = self.cache.inputs;
         let mut steps = 0;
-        let ended = fair::run(&mut world, &self.shared.recipe, &mut self.said, |world| {
+        let ended = fair::run(&mut world, &self.shared.recipe, &mut self.cache, |world| {
             steps += 1;
             steps <= KNOWN_STEPS && !self.shared.fair.offer(world.fair_key(), 0)
         });
-        self.leaf_steps += self.said.inputs - before;
+        self.leaf_steps += self.cache.inputs - before;
         self.leaves += 1;
         if let Err(violation) = ended {
-            self.shared.report(list(way), violation);
+            self.shared.report(list(path), violation);
         } else if self.leaves % SAMPLE == 1 {
             self.sampled += 1;
-            let trail = self.shared.trail(list(way));
+            let trail = self.shared.trail(list(path));
             let lines = |on_heap| replay_quietly(&trail, on_heap).map(|done| (done.lines, done.violation));
             if lines(false) != lines(true) {
                 lock(&self.shared.other_on_heap).get_or_insert(trail.steps);
@@ -449,9 +449,9 @@ impl<'s, 'o> Worker<'s, 'o> {
     }
 }
 
-/// The steps of a way, the first one first.
-fn list(way: Option<&Rc<Way>>) -> Vec<Step> {
-    let mut steps: Vec<Step> = std::iter::successors(way, |way| way.before.as_ref()).map(|way| way.step).collect();
+/// The steps of a path, in order.
+fn list(path: Option<&Rc<Path>>) -> Vec<Step> {
+    let mut steps: Vec<Step> = std::iter::successors(path, |path| path.before.as_ref()).map(|path| path.step).collect();
     steps.reverse();
     steps
 }

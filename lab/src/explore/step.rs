@@ -124,7 +124,7 @@ impl FromStr for Step {
     }
 }
 
-/// The node of a name: `n0`, `n1`, …
+/// Parses a node name: `n0`, `n1`, …
 pub(super) fn node(text: &str) -> Option<u8> {
     text.strip_prefix('n')?.parse().ok()
 }
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_of_a_step_reads_as_that_step() {
+    fn steps_round_trip_through_text() {
         let parcel = Parcel { from: 0, to: 2, number: 17 };
         let kinds = Kind::ALL.map(|kind| Step::Write(kind, 1));
         let steps = [

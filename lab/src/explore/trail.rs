@@ -12,8 +12,8 @@ use rumormill_core::ConfigError;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 
 use super::contents::Kind;
-use super::life::Said;
 use super::recipe::Recipe;
+use super::snapshot::StepCache;
 use super::step::{Step, node};
 use super::violation::Violation;
 use super::world::{Left, World};
@@ -53,15 +53,15 @@ pub fn replay(trail: &Trail, on_heap: bool) -> Result<Replayed, ConfigError> {
     if on_heap { run::<Heap>(trail, HEAP_LIMITS, true) } else { run::<Few>(trail, Few::LIMITS, true) }
 }
 
-/// As [`replay`], without the lines.
+/// Like [`replay`], without the transcript.
 pub(super) fn replay_quietly(trail: &Trail, on_heap: bool) -> Result<Replayed, ConfigError> {
     if on_heap { run::<Heap>(trail, HEAP_LIMITS, false) } else { run::<Few>(trail, Few::LIMITS, false) }
 }
 
-fn run<S: Application>(trail: &Trail, limits: Limits, tells: bool) -> Result<Replayed, ConfigError> {
+fn run<S: Application>(trail: &Trail, limits: Limits, with_transcript: bool) -> Result<Replayed, ConfigError> {
     let recipe = Recipe::new(&trail.options, limits)?;
-    let mut said = Said::<S>::default();
-    said.lines = tells.then(Vec::new);
+    let mut cache = StepCache::<S>::default();
+    cache.lines = with_transcript.then(Vec::new);
     let mut done = Replayed {
         violation: None,
         broken_at: None,
@@ -70,51 +70,51 @@ fn run<S: Application>(trail: &Trail, limits: Limits, tells: bool) -> Result<Rep
         told: String::new(),
         lines: 0,
     };
-    match walk::<S>(trail, &recipe, &mut said, &mut done) {
+    match walk::<S>(trail, &recipe, &mut cache, &mut done) {
         Ok(()) => {}
         Err(violation) => done.violation = Some(violation),
     }
-    done.lines = said.hash;
+    done.lines = cache.hash;
     Ok(done)
 }
 
 fn walk<S: Application>(
     trail: &Trail,
     recipe: &Recipe,
-    said: &mut Said<S>,
+    cache: &mut StepCache<S>,
     done: &mut Replayed,
 ) -> Result<(), Violation> {
-    let mut world = World::<S>::start(recipe, Left::PLENTY, said)?;
-    tell(&mut done.told, "start", &world, said);
+    let mut world = World::<S>::start(recipe, Left::UNLIMITED, cache)?;
+    transcribe(&mut done.told, "start", &world, cache);
     for step in &trail.steps {
         done.broken_at = Some(done.taken.len());
-        let taken = world.take(*step, recipe, said);
+        let taken = world.take(*step, recipe, cache);
         if matches!(taken, Ok(false)) {
             done.skipped.push(*step);
             continue;
         }
         done.taken.push(*step);
-        tell(&mut done.told, &step.to_string(), &world, said);
+        transcribe(&mut done.told, &step.to_string(), &world, cache);
         taken?;
     }
     done.broken_at = None;
-    let ended = fair::run(&mut world, recipe, said, |_| false);
-    tell(&mut done.told, "heal, and run fairly", &world, said);
+    let ended = fair::run(&mut world, recipe, cache, |_| false);
+    transcribe(&mut done.told, "heal, and run fairly", &world, cache);
     ended
 }
 
-/// The most lines of a step that are shown. A fair run may have thousands.
+/// The maximum number of lines shown per step. A fair run may have thousands.
 const LINES_SHOWN: usize = 60;
 
-fn tell<S: Application>(told: &mut String, step: &str, world: &World<S>, said: &mut Said<S>) {
-    let Some(lines) = &mut said.lines else { return };
-    // To write to a `String` cannot fail.
+fn transcribe<S: Application>(told: &mut String, step: &str, world: &World<S>, cache: &mut StepCache<S>) {
+    let Some(lines) = &mut cache.lines else { return };
+    // Writing to a `String` cannot fail.
     let _ = writeln!(told, "{step:<20} # {}", world.summary());
     for line in lines.iter().take(LINES_SHOWN) {
         let _ = writeln!(told, "    {line}");
     }
     if lines.len() > LINES_SHOWN {
-        let _ = writeln!(told, "    … and {} lines more", lines.len() - LINES_SHOWN);
+        let _ = writeln!(told, "    … and {} more lines", lines.len() - LINES_SHOWN);
     }
     lines.clear();
 }
@@ -128,38 +128,38 @@ impl Trail {
         if let Some(better) = best.0.without(&(0..0), violation) {
             best = better;
         }
-        let mut stretch = (best.0.steps.len() / 2).max(1);
+        let mut span = (best.0.steps.len() / 2).max(1);
         loop {
             let mut at = 0;
             let mut any = false;
             while at < best.0.steps.len() {
-                let end = (at + stretch).min(best.0.steps.len());
+                let end = (at + span).min(best.0.steps.len());
                 match best.0.without(&(at..end), violation) {
                     Some(better) => (best, any) = (better, true),
                     None => at = end,
                 }
             }
-            match (stretch, any) {
+            match (span, any) {
                 (1, false) => return best,
                 (1, true) => {}
-                (_, _) => stretch = stretch.div_ceil(2).min(stretch - 1),
+                (_, _) => span = span.div_ceil(2).min(span - 1),
             }
         }
     }
 
-    /// The trail without a stretch, and without steps that cannot be taken then. `None` if it does not break the same
-    /// rule.
-    fn without(&self, stretch: &std::ops::Range<usize>, violation: &Violation) -> Option<(Self, Violation)> {
-        let kept = self.steps.iter().enumerate().filter(|(at, _)| !stretch.contains(at)).map(|(_, step)| *step);
+    /// The trail without a range of steps, and without the steps that become impossible. `None` if it no longer
+    /// violates the same invariant.
+    fn without(&self, span: &std::ops::Range<usize>, violation: &Violation) -> Option<(Self, Violation)> {
+        let kept = self.steps.iter().enumerate().filter(|(at, _)| !span.contains(at)).map(|(_, step)| *step);
         let candidate = Self { options: self.options.clone(), steps: kept.collect() };
         let done = replay_quietly(&candidate, false).ok()?;
         let broken = done.violation.filter(|broken| broken.is_like(violation))?;
-        let shorter = done.taken.len() < self.steps.len() || stretch.is_empty();
+        let shorter = done.taken.len() < self.steps.len() || span.is_empty();
         shorter.then_some((Self { options: candidate.options, steps: done.taken }, broken))
     }
 
-    /// The choices, one a line.
-    fn choices(&self) -> Vec<(&'static str, String)> {
+    /// The options as names and values, one per line of the text format.
+    fn option_lines(&self) -> Vec<(&'static str, String)> {
         let Options {
             nodes,
             members,
@@ -179,7 +179,7 @@ impl Trail {
         } = &self.options;
         let name =
             |value: Option<clap::builder::PossibleValue>| value.map_or(String::new(), |v| v.get_name().to_owned());
-        let mut choices = vec![
+        let mut option_lines = vec![
             ("nodes", nodes.to_string()),
             ("strategy", name(strategies.to_possible_value())),
             ("fanout", fanout.to_string()),
@@ -189,19 +189,19 @@ impl Trail {
             ("seed", seed.to_string()),
             ("recovery", recovery_s.to_string()),
         ];
-        choices.extend(members.map(|members| ("members", members.to_string())));
-        choices.extend(disks.then(|| ("disks", disks.to_string())));
-        choices.extend(small.map(|at| ("small", format!("n{at}"))));
-        choices.extend(interval_ms.map(|ms| ("interval-ms", ms.to_string())));
-        choices.extend(max_message_bytes.map(|bytes| ("max-message-bytes", bytes.to_string())));
-        choices.extend(without.iter().map(|rule| ("without", rule_name(*rule))));
-        choices
+        option_lines.extend(members.map(|members| ("members", members.to_string())));
+        option_lines.extend(disks.then(|| ("disks", disks.to_string())));
+        option_lines.extend(small.map(|at| ("small", format!("n{at}"))));
+        option_lines.extend(interval_ms.map(|ms| ("interval-ms", ms.to_string())));
+        option_lines.extend(max_message_bytes.map(|bytes| ("max-message-bytes", bytes.to_string())));
+        option_lines.extend(without.iter().map(|rule| ("without", rule_name(*rule))));
+        option_lines
     }
 }
 
 impl fmt::Display for Trail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.choices().into_iter().try_for_each(|(name, value)| writeln!(f, "{name} {value}"))?;
+        self.option_lines().into_iter().try_for_each(|(name, value)| writeln!(f, "{name} {value}"))?;
         writeln!(f, "steps")?;
         self.steps.iter().try_for_each(|step| writeln!(f, "{step}"))
     }
@@ -219,7 +219,7 @@ impl FromStr for Trail {
             match &mut steps {
                 _ if line.is_empty() => {}
                 None if line == "steps" => steps = Some(Vec::new()),
-                None => choose(&mut options, line).map_err(in_line)?,
+                None => set_option(&mut options, line).map_err(in_line)?,
                 Some(steps) => steps.push(line.parse().map_err(in_line)?),
             }
         }
@@ -231,7 +231,7 @@ impl FromStr for Trail {
     }
 }
 
-fn choose(options: &mut Options, line: &str) -> Result<(), String> {
+fn set_option(options: &mut Options, line: &str) -> Result<(), String> {
     let (name, value) = line.split_once(' ').ok_or_else(|| format!("\"{line}\" has no value"))?;
     match name {
         "nodes" => options.nodes = number(value)?,
@@ -239,9 +239,9 @@ fn choose(options: &mut Options, line: &str) -> Result<(), String> {
         "strategy" => options.strategies = ValueEnum::from_str(value, false)?,
         "fanout" => options.fanout = number(value)?,
         "clocks" => options.clocks = ValueEnum::from_str(value, false)?,
-        "greeted" => options.greeted = truth(name, value)?,
-        "lenient" => options.lenient = truth(name, value)?,
-        "disks" => options.disks = truth(name, value)?,
+        "greeted" => options.greeted = boolean(name, value)?,
+        "lenient" => options.lenient = boolean(name, value)?,
+        "disks" => options.disks = boolean(name, value)?,
         "small" => options.small = Some(node(value).ok_or_else(|| format!("\"{value}\" is not a node"))?),
         "seed" => options.seed = number(value)?,
         "recovery" => options.recovery_s = number(value)?,
@@ -257,7 +257,7 @@ fn number<T: FromStr>(value: &str) -> Result<T, String> {
     value.parse().map_err(|_| format!("\"{value}\" is not a number in the allowed range"))
 }
 
-fn truth(name: &str, value: &str) -> Result<bool, String> {
+fn boolean(name: &str, value: &str) -> Result<bool, String> {
     value.parse().map_err(|_| format!("\"{name}\" must be true or false"))
 }
 
@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_of_a_trail_reads_as_that_trail() {
+    fn trails_round_trip_through_text() {
         let options = Options {
             nodes: 4,
             members: Some(2),
@@ -290,10 +290,10 @@ mod tests {
         assert_eq!(trail.to_string().parse(), Ok(trail.clone()));
         let commented = trail.to_string().replace("wait", "\nwait # n0@10 holds nothing");
         assert_eq!(commented.parse(), Ok(trail));
-        for (wrong, said) in
+        for (wrong, expected) in
             [("nodes 3\n", "steps"), ("nodes 9\nsteps\n", "2 to 4"), ("steps\nfly\n", "line 2: unknown step \"fly\"")]
         {
-            assert!(wrong.parse::<Trail>().is_err_and(|error| error.contains(said)), "{wrong}");
+            assert!(wrong.parse::<Trail>().is_err_and(|error| error.contains(expected)), "{wrong}");
         }
     }
 }

@@ -122,7 +122,7 @@ impl fmt::Display for Violation {
             Self::Rejected { node, why, line } => write!(f, "n{node} rejects a line ({why}): {line}"),
             Self::Disk { node, why } => write!(f, "n{node} cannot recover from its disk: {why}"),
             Self::NotKept { node, what } => write!(f, "n{node} restarted from its disk without {what}"),
-            Self::Invented { node, what } => write!(f, "n{node} stores {what}, which nobody wrote"),
+            Self::Invented { node, what } => write!(f, "n{node} stores {what}, which was never written"),
             Self::Forgot { node, what } => write!(f, "n{node} no longer stores {what}"),
             Self::DotTwice { node, life, seq } => {
                 write!(f, "n{node} reuses sequence number {seq} of epoch {life}")

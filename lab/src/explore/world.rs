@@ -1,7 +1,7 @@
 //! A search state (nodes, messages in flight, remaining faults and writes) and its transitions.
 //!
-//! States share nodes and messages, because a step changes at most one node. Node steps are cached ([`super::life`]).
-//! Each node has its own clock; see [`super::Clocks`].
+//! States share nodes and messages, because a step changes at most one node. Node steps are cached
+//! ([`super::snapshot`]). Each node has its own clock; see [`super::Clocks`].
 
 use std::rc::Rc;
 
@@ -10,23 +10,22 @@ use rumormill_core::data_type::Application;
 
 use super::contents::{Contents, Kind, Write};
 use super::disk::Disk;
-use super::life::{self, Held, Input, Life, Said};
 use super::packet::{NUMBER, Packet};
 use super::recipe::Recipe;
+use super::snapshot::{self, Held, Input, Snapshot, StepCache};
 use super::step::{Parcel, Step};
 use super::violation::Violation;
 use super::{Clocks, NODES_MAX, hash};
 
 mod judge;
 
-/// The first session of a node, and the distance to the next one. It leaves room for lower ones.
+/// A node's first session number, and the gap to the next. The gap leaves space for lower numbers.
 const SESSION_STEP: u64 = 10;
 /// The numbers that clients write at one node lie within a range of this length.
 const NUMBERS: u64 = 1_000;
 
-/// A session that is over.
 #[derive(Clone)]
-struct Past {
+struct EndedSession {
     node: usize,
     session: u64,
     history: u128,
@@ -35,7 +34,7 @@ struct Past {
 
 /// The parts of a node before a step that are compared with those after it.
 struct Before {
-    past: Past,
+    past: EndedSession,
     sum: Sum,
     contents: Rc<Contents>,
 }
@@ -43,7 +42,7 @@ struct Before {
 /// A message in flight.
 struct Flight {
     packet: Rc<Packet>,
-    /// Its number among those of the same sender and receiver.
+    /// Its sequence number on its link.
     number: u32,
 }
 
@@ -77,7 +76,7 @@ pub(super) struct Left {
 
 impl Left {
     /// More faults and writes than any trail uses.
-    pub(super) const PLENTY: Self = Self {
+    pub(super) const UNLIMITED: Self = Self {
         writes: [u8::MAX; Kind::ALL.len()],
         losses: u8::MAX,
         duplicates: u8::MAX,
@@ -91,7 +90,7 @@ impl Left {
         removals: u8::MAX,
     };
 
-    /// All of them in one number.
+    /// Packs all counts into one integer.
     fn word(&self) -> u128 {
         let Self { writes, losses, duplicates, crashes, crashes_behind, crashes_disk, deaths, cuts, .. } = *self;
         let Self { joins, leaves, removals, .. } = *self;
@@ -102,36 +101,36 @@ impl Left {
 
 /// A state.
 pub(super) struct World<S: Application> {
-    lives: Vec<Rc<Life<S>>>,
+    snapshots: Vec<Rc<Snapshot<S>>>,
     /// The messages in flight, the oldest first.
     net: Vec<Flight>,
     clocks: [u64; NODES_MAX],
     /// See [`Recipe::in_order`].
     in_order: bool,
-    /// One bit for each node that is dead.
+    /// A bitmap of the dead nodes.
     dead: u8,
-    /// One bit for each node that is cut off from all others.
+    /// A bitmap of the isolated nodes.
     cut: u8,
-    /// One bit for each node that a client has asked another one to remove.
+    /// A bitmap of the nodes whose removal a client has requested.
     removed: u8,
-    /// The nodes that were asked to leave, and those of them that a crash may have robbed of the one to whom they handed over.
+    /// The nodes that were asked to leave, and those of them whose handover may have gone to a node that then crashed.
     leaving: u8,
-    robbed: u8,
+    orphaned: u8,
     pub(super) left: Left,
     /// Messages sent so far, by sender and receiver.
     sent: [[u32; NODES_MAX]; NODES_MAX],
     /// The highest session each node was started with.
     sessions: [u64; NODES_MAX],
-    /// How many writes clients have asked of each node.
+    /// The number of writes that clients have requested from each node.
     written: [u64; NODES_MAX],
     writes: Rc<Vec<Write>>,
-    past: Rc<Vec<Past>>,
+    past: Rc<Vec<EndedSession>>,
 }
 
 impl<S: Application> Clone for World<S> {
     fn clone(&self) -> Self {
         Self {
-            lives: self.lives.clone(),
+            snapshots: self.snapshots.clone(),
             net: self.net.clone(),
             writes: Rc::clone(&self.writes),
             past: Rc::clone(&self.past),
@@ -141,10 +140,10 @@ impl<S: Application> Clone for World<S> {
 }
 
 impl<S: Application> World<S> {
-    /// All nodes have just started.
-    pub(super) fn start(recipe: &Recipe, left: Left, said: &mut Said<S>) -> Result<Self, Violation> {
+    /// The state in which all nodes have just started.
+    pub(super) fn start(recipe: &Recipe, left: Left, cache: &mut StepCache<S>) -> Result<Self, Violation> {
         let mut world = Self {
-            lives: Vec::new(),
+            snapshots: Vec::new(),
             net: Vec::new(),
             clocks: [0; NODES_MAX],
             in_order: recipe.in_order,
@@ -152,7 +151,7 @@ impl<S: Application> World<S> {
             cut: 0,
             removed: 0,
             leaving: 0,
-            robbed: 0,
+            orphaned: 0,
             left,
             sent: [[0; NODES_MAX]; NODES_MAX],
             sessions: [SESSION_STEP; NODES_MAX],
@@ -161,18 +160,18 @@ impl<S: Application> World<S> {
             past: Rc::default(),
         };
         for at in 0..recipe.nodes {
-            world.start_node(at, SESSION_STEP, Disk::default(), recipe, said)?;
+            world.start_node(at, SESSION_STEP, Disk::default(), recipe, cache)?;
         }
-        // The disks know of the first sessions, so that a search does not begin with these steps.
+        // Persist the first sessions now, so that the search does not spend steps on them.
         loop {
             let Some(at) = world.writing().next() else { break };
-            world.input(usize::from(at), &Input::Durable, recipe, said)?;
+            world.input(usize::from(at), &Input::Durable, recipe, cache)?;
         }
         Ok(world)
     }
 
-    /// A hash of everything that decides what can still happen: nodes, clocks, messages, faults and writes left, and
-    /// sessions that are over.
+    /// A hash of everything that determines the future: nodes, clocks, messages, remaining faults and writes, and ended
+    /// sessions.
     pub(super) fn key(&self) -> u128 {
         let left = self.left.word() << 8 | u128::from(self.cut);
         let hash = hash::word(hash::word(self.fair_key(), left as u64), (left >> 64) as u64);
@@ -180,23 +179,23 @@ impl<S: Application> World<S> {
         past.fold(hash, u128::wrapping_add)
     }
 
-    /// The same hash without the parts that do not count once all faults are over.
+    /// Like [`World::key`], without the parts that are irrelevant once the faults have ended.
     pub(super) fn fair_key(&self) -> u128 {
-        let nodes = self.lives.iter().zip(self.clocks).enumerate();
+        let nodes = self.snapshots.iter().zip(self.clocks).enumerate();
         let kind = |at: usize| at as u64 + if self.is_dead(at) { 50 } else { 0 };
-        let nodes = nodes.map(|(at, (life, clock))| hash::part(hash::word(life.history, clock), kind(at)));
+        let nodes = nodes.map(|(at, (snapshot, clock))| hash::part(hash::word(snapshot.history, clock), kind(at)));
         let place = |at: usize| if self.in_order { at as u64 } else { 0 };
         let packets = self.net.iter().enumerate().map(|(at, flight)| hash::part(flight.packet.hash, 200 + place(at)));
         nodes.chain(packets).fold(
-            hash::part(u128::from(self.removed) << 16 | u128::from(self.leaving) << 8 | u128::from(self.robbed), 99),
+            hash::part(u128::from(self.removed) << 16 | u128::from(self.leaving) << 8 | u128::from(self.orphaned), 99),
             u128::wrapping_add,
         )
     }
 
-    /// The steps that can be taken now. Of messages that are the same in every byte, one is enough.
+    /// Lists the possible steps. Identical messages yield one step.
     pub(super) fn steps(&self, recipe: &Recipe, all: &mut Vec<Step>) {
         all.clear();
-        let nodes = (0..self.lives.len() as u8).filter(|at| !self.is_dead(usize::from(*at)));
+        let nodes = (0..self.snapshots.len() as u8).filter(|at| !self.is_dead(usize::from(*at)));
         let distinct = || {
             self.net
                 .iter()
@@ -239,23 +238,23 @@ impl<S: Application> World<S> {
         all.extend(parcels().map(Step::Deliver));
     }
 
-    /// Whether clients write at a node: it is in a cluster. One that began alone is not, until it is joined.
+    /// Whether clients may write at a node. A node that started alone must join a cluster first.
     fn may_write(&self, at: u8, recipe: &Recipe) -> bool {
         let at = usize::from(at);
-        at < recipe.members || self.lives.get(at).is_some_and(|life| life.members.count_ones() > 1)
+        at < recipe.members || self.snapshots.get(at).is_some_and(|snapshot| snapshot.members.count_ones() > 1)
     }
 
-    /// What clients can ask about the members now.
+    /// Lists the possible membership requests.
     fn member_steps(&self, recipe: &Recipe, all: &mut Vec<Step>) {
         let Left { joins, leaves, removals, .. } = self.left;
         if joins == 0 && leaves == 0 && removals == 0 {
             return;
         }
-        let nodes = 0..self.lives.len() as u8;
-        for at in nodes.clone().filter(|at| self.is_there(*at) && self.may_write(*at, recipe)) {
-            let known = self.lives[usize::from(at)].members;
-            // An operator asks a node that the other members know.
-            let knows = |other: &u8| self.lives[usize::from(*other)].members >> at & 1 == 1;
+        let nodes = 0..self.snapshots.len() as u8;
+        for at in nodes.clone().filter(|at| self.is_alive(*at) && self.may_write(*at, recipe)) {
+            let known = self.snapshots[usize::from(at)].members;
+            // An operator asks only a node that the other members know.
+            let knows = |other: &u8| self.snapshots[usize::from(*other)].members >> at & 1 == 1;
             let gone = self.dead | self.removed;
             if !nodes.clone().filter(|other| known & !gone >> other & 1 == 1).all(|other| knows(&other)) {
                 continue;
@@ -274,8 +273,13 @@ impl<S: Application> World<S> {
         }
     }
 
-    /// A client asks a node something about the members.
-    fn ask(&mut self, step: Step, recipe: &Recipe, said: &mut Said<S>) -> Result<bool, Violation> {
+    /// Sends a membership request to a node.
+    fn request_membership_change(
+        &mut self,
+        step: Step,
+        recipe: &Recipe,
+        cache: &mut StepCache<S>,
+    ) -> Result<bool, Violation> {
         let (at, left, body) = match step {
             Step::Join(at, who) => (at, &mut self.left.joins, format!("\"type\":\"join\",\"node_id\":\"n{who}\"")),
             Step::Leave(at) => (at, &mut self.left.leaves, "\"type\":\"leave\"".to_owned()),
@@ -285,7 +289,7 @@ impl<S: Application> World<S> {
             _ => return Ok(false),
         };
         let Some(fewer) = left.checked_sub(1) else { return Ok(false) };
-        if usize::from(at) >= self.lives.len() || self.dead >> at & 1 == 1 {
+        if usize::from(at) >= self.snapshots.len() || self.dead >> at & 1 == 1 {
             return Ok(false);
         }
         *left = fewer;
@@ -295,20 +299,19 @@ impl<S: Application> World<S> {
             _ => {}
         }
         let line = format!("{{\"src\":\"c1\",\"dest\":\"n{at}\",\"body\":{{{body},\"msg_id\":1}}}}");
-        self.input(usize::from(at), &Input::Line(line.as_bytes()), recipe, said)?;
+        self.input(usize::from(at), &Input::Line(line.as_bytes()), recipe, cache)?;
         Ok(true)
     }
 
-    /// The nodes that wait for their disks.
+    /// The nodes that have a batch in flight.
     fn writing(&self) -> impl Iterator<Item = u8> {
-        (0..self.lives.len() as u8).filter(|at| {
+        (0..self.snapshots.len() as u8).filter(|at| {
             let at = usize::from(*at);
-            !self.is_dead(at) && self.lives[at].disk.is_writing()
+            !self.is_dead(at) && self.snapshots[at].disk.is_writing()
         })
     }
 
-    /// The fair step: a batch becomes durable or, with none under way, the oldest message arrives or, with none in flight,
-    /// the next timer fires.
+    /// The fair step: persist a batch in flight; otherwise deliver the oldest message; otherwise fire the next timer.
     pub(super) fn fair_step(&self) -> Option<Step> {
         if let Some(at) = self.writing().next() {
             return Some(Step::Persist(at));
@@ -319,22 +322,22 @@ impl<S: Application> World<S> {
         }
     }
 
-    /// Takes a step. If it cannot be taken in this state, nothing changes and the result is false.
+    /// Takes a step. Returns false, changing nothing, if the step is impossible in this state.
     ///
     /// # Errors
-    /// What a node did that it must not do.
-    pub(super) fn take(&mut self, step: Step, recipe: &Recipe, said: &mut Said<S>) -> Result<bool, Violation> {
+    /// The invariant that a node violated.
+    pub(super) fn take(&mut self, step: Step, recipe: &Recipe, cache: &mut StepCache<S>) -> Result<bool, Violation> {
         match step {
             Step::Deliver(parcel) => {
                 let Some(at) = self.find(parcel) else { return Ok(false) };
                 let packet = self.net.remove(at).packet;
-                self.input(usize::from(parcel.to), &Input::Packet(&packet), recipe, said)?;
+                self.input(usize::from(parcel.to), &Input::Packet(&packet), recipe, cache)?;
             }
             Step::Repeat(parcel) => {
                 let Some(at) = self.find(parcel).filter(|_| self.left.duplicates > 0) else { return Ok(false) };
                 self.left.duplicates -= 1;
                 let packet = Rc::clone(&self.net[at].packet);
-                self.input(usize::from(parcel.to), &Input::Packet(&packet), recipe, said)?;
+                self.input(usize::from(parcel.to), &Input::Packet(&packet), recipe, cache)?;
             }
             Step::Lose(parcel) => {
                 let Some(at) = self.find(parcel).filter(|_| self.left.losses > 0) else { return Ok(false) };
@@ -345,37 +348,39 @@ impl<S: Application> World<S> {
                 let at = usize::from(at);
                 let Some(due) = self.due(at) else { return Ok(false) };
                 self.clocks[at] = self.clocks[at].max(due);
-                self.input(at, &Input::Timer, recipe, said)?;
+                self.input(at, &Input::Timer, recipe, cache)?;
             }
             Step::Wait => {
                 let Some((at, wait_us)) = self.next_due() else { return Ok(false) };
                 self.clocks.iter_mut().for_each(|clock| *clock += wait_us);
-                self.input(at, &Input::Timer, recipe, said)?;
+                self.input(at, &Input::Timer, recipe, cache)?;
             }
             Step::Write(kind, at) => {
-                if !self.is_there(at) || self.left.writes[kind as usize] == 0 {
+                if !self.is_alive(at) || self.left.writes[kind as usize] == 0 {
                     return Ok(false);
                 }
                 self.left.writes[kind as usize] -= 1;
-                self.write(kind, usize::from(at), recipe, said)?;
+                self.write(kind, usize::from(at), recipe, cache)?;
             }
             Step::Persist(at) => {
                 if !self.writing().any(|other| other == at) {
                     return Ok(false);
                 }
-                self.input(usize::from(at), &Input::Durable, recipe, said)?;
+                self.input(usize::from(at), &Input::Durable, recipe, cache)?;
             }
             Step::Crash(at) | Step::CrashWritten(at) | Step::CrashDisk(at) | Step::CrashBehind(at) => {
-                return self.crash(step, usize::from(at), recipe, said);
+                return self.crash(step, usize::from(at), recipe, cache);
             }
-            Step::Kill(_) | Step::Cut(_) | Step::Heal(_) => return Ok(self.part(step)),
-            Step::Join(..) | Step::Leave(_) | Step::Remove(..) => return self.ask(step, recipe, said),
+            Step::Kill(_) | Step::Cut(_) | Step::Heal(_) => return Ok(self.kill_or_partition(step)),
+            Step::Join(..) | Step::Leave(_) | Step::Remove(..) => {
+                return self.request_membership_change(step, recipe, cache);
+            }
         }
         Ok(true)
     }
 
-    /// A node loses its memory, and starts again with a larger number than before, or with a smaller one.
-    fn crash(&mut self, step: Step, at: usize, recipe: &Recipe, said: &mut Said<S>) -> Result<bool, Violation> {
+    /// Crashes a node and restarts it with a higher or lower session number.
+    fn crash(&mut self, step: Step, at: usize, recipe: &Recipe, cache: &mut StepCache<S>) -> Result<bool, Violation> {
         let (is_behind, loses_disk) = (matches!(step, Step::CrashBehind(_)), matches!(step, Step::CrashDisk(_)));
         let left = match () {
             () if is_behind => &mut self.left.crashes_behind,
@@ -383,94 +388,94 @@ impl<S: Application> World<S> {
             () => &mut self.left.crashes,
         };
         let Some(fewer) = left.checked_sub(1) else { return Ok(false) };
-        let Some(life) = self.lives.get(at).filter(|_| self.dead >> at & 1 == 0) else { return Ok(false) };
+        let Some(snapshot) = self.snapshots.get(at).filter(|_| self.dead >> at & 1 == 0) else { return Ok(false) };
         let session = if is_behind {
-            // An earlier crash of this kind may have taken the number already.
+            // An earlier crash of this kind may have used the number already.
             let taken = |session| self.past.iter().any(|past| past.node == at && past.session == session);
-            let Some(session) = (1..life.session).rev().find(|session| !taken(*session)) else { return Ok(false) };
+            let Some(session) = (1..snapshot.session).rev().find(|session| !taken(*session)) else { return Ok(false) };
             session
         } else {
-            let newest = self.sessions[at].max(life.session);
+            let newest = self.sessions[at].max(snapshot.session);
             newest - newest % SESSION_STEP + SESSION_STEP
         };
-        let mut disk = if loses_disk { Disk::default() } else { life.disk.clone() };
+        let mut disk = if loses_disk { Disk::default() } else { snapshot.disk.clone() };
         if matches!(step, Step::CrashWritten(_)) && disk.finish().is_none() {
             return Ok(false);
         }
         *left = fewer;
-        self.robbed |= self.leaving;
+        self.orphaned |= self.leaving;
         let before = self.before(at);
         self.close_session(before.past.clone());
-        self.start_node(at, session, disk.after_crash(), recipe, said)?;
+        self.start_node(at, session, disk.after_crash(), recipe, cache)?;
         if recipe.configs[at].durable && !loses_disk {
             self.check_kept(at, &before)?;
         }
         Ok(true)
     }
 
-    /// The changes of a node that its disk did not get were never made, and their numbers are used again.
-    fn forget_undurable(&mut self, at: usize) {
-        let (life, last) = self.lives[at].own;
-        let is_made = |write: &Write| (write.node, write.life) != (at, life) || write.seq <= last;
+    /// Drops the changes that never reached the node's disk. Their sequence numbers are reused.
+    fn drop_undurable(&mut self, at: usize) {
+        let (epoch, last) = self.snapshots[at].own;
+        let is_made = |write: &Write| (write.node, write.epoch) != (at, epoch) || write.seq <= last;
         if !self.writes.iter().all(is_made) {
             Rc::make_mut(&mut self.writes).retain(is_made);
         }
     }
 
-    /// Takes a step after which a node is dead, or cut off, or not cut off any longer.
-    fn part(&mut self, step: Step) -> bool {
+    /// Takes a step that kills, isolates or reconnects a node.
+    fn kill_or_partition(&mut self, step: Step) -> bool {
         match step {
-            Step::Kill(at) if self.is_there(at) && self.left.deaths > 0 => {
+            Step::Kill(at) if self.is_alive(at) && self.left.deaths > 0 => {
                 self.left.deaths -= 1;
                 self.dead |= 1 << at;
-                self.robbed |= self.leaving;
+                self.orphaned |= self.leaving;
                 self.net.retain(|flight| flight.packet.to != at);
             }
-            Step::Cut(at) if self.is_there(at) && self.cut >> at & 1 == 0 && self.left.cuts > 0 => {
+            Step::Cut(at) if self.is_alive(at) && self.cut >> at & 1 == 0 && self.left.cuts > 0 => {
                 self.left.cuts -= 1;
                 self.cut |= 1 << at;
                 self.net.retain(|flight| flight.packet.to != at && flight.packet.from != at);
             }
-            Step::Heal(at) if self.is_there(at) && self.cut >> at & 1 == 1 => self.cut &= !(1 << at),
+            Step::Heal(at) if self.is_alive(at) && self.cut >> at & 1 == 1 => self.cut &= !(1 << at),
             _ => return false,
         }
         true
     }
 
-    /// Ends all cuts.
+    /// Heals all partitions.
     pub(super) fn heal(&mut self) {
         self.cut = 0;
     }
 
     /// Whether the node exists and is not dead.
-    fn is_there(&self, at: u8) -> bool {
-        usize::from(at) < self.lives.len() && !self.is_dead(usize::from(at))
+    fn is_alive(&self, at: u8) -> bool {
+        usize::from(at) < self.snapshots.len() && !self.is_dead(usize::from(at))
     }
 
     fn is_dead(&self, at: usize) -> bool {
         self.dead >> at & 1 == 1
     }
 
-    /// The clock that is ahead of all others, in microseconds.
+    /// The time on the most advanced clock, in microseconds.
     pub(super) fn latest_clock(&self) -> u64 {
         self.clocks.into_iter().max().unwrap_or(0)
     }
 
-    /// The message in flight with this name, or another one that is the same in every byte.
+    /// The index of this message among those in flight.
     fn find(&self, parcel: Parcel) -> Option<usize> {
         self.net.iter().position(|flight| flight.parcel() == parcel)
     }
 
-    /// When a node's next timer is due, by its clock.
+    /// A node's next timer deadline, on its own clock.
     fn due(&self, at: usize) -> Option<u64> {
-        self.lives.get(at).filter(|_| !self.is_dead(at))?.due_us
+        self.snapshots.get(at).filter(|_| !self.is_dead(at))?.due_us
     }
 
-    /// The node whose timer is due first, and in how many microseconds. A timer that has just fired is not due again at
-    /// the same moment, or time would stand still.
+    /// The node whose timer is due first, and the microseconds until then. The result is at least 1, or time would
+    /// never advance.
     fn next_due(&self) -> Option<(usize, u64)> {
         let due = |at: usize| Some((at, self.due(at)?.saturating_sub(self.clocks[at]).max(1)));
-        (0..self.lives.len()).filter_map(due).min_by_key(|(_, wait_us)| *wait_us)
+        (0..self.snapshots.len()).filter_map(due).min_by_key(|(_, wait_us)| *wait_us)
     }
 
     /// Starts a node, for the first time or after a crash.
@@ -480,81 +485,99 @@ impl<S: Application> World<S> {
         session: u64,
         disk: Disk,
         recipe: &Recipe,
-        said: &mut Said<S>,
+        cache: &mut StepCache<S>,
     ) -> Result<(), Violation> {
         self.sessions[at] = self.sessions[at].max(session);
         let begun = if at < recipe.members { (1 << recipe.members) - 1 } else { 1 << at };
-        // A node that has forgotten its cluster starts with a list of those who were its members.
-        let known = self.lives.get(at).filter(|_| !recipe.configs[at].durable).map(|life| life.members | 1 << at);
-        let done = life::born(recipe, at, session, self.clocks[at], disk, known.unwrap_or(begun), said);
-        match self.lives.get_mut(at) {
-            Some(life) => *life = Rc::clone(&done.life),
-            None => self.lives.push(Rc::clone(&done.life)),
+        // A node without a disk restarts with the list of its previous members.
+        let known =
+            self.snapshots.get(at).filter(|_| !recipe.configs[at].durable).map(|snapshot| snapshot.members | 1 << at);
+        let done = snapshot::boot(recipe, at, session, self.clocks[at], disk, known.unwrap_or(begun), cache);
+        match self.snapshots.get_mut(at) {
+            Some(snapshot) => *snapshot = Rc::clone(&done.snapshot),
+            None => self.snapshots.push(Rc::clone(&done.snapshot)),
         }
-        self.forget_undurable(at);
-        self.send(at, &done.told.packets);
-        done.told.rejected.clone().map_or(Ok(()), Err)
+        self.drop_undurable(at);
+        self.send(at, &done.output.packets);
+        done.output.rejected.clone().map_or(Ok(()), Err)
     }
 
     fn before(&self, at: usize) -> Before {
-        let life = &self.lives[at];
+        let snapshot = &self.snapshots[at];
         Before {
-            past: Past { node: at, session: life.session, history: life.history, held: life.held.clone() },
-            sum: life.sum,
-            contents: Rc::clone(&life.contents),
+            past: EndedSession {
+                node: at,
+                session: snapshot.session,
+                history: snapshot.history,
+                held: snapshot.held.clone(),
+            },
+            sum: snapshot.sum,
+            contents: Rc::clone(&snapshot.contents),
         }
     }
 
-    fn close_session(&mut self, past: Past) {
+    fn close_session(&mut self, past: EndedSession) {
         Rc::make_mut(&mut self.past).push(past);
     }
 
-    fn write(&mut self, kind: Kind, at: usize, recipe: &Recipe, said: &mut Said<S>) -> Result<(), Violation> {
+    fn write(&mut self, kind: Kind, at: usize, recipe: &Recipe, cache: &mut StepCache<S>) -> Result<(), Violation> {
         self.written[at] += 1;
         let earlier = self.written[at] - 1;
         let number = NUMBER + NUMBERS * at as u64 + 1 + earlier;
         let body = kind.request(number);
         let line = format!("{{\"src\":\"c1\",\"dest\":\"n{at}\",\"body\":{{{body},\"msg_id\":{}}}}}", 10 + earlier);
-        let before = &self.lives[at];
-        let (life, seq) = (before.own.0, before.own.1 + 1);
-        let number = number + before.contents.counted_before(kind, at, life, &self.writes);
+        let before = &self.snapshots[at];
+        let (epoch, seq) = (before.own.0, before.own.1 + 1);
+        let number = number + before.contents.counted_before(kind, at, epoch, &self.writes);
         let before = self.before(at);
-        let refused = self.tell(at, &before, &Input::Line(&line.into_bytes()), said)?;
+        let refused = self.apply(at, &before, &Input::Line(&line.into_bytes()), cache)?;
         if !refused {
-            if self.writes.iter().any(|other| (other.node, other.life, other.seq) == (at, life, seq)) {
-                return Err(Violation::DotTwice { node: at, life, seq });
+            if self.writes.iter().any(|other| (other.node, other.epoch, other.seq) == (at, epoch, seq)) {
+                return Err(Violation::DotTwice { node: at, life: epoch, seq });
             }
-            let stamp_us = kind.stamp_us(self.lives[at].clock_us);
-            Rc::make_mut(&mut self.writes).push(Write { kind, node: at, life, seq, number, stamp_us });
+            let stamp_us = kind.stamp_us(self.snapshots[at].clock_us);
+            Rc::make_mut(&mut self.writes).push(Write { kind, node: at, epoch, seq, number, stamp_us });
         }
-        self.look_at(at, &before, recipe)
+        self.check_step(at, &before, recipe)
     }
 
-    fn input(&mut self, at: usize, input: &Input<'_>, recipe: &Recipe, said: &mut Said<S>) -> Result<(), Violation> {
+    fn input(
+        &mut self,
+        at: usize,
+        input: &Input<'_>,
+        recipe: &Recipe,
+        cache: &mut StepCache<S>,
+    ) -> Result<(), Violation> {
         let before = self.before(at);
-        self.tell(at, &before, input, said)?;
-        self.look_at(at, &before, recipe)
+        self.apply(at, &before, input, cache)?;
+        self.check_step(at, &before, recipe)
     }
 
-    /// Hands a node an input and takes what it says. True if it answered with an error.
-    fn tell(&mut self, at: usize, before: &Before, input: &Input<'_>, said: &mut Said<S>) -> Result<bool, Violation> {
-        let (told, done);
-        let told = if said.in_place {
-            told = Life::tell_in_place(&mut self.lives[at], at, input, self.clocks[at], said);
-            &told
+    /// Delivers an input to a node and sends its output. Returns true if it replied with an error.
+    fn apply(
+        &mut self,
+        at: usize,
+        before: &Before,
+        input: &Input<'_>,
+        cache: &mut StepCache<S>,
+    ) -> Result<bool, Violation> {
+        let (output, done);
+        let output = if cache.in_place {
+            output = Snapshot::apply_in_place(&mut self.snapshots[at], at, input, self.clocks[at], cache);
+            &output
         } else {
-            done = self.lives[at].tell(at, input, self.clocks[at], said);
-            self.lives[at] = Rc::clone(&done.life);
-            &done.told
+            done = self.snapshots[at].apply(at, input, self.clocks[at], cache);
+            self.snapshots[at] = Rc::clone(&done.snapshot);
+            &done.output
         };
-        if self.lives[at].session != before.past.session {
+        if self.snapshots[at].session != before.past.session {
             self.close_session(before.past.clone());
         }
-        self.forget_undurable(at);
-        self.send(at, &told.packets);
-        match &told.rejected {
+        self.drop_undurable(at);
+        self.send(at, &output.packets);
+        match &output.rejected {
             Some(violation) => Err(violation.clone()),
-            None => Ok(told.refused),
+            None => Ok(output.refused),
         }
     }
 
@@ -577,14 +600,14 @@ mod tests {
     use super::super::{Few, Options, Reach};
     use super::*;
 
-    /// The state after two nodes have written and spoken, the first of `order` first.
-    fn spoken(order: [u8; 2], reach: Reach) -> u128 {
+    /// The key of the state after two nodes have written and gossiped, in this order.
+    fn key_after(order: [u8; 2], reach: Reach) -> u128 {
         let options = Options { reach, ..Options::default() };
-        let (recipe, mut said) = (Recipe::new(&options, Few::LIMITS).unwrap(), Said::default());
-        let mut world = World::<Few>::start(&recipe, Left::PLENTY, &mut said).unwrap();
+        let (recipe, mut cache) = (Recipe::new(&options, Few::LIMITS).unwrap(), StepCache::default());
+        let mut world = World::<Few>::start(&recipe, Left::UNLIMITED, &mut cache).unwrap();
         for at in order {
             for step in [Step::Write(Kind::Set, at), Step::Fire(at)] {
-                assert!(world.take(step, &recipe, &mut said).unwrap());
+                assert!(world.take(step, &recipe, &mut cache).unwrap());
             }
         }
         let from = |flight: &Flight| flight.packet.from;
@@ -592,11 +615,11 @@ mod tests {
         world.key()
     }
 
-    /// The oldest message decides which step is fair. So threads that reach the same messages in another order must not
-    /// take each other's state for their own.
+    /// The oldest message determines the fair step, so states with the same messages in a different order must not be
+    /// merged.
     #[test]
-    fn the_order_of_messages_is_part_of_a_state_where_the_oldest_one_decides_what_follows() {
-        assert_eq!(spoken([0, 1], Reach::Depth(6)), spoken([1, 0], Reach::Depth(6)));
-        assert_ne!(spoken([0, 1], Reach::Detours(2)), spoken([1, 0], Reach::Detours(2)));
+    fn message_order_matters_only_with_detours() {
+        assert_eq!(key_after([0, 1], Reach::Depth(6)), key_after([1, 0], Reach::Depth(6)));
+        assert_ne!(key_after([0, 1], Reach::Detours(2)), key_after([1, 0], Reach::Detours(2)));
     }
 }

@@ -3,17 +3,17 @@
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
 
-use super::standing::Standing;
+use super::active::ActiveFaults;
 use crate::settings::{ClockChange, DiskState, FaultPlan, Micros, PartitionKind, Planned};
 
-/// The largest jump of a clock that others still follow.
+/// The largest clock jump that peers still accept.
 const JUMP_US: i64 = 50_000_000;
 /// The largest jump of any clock: 40 years.
 const FAR_JUMP_US: i64 = 40 * 365 * 86_400_000_000;
 
-/// The kinds of faults that come and go. Loss and duplication are on from the start.
+/// The kinds of faults that start and stop. Loss and duplication are active from the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Comes {
+pub(super) enum Intermittent {
     Partition,
     Kill,
     Pause,
@@ -26,27 +26,27 @@ pub(super) enum Comes {
     ClockYears,
 }
 
-/// A state machine that knows when its kind of fault starts or stops next.
+/// A state machine that schedules the starts and stops of one kind of fault.
 #[derive(Debug)]
 pub(super) struct Clock {
-    kind: Comes,
-    /// Its own random numbers, so that another kind in the plan changes nothing here.
+    kind: Intermittent,
+    /// A separate generator, so that adding another kind to the plan does not affect this one.
     rng: XorShiftRng,
     interval_us: Micros,
     partition_kind: Option<PartitionKind>,
     victim: Option<usize>,
     due_us: Micros,
-    /// How many nodes it kills or pauses at once.
+    /// The number of nodes that it kills or pauses at the same time.
     at_once: usize,
-    /// The faults that end the one that is on.
+    /// The events that end the active fault.
     stop: Vec<Planned>,
-    /// Faults that are due at the present moment, and that moment.
+    /// The remaining events that are due at `rest_us`.
     rest: Vec<Planned>,
     rest_us: Micros,
 }
 
 impl Clock {
-    pub(super) fn new(kind: Comes, plan: &FaultPlan, seed: u64, start_us: Micros) -> Self {
+    pub(super) fn new(kind: Intermittent, plan: &FaultPlan, seed: u64, start_us: Micros) -> Self {
         let mut clock = Self {
             kind,
             rng: XorShiftRng::seed_from_u64(seed ^ ((1 + kind as u64) << 56)),
@@ -59,8 +59,8 @@ impl Clock {
             rest: Vec::new(),
             rest_us: start_us,
         };
-        // As in Maelstrom, partitions begin at once. Kills and pauses begin after a gap.
-        if kind != Comes::Partition {
+        // As in Maelstrom, partitions start immediately. Kills and pauses start after a gap.
+        if kind != Intermittent::Partition {
             clock.wait();
         }
         clock
@@ -70,9 +70,9 @@ impl Clock {
         if self.rest.is_empty() { self.due_us } else { self.rest_us }
     }
 
-    /// The faults that start or stop now; it also sets the next moment. `None` if a fault is to start and there is no
-    /// node for it. Then the clock tries again after a gap.
-    pub(super) fn ring(&mut self, standing: &Standing) -> Option<Planned> {
+    /// Returns the next event that is due, and schedules the following one. `None` if a fault should start but no node
+    /// is eligible; the timer then retries after a gap.
+    pub(super) fn fire(&mut self, active: &ActiveFaults) -> Option<Planned> {
         if let Some(next) = self.rest.pop() {
             return Some(next);
         }
@@ -82,12 +82,12 @@ impl Clock {
         if let Some(stop) = self.rest.pop() {
             return Some(stop);
         }
-        if self.kind == Comes::Partition {
-            let partition = self.partition(standing.count());
+        if self.kind == Intermittent::Partition {
+            let partition = self.partition(active.count());
             self.stop = partition.iter().map(|_| Planned::Heal).collect();
             return partition;
         }
-        let nodes = self.some(standing);
+        let nodes = self.pick_nodes(active);
         self.stop = nodes.iter().map(|&node| self.end(node)).collect();
         self.rest = Vec::new();
         for node in nodes {
@@ -97,36 +97,38 @@ impl Clock {
         self.rest.pop()
     }
 
-    /// The faults with which it begins at a node, the last one first.
+    /// The events that start the fault on a node, in reverse order.
     fn start(&mut self, node: usize) -> Vec<Planned> {
         let disk = |state| vec![Planned::Disk(node, state)];
         match self.kind {
-            Comes::Partition => Vec::new(),
-            Comes::Kill => vec![Planned::Kill(node)],
-            Comes::KillDisk => vec![Planned::LoseDisk(node), Planned::Kill(node)],
-            Comes::Pause => vec![Planned::Pause(node)],
-            Comes::DiskSlow => disk(DiskState::Slow),
-            Comes::DiskStall => disk(DiskState::Stalls),
-            Comes::DiskFull => disk(DiskState::Full),
-            Comes::DiskFail => disk(DiskState::Fails),
-            Comes::Clock => vec![Planned::Clock(node, self.wrong_clock())],
-            Comes::ClockYears => vec![Planned::Clock(node, self.far_clock())],
+            Intermittent::Partition => Vec::new(),
+            Intermittent::Kill => vec![Planned::Kill(node)],
+            Intermittent::KillDisk => vec![Planned::LoseDisk(node), Planned::Kill(node)],
+            Intermittent::Pause => vec![Planned::Pause(node)],
+            Intermittent::DiskSlow => disk(DiskState::Slow),
+            Intermittent::DiskStall => disk(DiskState::Stalls),
+            Intermittent::DiskFull => disk(DiskState::Full),
+            Intermittent::DiskFail => disk(DiskState::Fails),
+            Intermittent::Clock => vec![Planned::Clock(node, self.wrong_clock())],
+            Intermittent::ClockYears => vec![Planned::Clock(node, self.far_clock())],
         }
     }
 
-    /// The fault with which it ends there.
+    /// The event that ends the fault on a node.
     fn end(&self, node: usize) -> Planned {
         match self.kind {
-            Comes::Partition => Planned::Heal,
-            // A process ends when its disk has failed.
-            Comes::Kill | Comes::KillDisk | Comes::DiskFail => Planned::Restart(node),
-            Comes::Pause => Planned::Resume(node),
-            Comes::DiskSlow | Comes::DiskStall | Comes::DiskFull => Planned::Disk(node, DiskState::Works),
-            Comes::Clock | Comes::ClockYears => Planned::Clock(node, ClockChange::Right),
+            Intermittent::Partition => Planned::Heal,
+            // A process exits when its disk has failed.
+            Intermittent::Kill | Intermittent::KillDisk | Intermittent::DiskFail => Planned::Restart(node),
+            Intermittent::Pause => Planned::Resume(node),
+            Intermittent::DiskSlow | Intermittent::DiskStall | Intermittent::DiskFull => {
+                Planned::Disk(node, DiskState::Works)
+            }
+            Intermittent::Clock | Intermittent::ClockYears => Planned::Clock(node, ClockChange::Right),
         }
     }
 
-    /// One of the things that can be wrong with a clock.
+    /// Picks a random clock fault.
     fn wrong_clock(&mut self) -> ClockChange {
         match self.rng.random_range(0..6) {
             0 => ClockChange::Rate(0.0),
@@ -150,23 +152,24 @@ impl Clock {
         if nodes < 2 {
             return None;
         }
-        let by_chance = PartitionKind::ALL[self.rng.random_range(0..PartitionKind::ALL.len())];
-        let kind = self.partition_kind.unwrap_or(by_chance);
+        let random_kind = PartitionKind::ALL[self.rng.random_range(0..PartitionKind::ALL.len())];
+        let kind = self.partition_kind.unwrap_or(random_kind);
         let victim = self.victim.filter(|_| kind != PartitionKind::MajoritiesRing);
         Some(Planned::Partition(kind, victim))
     }
 
-    /// Nodes that are up: the victim, or random ones, as many as are to be taken at once.
-    fn some(&mut self, standing: &Standing) -> Vec<usize> {
+    /// Picks the nodes for a fault among those that are up: the victim, or `at_once` random ones.
+    fn pick_nodes(&mut self, active: &ActiveFaults) -> Vec<usize> {
         if let Some(victim) = self.victim {
-            return Some(victim).filter(|&node| standing.is_up(node)).into_iter().collect();
+            return Some(victim).filter(|&node| active.is_up(node)).into_iter().collect();
         }
-        let mut up: Vec<_> = standing.up().collect();
+        let mut up: Vec<_> = active.up().collect();
         let count = self.at_once.max(1).min(up.len());
         (0..count).map(|_| up.remove(self.rng.random_range(0..up.len()))).collect()
     }
 
-    /// A random gap, uniform in [0, 2 · interval) but never 0, so that only finitely many faults are due now.
+    /// Adds a random gap, uniform in [0, 2 · interval) but never 0, so that only finitely many faults are due at any
+    /// time.
     fn wait(&mut self) {
         let gap = self.rng.random_range(0..self.interval_us.saturating_mul(2).max(1));
         self.due_us = self.due_us.saturating_add(gap.max(1));

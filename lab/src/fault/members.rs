@@ -6,12 +6,12 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
 use rumormill_core::storage::{Heap, Storage as _};
 
-use super::standing::Standing;
+use super::active::ActiveFaults;
 use crate::settings::{FaultKind, FaultPlan, Micros, Planned, Scheduled};
 
-/// At least so many new names, also in small clusters.
+/// The minimum number of new node ids, even in small clusters.
 const NAMES_MIN: usize = 16;
-/// A member dies at most this long after it was asked to let another node join.
+/// The maximum time between a member's `join` request and its death.
 const DIES_AFTER_US: Micros = 100_000;
 
 /// The number of nodes that can join during a run. With random joins, the total never exceeds the node's default
@@ -20,8 +20,8 @@ const DIES_AFTER_US: Micros = 100_000;
 pub fn newcomers(plan: &FaultPlan, nodes: usize) -> usize {
     let joined = |what: &Planned| if let Planned::Join(node, _) = what { Some(node + 1) } else { None };
     let planned = plan.schedule.iter().filter_map(|event| joined(&event.what)).max().unwrap_or(0);
-    let by_chance = plan.schedule.is_empty() && plan.kinds.contains(&FaultKind::Membership);
-    let names = if by_chance { (2 * nodes).max(NAMES_MIN).min(Heap::LIMITS.nodes.saturating_sub(nodes)) } else { 0 };
+    let is_random = plan.schedule.is_empty() && plan.kinds.contains(&FaultKind::Membership);
+    let names = if is_random { (2 * nodes).max(NAMES_MIN).min(Heap::LIMITS.nodes.saturating_sub(nodes)) } else { 0 };
     planned.saturating_sub(nodes).max(names)
 }
 
@@ -38,10 +38,10 @@ pub fn rolling(nodes: usize, load_us: Micros) -> Vec<Scheduled> {
     (0..nodes).flat_map(one).collect()
 }
 
-/// Knows when a member comes or goes next.
+/// Schedules random membership changes.
 ///
-/// It asks for changes at bad moments: two at once, and a join through a member that dies right after its reply. More than half
-/// of the first number of members stay, and two at least.
+/// It picks awkward moments: two changes at the same time, or a join through a member that dies right after replying.
+/// The cluster keeps more than half of its initial size, and at least two members.
 #[derive(Debug)]
 pub(super) struct Turnover {
     rng: XorShiftRng,
@@ -49,7 +49,7 @@ pub(super) struct Turnover {
     due_us: Micros,
     least: usize,
     seats: usize,
-    /// What is due before that, in order of time.
+    /// The remaining events of the current change, in time order.
     rest: VecDeque<(Micros, Planned)>,
 }
 
@@ -71,16 +71,16 @@ impl Turnover {
         self.rest.front().map_or(self.due_us, |(at_us, _)| (*at_us).min(self.due_us))
     }
 
-    /// What is due next. `None` if nobody can come or go now.
-    pub(super) fn ring(&mut self, standing: &Standing) -> Option<Planned> {
+    /// Returns the next event that is due. `None` if no change is possible now.
+    pub(super) fn fire(&mut self, active: &ActiveFaults) -> Option<Planned> {
         if self.rest.front().is_some_and(|(at_us, _)| *at_us <= self.due_us) {
             return self.rest.pop_front().map(|(_, what)| what);
         }
         let now = self.due_us;
         self.wait();
-        let mut staying: Vec<usize> = standing.staying().collect();
+        let mut staying: Vec<usize> = active.staying().collect();
         let can_go = staying.len().saturating_sub(self.least);
-        let new = standing.next_new().filter(|new| *new < self.seats);
+        let new = active.next_new().filter(|new| *new < self.seats);
         let twice = self.rng.random_range(0..3) == 0;
         match self.rng.random_range(0..6) {
             0..3 if new.is_some() => self.join(now, new?, twice, &mut staying, can_go),
@@ -96,7 +96,7 @@ impl Turnover {
         }
     }
 
-    /// One node joins, or two at once, or one through a member that dies soon.
+    /// Joins one node, two at the same time, or one through a member that dies soon afterwards.
     fn join(
         &mut self,
         now: Micros,
@@ -122,7 +122,7 @@ impl Turnover {
         (count > 0).then(|| nodes.swap_remove(self.rng.random_range(0..count)))
     }
 
-    /// A random gap, uniform in [0, 2 · interval) but never 0.
+    /// Adds a random gap, uniform in [0, 2 · interval) but never 0.
     fn wait(&mut self) {
         let gap = self.rng.random_range(0..self.interval_us.saturating_mul(2).max(1));
         self.due_us = self.due_us.saturating_add(gap.max(1));
@@ -136,7 +136,7 @@ mod tests {
     use crate::settings::SECOND;
 
     #[test]
-    fn more_than_half_of_the_first_members_stay_and_names_are_new() {
+    fn cluster_keeps_a_majority_and_ids_are_fresh() {
         for (nodes, seed) in [3, 5, 25].into_iter().flat_map(|nodes| (0..50).map(move |seed| (nodes, seed))) {
             let kinds = vec![FaultKind::Membership, FaultKind::Kill, FaultKind::Pause];
             let mut plan = FaultPlan { kinds, interval_us: SECOND, ..FaultPlan::default() };
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rolling_replacement_makes_sense_and_ends_with_as_many_members() {
+    fn rolling_replacement_is_valid_and_keeps_the_size() {
         for nodes in [2, 5, 25] {
             let events = rolling(nodes, 60 * SECOND);
             assert_eq!(check(&events, nodes), Ok(()));

@@ -8,24 +8,24 @@
 //!                           >-- Planned -- Fault --<
 //!   schedule --------------'       |                `--> kill, pause, loss, duplicate
 //!                                  v
-//!                   standing: the active faults, and which further faults are invalid
+//!                     active: the active faults, and which further faults are invalid
 //! ```
 
+mod active;
 mod clock;
 mod members;
 mod nemesis;
 mod partition;
 mod schedule;
-mod standing;
 
 use rumormill_sim::Cuts;
 
 use crate::settings::{ClockChange, DiskState, Planned, Tuning};
 
+pub use active::{check, sensible};
 pub use members::{newcomers, rolling};
 pub use nemesis::Nemesis;
 pub use schedule::{at, event_line, parse_event, parse_schedule};
-pub use standing::{check, sensible};
 
 /// A fault that is ready to be applied.
 #[derive(Clone, Debug, PartialEq)]
@@ -122,7 +122,7 @@ impl Fault {
             Self::Disk(node, state) => format!("the disk of n{node} {}", state.label()),
             Self::Restart(node) => format!("n{node} restarted with empty memory"),
             Self::Pause(node) => format!("n{node} paused"),
-            Self::Resume(node) => format!("n{node} goes on"),
+            Self::Resume(node) => format!("n{node} resumed"),
             Self::Loss(rate) => format!("{} of messages lost", percent(*rate)),
             Self::Duplicate(rate) => format!("{} of messages arrive twice", percent(*rate)),
             Self::Clock(node, change) => match change {
@@ -145,27 +145,27 @@ impl Fault {
 }
 
 impl DiskState {
-    /// What a disk does, for a person.
+    /// A human-readable description of the state.
     fn label(self) -> &'static str {
         match self {
             Self::Works => "works again",
             Self::Slow => "is slow",
-            Self::Stalls => "stands still",
+            Self::Stalls => "is stalled",
             Self::Full => "is full",
             Self::Fails => "fails with the next batch",
         }
     }
 }
 
-/// A share as a person writes it: 0.125 is "12.5%".
+/// Formats a fraction as a percentage: 0.125 is "12.5%".
 fn percent(share: f64) -> String {
     format!("{}%", (share * 1e6).round() / 1e4)
 }
 
-/// The names of nodes, or of some of them and the number of the others.
+/// Lists node names, truncating a long list and counting the rest.
 fn names(nodes: &[usize]) -> String {
-    const MOST: usize = 100;
-    let shown = if nodes.len() > MOST + 1 { MOST } else { nodes.len() };
+    const MAX_NAMES: usize = 100;
+    let shown = if nodes.len() > MAX_NAMES + 1 { MAX_NAMES } else { nodes.len() };
     let mut text = nodes[..shown].iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ");
     if shown < nodes.len() {
         text += &format!(" and {} more", nodes.len() - shown);
@@ -178,8 +178,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_fault_says_what_happens() {
-        let said: Vec<_> = [
+    fn faults_have_descriptive_labels() {
+        let actual: Vec<_> = [
             partition::cut_off("one", 5, &[3], false),
             Fault::Heal,
             Fault::Kill(1),
@@ -196,11 +196,11 @@ mod tests {
             "12.5% of messages lost",
             "0% of messages arrive twice",
         ];
-        assert_eq!(said, expected);
+        assert_eq!(actual, expected);
     }
 
     #[test]
-    fn a_long_list_of_nodes_is_cut_and_a_list_one_longer_than_the_bound_is_not() {
+    fn long_node_lists_are_truncated() {
         assert_eq!(names(&[]), "");
         assert_eq!(names(&[3, 7]), "n3 n7");
         assert!(names(&(0..101).collect::<Vec<_>>()).ends_with("n98 n99 n100"));

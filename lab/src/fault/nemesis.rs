@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use rand::SeedableRng as _;
 use rand_xorshift::XorShiftRng;
 
-use super::clock::{Clock, Comes};
+use super::active::ActiveFaults;
+use super::clock::{Clock, Intermittent};
 use super::members::Turnover;
-use super::standing::Standing;
 use super::{Fault, partition};
 use crate::settings::{FaultKind, FaultPlan, Micros, Planned, Scheduled};
 
@@ -18,20 +18,20 @@ use crate::settings::{FaultKind, FaultPlan, Micros, Planned, Scheduled};
 /// is polled. A node is killed or paused only while it is up.
 #[derive(Debug)]
 pub struct Nemesis {
-    standing: Standing,
-    /// Random numbers that choose which nodes are cut off.
+    active: ActiveFaults,
+    /// The generator that picks the nodes to partition.
     rng: XorShiftRng,
     one_way: bool,
     victim: Option<usize>,
-    /// Whether nodes that are dead in the end stay dead.
+    /// Whether nodes that are dead at the end stay dead.
     keep_dead: bool,
-    /// Faults at known moments: the schedule, or loss and duplication from the start.
+    /// Faults at fixed times: the schedule, or loss and duplication from the start.
     timed: VecDeque<Scheduled>,
-    /// Faults at random moments.
+    /// The timers of the random faults.
     clocks: Vec<Clock>,
-    /// Members that come and go at random moments.
+    /// Random membership changes.
     turnover: Option<Turnover>,
-    /// The number of nodes that there is room for.
+    /// The maximum number of nodes, including those that join later.
     seats: usize,
 }
 
@@ -42,58 +42,58 @@ impl Nemesis {
     /// schedules. If the victim is not in the cluster, faults that need a victim do not occur.
     #[must_use]
     pub fn new(plan: &FaultPlan, nodes: usize, seed: u64, start_us: Micros) -> Self {
-        let by_chance = |kind| plan.schedule.is_empty() && plan.kinds.contains(&kind);
-        let come = [
-            (FaultKind::Partition, Comes::Partition),
-            (FaultKind::Kill, Comes::Kill),
-            (FaultKind::Pause, Comes::Pause),
-            (FaultKind::KillDisk, Comes::KillDisk),
-            (FaultKind::DiskSlow, Comes::DiskSlow),
-            (FaultKind::DiskStall, Comes::DiskStall),
-            (FaultKind::DiskFull, Comes::DiskFull),
-            (FaultKind::DiskFail, Comes::DiskFail),
-            (FaultKind::Clock, Comes::Clock),
-            (FaultKind::ClockYears, Comes::ClockYears),
+        let is_random = |kind| plan.schedule.is_empty() && plan.kinds.contains(&kind);
+        let intermittent = [
+            (FaultKind::Partition, Intermittent::Partition),
+            (FaultKind::Kill, Intermittent::Kill),
+            (FaultKind::Pause, Intermittent::Pause),
+            (FaultKind::KillDisk, Intermittent::KillDisk),
+            (FaultKind::DiskSlow, Intermittent::DiskSlow),
+            (FaultKind::DiskStall, Intermittent::DiskStall),
+            (FaultKind::DiskFull, Intermittent::DiskFull),
+            (FaultKind::DiskFail, Intermittent::DiskFail),
+            (FaultKind::Clock, Intermittent::Clock),
+            (FaultKind::ClockYears, Intermittent::ClockYears),
         ];
-        let clocks = come.into_iter().filter(|(kind, _)| nodes > 0 && by_chance(*kind));
-        let stay = [
+        let clocks = intermittent.into_iter().filter(|(kind, _)| nodes > 0 && is_random(*kind));
+        let constant = [
             (FaultKind::Loss, Planned::Loss(plan.loss_rate), plan.loss_rate),
             (FaultKind::Duplicate, Planned::Duplicate(plan.duplicate_rate), plan.duplicate_rate),
         ];
-        let weather = stay.into_iter().filter(|(kind, _, rate)| by_chance(*kind) && *rate > 0.0);
-        let weather = weather.map(|(_, what, _)| Scheduled { at_us: start_us, what });
+        let link_faults = constant.into_iter().filter(|(kind, _, rate)| is_random(*kind) && *rate > 0.0);
+        let link_faults = link_faults.map(|(_, what, _)| Scheduled { at_us: start_us, what });
         let planned = plan.schedule.iter().cloned();
         let planned = planned.map(|event| Scheduled { at_us: event.at_us.saturating_add(start_us), ..event });
-        let mut timed: Vec<_> = weather.chain(planned).collect();
+        let mut timed: Vec<_> = link_faults.chain(planned).collect();
         timed.sort_by_key(|event| event.at_us);
         Self {
-            standing: Standing::new(nodes),
+            active: ActiveFaults::new(nodes),
             rng: XorShiftRng::seed_from_u64(seed),
             one_way: plan.one_way,
             victim: plan.victim,
             keep_dead: plan.keep_dead,
             timed: timed.into(),
             clocks: clocks.map(|(_, kind)| Clock::new(kind, plan, seed, start_us)).collect(),
-            turnover: by_chance(FaultKind::Membership).then(|| Turnover::new(plan, nodes, seed, start_us)),
+            turnover: is_random(FaultKind::Membership).then(|| Turnover::new(plan, nodes, seed, start_us)),
             seats: nodes + plan.newcomers,
         }
     }
 
     /// Records that a joining node has become a member.
     pub fn has_joined(&mut self, node: usize) {
-        self.standing.has_joined(node);
+        self.active.has_joined(node);
     }
 
     /// Records that a leaving node has left.
     pub fn has_left(&mut self, node: usize) {
-        self.standing.is_gone(node);
+        self.active.mark_gone(node);
     }
 
     /// Returns the next fault that is due. Call this until it returns `None`.
     pub fn poll(&mut self, now_us: Micros) -> Option<Fault> {
         while self.poll_timeout().is_some_and(|due_us| due_us <= now_us) {
             if let Some(what) = self.next_planned()
-                && self.standing.apply(&what).is_ok()
+                && self.active.apply(&what).is_ok()
             {
                 return Some(self.ready(what));
             }
@@ -114,32 +114,32 @@ impl Nemesis {
         self.timed.clear();
         self.clocks.clear();
         self.turnover = None;
-        let mut back = self.standing.take_back();
+        let mut back = self.active.take_back();
         back.retain(|fault| !(self.keep_dead && matches!(fault, Fault::Restart(_))));
         back
     }
 
-    /// The next fault, whatever the time is. At the same moment scheduled faults come before random ones, and then the
-    /// order of kinds decides.
+    /// The next event, regardless of the current time. At equal times, scheduled faults precede random ones, which are
+    /// ordered by kind.
     fn next_planned(&mut self) -> Option<Planned> {
         if let Some(turnover) = &mut self.turnover
             && self.timed.front().is_none_or(|event| turnover.due_us() < event.at_us)
             && self.clocks.iter().all(|clock| turnover.due_us() < clock.due_us())
         {
-            return turnover.ring(&self.standing);
+            return turnover.fire(&self.active);
         }
         let clock = self.clocks.iter_mut().min_by_key(|clock| clock.due_us());
         match (self.timed.front(), clock) {
-            (Some(event), Some(clock)) if clock.due_us() < event.at_us => clock.ring(&self.standing),
+            (Some(event), Some(clock)) if clock.due_us() < event.at_us => clock.fire(&self.active),
             (Some(_), _) => self.timed.pop_front().map(|event| event.what),
-            (None, clock) => clock?.ring(&self.standing),
+            (None, clock) => clock?.fire(&self.active),
         }
     }
 
     fn ready(&mut self, what: Planned) -> Fault {
         match what {
             Planned::Partition(kind, victim) => {
-                let nodes = self.standing.nodes().collect();
+                let nodes = self.active.nodes().collect();
                 let victim = victim.or(self.victim);
                 partition::partition(kind, (nodes, self.seats), victim, self.one_way, &mut self.rng)
             }
@@ -176,14 +176,14 @@ mod tests {
     const START: Micros = 3 * SECOND;
 
     #[test]
-    fn without_a_plan_nothing_happens() {
+    fn empty_plan_injects_nothing() {
         let mut nemesis = Nemesis::new(&FaultPlan::default(), 5, 1, START);
         assert_eq!((nemesis.poll_timeout(), nemesis.poll(Micros::MAX)), (None, None));
         assert_eq!(nemesis.take_back(), []);
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_faults_however_often_one_asks() {
+    fn faults_do_not_depend_on_the_polling_rate() {
         for seed in 0..50 {
             let plan = plan(&ALL_KINDS);
             let at_once = faults(&plan, 7, seed, 200 * SECOND);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn another_kind_in_the_plan_does_not_move_the_clock_of_a_kind() {
+    fn kinds_have_independent_timers() {
         for seed in 0..50 {
             let times = |kinds: &[FaultKind], of: fn(&Fault) -> bool| -> Vec<_> {
                 let faults = faults(&plan(kinds), 2, seed, 100 * SECOND).into_iter();
@@ -215,14 +215,14 @@ mod tests {
             };
             let of_links = |fault: &Fault| matches!(fault, Fault::Partition { .. } | Fault::Heal);
             assert_eq!(times(&[FaultKind::Partition], of_links), times(&ALL_KINDS, of_links), "seed {seed}");
-            // Of two nodes one is always left to be killed.
-            let of_life = |fault: &Fault| matches!(fault, Fault::Kill(_) | Fault::Restart(_));
-            assert_eq!(times(&[FaultKind::Kill], of_life), times(&ALL_KINDS, of_life), "seed {seed}");
+            // With two nodes, one is always available to be killed.
+            let of_processes = |fault: &Fault| matches!(fault, Fault::Kill(_) | Fault::Restart(_));
+            assert_eq!(times(&[FaultKind::Kill], of_processes), times(&ALL_KINDS, of_processes), "seed {seed}");
         }
     }
 
     #[test]
-    fn the_first_partition_is_at_the_start_and_then_heal_and_partition_alternate() {
+    fn partitions_start_immediately_and_alternate_with_heals() {
         for seed in 0..200 {
             let faults = faults(&plan(&[FaultKind::Partition]), 5, seed, 300 * SECOND);
             assert_eq!(faults[0].0, START, "seed {seed}");
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_are_uniform_between_nothing_and_twice_the_interval() {
+    fn gaps_are_uniform_up_to_twice_the_interval() {
         for kind in [FaultKind::Partition, FaultKind::Kill, FaultKind::Pause] {
             let mut tenths = [0; 10];
             let mut all = 0;
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_kill_and_the_first_pause_let_the_node_live_for_a_gap() {
+    fn first_kill_and_pause_wait_for_a_gap() {
         for kind in [FaultKind::Kill, FaultKind::Pause] {
             let first = |seed| faults(&plan(&[kind]), 5, seed, 100 * SECOND)[0].0 - START;
             let mean = (0..500).map(first).sum::<Micros>() / 500;
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_partition_is_equally_likely_and_a_chosen_kind_is_the_only_one() {
+    fn partition_kinds_are_uniform_unless_one_is_chosen() {
         let counts = |partition_kind| {
             let plan = FaultPlan { partition_kind, ..plan(&[FaultKind::Partition]) };
             let faults = (0..200).flat_map(move |seed| faults(&plan, 7, seed, 500 * SECOND));
@@ -278,14 +278,14 @@ mod tests {
             }
             counts
         };
-        let by_chance = counts(None);
-        let all: i32 = by_chance.iter().sum();
-        assert!(by_chance.iter().all(|&count| (all / 5..all * 3 / 10).contains(&count)), "{by_chance:?}");
+        let random = counts(None);
+        let all: i32 = random.iter().sum();
+        assert!(random.iter().all(|&count| (all / 5..all * 3 / 10).contains(&count)), "{random:?}");
         assert_eq!(counts(Some(PartitionKind::Majority)).map(|count| count > 0), [false, true, false, false]);
     }
 
     #[test]
-    fn who_is_killed_or_paused_was_up_and_comes_back() {
+    fn only_running_nodes_are_killed_or_paused() {
         for (victim, nodes) in [(None, 1), (None, 2), (None, 5), (Some(1), 3)] {
             let plan = FaultPlan { victim, interval_us: SECOND, ..plan(&[FaultKind::Kill, FaultKind::Pause]) };
             for seed in 0..100 {
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn several_nodes_can_be_killed_at_one_moment_and_come_back_at_one_moment() {
+    fn simultaneous_kills_restart_together() {
         for at_once in [2, 5] {
             let plan = FaultPlan { at_once, interval_us: SECOND, ..plan(&[FaultKind::Kill]) };
             for seed in 0..50 {
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_to_stay_dead_is_not_started_again() {
+    fn keep_dead_prevents_the_restart() {
         let schedule = vec![Scheduled { at_us: 0, what: Planned::Kill(0) }];
         let plan = FaultPlan { schedule, keep_dead: true, ..FaultPlan::default() };
         let mut nemesis = Nemesis::new(&plan, 5, 1, START);
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_and_duplication_are_on_from_the_start_until_taken_back() {
+    fn loss_and_duplication_last_until_healed() {
         let rates = FaultPlan { loss_rate: 0.3, duplicate_rate: 0.0, ..FaultPlan::default() };
         let plan = FaultPlan { kinds: vec![FaultKind::Loss, FaultKind::Duplicate], ..rates };
         let mut nemesis = Nemesis::new(&plan, 5, 1, START);
@@ -346,25 +346,25 @@ mod tests {
     }
 
     #[test]
-    fn once_taken_back_nothing_is_in_force_and_nothing_happens_any_more() {
+    fn take_back_heals_everything_and_stops() {
         for seed in 0..100 {
             let mut nemesis = Nemesis::new(&plan(&ALL_KINDS), 5, seed, START);
-            let mut force = Force::default();
+            let mut model = Model::default();
             while let Some(fault) = nemesis.poll(START + 60 * SECOND) {
-                force.note(&fault);
+                model.note(&fault);
             }
             for fault in nemesis.take_back() {
-                assert_ne!(force, Force::default(), "{fault:?} ends nothing, seed {seed}");
-                force.note(&fault);
+                assert_ne!(model, Model::default(), "{fault:?} ends nothing, seed {seed}");
+                model.note(&fault);
             }
-            assert_eq!(force, Force::default(), "seed {seed}");
+            assert_eq!(model, Model::default(), "seed {seed}");
             assert_eq!((nemesis.poll_timeout(), nemesis.poll(Micros::MAX)), (None, None), "seed {seed}");
             assert_eq!(nemesis.take_back(), [], "seed {seed}");
         }
     }
 
     #[test]
-    fn what_a_schedule_has_left_does_not_happen_once_all_is_taken_back() {
+    fn take_back_cancels_the_remaining_schedule() {
         let schedule = vec![Scheduled { at_us: SECOND, what: Planned::Kill(0) }];
         let mut nemesis = Nemesis::new(&FaultPlan { schedule, ..FaultPlan::default() }, 5, 1, START);
         assert_eq!((nemesis.poll_timeout(), nemesis.take_back()), (Some(START + SECOND), vec![]));
@@ -372,14 +372,14 @@ mod tests {
     }
 
     #[test]
-    fn at_one_moment_the_weather_comes_before_the_partition() {
+    fn link_faults_precede_a_simultaneous_partition() {
         let first: Vec<_> = faults(&plan(&ALL_KINDS), 2, 1, 0).into_iter().map(|(_, fault)| fault).collect();
         assert_eq!(first[..2], [Fault::Loss(0.1), Fault::Duplicate(0.1)]);
         assert!(matches!(first[2..], [Fault::Partition { .. }]), "{first:?}");
     }
 
     #[test]
-    fn a_schedule_is_used_instead_of_chance_and_counts_from_the_start() {
+    fn schedule_replaces_random_faults() {
         let event = |at_us, what| Scheduled { at_us, what };
         let schedule = vec![
             event(0, Planned::Partition(PartitionKind::One, None)),
@@ -390,7 +390,7 @@ mod tests {
             event(SECOND / 2, Planned::Heal),
         ];
         let plan = FaultPlan { schedule, victim: Some(4), ..plan(&ALL_KINDS) };
-        let said: Vec<_> = faults(&plan, 5, 1, 100 * SECOND)
+        let actual: Vec<_> = faults(&plan, 5, 1, 100 * SECOND)
             .into_iter()
             .map(|(at_us, fault)| ((at_us - START) / SECOND, fault.label()))
             .collect();
@@ -401,17 +401,17 @@ mod tests {
             (2, "n2 killed"),
             (2, "isolate: n1 n3 isolated from the rest"),
         ];
-        assert_eq!(said, expected.map(|(at, label)| (at, label.to_owned())));
+        assert_eq!(actual, expected.map(|(at, label)| (at, label.to_owned())));
     }
 
     #[test]
-    fn a_single_node_is_never_cut_off_and_no_node_at_all_is_no_problem() {
+    fn one_or_zero_nodes_are_never_partitioned() {
         assert_eq!(faults(&plan(&[FaultKind::Partition]), 1, 1, 1_000 * SECOND), []);
         assert_eq!(faults(&plan(&[FaultKind::Partition, FaultKind::Kill]), 0, 1, 1_000 * SECOND), []);
     }
 
     #[test]
-    fn an_interval_of_nothing_comes_to_an_end() {
+    fn zero_interval_terminates() {
         let plan = FaultPlan { interval_us: 0, ..plan(&[FaultKind::Partition]) };
         assert_eq!(faults(&plan, 5, 1, 100).len(), 101);
     }
@@ -423,7 +423,7 @@ mod tests {
         FaultPlan { kinds: kinds.to_vec(), ..FaultPlan::default() }
     }
 
-    /// All faults until `us` after the start, each with the moment when it was due.
+    /// All faults up to `us` after the start, each with its due time.
     fn faults(plan: &FaultPlan, nodes: usize, seed: u64, us: Micros) -> Vec<(Micros, Fault)> {
         let mut nemesis = Nemesis::new(plan, nodes, seed, START);
         let mut faults = Vec::new();
@@ -434,16 +434,16 @@ mod tests {
         faults
     }
 
-    /// What a careful observer sees.
+    /// An independent model of the active faults.
     #[derive(Debug, Default, PartialEq)]
-    struct Force {
+    struct Model {
         cut: bool,
         down: Vec<usize>,
         loss: f64,
         duplicate: f64,
     }
 
-    impl Force {
+    impl Model {
         fn note(&mut self, fault: &Fault) {
             match *fault {
                 Fault::Partition { .. } | Fault::Cut { .. } => self.cut = true,

@@ -9,8 +9,8 @@ use rumormill_sim::Cuts;
 use super::{Fault, names};
 use crate::settings::{PartitionKind, Planned};
 
-/// A partition of `kind` among these nodes, at least two, in a cluster with room for so many. The `victim` is the node that is cut off, or lies on the smaller
-/// side; the ring has no sides, and takes none.
+/// Creates a partition of `kind` among at least two nodes, in a cluster of `seats` seats. The `victim` is isolated or
+/// placed on the smaller side; a ring has no sides and ignores it.
 pub(super) fn partition(
     kind: PartitionKind,
     (order, seats): (Vec<usize>, usize),
@@ -29,7 +29,7 @@ pub(super) fn partition(
     }
 }
 
-/// `apart` is cut off from the rest of a cluster with room for so many nodes.
+/// Isolates `apart` from the rest of a cluster of `seats` seats.
 pub(super) fn cut_off(kind: &str, seats: usize, apart: &[usize], one_way: bool) -> Fault {
     let mut sorted = apart.to_vec();
     sorted.sort_unstable();
@@ -39,21 +39,21 @@ pub(super) fn cut_off(kind: &str, seats: usize, apart: &[usize], one_way: bool) 
     Fault::Partition { cuts: Cuts::sides(seats, apart, one_way), exact, label }
 }
 
-/// No message passes from one node to the other.
+/// Blocks one directed link.
 pub(super) fn cut(from: usize, to: usize) -> Fault {
     Fault::Cut { link: (from, to), label: format!("blocked: n{from} to n{to}") }
 }
 
 /// Every node sees a majority, and no two nodes see the same one.
 ///
-/// The nodes are a ring in random order. Each node sees as many neighbours on both sides as a majority needs. For four
-/// and five nodes this is exactly what Jepsen does, and it needs no table of links for ten thousand nodes. For larger
+/// The nodes form a ring in random order, and each sees as many neighbours on both sides as a majority needs. For four
+/// and five nodes this is exactly what Jepsen does, and it needs no link table even for ten thousand nodes. For larger
 /// clusters Jepsen links nodes at random until each sees a majority; here nodes see the same number, or one more.
 ///
-/// With three nodes, the neighbours on both sides would be all nodes. So one of the three links is cut, and the node
-/// between the other two sees both. Two nodes are cut off from each other.
+/// With three nodes, the neighbours on both sides would be the whole cluster. One of the three links is blocked
+/// instead, and the middle node sees both others. Two nodes are isolated from each other.
 ///
-/// With `one_way` links are cut in one direction only, and the number chooses the direction of each.
+/// With `one_way`, each link is blocked in one direction only, chosen by that seed.
 pub(super) fn ring(order: &[usize], one_way: Option<u64>) -> Fault {
     const NAME: &str = "majorities-ring";
     let nodes = order.len();
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn in_a_majorities_ring_every_node_sees_a_majority_and_no_two_the_same_one() {
+    fn ring_gives_each_node_a_distinct_majority() {
         for nodes in 3..=60 {
             for seed in 0..20 {
                 let (cuts, _) = made(PartitionKind::MajoritiesRing, nodes, None, false, seed);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_majorities_ring_of_four_or_five_every_node_sees_exactly_a_majority() {
+    fn ring_of_four_or_five_gives_exact_majorities() {
         for nodes in [4, 5] {
             let (cuts, _) = made(PartitionKind::MajoritiesRing, nodes, None, false, 1);
             for node in 0..nodes {
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_one_way_ring_cuts_one_direction_of_what_a_ring_cuts() {
+    fn one_way_ring_blocks_one_direction() {
         for nodes in 3..=60 {
             for seed in 0..20 {
                 let (one, _) = made(PartitionKind::MajoritiesRing, nodes, None, true, seed);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smaller_side_has_the_size_of_its_kind_and_nothing_gets_out_of_it() {
+    fn smaller_side_has_the_right_size_and_is_isolated() {
         let kinds = [
             (PartitionKind::One, [1, 1, 1, 1, 1, 1]),
             (PartitionKind::Majority, [1, 1, 2, 2, 3, 12]),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_victim_lies_on_the_smaller_side() {
+    fn victim_is_on_the_smaller_side() {
         for kind in [PartitionKind::One, PartitionKind::Majority, PartitionKind::MinorityThird] {
             for seed in 0..50 {
                 let (cuts, label) = made(kind, 7, Some(4), true, seed);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_victim_every_node_has_its_turn() {
+    fn random_victims_are_uniform() {
         let mut cut_off = [0; 5];
         for seed in 0..1_000 {
             let (cuts, _) = made(PartitionKind::One, 5, None, true, seed);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_are_cut_off_from_each_other_by_every_kind() {
+    fn every_kind_separates_two_nodes() {
         for kind in PartitionKind::ALL {
             let (cuts, label) = made(kind, 2, None, false, 5);
             assert!(cuts.is_cut(0, 1) && cuts.is_cut(1, 0), "{label}");
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_says_who_is_cut_off_from_whom() {
+    fn label_names_the_isolated_nodes() {
         let label = |kind, nodes, one_way| made(kind, nodes, Some(1), one_way, 2).1;
         assert_eq!(label(PartitionKind::One, 3, false), "one: n1 isolated from the rest");
         let one_way = "one: n1 isolated one way: outgoing messages are dropped";
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_nodes_are_cut_in_a_moment() {
+    fn ring_scales_to_ten_thousand_nodes() {
         let (cuts, _) = made(PartitionKind::MajoritiesRing, 10_000, None, false, 1);
         assert_eq!(cuts.count(), 10_000 * (9_999 - 5_000));
     }
@@ -236,7 +236,7 @@ mod tests {
         (0..nodes).filter(|&from| !cuts.is_cut(from, node)).collect()
     }
 
-    /// Whether nothing from the node reaches those outside of a side of `size`.
+    /// Whether no message from the node reaches any node outside a side of `size` nodes.
     fn is_unheard(cuts: &Cuts, nodes: usize, node: usize, size: usize) -> bool {
         (0..nodes).filter(|&to| cuts.is_cut(node, to)).count() == nodes - size
     }

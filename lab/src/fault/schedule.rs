@@ -5,19 +5,19 @@ use std::str::SplitWhitespace;
 use clap::ValueEnum as _;
 use rumormill_core::Strategy;
 
-use super::standing::Standing;
+use super::active::ActiveFaults;
 use crate::settings::{ClockChange, DiskState, Micros, PartitionKind, Planned, SECOND, Scheduled, Tuning};
 
 const EVENTS: &str = "partition, isolate, one-way, ring, cut, heal, kill, lose-disk, backup, restore, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace";
 const TUNING: &str = "configure needs a node or all, and then fanout, interval or strategy, each followed by its value";
 const KINDS: &str = "one, majority, minority-third and majorities-ring";
-/// Some thirty years: more than any run, and far from the end of [`Micros`].
+/// About thirty years: longer than any run, and far from overflowing [`Micros`].
 const SECONDS_MAX: f64 = 1e9;
 
 /// Reads a schedule file.
 ///
-/// One event a line: `<seconds> <what> [arguments]`. What follows `#` is a comment, and blank lines are allowed.
-/// Seconds count from the first moment at which an operation can be invoked, and may have decimals.
+/// One event per line: `<seconds> <what> [arguments]`. `#` starts a comment, and blank lines are allowed. Seconds count
+/// from the first moment at which an operation can be invoked, and may have decimals.
 ///
 /// ```text
 /// 0   loss 0.3                     # share of messages lost from now on
@@ -48,12 +48,12 @@ const SECONDS_MAX: f64 = 1e9;
 /// 19  replace n3                   # it dies permanently, and a new process takes its name and place
 /// ```
 ///
-/// Lines may be in any order, so that lines about one node can be together. The result is in order of time, and events
-/// of one moment are in the order of the file.
+/// Lines may be in any order, so that the lines about one node can be grouped. The result is sorted by time;
+/// simultaneous events keep their order in the file.
 ///
 /// # Errors
-/// Line number, what is wrong and what is allowed. An event that makes no sense at its time is an error too, such as
-/// the kill of a node that is dead.
+/// The message gives the line number, the problem and what is allowed. An event that is invalid at its time, such as
+/// killing a dead node, is also an error.
 pub fn parse_schedule(text: &str, nodes: usize) -> Result<Vec<Scheduled>, String> {
     let mut events = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
@@ -62,9 +62,9 @@ pub fn parse_schedule(text: &str, nodes: usize) -> Result<Vec<Scheduled>, String
         events.extend(event.map(|event| (number, event)));
     }
     events.sort_by_key(|(_, event)| event.at_us);
-    let mut standing = Standing::new(nodes);
+    let mut active = ActiveFaults::new(nodes);
     for (number, event) in &events {
-        standing.apply(&event.what).map_err(|why| format!("line {number}: {why}"))?;
+        active.apply(&event.what).map_err(|why| format!("line {number}: {why}"))?;
     }
     Ok(events.into_iter().map(|(_, event)| event).collect())
 }
@@ -153,29 +153,29 @@ fn event(what: &str, words: &mut SplitWhitespace<'_>) -> Result<Planned, String>
         "isolate" => Planned::Isolate(words.map(node).collect::<Result<_, _>>()?),
         "one-way" => Planned::OneWay(words.map(node).collect::<Result<_, _>>()?),
         "ring" => ring(words)?,
-        "cut" => Planned::Cut(a_node(words, "cut")?, a_node(words, "cut")?),
+        "cut" => Planned::Cut(required_node(words, "cut")?, required_node(words, "cut")?),
         "heal" => Planned::Heal,
-        "kill" => Planned::Kill(a_node(words, "kill")?),
-        "lose-disk" => Planned::LoseDisk(a_node(words, "lose-disk")?),
-        "backup" => Planned::Backup(a_node(words, "backup")?),
-        "restore" => Planned::Restore(a_node(words, "restore")?),
-        "disk" => Planned::Disk(a_node(words, "disk")?, disk(words.next())?),
-        "restart" => Planned::Restart(a_node(words, "restart")?),
-        "pause" => Planned::Pause(a_node(words, "pause")?),
-        "resume" => Planned::Resume(a_node(words, "resume")?),
+        "kill" => Planned::Kill(required_node(words, "kill")?),
+        "lose-disk" => Planned::LoseDisk(required_node(words, "lose-disk")?),
+        "backup" => Planned::Backup(required_node(words, "backup")?),
+        "restore" => Planned::Restore(required_node(words, "restore")?),
+        "disk" => Planned::Disk(required_node(words, "disk")?, disk(words.next())?),
+        "restart" => Planned::Restart(required_node(words, "restart")?),
+        "pause" => Planned::Pause(required_node(words, "pause")?),
+        "resume" => Planned::Resume(required_node(words, "resume")?),
         "loss" => Planned::Loss(share(words.next())?),
         "duplicate" => Planned::Duplicate(share(words.next())?),
-        "clock" => Planned::Clock(a_node(words, "clock")?, clock(words)?),
+        "clock" => Planned::Clock(required_node(words, "clock")?, clock(words)?),
         "configure" => configure(words)?,
-        "join" => Planned::Join(a_node(words, "join")?, words.next().map(node).transpose()?),
-        "leave" => Planned::Leave(a_node(words, "leave")?),
-        "remove" => Planned::Remove(a_node(words, "remove")?),
-        "replace" => Planned::Replace(a_node(words, "replace")?),
+        "join" => Planned::Join(required_node(words, "join")?, words.next().map(node).transpose()?),
+        "leave" => Planned::Leave(required_node(words, "leave")?),
+        "remove" => Planned::Remove(required_node(words, "remove")?),
+        "replace" => Planned::Replace(required_node(words, "replace")?),
         word => return Err(format!("unknown event '{word}'; the events are {EVENTS}")),
     })
 }
 
-/// The order, and before it a number if links are cut in one direction only.
+/// Parses the order of a ring, preceded by a seed if links are blocked in one direction only.
 fn ring(words: &mut SplitWhitespace<'_>) -> Result<Planned, String> {
     let mut words = words.peekable();
     let directions = words.peek().and_then(|word| word.parse::<u64>().ok());
@@ -213,7 +213,7 @@ fn configure(words: &mut SplitWhitespace<'_>) -> Result<Planned, String> {
     let mut tuning = Tuning::default();
     while let Some(what) = words.next() {
         let value = words.next().ok_or_else(|| TUNING.to_owned())?;
-        let number = || value.parse::<u32>().map_err(|_| format!("'{value}' is no {what}"));
+        let number = || value.parse::<u32>().map_err(|_| format!("'{value}' is not a valid {what}"));
         match what {
             "fanout" => tuning.fanout = Some(number()?),
             "interval" => tuning.interval_ms = Some(number()?),
@@ -245,12 +245,12 @@ fn kind(word: Option<&str>) -> Result<PartitionKind, String> {
         .map_err(|_| format!("unknown kind of partition '{word}'; the kinds are {KINDS}"))
 }
 
-fn a_node(words: &mut SplitWhitespace<'_>, what: &str) -> Result<usize, String> {
+fn required_node(words: &mut SplitWhitespace<'_>, what: &str) -> Result<usize, String> {
     let form = if what == "cut" { "two nodes, such as cut n1 n4" } else { "one node, such as n1" };
     node(words.next().ok_or_else(|| format!("{what} needs {form}"))?)
 }
 
-/// It is checked later whether the node exists.
+/// Parses a node name. Whether the node exists is checked later.
 fn node(word: &str) -> Result<usize, String> {
     let digits = word.strip_prefix('n').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
     let number = digits.and_then(|digits| digits.parse::<u32>().ok());
@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_event_can_be_written_down() {
+    fn every_event_round_trips() {
         let text = "\
 # A schedule with everything in it.
 0 loss 0.3
@@ -343,9 +343,9 @@ mod tests {
     }
 
     #[test]
-    fn lines_may_come_in_any_order_and_events_come_in_order_of_time() {
+    fn events_are_sorted_by_time() {
         let text = "6 kill n1\n8 restart n1\n1 pause n0\n7 resume n0\n8 kill n1\n8 restart n1\n";
-        let events = parse_schedule(text, 2).expect("a schedule that makes sense");
+        let events = parse_schedule(text, 2).expect("a valid schedule");
         let times: Vec<_> = events.iter().map(|event| event.at_us / SECOND).collect();
         assert_eq!(times, [1, 6, 7, 8, 8, 8]);
         let last: Vec<_> = events[3..].iter().map(|event| event.what.clone()).collect();
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_line_the_word_and_what_is_allowed() {
+    fn errors_name_the_line_and_the_allowed_values() {
         let wrong = [
             (
                 "\n# x\nsoon heal",
@@ -417,8 +417,8 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_when_its_time_comes_is_refused_with_its_line() {
-        let senseless = [
+    fn conflicting_events_are_rejected_with_their_line() {
+        let invalid = [
             ("3 kill n1\n1 kill n1", "line 1: n1 is dead; only 'restart n1' can come before this"),
             ("1 restart n1", "line 1: n1 was not killed, so it cannot be restarted"),
             ("2 restart n1\n3 kill n1", "line 1: n1 was not killed, so it cannot be restarted"),
@@ -432,7 +432,7 @@ mod tests {
             ("1 leave n1\n2 replace n1", "line 2: n1 was already asked to leave"),
             ("1 leave n5\n2 join n5", "line 1: n5 does not exist; the nodes are n0 to n4"),
         ];
-        for (text, why) in senseless {
+        for (text, why) in invalid {
             assert_eq!(parse_schedule(text, 5), Err(why.to_owned()), "{text}");
         }
     }

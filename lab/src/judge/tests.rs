@@ -9,7 +9,7 @@ use crate::judgement::Validity;
 use crate::settings::Workload;
 
 #[test]
-fn an_empty_run_is_unknown_in_every_workload() {
+fn empty_run_is_unknown_in_every_workload() {
     for &workload in Workload::value_variants() {
         let judgement = Run::new(workload, 3).judge();
         assert_eq!(judgement.validity, Validity::Unknown, "{workload:?}");
@@ -17,7 +17,7 @@ fn an_empty_run_is_unknown_in_every_workload() {
 }
 
 #[test]
-fn a_name_belongs_to_one_checker_of_a_workload_and_means_the_same_in_all() {
+fn checker_names_are_unique_and_consistent() {
     for &workload in Workload::value_variants() {
         let of_workload = workload.checkers();
         for checker in &of_workload {
@@ -28,7 +28,7 @@ fn a_name_belongs_to_one_checker_of_a_workload_and_means_the_same_in_all() {
 }
 
 #[test]
-fn a_good_run_of_a_set_passes_and_names_what_was_checked() {
+fn valid_set_run_lists_the_passed_checkers() {
     let mut run = Run::new(Workload::Broadcast, 3);
     run.add(0, 100, 101, 7);
     run.read(0, 200, 201, &[7]);
@@ -51,7 +51,7 @@ fn the_worst_findings_come_first() {
 }
 
 #[test]
-fn a_difference_in_the_end_of_a_quiet_time_that_is_too_short_could_not_be_judged() {
+fn divergence_after_a_short_recovery_is_unknown() {
     let mut run = Run::new(Workload::Broadcast, 2);
     run.info(0, 100, Call::Add(7));
     run.read(0, 20_000, 20_001, &[7]);
@@ -65,7 +65,7 @@ fn a_difference_in_the_end_of_a_quiet_time_that_is_too_short_could_not_be_judged
 }
 
 #[test]
-fn a_complaint_of_an_ignored_checker_is_shown_and_does_not_count() {
+fn ignored_checker_is_shown_but_does_not_count() {
     let mut run = Run::new(Workload::Broadcast, 2);
     run.add(0, 100, 101, 7);
     run.end(&[7, 7]);

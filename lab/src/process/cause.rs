@@ -11,18 +11,18 @@
 /// Why a program failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cause {
-    /// The line that says it.
+    /// The line that states the cause.
     pub(super) line: String,
-    /// The file and line of the program where it happened, if they are named.
+    /// The file and line number in the program, if the output names them.
     pub(super) place: Option<String>,
-    /// Whether the program named an error. Otherwise `line` is only the last thing that it printed.
+    /// Whether the program reported an error. Otherwise `line` is merely its last output.
     pub(super) is_error: bool,
 }
 
-/// The longest line that is quoted, in characters.
-const QUOTED: usize = 240;
+/// The maximum length of a quoted line, in characters.
+const MAX_QUOTED_CHARS: usize = 240;
 
-/// Sentences that help beginners, by what the line says.
+/// Hints for beginners, keyed by a substring of the line.
 const HINTS: [(&str, &str); 9] = [
     (
         "KeyError: 'msg_id'",
@@ -39,7 +39,7 @@ const HINTS: [(&str, &str); 9] = [
 ];
 
 impl Cause {
-    /// The cause in what a process printed on stderr. `None` if it printed nothing.
+    /// Finds the cause in a process's stderr. `None` if the output is empty.
     pub(super) fn find(text: &str) -> Option<Self> {
         let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
         let known = [go, rust, java, python, node, env].into_iter().find_map(|find| find(&lines));
@@ -49,23 +49,23 @@ impl Cause {
         })
     }
 
-    /// The cause in words, with a hint for beginners if there is one.
-    pub(super) fn words(&self) -> String {
+    /// Describes the cause, with a hint for beginners if there is one.
+    pub(super) fn describe(&self) -> String {
         let place = self.place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
-        let hint = HINTS.iter().find(|(said, _)| self.line.contains(said));
+        let hint = HINTS.iter().find(|(pattern, _)| self.line.contains(pattern));
         let hint = hint.map(|(_, hint)| format!(". {hint}")).unwrap_or_default();
         format!("{}{place}{hint}", self.line.trim_end_matches('.'))
     }
 }
 
-/// A line as it is quoted: cut short, without control characters.
+/// Formats a line for quoting: truncated, and without control characters.
 fn shown(line: &str) -> String {
     let mut all = line.trim().chars().flat_map(|c| match c {
         '\r' => vec!['\\', 'r'],
         c if c.is_control() => vec!['\u{fffd}'],
         c => vec![c],
     });
-    let text: String = all.by_ref().take(QUOTED).collect();
+    let text: String = all.by_ref().take(MAX_QUOTED_CHARS).collect();
     if all.next().is_some() { text + "…" } else { text }
 }
 
@@ -73,7 +73,7 @@ fn error(line: &str, place: Option<String>) -> Option<Cause> {
     Some(Cause { line: shown(line), place, is_error: true })
 }
 
-/// `main.go:26` from the first of these lines that names a file of the program itself.
+/// Extracts a location such as `main.go:26` from the first line that names one of the program's own files.
 fn place<'a>(mut lines: impl Iterator<Item = &'a &'a str>, ending: &str, foreign: &[&str]) -> Option<String> {
     lines.find_map(|line| {
         let colon = line.find(&format!("{ending}:"))? + ending.len();
@@ -92,11 +92,11 @@ fn go(lines: &[&str]) -> Option<Cause> {
 
 fn rust(lines: &[&str]) -> Option<Cause> {
     let at = lines.iter().position(|line| line.starts_with("thread '") && line.contains(" panicked at "))?;
-    let (_, said) = lines[at].split_once(" panicked at ")?;
-    // Before Rust 1.73 the message stood before the place.
-    let (message, file) = match said.strip_prefix('\'').and_then(|said| said.rsplit_once("', ")) {
+    let (_, after) = lines[at].split_once(" panicked at ")?;
+    // Before Rust 1.73 the message preceded the location.
+    let (message, file) = match after.strip_prefix('\'').and_then(|after| after.rsplit_once("', ")) {
         Some((message, file)) => (message, file),
-        None => (*lines.get(at + 1)?, said),
+        None => (*lines.get(at + 1)?, after),
     };
     let file = file.trim_end_matches(':');
     let place = file.rsplit_once(':').map_or(file, |(place, _)| place);
@@ -149,7 +149,7 @@ fn node(lines: &[&str]) -> Option<Cause> {
     error(lines[at], own)
 }
 
-/// `env` did not find the interpreter that the first line of a program names.
+/// `env` did not find the interpreter named in the shebang line.
 fn env(lines: &[&str]) -> Option<Cause> {
     let line = lines.iter().find(|line| line.contains("env: ") && line.ends_with("No such file or directory"))?;
     error(line, None)
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_of_a_traceback_is_found_with_the_place_in_the_own_program() {
+    fn python_traceback_yields_the_exception_and_own_frame() {
         finds(
             "started\nTraceback (most recent call last):\n  File \"/home/a/node.py\", line 14, in <module>\n    n.run()\n  \
              File \"/home/a/mael.py\", line 10, in reply\n    json.dumps(body)\n    ^^^^^^^^\n  File \
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn interleaved_and_truncated_tracebacks_do_not_hide_the_exception() {
+    fn interleaved_tracebacks_do_not_hide_the_exception() {
         let frame = "Traceback (most recent call last):\n  File \"node.py\", line 7, in handle\n";
         finds(
             &format!("{frame}Exception in thread Thread-2:\nKeyError: 'y'\n{frame}"),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_line_of_a_panic_is_found_in_go_and_in_rust() {
+    fn go_and_rust_panics_are_found() {
         finds(
             "panic: assignment to entry in nil map\n\ngoroutine 1 [running]:\nruntime.mapassign()\n\t/usr/lib/go/src/runtime/map.go:5 +0x1\n\
              main.main()\n\t/home/a/main.go:26 +0x2a5\nexit status 2\n",
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_exception_is_found_in_node_and_the_innermost_one_in_java() {
+    fn node_and_innermost_java_exceptions_are_found() {
         finds(
             "/home/a/node.js:9\n    seen.push(1);\n         ^\n\nTypeError: Cannot read properties of undefined (reading \
              'push')\n    at broadcast (/home/a/node.js:9:10)\n    at node:events:517:28\n\nNode.js v20.20.2\n",
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_known_error_the_last_line_counts() {
+    fn unknown_output_falls_back_to_the_last_line() {
         let found = Cause::find("a\nno license\n\n").unwrap();
         assert_eq!((found.line.as_str(), found.is_error), ("no license", false));
         assert_eq!(Cause::find("\n \n"), None);
@@ -238,8 +238,8 @@ mod tests {
             "/usr/bin/env: \u{2018}python3\\r\u{2019}: No such file or directory\n/usr/bin/env: use -[v]S\n",
         )
         .unwrap();
-        assert!(env.words().contains("interpreter"), "{}", env.words());
+        assert!(env.describe().contains("interpreter"), "{}", env.describe());
         let long = Cause::find(&"é".repeat(5_000)).unwrap();
-        assert_eq!(long.line.chars().count(), QUOTED + 1);
+        assert_eq!(long.line.chars().count(), MAX_QUOTED_CHARS + 1);
     }
 }

@@ -12,7 +12,7 @@ use rumormill_sim::WallClock;
 
 use crate::settings::{ClockChange, Micros, SECOND, Settings};
 
-/// Where Debian, Fedora and a build by hand install the library, below each of these folders.
+/// The prefixes under which Debian, Fedora and a manual build install the library.
 const FOLDERS: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/local/lib"];
 const LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 
@@ -27,7 +27,7 @@ pub fn library() -> Option<PathBuf> {
     FOLDERS.into_iter().find_map(below)
 }
 
-/// The clocks of all nodes of a run, with a file for each.
+/// The clocks of all nodes, each backed by a file.
 #[derive(Debug)]
 pub(super) struct Clocks {
     library: PathBuf,
@@ -36,7 +36,7 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
-    /// Writes the first offset of each node into a file of the folder.
+    /// Writes each node's initial offset to a file in `folder`.
     pub(super) fn new(settings: &Settings, library: &Path, folder: PathBuf) -> io::Result<Self> {
         let mut clocks = vec![WallClock::new(0); settings.seats()];
         settings.clocks_us.iter().for_each(|&(node, us)| clocks[node] = WallClock::new(us));
@@ -46,8 +46,8 @@ impl Clocks {
         Ok(clocks)
     }
 
-    /// Lets a process take its time from the file of its node.
-    pub(super) fn give(&self, node: usize, command: &mut Command) {
+    /// Makes a process read its time from its node's file.
+    pub(super) fn configure(&self, node: usize, command: &mut Command) {
         command
             .env("LD_PRELOAD", &self.library)
             .env("FAKETIME_TIMESTAMP_FILE", self.file(node))
@@ -60,8 +60,8 @@ impl Clocks {
         self.write(node, now)
     }
 
-    /// Writes the offsets of clocks that drift. Between two calls such a clock runs as it should.
-    pub(super) fn go_on(&self, now: Micros) -> io::Result<()> {
+    /// Updates the offsets of drifting clocks. Between calls, such a clock runs at the normal rate.
+    pub(super) fn update_drift(&self, now: Micros) -> io::Result<()> {
         let drifting = self.clocks.iter().enumerate().filter(|(_, clock)| clock.drifts());
         drifting.map(|(node, _)| node).try_for_each(|node| self.write(node, now))
     }
@@ -73,7 +73,7 @@ impl Clocks {
     fn write(&self, node: usize, now: Micros) -> io::Result<()> {
         let seconds = self.clocks[node].ahead_us(now) as f64 / SECOND as f64;
         let (file, new) = (self.file(node), self.folder.join("new.clock"));
-        // A process never sees half a file.
+        // Write and rename, so that a process never sees a partial file.
         fs::write(&new, format!("{seconds:+.6}\n"))?;
         fs::rename(new, file)
     }

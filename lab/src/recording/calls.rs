@@ -5,7 +5,7 @@ use crate::history::{Call, Micro};
 const CALLS: &str = "echo \"TEXT\", generate, add 5, remove 5, increment 5, read, write k3 5, kv-read k3, delete k3, txn r3 w3=5, \
      send k3 5, poll k3=0, commit k3=0 and committed k3";
 
-/// A request as [`read`] reads it.
+/// Formats a request in the syntax that [`read`] parses.
 pub(super) fn write(call: &Call) -> String {
     match call {
         Call::Echo(text) => format!("echo {}", serde_json::Value::from(text.as_str())),
@@ -35,7 +35,7 @@ fn entries(offsets: &[(u64, i64)]) -> String {
     offsets.iter().map(|(key, offset)| format!(" k{key}={offset}")).collect()
 }
 
-/// Reads a request. What follows `#` is a comment, unless it is in a text.
+/// Parses a request. `#` starts a comment, except inside a string.
 pub(super) fn read(text: &str) -> Result<Call, String> {
     let text = text.trim();
     if let Some(echo) = text.strip_prefix("echo ") {
@@ -75,13 +75,13 @@ pub(super) fn read(text: &str) -> Result<Call, String> {
     call.ok_or_else(wrong)
 }
 
-/// A text as JSON has it, and perhaps a comment.
+/// Parses a JSON string, optionally followed by a comment.
 fn read_echo(text: &str) -> Result<Call, String> {
     let mut texts = serde_json::Deserializer::from_str(text).into_iter::<String>();
-    let Some(Ok(said)) = texts.next() else { return Err(format!("echo needs a quoted string, not {text}")) };
+    let Some(Ok(payload)) = texts.next() else { return Err(format!("echo needs a quoted string, not {text}")) };
     let rest = text.get(texts.byte_offset()..).unwrap_or_default().trim();
     let is_over = rest.is_empty() || rest.starts_with('#');
-    if is_over { Ok(Call::Echo(said)) } else { Err(format!("unexpected '{rest}' after the string of echo")) }
+    if is_over { Ok(Call::Echo(payload)) } else { Err(format!("unexpected '{rest}' after the string of echo")) }
 }
 
 fn read_micro(word: &str) -> Option<Micro> {

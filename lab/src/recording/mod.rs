@@ -17,7 +17,8 @@ use crate::trace::Trace;
 
 /// The name of the file in the results of a run.
 pub const FILE: &str = "events.txt";
-/// A key is not above this, or not above the number of events if they are more. The lab reads all keys in the end.
+/// Keys must be below this, or below the number of events if that is larger, because the lab reads every key at the
+/// end.
 const KEYS_MAX: u64 = 10_000;
 
 /// A request of a client.
@@ -63,7 +64,7 @@ impl Event {
 }
 
 impl std::fmt::Display for Event {
-    /// The line of the file.
+    /// Formats the event as a line of the file.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Request(Request { at_us, client, node, call }) => {
@@ -186,7 +187,7 @@ fn check_request(
     };
     let known = |key: u64| if key < keys { Ok(()) } else { Err(format!("keys must be below {keys}")) };
     match call {
-        // A client whose answer was lost adds the same value again.
+        // A client whose reply was lost adds the same value again.
         Call::Add(value) if settings.is_preloaded(*value) => Err(format!("{value} is a preloaded value")),
         Call::Add(_) => Ok(()),
         Call::Send { key, value } => known(*key).and_then(|()| write(Some(*key), *value)),

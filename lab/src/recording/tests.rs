@@ -5,7 +5,7 @@ use clap::ValueEnum as _;
 use super::*;
 use crate::settings::{FaultKind, FaultPlan, LatencyDist, SECOND, Workload};
 
-/// One request of each kind, and what is written for it.
+/// One request of each kind, with its text.
 fn requests_of_each_kind() -> Vec<(Call, &'static str)> {
     vec![
         (Call::Echo("a \"b\" # c\n😀".to_owned()), r##"echo "a \"b\" # c\n😀""##),
@@ -21,7 +21,7 @@ fn requests_of_each_kind() -> Vec<(Call, &'static str)> {
 }
 
 #[test]
-fn a_recording_is_read_as_it_was_written() {
+fn recording_round_trips() {
     let request = |(at, (call, _)): (usize, (Call, &str))| {
         Event::Request(Request { at_us: at as Micros * 333_333, client: at, node: 1, call })
     };
@@ -41,17 +41,17 @@ fn a_recording_is_read_as_it_was_written() {
 }
 
 #[test]
-fn a_person_can_write_a_recording_by_hand() {
+fn handwritten_recording_is_accepted() {
     let text = "rumormill-lab events, version 1\r\n\noptions --node-count 3\n# x\n  2 heal # all\n0.5  c0   n1  read # first\n\
                 0.5 isolate n1\n0.25 c1 n0 echo \"#\" # a comment\n";
     let recording = Recording::parse(text).unwrap();
     let lines: Vec<String> = recording.events.iter().map(ToString::to_string).collect();
-    // In order of time, and faults first.
+    // Sorted by time, with faults first.
     assert_eq!(lines, ["0.250000 c1 n0 echo \"#\"", "0.500000 isolate n1", "0.500000 c0 n1 read", "2.000000 heal"]);
 }
 
 #[test]
-fn a_wrong_line_is_answered_by_its_number_and_what_is_allowed() {
+fn errors_name_the_line_and_the_allowed_values() {
     let rows = [
         ("", "this is not a recorded run"),
         ("0 heal", "this is not a recorded run"),
@@ -66,13 +66,13 @@ fn a_wrong_line_is_answered_by_its_number_and_what_is_allowed() {
         ("rumormill-lab events, version 1\nprogram {\"x\":1}", "line 2: program: unknown field `x`"),
     ];
     for (text, why) in rows {
-        let said = Recording::parse(text).unwrap_err();
-        assert!(said.starts_with(why), "{text:?}: {said}");
+        let error = Recording::parse(text).unwrap_err();
+        assert!(error.starts_with(why), "{text:?}: {error}");
     }
 }
 
 #[test]
-fn an_event_that_makes_no_sense_in_the_run_is_refused() {
+fn events_that_conflict_with_the_settings_are_rejected() {
     let settings = Settings { nodes: 3, concurrency: 3, preload: 2, ..Settings::default() };
     let kv = Settings { workload: Workload::Kv, ..settings.clone() };
     let rows = [
@@ -90,14 +90,15 @@ fn an_event_that_makes_no_sense_in_the_run_is_refused() {
     ];
     for (settings, lines, why) in rows {
         let recording = Recording::parse(&format!("rumormill-lab events, version 1\n{lines}")).unwrap();
-        let said = check(&recording.events, settings).unwrap_err();
-        assert!(said.starts_with(why), "{lines}: {said}");
+        let error = check(&recording.events, settings).unwrap_err();
+        assert!(error.starts_with(why), "{lines}: {error}");
     }
 }
 
-/// Through the file, and for everything that can go wrong: one difference in a single microsecond makes another run of it.
+/// Replays through the file format, with every kind of fault. A difference of a single microsecond would change the
+/// run.
 #[test]
-fn a_recorded_run_is_repeated_in_virtual_time_to_the_last_reply() {
+fn replay_reproduces_every_reply() {
     use FaultKind::{DiskFail, DiskFull, DiskSlow, DiskStall, Duplicate, Kill, KillDisk, Loss, Partition, Pause};
     for workload in Workload::value_variants() {
         for seed in 0..12 {
@@ -135,7 +136,7 @@ fn a_recorded_run_is_repeated_in_virtual_time_to_the_last_reply() {
             let mut settings = first.settings.clone();
             settings.faults = FaultPlan { schedule: faults(&read), ..FaultPlan::default() };
             let second = crate::sim::repeat(settings, requests(&read), &program).unwrap();
-            // The inspection also reads keys that no transaction has named.
+            // The inspection is excluded, because it also reads keys that no transaction named.
             let ops = |history: &History| history.counted().map(|op| format!("{op:?}")).collect::<Vec<_>>();
             let (one, other) = (ops(&first.history), ops(&second.history));
             let differs = one.iter().zip(&other).position(|(one, other)| one != other);

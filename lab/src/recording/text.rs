@@ -27,7 +27,7 @@ impl Recording {
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = format!("{FIRST}{VERSION}\noptions {}\n", self.options);
-        // Writing to a string cannot fail, and neither can writing plain fields as JSON.
+        // Neither writing to a string nor serializing plain fields can fail.
         if self.program != Program::default() {
             let _ = writeln!(text, "program {}", serde_json::to_string(&self.program).unwrap_or_default());
         }
@@ -77,7 +77,7 @@ fn read_event(line: &str) -> Result<Option<Event>, String> {
         let (node, call) = request.split_once(char::is_whitespace).unwrap_or((request, ""));
         let node = number(node, 'n').ok_or_else(|| format!("'{node}' is not a node; expected one such as n1"))?;
         let call = calls::read(call)?;
-        // The time is read as that of a fault.
+        // Reuse the time parser of faults.
         let at = parse_event(&format!("{} heal", line.split_whitespace().next().unwrap_or_default()))?;
         return Ok(at.map(|at| Event::Request(Request { at_us: at.at_us, client, node, call })));
     }
@@ -87,6 +87,6 @@ fn read_event(line: &str) -> Result<Option<Event>, String> {
 /// The number in `c12` or `n12`.
 fn number(word: &str, letter: char) -> Option<usize> {
     let digits = word.strip_prefix(letter)?;
-    // A sign is no digit, and a number of nodes or clients has at most six digits.
+    // Reject a sign. Node and client numbers have at most six digits.
     (digits.len() <= 6 && digits.bytes().all(|byte| byte.is_ascii_digit())).then(|| digits.parse().ok())?
 }

@@ -10,10 +10,10 @@ use super::text::{NONE, bytes, count, escape, ms, percent, plural, printable, ra
 use super::{Run, Side, facts, plot};
 use crate::judgement::Validity;
 
-/// A line of the comparison: a figure for each program. Less of it is better.
+/// A row of the comparison, with one statistic per program. Lower is better.
 struct Line {
     name: &'static str,
-    /// The least, the median and the most of the runs of each program.
+    /// The minimum, median and maximum over each program's runs.
     figures: Vec<Option<[f64; 3]>>,
     text: fn(f64) -> String,
 }
@@ -35,11 +35,11 @@ pub fn compare(sides: &[Side<'_>], width: u16, colour: bool) -> String {
     let width = width.max(40);
     let mut table = plain_table(width, colour);
     table.load_style(presets::NOTHING.header_separator(LineStyle::new('─', '─', '─', '─')));
-    let room = (usize::from(width).saturating_sub(24) / runs.len()).max(8);
+    let column_width = (usize::from(width).saturating_sub(24) / runs.len()).max(8);
     let mut header = vec![Cell::new("")];
     for run in &runs {
         header.push(
-            Cell::new(two_lines(&printable(run.program), room - 2))
+            Cell::new(two_lines(&printable(run.program), column_width - 2))
                 .add_attribute(Attribute::Bold)
                 .set_alignment(CellAlignment::Right),
         );
@@ -113,7 +113,7 @@ pub fn compare_page(sides: &[Side<'_>], reports: &[Vec<String>], date: &str) -> 
     Ok(page.end())
 }
 
-/// The worst verdict of some runs, and how many have it.
+/// The worst verdict of these runs, and how many runs have it.
 fn verdict(side: &[Run<'_>]) -> (Validity, String) {
     let worst = side.iter().map(|run| run.judgement.validity).max().unwrap_or(Validity::Unknown);
     let runs = side.iter().filter(|run| run.judgement.validity == worst).count();
@@ -136,7 +136,7 @@ fn validity(sides: &[Side<'_>]) -> Vec<Cell> {
     row
 }
 
-/// The parts of the settings that all runs share, and for each program its other parts.
+/// The settings that all runs share, and each program's remaining settings.
 fn settings(sides: &[Side<'_>]) -> (Vec<String>, Vec<Vec<String>>) {
     let parts = |run: &Run<'_>| -> Vec<String> { facts::settings(run).split(" · ").map(str::to_owned).collect() };
     let mut each: Vec<Vec<String>> = sides.iter().filter_map(|side| side.first()).map(parts).collect();
@@ -162,7 +162,7 @@ fn lines(sides: &[Side<'_>]) -> Vec<Line> {
         });
         Line { name, figures: figures.collect(), text }
     };
-    let talks = |run: &Run<'_>| run.judgement.messages_per_op > 0.0;
+    let has_messages = |run: &Run<'_>| run.judgement.messages_per_op > 0.0;
     let stable = |run: &Run<'_>| run.judgement.set.as_ref().map(|set| set.stable_latency_ms).filter(|q| q.count > 0);
     let real = |run: &Run<'_>| run.judgement.set.as_ref().map(|set| set.true_latency_ms).filter(|q| q.count > 0);
     let stale =
@@ -178,17 +178,17 @@ fn lines(sides: &[Side<'_>]) -> Vec<Line> {
         line("true, median", &|run| real(run).map(|q| q.median), ms),
         line("true, max", &|run| real(run).map(|q| q.max), ms),
         line("stale reads", &stale, percent),
-        line("busiest node sent", &|run| talks(run).then_some(run.judgement.busiest_node_share), percent),
+        line("busiest node sent", &|run| has_messages(run).then_some(run.judgement.busiest_node_share), percent),
         line("slowest catch-up", &|run| run.judgement.catch_up_ms.iter().copied().reduce(f64::max), ms),
         line("all equal after", &|run| run.judgement.converged_ms, ms),
-        line("silent after", &|run| talks(run).then_some(run.judgement.last_message_ms.unwrap_or(0.0)), ms),
+        line("silent after", &|run| has_messages(run).then_some(run.judgement.last_message_ms.unwrap_or(0.0)), ms),
     ];
     lines.retain(|line| line.figures.iter().any(Option::is_some));
     lines
 }
 
-/// A path on at most two lines: its folder, cut at the front, and its name. The end of a path says more than its
-/// beginning.
+/// Fits a path on at most two lines: its folder and its name. Each is truncated at the front, because the end of a path
+/// is more informative.
 fn two_lines(path: &str, width: usize) -> String {
     if path.chars().count() <= width {
         return path.to_owned();
@@ -199,7 +199,7 @@ fn two_lines(path: &str, width: usize) -> String {
     }
 }
 
-/// The last characters of a text.
+/// Keeps the last `most` characters of a string.
 fn end(text: &str, most: usize) -> String {
     let length = text.chars().count();
     if length <= most {

@@ -16,12 +16,12 @@ pub(super) const fn word(validity: Validity) -> &'static str {
     }
 }
 
-/// Whether a finding does not count, because the settings ignore its checker.
+/// Whether the settings ignore a finding's checker.
 pub(super) fn ignored(run: &Run<'_>, finding: &Finding) -> bool {
     run.settings.ignore.iter().any(|name| name == finding.checker)
 }
 
-/// The reason for the verdict, and the findings that the reason does not name.
+/// The reason for the verdict, and the remaining findings.
 pub(super) fn reason<'a>(run: &Run<'a>) -> (String, Vec<&'a Finding>) {
     let judgement = run.judgement;
     let mut findings: Vec<&Finding> = judgement.findings.iter().collect();
@@ -33,7 +33,7 @@ pub(super) fn reason<'a>(run: &Run<'a>) -> (String, Vec<&'a Finding>) {
                 findings.iter().position(|finding| finding.is_warning && !finding.follows && !ignored(run, finding));
             match warning.map(|place| findings.remove(place)) {
                 Some(finding) => (format!("But: {}", printable(&finding.message)), findings),
-                None => (held(run), findings),
+                None => (passed_reason(run), findings),
             }
         }
         (_, Some(place)) => {
@@ -46,8 +46,8 @@ pub(super) fn reason<'a>(run: &Run<'a>) -> (String, Vec<&'a Finding>) {
     }
 }
 
-/// Why a run is valid: what was checked, and which findings were ignored.
-fn held(run: &Run<'_>) -> String {
+/// The reason for a valid verdict: what was checked, and which findings were ignored.
+fn passed_reason(run: &Run<'_>) -> String {
     let mut text = "all checks passed".to_owned();
     let left_out = |finding: &&Finding| ignored(run, finding) && finding.validity != Validity::Valid;
     let ignored = run.judgement.findings.iter().filter(left_out).count();
@@ -74,7 +74,7 @@ pub(super) fn settings(run: &Run<'_>) -> String {
     parts.join(" · ")
 }
 
-/// The faults with their counts and durations, or a word that there were none.
+/// The faults with their counts and durations, or "none".
 pub(super) fn faults(run: &Run<'_>) -> Vec<String> {
     let totals = totals(&intervals(run.trace));
     if totals.is_empty() {
@@ -95,7 +95,7 @@ pub(super) fn faults(run: &Run<'_>) -> Vec<String> {
     totals.iter().map(part).collect()
 }
 
-/// How members came and went, if they did.
+/// Summarizes the membership changes, if there were any.
 pub(super) fn members(run: &Run<'_>) -> Option<String> {
     let members = run.judgement.members.as_ref()?;
     let counts: Vec<usize> = members.over_time.iter().map(|(_, count)| *count).collect();
@@ -112,7 +112,7 @@ pub(super) fn members(run: &Run<'_>) -> Option<String> {
     Some(format!("{first} members at the start, {parts}, {last} at the end; from {least} to {most} at a time"))
 }
 
-/// What the network did to messages, if it did anything.
+/// Summarizes dropped and duplicated messages, if there were any.
 pub(super) fn dropped(run: &Run<'_>) -> Option<String> {
     let net = &run.trace.net;
     let parts = [
@@ -126,7 +126,7 @@ pub(super) fn dropped(run: &Run<'_>) -> Option<String> {
     (!named.is_empty()).then(|| format!("messages: {}", named.join(", ")))
 }
 
-/// What happened to values.
+/// The number of values with each anomaly.
 pub(super) fn values(set: &SetFigures) -> Vec<(&'static str, usize)> {
     vec![
         ("lost", set.lost.len()),
@@ -138,7 +138,7 @@ pub(super) fn values(set: &SetFigures) -> Vec<(&'static str, usize)> {
     ]
 }
 
-/// The share of stale reads, and what that means.
+/// The fraction of stale reads, with an explanation.
 pub(super) fn stale_reads(run: &Run<'_>) -> Option<String> {
     let judgement = run.judgement;
     let counts = run.settings.workload.is_replicated() && judgement.reads > 0;
@@ -154,7 +154,7 @@ pub(super) fn stale_reads(run: &Run<'_>) -> Option<String> {
     })
 }
 
-/// The time until everything was repaired after heals.
+/// The catch-up time after heals.
 pub(super) fn catch_up(run: &Run<'_>) -> Option<String> {
     let mut sorted = run.judgement.catch_up_ms.clone();
     sorted.sort_by(f64::total_cmp);
@@ -168,7 +168,7 @@ pub(super) fn catch_up(run: &Run<'_>) -> Option<String> {
     })
 }
 
-/// The time until nodes were silent, if they talk to each other at all.
+/// The time until the nodes went quiet, if they sent any messages.
 pub(super) fn silence(run: &Run<'_>) -> Option<String> {
     (run.trace.net.peer_sent > 0 || run.judgement.messages_per_op > 0.0).then(|| match run.judgement.last_message_ms {
         Some(last) => format!("last message {} after the load", ms(last)),
@@ -176,7 +176,7 @@ pub(super) fn silence(run: &Run<'_>) -> Option<String> {
     })
 }
 
-/// A slow value: its node, the node that got it last, and the time until then.
+/// Describes a slow value: its origin, the last node to receive it, and the latency.
 pub(super) fn slow(run: &Run<'_>, slow: &Slow) -> String {
     let at = seconds(slow.acknowledged_us.saturating_sub(run.trace.main_from_us));
     let from = format!("{} from n{} at {at}", slow.value, slow.node);

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::html::{Files, With};
+use super::html::{Extras, Files};
 use super::{About, Run, html, links, plot, spacetime};
 use crate::judgement::Judgement;
 use crate::settings::{Micros, Settings};
@@ -32,7 +32,7 @@ struct Results<'a> {
     diverged: &'a [String],
 }
 
-/// The phases of a run.
+/// The times of a run's phases.
 #[derive(Serialize)]
 struct Times {
     main_from_us: Micros,
@@ -61,7 +61,7 @@ pub fn write_folder(folder: &Path, run: &Run<'_>, about: &About) -> io::Result<(
         fs::write(folder.join(format!("{}.svg", spacetime::NAME)), diagram.standalone())?;
     }
     let files = files(folder, run.settings.seats());
-    let with = With { about, sheets: &sheets, diagram: diagram.as_ref(), files: &files };
+    let with = Extras { about, sheets: &sheets, diagram: diagram.as_ref(), files: &files };
     fs::write(folder.join("report.html"), html::page(run, &with)?)
 }
 

@@ -3,46 +3,46 @@
 use std::io;
 
 use super::limits::{Limit, Verdict, by_difference, limits};
-use super::lives::lives;
 use super::mentions::at;
-use super::nodes::{Holds, Node, nodes};
+use super::nodes::{FinalState, Node, nodes};
 use super::parts::{add, link, linked_table, list, safe, table, tile};
 use super::plot::{Sheet, theme};
 use super::spacetime::{Diagram, NAME};
 use super::text::{NONE, bytes, count, cut, escape, ms, ms_or_none, percent, plural, ratio, seconds};
 use super::timeline::{Interval, intervals, kind_name};
+use super::uptime::uptime_chart;
 use super::{About, Run, facts, links};
 use crate::judgement::{Finding, Quantiles, Validity};
 use crate::trace::{Complaint, Death};
 
 const STYLE: &str = include_str!("report.css");
 
-/// Shows at once what a mark means when a pointer is over it. Without it the browser does so after a while.
+/// Shows tooltips immediately. Without it the browser shows them after a delay.
 const SCRIPT: &str = include_str!("report.js");
 
-/// The number of findings that are shown at once. The others unfold.
+/// The number of findings shown initially. The rest are collapsed.
 const FIRST_FINDINGS: usize = 8;
 
-/// The files beside the page that it links to, as far as they exist.
+/// The neighbouring files that the page links to, if they exist.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Files {
-    /// The bytes of the log of each node.
+    /// The size of each node's log.
     pub(super) logs: Vec<Option<u64>>,
     /// `messages.log`
     pub(super) has_messages: bool,
 }
 
-/// What the page shows beside the run.
+/// What the page shows in addition to the run.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct With<'a> {
+pub(super) struct Extras<'a> {
     pub(super) about: &'a About,
     pub(super) sheets: &'a [Sheet],
     pub(super) diagram: Option<&'a Diagram>,
     pub(super) files: &'a Files,
 }
 
-/// The page of a run.
-pub(super) fn page(run: &Run<'_>, with: &With<'_>) -> io::Result<String> {
+/// Renders the report of a run.
+pub(super) fn page(run: &Run<'_>, with: &Extras<'_>) -> io::Result<String> {
     let mut out = String::new();
     let word = facts::word(run.judgement.validity);
     let title = format!("{word}: {}", facts::settings(run));
@@ -78,7 +78,7 @@ fn class(validity: Validity) -> &'static str {
     }
 }
 
-fn verdict(out: &mut String, run: &Run<'_>, with: &With<'_>) {
+fn verdict(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
     let validity = run.judgement.validity;
     let (reason, others) = facts::reason(run);
     let decides =
@@ -111,7 +111,7 @@ fn verdict(out: &mut String, run: &Run<'_>, with: &With<'_>) {
     out.push_str("</div>\n");
 }
 
-fn findings(out: &mut String, run: &Run<'_>, with: &With<'_>, findings: &[&Finding]) {
+fn findings(out: &mut String, run: &Run<'_>, with: &Extras<'_>, findings: &[&Finding]) {
     if findings.is_empty() {
         return;
     }
@@ -175,7 +175,7 @@ fn tiles(out: &mut String, run: &Run<'_>) {
         tile(out, "Stale reads", &share, &of.replacen(')', "", 1));
     }
     if facts::silence(run).is_some() {
-        let figure = judgement.last_message_ms.map_or_else(|| "at once".to_owned(), ms);
+        let figure = judgement.last_message_ms.map_or_else(|| "immediately".to_owned(), ms);
         tile(out, "Silent after", &figure, "last message between nodes after the load and all faults ended");
         let second = format!("of all messages; peak of {} per second", count(judgement.worst_second as usize));
         tile(out, "Busiest node", &percent(judgement.busiest_node_share), &second);
@@ -212,7 +212,7 @@ fn limits_table(out: &mut String, run: &Run<'_>) {
         let sign = if limit.verdict == Verdict::Passed { '✓' } else { '✗' };
         vec![limit.name.to_owned(), format!("{sign} {}", limit.word()), limit.details().join(" · ")]
     };
-    let held = limits.iter().filter(|limit| !limit.is_about_other_settings());
+    let held = limits.iter().filter(|limit| !limit.is_not_comparable());
     let rows: Vec<_> = held.map(row).collect();
     if !rows.is_empty() {
         table(out, &["limit", "verdict", "why"], &rows);
@@ -231,7 +231,7 @@ fn limits_table(out: &mut String, run: &Run<'_>) {
     out.push_str("</div>\n");
 }
 
-fn spacetime(out: &mut String, with: &With<'_>) {
+fn spacetime(out: &mut String, with: &Extras<'_>) {
     let Some(diagram) = with.diagram else { return };
     let (title, caption) = (escape(&diagram.title), escape(&diagram.caption));
     add(out, format_args!("<h2 id=\"{NAME}\">Spacetime diagram</h2>\n<figure class=\"card\">\n<h3>{title}</h3>\n"));
@@ -253,10 +253,10 @@ fn plots(out: &mut String, sheets: &[Sheet]) -> io::Result<()> {
     Ok(())
 }
 
-fn nodes_table(out: &mut String, run: &Run<'_>, with: &With<'_>, faults: &[Interval]) {
+fn nodes_table(out: &mut String, run: &Run<'_>, with: &Extras<'_>, faults: &[Interval]) {
     let nodes = nodes(run, faults);
     out.push_str("<h2 id=\"nodes\">Nodes</h2>\n");
-    if let Some(([wide, narrow], caption)) = lives(run, faults) {
+    if let Some(([wide, narrow], caption)) = uptime_chart(run, faults) {
         let members = facts::members(run).map_or_else(String::new, |members| format!(" There were {members}."));
         let caption = escape(&(caption + &members));
         add(out, format_args!("<figure class=\"card\">\n<h3>Node uptime</h3>\n<figcaption>{caption}</figcaption>\n"));
@@ -279,14 +279,16 @@ fn nodes_table(out: &mut String, run: &Run<'_>, with: &With<'_>, faults: &[Inter
         ];
         if run.settings.workload.is_replicated() {
             row.push(match &node.end {
-                Holds::Unknown => NONE.to_owned(),
-                Holds::Left => "has left".to_owned(),
-                Holds::Removed => "was removed".to_owned(),
-                Holds::Silent => "did not reply".to_owned(),
-                Holds::All => "has everything".to_owned(),
-                Holds::Lacks(values) => format!("lacks {}: {}", plural(values.len(), "value"), values.join(", ")),
-                Holds::Total(total) => format!("has a different total: {total}"),
-                Holds::Others(keys) => format!("differs in {}: {}", plural(keys.len(), "key"), keys.join(", ")),
+                FinalState::Unknown => NONE.to_owned(),
+                FinalState::Left => "has left".to_owned(),
+                FinalState::Removed => "was removed".to_owned(),
+                FinalState::Silent => "did not reply".to_owned(),
+                FinalState::All => "has everything".to_owned(),
+                FinalState::Missing(values) => {
+                    format!("is missing {}: {}", plural(values.len(), "value"), values.join(", "))
+                }
+                FinalState::Total(total) => format!("has a different total: {total}"),
+                FinalState::Others(keys) => format!("differs in {}: {}", plural(keys.len(), "key"), keys.join(", ")),
             });
         }
         if has_logs {
@@ -306,7 +308,7 @@ fn nodes_table(out: &mut String, run: &Run<'_>, with: &With<'_>, faults: &[Inter
         "#paused",
     ];
     if run.settings.workload.is_replicated() {
-        columns.push("in the end");
+        columns.push("final state");
     }
     if has_logs {
         columns.push("#log");
@@ -366,7 +368,7 @@ fn values(out: &mut String, run: &Run<'_>) {
     out.push_str("</div>\n");
 }
 
-fn slowest(out: &mut String, run: &Run<'_>, with: &With<'_>) {
+fn slowest(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
     if run.judgement.slowest.is_empty() {
         return;
     }
@@ -419,7 +421,7 @@ fn faults_table(out: &mut String, run: &Run<'_>, all: &[Interval]) {
     out.push_str("</div>\n");
 }
 
-fn misdeeds(out: &mut String, run: &Run<'_>, with: &With<'_>) {
+fn misdeeds(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
     if run.trace.complaints_total == 0 {
         return;
     }
@@ -440,14 +442,14 @@ fn misdeeds(out: &mut String, run: &Run<'_>, with: &With<'_>) {
     out.push_str("</div>\n");
 }
 
-fn repeat(out: &mut String, run: &Run<'_>, with: &With<'_>) {
+fn repeat(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
     out.push_str("<h2>Settings and files</h2>\n<div class=\"card\">\n");
     let settings = serde_json::to_string_pretty(run.settings).unwrap_or_default();
     let lines: Vec<String> = settings.lines().map(escape).collect();
     out.push_str("<details><summary>all settings</summary>\n<pre><code>");
     out.push_str(&lines.join("\n"));
     out.push_str("</code></pre>\n</details>\n");
-    let mut files = vec![("results.json", "all figures"), ("history.jsonl", "every operation of a client")];
+    let mut files = vec![("results.json", "all figures"), ("history.jsonl", "every client operation")];
     files.extend(with.files.has_messages.then_some(("messages.log", "every message")));
     files.extend((!with.files.logs.is_empty()).then_some(("nodes/", "what nodes printed on stderr")));
     let files: Vec<String> = files.iter().map(|(file, what)| format!("{} ({what})", link(file, Some(file)))).collect();

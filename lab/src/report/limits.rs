@@ -5,31 +5,29 @@ use super::{Run, Tuning};
 use crate::judgement::Validity;
 use crate::settings::{FaultKind, LatencyDist, SECOND, Workload};
 
-/// Whether a run keeps a limit.
+/// Whether a run meets a limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It keeps the limit.
     Passed,
-    /// It does not keep the limit.
     Missed,
-    /// The limit is about other settings. The text says how they differ.
+    /// The limit applies to other settings. The text describes the difference.
     NotComparable(String),
 }
 
-/// One figure against its bound.
+/// One statistic compared with its bound.
 #[derive(Clone, Debug)]
 pub(super) struct Part {
-    pub(super) kept: bool,
-    /// `median 311 < 400 ms`; the figure is rounded up, so that it never looks better than it is.
+    pub(super) is_met: bool,
+    /// `median 311 < 400 ms`. The value is rounded up, so that it never looks better than it is.
     pub(super) text: String,
 }
 
-/// A limit, held against a run.
+/// A limit evaluated for a run.
 #[derive(Clone, Debug)]
 pub(super) struct Limit {
     pub(super) name: &'static str,
     pub(super) verdict: Verdict,
-    /// The figures of the limit. There are none when the settings differ.
+    /// The limit's statistics. Empty if the settings differ.
     pub(super) parts: Vec<Part>,
 }
 
@@ -39,29 +37,28 @@ impl Limit {
             return Self { name, verdict: Verdict::NotComparable(differs.join(", ")), parts: Vec::new() };
         }
         if !valid {
-            parts.insert(0, Part { kept: false, text: "the run is not valid".to_owned() });
+            parts.insert(0, Part { is_met: false, text: "the run is not valid".to_owned() });
         }
-        let verdict = if parts.iter().all(|part| part.kept) { Verdict::Passed } else { Verdict::Missed };
+        let verdict = if parts.iter().all(|part| part.is_met) { Verdict::Passed } else { Verdict::Missed };
         Self { name, verdict, parts }
     }
 
-    /// The parts of the limit, with a sign at those that are not kept, or how the settings differ.
+    /// The parts of the limit, with missed ones marked, or the difference in settings.
     pub(super) fn details(&self) -> Vec<String> {
         match &self.verdict {
             Verdict::NotComparable(why) => vec![format!("settings differ: {why}")],
             Verdict::Passed | Verdict::Missed => {
-                let mark = |part: &Part| if part.kept { part.text.clone() } else { format!("{} ✗", part.text) };
+                let mark = |part: &Part| if part.is_met { part.text.clone() } else { format!("{} ✗", part.text) };
                 self.parts.iter().map(mark).collect()
             }
         }
     }
 
-    /// Whether it cannot be held against this run.
-    pub(super) fn is_about_other_settings(&self) -> bool {
+    pub(super) fn is_not_comparable(&self) -> bool {
         matches!(self.verdict, Verdict::NotComparable(_))
     }
 
-    /// The verdict in two words.
+    /// A short label for the verdict.
     pub(super) fn word(&self) -> &'static str {
         match self.verdict {
             Verdict::Passed => "passed",
@@ -71,7 +68,7 @@ impl Limit {
     }
 }
 
-/// The limits for a workload, held against a run.
+/// Evaluates a workload's limits for a run.
 type Limits = fn(&Run<'_>) -> Vec<Limit>;
 
 /// The workloads that have limits.
@@ -80,7 +77,7 @@ const LIMITS: [(Workload, Limits); 2] = [
     (Workload::PnCounter, |run| run.tuning.map(|_| counter(run)).into_iter().collect()),
 ];
 
-/// All limits for the workload of this run. There are none if the run has no operations.
+/// Evaluates all limits for the run's workload. Empty if the run has no operations.
 pub(super) fn limits(run: &Run<'_>) -> Vec<Limit> {
     if run.judgement.invocations == 0 {
         return Vec::new();
@@ -89,7 +86,7 @@ pub(super) fn limits(run: &Run<'_>) -> Vec<Limit> {
     about.flat_map(|(_, limits)| limits(run)).collect()
 }
 
-/// How the settings of the run differ from those of limits, and the names of these limits for each difference.
+/// Groups the names of the incomparable limits by the difference in settings.
 pub(super) fn by_difference(limits: &[Limit]) -> Vec<(String, Vec<&'static str>)> {
     let mut reasons: Vec<(String, Vec<&'static str>)> = Vec::new();
     for limit in limits {
@@ -132,7 +129,8 @@ fn broadcast(run: &Run<'_>) -> Vec<Limit> {
 
 fn partitions(run: &Run<'_>, differs: &[String], valid: bool) -> Limit {
     let worst = run.judgement.catch_up_ms.iter().copied().reduce(f64::max).unwrap_or(0.0);
-    let caught_up = Part { kept: worst <= 1400.0, text: format!("caught up {} ≤ 1,400 ms after a heal", ms(worst)) };
+    let caught_up =
+        Part { is_met: worst <= 1400.0, text: format!("caught up {} ≤ 1,400 ms after a heal", ms(worst)) };
     Limit::new("target: partitions", differs, valid, vec![cost(run, (1.7, true)), caught_up])
 }
 
@@ -145,7 +143,7 @@ fn glomers_partitions(run: &Run<'_>, valid: bool) -> Limit {
     } else {
         format!("{incomplete} values not everywhere at the end")
     };
-    Limit::new("Gossip Glomers 3c", &differs, valid, vec![Part { kept: incomplete == 0, text }])
+    Limit::new("Gossip Glomers 3c", &differs, valid, vec![Part { is_met: incomplete == 0, text }])
 }
 
 fn silence(run: &Run<'_>, valid: bool) -> Limit {
@@ -161,10 +159,10 @@ fn silence(run: &Run<'_>, valid: bool) -> Limit {
     let unasked = |kind: &&FaultKind| !matches!(kind, FaultKind::Loss | FaultKind::Partition);
     differs.extend(used.iter().find(unasked).map(|kind| format!("faults: {}", super::timeline::kind_name(*kind))));
     let last = run.judgement.last_message_ms.unwrap_or(0.0);
-    let kept = last <= bound_ms;
+    let is_met = last <= bound_ms;
     let bound = seconds((bound_ms * 1000.0) as u64);
-    let text = format!("last message {} {} {bound} after the load", ms(last), sign(kept, true));
-    Limit::new("target: silence", &differs, valid, vec![Part { kept, text }])
+    let text = format!("last message {} {} {bound} after the load", ms(last), sign(is_met, true));
+    Limit::new("target: silence", &differs, valid, vec![Part { is_met, text }])
 }
 
 fn counter(run: &Run<'_>) -> Limit {
@@ -174,13 +172,13 @@ fn counter(run: &Run<'_>) -> Limit {
         differs.push("convergence is only seen in simulation".to_owned());
     }
     let converged = run.judgement.converged_ms.unwrap_or(0.0);
-    let kept = converged < 1000.0;
-    let text = format!("converged {} {} 1,000 ms after the last add", ms(converged), sign(kept, false));
+    let is_met = converged < 1000.0;
+    let text = format!("converged {} {} 1,000 ms after the last add", ms(converged), sign(is_met, false));
     let valid = run.judgement.validity == Validity::Valid;
-    Limit::new("target: PN-counter", &differs, valid, vec![Part { kept, text }])
+    Limit::new("target: PN-counter", &differs, valid, vec![Part { is_met, text }])
 }
 
-/// How the settings differ from 25 nodes, 100 ms, 100 operations per second, 20 s; faults apart.
+/// How the settings, apart from faults, differ from 25 nodes, 100 ms, 100 operations per second and 20 s.
 fn standard(run: &Run<'_>) -> Vec<String> {
     let s = run.settings;
     let mut differs = nodes(run, 25);
@@ -204,7 +202,7 @@ fn nodes(run: &Run<'_>, asked: usize) -> Vec<String> {
     if nodes == asked { Vec::new() } else { vec![format!("{} instead of {asked}", super::text::plural(nodes, "node"))] }
 }
 
-/// The mean latency between nodes and how it is spread, in words.
+/// Describes the mean latency between nodes and its distribution.
 pub(super) fn latency(run: &Run<'_>) -> String {
     let spread = match run.settings.latency_dist {
         LatencyDist::Constant => "constant",
@@ -214,14 +212,14 @@ pub(super) fn latency(run: &Run<'_>) -> String {
     format!("{} {spread}", ms(run.settings.latency_us as f64 / 1000.0))
 }
 
-/// Faults that happened or were planned.
+/// The kinds of faults that occurred or were planned.
 fn kinds(run: &Run<'_>) -> Vec<FaultKind> {
     let seen = super::timeline::intervals(run.trace);
     let used = |kind: &FaultKind| run.settings.faults.kinds.contains(kind) || seen.iter().any(|i| i.kind == *kind);
     super::timeline::KINDS.into_iter().filter(used).collect()
 }
 
-/// The faults of the run that a limit does not ask for, or those that it asks for and the run lacks.
+/// Describes the run's faults that a limit does not allow, or the required faults that the run is missing.
 fn other_faults(run: &Run<'_>, asked: &[FaultKind]) -> Option<String> {
     let used = kinds(run);
     let names = |mut kinds: Vec<FaultKind>, without: &[FaultKind]| {
@@ -238,22 +236,22 @@ fn other_faults(run: &Run<'_>, asked: &[FaultKind]) -> Option<String> {
 
 fn cost(run: &Run<'_>, (limit, or_equal): (f64, bool)) -> Part {
     let value = run.judgement.messages_per_op;
-    let kept = value < limit || or_equal && value <= limit;
-    let sign = sign(kept, or_equal);
-    Part { kept, text: format!("{} {sign} {} msgs/op", ratio(value), bound(limit)) }
+    let is_met = value < limit || or_equal && value <= limit;
+    let sign = sign(is_met, or_equal);
+    Part { is_met, text: format!("{} {sign} {} msgs/op", ratio(value), bound(limit)) }
 }
 
 fn stable(run: &Run<'_>, what: &str, limit: f64) -> Part {
     let latency = run.judgement.set.as_ref().map(|set| set.stable_latency_ms).unwrap_or_default();
     let value = if what == "max" { latency.max } else { latency.median };
-    let kept = latency.count > 0 && value < limit;
+    let is_met = latency.count > 0 && value < limit;
     let value = if latency.count > 0 { grouped(value.ceil()) } else { super::text::NONE.to_owned() };
-    Part { kept, text: format!("{what} {value} {} {} ms", sign(kept, false), grouped(limit)) }
+    Part { is_met, text: format!("{what} {value} {} {} ms", sign(is_met, false), grouped(limit)) }
 }
 
-/// How a figure compares with its bound.
-const fn sign(kept: bool, or_equal: bool) -> char {
-    match (kept, or_equal) {
+/// The comparison operator between a statistic and its bound.
+const fn sign(is_met: bool, or_equal: bool) -> char {
+    match (is_met, or_equal) {
         (true, true) => '≤',
         (true, false) => '<',
         (false, true) => '>',
@@ -271,11 +269,11 @@ mod tests {
     use super::*;
 
     fn named(limits: &[Limit], name: &str) -> Limit {
-        limits.iter().find(|limit| limit.name == name).expect("is there").clone()
+        limits.iter().find(|limit| limit.name == name).expect("the limit exists").clone()
     }
 
     #[test]
-    fn the_glomers_limits_are_held_against_their_own_settings_only() {
+    fn glomers_limits_apply_only_to_their_settings() {
         let mut sample = testing::quiet_run();
         let limits_now = limits(&sample.run());
         assert_eq!(named(&limits_now, "Gossip Glomers 3d").verdict, Verdict::Passed);
@@ -293,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_run_passes_nothing() {
+    fn invalid_run_passes_no_limit() {
         let mut sample = testing::quiet_run();
         sample.judgement.validity = Validity::Invalid;
         assert!(limits(&sample.run()).iter().all(|limit| limit.verdict != Verdict::Passed));

@@ -8,24 +8,28 @@ use super::spacetime::Diagram;
 use super::text::{cut, escape};
 use crate::settings::Micros;
 
-/// The most characters of one text.
-const MOST_TEXT: usize = 2_000;
+const MAX_TEXT_CHARS: usize = 2_000;
 
-/// The most places that links can lead to.
-const MOST_PLACES: usize = 200;
+/// The maximum number of link targets from each source.
+const MAX_LINK_TARGETS: usize = 200;
 
-/// The nodes and moments that the page names, so that the diagram can mark them.
+/// The nodes and times that the page mentions, so that the diagram can mark them.
 pub(super) fn places(run: &Run<'_>) -> Vec<(usize, Micros)> {
-    let findings = run.judgement.findings.iter().flat_map(|finding| mentions(run, &cut(&finding.message, MOST_TEXT)));
+    let findings =
+        run.judgement.findings.iter().flat_map(|finding| mentions(run, &cut(&finding.message, MAX_TEXT_CHARS)));
     let findings = findings.map(|mention| (mention.node, mention.at_us));
     let complaints = run.trace.complaints.iter().map(|complaint| (complaint.node, complaint.at_us));
     let slowest = run.judgement.slowest.iter().map(|slow| (slow.node, slow.acknowledged_us));
-    findings.take(MOST_PLACES).chain(slowest.take(MOST_PLACES)).chain(complaints.take(MOST_PLACES)).collect()
+    findings
+        .take(MAX_LINK_TARGETS)
+        .chain(slowest.take(MAX_LINK_TARGETS))
+        .chain(complaints.take(MAX_LINK_TARGETS))
+        .collect()
 }
 
-/// The text of a finding as HTML, with its links.
+/// Renders a finding as HTML with links.
 pub(super) fn linked(run: &Run<'_>, diagram: Option<&Diagram>, checker: Option<&str>, text: &str) -> String {
-    let text = cut(text, MOST_TEXT);
+    let text = cut(text, MAX_TEXT_CHARS);
     let moments = mentions(run, &text).into_iter().filter_map(|mention| {
         let to = diagram?.link(mention.node, mention.at_us)?;
         Some((mention.words, to))
@@ -44,7 +48,7 @@ pub(super) fn linked(run: &Run<'_>, diagram: Option<&Diagram>, checker: Option<&
     html + &escape(&text[done..])
 }
 
-/// The last words "and 17 more" or "17 more" of a text.
+/// Finds the last "and 17 more" or "17 more" in a string.
 fn more(text: &str) -> Option<Range<usize>> {
     let end = text.rfind(" more")? + " more".len();
     let before = text[..end - " more".len()].trim_end_matches(|c: char| c.is_ascii_digit() || c == ',');
@@ -53,7 +57,7 @@ fn more(text: &str) -> Option<Range<usize>> {
     is_number.then_some(start..end)
 }
 
-/// The part of the page that lists everything of which a finding shows the first.
+/// The anchor of the section with the full list that a checker's findings abbreviate.
 fn whole_list(checker: &str) -> Option<&'static str> {
     match checker {
         "protocol" => Some("#misdeeds"),
@@ -69,7 +73,7 @@ mod tests {
     use crate::report::testing;
 
     #[test]
-    fn what_a_finding_leaves_out_is_one_click_away() {
+    fn truncated_list_links_to_the_full_list() {
         let sample = testing::empty_run();
         let linked = |checker, text| linked(&sample.run(), None, Some(checker), text);
         let text = "3 <b> were lost: 17, 23 and 1,114 more.";

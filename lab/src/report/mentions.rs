@@ -8,16 +8,16 @@ use super::Run;
 use super::text::seconds;
 use crate::settings::{Micros, SECOND};
 
-/// A node at a moment, and the words that name it.
+/// A reference to a node at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mention {
-    /// The place of the words in the text, in bytes.
+    /// The byte range of the reference in the text.
     pub(super) words: Range<usize>,
     pub(super) node: usize,
     pub(super) at_us: Micros,
 }
 
-/// All moments in a text, in order.
+/// Finds all references in a text, in order.
 pub(super) fn mentions(run: &Run<'_>, text: &str) -> Vec<Mention> {
     let words: Vec<(usize, &str)> = words(text).collect();
     let (mut found, mut node) = (Vec::new(), None);
@@ -38,7 +38,7 @@ pub(super) fn mentions(run: &Run<'_>, text: &str) -> Vec<Mention> {
     found
 }
 
-/// The nodes that a text names, in order, each of them once.
+/// The distinct nodes that a text names, in order.
 pub(super) fn nodes(run: &Run<'_>, text: &str) -> Vec<usize> {
     let mut nodes = Vec::new();
     for node in words(text).filter_map(|(_, word)| number(word, 'n')) {
@@ -49,7 +49,7 @@ pub(super) fn nodes(run: &Run<'_>, text: &str) -> Vec<usize> {
     nodes
 }
 
-/// A moment as findings write it: seconds since clients began.
+/// Formats a time as findings do: seconds since the clients started.
 pub(super) fn at(run: &Run<'_>, at_us: Micros) -> String {
     match at_us.checked_sub(run.trace.main_from_us) {
         Some(since_us) => seconds(since_us),
@@ -57,7 +57,7 @@ pub(super) fn at(run: &Run<'_>, at_us: Micros) -> String {
     }
 }
 
-/// Words without the signs around them, each with its place.
+/// Splits a text into words without surrounding punctuation, each with its offset.
 fn words(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let is_sign = |c: char| !c.is_alphanumeric() && c != '-';
     text.split(char::is_whitespace).map(move |word| {
@@ -72,13 +72,14 @@ fn number(word: &str, letter: char) -> Option<usize> {
     digits.bytes().all(|digit| digit.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
 }
 
-/// The moment that a text means: seconds since clients began.
+/// Converts seconds since the clients started to a time within the run.
 fn moment(run: &Run<'_>, seconds: f64) -> Option<Micros> {
     let at = run.trace.main_from_us as f64 + seconds * SECOND as f64;
     (at >= 0.0 && at <= run.trace.end_us as f64 + SECOND as f64).then_some(at as Micros)
 }
 
-/// Texts have two decimals. If something happened at the node at the moment that the text means, its exact time.
+/// Times in findings are rounded to two decimals. Returns the exact time of a matching event at the node, if there is
+/// one.
 fn exact(run: &Run<'_>, node: usize, at_us: Micros) -> Micros {
     let complaints = run.trace.complaints.iter().filter(|c| c.node == node).map(|c| c.at_us);
     let ops = run.history.ops.iter().filter(|op| op.node == node).flat_map(|op| [op.completed_us, op.invoked_us]);
@@ -99,14 +100,14 @@ mod tests {
     }
 
     #[test]
-    fn moments_belong_to_the_node_that_is_named_before_them() {
+    fn time_belongs_to_the_preceding_node() {
         let text = "3 values were lost: 17 (acknowledged by n3 at 4.21 s, missing from a read of n4 at 9.86 s), 23 é";
         assert_eq!(found(text), [("4.21 s".to_owned(), 3, 4_260_000), ("9.86 s".to_owned(), 4, 9_910_000)]);
         assert_eq!(found("n1 sent a message at -0.02 s: … n2."), [("-0.02 s".to_owned(), 1, 30_000)]);
     }
 
     #[test]
-    fn what_is_no_moment_of_the_run_is_left_alone() {
+    fn invalid_times_and_nodes_are_not_linked() {
         for text in
             ["at 3 s", "n9 at 3 s", "n1 at once", "n1 at 99 s", "n1 at NaN s", "n1 at", "after 5.0 s, from n0", "T7"]
         {

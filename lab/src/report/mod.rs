@@ -7,7 +7,7 @@
 //! | `folder` | the result files |
 //! | `html` | the HTML report |
 //! | `parts` | its tables and lists |
-//! | `nodes`, `lives` | each node's activity and uptime |
+//! | `nodes`, `uptime` | each node's activity and uptime |
 //! | `spacetime` | the spacetime diagram |
 //! | `mentions`, `links` | links from findings to the diagram |
 //! | `svg` | SVG output for diagrams |
@@ -24,7 +24,6 @@ mod folder;
 mod html;
 mod limits;
 mod links;
-mod lives;
 mod mentions;
 mod nodes;
 pub(crate) mod page;
@@ -39,6 +38,7 @@ mod testing;
 mod tests;
 pub(crate) mod text;
 pub(crate) mod timeline;
+mod uptime;
 
 pub use challenges::challenges;
 pub use compare::{compare, compare_page};

@@ -8,41 +8,40 @@ use crate::history::{Answer, Call, Phase};
 use crate::settings::FaultKind;
 use crate::trace::{FaultChange, FaultEvent, Step};
 
-/// The figures of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Node {
-    /// Requests of clients that it answered, without those of the lab in the end.
+    /// The client requests that it answered, excluding the final inspection.
     pub(super) answered: usize,
-    /// Messages to other nodes.
+    /// Messages sent to other nodes.
     pub(super) sent: usize,
     pub(super) killed: usize,
     pub(super) paused: usize,
-    pub(super) end: Holds,
+    pub(super) end: FinalState,
 }
 
-/// What a node showed when it was asked for the last time.
+/// A node's state according to its final reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) enum Holds {
-    /// Nodes of this workload hold nothing, or nobody asked.
+pub(super) enum FinalState {
+    /// The workload has no state, or the node was not read.
     #[default]
     Unknown,
-    /// It was no member any more, because it had left.
+    /// The node left the cluster.
     Left,
-    /// It was no member any more, because it had died for good.
+    /// The node died permanently.
     Removed,
-    /// It gave no answer after the heal.
+    /// The node did not answer after the heal.
     Silent,
-    /// All that any node showed, or the same as most nodes.
+    /// The node returned everything that any node returned, or agreed with the most nodes.
     All,
-    /// It lacked these values, which other nodes showed.
-    Lacks(Vec<String>),
-    /// For these keys it showed something else than most nodes.
+    /// The node was missing these values, which other nodes returned.
+    Missing(Vec<String>),
+    /// The node disagreed with most nodes on these keys.
     Others(Vec<String>),
-    /// It showed this total, and most others another one.
+    /// The node returned this total, and most others a different one.
     Total(i64),
 }
 
-/// All nodes in order.
+/// The statistics of all nodes, in order.
 pub(super) fn nodes(run: &Run<'_>, faults: &[Interval]) -> Vec<Node> {
     let mut nodes = vec![Node::default(); started(run)];
     for op in run.history.counted().filter(|op| op.answer().is_some()) {
@@ -66,8 +65,8 @@ pub(super) fn nodes(run: &Run<'_>, faults: &[Interval]) -> Vec<Node> {
     for event in &run.trace.faults {
         let FaultChange::Member { node, step } = event.what else { continue };
         let end = match step {
-            Step::Left => Holds::Left,
-            Step::Dies => Holds::Removed,
+            Step::Left => FinalState::Left,
+            Step::Dies => FinalState::Removed,
             Step::Starts | Step::Joined | Step::Leaves | Step::Removed => continue,
         };
         nodes.get_mut(node).into_iter().for_each(|node| node.end = end.clone());
@@ -82,32 +81,32 @@ fn started(run: &Run<'_>) -> usize {
     run.trace.faults.iter().filter_map(joined).max().unwrap_or(0).max(run.settings.nodes)
 }
 
-/// What the nodes showed last, after the heal.
+/// The nodes' last replies after the heal.
 #[derive(Default)]
 struct Shown {
     asked: BTreeSet<usize>,
     values: BTreeMap<usize, BTreeSet<i64>>,
     totals: BTreeMap<usize, i64>,
-    /// The stamp of each key, or nothing for a key without a value.
+    /// Each key's timestamp on each node; `None` if the key has no value.
     keys: BTreeMap<u64, BTreeMap<usize, Option<u64>>>,
 }
 
 fn ends(run: &Run<'_>, nodes: &mut [Node]) {
     let shown = shown(run);
-    let mut set = |node: usize, end: Holds| {
+    let mut set = |node: usize, end: FinalState| {
         if let Some(node) = nodes.get_mut(node) {
             node.end = end;
         }
     };
-    shown.asked.iter().for_each(|node| set(*node, Holds::Silent));
+    shown.asked.iter().for_each(|node| set(*node, FinalState::Silent));
     let all: BTreeSet<i64> = shown.values.values().flatten().copied().collect();
     for (node, values) in &shown.values {
         let lacks: Vec<String> = all.difference(values).map(ToString::to_string).collect();
-        set(*node, if lacks.is_empty() { Holds::All } else { Holds::Lacks(lacks) });
+        set(*node, if lacks.is_empty() { FinalState::All } else { FinalState::Missing(lacks) });
     }
     let usual = most_frequent(&shown.totals);
     for (node, total) in &shown.totals {
-        set(*node, if Some(*total) == usual { Holds::All } else { Holds::Total(*total) });
+        set(*node, if Some(*total) == usual { FinalState::All } else { FinalState::Total(*total) });
     }
     let mut others: BTreeMap<usize, Vec<String>> = BTreeMap::new();
     for (key, stamps) in &shown.keys {
@@ -118,11 +117,11 @@ fn ends(run: &Run<'_>, nodes: &mut [Node]) {
         }
     }
     for (node, others) in others {
-        set(node, if others.is_empty() { Holds::All } else { Holds::Others(others) });
+        set(node, if others.is_empty() { FinalState::All } else { FinalState::Others(others) });
     }
 }
 
-/// What most nodes showed. Of equal numbers the larger wins.
+/// The most frequent result. Ties go to the larger one.
 fn most_frequent<T: Copy + Ord>(shown: &BTreeMap<usize, T>) -> Option<T> {
     let mut counts: BTreeMap<T, usize> = BTreeMap::new();
     shown.values().for_each(|what| *counts.entry(*what).or_default() += 1);
@@ -153,7 +152,7 @@ mod tests {
     use crate::report::testing;
     use crate::settings::Workload;
 
-    fn ended(workload: Workload, asked: &[(usize, Call, Option<Answer>)]) -> Vec<Holds> {
+    fn ended(workload: Workload, asked: &[(usize, Call, Option<Answer>)]) -> Vec<FinalState> {
         let mut sample = testing::empty_run();
         sample.settings.workload = workload;
         let op = |(index, (node, call, answer)): (usize, &(usize, Call, Option<Answer>))| Op {
@@ -174,23 +173,29 @@ mod tests {
     }
 
     #[test]
-    fn a_node_lacks_what_another_node_shows_in_the_end() {
+    fn missing_values_are_listed_per_node() {
         let read = |node, values: &[i64]| (node, Call::Read, Some(Answer::Elements(values.to_vec().into())));
         let ended =
             ended(Workload::Broadcast, &[read(0, &[1]), read(0, &[1, 2]), read(1, &[2]), (2, Call::Read, None)]);
-        let expected = [Holds::All, Holds::Lacks(vec!["1".to_owned()]), Holds::Silent, Holds::Unknown, Holds::Unknown];
+        let expected = [
+            FinalState::All,
+            FinalState::Missing(vec!["1".to_owned()]),
+            FinalState::Silent,
+            FinalState::Unknown,
+            FinalState::Unknown,
+        ];
         assert_eq!(ended, expected);
     }
 
     #[test]
-    fn a_node_with_another_total_or_stamp_than_most_is_named() {
+    fn minority_total_or_timestamp_is_reported() {
         let total = |node, total| (node, Call::Read, Some(Answer::Total(total)));
         assert_eq!(
             ended(Workload::PnCounter, &[total(0, 5), total(1, 4), total(2, 5)])[..3],
-            [Holds::All, Holds::Total(4), Holds::All]
+            [FinalState::All, FinalState::Total(4), FinalState::All]
         );
         let key = |node, stamp| (node, Call::KvRead(7), Some(Answer::Value(1, stamp)));
         let ended = ended(Workload::Kv, &[key(0, 9), key(1, 9), (2, Call::KvRead(7), Some(Answer::Missing))]);
-        assert_eq!(ended[..3], [Holds::All, Holds::All, Holds::Others(vec!["k7".to_owned()])]);
+        assert_eq!(ended[..3], [FinalState::All, FinalState::All, FinalState::Others(vec!["k7".to_owned()])]);
     }
 }

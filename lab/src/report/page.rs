@@ -7,15 +7,15 @@ use super::text::{cut, escape};
 
 const STYLE: &str = include_str!("report.css");
 
-/// The most characters of one cell.
-const MOST_TEXT: usize = 2_000;
+/// The maximum number of characters in a cell.
+const MAX_TEXT_CHARS: usize = 2_000;
 
-/// A page that is being written.
+/// A page under construction.
 #[derive(Debug)]
 pub(crate) struct Page(String);
 
 impl Page {
-    /// The head of a page.
+    /// Starts a page with its HTML head.
     pub(crate) fn new(title: &str) -> Self {
         Self(format!(
             "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\"/>\n\
@@ -27,7 +27,7 @@ impl Page {
         ))
     }
 
-    /// Adds HTML as it is.
+    /// Appends unescaped HTML.
     pub(crate) fn html(&mut self, html: &str) {
         self.0.push_str(html);
     }
@@ -44,14 +44,14 @@ impl Page {
         Ok(())
     }
 
-    /// The whole page.
+    /// Closes the page and returns it.
     pub(crate) fn end(mut self) -> String {
         self.0.push_str("</main>\n</body>\n</html>\n");
         self.0
     }
 }
 
-/// A table in a box that scrolls by itself. Columns whose name begins with `#` are numbers.
+/// Renders a scrollable table. Columns whose name starts with `#` are numeric.
 pub(crate) fn table(columns: &[&str], rows: &[Vec<String>]) -> String {
     let class = |column: &str| if column.starts_with('#') { " class=\"n\"" } else { "" };
     let mut out = "<div class=\"scroll\">\n<table>\n<thead><tr>".to_owned();
@@ -64,7 +64,7 @@ pub(crate) fn table(columns: &[&str], rows: &[Vec<String>]) -> String {
         for (column, cell) in columns.iter().zip(row) {
             let long =
                 if class(column).is_empty() && cell.chars().count() > 40 { " class=\"long\"" } else { class(column) };
-            out.push_str(&format!("<td{long}>{}</td>", escape(&cut(cell, MOST_TEXT))));
+            out.push_str(&format!("<td{long}>{}</td>", escape(&cut(cell, MAX_TEXT_CHARS))));
         }
         out.push_str("</tr>\n");
     }

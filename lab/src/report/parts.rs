@@ -5,32 +5,32 @@ use std::fmt::{Arguments, Write};
 
 use super::text::{count, cut, escape};
 
-/// The most rows of a table that are shown at once. The others unfold.
-const MOST_ROWS: usize = 25;
+/// The number of table rows shown initially. The rest are collapsed.
+const MAX_ROWS: usize = 25;
 
-/// The most items of a list that are shown at once.
-const MOST_ITEMS: usize = 100;
+/// The number of list items shown initially.
+const MAX_ITEMS: usize = 100;
 
-/// The most rows or items in all.
-const MOST_FOLDED: usize = 2_000;
+/// The maximum number of collapsed rows or items.
+const MAX_COLLAPSED: usize = 2_000;
 
-/// The most characters of one text from outside.
-const MOST_TEXT: usize = 2_000;
+/// The maximum length of external text.
+const MAX_TEXT_CHARS: usize = 2_000;
 
-/// A cell with more characters than this is folded.
+/// A cell with more characters than this is collapsed.
 const LONG_CELL: usize = 240;
 
-/// To write to a string cannot fail.
+/// Appends formatted text. Writing to a string cannot fail.
 pub(super) fn add(out: &mut String, text: Arguments<'_>) {
     let _ = out.write_fmt(text);
 }
 
-/// A text from outside, bounded and safe.
+/// Truncates and escapes external text.
 pub(super) fn safe(text: &str) -> String {
-    escape(&cut(text, MOST_TEXT))
+    escape(&cut(text, MAX_TEXT_CHARS))
 }
 
-/// A link, or only its text if it leads nowhere. Both have to be safe.
+/// A link, or only its text if there is no target. Both arguments must already be escaped.
 pub(super) fn link(text: &str, to: Option<&str>) -> String {
     match to {
         Some(to) => format!("<a href=\"{to}\">{text}</a>"),
@@ -44,27 +44,27 @@ pub(super) fn tile(out: &mut String, name: &str, figure: &str, meaning: &str) {
     add(out, format_args!("<dd class=\"meaning\">{meaning}</dd></div>\n"));
 }
 
-/// A table; on a phone each row becomes a paragraph whose cells carry the name of their column. Columns whose name
-/// begins with `#` are numbers.
+/// Renders a table. On a phone each row becomes a paragraph whose cells are labelled with their column. Columns whose
+/// name starts with `#` are numeric.
 pub(super) fn table(out: &mut String, columns: &[&str], rows: &[Vec<String>]) {
     linked_table(out, columns, rows, |_, _| None);
 }
 
-/// The same with links: `links` is asked for each row and column.
+/// Like [`table`], with links: `links` is called for each row and column.
 pub(super) fn linked_table(
     out: &mut String,
     columns: &[&str],
     rows: &[Vec<String>],
     links: impl Fn(usize, usize) -> Option<String>,
 ) {
-    let (first, rest) = rows.split_at(rows.len().min(MOST_ROWS));
+    let (first, rest) = rows.split_at(rows.len().min(MAX_ROWS));
     part(out, columns, first, &links);
     if rest.is_empty() {
         return;
     }
-    let shown = &rest[..rest.len().min(MOST_FOLDED)];
+    let shown = &rest[..rest.len().min(MAX_COLLAPSED)];
     add(out, format_args!("<details><summary>and {} more</summary>\n", count(rest.len())));
-    part(out, columns, shown, |row, column| links(row + MOST_ROWS, column));
+    part(out, columns, shown, |row, column| links(row + MAX_ROWS, column));
     if shown.len() < rest.len() {
         let left = count(rest.len() - shown.len());
         add(out, format_args!("<p class=\"small\">{left} more are in results.json.</p>\n"));
@@ -97,7 +97,7 @@ fn part(out: &mut String, columns: &[&str], rows: &[Vec<String>], links: impl Fn
     out.push_str("</tbody>\n</table>\n</div>\n");
 }
 
-/// A text of which only the beginning is shown if it is long. The whole text unfolds.
+/// Renders a text, collapsed to its beginning if it is long.
 fn folded(text: &str) -> String {
     if text.chars().count() <= LONG_CELL {
         return safe(text);
@@ -106,13 +106,13 @@ fn folded(text: &str) -> String {
     format!("<details class=\"text\"><summary>{begin}</summary>{whole}</details>")
 }
 
-/// Items with commas between them. If there are many, the rest unfolds.
+/// Renders a comma-separated list, collapsing the rest if it is long.
 pub(super) fn list(out: &mut String, name: &str, items: &[String]) {
-    let (first, rest) = items.split_at(items.len().min(MOST_ITEMS));
+    let (first, rest) = items.split_at(items.len().min(MAX_ITEMS));
     add(out, format_args!("<p class=\"small\">{}: {}</p>\n", escape(name), escape(&first.join(", "))));
     if !rest.is_empty() {
-        let shown = rest[..rest.len().min(MOST_FOLDED)].join(", ");
-        let dots = if rest.len() > MOST_FOLDED { ", …" } else { "" };
+        let shown = rest[..rest.len().min(MAX_COLLAPSED)].join(", ");
+        let dots = if rest.len() > MAX_COLLAPSED { ", …" } else { "" };
         add(out, format_args!("<details><summary>and {} more</summary>\n", count(rest.len())));
         add(out, format_args!("<p class=\"small\">{}{dots}</p>\n</details>\n", escape(&shown)));
     }

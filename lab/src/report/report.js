@@ -3,7 +3,7 @@
   tip.className = "tip";
   tip.hidden = true;
   document.body.append(tip);
-  // The nearest element around a place that has a title. The title moves into the tip, so that the browser shows no
+  // Finds the nearest ancestor with a title. The title moves into the tooltip, so that the browser does not show a
   // second one.
   const named = start => {
     for (let at = start; at; at = at.parentElement) {

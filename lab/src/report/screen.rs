@@ -9,17 +9,15 @@ use super::text::{bytes, count, cut, ms, pack, percent, plural, printable, ratio
 use super::{Run, facts};
 use crate::judgement::{Finding, Quantiles, Validity};
 
-/// The most findings below the verdict.
-const MOST_FINDINGS: usize = 5;
+/// The maximum number of findings below the verdict.
+const MAX_FINDINGS: usize = 5;
 
-/// The most slow values that are listed.
-const MOST_SLOW: usize = 4;
+const MAX_SLOW_VALUES: usize = 4;
 
-/// The most characters of a finding in one line.
-const MOST_HEADLINE: usize = 160;
+const MAX_HEADLINE_CHARS: usize = 160;
 
-/// The width of the names at the left.
-const NAMES: usize = 11;
+/// The width of the label column.
+const LABEL_WIDTH: usize = 11;
 
 /// Renders the terminal summary of a run, at most `width` characters wide, in colour if `colour` is set.
 ///
@@ -33,7 +31,8 @@ pub fn screen(run: &Run<'_>, width: u16, colour: bool) -> String {
     network(&mut page, run);
     against_limits(&mut page, run);
     faults(&mut page, run);
-    let slow: Vec<String> = run.judgement.slowest.iter().take(MOST_SLOW).map(|slow| facts::slow(run, slow)).collect();
+    let slow: Vec<String> =
+        run.judgement.slowest.iter().take(MAX_SLOW_VALUES).map(|slow| facts::slow(run, slow)).collect();
     page.list("slowest", &slow);
     page.lines.join("\n") + "\n"
 }
@@ -49,12 +48,15 @@ pub fn headline(run: &Run<'_>) -> String {
         .find(|finding| finding.validity == judgement.validity && !facts::ignored(run, finding));
     let worst = worst.filter(|_| judgement.validity != Validity::Valid);
     let exception = judgement.findings.iter().find(|finding| finding.checker == Finding::EXCEPTION);
-    let messages: Vec<String> =
-        worst.into_iter().chain(exception).map(|finding| printable(&cut(&finding.message, MOST_HEADLINE))).collect();
+    let messages: Vec<String> = worst
+        .into_iter()
+        .chain(exception)
+        .map(|finding| printable(&cut(&finding.message, MAX_HEADLINE_CHARS)))
+        .collect();
     if messages.is_empty() { word.to_owned() } else { format!("{word}. {}", messages.join(" ")) }
 }
 
-/// Colours that every terminal has.
+/// Styles that every terminal supports.
 #[derive(Clone, Copy)]
 pub(super) enum Paint {
     Plain,
@@ -86,7 +88,7 @@ impl Paint {
     }
 }
 
-/// Lines so far.
+/// The output under construction.
 struct Page {
     width: usize,
     colour: bool,
@@ -102,9 +104,9 @@ impl Page {
         }
     }
 
-    /// A paragraph with a name at its left. If it has more lines than this, it is cut and gets a mark.
+    /// Adds a paragraph with a label on its left. Beyond `most` lines it is truncated with an ellipsis.
     fn entry(&mut self, name: &str, paint: Paint, text: &str, most: usize) {
-        let indent = NAMES.max(name.chars().count() + 1);
+        let indent = LABEL_WIDTH.max(name.chars().count() + 1);
         let mut lines = wrap(text, self.width - indent);
         if lines.len() > most {
             lines.truncate(most);
@@ -119,9 +121,9 @@ impl Page {
         }
     }
 
-    /// Parts after a name, in as few lines as possible.
+    /// Adds a labelled list in as few lines as possible.
     fn list(&mut self, name: &str, parts: &[String]) {
-        let lines = pack(parts, self.width - NAMES);
+        let lines = pack(parts, self.width - LABEL_WIDTH);
         for (i, line) in lines.iter().enumerate() {
             self.entry(if i == 0 { name } else { "" }, Paint::Bold, line, 1);
         }
@@ -131,7 +133,7 @@ impl Page {
         self.lines.push(String::new());
     }
 
-    /// A table without lines.
+    /// Adds a table without borders.
     fn table(&mut self, header: &[&str], rows: Vec<Vec<Cell>>) {
         let mut table = plain_table(self.width as u16, self.colour);
         let title = |(i, text): (usize, &&str)| {
@@ -149,7 +151,7 @@ impl Page {
     }
 }
 
-/// A table that is as wide as its content, and never wider than asked.
+/// Creates a table that fits its content, up to `width`.
 pub(super) fn plain_table(width: u16, colour: bool) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic).set_width(width);
@@ -164,7 +166,7 @@ fn right(text: impl ToString) -> Cell {
     Cell::new(text).set_alignment(CellAlignment::Right)
 }
 
-/// A count that should be 0.
+/// A cell for a count that should be 0, highlighted if it is not.
 fn wrong(n: usize) -> Cell {
     let cell = right(count(n));
     if n > 0 { cell.fg(Color::Yellow) } else { cell }
@@ -180,15 +182,15 @@ fn verdict(page: &mut Page, run: &Run<'_>) {
     page.entry("", Paint::Plain, &printable(&facts::settings(run)), 2);
     page.entry("", Paint::Plain, &printable(run.program), 1);
     let (after, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|finding| finding.follows);
-    let shown: Vec<_> = others.iter().take(MOST_FINDINGS).map(|finding| (mark(run, finding), finding)).collect();
+    let shown: Vec<_> = others.iter().take(MAX_FINDINGS).map(|finding| (mark(run, finding), finding)).collect();
     let names = shown.iter().map(|((sign, _), finding)| format!("{sign} {}", finding.checker));
     let names: Vec<String> = names.collect();
-    let widest = names.iter().map(|name| name.chars().count()).max().unwrap_or(0).max(NAMES - 1);
+    let widest = names.iter().map(|name| name.chars().count()).max().unwrap_or(0).max(LABEL_WIDTH - 1);
     for (((_, paint), finding), name) in shown.into_iter().zip(names) {
         page.entry(&format!("{name:<widest$}"), paint, &printable(&finding.message), 2);
     }
-    if others.len() > MOST_FINDINGS {
-        page.entry("", Paint::Plain, &format!("… and {} more, see report", others.len() - MOST_FINDINGS), 1);
+    if others.len() > MAX_FINDINGS {
+        page.entry("", Paint::Plain, &format!("… and {} more, see report", others.len() - MAX_FINDINGS), 1);
     }
     if !after.is_empty() {
         let names: BTreeSet<&str> = after.iter().map(|finding| finding.checker).collect();
@@ -201,7 +203,7 @@ fn verdict(page: &mut Page, run: &Run<'_>) {
     }
 }
 
-/// A sign for how bad a finding is.
+/// The symbol and style for a finding's severity.
 fn mark(run: &Run<'_>, finding: &Finding) -> (&'static str, Paint) {
     match finding.validity {
         _ if facts::ignored(run, finding) => ("(ignored)", Paint::Dim),
@@ -275,19 +277,19 @@ fn network(page: &mut Page, run: &Run<'_>) {
 }
 
 fn against_limits(page: &mut Page, run: &Run<'_>) {
-    // The report says for which settings the other limits are.
+    // The HTML report lists the limits that apply to other settings.
     let limits = limits(run);
-    let held: Vec<&Limit> = limits.iter().filter(|limit| !limit.is_about_other_settings()).collect();
-    if held.is_empty() {
+    let comparable: Vec<&Limit> = limits.iter().filter(|limit| !limit.is_not_comparable()).collect();
+    if comparable.is_empty() {
         return;
     }
     page.gap();
-    let name_width = held.iter().map(|limit| limit.name.chars().count()).max().unwrap_or(0) + 1;
-    for limit in held {
+    let name_width = comparable.iter().map(|limit| limit.name.chars().count()).max().unwrap_or(0) + 1;
+    for limit in comparable {
         let paint = if limit.verdict == Verdict::Passed { Paint::Good } else { Paint::Bad };
         let word = format!("{:<11}", limit.word());
-        let room = page.width.saturating_sub(name_width + 11);
-        for (i, line) in pack(&limit.details(), room).iter().enumerate() {
+        let available = page.width.saturating_sub(name_width + 11);
+        for (i, line) in pack(&limit.details(), available).iter().enumerate() {
             let (name, word) = if i == 0 { (limit.name, word.as_str()) } else { ("", "           ") };
             page.lines.push(format!("{name:<name_width$}{}{line}", page.paint(word, paint)));
         }

@@ -7,16 +7,16 @@ use super::plot::Colour;
 use super::plot::theme;
 use super::text::{cut, escape};
 
-/// Height of letters in pixels.
+/// The font size in pixels.
 pub(super) const TEXT: f64 = 13.0;
 
-/// Height of small letters.
+/// The small font size.
 pub(super) const SMALL: f64 = 11.5;
 
 /// A point in pixels, from the top left corner.
 pub(super) type Point = (f64, f64);
 
-/// Where a text begins, ends, or has its middle.
+/// Text alignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Anchor {
     Start,
@@ -47,13 +47,13 @@ impl Pen {
     }
 }
 
-/// The elements of a picture in the making.
+/// The elements of a picture under construction.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Svg(String);
 
 impl Svg {
     fn add(&mut self, text: Arguments<'_>) {
-        // To write to a string cannot fail.
+        // Writing to a string cannot fail.
         let _ = self.0.write_fmt(text);
     }
 
@@ -70,8 +70,8 @@ impl Svg {
         self.0.push_str("/>\n");
     }
 
-    /// Parts of one horizontal line, each from a place to another.
-    pub(super) fn stretches(&mut self, parts: &[(f64, f64)], y: f64, pen: Pen) {
+    /// Draws segments of one horizontal line.
+    pub(super) fn segments(&mut self, parts: &[(f64, f64)], y: f64, pen: Pen) {
         if parts.is_empty() {
             return;
         }
@@ -81,7 +81,7 @@ impl Svg {
         self.add(format_args!("\" stroke=\"{colour}\" stroke-width=\"{width}\" stroke-opacity=\"{opacity}\"/>\n"));
     }
 
-    /// The head of an arrow that comes from `from`.
+    /// Draws the head of an arrow that comes from `from`.
     pub(super) fn head(&mut self, from: Point, to: Point, size: f64, (colour, opacity): (Colour, f64)) {
         let (dx, dy) = (to.0 - from.0, to.1 - from.1);
         let length = dx.hypot(dy).max(0.1);
@@ -98,7 +98,7 @@ impl Svg {
         self.line((at.0 - size, at.1 + size), (at.0 + size, at.1 - size), pen);
     }
 
-    /// An area from its left top corner to its right bottom corner.
+    /// Draws a rectangle from its top left to its bottom right corner.
     pub(super) fn area(&mut self, from: Point, to: Point, (colour, opacity): (Colour, f64)) {
         let (width, height) = ((to.0 - from.0).max(0.0), (to.1 - from.1).max(0.0));
         let colour = colour.hex();
@@ -106,14 +106,14 @@ impl Svg {
         self.add(format_args!(" height=\"{height:.1}\" fill=\"{colour}\" fill-opacity=\"{opacity}\"/>\n"));
     }
 
-    /// A text whose middle is at this height. Lines below it do not touch its letters.
+    /// Draws vertically centred text, with an outline that keeps lines behind it from touching the letters.
     pub(super) fn text(&mut self, at: Point, text: &str, size: f64, colour: Colour, anchor: Anchor) {
         let paper = Colour::Paper.hex();
         let edge = format!(" stroke=\"{paper}\" stroke-width=\"3\" paint-order=\"stroke\"");
         self.letters(at, text, size, (colour, &edge), anchor);
     }
 
-    /// A text that stands on a coloured area.
+    /// Draws text on a coloured area.
     pub(super) fn text_on_area(&mut self, at: Point, text: &str) {
         self.letters(at, text, SMALL, (Colour::Ink, ""), Anchor::Start);
     }
@@ -129,20 +129,20 @@ impl Svg {
         self.add(format_args!(" fill=\"{colour}\"{edge}{anchor}>{text}</text>\n"));
     }
 
-    /// What is drawn inside says this when a pointer is over it.
-    pub(super) fn explained(&mut self, title: &str, draw: impl FnOnce(&mut Self)) {
+    /// Groups whatever `draw` draws under a tooltip.
+    pub(super) fn with_tooltip(&mut self, title: &str, draw: impl FnOnce(&mut Self)) {
         self.add(format_args!("<g><title>{}</title>\n", escape(title)));
         draw(self);
         self.0.push_str("</g>\n");
     }
 
-    /// A line that is not seen and that a pointer finds easily.
-    pub(super) fn touch(&mut self, from: Point, to: Point, width: f64) {
+    /// Draws an invisible, wide line that is easy to hover over.
+    pub(super) fn hit_area(&mut self, from: Point, to: Point, width: f64) {
         self.add(format_args!("<path d=\"M{:.1} {:.1}L{:.1} {:.1}\"", from.0, from.1, to.0, to.1));
         self.add(format_args!(" stroke-width=\"{width}\" pointer-events=\"stroke\"/>\n"));
     }
 
-    /// A ring that links of the page lead to. The page shows it when its link was followed.
+    /// Draws a ring as a link target. It is visible only after its link was followed.
     pub(super) fn target(&mut self, id: &str, at: Point) {
         let colour = Colour::Red.hex();
         self.add(format_args!("<circle id=\"{}\" class=\"target\" cx=\"{:.1}\" cy=\"{:.1}\"", escape(id), at.0, at.1));
@@ -151,7 +151,7 @@ impl Svg {
         ));
     }
 
-    /// The picture as a part of a page, which gives it colours.
+    /// Renders the picture for embedding in a page, which supplies the dark theme.
     pub(super) fn inline(&self, class: &str, (width, height): Point, label: &str) -> String {
         let (label, body) = (escape(label), &self.0);
         format!(
@@ -159,7 +159,7 @@ impl Svg {
         )
     }
 
-    /// The picture as a file of its own, with a title and a sentence above it, and with other colours where a dark scheme is preferred.
+    /// Renders the picture as a standalone file, with a title, a subtitle and a dark theme.
     pub(super) fn standalone(&self, (width, height): Point, title: &str, sentence: &str) -> String {
         let (top, rules) = (50.0, theme::dark_rules());
         let mut heading = Self::default();
@@ -179,7 +179,7 @@ impl Svg {
     }
 }
 
-/// The rough width of a text in pixels. No font is measured, so leave room.
+/// Estimates a string's width in pixels. No font is measured, so leave a margin.
 pub(super) fn width(text: &str, size: f64) -> f64 {
     text.chars().count() as f64 * size * 0.58
 }

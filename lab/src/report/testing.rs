@@ -32,9 +32,9 @@ impl Sample {
 }
 
 /// splitmix64
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -52,7 +52,7 @@ impl Dice {
     }
 }
 
-/// What is generated.
+/// The parameters of a generated run.
 struct Plan {
     workload: Workload,
     nodes: usize,
@@ -120,7 +120,7 @@ pub(super) fn empty_run() -> Sample {
     }
 }
 
-/// A faulty run with 30 findings, lost values, and a node that prints what it should not.
+/// A faulty run with 30 findings, lost values, and a node that prints invalid output.
 pub(super) fn invalid_run() -> Sample {
     let mut sample = faulty_run();
     let judgement = &mut sample.judgement;
@@ -156,7 +156,7 @@ pub(super) fn invalid_run() -> Sample {
 }
 
 fn generate(plan: &Plan) -> Sample {
-    let mut dice = Dice(plan.seed);
+    let mut rng = Rng(plan.seed);
     let mut settings = Settings {
         workload: plan.workload,
         nodes: plan.nodes,
@@ -178,8 +178,8 @@ fn generate(plan: &Plan) -> Sample {
         settings.faults.kinds = vec![FaultKind::Partition, FaultKind::Kill, FaultKind::Pause, FaultKind::Loss];
         trace.faults = faults();
     }
-    let history = operations(plan, &mut dice, &mut trace);
-    messages(plan, &mut dice, &mut trace);
+    let history = operations(plan, &mut rng, &mut trace);
+    messages(plan, &mut rng, &mut trace);
     let judgement = figures(plan, &history, &trace);
     Sample { settings, history, trace, judgement }
 }
@@ -202,50 +202,47 @@ fn faults() -> Vec<FaultEvent> {
     ]
 }
 
-/// Delay until a message gets through: longer while a partition lasts.
-fn delay(plan: &Plan, dice: &mut Dice, now: Micros) -> Micros {
+/// A message's delay, which is longer during a partition.
+fn delay(plan: &Plan, rng: &mut Rng, now: Micros) -> Micros {
     let most = if plan.faulty { 600_000.0 } else { 400_000.0 };
-    let usual = 100_000 + (most * dice.unit().powi(2)) as u64;
+    let usual = 100_000 + (most * rng.unit().powi(2)) as u64;
     let cut = [(2_000_000, 5_500_000), (10_000_000, 16_500_000), (18_700_000, 20_200_000)];
     match cut.iter().find(|(from, until)| (*from..*until).contains(&now)) {
-        Some((_, until)) if plan.faulty && dice.below(4) == 0 => until - now + usual,
+        Some((_, until)) if plan.faulty && rng.below(4) == 0 => until - now + usual,
         _ => usual,
     }
 }
 
-fn operations(plan: &Plan, dice: &mut Dice, trace: &mut Trace) -> History {
+fn operations(plan: &Plan, rng: &mut Rng, trace: &mut Trace) -> History {
     let mut ops = Vec::new();
     let mut totals = vec![0i64; plan.nodes];
     let mut changes: Vec<(Micros, usize, i64)> = Vec::new();
     for index in 0..plan.operations as usize {
         let node = index % plan.nodes;
-        let invoked_us = index as u64 * LOAD_US / plan.operations + dice.below(5000);
+        let invoked_us = index as u64 * LOAD_US / plan.operations + rng.below(5000);
         let call = match plan.workload {
             Workload::Echo => Call::Echo(format!("please echo {index}")),
             _ if index % 2 == 1 => Call::Read,
-            Workload::PnCounter => Call::Increment(dice.below(10) as i64 - 5),
+            Workload::PnCounter => Call::Increment(rng.below(10) as i64 - 5),
             _ => Call::Add(index as i64 / 2),
         };
-        let (outcome, took) = match dice.below(400) {
+        let (outcome, took) = match rng.below(400) {
             0..=3 if plan.faulty => (Outcome::Info { why: "timeout".to_owned() }, 5 * SECOND),
             4..=6 if plan.faulty => (Outcome::Fail { code: 11, text: "temporarily unavailable".to_owned() }, 900),
             _ => {
                 let answer = if matches!(call, Call::Read) { Answer::Elements(vec![].into()) } else { Answer::Done };
-                (
-                    Outcome::Ok { answer },
-                    300 + dice.below(1500) + if dice.below(5) == 0 { dice.below(95_000) } else { 0 },
-                )
+                (Outcome::Ok { answer }, 300 + rng.below(1500) + if rng.below(5) == 0 { rng.below(95_000) } else { 0 })
             }
         };
         let done = invoked_us + took;
         match (&call, &outcome) {
             (Call::Add(value), Outcome::Ok { .. }) => {
-                let arrivals = (0..plan.nodes).map(|n| if n == node { done } else { done + delay(plan, dice, done) });
+                let arrivals = (0..plan.nodes).map(|n| if n == node { done } else { done + delay(plan, rng, done) });
                 trace.arrivals.insert(*value, arrivals.collect());
             }
             (Call::Increment(delta), Outcome::Ok { .. }) => {
                 changes.extend(
-                    (0..plan.nodes).map(|n| (if n == node { done } else { done + delay(plan, dice, done) }, n, *delta)),
+                    (0..plan.nodes).map(|n| (if n == node { done } else { done + delay(plan, rng, done) }, n, *delta)),
                 );
             }
             _ => {}
@@ -265,13 +262,13 @@ fn operations(plan: &Plan, dice: &mut Dice, trace: &mut Trace) -> History {
     History { ops }
 }
 
-fn messages(plan: &Plan, dice: &mut Dice, trace: &mut Trace) {
+fn messages(plan: &Plan, rng: &mut Rng, trace: &mut Trace) {
     for i in 0..plan.messages {
         let late = i % 20 == 0;
-        let sent_us = if late { LOAD_US + dice.below(3 * SECOND) } else { i * LOAD_US / plan.messages };
-        let from = if dice.below(2) == 0 { 0 } else { dice.below(plan.nodes as u64) as u32 };
-        let to = dice.below(plan.nodes as u64) as u32;
-        trace.messages.push(PeerMessage { sent_us, from, to, bytes: 150 + dice.below(900) as u32 });
+        let sent_us = if late { LOAD_US + rng.below(3 * SECOND) } else { i * LOAD_US / plan.messages };
+        let from = if rng.below(2) == 0 { 0 } else { rng.below(plan.nodes as u64) as u32 };
+        let to = rng.below(plan.nodes as u64) as u32;
+        trace.messages.push(PeerMessage { sent_us, from, to, bytes: 150 + rng.below(900) as u32 });
     }
     trace.messages.sort_by_key(|message| message.sent_us);
     for i in 0..trace.messages.len() {
@@ -367,13 +364,13 @@ fn set_figures(judgement: &mut Judgement, history: &History, trace: &Trace) {
     judgement.set = Some(set);
 }
 
-/// Panics where a document is not well-formed XML: tags that do not match, attributes without quotes, bare `<` and `&`.
+/// Panics if a document is not well-formed XML: mismatched tags, unquoted attributes, or a bare `<` or `&`.
 pub(super) fn assert_well_formed(document: &str) {
     let mut open: Vec<&str> = Vec::new();
     let mut rest = document;
     while let Some(start) = rest.find('<') {
         assert_text(&rest[..start]);
-        let (tag, after) = rest[start + 1..].split_once('>').expect("a tag ends");
+        let (tag, after) = rest[start + 1..].split_once('>').expect("unterminated tag");
         rest = after;
         if tag.starts_with('!') || tag.starts_with('?') {
             continue;
@@ -398,7 +395,7 @@ fn assert_attributes(mut rest: &str) {
     while !rest.is_empty() {
         let (name, after) = rest.split_once("=\"").expect("an attribute has a quoted value");
         assert!(name.chars().all(|c| c.is_ascii_alphanumeric() || "-:".contains(c)), "name of an attribute: {name:?}");
-        let (value, after) = after.split_once('"').expect("a value ends");
+        let (value, after) = after.split_once('"').expect("unterminated attribute value");
         assert_text(value);
         rest = after.trim_start();
     }

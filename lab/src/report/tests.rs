@@ -11,7 +11,7 @@ use crate::judgement::Validity;
 use crate::settings::Settings;
 use crate::trace::{FaultChange, FaultEvent};
 
-/// A folder that goes away with its test.
+/// A temporary folder that is removed on drop.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -55,7 +55,7 @@ fn page(name: &str, sample: &Sample) -> String {
 }
 
 #[test]
-fn the_first_line_is_the_verdict_with_its_reason() {
+fn first_line_is_the_verdict_and_reason() {
     let first = |sample: &Sample| screen(&sample.run(), 200, false).lines().next().unwrap().to_owned();
     assert!(first(&testing::quiet_run()).starts_with("VALID      all checks passed (protocol, set-full,"));
     assert!(first(&testing::invalid_run()).starts_with("INVALID    3 values were lost: 17 (acknowledged by n3"));
@@ -63,12 +63,12 @@ fn the_first_line_is_the_verdict_with_its_reason() {
 }
 
 #[test]
-fn the_screen_says_how_many_findings_it_leaves_out() {
+fn screen_counts_omitted_findings() {
     assert!(screen(&testing::invalid_run().run(), 100, false).contains("… and 24 more, see report"));
 }
 
 #[test]
-fn a_finding_that_is_ignored_is_shown_and_does_not_give_the_reason() {
+fn ignored_finding_is_not_the_reason() {
     let mut sample = testing::invalid_run();
     sample.settings.ignore = vec!["set-full".to_owned()];
     let text = screen(&sample.run(), 300, false);
@@ -79,7 +79,7 @@ fn a_finding_that_is_ignored_is_shown_and_does_not_give_the_reason() {
 }
 
 #[test]
-fn the_screen_has_the_figures() {
+fn screen_shows_the_statistics() {
     let text = screen(&testing::faulty_run().run(), 100, false);
     for part in ["3.00 messages/op", "busiest node sent 52.0 %", "3 partitions (11.50 s)", "1 kill (1.80 s)", "0 lost"]
     {
@@ -89,7 +89,7 @@ fn the_screen_has_the_figures() {
 }
 
 #[test]
-fn no_line_is_wider_than_asked_and_a_screen_fits() {
+fn screen_respects_its_width_and_height() {
     for (name, sample) in samples() {
         for width in [60, 80, 100, 140] {
             let text = screen(&sample.run(), width, false);
@@ -103,7 +103,7 @@ fn no_line_is_wider_than_asked_and_a_screen_fits() {
 }
 
 #[test]
-fn colours_are_there_only_when_asked_for_and_nodes_cannot_send_any() {
+fn colour_is_opt_in_and_node_escapes_are_removed() {
     let sample = testing::invalid_run();
     assert!(!screen(&sample.run(), 100, false).contains('\x1b'));
     let colourful = screen(&sample.run(), 100, true);
@@ -122,7 +122,7 @@ fn programs_are_compared_column_by_column() {
 }
 
 #[test]
-fn a_folder_holds_what_there_is_to_show_and_nothing_empty() {
+fn folder_omits_empty_plots() {
     let names = |sample: &Sample, name: &str| written(name, sample).into_keys().collect::<Vec<_>>();
     let all = [
         "convergence.svg",
@@ -153,7 +153,7 @@ fn a_folder_holds_what_there_is_to_show_and_nothing_empty() {
 }
 
 #[test]
-fn every_document_is_well_formed_and_asks_for_nothing_from_elsewhere() {
+fn documents_are_well_formed_and_self_contained() {
     for (name, sample) in samples() {
         for (file, bytes) in written(&format!("form-{name}"), &sample) {
             let text = String::from_utf8(bytes).unwrap();
@@ -172,7 +172,7 @@ fn every_document_is_well_formed_and_asks_for_nothing_from_elsewhere() {
 }
 
 #[test]
-fn what_nodes_print_cannot_become_part_of_the_page() {
+fn node_output_is_escaped() {
     let page = page("escape", &testing::invalid_run());
     assert!(page.contains("&lt;script&gt;alert(&#39;1&#39;)&lt;/script&gt; &amp; more"));
     assert!(page.contains("&lt;script&gt;alert(0)&lt;/script&gt; &amp; ·[2J"));
@@ -180,7 +180,7 @@ fn what_nodes_print_cannot_become_part_of_the_page() {
 }
 
 #[test]
-fn labels_of_faults_are_escaped_in_plots() {
+fn fault_labels_are_escaped_in_plots() {
     let mut sample = testing::faulty_run();
     sample.trace.faults[6].label = "<b> & \u{1b}: n1".to_owned();
     let files = written("labels", &sample);
@@ -190,7 +190,7 @@ fn labels_of_faults_are_escaped_in_plots() {
 }
 
 #[test]
-fn the_same_run_gives_the_same_bytes() {
+fn output_is_deterministic() {
     let sample = testing::invalid_run();
     assert!(written("same-a", &sample) == written("same-b", &sample));
 }
@@ -222,7 +222,7 @@ fn messages_are_written_one_per_line() {
 }
 
 #[test]
-fn a_long_run_is_thinned_out_and_says_so() {
+fn long_run_is_sampled_and_says_so() {
     let page = page("long", &testing::long_run(100_000));
     assert!(page.len() < 3_000_000, "{} bytes", page.len());
     assert!(page.contains(" of 100,000 are shown"));
@@ -230,7 +230,7 @@ fn a_long_run_is_thinned_out_and_says_so() {
 }
 
 #[test]
-fn thousands_of_faults_fit_too() {
+fn thousands_of_faults_keep_the_page_small() {
     let mut sample = testing::faulty_run();
     sample.trace.faults = (0..9000)
         .map(|i: usize| FaultEvent {
@@ -249,13 +249,13 @@ fn thousands_of_faults_fit_too() {
 }
 
 #[test]
-fn a_thousand_nodes_fit_too() {
+fn a_thousand_nodes_keep_the_page_small() {
     let page = page("wide", &testing::wide_run());
     assert!(page.len() < 3_000_000, "{} bytes", page.len());
 }
 
 #[test]
-fn hostile_figures_do_no_harm() {
+fn extreme_statistics_do_not_panic() {
     let mut sample = testing::faulty_run();
     sample.settings = Settings { rate: f64::NAN, nodes: 0, ..sample.settings };
     sample.judgement.messages_per_op = f64::INFINITY;
@@ -267,7 +267,7 @@ fn hostile_figures_do_no_harm() {
     assert!(!plot::sheets(&sample.run()).is_empty());
 }
 
-/// A plot that has nothing to do with runs, from the parts alone.
+/// A plot built from the building blocks alone, without a run.
 fn floors() -> Sheet {
     let floor = |d: f64| 25.0 / (100.0 * (d / 1000.0 - 0.1 + 1.0 / 48.0));
     let curve: Vec<_> = (6..50).map(|i| f64::from(i) * 50.0).map(|d| (d, floor(d))).collect();
@@ -294,7 +294,7 @@ fn floors() -> Sheet {
 }
 
 #[test]
-fn plots_of_other_things_can_be_built_from_the_parts() {
+fn custom_plots_can_be_built() {
     let sheet = floors();
     let alone = sheet.standalone().unwrap();
     assert_well_formed(&alone);
@@ -308,7 +308,7 @@ fn plots_of_other_things_can_be_built_from_the_parts() {
 }
 
 #[test]
-fn a_sheet_without_panels_or_points_is_empty_and_no_panic() {
+fn empty_sheet_does_not_panic() {
     let sheet = Sheet::new("empty", "Empty", Axis::linear("x", 0.0, 0.0));
     assert_well_formed(&sheet.standalone().unwrap());
     let layer = Layer::line(vec![(f64::NAN, f64::INFINITY)], Colour::Blue);
@@ -317,7 +317,7 @@ fn a_sheet_without_panels_or_points_is_empty_and_no_panic() {
 }
 
 #[test]
-fn the_page_links_to_the_files_that_are_there() {
+fn page_links_only_to_existing_files() {
     let folder = Folder::new("links");
     fs::create_dir(folder.0.join("nodes")).unwrap();
     fs::write(folder.0.join("nodes/n3.log"), "a panic").unwrap();
@@ -337,7 +337,7 @@ fn the_page_links_to_the_files_that_are_there() {
 }
 
 #[test]
-fn the_page_says_when_and_how_it_was_made() {
+fn page_shows_date_version_and_command() {
     let folder = Folder::new("about");
     let about = About { date: "2025-11-21 03:15 UTC".to_owned(), ..About::default() };
     let sample = testing::quiet_run();
@@ -348,7 +348,7 @@ fn the_page_says_when_and_how_it_was_made() {
 }
 
 #[test]
-fn every_mark_of_a_plot_says_what_it_is() {
+fn every_mark_has_a_tooltip() {
     let sample = testing::quiet_run();
     let files = written("tips", &sample);
     let titles = |name: &str| String::from_utf8(files[name].clone()).unwrap().matches("h0\"><title>").count();
@@ -357,7 +357,7 @@ fn every_mark_of_a_plot_says_what_it_is() {
 }
 
 #[test]
-fn labels_of_faults_are_whole_or_short_or_left_out() {
+fn fault_labels_are_never_truncated() {
     for (name, sample) in [("faulty", testing::faulty_run()), ("counter", testing::counter_run())] {
         for sheet in plot::sheets(&sample.run()) {
             for svg in sheet.inline().unwrap() {
@@ -368,7 +368,7 @@ fn labels_of_faults_are_whole_or_short_or_left_out() {
 }
 
 #[test]
-fn labels_of_moments_that_are_joined_do_not_cover_the_one_before() {
+fn merged_moment_labels_do_not_overlap() {
     let moment = |at, label: &str| Moment { at, label: label.to_owned() };
     let moments = vec![moment(50.0, "load ends"), moment(60.0, "healed"), moment(61.0, "all equal")];
     let sheet = Sheet::new("moments", "Moments", Axis::linear("s", 0.0, 100.0)).moments(moments);

@@ -3,10 +3,10 @@
 
 use crate::settings::{Micros, SECOND};
 
-/// The sign for a value that does not exist.
+/// The placeholder for a missing value.
 pub(crate) const NONE: &str = "–";
 
-/// Milliseconds, as short as their size allows: `0.4 ms`, `311 ms`, `12.3 s`, `never`.
+/// Formats milliseconds with a precision that suits their size: `0.4 ms`, `311 ms`, `12.3 s`, `never`.
 pub(crate) fn ms(value: f64) -> String {
     if value == f64::INFINITY {
         "never".to_owned()
@@ -28,13 +28,13 @@ pub(crate) fn ms_or_none(value: Option<f64>) -> String {
     value.map_or_else(|| NONE.to_owned(), ms)
 }
 
-/// A moment or a duration in seconds: `4.21 s`.
+/// A time or duration in seconds: `4.21 s`.
 pub(crate) fn seconds(us: Micros) -> String {
     let seconds = us as f64 / SECOND as f64;
     if us.is_multiple_of(SECOND) { format!("{} s", grouped(seconds)) } else { format!("{seconds:.2} s") }
 }
 
-/// A count with its thousands apart: `12,345`.
+/// A count with thousands separators: `12,345`.
 pub(crate) fn count(value: usize) -> String {
     grouped(value as f64)
 }
@@ -52,7 +52,7 @@ pub(crate) fn bytes(value: f64) -> String {
     }
 }
 
-/// A ratio such as messages per operation: three digits that matter, at most.
+/// A ratio such as messages per operation, with about three significant digits.
 pub(crate) fn ratio(value: f64) -> String {
     if !value.is_finite() {
         NONE.to_owned()
@@ -65,7 +65,7 @@ pub(crate) fn ratio(value: f64) -> String {
     }
 }
 
-/// A share of 1: `12.1 %`.
+/// A fraction as a percentage: `12.1 %`.
 pub(crate) fn percent(share: f64) -> String {
     let percent = share * 100.0;
     if !percent.is_finite() {
@@ -79,7 +79,7 @@ pub(crate) fn percent(share: f64) -> String {
     }
 }
 
-/// A part of a whole as a share. It is 0 if the whole is 0.
+/// `part / whole`, or 0 if `whole` is 0.
 pub(crate) fn share(part: usize, whole: usize) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
@@ -89,7 +89,7 @@ pub(crate) fn plural(n: usize, one: &str) -> String {
     if n == 1 { format!("1 {one}") } else { format!("{} {one}s", count(n)) }
 }
 
-/// A number without decimals, thousands apart.
+/// A number without decimals, with thousands separators.
 pub(crate) fn grouped(value: f64) -> String {
     let digits = format!("{:.0}", value.abs());
     let mut text = String::new();
@@ -102,7 +102,7 @@ pub(crate) fn grouped(value: f64) -> String {
     if value <= -0.5 { format!("-{text}") } else { text }
 }
 
-/// A text from outside on one line and without control characters, so that it cannot move a cursor or break XML.
+/// Replaces line breaks and control characters in external text, so that it cannot move the cursor or break XML.
 pub(crate) fn printable(text: &str) -> String {
     text.chars()
         .map(|c| match c {
@@ -116,7 +116,7 @@ pub(crate) fn printable(text: &str) -> String {
         .collect()
 }
 
-/// A text cut to so many characters, with a mark if it was cut.
+/// Truncates a string to `most` characters, with an ellipsis if it was longer.
 pub(crate) fn cut(text: &str, most: usize) -> String {
     if text.chars().count() <= most {
         return text.to_owned();
@@ -126,7 +126,7 @@ pub(crate) fn cut(text: &str, most: usize) -> String {
     short
 }
 
-/// A text for HTML and XML, both in content and in attributes.
+/// Escapes a string for HTML and XML content and attributes.
 pub(crate) fn escape(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in printable(text).chars() {
@@ -142,7 +142,7 @@ pub(crate) fn escape(text: &str) -> String {
     safe
 }
 
-/// A text in lines of at most `width` characters, broken at spaces if there are any.
+/// Wraps text to lines of at most `width` characters, breaking at spaces where possible.
 pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     let width = width.max(1);
     let mut lines = Vec::new();
@@ -172,7 +172,7 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Parts in lines of at most `width` characters, joined by dots. Lines are broken between parts if possible.
+/// Joins parts with dots into lines of at most `width` characters, breaking between parts where possible.
 pub(super) fn pack(parts: &[String], width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for part in parts {
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_as_short_as_their_size_allows() {
+    fn precision_suits_the_magnitude() {
         assert_eq!([0.0, 0.44, 310.6, 1234.0, 12_345.0].map(ms), ["0 ms", "0.4 ms", "311 ms", "1,234 ms", "12.3 s"]);
         assert_eq!([0.0, 0.0001, 0.5, 1.0].map(percent), ["0 %", "< 0.1 %", "50.0 %", "100 %"]);
         assert_eq!([412.0, 31_000.0, 2e6].map(bytes), ["412 B", "31.0 kB", "2.0 MB"]);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_never_wider_than_asked() {
+    fn wrapped_lines_respect_the_width() {
         let text = "a value was lost: 17, and this-word-is-much-longer-than-the-line-it-has-to-fit";
         for width in 1..30 {
             let lines = wrap(text, width);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_text_can_neither_move_the_cursor_nor_open_a_tag() {
+    fn external_text_is_sanitized() {
         assert_eq!(printable("a\x1b[2Jb\nc"), "a·[2Jb c");
         assert_eq!(escape("<script>&\"'\0"), "&lt;script&gt;&amp;&quot;&#39;·");
     }

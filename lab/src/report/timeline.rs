@@ -3,7 +3,7 @@
 use crate::settings::{ClockChange, DiskState, FaultKind, Micros};
 use crate::trace::{FaultChange, FaultEvent, Step, Trace};
 
-/// A fault from beginning to end.
+/// A fault from start to end.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Interval {
     pub(super) kind: FaultKind,
@@ -11,13 +11,12 @@ pub(super) struct Interval {
     pub(super) node: Option<usize>,
     pub(super) from_us: Micros,
     pub(super) until_us: Micros,
-    /// The fault in two words, for a bar in a plot.
+    /// A short label for a bar in a plot.
     pub(super) short: String,
-    /// The label that the trace has.
+    /// The label from the trace.
     pub(super) label: String,
 }
 
-/// The word for a kind of fault.
 pub(crate) fn kind_name(kind: FaultKind) -> &'static str {
     match kind {
         FaultKind::Partition => "partition",
@@ -35,7 +34,7 @@ pub(crate) fn kind_name(kind: FaultKind) -> &'static str {
     }
 }
 
-/// All kinds that last, in the order in which they are shown.
+/// All kinds that have a duration, in display order.
 pub(super) const KINDS: [FaultKind; 10] = [
     FaultKind::Partition,
     FaultKind::Kill,
@@ -49,8 +48,7 @@ pub(super) const KINDS: [FaultKind; 10] = [
     FaultKind::Membership,
 ];
 
-/// The faults of a run in order of their beginning. A fault that is never taken back lasts until the heal, or until the
-/// end.
+/// The faults of a run, by start time. A fault that never ends lasts until the final heal, or until the end of the run.
 pub(super) fn intervals(trace: &Trace) -> Vec<Interval> {
     let mut all: Vec<(Interval, bool)> = Vec::new();
     for event in &trace.faults {
@@ -85,8 +83,8 @@ pub(super) fn intervals(trace: &Trace) -> Vec<Interval> {
     all.into_iter().map(finish).collect()
 }
 
-/// The kind and node of an event, and whether a fault begins or ends. `None` for faults of one moment: disks that are lost or
-/// fail, and requests to configure.
+/// An event's kind and node, and whether it starts a fault. `None` for instantaneous events: lost or failing disks, and
+/// `configure` requests.
 fn read(event: &FaultEvent) -> Option<(FaultKind, Option<usize>, bool)> {
     Some(match event.what {
         FaultChange::Partition { cuts } => (FaultKind::Partition, None, cuts > 0),
@@ -107,7 +105,7 @@ fn read(event: &FaultEvent) -> Option<(FaultKind, Option<usize>, bool)> {
             (kind, Some(node), state != DiskState::Works)
         }
         FaultChange::Clock { node, change } => (FaultKind::Clock, Some(node), change != ClockChange::Right),
-        // From the first step to the last one.
+        // A membership change lasts from its first step to its last.
         FaultChange::Member { node, step } => {
             (FaultKind::Membership, Some(node), matches!(step, Step::Starts | Step::Leaves | Step::Dies))
         }
@@ -133,7 +131,7 @@ fn short(event: &FaultEvent) -> String {
     }
 }
 
-/// How often a kind of fault happened, and how long at least one fault of the kind was in force.
+/// How often a kind of fault occurred, and for how long at least one such fault was active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Total {
     pub(super) kind: FaultKind,
@@ -141,7 +139,7 @@ pub(super) struct Total {
     pub(super) lasted_us: Micros,
 }
 
-/// Kinds that happened, each with its count and duration.
+/// The count and duration of each kind that occurred.
 pub(super) fn totals(intervals: &[Interval]) -> Vec<Total> {
     let mut totals = Vec::new();
     for kind in KINDS {
@@ -167,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_ends_where_it_is_taken_back_or_replaced_or_everything_is_healed() {
+    fn fault_ends_when_undone_replaced_or_healed() {
         let trace = Trace {
             healed_us: 90,
             end_us: 100,

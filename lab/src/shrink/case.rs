@@ -4,8 +4,8 @@ use crate::fault;
 use crate::recording::{self, Event, Request};
 use crate::settings::{FaultPlan, Micros, Planned, Scheduled, Settings};
 
-/// The load of a run lasts at least this long.
-const LOAD_US: Micros = 1_000;
+/// The minimum duration of the load.
+const MIN_LOAD_US: Micros = 1_000;
 
 /// A candidate run.
 #[derive(Clone, Debug)]
@@ -52,20 +52,19 @@ impl Case {
         self.nodes.len()
     }
 
-    /// Without some of the events, and without faults that make no sense any more, such as the restart of a node that is
-    /// not killed.
+    /// Removes some events, and the faults that become invalid, such as the restart of a node that is no longer killed.
     pub(super) fn without_events(&self, is_out: &dyn Fn(usize) -> bool) -> Option<Self> {
         let kept = self.events.iter().enumerate().filter(|(at, _)| !is_out(*at)).map(|(_, event)| event.clone());
         Some(Self { events: sensible(kept.collect(), self.settings.nodes), ..self.clone() })
     }
 
-    /// Without some of the nodes. The others move up. Clients ask other nodes instead, and faults that concern only nodes
-    /// that are gone are left out. `None` if no node is left.
+    /// Removes some nodes and renumbers the rest. Their requests go to other nodes, and faults that affect only removed
+    /// nodes are dropped. `None` if no node remains.
     pub(super) fn without_nodes(&self, is_out: &dyn Fn(usize) -> bool) -> Option<Self> {
         let all = self.nodes.len();
         let stay: Vec<usize> = (0..all).filter(|node| !is_out(*node)).collect();
         let last = stay.len().checked_sub(1)?;
-        // Nodes that join later move up as well.
+        // Nodes that join later are renumbered too.
         let moved =
             |node: usize| if node < all { stay.binary_search(&node).ok() } else { Some(node - all + stay.len()) };
         // Client i belongs to node i modulo the number of nodes.
@@ -93,10 +92,10 @@ impl Case {
         Some(Self { settings, events, nodes: stay.iter().map(|node| self.nodes[*node]).collect() })
     }
 
-    /// Parts of the run that are so many times shorter. Each begins in the middle of the one before. Faults from before it
-    /// happen at its begin, because they may still be in force.
+    /// Returns windows of the run that are `shorter` times shorter and overlap by half. Earlier faults move to the
+    /// start of a window, because they may still be active.
     pub(super) fn parts_of_load(&self, shorter: Micros) -> Vec<Self> {
-        let length_us = (self.settings.time_limit_us / shorter).max(LOAD_US);
+        let length_us = (self.settings.time_limit_us / shorter).max(MIN_LOAD_US);
         let part = |from: Micros| {
             let is_in = |event: &&Event| match event {
                 Event::Request(_) => (from..from + length_us).contains(&event.at_us()),
@@ -113,7 +112,7 @@ impl Case {
         (0..2 * shorter - 1).map(|half| part(half * length_us / 2)).collect()
     }
 
-    /// The time before each event, the time from the last event to the end of the load, and the quiet time.
+    /// The gap before each event, the gap from the last event to the end of the load, and the recovery time.
     pub(super) fn gaps(&self) -> Vec<Micros> {
         let ends = self.events.iter().map(Event::at_us).chain([self.settings.time_limit_us]);
         let mut before = 0;
@@ -135,9 +134,9 @@ impl Case {
         });
         let events: Vec<Event> =
             self.events.iter().zip(times.by_ref()).map(|(event, at_us)| event.clone().moved(at_us)).collect();
-        // An event that happens when the load ends would be left out.
+        // An event at the very end of the load would not be executed.
         let last = events.last().map_or(0, |event| event.at_us() + 1);
-        let time_limit_us = times.next().unwrap_or_default().max(last).max(LOAD_US);
+        let time_limit_us = times.next().unwrap_or_default().max(last).max(MIN_LOAD_US);
         let recovery_us = gaps.last().copied().unwrap_or_default();
         Self {
             settings: Settings { time_limit_us, recovery_us, ..self.settings.clone() },
@@ -147,7 +146,7 @@ impl Case {
     }
 }
 
-/// Shorter gaps that are tried in place of one, the shortest first: none, a tenth, half, and the same as a round number.
+/// The shorter gaps to try, shortest first: zero, a tenth, half, and the same gap rounded down.
 pub(super) fn shorter(us: Micros) -> Vec<Micros> {
     let mut shorter = vec![0, round(us / 10, 1), round(us / 2, 2), round(us, 1), round(us, 2)];
     shorter.dedup();
@@ -155,7 +154,7 @@ pub(super) fn shorter(us: Micros) -> Vec<Micros> {
     shorter
 }
 
-/// The first digits of a number, and zeros. Less than a millisecond counts as nothing.
+/// Rounds down to this many significant digits. Less than a millisecond becomes 0.
 fn round(us: Micros, digits: u32) -> Micros {
     let unit = 10_u64.pow((us.max(1).ilog10() + 1).saturating_sub(digits));
     if us < 1_000 { 0 } else { us / unit * unit }
@@ -170,7 +169,7 @@ fn sensible(events: Vec<Event>, nodes: usize) -> Vec<Event> {
     events.into_iter().filter(is_kept).collect()
 }
 
-/// The same fault among other nodes. `None` if it concerns only nodes that are gone.
+/// Renumbers the nodes of a fault. `None` if it affects only removed nodes.
 fn renumbered(what: &Planned, moved: &dyn Fn(usize) -> Option<usize>) -> Option<Planned> {
     let several = |nodes: &[usize]| {
         let nodes: Vec<usize> = nodes.iter().filter_map(|node| moved(*node)).collect();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::judgement::{Finding, Judgement, Validity};
 use crate::settings::Settings;
 
-/// The checker that complains of a run in which nothing was acknowledged.
+/// The checker that reports a run in which nothing was acknowledged.
 const ACKNOWLEDGED: &str = "acknowledged";
 
 /// Identifies a failure. One checker can report several different failures.
@@ -15,7 +15,7 @@ pub struct Complaint {
     pub checker: &'static str,
     /// The severity.
     pub validity: Validity,
-    /// The words of what it says, without numbers, names and examples.
+    /// The words of the message, without numbers, names and examples.
     words: BTreeSet<String>,
 }
 
@@ -54,8 +54,8 @@ impl Complaint {
     }
 }
 
-/// The words before the first colon; examples follow it. Numbers and names of nodes, clients, keys and transactions are
-/// left out, and so are endings that depend on a number.
+/// The words before the first colon, after which examples follow. Numbers and the names of nodes, clients, keys and
+/// transactions are dropped, and singular and plural are merged.
 fn words(message: &str) -> BTreeSet<String> {
     let head = message.split(':').next().unwrap_or_default().to_lowercase();
     let words = head.split(|char: char| !char.is_alphanumeric()).filter(|word| !word.is_empty());
@@ -68,7 +68,7 @@ fn words(message: &str) -> BTreeSet<String> {
     words.filter(|word| !is_name(word)).map(same).collect()
 }
 
-/// Whether two thirds of all words are in both.
+/// Whether the sets share at least two thirds of their union.
 fn are_alike(one: &BTreeSet<String>, other: &BTreeSet<String>) -> bool {
     3 * one.intersection(other).count() >= 2 * one.union(other).count()
 }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_complaint_about_other_values_is_alike_and_other_complaints_of_the_checker_are_not() {
+    fn only_findings_of_the_same_kind_are_alike() {
         let alike = |one: &str, other: &str| are_alike(&words(one), &words(other));
         assert!(alike(
             "25 values were lost: 11 (acknowledged by n1 at 0.33 s)",

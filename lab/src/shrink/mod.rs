@@ -12,17 +12,18 @@ pub use complaint::Complaint;
 
 use crate::settings::{Micros, SECOND};
 
-/// Into so many parts a list is cut first.
+/// The initial number of groups into which a list is split.
 const PARTS: usize = 8;
-/// Quiet times that are tried first, so that each further run is short. The second one is enough for nodes that nothing but
-/// a partition has disturbed.
-const QUIET_US: [Micros; 2] = [3 * SECOND / 10, 7 * SECOND];
-/// The first part of a run that is tried alone is so many times shorter than the run, and then each is half of the one before.
+/// The recovery times that are tried first, to keep later runs short. The second suffices if the only faults are
+/// partitions.
+const SHORT_RECOVERY_US: [Micros; 2] = [3 * SECOND / 10, 7 * SECOND];
+/// The first windows that are tried are this many times shorter than the run. Each later one is half as long as the
+/// previous.
 const SHORTER: Micros = 4;
-/// A part that is shorter than this is not cut further.
+/// A window shorter than this is not split further.
 const SHORT_US: Micros = SECOND;
-/// The most rounds over events, nodes and gaps. Each round but the last one makes the run smaller.
-const ROUNDS: usize = 20;
+/// The maximum number of rounds over events, nodes and gaps. Every round but the last shrinks the run.
+const MAX_ROUNDS: usize = 20;
 
 /// Executes candidate runs.
 pub trait Runner {
@@ -67,23 +68,24 @@ pub fn smallest(case: Case, runner: &mut dyn Runner) -> Result<Smallest, String>
 }
 
 struct Search<'a> {
-    /// The smallest case so far that fails.
+    /// The smallest failing case so far.
     best: Case,
     runner: &'a mut dyn Runner,
 }
 
-/// What is made smaller: how many parts of it a case has, and the case without some of them. `None` if there is no such case.
+/// A dimension to shrink: a function that counts a case's items, and one that removes some of them, returning `None` if
+/// that is impossible.
 type Parts = (fn(&Case) -> usize, fn(&Case, &dyn Fn(usize) -> bool) -> Option<Case>);
 const EVENTS: Parts = (Case::events_count, Case::without_events);
 const NODES: Parts = (Case::nodes_count, Case::without_nodes);
 
 impl Search<'_> {
     fn run(&mut self) -> Result<(), Stop> {
-        self.hurry()?;
-        for _ in 0..ROUNDS {
+        self.shorten_load()?;
+        for _ in 0..MAX_ROUNDS {
             let before = (self.best.events.len(), self.best.nodes.len());
-            self.fewest(EVENTS)?;
-            self.fewest(NODES)?;
+            self.minimize(EVENTS)?;
+            self.minimize(NODES)?;
             self.shortest_gaps()?;
             if before == (self.best.events.len(), self.best.nodes.len()) {
                 return Ok(());
@@ -92,11 +94,11 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Looks for a short part of the run that fails alone, because hundreds of runs follow. Events keep their distances:
-    /// many requests at one moment could fail in another way.
-    fn hurry(&mut self) -> Result<(), Stop> {
+    /// Finds a short window of the run that fails on its own, because hundreds of runs follow. Events keep their
+    /// spacing, since many simultaneous requests could fail differently.
+    fn shorten_load(&mut self) -> Result<(), Stop> {
         let whole_us = self.best.settings.recovery_us;
-        let shorter = QUIET_US.into_iter().filter(|quiet| *quiet < whole_us);
+        let shorter = SHORT_RECOVERY_US.into_iter().filter(|quiet| *quiet < whole_us);
         for recovery_us in shorter.chain([whole_us]) {
             let mut parts = self.best.parts_of_load(SHORTER);
             parts.iter_mut().for_each(|part| part.settings.recovery_us = recovery_us);
@@ -104,12 +106,12 @@ impl Search<'_> {
                 break;
             }
         }
-        // Each turn halves the time of the load.
+        // Each iteration halves the duration of the load.
         while self.best.settings.time_limit_us > SHORT_US && self.first(&self.best.parts_of_load(2))? {}
         Ok(())
     }
 
-    /// Takes the first of these cases that fails.
+    /// Adopts the first of these cases that fails.
     fn first(&mut self, cases: &[Case]) -> Result<bool, Stop> {
         let fail = if cases.len() == 1 { vec![true] } else { self.runner.fail(cases, false)? };
         for (case, _) in cases.iter().zip(fail).filter(|(_, fails)| *fails) {
@@ -121,10 +123,10 @@ impl Search<'_> {
         Ok(false)
     }
 
-    /// Leaves out as many parts as it can, until no single one can be left out.
-    fn fewest(&mut self, (count, without): Parts) -> Result<(), Stop> {
+    /// Removes items until no single one can be removed.
+    fn minimize(&mut self, (count, without): Parts) -> Result<(), Stop> {
         let mut groups = PARTS;
-        // Each turn leaves something out, or makes groups smaller, or ends the loop.
+        // Each iteration removes something, splits the groups, or ends the loop.
         loop {
             let all = count(&self.best);
             groups = groups.min(all);
@@ -132,37 +134,37 @@ impl Search<'_> {
                 return Ok(());
             }
             let group_of = |part: usize| part * groups / all;
-            // Groups without which there is still a run, and it fails.
+            // Find the groups whose removal leaves a valid run that still fails.
             let cases: Vec<(usize, Case)> = (0..groups)
                 .filter_map(|group| Some((group, without(&self.best, &|part| group_of(part) == group)?)))
                 .collect();
-            let (mut needless, cases): (Vec<usize>, Vec<Case>) = cases.into_iter().unzip();
+            let (mut removable, cases): (Vec<usize>, Vec<Case>) = cases.into_iter().unzip();
             let mut fail = self.runner.fail(&cases, false)?.into_iter();
-            needless.retain(|_| fail.next() == Some(true));
-            // Each of them can be left out alone. Often all of them can be left out at once, otherwise some of them.
-            while !needless.is_empty() {
-                let case = without(&self.best, &|part| needless.contains(&group_of(part)));
+            removable.retain(|_| fail.next() == Some(true));
+            // Each can be removed on its own. Often all can be removed together; otherwise try fewer.
+            while !removable.is_empty() {
+                let case = without(&self.best, &|part| removable.contains(&group_of(part)));
                 if let Some(case) = case
                     && self.first(&[case])?
                 {
                     break;
                 }
-                needless.truncate(needless.len() / 2);
+                removable.truncate(removable.len() / 2);
             }
-            if needless.is_empty() && groups == all {
+            if removable.is_empty() && groups == all {
                 return Ok(());
             }
-            groups = if needless.is_empty() { 2 * groups } else { (groups - needless.len()).max(2) };
+            groups = if removable.is_empty() { 2 * groups } else { (groups - removable.len()).max(2) };
         }
     }
 
-    /// Makes the gaps between events shorter, and their times round.
+    /// Shortens the gaps between events and rounds their times.
     fn shortest_gaps(&mut self) -> Result<(), Stop> {
         for gap in 0..self.best.gaps().len() {
-            // Each turn makes the gap shorter, at least by half or to a round number.
+            // Each iteration at least halves the gap or rounds it down.
             loop {
                 let shorter = case::shorter(self.best.gaps()[gap]).into_iter().map(|us| self.best.with_gap(gap, us));
-                // The load has a least length, and then a gap stays as it is.
+                // The load has a minimum duration, at which a gap no longer shrinks.
                 let shorter: Vec<Case> = shorter.filter(|case| case.length_us() < self.best.length_us()).collect();
                 if shorter.is_empty() || !self.first(&shorter)? {
                     break;

@@ -5,7 +5,7 @@ use crate::history::Call;
 use crate::recording::{Event, Request};
 use crate::settings::{Planned, Scheduled, Settings};
 
-/// Says by a rule which cases fail, and counts them.
+/// A runner that decides by a predicate which cases fail, and counts the runs.
 struct Rule<F> {
     fails: F,
     runs: usize,
@@ -54,7 +54,7 @@ fn search(fails: impl Fn(&Case) -> bool, most: usize) -> (Smallest, usize) {
 }
 
 #[test]
-fn only_the_events_and_nodes_that_a_failure_needs_are_left() {
+fn only_necessary_events_and_nodes_remain() {
     let cut = |case: &Case| {
         case.events
             .iter()
@@ -70,7 +70,7 @@ fn only_the_events_and_nodes_that_a_failure_needs_are_left() {
 }
 
 #[test]
-fn gaps_that_a_failure_needs_stay_and_become_round() {
+fn necessary_gaps_remain_and_are_rounded() {
     let far = |case: &Case| {
         let at = |value| {
             case.events.iter().find(|event| has(&Case { events: vec![(*event).clone()], ..case.clone() }, value))
@@ -84,14 +84,14 @@ fn gaps_that_a_failure_needs_stay_and_become_round() {
 }
 
 #[test]
-fn a_search_whose_time_is_over_gives_what_it_has_and_says_so() {
+fn timeout_returns_an_incomplete_result() {
     let (found, _) = search(|case| has(case, 17) && has(case, 171), 40);
     assert!(!found.is_complete);
     assert!(found.case.events.len() < 206, "{}", found.case.events.len());
 }
 
 #[test]
-fn a_failure_that_needs_everything_keeps_everything() {
+fn nothing_is_removed_if_everything_is_needed() {
     let (found, _) =
         search(|case| case.events.len() == 206 && case.nodes.len() == 5 && case.length_us() >= 20 * SECOND, 10_000);
     assert!(found.is_complete);
@@ -99,7 +99,7 @@ fn a_failure_that_needs_everything_keeps_everything() {
 }
 
 #[test]
-fn a_restart_goes_with_its_kill_and_what_concerns_a_node_goes_with_the_node() {
+fn dependent_events_are_removed_together() {
     let is_kill = |at: usize| lines(&long())[at].ends_with("kill n3");
     let without = long().without_events(&is_kill).unwrap();
     assert_eq!(without.events.len(), long().events.len() - 2);

@@ -7,18 +7,18 @@ use rumormill_core::wire::gossip::{Compact, Json, Name, RowName};
 use rumormill_core::{Member, Node, Now};
 use rumormill_sim::rewrite;
 
-/// The next message of a node to a peer: in the compact form, and as a line.
+/// Returns a node's next peer message, in the compact form and as a JSON line.
 pub(super) fn poll(node: &mut Node<Heap>, now: Now) -> Option<(Vec<u8>, Vec<u8>)> {
     node.next_peer()?;
     let most = node.config().max_message_bytes;
     let mut message = Vec::new();
-    // A vector takes everything.
+    // A `Vec` is never full.
     let to = node.poll_compact(now, most, &mut message).ok()??;
     let line = as_line(node.member()?, to, &message)?;
     Some((message, line))
 }
 
-/// The message that `from` has just written to `to`, as a line without its newline.
+/// Converts the message that `from` has just written for `to` into a line without its newline.
 fn as_line(from: &Member<Heap>, to: NodeIndex, message: &[u8]) -> Option<Vec<u8>> {
     let (kind, mut received) = Compact::decode(message)?;
     if received.header.ranked {
@@ -26,22 +26,22 @@ fn as_line(from: &Member<Heap>, to: NodeIndex, message: &[u8]) -> Option<Vec<u8>
     }
     let ends = [from.id(from.me()), from.id(to)];
     let mut line = rewrite::<Json, _>(kind, &received, ends, |row| {
-        let (id, life) = full_name(from, row);
-        (id, Name::full("", life))
+        let (id, epoch) = full_name(from, row);
+        (id, Name::full("", epoch))
     });
     line.pop();
     Some(line)
 }
 
-/// Id and life of a row, as the sender means it. The life of a name as text is a part of the text.
+/// Resolves a row's id and epoch from the sender's point of view. A textual name already includes its epoch.
 fn full_name(sender: &Member<Heap>, name: RowName<'_>) -> (String, u64) {
     match name {
         RowName::Text(text) => (text.chars().collect(), 0),
-        RowName::Own(life) => (sender.id(sender.me()).to_owned(), life),
-        RowName::Rank(rank, life) => {
+        RowName::Own(epoch) => (sender.id(sender.me()).to_owned(), epoch),
+        RowName::Rank(rank, epoch) => {
             let node = sender.replica().causality.members.ranks().node(rank).unwrap_or(NodeIndex(0));
             let session = || sender.gossip().session_of(node).unwrap_or(0);
-            (sender.id(node).to_owned(), life.unwrap_or_else(session))
+            (sender.id(node).to_owned(), epoch.unwrap_or_else(session))
         }
     }
 }

@@ -32,16 +32,17 @@ pub enum Defect {
     ForgetsAMessage,
     /// A message is rejected but stored anyway.
     RefusesAndStores,
-    /// Polls show a message that nobody sent.
+    /// Polls show a message that was never sent.
     InventsAMessage,
 }
 
-/// The log of what a node was asked to commit has this before the name of the node.
+/// The key prefix, followed by the node id, of the log that stores a node's committed offsets.
 const COMMITS: &str = "commits of ";
-/// A client is not answered after so many calls of [`LogNode::handle_timeout`]: it has given up by then.
-const PATIENCE: u64 = 40;
-/// One time in so many the defect shows.
-const EVERY: usize = 5;
+/// A forwarded request is dropped after this many calls of [`LogNode::handle_timeout`], because its client has timed
+/// out by then.
+const FORWARD_TIMEOUT_TICKS: u64 = 40;
+/// A defect occurs once in this many operations.
+const DEFECT_PERIOD: usize = 5;
 
 type Entries = Vec<(i64, Value)>;
 
@@ -54,9 +55,9 @@ pub struct LogNode {
     logs: BTreeMap<String, Entries>,
     /// How many entries of each log the other nodes have.
     copied: BTreeMap<(String, String), usize>,
-    /// Messages that were handed on, by number: who asked, the number of the request, and when that was.
+    /// Forwarded requests by number: the client, its `msg_id`, and the tick of forwarding.
     waiting: BTreeMap<u64, (Value, Value, u64)>,
-    /// The offsets of messages that were handed to this node, because one can arrive twice.
+    /// The offsets assigned to forwarded messages, to deduplicate retransmissions.
     appended: BTreeMap<String, i64>,
     /// How often [`LogNode::handle_timeout`] was called.
     ticks: u64,
@@ -123,7 +124,7 @@ impl LogNode {
                 json!({"type": "poll_ok", "msgs": shown})
             }
             "commit_offsets" => {
-                // They are a log of their own, which is copied like the others.
+                // Commits form a separate log, which is replicated like the others.
                 let log = self.logs.entry(format!("{COMMITS}{}", self.id)).or_default();
                 log.push((log.len() as i64, body["offsets"].clone()));
                 json!({"type": "commit_offsets_ok"})
@@ -158,7 +159,7 @@ impl LogNode {
     pub fn handle_timeout(&mut self, out: &mut Vec<Vec<u8>>) {
         self.ticks += 1;
         let ticks = self.ticks;
-        self.waiting.retain(|_, (_, _, since)| *since + PATIENCE > ticks);
+        self.waiting.retain(|_, (_, _, since)| *since + FORWARD_TIMEOUT_TICKS > ticks);
         for (key, log) in self.logs.iter().filter(|(key, _)| self.owner(key) == self.id) {
             for peer in self.nodes.iter().filter(|peer| **peer != self.id) {
                 let from = self.copied.get(&(peer.clone(), key.clone())).copied().unwrap_or(0);
@@ -187,7 +188,7 @@ impl LogNode {
     /// Appends a message, and returns its offset.
     fn append_to(&mut self, key: &str, message: &Value) -> i64 {
         self.sends += 1;
-        let is_wrong = self.sends.is_multiple_of(EVERY);
+        let is_wrong = self.sends.is_multiple_of(DEFECT_PERIOD);
         let log = self.logs.entry(key.to_owned()).or_default();
         let last = log.last().map(|(offset, _)| *offset);
         let offset = last.map_or(0, |last| last + 2);
@@ -206,7 +207,7 @@ impl LogNode {
     }
 
     fn sent(&self, offset: i64) -> Value {
-        if self.defect == Defect::RefusesAndStores && offset % EVERY as i64 == 4 {
+        if self.defect == Defect::RefusesAndStores && offset % DEFECT_PERIOD as i64 == 4 {
             return json!({"type": "error", "code": 11, "text": "busy"});
         }
         json!({"type": "send_ok", "offset": offset})
@@ -224,7 +225,7 @@ impl LogNode {
         match self.defect {
             Defect::LeavesOutAMessage if list.len() > 2 => drop(list.remove(1)),
             Defect::ListsBackwards => list.reverse(),
-            Defect::InventsAMessage if self.polls.is_multiple_of(EVERY) => {
+            Defect::InventsAMessage if self.polls.is_multiple_of(DEFECT_PERIOD) => {
                 let message = json!(1_000_000 + self.polls);
                 list.extend(list.last().map(|(offset, _)| (offset + 1, message)));
             }

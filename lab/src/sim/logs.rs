@@ -8,7 +8,7 @@ use super::{Program, Simulated};
 use crate::bench::{Action, Bench};
 use crate::settings::Micros;
 
-/// How often nodes look at what others lack.
+/// How often nodes check what their peers are missing.
 const TICK: Micros = 100_000;
 
 struct Logs {
@@ -22,10 +22,10 @@ struct Logs {
 #[derive(Default)]
 struct Seat {
     node: Option<LogNode>,
-    /// What its disk has kept of a dead node.
+    /// The state that survives on a dead node's disk.
     kept: Option<LogNode>,
     is_paused: bool,
-    /// Lines that wait for a stopped process.
+    /// Lines queued for a suspended process.
     waiting: Vec<Vec<u8>>,
 }
 
@@ -65,19 +65,19 @@ impl Logs {
             let seat = &mut self.nodes[at];
             let is_paused = seat.is_paused;
             seat.node.iter_mut().filter(|_| !is_paused).for_each(|node| node.handle_timeout(&mut out));
-            self.say(at, &out);
+            self.emit(at, &out);
         }
     }
 
-    fn say(&mut self, at: usize, lines: &[Vec<u8>]) {
+    fn emit(&mut self, at: usize, lines: &[Vec<u8>]) {
         self.steps += 1;
         lines.iter().for_each(|line| self.bench.handle_line(self.now, at, line));
     }
 
-    fn hand_over(&mut self, at: usize, line: &[u8]) {
+    fn deliver(&mut self, at: usize, line: &[u8]) {
         let mut out = Vec::new();
         self.nodes[at].node.iter_mut().for_each(|node| node.handle_line(line, &mut out));
-        self.say(at, &out);
+        self.emit(at, &out);
     }
 
     fn act(&mut self) {
@@ -99,10 +99,10 @@ impl Logs {
                 Action::Resume(at) => {
                     self.nodes[at].is_paused = false;
                     let waiting = std::mem::take(&mut self.nodes[at].waiting);
-                    waiting.iter().for_each(|line| self.hand_over(at, line));
+                    waiting.iter().for_each(|line| self.deliver(at, line));
                 }
                 Action::Deliver(at, line) if self.nodes[at].is_paused => self.nodes[at].waiting.push(line),
-                Action::Deliver(at, line) => self.hand_over(at, &line),
+                Action::Deliver(at, line) => self.deliver(at, &line),
                 // These nodes have no clocks, and disks that always work.
                 Action::Clock(..) | Action::Disk(..) => {}
             }

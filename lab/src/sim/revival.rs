@@ -5,17 +5,17 @@ use rumormill_core::replicated::LwwMap;
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Node};
 
-/// Compares a node that has just read its disk with the one that died. Gives the rules that it broke, in words.
-pub(super) fn broken(dead: &Node<Heap>, back: &Member<Heap>, feature_level: u8) -> Vec<String> {
+/// Compares a node that has just recovered from its disk with the crashed one, and describes each violation.
+pub(super) fn broken(dead: &Node<Heap>, recovered: &Member<Heap>, feature_level: u8) -> Vec<String> {
     let Some(dead) = dead.member() else { return Vec::new() };
     let mut broken = Vec::new();
-    if back.session() <= dead.session() && dead.is_session_saved() {
-        broken.push(format!("its session is {} after {}", back.session(), dead.session()));
+    if recovered.session() <= dead.session() && dead.is_session_saved() {
+        broken.push(format!("its session is {} after {}", recovered.session(), dead.session()));
     }
-    let (before, after) = (dead.replica(), back.replica());
+    let (before, after) = (dead.replica(), recovered.replica());
     let Some(own) = before.own_row() else { return broken };
     let row = before.causality.rows.get(own);
-    // A node that made no change in its life may begin another one.
+    // A node that made no change in its epoch may start a new one.
     let Some(kept) = after.causality.rows.find(row.node, row.epoch) else {
         if row.frontier > 0 {
             broken.push(format!("its row has {} changes, and is not on its disk", row.frontier));
@@ -26,13 +26,13 @@ pub(super) fn broken(dead: &Node<Heap>, back: &Member<Heap>, feature_level: u8) 
     if frontier < row.frontier {
         broken.push(format!("it made {} changes, and its disk has {frontier}", row.frontier));
     }
-    // A node that allows feature level 1 begins an epoch with every start, even before the switch.
+    // A node that allows feature level 1 starts a new epoch on every start, even before the switch.
     if feature_level == 0 && frontier > 0 && after.own_row() != Some(kept) {
         broken.push("it writes in a different epoch".to_owned());
     }
     let mut cursor = before.store.seek(own, 0);
     while let Some((seq, entry)) = before.store.next(&mut cursor, &before.causality) {
-        // A tombstone with the dot of a write is no change of this node: a peer has shown that the write was deleted.
+        // A tombstone with the dot of a write is not this node's change: a peer reported that the write was deleted.
         let is_learned = || {
             let on_disk = after.store.next(&mut after.store.seek(kept, seq - 1), &after.causality);
             on_disk.is_some_and(|(at, write)| at == seq && LwwMap::<Heap>::deletion_of(&write) == Some(entry))

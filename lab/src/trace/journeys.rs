@@ -6,14 +6,14 @@
 
 use crate::settings::Micros;
 
-/// The most messages whose end is kept.
-const MOST_MESSAGES: usize = 2_000_000;
+/// The maximum number of messages whose outcome is recorded.
+const MAX_MESSAGES: usize = 2_000_000;
 
-/// The most stretches of values that are kept, of all messages together.
-const MOST_STRETCHES: usize = 1_000_000;
+/// The maximum number of value ranges recorded, over all messages.
+const MAX_RANGES: usize = 1_000_000;
 
-/// The most copies that are kept.
-const MOST_COPIES: usize = 100_000;
+/// The maximum number of duplicates recorded.
+const MAX_COPIES: usize = 100_000;
 
 /// The outcome of a message between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,55 +33,55 @@ pub enum End {
 #[derive(Clone, Copy, Debug)]
 struct Journey {
     end: End,
-    /// The microseconds until it arrived. A longer time than an hour counts as an hour and 11 minutes.
+    /// The microseconds until it arrived, saturating at about 71 minutes.
     took_us: u32,
-    /// The end of its values in the list of all stretches.
-    stretches: u32,
+    /// The end of its values in the list of all ranges.
+    ranges: u32,
 }
 
 /// The outcomes and contents of all messages.
 #[derive(Clone, Debug, Default)]
 pub struct Journeys {
     journeys: Vec<Journey>,
-    /// Values without a gap: the first one, and how many follow it.
-    stretches: Vec<(i64, u32)>,
-    /// The number of messages whose values are kept.
+    /// Ranges of consecutive values: the first value, and how many follow it.
+    ranges: Vec<(i64, u32)>,
+    /// The number of messages whose values are recorded.
     with_values: usize,
-    /// Further arrivals of messages that were duplicated, each with the message and its time, in order of arrival.
+    /// The additional arrivals of duplicated messages, as (message, delay), in order of arrival.
     copies: Vec<(u32, u32)>,
 }
 
 impl Journeys {
-    /// The next message leaves, with these values. Until something else is noted, its link was cut: the network does not
-    /// say which messages it drops.
+    /// Records that the next message was sent with these values. It counts as dropped by a partition until another
+    /// outcome is recorded, because the network does not report which messages it drops.
     pub(crate) fn leaves(&mut self, mut values: Vec<i64>) {
-        if self.journeys.len() >= MOST_MESSAGES {
+        if self.journeys.len() >= MAX_MESSAGES {
             return;
         }
         values.sort_unstable();
         values.dedup();
-        let before = self.stretches.len();
+        let before = self.ranges.len();
         for value in values {
-            match self.stretches[before..].last_mut() {
+            match self.ranges[before..].last_mut() {
                 Some((first, more)) if first.checked_add(i64::from(*more) + 1) == Some(value) => *more += 1,
-                _ => self.stretches.push((value, 0)),
+                _ => self.ranges.push((value, 0)),
             }
         }
-        if self.with_values == self.journeys.len() && self.stretches.len() <= MOST_STRETCHES {
+        if self.with_values == self.journeys.len() && self.ranges.len() <= MAX_RANGES {
             self.with_values += 1;
         } else {
-            self.stretches.truncate(before);
+            self.ranges.truncate(before);
         }
-        self.journeys.push(Journey { end: End::Cut, took_us: 0, stretches: self.stretches.len() as u32 });
+        self.journeys.push(Journey { end: End::Cut, took_us: 0, ranges: self.ranges.len() as u32 });
     }
 
-    /// A message has come to an end after so many microseconds.
+    /// Records a message's outcome and delay.
     pub(crate) fn ends(&mut self, message: usize, end: End, took_us: Micros) {
         let Some(journey) = self.journeys.get_mut(message) else { return };
         let took_us = u32::try_from(took_us).unwrap_or(u32::MAX);
         if journey.end != End::Arrived {
             (journey.end, journey.took_us) = (end, took_us);
-        } else if end == End::Arrived && self.copies.len() < MOST_COPIES {
+        } else if end == End::Arrived && self.copies.len() < MAX_COPIES {
             self.copies.push((message as u32, took_us));
         }
     }
@@ -99,9 +99,9 @@ impl Journeys {
         if message >= self.with_values {
             return None;
         }
-        let from = message.checked_sub(1).map_or(0, |before| self.journeys[before].stretches as usize);
-        let until = self.journeys[message].stretches as usize;
-        Some(self.stretches[from..until].iter().map(|(first, more)| (*first, first + i64::from(*more))))
+        let from = message.checked_sub(1).map_or(0, |before| self.journeys[before].ranges as usize);
+        let until = self.journeys[message].ranges as usize;
+        Some(self.ranges[from..until].iter().map(|(first, more)| (*first, first + i64::from(*more))))
     }
 
     /// Whether a message is known to have carried a value.
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_values_of_each_message_are_kept_as_stretches() {
+    fn values_are_stored_as_ranges() {
         let mut journeys = Journeys::default();
         journeys.leaves(vec![7, 5, 6, 9]);
         journeys.leaves(vec![]);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_nobody_reports_was_cut_and_a_second_arrival_is_a_copy() {
+    fn default_outcome_is_cut_and_duplicates_are_copies() {
         let mut journeys = Journeys::default();
         (0..3).for_each(|_| journeys.leaves(vec![]));
         journeys.ends(1, End::ToDead, 90);
@@ -151,16 +151,16 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_has_bounds() {
+    fn memory_is_bounded() {
         let mut journeys = Journeys::default();
         let scattered: Vec<i64> = (0..600_000).map(|value| 2 * value).collect();
         journeys.leaves(scattered.clone());
         journeys.leaves(scattered);
         journeys.leaves(vec![1]);
-        assert_eq!(journeys.stretches.len(), 600_000);
+        assert_eq!(journeys.ranges.len(), 600_000);
         assert_eq!([0, 1, 2].map(|message| values(&journeys, message).is_some()), [true, false, false]);
-        (0..MOST_MESSAGES).for_each(|_| journeys.leaves(vec![]));
-        journeys.ends(MOST_MESSAGES, End::Arrived, 1);
-        assert_eq!((journeys.journeys.len(), journeys.end(MOST_MESSAGES)), (MOST_MESSAGES, None));
+        (0..MAX_MESSAGES).for_each(|_| journeys.leaves(vec![]));
+        journeys.ends(MAX_MESSAGES, End::Arrived, 1);
+        assert_eq!((journeys.journeys.len(), journeys.end(MAX_MESSAGES)), (MAX_MESSAGES, None));
     }
 }

@@ -11,7 +11,7 @@ use crate::check::{Checker, Found};
 use crate::history::{Answer, Call};
 use crate::settings::{Settings, ValueKind};
 
-/// A text that comes back. Nodes replicate nothing.
+/// The echo workload. Nodes replicate nothing.
 #[derive(Debug)]
 pub(crate) struct Echo;
 
@@ -63,7 +63,7 @@ impl DataType for Echo {
     }
 }
 
-/// Texts differ by a number, and have characters that need escapes.
+/// Generates strings that differ by a number and contain characters that need escapes.
 #[derive(Debug)]
 struct Texts {
     next: u64,
@@ -81,7 +81,7 @@ impl Calls for Texts {
     }
 }
 
-/// Every echo is the value that was sent.
+/// Checks that every echo equals the value that was sent.
 fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let wrong: Vec<String> = view
@@ -116,7 +116,7 @@ mod tests {
     use crate::settings::Workload;
 
     #[test]
-    fn the_same_value_back_passes() {
+    fn matching_echo_passes() {
         let mut run = Run::new(Workload::Echo, 1);
         run.ok(0, 100, 101, Call::Echo("a".into()), Answer::Echo("a".into()));
         run.info(0, 200, Call::Echo("b".into()));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn another_value_back_is_invalid() {
+    fn different_echo_is_invalid() {
         let mut run = Run::new(Workload::Echo, 1);
         run.ok(0, 4210, 4211, Call::Echo("a".into()), Answer::Echo("b".into()));
         run.finds("echo", Validity::Invalid, &["n0 got \"a\" and sent back \"b\" at 4.21 s"]);

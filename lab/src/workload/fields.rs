@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// The keys of an object in their order, each with the text of its value.
+/// An object's keys in order, each with its unparsed value.
 #[derive(Debug)]
 pub(crate) struct Fields<'a>(pub(crate) Vec<(Cow<'a, str>, &'a RawValue)>);
 
@@ -15,7 +15,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Object;
 
-        /// A key. It is borrowed if it has no escapes.
+        /// A key, which is borrowed if it has no escapes.
         #[derive(Deserialize, PartialEq)]
         struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
 
@@ -45,7 +45,7 @@ impl<'a> Fields<'a> {
         self.0.iter().find(|(other, _)| other == key).map(|(_, value)| *value)
     }
 
-    /// The text of the value under a key, and `null` if there is none.
+    /// The unparsed value under a key, or `null` if there is none.
     pub(crate) fn raw(&self, key: &str) -> &'a str {
         self.get(key).map_or("null", RawValue::get)
     }

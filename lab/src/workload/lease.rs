@@ -17,14 +17,13 @@ use crate::check::{Checker, Found, final_state, phantom};
 use crate::history::{Answer, Call, Op};
 use crate::settings::{Micros, SECOND, Settings, ValueKind};
 
-/// The time of each write, in seconds.
+/// The TTL of each write, in seconds.
 const TTL_S: u64 = 2;
-/// So each of its keys is sometimes renewed in time, and sometimes not.
+/// Chosen so that a client's keys are sometimes renewed in time and sometimes not.
 const KEYS_PER_CLIENT: u64 = 8;
-/// A key may be there for so much longer, also if the node that wrote it is gone.
-const LATE_US: Micros = 6 * SECOND;
+/// How long a key may outlive its TTL, even if the node that wrote it is gone.
+const EXPIRY_GRACE_US: Micros = 6 * SECOND;
 
-/// The keys.
 #[derive(Debug)]
 pub(crate) struct Lease;
 
@@ -85,7 +84,7 @@ impl DataType for Lease {
         }
     }
 
-    /// In the end the time of all keys is over.
+    /// By the final reads, all keys have expired.
     #[cfg(test)]
     fn model(&self, seen: &[Done], done: &Done) -> Answer {
         let is_last = done.op == usize::MAX && matches!(done.call, Call::KvRead(_));
@@ -142,7 +141,7 @@ fn check(view: &View<'_>) -> Found {
     for read in &view.history.ops {
         let (&Call::KvRead(key), Some(answer)) = (&read.call, read.answer()) else { continue };
         let writes = by_key.get(&key).map_or(&[][..], Vec::as_slice);
-        let says = |op: &Op| {
+        let describe_read = |op: &Op| {
             format!(
                 "k{key} of {} at {} {}",
                 view.time(op.completed_us),
@@ -152,13 +151,14 @@ fn check(view: &View<'_>) -> Found {
         };
         match answer {
             Answer::Missing => {
-                early.extend(writes.iter().find(|op| must_hold(view, op, read, writes)).map(|op| says(op)));
+                early.extend(writes.iter().find(|op| must_hold(view, op, read, writes)).map(|op| describe_read(op)));
             }
             Answer::Value(value, _) => {
                 let written = |op: &&&Op| matches!(op.call, Call::Write { value: found, .. } if found == *value);
-                // Until all links worked again, a node may have waited for the write, or for its deletion.
-                let is_late = |op: &&&Op| read.invoked_us > calm_us.max(op.completed_us) + TTL_S * SECOND + LATE_US;
-                late.extend(writes.iter().find(written).filter(is_late).map(|op| says(op)));
+                // Until the heal, a node may have been waiting for the write or for its deletion.
+                let is_late =
+                    |op: &&&Op| read.invoked_us > calm_us.max(op.completed_us) + TTL_S * SECOND + EXPIRY_GRACE_US;
+                late.extend(writes.iter().find(written).filter(is_late).map(|op| describe_read(op)));
             }
             _ => {}
         }
@@ -168,27 +168,27 @@ fn check(view: &View<'_>) -> Found {
         found.invalid(format!("{n} showed no value although the ttl had not elapsed: {}.", examples(early)));
     }
     if !late.is_empty() {
-        let (n, hint) = (count(late.len(), "read"), view.quiet_hint());
+        let (n, hint) = (count(late.len(), "read"), view.recovery_hint());
         found.note(
-            view.in_the_end(),
+            view.final_validity(),
             format!("{n} showed a value long after its ttl had elapsed{hint}: {}.", examples(late)),
         );
     }
     found
 }
 
-/// Whether the node that is read had acknowledged this write a moment ago, in the same life. Where clocks are wrong, an earlier write of
-/// another life may have a later stamp: then it wins, and its time is over sooner.
+/// Whether the read goes to the incarnation that acknowledged this write, within the TTL. With wrong clocks, an earlier
+/// write by another incarnation may have a later timestamp; it then wins and expires sooner.
 fn must_hold(view: &View<'_>, write: &Op, read: &Op, writes: &[&Op]) -> bool {
-    let life = |op: &Op| view.lives.life(op.node, op.invoked_us, op.completed_us);
+    let incarnation = |op: &Op| view.uptime.incarnation(op.node, op.invoked_us, op.completed_us);
     write.answer().is_some()
         && write.node == read.node
         && write.completed_us <= read.invoked_us
         && read.completed_us < write.invoked_us + TTL_S * SECOND
-        && life(write).is_some_and(|written| {
-            let is_same = |op: &&Op| op.node == write.node && life(op) == Some(written);
+        && incarnation(write).is_some_and(|written| {
+            let is_same = |op: &&Op| op.node == write.node && incarnation(op) == Some(written);
             let all_same = || writes.iter().take_while(|op| op.invoked_us <= read.completed_us).all(is_same);
-            life(read) == Some(written) && (!view.settings.has_wrong_clocks() || all_same())
+            incarnation(read) == Some(written) && (!view.settings.has_wrong_clocks() || all_same())
         })
 }
 
@@ -199,7 +199,7 @@ mod tests {
     use crate::judgement::Validity;
     use crate::settings::Workload;
 
-    /// A write, and a read of the same key. From 20 s on it is a read in the end.
+    /// A write and a read of the same key. From 20 s on, the read is a final read.
     fn read(written_ms: u64, node: usize, at_ms: u64, answer: Answer) -> Run {
         let mut run = Run::new(Workload::Lease, 2);
         run.ok(0, written_ms, written_ms + 1, Call::Write { key: 0, value: 7 }, Answer::Stamp(5));
@@ -208,18 +208,18 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_there_until_its_time_is_over_and_not_long_after_it() {
-        let there = || Answer::Value(7, 5);
+    fn key_lasts_for_its_ttl_and_not_much_longer() {
+        let present = || Answer::Value(7, 5);
         read(9_500, 0, 11_000, Answer::Missing).finds("lease", Validity::Invalid, &["1 read showed no value", "at n0"]);
         read(9_500, 0, 11_600, Answer::Missing).is_silent("lease");
-        // The other node may not have got it yet.
+        // The other node may not have received it yet.
         read(9_500, 1, 11_000, Answer::Missing).is_silent("lease");
-        read(12_500, 1, 20_000, there()).is_silent("lease");
-        read(11_500, 1, 20_000, there()).finds("lease", Validity::Invalid, &["long after its ttl", "at n1"]);
+        read(12_500, 1, 20_000, present()).is_silent("lease");
+        read(11_500, 1, 20_000, present()).finds("lease", Validity::Invalid, &["long after its ttl", "at n1"]);
     }
 
     #[test]
-    fn with_a_process_its_keys_may_go() {
+    fn crash_may_lose_keys() {
         let mut run = read(9_500, 0, 11_000, Answer::Missing);
         run.kill(0, 10_000, &[0], &[]);
         run.is_silent("lease");

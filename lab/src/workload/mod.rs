@@ -26,11 +26,11 @@ use crate::settings::Workload;
 use data_type::DataType;
 pub(crate) use data_type::{Calls, Effect, Wrong};
 pub(crate) use fields::Fields;
-pub(crate) use inside::Inside;
+pub(crate) use inside::Invariants;
 
-/// The rules of all data types inside of a node. A simulation checks all of them in every run, because a data type that
-/// no client writes to has to stay empty.
-pub(crate) fn inside(nodes: usize) -> Vec<Box<dyn Inside>> {
+/// The invariants of all data types. A simulation checks all of them in every run, because a data type that no client
+/// writes to must stay empty.
+pub(crate) fn inside(nodes: usize) -> Vec<Box<dyn Invariants>> {
     vec![Box::new(set::inside::Grows::new(nodes)), Box::new(counter::inside::Bounded::new(nodes)), Box::new(kv::Kv)]
 }
 
@@ -108,7 +108,7 @@ mod tests {
     use crate::settings::Settings;
 
     #[test]
-    fn a_workload_is_called_the_same_by_its_data_type_and_on_the_command_line() {
+    fn data_type_names_match_the_command_line() {
         for workload in Workload::value_variants() {
             let value = workload.to_possible_value();
             assert_eq!(value.as_ref().map(clap::builder::PossibleValue::get_name), Some(workload.name()));
@@ -116,19 +116,19 @@ mod tests {
     }
 
     #[test]
-    fn a_simulation_looks_into_every_data_type_that_a_node_holds() {
+    fn invariants_cover_every_data_type() {
         let now = Now::monotonic_ms(0);
         let member = || Member::<Heap>::join(Config::default(), "n0", ["n0"], now).unwrap_or_else(|e| panic!("{e}"));
-        // All data types are named here, so a new one does not compile without a change of it below.
+        // Destructured exhaustively, so that a new data type does not compile until a change for it is added below.
         let Store { set: _, counter: _, map: _, members: _, own: () } = member().store();
         let write = Change::Write { key: Value::Int(1), value: Value::Int(2) };
         for change in [Change::Broadcast(Value::Int(1)), Change::Add(1), write] {
             let seen = |member: &Member<Heap>| -> Vec<_> {
-                let look = |mut inside: Box<dyn Inside>| {
-                    let look = inside.look(0, member, &Settings::default(), &History::default());
-                    (inside.bytes(member), look.total)
+                let observe = |mut inside: Box<dyn Invariants>| {
+                    let observation = inside.observe(0, member, &Settings::default(), &History::default());
+                    (inside.bytes(member), observation.total)
                 };
-                inside(1).into_iter().map(look).collect()
+                inside(1).into_iter().map(observe).collect()
             };
             let mut member = member();
             let before = seen(&member);

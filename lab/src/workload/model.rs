@@ -22,12 +22,12 @@ use crate::trace::NEVER;
 const NODES: usize = 3;
 const KEYS: u64 = 2;
 
-/// What a node remembers.
+/// A node's state.
 #[derive(Clone, Default)]
 struct Memory {
     /// The operations that have reached the node, in the order of their arrival.
     seen: Vec<Done>,
-    /// The numbers of these operations.
+    /// The indices of these operations.
     ops: BTreeSet<usize>,
     clock: u64,
 }
@@ -47,14 +47,14 @@ impl Memory {
         self.clock
     }
 
-    /// Notes an operation that the node has carried out.
+    /// Records an operation that the node executed.
     fn note(&mut self, done: Done) {
         self.ops.insert(done.op);
         self.seen.push(done);
     }
 }
 
-/// One thing that happens.
+/// A random event: an operation or a gossip exchange.
 #[derive(Clone, Copy, Debug)]
 struct Step {
     kind: u8,
@@ -70,7 +70,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..80)
 }
 
-/// A run in the making.
+/// A run under construction.
 struct System {
     data_type: &'static dyn DataType,
     run: Run,
@@ -78,8 +78,8 @@ struct System {
     steps: Vec<Step>,
     /// A call for each step, which is used if the step is an operation.
     calls: Vec<Call>,
-    /// The calls with which the lab reads every node in the end.
-    looks: Vec<Call>,
+    /// The calls with which the lab reads every node at the end.
+    inspection: Vec<Call>,
     outcomes: BTreeMap<usize, Outcome>,
     /// When each operation reached each node.
     arrivals: BTreeMap<usize, Vec<u64>>,
@@ -97,7 +97,7 @@ fn run(workload: Workload, steps: Vec<Step>, seed: u64, kill: Option<(usize, u64
         nodes: vec![Memory::default(); NODES],
         steps,
         calls,
-        looks: drawn.inspection(),
+        inspection: drawn.inspection(),
         outcomes: BTreeMap::new(),
         arrivals: BTreeMap::new(),
     };
@@ -108,7 +108,7 @@ fn run(workload: Workload, steps: Vec<Step>, seed: u64, kill: Option<(usize, u64
 }
 
 impl System {
-    /// Carries out the steps in the order of time. Requests may be invoked in another order.
+    /// Executes the steps in time order, which may differ from the order of invocation.
     fn load(&mut self, kill: Option<(usize, u64)>) {
         let mut events: Vec<(u64, usize)> =
             self.steps.iter().enumerate().map(|(i, step)| (i as u64 * 5 + step.delay, i)).collect();
@@ -158,7 +158,7 @@ impl System {
         }
     }
 
-    /// Writes the operations into the history. Gossip is left out.
+    /// Writes the operations, but not the gossip, into the history.
     fn write_down(&mut self) {
         let mut places = BTreeMap::new();
         for (i, outcome) in &self.outcomes {
@@ -175,7 +175,7 @@ impl System {
         }
     }
 
-    /// Lets all nodes agree, and reads each of them.
+    /// Makes all nodes converge, and reads each of them.
     fn agree(&mut self) {
         for _ in 0..NODES {
             for node in 0..NODES {
@@ -184,8 +184,8 @@ impl System {
             }
         }
         for (node, memory) in self.nodes.iter_mut().enumerate() {
-            for look in &self.looks {
-                let done = Done { op: usize::MAX, node, call: look.clone(), stamp: memory.stamp(0) };
+            for call in &self.inspection {
+                let done = Done { op: usize::MAX, node, call: call.clone(), stamp: memory.stamp(0) };
                 let answer = self.data_type.model(&memory.seen, &done);
                 for shown in &memory.seen {
                     if let Some(times) = as_value(shown).and_then(|value| self.run.trace.arrivals.get_mut(&value)) {
@@ -203,7 +203,7 @@ fn as_value(done: &Done) -> Option<i64> {
     if let Call::Add(value) = done.call { Some(value) } else { None }
 }
 
-/// Changes one final answer of a node to a wrong one. False if no answer of it could be wrong.
+/// Corrupts one of a node's final answers. Returns false if that is impossible.
 fn corrupt(run: &mut Run, node: usize) -> bool {
     let data_type = run.settings.workload.data_type();
     let last = run.history.ops.iter_mut().rev().find(|op| op.node == node && op.invoked_us >= 20_000_000);
@@ -213,7 +213,7 @@ fn corrupt(run: &mut Run, node: usize) -> bool {
     true
 }
 
-/// Workloads whose nodes replicate a state.
+/// The replicated workloads.
 fn workloads() -> impl Strategy<Value = Workload> {
     let all = Workload::value_variants().iter().copied();
     proptest::sample::select(all.filter(|workload| workload.is_replicated()).collect::<Vec<_>>())
@@ -222,7 +222,7 @@ fn workloads() -> impl Strategy<Value = Workload> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
     #[test]
-    fn a_right_system_is_never_invalid(
+    fn correct_system_is_never_invalid(
         steps in steps(),
         seed in any::<u64>(),
         workload in workloads(),
@@ -234,7 +234,7 @@ proptest! {
     }
 
     #[test]
-    fn a_node_that_is_wrong_in_the_end_is_always_invalid(
+    fn corrupted_final_answer_is_always_invalid(
         steps in steps(),
         seed in any::<u64>(),
         workload in workloads(),

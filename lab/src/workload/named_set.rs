@@ -16,12 +16,11 @@ use crate::check::{Checker, Found, final_state};
 use crate::history::{Answer, Call, Op, Outcome};
 use crate::settings::{Micros, Settings, ValueKind};
 
-/// One write in so many removes a value.
-const REMOVED: u32 = 3;
-/// It is one of so many values that were added last.
-const LATEST: i64 = 10;
+/// One in this many writes removes a value.
+const REMOVE_PERIOD: u32 = 3;
+/// A removal picks among this many most recently added values.
+const RECENT_VALUES: i64 = 10;
 
-/// The set.
 #[derive(Debug)]
 pub(crate) struct NamedSet;
 
@@ -47,7 +46,7 @@ impl DataType for NamedSet {
     }
 
     fn effect(&self, call: &Call) -> Effect {
-        if matches!(call, Call::Read) { Effect::Shows } else { Effect::Changes }
+        if matches!(call, Call::Read) { Effect::Reads } else { Effect::Changes }
     }
 
     fn request(&self, call: &Call) -> &'static str {
@@ -73,7 +72,7 @@ impl DataType for NamedSet {
         if !matches!(call, Call::Read) {
             return Ok(Answer::Done);
         }
-        // Elements are texts, so an integer is its digits.
+        // Elements are strings, so an integer appears as its digits.
         let value = |text: String| text.parse().ok().or_else(|| settings.values.read(&text.into()));
         let texts: Option<Vec<String>> = serde_json::from_str(reply.raw("value")).ok();
         let values: Option<Vec<i64>> = texts.and_then(|texts| texts.into_iter().map(value).collect());
@@ -94,7 +93,7 @@ impl DataType for NamedSet {
         }
     }
 
-    /// Who removes a value that it has seen has a later stamp than who added it.
+    /// A node that removes a value that it has seen uses a later timestamp than the add.
     #[cfg(test)]
     fn model(&self, seen: &[Done], done: &Done) -> Answer {
         if !matches!(done.call, Call::Read) {
@@ -128,8 +127,8 @@ impl Calls for Changes {
         if !is_write {
             return Call::Read;
         }
-        if self.next > 0 && rng.random_range(0..REMOVED) == 0 {
-            return Call::Remove(rng.random_range((self.next - LATEST).max(0)..self.next));
+        if self.next > 0 && rng.random_range(0..REMOVE_PERIOD) == 0 {
+            return Call::Remove(rng.random_range((self.next - RECENT_VALUES).max(0)..self.next));
         }
         self.next += 1;
         Call::Add(self.next - 1)
@@ -140,10 +139,10 @@ impl Calls for Changes {
     }
 }
 
-/// The last list of each node in the end.
+/// Each member's last final read.
 fn last_lists(view: &View<'_>) -> BTreeMap<usize, BTreeSet<i64>> {
     let lists = view.closing().filter_map(|op| match op.answer() {
-        Some(Answer::Elements(values)) if view.lives.is_member_at(op.node, op.completed_us) => {
+        Some(Answer::Elements(values)) if view.uptime.is_member_at(op.node, op.completed_us) => {
             Some((op.node, values.to_vec().into_iter().collect()))
         }
         Some(_) | None => None,
@@ -155,28 +154,29 @@ fn differ(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let lists = last_lists(view);
     let all: BTreeSet<i64> = lists.values().flatten().copied().collect();
-    let lacking = lists.iter().filter_map(|(node, list)| {
+    let missing_by_node = lists.iter().filter_map(|(node, list)| {
         let missing: Vec<String> = all.difference(list).map(i64::to_string).collect();
-        (!missing.is_empty()).then(|| format!("{} lacked {}", view.node(*node), examples(missing)))
+        (!missing.is_empty()).then(|| format!("{} was missing {}", view.node(*node), examples(missing)))
     });
-    let lacking: Vec<String> = lacking.collect();
-    if !lacking.is_empty() {
-        let (n, hint) = (count(lacking.len(), "node"), view.quiet_hint());
-        let message = format!("In the end {n} missed values that others returned{hint}: {}.", examples(lacking));
-        found.note(view.in_the_end(), message);
+    let missing_by_node: Vec<String> = missing_by_node.collect();
+    if !missing_by_node.is_empty() {
+        let (n, hint) = (count(missing_by_node.len(), "node"), view.recovery_hint());
+        let message =
+            format!("In the end {n} missed values that others returned{hint}: {}.", examples(missing_by_node));
+        found.note(view.final_validity(), message);
     }
     final_state::common(view, |call| matches!(call, Call::Read), &mut found);
     found
 }
 
-/// Who added a value, and who removed it.
+/// The operations that added and removed a value.
 #[derive(Default)]
 struct Fate<'a> {
     added: Vec<&'a Op>,
     removed: Vec<&'a Op>,
 }
 
-/// What certainly took effect, and did not die with a process.
+/// Whether an operation definitely took effect and was not lost in a crash.
 fn is_certain(view: &View<'_>, op: &Op) -> bool {
     matches!(op.outcome, Outcome::Ok { .. }) && view.died(op).is_none()
 }
@@ -215,7 +215,7 @@ fn check(view: &View<'_>) -> Found {
         }
         unknown.extend(list.iter().filter(|value| !fates.contains_key(value)).map(|value| format!("{value} at {at}")));
     }
-    let hint = view.quiet_hint();
+    let hint = view.recovery_hint();
     for (list, what) in [
         (lost, "was added and never removed, but is missing at the end"),
         (back, "is present at the end, although a node that had seen it removed it"),
@@ -223,13 +223,13 @@ fn check(view: &View<'_>) -> Found {
     ] {
         if !list.is_empty() {
             let n = count(list.len(), "time");
-            found.note(view.in_the_end(), format!("An element {what}{hint}, {n}: {}.", examples(list)));
+            found.note(view.final_validity(), format!("An element {what}{hint}, {n}: {}.", examples(list)));
         }
     }
     found
 }
 
-/// When each node has shown each value first, in each of its lives.
+/// When each incarnation of each node first returned each value.
 struct Seen(BTreeMap<(usize, usize, i64), Micros>);
 
 impl Seen {
@@ -237,10 +237,10 @@ impl Seen {
         let mut first = BTreeMap::new();
         for op in &view.history.ops {
             let Some(Answer::Elements(values)) = op.answer() else { continue };
-            let Some(life) = view.lives.life(op.node, op.invoked_us, op.completed_us) else { continue };
+            let Some(incarnation) = view.uptime.incarnation(op.node, op.invoked_us, op.completed_us) else { continue };
             values.with(|values| {
                 for value in values {
-                    let at = first.entry((op.node, life, *value)).or_insert(op.completed_us);
+                    let at = first.entry((op.node, incarnation, *value)).or_insert(op.completed_us);
                     *at = op.completed_us.min(*at);
                 }
             });
@@ -248,15 +248,17 @@ impl Seen {
         Self(first)
     }
 
-    /// Whether the node of a removal had the value then.
+    /// Whether the node had the value when it was asked to remove it.
     fn has(&self, view: &View<'_>, removal: &Op, value: i64, added: &[&Op]) -> bool {
-        let Some(life) = view.lives.life(removal.node, removal.invoked_us, removal.completed_us) else { return false };
-        let shown = self.0.get(&(removal.node, life, value)).is_some_and(|at| *at <= removal.invoked_us);
+        let Some(incarnation) = view.uptime.incarnation(removal.node, removal.invoked_us, removal.completed_us) else {
+            return false;
+        };
+        let shown = self.0.get(&(removal.node, incarnation, value)).is_some_and(|at| *at <= removal.invoked_us);
         let added_here = added.iter().any(|op| {
             matches!(op.outcome, Outcome::Ok { .. })
                 && op.node == removal.node
                 && op.completed_us <= removal.invoked_us
-                && view.lives.life(op.node, op.invoked_us, op.completed_us) == Some(life)
+                && view.uptime.incarnation(op.node, op.invoked_us, op.completed_us) == Some(incarnation)
         });
         shown || added_here
     }
@@ -269,7 +271,7 @@ mod tests {
     use crate::judgement::Validity;
     use crate::settings::Workload;
 
-    /// 1 is added at the first node, which removes it later; 2 is added and stays.
+    /// 1 is added on the first node and later removed; 2 is added and stays.
     fn run(removal: Outcome, removed_by: usize, end: &[i64]) -> Run {
         let mut run = Run::new(Workload::NamedSet, 2);
         run.add(0, 100, 101, 1);
@@ -280,13 +282,13 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_removed_may_not_be_missing_and_what_was_removed_may_not_be_back() {
+    fn lost_and_resurrected_elements_are_invalid() {
         let done = || Outcome::Ok { answer: Answer::Done };
         run(done(), 0, &[2]).passes();
         run(done(), 0, &[1, 2]).finds("named-set", Validity::Invalid, &["1 at n0", "removed by n0"]);
         run(done(), 0, &[]).finds("named-set", Validity::Invalid, &["2 at n0", "never removed"]);
         run(done(), 0, &[2, 3]).finds("named-set", Validity::Invalid, &["3 at n0", "never added"]);
-        // The other node may not have had it, and a removal of unknown outcome may have happened or not.
+        // The other node may not have had the value, and a removal with an unknown outcome is optional.
         run(done(), 1, &[1, 2]).passes();
         for end in [&[1, 2][..], &[2]] {
             run(Outcome::Info { why: String::new() }, 0, end).passes();
@@ -294,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_shown_an_element_has_seen_it() {
+    fn returning_an_element_proves_it_was_seen() {
         let mut run = Run::new(Workload::NamedSet, 2);
         run.add(0, 100, 101, 1);
         run.read(1, 200, 201, &[1]);

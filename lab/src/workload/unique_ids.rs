@@ -11,7 +11,7 @@ use crate::check::{Checker, Found};
 use crate::history::{Answer, Call, Op, Scalar};
 use crate::settings::{Settings, ValueKind};
 
-/// Ids that differ. Nodes replicate nothing.
+/// The unique-ids workload. Nodes replicate nothing.
 #[derive(Debug)]
 pub(crate) struct UniqueIds;
 
@@ -76,7 +76,7 @@ impl Calls for Generates {
     }
 }
 
-/// All ids differ, and they are either all integers or all strings.
+/// Checks that all ids are distinct, and either all integers or all strings.
 fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let mut ids: Vec<(&Scalar, &Op)> = Vec::new();
@@ -101,7 +101,7 @@ fn check(view: &View<'_>) -> Found {
         })
         .collect();
     if !same.is_empty() {
-        found.invalid(format!("{} given again: {}.", were(same.len(), "id"), examples(same)));
+        found.invalid(format!("{} issued twice: {}.", were(same.len(), "id"), examples(same)));
     }
     let number = ids.iter().find(|(id, _)| matches!(id, Scalar::Int(_)));
     let text = ids.iter().find(|(id, _)| matches!(id, Scalar::Text(_)));
@@ -150,13 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn an_id_given_twice_is_invalid_and_both_givers_are_named() {
+    fn duplicate_id_names_both_nodes() {
         let run = run(&[text("a"), text("b"), text("a")]);
-        run.finds("unique-ids", Validity::Invalid, &["1 id was given again", "\"a\"", "n0", "n2"]);
+        run.finds("unique-ids", Validity::Invalid, &["1 id was issued twice", "\"a\"", "n0", "n2"]);
     }
 
     #[test]
-    fn ids_of_two_kinds_are_invalid_even_when_they_look_different() {
+    fn mixed_id_types_are_invalid() {
         run(&[text("1"), Scalar::Int(1)]).finds("unique-ids", Validity::Invalid, &["two types", "\"1\" by n0"]);
     }
 }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Mutex;
 
-/// Runs at once: they spend their time waiting.
-const AT_ONCE: usize = 8;
+/// The number of parallel runs. They spend most of their time waiting.
+const PARALLEL_RUNS: usize = 8;
 
 fn example(name: &str) -> PathBuf {
     let built = Path::new(env!("CARGO_BIN_EXE_rumormill-lab")).parent().unwrap().join("examples").join(name);
@@ -22,7 +22,7 @@ fn lab(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_rumormill-lab")).args(args).output().unwrap()
 }
 
-/// What `wrong_node --list` says: name, workload, the checker that must find it.
+/// Parses `wrong_node --list` into name, workload and the checker that must detect the defect.
 fn defects() -> Vec<(String, String, String)> {
     let listed = Command::new(example("wrong_node")).arg("--list").output().unwrap();
     let text = String::from_utf8(listed.stdout).unwrap();
@@ -30,15 +30,15 @@ fn defects() -> Vec<(String, String, String)> {
     text.lines().map(cells).map(|row| (row[0].clone(), row[1].clone(), row[2].clone())).collect()
 }
 
-/// The checkers that called a run of this node invalid or could not judge it, with what they said.
+/// Runs a defective node. Returns the exit status, and the checker and message of each invalid or unknown finding.
 fn found(defect: &str, workload: &str) -> (Option<i32>, Vec<(String, String)>) {
     let folder = results(&format!("wrong-{defect}"));
     let _ = std::fs::remove_dir_all(&folder);
     let (bin, folder_name) = (example("wrong_node"), folder.display().to_string());
     let (seconds, rate, concurrency, keys) = match defect {
-        // It comes after six seconds.
+        // The late reply arrives after six seconds.
         "late-reply" => ("8", "60", "1n", "10"),
-        // Transactions have to meet.
+        // Transactions must overlap.
         "txn-circular" => ("8", "100", "4n", "3"),
         _ if workload == "txn-rw-register" => ("4", "120", "1n", "10"),
         _ => ("4", "60", "1n", "10"),
@@ -47,13 +47,13 @@ fn found(defect: &str, workload: &str) -> (Option<i32>, Vec<(String, String)>) {
     let run = [
         ["test", "--workload", workload, "--bin", bin.to_str().unwrap()].as_slice(),
         &["--node-count", "5", "--rate", rate, "--latency", "20", "--time-limit", seconds, "--recovery", "5"],
-        // It shows when nobody else has what was acknowledged.
+        // The loss is visible only if no other node has the acknowledged data.
         match defect {
             "acknowledges-early" => {
                 ["--disk", "--nemesis", "kill", "--at-once", "all", "--nemesis-interval", "0.7"].as_slice()
             }
             "floods-when-cut" => ["--nemesis", "partition", "--nemesis-interval", "2", "--storm-above", "0"].as_slice(),
-            // Other programs may talk for ever, unless their rounds are known.
+            // Other programs may keep sending forever, unless their interval is known.
             "chats-for-ever" => &["--interval", "100"],
             _ => &[],
         },
@@ -75,19 +75,19 @@ fn found(defect: &str, workload: &str) -> (Option<i32>, Vec<(String, String)>) {
 }
 
 #[test]
-fn every_wrong_node_is_found_by_the_checker_that_is_meant_for_it() {
+fn each_defect_is_detected_by_its_checker() {
     let defects = defects();
     assert!(defects.len() >= 9, "{defects:?}");
     let next = Mutex::new(defects.iter());
     let missed = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
-        for _ in 0..AT_ONCE {
+        for _ in 0..PARALLEL_RUNS {
             scope.spawn(|| {
                 loop {
                     let Some((defect, workload, checker)) = next.lock().unwrap().next() else { return };
                     let (status, found) = found(defect, workload);
-                    let said = found.iter().find(|(name, _)| name == checker);
-                    match said {
+                    let finding = found.iter().find(|(name, _)| name == checker);
+                    match finding {
                         Some((_, message)) => println!("{defect}\t{checker}\t{message}"),
                         None => missed.lock().unwrap().push(format!("{defect}: not by {checker}, but: {found:?}")),
                     }
@@ -103,7 +103,7 @@ fn every_wrong_node_is_found_by_the_checker_that_is_meant_for_it() {
 }
 
 #[test]
-fn the_documentation_lists_every_wrong_node() {
+fn docs_list_every_defect() {
     let docs = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/checkers.md")).unwrap();
     for (defect, _, checker) in defects() {
         let row = docs.lines().find(|line| line.starts_with(&format!("| `{defect}` |")));
@@ -113,7 +113,7 @@ fn the_documentation_lists_every_wrong_node() {
 }
 
 #[test]
-fn the_documentation_lists_every_checker_with_its_meaning() {
+fn docs_list_every_checker() {
     let docs = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/checkers.md")).unwrap();
     for checker in rumormill_lab::judge::checkers() {
         assert!(docs.contains(&format!("| `{}` | {} |", checker.name, checker.meaning)), "{}", checker.name);
@@ -121,7 +121,7 @@ fn the_documentation_lists_every_checker_with_its_meaning() {
 }
 
 #[test]
-fn a_plain_python_node_and_our_own_are_found_right_and_shown_beside_each_other() {
+fn python_and_built_in_nodes_pass_side_by_side() {
     let python = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/python_node.py");
     let folder = results("right");
     let run = [
@@ -131,8 +131,8 @@ fn a_plain_python_node_and_our_own_are_found_right_and_shown_beside_each_other()
     ]
     .concat();
     let run = lab(&run);
-    let said = String::from_utf8_lossy(&run.stdout);
-    assert_eq!(run.status.code(), Some(0), "{said}{}", String::from_utf8_lossy(&run.stderr));
-    let verdicts = said.lines().find(|line| line.trim_start().starts_with("verdict")).unwrap();
-    assert_eq!(verdicts.split_whitespace().collect::<Vec<_>>(), ["verdict", "VALID", "VALID"], "{said}");
+    let output = String::from_utf8_lossy(&run.stdout);
+    assert_eq!(run.status.code(), Some(0), "{output}{}", String::from_utf8_lossy(&run.stderr));
+    let verdicts = output.lines().find(|line| line.trim_start().starts_with("verdict")).unwrap();
+    assert_eq!(verdicts.split_whitespace().collect::<Vec<_>>(), ["verdict", "VALID", "VALID"], "{output}");
 }

@@ -20,7 +20,7 @@ fn file(name: &str, text: &str) -> String {
 }
 
 #[test]
-fn a_wrong_option_is_answered_by_what_is_allowed() {
+fn invalid_option_explains_what_is_allowed() {
     let schedule = file("bad.schedule", "1 partition one n2\n2 explode n1\n");
     let plain = file("not-executable", "x");
     let rows: [(&[&str], &[&str]); 28] = [
@@ -43,12 +43,12 @@ fn a_wrong_option_is_answered_by_what_is_allowed() {
         (&["test", "--nemesis", "kill", "--victim", "n9"], &["--victim", "n0 to n4"]),
         (&["test", "--availability", "half"], &["--availability", "total"]),
         (&["test", "--ignore", "nothing"], &["--ignore", "nothing", "set-full"]),
-        (&["test", "--bin", "/there/is/no/such/program"], &["no program", "build it first"]),
+        (&["test", "--bin", "/there/is/no/such/program"], &["cannot find the program", "build it first"]),
         (&["test", "--bin", &plain], &["cannot be executed", "chmod +x"]),
         (&["test", "--bin-for", "n1"], &["--bin-for", "n0 to n4", "not n1"]),
         (&["test", "--bin-for", "n1,n5=/bin/sh"], &["--bin-for", "n0 to n4", "n5"]),
         (&["test", "--bin-for", "n1="], &["--bin-for", "a command"]),
-        (&["test", "--bin-for", "n1=/there/is/no/such/program -x"], &["no program", "build it first"]),
+        (&["test", "--bin-for", "n1=/there/is/no/such/program -x"], &["cannot find the program", "build it first"]),
         (&["test", "--schedule", &schedule], &["line 2", "explode"]),
         (&["sim", "--defect", "stores-twice"], &["--defect has no effect without --workload kafka"]),
         (&["sim", "--", "--fanout", "0"], &["--fanout", "1..=255"]),
@@ -64,7 +64,7 @@ fn a_wrong_option_is_answered_by_what_is_allowed() {
 }
 
 #[test]
-fn a_program_that_ends_at_once_is_shown_with_its_last_words() {
+fn early_exit_shows_status_and_stderr() {
     let (status, out, _) =
         lab(&["test", "--bin", "/bin/sh", "--node-count", "2", "--", "-c", "echo no license >&2; exit 3"]);
     assert_eq!(status, Some(1), "{out}");
@@ -84,12 +84,12 @@ fn single_nodes_can_run_another_program() {
     assert_eq!(status, Some(1), "{out}");
     let flat = out.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(flat.contains("n0") && flat.contains("n2") && flat.contains("I am another"), "{out}");
-    assert!(!flat.contains("n1 ended"), "{out}");
+    assert!(!flat.contains("n1 exited"), "{out}");
 }
 
 #[test]
-fn a_failing_seed_is_printed_with_the_command_that_replays_it() {
-    // Nobody can converge in no time at all: such a run cannot be judged.
+fn failing_seed_prints_its_replay_command() {
+    // Nodes cannot converge in zero time, so such a run cannot be judged.
     let args = ["sim", "--seeds", "3", "--latency", "500", "--rate", "50", "--time-limit", "1", "--recovery", "0"];
     let (status, out, _) = lab(&[args.as_slice(), &["--jobs", "2"]].concat());
     assert_eq!(status, Some(2), "{out}");
@@ -101,7 +101,7 @@ fn a_failing_seed_is_printed_with_the_command_that_replays_it() {
     assert!(out.starts_with("NOT JUDGED"), "{out}");
 }
 
-/// A folder for results that is empty.
+/// Returns an empty results folder.
 fn folder(name: &str) -> std::path::PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = std::fs::remove_dir_all(&folder);
@@ -109,7 +109,7 @@ fn folder(name: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_process_gets_the_wall_clock_that_was_asked_for() {
+fn process_gets_the_requested_wall_clock() {
     let results = folder("clocks");
     let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_micros() as i64;
     let begun = now();
@@ -117,7 +117,7 @@ fn a_process_gets_the_wall_clock_that_was_asked_for() {
     let asked = [&args[..], &["--clock", "n0=3600000", "--results", results.to_str().unwrap()]].concat();
     let (status, out, err) = lab(&asked);
     if err.contains("apt-get install faketime") {
-        // Without the library nothing is run, and the lab says what to install.
+        // Without the library nothing runs, and the lab says what to install.
         assert_eq!((status, out.as_str()), (Some(2), ""));
         return;
     }
@@ -134,7 +134,7 @@ fn a_process_gets_the_wall_clock_that_was_asked_for() {
 }
 
 #[test]
-fn programs_are_compared_over_several_seeds_on_a_page_of_their_own() {
+fn comparison_over_several_seeds_gets_a_page() {
     let results = folder("comparison");
     let args = ["test", "-w", "echo", "--node-count", "1", "--rate", "20", "--time-limit", "0.5", "--recovery", "0"];
     let compare = ["--seeds", "2", "--compare", "rumormill --strategy relay", "--results", results.to_str().unwrap()];
@@ -147,7 +147,7 @@ fn programs_are_compared_over_several_seeds_on_a_page_of_their_own() {
 }
 
 #[test]
-fn ctrl_c_ends_the_clients_and_reports_what_was_measured() {
+fn ctrl_c_stops_the_clients_and_reports() {
     let results = folder("interrupted");
     let args = ["test", "--node-count", "1", "--rate", "100", "--time-limit", "3600", "--recovery", "0", "--results"];
     let mut lab = Command::new(env!("CARGO_BIN_EXE_rumormill-lab"))
@@ -156,7 +156,7 @@ fn ctrl_c_ends_the_clients_and_reports_what_was_measured() {
         .stdout(std::process::Stdio::piped())
         .spawn()
         .unwrap();
-    // The folder of a run is made when its nodes start.
+    // A run's folder is created when its nodes start.
     while std::fs::read_dir(&results).map_or(0, Iterator::count) == 0 {
         assert!(lab.try_wait().unwrap().is_none(), "the lab ended before the run began");
         std::thread::sleep(std::time::Duration::from_millis(10));

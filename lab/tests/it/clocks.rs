@@ -7,7 +7,7 @@ use rumormill_lab::settings::{FaultKind, FaultPlan, SECOND, Settings, Workload};
 use rumormill_lab::sim::{self, Program};
 
 #[test]
-fn no_clock_keeps_anything_from_the_others() {
+fn wrong_clocks_do_not_block_replication() {
     for (workload, strategy) in [Workload::Broadcast, Workload::PnCounter, Workload::Kv]
         .into_iter()
         .flat_map(|one| Strategy::ALL.map(|all| (one, all)))

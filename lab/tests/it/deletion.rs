@@ -36,7 +36,7 @@ fn findings(schedule: &str, keys: usize, feature_level: u8, strategy: Strategy) 
 }
 
 #[test]
-fn a_member_that_stays_down_fills_the_store_only_at_level_0() {
+fn down_member_fills_the_store_only_at_level_0() {
     for strategy in Strategy::ALL {
         let at_level_0 = findings(MEMBER_DOWN, 128, 0, strategy);
         assert!(at_level_0.contains("capacity: A full store rejected"), "{strategy:?}: {at_level_0}");
@@ -45,7 +45,7 @@ fn a_member_that_stays_down_fills_the_store_only_at_level_0() {
 }
 
 #[test]
-fn an_old_disk_loses_acknowledged_changes_only_at_level_0() {
+fn old_disk_loses_changes_only_at_level_0() {
     for strategy in Strategy::ALL {
         let at_level_0 = findings(OLD_DISK, 1_024, 0, strategy);
         assert!(at_level_0.contains("lww: The latest write did not win"), "{strategy:?}: {at_level_0}");

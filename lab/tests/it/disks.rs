@@ -33,18 +33,18 @@ fn run(settings: Settings, strategy: Strategy) -> (Trace, Judgement) {
 }
 
 #[test]
-fn nothing_that_was_acknowledged_dies_with_a_process_whatever_its_disk_does() {
+fn acknowledged_data_survives_crashes_and_disk_faults() {
     let kinds = [FaultKind::DiskSlow, FaultKind::DiskStall, FaultKind::DiskFull, FaultKind::DiskFail];
     let mut faults = 0;
     for workload in Workload::value_variants().iter().copied().filter(|workload| workload.is_replicated()) {
         for strategy in Strategy::ALL {
             for seed in 0..12 {
-                // Only kills, or kills and one kind of trouble with disks.
+                // Only kills, or kills and one kind of disk fault.
                 let kinds = [&[FaultKind::Kill], kinds[..seed as usize % 5].last().copied().as_slice()].concat();
                 let (trace, judgement) = run(settings(workload, &kinds, seed), strategy);
-                let said = format!("{workload:?}, {strategy:?}, seed {seed}, {kinds:?}: {:#?}", judgement.findings);
-                assert_ne!(judgement.validity, Validity::Invalid, "{said}");
-                assert!(trace.deaths.is_empty(), "{said}");
+                let context = format!("{workload:?}, {strategy:?}, seed {seed}, {kinds:?}: {:#?}", judgement.findings);
+                assert_ne!(judgement.validity, Validity::Invalid, "{context}");
+                assert!(trace.deaths.is_empty(), "{context}");
                 faults += trace.faults.len();
             }
         }
@@ -53,10 +53,10 @@ fn nothing_that_was_acknowledged_dies_with_a_process_whatever_its_disk_does() {
 }
 
 #[test]
-fn only_the_loss_of_a_disk_excuses_the_loss_of_a_value() {
+fn only_a_lost_disk_excuses_a_lost_value() {
     let schedule = |loses_disk: bool| {
         let at = |seconds, what| Scheduled { at_us: seconds * SECOND, what };
-        // Nobody else hears of what n0 acknowledges.
+        // No other node receives what n0 acknowledges.
         let lost = loses_disk.then(|| at(3, Planned::LoseDisk(0)));
         let kill = [at(0, Planned::Isolate(vec![0])), at(3, Planned::Kill(0))].into_iter().chain(lost);
         kill.chain([at(3, Planned::Restart(0)), at(3, Planned::Heal)]).collect()
@@ -73,7 +73,7 @@ fn only_the_loss_of_a_disk_excuses_the_loss_of_a_value() {
 }
 
 #[test]
-fn a_crash_before_or_after_any_batch_loses_nothing_that_a_node_has_shown() {
+fn crash_around_any_batch_loses_no_visible_write() {
     for strategies in [Strategies::Rumor, Strategies::Relay] {
         for writes in [vec![Kind::Set, Kind::Counter], vec![Kind::Store, Kind::Store]] {
             let crashes = explore::Options { disks: true, crashes: 1, crashes_disk: 1, ..explore::Options::default() };
@@ -84,18 +84,18 @@ fn a_crash_before_or_after_any_batch_loses_nothing_that_a_node_has_shown() {
     }
 }
 
-/// The write is older than the deletion, and becomes durable when all members have forgotten the deletion.
+/// The write is older than the deletion, and becomes durable after all members have purged the tombstone.
 #[test]
-fn a_write_that_waited_for_its_disk_does_not_bring_a_deleted_key_back() {
+fn late_durable_write_does_not_resurrect_a_key() {
     let text = "nodes 2\nstrategy rumor\ndisks true\nsteps\ncrash n0\nwrite store n0\nwrite delete n1\n";
     let trail: Trail = text.parse().unwrap();
     let done = explore::replay(&trail, false).unwrap();
     assert!(!matches!(done.violation, Some(Violation::Forgot { .. })), "{}", done.told);
 }
 
-/// The tombstone takes the dot of the write, and goes to the disk later, as all that peers bring.
+/// The tombstone takes the dot of the write and is persisted lazily, like all data from peers.
 #[test]
-fn a_deletion_that_a_node_has_learned_for_its_own_write_need_not_be_on_its_disk_yet() {
+fn learned_deletion_of_an_own_write_may_be_undurable() {
     let run = "sim -w lease --node-count 3 --nemesis clock-years,kill,loss,partition --nemesis-interval 0.5 --disk --rate 1 \
                --latency 50 --time-limit 20 --recovery 60 --seed 195 -- --strategy relay --profile adaptive";
     let (status, out, _) = crate::cli::lab(&run.split(' ').collect::<Vec<_>>());

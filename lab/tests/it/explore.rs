@@ -29,7 +29,8 @@ fn relay() -> Options {
     }
 }
 
-/// A crash, with agreement that belongs to names: a node may stay empty for ever. Only what nodes hold counts.
+/// A crash, with agreement tracked by name instead of by session, so a node may stay empty forever. Only the data is
+/// checked.
 fn crash() -> Options {
     let without = vec![Rule::Views];
     Options { crashes: 1, greeted: true, lenient: true, without, reach: Reach::Depth(6), ..calm() }
@@ -54,13 +55,13 @@ fn every_strategy_can_be_explored() {
 }
 
 #[test]
-fn small_spaces_are_searched_to_the_end_without_a_violation() {
+fn small_spaces_have_no_violation() {
     assert_complete(&calm());
     assert_complete(&relay());
 }
 
 #[test]
-fn small_spaces_with_a_crash_are_searched_to_the_end_without_a_violation() {
+fn small_spaces_with_a_crash_have_no_violation() {
     for strategies in [Strategies::Rumor, Strategies::Relay, Strategies::Mixed] {
         assert_complete(&Options { strategies, crashes: 1, reach: Reach::Depth(4), ..calm() });
         assert_complete(&Options { strategies, greeted: true, crashes_behind: 1, reach: Reach::Depth(4), ..calm() });
@@ -68,7 +69,7 @@ fn small_spaces_with_a_crash_are_searched_to_the_end_without_a_violation() {
 }
 
 #[test]
-fn small_spaces_with_loss_are_searched_to_the_end_without_a_violation() {
+fn small_spaces_with_loss_have_no_violation() {
     let writes = Kind::ALL.to_vec();
     let two = Options { nodes: 2, writes, losses: 1, duplicates: 1, reach: Reach::Depth(5), ..calm() };
     assert_complete(&two);
@@ -78,13 +79,13 @@ fn small_spaces_with_loss_are_searched_to_the_end_without_a_violation() {
 }
 
 #[test]
-fn the_same_states_are_found_whatever_the_number_of_threads() {
+fn states_do_not_depend_on_the_thread_count() {
     let distinct = |jobs| assert_complete(&Options { jobs, reach: Reach::Depth(4), ..calm() }).progress.distinct;
     assert_eq!(distinct(1), distinct(3));
 }
 
 #[test]
-fn a_crash_that_leaves_a_node_empty_and_silent_is_found_at_once_and_its_trail_is_short() {
+fn empty_node_after_a_crash_has_a_short_trail() {
     let report = run(&crash()).unwrap();
     assert_eq!(report.ended, Ended::Violated);
     let found = report.found.unwrap();
@@ -94,71 +95,72 @@ fn a_crash_that_leaves_a_node_empty_and_silent_is_found_at_once_and_its_trail_is
     assert!(found.on_heap);
 }
 
-/// Runs a search with a rule and without it: with it nothing is found, without it something is, and only without it.
+/// Asserts that a search finds no violation with a rule, and finds one without it that the rule prevents.
 #[track_caller]
-fn assert_missed(rule: Rule, options: &Options) -> Violation {
+fn assert_rule_is_needed(rule: Rule, options: &Options) -> Violation {
     let report = run(options).unwrap();
     assert_eq!((report.ended, report.found.is_none()), (Ended::Complete, true), "{rule:?}: {:?}", report.found);
     let found = run(&Options { without: vec![rule], ..options.clone() }).unwrap().found;
     let Found { trail, violation, .. } = found.unwrap_or_else(|| panic!("nothing is found without {rule:?}"));
     assert_eq!(replay(&trail, true).unwrap().violation, Some(violation.clone()));
-    // The trail is none of a violation when the rule is in force.
+    // The same trail is valid when the rule is enabled.
     let with_it = Trail { options: Options { without: Vec::new(), ..trail.options }, steps: trail.steps };
     assert_eq!(replay(&with_it, false).unwrap().violation, None, "{rule:?}");
     violation
 }
 
-/// All clocks alike, and clients that speak to every node at once: a trail without detours ends when all are settled.
+/// A shared clock, and an immediate client request to every node, so that a trail without detours ends when all nodes
+/// are settled.
 fn detours(strategies: Strategies, detours: u8) -> Options {
     let reach = Reach::Detours(detours);
     Options { strategies, clocks: Clocks::Shared, greeted: true, writes: vec![Kind::Set], reach, ..calm() }
 }
 
 #[test]
-fn rules_about_sessions_are_missed_when_they_are_switched_off() {
+fn session_rules_are_needed() {
     let rumor = Options { crashes: 1, reach: Reach::Depth(3), ..calm() };
     let behind = Options { crashes: 0, crashes_behind: 1, reach: Reach::Detours(1), ..calm() };
-    assert_missed(Rule::Views, &rumor);
-    assert_missed(Rule::Views, &Options { strategies: Strategies::Relay, ..rumor.clone() });
-    assert_missed(Rule::Asking, &rumor);
-    assert_missed(Rule::Asking, &Options { crashes: 1, ..detours(Strategies::Mixed, 1) });
-    assert_missed(Rule::HigherSession, &behind);
-    assert_missed(Rule::HigherSession, &Options { strategies: Strategies::Relay, ..behind });
+    assert_rule_is_needed(Rule::Views, &rumor);
+    assert_rule_is_needed(Rule::Views, &Options { strategies: Strategies::Relay, ..rumor.clone() });
+    assert_rule_is_needed(Rule::Asking, &rumor);
+    assert_rule_is_needed(Rule::Asking, &Options { crashes: 1, ..detours(Strategies::Mixed, 1) });
+    assert_rule_is_needed(Rule::HigherSession, &behind);
+    assert_rule_is_needed(Rule::HigherSession, &Options { strategies: Strategies::Relay, ..behind });
 }
 
 #[test]
-fn the_rule_that_who_shows_something_else_does_not_agree_is_missed_when_it_is_switched_off() {
+fn rule_shows_another_is_needed() {
     let rumor = Options { writes: vec![Kind::Set], reach: Reach::Detours(3), ..calm() };
     let relay = Options { nodes: 2, strategies: Strategies::Relay, greeted: true, ..rumor.clone() };
     for options in [rumor, relay] {
-        let violation = assert_missed(Rule::ShowsAnother, &options);
+        let violation = assert_rule_is_needed(Rule::ShowsAnother, &options);
         assert!(matches!(violation, Violation::Overruled { .. }), "{violation}");
     }
 }
 
 #[test]
-fn the_rule_that_every_change_is_news_is_missed_when_it_is_switched_off() {
+fn rule_every_change_is_needed() {
     let rumor = Options { nodes: 2, writes: vec![Kind::Store; 2], crashes: 1, reach: Reach::Depth(6), ..calm() };
-    // The relay needs two steps more to come to rest before the late message: so the first steps are given.
+    // The relay needs two more steps to go quiet before the late message, so the first steps are fixed.
     let from = vec![Step::Write(Kind::Store, 1), Step::Crash(1), Step::Write(Kind::Store, 1)];
     let (strategies, writes) = (Strategies::Relay, Vec::new());
     let relay = Options { strategies, writes, crashes: 0, from: from.clone(), ..rumor.clone() };
     for options in [rumor, relay] {
-        let violation = assert_missed(Rule::EveryChange, &options);
+        let violation = assert_rule_is_needed(Rule::EveryChange, &options);
         assert!(matches!(violation, Violation::Differ { silent: true, .. }), "{violation}");
     }
 }
 
 #[test]
-fn the_rule_that_only_all_members_make_a_state_stable_is_missed_when_it_is_switched_off() {
+fn rule_stable_by_all_is_needed() {
     let cut = Options { cuts: 1, time_limit_s: 30, ..detours(Strategies::Relay, 2) };
-    let violation = assert_missed(Rule::StableByAll, &cut);
+    let violation = assert_rule_is_needed(Rule::StableByAll, &cut);
     assert!(matches!(violation, Violation::Unsettled { silent: true, .. }), "{violation}");
 }
 
-/// As the protocol tells it: said without the member that was cut off, and then the relay dies.
+/// The protocol's example: a state is declared stable without the partitioned member, and then the relay dies.
 #[test]
-fn without_that_rule_a_member_that_was_cut_off_lacks_a_value_for_ever_when_the_relay_dies() {
+fn without_stable_by_all_a_dead_relay_loses_a_value() {
     let without = vec![Rule::StableByAll];
     let dies =
         Options { cuts: 1, deaths: 1, lenient: true, time_limit_s: 30, without, ..detours(Strategies::Relay, 3) };
@@ -170,15 +172,15 @@ fn without_that_rule_a_member_that_was_cut_off_lacks_a_value_for_ever_when_the_r
 }
 
 #[test]
-fn the_rule_that_a_full_node_is_nobodys_relay_is_missed_when_it_is_switched_off() {
+fn rule_fit_relay_is_needed() {
     let writes = vec![Kind::Set; 2];
     let small = Options { small: Some(0), recovery_s: 60, writes, ..detours(Strategies::Relay, 2) };
-    let violation = assert_missed(Rule::FitRelay, &small);
+    let violation = assert_rule_is_needed(Rule::FitRelay, &small);
     assert!(matches!(violation, Violation::Differ { .. }), "{violation}");
 }
 
 #[test]
-fn with_deaths_cuts_and_small_nodes_those_that_can_be_the_same_are() {
+fn survivors_converge_despite_deaths_cuts_and_small_nodes() {
     for strategies in [Strategies::Rumor, Strategies::Relay, Strategies::Mixed] {
         let lost =
             Options { strategies, deaths: 1, cuts: 1, writes: vec![Kind::Set], reach: Reach::Depth(4), ..calm() };
@@ -188,7 +190,7 @@ fn with_deaths_cuts_and_small_nodes_those_that_can_be_the_same_are() {
     }
 }
 
-/// A write and a deletion of one key, a message that comes twice, and a node that loses its memory.
+/// A write and a deletion of one key, a duplicated message, and a node that loses its memory.
 fn deletion(strategies: Strategies, detours: u8) -> Options {
     let writes = vec![Kind::Store, Kind::Delete];
     Options { nodes: 2, writes, duplicates: 1, crashes: 1, ..self::detours(strategies, detours) }
@@ -203,10 +205,10 @@ fn a_deleted_key_does_not_come_back() {
 }
 
 #[test]
-fn rules_about_deletion_are_missed_when_they_are_switched_off() {
-    assert_missed(Rule::Cut, &deletion(Strategies::Rumor, 2));
+fn deletion_rules_are_needed() {
+    assert_rule_is_needed(Rule::Cut, &deletion(Strategies::Rumor, 2));
     for rule in [Rule::Floor, Rule::DeletedAgain] {
-        assert_missed(rule, &deletion(Strategies::Rumor, 3));
+        assert_rule_is_needed(rule, &deletion(Strategies::Rumor, 3));
     }
 }
 
@@ -217,7 +219,7 @@ fn membership(strategies: Strategies, reach: Reach) -> Options {
 }
 
 #[test]
-fn members_join_and_leave_and_are_removed_and_nothing_is_lost() {
+fn membership_changes_lose_nothing() {
     for strategies in [Strategies::Rumor, Strategies::Relay, Strategies::Mixed] {
         assert_complete(&membership(strategies, Reach::Depth(5)));
         let with_disks =
@@ -226,17 +228,17 @@ fn members_join_and_leave_and_are_removed_and_nothing_is_lost() {
     }
 }
 
-/// n1 has written to n0 alone, and dies. Then n0 leaves.
+/// n1 has sent its write only to n0, and dies. Then n0 leaves.
 #[test]
-fn the_rule_that_a_node_hands_over_before_it_leaves_is_missed_when_it_is_switched_off() {
+fn rule_hand_over_is_needed() {
     let steps = [Step::Wait, Step::Wait, Step::Wait, Step::Write(Kind::Set, 1), Step::Kill(1), Step::Leave(0)];
     let options = Options { from: steps.to_vec(), writes: Vec::new(), ..detours(Strategies::Relay, 0) };
-    let violation = assert_missed(Rule::HandOver, &options);
+    let violation = assert_rule_is_needed(Rule::HandOver, &options);
     assert!(matches!(violation, Violation::Lost { .. }), "{violation}");
 }
 
 #[test]
-fn a_trail_read_from_its_text_breaks_the_same_rule_again_on_either_storage() {
+fn parsed_trail_reproduces_on_both_storages() {
     let found = run(&crash()).unwrap().found.unwrap();
     let trail: Trail = found.trail.to_string().parse().unwrap();
     let (few, heap) = (replay(&trail, false).unwrap(), replay(&trail, true).unwrap());
@@ -244,7 +246,7 @@ fn a_trail_read_from_its_text_breaks_the_same_rule_again_on_either_storage() {
     assert_eq!((&few.violation, few.lines), (&heap.violation, heap.lines));
     assert_eq!((few.broken_at, few.skipped), (None, Vec::new()));
     assert!(few.told.contains("heal") && few.told.contains("\"gossip\""), "{}", few.told);
-    // It cannot be shortened further: without any one of its steps the rule holds.
+    // The trail is minimal: removing any step removes the violation.
     for at in 0..trail.steps.len() {
         let mut shorter = trail.clone();
         shorter.steps.remove(at);
@@ -253,7 +255,7 @@ fn a_trail_read_from_its_text_breaks_the_same_rule_again_on_either_storage() {
 }
 
 #[test]
-fn a_search_ends_at_the_bounds_it_is_given() {
+fn search_stops_at_its_limits() {
     let deep = Options { reach: Reach::Depth(30), ..calm() };
     let report = run(&Options { max_states: 20_000, ..deep.clone() }).unwrap();
     assert_eq!((report.ended, report.found.is_none()), (Ended::States, true));
@@ -266,7 +268,7 @@ fn a_search_ends_at_the_bounds_it_is_given() {
 }
 
 #[test]
-fn the_command_says_what_it_found_and_runs_its_trail_again() {
+fn command_reports_and_replays_a_trail() {
     let lab = |args: &[&str]| {
         let done = Command::new(env!("CARGO_BIN_EXE_rumormill-lab")).arg("explore").args(args).output().unwrap();
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
@@ -290,7 +292,7 @@ fn the_command_says_what_it_found_and_runs_its_trail_again() {
     assert_eq!(status, Some(1), "{out}{err}");
     let (status, out, err) = lab(&["--small", "n1", "--depth", "2", "--crashes", "0", "--cuts", "1", "--deaths", "1"]);
     assert_eq!(status, Some(0), "{out}{err}");
-    for (args, said) in [
+    for (args, expected) in [
         (&["--nodes", "5"][..], "from 2 to 4"),
         (&["--small", "n3"], "no n3"),
         (&["--small", "3"], "n0, n1"),
@@ -302,6 +304,6 @@ fn the_command_says_what_it_found_and_runs_its_trail_again() {
     ] {
         let (status, out, err) = lab(args);
         assert_eq!((status, out.as_str()), (Some(2), ""), "{args:?}: {err}");
-        assert!(err.contains(said), "{args:?} does not say {said:?}: {err}");
+        assert!(err.contains(expected), "{args:?} does not say {expected:?}: {err}");
     }
 }

@@ -42,7 +42,7 @@ fn simulated(seed: u64, nodes: usize, log_defect: Defect, kinds: Vec<FaultKind>)
 }
 
 #[test]
-fn a_right_log_is_valid_also_when_links_are_cut_and_nodes_stand_still() {
+fn correct_log_survives_partitions_and_pauses() {
     for seed in 0..20 {
         let kinds = match seed % 4 {
             0 => vec![],
@@ -56,17 +56,17 @@ fn a_right_log_is_valid_also_when_links_are_cut_and_nodes_stand_still() {
 }
 
 #[test]
-fn each_wrong_log_is_found_by_its_anomaly_in_virtual_time() {
+fn each_defect_is_detected_in_simulation() {
     for defect in Defect::value_variants() {
         let Some(name) = anomaly(*defect) else { continue };
         let judgement = simulated(2, 2, *defect, Vec::new());
-        let says = judgement.findings.iter().any(|found| found.message.starts_with(&format!("{name}, ")));
-        assert!(says && judgement.validity == Validity::Invalid, "{defect:?}: {:#?}", judgement.findings);
+        let is_reported = judgement.findings.iter().any(|found| found.message.starts_with(&format!("{name}, ")));
+        assert!(is_reported && judgement.validity == Validity::Invalid, "{defect:?}: {:#?}", judgement.findings);
     }
 }
 
 #[test]
-fn each_log_gets_the_same_verdict_as_a_real_process() {
+fn real_processes_get_the_same_verdicts() {
     let results = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("kafka");
     let run = |defect: &Defect| {
         let value = defect.to_possible_value().unwrap();
@@ -77,12 +77,12 @@ fn each_log_gets_the_same_verdict_as_a_real_process() {
             .args(["--", "--defect", value.get_name()])
             .output()
             .unwrap();
-        let said = String::from_utf8(lab.stdout).unwrap();
-        let flat = said.split_whitespace().collect::<Vec<_>>().join(" ");
+        let output = String::from_utf8(lab.stdout).unwrap();
+        let flat = output.split_whitespace().collect::<Vec<_>>().join(" ");
         match anomaly(*defect) {
-            None => assert_eq!(lab.status.code(), Some(0), "{said}"),
+            None => assert_eq!(lab.status.code(), Some(0), "{output}"),
             Some(name) => {
-                assert!(lab.status.code() == Some(1) && flat.contains(&format!("{name}, ")), "{defect:?}: {said}");
+                assert!(lab.status.code() == Some(1) && flat.contains(&format!("{name}, ")), "{defect:?}: {output}");
             }
         }
     };

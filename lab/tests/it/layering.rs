@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A module, and the modules above it that it may know. `main` and `lib` hold the others together.
-const MAY_KNOW: &[(&str, &[&str])] = &[
+/// Each module, with the modules listed above it that it may import. `main` and `lib` are exempt.
+const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("settings", &[]),
     ("trace", &["settings"]),
     ("history", &["settings"]),
@@ -49,36 +49,36 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn every_module_knows_only_what_the_table_allows() {
+fn modules_import_only_what_the_table_allows() {
     let mut wrong = Vec::new();
     for (path, modules) in sources("src") {
         let module = &modules[0];
-        let (_, allowed) = MAY_KNOW.iter().find(|row| row.0 == *module).expect("it has a row");
-        for known in known_by(&path) {
-            if known != *module && !allowed.contains(&&*known) {
-                wrong.push(format!("{}: `{module}` may not know `{known}`", path.display()));
+        let (_, allowed) = ALLOWED_IMPORTS.iter().find(|row| row.0 == *module).expect("every module has a row");
+        for imported in top_level_imports(&path) {
+            if imported != *module && !allowed.contains(&&*imported) {
+                wrong.push(format!("{}: `{module}` may not import `{imported}`", path.display()));
             }
         }
     }
-    assert!(wrong.is_empty(), "\n{}\nThe table above says who may know whom", wrong.join("\n"));
+    assert!(wrong.is_empty(), "\n{}\nThe table above lists the allowed imports", wrong.join("\n"));
 }
 
 #[test]
-fn the_table_has_a_row_for_every_module_and_leads_upwards_only() {
+fn table_is_complete_and_acyclic() {
     let modules: BTreeSet<String> = sources("src").into_iter().map(|(_, modules)| modules[0].clone()).collect();
-    assert_eq!(modules, MAY_KNOW.iter().map(|row| row.0.to_owned()).collect());
-    for (at, (module, allowed)) in MAY_KNOW.iter().enumerate() {
-        for known in *allowed {
+    assert_eq!(modules, ALLOWED_IMPORTS.iter().map(|row| row.0.to_owned()).collect());
+    for (at, (module, allowed)) in ALLOWED_IMPORTS.iter().enumerate() {
+        for imported in *allowed {
             assert!(
-                MAY_KNOW[..at].iter().any(|above| above.0 == *known),
-                "`{module}` and `{known}` could know each other"
+                ALLOWED_IMPORTS[..at].iter().any(|above| above.0 == *imported),
+                "`{module}` and `{imported}` could import each other"
             );
         }
     }
 }
 
 #[test]
-fn sibling_modules_of_the_lab_and_the_fuzz_targets_have_no_import_cycle() {
+fn sibling_modules_have_no_import_cycle() {
     let mut cycles = Vec::new();
     for root in ["src", "../fuzz/src"] {
         let mut imports = sibling_imports(root);
@@ -146,13 +146,13 @@ fn sources(root: &str) -> Vec<(PathBuf, Vec<String>)> {
     let mut folders = vec![root.clone()];
     let mut found = Vec::new();
     while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).expect("it can be read") {
-            let path = entry.expect("it can be read").path();
+        for entry in fs::read_dir(folder).expect("the sources are readable") {
+            let path = entry.expect("the sources are readable").path();
             let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
             if path.is_dir() {
                 folders.push(path);
             } else if !(name.ends_with("tests") || ["testing", "model", "lib", "main"].contains(&&*name)) {
-                let relative = path.strip_prefix(&root).expect("it is inside").with_extension("");
+                let relative = path.strip_prefix(&root).expect("the path is below the root").with_extension("");
                 let module = relative.iter().map(|part| part.to_string_lossy().into_owned());
                 found.push((path, module.filter(|part| part != "mod").collect()));
             }
@@ -163,18 +163,18 @@ fn sources(root: &str) -> Vec<(PathBuf, Vec<String>)> {
 
 /// The text of a file without its comments and unit tests.
 fn code_of(path: &Path) -> String {
-    let text = fs::read_to_string(path).expect("it can be read");
+    let text = fs::read_to_string(path).expect("the sources are readable");
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
     lines.collect::<Vec<_>>().join("\n")
 }
 
 /// The top-level modules that a file names after `crate::`.
-fn known_by(path: &Path) -> BTreeSet<String> {
+fn top_level_imports(path: &Path) -> BTreeSet<String> {
     let code = code_of(path);
     assert!(!code.contains("crate::{"), "{}: one `use` for each module, please", path.display());
     let names = code.split("crate::").skip(1).map(first_word);
-    let modules: Vec<&str> = MAY_KNOW.iter().map(|row| row.0).collect();
+    let modules: Vec<&str> = ALLOWED_IMPORTS.iter().map(|row| row.0).collect();
     names.filter(|name| modules.contains(&&**name)).collect()
 }
 

@@ -21,7 +21,7 @@ for line in sys.stdin:
     send(message["src"], answer)
 "#;
 
-/// The first screen for a node in Python with this mistake in its handler of `echo`.
+/// Returns the first screen for a Python node with this mistake in its `echo` handler.
 fn first_screen(name: &str, mistake: &str, change: impl Fn(String) -> String) -> String {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("learners");
     std::fs::create_dir_all(&folder).unwrap();
@@ -36,8 +36,8 @@ fn first_screen(name: &str, mistake: &str, change: impl Fn(String) -> String) ->
         .env_remove("PYTHONUNBUFFERED")
         .output()
         .unwrap();
-    let said = String::from_utf8(lab.stdout).unwrap() + &String::from_utf8(lab.stderr).unwrap();
-    said.split_whitespace().collect::<Vec<_>>().join(" ")
+    let output = String::from_utf8(lab.stdout).unwrap() + &String::from_utf8(lab.stderr).unwrap();
+    output.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[test]
@@ -73,18 +73,18 @@ fn the_first_screen_names_the_cause() {
     std::thread::scope(|scope| {
         for (name, mistake, change, words) in rows {
             scope.spawn(move || {
-                let said = first_screen(name, mistake, change);
-                assert!(said.starts_with("INVALID") || said.starts_with("NOT JUDGED"), "{name}: {said}");
-                assert!(said.contains(words), "{name}: {said}");
+                let output = first_screen(name, mistake, change);
+                assert!(output.starts_with("INVALID") || output.starts_with("NOT JUDGED"), "{name}: {output}");
+                assert!(output.contains(words), "{name}: {output}");
             });
         }
     });
-    let said = first_screen("text", "pass", number);
-    assert!(said.contains("\"in_reply_to\" is a string"), "{said}");
+    let output = first_screen("text", "pass", number);
+    assert!(output.contains("\"in_reply_to\" is a string"), "{output}");
 }
 
 #[test]
-fn an_exception_in_a_thread_follows_the_verdict_whatever_the_verdict_is() {
+fn exception_in_a_thread_is_shown_under_every_verdict() {
     // The thread is joined, so its traceback is in the log before the node replies.
     let raise = "thread = threading.Thread(target=lambda: 1 / 0); thread.start(); thread.join()";
     let rows = [
@@ -93,10 +93,10 @@ fn an_exception_in_a_thread_follows_the_verdict_whatever_the_verdict_is() {
         ("NOT JUDGED", "answer = {'type': 'error', 'code': 13, 'in_reply_to': body['msg_id']}"),
     ];
     for (verdict, then) in rows {
-        let said = first_screen(&verdict.replace(' ', "-"), &format!("{raise}; {then}"), |text| text);
-        assert!(said.starts_with(verdict), "{said}");
-        let (top, _) = said.split_once("echo · 1 node").unwrap();
-        assert!(top.contains("n0 logged an exception: ZeroDivisionError: division by zero"), "{said}");
-        assert!(said.contains("Stderr of n0: "), "{said}");
+        let output = first_screen(&verdict.replace(' ', "-"), &format!("{raise}; {then}"), |text| text);
+        assert!(output.starts_with(verdict), "{output}");
+        let (top, _) = output.split_once("echo · 1 node").unwrap();
+        assert!(top.contains("n0 logged an exception: ZeroDivisionError: division by zero"), "{output}");
+        assert!(output.contains("Stderr of n0: "), "{output}");
     }
 }

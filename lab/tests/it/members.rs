@@ -34,7 +34,7 @@ fn run(settings: Settings, strategy: Strategy) -> (Simulated, Judgement) {
 }
 
 #[test]
-fn members_come_and_go_under_load_and_nothing_is_lost() {
+fn membership_changes_under_load_lose_nothing() {
     let workloads = [Workload::Broadcast, Workload::PnCounter, Workload::Kv];
     for (workload, strategy) in workloads.into_iter().flat_map(|workload| Strategy::ALL.map(|all| (workload, all))) {
         for (seed, has_disks) in (0..6).map(|seed| (seed, seed % 2 == 1)) {
@@ -49,7 +49,7 @@ fn members_come_and_go_under_load_and_nothing_is_lost() {
 }
 
 #[test]
-fn all_nodes_are_replaced_and_no_operation_fails() {
+fn rolling_replacement_fails_no_operation() {
     for strategy in Strategy::ALL {
         let faults = FaultPlan { schedule: rolling(5, 20 * SECOND), ..FaultPlan::default() };
         let load = Settings { time_limit_us: 20 * SECOND, ..settings(Workload::Broadcast, 1, faults) };
@@ -61,7 +61,7 @@ fn all_nodes_are_replaced_and_no_operation_fails() {
     }
 }
 
-/// Two nodes with disks, and members that come and go as the schedule says.
+/// Runs two nodes with disks through this schedule of membership changes.
 fn run_schedule(schedule: &str) {
     for strategy in Strategy::ALL {
         for seed in 0..5 {
@@ -80,18 +80,18 @@ fn run_schedule(schedule: &str) {
 }
 
 #[test]
-fn a_node_joins_a_small_cluster_whose_disks_still_write() {
+fn join_while_disks_are_still_writing() {
     run_schedule("0.5 join n2");
 }
 
-/// The last line never happens. It makes room for one more node.
+/// The last event never happens. It only reserves capacity for more nodes.
 #[test]
-fn members_that_have_forgotten_everything_are_told_by_one_that_knows_them() {
+fn replaced_members_relearn_the_membership() {
     run_schedule("0.5 join n2\n2 leave n2\n2 replace n0\n2 replace n1\n100 join n9");
 }
 
 #[test]
-fn a_row_of_a_node_that_is_new_here_ends_no_process() {
+fn row_of_an_unknown_node_causes_no_crash() {
     let faults = FaultPlan { kinds: vec![FaultKind::Membership], interval_us: SECOND / 2, ..FaultPlan::default() };
     for seed in 2_010..2_030 {
         let load = Settings {
@@ -102,13 +102,13 @@ fn a_row_of_a_node_that_is_new_here_ends_no_process() {
             has_disks: true,
             ..settings(Workload::GSet, seed, faults.clone())
         };
-        // Members that change this fast can lose each other. That is no matter here.
+        // Members that change this fast can lose track of each other, which is irrelevant here.
         assert!(sim::run(load, &program(Workload::GSet, Strategy::Rumor)).unwrap().steps > 0);
     }
 }
 
 #[test]
-fn a_recorded_run_is_repeated_with_the_same_members() {
+fn replay_reproduces_the_membership() {
     let kinds = vec![FaultKind::Membership, FaultKind::Kill];
     let faults = FaultPlan { kinds, interval_us: SECOND, ..FaultPlan::default() };
     let (first, _) = run(settings(Workload::Broadcast, 4, faults), Strategy::Rumor);

@@ -16,10 +16,10 @@ fn results(name: &str) -> String {
     folder.display().to_string()
 }
 
-/// The commands that are said to reproduce a run, without the name of the program.
+/// The commands printed for reproducing a run, without the program name.
 fn commands(out: &str) -> Vec<Vec<&str>> {
-    let said = out.lines().filter_map(|line| line.strip_prefix("To reproduce: rumormill-lab "));
-    said.map(|command| command.split(' ').collect()).collect()
+    let printed = out.lines().filter_map(|line| line.strip_prefix("To reproduce: rumormill-lab "));
+    printed.map(|command| command.split(' ').collect()).collect()
 }
 
 /// The events in the folder that a command names.
@@ -28,15 +28,15 @@ fn events(command: &[&str]) -> Vec<String> {
     text.lines().filter(|line| line.starts_with(|char: char| char.is_ascii_digit())).map(str::to_owned).collect()
 }
 
-/// What the first line says, without numbers: how many values are lost may differ.
+/// The start of the first line without numbers, because the number of lost values may differ.
 fn verdict(out: &str) -> String {
     let words = out.replace("values were", "value was");
     words.chars().filter(|char| !char.is_ascii_digit()).take(40).collect()
 }
 
-/// Tombstones are forgotten too early: a deleted key comes back.
+/// Tombstones are purged too early, so a deleted key is resurrected.
 #[test]
-fn a_planted_bug_is_found_by_a_seed_and_shrunk_to_a_few_events() {
+fn planted_bug_is_found_and_shrunk() {
     let folder = results("planted");
     let many = [
         ["sim", "-w", "kv", "--delete-share", "0.3", "--rate", "30", "--latency", "50", "--time-limit", "6"].as_slice(),
@@ -54,13 +54,13 @@ fn a_planted_bug_is_found_by_a_seed_and_shrunk_to_a_few_events() {
 }
 
 #[test]
-fn one_seed_and_a_schedule_are_shrunk_as_well_and_what_is_said_to_reproduce_them_does() {
+fn printed_commands_reproduce_seeds_and_schedules() {
     let folder = results("schedule");
     std::fs::create_dir_all(&folder).unwrap();
     let schedule = format!("{folder}/faults.schedule");
     std::fs::write(&schedule, "0.5 partition one n2\n1 heal\n2 kill n1\n3 restart n1\n").unwrap();
     for faults in [["--schedule", &schedule], ["--nemesis", "partition,loss"]] {
-        // Only 30 values fit, so the next one is refused, and it is lost.
+        // Only 30 values fit, so the next one is rejected and lost.
         let run = ["sim", "--rate", "40", "--latency", "50", "--time-limit", "4", "--results", &folder, "--shrink"];
         let (status, out) = lab(&[&run[..], &faults, &["--", "--max-values", "30"]].concat());
         assert_eq!(status, Some(1), "{out}");
@@ -75,7 +75,7 @@ fn one_seed_and_a_schedule_are_shrunk_as_well_and_what_is_said_to_reproduce_them
 }
 
 #[test]
-fn a_failure_of_real_processes_is_repeated_and_shrunk() {
+fn failure_of_real_processes_is_replayed_and_shrunk() {
     let folder = results("processes");
     let bin = Path::new(env!("CARGO_BIN_EXE_rumormill-lab")).parent().unwrap().join("examples/wrong_node");
     let bin = bin.display().to_string();
@@ -92,7 +92,7 @@ fn a_failure_of_real_processes_is_repeated_and_shrunk() {
     let commands = commands(&again);
     let smallest = commands.last().unwrap();
     assert!(events(first).len() > 90, "{out}");
-    // One node in five requests names somebody who does not exist, so five requests to one node are enough.
+    // One in five requests makes a node send to a nonexistent node, so five requests to one node suffice.
     assert!((1..=10).contains(&events(smallest).len()), "{again}");
     let (status, last) = lab(&[smallest.as_slice(), &["--results", &folder]].concat());
     assert_eq!((status, verdict(&last)), (Some(1), verdict(&out)), "{last}");

@@ -47,7 +47,7 @@ fn assert_valid(settings: Settings) {
 }
 
 #[test]
-fn every_workload_is_valid_without_faults_and_under_each_fault() {
+fn every_workload_is_valid_under_each_fault() {
     let two = 2 * SECOND;
     let plans = [
         FaultPlan::default(),
@@ -60,7 +60,7 @@ fn every_workload_is_valid_without_faults_and_under_each_fault() {
     for workload in Workload::value_variants().iter().copied() {
         for plan in &plans {
             for seed in 0..10 {
-                // What a log has acknowledged may not be lost with a process.
+                // A log must not lose acknowledged data in a crash.
                 let has_disks = workload == Workload::Kafka && plan.kinds.contains(&FaultKind::Kill);
                 assert_valid(Settings { faults: plan.clone(), has_disks, ..settings(workload, seed) });
             }
@@ -69,7 +69,7 @@ fn every_workload_is_valid_without_faults_and_under_each_fault() {
 }
 
 #[test]
-fn delays_that_reorder_messages_and_a_network_unlike_maelstroms_change_nothing() {
+fn reordering_and_the_precise_network_are_valid() {
     for workload in Workload::value_variants().iter().copied() {
         for seed in 0..10 {
             assert_valid(Settings {
@@ -82,10 +82,10 @@ fn delays_that_reorder_messages_and_a_network_unlike_maelstroms_change_nothing()
     }
 }
 
-/// An entry more than 64 changes beyond the frontier is merged and not marked. When its author dies with what lies before
-/// it, only a repair brings it to the others.
+/// An entry more than 64 changes beyond the frontier is merged but not marked. If its author dies with the changes
+/// before it, only a repair replicates it.
 #[test]
-fn what_lies_beyond_a_gap_reaches_everybody_when_its_author_has_died_with_the_gap() {
+fn entries_beyond_a_gap_survive_their_author() {
     let plan = faults(&[FaultKind::Kill, FaultKind::Partition, FaultKind::Loss], 700_000, 0.5);
     for seed in (0..100).chain([116, 131, 235]) {
         assert_valid(Settings {
@@ -96,10 +96,10 @@ fn what_lies_beyond_a_gap_reaches_everybody_when_its_author_has_died_with_the_ga
     }
 }
 
-/// A timer that waits while its node is paused runs when the node goes on. It was dropped once: a node that was paused for
-/// less time than its timer had left never woke up again unless somebody spoke to it, and differed for ever.
+/// A timer that is pending while its node is paused must run after the node resumes. Regression: a node that was paused
+/// for less than its timer's remaining time never woke up unless it received a message, and diverged permanently.
 #[test]
-fn a_node_that_was_paused_has_its_timers_when_it_goes_on() {
+fn timers_survive_a_pause() {
     let kinds = [FaultKind::Partition, FaultKind::Pause, FaultKind::Loss, FaultKind::Duplicate];
     let found = Settings {
         nodes: 4,
@@ -113,7 +113,7 @@ fn a_node_that_was_paused_has_its_timers_when_it_goes_on() {
         ..settings(Workload::PnCounter, 98)
     };
     assert_valid(found);
-    // All links are cut but for the moment after the pause, so only a timer of n0 can bring its value to n1.
+    // All links are blocked until just before the pause, so only a timer of n0 can bring its value to n1.
     let event = |at_ms: u64, what| Scheduled { at_us: at_ms * 1_000, what };
     let schedule = vec![
         event(0, Planned::Isolate(vec![0])),
@@ -135,7 +135,7 @@ fn a_node_that_was_paused_has_its_timers_when_it_goes_on() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_byte_for_byte_and_another_seed_another() {
+fn seed_determines_the_run() {
     let plan = faults(&[FaultKind::Partition, FaultKind::Loss, FaultKind::Duplicate, FaultKind::Kill], SECOND, 0.2);
     let bytes = |seed| {
         let settings = Settings {
@@ -151,9 +151,9 @@ fn the_same_seed_gives_the_same_run_byte_for_byte_and_another_seed_another() {
     assert_ne!(bytes(7), bytes(8));
 }
 
-/// Messages are counted as they are sent; what the network did to each is accounted for.
+/// Messages are counted when sent, and each is accounted for as delivered, cut or lost.
 #[test]
-fn no_message_is_unaccounted_for() {
+fn every_message_is_accounted_for() {
     for network in [NetworkMode::Compat, NetworkMode::Precise] {
         let plan = faults(&[FaultKind::Partition, FaultKind::Loss, FaultKind::Duplicate, FaultKind::Kill], SECOND, 0.2);
         let (done, judgement) = run(Settings { network, faults: plan, ..settings(Workload::GSet, 3) });
@@ -166,20 +166,20 @@ fn no_message_is_unaccounted_for() {
     }
 }
 
-/// What was judged, for the sake of the tests below: no checker but these may have anything to say.
+/// The checkers that found the run invalid.
 fn wrong(judgement: &Judgement) -> Vec<&'static str> {
     let invalid = judgement.findings.iter().filter(|finding| finding.validity == Validity::Invalid);
     invalid.map(|finding| finding.checker).collect()
 }
 
 #[test]
-fn values_can_be_texts_and_both_kinds_beside_each_other() {
+fn string_and_mixed_values_are_valid() {
     for values in [ValueKind::Text, ValueKind::Mixed] {
         for workload in [Workload::Broadcast, Workload::GSet, Workload::Kv] {
             let (done, judgement) = run(Settings { values, ..settings(workload, 1) });
             assert_eq!(judgement.validity, Validity::Valid, "{workload:?}, {values:?}: {:#?}", judgement.findings);
             if let Some(set) = &judgement.set {
-                // What messages carry is seen in both kinds.
+                // Message contents are tracked in both encodings.
                 assert_eq!((set.incomplete, set.true_latency_ms.count), (0, set.acknowledged), "{workload:?}");
             }
             assert!(done.history.ops.len() > 100);
@@ -187,7 +187,7 @@ fn values_can_be_texts_and_both_kinds_beside_each_other() {
     }
 }
 
-/// One set up for all of these: it shows that the options do what they say, not how the node does.
+/// The shared setup of the tests below. They test that the options work, not how well the node performs.
 fn started(settings: Settings, change: impl Fn(&mut Program)) -> (Simulated, Judgement) {
     let config = Config { workload: Some(settings.workload.of_node()), ..Config::default() };
     let mut program = Program { config, ..Program::default() };
@@ -198,8 +198,8 @@ fn started(settings: Settings, change: impl Fn(&mut Program)) -> (Simulated, Jud
 }
 
 #[test]
-fn strategy_relay_keeps_to_its_targets_from_the_first_value_on() {
-    // Interval in milliseconds; the most messages per operation; the largest stable latency in milliseconds.
+fn relay_meets_its_targets_from_the_start() {
+    // The interval in milliseconds, the maximum messages per operation, and the maximum stable latency in milliseconds.
     for (seed, (interval_ms, messages, stable)) in
         (0..8).flat_map(|seed| [(seed, (460, 0.97, 600.0)), (seed, (1_730, 0.35, 1_900.0))])
     {
@@ -224,7 +224,7 @@ fn strategy_relay_keeps_to_its_targets_from_the_first_value_on() {
 }
 
 #[test]
-fn single_nodes_can_have_other_choices_and_capacities() {
+fn nodes_can_have_individual_options() {
     let relay = |program: &mut Program| {
         let config = Config { strategy: rumormill_core::Strategy::Relay, ..program.config };
         let limits = sim::limits_for(&settings(Workload::Broadcast, 1));
@@ -264,7 +264,7 @@ fn wall_clocks_can_differ_and_jump() {
 }
 
 #[test]
-fn nodes_are_configured_while_they_run() {
+fn nodes_can_be_configured_at_run_time() {
     let slow = Tuning { interval_ms: Some(2_000), ..Tuning::default() };
     let schedule = vec![Scheduled { at_us: 0, what: Planned::Configure(None, slow) }];
     let faults = FaultPlan { schedule, ..FaultPlan::default() };
@@ -280,7 +280,7 @@ fn nodes_are_configured_while_they_run() {
 }
 
 #[test]
-fn a_first_node_can_begin_with_many_values_and_a_link_can_be_slow() {
+fn preload_replicates_over_a_slow_link() {
     let begun = Settings {
         nodes: 2,
         concurrency: 2,
@@ -304,9 +304,9 @@ fn a_first_node_can_begin_with_many_values_and_a_link_can_be_slow() {
     assert!(done.trace.converged_us.unwrap() > done.trace.main_from_us + 2 * SECOND);
 }
 
-/// A client gives up after five seconds. A node that answers it all the same is never read again.
+/// A client times out after five seconds. A node that still answers it is never read again.
 #[test]
-fn a_late_reply_mutes_a_node_where_that_is_asked_for() {
+fn late_reply_mutes_a_node_on_request() {
     let event = |at_us, what| Scheduled { at_us, what };
     let schedule = vec![event(SECOND, Planned::Pause(0)), event(5 * SECOND, Planned::Resume(0))];
     let faults = FaultPlan { schedule, ..FaultPlan::default() };
@@ -318,7 +318,7 @@ fn a_late_reply_mutes_a_node_where_that_is_asked_for() {
     let later =
         done.history.ops.iter().filter(|op| op.node == 0 && op.invoked_us > done.trace.main_from_us + 6 * SECOND);
     assert!(later.clone().count() > 2 && later.clone().all(|op| op.answer().is_none()));
-    // Who stood still for more than four seconds drops what waited, and is not muted.
+    // A node that was suspended for more than four seconds drops its queued input, and is not muted.
     let mut longer = Settings { mute_late: true, ..paused };
     longer.faults.schedule[1].at_us = 6 * SECOND;
     let (_, judgement) = started(longer, |_| {});
@@ -326,7 +326,7 @@ fn a_late_reply_mutes_a_node_where_that_is_asked_for() {
 }
 
 #[test]
-fn who_stays_dead_is_looked_for_and_faults_go_on_after_the_last_write() {
+fn keep_dead_and_ops_until_take_effect() {
     let schedule = vec![Scheduled { at_us: 5 * SECOND, what: Planned::Kill(0) }];
     let faults = FaultPlan { schedule, keep_dead: true, ..FaultPlan::default() };
     let (done, _) = started(Settings { faults, ops_until_us: Some(2 * SECOND), ..settings(Workload::GSet, 1) }, |_| {});
@@ -337,9 +337,9 @@ fn who_stays_dead_is_looked_for_and_faults_go_on_after_the_last_write() {
     assert_eq!(changes, [FaultChange::Kill { node: 0 }]);
 }
 
-/// The report draws messages from these. They must agree with the counts of the network.
+/// The report draws messages from these records, which must agree with the network's counters.
 #[test]
-fn what_became_of_each_message_is_known() {
+fn message_outcomes_match_the_network_counters() {
     for network in [NetworkMode::Compat, NetworkMode::Precise] {
         let kinds = [FaultKind::Partition, FaultKind::Loss, FaultKind::Duplicate, FaultKind::Kill];
         let settings = Settings { network, faults: faults(&kinds, SECOND, 0.2), ..settings(Workload::Broadcast, 3) };
@@ -353,14 +353,14 @@ fn what_became_of_each_message_is_known() {
         }
         let count = |end: End| counts.get(&format!("{end:?}")).copied().unwrap_or(0);
         assert_eq!(count(End::Lost), trace.net.lost, "{network:?}");
-        // The fate of a copy may be another one.
+        // A duplicate may have a different outcome.
         assert!(count(End::Cut) > 0 && count(End::Cut).abs_diff(trace.net.cut) <= trace.net.duplicated, "{counts:?}");
         assert!(count(End::ToDead) > 0 && count(End::ToDead) <= trace.net.to_dead, "{counts:?}");
         let arrived = count(End::Arrived) + trace.journeys.copies().count() as u64;
-        // Requests of clients to dead nodes are among `to_dead`.
+        // `to_dead` includes client requests to dead nodes.
         let delivered = trace.net.peer_delivered;
         assert!((delivered - trace.net.to_dead..=delivered).contains(&arrived), "{network:?}: {arrived}, {counts:?}");
-        // Each value came to a node by a message that carried it, or by a client.
+        // Each value reached a node in a message that carried it, or from a client.
         let brought =
             trace.arrivals.iter().flat_map(|(value, at)| at.iter().enumerate().map(move |(n, at)| (*value, n, *at)));
         let by_message = |(value, node, at_us): &(i64, usize, u64)| {

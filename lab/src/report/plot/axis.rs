@@ -10,7 +10,7 @@ pub struct Axis {
     from: f64,
     to: f64,
     log: bool,
-    /// Whether values below the beginning are drawn at it. The tick says so.
+    /// Whether values below the start are clamped to it, which the first tick indicates.
     below: bool,
 }
 
@@ -34,7 +34,7 @@ impl Axis {
     /// If `from` is not positive.
     #[must_use]
     pub fn log(label: &str, from: f64, to: f64) -> Self {
-        assert!(from > 0.0, "a logarithmic axis begins above 0");
+        assert!(from > 0.0, "a logarithmic axis must start above 0");
         let to = if to > from { to } else { from * 10.0 };
         Self { label: label.to_owned(), from, to, log: true, below: false }
     }
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_axis_is_logarithmic_only_where_most_values_would_vanish() {
+    fn axis_is_logarithmic_only_for_skewed_values() {
         assert!(!Axis::fitting("ms", &[100.0, 200.0, 900.0], 0.1).is_log());
         assert!(Axis::fitting("ms", &[0.5, 0.6, 0.7, 5000.0], 0.1).is_log());
         assert_eq!(labels(&Axis::fitting("ms", &[0.0, 0.0, 0.0, 5000.0], 0.1), 5)[0], "≤ 0.1");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn values_outside_lie_at_the_nearer_end() {
+    fn out_of_range_values_are_clamped() {
         let axis = Axis::log("ms", 1.0, 100.0);
         assert_eq!([0.0, 1.0, 10.0, 100.0, 1e9].map(|v| axis.share(v)), [0.0, 0.0, 0.5, 1.0, 1.0]);
     }

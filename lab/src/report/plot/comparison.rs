@@ -4,25 +4,26 @@ use super::convergence::latencies;
 use super::{Axis, Colour, Layer, Panel, Sheet, at_share, thinned};
 use crate::report::Side;
 
-/// The colours of the programs. A seventh program has the colour of the first again.
+/// The colours of the programs, which repeat after the sixth.
 const SERIES: [Colour; 6] = [Colour::Blue, Colour::Orange, Colour::Green, Colour::Purple, Colour::Yellow, Colour::Sky];
 
-/// The most points of one line.
-const MOST_POINTS: usize = 400;
+/// The maximum number of points in a line.
+const MAX_POINTS: usize = 400;
 
 /// Plots the programs' propagation latency. `None` if the workload has no tracked values.
 #[must_use]
 pub fn comparison(sides: &[Side<'_>]) -> Option<Sheet> {
-    // The milliseconds of each value, and how many values there are with those that did not get everywhere.
+    // Each value's latency in milliseconds, and the total number of values, including those that did not reach every
+    // node.
     let each: Vec<(Vec<f64>, usize)> = sides.iter().map(|side| latencies(side)).collect();
-    // The slowest hundredth would make all else narrow.
+    // The slowest 1% would compress the rest of the plot.
     let last = each.iter().map(|(arrived, _)| at_share(arrived, 0.99)).reduce(f64::max).filter(|last| *last > 0.0)?;
     let mut panel = Panel::new(Axis::linear("values that every node has, %", 0.0, 100.0));
     for ((side, (arrived, all)), colour) in sides.iter().zip(&each).zip(SERIES.into_iter().cycle()) {
         let share = |at: usize| 100.0 * at as f64 / (*all).max(1) as f64;
         let points: Vec<(f64, f64)> = arrived.iter().enumerate().map(|(at, ms)| (*ms, share(at + 1))).collect();
         let shown = points.partition_point(|(ms, _)| *ms <= last);
-        let mut points = [vec![(0.0, 0.0)], thinned(&points[..shown], MOST_POINTS)].concat();
+        let mut points = [vec![(0.0, 0.0)], thinned(&points[..shown], MAX_POINTS)].concat();
         points.push((last, share(shown)));
         panel = panel.layer(Layer::line(points, colour).named(side.first().map_or("", |run| run.program)));
     }

@@ -2,23 +2,23 @@
 //! replica.
 
 use super::{
-    Axis, Colour, Layer, MOST_MARKS, Mark, Moment, Panel, Sheet, at_share, fault_lanes, phases, thinned, time_axis,
+    Axis, Colour, Layer, MAX_MARKS, Mark, Moment, Panel, Sheet, at_share, fault_lanes, phases, thinned, time_axis,
 };
 use crate::history::{Call, Outcome};
 use crate::report::Run;
 use crate::report::text::{count, ms};
 use crate::trace::NEVER;
 
-/// The number of values on each side that a running median looks at.
+/// The number of values on each side in the moving median.
 const WINDOW: usize = 15;
 
-/// The most replicas that are drawn one by one.
-const MOST_REPLICAS: usize = 25;
+/// The maximum number of replicas drawn.
+const MAX_REPLICAS: usize = 25;
 
-/// The most points of one replica.
-const MOST_STEPS: usize = 400;
+/// The maximum number of points per replica.
+const MAX_STEPS: usize = 400;
 
-/// The plot. `None` if the run has neither values that are followed nor totals.
+/// The plot. `None` if the run has neither tracked values nor totals.
 pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
     let sheet = if run.trace.totals.is_empty() { set(run)? } else { counter(run) };
     let mut moments = phases(run);
@@ -28,21 +28,21 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
     Some(sheet.lanes(fault_lanes(run.trace)).moments(moments))
 }
 
-/// An acknowledged value that was followed.
+/// An acknowledged value that was tracked.
 #[derive(Clone, Copy)]
-struct Followed {
+struct Tracked {
     value: i64,
     /// The node that acknowledged it.
     node: usize,
-    /// When, in seconds.
+    /// The time of the acknowledgement, in seconds.
     at: f64,
-    /// The milliseconds until the last node had it, if that was seen.
+    /// The milliseconds until the last node had it, if that was observed.
     latency: Option<f64>,
-    /// That node.
+    /// The last node to receive it.
     last: usize,
 }
 
-impl Followed {
+impl Tracked {
     fn tip(&self) -> String {
         let Self { value, node, at, last, .. } = self;
         let until = self.latency.map_or("not seen at".to_owned(), |latency| format!("{} until", ms(latency)));
@@ -50,40 +50,40 @@ impl Followed {
     }
 }
 
-fn followed(run: &Run<'_>) -> Vec<Followed> {
+fn tracked(run: &Run<'_>) -> Vec<Tracked> {
     let mut values = Vec::new();
     for op in run.history.counted() {
         let (Call::Add(value), Outcome::Ok { .. }) = (&op.call, &op.outcome) else { continue };
         let arrivals = run.trace.arrivals.get(value).into_iter().flatten().enumerate();
         let Some((last, at_us)) = arrivals.max_by_key(|(_, at_us)| **at_us) else { continue };
         let latency = (*at_us != NEVER).then(|| at_us.saturating_sub(op.completed_us) as f64 / 1000.0);
-        values.push(Followed { value: *value, node: op.node, at: run.trace.seconds(op.completed_us), latency, last });
+        values.push(Tracked { value: *value, node: op.node, at: run.trace.seconds(op.completed_us), latency, last });
     }
     values.sort_by(|a, b| a.at.total_cmp(&b.at));
     values
 }
 
-/// The milliseconds until the last node had each value of some runs, in order, and the number of values with those that
-/// were not seen to get everywhere.
+/// The sorted milliseconds until each value of these runs reached the last node, and the total number of values,
+/// including those not seen to reach every node.
 pub(super) fn latencies(runs: &[Run<'_>]) -> (Vec<f64>, usize) {
-    let all: Vec<Followed> = runs.iter().flat_map(followed).collect();
-    let mut arrived: Vec<f64> = all.iter().filter_map(|followed| followed.latency).collect();
+    let all: Vec<Tracked> = runs.iter().flat_map(tracked).collect();
+    let mut arrived: Vec<f64> = all.iter().filter_map(|tracked| tracked.latency).collect();
     arrived.sort_by(f64::total_cmp);
     (arrived, all.len())
 }
 
 fn set(run: &Run<'_>) -> Option<Sheet> {
-    let values = followed(run);
+    let values = tracked(run);
     if values.is_empty() {
         return None;
     }
-    let (arrived, missing): (Vec<Followed>, Vec<Followed>) =
-        values.into_iter().partition(|followed| followed.latency.is_some());
-    let point = |followed: &Followed| (followed.at, followed.latency.unwrap_or_default());
-    let latencies: Vec<f64> = arrived.iter().map(|followed| point(followed).1).collect();
+    let (arrived, missing): (Vec<Tracked>, Vec<Tracked>) =
+        values.into_iter().partition(|tracked| tracked.latency.is_some());
+    let point = |tracked: &Tracked| (tracked.at, tracked.latency.unwrap_or_default());
+    let latencies: Vec<f64> = arrived.iter().map(|tracked| point(tracked).1).collect();
     let axis = Axis::fitting("until the last node has it, ms", &latencies, 1.0);
     let top = axis.to();
-    let missing = thinned(&missing, MOST_MARKS);
+    let missing = thinned(&missing, MAX_MARKS);
     let mut caption =
         "One mark per value, at the time of its acknowledgement: higher marks took longer to reach the last node. \
          The line is the moving median of 31 values."
@@ -91,11 +91,11 @@ fn set(run: &Run<'_>) -> Option<Sheet> {
     if !missing.is_empty() {
         caption.push_str(" Crosses at the top were not seen to reach every node.");
     }
-    let drawn = thinned(&arrived, MOST_MARKS);
+    let drawn = thinned(&arrived, MAX_MARKS);
     if drawn.len() < arrived.len() {
         caption.push_str(&format!(" {} of {} marks are shown.", count(drawn.len()), count(arrived.len())));
     }
-    let crosses = missing.iter().map(|followed| (followed.at, top)).collect();
+    let crosses = missing.iter().map(|tracked| (tracked.at, top)).collect();
     let median = running_median(&arrived.iter().map(point).collect::<Vec<_>>());
     let tips = drawn.iter().chain(&missing).map(|f| (f.at, f.latency.unwrap_or(top), f.tip()));
     let panel = Panel::new(axis)
@@ -117,7 +117,7 @@ fn running_median(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
         values.sort_by(f64::total_cmp);
         (points[i].0, at_share(&values, 0.5))
     };
-    thinned(&(0..points.len()).collect::<Vec<_>>(), 4 * MOST_STEPS).into_iter().map(median).collect()
+    thinned(&(0..points.len()).collect::<Vec<_>>(), 4 * MAX_STEPS).into_iter().map(median).collect()
 }
 
 fn counter(run: &Run<'_>) -> Sheet {
@@ -128,7 +128,7 @@ fn counter(run: &Run<'_>) -> Sheet {
     let margin = (high - low).max(1.0) * 0.06;
     let from = if low < 0.0 { low - margin } else { 0.0 };
     let mut panel = Panel::new(Axis::linear("value of the counter", from, high + margin));
-    let drawn = thinned(&replicas.iter().collect::<Vec<_>>(), MOST_REPLICAS);
+    let drawn = thinned(&replicas.iter().collect::<Vec<_>>(), MAX_REPLICAS);
     let mut caption =
         "Each thin line is the value at one replica, and the dashed line is the sum of acknowledged increments. \
          Lines separate where replicas diverge, and should coincide at the end."
@@ -139,7 +139,7 @@ fn counter(run: &Run<'_>) -> Sheet {
     for points in drawn {
         panel = panel.layer(Layer::steps(&spaced(points), Colour::Blue).small().opacity(0.6).named("a replica"));
     }
-    panel = panel.tips(thinned(&run.trace.totals, MOST_MARKS / 2).into_iter().map(|(at_us, node, total)| {
+    panel = panel.tips(thinned(&run.trace.totals, MAX_MARKS / 2).into_iter().map(|(at_us, node, total)| {
         let at = run.trace.seconds(at_us);
         (at, total as f64, format!("n{node} had {total} at {at:.2} s"))
     }));
@@ -147,7 +147,7 @@ fn counter(run: &Run<'_>) -> Sheet {
     Sheet::new("convergence", "Value of the counter at every replica", time_axis(run)).caption(&caption).panel(panel)
 }
 
-/// The value at each node that was ever seen, over time, up to the end of the run.
+/// The value over time at each observed node, extended to the end of the run.
 fn replicas(run: &Run<'_>) -> Vec<Vec<(f64, f64)>> {
     let nodes = run.trace.totals.iter().map(|(_, node, _)| node + 1).max().unwrap_or(0);
     let mut replicas = vec![Vec::new(); nodes];
@@ -186,11 +186,10 @@ fn acknowledged(run: &Run<'_>) -> Vec<(f64, f64)> {
     points
 }
 
-/// Thins out changes: of several changes within a short time only the last is kept, so the value after each of them is
-/// right.
+/// Downsamples changes by keeping only the last in each short period, so that the value after each period is exact.
 fn spaced(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let (Some(first), Some(last)) = (points.first(), points.last()) else { return Vec::new() };
-    let width = (last.0 - first.0) / MOST_STEPS as f64;
+    let width = (last.0 - first.0) / MAX_STEPS as f64;
     let place = |at: f64| if width > 0.0 { ((at - first.0) / width) as usize } else { 0 };
     let mut kept = vec![*first];
     for (i, point) in points.iter().enumerate().skip(1) {
@@ -206,11 +205,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thinning_a_counter_keeps_where_it_comes_to_rest() {
+    fn downsampling_keeps_the_final_value() {
         let mut points: Vec<(f64, f64)> = (0..5000).map(|i| (f64::from(i) * 0.004, f64::from(i))).collect();
         points.push((31.0, 4999.0));
         let kept = spaced(&points);
-        assert!(kept.len() <= MOST_STEPS + 2, "{}", kept.len());
+        assert!(kept.len() <= MAX_STEPS + 2, "{}", kept.len());
         assert_eq!(kept[kept.len() - 2..], [(4999.0 * 0.004, 4999.0), (31.0, 4999.0)]);
     }
 }

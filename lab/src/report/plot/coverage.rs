@@ -6,16 +6,16 @@ use crate::report::Run;
 use crate::settings::Micros;
 use crate::trace::NEVER;
 
-/// The number of moments at which coverage is computed.
+/// The number of times at which coverage is sampled.
 const STEPS: usize = 160;
 
-/// The most pairs of a value and a node that are looked at. More values are thinned out.
-const MOST_ARRIVALS: usize = 2_000_000;
+/// The maximum number of (value, node) pairs examined. Beyond it, values are sampled.
+const MAX_ARRIVALS: usize = 2_000_000;
 
-/// The beginning of a logarithmic axis, in seconds.
+/// The start of a logarithmic axis, in seconds.
 const LEAST: f64 = 0.01;
 
-/// The plot. `None` if no values were followed, or if there is one node only.
+/// The plot. `None` if no values were tracked, or if there is only one node.
 pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
     let values = delays(run);
     if values.is_empty() || run.settings.seats() < 2 {
@@ -64,10 +64,10 @@ fn delays(run: &Run<'_>) -> Vec<Vec<f64>> {
         delays.sort_by(f64::total_cmp);
         delays
     };
-    super::thinned(&values, (MOST_ARRIVALS / run.settings.seats().max(1)).max(100)).into_iter().map(sorted).collect()
+    super::thinned(&values, (MAX_ARRIVALS / run.settings.seats().max(1)).max(100)).into_iter().map(sorted).collect()
 }
 
-/// The share of nodes, in percent, that hold a value so many seconds after its acknowledgement.
+/// The percentage of nodes that store a value `at` seconds after its acknowledgement.
 fn coverage(delays: &[f64], at: f64) -> f64 {
     100.0 * delays.partition_point(|delay| *delay <= at) as f64 / delays.len() as f64
 }
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn coverage_is_the_share_of_nodes_that_have_the_value() {
+    fn coverage_is_the_percentage_of_nodes_reached() {
         let delays = [0.0, 0.1, 0.2, f64::INFINITY];
         assert_eq!([0.0, 0.15, 9.0].map(|at| coverage(&delays, at)), [25.0, 50.0, 75.0]);
     }

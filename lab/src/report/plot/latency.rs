@@ -1,6 +1,6 @@
 //! Latency of every operation over time.
 
-use super::{Axis, Colour, Layer, MOST_MARKS, Mark, Panel, Sheet, fault_lanes, phases, thinned, time_axis};
+use super::{Axis, Colour, Layer, MAX_MARKS, Mark, Panel, Sheet, fault_lanes, phases, thinned, time_axis};
 use crate::history::{Op, Outcome};
 use crate::report::Run;
 use crate::report::text::{count, ms};
@@ -9,7 +9,7 @@ use crate::settings::Workload;
 /// Latencies below this, in milliseconds, are drawn at the edge of a logarithmic axis.
 const LEAST_MS: f64 = 0.1;
 
-/// The marks of operations that succeeded, by kind. Crosses and triangles are for the others.
+/// The marks of successful operations, by kind. Crosses and triangles are reserved for the others.
 const SHAPES: [Mark; 3] = [Mark::Dot, Mark::Ring, Mark::Square];
 
 /// The plot. `None` if there were no operations.
@@ -41,7 +41,7 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
             format!("{} at n{}, {at:.2} s: {}", run.settings.workload.request(&op.call), op.node, ms(latency)),
         )
     }));
-    // These are drawn above the many that succeeded.
+    // Draw these on top of the many successful operations.
     for layer in unusual {
         panel = panel.layer(layer);
     }
@@ -68,18 +68,18 @@ fn latency_ms(op: &Op) -> f64 {
     op.completed_us.saturating_sub(op.invoked_us) as f64 / 1000.0
 }
 
-/// The operations that are drawn: all of them or, if there are too many, those that did not succeed, the slowest, and
-/// some of the others.
+/// Selects the operations to draw: all of them or, if there are too many, the unsuccessful ones, the slowest, and a
+/// sample of the rest.
 fn chosen<'a>(ops: &[&'a Op]) -> Vec<&'a Op> {
-    if ops.len() <= MOST_MARKS {
+    if ops.len() <= MAX_MARKS {
         return ops.to_vec();
     }
     let (usual, unusual): (Vec<&Op>, Vec<&Op>) = ops.iter().partition(|op| op.answer().is_some());
-    let mut kept = thinned(&unusual, MOST_MARKS / 4);
+    let mut kept = thinned(&unusual, MAX_MARKS / 4);
     let mut slowest = usual.clone();
     slowest.sort_by(|a, b| latency_ms(b).total_cmp(&latency_ms(a)).then(a.index.cmp(&b.index)));
-    kept.extend(slowest.iter().take(MOST_MARKS / 10));
-    kept.extend(thinned(&usual, MOST_MARKS - kept.len()));
+    kept.extend(slowest.iter().take(MAX_MARKS / 10));
+    kept.extend(thinned(&usual, MAX_MARKS - kept.len()));
     kept.sort_by_key(|op| op.index);
     kept.dedup_by_key(|op| op.index);
     kept

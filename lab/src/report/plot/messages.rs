@@ -7,8 +7,7 @@ use crate::report::text::ratio;
 use crate::settings::{Micros, SECOND};
 use crate::trace::Trace;
 
-/// The most columns.
-const MOST_BINS: u64 = 600;
+const MAX_BINS: u64 = 600;
 
 /// The plot. `None` if there were no messages.
 pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
@@ -44,14 +43,14 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
     Some(sheet.panel(panel("kB per second", &kilobytes, Colour::Green).height(130)))
 }
 
-/// The length of a column in seconds, so that there are enough columns and not too many.
+/// Picks a bin width that gives neither too few nor too many bins.
 fn bin_width(span_us: Micros) -> Micros {
-    if span_us < 8 * SECOND { SECOND / 4 } else { SECOND * span_us.div_ceil(SECOND * MOST_BINS).max(1) }
+    if span_us < 8 * SECOND { SECOND / 4 } else { SECOND * span_us.div_ceil(SECOND * MAX_BINS).max(1) }
 }
 
 type Points = Vec<(f64, f64)>;
 
-/// Messages and bytes per second, each bin at its beginning, from 0 to the end of the span.
+/// Messages and bytes per second at the start of each bin, from 0 to the end of the span.
 fn rates(trace: &Trace, span_us: Micros, width_us: Micros) -> (Points, Points) {
     let bins = span_us.div_ceil(width_us) as usize;
     let mut sums = vec![(0u64, 0u64); bins];

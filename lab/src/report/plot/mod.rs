@@ -29,8 +29,8 @@ use super::timeline::{Interval, KINDS, intervals, kind_name};
 use crate::settings::{FaultKind, Micros, SECOND};
 use crate::trace::Trace;
 
-/// The most marks of one series of points in a plot. More are thinned out.
-const MOST_MARKS: usize = 3000;
+/// The maximum number of marks in one series. Larger series are sampled.
+const MAX_MARKS: usize = 3000;
 
 /// All plots of a run that have something to show.
 #[must_use]
@@ -43,7 +43,7 @@ pub fn sheets(run: &Run<'_>) -> Vec<Sheet> {
 #[must_use]
 pub fn fault_lanes(trace: &Trace) -> Vec<Lane> {
     let intervals = intervals(trace);
-    // The label of a partition says who was cut off. Of the others, the short one says as much.
+    // A partition's full label names the isolated nodes. For other faults the short label is as informative.
     let label = |i: &Interval| if i.kind == FaultKind::Partition { i.label.clone() } else { i.short.clone() };
     let lane = |kind: FaultKind| Lane {
         name: kind_name(kind).to_owned(),
@@ -109,7 +109,7 @@ pub(super) fn thinned<T: Copy>(items: &[T], most: usize) -> Vec<T> {
     (0..most).map(|i| items[i * items.len() / most]).collect()
 }
 
-/// The quantile of sorted values at a share, as the judgement computes it.
+/// A quantile of sorted values, computed as in the judgement.
 fn at_share(sorted: &[f64], share: f64) -> f64 {
     let last = sorted.len().saturating_sub(1);
     sorted.get(last.min((sorted.len() as f64 * share) as usize)).copied().unwrap_or(0.0)

@@ -23,8 +23,8 @@ impl Area {
     }
 }
 
-/// The middle of the left edge of each text, or `None` if there is no room. Texts must not cover `marks`. `corners` are
-/// those of the panel.
+/// Returns the midpoint of each label's left edge, or `None` if the label does not fit. Labels must not cover `marks`.
+/// `corners` bound the panel.
 pub(super) fn place(notes: &[(Pixel, &str)], marks: &[Pixel], corners: [Pixel; 2]) -> Vec<Option<Pixel>> {
     let panel = Area(corners[0].0, corners[0].1, corners[1].0, corners[1].1);
     let mark = |point: &Pixel| Area::around(*point, 4 * FINE);
@@ -60,13 +60,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_cover_neither_marks_nor_each_other_and_stay_inside() {
+    fn labels_stay_inside_and_do_not_overlap() {
         let points: Vec<Pixel> = (0..60).map(|i| (100 + i * 37 % 400, 60 + i * 53 % 200)).collect();
         let notes: Vec<(Pixel, &str)> = points.iter().map(|point| (*point, "3/200")).collect();
         let corners = [(0, 0), (600, 300)];
         let places: Vec<Pixel> = place(&notes, &points, corners).into_iter().flatten().collect();
         let width = theme::text_width("3/200");
-        assert!(places.len() > 5, "there is room for some");
+        assert!(places.len() > 5, "some labels must fit");
         for (i, a) in places.iter().enumerate() {
             assert!(a.0 >= 0 && a.0 + width <= 600 && a.1 - TEXT / 2 >= 0 && a.1 + TEXT / 2 <= 300);
             assert!(places[..i].iter().all(|b| (a.0 - b.0).abs() >= width || (a.1 - b.1).abs() >= TEXT));
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_alone_stands_right_of_its_point_and_left_of_it_at_the_edge() {
+    fn label_goes_right_of_its_point_except_at_the_edge() {
         let corners = [(0, 0), (1_000, 300)];
         let (near, far) = ((100, 100), (990, 100));
         let places = place(&[(near, "a"), (far, "b")], &[near, far], corners);

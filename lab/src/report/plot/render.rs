@@ -13,15 +13,15 @@ use super::sheet::{Lane, Layer, Mark, Panel, Shape, Sheet};
 use super::theme::{self, Colour, FINE, NARROW, TEXT, WIDE};
 use crate::report::text::{escape, printable};
 
-/// plotters divides the size of letters by this number.
+/// plotters divides font sizes by this factor.
 const FONT_FACTOR: f64 = 1.24;
 const ROW: i32 = TEXT + 8 * FINE;
 const LANE: i32 = TEXT + 6 * FINE;
 const RIGHT: i32 = 16 * FINE;
 const TITLE: i32 = 40 * FINE;
 
-/// If a lane has more bars than this, bars that touch are drawn as one.
-const MOST_BARS: usize = 200;
+/// If a lane has more bars than this, adjacent bars are merged.
+const MAX_BARS: usize = 200;
 
 /// A note may cover the marks of a layer that has more marks than this.
 const MARKS_KEPT_FREE: usize = 200;
@@ -47,7 +47,7 @@ impl Sheet {
 
 type Pixel = (i32, i32);
 
-/// Where the parts of a sheet are, in canvas units.
+/// The positions of a sheet's parts, in canvas units.
 struct Layout {
     width: i32,
     left: i32,
@@ -110,24 +110,24 @@ impl Canvas<'_> {
             .into_font()
             .color(&Self::style(colour, 1.0, 1).color)
             .pos(Pos::new(anchor, VPos::Center));
-        self.0.draw(&Text::new(printable(text), at, style)).map_err(refused)
+        self.0.draw(&Text::new(printable(text), at, style)).map_err(to_io_error)
     }
 
     fn line(&self, points: Vec<Pixel>, colour: Colour, opacity: f64, width: i32) -> io::Result<()> {
-        self.0.draw(&PathElement::new(points, Self::style(colour, opacity, width))).map_err(refused)
+        self.0.draw(&PathElement::new(points, Self::style(colour, opacity, width))).map_err(to_io_error)
     }
 
     fn dashes(&self, points: Vec<Pixel>, colour: Colour, width: i32) -> io::Result<()> {
         let style = Self::style(colour, 1.0, width);
-        self.0.draw(&DashedPathElement::new(points, 6 * FINE, 4 * FINE, style)).map_err(refused)
+        self.0.draw(&DashedPathElement::new(points, 6 * FINE, 4 * FINE, style)).map_err(to_io_error)
     }
 
     fn rectangle(&self, corners: [Pixel; 2], colour: Colour, opacity: f64) -> io::Result<()> {
-        self.0.draw(&Rectangle::new(corners, Self::style(colour, opacity, 1))).map_err(refused)
+        self.0.draw(&Rectangle::new(corners, Self::style(colour, opacity, 1))).map_err(to_io_error)
     }
 
     fn area(&self, points: Vec<Pixel>, colour: Colour, opacity: f64) -> io::Result<()> {
-        self.0.draw(&Polygon::new(points, Self::style(colour, opacity, 1))).map_err(refused)
+        self.0.draw(&Polygon::new(points, Self::style(colour, opacity, 1))).map_err(to_io_error)
     }
 
     fn mark(&self, at: Pixel, mark: Mark, size: i32, (colour, opacity): (Colour, f64)) -> io::Result<()> {
@@ -142,15 +142,15 @@ impl Canvas<'_> {
             Mark::Triangle => self.0.draw(&TriangleMarker::new(at, size + FINE, style)),
             Mark::Cross => self.0.draw(&Cross::new(at, size, Self::style(colour, opacity, FINE + 1))),
         }
-        .map_err(refused)
+        .map_err(to_io_error)
     }
 }
 
-fn refused(error: impl Display) -> io::Error {
+fn to_io_error(error: impl Display) -> io::Error {
     io::Error::other(error.to_string())
 }
 
-/// The SVG as plotters wrote it, and its size.
+/// Returns the SVG that plotters produces, and its size.
 fn draw(sheet: &Sheet, width: i32) -> io::Result<(String, Pixel)> {
     let keys = legend(sheet, width);
     let rows = keys.last().map_or(0, |key| key.row + 1);
@@ -174,14 +174,14 @@ fn draw(sheet: &Sheet, width: i32) -> io::Result<(String, Pixel)> {
         for key in &keys {
             draw_key(&canvas, &layout, key)?;
         }
-        canvas.0.present().map_err(refused)?;
+        canvas.0.present().map_err(to_io_error)?;
     }
     let odd = format!("font-size=\"{}\"", f64::from(TEXT) * FONT_FACTOR / FONT_FACTOR);
     let svg = svg.replace(&odd, &format!("font-size=\"{TEXT}\""));
-    // These attributes say what SVG assumes anyway.
+    // These attributes repeat SVG's defaults.
     let svg = svg.replace(" opacity=\"1\"", "").replace(" stroke=\"none\" stroke-width=\"2\"", "");
     let mut svg = svg.replace(" stroke=\"none\"", "");
-    // On a phone there is no pointer.
+    // A phone has no pointer, so it needs no tooltips.
     if width == WIDE
         && let Some(end) = svg.rfind("</svg>")
     {
@@ -190,7 +190,7 @@ fn draw(sheet: &Sheet, width: i32) -> io::Result<(String, Pixel)> {
     Ok((svg, (layout.width, layout.height)))
 }
 
-/// A line of the legend.
+/// An entry of the legend.
 struct Key<'a> {
     layer: &'a Layer,
     text: &'a str,
@@ -198,7 +198,7 @@ struct Key<'a> {
     row: i32,
 }
 
-/// The names of the layers, each of them once, placed in rows.
+/// Lays out the distinct layer names in rows.
 fn legend(sheet: &Sheet, width: i32) -> Vec<Key<'_>> {
     let mut keys: Vec<Key<'_>> = Vec::new();
     let (mut x, mut row) = (4 * FINE, 0);
@@ -232,7 +232,7 @@ fn draw_key(canvas: &Canvas<'_>, layout: &Layout, key: &Key<'_>) -> io::Result<(
     canvas.text((to + 6 * FINE, y), key.text, Colour::Ink, HPos::Left)
 }
 
-/// Lanes with their intervals, and the shades below them.
+/// Draws the lanes with their intervals, and the shading below them.
 fn shades(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()> {
     for (i, lane) in sheet.lanes.iter().enumerate() {
         let top = layout.lanes + i as i32 * LANE;
@@ -245,8 +245,8 @@ fn shades(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()>
         for (i, (from, to, label)) in bars.iter().copied().enumerate() {
             canvas.rectangle([(from, top + FINE), (to, top + LANE - FINE)], lane.colour, 0.3)?;
             // The short label may be longer than its bar, if no other bar follows.
-            let room = bars.get(i + 1).map_or(layout.right(), |next| next.0.max(to)) - from;
-            if let Some(label) = fitting(label, to - from, room).filter(|_| from >= labelled) {
+            let available = bars.get(i + 1).map_or(layout.right(), |next| next.0.max(to)) - from;
+            if let Some(label) = fitting(label, to - from, available).filter(|_| from >= labelled) {
                 canvas.text((from + 4 * FINE, middle), label, Colour::Ink, HPos::Left)?;
                 labelled = from + theme::text_width(label) + 8 * FINE;
             }
@@ -258,28 +258,29 @@ fn shades(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()>
     Ok(())
 }
 
-/// Bars in canvas units. If there are very many, those that touch become one.
+/// Converts bars to canvas units, merging adjacent ones if there are very many.
 fn placed<'a>(lane: &'a Lane, sheet: &Sheet, layout: &Layout) -> Vec<(i32, i32, &'a str)> {
     let mut bars: Vec<(i32, i32, &str)> = Vec::new();
     for bar in &lane.bars {
         let from = layout.x(&sheet.x, bar.from);
         let to = layout.x(&sheet.x, bar.to).max(from + FINE);
         match bars.last_mut() {
-            Some(last) if lane.bars.len() > MOST_BARS && from <= last.1 + 2 * FINE => last.1 = last.1.max(to),
+            Some(last) if lane.bars.len() > MAX_BARS && from <= last.1 + 2 * FINE => last.1 = last.1.max(to),
             _ => bars.push((from, to, &bar.label)),
         }
     }
     bars
 }
 
-/// A label if it fits into its bar, or the part before its first colon if there is room for that. It is never cut.
-fn fitting(label: &str, bar: i32, room: i32) -> Option<&str> {
+/// Returns the label if it fits in its bar, or else the part before its first colon if that fits in `available`. A
+/// label is never truncated.
+fn fitting(label: &str, bar: i32, available: i32) -> Option<&str> {
     let short = label.split(':').next().unwrap_or_default();
-    let fits = |text: &str, room: i32| theme::text_width(text) <= room - 6 * FINE;
-    if fits(label, bar) { Some(label) } else { Some(short).filter(|short| fits(short, room)) }
+    let fits = |text: &str, available: i32| theme::text_width(text) <= available - 6 * FINE;
+    if fits(label, bar) { Some(label) } else { Some(short).filter(|short| fits(short, available)) }
 }
 
-/// What points and bars say when a pointer is over them.
+/// Renders the tooltips of points and bars.
 fn tips(sheet: &Sheet, layout: &Layout) -> String {
     let mut points = Vec::new();
     for (index, panel) in sheet.panels.iter().enumerate() {
@@ -332,7 +333,8 @@ fn horizontal(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result
     canvas.text(at, &format!("{}{scale}", sheet.x.label), Colour::Ink, HPos::Right)
 }
 
-/// Draws moments: lines through all panels. Each label ends at its line, and labels that would overlap are joined.
+/// Draws each moment as a line through all panels. Each label ends at its line, and labels that would overlap are
+/// merged.
 fn moments(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()> {
     let mut sorted: Vec<_> = sheet.moments.iter().collect();
     sorted.sort_by(|a, b| a.at.total_cmp(&b.at));
@@ -343,7 +345,7 @@ fn moments(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()
             canvas.dashes(vec![(x, *top), (x, *bottom)], Colour::Muted, FINE)?;
         }
         groups.push((x, moment.label.clone()));
-        // A label that was joined is longer, and may reach the one before.
+        // A merged label is longer, and may overlap the previous one.
         while let [.., (end, before), (x, text)] = &mut groups[..]
             && *x - theme::text_width(text) - 8 * FINE < *end
         {
@@ -353,7 +355,7 @@ fn moments(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()
         }
     }
     for (x, text) in groups {
-        // At the left edge there may be no room before the line.
+        // At the left edge the label may not fit before the line.
         let end = x.max(theme::text_width(&text) + 4 * FINE);
         canvas.text((end, layout.labels + ROW / 2), &text, Colour::Muted, HPos::Right)?;
     }
@@ -384,7 +386,7 @@ fn draw_layer(
             canvas.area(points, layer.colour, layer.opacity)?;
         }
         Shape::Marks { mark, size } => {
-            // On a narrow canvas many marks fall on the same place.
+            // On a narrow canvas many marks coincide.
             let cell = if layout.width < WIDE { FINE + 1 } else { 1 };
             let mut seen = std::collections::BTreeSet::new();
             points.retain(|(x, y)| seen.insert((x / cell, y / cell)));
@@ -412,7 +414,7 @@ fn remarks(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout, (index, panel): 
     let corners = [(layout.left, top), (layout.width - 2 * FINE, bottom)];
     for ((_, text), at) in notes.iter().zip(super::notes::place(&notes, &marks, corners)) {
         if let Some(at) = at {
-            // Lines below a text would make it hard to read.
+            // A background keeps lines from crossing the text.
             let end = (at.0 + theme::text_width(text) * 15 / 16, at.1 + TEXT / 2);
             canvas.rectangle([(at.0 - FINE, at.1 - TEXT / 2), end], Colour::Paper, 0.75)?;
             canvas.text(at, text, Colour::Ink, HPos::Left)?;
@@ -445,9 +447,9 @@ fn standalone(sheet: &Sheet) -> io::Result<String> {
     ))
 }
 
-/// One of [`Sheet::inline`].
+/// Renders one width of [`Sheet::inline`].
 fn inline(sheet: &Sheet, width: i32, class: &str) -> io::Result<String> {
-    assert!(width == WIDE || width == NARROW, "the page knows two widths");
+    assert!(width == WIDE || width == NARROW, "the page supports only two widths");
     let (svg, (width, height)) = draw(sheet, width)?;
     let body = svg.split_once('>').map_or("", |(_, body)| body);
     let label = escape(&sheet.title);

@@ -88,7 +88,7 @@ pub struct Layer {
     pub(super) opacity: f64,
     pub(super) key: Option<String>,
     pub(super) points: Vec<(f64, f64)>,
-    /// Upper edge of a band, point by point.
+    /// The upper edge of a band, at each point.
     pub(super) upper: Vec<f64>,
 }
 
@@ -132,7 +132,7 @@ impl Mark {
     }
 }
 
-/// A value holds until the next point.
+/// Converts points to a step function, in which a value holds until the next point.
 pub(super) fn stairs(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let mut path = Vec::with_capacity(2 * points.len());
     for pair in points.windows(2) {

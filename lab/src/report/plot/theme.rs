@@ -114,7 +114,7 @@ pub fn dark_rules() -> String {
     let mut rules = String::new();
     for colour in Colour::ALL {
         let (light, dark) = (colour.hex(), colour.dark());
-        // To write to a string cannot fail.
+        // Writing to a string cannot fail.
         let _ = write!(rules, "svg [fill='{light}']{{fill:#{dark:06x}}}svg [stroke='{light}']{{stroke:#{dark:06x}}}");
     }
     rules
@@ -130,7 +130,7 @@ pub fn text_width(text: &str) -> i32 {
 mod tests {
     use super::*;
 
-    /// Relative luminance after WCAG 2.
+    /// Relative luminance as defined by WCAG 2.
     fn luminance(colour: u32) -> f64 {
         let channel = |shift: u32| {
             let c = f64::from((colour >> shift) & 0xff) / 255.0;
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn every_colour_stands_out_on_both_backgrounds_and_is_used_once() {
+    fn colours_are_distinct_and_contrast_in_both_themes() {
         for (i, colour) in Colour::ALL.into_iter().enumerate() {
             assert!(Colour::ALL[..i].iter().all(|other| other.light() != colour.light()), "{colour:?}");
             let least = match colour {

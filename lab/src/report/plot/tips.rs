@@ -7,13 +7,14 @@ use crate::report::text::escape;
 
 type Pixel = (i32, i32);
 
-/// The width of the area around a point.
+/// The diameter of the hover area around a point.
 const AROUND: i32 = 12 * FINE;
 
-/// The elements for points, and for rectangles given by two corners. They belong before the end of the SVG.
+/// Renders the tooltips for points, and for rectangles given by two corners. Insert them just before the end of the
+/// SVG.
 pub(super) fn elements(points: &[(Pixel, &str)], rectangles: &[([Pixel; 2], String)]) -> String {
     let mut out = String::new();
-    // To write to a string cannot fail.
+    // Writing to a string cannot fail.
     if !rectangles.is_empty() {
         out.push_str("<g fill=\"none\" pointer-events=\"all\">\n");
         for ([(left, top), (right, bottom)], text) in rectangles {

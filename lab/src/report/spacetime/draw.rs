@@ -16,7 +16,7 @@ const RIGHT: f64 = 18.0;
 const LANE: f64 = 20.0;
 const LEGEND: f64 = 22.0;
 
-/// Lines of nodes are this far apart, by their number.
+/// The distance between node lines, depending on the number of nodes.
 fn row_height(nodes: usize) -> f64 {
     match nodes {
         0..=4 => 76.0,
@@ -26,7 +26,7 @@ fn row_height(nodes: usize) -> f64 {
     }
 }
 
-/// A part of the picture: left, top, right, bottom.
+/// A rectangle: left, top, right, bottom.
 type Area = (f64, f64, f64, f64);
 
 pub(super) struct Picture<'a> {
@@ -36,7 +36,7 @@ pub(super) struct Picture<'a> {
     faults: Vec<Interval>,
     svg: Svg,
     left: f64,
-    /// The top of the lines of nodes.
+    /// The top of the node lines.
     top: f64,
     texts: Vec<Area>,
     crosses: Vec<Area>,
@@ -72,7 +72,7 @@ impl<'a> Picture<'a> {
         picture
     }
 
-    /// Adds a ring that links can lead to. It is false if the place is not in the picture.
+    /// Adds a ring as a link target. Returns false if the position is outside the picture.
     pub(super) fn target(&mut self, id: &str, node: usize, at_us: Micros) -> bool {
         let Ok(row) = self.scene.nodes.binary_search(&node) else { return false };
         let is_inside = (self.focus.from_us..=self.focus.until_us).contains(&at_us);
@@ -82,7 +82,7 @@ impl<'a> Picture<'a> {
         is_inside
     }
 
-    /// Where texts beside nodes, messages and requests are: left, top, right, bottom.
+    /// The rectangles of the labels beside nodes, messages and requests.
     #[cfg(test)]
     pub(super) fn texts(&self) -> &[Area] {
         &self.texts
@@ -93,14 +93,14 @@ impl<'a> Picture<'a> {
         (self.svg, (WIDTH, height))
     }
 
-    /// The place of a moment, which may be outside.
+    /// The x coordinate of a time, which may be outside the picture.
     fn x(&self, at_us: Micros) -> f64 {
         let span_us = (self.focus.until_us - self.focus.from_us).max(1) as f64;
         let share = (at_us as f64 - self.focus.from_us as f64) / span_us;
         self.left + share * (WIDTH - RIGHT - self.left)
     }
 
-    /// The place of a moment, or the nearer end of the lines.
+    /// The x coordinate of a time, clamped to the picture.
     fn x_inside(&self, at_us: Micros) -> f64 {
         self.x(at_us).clamp(self.left, WIDTH - RIGHT)
     }
@@ -113,22 +113,30 @@ impl<'a> Picture<'a> {
         self.top + self.scene.nodes.len() as f64 * row_height(self.scene.nodes.len())
     }
 
-    /// The meaning of lines and signs, of those that there are.
+    /// Draws the legend for the lines and symbols that occur.
     fn legend(&mut self) {
         let arrows = |wanted: fn(&Arrow) -> bool| self.scene.arrows.iter().any(wanted);
         let requests = |wanted: Reply| self.scene.requests.iter().any(|request| request.reply == wanted);
         let value = self.focus.value.map(|value| value.to_string()).unwrap_or_default();
-        let follows = self.focus.value.is_some();
+        let is_tracking = self.focus.value.is_some();
         let written = if self.run.settings.workload.is_replicated() { "write" } else { "request" };
         let keys = [
-            (follows && arrows(|a| a.part == Part::Brings), Key::Line(pen(Part::Brings)), format!("brings {value}")),
-            (follows && arrows(|a| a.part == Part::Carries), Key::Line(pen(Part::Carries)), format!("repeats {value}")),
-            (!follows, Key::Line(pen(Part::Carries)), "message".to_owned()),
+            (
+                is_tracking && arrows(|a| a.part == Part::Delivers),
+                Key::Line(pen(Part::Delivers)),
+                format!("delivers {value}"),
+            ),
+            (
+                is_tracking && arrows(|a| a.part == Part::Carries),
+                Key::Line(pen(Part::Carries)),
+                format!("repeats {value}"),
+            ),
+            (!is_tracking, Key::Line(pen(Part::Carries)), "message".to_owned()),
             (arrows(|a| a.part == Part::Other), Key::Line(pen(Part::Other)), "other message".to_owned()),
             (arrows(|a| is_dropped(a.end)), Key::Cross, "did not arrive".to_owned()),
             (requests(Reply::Written), Key::Bar(Reply::Written), written.to_owned()),
             (requests(Reply::Read), Key::Bar(Reply::Read), "read".to_owned()),
-            (requests(Reply::Lacks), Key::Bar(Reply::Lacks), format!("read without {value}")),
+            (requests(Reply::Missing), Key::Bar(Reply::Missing), format!("read without {value}")),
             (requests(Reply::Bad), Key::Bar(Reply::Bad), "failed or unknown".to_owned()),
             (!self.scene.marks.is_empty(), Key::Mark, "violation or other fault".to_owned()),
         ];
@@ -156,7 +164,7 @@ impl<'a> Picture<'a> {
         self.top = y + LEGEND / 2.0 + 4.0;
     }
 
-    /// Faults of the network, each kind in a row of its own above the nodes.
+    /// Draws the network faults above the nodes, one lane per kind.
     fn lanes(&mut self) {
         let faults: Vec<Interval> = self.faults.iter().filter(|fault| !is_of_process(fault)).cloned().collect();
         let kinds: Vec<FaultKind> =
@@ -174,7 +182,7 @@ impl<'a> Picture<'a> {
                     at(self.run, fault.from_us),
                     at(self.run, fault.until_us)
                 );
-                self.svg.explained(&title, |svg| {
+                self.svg.with_tooltip(&title, |svg| {
                     svg.area((from, middle - 8.0), (to, middle + 8.0), (fault_colour(kind), 0.3));
                 });
                 self.svg.area((from, below), (to, bottom), (fault_colour(kind), 0.07));
@@ -201,7 +209,7 @@ impl<'a> Picture<'a> {
         self.svg.text((WIDTH - RIGHT, bottom + 31.0), &axis.label, SMALL, Colour::Ink, Anchor::End);
     }
 
-    /// The lines of nodes, with the times when their processes did not run.
+    /// Draws the node lines, with the periods in which their processes were not running.
     fn nodes(&mut self) {
         for (row, node) in self.scene.nodes.iter().enumerate() {
             let y = self.y(row);
@@ -212,7 +220,7 @@ impl<'a> Picture<'a> {
                 let what = name(fault);
                 let (begin, end) = (at(self.run, fault.from_us), at(self.run, fault.until_us));
                 let colour = fault_colour(fault.kind);
-                self.svg.explained(&format!("n{node} was {what} from {begin} to {end}"), |svg| {
+                self.svg.with_tooltip(&format!("n{node} was {what} from {begin} to {end}"), |svg| {
                     svg.area((from, y - 10.0), (to, y + 10.0), (Colour::Paper, 1.0));
                     svg.area((from, y - 10.0), (to, y + 10.0), (colour, 0.25));
                 });
@@ -220,7 +228,7 @@ impl<'a> Picture<'a> {
         }
     }
 
-    /// Says of each time when a process did not run what it is.
+    /// Labels each period in which a process was not running.
     fn names_of_faults(&mut self) {
         let is_shown = |fault: &&Interval| is_of_process(fault);
         for fault in self.faults.iter().filter(is_shown).cloned().collect::<Vec<_>>() {
@@ -237,19 +245,19 @@ impl<'a> Picture<'a> {
         let y = self.y(request.row);
         let from = self.x_inside(request.from_us);
         let to = self.x_inside(request.until_us).max(from + 3.0);
-        self.svg.explained(&request.title, |svg| {
+        self.svg.with_tooltip(&request.title, |svg| {
             svg.area((from, y - 7.0), (to, y - 2.0), (colour(request.reply), 0.85));
         });
     }
 
-    /// Where a message begins and ends in the picture, whether its end is inside, and whether it has a head.
+    /// A message's start and end in the picture, and whether its real end is inside the picture.
     fn ends(&self, arrow: &Arrow) -> (Point, Point, bool) {
         let latency_us = self.run.settings.latency_us;
         let (from_y, to_y) = (self.y(arrow.from), self.y(arrow.to));
         let (from, to) = match arrow.ended_us {
             Some(ended_us) => ((self.x(arrow.sent_us), from_y), (self.x(ended_us), to_y)),
             None => {
-                // Half of the way, or a little less if the cross would be on the line of a node that is not concerned.
+                // Stop halfway, or slightly earlier if the cross would land on the line of an unrelated node.
                 let rows = arrow.from.abs_diff(arrow.to).max(1);
                 let share = if rows.is_multiple_of(2) { 0.5 - 0.25 / rows as f64 } else { 0.5 };
                 let (sent, due) = (self.x(arrow.sent_us), self.x(arrow.sent_us + latency_us));
@@ -271,8 +279,8 @@ impl<'a> Picture<'a> {
         let is_dropped = is_dropped(arrow.end);
         let usual = pen(arrow.part);
         let pen = if is_dropped { Pen { colour: Colour::Red, ..usual }.dashed() } else { usual };
-        self.svg.explained(&arrow.title, |svg| {
-            svg.touch(from, to, 9.0);
+        self.svg.with_tooltip(&arrow.title, |svg| {
+            svg.hit_area(from, to, 9.0);
             svg.line(from, to, pen);
             if is_inside && is_dropped {
                 svg.cross(to, 4.0, Pen::new(Colour::Red, 2.0));
@@ -285,11 +293,11 @@ impl<'a> Picture<'a> {
     fn marks(&mut self) {
         for mark in &self.scene.marks {
             let (x, y) = (self.x(mark.at_us), self.y(mark.row));
-            self.svg.explained(&mark.title, |svg| svg.head((x, y + 14.0), (x, y + 2.0), 12.0, (Colour::Red, 1.0)));
+            self.svg.with_tooltip(&mark.title, |svg| svg.head((x, y + 14.0), (x, y + 2.0), 12.0, (Colour::Red, 1.0)));
         }
     }
 
-    /// What requests and messages carry, as far as there is room. What matters most comes first.
+    /// Labels requests and messages as far as space allows, the most important first.
     fn labels(&mut self) {
         for arrow in self.scene.arrows.iter().filter(|arrow| is_dropped(arrow.end)) {
             let (_, (x, y), _) = self.ends(arrow);
@@ -312,8 +320,8 @@ impl<'a> Picture<'a> {
         }
     }
 
-    /// Writes a text around the first of these places where it covers no other text, no cross, and no line of a node
-    /// unless it belongs there.
+    /// Centres a label on the first position where it covers no other label, no cross, and no node line unless it
+    /// belongs on one.
     fn label(&mut self, text: &str, places: &[Point], is_on_line: bool) {
         let half = width(text, SMALL) / 2.0;
         let area = |at: &Point| (at.0 - half - 2.0, at.1 - SMALL * 0.6, at.0 + half + 2.0, at.1 + SMALL * 0.6);
@@ -337,7 +345,7 @@ impl<'a> Picture<'a> {
     }
 }
 
-/// A sign in the legend.
+/// A symbol in the legend.
 enum Key {
     Line(Pen),
     Cross,
@@ -352,7 +360,7 @@ const fn is_dropped(end: End) -> bool {
     }
 }
 
-/// Whether a fault concerns the process of a node. It is drawn on the line of the node.
+/// Whether a fault affects a node's process. Such faults are drawn on the node's line.
 const fn is_of_process(fault: &Interval) -> bool {
     matches!(fault.kind, FaultKind::Kill | FaultKind::KillDisk | FaultKind::Pause)
 }
@@ -363,7 +371,7 @@ const fn name(fault: &Interval) -> &'static str {
 
 const fn pen(part: Part) -> Pen {
     match part {
-        Part::Brings => Pen::new(Colour::Blue, 2.4),
+        Part::Delivers => Pen::new(Colour::Blue, 2.4),
         Part::Carries => Pen::new(Colour::Blue, 1.2),
         Part::Other => Pen::new(Colour::Muted, 1.0).faint(0.45),
     }
@@ -373,7 +381,7 @@ const fn colour(reply: Reply) -> Colour {
     match reply {
         Reply::Written => Colour::Green,
         Reply::Read => Colour::Sky,
-        Reply::Lacks => Colour::Red,
+        Reply::Missing => Colour::Red,
         Reply::Bad => Colour::Orange,
     }
 }

@@ -23,32 +23,32 @@ use crate::settings::{Micros, SECOND};
 
 pub use window::Window;
 
-/// The name of its file, without the ending.
+/// The diagram's file name, without extension.
 pub(super) const NAME: &str = "spacetime";
 
-/// A diagram that is drawn.
+/// A rendered diagram.
 #[derive(Clone, Debug)]
 pub(super) struct Diagram {
     svg: Svg,
     size: Point,
-    /// The heading: which part of the run.
+    /// The heading, which gives the time range.
     pub(super) title: String,
-    /// The reason for this part.
+    /// Why this range was chosen.
     why: String,
-    /// The reason, how to read the diagram, and what is left out.
+    /// The reason, how to read the diagram, and what is omitted.
     pub(super) caption: String,
-    /// The places that links can lead to, by node and hundredth of a second.
+    /// The link targets, by node and hundredth of a second.
     targets: BTreeMap<(usize, Micros), String>,
 }
 
-/// The diagram of the part that was asked for, or of the one that explains the run best. `places` are nodes at moments
-/// that the page names. `None` if nodes sent no messages, unless that may be what is wrong.
+/// Draws the requested range, or the one that best explains the run. `places` are the nodes and times that the page
+/// mentions. `None` if nodes sent no messages, unless that may be the failure.
 pub(super) fn diagram(run: &Run<'_>, window: Option<&Window>, places: &[(usize, Micros)]) -> Option<Diagram> {
-    let should_talk = run.judgement.validity == Validity::Invalid && run.settings.workload.is_replicated();
-    if run.trace.messages.is_empty() && !(should_talk && run.judgement.invocations > 0) {
+    let expects_messages = run.judgement.validity == Validity::Invalid && run.settings.workload.is_replicated();
+    if run.trace.messages.is_empty() && !(expects_messages && run.judgement.invocations > 0) {
         return None;
     }
-    let focus = window.map_or_else(|| window::best(run), |window| window::asked(run, window));
+    let focus = window.map_or_else(|| window::best(run), |window| window::requested(run, window));
     let scene = scene::scene(run, &focus);
     if scene.nodes.is_empty() {
         return None;
@@ -77,7 +77,7 @@ fn hundredths(at_us: Micros) -> Micros {
 }
 
 impl Diagram {
-    /// A link to a node at a moment, if that was among the places and is in the picture.
+    /// A link to a node at a time, if that was among the `places` and is in the picture.
     pub(super) fn link(&self, node: usize, at_us: Micros) -> Option<String> {
         self.targets.get(&(node, hundredths(at_us))).map(|id| format!("#{id}"))
     }

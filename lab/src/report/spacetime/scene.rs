@@ -12,35 +12,32 @@ use crate::history::{Answer, Call, Op, Outcome};
 use crate::settings::{Micros, SECOND};
 use crate::trace::{End, FaultChange, PeerMessage};
 
-/// The most nodes, if the lab chooses them.
-const MOST_NODES: usize = 9;
+/// The maximum number of nodes, if the lab chooses them.
+const MAX_NODES: usize = 9;
 
-/// The most nodes that can be asked for.
-const MOST_ASKED: usize = 30;
+/// The maximum number of nodes that the user can request.
+const MAX_REQUESTED_NODES: usize = 30;
 
-/// The most messages.
-const MOST_ARROWS: usize = 160;
+const MAX_ARROWS: usize = 160;
 
-/// The most messages that do not carry the value that is followed.
-const MOST_OTHERS: usize = 70;
+/// The maximum number of messages that do not carry the tracked value.
+const MAX_OTHER_ARROWS: usize = 70;
 
-/// The most requests of clients.
-const MOST_REQUESTS: usize = 200;
+const MAX_REQUESTS: usize = 200;
 
-/// The most marks of other kinds.
-const MOST_MARKS: usize = 60;
+const MAX_MARKS: usize = 60;
 
 /// A message that was sent before the window and arrives in it is shown if it took no longer than this.
 const LONGEST_US: Micros = 60 * SECOND;
 
-/// What a message is to the value that is followed. The first is drawn first.
+/// How a message relates to the tracked value, most important first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
-    /// A node has the value from this message.
-    Brings,
-    /// It carries the value. Without a value to follow, all messages are of this kind.
+    /// The message is the first to bring the value to its receiver.
+    Delivers,
+    /// The message carries the value. Without a tracked value, all messages are of this kind.
     Carries,
-    /// It does not carry the value, or that is not known.
+    /// The message does not carry the value, or its contents are unknown.
     Other,
 }
 
@@ -50,11 +47,11 @@ pub(super) struct Arrow {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) sent_us: Micros,
-    /// When it ended, if it got so far.
+    /// When it arrived, if it did.
     pub(super) ended_us: Option<Micros>,
     pub(super) end: End,
     pub(super) part: Part,
-    /// What stands beside it: the values in short. If a value is followed, only where a node has it from this message.
+    /// A short list of its values. With a tracked value, only messages that deliver it have a label.
     pub(super) label: String,
     pub(super) title: String,
 }
@@ -62,27 +59,27 @@ pub(super) struct Arrow {
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reply {
-    /// A read that lacks the value that is followed, although that was acknowledged before.
-    Lacks,
+    /// A read that misses the tracked value, although the value was already acknowledged.
+    Missing,
     /// It failed, or its outcome is unknown.
     Bad,
     Written,
     Read,
 }
 
-/// A request of a client, from its beginning to its end.
+/// A client request, from invocation to completion.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) row: usize,
     pub(super) from_us: Micros,
     pub(super) until_us: Micros,
     pub(super) reply: Reply,
-    /// Stands beside the request that adds the value that is followed.
+    /// Only the request that adds the tracked value has a label.
     pub(super) label: Option<String>,
     pub(super) title: String,
 }
 
-/// Something that happened to a node, or that a node did wrong.
+/// A fault or a violation at a node.
 #[derive(Clone, Debug)]
 pub(super) struct Mark {
     pub(super) row: usize,
@@ -90,7 +87,7 @@ pub(super) struct Mark {
     pub(super) title: String,
 }
 
-/// All that is shown.
+/// Everything that the diagram shows.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Scene {
     /// The nodes from top to bottom.
@@ -98,16 +95,16 @@ pub(super) struct Scene {
     pub(super) arrows: Vec<Arrow>,
     pub(super) requests: Vec<Request>,
     pub(super) marks: Vec<Mark>,
-    /// Sentences about what is not there, or left out.
+    /// Sentences about what is absent or omitted.
     pub(super) notes: Vec<String>,
 }
 
-/// A message in the window, by its place in the trace.
-struct Seen {
+/// A message in the window, with its index in the trace.
+struct Observed {
     index: usize,
     message: PeerMessage,
     end: End,
-    /// When it ended, if it got so far.
+    /// When it arrived, if it did.
     ended_us: Option<Micros>,
     part: Part,
 }
@@ -130,7 +127,7 @@ pub(super) fn scene(run: &Run<'_>, focus: &Focus) -> Scene {
     scene
 }
 
-fn messages(run: &Run<'_>, focus: &Focus) -> Vec<Seen> {
+fn messages(run: &Run<'_>, focus: &Focus) -> Vec<Observed> {
     let all = &run.trace.messages;
     let first = all.partition_point(|message| message.sent_us < focus.from_us.saturating_sub(LONGEST_US));
     let mut seen = Vec::new();
@@ -144,17 +141,17 @@ fn messages(run: &Run<'_>, focus: &Focus) -> Vec<Seen> {
         let part = match focus.value {
             None => Part::Carries,
             Some(value) if !run.trace.journeys.carried(index, value) => Part::Other,
-            Some(value) if end == End::Arrived && arrival(value) == ended_us => Part::Brings,
+            Some(value) if end == End::Arrived && arrival(value) == ended_us => Part::Delivers,
             Some(_) => Part::Carries,
         };
-        seen.push(Seen { index, message: *message, end, ended_us, part });
+        seen.push(Observed { index, message: *message, end, ended_us, part });
     }
     seen
 }
 
-/// The nodes that are shown, in order: those that matter, those that the value came through, and those that had most
-/// messages with them.
-fn chosen(run: &Run<'_>, focus: &Focus, seen: &[Seen]) -> Vec<usize> {
+/// Selects the nodes to show, sorted: those in focus, those that relayed the value, and those with the most relevant
+/// messages.
+fn chosen(run: &Run<'_>, focus: &Focus, seen: &[Observed]) -> Vec<usize> {
     let mut nodes: Vec<usize> = Vec::new();
     let mut add = |node: usize, most: usize| {
         if nodes.len() < most && node < run.settings.seats() && !nodes.contains(&node) {
@@ -162,32 +159,31 @@ fn chosen(run: &Run<'_>, focus: &Focus, seen: &[Seen]) -> Vec<usize> {
         }
     };
     if focus.is_complete {
-        focus.nodes.iter().for_each(|node| add(*node, MOST_ASKED));
+        focus.nodes.iter().for_each(|node| add(*node, MAX_REQUESTED_NODES));
     } else {
-        focus.nodes.iter().take(MOST_NODES / 2).for_each(|node| add(*node, MOST_NODES));
+        focus.nodes.iter().take(MAX_NODES / 2).for_each(|node| add(*node, MAX_NODES));
         let sources: BTreeMap<usize, usize> = seen
             .iter()
-            .filter(|seen| seen.part == Part::Brings)
+            .filter(|seen| seen.part == Part::Delivers)
             .map(|seen| (seen.message.to as usize, seen.message.from as usize))
             .collect();
         for node in &focus.nodes {
             let mut at = *node;
-            // Without latency there may be a circle.
-            for _ in 0..MOST_NODES {
+            // Without latency the chain may contain a cycle.
+            for _ in 0..MAX_NODES {
                 let Some(from) = sources.get(&at) else { break };
-                add(*from, MOST_NODES);
+                add(*from, MAX_NODES);
                 at = *from;
             }
         }
-        let mut busy: BTreeMap<usize, usize> =
-            (0..run.settings.seats().min(MOST_NODES)).map(|node| (node, 0)).collect();
+        let mut busy: BTreeMap<usize, usize> = (0..run.settings.seats().min(MAX_NODES)).map(|node| (node, 0)).collect();
         for seen in seen.iter().filter(|seen| seen.part != Part::Other) {
             *busy.entry(seen.message.from as usize).or_default() += 1;
             *busy.entry(seen.message.to as usize).or_default() += 1;
         }
         let mut busy: Vec<_> = busy.into_iter().collect();
         busy.sort_by_key(|(node, messages)| (std::cmp::Reverse(*messages), *node));
-        busy.into_iter().for_each(|(node, _)| add(node, MOST_NODES));
+        busy.into_iter().for_each(|(node, _)| add(node, MAX_NODES));
     }
     nodes.sort_unstable();
     nodes
@@ -197,13 +193,14 @@ fn row(nodes: &[usize], node: usize) -> Option<usize> {
     nodes.binary_search(&node).ok()
 }
 
-fn arrows(run: &Run<'_>, focus: &Focus, seen: &[Seen], nodes: &[usize], notes: &mut Vec<String>) -> Vec<Arrow> {
+fn arrows(run: &Run<'_>, focus: &Focus, seen: &[Observed], nodes: &[usize], notes: &mut Vec<String>) -> Vec<Arrow> {
     let is_shown = |m: &PeerMessage| row(nodes, m.from as usize).is_some() && row(nodes, m.to as usize).is_some();
-    let all: Vec<&Seen> = seen.iter().filter(|seen| is_shown(&seen.message)).collect();
-    let (mut kept, mut others): (Vec<&Seen>, Vec<&Seen>) = all.iter().partition(|seen| seen.part != Part::Other);
+    let all: Vec<&Observed> = seen.iter().filter(|seen| is_shown(&seen.message)).collect();
+    let (mut kept, mut others): (Vec<&Observed>, Vec<&Observed>) =
+        all.iter().partition(|seen| seen.part != Part::Other);
     kept.sort_by_key(|seen| (seen.part, seen.ended_us.is_some(), seen.index));
-    kept.truncate(MOST_ARROWS);
-    others = thinned(&others, MOST_OTHERS.min(MOST_ARROWS - kept.len()));
+    kept.truncate(MAX_ARROWS);
+    others = thinned(&others, MAX_OTHER_ARROWS.min(MAX_ARROWS - kept.len()));
     kept.extend(others);
     if kept.len() < all.len() {
         let what = match focus.value {
@@ -213,19 +210,19 @@ fn arrows(run: &Run<'_>, focus: &Focus, seen: &[Seen], nodes: &[usize], notes: &
         notes.push(format!("{} of {} are omitted{what}.", count(all.len() - kept.len()), plural(all.len(), "message")));
     }
     let mut arrows: Vec<Arrow> = kept.iter().filter_map(|seen| arrow(run, focus, seen, nodes)).collect();
-    let by_index: BTreeMap<usize, &Seen> = kept.iter().map(|seen| (seen.index, *seen)).collect();
+    let by_index: BTreeMap<usize, &Observed> = kept.iter().map(|seen| (seen.index, *seen)).collect();
     for (index, took_us) in run.trace.journeys.copies() {
         let Some(seen) = by_index.get(&index) else { continue };
         let ended_us = Some(seen.message.sent_us + took_us);
-        let copy = Seen { ended_us, part: seen.part.max(Part::Carries), ..**seen };
-        arrows.extend(arrow(run, focus, &copy, nodes).map(|arrow| Arrow { label: "again".to_owned(), ..arrow }));
+        let copy = Observed { ended_us, part: seen.part.max(Part::Carries), ..**seen };
+        arrows.extend(arrow(run, focus, &copy, nodes).map(|arrow| Arrow { label: "duplicate".to_owned(), ..arrow }));
     }
-    // What matters most is drawn last, above the others.
+    // Draw the most important arrows last, on top of the others.
     arrows.sort_by_key(|arrow| std::cmp::Reverse(arrow.part));
     arrows
 }
 
-fn arrow(run: &Run<'_>, focus: &Focus, seen: &Seen, nodes: &[usize]) -> Option<Arrow> {
+fn arrow(run: &Run<'_>, focus: &Focus, seen: &Observed, nodes: &[usize]) -> Option<Arrow> {
     let message = &seen.message;
     let took = seen.ended_us.map(|at_us| ms((at_us - message.sent_us) as f64 / 1000.0)).unwrap_or_default();
     let end = match seen.end {
@@ -248,25 +245,25 @@ fn arrow(run: &Run<'_>, focus: &Focus, seen: &Seen, nodes: &[usize]) -> Option<A
         part: seen.part,
         label: match (focus.value, seen.part) {
             (None, _) => label,
-            (Some(value), Part::Brings) => value.to_string(),
+            (Some(value), Part::Delivers) => value.to_string(),
             (Some(_), Part::Carries | Part::Other) => String::new(),
         },
         title,
     })
 }
 
-/// The values that a message carries: in short, and as the end of a sentence.
+/// Describes a message's values, as a short label and as a suffix for the tooltip.
 fn contents(run: &Run<'_>, index: usize) -> (String, String) {
     let Some(values) = run.trace.journeys.values(index) else { return Default::default() };
-    let stretches: Vec<(i64, i64)> = values.collect();
-    let many: usize = stretches.iter().map(|(first, last)| last.abs_diff(*first) as usize + 1).sum();
-    let Some((first, last)) = stretches.first().copied() else { return Default::default() };
+    let segments: Vec<(i64, i64)> = values.collect();
+    let many: usize = segments.iter().map(|(first, last)| last.abs_diff(*first) as usize + 1).sum();
+    let Some((first, last)) = segments.first().copied() else { return Default::default() };
     let shown = last.abs_diff(first) as usize + 1;
     let begin = if last > first { format!("{first}–{last}") } else { first.to_string() };
     let label = if many > shown { format!("{begin} +{}", count(many - shown)) } else { begin };
     let part = |(first, last): &(i64, i64)| if first == last { first.to_string() } else { format!("{first}–{last}") };
-    let list: Vec<String> = stretches.iter().take(12).map(part).collect();
-    let dots = if stretches.len() > 12 { ", …" } else { "" };
+    let list: Vec<String> = segments.iter().take(12).map(part).collect();
+    let dots = if segments.len() > 12 { ", …" } else { "" };
     (label, format!(", with {}: {}{dots}", plural(many, "value"), list.join(", ")))
 }
 
@@ -280,36 +277,36 @@ fn requests(run: &Run<'_>, focus: &Focus, nodes: &[usize], notes: &mut Vec<Strin
         let reply = reply(op, focus.value.filter(|_| known_us.is_some_and(|known_us| known_us < op.invoked_us)));
         let call = call(run, &op.call);
         let how = match &op.outcome {
-            Outcome::Ok { .. } if reply == Reply::Lacks => "ok, but without the tracked value".to_owned(),
+            Outcome::Ok { .. } if reply == Reply::Missing => "ok, but without the tracked value".to_owned(),
             Outcome::Ok { .. } => "ok".to_owned(),
             Outcome::Fail { text, .. } => format!("failed: {}", cut(text, 100)),
             Outcome::Info { why } => format!("unknown outcome: {}", cut(why, 100)),
         };
         let (from, took) = (at(run, op.invoked_us), ms(op.completed_us.saturating_sub(op.invoked_us) as f64 / 1000.0));
-        let is_followed = focus.value.is_some_and(|value| op.call == Call::Add(value));
+        let is_tracked = focus.value.is_some_and(|value| op.call == Call::Add(value));
         all.push(Request {
             row,
             from_us: op.invoked_us,
             until_us: op.completed_us,
             reply,
             title: format!("client {}: {call} at n{}, at {from}, {took}, {how}", op.client, op.node),
-            label: is_followed.then_some(call),
+            label: is_tracked.then_some(call),
         });
     }
-    if all.len() > MOST_REQUESTS {
-        notes.push(format!("{} of {} are omitted.", count(all.len() - MOST_REQUESTS), plural(all.len(), "request")));
+    if all.len() > MAX_REQUESTS {
+        notes.push(format!("{} of {} are omitted.", count(all.len() - MAX_REQUESTS), plural(all.len(), "request")));
         all.sort_by_key(|request| (request.label.is_none(), request.reply, request.from_us));
-        all.truncate(MOST_REQUESTS);
+        all.truncate(MAX_REQUESTS);
     }
     all
 }
 
-/// `known` is the value that a read has to show by now.
+/// Classifies a reply. `known` is the value that a read must return by now.
 fn reply(op: &Op, known: Option<i64>) -> Reply {
     match (op.answer(), &op.call) {
         (None, _) => Reply::Bad,
         (Some(Answer::Elements(elements)), _) if known.is_some_and(|v| !elements.with(|list| list.contains(&v))) => {
-            Reply::Lacks
+            Reply::Missing
         }
         (Some(_), Call::Read | Call::KvRead(_) | Call::Poll(_) | Call::Committed(_)) => Reply::Read,
         (
@@ -344,7 +341,7 @@ fn call(run: &Run<'_>, call: &Call) -> String {
     }
 }
 
-/// Complaints, and faults of one moment. Kills, pauses and partitions last, and are drawn in another way.
+/// Complaints and instantaneous faults. Kills, pauses and partitions have a duration and are drawn differently.
 fn marks(run: &Run<'_>, focus: &Focus, nodes: &[usize]) -> Vec<Mark> {
     let is_inside = |at_us: Micros| (focus.from_us..=focus.until_us).contains(&at_us);
     let complaints =
@@ -360,5 +357,5 @@ fn marks(run: &Run<'_>, focus: &Focus, nodes: &[usize]) -> Vec<Mark> {
     });
     let mut places = BTreeSet::new();
     let is_new = |mark: &Mark| places.insert((mark.row, mark.at_us));
-    complaints.chain(faults).filter(is_new).take(MOST_MARKS).collect()
+    complaints.chain(faults).filter(is_new).take(MAX_MARKS).collect()
 }

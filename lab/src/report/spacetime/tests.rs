@@ -10,8 +10,8 @@ use crate::trace::{Complaint, End, FaultChange, FaultEvent, Misdeed, NEVER, Peer
 
 const MS: Micros = 1_000;
 
-/// Clients begin after 50 ms. n0 takes the value 7 at 100 ms, and sends it to n1 and n2. It does not reach n2, whose link is
-/// cut; n1 passes it on later. n3 and n4 hear nothing.
+/// The clients start after 50 ms. n0 accepts the value 7 at 100 ms and sends it to n1 and n2. The link to n2 is
+/// blocked, so n1 forwards the value later. n3 and n4 receive nothing.
 fn sample() -> Sample {
     let mut sample = testing::empty_run();
     sample.settings.latency_us = 100 * MS;
@@ -61,31 +61,31 @@ fn scene_of(sample: &Sample) -> scene::Scene {
 }
 
 #[test]
-fn the_way_of_the_slowest_value_is_shown() {
+fn slowest_value_is_tracked() {
     let scene = scene_of(&sample());
     let arrows: Vec<_> = scene.arrows.iter().map(|a| (a.from, a.to, a.end, a.part, a.label.as_str())).collect();
     assert_eq!(arrows.len(), 4);
     for arrow in [
-        (0, 1, End::Arrived, Part::Brings, "7"),
-        (1, 2, End::Arrived, Part::Brings, "7"),
+        (0, 1, End::Arrived, Part::Delivers, "7"),
+        (1, 2, End::Arrived, Part::Delivers, "7"),
         (0, 2, End::Cut, Part::Carries, ""),
         (3, 4, End::Lost, Part::Other, ""),
     ] {
         assert!(arrows.contains(&arrow), "{arrow:?} in {arrows:?}");
     }
     let replies: Vec<_> = scene.requests.iter().map(|request| request.reply).collect();
-    assert_eq!(replies, [Reply::Written, Reply::Lacks, Reply::Read]);
+    assert_eq!(replies, [Reply::Written, Reply::Missing, Reply::Read]);
 }
 
 #[test]
-fn a_message_says_when_it_was_sent_and_what_it_carried() {
+fn tooltip_gives_send_time_and_contents() {
     let titles: Vec<String> = scene_of(&sample()).arrows.into_iter().map(|arrow| arrow.title).collect();
     let expected = "n0 to n2, sent at 0.06 s, dropped by a partition, 80 B, with 1 value: 7";
     assert!(titles.iter().any(|title| title == expected), "{titles:?}");
 }
 
 #[test]
-fn an_invalid_run_shows_what_its_first_finding_names() {
+fn invalid_run_focuses_on_its_first_finding() {
     let mut sample = sample();
     let at_us = 5 * SECOND;
     sample.trace.complaints.push(Complaint { at_us, node: 3, what: Misdeed::MalformedLine, detail: "<x>".to_owned() });
@@ -102,7 +102,7 @@ fn an_invalid_run_shows_what_its_first_finding_names() {
 }
 
 #[test]
-fn the_value_that_a_finding_calls_lost_is_followed() {
+fn lost_value_is_tracked() {
     let mut sample = testing::invalid_run();
     let run = sample.run();
     assert_eq!(window::best(&run).value, Some(17));
@@ -111,11 +111,11 @@ fn the_value_that_a_finding_calls_lost_is_followed() {
 }
 
 #[test]
-fn the_part_that_was_asked_for_is_shown_with_its_nodes_only() {
+fn requested_range_shows_only_its_nodes() {
     let sample = sample();
     let window = Window { from_us: 0, until_us: 100 * MS, nodes: vec![2, 0] };
     let run = sample.run();
-    let scene = scene(&run, &window::asked(&run, &window));
+    let scene = scene(&run, &window::requested(&run, &window));
     assert_eq!((scene.nodes, scene.arrows.len()), (vec![0, 2], 1));
     let diagram = diagram(&run, Some(&window), &[]).unwrap();
     assert_eq!(diagram.title, "Messages from 0 s to 0.10 s");
@@ -123,11 +123,11 @@ fn the_part_that_was_asked_for_is_shown_with_its_nodes_only() {
 }
 
 #[test]
-fn a_large_run_is_cut_down_and_texts_do_not_cover_each_other() {
+fn large_run_is_limited_and_labels_do_not_overlap() {
     for sample in [testing::wide_run(), testing::faulty_run(), testing::counter_run()] {
         let run = sample.run();
         let whole = Window { from_us: 0, until_us: 30 * SECOND, nodes: Vec::new() };
-        for focus in [window::best(&run), window::asked(&run, &whole)] {
+        for focus in [window::best(&run), window::requested(&run, &whole)] {
             let scene = scene(&run, &focus);
             assert!(scene.nodes.len() <= 9 && scene.arrows.len() <= 160 && scene.requests.len() <= 200);
             let picture = Picture::new(&run, &focus, &scene);
@@ -146,6 +146,6 @@ fn a_large_run_is_cut_down_and_texts_do_not_cover_each_other() {
 }
 
 #[test]
-fn without_messages_there_is_no_diagram() {
+fn no_messages_means_no_diagram() {
     assert!(diagram(&testing::echo_run().run(), None, &[]).is_none());
 }

@@ -11,7 +11,7 @@ use crate::judgement::{Finding, Validity};
 use crate::settings::{Micros, SECOND};
 use crate::trace::{Complaint, FaultChange, Misdeed, NEVER};
 
-/// With fewer messages than this, a longer part is shown.
+/// With fewer messages than this, the range is widened.
 const FEW_MESSAGES: usize = 4;
 
 /// A requested part of a run.
@@ -25,24 +25,24 @@ pub struct Window {
     pub nodes: Vec<usize>,
 }
 
-/// What a diagram is about.
+/// The subject of a diagram.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Focus {
     /// Microseconds since the start of the run.
     pub(super) from_us: Micros,
     pub(super) until_us: Micros,
-    /// Nodes that have to be shown, the most important first.
+    /// The nodes that must be shown, the most important first.
     pub(super) nodes: Vec<usize>,
-    /// Whether no other nodes are to be shown.
+    /// Whether only these nodes are shown.
     pub(super) is_complete: bool,
-    /// The value that is followed.
+    /// The tracked value.
     pub(super) value: Option<i64>,
-    /// The reason for this part, as a sentence.
+    /// A sentence that explains the choice of this range.
     pub(super) why: String,
 }
 
-/// The part that was asked for.
-pub(super) fn asked(run: &Run<'_>, window: &Window) -> Focus {
+/// The focus for a range that the user requested.
+pub(super) fn requested(run: &Run<'_>, window: &Window) -> Focus {
     let begin = run.trace.main_from_us;
     let (from_us, until_us) = (begin.saturating_add(window.from_us), begin.saturating_add(window.until_us));
     let until_us = until_us.max(from_us + 1);
@@ -53,8 +53,8 @@ pub(super) fn asked(run: &Run<'_>, window: &Window) -> Focus {
     Focus { from_us, until_us, nodes: window.nodes.clone(), is_complete: !window.nodes.is_empty(), value, why }
 }
 
-/// The part that explains the run best: the first thing that is wrong, else the slowest value, else the first
-/// partition, else the beginning.
+/// The focus that best explains the run: the first failure, else the slowest value, else the first partition, else the
+/// start.
 pub(super) fn best(run: &Run<'_>) -> Focus {
     if run.judgement.validity == Validity::Invalid
         && let Some(focus) = first_finding(run).and_then(|finding| around_finding(run, finding))
@@ -63,7 +63,7 @@ pub(super) fn best(run: &Run<'_>) -> Focus {
     }
     if let Some(value) = slowest(run)
         && let Some(slow) = run.judgement.slowest.first()
-        && let Some(focus) = way_of(run, value, String::new())
+        && let Some(focus) = propagation_of(run, value, String::new())
     {
         let took = slow.latency_ms.map_or("it was not seen at".to_owned(), |took| format!("{} until", ms(took)));
         let why = format!("The value {value} took longest to reach all nodes: {took} n{}.", slow.last_node);
@@ -82,12 +82,12 @@ fn first_finding<'a>(run: &Run<'a>) -> Option<&'a Finding> {
     findings.iter().find(|finding| finding.validity == Validity::Invalid && !facts::ignored(run, finding))
 }
 
-/// The value, moment, node or fault that a finding names.
+/// Focuses on the value, time, node or fault that a finding names.
 fn around_finding(run: &Run<'_>, finding: &Finding) -> Option<Focus> {
     let named = nodes(run, &finding.message);
     let begins = format!("The first finding of {}", finding.checker);
     if let Some(value) = named_value(run, finding)
-        && let Some(mut focus) = way_of(run, value, format!("{begins} is about the value {value}."))
+        && let Some(mut focus) = propagation_of(run, value, format!("{begins} is about the value {value}."))
     {
         focus.nodes.splice(0..0, named);
         return Some(focus);
@@ -109,16 +109,16 @@ fn around_finding(run: &Run<'_>, finding: &Finding) -> Option<Focus> {
     Some(around(run, fault.at_us, named, format!("{begins} is about n{node}. Its first fault: {}.", fault.label)))
 }
 
-/// If a node replied too late at this moment: a little before the last request whose client had given up by then.
+/// If the node replied late at this time: a time shortly before its last request that had timed out by then.
 fn late_request(run: &Run<'_>, node: usize, at_us: Micros) -> Option<Micros> {
     let is_late = |c: &Complaint| c.what == Misdeed::LateReply && c.node == node && c.at_us == at_us;
     run.trace.complaints.iter().find(|complaint| is_late(complaint))?;
-    let is_given_up = |op: &&Op| op.node == node && op.answer().is_none() && op.completed_us <= at_us;
-    let op = run.history.ops.iter().rev().find(is_given_up)?;
+    let timed_out = |op: &&Op| op.node == node && op.answer().is_none() && op.completed_us <= at_us;
+    let op = run.history.ops.iter().rev().find(timed_out)?;
     Some(op.invoked_us.saturating_sub(span(run)))
 }
 
-/// The first value that is lost, or that the node lacks which a finding names first.
+/// The first lost value, or the first value missing on the node that a finding names first.
 fn named_value(run: &Run<'_>, finding: &Finding) -> Option<i64> {
     let lost = run.judgement.set.as_ref().and_then(|set| set.lost.first().copied());
     if finding.checker == "set-full" && lost.is_some() {
@@ -147,8 +147,8 @@ fn added<'a>(run: &Run<'a>, value: i64) -> Option<&'a Op> {
     run.history.ops.iter().find(|op| op.call == Call::Add(value))
 }
 
-/// From the request that added a value until the last node had it.
-fn way_of(run: &Run<'_>, value: i64, why: String) -> Option<Focus> {
+/// Focuses on a value, from the request that added it until it reached the last node.
+fn propagation_of(run: &Run<'_>, value: i64, why: String) -> Option<Focus> {
     let op = added(run, value)?;
     let mut arrivals: Vec<(Micros, usize)> =
         run.trace.arrivals.get(&value)?.iter().enumerate().map(|(node, at_us)| (*at_us, node)).collect();
@@ -157,7 +157,7 @@ fn way_of(run: &Run<'_>, value: i64, why: String) -> Option<Focus> {
     let last_us = missing.checked_sub(1).map_or(op.completed_us, |last| arrivals[last].0).max(op.completed_us);
     let span_us = (last_us - op.invoked_us).max(span(run) / 2);
     let mut nodes = vec![op.node];
-    // The nodes that never got it, or got it last, tell most.
+    // The nodes that got it last or never are the most informative.
     nodes.extend(arrivals.iter().rev().map(|(_, node)| *node).take(2));
     Some(Focus {
         from_us: op.invoked_us.saturating_sub(span_us / 12),
@@ -169,7 +169,7 @@ fn way_of(run: &Run<'_>, value: i64, why: String) -> Option<Focus> {
     })
 }
 
-/// The time around a moment: longer if there were hardly any messages.
+/// Focuses on the range around a time, widened if it has hardly any messages.
 fn around(run: &Run<'_>, at_us: Micros, nodes: Vec<usize>, why: String) -> Focus {
     let sent_by = |until_us: Micros| run.trace.messages.partition_point(|message| message.sent_us < until_us);
     let part = |span_us: Micros| {
@@ -182,12 +182,12 @@ fn around(run: &Run<'_>, at_us: Micros, nodes: Vec<usize>, why: String) -> Focus
     Focus { from_us, until_us, nodes, is_complete: false, value: None, why }
 }
 
-/// The length of a part in which messages are long enough to be seen, and there are some of them.
+/// A range length at which messages are long enough to see, and several of them fit.
 fn span(run: &Run<'_>) -> Micros {
     (12 * run.settings.latency_us).clamp(SECOND * 3 / 10, 10 * SECOND)
 }
 
-/// The node that a fault concerns, if it is one.
+/// The node that a fault affects, if it affects a single one.
 pub(super) const fn node_of(fault: &FaultChange) -> Option<usize> {
     match fault {
         FaultChange::Kill { node }

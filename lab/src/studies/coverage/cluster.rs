@@ -25,7 +25,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster whose nodes have just been introduced to each other.
+    /// Creates a cluster whose nodes have just been initialized.
     pub(super) fn new(case: Case, interval_ms: Option<u32>, program: &Program) -> Result<Self, String> {
         let settings = Settings {
             nodes: case.nodes,
@@ -77,28 +77,28 @@ impl Cluster {
         })
     }
 
-    /// A client broadcasts the value at a node. Returns the moment.
+    /// Broadcasts the value at the origin node, and returns the time.
     pub(super) fn broadcast(&mut self) -> Micros {
         let at = self.origin;
         let line = format!(
             r#"{{"id":0,"src":"c1","dest":"n{at}","body":{{"type":"broadcast","message":{VALUE},"msg_id":1}}}}"#
         );
-        // A node counts what it refuses. It refuses none of these lines.
+        // This request is valid, so the node never rejects it.
         let _ = self.nodes.deliver(at, line.as_bytes());
         self.note(at);
         self.nodes.now_us()
     }
 
-    /// Runs to a moment, whether or not anything happens.
+    /// Runs all events up to `until`, and advances the clock to that time.
     pub(super) fn run_until(&mut self, until: Micros) {
         self.run_while(until + 1, |_| true);
         self.nodes.run_until(until);
     }
 
-    /// Runs while something happens before `until` and `goes_on` is true.
-    pub(super) fn run_while(&mut self, until: Micros, goes_on: impl Fn(&Self) -> bool) {
-        while goes_on(self) && self.step(until - 1) {
-            // All messages that arrive at one moment are one step.
+    /// Runs events before `until` while `keep_running` returns true.
+    pub(super) fn run_while(&mut self, until: Micros, keep_running: impl Fn(&Self) -> bool) {
+        while keep_running(self) && self.step(until - 1) {
+            // Treat all messages that arrive at the same time as one step.
             while self.nodes.next_arrival_us() == Some(self.nodes.now_us()) && self.step(self.nodes.now_us()) {}
         }
     }
@@ -117,7 +117,7 @@ impl Cluster {
         }
     }
 
-    /// How many nodes hold the value.
+    /// The number of nodes that store the value.
     pub(super) fn reached(&self) -> usize {
         self.arrivals.len()
     }
@@ -137,12 +137,12 @@ impl Cluster {
         self.nodes.last_sent_us()
     }
 
-    /// Whether messages are under way.
+    /// Whether any message is in flight.
     pub(super) fn is_under_way(&self) -> bool {
         self.nodes.is_under_way()
     }
 
-    /// Whether nothing is under way and no timer is set.
+    /// Whether no message is in flight and no timer is armed.
     pub(super) fn is_silent(&mut self) -> bool {
         self.nodes.is_silent()
     }

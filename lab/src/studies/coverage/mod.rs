@@ -38,10 +38,10 @@ use cluster::Cluster;
 /// The longest gossip interval that the node accepts. Anti-entropy starts about five intervals after the first push, by
 /// which time all pushes are over.
 pub const PUSH_INTERVAL_MS: u32 = 60_000;
-/// The value is broadcast this long after the start, when nodes have introduced themselves to each other.
+/// The value is broadcast this long after the start, once the nodes have exchanged their first messages.
 const QUIET_US: Micros = 10 * SECOND;
 /// A run ends after this time, even if not all nodes have the value and are silent.
-const LONGEST_US: Micros = 600 * SECOND;
+const TIMEOUT_US: Micros = 600 * SECOND;
 
 /// A cluster to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,9 +148,9 @@ fn until_silent(case: Case, program: &Program, events: &mut u64) -> Result<Whole
     cluster.run_until(QUIET_US);
     let from = cluster.broadcast();
     let before = cluster.messages();
-    cluster.run_while(from + LONGEST_US, |cluster| cluster.reached() < case.nodes);
+    cluster.run_while(from + TIMEOUT_US, |cluster| cluster.reached() < case.nodes);
     let messages_until_all = cluster.messages() - before;
-    cluster.run_while(from + LONGEST_US, |_| true);
+    cluster.run_while(from + TIMEOUT_US, |_| true);
     let silent_us = cluster.is_silent().then(|| cluster.last_message_us().saturating_sub(from));
     *events += cluster.events();
     Ok(Whole {

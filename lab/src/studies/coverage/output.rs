@@ -12,7 +12,7 @@ use crate::report::page::{Page, table as html_table};
 use crate::report::text::{NONE, count, escape, plural, ratio, wrap};
 use crate::studies::sweep::Spread;
 
-/// The parts of the final share for which rounds are reported.
+/// The fractions of the final coverage for which rounds are reported.
 const PARTS: [f64; 3] = [0.5, 0.9, 0.99];
 
 const COLUMNS: [&str; 8] = [
@@ -34,7 +34,7 @@ const LEGEND: &str = "push alone: fraction of nodes reached by pushes, as mean a
      message (worst run). At K = 1 the pushes form a chain that ends when it revisits a node; its mean coverage is \
      in brackets. –: not measured, or strategy relay, which does not push.";
 
-/// A line of the table.
+/// Formats a row of the table.
 fn row(group: &Group) -> Vec<String> {
     let nodes = group.nodes as f64;
     let show = |spread: Option<Spread>, digits: usize| {
@@ -74,7 +74,7 @@ fn row(group: &Group) -> Vec<String> {
     ]
 }
 
-/// The expectation of the theory: a share or, for K = 1, a chain that ends early.
+/// The theoretical coverage or, for K = 1, that of a chain that ends early.
 fn expected(group: &Group) -> String {
     let fanout = f64::from(group.fanout);
     if !group.pushes() {
@@ -87,7 +87,7 @@ fn expected(group: &Group) -> String {
     }
 }
 
-/// The table, at this width.
+/// Renders the table and its explanation at this width.
 #[must_use]
 pub fn screen(groups: &[Group], width: u16) -> String {
     let mut table = Table::new();
@@ -114,7 +114,7 @@ pub fn is_as_expected(groups: &[Group]) -> bool {
     groups.iter().all(|group| is_near(group) && !group.runs.iter().any(Spreading::is_incomplete))
 }
 
-/// Whether measurement and theory agree, in a sentence.
+/// States in one sentence whether measurement and theory agree.
 fn verdict(groups: &[Group]) -> String {
     if groups.iter().flat_map(|group| &group.runs).any(Spreading::is_incomplete) {
         return "Some values never reached all nodes, even with anti-entropy: see the table.".to_owned();
@@ -159,7 +159,7 @@ pub fn csv(groups: &[Group]) -> String {
         let nodes = group.nodes as f64;
         let mean = |spread: Option<Spread>| spread.map_or_else(String::new, |spread| spread.mean.to_string());
         let share = group.spread(Spreading::share);
-        // To write to a string cannot fail. Figures that were not measured are empty.
+        // Writing to a string cannot fail. Statistics that were not measured are empty.
         let _ = write!(out, "{},{},{}", group.nodes, group.fanout, group.runs.len());
         let _ = match share {
             Some(Spread { mean, min, max }) => {

@@ -4,8 +4,8 @@ use super::{Group, theory};
 use crate::report::plot::{Axis, Colour, Layer, Panel, Sheet};
 use crate::report::text::count;
 
-/// Points of one line.
-const MOST_POINTS: usize = 300;
+/// The number of points in a line.
+const LINE_POINTS: usize = 300;
 
 /// All plots that have something to show.
 #[must_use]
@@ -19,7 +19,7 @@ fn sizes(groups: &[Group], is_shown: impl Fn(&Group) -> bool) -> Vec<usize> {
     sizes
 }
 
-/// Each fanout has its colour in all panels.
+/// A fanout's colour, which is the same in all panels.
 fn colour(groups: &[Group], fanout: u8) -> Colour {
     let mut fanouts: Vec<u8> = groups.iter().map(|group| group.fanout).collect();
     fanouts.sort_unstable();
@@ -28,13 +28,13 @@ fn colour(groups: &[Group], fanout: u8) -> Colour {
     Colour::SERIES[at % Colour::SERIES.len()]
 }
 
-/// Push alone: share of the nodes after each round, with the share that theory gives as a dashed line.
+/// Plots the coverage by pushes alone after each round, with the theoretical limit as a dashed line.
 fn rounds(groups: &[Group]) -> Option<Sheet> {
     let longest = |least: u8| {
         let all = groups.iter().filter(move |group| group.fanout >= least).flat_map(|group| &group.runs);
         all.filter_map(|run| run.push.as_ref()).map(|push| push.reached.len()).max()
     };
-    // A chain of single pushes is long and goes nowhere: the others decide what is shown.
+    // A chain of single pushes is long and reaches few nodes, so the other fanouts determine the range.
     let last = longest(2).or_else(|| longest(1))?;
     let x = Axis::linear("rounds of one delay since the broadcast", 0.0, last as f64);
     let mut sheet = Sheet::new("coverage-rounds", "Push alone: nodes reached, round by round", x).caption(
@@ -70,7 +70,7 @@ fn rounds(groups: &[Group]) -> Option<Sheet> {
     Some(sheet)
 }
 
-/// With anti-entropy: share of the nodes over time.
+/// Plots the coverage over time with anti-entropy.
 fn time(groups: &[Group]) -> Option<Sheet> {
     let wholes = groups.iter().flat_map(|group| &group.runs).filter_map(|run| run.whole.as_ref());
     let last_us = wholes.filter_map(|whole| whole.arrivals_us.last()).max()?;
@@ -87,8 +87,8 @@ fn time(groups: &[Group]) -> Option<Sheet> {
         for group in groups.iter().filter(|group| group.nodes == nodes && is_shown(group)) {
             let colour = colour(groups, group.fanout);
             let name = if group.pushes() { format!("K = {}", group.fanout) } else { "relay".to_owned() };
-            let line = (0..=MOST_POINTS).filter_map(|step| {
-                let at_s = last_s * 1.06 * step as f64 / MOST_POINTS as f64;
+            let line = (0..=LINE_POINTS).filter_map(|step| {
+                let at_s = last_s * 1.06 * step as f64 / LINE_POINTS as f64;
                 let held = |arrivals: &[u64]| arrivals.partition_point(|at| *at as f64 <= at_s * 1e6);
                 let share = group.of_whole(|whole| Some(100.0 * held(&whole.arrivals_us) as f64 / nodes as f64));
                 Some((at_s, share?.mean))

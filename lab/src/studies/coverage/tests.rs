@@ -15,7 +15,7 @@ fn push_only(nodes: usize, fanout: u8, seed: u64) -> Case {
 }
 
 #[test]
-fn push_alone_reaches_the_share_that_theory_gives() {
+fn push_coverage_matches_the_theory() {
     let (nodes, clusters) = (600, 5);
     for fanout in [2, 3, 5] {
         let runs: Vec<Spreading> =
@@ -32,17 +32,17 @@ fn push_alone_reaches_the_share_that_theory_gives() {
 }
 
 #[test]
-fn each_node_reached_pushes_once_and_in_whole_rounds() {
+fn each_reached_node_pushes_once() {
     let run = spread(case(300, 3, 1), &program()).unwrap().push.unwrap();
     let reached = *run.reached.last().unwrap() as u64;
-    // The last nodes to learn it find few peers that are not known to have it.
+    // The last nodes to receive it find few peers that are not known to have it.
     assert!((290 * reached / 100..=3 * reached).contains(&run.messages), "seed 1: {}, {reached}", run.messages);
     assert_eq!(run.reached[0], 1);
     assert!(run.reached[1] == 4 && run.reached.windows(2).all(|pair| pair[0] < pair[1]), "{:?}", run.reached);
 }
 
 #[test]
-fn anti_entropy_brings_the_value_to_every_node_and_then_all_are_silent() {
+fn anti_entropy_reaches_every_node_and_goes_quiet() {
     for fanout in [1, 2] {
         let run = spread(case(200, fanout, 3), &program()).unwrap();
         assert!(run.share().is_some_and(|share| share < 1.0) && run.all_us().is_some(), "seed 3, K = {fanout}");
@@ -53,7 +53,7 @@ fn anti_entropy_brings_the_value_to_every_node_and_then_all_are_silent() {
 }
 
 #[test]
-fn rounds_grow_with_the_logarithm_of_the_nodes() {
+fn rounds_grow_logarithmically() {
     let rounds = |nodes: usize| {
         let pushed = |seed| spread(push_only(nodes, 2, seed), &program()).unwrap().push.unwrap();
         let all: usize = (0..4).map(|seed| pushed(seed).rounds_until(0.9)).sum();
@@ -61,12 +61,12 @@ fn rounds_grow_with_the_logarithm_of_the_nodes() {
     };
     let (small, middle, large) = (rounds(50), rounds(200), rounds(800));
     let (first, second) = (middle - small, large - middle);
-    // Four times the nodes, the same number of rounds more: about two at K = 2.
+    // Each quadrupling of the nodes adds the same number of rounds: about two at K = 2.
     assert!((0.5..=4.0).contains(&first) && (0.5..=4.0).contains(&second), "seeds 0 to 3: {small}, {middle}, {large}");
 }
 
 #[test]
-fn the_same_seed_gives_the_same_bytes_and_the_json_can_be_read_back() {
+fn output_is_deterministic_and_round_trips() {
     let measure = || groups((0..2).map(|seed| spread(case(60, 2, seed), &program()).unwrap()).collect());
     let (a, b) = (measure(), measure());
     let text = json(&a, "command").unwrap();
@@ -87,7 +87,7 @@ fn the_same_seed_gives_the_same_bytes_and_the_json_can_be_read_back() {
 }
 
 #[test]
-fn ten_thousand_nodes_are_reached_as_theory_says_and_what_was_not_measured_is_not_shown() {
+fn ten_thousand_nodes_match_the_theory_with_pushes_only() {
     let (nodes, seed) = (10_000, 2);
     let run = spread(push_only(nodes, 3, seed), &program()).unwrap();
     assert!(run.whole.is_none() && !run.is_incomplete());
@@ -98,7 +98,7 @@ fn ten_thousand_nodes_are_reached_as_theory_says_and_what_was_not_measured_is_no
 }
 
 #[test]
-fn a_relay_has_no_pushes_and_brings_the_value_to_all_in_two_delays_with_a_message_for_each_node() {
+fn relay_reaches_all_nodes_in_two_delays() {
     let (nodes, seed) = (300, 4);
     let relay = Program { config: Config { strategy: Strategy::Relay, ..Config::default() }, ..program() };
     let run = spread(case(nodes, 2, seed), &relay).unwrap();

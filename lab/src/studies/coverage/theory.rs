@@ -10,7 +10,7 @@
 /// The share of the nodes that push alone reaches: the solution of p = 1 − e^(−Kp).
 #[must_use]
 pub fn final_share(fanout: f64) -> f64 {
-    // From above, the iteration falls towards the largest solution. At K = 1 it would never end.
+    // Starting from above, the iteration converges to the largest solution. At K = 1 it converges too slowly.
     if fanout <= 1.0 {
         return 0.0;
     }
@@ -19,9 +19,9 @@ pub fn final_share(fanout: f64) -> f64 {
 
 /// Standard deviation of the share in one cluster of `nodes`, for K > 1.
 ///
-/// Given `X` nodes that push, the empty ones after `c·n = K·X` throws have the variance `n·q·(1 − (1 + c)·q)` with `q =
-/// e^(−c)` (occupancy of boxes). A deviation of `X` moves the number of throws, which moves `X` again: the feedback
-/// divides deviations by `1 − K·q`.
+/// If `X` nodes push, the number of nodes missed by `c·n = K·X` pushes has the variance `n·q·(1 − (1 + c)·q)` with
+/// `q = e^(−c)` (the occupancy problem). A deviation of `X` changes the number of pushes, which changes `X` again: this
+/// feedback divides deviations by `1 − K·q`.
 #[must_use]
 pub fn deviation(fanout: f64, nodes: usize) -> f64 {
     let share = final_share(fanout);
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_final_share_solves_its_equation_and_is_the_known_one() {
+    fn final_share_matches_known_values() {
         for (fanout, known) in [(2.0, 0.7968), (3.0, 0.9405), (4.0, 0.9802), (5.0, 0.9930)] {
             let share = final_share(fanout);
             assert!((share - known).abs() < 1e-4, "K = {fanout}: {share}");
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_deviation_is_that_of_simulated_pushes() {
+    fn deviation_matches_simulated_pushes() {
         use rand::{RngExt as _, SeedableRng as _};
         let seed = 5;
         let mut rng = rand_xorshift::XorShiftRng::seed_from_u64(seed);
@@ -86,7 +86,7 @@ mod tests {
                     }
                     has.iter().filter(|has| **has).count() as f64 / nodes as f64
                 })
-                // Chains that die at once, as they can here where a peer may be drawn twice, are none of this.
+                // Exclude chains that die out immediately, which is possible here because a peer may be drawn twice.
                 .filter(|share| *share > 0.5)
                 .collect();
             let mean = shares.iter().sum::<f64>() / shares.len() as f64;

@@ -8,10 +8,10 @@ use crate::judgement::{Judgement, Quantiles, Validity};
 use crate::sim::Simulated;
 use crate::trace::NEVER;
 
-/// The most places at which the coverage of a cell is kept.
+/// The maximum number of points at which a cell's coverage is sampled.
 const COVERAGE_PLACES: usize = 200;
 
-/// The figures of one run.
+/// The statistics of one run.
 #[derive(Clone, Debug)]
 pub(super) struct Figures {
     seed: u64,
@@ -28,15 +28,15 @@ pub(super) struct Figures {
     catch_up_ms: Option<f64>,
     converged_ms: Option<f64>,
     last_message_ms: Option<f64>,
-    /// Milliseconds until the median value was held by so many nodes: see [`places`].
+    /// The milliseconds until the median value reached each number of nodes in [`places`].
     coverage_ms: Vec<Option<f64>>,
 }
 
 impl Figures {
     pub(super) fn of(done: &Simulated, judgement: &Judgement) -> Self {
         let set = judgement.set.as_ref();
-        // The latency of a value that never reached all nodes has no bound.
-        let followed = set.filter(|set| set.true_latency_ms.count > 0 && set.incomplete == 0);
+        // The latency of a value that never reached all nodes is unbounded.
+        let tracked = set.filter(|set| set.true_latency_ms.count > 0 && set.incomplete == 0);
         let stable = set.map(|set| set.stable_latency_ms).filter(|quantiles: &Quantiles| quantiles.count > 0);
         let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
         let valid = judgement.validity == Validity::Valid;
@@ -46,8 +46,8 @@ impl Figures {
             reason: worst.filter(|_| !valid).map(|finding| format!("{}: {}", finding.checker, finding.message)),
             messages_per_op: judgement.messages_per_op,
             bytes_per_op: judgement.bytes_per_op,
-            true_median_ms: followed.map(|set| set.true_latency_ms.median),
-            true_max_ms: followed.map(|set| set.true_latency_ms.max),
+            true_median_ms: tracked.map(|set| set.true_latency_ms.median),
+            true_max_ms: tracked.map(|set| set.true_latency_ms.max),
             stable_median_ms: stable.map(|stable| stable.median),
             stable_max_ms: stable.map(|stable| stable.max),
             stale_share: (judgement.reads > 0).then(|| judgement.stale_reads as f64 / judgement.reads as f64),
@@ -60,13 +60,13 @@ impl Figures {
     }
 }
 
-/// The numbers of nodes at which coverage is kept: all from 1 to `nodes`, or evenly spaced ones.
+/// The node counts at which coverage is sampled: all from 1 to `nodes`, or evenly spaced ones.
 pub(super) fn places(nodes: usize) -> Vec<usize> {
     let count = nodes.min(COVERAGE_PLACES);
     (1..=count).map(|i| i * nodes / count).collect()
 }
 
-/// For each of [`places`] the time after the acknowledgement at which the median value was held by that many nodes.
+/// For each count in [`places`], the time from acknowledgement until the median value reached that many nodes.
 fn coverage(done: &Simulated) -> Vec<Option<f64>> {
     let mut delays: Vec<Vec<f64>> = Vec::new();
     for op in done.history.counted() {
@@ -90,8 +90,8 @@ fn coverage(done: &Simulated) -> Vec<Option<f64>> {
     places(done.settings.nodes).into_iter().map(median).collect()
 }
 
-/// The mean number of values that a read of the main phase lacked although they had been acknowledged before it was
-/// invoked. `None` if there were no reads of a set.
+/// The mean number of previously acknowledged values that a main-phase read missed. `None` if there were no reads of a
+/// set.
 fn lacking(history: &History) -> Option<f64> {
     let mut acknowledged: Vec<(u64, i64)> = Vec::new();
     for op in &history.ops {
@@ -100,15 +100,15 @@ fn lacking(history: &History) -> Option<f64> {
         }
     }
     acknowledged.sort_unstable();
-    let (mut reads, mut lacked) = (0_usize, 0_usize);
+    let (mut reads, mut missed) = (0_usize, 0_usize);
     for op in history.ops.iter().filter(|op| op.phase == Phase::Main) {
         let Some(Answer::Elements(shown)) = op.answer() else { continue };
         let before = acknowledged.partition_point(|(at, _)| *at < op.invoked_us);
         let shown: std::collections::HashSet<i64> = shown.with(|shown| shown.iter().copied().collect());
-        lacked += acknowledged[..before].iter().filter(|(_, value)| !shown.contains(value)).count();
+        missed += acknowledged[..before].iter().filter(|(_, value)| !shown.contains(value)).count();
         reads += 1;
     }
-    (reads > 0).then(|| lacked as f64 / reads as f64)
+    (reads > 0).then(|| missed as f64 / reads as f64)
 }
 
 /// A figure over the runs of a cell.
@@ -133,7 +133,7 @@ impl Spread {
     }
 }
 
-/// A number rounded to six decimals. No figure is more exact, and a number so short is read back as the same number.
+/// Rounds to six decimals. No statistic is more precise, and such a short number round-trips through text.
 fn rounded(figure: f64) -> f64 {
     (figure * 1e6).round() / 1e6
 }
@@ -187,7 +187,7 @@ impl Point {
             let all: Option<Vec<f64>> = runs.iter().map(get).collect();
             all.and_then(|all| Spread::of(&all))
         };
-        // A run without a heal, and one that is silent at once, have no such figure. The other runs count.
+        // A run without a heal, or one that goes quiet immediately, has no such statistic. Aggregate the other runs.
         let where_any = |get: fn(&Figures) -> Option<f64>| Spread::of(&runs.iter().filter_map(get).collect::<Vec<_>>());
         let none = Spread { mean: 0.0, min: 0.0, max: 0.0 };
         let invalid = runs.iter().find(|run| !run.valid);

@@ -10,7 +10,7 @@ use super::table::limits_kept;
 use super::{Point, Spot, Spread, Sweep, page, plots, spots};
 use crate::settings::Settings;
 
-/// The figures in the CSV, each with mean, least and most of the runs.
+/// A statistic in the CSV, which gets columns for the mean, minimum and maximum of the runs.
 type Column = (&'static str, fn(&Point) -> Option<Spread>);
 const COLUMNS: [Column; 11] = [
     ("messages_per_op", |p| Some(p.messages_per_op)),
@@ -37,7 +37,7 @@ pub fn csv(sweep: &Sweep) -> String {
     for point in &sweep.points {
         let cell = &point.cell;
         let (strategy, condition) = (&cell.strategy, cell.condition.name());
-        // To write to a string cannot fail.
+        // Writing to a string cannot fail.
         let _ =
             write!(out, "{strategy},{},{},{condition},{},{}", cell.fanout, cell.interval_ms, point.runs, point.valid);
         for (_, get) in COLUMNS {

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_floor_is_half_a_message_at_580_ms_and_an_eighth_at_2_s() {
+    fn floor_matches_known_values() {
         let floors = Floors::new(&standard()).unwrap();
         for (within_s, known, digits) in
             [(0.58, 0.50, 2), (0.6, 0.48, 2), (0.7, 0.40, 2), (1.0, 0.27, 2), (2.0, 0.13, 2)]
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn one_relay_costs_what_the_protocol_says() {
+    fn relay_cost_matches_the_protocol() {
         let floors = Floors::new(&standard()).unwrap();
         for (max_s, known) in [(0.6, 0.93), (0.7, 0.79), (1.0, 0.55), (2.0, 0.27)] {
             let (messages, median_s, max) = floors.relay(max_s - 0.2, true);
@@ -148,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_writes_everything_need_hear_nothing() {
+    fn single_writer_needs_no_messages() {
         let one_writer = Floors::new(&Settings { writers: 1, ..standard() }).unwrap();
         assert!((one_writer.any_design(1.1, 1.0).unwrap() - 24.0 / (100.0 * (1.0 + 1.0 / 50.0))).abs() < 1e-12);
         assert!(Floors::new(&Settings { write_share: 0.0, ..standard() }).is_none());
     }
 
     #[test]
-    fn no_relay_lies_below_the_floor_of_any_design() {
+    fn relay_never_beats_the_floor() {
         let floors = Floors::new(&standard()).unwrap();
         for step in 1..200 {
             let (messages, median_s, max_s) = floors.relay(f64::from(step) * 0.02, true);

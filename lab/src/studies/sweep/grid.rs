@@ -76,7 +76,7 @@ pub fn run(
     let kept: Mutex<Vec<Option<Figures>>> = Mutex::new((0..total).map(|_| None).collect());
     let failure: Mutex<Option<String>> = Mutex::new(None);
     let work = || {
-        // The loop ends when all runs are taken, or when a run cannot be made.
+        // The loop ends when all runs are taken, or when a run fails to execute.
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
             if at >= total {

@@ -7,7 +7,7 @@ use crate::report::page::{Page, table as html_table};
 use crate::report::plot::Sheet;
 use crate::report::text::{escape, plural};
 
-/// The page with these plots.
+/// Renders the page with these plots.
 pub(super) fn page(sweep: &Sweep, sheets: &[Sheet]) -> io::Result<String> {
     let s = &sweep.settings;
     let setting = format!(

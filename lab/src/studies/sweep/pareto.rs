@@ -2,8 +2,8 @@
 
 use super::{Condition, Point};
 
-/// Whether each point is on the front: no other point is smaller in one figure and not larger in the other. A point
-/// without a figure is not on the front, and beats no other point.
+/// Whether each point is on the front: no other point is smaller in one coordinate and no larger in the other. A `None`
+/// is not on the front and dominates nothing.
 #[must_use]
 pub fn front(points: &[Option<(f64, f64)>]) -> Vec<bool> {
     let beats = |a: (f64, f64), b: (f64, f64)| a.0 <= b.0 && a.1 <= b.1 && (a.0 < b.0 || a.1 < b.1);
@@ -11,13 +11,14 @@ pub fn front(points: &[Option<(f64, f64)>]) -> Vec<bool> {
     points.iter().map(|point| point.is_some_and(|point| !is_beaten(point))).collect()
 }
 
-/// Marks the points on the fronts of messages per operation against median and maximum, each condition on its own.
+/// Marks the points on the fronts of messages per operation against median and maximum latency, separately for each
+/// condition.
 pub(super) fn mark(points: &mut [Point]) {
     for condition in [Condition::Calm, Condition::Partition] {
         let figures = |get: fn(&Point) -> Option<f64>| -> Vec<Option<(f64, f64)>> {
             let of = |point: &Point| {
-                let is_meant = point.cell.condition == condition && point.valid == point.runs;
-                is_meant.then(|| Some((point.messages_per_op.mean, get(point)?))).flatten()
+                let is_selected = point.cell.condition == condition && point.valid == point.runs;
+                is_selected.then(|| Some((point.messages_per_op.mean, get(point)?))).flatten()
             };
             points.iter().map(of).collect()
         };
@@ -35,7 +36,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     #[test]
-    fn a_point_on_the_front_is_beaten_by_none_and_every_other_by_one_on_it() {
+    fn front_is_exactly_the_undominated_points() {
         for seed in 0..200 {
             let mut rng = rand_xorshift::XorShiftRng::seed_from_u64(seed);
             let mut coordinate = || f64::from(rng.random_range(0..12_u32));
@@ -46,7 +47,7 @@ mod tests {
                     assert!(!on_front, "seed {seed}");
                     continue;
                 };
-                // The definition, written out another way: neither coordinate worse, and not the same point.
+                // An equivalent definition: no worse in either coordinate, and a different point.
                 let beaten_by = |a: &(f64, f64)| a != b && a.0 <= b.0 && a.1 <= b.1;
                 assert_eq!(*on_front, !points.iter().flatten().any(beaten_by), "seed {seed}: {b:?}");
                 let front_beats =

@@ -7,12 +7,12 @@ use crate::judge;
 use crate::report::plot::{Axis, Colour, Layer, Mark, Panel, Sheet};
 use crate::report::{self, Run};
 
-/// The number of points of a drawn floor.
+/// The number of points in the line of a lower bound.
 const FLOOR_STEPS: usize = 120;
-/// The interval whose coverage is drawn, if it was run.
+/// The interval whose coverage is plotted, if it was run.
 const USUAL_INTERVAL_MS: u32 = 200;
 
-/// A figure of a point, if the point has it.
+/// Extracts a statistic from a point, if the point has it.
 type Figure = fn(&Point) -> Option<f64>;
 
 /// All plots that have something to show.
@@ -22,7 +22,7 @@ pub fn sheets(sweep: &Sweep) -> Vec<Sheet> {
     all.into_iter().flatten().collect()
 }
 
-/// A strategy and a fanout. Their points are a line, which has the same colour and mark in all plots.
+/// The points of one strategy and fanout. They form a line with the same colour and mark in all plots.
 struct Series {
     name: String,
     strategy: String,
@@ -67,8 +67,8 @@ fn series(sweep: &Sweep) -> Vec<Series> {
 
 /// The points of a series under a condition, in the order of the intervals.
 fn of_series<'a>(sweep: &'a Sweep, series: &Series, condition: Condition) -> Vec<&'a Point> {
-    let is_meant = |point: &&Point| point.cell.strategy == series.strategy && point.cell.fanout == series.fanout;
-    let mut points: Vec<&Point> = sweep.of(condition).map(|(_, point)| point).filter(is_meant).collect();
+    let is_selected = |point: &&Point| point.cell.strategy == series.strategy && point.cell.fanout == series.fanout;
+    let mut points: Vec<&Point> = sweep.of(condition).map(|(_, point)| point).filter(is_selected).collect();
     points.sort_by_key(|point| point.cell.interval_ms);
     points
 }
@@ -87,7 +87,7 @@ impl Latency {
         }
     }
 
-    /// The same latency as Maelstrom computes it. Limits and published results are compared with this one.
+    /// The same latency as Maelstrom computes it, which is comparable with limits and published results.
     fn stable_of(self, point: &Point) -> Option<f64> {
         match self {
             Self::Median => point.stable_median_ms.map(|spread| spread.mean),
@@ -112,7 +112,7 @@ fn cost(sweep: &Sweep, latency: Latency) -> Option<Sheet> {
     let fastest = all.iter().map(|(x, _)| *x).reduce(f64::min)?;
     let slowest = all.iter().map(|(x, _)| *x).reduce(f64::max)?;
     let cheapest = all.iter().map(|(_, y)| *y).reduce(f64::min)?;
-    let dearest = all.iter().map(|(_, y)| *y).reduce(f64::max)?;
+    let costliest = all.iter().map(|(_, y)| *y).reduce(f64::max)?;
     let standard = is_standard(&sweep.settings);
     let latency_ms = sweep.settings.latency_us as f64 / 1e3;
     let (name, title) = match latency {
@@ -123,7 +123,7 @@ fn cost(sweep: &Sweep, latency: Latency) -> Option<Sheet> {
     let x = Axis::log("ms", from, slowest * 1.4);
     let floor = Floors::new(&sweep.settings).and_then(|floors| floors.any_design(slowest / 1e3, 1.0));
     let least = floor.map_or(cheapest * 0.5, |floor| (floor * 0.7).clamp(cheapest * 0.1, cheapest * 0.7));
-    let y = Axis::log("messages per operation", least, (dearest * 1.8).max(if standard { 45.0 } else { 0.0 }));
+    let y = Axis::log("messages per operation", least, (costliest * 1.8).max(if standard { 45.0 } else { 0.0 }));
     let mut caption = format!(
         "One mark per setting, labelled fanout/interval in ms (a relay: interval): lower and further left is \
          better. {} Dashed lines are theoretical bounds.",
@@ -165,7 +165,7 @@ fn cost_panel(sweep: &Sweep, (latency, condition): (Latency, Condition), x: &Axi
         let points = of_series(sweep, &series, condition);
         let place = |point: &&Point| latency.of(point).map(|ms| (ms, point.messages_per_op.mean));
         let at: Vec<(f64, f64)> = points.iter().filter_map(place).collect();
-        // Marks of calm runs are filled. Marks of runs under partition are open.
+        // Filled marks for calm runs, open marks for runs under partition.
         let mark = if condition == Condition::Calm { series.mark } else { series.mark.open() };
         panel = panel
             .layer(Layer::line(at.clone(), series.colour).small().opacity(0.5))
@@ -197,7 +197,7 @@ fn with_floors(panel: Panel, floors: &Floors, latency: Latency, x: &Axis, y: &Ax
     };
     let any = (0..=FLOOR_STEPS).map(at).filter_map(|ms| Some((ms, floors.any_design(ms / 1e3, share)?)));
     let relay = |skipping: bool| -> Vec<(f64, f64)> {
-        // From one round in 5 ms to one in 100 s.
+        // Round intervals from 5 ms to 100 s.
         let waits = (0..=FLOOR_STEPS).map(|step| 0.005 * 20_000f64.powf(step as f64 / FLOOR_STEPS as f64));
         let point = |wait_s: f64| {
             let (messages, median_s, max_s) = floors.relay(wait_s, skipping);
@@ -214,7 +214,7 @@ fn with_floors(panel: Panel, floors: &Floors, latency: Latency, x: &Axis, y: &Ax
         .layer(Layer::line(relay(true), Colour::Red).small().dashed().named("one relay, only nodes with writes"))
 }
 
-/// The limits as boxes, and what others reached.
+/// Adds the limits as boxes, and the published results.
 fn with_known(mut panel: Panel, latency: Latency, x: &Axis, y: &Axis) -> Panel {
     for limits in &GLOMERS {
         let ms = match latency {
@@ -238,7 +238,7 @@ fn with_known(mut panel: Panel, latency: Latency, x: &Axis, y: &Axis) -> Panel {
     published.into_iter().fold(panel, |panel, (ms, messages, name)| panel.note(ms, messages, name))
 }
 
-/// The share of nodes that hold the median value, against time, for each fanout at one interval in calm runs.
+/// Plots the fraction of nodes that store the median value over time, for each fanout at one interval in calm runs.
 fn coverage(sweep: &Sweep) -> Option<Sheet> {
     let mut intervals: Vec<u32> = sweep.of(Condition::Calm).map(|(_, point)| point.cell.interval_ms).collect();
     intervals.sort_unstable();
@@ -276,7 +276,7 @@ fn coverage(sweep: &Sweep) -> Option<Sheet> {
     Some(Sheet::new("coverage", "How values spread, by fanout", axis).caption(&caption).panel(panel))
 }
 
-/// The total at every replica of a counter during a partition. It is the plot of a run.
+/// Plots the total at every replica of a counter during a partition, reusing the plot of a single run.
 fn counter(sweep: &Sweep) -> Option<Sheet> {
     let (options, done) = sweep.counter.as_ref()?;
     let judgement = judge::judge(&done.settings, &done.history, &done.trace);
@@ -296,7 +296,7 @@ fn counter(sweep: &Sweep) -> Option<Sheet> {
     Some(sheet)
 }
 
-/// The share of stale reads, and what they lack, against the interval for each fanout.
+/// Plots the fraction of stale reads and the values that they miss against the interval, for each fanout.
 fn stale(sweep: &Sweep) -> Option<Sheet> {
     let intervals: Vec<f64> = sweep.points.iter().map(|point| f64::from(point.cell.interval_ms)).collect();
     let least = intervals.iter().copied().reduce(f64::min)?;

@@ -42,8 +42,8 @@ pub fn spots(sweep: &Sweep) -> Vec<Spot> {
         add("fastest convergence after load and heal, worst case", cut(Point::max_ms), ms);
     }
     if sweep.points.iter().any(|point| point.lacking.is_some()) {
-        add("freshest reads", calm(|point| point.lacking.map(|s| s.mean)), lacks);
-        add("freshest reads under partition", cut(|point| point.lacking.map(|s| s.mean)), lacks);
+        add("freshest reads", calm(|point| point.lacking.map(|s| s.mean)), format_missed);
+        add("freshest reads under partition", cut(|point| point.lacking.map(|s| s.mean)), format_missed);
     } else {
         add("fewest stale reads", calm(|point| point.stale_share.map(|s| s.mean)), percent);
         add("fewest stale reads under partition", cut(|point| point.stale_share.map(|s| s.mean)), percent);
@@ -63,13 +63,13 @@ pub fn spots(sweep: &Sweep) -> Vec<Spot> {
     spots
 }
 
-/// What reads lack, in words.
-fn lacks(values: f64) -> String {
+/// Formats the mean number of values that a read missed.
+fn format_missed(values: f64) -> String {
     format!("{} values missing in a read", ratio(values))
 }
 
-/// The point of a condition with the least figure. Of equal points, the one with fewer messages. Points with an invalid
-/// run are left out.
+/// The point of a condition with the smallest statistic. Ties go to the point with fewer messages. Points with an
+/// invalid run are excluded.
 fn least(sweep: &Sweep, condition: Condition, get: fn(&Point) -> Option<f64>) -> Option<(usize, f64)> {
     sweep
         .of(condition)
@@ -81,8 +81,8 @@ fn least(sweep: &Sweep, condition: Condition, get: fn(&Point) -> Option<f64>) ->
         })
 }
 
-/// Whether every run of a point keeps limits.
-pub(super) fn keeps(point: &Point, limits: &Limits) -> bool {
+/// Whether every run of a point meets the limits.
+pub(super) fn meets(point: &Point, limits: &Limits) -> bool {
     let below = |spread: Option<super::Spread>, limit: f64| spread.is_some_and(|spread| spread.max < limit);
     point.valid == point.runs
         && point.messages_per_op.max < limits.messages_per_op
@@ -93,7 +93,7 @@ pub(super) fn keeps(point: &Point, limits: &Limits) -> bool {
 fn inside(sweep: &Sweep, limits: &Limits) -> Spot {
     let question = format!("cheapest inside {}'s limits", limits.name);
     let cost = |point: &Point| point.messages_per_op.mean;
-    let kept = sweep.of(Condition::Calm).filter(|(_, point)| keeps(point, limits));
+    let kept = sweep.of(Condition::Calm).filter(|(_, point)| meets(point, limits));
     if let Some((at, point)) = kept.min_by(|(_, a), (_, b)| cost(a).total_cmp(&cost(b))) {
         let (median, max) = (point.stable_median_ms.map(|s| s.max), point.stable_max_ms.map(|s| s.max));
         let answer = format!(
@@ -105,7 +105,7 @@ fn inside(sweep: &Sweep, limits: &Limits) -> Spot {
         );
         return Spot { question, point: Some(at), answer };
     }
-    // The point that is nearest in its worst figure is named.
+    // Report the point whose worst statistic is closest to its limit.
     let miss = |point: &Point| -> Option<f64> {
         let parts = [
             point.messages_per_op.max / limits.messages_per_op,

@@ -6,7 +6,7 @@ use super::floors::{Floors, GLOMERS, is_standard};
 use super::{Condition, Point, Spread, Sweep, spots};
 use crate::report::text::{NONE, grouped, percent, plural, ratio, wrap};
 
-/// The screen at the end of a sweep, at this width.
+/// Renders the terminal summary of a sweep at this width.
 #[must_use]
 pub fn screen(sweep: &Sweep, width: u16) -> String {
     let mut out = String::new();
@@ -25,7 +25,7 @@ pub fn screen(sweep: &Sweep, width: u16) -> String {
     out
 }
 
-/// A condition in words.
+/// The heading of a condition.
 pub(super) fn title(sweep: &Sweep, condition: Condition) -> String {
     let s = &sweep.settings;
     let standing: Vec<&str> = s
@@ -44,7 +44,7 @@ pub(super) fn title(sweep: &Sweep, condition: Condition) -> String {
     }
 }
 
-/// The columns of a condition: their names and contents.
+/// A column's name, and the function that formats its cells.
 type Column = (&'static str, fn(&Point) -> String);
 
 pub(super) fn columns(sweep: &Sweep, condition: Condition) -> Vec<Column> {
@@ -94,13 +94,13 @@ fn worst(spread: Option<Spread>) -> String {
     spread.map_or_else(|| NONE.to_owned(), |spread| grouped(spread.max))
 }
 
-/// The limits of the Gossip Glomers that every run of a point keeps, if they are for its settings.
+/// The Gossip Glomers limits that every run of a point meets, if they apply to its settings.
 pub(super) fn limits_kept<'p>(sweep: &Sweep, point: &'p Point) -> impl Iterator<Item = &'static str> + use<'p> {
     let applies = is_standard(&sweep.settings) && point.cell.condition == Condition::Calm;
-    GLOMERS.iter().filter(move |limits| applies && spots::keeps(point, limits)).map(|limits| limits.name)
+    GLOMERS.iter().filter(move |limits| applies && spots::meets(point, limits)).map(|limits| limits.name)
 }
 
-/// Front, limits kept, and runs that are not valid.
+/// A point's marks: on the front, limits met, and runs that are not valid.
 pub(super) fn marks(sweep: &Sweep, point: &Point) -> String {
     let mut marks = Vec::new();
     let dots = [(point.front_max, "●"), (point.front_median, "○")];
@@ -160,13 +160,13 @@ fn sweet(sweep: &Sweep, width: u16) -> String {
     out
 }
 
-/// The name of a point in texts.
+/// A point's name in sentences.
 pub(super) fn name(sweep: &Sweep, point: &Point) -> String {
     let several = sweep.points.iter().any(|other| other.cell.strategy != point.cell.strategy);
     if several { format!("{} {}", point.cell.strategy, point.cell.label()) } else { point.cell.label() }
 }
 
-/// A run that is not valid for each point that has one, with the options that repeat it.
+/// Lists the first invalid run of each point that has one, with the options that reproduce it.
 fn broken(sweep: &Sweep) -> String {
     let mut out = String::new();
     for point in &sweep.points {

@@ -26,7 +26,7 @@ fn sweep(jobs: usize) -> Sweep {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_bytes_on_any_number_of_threads() {
+fn output_does_not_depend_on_the_thread_count() {
     let (one, three) = (sweep(1), sweep(3));
     assert_eq!(csv(&one), csv(&three));
     assert_eq!(json(&one).unwrap(), json(&three).unwrap());
@@ -59,7 +59,7 @@ fn csv_and_json_can_be_read_back() {
 }
 
 #[test]
-fn points_have_figures_that_fit_together() {
+fn statistics_are_consistent() {
     for point in &sweep(2).points {
         assert_eq!((point.runs, point.valid), (2, 2), "{point:?}");
         let (median, max) = (point.true_median_ms.unwrap(), point.true_max_ms.unwrap());
@@ -68,13 +68,13 @@ fn points_have_figures_that_fit_together() {
         let reached: Vec<f64> = point.coverage_ms.iter().map(|ms| ms.unwrap()).collect();
         assert_eq!(reached.len(), 5);
         assert!(reached[0] == 0.0 && reached.windows(2).all(|pair| pair[0] <= pair[1]), "{reached:?}");
-        // Little's law: what a read lacks is the writes of the time that a value needs to get to a node.
+        // Little's law: a read misses the writes made during the time that a value takes to reach a node.
         assert!(point.lacking.unwrap().mean < 10.0 * (max.max / 1e3) + 1.0);
     }
 }
 
 #[test]
-fn calm_cells_have_no_partition_and_others_have_one_whatever_was_asked_for() {
+fn condition_overrides_the_partition_fault() {
     let mut common = settings();
     common.faults.kinds = vec![FaultKind::Loss, FaultKind::Partition];
     let kinds = |condition| {
@@ -86,10 +86,10 @@ fn calm_cells_have_no_partition_and_others_have_one_whatever_was_asked_for() {
 }
 
 #[test]
-fn sweet_spots_are_points_that_no_other_beats_in_that_figure() {
+fn sweet_spots_are_optimal() {
     let sweep = sweep(2);
     let spots = spots(&sweep);
-    // Nobody set limits for five nodes.
+    // There are no limits for five nodes.
     assert!(spots.iter().all(|spot| !spot.question.contains("limits")), "{spots:?}");
     let fewest = spots.iter().find(|spot| spot.question == "fewest messages").unwrap();
     let chosen = &sweep.points[fewest.point.unwrap()];
@@ -101,7 +101,7 @@ fn sweet_spots_are_points_that_no_other_beats_in_that_figure() {
 }
 
 #[test]
-fn every_plot_can_be_drawn_and_names_each_point() {
+fn every_plot_renders_and_labels_its_points() {
     let sweep = sweep(2);
     let sheets = sheets(&sweep);
     let names: Vec<&str> = sheets.iter().map(|sheet| sheet.name.as_str()).collect();
@@ -114,18 +114,18 @@ fn every_plot_can_be_drawn_and_names_each_point() {
 }
 
 #[test]
-fn limits_are_kept_only_if_every_run_keeps_them() {
+fn every_run_must_meet_a_limit() {
     let mut point = sweep(1).points[0].clone();
     let limits = floors::GLOMERS[0];
-    assert!(spots::keeps(&point, &limits), "{point:?}");
+    assert!(spots::meets(&point, &limits), "{point:?}");
     point.stable_max_ms = Some(Spread { mean: 500.0, min: 400.0, max: 600.0 });
-    assert!(!spots::keeps(&point, &limits));
+    assert!(!spots::meets(&point, &limits));
     point.stable_max_ms = None;
-    assert!(!spots::keeps(&point, &limits), "a figure that does not exist keeps nothing");
+    assert!(!spots::meets(&point, &limits), "a missing statistic meets no limit");
 }
 
 #[test]
-fn a_workload_without_sets_has_convergence_instead_of_latencies() {
+fn workload_without_sets_reports_convergence() {
     let settings = Settings { workload: crate::settings::Workload::PnCounter, ..settings() };
     let points = run(&settings, &cells()[..2], (1, 1), &|| true).unwrap();
     assert!(points.iter().all(|point| point.true_max_ms.is_none() && point.max_ms().is_some()), "{points:?}");

@@ -5,9 +5,9 @@ use rumormill_core::storage::Heap;
 
 use crate::history::{Call, History};
 use crate::settings::Settings;
-use crate::workload::inside::{Inside, Look};
+use crate::workload::inside::{Invariants, Observation};
 
-/// The totals of all nodes, and the sums that are possible.
+/// The totals of all nodes, and the possible range.
 #[derive(Debug)]
 pub(crate) struct Bounded {
     /// The total of each node.
@@ -23,15 +23,15 @@ impl Bounded {
     }
 }
 
-impl Inside for Bounded {
+impl Invariants for Bounded {
     fn start(&mut self, node: usize) {
         self.totals[node] = 0;
     }
 
-    fn look(&mut self, node: usize, member: &Member<Heap>, _: &Settings, history: &History) -> Look {
+    fn observe(&mut self, node: usize, member: &Member<Heap>, _: &Settings, history: &History) -> Observation {
         let total = member.store().counter.value();
         if std::mem::replace(&mut self.totals[node], total) == total {
-            return Look::default();
+            return Observation::default();
         }
         for op in &history.ops[self.read..] {
             let Call::Increment(delta) = op.call else { continue };
@@ -39,11 +39,12 @@ impl Inside for Bounded {
             *sum += i128::from(delta);
         }
         self.read = history.ops.len();
-        let mut look = Look { total: Some(i64::try_from(total).unwrap_or(i64::MAX)), ..Look::default() };
+        let mut observation =
+            Observation { total: Some(i64::try_from(total).unwrap_or(i64::MAX)), ..Observation::default() };
         if total < self.possible.0 || total > self.possible.1 {
-            look.broken.push(format!("the counter is {total}, but the possible range is {:?}", self.possible));
+            observation.broken.push(format!("the counter is {total}, but the possible range is {:?}", self.possible));
         }
-        look
+        observation
     }
 
     /// A cell for each row.

@@ -18,7 +18,7 @@ use crate::check::{Checker, final_state, monotonic, staleness};
 use crate::history::{Answer, Call};
 use crate::settings::{Settings, ValueKind};
 
-/// The error that says that there is no counter of this name.
+/// The error code for a counter that does not exist.
 const NO_SUCH_KEY: i64 = 20;
 
 /// Maelstrom's grow-only counter.
@@ -29,23 +29,23 @@ pub(crate) static G_COUNTER: Counter =
 pub(crate) static PN_COUNTER: Counter =
     Counter { name: "pn-counter", of_node: Workload::PnCounter, deltas: -5..5, only_grows: false, has_name: false };
 
-/// A counter by name.
+/// A named counter.
 pub(crate) static NAMED_COUNTER: Counter = Counter {
     name: "named-counter",
     of_node: Workload::Kv,
-    // An addition of 0 changes nothing, but for the first one.
+    // Adding 0 changes nothing, except the first time.
     deltas: 1..8,
     only_grows: false,
     has_name: true,
 };
 
-/// A counter, and the numbers that clients add to it.
+/// A counter workload, and the deltas that clients add.
 #[derive(Debug)]
 pub(crate) struct Counter {
     name: &'static str,
     of_node: Workload,
     deltas: Range<i64>,
-    /// Whether a node may never show less than before.
+    /// Whether a node's total must never decrease.
     only_grows: bool,
     /// Whether requests name the counter.
     has_name: bool,
@@ -73,7 +73,7 @@ impl DataType for Counter {
     }
 
     fn effect(&self, call: &Call) -> Effect {
-        let Call::Increment(delta) = call else { return Effect::Shows };
+        let Call::Increment(delta) = call else { return Effect::Reads };
         if *delta == 0 { Effect::None } else { Effect::Changes }
     }
 
@@ -95,7 +95,7 @@ impl DataType for Counter {
         if matches!(call, Call::Increment(_)) && !self.has_name { &[] } else { &["value"] }
     }
 
-    /// Nobody has counted.
+    /// A counter that does not exist reads as 0.
     fn answer_of_error(&self, call: &Call, code: i64) -> Option<Answer> {
         (self.has_name && code == NO_SUCH_KEY && matches!(call, Call::Read)).then_some(Answer::Total(0))
     }

@@ -1,7 +1,7 @@
 //! Checkers for counter reads: all nodes end with the same total, and a grow-only counter never decreases. Stale reads
 //! are counted.
 
-use super::sums::{Asked, increment};
+use super::sums::{Invoked, increment};
 use crate::check::final_state::disagreement;
 use crate::check::monotonic::replay;
 use crate::check::view::View;
@@ -22,17 +22,17 @@ fn differ(view: &View<'_>, found: &mut Found) {
         Some(_) | None => None,
     });
     if let Some(who) = disagreement(view, totals) {
-        let message = format!("In the end nodes showed different totals{}: {who}.", view.quiet_hint());
-        found.note(view.in_the_end(), message);
+        let message = format!("In the end nodes showed different totals{}: {who}.", view.recovery_hint());
+        found.note(view.final_validity(), message);
     }
 }
 
 pub(super) fn monotonic(view: &View<'_>) -> Found {
-    monotonic::told(fallen(view))
+    monotonic::findings(decreases(view))
 }
 
-/// Reads that show less than an earlier read of the same process.
-fn fallen(view: &View<'_>) -> Vec<String> {
+/// Describes the reads that returned less than an earlier read from the same process.
+fn decreases(view: &View<'_>) -> Vec<String> {
     let total = |op: &Op| match op.answer() {
         Some(Answer::Total(total)) => Some(*total),
         Some(_) | None => None,
@@ -55,12 +55,12 @@ fn fallen(view: &View<'_>) -> Vec<String> {
 }
 
 pub(super) fn staleness(view: &View<'_>) -> Found {
-    staleness::told(stale(view))
+    staleness::findings(stale(view))
 }
 
-/// How many reads there were, and how many of them were stale.
+/// Returns the number of reads and of stale reads.
 fn stale(view: &View<'_>) -> (usize, usize) {
-    let asked = Asked::new(view);
+    let asked = Invoked::new(view);
     // The completion of each acknowledged increment, and its delta.
     let mut acknowledged: Vec<(Micros, i128)> = Vec::new();
     for op in view.history.ops.iter().filter(|op| op.answer().is_some() && view.died(op).is_none()) {
@@ -82,7 +82,7 @@ fn stale(view: &View<'_>) -> (usize, usize) {
         let before = sums.partition_point(|&(at, ..)| at < op.invoked_us);
         let (lowering, raising) = before.checked_sub(1).map_or((0, 0), |last| (sums[last].1, sums[last].2));
         let (least, most) = asked.until(op.completed_us);
-        // A total has to include what was acknowledged, and may include whatever else was asked for.
+        // A fresh total includes every acknowledged increment, and may include any other that was invoked.
         let possible = least + raising..=most + lowering;
         reads += 1;
         stale += usize::from(!possible.contains(&i128::from(total)));
@@ -98,7 +98,7 @@ mod tests {
     use crate::settings::Workload;
 
     #[test]
-    fn different_totals_are_invalid_and_told_by_node() {
+    fn different_totals_are_reported_by_node() {
         let mut run = Run::new(Workload::PnCounter, 3);
         for (node, total) in [(0, 41), (1, 40), (2, 41)] {
             run.total(node, 20_000, 20_001, total);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grow_only_counter_that_goes_back_is_invalid() {
+    fn decreasing_g_counter_is_invalid() {
         let mut run = Run::new(Workload::GCounter, 1);
         run.increment(0, 100, 3);
         run.total(0, 200, 201, 3);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_total_is_stale_when_it_cannot_include_what_was_acknowledged_before() {
+    fn total_that_misses_an_acknowledged_delta_is_stale() {
         let mut run = Run::new(Workload::PnCounter, 1);
         run.increment(0, 100, 4);
         run.info(0, 150, Call::Increment(-3));

@@ -27,7 +27,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found
 }
 
-/// Totals after the main phase.
+/// Checks the totals after the main phase.
 fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
     let sums = Sums::new(view);
     let last: Vec<_> = totals.iter().filter(|(op, _)| op.phase != Phase::Main).collect();
@@ -37,12 +37,12 @@ fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
         found.unknown("No final read was acknowledged, so the sum is not known.".to_owned());
     }
     let wrong = last.iter().filter(|(_, total)| !sums.allow(i128::from(*total)));
-    let wrong: Vec<String> = wrong.map(|(op, total)| says(view, op, *total)).collect();
+    let wrong: Vec<String> = wrong.map(|(op, total)| describe_read(view, op, *total)).collect();
     if !wrong.is_empty() {
         let n = count(wrong.len(), "final read");
-        let (sum, hint) = (sums.describe(), view.quiet_hint());
+        let (sum, hint) = (sums.describe(), view.recovery_hint());
         let message = format!("{n} showed an impossible sum: {}; {sum}{hint}.", examples(wrong));
-        found.note(view.in_the_end(), message);
+        found.note(view.final_validity(), message);
     }
     if sums.died > 0 {
         found.remark(format!(
@@ -53,14 +53,14 @@ fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
     }
 }
 
-/// Totals of the main phase.
+/// Checks the totals of the main phase.
 fn between(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
-    let asked = Asked::new(view);
+    let asked = Invoked::new(view);
     let mut wrong = Vec::new();
     for (op, total) in totals.iter().filter(|(op, _)| op.phase == Phase::Main) {
         let (least, most) = asked.until(op.completed_us);
         if !(least..=most).contains(&i128::from(*total)) {
-            wrong.push(format!("{}, possible range {least} to {most}", says(view, op, *total)));
+            wrong.push(format!("{}, possible range {least} to {most}", describe_read(view, op, *total)));
         }
     }
     if !wrong.is_empty() {
@@ -69,11 +69,11 @@ fn between(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
     }
 }
 
-fn says(view: &View<'_>, op: &Op, total: i64) -> String {
+fn describe_read(view: &View<'_>, op: &Op, total: i64) -> String {
     format!("{total} by {} at {}", view.node(op.node), view.time(op.completed_us))
 }
 
-/// The delta of an increment that was not refused.
+/// The delta of an increment that did not fail.
 pub(crate) fn increment(op: &Op) -> Option<i128> {
     match op.call {
         Call::Increment(delta) if op.may_have_happened() => Some(i128::from(delta)),
@@ -81,13 +81,13 @@ pub(crate) fn increment(op: &Op) -> Option<i128> {
     }
 }
 
-/// The sums that were possible at each time, from the increments that were invoked by then.
-pub(crate) struct Asked {
+/// The range of possible sums at each time, from the increments invoked by then.
+pub(crate) struct Invoked {
     /// A time, the sum of all negative increments until then, and the sum of all positive ones.
     sums: Vec<(Micros, i128, i128)>,
 }
 
-impl Asked {
+impl Invoked {
     pub(crate) fn new(view: &View<'_>) -> Self {
         let (mut least, mut most) = (0, 0);
         let sums = view.history.ops.iter().filter_map(|op| {
@@ -99,14 +99,14 @@ impl Asked {
         Self { sums: sums.collect() }
     }
 
-    /// The least and the most that a node can show at this time.
+    /// The smallest and largest total that a node can return at this time.
     pub(crate) fn until(&self, at: Micros) -> (i128, i128) {
         let n = self.sums.partition_point(|&(invoked_us, ..)| invoked_us <= at);
         n.checked_sub(1).map_or((0, 0), |last| (self.sums[last].1, self.sums[last].2))
     }
 }
 
-/// The sums that are possible in the end.
+/// The possible final sums.
 struct Sums {
     acknowledged: usize,
     died: usize,
@@ -156,27 +156,28 @@ impl Sums {
 pub(crate) struct Subsets {
     least: i128,
     most: i128,
-    /// Bit i says that `least + i` is a sum. `None` when there are too many sums; then every number in between passes.
+    /// Bit i is set if `least + i` is a sum. `None` if there are too many sums, in which case every number in the range
+    /// passes.
     exact: Option<Vec<u64>>,
 }
 
 impl Subsets {
     /// The widest range that is computed exactly. It takes 8 KiB, and a run with small deltas stays far below it.
-    const WIDEST: i128 = 1 << 16;
-    /// The most words that are shifted for all numbers together.
-    const WORK: usize = 1 << 21;
+    const MAX_RANGE: i128 = 1 << 16;
+    /// The maximum number of word shifts, over all numbers.
+    const MAX_WORK: usize = 1 << 21;
 
     pub(crate) fn new(numbers: &[i128]) -> Self {
         let least: i128 = numbers.iter().map(|&n| n.min(0)).sum();
         let most: i128 = numbers.iter().map(|&n| n.max(0)).sum();
-        let width = usize::try_from((most - least + 1).min(Self::WIDEST + 1)).unwrap_or(usize::MAX);
+        let width = usize::try_from((most - least + 1).min(Self::MAX_RANGE + 1)).unwrap_or(usize::MAX);
         let words = width.div_ceil(64);
-        if most - least >= Self::WIDEST || words * numbers.len() > Self::WORK {
+        if most - least >= Self::MAX_RANGE || words * numbers.len() > Self::MAX_WORK {
             return Self { least, most, exact: None };
         }
         let mut exact = vec![0; words];
-        // The least sum has all negative numbers. To leave one of them out raises the sum by its amount, just as to
-        // take a positive number in does.
+        // The smallest sum includes all negative numbers. Omitting one raises the sum by its magnitude, just as
+        // including a positive number does.
         exact[0] = 1;
         for &number in numbers {
             or_shifted(&mut exact, usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX));
@@ -235,14 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn another_final_sum_is_invalid() {
+    fn wrong_final_sum_is_invalid() {
         let mut run = run();
         run.end_total(4);
         run.finds("counter", Validity::Invalid, &["4 by n0", "2 final reads", "sum to 3"]);
     }
 
     #[test]
-    fn a_refused_increment_must_not_count() {
+    fn rejected_increment_must_not_count() {
         let mut run = run();
         run.fail(0, 200, Call::Increment(2));
         run.end_total(5);
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn an_increment_of_unknown_outcome_may_count_or_not_but_not_in_part() {
+    fn indefinite_increment_counts_fully_or_not_at_all() {
         for (total, valid) in [(3, true), (5, true), (4, false), (6, false), (2, false)] {
             let mut run = run();
             run.info(0, 200, Call::Increment(2));
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn an_increment_that_died_with_a_process_may_count_or_not() {
+    fn increment_lost_in_a_crash_is_optional() {
         for total in [-1, 3] {
             let mut run = run();
             run.kill(0, 300, &[0], &[]);
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_total_of_the_main_phase_beyond_everything_asked_for_is_invalid() {
+    fn total_outside_the_invoked_range_is_invalid() {
         let mut run = run();
         run.total(1, 105, 108, 5);
         run.total(1, 105, 109, -1);
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn with_too_much_uncertainty_every_sum_in_between_passes() {
+    fn too_much_uncertainty_falls_back_to_the_range() {
         let subsets = Subsets::new(&[i128::from(i64::MAX), -5, i128::from(i64::MIN)]);
         assert!(subsets.contain(17) && subsets.contain(i128::from(i64::MIN) - 5));
         assert!(!subsets.contain(i128::from(i64::MIN) - 6));
@@ -297,7 +298,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sums_of_subsets_are_what_trying_all_of_them_gives(numbers in proptest::collection::vec(-70_i128..70, 0..10)) {
+        fn subset_sums_match_brute_force(numbers in proptest::collection::vec(-70_i128..70, 0..10)) {
             let all: Vec<i128> = (0_u32..1 << numbers.len())
                 .map(|pick| numbers.iter().enumerate().filter(|(i, _)| pick >> i & 1 == 1).map(|(_, n)| n).sum())
                 .collect();

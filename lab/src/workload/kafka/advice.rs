@@ -8,10 +8,10 @@ use crate::check::words::{count, examples};
 use crate::history::{Answer, Call, Op};
 use crate::settings::{Micros, SECOND};
 
-/// A commit may take this long until all nodes know of it.
-const SPREADS_US: Micros = 2 * SECOND;
-/// Offsets above this, and above ten times the number of messages, are called large.
-const LARGE: i64 = 100_000;
+/// The time allowed for a commit to reach all nodes.
+const COMMIT_PROPAGATION_US: Micros = 2 * SECOND;
+/// Offsets above this, and above ten times the number of messages, cause a warning.
+const LARGE_OFFSET: i64 = 100_000;
 
 pub(super) fn check(records: &Records<'_>, found: &mut Found) {
     let highest = Highest::new(records);
@@ -28,7 +28,7 @@ fn warn(what: &str, list: Vec<String>, found: &mut Found) {
     }
 }
 
-/// The highest offset of each key that had been acknowledged by some moment.
+/// Each key's highest acknowledged offset over time.
 struct Highest(BTreeMap<u64, Vec<(Micros, i64)>>);
 
 impl Highest {
@@ -55,7 +55,7 @@ impl Highest {
     }
 }
 
-/// Offsets that were committed have to come back.
+/// Checks that `list_committed_offsets` returns the committed offsets.
 fn committed(records: &Records<'_>, found: &mut Found) {
     // For each key: when a commit was first acknowledged, and all offsets that were committed.
     let mut commits: BTreeMap<u64, (Option<Micros>, BTreeSet<i64>)> = BTreeMap::new();
@@ -76,8 +76,9 @@ fn committed(records: &Records<'_>, found: &mut Found) {
         for key in keys {
             let known = commits.get(key);
             match listed.get(key) {
-                None if known
-                    .is_some_and(|(first, _)| first.is_some_and(|first| first + SPREADS_US < op.invoked_us)) =>
+                None if known.is_some_and(|(first, _)| {
+                    first.is_some_and(|first| first + COMMIT_PROPAGATION_US < op.invoked_us)
+                }) =>
                 {
                     forgotten.push(format!("k{key} by {}", records.place(op)));
                 }
@@ -89,10 +90,10 @@ fn committed(records: &Records<'_>, found: &mut Found) {
         }
     }
     warn("`list_committed_offsets` omitted a key that had been committed", forgotten, found);
-    warn("`list_committed_offsets` showed an offset that nobody had committed", invented, found);
+    warn("`list_committed_offsets` showed an offset that was never committed", invented, found);
 }
 
-/// A message that is sent after another was acknowledged should get a higher offset, whoever sends it.
+/// Checks that a message sent after another was acknowledged gets a higher offset, even from a different client.
 fn order(records: &Records<'_>, highest: &Highest, found: &mut Found) {
     let mut back = Vec::new();
     for ((key, value), sent) in &records.sent {
@@ -127,7 +128,7 @@ fn polls(records: &Records<'_>, highest: &Highest, found: &mut Found) {
     let (mut all, mut old) = (0, 0);
     for (op, asked, messages) in polls {
         all += 1;
-        old += usize::from(asked.iter().any(|(key, from)| lacks(op, *key, *from, messages, highest)));
+        old += usize::from(asked.iter().any(|(key, from)| misses_latest(op, *key, *from, messages, highest)));
     }
     if old > 0 {
         found.remark(format!(
@@ -137,14 +138,14 @@ fn polls(records: &Records<'_>, highest: &Highest, found: &mut Found) {
     }
 }
 
-/// Whether a poll lacks the last message of a key that had been acknowledged before.
-fn lacks(op: &Op, key: u64, from: i64, messages: &[(u64, Vec<(i64, i64)>)], highest: &Highest) -> bool {
+/// Whether a poll misses a key's last previously acknowledged message.
+fn misses_latest(op: &Op, key: u64, from: i64, messages: &[(u64, Vec<(i64, i64)>)], highest: &Highest) -> bool {
     let list = messages.iter().find(|(shown, _)| *shown == key).map(|(_, list)| list);
     let last = list.and_then(|list| list.iter().map(|(offset, _)| *offset).max()).unwrap_or(from.saturating_sub(1));
     highest.before(key, op.invoked_us).is_some_and(|known| known > last)
 }
 
-/// Replies that Maelstrom's checker cannot take.
+/// Warns of replies that Maelstrom's checker cannot handle.
 fn form(records: &Records<'_>, found: &mut Found) {
     let empty = records.polls.iter().find(|poll| poll.list.is_empty());
     if let Some(poll) = empty {
@@ -157,7 +158,7 @@ fn form(records: &Records<'_>, found: &mut Found) {
     }
     let largest = records.logs.iter().filter_map(|(key, log)| Some((*log.keys().next_back()?, *key))).max();
     let messages = 10 * records.sent.len() as i64;
-    if let Some((offset, key)) = largest.filter(|(offset, _)| *offset > LARGE.max(messages)) {
+    if let Some((offset, key)) = largest.filter(|(offset, _)| *offset > LARGE_OFFSET.max(messages)) {
         found.warn(format!(
             "Offsets are large: {offset} for k{key}. Maelstrom's checker needs memory for each offset from 0 on."
         ));

@@ -9,19 +9,19 @@ use crate::history::{Answer, Call, Op, Outcome};
 use crate::settings::Settings;
 use crate::workload::Calls;
 
-/// Messages to one key before another key takes its place.
+/// The number of messages sent to a key before a new key replaces it.
 const MESSAGES_PER_KEY: i64 = 16;
-/// One operation in so many takes other keys.
-const TAKES_KEYS: u32 = 64;
-/// One time in so many, these are also all keys with messages that nobody has polled.
-const TAKES_UNSEEN: u32 = 3;
-/// A client crashes about every so many seconds. Its successor has no keys.
-const CRASHES_S: f64 = 30.0;
+/// One in this many operations assigns new keys to the client.
+const REASSIGN_PERIOD: u32 = 64;
+/// One in this many assignments also includes all keys with unpolled messages.
+const ASSIGN_UNSEEN_PERIOD: u32 = 3;
+/// The mean number of seconds between a client's crashes. Its successor has no keys.
+const CRASH_INTERVAL_S: f64 = 30.0;
 
 /// All clients, and what they know of the logs.
 #[derive(Debug)]
 pub(super) struct Readers {
-    /// Keys in use, and the last message of each. A later one is used twice as often as the one before it.
+    /// The keys in use, with each one's last message. Each key is used twice as often as the one before it.
     pool: Vec<(u64, i64)>,
     next_key: u64,
     /// For each client: its keys, and the offset from which it polls each.
@@ -30,9 +30,9 @@ pub(super) struct Readers {
     highest: BTreeMap<u64, i64>,
     /// The highest offset that was polled.
     polled: BTreeMap<u64, i64>,
-    /// The share of operations before which a client crashes.
+    /// The fraction of operations before which a client crashes.
     crashes: f64,
-    /// Clients that read everything again in the end.
+    /// The clients that have started their final reads.
     last: BTreeSet<usize>,
 }
 
@@ -44,12 +44,12 @@ impl Readers {
             positions: BTreeMap::new(),
             highest: BTreeMap::new(),
             polled: BTreeMap::new(),
-            crashes: settings.concurrency as f64 / (CRASHES_S * settings.rate),
+            crashes: settings.concurrency as f64 / (CRASH_INTERVAL_S * settings.rate),
             last: BTreeSet::new(),
         }
     }
 
-    /// A place in the pool: the last one half of the time, the one before it a quarter, and so on.
+    /// Picks an index in the pool: the last with probability 1/2, the one before with 1/4, and so on.
     fn place(&self, rng: &mut XorShiftRng) -> usize {
         let last = self.pool.len() - 1;
         last - (rng.random::<u64>().trailing_zeros() as usize).min(last)
@@ -67,9 +67,9 @@ impl Readers {
         Call::Send { key, value }
     }
 
-    fn take_keys(&self, rng: &mut XorShiftRng) -> Call {
+    fn assign_keys(&self, rng: &mut XorShiftRng) -> Call {
         let mut keys = BTreeSet::from([self.pool[self.place(rng)].0]);
-        if rng.random_range(0..TAKES_UNSEEN) == 0 {
+        if rng.random_range(0..ASSIGN_UNSEEN_PERIOD) == 0 {
             let is_unseen = |(key, highest): &(&u64, &i64)| self.polled.get(key).is_none_or(|polled| polled < highest);
             keys.extend(self.highest.iter().filter(is_unseen).map(|(key, _)| *key));
         }
@@ -81,7 +81,7 @@ impl Readers {
         Call::Poll(keys.map(|(key, offset)| (*key, *offset)).collect())
     }
 
-    /// A client got messages. Returns how far it has read, which it commits.
+    /// Records the messages that a client received. Returns the offsets that it has reached and will commit.
     fn receive(&mut self, client: usize, messages: &[(u64, Vec<(i64, i64)>)]) -> Vec<(u64, i64)> {
         let highest = |list: &Vec<(i64, i64)>| list.iter().map(|(offset, _)| *offset).max();
         let read: Vec<(u64, i64)> = messages.iter().filter_map(|(key, list)| Some((*key, highest(list)?))).collect();
@@ -101,15 +101,15 @@ impl Calls for Readers {
         if rng.random::<f64>() < self.crashes {
             self.positions.remove(&client);
         }
-        if rng.random_range(0..TAKES_KEYS) == 0 {
-            return self.take_keys(rng);
+        if rng.random_range(0..REASSIGN_PERIOD) == 0 {
+            return self.assign_keys(rng);
         }
         if is_write { self.send(rng) } else { self.poll(client) }
     }
 
     fn ended(&mut self, op: &Op) -> Option<Call> {
         let Outcome::Ok { answer } = &op.outcome else {
-            // After an unknown outcome another client takes its place.
+            // After an unknown outcome, a new client replaces this one.
             if matches!(op.outcome, Outcome::Info { .. }) && !matches!(op.call, Call::Committed(_)) {
                 self.positions.remove(&op.client);
             }
@@ -135,14 +135,14 @@ impl Calls for Readers {
         None
     }
 
-    /// In the end every client reads all keys from their beginning, until it has everything that was seen.
+    /// At the end, every client reads all keys from the start, until it has every message that was observed.
     fn last(&mut self, client: usize) -> Option<Call> {
         if self.last.insert(client) {
             self.positions.insert(client, self.highest.keys().map(|key| (*key, 0)).collect());
         }
         let positions = self.positions.get(&client)?;
-        let lacks = |(key, highest): (&u64, &i64)| positions.get(key).is_some_and(|next| next <= highest);
-        self.highest.iter().any(lacks).then(|| self.poll(client))
+        let is_behind = |(key, highest): (&u64, &i64)| positions.get(key).is_some_and(|next| next <= highest);
+        self.highest.iter().any(is_behind).then(|| self.poll(client))
     }
 
     fn inspection(&self) -> Vec<Call> {

@@ -28,7 +28,7 @@ use crate::check::{Checker, Found};
 use crate::history::{Answer, Call};
 use crate::settings::{Settings, ValueKind};
 
-/// Logs, one for each key.
+/// The log workload, with one log per key.
 #[derive(Debug)]
 pub(crate) struct Kafka;
 
@@ -37,7 +37,7 @@ impl DataType for Kafka {
         "kafka"
     }
 
-    /// The built-in node has no log, and refuses the requests.
+    /// The built-in node has no log and rejects these requests.
     fn of_node(&self) -> Workload {
         Workload::Echo
     }
@@ -46,7 +46,7 @@ impl DataType for Kafka {
         false
     }
 
-    fn rests_in_the_end(&self) -> bool {
+    fn needs_recovery_time(&self) -> bool {
         true
     }
 
@@ -59,7 +59,7 @@ impl DataType for Kafka {
     }
 
     fn effect(&self, call: &Call) -> Effect {
-        if matches!(call, Call::Send { .. } | Call::Commit(_)) { Effect::Changes } else { Effect::Shows }
+        if matches!(call, Call::Send { .. } | Call::Commit(_)) { Effect::Changes } else { Effect::Reads }
     }
 
     fn request(&self, call: &Call) -> &'static str {
@@ -117,7 +117,7 @@ impl DataType for Kafka {
     }
 }
 
-/// The values of an object whose keys are those that the lab uses: numbers in strings.
+/// Parses an object whose keys are the lab's keys: numbers in strings.
 fn by_key<T: serde::de::DeserializeOwned>(raw: &str) -> Option<Vec<(u64, T)>> {
     let all: BTreeMap<String, T> = serde_json::from_str(raw).ok()?;
     all.into_iter().map(|(key, value)| Some((key.parse().ok()?, value))).collect()
@@ -132,7 +132,7 @@ fn check(view: &crate::check::view::View<'_>) -> Found {
     found
 }
 
-/// Notes an anomaly with its name in Maelstrom's results, and the first examples.
+/// Reports an anomaly under its name in Maelstrom's results, with the first examples.
 fn report(name: &str, what: &str, list: Vec<String>, found: &mut Found) {
     if !list.is_empty() {
         let n = count(list.len(), "time");

@@ -36,8 +36,8 @@ fn within_replies(records: &Records<'_>, found: &mut Found) {
     );
 }
 
-/// A client that polls from the offset after the last one it got goes on where it was. One that polls from elsewhere has taken
-/// the key anew.
+/// A client that polls from the offset after its last message continues where it stopped. One that polls from elsewhere
+/// has been reassigned the key.
 fn between_replies(records: &Records<'_>, found: &mut Found) {
     let (mut skips, mut back) = (Vec::new(), Vec::new());
     let mut last: BTreeMap<(usize, u64), (i64, i64)> = BTreeMap::new();
@@ -82,7 +82,7 @@ fn sends(records: &Records<'_>, found: &mut Found) {
             }
             _ => {}
         }
-        // Another client takes its place.
+        // A new client replaces this one.
         if matches!(op.outcome, Outcome::Info { .. }) {
             last.retain(|(of, _), _| *of != client);
         }

@@ -53,25 +53,25 @@ fn missing(records: &Records<'_>, found: &mut Found) {
 }
 
 fn early_and_refused(records: &Records<'_>, found: &mut Found) {
-    let (mut refused, mut early, mut strangers) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let (mut refused, mut early, mut unknown_values) = (Vec::new(), Vec::new(), BTreeSet::new());
     for ((key, value), Sent { op, has_failed, polled_us, .. }) in &records.sent {
         let Some(polled_us) = polled_us else { continue };
         if *has_failed {
-            refused.push(format!("k{key}={value}, refused by {}", records.place(op)));
+            refused.push(format!("k{key}={value}, rejected by {}", records.place(op)));
         } else if *polled_us < op.invoked_us {
             early.push(format!("k{key}={value}, sent at {}", records.view.time(op.invoked_us)));
         }
     }
     for poll in &records.polls {
         let unknown = poll.list.iter().filter(|(_, value)| !records.sent.contains_key(&(poll.key, *value)));
-        strangers.extend(unknown.map(|(_, value)| format!("k{}={value} by {}", poll.key, records.place(poll.op))));
+        unknown_values.extend(unknown.map(|(_, value)| format!("k{}={value} by {}", poll.key, records.place(poll.op))));
     }
     report("G1a", "polls showed a message whose `send` had been rejected", refused, found);
     report("G1c-realtime", "a poll showed a message before it was sent", early, found);
     report(
         "unknown message",
-        "polls showed a message that nobody sent. Maelstrom's checker stops there, and its run counts as unknown",
-        strangers.into_iter().collect(),
+        "polls showed a message that was never sent. Maelstrom's checker stops there, and its run counts as unknown",
+        unknown_values.into_iter().collect(),
         found,
     );
 }
@@ -79,7 +79,8 @@ fn early_and_refused(records: &Records<'_>, found: &mut Found) {
 /// Whether a request is of a kind.
 type IsKind = fn(&Call) -> bool;
 
-/// Each kind of operation has to succeed, and one has to begin after another has ended.
+/// Checks that each kind of operation succeeds at least once, and that some operation starts after another has
+/// completed.
 fn successes(records: &Records<'_>, found: &mut Found) {
     let ops = || records.view.history.ops.iter().filter(|op| op.phase == Phase::Main);
     let kinds: [(&str, IsKind); 3] = [
@@ -87,7 +88,7 @@ fn successes(records: &Records<'_>, found: &mut Found) {
         ("poll", |call| matches!(call, Call::Poll(_))),
         ("list_committed_offsets", |call| matches!(call, Call::Committed(_))),
     ];
-    // A few requests can all meet processes that were killed.
+    // If there are only a few requests, all of them may have gone to killed processes.
     let has_kills = records.view.trace.faults.iter().any(|fault| matches!(fault.what, FaultChange::Kill { .. }));
     let few = if has_kills { 3 } else { 0 };
     for (name, is_kind) in kinds {

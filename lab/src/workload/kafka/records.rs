@@ -9,31 +9,31 @@ use crate::settings::Micros;
 /// A message that a client sent.
 pub(super) struct Sent<'a> {
     pub(super) op: &'a Op,
-    /// Its offset: as acknowledged, or as polls showed it.
+    /// Its offset, from the acknowledgement or from a poll.
     pub(super) offset: Option<i64>,
     pub(super) is_acknowledged: bool,
-    /// Whether it was refused for certain.
+    /// Whether it definitely failed.
     pub(super) has_failed: bool,
-    /// When the first poll that shows it ended.
+    /// When the first poll that returned it completed.
     pub(super) polled_us: Option<Micros>,
 }
 
-/// What a poll showed of a key.
+/// What a poll returned for one key.
 pub(super) struct Polled<'a> {
     pub(super) op: &'a Op,
     pub(super) key: u64,
-    /// From where the client asked.
+    /// The requested offset.
     pub(super) from: Option<i64>,
     /// Offsets and messages, in the order of the reply.
     pub(super) list: &'a [(i64, i64)],
 }
 
-/// Everything that was seen.
+/// All observations of a run.
 pub(super) struct Records<'a> {
     pub(super) view: &'a View<'a>,
     /// For each key: its occupied offsets, and the messages that were seen at each.
     pub(super) logs: BTreeMap<u64, BTreeMap<i64, BTreeSet<i64>>>,
-    /// The place of each occupied offset among those of its key.
+    /// The rank of each occupied offset within its key.
     ranks: BTreeMap<(u64, i64), usize>,
     /// By key and message.
     pub(super) sent: BTreeMap<(u64, i64), Sent<'a>>,
@@ -86,13 +86,13 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// How many occupied offsets lie between two, the second one included. It is negative for a step back.
+    /// The number of occupied offsets in `(from, to]`. Negative if `to` precedes `from`.
     pub(super) fn step(&self, key: u64, from: i64, to: i64) -> i64 {
         let rank = |offset| self.ranks.get(&(key, offset)).map(|rank| *rank as i64);
         rank(to).zip(rank(from)).map_or(1, |(to, from)| to - from)
     }
 
-    /// The occupied offsets between two, in words.
+    /// Lists the occupied offsets strictly between two offsets.
     pub(super) fn between(&self, key: u64, from: i64, to: i64) -> String {
         let inside = self.logs.get(&key).into_iter().flat_map(|log| log.range(from.saturating_add(1)..to));
         let all: Vec<String> = inside.map(|(offset, _)| offset.to_string()).take(4).collect();

@@ -5,8 +5,8 @@ use crate::history::{Answer, Call, Outcome};
 use crate::judgement::Validity;
 use crate::settings::Workload;
 
-/// A run of one client. The first word of each step says what: `S a0` is a send of a that got offset 0, `S a` one that timed out,
-/// `S a!` one that was refused, and `P a0 c2` a poll from the offset that follows the last poll.
+/// Builds a run of one client from steps. `S a0` is a send of a that got offset 0, `S a` one that timed out, `S a!` one
+/// that was rejected, and `P a0 c2` a poll from the offset after the last poll.
 fn run(steps: &[&str]) -> Run {
     let mut run = Run::new(Workload::Kafka, 1);
     let mut next = 0;
@@ -48,7 +48,7 @@ fn finds(steps: &[&str], name: &str) {
 }
 
 #[test]
-fn each_anomaly_is_found_by_its_name() {
+fn each_anomaly_is_reported_by_name() {
     finds(&["S a0", "P a0 a1"], "duplicate");
     finds(&["S a0", "S b0"], "inconsistent-offsets");
     finds(&["S a", "S c", "S b1", "P a0 c2"], "int-poll-skip");
@@ -65,10 +65,10 @@ fn each_anomaly_is_found_by_its_name() {
 }
 
 #[test]
-fn a_message_again_is_found_when_the_client_went_on_from_behind_it() {
+fn repeated_message_on_a_continued_poll_is_reported() {
     let mut run = run(&["S a0", "P a0"]);
     let again = Answer::Messages(vec![(3, vec![(0, 1)])]);
-    // From the committed offset it is right.
+    // Polling again from the committed offset is valid.
     run.ok(0, 500, 501, Call::Poll(vec![(3, 0)]), again.clone());
     assert_eq!(names(&run), [""; 0]);
     run.ok(0, 600, 601, Call::Poll(vec![(3, 1)]), again);
@@ -76,20 +76,20 @@ fn a_message_again_is_found_when_the_client_went_on_from_behind_it() {
 }
 
 #[test]
-fn a_right_log_has_no_anomaly_though_its_offsets_have_gaps() {
+fn gaps_in_offsets_are_valid() {
     let run = run(&["S a0", "S b5", "P a0", "S c7", "P b5 c7", "S d", "P"]);
     assert_eq!(names(&run), [""; 0]);
     assert_eq!(run.judge().validity, Validity::Valid);
 }
 
 #[test]
-fn a_send_that_timed_out_may_appear_or_not() {
+fn timed_out_send_is_optional() {
     assert_eq!(names(&run(&["S a", "S b0", "P b0"])), [""; 0]);
     assert_eq!(names(&run(&["S a", "S b1", "P a0 b1"])), [""; 0]);
 }
 
 #[test]
-fn what_maelstrom_does_not_check_is_said_and_makes_nothing_invalid() {
+fn checks_beyond_maelstrom_only_warn() {
     let mut run = run(&["S a0", "P a0"]);
     run.ok(0, 300, 301, Call::Commit(vec![(3, 0)]), Answer::Done);
     run.ok(0, 4000, 4001, Call::Committed(vec![3]), Answer::Offsets(Vec::new()));
@@ -97,13 +97,13 @@ fn what_maelstrom_does_not_check_is_said_and_makes_nothing_invalid() {
     run.ok(0, 6000, 6001, Call::Poll(vec![(5, 0)]), Answer::Messages(vec![(5, Vec::new())]));
     let judgement = run.judge();
     assert_eq!(judgement.validity, Validity::Valid, "{:#?}", judgement.findings);
-    for words in ["omitted a key that had been committed", "nobody had committed", "empty list"] {
+    for words in ["omitted a key that had been committed", "was never committed", "empty list"] {
         assert!(judgement.findings.iter().any(|found| found.is_warning && found.message.contains(words)), "{words}");
     }
 }
 
 #[test]
-fn an_order_between_clients_is_advice() {
+fn order_between_clients_only_warns() {
     let mut run = run(&["S a1", "P a1"]);
     let refused = Outcome::Ok { answer: Answer::Offset(0) };
     let op = run.op(0, 500, 501, Call::Send { key: 3, value: 2 }, refused);

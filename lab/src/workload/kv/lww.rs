@@ -26,7 +26,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found
 }
 
-/// The key of a read, and the value and stamp that it shows if the key has a value.
+/// A read's key, and the value and timestamp that it returned, if any.
 fn shown(op: &Op) -> Option<(u64, Option<(i64, u64)>)> {
     match (&op.call, op.answer()) {
         (&Call::KvRead(key), Some(&Answer::Value(value, stamp))) => Some((key, Some((value, stamp)))),
@@ -35,7 +35,7 @@ fn shown(op: &Op) -> Option<(u64, Option<(i64, u64)>)> {
     }
 }
 
-/// Key, value and stamp of an acknowledged write. A deletion has no value.
+/// The key, value and timestamp of an acknowledged write. A deletion has no value.
 fn written(op: &Op) -> Option<(u64, Option<i64>, u64)> {
     match (&op.call, op.answer()) {
         (&Call::Write { key, value }, Some(&Answer::Stamp(stamp))) => Some((key, Some(value), stamp)),
@@ -48,12 +48,12 @@ fn name((value, stamp): (i64, u64)) -> String {
     format!("{value} with timestamp {stamp}")
 }
 
-/// What an acknowledged write or deletion did.
-fn did(value: Option<i64>, stamp: u64) -> String {
+/// Describes an acknowledged write or deletion.
+fn describe_write(value: Option<i64>, stamp: u64) -> String {
     value.map_or_else(|| format!("a deletion with timestamp {stamp}"), |value| name((value, stamp)))
 }
 
-/// In the end all nodes show the same value and stamp for a key.
+/// Checks that all nodes end with the same value and timestamp for each key.
 fn one_winner(view: &View<'_>, found: &mut Found) {
     let mut keys: BTreeMap<u64, Vec<(String, usize)>> = BTreeMap::new();
     for op in view.closing() {
@@ -64,16 +64,16 @@ fn one_winner(view: &View<'_>, found: &mut Found) {
     let (differ, n, hint) = differing(view, keys);
     if !differ.is_empty() {
         let message = format!("In the end nodes had different winners for {n}{hint}: {}.", examples(differ));
-        found.note(view.in_the_end(), message);
+        found.note(view.final_validity(), message);
     }
 }
 
-/// In the end no acknowledged write of a key has a later stamp than the winner of the key. Keys whose latest write died
-/// with its process are left out: before it died, that write may have superseded the others wherever they were held.
+/// Checks that no acknowledged write of a key is newer than the final winner. Keys whose latest write was lost with its
+/// process are skipped, because that write may already have superseded all copies of the others.
 fn maximal(view: &View<'_>, found: &mut Found) {
     let mut latest: BTreeMap<u64, (u64, &Op)> = BTreeMap::new();
     for op in &view.history.ops {
-        // Of a write and a deletion with one stamp the deletion is the later one.
+        // At equal timestamps a deletion wins over a write.
         let is_later = |last: u64, stamp| last < stamp || (last == stamp && matches!(op.call, Call::Delete(_)));
         if let Some((key, _, stamp)) = written(op)
             && latest.get(&key).is_none_or(|&(last, _)| is_later(last, stamp))
@@ -95,37 +95,37 @@ fn maximal(view: &View<'_>, found: &mut Found) {
                 "{} shows {shows} for k{key}, and {} acknowledged {} at {}",
                 view.node(op.node),
                 view.node(write.node),
-                did(value, stamp),
+                describe_write(value, stamp),
                 view.time(write.completed_us)
             );
             lost.entry(key).or_insert(text);
         }
     }
     if !lost.is_empty() {
-        let (n, hint) = (count(lost.len(), "key"), view.quiet_hint());
+        let (n, hint) = (count(lost.len(), "key"), view.recovery_hint());
         let message = format!("The latest write did not win for {n}{hint}: {}.", examples(lost.into_values()));
-        found.note(view.in_the_end(), message);
+        found.note(view.final_validity(), message);
     }
 }
 
-/// Whether the clock of a node was behind when it wrote a value, after the key had been deleted. The nodes may have
-/// forgotten the deletion by then, and the write stays, as its client expects.
+/// Whether the value was written after the deletion by a node whose clock may be behind. The tombstone may have been
+/// purged by then, so the write survives, as its client expects.
 fn follows(view: &View<'_>, key: u64, value: i64, deletion: &Op) -> bool {
     let mut ops = view.history.ops.iter().filter(|op| op.invoked_us >= deletion.completed_us);
     let is_deleted = matches!(deletion.call, Call::Delete(_)) && view.settings.has_wrong_clocks();
     is_deleted && ops.any(|op| op.call == Call::Write { key, value })
 }
 
-/// Whether a deletion that nobody has answered may be later than a write.
+/// Whether an unanswered deletion may be later than a write.
 fn may_be_deleted(view: &View<'_>, key: u64, write: &Op) -> bool {
     let mut ops = view.history.ops.iter().filter(|op| op.completed_us >= write.invoked_us);
     ops.any(|op| op.call == Call::Delete(key) && op.answer().is_none() && op.may_have_happened())
 }
 
-/// All reads show a value with the stamp that its write was given.
+/// Checks that every read returns a value with the timestamp of its write.
 fn authentic(view: &View<'_>, found: &mut Found) {
     let mut stamps: BTreeMap<(u64, i64), Vec<u64>> = BTreeMap::new();
-    // A write of unknown outcome can account for one further stamp.
+    // A write with an unknown outcome can account for one more timestamp.
     let mut unknown: BTreeMap<(u64, i64), usize> = BTreeMap::new();
     for op in &view.history.ops {
         if let Some((key, Some(value), stamp)) = written(op) {
@@ -159,8 +159,9 @@ fn authentic(view: &View<'_>, found: &mut Found) {
     }
 }
 
-/// A write has a later stamp than everything that its process had shown or acknowledged before it was invoked. If the clock can be wrong by
-/// minutes or more, that holds for each key, and for those only that nobody deletes: a node forgets what it has deleted.
+/// Checks that a write's timestamp exceeds every timestamp that its process returned before the write was invoked. If
+/// clocks can be wrong by minutes or more, this holds only per key, and only for keys that are never deleted, because a
+/// node purges its tombstones.
 fn advancing(view: &View<'_>, found: &mut Found) {
     let stamp = |op: &Op| {
         let read = shown(op).and_then(|(_, winner)| winner).map(|(_, stamp)| stamp);
@@ -183,7 +184,10 @@ fn advancing(view: &View<'_>, found: &mut Found) {
                 && stamp <= latest
             {
                 let (node, at) = (view.node(op.node), view.time(op.completed_us));
-                wrong.push(format!("{node} wrote k{key}={} at {at} after timestamp {latest}", did(value, stamp)));
+                wrong.push(format!(
+                    "{node} wrote k{key}={} at {at} after timestamp {latest}",
+                    describe_write(value, stamp)
+                ));
             }
         },
     );
@@ -196,22 +200,22 @@ fn advancing(view: &View<'_>, found: &mut Found) {
     }
 }
 
-/// No process gives two writes the same stamp, not even if they overlap.
+/// Checks that no process gives two writes the same timestamp, even if they overlap.
 fn distinct(view: &View<'_>, found: &mut Found) {
     let mut given: BTreeMap<(usize, usize, u64), Vec<&Op>> = BTreeMap::new();
     for op in &view.history.ops {
         let Some((.., stamp)) = written(op) else { continue };
-        let Some(life) = view.lives.life(op.node, op.invoked_us, op.completed_us) else { continue };
-        given.entry((op.node, life, stamp)).or_default().push(op);
+        let Some(incarnation) = view.uptime.incarnation(op.node, op.invoked_us, op.completed_us) else { continue };
+        given.entry((op.node, incarnation, stamp)).or_default().push(op);
     }
-    // Writes that do not overlap are a matter of `advancing`.
+    // `advancing` covers writes that do not overlap.
     let overlap = |ops: &[&Op]| ops.windows(2).any(|pair| pair[1].invoked_us <= pair[0].completed_us);
     let twice = given.into_iter().filter(|(_, ops)| overlap(ops));
     let twice: Vec<String> = twice
         .map(|((node, _, stamp), ops)| format!("{stamp} by {} to {} writes", view.node(node), ops.len()))
         .collect();
     if !twice.is_empty() {
-        let n = were(twice.len(), "stamp");
+        let n = were(twice.len(), "timestamp");
         found.invalid(format!("{n} given to more than one write of a process: {}.", examples(twice)));
     }
 }
@@ -231,7 +235,7 @@ mod tests {
         run.ok(node, at, at + 1, Call::KvRead(1), Answer::Value(value, stamp));
     }
 
-    /// n0 writes 5 with stamp 10, n1 writes 6 with stamp 12; both show this in the end.
+    /// n0 writes 5 with timestamp 10, and n1 writes 6 with timestamp 12. Both finally return the given value.
     fn ends_with(value: i64, stamp: u64) -> Run {
         let mut run = Run::new(Workload::Kv, 2);
         write(&mut run, 0, 100, 5, 10);
@@ -254,14 +258,14 @@ mod tests {
     }
 
     #[test]
-    fn a_key_without_a_value_in_the_end_is_invalid() {
+    fn missing_final_value_is_invalid() {
         let mut run = Run::new(Workload::Kv, 1);
         write(&mut run, 0, 100, 5, 10);
         run.ok(0, 20_600, 20_601, Call::KvRead(1), Answer::Missing);
         run.finds("lww", Validity::Invalid, &["n0 shows no value for k1"]);
     }
 
-    /// n0 writes 6 with stamp 12 and deletes it; both nodes show this in the end.
+    /// n0 writes 6 with timestamp 12 and deletes it. Both nodes finally return `answer`.
     fn deleted_and_ends_with(answer: &Answer) -> Run {
         let mut run = Run::new(Workload::Kv, 2);
         write(&mut run, 0, 200, 6, 12);
@@ -273,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_after_a_deletion_by_a_clock_that_is_behind_may_stay() {
+    fn write_after_deletion_may_survive_with_a_slow_clock() {
         let mut run = Run::new(Workload::Kv, 2);
         run.ok(0, 300, 301, Call::Delete(1), Answer::Stamp(15));
         write(&mut run, 1, 400, 6, 12);
@@ -284,14 +288,14 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_key_has_no_value_and_one_that_comes_back_is_invalid() {
+    fn resurrected_key_is_invalid() {
         deleted_and_ends_with(&Answer::Missing).is_silent("lww");
         let parts = &["n0 shows 6 with timestamp 12 for k1", "n0 acknowledged a deletion with timestamp 15 at 0.30 s"];
         deleted_and_ends_with(&Answer::Value(6, 12)).finds("lww", Validity::Invalid, parts);
     }
 
     #[test]
-    fn a_deletion_without_an_answer_may_have_taken_the_latest_write_and_no_later_one() {
+    fn unanswered_deletion_excuses_only_earlier_writes() {
         for (asked_ms, is_excused) in [(150, true), (6_000, false)] {
             let mut run = Run::new(Workload::Kv, 1);
             run.info(0, 100, Call::Delete(1));
@@ -306,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn different_winners_are_invalid_even_with_one_stamp() {
+    fn different_winners_with_equal_stamps_are_invalid() {
         let mut run = Run::new(Workload::Kv, 2);
         write(&mut run, 0, 100, 5, 10);
         write(&mut run, 1, 100, 6, 10);
@@ -316,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_writes_with_one_stamp_either_may_win() {
+    fn either_write_may_win_a_tie() {
         let mut run = Run::new(Workload::Kv, 2);
         write(&mut run, 0, 100, 5, 10);
         write(&mut run, 1, 100, 6, 10);
@@ -326,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_of_unknown_outcome_may_win_with_one_stamp() {
+    fn indefinite_write_may_win_with_one_stamp() {
         let mut run = Run::new(Workload::Kv, 2);
         write(&mut run, 0, 100, 5, 10);
         run.info(1, 200, Call::Write { key: 1, value: 6 });
@@ -343,19 +347,19 @@ mod tests {
     }
 
     #[test]
-    fn a_value_with_another_stamp_than_it_was_written_with_is_invalid() {
+    fn altered_stamp_is_invalid() {
         ends_with(6, 13).finds("lww", Validity::Invalid, &["6 with timestamp 13", "elsewhere it has timestamp 12"]);
     }
 
     #[test]
-    fn a_write_that_died_with_its_process_need_not_win() {
+    fn write_lost_in_a_crash_need_not_win() {
         let mut run = ends_with(5, 10);
         run.kill(1, 300, &[1], &[]);
         run.is_silent("lww");
     }
 
     #[test]
-    fn what_a_write_that_died_had_superseded_may_be_gone_with_it_and_nothing_else() {
+    fn lost_write_excuses_only_what_it_superseded() {
         for (died, is_excused) in [(1, true), (0, false)] {
             let mut run = ends_with(5, 10);
             for op in run.history.ops.iter_mut().filter(|op| op.phase != Phase::Main) {
@@ -371,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_stamps_do_not_increase_is_invalid() {
+    fn non_increasing_stamps_are_invalid() {
         for stamp in [10, 9] {
             let mut run = Run::new(Workload::Kv, 1);
             write(&mut run, 0, 100, 5, 10);
@@ -381,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_after_a_later_stamp_was_shown_must_be_later_still() {
+    fn write_must_be_newer_than_earlier_reads() {
         let mut run = Run::new(Workload::Kv, 2);
         write(&mut run, 0, 100, 5, 10);
         read(&mut run, 1, 200, 5, 10);
@@ -390,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn stamps_may_go_back_with_a_new_process() {
+    fn stamps_may_decrease_after_a_restart() {
         let mut run = Run::new(Workload::Kv, 1);
         write(&mut run, 0, 100, 5, 10);
         run.kill(0, 200, &[], &[]);
@@ -399,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_at_the_same_time_must_not_share_a_stamp_of_one_process() {
+    fn concurrent_writes_need_distinct_stamps() {
         let mut run = Run::new(Workload::Kv, 1);
         run.ok(0, 100, 150, Call::Write { key: 1, value: 5 }, Answer::Stamp(10));
         run.ok(0, 110, 140, Call::Write { key: 2, value: 6 }, Answer::Stamp(9));
@@ -409,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_acknowledged_write_the_run_is_unknown() {
+    fn no_acknowledged_write_is_unknown() {
         let mut run = Run::new(Workload::Kv, 1);
         run.ok(0, 100, 101, Call::KvRead(1), Answer::Missing);
         run.finds("lww", Validity::Unknown, &["No write was acknowledged"]);

@@ -18,15 +18,14 @@ use rumormill_core::{Member, Workload};
 use super::data_type::Done;
 use super::data_type::{Calls, DataType, Effect, Wrong};
 use super::fields::Fields;
-use super::inside::{self, Inside, Look};
+use super::inside::{self, Invariants, Observation};
 use crate::check::{Checker, final_state, monotonic, phantom, staleness};
 use crate::history::{Answer, Call, History};
 use crate::settings::{Settings, ValueKind};
 
-/// The error that says that a key has no value.
+/// The error code for a key without a value.
 const NO_SUCH_KEY: i64 = 20;
 
-/// The store.
 #[derive(Debug)]
 pub(crate) struct Kv;
 
@@ -48,7 +47,7 @@ impl DataType for Kv {
     }
 
     fn effect(&self, call: &Call) -> Effect {
-        if matches!(call, Call::Write { .. } | Call::Delete(_)) { Effect::Changes } else { Effect::Shows }
+        if matches!(call, Call::Write { .. } | Call::Delete(_)) { Effect::Changes } else { Effect::Reads }
     }
 
     fn request(&self, call: &Call) -> &'static str {
@@ -124,12 +123,12 @@ impl DataType for Kv {
 
 /// At feature level 0 a settled node stores no tombstones, unless it is waiting for its disk. The checkers verify
 /// everything else from timestamps.
-impl Inside for Kv {
-    fn look(&mut self, _: usize, member: &Member<Heap>, _: &Settings, _: &History) -> Look {
+impl Invariants for Kv {
+    fn observe(&mut self, _: usize, member: &Member<Heap>, _: &Settings, _: &History) -> Observation {
         let has_purged = member.feature_level() == 0 && member.is_settled() && !member.is_waiting_for_disk();
         let remembered = if has_purged { member.store().map.tombstones() } else { 0 };
         let broken = (remembered > 0).then(|| format!("it is settled but still stores {remembered} tombstones"));
-        Look { broken: broken.into_iter().collect(), total: None }
+        Observation { broken: broken.into_iter().collect(), total: None }
     }
 
     /// Each key is one entry `["w", key, value, stamp]`.
@@ -139,7 +138,7 @@ impl Inside for Kv {
     }
 }
 
-/// A decimal number of seconds in microseconds. It is exact for up to six decimals.
+/// Converts decimal seconds to microseconds, exactly for up to six decimals.
 fn micros(text: &str) -> Option<u64> {
     let (whole, part) = text.split_once('.').unwrap_or((text, ""));
     if part.len() > 6 || !part.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -189,7 +188,7 @@ mod tests {
     use super::micros;
 
     #[test]
-    fn stamps_are_read_to_the_microsecond() {
+    fn stamps_are_parsed_to_the_microsecond() {
         assert_eq!(micros("1700000000.000001"), Some(1_700_000_000_000_001));
         assert_eq!(micros("1700000000.5"), Some(1_700_000_000_500_000));
         assert_eq!(micros("3"), Some(3_000_000));

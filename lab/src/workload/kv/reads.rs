@@ -26,24 +26,24 @@ pub(in crate::workload) fn phantom(view: &View<'_>) -> Found {
         (&Call::KvRead(key), Some(&Answer::Value(value, _))) => vec![(key, value)],
         (_, _) => Vec::new(),
     };
-    phantom::under_keys(view, written, shown).told()
+    phantom::under_keys(view, written, shown).findings()
 }
 
 pub(super) fn monotonic(view: &View<'_>) -> Found {
-    monotonic::told(set_back(view))
+    monotonic::findings(regressions(view))
 }
 
-/// Reads that show an older stamp than an earlier read of the same process.
-fn set_back(view: &View<'_>) -> Vec<String> {
-    // No value counts as older than every stamp, unless somebody may have deleted the key.
+/// Describes the reads that returned an older timestamp than an earlier read from the same process.
+fn regressions(view: &View<'_>) -> Vec<String> {
+    // A missing value counts as older than every timestamp, unless the key may have been deleted.
     let stamp = |op: &Op| match op.answer() {
         Some(Answer::Value(_, stamp)) => Some(*stamp),
         Some(_) | None => None,
     };
     let deletions = deletions(view);
     let deletions_of = |key: u64| deletions.get(&key).into_iter().flatten();
-    // A key without a value was deleted by one of the deletions that were under way by then, and shows nothing older from then on. A deletion
-    // of unknown outcome may have had any stamp.
+    // A missing value is attributed to one of the deletions invoked by then, and nothing older may appear afterwards. A
+    // deletion with an unknown outcome may have had any timestamp.
     let seen = |latest: Option<u64>, op: &Op| match (stamp(op), latest, &op.call) {
         (None, Some(latest), Call::KvRead(key)) => {
             let before = deletions_of(*key).filter(|deletion| deletion.invoked_us <= op.completed_us);
@@ -51,7 +51,7 @@ fn set_back(view: &View<'_>) -> Vec<String> {
         }
         (shown, _, _) => shown,
     };
-    // Where a clock is behind, a write after a deletion may be older than what was deleted.
+    // If a clock is behind, a write after a deletion may be older than the deleted value.
     let may_be_behind = |op: &Op, latest: Option<u64>| match op.call {
         Call::KvRead(key) if view.settings.has_wrong_clocks() => {
             deletions_of(key).any(|deletion| deletion.stamp.is_none() || deletion.stamp >= latest)
@@ -97,10 +97,10 @@ fn deletions(view: &View<'_>) -> BTreeMap<u64, Vec<Deletion>> {
 }
 
 pub(super) fn staleness(view: &View<'_>) -> Found {
-    staleness::told(stale(view))
+    staleness::findings(stale(view))
 }
 
-/// How many reads there were, and how many of them were stale.
+/// Returns the number of reads and of stale reads.
 fn stale(view: &View<'_>) -> (usize, usize) {
     let mut writes: Vec<(Micros, u64, u64, bool)> = Vec::new();
     for op in view.history.ops.iter().filter(|op| view.died(op).is_none()) {
@@ -118,14 +118,14 @@ fn stale(view: &View<'_>) -> (usize, usize) {
             *entry = (stamp, writes).max(*entry);
         }
         reads += 1;
-        // After a deletion a key without a value is up to date.
+        // After a deletion, a missing value is up to date.
         let is_stale = |(latest, writes): &(u64, bool)| stamp.map_or(*writes, |stamp| stamp < *latest);
         stale += usize::from(latest.get(&key).is_some_and(is_stale));
     }
     (reads, stale)
 }
 
-/// An acknowledged read: its key, and the stamp if the key had a value.
+/// An acknowledged read with its key, and the timestamp if the key had a value.
 fn stamp_read(op: &Op) -> Option<(&Op, u64, Option<u64>)> {
     match (&op.call, op.answer()) {
         (&Call::KvRead(key), Some(&Answer::Value(_, stamp))) => Some((op, key, Some(stamp))),
@@ -142,7 +142,7 @@ mod tests {
     use crate::settings::Workload;
 
     #[test]
-    fn a_key_that_shows_what_nobody_wrote_to_it_is_invalid() {
+    fn value_from_another_key_is_a_phantom() {
         let mut run = Run::new(Workload::Kv, 1);
         run.ok(0, 100, 101, Call::Write { key: 1, value: 5 }, Answer::Stamp(10));
         run.ok(0, 200, 201, Call::KvRead(2), Answer::Value(5, 10));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_shows_a_refused_write_is_invalid() {
+    fn rejected_write_is_a_phantom() {
         let mut run = Run::new(Workload::Kv, 1);
         run.fail(0, 100, Call::Write { key: 1, value: 5 });
         run.ok(0, 200, 201, Call::KvRead(1), Answer::Value(5, 10));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_whose_stamp_goes_back_is_invalid_and_other_keys_are_not_concerned() {
+    fn stamps_must_not_decrease_per_key() {
         let mut run = Run::new(Workload::Kv, 1);
         run.ok(0, 200, 201, Call::KvRead(1), Answer::Value(5, 20));
         run.ok(0, 300, 301, Call::KvRead(2), Answer::Value(6, 10));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_loses_its_value_is_invalid() {
+    fn vanishing_value_is_invalid() {
         let mut run = Run::new(Workload::Kv, 1);
         run.ok(0, 200, 201, Call::KvRead(1), Answer::Value(5, 20));
         run.ok(0, 400, 401, Call::KvRead(1), Answer::Missing);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_may_lose_its_value_by_a_deletion_and_shows_nothing_older_afterwards() {
+    fn nothing_older_may_appear_after_a_deletion() {
         let mut run = Run::new(Workload::Kv, 1);
         run.ok(0, 200, 201, Call::KvRead(1), Answer::Value(5, 20));
         run.ok(0, 300, 301, Call::Delete(1), Answer::Stamp(25));
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_without_a_value_was_not_deleted_by_a_later_deletion() {
+    fn missing_value_is_not_attributed_to_a_later_deletion() {
         let mut run = Run::new(Workload::Kv, 1);
         run.ok(0, 200, 201, Call::KvRead(1), Answer::Value(5, 20));
         run.info(0, 300, Call::Delete(1));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_of_a_key_is_stale_when_its_stamp_is_older_than_an_acknowledged_write() {
+    fn read_older_than_an_acknowledged_write_is_stale() {
         let mut run = Run::new(Workload::Kv, 2);
         run.ok(0, 100, 101, Call::Write { key: 1, value: 5 }, Answer::Stamp(10));
         run.ok(1, 200, 201, Call::KvRead(1), Answer::Missing);

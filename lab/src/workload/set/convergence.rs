@@ -14,14 +14,14 @@ use crate::judgement::Slow;
 use crate::settings::Micros;
 use crate::trace::{FaultChange, FaultEvent, NEVER};
 
-/// Values listed as the slowest.
+/// The number of slowest values listed.
 const SLOWEST: usize = 10;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let (nodes, sets) = (view.settings.seats(), sets(view));
     let last_reads = sets.last_reads(nodes, |read| read.phase != Phase::Main);
-    let up: Vec<usize> = (0..nodes).filter(|&node| view.lives.alive_at_end(node)).collect();
-    let mut lacking: BTreeMap<usize, Vec<i64>> = BTreeMap::new();
+    let up: Vec<usize> = (0..nodes).filter(|&node| view.uptime.alive_at_end(node)).collect();
+    let mut missing_by_node: BTreeMap<usize, Vec<i64>> = BTreeMap::new();
     let mut unseen: BTreeMap<usize, Vec<i64>> = BTreeMap::new();
     let mut latencies = Vec::new();
     let mut slowest = Vec::new();
@@ -34,7 +34,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             let mut at = arrivals.get(node).copied().unwrap_or(NEVER);
             match last_reads[node] {
                 Some(read) if !sets.shows(read, number) => {
-                    lacking.entry(node).or_default().push(element.value);
+                    missing_by_node.entry(node).or_default().push(element.value);
                     missing.get_or_insert(node);
                 }
                 Some(read) => at = at.min(sets.reads[read].completed_us),
@@ -44,13 +44,13 @@ pub(crate) fn check(view: &View<'_>) -> Found {
                 }
                 None => {}
             }
-            // Who joined later got it later.
-            if view.lives.is_member_at(node, acknowledged_us) {
+            // A node that joined later does not count towards the latency.
+            if view.uptime.is_member_at(node, acknowledged_us) {
                 last = last.max((at, node));
             }
         }
-        // Who has left since then counts if it got the value.
-        let former = |node: &usize| !up.contains(node) && view.lives.is_member_at(*node, acknowledged_us);
+        // A node that has since left counts if it received the value.
+        let former = |node: &usize| !up.contains(node) && view.uptime.is_member_at(*node, acknowledged_us);
         if has_changed {
             let left = (0..nodes).filter(former).filter_map(|node| Some((*arrivals.get(node)?, node)));
             last = left.filter(|(at, _)| *at != NEVER).fold(last, std::cmp::max);
@@ -61,8 +61,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         slowest.push(Slow { value: element.value, node: element.node, acknowledged_us, latency_ms, last_node });
     }
     let mut found = Found::default();
-    report(view, lacking, "still lacked", &mut found);
-    report(view, unseen, "was never seen to get", &mut found);
+    report(view, missing_by_node, "was still missing", &mut found);
+    report(view, unseen, "was never seen to receive", &mut found);
     let incomplete = slowest.len() - latencies.len();
     slowest.sort_by(|a, b| {
         let key = |slow: &Slow| slow.latency_ms.unwrap_or(f64::INFINITY);
@@ -81,29 +81,29 @@ fn report(view: &View<'_>, nodes: BTreeMap<usize, Vec<i64>>, how: &str, found: &
     if nodes.is_empty() {
         return;
     }
-    let hint = view.quiet_hint();
+    let hint = view.recovery_hint();
     let list = examples(nodes.into_iter().map(|(node, values)| {
         let what = count(values.len(), "acknowledged value");
-        let silent = view.never_asked(node);
+        let silent = view.never_synced_hint(node);
         format!("{} {how} {what} ({}){silent}", view.node(node), examples(values.iter().map(i64::to_string)))
     }));
-    found.note(view.in_the_end(), format!("In the end {list}{hint}."));
+    found.note(view.final_validity(), format!("In the end {list}{hint}."));
 }
 
-/// Values that took longer than the settings allow. `slowest` begins with the slowest one.
+/// Reports the values that took longer than the settings allow. `slowest` is sorted, slowest first.
 fn report_slow(view: &View<'_>, slowest: &[Slow], found: &mut Found) {
     let Some(limit_ms) = view.settings.max_latency_us.map(millis) else { return };
     let late = || slowest.iter().filter_map(|slow| Some((slow, slow.latency_ms.filter(|ms| *ms > limit_ms)?)));
     if late().next().is_some() {
         let list = examples(late().map(|(slow, ms)| {
             let (from, to) = (view.node(slow.node), view.node(slow.last_node));
-            format!("{} from {from} at {} was at {to} after {ms} ms", slow.value, view.time(slow.acknowledged_us))
+            format!("{} from {from} at {} reached {to} after {ms} ms", slow.value, view.time(slow.acknowledged_us))
         }));
         found.invalid(format!("{} took longer than {limit_ms} ms: {list}.", count(late().count(), "value")));
     }
 }
 
-/// Acknowledged values, without those that rightly died with a killed process.
+/// The acknowledged values, except those whose loss in a crash is excused.
 fn wanted<'a>(view: &'a View<'_>) -> impl Iterator<Item = (usize, &'a Element, Micros)> {
     let sets = sets(view);
     let elements = sets.elements.iter().enumerate();
@@ -116,8 +116,9 @@ fn arrivals<'a>(view: &'a View<'_>, element: &Element) -> &'a [Micros] {
     view.trace.arrivals.get(&element.value).map_or(&[], Vec::as_slice)
 }
 
-/// The time from each heal of a partition until all nodes that were up then had every value acknowledged before it;
-/// infinite if a value never arrived. A heal is left out if the next partition began too soon. And the number of heals.
+/// For each healed partition, the time until all nodes that were up had every value acknowledged before the heal;
+/// infinite if a value never arrived. A heal is skipped if the next partition started too soon. Also returns the number
+/// of heals.
 fn catch_up(view: &View<'_>) -> (Vec<f64>, usize) {
     let (mut cut, mut heals) = (false, 0);
     let mut all = Vec::new();
@@ -153,10 +154,10 @@ fn catch_up(view: &View<'_>) -> (Vec<f64>, usize) {
 }
 
 fn caught_up(view: &View<'_>, heal_us: Micros) -> Micros {
-    let quiet = view.lives.is_quiet();
-    // Of nodes that have left since then nobody knows what they would have got.
-    let stays = |node| view.lives.is_member_at(node, NEVER - 1);
-    let is_up = |node| view.lives.alive_at(node, heal_us) && stays(node);
+    let quiet = view.uptime.is_quiet();
+    // For nodes that have since left, it is unknown what they would have received.
+    let stays = |node| view.uptime.is_member_at(node, NEVER - 1);
+    let is_up = |node| view.uptime.alive_at(node, heal_us) && stays(node);
     let up: Vec<bool> = (0..view.settings.seats()).map(|node| quiet || is_up(node)).collect();
     let mut latest = heal_us;
     for (_, element, _) in wanted(view).filter(|&(.., acknowledged_us)| acknowledged_us <= heal_us) {
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn true_latency_lasts_from_the_acknowledgement_to_the_last_node() {
+    fn true_latency_runs_from_ack_to_the_last_node() {
         let mut run = run(&[110, 500, 410]);
         run.end(&[7]);
         run.passes();
@@ -197,18 +198,18 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_takes_longer_than_allowed_is_named() {
+    fn value_above_the_latency_limit_is_reported() {
         let mut run = run(&[110, 500, 410]);
         run.end(&[7]);
         run.settings.max_latency_us = Some(390_000);
         run.passes();
         run.settings.max_latency_us = Some(389_000);
-        let said = "1 value took longer than 389 ms: 7 from n0 at 0.11 s was at n1 after 390 ms";
-        run.finds("convergence", Validity::Invalid, &[said]);
+        let expected = "1 value took longer than 389 ms: 7 from n0 at 0.11 s reached n1 after 390 ms";
+        run.finds("convergence", Validity::Invalid, &[expected]);
     }
 
     #[test]
-    fn a_value_that_never_reached_a_node_takes_for_ever_and_so_does_the_catch_up() {
+    fn undelivered_value_has_infinite_latency() {
         let mut run = run(&[110, NEVER]);
         run.fault(200, FaultChange::Partition { cuts: 1 });
         run.fault(300, FaultChange::Heal);
@@ -218,52 +219,53 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_came_back_and_wrote_to_nobody_is_told_apart() {
+    fn restarted_node_that_never_synced_is_explained() {
         let mut run = run(&[110, NEVER]);
         run.fault(200, FaultChange::Kill { node: 1 });
         run.fault(1_200, FaultChange::Restart { node: 1 });
-        let said = "n1 was never seen to get 1 acknowledged value (7): it was killed, restarted at 1.20 s, and never requested";
-        run.finds("convergence", Validity::Unknown, &[said]);
+        let expected = "n1 was never seen to receive 1 acknowledged value (7): it was killed, restarted at 1.20 s, \
+            and never requested";
+        run.finds("convergence", Validity::Unknown, &[expected]);
         run.message(1_300, 1);
-        assert!(!run.findings("convergence")[0].message.contains("asked"));
+        assert!(!run.findings("convergence")[0].message.contains("never requested"));
     }
 
     #[test]
-    fn a_value_that_was_everywhere_before_its_acknowledgement_has_no_latency() {
+    fn value_delivered_before_its_ack_has_zero_latency() {
         let mut run = run(&[101, 102]);
         run.end(&[7]);
         assert_eq!(run.judge().set.unwrap().true_latency_ms.max, 0.0);
     }
 
     #[test]
-    fn a_node_that_serves_stale_state_to_the_end_is_named() {
+    fn permanently_stale_node_is_reported() {
         let mut run = run(&[110, 200, NEVER]);
         run.read(0, 20_000, 20_001, &[7]);
         run.read(1, 20_000, 20_001, &[7]);
         run.read(2, 20_000, 20_001, &[]);
-        run.finds("convergence", Validity::Invalid, &["n2 still lacked 1 acknowledged value (7)"]);
+        run.finds("convergence", Validity::Invalid, &["n2 was still missing 1 acknowledged value (7)"]);
         let judgement = run.judge();
         assert_eq!(judgement.set.unwrap().incomplete, 1);
         assert_eq!((judgement.slowest[0].latency_ms, judgement.slowest[0].last_node), (None, 2));
     }
 
     #[test]
-    fn a_value_that_came_and_was_forgotten_is_lacking() {
+    fn delivered_but_dropped_value_is_missing() {
         let mut run = run(&[110, 200]);
         run.read(0, 20_000, 20_001, &[7]);
         run.read(1, 20_000, 20_001, &[]);
-        run.finds("convergence", Validity::Invalid, &["n1 still lacked"]);
+        run.finds("convergence", Validity::Invalid, &["n1 was still missing"]);
     }
 
     #[test]
-    fn a_node_that_was_not_read_needs_an_arrival() {
+    fn unread_node_needs_an_arrival() {
         let mut run = run(&[110, 200, NEVER]);
         run.read(0, 20_000, 20_001, &[7]);
-        run.finds("convergence", Validity::Invalid, &["n2 was never seen to get 1 acknowledged value (7)"]);
+        run.finds("convergence", Validity::Invalid, &["n2 was never seen to receive 1 acknowledged value (7)"]);
     }
 
     #[test]
-    fn a_node_that_stays_down_is_not_waited_for() {
+    fn node_that_stays_down_is_ignored() {
         let mut run = run(&[110, 200, NEVER]);
         run.fault(50, FaultChange::Kill { node: 2 });
         run.read(0, 20_000, 20_001, &[7]);
@@ -271,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn catching_up_lasts_from_the_heal_until_the_last_value_acknowledged_before_it_is_everywhere() {
+    fn catch_up_covers_values_acknowledged_before_the_heal() {
         let mut run = run(&[110, 5700]);
         run.add(0, 6000, 6001, 8);
         run.end(&[7, 8]);
@@ -284,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_down_at_the_heal_is_not_waited_for() {
+    fn catch_up_ignores_nodes_that_were_down() {
         let mut run = run(&[110, 9000]);
         run.end(&[7]);
         run.fault(90, FaultChange::Partition { cuts: 2 });
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slowest_come_first_and_incomplete_ones_before_all() {
+    fn slowest_list_starts_with_incomplete_values() {
         let mut run = Run::new(Workload::Broadcast, 2);
         for value in 0..12 {
             run.add(0, 100, 101, value);

@@ -26,7 +26,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found
 }
 
-/// Says that clients added the values twice, if that explains everything.
+/// Returns a note if retried adds explain all the duplicates.
 fn adds_again(view: &View<'_>, repeated: &[(usize, i64)]) -> &'static str {
     let mut adds: BTreeMap<i64, usize> = BTreeMap::new();
     for op in &view.history.ops {
@@ -49,7 +49,7 @@ mod tests {
     use crate::settings::Workload;
 
     #[test]
-    fn a_value_in_two_replies_is_no_duplicate() {
+    fn value_in_two_replies_is_not_a_duplicate() {
         let mut run = Run::new(Workload::GSet, 2);
         run.add(0, 100, 101, 7);
         run.end(&[7]);
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_was_added_twice_counts_once() {
+    fn value_added_twice_counts_once() {
         let mut run = Run::new(Workload::GSet, 1);
         run.add(0, 100, 101, 7);
         run.add(0, 110, 111, 7);
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_nobody_added_can_be_a_duplicate_too() {
+    fn phantom_value_can_be_a_duplicate() {
         let mut run = Run::new(Workload::GSet, 1);
         run.read(0, 200, 201, &[99, 98, 99]);
         run.finds("duplicates", Validity::Invalid, &["99 by n0"]);

@@ -7,12 +7,12 @@ use rumormill_core::{Member, Value};
 
 use crate::history::{Call, History};
 use crate::settings::{Settings, value_of};
-use crate::workload::inside::{self, Inside, Look};
+use crate::workload::inside::{self, Invariants, Observation};
 
 /// The sizes of all sets, and the values that clients added.
 #[derive(Debug)]
 pub(crate) struct Grows {
-    /// The number of values that each node held after its last step.
+    /// The number of values that each node stored after its last step.
     held: Vec<usize>,
     /// The values that clients asked to add in the first `read` operations.
     added: HashSet<i64>,
@@ -25,20 +25,20 @@ impl Grows {
     }
 }
 
-impl Inside for Grows {
+impl Invariants for Grows {
     fn start(&mut self, node: usize) {
         self.held[node] = 0;
     }
 
-    fn look(&mut self, node: usize, member: &Member<Heap>, settings: &Settings, history: &History) -> Look {
+    fn observe(&mut self, node: usize, member: &Member<Heap>, settings: &Settings, history: &History) -> Observation {
         let set = &member.store().set;
         let new = &history.ops[self.read..];
         self.added.extend(new.iter().filter_map(|op| if let Call::Add(value) = op.call { Some(value) } else { None }));
         self.read = history.ops.len();
         let held = std::mem::replace(&mut self.held[node], set.len());
-        let mut look = Look::default();
+        let mut observation = Observation::default();
         if set.len() < held {
-            look.broken.push(format!("the set shrank from {held} to {} values", set.len()));
+            observation.broken.push(format!("the set shrank from {held} to {} values", set.len()));
         }
         let was_added = |value: i64, is_text: bool| {
             settings.values.is_text(value) == is_text && (self.added.contains(&value) || settings.is_preloaded(value))
@@ -49,10 +49,10 @@ impl Inside for Grows {
                 Value::Text(text) => value_of(text).is_some_and(|int| was_added(int, true)),
             };
             if !is_ours {
-                look.broken.push(format!("the set contains {value:?}, which nobody added"));
+                observation.broken.push(format!("the set contains {value:?}, which was never added"));
             }
         }
-        look
+        observation
     }
 
     fn bytes(&self, member: &Member<Heap>) -> u64 {

@@ -21,8 +21,8 @@ use crate::check::{Checker, final_state, monotonic, phantom, staleness};
 use crate::history::{Answer, Call};
 use crate::settings::{Settings, ValueKind};
 
-/// The most values of one request `gossip_sync`.
-const PRELOADED_AT_ONCE: usize = 10_000;
+/// The maximum number of values in one `gossip_sync` request.
+const PRELOAD_BATCH_SIZE: usize = 10_000;
 
 /// Maelstrom's broadcast.
 pub(crate) static BROADCAST: Set = Set {
@@ -31,7 +31,7 @@ pub(crate) static BROADCAST: Set = Set {
     add: "broadcast",
     element: "message",
     list: &["messages"],
-    is_told_topology: true,
+    needs_topology: true,
     repeats: false,
 };
 
@@ -42,11 +42,11 @@ pub(crate) static G_SET: Set = Set {
     add: "add",
     element: "element",
     list: &["value"],
-    is_told_topology: false,
+    needs_topology: false,
     repeats: true,
 };
 
-/// A set, and the names in its messages.
+/// A set workload, and the names in its messages.
 #[derive(Debug)]
 pub(crate) struct Set {
     name: &'static str,
@@ -55,10 +55,10 @@ pub(crate) struct Set {
     add: &'static str,
     /// The key of that value.
     element: &'static str,
-    /// The only key of a reply to a read. It lists the values.
+    /// The only key of a read's reply, which lists the values.
     list: &'static [&'static str; 1],
-    is_told_topology: bool,
-    /// Whether clients add some values again, as they do when an answer was lost.
+    needs_topology: bool,
+    /// Whether clients add some values again, as they do after a lost reply.
     repeats: bool,
 }
 
@@ -75,8 +75,8 @@ impl DataType for Set {
         true
     }
 
-    fn is_told_topology(&self) -> bool {
-        self.is_told_topology
+    fn needs_topology(&self) -> bool {
+        self.needs_topology
     }
 
     fn calls(&self, settings: &Settings) -> Box<dyn Calls> {
@@ -86,7 +86,7 @@ impl DataType for Set {
 
     fn preload(&self, settings: &Settings) -> Vec<(&'static str, String)> {
         let values: Vec<usize> = (0..settings.preload).collect();
-        let requests = values.chunks(PRELOADED_AT_ONCE).map(|values| {
+        let requests = values.chunks(PRELOAD_BATCH_SIZE).map(|values| {
             let values: Vec<String> = values.iter().map(|value| settings.values.json(*value as i64)).collect();
             ("gossip_sync", format!(r#","messages":[{}]"#, values.join(",")))
         });
@@ -102,7 +102,7 @@ impl DataType for Set {
     }
 
     fn effect(&self, call: &Call) -> Effect {
-        if matches!(call, Call::Add(_)) { Effect::Changes } else { Effect::Shows }
+        if matches!(call, Call::Add(_)) { Effect::Changes } else { Effect::Reads }
     }
 
     fn request(&self, call: &Call) -> &'static str {
@@ -169,7 +169,7 @@ impl DataType for Set {
     }
 }
 
-/// The values of a list, without those that the first node began with.
+/// Parses a list of values, omitting the preloaded ones.
 fn elements(raw: &str, settings: &Settings) -> Option<Vec<i64>> {
     let mut elements: Vec<i64> = if settings.values == ValueKind::Int {
         serde_json::from_str(raw).ok()?
@@ -183,12 +183,12 @@ fn elements(raw: &str, settings: &Settings) -> Option<Vec<i64>> {
     Some(elements)
 }
 
-/// One add in so many is made again.
-const REPEATED: u32 = 20;
-/// It is one of so many values that were added last.
-const LATEST: i64 = 10;
+/// One in this many adds is a repeat.
+const REPEAT_PERIOD: u32 = 20;
+/// A repeat picks among this many most recently added values.
+const RECENT_VALUES: i64 = 10;
 
-/// Clients add integers in order. The first one is the first that no node begins with.
+/// Clients add consecutive integers, starting after the preloaded ones.
 #[derive(Debug)]
 struct Adds {
     first: i64,
@@ -201,8 +201,8 @@ impl Calls for Adds {
         if !is_write {
             return Call::Read;
         }
-        if self.repeats && self.next > self.first && rng.random_range(0..REPEATED) == 0 {
-            return Call::Add(rng.random_range(self.first.max(self.next - LATEST)..self.next));
+        if self.repeats && self.next > self.first && rng.random_range(0..REPEAT_PERIOD) == 0 {
+            return Call::Add(rng.random_range(self.first.max(self.next - RECENT_VALUES)..self.next));
         }
         let value = self.next;
         self.next += 1;

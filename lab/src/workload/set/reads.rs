@@ -27,64 +27,64 @@ fn differ(view: &View<'_>, found: &mut Found) {
     for &read in &closing {
         all.iter_mut().zip(sets.row(read)).for_each(|(all, word)| *all |= word);
     }
-    let mut strangers: BTreeMap<usize, BTreeSet<i64>> = BTreeMap::new();
-    for &(read, value) in sets.strangers.iter().filter(|(read, _)| sets.reads[*read].phase != Phase::Main) {
-        strangers.entry(read).or_default().insert(value);
+    let mut unknown_values: BTreeMap<usize, BTreeSet<i64>> = BTreeMap::new();
+    for &(read, value) in sets.unknown_values.iter().filter(|(read, _)| sets.reads[*read].phase != Phase::Main) {
+        unknown_values.entry(read).or_default().insert(value);
     }
-    let all_strangers: BTreeSet<i64> = strangers.values().flatten().copied().collect();
-    let mut lacking: BTreeMap<usize, Vec<i64>> = BTreeMap::new();
+    let all_unknown: BTreeSet<i64> = unknown_values.values().flatten().copied().collect();
+    let mut missing_by_node: BTreeMap<usize, Vec<i64>> = BTreeMap::new();
     for &read in &closing {
         let mut missing = Vec::new();
         for (place, (all, word)) in all.iter().zip(sets.row(read)).enumerate() {
             for_each_bit(place, all & !word, |element| missing.push(sets.elements[element].value));
         }
-        let own = strangers.get(&read);
-        missing.extend(all_strangers.iter().filter(|value| own.is_none_or(|own| !own.contains(value))));
+        let own = unknown_values.get(&read);
+        missing.extend(all_unknown.iter().filter(|value| own.is_none_or(|own| !own.contains(value))));
         if !missing.is_empty() {
-            lacking.insert(sets.reads[read].node, missing);
+            missing_by_node.insert(sets.reads[read].node, missing);
         }
     }
-    if !lacking.is_empty() {
-        let (n, hint) = (count(lacking.len(), "node"), view.quiet_hint());
-        let list = examples(lacking.into_iter().map(|(node, values)| {
+    if !missing_by_node.is_empty() {
+        let (n, hint) = (count(missing_by_node.len(), "node"), view.recovery_hint());
+        let list = examples(missing_by_node.into_iter().map(|(node, values)| {
             let what = count(values.len(), "value");
-            let asked = view.never_asked(node);
-            format!("{} lacked {what} ({}){asked}", view.node(node), examples(values.iter().map(i64::to_string)))
+            let asked = view.never_synced_hint(node);
+            format!("{} was missing {what} ({}){asked}", view.node(node), examples(values.iter().map(i64::to_string)))
         }));
-        found.note(view.in_the_end(), format!("In the end {n} missed values that others returned{hint}: {list}."));
+        found.note(view.final_validity(), format!("In the end {n} missed values that others returned{hint}: {list}."));
     }
 }
 
 pub(super) fn phantom(view: &View<'_>) -> Found {
     let sets = sets(view);
     let mut phantoms = Phantoms::default();
-    let says = |value: i64, read: usize| {
+    let describe_read = |value: i64, read: usize| {
         let read = &sets.reads[read];
         format!("{value} by {} at {}", view.node(read.node), view.time(read.completed_us))
     };
-    phantoms.never.extend(sets.strangers.iter().map(|&(read, value)| says(value, read)));
+    phantoms.never.extend(sets.unknown_values.iter().map(|&(read, value)| describe_read(value, read)));
     let suspects: Vec<usize> = (0..sets.elements.len()).filter(|&element| !sets.elements[element].possible).collect();
     for read in 0..sets.reads.len() {
         let shown = suspects.iter().filter(|&&element| sets.shows(read, element));
-        phantoms.failed.extend(shown.map(|&element| says(sets.elements[element].value, read)));
+        phantoms.failed.extend(shown.map(|&element| describe_read(sets.elements[element].value, read)));
         let asked = sets.asked_before_end_of(&sets.reads[read]);
         for (place, word) in sets.row(read).iter().enumerate() {
             for_each_bit(place, word & !prefix(place, asked), |element| {
-                // If both times are the same, the order is not known.
+                // At equal times the order is unknown.
                 if sets.elements[element].invoked_us > sets.reads[read].completed_us {
-                    phantoms.early.push(says(sets.elements[element].value, read));
+                    phantoms.early.push(describe_read(sets.elements[element].value, read));
                 }
             });
         }
     }
-    phantoms.told()
+    phantoms.findings()
 }
 
 pub(super) fn monotonic(view: &View<'_>) -> Found {
-    monotonic::told(forgotten(view))
+    monotonic::findings(forgotten(view))
 }
 
-/// Reads that lack what an earlier read of the same process shows.
+/// Describes the reads that miss a value which an earlier read from the same process returned.
 fn forgotten(view: &View<'_>) -> Vec<String> {
     let sets = sets(view);
     let numbers: BTreeMap<usize, usize> =
@@ -107,7 +107,7 @@ fn forgotten(view: &View<'_>) -> Vec<String> {
             if !values.is_empty() {
                 let what = count(values.len(), "value");
                 let (node, at) = (view.node(op.node), view.time(op.completed_us));
-                broken.push(format!("{node} at {at} lacked {what} ({})", examples(values)));
+                broken.push(format!("{node} at {at} was missing {what} ({})", examples(values)));
             }
         },
     );
@@ -115,10 +115,10 @@ fn forgotten(view: &View<'_>) -> Vec<String> {
 }
 
 pub(super) fn staleness(view: &View<'_>) -> Found {
-    staleness::told(stale(view))
+    staleness::findings(stale(view))
 }
 
-/// How many reads there were, and how many of them were stale.
+/// Returns the number of reads and of stale reads.
 fn stale(view: &View<'_>) -> (usize, usize) {
     let sets = sets(view);
     let mut acknowledged: Vec<(Micros, usize)> = Vec::new();

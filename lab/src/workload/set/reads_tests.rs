@@ -19,29 +19,29 @@ fn equal_sets_in_any_order_pass() {
 }
 
 #[test]
-fn a_node_that_lacks_what_others_show_is_invalid_even_if_it_was_never_acknowledged() {
+fn missing_an_unacknowledged_value_is_divergence() {
     let mut run = Run::new(Workload::GSet, 2);
     run.info(0, 100, Call::Add(7));
     run.read(0, 20_000, 20_001, &[7]);
     run.read(1, 20_000, 20_001, &[]);
-    run.finds("final-state", Validity::Invalid, &["n1 lacked 1 value (7)"]);
+    run.finds("final-state", Validity::Invalid, &["n1 was missing 1 value (7)"]);
 }
 
 #[test]
-fn a_value_of_nobody_at_one_node_is_a_difference_too() {
+fn phantom_on_one_node_is_divergence() {
     let mut run = Run::new(Workload::GSet, 2);
     run.read(0, 20_000, 20_001, &[]);
     run.read(1, 20_000, 20_001, &[99]);
-    run.finds("final-state", Validity::Invalid, &["n0 lacked 1 value (99)"]);
+    run.finds("final-state", Validity::Invalid, &["n0 was missing 1 value (99)"]);
 }
 
 #[test]
-fn the_own_look_counts_like_a_final_read() {
+fn inspection_counts_as_a_final_read() {
     let mut run = Run::new(Workload::GSet, 2);
     run.add(0, 100, 101, 7);
     run.end(&[7]);
     run.read(1, 20_600, 20_601, &[]);
-    run.finds("final-state", Validity::Invalid, &["n1 lacked"]);
+    run.finds("final-state", Validity::Invalid, &["n1 was missing"]);
 }
 
 #[test]
@@ -53,11 +53,11 @@ fn a_value_of_unknown_outcome_may_appear() {
 }
 
 #[test]
-fn a_value_that_nobody_added_is_invalid() {
+fn never_added_value_is_invalid() {
     let mut run = Run::new(Workload::Broadcast, 1);
     run.add(0, 100, 101, 7);
     run.read(0, 200, 201, &[7, 99]);
-    run.finds("phantom", Validity::Invalid, &["nobody ever wrote", "99 by n0 at 0.20 s"]);
+    run.finds("phantom", Validity::Invalid, &["was never written", "99 by n0 at 0.20 s"]);
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn two_values() -> Run {
 }
 
 #[test]
-fn a_node_that_keeps_what_it_showed_passes() {
+fn growing_reads_pass() {
     let mut run = two_values();
     run.read(1, 300, 301, &[7]);
     run.end(&[7, 8]);
@@ -93,15 +93,15 @@ fn a_node_that_keeps_what_it_showed_passes() {
 }
 
 #[test]
-fn a_node_that_forgets_a_value_is_invalid() {
+fn vanishing_value_is_invalid() {
     let mut run = two_values();
     run.read(0, 300, 301, &[8]);
     run.end(&[7, 8]);
-    run.finds("monotonic", Validity::Invalid, &["n0 at 0.30 s lacked 1 value (7)"]);
+    run.finds("monotonic", Validity::Invalid, &["n0 at 0.30 s was missing 1 value (7)"]);
 }
 
 #[test]
-fn a_read_that_overlaps_the_earlier_one_may_show_less() {
+fn overlapping_read_may_return_less() {
     let mut run = Run::new(Workload::Broadcast, 1);
     run.add(0, 100, 101, 7);
     run.read(0, 200, 210, &[7]);
@@ -111,7 +111,7 @@ fn a_read_that_overlaps_the_earlier_one_may_show_less() {
 }
 
 #[test]
-fn a_killed_process_starts_from_nothing() {
+fn restarted_process_starts_empty() {
     let mut run = two_values();
     run.kill(0, 250, &[], &[]);
     run.read(0, 1300, 1301, &[]);
@@ -122,7 +122,7 @@ fn a_killed_process_starts_from_nothing() {
 }
 
 #[test]
-fn a_read_during_which_the_process_ended_says_nothing() {
+fn read_that_spans_a_crash_is_ignored() {
     let mut run = two_values();
     run.read(0, 240, 1300, &[]);
     run.kill(0, 250, &[], &[]);
@@ -135,7 +135,7 @@ fn counts(run: &Run) -> (usize, usize) {
 }
 
 #[test]
-fn a_read_of_a_set_is_stale_when_it_lacks_what_was_acknowledged_before() {
+fn read_that_misses_an_acknowledged_value_is_stale() {
     let mut run = Run::new(Workload::Broadcast, 2);
     run.add(0, 100, 110, 7);
     run.read(1, 105, 106, &[]);
@@ -147,7 +147,7 @@ fn a_read_of_a_set_is_stale_when_it_lacks_what_was_acknowledged_before() {
 }
 
 #[test]
-fn what_died_with_a_process_is_not_missed() {
+fn value_lost_in_a_crash_does_not_make_reads_stale() {
     let mut run = Run::new(Workload::Broadcast, 2);
     let add = run.add(0, 100, 110, 7);
     run.trace.arrivals.clear();
@@ -157,8 +157,8 @@ fn what_died_with_a_process_is_not_missed() {
     assert_eq!(counts(&run), (1, 0));
 }
 
-/// Reads that lack an element which an earlier read of the same process shows, by comparing all with all.
-fn literally(history: &History, kills: &[(usize, u64)]) -> usize {
+/// Counts the reads that miss an element which an earlier read from the same process returned, by comparing all pairs.
+fn by_definition(history: &History, kills: &[(usize, u64)]) -> usize {
     let elements = |op: &Op| match op.answer() {
         Some(Answer::Elements(values)) => Some(values.to_vec()),
         _ => None,
@@ -179,7 +179,7 @@ fn literally(history: &History, kills: &[(usize, u64)]) -> usize {
 
 proptest! {
     #[test]
-    fn the_fast_way_finds_what_comparing_all_reads_finds(
+    fn monotonic_check_matches_brute_force(
         history in histories(),
         kills in proptest::collection::vec((0_usize..3, 0_u64..150), 0..4),
     ) {
@@ -191,14 +191,14 @@ proptest! {
         run.trace.faults.sort_by_key(|event| event.at_us);
         let kills: Vec<_> = kills.into_iter().map(|(node, at)| (node, at * 1000)).collect();
         let view = View::new(&run.settings, &run.history, &run.trace);
-        prop_assert_eq!(super::forgotten(&view).len(), literally(&run.history, &kills));
+        prop_assert_eq!(super::forgotten(&view).len(), by_definition(&run.history, &kills));
     }
 
     #[test]
-    fn the_fast_way_counts_what_the_definition_says(history in histories()) {
+    fn staleness_matches_the_definition(history in histories()) {
         let mut run = Run::new(Workload::GSet, 3);
         run.history = history;
-        let lacks = |read: &&Op| run.history.ops.iter().any(|add| match (&add.call, read.answer()) {
+        let is_stale = |read: &&Op| run.history.ops.iter().any(|add| match (&add.call, read.answer()) {
             (Call::Add(value), Some(Answer::Elements(shown))) => {
                 add.answer().is_some() && add.completed_us < read.invoked_us && !shown.to_vec().contains(value)
             }
@@ -206,6 +206,6 @@ proptest! {
         });
         let is_read = |op: &&Op| op.call == Call::Read && op.phase == Phase::Main && op.answer().is_some();
         let reads = run.history.ops.iter().filter(is_read);
-        prop_assert_eq!(counts(&run), (reads.clone().count(), reads.filter(lacks).count()));
+        prop_assert_eq!(counts(&run), (reads.clone().count(), reads.filter(is_stale).count()));
     }
 }

@@ -18,42 +18,43 @@ use crate::history::Phase;
 use crate::judgement::SetFigures;
 use crate::settings::Micros;
 
-/// What happened to an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fortune {
-    /// The last read that says anything about it shows it. The number is the stable latency in microseconds.
+pub(super) enum ElementStatus {
+    /// The last relevant read returns the element. The number is the stable latency in microseconds.
     Stable(Micros),
-    /// It was known, and is missing from this read.
+    /// The element was known, but is missing from this read.
     Lost(usize),
-    /// It is neither stable nor lost.
+    /// The element is neither stable nor lost.
     NeverRead,
 }
 
-/// No element that was known is missing later.
+/// Checks that no known element goes missing later.
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let sets = sets(view);
     let mut figures = SetFigures { attempted: sets.elements.len(), ..SetFigures::default() };
     let mut latencies = Vec::new();
     let (mut lost, mut unread) = (Vec::new(), 0);
-    for (number, fortune) in fortunes(sets).into_iter().enumerate() {
+    for (number, status) in statuses(sets).into_iter().enumerate() {
         let element = &sets.elements[number];
         figures.acknowledged += usize::from(element.acknowledged_us.is_some());
-        match (fortune, sets.excused(view, number)) {
-            (Fortune::Stable(latency), _) => {
+        match (status, sets.excused(view, number)) {
+            (ElementStatus::Stable(latency), _) => {
                 // Maelstrom counts whole milliseconds, so less than one is not stale.
                 figures.stale += usize::from(latency >= 1000);
                 latencies.push(millis(latency));
             }
-            (Fortune::Lost(_) | Fortune::NeverRead, Some(Fate::Unsent)) => figures.died_unsent.push(element.value),
-            (Fortune::Lost(_) | Fortune::NeverRead, Some(Fate::Undelivered)) => {
+            (ElementStatus::Lost(_) | ElementStatus::NeverRead, Some(Fate::Unsent)) => {
+                figures.died_unsent.push(element.value);
+            }
+            (ElementStatus::Lost(_) | ElementStatus::NeverRead, Some(Fate::Undelivered)) => {
                 figures.died_undelivered.push(element.value);
             }
-            (Fortune::Lost(read), None) => {
+            (ElementStatus::Lost(read), None) => {
                 lost.push((number, read));
                 figures.lost.push(element.value);
             }
-            (Fortune::NeverRead, None) => {
+            (ElementStatus::NeverRead, None) => {
                 unread += usize::from(element.acknowledged_us.is_some());
                 figures.never_read.push(element.value);
             }
@@ -76,8 +77,8 @@ fn report(view: &View<'_>, figures: &SetFigures, lost: &[(usize, usize)], unread
             let more = if number == first { format!("; {}", who_has(view, number)) } else { String::new() };
             describe(view, number, read, &more)
         }));
-        let hint = view.quiet_hint();
-        found.note(view.in_the_end(), format!("{} lost{hint}: {list}.", were(lost.len(), "value")));
+        let hint = view.recovery_hint();
+        found.note(view.final_validity(), format!("{} lost{hint}: {list}.", were(lost.len(), "value")));
     } else if figures.acknowledged == 0 {
         found.unknown(format!(
             "{} submitted and none was acknowledged: does the node answer? If it does, raise the time limit or the \
@@ -110,7 +111,7 @@ fn report(view: &View<'_>, figures: &SetFigures, lost: &[(usize, usize)], unread
     }
 }
 
-/// Which nodes have an element in the end: it tells whether the element was never kept, or did not get to the others.
+/// Describes which nodes finally have an element, which shows whether it was never stored or only not replicated.
 fn who_has(view: &View<'_>, number: usize) -> String {
     let sets = sets(view);
     let last = sets.last_reads(view.settings.seats(), |_| true);
@@ -140,8 +141,8 @@ fn describe(view: &View<'_>, number: usize, read: usize, more: &str) -> String {
     format!("{} ({known}, missing from a read of {reader} at {at}{more})", element.value)
 }
 
-/// What happened to each element. The work is linear in the words of all reads.
-pub(super) fn fortunes(sets: &Sets) -> Vec<Fortune> {
+/// Classifies each element, in time linear in the total size of the reads' bitmaps.
+pub(super) fn statuses(sets: &Sets) -> Vec<ElementStatus> {
     let counted = |read: &&SetRead| read.phase != Phase::Inspection;
     let numbers: Vec<usize> = (0..sets.reads.len()).filter(|&read| counted(&&sets.reads[read])).collect();
     let mut last_present = Firsts::new(sets);
@@ -167,25 +168,25 @@ pub(super) fn fortunes(sets: &Sets) -> Vec<Fortune> {
         .map(|number| {
             let shown = first_present.reads[number].map(|read| sets.reads[read].completed_us);
             let known = sets.elements[number].acknowledged_us.into_iter().chain(shown).min();
-            fortune(sets, known, last_present.reads[number], last_absent.reads[number])
+            status(sets, known, last_present.reads[number], last_absent.reads[number])
         })
         .collect()
 }
 
-fn fortune(sets: &Sets, known: Option<Micros>, present: Option<usize>, absent: Option<usize>) -> Fortune {
-    // `None` is smaller than any read, and the numbers of reads are in the order of their invocation.
-    let Some(known) = known else { return Fortune::NeverRead };
+fn status(sets: &Sets, known: Option<Micros>, present: Option<usize>, absent: Option<usize>) -> ElementStatus {
+    // `None` is smaller than any read, and reads are numbered in order of invocation.
+    let Some(known) = known else { return ElementStatus::NeverRead };
     let absent_us = absent.map(|read| sets.reads[read].invoked_us);
     if present.is_some() && absent < present {
-        return Fortune::Stable(absent_us.map_or(0, |at| at.saturating_sub(known)));
+        return ElementStatus::Stable(absent_us.map_or(0, |at| at.saturating_sub(known)));
     }
     match absent {
-        Some(read) if present < absent && absent_us > Some(known) => Fortune::Lost(read),
-        Some(_) | None => Fortune::NeverRead,
+        Some(read) if present < absent && absent_us > Some(known) => ElementStatus::Lost(read),
+        Some(_) | None => ElementStatus::NeverRead,
     }
 }
 
-/// For each element the first read that concerns it, in the order in which reads are told.
+/// For each element, the first read that concerns it, in the order in which reads are passed to `see`.
 struct Firsts {
     seen: Vec<u64>,
     reads: Vec<Option<usize>>,

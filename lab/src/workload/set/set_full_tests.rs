@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::set_full::{Fortune, fortunes};
+use super::set_full::{ElementStatus, statuses};
 use super::sets::Sets;
 use crate::check::testing::{Run, histories};
 use crate::history::{Answer, Call, History, Op, Outcome};
@@ -23,7 +23,7 @@ fn seven() -> Run {
 }
 
 #[test]
-fn a_value_that_every_later_read_shows_is_stable_without_latency() {
+fn value_in_every_later_read_has_zero_latency() {
     let mut run = seven();
     run.read(1, 120, 121, &[7]);
     run.end(&[7]);
@@ -34,7 +34,7 @@ fn a_value_that_every_later_read_shows_is_stable_without_latency() {
 }
 
 #[test]
-fn stable_latency_lasts_from_the_acknowledgement_to_the_invocation_of_the_last_read_without() {
+fn stable_latency_ends_at_the_last_read_without_it() {
     let mut run = seven();
     run.read(1, 150, 158, &[]);
     run.read(0, 152, 153, &[7]);
@@ -45,7 +45,7 @@ fn stable_latency_lasts_from_the_acknowledgement_to_the_invocation_of_the_last_r
 }
 
 #[test]
-fn a_value_is_known_from_a_read_that_shows_it_before_its_acknowledgement() {
+fn read_before_the_ack_makes_a_value_known() {
     let mut run = seven();
     run.read(1, 103, 104, &[7]);
     run.read(1, 105, 106, &[]);
@@ -54,7 +54,7 @@ fn a_value_is_known_from_a_read_that_shows_it_before_its_acknowledgement() {
 }
 
 #[test]
-fn a_value_of_unknown_outcome_that_is_shown_is_known() {
+fn read_makes_an_indefinite_value_known() {
     let mut run = Run::new(Workload::Broadcast, 2);
     run.info(0, 100, Call::Add(7));
     run.read(1, 200, 210, &[7]);
@@ -65,7 +65,7 @@ fn a_value_of_unknown_outcome_that_is_shown_is_known() {
 }
 
 #[test]
-fn a_value_that_a_later_read_lacks_is_lost_and_told_with_its_acknowledgement() {
+fn value_missing_from_a_later_read_is_lost() {
     let mut run = seven();
     run.add(0, 100, 110, 8);
     run.read(1, 150, 151, &[7]);
@@ -79,7 +79,7 @@ fn a_value_that_a_later_read_lacks_is_lost_and_told_with_its_acknowledgement() {
 }
 
 #[test]
-fn a_value_of_unknown_outcome_that_is_never_shown_is_not_lost() {
+fn unread_indefinite_value_is_not_lost() {
     let mut run = seven();
     run.info(0, 100, Call::Add(8));
     run.end(&[7]);
@@ -88,7 +88,7 @@ fn a_value_of_unknown_outcome_that_is_never_shown_is_not_lost() {
 }
 
 #[test]
-fn a_read_that_overlaps_the_add_can_not_lose_its_value() {
+fn read_overlapping_the_add_cannot_lose_it() {
     let mut run = Run::new(Workload::Broadcast, 1);
     run.add(0, 100, 110, 8);
     run.add(0, 20_001, 20_010, 7);
@@ -101,7 +101,7 @@ fn a_read_that_overlaps_the_add_can_not_lose_its_value() {
 }
 
 #[test]
-fn the_later_invoked_of_two_reads_decides_although_it_completes_earlier() {
+fn reads_are_ordered_by_invocation() {
     let mut run = seven();
     run.read(0, 200, 300, &[]);
     run.read(1, 210, 220, &[7]);
@@ -113,7 +113,7 @@ fn the_later_invoked_of_two_reads_decides_although_it_completes_earlier() {
 }
 
 #[test]
-fn of_two_operations_at_one_moment_the_one_with_the_smaller_index_came_first() {
+fn simultaneous_operations_are_ordered_by_index() {
     let mut run = Run::new(Workload::Broadcast, 1);
     run.add(0, 100, 110, 7);
     run.read(0, 100, 100, &[7]);
@@ -125,7 +125,7 @@ fn of_two_operations_at_one_moment_the_one_with_the_smaller_index_came_first() {
 }
 
 #[test]
-fn a_value_that_is_added_twice_is_known_from_the_first_acknowledgement() {
+fn repeated_add_is_known_from_the_first_ack() {
     let mut run = Run::new(Workload::Broadcast, 2);
     run.add(0, 100, 180, 7);
     run.add(1, 120, 150, 7);
@@ -136,7 +136,7 @@ fn a_value_that_is_added_twice_is_known_from_the_first_acknowledgement() {
 }
 
 #[test]
-fn a_read_that_completed_before_the_add_was_invoked_says_nothing() {
+fn read_before_the_add_is_ignored() {
     let mut run = Run::new(Workload::Broadcast, 1);
     run.read(0, 50, 60, &[]);
     run.add(0, 100, 110, 7);
@@ -145,7 +145,7 @@ fn a_read_that_completed_before_the_add_was_invoked_says_nothing() {
 }
 
 #[test]
-fn the_own_look_in_the_end_is_not_maelstroms() {
+fn inspection_is_ignored() {
     let mut run = seven();
     run.end(&[7]);
     run.read(1, 20_600, 20_601, &[]);
@@ -153,7 +153,7 @@ fn the_own_look_in_the_end_is_not_maelstroms() {
 }
 
 #[test]
-fn reads_without_an_answer_say_nothing() {
+fn unanswered_reads_are_ignored() {
     let mut run = seven();
     run.end(&[7]);
     run.info(1, 20_100, Call::Read);
@@ -162,7 +162,7 @@ fn reads_without_an_answer_say_nothing() {
 }
 
 #[test]
-fn without_an_acknowledged_add_the_run_is_unknown() {
+fn no_acknowledged_add_is_unknown() {
     let mut run = Run::new(Workload::Broadcast, 1);
     run.info(0, 100, Call::Add(7));
     run.end(&[]);
@@ -170,7 +170,7 @@ fn without_an_acknowledged_add_the_run_is_unknown() {
 }
 
 #[test]
-fn without_a_stable_value_the_run_is_unknown() {
+fn no_stable_value_is_unknown() {
     let mut run = seven();
     run.read(0, 105, 108, &[]);
     assert_eq!(run.judge().validity, Validity::Unknown);
@@ -178,7 +178,7 @@ fn without_a_stable_value_the_run_is_unknown() {
 }
 
 #[test]
-fn a_value_that_died_with_its_only_holder_is_counted_apart() {
+fn value_lost_with_its_only_node_is_counted_separately() {
     for (unsent, validity) in
         [(true, "before any message carried"), (false, "before any message with them had arrived")]
     {
@@ -199,7 +199,7 @@ fn a_value_that_died_with_its_only_holder_is_counted_apart() {
 }
 
 #[test]
-fn a_value_that_survived_its_holder_and_is_lost_later_is_lost() {
+fn replicated_value_that_vanishes_is_lost() {
     let mut run = seven();
     run.add(1, 100, 110, 8);
     run.trace.arrivals.insert(7, vec![110_000, 250_000]);
@@ -209,7 +209,7 @@ fn a_value_that_survived_its_holder_and_is_lost_later_is_lost() {
 }
 
 #[test]
-fn a_value_that_died_with_every_process_that_got_it_is_counted_apart() {
+fn value_lost_with_all_its_nodes_is_counted_separately() {
     let mut run = seven();
     run.add(1, 100, 110, 8);
     run.trace.arrivals.insert(7, vec![110_000, 250_000]);
@@ -220,7 +220,7 @@ fn a_value_that_died_with_every_process_that_got_it_is_counted_apart() {
 }
 
 #[test]
-fn a_value_that_one_node_still_shows_did_not_die() {
+fn value_on_a_surviving_node_is_not_excused() {
     let mut run = seven();
     run.trace.arrivals.clear();
     run.kill(0, 200, &[0], &[]);
@@ -230,7 +230,7 @@ fn a_value_that_one_node_still_shows_did_not_die() {
 }
 
 #[test]
-fn an_acknowledgement_that_was_read_after_the_kill_does_not_make_its_author_a_survivor() {
+fn ack_read_after_the_kill_is_still_excused() {
     let mut run = seven();
     run.add(1, 100, 110, 8);
     run.trace.arrivals.insert(7, vec![110_000, Micros::MAX]);
@@ -240,7 +240,7 @@ fn an_acknowledgement_that_was_read_after_the_kill_does_not_make_its_author_a_su
 }
 
 #[test]
-fn a_value_that_was_killed_without_being_listed_is_lost() {
+fn value_not_listed_in_the_death_is_lost() {
     let mut run = seven();
     run.add(1, 100, 110, 8);
     run.kill(0, 200, &[], &[]);
@@ -250,7 +250,7 @@ fn a_value_that_was_killed_without_being_listed_is_lost() {
 
 /// A literal transcription of Jepsen's checker. Each invocation and completion is an event, and each read updates all
 /// elements.
-fn literally(history: &History) -> BTreeMap<i64, Fortune> {
+fn by_definition(history: &History) -> BTreeMap<i64, ElementStatus> {
     #[derive(Clone, Default)]
     struct Element {
         known: Option<Micros>,
@@ -262,7 +262,7 @@ fn literally(history: &History) -> BTreeMap<i64, Fortune> {
         events.push((op.invoked_us, false, op));
         events.push((op.completed_us, true, op));
     }
-    // Times are unique in these histories, so that this is the only order.
+    // Times are unique in these histories, so this order is unambiguous.
     events.sort_by_key(|&(at, ..)| at);
     let mut elements: BTreeMap<i64, Element> = BTreeMap::new();
     for (at, completed, op) in events {
@@ -288,33 +288,33 @@ fn literally(history: &History) -> BTreeMap<i64, Fortune> {
         }
     }
     let invoked = |read: usize| history.ops[read].invoked_us;
-    let fortune = |Element { known, present, absent }: Element| {
+    let status = |Element { known, present, absent }: Element| {
         if present.is_some() && absent < present {
-            return Fortune::Stable(absent.map_or(0, |read| invoked(read).saturating_sub(known.unwrap())));
+            return ElementStatus::Stable(absent.map_or(0, |read| invoked(read).saturating_sub(known.unwrap())));
         }
         match (known, absent) {
-            (Some(known), Some(read)) if present < absent && known < invoked(read) => Fortune::Lost(read),
-            _ => Fortune::NeverRead,
+            (Some(known), Some(read)) if present < absent && known < invoked(read) => ElementStatus::Lost(read),
+            _ => ElementStatus::NeverRead,
         }
     };
-    elements.into_iter().map(|(value, element)| (value, fortune(element))).collect()
+    elements.into_iter().map(|(value, element)| (value, status(element))).collect()
 }
 
 proptest! {
     #[test]
-    fn the_fast_way_gives_what_the_definition_says(history in histories()) {
+    fn bitmap_algorithm_matches_the_definition(history in histories()) {
         let sets = Sets::new(&history);
-        let fast: BTreeMap<i64, Fortune> = fortunes(&sets)
+        let fast: BTreeMap<i64, ElementStatus> = statuses(&sets)
             .into_iter()
             .enumerate()
-            .map(|(number, fortune)| {
-                let fortune = match fortune {
-                    Fortune::Lost(read) => Fortune::Lost(sets.reads[read].op),
-                    Fortune::Stable(_) | Fortune::NeverRead => fortune,
+            .map(|(number, status)| {
+                let status = match status {
+                    ElementStatus::Lost(read) => ElementStatus::Lost(sets.reads[read].op),
+                    ElementStatus::Stable(_) | ElementStatus::NeverRead => status,
                 };
-                (sets.elements[number].value, fortune)
+                (sets.elements[number].value, status)
             })
             .collect();
-        prop_assert_eq!(fast, literally(&history));
+        prop_assert_eq!(fast, by_definition(&history));
     }
 }

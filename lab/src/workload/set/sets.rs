@@ -25,7 +25,7 @@ pub(crate) struct Element {
     pub(crate) first: usize,
     /// Completion of the first acknowledged add.
     pub(crate) acknowledged_us: Option<Micros>,
-    /// Whether it may have been added. If not, all adds of it failed.
+    /// Whether it may have been added. False if all its adds failed.
     pub(crate) possible: bool,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct SetRead {
     pub(crate) completed_us: Micros,
 }
 
-/// The sets of a run that is judged. They are made once, and all checkers of the set look at them.
+/// The sets of a run, computed once and shared by all set checkers.
 pub(crate) fn sets<'v>(view: &'v View<'_>) -> &'v Sets {
     view.shared(|| Sets::new(view.history))
 }
@@ -48,10 +48,10 @@ pub(crate) fn sets<'v>(view: &'v View<'_>) -> &'v Sets {
 #[derive(Default)]
 pub(crate) struct Sets {
     pub(crate) elements: Vec<Element>,
-    /// All reads in order of invocation, with those of the inspection.
+    /// All reads in order of invocation, including the inspection.
     pub(crate) reads: Vec<SetRead>,
-    /// Pairs of a read and a value that nobody ever asked to add.
-    pub(crate) strangers: Vec<(usize, i64)>,
+    /// Pairs of a read and a value that no client ever tried to add.
+    pub(crate) unknown_values: Vec<(usize, i64)>,
     /// Pairs of a read and a value that the reply listed more than once.
     pub(crate) repeated: Vec<(usize, i64)>,
     words: usize,
@@ -66,15 +66,15 @@ impl Sets {
         let lookup = Lookup::new(&elements);
         let words = elements.len().div_ceil(64);
         let mut sets = Self { words, end: vec![0; words], elements, ..Self::default() };
-        let mut strangers = Vec::new();
+        let mut unknown_values = Vec::new();
         let mut last: HashMap<usize, (usize, Elements)> = HashMap::new();
         for op in &history.ops {
             let (Call::Read, Some(Answer::Elements(values))) = (&op.call, op.answer()) else { continue };
             let read = sets.reads.len();
             let start = sets.bits.len();
             sets.bits.resize(start + words, 0);
-            // A list that begins with the last list of the same node begins with the same bits, unless one of its
-            // values was odd.
+            // A list that extends the same node's previous list starts with the same bits, unless that list had unknown
+            // or repeated values.
             let shared =
                 last.get(&op.node).filter(|(_, before)| before.shares_with(values) && before.len() <= values.len());
             let known = shared.map_or(0, |(row, before)| {
@@ -82,11 +82,11 @@ impl Sets {
                 before.len()
             });
             let row = &mut sets.bits[start..];
-            let odd = sets.strangers.len() + sets.repeated.len();
+            let odd = sets.unknown_values.len() + sets.repeated.len();
             values.with(|values| {
                 for &value in &values[known..] {
                     let Some(number) = lookup.number(value) else {
-                        strangers.push(value);
+                        unknown_values.push(value);
                         continue;
                     };
                     let bit = 1 << (number % 64);
@@ -99,8 +99,8 @@ impl Sets {
             if op.phase != Phase::Main {
                 sets.end.iter_mut().zip(row).for_each(|(all, word)| *all |= *word);
             }
-            sets.keep_strangers(read, &mut strangers);
-            if odd == sets.strangers.len() + sets.repeated.len() {
+            sets.record_unknown(read, &mut unknown_values);
+            if odd == sets.unknown_values.len() + sets.repeated.len() {
                 last.insert(op.node, (read, values.clone()));
             } else {
                 last.remove(&op.node);
@@ -121,12 +121,12 @@ impl Sets {
         &self.bits[read * self.words..(read + 1) * self.words]
     }
 
-    /// Words of a row.
+    /// The number of words in a row.
     pub(crate) fn words(&self) -> usize {
         self.words
     }
 
-    /// The last read of each node, among those that count.
+    /// Each node's last read among those that satisfy `counts`.
     pub(crate) fn last_reads(&self, nodes: usize, counts: impl Fn(&SetRead) -> bool) -> Vec<Option<usize>> {
         let mut last = vec![None; nodes];
         for (number, read) in self.reads.iter().enumerate().filter(|(_, read)| counts(read)) {
@@ -137,32 +137,32 @@ impl Sets {
         last
     }
 
-    /// Whether a read shows an element.
+    /// Whether a read returned an element.
     pub(crate) fn shows(&self, read: usize, element: usize) -> bool {
         has(self.row(read), element)
     }
 
-    /// Whether any read after the main phase shows an element.
+    /// Whether any read after the main phase returned an element.
     pub(crate) fn shown_at_end(&self, element: usize) -> bool {
         has(&self.end, element)
     }
 
-    /// Whether an acknowledged element is rightly lost. It is if a killed process was the only one to have it, no read
-    /// in the end shows it, and every process that got it later was killed as well.
+    /// Whether the loss of an acknowledged element is excused: only a killed process had it, no final read returns it,
+    /// and every process that received it later was killed too.
     pub(crate) fn excused(&self, view: &View<'_>, element: usize) -> Option<Fate> {
         let Element { op, node: author, value, .. } = self.elements[element];
         let fate = view.fate(op)?;
         if self.shown_at_end(element) {
             return None;
         }
-        // The author is dead already, although its acknowledgement may have been read after its death.
+        // The author is already dead, although its acknowledgement may have been read after its death.
         let arrivals = view.trace.arrivals.get(&value).into_iter().flatten().enumerate();
         let mut others = arrivals.filter(|&(node, &at)| node != author && at != NEVER);
-        let survived = others.any(|(node, &at)| !view.lives.killed_since(node, at));
+        let survived = others.any(|(node, &at)| !view.uptime.killed_since(node, at));
         (!survived).then_some(fate)
     }
 
-    /// The number of elements whose adds had been invoked when a read completed. They are the first ones.
+    /// The number of elements whose adds had been invoked when a read completed. They form a prefix.
     pub(crate) fn asked_before_end_of(&self, read: &SetRead) -> usize {
         self.elements.partition_point(|element| {
             element.invoked_us < read.completed_us
@@ -170,12 +170,12 @@ impl Sets {
         })
     }
 
-    fn keep_strangers(&mut self, read: usize, strangers: &mut Vec<i64>) {
-        strangers.sort_unstable();
-        let repeated = strangers.windows(2).filter(|pair| pair[0] == pair[1]);
+    fn record_unknown(&mut self, read: usize, unknown_values: &mut Vec<i64>) {
+        unknown_values.sort_unstable();
+        let repeated = unknown_values.windows(2).filter(|pair| pair[0] == pair[1]);
         self.repeated.extend(repeated.map(|pair| (read, pair[0])));
-        strangers.dedup();
-        self.strangers.extend(strangers.drain(..).map(|value| (read, value)));
+        unknown_values.dedup();
+        self.unknown_values.extend(unknown_values.drain(..).map(|value| (read, value)));
     }
 }
 
@@ -215,11 +215,11 @@ fn elements(history: &History) -> Vec<Element> {
     elements
 }
 
-/// Finds the number of the element of a value.
+/// Maps a value to its element's number.
 enum Lookup {
-    /// The smallest value, and a table that begins with it. It serves the small dense integers that the lab writes.
+    /// The smallest value, and a table that starts at it. Used for the small dense integers that the lab writes.
     Table(i64, Vec<u32>),
-    /// Values and numbers, sorted by value. It serves all others.
+    /// Values and numbers, sorted by value. Used otherwise.
     Sorted(Vec<(i64, usize)>),
 }
 
@@ -232,7 +232,7 @@ impl Lookup {
         let (Some(&(least, _)), Some(&(most, _))) = (sorted.first(), sorted.last()) else {
             return Self::Sorted(sorted);
         };
-        // A table with at most eight places for each element costs less than the rows that are filled with its help.
+        // A table with at most eight slots per element costs less than the rows that it helps to fill.
         let width = i128::from(most) - i128::from(least) + 1;
         let Some(width) = usize::try_from(width).ok().filter(|&width| width <= 8 * elements.len() + 1024) else {
             return Self::Sorted(sorted);

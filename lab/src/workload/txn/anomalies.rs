@@ -30,14 +30,14 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     for op in &view.history.ops {
         if let (Call::Txn(asked), Some(Answer::Txn(answered))) = (&op.call, op.answer()) {
             txns += 1;
-            follow(op, asked, answered, &writers, &mut seen);
+            check_txn(op, asked, answered, &writers, &mut seen);
         }
     }
     let nodes = view.history.ops.len();
     let overwrites: Vec<Edge> = seen.edges.iter().copied().filter(|edge| !is_read(edge)).collect();
     let g0 = cycles(nodes, &overwrites, |_| true);
     let mut g1c = cycles(nodes, &seen.edges, is_read);
-    // A transaction that overwrites a value has read it, so each G0 is a G1c too. The finding names it once.
+    // A transaction that overwrites a value has read it, so each G0 is also a G1c. Report it only once.
     let overwritten: BTreeSet<_> = overwrites.iter().map(|edge| (edge.from, edge.to)).collect();
     g1c.retain(|cycle| !cycle.iter().all(|edge| overwritten.contains(&(edge.from, edge.to))));
     let mut found = Found::default();
@@ -45,19 +45,19 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         found
             .unknown("No transaction was acknowledged: does the node answer? A longer time limit may help.".to_owned());
     }
-    let circles = |list: &[Vec<Edge>]| list.iter().map(|cycle| show(cycle)).collect::<Vec<_>>();
+    let format_cycles = |list: &[Vec<Edge>]| list.iter().map(|cycle| show(cycle)).collect::<Vec<_>>();
     let committed = match view.settings.consistency {
         Consistency::ReadUncommitted => Validity::Valid,
         Consistency::ReadCommitted => Validity::Invalid,
     };
     let always = Validity::Invalid;
-    report("G0, write cycles", &circles(&g0), always, &mut found);
+    report("G0, write cycles", &format_cycles(&g0), always, &mut found);
     let own = "Transactions that do not read their own writes (Maelstrom forbids it only from read-atomic on; here read-uncommitted allows it)";
     report(own, &seen.internal, committed, &mut found);
     report("Replies that do not match the requested transaction", &seen.foreign, always, &mut found);
     report("G1a, reads of values whose transaction failed", &seen.aborted, committed, &mut found);
     report("G1b, reads of values that their transaction overwrote", &seen.intermediate, committed, &mut found);
-    report("G1c, cycles of writes and reads", &circles(&g1c), committed, &mut found);
+    report("G1c, cycles of writes and reads", &format_cycles(&g1c), committed, &mut found);
     report("Two reads of one key in a transaction that differ", &seen.unrepeatable, Validity::Valid, &mut found);
     found
 }
@@ -77,7 +77,7 @@ fn is_read(edge: &Edge) -> bool {
     }
 }
 
-/// Who wrote a value.
+/// The transaction that wrote a value.
 struct Writer {
     txn: usize,
     /// Whether it is the last value that the transaction wrote to the key.
@@ -85,8 +85,8 @@ struct Writer {
     failed: bool,
 }
 
-/// The writer of each value of each key. Values that were written more than once are left out, because a read of one
-/// does not tell its writer.
+/// The writer of each value of each key. Values written more than once are omitted, because a read of one does not
+/// identify its writer.
 fn writers(view: &View<'_>) -> BTreeMap<(u64, i64), Writer> {
     let mut writers = BTreeMap::new();
     let mut ambiguous = Vec::new();
@@ -112,7 +112,7 @@ fn writers(view: &View<'_>) -> BTreeMap<(u64, i64), Writer> {
     writers
 }
 
-/// The anomalies that were seen, in words, and the edges in which to look for cycles.
+/// Descriptions of the anomalies found, and the edges to search for cycles.
 #[derive(Default)]
 struct Anomalies {
     edges: Vec<Edge>,
@@ -123,7 +123,7 @@ struct Anomalies {
     foreign: Vec<String>,
 }
 
-/// What a transaction knows of a key.
+/// What a transaction has observed of a key.
 #[derive(Clone, Copy)]
 enum Known {
     Read(Option<i64>),
@@ -131,8 +131,14 @@ enum Known {
     Wrote(i64, Option<i64>),
 }
 
-/// Follows a transaction through its reads and writes.
-fn follow(op: &Op, asked: &[Micro], answered: &[Micro], writers: &BTreeMap<(u64, i64), Writer>, seen: &mut Anomalies) {
+/// Checks a transaction's reads and writes in order, and collects its edges.
+fn check_txn(
+    op: &Op,
+    asked: &[Micro],
+    answered: &[Micro],
+    writers: &BTreeMap<(u64, i64), Writer>,
+    seen: &mut Anomalies,
+) {
     let txn = op.index;
     let same = |(asked, answered): (&Micro, &Micro)| match (asked, answered) {
         (Micro::Read(a, _), Micro::Read(b, _)) => a == b,
@@ -184,9 +190,9 @@ fn micro_key(micro: &Micro) -> &u64 {
     }
 }
 
-/// A read of a value that another transaction should have written.
+/// Checks a read of a value that another transaction should have written.
 fn read(txn: usize, key: u64, value: i64, writer: Option<&Writer>, seen: &mut Anomalies) {
-    // If nobody wrote it, the checker `phantom` finds it.
+    // The `phantom` checker reports values that were never written.
     let Some(writer) = writer else { return };
     let from = writer.txn;
     if from == txn {

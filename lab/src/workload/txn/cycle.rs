@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-/// One transaction has to come before another.
+/// A dependency: one transaction must precede another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Edge {
     pub(super) from: usize,
@@ -11,18 +11,18 @@ pub(super) struct Edge {
     pub(super) why: Why,
 }
 
-/// Why it has to.
+/// The kind of dependency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Why {
-    /// The second read this value of the first.
+    /// The second transaction read this value from the first.
     WriteRead(i64),
     /// The first transaction wrote the first value, and the second overwrote it with the second value.
     WriteWrite(i64, i64),
 }
 
-/// The most cycles that are tried in each component, so that a run with one huge component is judged in bounded time.
-/// The shortest of them is shown.
-const TRIES: usize = 64;
+/// The maximum number of cycles tried per component, which bounds the time for one huge component. The shortest is
+/// reported.
+const MAX_TRIES: usize = 64;
 
 /// One short cycle for each strongly connected component that has a `needed` edge.
 pub(super) fn cycles(nodes: usize, edges: &[Edge], needed: impl Fn(&Edge) -> bool) -> Vec<Vec<Edge>> {
@@ -31,15 +31,15 @@ pub(super) fn cycles(nodes: usize, edges: &[Edge], needed: impl Fn(&Edge) -> boo
     let mut best: Vec<Option<Vec<Edge>>> = vec![None; nodes];
     let mut tries = vec![0; nodes];
     for edge in edges.iter().filter(|edge| needed(edge)) {
-        let circle = component[edge.from];
-        if component[edge.to] != circle || tries[circle] >= TRIES {
+        let component_id = component[edge.from];
+        if component[edge.to] != component_id || tries[component_id] >= MAX_TRIES {
             continue;
         }
-        tries[circle] += 1;
+        tries[component_id] += 1;
         let mut cycle = vec![*edge];
         cycle.extend(graph.path(edge.to, edge.from, &component));
-        if best[circle].as_ref().is_none_or(|best| cycle.len() < best.len()) {
-            best[circle] = Some(cycle);
+        if best[component_id].as_ref().is_none_or(|best| cycle.len() < best.len()) {
+            best[component_id] = Some(cycle);
         }
     }
     best.into_iter().flatten().map(from_the_first).collect()
@@ -57,14 +57,14 @@ pub(super) fn show(cycle: &[Edge]) -> String {
     text
 }
 
-/// The same cycle, told from its earliest transaction.
+/// Rotates a cycle to start at its earliest transaction.
 fn from_the_first(mut cycle: Vec<Edge>) -> Vec<Edge> {
     let first = (0..cycle.len()).min_by_key(|&place| cycle[place].from);
     cycle.rotate_left(first.unwrap_or(0));
     cycle
 }
 
-/// Edges by the transaction that comes first.
+/// Adjacency lists, indexed by the earlier transaction.
 struct Graph<'a> {
     out: Vec<Vec<&'a Edge>>,
 }
@@ -78,8 +78,8 @@ impl<'a> Graph<'a> {
         Self { out }
     }
 
-    /// The strongly connected component of each node, by Tarjan's algorithm. The stack is a list, because a chain of a
-    /// thousand transactions must not be a thousand calls deep.
+    /// The strongly connected component of each node, by Tarjan's algorithm. The stack is explicit, because a long
+    /// chain of transactions would overflow the call stack.
     fn components(&self) -> Vec<usize> {
         const NEW: usize = usize::MAX;
         let nodes = self.out.len();

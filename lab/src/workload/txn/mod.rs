@@ -19,14 +19,13 @@ use crate::check::{Checker, final_state, phantom};
 use crate::history::{Answer, Call, Micro};
 use crate::settings::{Settings, ValueKind};
 
-/// Writes to one key before another key takes its place, as under Maelstrom.
+/// The number of writes to a key before a new key replaces it, as in Maelstrom.
 const WRITES_PER_KEY: u64 = 16;
-/// The most reads and writes of a transaction.
+/// The maximum number of reads and writes in a transaction.
 const LENGTH_MAX: usize = 4;
-/// The most keys that one transaction of the inspection reads.
-const INSPECTED_AT_ONCE: usize = 64;
+/// The maximum number of keys that one inspection transaction reads.
+const INSPECTION_BATCH_SIZE: usize = 64;
 
-/// Transactions.
 #[derive(Debug)]
 pub(crate) struct Txn;
 
@@ -49,7 +48,7 @@ impl DataType for Txn {
 
     fn effect(&self, call: &Call) -> Effect {
         let writes = micros(call).iter().any(|micro| matches!(micro, Micro::Write(..)));
-        if writes { Effect::Changes } else { Effect::Shows }
+        if writes { Effect::Changes } else { Effect::Reads }
     }
 
     fn request(&self, _: &Call) -> &'static str {
@@ -119,7 +118,7 @@ impl DataType for Txn {
     }
 }
 
-/// The transaction that came back, if it is the one that was asked for.
+/// Parses the returned transaction, if it matches the requested one.
 fn filled_in(asked: &[Micro], raw: &str) -> Option<Vec<Micro>> {
     let done: Vec<(String, u64, Option<i64>)> = serde_json::from_str(raw).ok()?;
     if done.len() != asked.len() {
@@ -143,7 +142,7 @@ struct Txns {
 }
 
 impl Calls for Txns {
-    /// Each part of a transaction is a read or a write by chance, so `is_write` does not matter.
+    /// Each micro-operation is randomly a read or a write, so `is_write` is ignored.
     fn draw(&mut self, _: usize, rng: &mut XorShiftRng, _: bool) -> Call {
         let length = rng.random_range(1..=LENGTH_MAX);
         let micros = (0..length).map(|_| {
@@ -173,6 +172,6 @@ impl Calls for Txns {
     fn inspection(&self) -> Vec<Call> {
         let keys: Vec<u64> = (0..self.next_key).collect();
         let read = |keys: &[u64]| Call::Txn(keys.iter().map(|key| Micro::Read(*key, None)).collect());
-        keys.chunks(INSPECTED_AT_ONCE).map(read).collect()
+        keys.chunks(INSPECTION_BATCH_SIZE).map(read).collect()
     }
 }

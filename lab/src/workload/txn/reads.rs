@@ -41,7 +41,7 @@ fn differ(view: &View<'_>, found: &mut Found) {
             }
             Consistency::ReadCommitted => {
                 let relaxed = "Maelstrom does not check that; --ignore final-state accepts it.";
-                found.note(view.in_the_end(), format!("{message} {relaxed}"));
+                found.note(view.final_validity(), format!("{message} {relaxed}"));
             }
         }
     }
@@ -54,7 +54,7 @@ pub(super) fn phantom(view: &View<'_>) -> Found {
         Some(_) | None => Vec::new(),
     };
     // A read of a value whose transaction failed is the anomaly G1a, which the consistency model may allow.
-    Phantoms { failed: Vec::new(), ..phantom::under_keys(view, written, shown) }.told()
+    Phantoms { failed: Vec::new(), ..phantom::under_keys(view, written, shown) }.findings()
 }
 
 pub(super) fn write(micro: &Micro) -> Option<(u64, i64)> {
@@ -87,8 +87,8 @@ mod tests {
     fn different_registers_are_invalid() {
         let mut run = Run::new(Workload::TxnRwRegister, 2);
         for (node, value) in [(0, Some(5)), (1, None)] {
-            let look = Call::Txn(vec![Micro::Read(3, None)]);
-            run.ok(node, 20_600, 20_601, look, Answer::Txn(vec![Micro::Read(3, value)]));
+            let call = Call::Txn(vec![Micro::Read(3, None)]);
+            run.ok(node, 20_600, 20_601, call, Answer::Txn(vec![Micro::Read(3, value)]));
         }
         run.finds("final-state", Validity::Invalid, &["k3 is 5 at n0; no value at n1", "--ignore final-state"]);
         run.settings.consistency = Consistency::ReadUncommitted;
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_that_reads_what_nobody_wrote_is_invalid() {
+    fn never_written_value_is_invalid() {
         let mut run = Run::new(Workload::TxnRwRegister, 1);
         run.ok(0, 100, 101, Call::Txn(vec![Micro::Read(3, None)]), Answer::Txn(vec![Micro::Read(3, Some(9))]));
         run.finds("phantom", Validity::Invalid, &["k3=9 by n0"]);

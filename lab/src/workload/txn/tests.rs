@@ -20,7 +20,7 @@ fn w(key: u64, value: i64) -> Micro {
     Micro::Write(key, value)
 }
 
-/// The call that belongs to an answer.
+/// The call that produces an answer.
 fn asked(answer: &[Micro]) -> Call {
     let blank = |micro: &Micro| match micro {
         Micro::Read(key, _) => nil(*key),
@@ -39,31 +39,31 @@ fn run(answers: &[&[Micro]]) -> Run {
 }
 
 #[test]
-fn transactions_one_after_the_other_pass() {
+fn serial_transactions_pass() {
     let run = run(&[&[nil(1), w(1, 1)], &[r(1, 1), w(1, 2), r(1, 2), w(2, 1)], &[r(1, 2), r(2, 1), r(1, 2)]]);
     run.is_silent("txn");
     run.is_silent("phantom");
 }
 
 #[test]
-fn reads_of_old_values_are_no_anomaly_of_these_models() {
+fn stale_reads_are_allowed() {
     run(&[&[w(1, 1), w(2, 1)], &[r(1, 1), nil(2)], &[nil(1), w(1, 2)]]).is_silent("txn");
 }
 
 #[test]
-fn g0_a_circle_of_overwrites_is_invalid_in_both_models() {
+fn g0_write_cycle_is_invalid_in_both_models() {
     for consistency in [Consistency::ReadUncommitted, Consistency::ReadCommitted] {
         // T2 overwrites T0 on k1 and is overwritten by it on k2.
         let mut run = run(&[&[w(1, 1), r(2, 2), w(2, 3)], &[w(3, 1)], &[r(1, 1), w(1, 2), w(2, 2)]]);
         run.settings.consistency = consistency;
-        // And not as G1c once more.
-        let circle = "T0 -ww k1: 1 before 2-> T2 -ww k2: 2 before 3-> T0";
-        run.finds("txn", Validity::Invalid, &["G0, write cycles", "1 time", circle]);
+        // It is not reported again as G1c.
+        let cycle = "T0 -ww k1: 1 before 2-> T2 -ww k2: 2 before 3-> T0";
+        run.finds("txn", Validity::Invalid, &["G0, write cycles", "1 time", cycle]);
     }
 }
 
 #[test]
-fn overwrites_in_one_direction_are_no_circle() {
+fn overwrites_in_one_direction_are_not_a_cycle() {
     run(&[&[w(1, 1), w(2, 1)], &[r(1, 1), w(1, 2), r(2, 1), w(2, 2)], &[r(1, 2), w(1, 3)]]).is_silent("txn");
 }
 
@@ -77,7 +77,7 @@ fn g1a_a_read_of_a_failed_write_is_invalid() {
 }
 
 #[test]
-fn a_read_of_a_write_of_unknown_outcome_is_right() {
+fn read_of_an_indefinite_write_is_valid() {
     let mut run = run(&[&[r(1, 9)]]);
     run.op(0, 50, 5050, asked(&[w(1, 9)]), Outcome::Info { why: String::new() });
     run.is_silent("txn");
@@ -95,7 +95,7 @@ fn a_transaction_may_read_its_own_intermediate_write() {
 }
 
 #[test]
-fn g1c_a_circle_of_reads_is_invalid_and_its_shortest_form_is_shown() {
+fn g1c_read_cycle_is_invalid() {
     let mut run = run(&[&[w(1, 1), r(2, 1)], &[w(2, 1), r(1, 1)]]);
     run.finds("txn", Validity::Invalid, &["G1c, cycles", "1 time", "T0 -wr k1=1-> T1 -wr k2=1-> T0"]);
     run.settings.consistency = Consistency::ReadUncommitted;
@@ -103,20 +103,20 @@ fn g1c_a_circle_of_reads_is_invalid_and_its_shortest_form_is_shown() {
 }
 
 #[test]
-fn g1c_a_circle_of_a_read_and_an_overwrite_is_invalid() {
+fn g1c_read_and_overwrite_cycle_is_invalid() {
     let run = run(&[&[w(1, 1), r(2, 1)], &[r(1, 1), w(1, 2), w(2, 1)]]);
     run.finds("txn", Validity::Invalid, &["G1c", "-> T0", "-> T1"]);
 }
 
 #[test]
-fn an_unanswered_transaction_closes_no_circle_because_its_reads_are_not_known() {
+fn unanswered_transaction_closes_no_cycle() {
     let mut run = run(&[&[w(1, 1), r(2, 1)]]);
     run.op(0, 50, 5050, asked(&[w(2, 1), r(1, 1)]), Outcome::Info { why: String::new() });
     run.is_silent("txn");
 }
 
 #[test]
-fn a_transaction_that_does_not_read_its_own_write_is_invalid_in_both_models() {
+fn missing_own_write_violates_read_committed() {
     for (consistency, validity) in
         [(Consistency::ReadUncommitted, Validity::Valid), (Consistency::ReadCommitted, Validity::Invalid)]
     {
@@ -127,18 +127,18 @@ fn a_transaction_that_does_not_read_its_own_write_is_invalid_in_both_models() {
 }
 
 #[test]
-fn a_transaction_that_reads_what_it_writes_later_is_invalid() {
+fn reading_a_later_own_write_is_invalid() {
     run(&[&[r(1, 1), w(1, 1)]]).finds("txn", Validity::Invalid, &["T0 read k1=1 before it wrote it"]);
 }
 
 #[test]
-fn two_reads_of_a_key_that_differ_are_a_remark() {
+fn non_repeatable_read_is_a_remark() {
     let run = run(&[&[w(1, 1)], &[nil(1), r(1, 1)]]);
     run.finds("txn", Validity::Valid, &["T1 read k1 as nothing and as 1"]);
 }
 
 #[test]
-fn an_answer_to_another_transaction_is_invalid() {
+fn mismatched_reply_is_invalid() {
     for answer in [vec![r(1, 1)], vec![r(1, 1), w(2, 3)], vec![w(2, 2), nil(1)], vec![nil(1), w(2, 2), nil(1)]] {
         let mut run = Run::new(Workload::TxnRwRegister, 1);
         run.ok(0, 100, 101, Call::Txn(vec![nil(1), w(2, 2)]), Answer::Txn(answer));
@@ -147,12 +147,12 @@ fn an_answer_to_another_transaction_is_invalid() {
 }
 
 #[test]
-fn a_value_that_was_written_twice_tells_nothing() {
+fn value_written_twice_is_ignored() {
     run(&[&[w(1, 1)], &[w(1, 1), r(2, 1)], &[w(2, 1), r(1, 1)]]).is_silent("txn");
 }
 
 #[test]
-fn of_the_circles_through_the_same_transactions_the_shortest_is_shown() {
+fn shortest_cycle_is_reported() {
     let edge = |from, to| Edge { from, to, key: 0, why: Why::WriteRead(0) };
     let found = cycles(4, &[edge(0, 1), edge(1, 2), edge(2, 3), edge(3, 0), edge(3, 2)], |_| true);
     assert_eq!(found.iter().map(|cycle| show(cycle)).collect::<Vec<_>>(), ["T2 -wr k0=0-> T3 -wr k0=0-> T2"]);
@@ -166,7 +166,7 @@ fn a_long_chain_needs_no_deep_stack() {
     assert!(cycles(n, &chain, |_| true).is_empty());
 }
 
-/// Whether a node reaches another over any edges, by trying.
+/// Whether one node can reach another, by brute force.
 fn reaches(nodes: usize, edges: &[Edge], from: usize, to: usize) -> bool {
     let mut seen = vec![false; nodes];
     seen[from] = true;
@@ -180,7 +180,7 @@ fn reaches(nodes: usize, edges: &[Edge], from: usize, to: usize) -> bool {
 
 proptest! {
     #[test]
-    fn a_cycle_is_found_exactly_where_one_closes_through_a_needed_edge(
+    fn cycle_search_matches_brute_force(
         pairs in proptest::collection::vec((0_usize..8, 0_usize..8, any::<bool>()), 0..20),
     ) {
         let edges: Vec<Edge> = pairs

@@ -10,49 +10,47 @@ use crate::history::{History, Phase};
 use crate::settings::{LatencyDist, Micros, SECOND, Settings};
 use crate::trace::{FaultChange, Trace};
 
-/// The bound where nothing went wrong, counted from the last operation. Half of the runs of 25 nodes need 2.2 s, and one in a
-/// hundred a little more than 3 s.
-const CALM_US: Micros = 4 * SECOND;
-/// The bound where links were cut, counted from the last operation.
-const CUT_US: Micros = 6 * SECOND;
-/// The bound where messages were lost or a process was paused, counted from the last operation. A process that was
-/// paused may drop what waited for it. The same bound holds after the last new session has spoken for the first time.
-const LOST_US: Micros = 15 * SECOND;
-/// A new session speaks at the first message that follows `init`, or by itself after this time.
-pub(crate) const NEW_SESSION_SPEAKS_US: Micros = 12 * SECOND;
-/// The others look ever more rarely for a node that was away for longer than this.
-const AWAY_US: Micros = 20 * SECOND;
-/// The longest gap between two looks for a node that is away.
-pub(crate) const LOOKS_APART_US: Micros = 30 * SECOND;
-/// The bounds are stated for this interval and this delay.
+/// The bound without faults, measured from the last operation. With 25 nodes, the median run needs 2.2 s and the 99th
+/// percentile just over 3 s.
+const NO_FAULT_BOUND_US: Micros = 4 * SECOND;
+/// The bound after a partition, measured from the last operation.
+const PARTITION_BOUND_US: Micros = 6 * SECOND;
+/// The bound after message loss or a pause, measured from the last operation; a paused process may drop its queued
+/// input. The same bound applies after the first message of the last new session.
+const LOSS_BOUND_US: Micros = 15 * SECOND;
+/// A new session starts sending at the first message after `init`, or unprompted after this time.
+pub(crate) const FIRST_MESSAGE_TIMEOUT_US: Micros = 12 * SECOND;
+/// Peers probe a node with increasing backoff once it has been unreachable for this long.
+const BACKOFF_AFTER_US: Micros = 20 * SECOND;
+/// The maximum interval between probes of an unreachable node.
+pub(crate) const MAX_PROBE_INTERVAL_US: Micros = 30 * SECOND;
+/// The interval, delay and node count for which the bounds are stated.
 const INTERVAL_US: Micros = 460_000;
 const DELAY_US: Micros = 100_000;
-/// And for this number of nodes.
 const NODES: usize = 25;
-/// An acknowledgement may take this long beyond the interval.
-const ACKNOWLEDGED_US: Micros = SECOND;
-/// At most so many messages have to wait for each other.
-const IN_A_ROW: Micros = 10;
+/// An acknowledgement may take this much longer than the interval.
+const ACK_DELAY_US: Micros = SECOND;
+/// The maximum length of a chain of messages that depend on each other.
+const MAX_HOPS: Micros = 10;
 
-/// Until when nodes may talk and differ, and why so long.
+/// The time by which nodes must have converged and stopped sending, and the reason for it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
-    /// From this moment on nodes are silent and hold the same.
+pub(crate) struct Deadline {
     pub(crate) until_us: Micros,
-    /// When the quiet time began.
+    /// The start of the recovery time.
     healed_us: Micros,
-    /// When it ended.
+    /// The end of the recovery time.
     final_us: Micros,
     why: &'static str,
 }
 
-impl Patience {
-    /// Computes it from the settings of a run and from what happened in it.
+impl Deadline {
+    /// Computes the deadline from a run's settings and events.
     pub(crate) fn new(settings: &Settings, history: &History, trace: &Trace) -> Self {
         let main = history.ops.iter().filter(|op| op.phase == Phase::Main).map(|op| op.completed_us);
         let calm = main.max().unwrap_or(trace.main_from_us).max(trace.healed_us);
         // A node that was asked to `configure` a longer interval may be slower.
-        let told = trace.faults.iter().filter_map(|fault| match fault.what {
+        let configured = trace.faults.iter().filter_map(|fault| match fault.what {
             FaultChange::Configure { interval_ms } => interval_ms,
             FaultChange::Partition { .. }
             | FaultChange::Heal
@@ -67,10 +65,10 @@ impl Patience {
             | FaultChange::Clock { .. }
             | FaultChange::Member { .. } => None,
         });
-        let told_us = told.max().map_or(0, |ms| Micros::from(ms) * 1_000);
-        let scaled = |bound: Micros| scaled_for(bound, settings, settings.interval_us.max(told_us));
-        let mut longest = (calm + scaled(CALM_US), "after the last operation");
-        let mut bear = |until: Micros, why| {
+        let configured_us = configured.max().map_or(0, |ms| Micros::from(ms) * 1_000);
+        let scaled = |bound: Micros| scaled_for(bound, settings, settings.interval_us.max(configured_us));
+        let mut longest = (calm + scaled(NO_FAULT_BOUND_US), "after the last operation");
+        let mut extend = |until: Micros, why| {
             if until > longest.0 {
                 longest = (until, why);
             }
@@ -78,30 +76,32 @@ impl Patience {
         let mut cut_since = None;
         let mut paused_since = vec![None; settings.seats()];
         for fault in &trace.faults {
-            let mut is_back = |since: Option<Micros>, bound: Micros, why| {
+            let mut on_recovery = |since: Option<Micros>, bound: Micros, why| {
                 let Some(since) = since else { return };
-                let late = (fault.at_us - since).saturating_sub(AWAY_US).min(LOOKS_APART_US);
-                bear(fault.at_us.max(calm) + scaled(bound) + late, why);
+                let late = (fault.at_us - since).saturating_sub(BACKOFF_AFTER_US).min(MAX_PROBE_INTERVAL_US);
+                extend(fault.at_us.max(calm) + scaled(bound) + late, why);
             };
             match fault.what {
                 FaultChange::Partition { .. } => {
                     cut_since.get_or_insert(fault.at_us);
                 }
-                FaultChange::Heal => is_back(cut_since.take(), CUT_US, "after cuts"),
+                FaultChange::Heal => on_recovery(cut_since.take(), PARTITION_BOUND_US, "after partitions"),
                 FaultChange::Pause { node } => paused_since[node] = Some(fault.at_us),
-                FaultChange::Resume { node } => is_back(paused_since[node].take(), LOST_US, "after pauses"),
+                FaultChange::Resume { node } => on_recovery(paused_since[node].take(), LOSS_BOUND_US, "after pauses"),
                 FaultChange::Kill { .. } | FaultChange::LoseDisk { .. } | FaultChange::Disk { .. } => {}
                 FaultChange::Restart { node } => {
                     let later = trace.messages.partition_point(|message| message.sent_us < fault.at_us);
-                    let spoke = trace.messages[later..].iter().find(|message| message.from as usize == node);
-                    let latest = fault.at_us + NEW_SESSION_SPEAKS_US;
-                    let spoke_us = spoke.map_or(latest, |message| message.sent_us.min(latest));
-                    bear(spoke_us + scaled(LOST_US), "after the first message of a new session");
+                    let first_message = trace.messages[later..].iter().find(|message| message.from as usize == node);
+                    let latest = fault.at_us + FIRST_MESSAGE_TIMEOUT_US;
+                    let first_message_us = first_message.map_or(latest, |message| message.sent_us.min(latest));
+                    extend(first_message_us + scaled(LOSS_BOUND_US), "after the first message of a new session");
                 }
                 FaultChange::Member { .. } => {
-                    bear(fault.at_us.max(calm) + scaled(LOST_US), "after a membership change");
+                    extend(fault.at_us.max(calm) + scaled(LOSS_BOUND_US), "after a membership change");
                 }
-                FaultChange::Loss { rate } if rate > 0.0 => bear(calm + scaled(LOST_US), "after messages were lost"),
+                FaultChange::Loss { rate } if rate > 0.0 => {
+                    extend(calm + scaled(LOSS_BOUND_US), "after messages were lost");
+                }
                 FaultChange::Loss { .. }
                 | FaultChange::Duplicate { .. }
                 | FaultChange::Clock { .. }
@@ -112,14 +112,14 @@ impl Patience {
         Self { until_us, healed_us: trace.healed_us, final_us: trace.final_us, why }
     }
 
-    /// Whether the quiet time of the run was too short, so that its end cannot be judged.
-    pub(crate) fn is_too_long(&self) -> bool {
+    /// Whether the deadline is after the end of the recovery time, so that the final state cannot be judged.
+    pub(crate) fn exceeds_recovery(&self) -> bool {
         self.final_us < self.until_us
     }
 
-    /// Ends a sentence about the end of a run that cannot be judged: ` (…)`.
+    /// A suffix ` (…)` for findings about a final state that cannot be judged; otherwise empty.
     pub(crate) fn hint(&self) -> String {
-        if !self.is_too_long() {
+        if !self.exceeds_recovery() {
             return String::new();
         }
         let (allowed, quiet) = (self.until_us - self.healed_us, self.final_us.saturating_sub(self.healed_us));
@@ -138,7 +138,7 @@ impl Patience {
 pub fn recovery_us(settings: &Settings) -> Micros {
     use crate::settings::{DiskState, FaultKind, Planned};
     let faults = &settings.faults;
-    let by_chance = |kind| faults.schedule.is_empty() && faults.kinds.contains(&kind);
+    let is_random = |kind| faults.schedule.is_empty() && faults.kinds.contains(&kind);
     let planned = |is: fn(&Planned) -> bool| faults.schedule.iter().any(|event| is(&event.what));
     let cuts = |what: &Planned| match what {
         Planned::Partition(..) | Planned::Isolate(_) | Planned::OneWay(_) | Planned::Ring(..) | Planned::Cut(..) => {
@@ -186,17 +186,17 @@ pub fn recovery_us(settings: &Settings) -> Micros {
         | Planned::Remove(_)
         | Planned::Replace(_) => false,
     };
-    let mut bound = scaled(CALM_US, settings);
-    if by_chance(FaultKind::Partition) || planned(cuts) {
-        bound = scaled(CUT_US, settings);
+    let mut bound = scaled(NO_FAULT_BOUND_US, settings);
+    if is_random(FaultKind::Partition) || planned(cuts) {
+        bound = scaled(PARTITION_BOUND_US, settings);
     }
-    if by_chance(FaultKind::Loss) || by_chance(FaultKind::Pause) || planned(loses) {
-        bound = scaled(LOST_US, settings);
+    if is_random(FaultKind::Loss) || is_random(FaultKind::Pause) || planned(loses) {
+        bound = scaled(LOSS_BOUND_US, settings);
     }
-    let restarts = [FaultKind::Kill, FaultKind::KillDisk, FaultKind::DiskFail].into_iter().any(by_chance);
+    let restarts = [FaultKind::Kill, FaultKind::KillDisk, FaultKind::DiskFail].into_iter().any(is_random);
     let starts = |what: &Planned| matches!(what, Planned::Kill(_) | Planned::Disk(_, DiskState::Fails));
     if restarts || settings.members_change() || planned(starts) {
-        bound = NEW_SESSION_SPEAKS_US + scaled(LOST_US, settings);
+        bound = FIRST_MESSAGE_TIMEOUT_US + scaled(LOSS_BOUND_US, settings);
     }
     (bound + 2 * SECOND).max(10 * SECOND)
 }
@@ -205,7 +205,7 @@ fn scaled(bound: Micros, settings: &Settings) -> Micros {
     scaled_for(bound, settings, settings.interval_us)
 }
 
-/// A bound for an interval, and for the delay and the number of nodes of a run.
+/// Scales a bound to this interval and to the run's delay and node count.
 fn scaled_for(bound: Micros, settings: &Settings, interval_us: Micros) -> Micros {
     let interval = interval_us.max(INTERVAL_US);
     let slowest = settings.latency_us
@@ -217,6 +217,5 @@ fn scaled_for(bound: Micros, settings: &Settings, interval_us: Micros) -> Micros
         };
     let rounds = (settings.nodes.max(NODES) as f64).ln() / (NODES as f64).ln();
     let longest = (bound as f64 * rounds) as Micros;
-    longest * (interval + ACKNOWLEDGED_US) / (INTERVAL_US + ACKNOWLEDGED_US)
-        + IN_A_ROW * slowest.saturating_sub(DELAY_US)
+    longest * (interval + ACK_DELAY_US) / (INTERVAL_US + ACK_DELAY_US) + MAX_HOPS * slowest.saturating_sub(DELAY_US)
 }

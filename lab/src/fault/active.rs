@@ -5,26 +5,25 @@ use std::collections::BTreeSet;
 use super::Fault;
 use crate::settings::{ClockChange, DiskState, PartitionKind, Planned, Scheduled};
 
-/// The number of a new node is at most so much above those of the first nodes.
+/// The maximum number of nodes that can join.
 const NEW_MAX: usize = 1_000;
 
-/// Faults in force.
 #[derive(Clone, Debug)]
-pub(super) struct Standing {
+pub(super) struct ActiveFaults {
     /// The number of nodes at the start.
     nodes: usize,
-    /// Nodes that joined or are about to, without those that are gone.
+    /// Nodes that joined or are joining, except those that have departed.
     joined: BTreeSet<usize>,
-    /// Those of them that are no members yet, as far as is known.
+    /// The subset of `joined` that is not known to be members yet.
     joining: BTreeSet<usize>,
-    /// Nodes that were asked to leave and have not left yet, as far as is known.
+    /// Nodes that were asked to leave and are not known to have left.
     leaving: BTreeSet<usize>,
-    /// Nodes that are gone for good.
+    /// Nodes that have departed permanently.
     gone: BTreeSet<usize>,
     cut: bool,
     killed: BTreeSet<usize>,
     paused: BTreeSet<usize>,
-    /// Nodes whose disks do not work as they should.
+    /// Nodes with a faulty disk.
     disks: BTreeSet<usize>,
     /// Nodes whose disks have been copied.
     backups: BTreeSet<usize>,
@@ -34,7 +33,7 @@ pub(super) struct Standing {
     duplicate: f64,
 }
 
-impl Standing {
+impl ActiveFaults {
     pub(super) fn new(nodes: usize) -> Self {
         let none = BTreeSet::new;
         Self {
@@ -54,12 +53,12 @@ impl Standing {
         }
     }
 
-    /// All nodes of the cluster, those that are about to join or leave included.
+    /// All nodes of the cluster, including those that are joining or leaving.
     pub(super) fn nodes(&self) -> impl Iterator<Item = usize> {
         (0..self.nodes).filter(|node| !self.gone.contains(node)).chain(self.joined.iter().copied())
     }
 
-    /// How many nodes that are.
+    /// The length of [`ActiveFaults::nodes`].
     pub(super) fn count(&self) -> usize {
         self.nodes + self.joined.len() - self.gone.range(..self.nodes).count()
     }
@@ -78,7 +77,7 @@ impl Standing {
         self.up().filter(|node| !self.leaving.contains(node) && !self.joining.contains(node))
     }
 
-    /// A node that was about to join is a member.
+    /// Records that a joining node has become a member.
     pub(super) fn has_joined(&mut self, node: usize) {
         self.joining.remove(&node);
     }
@@ -89,8 +88,8 @@ impl Standing {
         Some(last.max(self.nodes)).filter(|new| *new < self.nodes + NEW_MAX)
     }
 
-    /// A node has left, or is gone for another reason. Nothing can happen to it any more.
-    pub(super) fn is_gone(&mut self, node: usize) {
+    /// Records that a node has departed, so that no further fault affects it.
+    pub(super) fn mark_gone(&mut self, node: usize) {
         self.gone.insert(node);
         for set in [&mut self.joined, &mut self.joining, &mut self.leaving, &mut self.killed, &mut self.paused] {
             set.remove(&node);
@@ -103,10 +102,10 @@ impl Standing {
         (node < self.nodes && !self.gone.contains(&node)) || self.joined.contains(&node)
     }
 
-    /// Notes a fault, unless it makes no sense.
+    /// Records a fault, unless it is invalid.
     ///
     /// # Errors
-    /// Why it makes no sense. Nothing has changed then.
+    /// The reason why the fault is invalid. The state is unchanged.
     pub(super) fn apply(&mut self, what: &Planned) -> Result<(), String> {
         self.check_names(what)?;
         match *what {
@@ -116,7 +115,7 @@ impl Standing {
             | Planned::Ring(..)
             | Planned::Cut(..) => self.cut = true,
             Planned::Heal => self.cut = false,
-            // When its disk fails, a process has to end.
+            // A process must exit when its disk fails.
             Planned::Kill(node) | Planned::Disk(node, DiskState::Fails) => {
                 self.check_up(node)?;
                 self.killed.insert(node);
@@ -173,7 +172,7 @@ impl Standing {
             Planned::Leave(node) => self.leaves(node)?,
             Planned::Remove(node) => {
                 self.check_others(node)?;
-                self.is_gone(node);
+                self.mark_gone(node);
             }
             Planned::Replace(node) => self.replaces(node)?,
         }
@@ -194,7 +193,7 @@ impl Standing {
         Ok(())
     }
 
-    /// The faults that end everything that is in force, each of them once.
+    /// Returns the events that heal every active fault, each once.
     pub(super) fn take_back(&mut self) -> Vec<Fault> {
         let Self { joined, joining, leaving, gone, .. } = self.clone();
         let calm = Self { joined, joining, leaving, gone, ..Self::new(self.nodes) };
@@ -213,11 +212,11 @@ impl Standing {
             loss,
             duplicate,
         } = std::mem::replace(self, calm);
-        let weather = [cut.then_some(Fault::Heal), ends(loss, Fault::Loss), ends(duplicate, Fault::Duplicate)];
+        let link_faults = [cut.then_some(Fault::Heal), ends(loss, Fault::Loss), ends(duplicate, Fault::Duplicate)];
         let disks = disks.into_iter().map(|node| Fault::Disk(node, DiskState::Works));
         let clocks = clocks.into_iter().map(|node| Fault::Clock(node, ClockChange::Right));
         let processes = paused.into_iter().map(Fault::Resume).chain(killed.into_iter().map(Fault::Restart));
-        weather.into_iter().flatten().chain(disks).chain(clocks).chain(processes).collect()
+        link_faults.into_iter().flatten().chain(disks).chain(clocks).chain(processes).collect()
     }
 
     fn check_up(&self, node: usize) -> Result<(), String> {
@@ -234,7 +233,7 @@ impl Standing {
         if self.leaving.contains(&node) { Err(format!("n{node} was already asked to leave")) } else { Ok(()) }
     }
 
-    /// Whether another member stays.
+    /// Checks that another member remains.
     fn check_others(&self, node: usize) -> Result<(), String> {
         let stays = |other: usize| other != node && !self.leaving.contains(&other);
         if self.nodes().any(stays) { Ok(()) } else { Err(format!("n{node} is the last remaining member")) }
@@ -249,7 +248,7 @@ impl Standing {
         if fits { Ok(()) } else { Err(format!("n{node} is out of range; new nodes are n{first} to n{last}")) }
     }
 
-    /// Whether the nodes and rates of a fault are possible at all, whatever is in force.
+    /// Checks a fault's nodes and rates, regardless of the active faults.
     fn check_names(&self, what: &Planned) -> Result<(), String> {
         match what {
             Planned::Partition(PartitionKind::MajoritiesRing, Some(_)) => {
@@ -344,15 +343,15 @@ impl Standing {
 /// # Errors
 /// The first invalid event and the reason.
 pub fn check(events: &[Scheduled], nodes: usize) -> Result<(), (Scheduled, String)> {
-    let mut standing = Standing::new(nodes);
-    events.iter().try_for_each(|event| standing.apply(&event.what).map_err(|why| (event.clone(), why)))
+    let mut active = ActiveFaults::new(nodes);
+    events.iter().try_for_each(|event| active.apply(&event.what).map_err(|why| (event.clone(), why)))
 }
 
 /// Returns the events of a schedule that are valid when they fall due.
 #[must_use]
 pub fn sensible(mut events: Vec<Scheduled>, nodes: usize) -> Vec<Scheduled> {
-    let mut standing = Standing::new(nodes);
-    events.retain(|event| standing.apply(&event.what).is_ok());
+    let mut active = ActiveFaults::new(nodes);
+    events.retain(|event| active.apply(&event.what).is_ok());
     events
 }
 
@@ -365,8 +364,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_in_force_is_taken_back_once() {
-        let mut standing = Standing::new(5);
+    fn active_faults_are_healed_once() {
+        let mut active = ActiveFaults::new(5);
         let faults = [
             Planned::Kill(3),
             Planned::Kill(1),
@@ -379,30 +378,30 @@ mod tests {
             Planned::Duplicate(0.0),
         ];
         for what in &faults {
-            assert_eq!(standing.apply(what), Ok(()));
+            assert_eq!(active.apply(what), Ok(()));
         }
         let back = [Fault::Heal, Fault::Loss(0.0), Fault::Resume(2), Fault::Restart(1), Fault::Restart(3)];
-        assert_eq!(standing.take_back(), back);
-        assert_eq!(standing.take_back(), []);
-        assert_eq!(standing.up().count(), 5);
+        assert_eq!(active.take_back(), back);
+        assert_eq!(active.take_back(), []);
+        assert_eq!(active.up().count(), 5);
     }
 
     #[test]
-    fn what_is_healed_is_not_healed_again() {
-        let mut standing = Standing::new(5);
+    fn healed_faults_are_not_healed_again() {
+        let mut active = ActiveFaults::new(5);
         for what in [Planned::Cut(0, 4), Planned::Heal] {
-            assert_eq!(standing.apply(&what), Ok(()));
+            assert_eq!(active.apply(&what), Ok(()));
         }
-        assert_eq!(standing.take_back(), []);
+        assert_eq!(active.take_back(), []);
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_and_changes_nothing() {
-        let mut standing = Standing::new(3);
+    fn invalid_fault_is_rejected_without_effect() {
+        let mut active = ActiveFaults::new(3);
         for what in [Planned::Kill(0), Planned::Pause(1)] {
-            assert_eq!(standing.apply(&what), Ok(()));
+            assert_eq!(active.apply(&what), Ok(()));
         }
-        let senseless = [
+        let invalid = [
             (Planned::Kill(0), "n0 is dead"),
             (Planned::Pause(0), "n0 is dead"),
             (Planned::Kill(1), "n1 is paused"),
@@ -419,19 +418,19 @@ mod tests {
             (Planned::Loss(1.5), "from 0 to 1"),
             (Planned::Duplicate(f64::NAN), "from 0 to 1"),
         ];
-        for (what, why) in senseless {
-            let said = standing.apply(&what).expect_err("this makes no sense");
-            assert!(said.contains(why), "{what:?}: {said}");
+        for (what, why) in invalid {
+            let actual = active.apply(&what).expect_err("the fault is invalid");
+            assert!(actual.contains(why), "{what:?}: {actual}");
         }
-        assert_eq!(standing.take_back(), [Fault::Resume(1), Fault::Restart(0)]);
+        assert_eq!(active.take_back(), [Fault::Resume(1), Fault::Restart(0)]);
     }
 
     #[test]
-    fn a_single_node_has_no_links_to_cut() {
-        let mut standing = Standing::new(1);
+    fn single_node_cannot_be_partitioned() {
+        let mut active = ActiveFaults::new(1);
         for what in [Planned::Partition(PartitionKind::One, None), Planned::Isolate(vec![0])] {
-            assert_eq!(standing.apply(&what), Err("a single node cannot be partitioned".to_owned()));
+            assert_eq!(active.apply(&what), Err("a single node cannot be partitioned".to_owned()));
         }
-        assert_eq!(standing.apply(&Planned::Cut(0, 1)), Err("n1 does not exist; the only node is n0".to_owned()));
+        assert_eq!(active.apply(&Planned::Cut(0, 1)), Err("n1 does not exist; the only node is n0".to_owned()));
     }
 }

@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::settings::Micros;
 use crate::trace::{FaultChange, Misdeed, NEVER, Step, Trace};
 
-/// Starts and ends of processes, for each node that has any.
+/// The process starts and exits of each node that has any.
 #[derive(Default)]
-pub(crate) struct Lives {
-    /// The time of each change, and whether the process started then; in order of time.
+pub(crate) struct Uptime {
+    /// The time of each transition, and whether it is a start; in time order.
     changes: BTreeMap<usize, Vec<(Micros, bool)>>,
-    /// When nodes joined that were no members at the start. [`NEVER`] for one that never did.
+    /// When each node that was not an initial member joined. [`NEVER`] if it never did.
     joined: BTreeMap<usize, Micros>,
-    /// Nodes that left, or died for good.
+    /// Nodes that left or died permanently.
     gone: BTreeSet<usize>,
 }
 
-impl Lives {
-    /// The lives of the nodes of a run with so many first nodes, and room for so many in all.
+impl Uptime {
+    /// Derives the uptime of a run with `nodes` initial nodes and `seats` nodes in total.
     pub(crate) fn new(trace: &Trace, nodes: usize, seats: usize) -> Self {
         let mut joined: BTreeMap<usize, Micros> = (nodes..seats).map(|node| (node, NEVER)).collect();
         let mut gone = BTreeSet::new();
@@ -55,27 +55,27 @@ impl Lives {
         Self { changes, joined, gone }
     }
 
-    /// Whether a node was a member at this time, or was about to leave. A node that died for good counts until its death.
+    /// Whether a node was a member, or was leaving, at this time. A node that died permanently counts until its death.
     pub(crate) fn is_member_at(&self, node: usize, at: Micros) -> bool {
         let has_joined = self.joined.get(&node).is_none_or(|joined| *joined <= at);
         has_joined && (!self.gone.contains(&node) || self.alive_at(node, at))
     }
 
-    /// Whether a node is a member in the end whose process is down.
-    pub(crate) fn is_away(&self, node: usize) -> bool {
+    /// Whether a node ends the run as a member whose process is down.
+    pub(crate) fn is_down_at_end(&self, node: usize) -> bool {
         self.is_member_at(node, Micros::MAX - 1) && !self.alive_at_end(node)
     }
 
-    /// The number of the process life in which an operation began and ended. `None` when the process ended in between.
-    pub(crate) fn life(&self, node: usize, from: Micros, until: Micros) -> Option<usize> {
+    /// The index of the incarnation that spans `from` to `until`. `None` if the process exited in between.
+    pub(crate) fn incarnation(&self, node: usize, from: Micros, until: Micros) -> Option<usize> {
         let Some(changes) = self.changes.get(&node) else { return Some(0) };
         let ends = |at: Micros| changes.iter().filter(|&&(when, up)| !up && when < at).count();
-        let life = ends(from);
+        let incarnation = ends(from);
         let meanwhile = changes.iter().any(|&(when, up)| !up && from <= when && when <= until);
-        (!meanwhile).then_some(life)
+        (!meanwhile).then_some(incarnation)
     }
 
-    /// Whether the process ended at or after this time.
+    /// Whether the process exited at or after this time.
     pub(crate) fn killed_since(&self, node: usize, at: Micros) -> bool {
         self.changes.get(&node).is_some_and(|changes| changes.iter().any(|&(when, up)| !up && when >= at))
     }
@@ -89,12 +89,12 @@ impl Lives {
         changes.iter().rev().find(|&&(when, _)| when <= at).is_none_or(|&(_, up)| up)
     }
 
-    /// Whether the process was up in the end.
+    /// Whether the process was up at the end of the run.
     pub(crate) fn alive_at_end(&self, node: usize) -> bool {
         self.alive_at(node, Micros::MAX)
     }
 
-    /// Whether no process ever ended, and no node joined.
+    /// Whether no process ever exited and no node joined.
     pub(crate) fn is_quiet(&self) -> bool {
         self.changes.is_empty() && self.joined.is_empty()
     }

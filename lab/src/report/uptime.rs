@@ -9,18 +9,17 @@ use super::timeline::Interval;
 use crate::settings::{FaultKind, Micros};
 use crate::trace::{FaultChange, FaultEvent, Step};
 
-/// The most nodes that are drawn.
-const MOST_NODES: usize = 60;
+const MAX_NODES: usize = 60;
 
-/// If a node was dead or paused more often than this, the single times have no texts.
-const MOST_STRETCHES: usize = 40;
+/// If a node was down or paused more often than this, the individual periods have no labels.
+const MAX_LABELLED_OUTAGES: usize = 40;
 
 const ROW: f64 = 20.0;
 const RIGHT: f64 = 16.0;
 
-/// The lives of the nodes that were killed or paused, for a desktop and for a phone, with a sentence that says how to
-/// read them. `None` if all nodes were always up.
-pub(super) fn lives(run: &Run<'_>, faults: &[Interval]) -> Option<([String; 2], String)> {
+/// Draws the uptime of the nodes that were killed or paused, at desktop and phone width, with a caption. `None` if all
+/// nodes were always up.
+pub(super) fn uptime_chart(run: &Run<'_>, faults: &[Interval]) -> Option<([String; 2], String)> {
     let shown = [FaultKind::Kill, FaultKind::KillDisk, FaultKind::Pause, FaultKind::Membership];
     let is_shown = |fault: &&Interval| shown.contains(&fault.kind);
     let faults: Vec<&Interval> = faults.iter().filter(is_shown).collect();
@@ -31,8 +30,8 @@ pub(super) fn lives(run: &Run<'_>, faults: &[Interval]) -> Option<([String; 2], 
         return None;
     }
     let up = run.settings.nodes.saturating_sub(nodes.len());
-    let left_out = nodes.len().saturating_sub(MOST_NODES);
-    nodes.truncate(MOST_NODES);
+    let left_out = nodes.len().saturating_sub(MAX_NODES);
+    nodes.truncate(MAX_NODES);
     let mut caption = "Each line shows a node's uptime, with gaps where its process was down or paused.".to_owned();
     if run.judgement.members.is_some() {
         caption.push_str(" It starts when the node was started to join, and ends when the node left or was removed.");
@@ -60,12 +59,12 @@ fn picture(run: &Run<'_>, nodes: &[usize], faults: &[&Interval], class: &str, wh
     for (row, node) in nodes.iter().enumerate() {
         let y = 4.0 + ROW * (row as f64 + 0.5);
         svg.text((left - 8.0, y), &format!("n{node}"), SMALL, Colour::Ink, Anchor::End);
-        let (born, gone) = span(run, *node);
-        let from = born.map_or(left, &x);
+        let (started, gone) = span(run, *node);
+        let from = started.map_or(left, &x);
         let until = gone.map_or(whole - RIGHT, &x);
         svg.line((from, y), (until.max(from), y), Pen::new(Colour::Green, 4.0));
         let mine: Vec<&Interval> = faults.iter().copied().filter(|fault| fault.node == Some(*node)).collect();
-        if mine.len() > MOST_STRETCHES {
+        if mine.len() > MAX_LABELLED_OUTAGES {
             many(&mut svg, &mine, y, &x);
             continue;
         }
@@ -77,7 +76,7 @@ fn picture(run: &Run<'_>, nodes: &[usize], faults: &[&Interval], class: &str, wh
                 _ => ("dead", "was dead"),
             };
             let title = format!("n{node} {was} from {} to {}", at(run, fault.from_us), at(run, fault.until_us));
-            svg.explained(&title, |svg| {
+            svg.with_tooltip(&title, |svg| {
                 svg.area((from, y - 7.0), (to, y + 7.0), (Colour::Paper, 1.0));
                 svg.area((from, y - 7.0), (to, y + 7.0), (fault_colour(fault.kind), 0.35));
             });
@@ -89,21 +88,21 @@ fn picture(run: &Run<'_>, nodes: &[usize], faults: &[&Interval], class: &str, wh
     svg.inline(class, (whole, bottom + 40.0), "Node uptime")
 }
 
-/// When a node was started that joined later, and when it was a member no longer.
+/// When a node was started, if it joined later, and when it stopped being a member.
 fn span(run: &Run<'_>, node: usize) -> (Option<Micros>, Option<Micros>) {
-    let (mut born, mut gone) = (None, None);
+    let (mut started, mut gone) = (None, None);
     for event in &run.trace.faults {
         let FaultChange::Member { node: other, step } = event.what else { continue };
         match step {
-            Step::Starts if other == node => born = Some(event.at_us),
+            Step::Starts if other == node => started = Some(event.at_us),
             Step::Left | Step::Removed if other == node => gone = Some(event.at_us),
             Step::Starts | Step::Joined | Step::Leaves | Step::Left | Step::Dies | Step::Removed => {}
         }
     }
-    (born, gone)
+    (started, gone)
 }
 
-/// What a change of the members meant for a node: a word, and a part of a sentence.
+/// A node's state during a membership change, as a label and as a phrase for the tooltip.
 fn change(run: &Run<'_>, node: usize, from_us: Micros) -> (&'static str, &'static str) {
     let is_first = |event: &&FaultEvent| event.at_us == from_us;
     let step = |event: &FaultEvent| {
@@ -112,22 +111,22 @@ fn change(run: &Run<'_>, node: usize, from_us: Micros) -> (&'static str, &'stati
     };
     let mut steps = run.trace.faults.iter().filter(is_first).filter_map(step);
     match steps.next_back() {
-        Some(Step::Leaves) => ("leaves", "was leaving"),
+        Some(Step::Leaves) => ("leaving", "was leaving"),
         Some(Step::Dies) => ("dead", "was dead and not removed"),
-        Some(Step::Starts | Step::Joined | Step::Left | Step::Removed) | None => ("joins", "was joining"),
+        Some(Step::Starts | Step::Joined | Step::Left | Step::Removed) | None => ("joining", "was joining"),
     }
 }
 
-/// Draws the stretches of a node that has very many of them.
+/// Draws the outages of a node that has too many to label.
 fn many(svg: &mut Svg, faults: &[&Interval], y: f64, x: &impl Fn(Micros) -> f64) {
     for kind in [FaultKind::Kill, FaultKind::KillDisk, FaultKind::Pause, FaultKind::Membership] {
-        let stretches: Vec<(f64, f64)> = faults
+        let segments: Vec<(f64, f64)> = faults
             .iter()
             .filter(|fault| fault.kind == kind)
             .map(|fault| (x(fault.from_us), x(fault.until_us).max(x(fault.from_us) + 0.5)))
             .collect();
-        svg.stretches(&stretches, y, Pen::new(Colour::Paper, 14.0));
-        svg.stretches(&stretches, y, Pen::new(fault_colour(kind), 14.0).faint(0.35));
+        svg.segments(&segments, y, Pen::new(Colour::Paper, 14.0));
+        svg.segments(&segments, y, Pen::new(fault_colour(kind), 14.0).faint(0.35));
     }
 }
 

@@ -20,106 +20,104 @@ use super::recipe::Recipe;
 use super::violation::Violation;
 use super::{Fewer, NODES_MAX, hash, observe};
 
-/// Wall time when all clocks stand at 0, in microseconds since 1970.
+/// The wall time when all clocks are at 0, in microseconds since 1970.
 const EPOCH_US: u64 = 1_700_000_000_000_000;
-/// Each worker remembers so many steps of nodes, and as many older ones. They fit into the cache of a core.
-const REMEMBERED: usize = 256;
+/// The size of each of the two generations of a worker's step cache. Both fit in a core's CPU cache.
+const CACHE_SIZE: usize = 256;
 
 /// A node after some inputs.
 #[derive(Clone)]
-pub(super) struct Life<S: Application> {
-    node: Vessel<S>,
+pub(super) struct Snapshot<S: Application> {
+    node: AnyNode<S>,
     pub(super) disk: Disk,
-    /// The hash of all inputs and their times, which decide everything that the node will do.
+    /// The hash of all inputs and their times, which determine the node's behaviour.
     pub(super) history: u128,
-    /// The number of this start of its process.
+    /// The incarnation number.
     pub(super) session: u64,
-    /// The session of each member that its view names.
+    /// Each member's session in the node's view.
     pub(super) view: [Option<u64>; NODES_MAX],
-    /// The members of its cluster as it knows them, one bit each.
+    /// A bitmap of the members that the node knows.
     pub(super) members: u8,
-    /// The life in which it makes changes, and how many it has made.
+    /// The node's current epoch, and the number of changes that it has made in it.
     pub(super) own: (u64, u64),
-    /// The latest stamp that it gave out or saw.
+    /// The latest timestamp that it issued or saw.
     pub(super) clock_us: u64,
     pub(super) sum: Sum,
     pub(super) is_settled: bool,
-    /// How many deleted keys it remembers.
     pub(super) tombstones: usize,
-    /// When its next timer is due, by its clock.
+    /// Its next timer deadline, on its own clock.
     pub(super) due_us: Option<u64>,
-    /// The session and number of the newest message of each member.
+    /// The session and number of the newest message from each member.
     newest: [(u64, u64); NODES_MAX],
-    /// The member whose message has just shown another state, if that message is the newest from there.
+    /// The sender of the message just received, if that is the sender's newest message and reports a different state.
     pub(super) other_shown: Option<usize>,
     pub(super) contents: Rc<Contents>,
     pub(super) held: Option<Rc<Held>>,
 }
 
-/// A node. It is kept apart from the rest of a life, so that it is copied only once for a step.
+/// A node with either storage. It is boxed separately from the rest of a snapshot, so that a step copies it only once.
 #[derive(Clone)]
-enum Vessel<S: Application> {
-    Usual(Box<Node<S>>),
-    /// A node with the small capacities. They are those of the storage [`Fewer`], but a node of each further storage takes long to
+enum AnyNode<S: Application> {
+    Normal(Box<Node<S>>),
+    /// A node with the capacities of [`Fewer`]. It uses the heap, because each additional storage type is slow to
     /// compile.
     Small(Box<Node<Heap>>),
 }
 
 /// Evaluates an expression for a node of either storage.
-macro_rules! vessel {
-    ($vessel:expr, $node:ident => $call:expr) => {
-        match $vessel {
-            Vessel::Usual($node) => $call,
-            Vessel::Small($node) => $call,
+macro_rules! with_node {
+    ($any:expr, $node:ident => $call:expr) => {
+        match $any {
+            AnyNode::Normal($node) => $call,
+            AnyNode::Small($node) => $call,
         }
     };
 }
 
-/// The states that a session has held, the latest first.
+/// The states that a session has had, latest first.
 pub(super) struct Held {
     sum: Sum,
     before: Option<Rc<Held>>,
 }
 
-/// What a node is told.
 pub(super) enum Input<'a> {
     Line(&'a [u8]),
     Packet(&'a Packet),
     Timer,
-    /// The batch under way is durable.
+    /// The batch in flight became durable.
     Durable,
 }
 
-/// A node after an input, and what it said.
-pub(super) struct Done<S: Application> {
-    pub(super) life: Rc<Life<S>>,
-    pub(super) told: Told,
+/// A node after an input, and its output.
+pub(super) struct StepResult<S: Application> {
+    pub(super) snapshot: Rc<Snapshot<S>>,
+    pub(super) output: Output,
 }
 
-/// What a node says to an input.
+/// A node's output in response to one input.
 #[derive(Default)]
-pub(super) struct Told {
+pub(super) struct Output {
     pub(super) packets: Vec<Rc<Packet>>,
     /// A request was answered with an error.
     pub(super) refused: bool,
     /// Why the node rejected the line, if it did.
     pub(super) rejected: Option<Violation>,
-    /// The hash of all lines in their order.
+    /// The hash of all lines, in order.
     lines_hash: u128,
     lines: Vec<String>,
 }
 
-/// What nodes said, and what is remembered of their steps.
-pub(super) struct Said<S: Application> {
-    /// The hash of all lines in their order.
+/// The cache of node steps, and the accumulated output of all nodes.
+pub(super) struct StepCache<S: Application> {
+    /// The hash of all lines, in order.
     pub(super) hash: u128,
-    /// The lines; `None` when only the hash counts.
+    /// The lines; `None` if only the hash is needed.
     pub(super) lines: Option<Vec<String>>,
-    /// Steps of nodes.
+    /// The number of node steps.
     pub(super) inputs: u64,
-    /// How many of these steps were not remembered.
+    /// The number of these steps that missed the cache.
     pub(super) handled: u64,
-    /// Whether steps are not remembered any more. A node that no other state shares then takes them without a copy.
+    /// Whether caching is off. A node that no other state shares is then updated without a copy.
     pub(super) in_place: bool,
     /// The buffer for lines.
     text: Vec<u8>,
@@ -127,9 +125,9 @@ pub(super) struct Said<S: Application> {
     old: Steps<S>,
 }
 
-type Steps<S> = HashMap<u128, Rc<Done<S>>, BuildHasherDefault<Hashed>>;
+type Steps<S> = HashMap<u128, Rc<StepResult<S>>, BuildHasherDefault<Hashed>>;
 
-/// The keys are hashes.
+/// An identity hasher, because the keys are already hashes.
 #[derive(Default)]
 struct Hashed(u64);
 
@@ -139,7 +137,7 @@ impl Hasher for Hashed {
     }
 
     fn write(&mut self, _bytes: &[u8]) {
-        unreachable!("only numbers of 128 bits are hashed");
+        unreachable!("only u128 keys are hashed");
     }
 
     fn write_u128(&mut self, number: u128) {
@@ -147,7 +145,7 @@ impl Hasher for Hashed {
     }
 }
 
-impl<S: Application> Default for Said<S> {
+impl<S: Application> Default for StepCache<S> {
     fn default() -> Self {
         Self {
             hash: 0,
@@ -162,36 +160,40 @@ impl<S: Application> Default for Said<S> {
     }
 }
 
-impl<S: Application> Said<S> {
-    /// A node takes an input after which this is its history. If the step is not remembered, `handle` does it.
-    fn remember(&mut self, history: u128, handle: impl FnOnce(Heard<'_>) -> Done<S>) -> Rc<Done<S>> {
+impl<S: Application> StepCache<S> {
+    /// Returns the cached step that leads to `history`, or computes it with `handle`.
+    fn get_or_compute(
+        &mut self,
+        history: u128,
+        handle: impl FnOnce(Collector<'_>) -> StepResult<S>,
+    ) -> Rc<StepResult<S>> {
         self.inputs += 1;
         let found = self.young.get(&history).map(Rc::clone);
         let done =
             found.or_else(|| self.old.remove(&history).inspect(|done| self.keep(history, done))).unwrap_or_else(|| {
-                let done = Rc::new(handle(self.hear()));
+                let done = Rc::new(handle(self.collector()));
                 self.keep(history, &done);
                 done
             });
-        self.note(&done.told);
+        self.note(&done.output);
         done
     }
 
-    /// A node is to take an input.
-    fn hear(&mut self) -> Heard<'_> {
+    /// Creates the collector for a step that is about to be computed.
+    fn collector(&mut self) -> Collector<'_> {
         self.handled += 1;
-        Heard { told: Told::default(), wants_lines: self.lines.is_some(), text: &mut self.text }
+        Collector { output: Output::default(), wants_lines: self.lines.is_some(), text: &mut self.text }
     }
 
-    fn note(&mut self, told: &Told) {
-        self.hash = hash::part(self.hash ^ told.lines_hash, 1);
+    fn note(&mut self, output: &Output) {
+        self.hash = hash::part(self.hash ^ output.lines_hash, 1);
         if let Some(lines) = &mut self.lines {
-            lines.extend_from_slice(&told.lines);
+            lines.extend_from_slice(&output.lines);
         }
     }
 
-    fn keep(&mut self, history: u128, done: &Rc<Done<S>>) {
-        if self.young.len() >= REMEMBERED {
+    fn keep(&mut self, history: u128, done: &Rc<StepResult<S>>) {
+        if self.young.len() >= CACHE_SIZE {
             std::mem::swap(&mut self.young, &mut self.old);
             self.young.clear();
         }
@@ -199,53 +201,54 @@ impl<S: Application> Said<S> {
     }
 }
 
-/// A node that has just started and has got its `init`, with a list of members that has a bit for each. It has been greeted as well, if the recipe says so.
-pub(super) fn born<S: Application>(
+/// Starts a node and delivers `init` with the members in the bitmap `list`, followed by a client request if the recipe
+/// requires one.
+pub(super) fn boot<S: Application>(
     recipe: &Recipe,
     at: usize,
     session: u64,
     clock_us: u64,
     mut disk: Disk,
     list: u8,
-    said: &mut Said<S>,
-) -> Rc<Done<S>> {
+    cache: &mut StepCache<S>,
+) -> Rc<StepResult<S>> {
     let history = hash::word(hash::word(hash::word(disk.hash(), at as u64), session), clock_us);
     let history = hash::word(history, u64::from(list));
-    said.remember(history, |mut heard| {
+    cache.get_or_compute(history, |mut collector| {
         let config = Config { incarnation: session, ..recipe.configs[at] };
-        let mut node = Vessel::<S>::new(config, recipe, at);
+        let mut node = AnyNode::<S>::new(config, recipe, at);
         let ids = (0..recipe.nodes).filter(|node| list >> node & 1 == 1);
         let ids = ids.map(|node| format!("\"n{node}\"")).collect::<Vec<_>>().join(",");
         let line = |body: &str| format!("{{\"src\":\"c0\",\"dest\":\"n{at}\",\"body\":{{{body}}}}}").into_bytes();
         let init = format!("\"type\":\"init\",\"msg_id\":1,\"node_id\":\"n{at}\",\"node_ids\":[{ids}]");
-        heard.tell(&mut node, &mut disk, at, &Input::Line(&line(&init)), clock_us);
-        vessel!(&mut node, node => recipe.without.iter().for_each(|rule| {
+        collector.apply(&mut node, &mut disk, at, &Input::Line(&line(&init)), clock_us);
+        with_node!(&mut node, node => recipe.without.iter().for_each(|rule| {
             if let Some(member) = node.member_mut() {
                 member.switch_off(*rule);
             }
         }));
         if recipe.greeted {
             let greeting = line("\"type\":\"topology\",\"msg_id\":2,\"topology\":{}");
-            heard.tell(&mut node, &mut disk, at, &Input::Line(&greeting), clock_us);
+            collector.apply(&mut node, &mut disk, at, &Input::Line(&greeting), clock_us);
         }
-        Done { life: Rc::new(Life::of(node, disk, history)), told: heard.told }
+        StepResult { snapshot: Rc::new(Snapshot::of(node, disk, history)), output: collector.output }
     })
 }
 
-impl<S: Application> Vessel<S> {
+impl<S: Application> AnyNode<S> {
     fn new(config: Config, recipe: &Recipe, at: usize) -> Self {
         let made = if recipe.is_small(at) {
             Node::with_limits(config, Fewer::LIMITS).map(|node| Self::Small(Box::new(node)))
         } else {
-            Node::with_limits(config, recipe.limits).map(|node| Self::Usual(Box::new(node)))
+            Node::with_limits(config, recipe.limits).map(|node| Self::Normal(Box::new(node)))
         };
-        made.unwrap_or_else(|error| unreachable!("the choices were checked before: {error}"))
+        made.unwrap_or_else(|error| unreachable!("the options were validated earlier: {error}"))
     }
 }
 
-impl<S: Application> Life<S> {
-    fn of(node: Vessel<S>, disk: Disk, history: u128) -> Self {
-        let mut life = Self {
+impl<S: Application> Snapshot<S> {
+    fn of(node: AnyNode<S>, disk: Disk, history: u128) -> Self {
+        let mut snapshot = Self {
             node,
             disk,
             history,
@@ -263,36 +266,42 @@ impl<S: Application> Life<S> {
             contents: Rc::default(),
             held: None,
         };
-        life.look();
-        life
+        snapshot.refresh();
+        snapshot
     }
 
-    /// The node after an input, and what it says.
-    pub(super) fn tell(&self, at: usize, input: &Input<'_>, clock_us: u64, said: &mut Said<S>) -> Rc<Done<S>> {
-        let history = self.after(input, clock_us);
-        said.remember(history, |heard| {
-            let mut life = self.clone();
-            let told = life.take(history, at, input, clock_us, heard);
-            Done { life: Rc::new(life), told }
-        })
-    }
-
-    /// Gives the node an input. It is copied first if other states share it.
-    pub(super) fn tell_in_place(
-        life: &mut Rc<Self>,
+    /// Returns the node after an input, and its output.
+    pub(super) fn apply(
+        &self,
         at: usize,
         input: &Input<'_>,
         clock_us: u64,
-        said: &mut Said<S>,
-    ) -> Told {
-        said.inputs += 1;
-        let history = life.after(input, clock_us);
-        let told = Rc::make_mut(life).take(history, at, input, clock_us, said.hear());
-        said.note(&told);
-        told
+        cache: &mut StepCache<S>,
+    ) -> Rc<StepResult<S>> {
+        let history = self.after(input, clock_us);
+        cache.get_or_compute(history, |collector| {
+            let mut snapshot = self.clone();
+            let output = snapshot.take(history, at, input, clock_us, collector);
+            StepResult { snapshot: Rc::new(snapshot), output }
+        })
     }
 
-    /// The hash of all inputs and one more.
+    /// Applies an input to the node, copying it first if other states share it.
+    pub(super) fn apply_in_place(
+        snapshot: &mut Rc<Self>,
+        at: usize,
+        input: &Input<'_>,
+        clock_us: u64,
+        cache: &mut StepCache<S>,
+    ) -> Output {
+        cache.inputs += 1;
+        let history = snapshot.after(input, clock_us);
+        let output = Rc::make_mut(snapshot).take(history, at, input, clock_us, cache.collector());
+        cache.note(&output);
+        output
+    }
+
+    /// The hash of all inputs so far, extended by this one.
     fn after(&self, input: &Input<'_>, clock_us: u64) -> u128 {
         let history = hash::word(self.history, clock_us);
         match input {
@@ -303,21 +312,28 @@ impl<S: Application> Life<S> {
         }
     }
 
-    fn take(&mut self, history: u128, at: usize, input: &Input<'_>, clock_us: u64, mut heard: Heard<'_>) -> Told {
-        heard.tell(&mut self.node, &mut self.disk, at, input, clock_us);
+    fn take(
+        &mut self,
+        history: u128,
+        at: usize,
+        input: &Input<'_>,
+        clock_us: u64,
+        mut collector: Collector<'_>,
+    ) -> Output {
+        collector.apply(&mut self.node, &mut self.disk, at, input, clock_us);
         self.history = history;
-        self.look();
+        self.refresh();
         self.other_shown = None;
         if let Input::Packet(packet) = input {
-            self.hear(packet);
+            self.note_packet(packet);
         }
-        heard.told
+        collector.output
     }
 
-    /// Takes note of what the node shows of itself.
-    fn look(&mut self) {
+    /// Refreshes the fields that are derived from the node.
+    fn refresh(&mut self) {
         let (before, session) = (self.sum, self.session);
-        vessel!(&self.node, node => {
+        with_node!(&self.node, node => {
             self.sum = observe::member(node).digest();
             self.session = observe::session(node);
             self.view = std::array::from_fn(|member| observe::view_session(node, member));
@@ -338,8 +354,8 @@ impl<S: Application> Life<S> {
         });
     }
 
-    /// Notes the number of a message that came, and whether it shows another state.
-    fn hear(&mut self, packet: &Packet) {
+    /// Records a received message's number, and whether it reports a different state.
+    fn note_packet(&mut self, packet: &Packet) {
         let from = usize::from(packet.from);
         let number = (packet.session, packet.number);
         if self.view[from] == Some(packet.session) && number > self.newest[from] {
@@ -349,26 +365,26 @@ impl<S: Application> Life<S> {
     }
 }
 
-/// What a node says while it is told something.
-struct Heard<'t> {
-    told: Told,
+/// Collects a node's output while it handles an input.
+struct Collector<'t> {
+    output: Output,
     wants_lines: bool,
     text: &'t mut Vec<u8>,
 }
 
-impl Heard<'_> {
-    fn tell<S: Application>(
+impl Collector<'_> {
+    fn apply<S: Application>(
         &mut self,
-        node: &mut Vessel<S>,
+        node: &mut AnyNode<S>,
         disk: &mut Disk,
         at: usize,
         input: &Input<'_>,
         clock_us: u64,
     ) {
-        vessel!(node, node => self.tell_node(node, disk, at, input, clock_us));
+        with_node!(node, node => self.apply_to_node(node, disk, at, input, clock_us));
     }
 
-    fn tell_node<S: Application>(
+    fn apply_to_node<S: Application>(
         &mut self,
         node: &mut Node<S>,
         disk: &mut Disk,
@@ -383,15 +399,15 @@ impl Heard<'_> {
             Input::Timer | Input::Durable => None,
         };
         match line.map(|line| (line, node.handle_line(now, line))) {
-            // A node that is no member, or not yet, is not listened to.
+            // Messages from a node that is not a member, or not yet, are ignored.
             Some((_, Err(Rejected::Stranger))) if matches!(input, Input::Packet(_)) => {}
             Some((line, Err(why))) => {
                 let line = String::from_utf8_lossy(line).into_owned();
-                self.told.rejected = Some(Violation::Rejected { node: at, why: format!("{why:?}"), line });
+                self.output.rejected = Some(Violation::Rejected { node: at, why: format!("{why:?}"), line });
             }
             Some((_, Ok(()))) => {
                 if let Err(why) = disk.recover(node, now) {
-                    self.told.rejected = Some(Violation::Disk { node: at, why: why.to_string() });
+                    self.output.rejected = Some(Violation::Disk { node: at, why: why.to_string() });
                 }
             }
             None if matches!(input, Input::Durable) => {
@@ -400,19 +416,19 @@ impl Heard<'_> {
             None => node.handle_timeout(now),
         }
         self.text.clear();
-        // To write into a `Vec` cannot fail.
+        // Writing to a `Vec` cannot fail.
         while let Ok(Some(sent)) = node.poll_transmit(now, self.text) {
             let line = self.text.strip_suffix(b"\n").unwrap_or(self.text);
             let hash = hash::bytes(0, line);
-            self.told.lines_hash = hash::part(self.told.lines_hash ^ hash, 2);
+            self.output.lines_hash = hash::part(self.output.lines_hash ^ hash, 2);
             if self.wants_lines {
-                self.told.lines.push(String::from_utf8_lossy(line).into_owned());
+                self.output.lines.push(String::from_utf8_lossy(line).into_owned());
             }
             match sent {
-                Transmit::Reply => self.told.refused |= is_error(line),
+                Transmit::Reply => self.output.refused |= is_error(line),
                 Transmit::Gossip(to) => {
                     let to = observe::number(&observe::member(node).replica().causality.members, to);
-                    self.told.packets.push(Rc::new(Packet::new(at, to, line, hash)));
+                    self.output.packets.push(Rc::new(Packet::new(at, to, line, hash)));
                 }
             }
             self.text.clear();
@@ -421,13 +437,13 @@ impl Heard<'_> {
     }
 }
 
-/// Whether a reply says that a request was refused.
+/// Whether a reply is an error.
 fn is_error(line: &[u8]) -> bool {
     let word = b"\"type\": \"error\"";
     line.windows(word.len()).any(|window| window == word)
 }
 
-/// Whether a session has ever held a state.
+/// Whether a session has ever had this state.
 pub(super) fn has_held(held: Option<&Rc<Held>>, sum: Sum) -> bool {
     std::iter::successors(held, |held| held.before.as_ref()).any(|held| held.sum == sum)
 }
