@@ -4,9 +4,9 @@
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The unread bytes of all streams of a tunnel, per direction.
-pub(crate) const TUNNEL_WINDOW_BYTES: u32 = 32 << 20;
+pub const TUNNEL_WINDOW_BYTES: u32 = 32 << 20;
 /// The unread bytes of one stream towards the node that has dialed the tunnel.
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+pub const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 
 /// Both directions of a stream.
 pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug {}
