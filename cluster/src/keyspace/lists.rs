@@ -9,13 +9,13 @@
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
+use rumormill_core::typed::NameSet;
 use rumormill_core::typed::{COUNTER_DATABASE, Key};
 use rumormill_core::{Member, Now, Value};
 use tokio::time::Instant;
 
 use super::budget::{Budget, release};
 use super::entry::{List, Name};
-use super::names::NameSet;
 use super::subject::Subject;
 
 const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
@@ -77,7 +77,7 @@ impl Section {
     }
 
     fn set_path(&mut self, path: &[u8], exists: bool) {
-        if exists { self.names.insert(path) } else { self.names.remove(path) }
+        if exists { self.names.insert(path) } else { _ = self.names.remove(path) }
     }
 
     fn add_field(&mut self, entry: Value<'_>) {

@@ -14,7 +14,6 @@ mod entry;
 mod index;
 pub(crate) mod json;
 mod lists;
-mod names;
 mod resync;
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end scans"))]
 pub(crate) mod scan;

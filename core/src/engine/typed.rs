@@ -10,7 +10,7 @@ use super::Engine;
 use crate::causality::Dot;
 use crate::id::Value;
 use crate::replicated::typed_entry::{Class, Kind, TypedEntry, database_of};
-use crate::replicated::{Bound, Expiring, Made, NO_DEADLINE, Needs, Product, Refused};
+use crate::replicated::{Bound, Expiring, Made, NO_DEADLINE, Needs, Product, Refused, Upkeep};
 use crate::time::{Instant, Now};
 use crate::typed::{Bytes, Clock, Overlay, Pending, TOO_LARGE_TO_LOG, Transaction, View, counter_key, spelled};
 
@@ -19,6 +19,7 @@ const NEEDS_LEVEL_1: &str =
     "this write needs feature level 1, which starts when every member is reachable and runs version 0.1.2 or later";
 /// Maximum number of keys that one timer step checks for losing generations.
 const CONTESTED_BATCH_SIZE: usize = 512;
+const UPKEEP_BATCH_SIZE: usize = 32;
 
 /// What a transaction has done.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +86,9 @@ impl<S: Product> Engine<S> {
         let clock = self.typed_clock(now);
         let mut overlay: Box<Overlay> = self.overlay.as_deref_mut().and_then(Option::take).unwrap_or_default();
         overlay.wall_offset_us = clock.wall_offset_us;
+        let adopts_parts = self.is_level_1() && self.may_adopt_parts(now.at);
         let mut transaction = Transaction::begin(&mut self.replica, &mut overlay, clock);
+        transaction.adopts_parts = adopts_parts;
         let result = body(&mut transaction);
         let done = transaction.end().and_then(|has_read_staged| {
             let done = Transacted { made: None, stamp_us: 0, awaits_disk: has_read_staged };
@@ -202,8 +205,15 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Deletes a batch of generations that have lost against concurrent ones.
+    /// Deletes a batch of generations that have lost against concurrent ones, and does a batch of other upkeep.
     pub(super) fn end_losing_generations(&mut self, now: Now) {
+        for _ in 0..UPKEEP_BATCH_SIZE {
+            let Some(upkeep) = self.replica.store.map.pop_upkeep() else { break };
+            let _ = self.transact(now, |transaction| match upkeep {
+                Upkeep::Order(key) => transaction.catch_up_order(&key),
+                Upkeep::EndedField(entry, stamp_us) => transaction.end_orphaned_increments(&entry, stamp_us),
+            });
+        }
         for _ in 0..CONTESTED_BATCH_SIZE {
             let Some(at) = self.replica.store.map.pop_contested() else { return };
             if let Some(key) = self.replica.store.map.typed_key(at).map(String::from) {
@@ -266,7 +276,7 @@ impl<S: Product> Engine<S> {
         let Some(found) = self.is_level_1().then(|| self.keys(now).found(text)).flatten() else { return Untyped::Root };
         let root = map.get(key).map(|(value, _)| value);
         match (found.kind(), found.string()) {
-            (Kind::String, Some(Bytes::Text(_))) => Untyped::Root,
+            (Kind::String, Some(Bytes::Text(_))) if !found.is_counter() => Untyped::Root,
             (Kind::String, Some(Bytes::Integer(int))) if root == Some(Value::Int(int)) => Untyped::Root,
             (Kind::String, Some(Bytes::Integer(int))) => Untyped::Counter(int, found.stamp_us()),
             _ => Untyped::Other,
@@ -319,6 +329,6 @@ pub(crate) enum Untyped {
     Root,
     /// As this integer, with the timestamp of its creation.
     Counter(i64, u64),
-    /// Not at all: it is a hash, a set or binary.
+    /// Not at all: it is a collection, a decimal counter or binary.
     Other,
 }

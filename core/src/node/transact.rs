@@ -40,6 +40,11 @@ impl<S: Application> Member<S> {
     /// versions can then no longer join it. Returns whether the node is at level 1.
     #[inline]
     pub fn require_level_1(&mut self, now: Now) -> bool {
-        self.engine.is_level_1() || self.engine.switch_if_alone(now)
+        self.engine.is_level_1() || self.engine.switch_if_alone(1, now)
+    }
+
+    /// Like [`Member::require_level_1`], for feature level 2.
+    pub fn require_level_2(&mut self, now: Now) -> bool {
+        self.engine.switch_if_alone(2, now)
     }
 }

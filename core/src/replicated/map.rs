@@ -22,9 +22,13 @@ mod generation_index;
 mod generations;
 mod hiding;
 mod holes;
+#[cfg(feature = "alloc")]
+mod lent;
 mod level0;
 mod lifetimes;
 mod names;
+#[cfg(feature = "alloc")]
+mod orders;
 #[cfg(feature = "alloc")]
 mod prefetch;
 mod reserved;
@@ -37,6 +41,8 @@ pub use budget::StoreBudget;
 use holes::Holes;
 pub(crate) use holes::{Anchor, Queue};
 use lifetimes::Lifetimes;
+#[cfg(feature = "alloc")]
+pub(crate) use orders::{Order, Upkeep};
 #[cfg(feature = "alloc")]
 pub use prefetch::PREFETCH_KEYS_MAX;
 use reserved::{Reserved, Shape};
@@ -432,6 +438,8 @@ impl<S: Storage> LwwMap<S> {
             }
         }
         self.update_generation(causality, at, before.value_us, before.visible.has_value);
+        #[cfg(feature = "alloc")]
+        self.follow_change(at, before.value_us.filter(|_| before.visible.has_value));
     }
 
     /// Frees the slot of a tombstone that has already been removed from the queue.

@@ -10,6 +10,8 @@ mod change;
 mod counter;
 mod map;
 mod membership;
+#[cfg(feature = "alloc")]
+mod name_set;
 mod product;
 mod replica;
 mod reserved;
@@ -30,7 +32,11 @@ pub use counter::{Counter, Sign};
 pub use map::PREFETCH_KEYS_MAX;
 pub(crate) use map::{Anchor, Known, Queue, Stage};
 pub use map::{GcWatermark, LwwMap, Needs, StoreBudget};
+#[cfg(feature = "alloc")]
+pub(crate) use map::{Order, Upkeep};
 pub use membership::{Membership, Status, forgotten_after, forgotten_session};
+#[cfg(feature = "alloc")]
+pub use name_set::NameSet;
 pub use product::Product;
 pub use replica::{Made, Outcome, Replica};
 pub use reserved::{Expiring, NAMES_BYTES_MAX, ReservedKey};

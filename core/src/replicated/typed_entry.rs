@@ -3,10 +3,15 @@
 //! | entry | key | value |
 //! |---|---|---|
 //! | root | the key itself | the string, with its TTL |
-//! | head | `¦g` timestamp writer length key | the first increment, `h` or `s`, with its TTL |
+//! | head | `¦g` timestamp writer length key | the first increment, `h`, `s` or `z`, with its TTL |
 //! | deadline override | the head's key and `t` | 0 with the new TTL, or a deadline beyond the longest TTL |
 //! | counter part | the head's key, `n` and its writer | that writer's total |
-//! | field or member | the head's key, then `s` and its name or `b` and base64 | the string; empty in a set |
+//! | field or member | the head's key, then `s` and its name or `b` and base64 | the string; empty in a set; a score |
+//! | head of a field | the head's key, `f` timestamp writer 0, and the name as above | the first increment |
+//! | increment of a field | the same, with its own writer for 0 | that writer's total; for a score, added to its base |
+//!
+//! The last two rows, `z` and totals with a decimal point need feature level 2. An increment of a field's root has the
+//! root's timestamp and writer 0.
 //!
 //! Numbers in keys have a fixed number of base 32 digits. The parts of a root use the key that a head with the root's
 //! timestamp and writer 0 would have. A key that is not plain text in database 0 is spelled `¦k`, the database, and
@@ -39,6 +44,8 @@ pub enum Kind {
     Hash,
     /// A set of strings.
     Set,
+    /// A set of strings, each with a score. Needs feature level 2.
+    SortedSet,
 }
 
 impl Kind {
@@ -48,7 +55,19 @@ impl Kind {
             Value::Int(_) => Some(Self::String),
             Value::Text("h") => Some(Self::Hash),
             Value::Text("s") => Some(Self::Set),
+            Value::Text("z") => Some(Self::SortedSet),
             Value::Text(_) => None,
+        }
+    }
+
+    /// The value of a new head of this type.
+    #[cfg(feature = "alloc")]
+    pub(crate) const fn head(self) -> Value<'static> {
+        match self {
+            Self::String => Value::Int(0),
+            Self::Hash => Value::Text("h"),
+            Self::Set => Value::Text("s"),
+            Self::SortedSet => Value::Text("z"),
         }
     }
 }
@@ -87,6 +106,40 @@ pub(crate) enum Class {
     Override,
     Count,
     Member,
+    /// A head or an increment of a field.
+    Field,
+}
+
+/// What the key of a [`Class::Field`] part has between the key of its generation's head and its name.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "alloc"), allow(dead_code, reason = "fields are read only on the heap"))]
+pub(crate) struct FieldTag {
+    /// The root or head of the field.
+    pub(crate) anchor: GenerationId,
+    /// The writer of an increment; 0 for the head itself.
+    pub(crate) writer: u64,
+}
+
+impl FieldTag {
+    const BYTES: usize = 1 + STAMP_DIGITS + 2 * WRITER_DIGITS;
+
+    pub(crate) fn of(suffix: &[u8]) -> Option<Self> {
+        let (stamp_us, rest) = number::<STAMP_DIGITS>(suffix.strip_prefix(b"f")?)?;
+        let (anchor_writer, rest) = number::<WRITER_DIGITS>(rest)?;
+        let (writer, name) = number::<WRITER_DIGITS>(rest)?;
+        let tag = Self { anchor: GenerationId { stamp_us, writer: anchor_writer }, writer };
+        (matches!(name, [b's' | b'b', ..]) && !(tag.is_head() && tag.anchor.is_root())).then_some(tag)
+    }
+
+    pub(crate) const fn is_head(self) -> bool {
+        self.writer == 0
+    }
+}
+
+/// The spelled name in what the key of a member or of a field's part has after the key of its generation's head.
+#[inline]
+pub(crate) fn name_in(suffix: &[u8]) -> &[u8] {
+    if suffix.starts_with(b"f") { suffix.get(FieldTag::BYTES..).unwrap_or(&[]) } else { suffix }
 }
 
 /// The decoded key of a head or a part.
@@ -99,6 +152,10 @@ pub(crate) struct TypedEntry<'a> {
     pub(crate) class: Class,
     /// The key of the head.
     pub(crate) head: &'a str,
+    /// The spelled name of a field or member; empty for other entries.
+    pub(crate) name: &'a str,
+    /// Whether the entry makes its field or member exist.
+    pub(crate) is_member: bool,
 }
 
 impl<'a> TypedEntry<'a> {
@@ -106,15 +163,19 @@ impl<'a> TypedEntry<'a> {
     pub(crate) fn of(text: &'a str) -> Option<Self> {
         let (id, key_bytes) = header_of(text.as_bytes())?;
         let (key, suffix) = text.get(HEADER_BYTES..)?.split_at_checked(key_bytes)?;
+        let tag = FieldTag::of(suffix.as_bytes());
         let class = match suffix.as_bytes() {
             [] if !id.is_root() => Class::Head,
             [b't'] => Class::Override,
             [b'n', ..] => Class::Count,
             [b's' | b'b', ..] => Class::Member,
+            _ if tag.is_some() => Class::Field,
             _ => return None,
         };
         database_of(key)?;
-        Some(Self { key, id, class, head: text.get(..text.len() - suffix.len())? })
+        let name = if class < Class::Member { "" } else { suffix.get(tag.map_or(0, |_| FieldTag::BYTES)..)? };
+        let is_member = class == Class::Member || tag.is_some_and(FieldTag::is_head);
+        Some(Self { key, id, class, head: text.get(..text.len() - suffix.len())?, name, is_member })
     }
 }
 
@@ -126,8 +187,7 @@ pub(crate) fn header_of(entry_key: &[u8]) -> Option<(GenerationId, usize)> {
     Some((GenerationId { stamp_us, writer }, usize::try_from(number::<LENGTH_DIGITS>(rest)?.0).ok()?))
 }
 
-/// The position of a field or member in a scan, from what its key has after the key of its head. It is the same on all
-/// nodes.
+/// The position of a field or member in a scan, from its spelled name. It is the same on all nodes.
 #[inline]
 pub(crate) fn scan_position(suffix: &[u8]) -> u32 {
     (fast_hash_bytes(0, suffix) >> 32) as u32

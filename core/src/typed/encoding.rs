@@ -50,12 +50,11 @@ impl<'a> Key<'a> {
         database_of(text).map(|_| Self(Cow::Borrowed(text)))
     }
 
-    /// The name of the field or member that an entry of the store is, if it is one.
+    /// The name of the field or member to which an entry of the store belongs, if it belongs to one.
     #[must_use]
     pub fn field_of_entry(key: Value<'a>) -> Option<Bytes<'a>> {
         let Value::Text(text) = key else { return None };
-        let entry = TypedEntry::of(text).filter(|entry| entry.class == Class::Member)?;
-        Some(Bytes::of_name(text.get(entry.head.len()..)?))
+        TypedEntry::of(text).filter(|entry| entry.class >= Class::Member).map(|entry| Bytes::of_name(entry.name))
     }
 
     /// The key's database.

@@ -6,10 +6,12 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::decimal::Decimal;
 use super::encoding::{Bytes, Key, push_name, spell_head};
-use super::view::{Live, Resolved, Source, View, count, saturate};
+use super::sorted::score_in;
+use super::view::{Live, Resolved, Source, View};
 use crate::id::Value;
-use crate::replicated::typed_entry::{Class, HEADER_BYTES, Kind, scan_position};
+use crate::replicated::typed_entry::{Class, FieldTag, HEADER_BYTES, Kind, name_in, scan_position};
 use crate::replicated::{NO_DEADLINE, plain};
 use crate::storage::Storage;
 
@@ -72,7 +74,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
             let deadline_ms = if generation.deadline_us == NO_DEADLINE {
                 let mut distant_ms = 0;
                 self.view.for_each(self.key, Some(generation.id), Class::Override, |it| {
-                    distant_ms = count(self.view.start_of(&it));
+                    distant_ms = Decimal::of_part(self.view.start_of(&it)).whole;
                 });
                 u64::try_from(distant_ms).ok().filter(|distant_ms| *distant_ms > 0)?
             } else {
@@ -88,7 +90,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         Some(self.deadline_ms()?.saturating_sub(self.view.now_ms()))
     }
 
-    /// The value of a string or counter; `None` for other types. A counter saturates at the limits of `i64`.
+    /// The value of a string or counter; `None` for other types. An integer counter saturates at the limits of `i64`.
     #[must_use]
     #[inline]
     pub fn string(&self) -> Option<Bytes<'a>> {
@@ -96,7 +98,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
             return None;
         }
         match self.view.sum(self.key, &self.resolved) {
-            Some((sum, true)) => Some(Bytes::Integer(saturate(sum))),
+            Some((sum, true)) => Some(sum.to_bytes(self.view.map)),
             Some((_, false)) | None => self.root.map(|root| Bytes::of_value(self.view.value_of(&root))),
         }
     }
@@ -122,41 +124,71 @@ impl<'a, S: Storage> Found<'a, '_, S> {
 
     /// The exact value of a counter.
     pub(crate) fn sum(&self) -> Option<i128> {
-        self.view.sum(self.key, &self.resolved).map(|(sum, _)| sum)
+        self.view.sum(self.key, &self.resolved).map(|(sum, _)| sum.whole)
     }
 
-    /// The number of fields or members. O(1), or O(members) if the key was created concurrently on several nodes.
+    /// Whether [`Found::string`] is a sum, and not the value of the root.
+    pub(crate) fn is_counter(&self) -> bool {
+        self.view.sum(self.key, &self.resolved).is_some_and(|(_, is_counter)| is_counter)
+    }
+
+    /// The number of fields or members. O(1), or O(members) if the key was created concurrently on several nodes or
+    /// has field counters.
     #[must_use]
     pub fn len(&self) -> usize {
-        if self.resolved.merged == 0 { self.resolved.newest.members } else { self.fields().len() }
+        self.known_len().unwrap_or_else(|| self.members_between(0, END).len())
     }
 
-    /// An upper bound on [`Found::len`], which is exact unless the key was created concurrently. O(1).
+    /// [`Found::len`], if no member can have several entries.
+    pub(super) fn known_len(&self) -> Option<usize> {
+        (self.resolved.merged == 0 && !self.has_counters()).then_some(self.resolved.newest.members)
+    }
+
+    fn has_counters(&self) -> bool {
+        self.resolved.merged().any(|generation| self.view.has_field_parts(self.key, generation.id))
+    }
+
+    /// An upper bound on [`Found::len`], which is exact unless the key or a field was created concurrently. O(1).
     #[must_use]
     pub fn len_at_most(&self) -> usize {
         self.resolved.merged().map(|generation| generation.members).sum()
     }
 
-    /// The value of a field of a hash. For a member of a set it is empty.
+    /// The value of a field of a hash. For a member of a set it is empty, and of a sorted set the score.
     #[must_use]
     pub fn field(&self, name: &[u8]) -> Option<Bytes<'a>> {
-        self.member(name).map(|live| Bytes::of_value(self.view.value_of(&live)))
+        self.view.field(self.key, &self.resolved, name).map(|field| field.value(self.kind()))
+    }
+
+    /// The score of a member of a sorted set, or 0 for a field or member of another type. It is never NaN.
+    #[must_use]
+    pub fn score(&self, name: &[u8]) -> Option<f64> {
+        let field = self.view.field(self.key, &self.resolved, name)?;
+        Some(if self.kind() == Kind::SortedSet { field.score() } else { 0.0 })
+    }
+
+    /// All names with their [scores](Found::score), in no particular order.
+    #[must_use]
+    pub fn scores(&self) -> Vec<(Bytes<'a>, f64)> {
+        let (is_sorted, has_counters) = (self.kind() == Kind::SortedSet, self.has_counters());
+        let score = |live: &Live<'a>| match (is_sorted, has_counters) {
+            (false, _) => 0.0,
+            (true, false) => Some(score_in(self.view.value_of(live))).filter(|score| !score.is_nan()).unwrap_or(0.0),
+            (true, true) => self.score(&self.name_of(live).to_bytes()).unwrap_or(0.0),
+        };
+        self.members_between(0, END).iter().map(|live| (self.name_of(live), score(live))).collect()
     }
 
     /// Whether a field or member exists. Does not read its value.
     #[must_use]
     pub fn contains(&self, name: &[u8]) -> bool {
-        self.member(name).is_some()
-    }
-
-    fn member(&self, name: &[u8]) -> Option<Live<'a>> {
         let mut text = String::with_capacity(self.key.len() + name.len() + 32);
-        let entries = self.resolved.merged().filter_map(|generation| {
+        let has_root = self.resolved.merged().any(|generation| {
             spell_head(&mut text, self.key, generation.id);
             push_name(&mut text, name);
-            self.view.live(&text).map(|live| ((live.stamp_us, generation.id), live))
+            self.view.live(&text).is_some()
         });
-        entries.max_by_key(|(rank, _)| *rank).map(|(_, live)| live)
+        has_root || self.view.may_have_field_parts() && self.view.field(self.key, &self.resolved, name).is_some()
     }
 
     /// The names and values of all fields or members, in no particular order.
@@ -172,9 +204,10 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     pub fn scan(&self, cursor: u64, count: usize) -> (Vec<(Bytes<'a>, Bytes<'a>)>, u64) {
         let Ok(from) = u32::try_from(cursor) else { return (Vec::new(), 0) };
         let (map, is_small) = (self.view.map, self.len_at_most() <= SMALL_MEMBERS);
-        let ends = self.resolved.merged().filter_map(|generation| {
+        let classes = self.resolved.merged().flat_map(|it| [(it, Class::Member), (it, Class::Field)]);
+        let ends = classes.filter_map(|(generation, class)| {
             let (mut members, mut bytes, mut last) = (0, 0, None);
-            map.members_from(self.key, generation.id, from).find_map(|(position, slot)| {
+            map.members_from(self.key, generation.id, class, from).find_map(|(position, slot)| {
                 let has_count = members >= count.min(PAGE_MEMBERS_MAX) && (!is_small || bytes >= SMALL_BYTES);
                 let is_end = (has_count || bytes >= PAGE_BYTES) && last.is_some_and(|last| last < position);
                 (members, bytes, last) = (members + 1, bytes + map.slot_bytes(slot), Some(position));
@@ -187,18 +220,42 @@ impl<'a, S: Storage> Found<'a, '_, S> {
 
     /// The fields or members with scan positions in `from..end`.
     fn fields_between(&self, from: u32, end: u64) -> Vec<(Bytes<'a>, Bytes<'a>)> {
-        let view = &self.view;
-        let name = |live: &Live<'a>| view.key_of(live).get(HEADER_BYTES + self.key.len()..).unwrap_or(&[]);
+        let has_counters = self.has_counters();
+        let field = |live: &Live<'a>| {
+            let name = self.name_of(live);
+            let sum = has_counters.then(|| self.field(&name.to_bytes())).flatten();
+            (name, sum.unwrap_or_else(|| Bytes::of_value(self.view.value_of(live))))
+        };
+        self.members_between(from, end).iter().map(field).collect()
+    }
+
+    fn spelled_name(&self, live: &Live<'a>) -> &'a [u8] {
+        name_in(self.view.key_of(live).get(HEADER_BYTES + self.key.len()..).unwrap_or(&[]))
+    }
+
+    fn name_of(&self, live: &Live<'a>) -> Bytes<'a> {
+        Bytes::of_name(core::str::from_utf8(self.spelled_name(live)).unwrap_or(""))
+    }
+
+    /// The newest root or head of each field or member with a scan position in `from..end`.
+    fn members_between(&self, from: u32, end: u64) -> Vec<Live<'a>> {
+        let (view, has_counters, name) = (&self.view, self.has_counters(), |live: &Live<'a>| self.spelled_name(live));
         let mut members = Vec::with_capacity(self.len_at_most().min(SMALL_MEMBERS));
         for generation in self.resolved.merged() {
-            let stored = view.map.members_from(self.key, generation.id, from);
-            let stored = stored.take_while(|(position, _)| u64::from(*position) < end);
-            members.extend(stored.filter_map(|(_, slot)| view.stored(slot)));
-            view.for_each_uncommitted(self.key, Some(generation.id), Class::Member, |live| {
-                members.extend((from.into()..end).contains(&u64::from(scan_position(name(&live)))).then_some(live));
-            });
+            for class in core::iter::once(Class::Member).chain(has_counters.then_some(Class::Field)) {
+                let stored = view.map.members_from(self.key, generation.id, class, from);
+                let stored = stored.take_while(|(position, _)| u64::from(*position) < end);
+                members.extend(stored.filter_map(|(_, slot)| view.stored(slot)));
+                view.for_each_uncommitted(self.key, Some(generation.id), class, |live| {
+                    members.extend((from.into()..end).contains(&u64::from(scan_position(name(&live)))).then_some(live));
+                });
+            }
         }
-        if self.resolved.merged > 0 {
+        if has_counters {
+            let suffix = |live: &Live<'a>| view.key_of(live).get(HEADER_BYTES + self.key.len()..);
+            members.retain(|live| suffix(live).and_then(FieldTag::of).is_none_or(FieldTag::is_head));
+        }
+        if self.resolved.merged > 0 || has_counters {
             let mut newest = BTreeMap::new();
             for live in members {
                 let known: &mut Live<'a> = newest.entry(name(&live)).or_insert(live);
@@ -207,12 +264,12 @@ impl<'a, S: Storage> Found<'a, '_, S> {
                 }
             }
             members = newest.into_values().collect();
-        } else if members.len() <= SMALL_MEMBERS {
+        }
+        if self.resolved.merged == 0 && members.len() <= SMALL_MEMBERS {
             members.sort_by_key(
                 |live| if let Source::Slot(slot) = live.source { view.map.arrival(slot) } else { u64::MAX },
             );
         }
-        let text = |live: &Live<'a>| core::str::from_utf8(name(live)).unwrap_or("");
-        members.iter().map(|live| (Bytes::of_name(text(live)), Bytes::of_value(view.value_of(live)))).collect()
+        members
     }
 }

@@ -90,6 +90,10 @@ pub(crate) struct Overlay {
     items: Vec<Item>,
     by_key: HashTable<u32>,
     groups: HashTable<Group>,
+    /// The heads and increments of fields, with a hash of their generation and name.
+    field_parts: HashTable<(u64, u32)>,
+    /// How often items were discarded.
+    pub(super) clears: u64,
     /// The items that the open transaction has written, in order.
     pending: Vec<u32>,
     /// The commit index and the state for which the items were indexed. `None` forces a rebuild.
@@ -109,6 +113,10 @@ pub(crate) struct Overlay {
 fn group_hash<S: Storage>(map: &LwwMap<S>, key: &str, id: Option<GenerationId>, class: Class) -> u64 {
     let generation = id.map_or(0, |id| mix2(id.stamp_us, id.writer));
     mix2(map.secret_hash(Value::Text(key)), generation ^ class as u64)
+}
+
+fn field_hash<S: Storage>(map: &LwwMap<S>, key: &str, id: GenerationId, name: &str) -> u64 {
+    mix2(group_hash(map, key, Some(id), Class::Field), map.secret_hash(Value::Text(name)))
 }
 
 impl Overlay {
@@ -162,6 +170,10 @@ impl Overlay {
         // Clearing a table costs as much as its capacity, so one large transaction must not slow down all later ones.
         if self.by_key.capacity() > 8 * self.items.len().max(16) || self.items.len() > 16 * KEPT_ITEMS {
             (self.by_key, self.groups) = (HashTable::new(), HashTable::new());
+        }
+        self.clears += 1;
+        if !self.field_parts.is_empty() {
+            self.field_parts = HashTable::new();
         }
         self.by_key.clear();
         self.groups.clear();
@@ -268,6 +280,23 @@ impl Overlay {
         core::iter::successors(first, |at| self.items.get(*at as usize)?.next).filter_map(|at| self.entry(at))
     }
 
+    #[inline]
+    pub(super) fn has_field_parts(&self) -> bool {
+        !self.field_parts.is_empty()
+    }
+
+    /// The heads and increments of a field in a generation, including deleted ones.
+    pub(super) fn field_parts<S: Storage>(
+        &self,
+        map: &LwwMap<S>,
+        key: &str,
+        id: GenerationId,
+        name: &str,
+    ) -> impl Iterator<Item = Pending<'_>> + use<'_, S> {
+        let hash = field_hash(map, key, id, name);
+        self.field_parts.iter_hash(hash).filter(move |part| part.0 == hash).filter_map(|part| self.entry(part.1))
+    }
+
     /// By how much the overlay changes the number of a generation's members. `None` if it has none of them.
     pub(super) fn added_members<S: Storage>(&self, map: &LwwMap<S>, key: &str, id: GenerationId) -> Option<isize> {
         self.group(map, key, Some(id), Class::Member).map(|group| group.members)
@@ -297,7 +326,7 @@ impl Overlay {
         let Pending { key, value, stamp_us, deadline_us } = entry;
         let (hash, typed) = (map.secret_hash(Value::Text(key)), TypedEntry::of(key));
         let found = self.find(hash, key);
-        let added = typed.filter(|typed| typed.class == Class::Member).map(|_| {
+        let added = typed.filter(|typed| typed.is_member).map(|_| {
             let slot = map.find(Value::Text(key));
             let is_member = |entry: Option<Pending<'_>>| match entry.filter(|entry| entry.replaces(map, slot)) {
                 Some(entry) => entry.value.is_some(),
@@ -333,10 +362,14 @@ impl Overlay {
         let group = group_hash(map, typed.key, Some(typed.id), typed.class);
         if found.is_none() {
             self.link(group, at);
+            if typed.class == Class::Field {
+                let hash = field_hash(map, typed.key, typed.id, typed.name);
+                self.field_parts.insert_unique(hash, (hash, at), |part| part.0);
+            }
         }
         if let Some(added) = added {
             self.has_members = true;
-            let group = self.group_mut(group);
+            let group = self.group_mut(group_hash(map, typed.key, Some(typed.id), Class::Member));
             group.members += added;
             // A transaction may stage the removal of the last member before the addition of another.
             let moves = match (group.members, added) {

@@ -2,16 +2,16 @@
 
 extern crate alloc;
 
-use alloc::string::{String, ToString as _};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::Cell;
 
-use super::encoding::{Bytes, Key, encode_value, push_digits, push_name, spell_head};
+use super::encoding::{Bytes, Key, encode_value, push_name, spell_head};
 use super::found::Found;
 use super::overlay::{Overlay, Pending};
-use super::view::{Clock, Resolved, View, count, saturate};
+use super::view::{Clock, Resolved, View};
 use crate::id::Value;
-use crate::replicated::typed_entry::{Class, GenerationId, Kind, STAMP_DIGITS, digits};
+use crate::replicated::typed_entry::{Class, GenerationId, Kind};
 use crate::replicated::{Bound, NO_DEADLINE, Product, Refused, Replica};
 
 /// Size limit of the keys and values that one transaction can write.
@@ -33,6 +33,12 @@ pub enum TypeError {
     NotAnInteger,
     /// The counter would leave the range of `i64`.
     Overflow,
+    /// The string is not a number, or a score would become NaN.
+    NotANumber,
+    /// The decimal would exceed ±10²¹.
+    OutOfRange,
+    /// The write needs feature level 2.
+    FeatureLevel,
 }
 
 impl core::fmt::Display for TypeError {
@@ -41,6 +47,12 @@ impl core::fmt::Display for TypeError {
             Self::WrongType => "the key has another type",
             Self::NotAnInteger => "the value is not an integer",
             Self::Overflow => "the counter would overflow",
+            Self::NotANumber => "the value is not a number",
+            Self::OutOfRange => "a decimal must stay between -1e21 and 1e21",
+            Self::FeatureLevel => {
+                "sorted sets, field counters and decimals need feature level 2, which starts when every member is \
+                 reachable, runs version 0.1.3 or later and allows that level"
+            }
         })
     }
 }
@@ -53,14 +65,17 @@ impl core::error::Error for TypeError {}
 /// A transaction reads its own writes and those that wait for the disk. Deadlines are milliseconds since 1970. One
 /// that has passed deletes the key.
 pub struct Transaction<'a, S: Product> {
-    replica: &'a mut Replica<S>,
-    overlay: &'a mut Overlay,
-    clock: Clock,
+    pub(super) replica: &'a mut Replica<S>,
+    pub(super) overlay: &'a mut Overlay,
+    pub(super) clock: Clock,
+    /// Whether counter parts of this node's earlier epochs may be continued.
+    pub(crate) adopts_parts: bool,
+    lacks_level_2: bool,
     /// The bytes that the overlay had at the start.
     start_bytes: usize,
     /// The entries, bytes of keys and bytes of all strings that the checked writes add to the store.
     added: [usize; 3],
-    has_read_overlay: Cell<bool>,
+    pub(super) has_read_overlay: Cell<bool>,
     is_aborted: bool,
     failure: Option<Refused>,
 }
@@ -76,6 +91,8 @@ impl<'a, S: Product> Transaction<'a, S> {
             replica,
             overlay,
             clock,
+            adopts_parts: false,
+            lacks_level_2: false,
             start_bytes,
             added: [0; 3],
             has_read_overlay: Cell::new(false),
@@ -102,6 +119,21 @@ impl<'a, S: Product> Transaction<'a, S> {
     #[must_use]
     pub fn has_writes(&self) -> bool {
         self.overlay.pending_len() > 0
+    }
+
+    /// Whether a write has failed with [`TypeError::FeatureLevel`].
+    #[must_use]
+    pub fn lacks_level_2(&self) -> bool {
+        self.lacks_level_2
+    }
+
+    /// Checks that the cluster is at feature level 2.
+    ///
+    /// # Errors
+    /// It is not.
+    pub fn require_level_2(&mut self) -> Result<(), TypeError> {
+        self.lacks_level_2 = !self.replica.store.map.is_level_2();
+        if self.lacks_level_2 { Err(TypeError::FeatureLevel) } else { Ok(()) }
     }
 
     /// The keys as this transaction sees them.
@@ -152,32 +184,6 @@ impl<'a, S: Product> Transaction<'a, S> {
         self.create(key.as_str(), Value::Int(value), deadline_ms);
     }
 
-    /// Adds to a counter or to a string that is an integer, and returns the sum. A missing key counts as 0.
-    ///
-    /// # Errors
-    /// The key is not an integer, or the sum would overflow.
-    pub fn increment(&mut self, key: &Key<'_>, delta: i64) -> Result<i64, TypeError> {
-        let key = key.as_str();
-        let Some(resolved) = self.resolve(key, Kind::String)? else {
-            self.create(key, Value::Int(delta), None);
-            return Ok(delta);
-        };
-        let (sum, _) = self.view().sum(key, &resolved).ok_or(TypeError::NotAnInteger)?;
-        let sum = saturate(sum).checked_add(delta).ok_or(TypeError::Overflow)?;
-        let writer = self.writer();
-        self.with_head(key, resolved.newest.id, |this, part| {
-            part.push('n');
-            push_digits(part, &digits::<STAMP_DIGITS>(writer));
-            let view = this.view();
-            let total = view.live(part).map_or(0, |live| count(view.start_of(&live))).saturating_add(delta.into());
-            match i64::try_from(total) {
-                Ok(total) => this.write(part, Some(Value::Int(total)), NO_DEADLINE),
-                Err(_) => this.write(part, Some(Value::Text(&total.to_string())), NO_DEADLINE),
-            }
-        });
-        Ok(sum)
-    }
-
     /// Sets fields of a hash, and returns how many are new.
     ///
     /// # Errors
@@ -202,7 +208,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         self.insert(key.as_str(), Kind::Set, members.into_iter().map(|member| (member, &[][..])), None)
     }
 
-    /// Removes fields of a hash or members of a set, and returns how many existed.
+    /// Removes fields of a hash or members of a set or sorted set, and returns how many existed.
     ///
     /// # Errors
     /// The key is not of this type.
@@ -231,6 +237,11 @@ impl<'a, S: Product> Transaction<'a, S> {
     /// Copies a key with its deadline over another key, and deletes it. Returns false if it does not exist. O(size
     /// of the key).
     pub fn rename(&mut self, from: &Key<'_>, to: &Key<'_>) -> bool {
+        self.copy(from, to) && (from == to || self.delete(from))
+    }
+
+    /// Copies a key with its deadline over another key. Returns false if it does not exist. O(size of the key).
+    pub fn copy(&mut self, from: &Key<'_>, to: &Key<'_>) -> bool {
         let Some(found) = self.get(from) else { return false };
         if from == to {
             return true;
@@ -253,7 +264,7 @@ impl<'a, S: Product> Transaction<'a, S> {
                 }
             }
         }
-        self.delete(from)
+        true
     }
 
     /// Deletes the generations of a key that have lost against a newer one, so that they cannot reappear.
@@ -302,7 +313,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         });
     }
 
-    fn resolve(&self, key: &str, kind: Kind) -> Result<Option<Resolved>, TypeError> {
+    pub(super) fn resolve(&self, key: &str, kind: Kind) -> Result<Option<Resolved>, TypeError> {
         match self.view().resolve(key) {
             Some(resolved) if resolved.newest.kind != kind => Err(TypeError::WrongType),
             resolved => Ok(resolved),
@@ -321,13 +332,13 @@ impl<'a, S: Product> Transaction<'a, S> {
         self.end_generations(key, false);
     }
 
-    fn create(&mut self, key: &str, value: Value<'_>, deadline_ms: Option<u64>) -> GenerationId {
+    pub(super) fn create(&mut self, key: &str, value: Value<'_>, deadline_ms: Option<u64>) -> GenerationId {
         let view = self.view();
-        for id in view.select(key, true, Class::ExpiredHead, |generation| view.is_expired(generation)) {
+        let is_kept = |kind: Kind| kind == Kind::SortedSet && value == kind.head();
+        for id in view.select(key, true, Class::ExpiredHead, |it| view.is_expired(it) && !is_kept(it.kind)) {
             self.end_generation(key, id);
         }
-        let id = GenerationId::head(self.stamp(key), self.writer());
-        self.replica.store.map.note_head(id.stamp_us);
+        let id = self.new_head(key);
         let deadline_us = self.clock.deadline_us(deadline_ms);
         self.with_head(key, id, |this, key| {
             this.push(Pending { key, value: Some(value), stamp_us: id.stamp_us, deadline_us });
@@ -338,12 +349,19 @@ impl<'a, S: Product> Transaction<'a, S> {
         id
     }
 
+    /// A unique id for a head of a key or of one of its fields.
+    pub(super) fn new_head(&mut self, key: &str) -> GenerationId {
+        let id = GenerationId::head(self.stamp(key), self.writer());
+        self.replica.store.map.note_head(id.stamp_us);
+        id
+    }
+
     /// `deadline_ms` applies only if the key is created.
-    fn insert<'f>(
+    pub(super) fn insert<'f>(
         &mut self,
         key: &str,
         kind: Kind,
-        fields: impl Iterator<Item = (&'f [u8], &'f [u8])>,
+        fields: impl Iterator<Item = (&'f [u8], impl AsRef<[u8]>)>,
         deadline_ms: Option<u64>,
     ) -> Result<usize, TypeError> {
         let resolved = self.resolve(key, kind)?;
@@ -352,22 +370,21 @@ impl<'a, S: Product> Transaction<'a, S> {
             if self.failure.is_some() {
                 break;
             }
-            let head = Value::Text(if kind == Kind::Hash { "h" } else { "s" });
-            let id = *id.get_or_insert_with(|| self.create(key, head, deadline_ms));
+            let id = *id.get_or_insert_with(|| self.create(key, kind.head(), deadline_ms));
             let was_older = resolved.as_ref().is_some_and(|resolved| self.remove_member(key, resolved, 1, name));
             self.with_head(key, id, |this, part| {
                 push_name(part, name);
                 added += usize::from(!was_older && this.view().live(part).is_none());
                 // An existing member is written again, so that it survives a concurrent removal.
-                this.write(part, Some(Value::Text(&encode_value(value))), NO_DEADLINE);
+                this.write(part, Some(Value::Text(&encode_value(value.as_ref()))), NO_DEADLINE);
             });
         }
         Ok(added)
     }
 
-    /// Deletes a member as seen, except in the `skipped` newest generations. Returns whether it existed.
+    /// Deletes a member as seen, except its roots in the `skipped` newest generations. Returns whether it existed.
     fn remove_member(&mut self, key: &str, resolved: &Resolved, skipped: usize, name: &[u8]) -> bool {
-        let mut existed = false;
+        let mut existed = self.end_field_counters(key, resolved, name);
         for generation in resolved.merged().skip(skipped) {
             self.with_head(key, generation.id, |this, key| {
                 push_name(key, name);
@@ -381,15 +398,15 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     /// Lends `body` a buffer with the key of a generation's head.
-    fn with_head(&mut self, key: &str, id: GenerationId, body: impl FnOnce(&mut Self, &mut String)) {
+    pub(super) fn with_head(&mut self, key: &str, id: GenerationId, body: impl FnOnce(&mut Self, &mut String)) {
         let mut text = core::mem::take(&mut self.overlay.scratch);
         spell_head(&mut text, key, id);
         body(self, &mut text);
         self.overlay.scratch = text;
     }
 
-    /// A hash of this node's row. Each start of a node is another writer, so an old disk cannot lower a total.
-    fn writer(&self) -> u64 {
+    /// A hash of this node's row. Each start of a node is another writer: see [`Transaction::may_continue`].
+    pub(super) fn writer(&self) -> u64 {
         self.replica.own_row().map_or(0, |row| self.replica.causality.rows.get(row).hash)
     }
 
@@ -405,17 +422,18 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     #[inline]
-    fn write(&mut self, key: &str, value: Option<Value<'_>>, deadline_us: u64) {
+    pub(super) fn write(&mut self, key: &str, value: Option<Value<'_>>, deadline_us: u64) {
         let stamp_us = self.stamp(key);
         self.push(Pending { key, value, stamp_us, deadline_us });
     }
 
     #[inline]
-    fn push(&mut self, entry: Pending<'_>) {
+    pub(super) fn push(&mut self, entry: Pending<'_>) {
         if self.overlay.bytes() - self.start_bytes > UNCHECKED_BYTES && self.failure.is_none() {
             self.failure = self.check_size(&entry).err().map(Refused::Full);
         }
         if self.failure.is_none() {
+            self.replica.store.map.note_member(entry.key);
             self.overlay.write(&self.replica.store.map, entry);
         }
     }

@@ -7,7 +7,8 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cell::Cell;
 
-use super::encoding::{Key, parse_integer};
+use super::decimal::Decimal;
+use super::encoding::Key;
 use super::overlay::{Overlay, Pending};
 use crate::id::Value;
 use crate::replicated::typed_entry::{Class, GenerationId, Kind, header_of};
@@ -78,8 +79,8 @@ pub(super) enum Source<'a> {
 pub(super) struct Generation {
     pub(super) id: GenerationId,
     pub(super) kind: Kind,
-    /// The integer in the root or head.
-    base: Option<i64>,
+    /// The number in the root or head.
+    base: Option<Decimal>,
     pub(super) deadline_us: u64,
     pub(super) members: usize,
 }
@@ -298,13 +299,45 @@ impl<'a, S: Storage> View<'a, S> {
         }
     }
 
+    /// Whether any field has a head or an increment.
+    #[inline]
+    pub(super) fn may_have_field_parts(&self) -> bool {
+        self.map.has_field_parts() || self.overlay.is_some_and(|(overlay, _)| overlay.has_field_parts())
+    }
+
+    /// Visits the heads and increments that the field with this spelled name has in a generation.
+    #[inline]
+    pub(super) fn for_each_field_part(&self, key: &str, id: GenerationId, name: &str, mut visit: impl FnMut(Live<'a>)) {
+        if self.map.has_field_parts() {
+            self.map.field_parts(key, id, name).filter_map(|slot| self.stored(slot)).for_each(&mut visit);
+        }
+        if let Some((overlay, _)) = self.overlay.filter(|(overlay, _)| overlay.has_field_parts()) {
+            let entries = overlay.field_parts(self.map, key, id, name).filter(|entry| self.uses(entry));
+            entries.filter_map(Self::in_overlay).for_each(visit);
+        }
+    }
+
+    /// Whether a generation has heads or increments of fields. It may also have had them before this transaction.
+    pub(super) fn has_field_parts(&self, key: &str, id: GenerationId) -> bool {
+        let is_uncommitted =
+            |(overlay, _): (&Overlay, _)| overlay.related(self.map, key, Some(id), Class::Field).next().is_some();
+        self.may_have_field_parts()
+            && (self.map.related(key, Some(id), Class::Field..=Class::Field).next().is_some()
+                || self.overlay.is_some_and(is_uncommitted))
+    }
+
     #[inline]
     fn generation(&self, key: &str, anchor: Live<'a>, id: GenerationId) -> Option<Generation> {
         let value = self.start_of(&anchor);
         let kind = if id.is_root() { Kind::String } else { Kind::of_head(value)? };
         let base = match value {
-            Value::Int(int) => Some(int),
-            Value::Text(text) => parse_integer(text.as_bytes()),
+            Value::Int(int) => Some(Decimal::integer(int)),
+            Value::Text(start)
+                if start.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E')) =>
+            {
+                Decimal::of_root(self.value_of(&anchor))
+            }
+            Value::Text(_) => None,
         };
         let (mut deadline_us, mut members) = match anchor.source {
             Source::Overlay { deadline_us, .. } => (deadline_us, 0),
@@ -369,34 +402,25 @@ impl<'a, S: Storage> View<'a, S> {
         let newest = newest?;
         older.sort_unstable_by_key(|generation| core::cmp::Reverse(generation.id));
         let pairs = core::iter::once(&newest).chain(&older).zip(&older);
+        let is_summand = |base: Decimal| base.is_integer || self.map.is_level_2();
         let joins = |(newer, older): &(&Generation, &Generation)| {
-            !newer.id.is_root() && older.kind == newest.kind && (!older.id.is_root() || older.base.is_some())
+            !newer.id.is_root()
+                && older.kind == newest.kind
+                && (!older.id.is_root() || older.base.is_some_and(is_summand))
         };
         let merged = pairs.take_while(joins).count();
         Some(Resolved { newest, older, merged })
     }
 
-    /// The exact sum of a counter, and whether anything was added to a root. `None` if the string is not an integer.
-    pub(super) fn sum(&self, key: &str, resolved: &Resolved) -> Option<(i128, bool)> {
-        let (mut sum, mut is_counter) = (0_i128, !resolved.newest.id.is_root());
+    /// The exact sum of a counter, and whether anything was added to a root. `None` if the string is not a number.
+    pub(super) fn sum(&self, key: &str, resolved: &Resolved) -> Option<(Decimal, bool)> {
+        let (mut sum, mut is_counter) = (Decimal::ZERO, !resolved.newest.id.is_root());
         for generation in resolved.merged() {
-            sum = sum.saturating_add(generation.base?.into());
+            sum = sum.plus(generation.base?);
             self.for_each(key, Some(generation.id), Class::Count, |part| {
-                (sum, is_counter) = (sum.saturating_add(count(self.start_of(&part))), true);
+                (sum, is_counter) = (sum.plus(Decimal::of_part(self.value_of(&part))), true);
             });
         }
         Some((sum, is_counter))
     }
-}
-
-/// The total in a counter part. One that exceeds 64 bits is stored as text.
-pub(super) fn count(value: Value<'_>) -> i128 {
-    match value {
-        Value::Int(int) => int.into(),
-        Value::Text(text) => text.parse().unwrap_or(0),
-    }
-}
-
-pub(super) fn saturate(sum: i128) -> i64 {
-    sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }

@@ -225,11 +225,12 @@ impl<S: Product> Engine<S> {
     /// See [`Member::require_level_1`](crate::Member::require_level_1).
     #[cfg(feature = "alloc")]
     #[cold]
-    pub(crate) fn switch_if_alone(&mut self, now: Now) -> bool {
-        if self.level1.is_some() && !self.is_level_1() && !self.gossip.has_peers() && !self.replica.is_retired() {
-            self.switch(1, now);
+    pub(crate) fn switch_if_alone(&mut self, level: u8, now: Now) -> bool {
+        let is_allowed = self.feature_level() < level && level <= self.allowed_level();
+        if is_allowed && !self.gossip.has_peers() && !self.replica.is_retired() {
+            self.switch(level, now);
         }
-        self.is_level_1()
+        self.feature_level() >= level
     }
 
     #[cold]

@@ -86,6 +86,11 @@ impl<S: Storage> LwwMap<S> {
         self.accounting = S::Chosen::new(Accounting { budgets: [budget; 2], key_bytes, local_limits: None });
     }
 
+    #[cfg(not(feature = "alloc"))]
+    fn order_bytes(&self) -> usize {
+        0
+    }
+
     pub(crate) fn set_level_2_budget(&mut self, budget: StoreBudget) {
         if let Some(accounting) = self.accounting.as_deref_mut() {
             accounting.budgets[1] = budget;
@@ -152,7 +157,10 @@ impl<S: Storage> LwwMap<S> {
         let (entries, text_bytes) = live.map_or(self.used(), |live| (live.entries, live.key_bytes + live.value_bytes));
         let (max_entries, max_text_bytes) = self.local_limits().unwrap_or((usize::MAX, usize::MAX));
         let memory = self.budget().map(|(budget, used)| {
-            (live.map_or(used, |live| budget.cost(entries, live.key_bytes, text_bytes)), budget.bytes)
+            (
+                live.map_or(used, |live| budget.cost(entries, live.key_bytes, text_bytes)) + self.order_bytes(),
+                budget.bytes,
+            )
         });
         [
             Some((entries, max_entries.min(self.slots.limit()))),
@@ -237,6 +245,7 @@ impl<S: Storage> LwwMap<S> {
                 return Err(Bound::StoreText(max_text_bytes));
             }
         }
+        let used = used + if is_local { self.order_bytes() } else { 0 };
         let limit = budget.bytes.saturating_add(if is_local { 0 } else { budget.headroom });
         if used.saturating_add(budget.cost(needs.keys, needs.key_bytes, needs.peak_bytes)) > limit {
             return Err(Bound::StoreText(budget.bytes));

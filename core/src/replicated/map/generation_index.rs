@@ -52,6 +52,8 @@ pub(super) struct Generations<S: Storage> {
     pub(super) trees: S::PerKey<Ends>,
     /// The number of records in all trees.
     pub(super) len: usize,
+    /// How many of them are heads or increments of fields.
+    pub(super) field_parts: usize,
     /// The number of keys in each database, except for those that [`LwwMap::len`] counts.
     pub(super) keys: [u32; DATABASES],
     /// Heads whose key has had several visible generations since it was last checked for losers.
@@ -69,6 +71,7 @@ impl<S: Storage> Generations<S> {
             records: S::PerKey::with_limit(keys),
             trees: S::PerKey::with_limit(keys.div_ceil(SLOTS_PER_TREE)),
             len: 0,
+            field_parts: 0,
             keys: [0; DATABASES],
             contested: S::Changing::with_limit(keys),
             hiding: S::Changing::with_limit(keys),
@@ -110,7 +113,8 @@ impl<S: Storage> Generations<S> {
     pub(super) fn add_part(&mut self, at: u32, position: u64, scan_position: u32) {
         let (tree, arrival) = (self.tree_index(position), self.arrivals);
         self.edit(at, |record| record.link = Link::new(position, scan_position));
-        if position & CLASS_BITS == Class::Member as u64 {
+        self.field_parts += usize::from(position & CLASS_BITS == Class::Field as u64);
+        if position & CLASS_BITS >= Class::Member as u64 {
             self.edit(at, |record| record.deadline_us = arrival);
             self.arrivals += 1;
         }
@@ -122,6 +126,7 @@ impl<S: Storage> Generations<S> {
     }
 
     pub(super) fn remove_part(&mut self, at: u32) {
+        self.field_parts -= usize::from(self.record(at).link.seq & CLASS_BITS == Class::Field as u64);
         self.place(at, 0);
         self.edit(at, |record| *record = UNUSED);
     }

@@ -16,11 +16,11 @@ use crate::id::{Value, mix2};
 use crate::replicated::chain::Ends;
 use crate::replicated::reserved::{has_mark, is_reserved};
 use crate::replicated::typed_entry::{
-    Class, GenerationId, HEAD_PREFIX, HEADER_BYTES, Kind, TypedEntry, database_of, header_of, scan_position,
+    Class, GenerationId, HEAD_PREFIX, HEADER_BYTES, Kind, TypedEntry, database_of, header_of, name_in, scan_position,
 };
 use crate::storage::{Buf, Storage};
 
-const PARTS: RangeInclusive<Class> = Class::Override..=Class::Member;
+const PARTS: RangeInclusive<Class> = Class::Override..=Class::Field;
 
 impl<S: Storage> LwwMap<S> {
     pub(super) fn generations(&self) -> Option<&Generations<S>> {
@@ -93,19 +93,40 @@ impl<S: Storage> LwwMap<S> {
         (bytes.get(HEADER_BYTES..HEADER_BYTES + key_bytes)? == key.as_bytes()).then_some(id)
     }
 
-    /// The scan positions and slots of a generation's members from a scan position on, in that order.
+    /// The scan positions and slots of a generation's members or field parts from a scan position on, in that order.
     pub(crate) fn members_from<'s>(
         &'s self,
         key: &'s str,
         id: GenerationId,
+        class: Class,
         from: u32,
     ) -> impl Iterator<Item = (u32, u32)> {
-        let (index, position) = (self.generations(), self.position(key, Some(id)) | Class::Member as u64);
+        let (index, position) = (self.generations(), self.position(key, Some(id)) | class as u64);
         let first = index.and_then(|index| index.seek_part((position, from)));
         core::iter::successors(first, move |at| Ends::next(&index?.records, *at))
             .take_while(move |at| self.record(*at).link.seq == position)
             .filter(move |at| self.generation_in(*at, key) == Some(id))
             .map(|at| (self.record(at).link.note, at))
+    }
+
+    /// Whether any field has a head or an increment.
+    #[inline]
+    pub(crate) fn has_field_parts(&self) -> bool {
+        self.generations().is_some_and(|generations| generations.field_parts > 0)
+    }
+
+    /// The slots of the heads and increments that a field has in a generation. O(log keys) for the first.
+    pub(crate) fn field_parts<'s>(
+        &'s self,
+        key: &'s str,
+        id: GenerationId,
+        name: &'s str,
+    ) -> impl Iterator<Item = u32> {
+        let from = scan_position(name.as_bytes());
+        let has_name =
+            move |at: &u32| self.key_bytes(*at).get(HEADER_BYTES + key.len()..).map(name_in) == Some(name.as_bytes());
+        let parts = self.members_from(key, id, Class::Field, from).take_while(move |(position, _)| *position == from);
+        parts.map(|(_, at)| at).filter(has_name)
     }
 
     /// A number that grows with the time at which the member in a slot was added on this node.
@@ -158,7 +179,7 @@ impl<S: Storage> LwwMap<S> {
         TypedEntry::of(key).is_some() || overrides.next().is_some()
     }
 
-    /// The number of members of the head in a slot.
+    /// The number of members of the head in a slot. A field counts once for its root and for each of its heads.
     pub(crate) fn members(&self, head: u32) -> usize {
         (self.record(head).link.note & !COUNTED) as usize
     }
@@ -189,7 +210,12 @@ impl<S: Storage> LwwMap<S> {
         self.generations().is_some_and(|generations| generations.len > 0)
     }
 
+    /// Whether the engine has to check for losing generations, or to do other upkeep for typed keys.
     pub(crate) fn has_contested(&self) -> bool {
+        #[cfg(feature = "alloc")]
+        if self.has_upkeep() {
+            return true;
+        }
         self.generations().is_some_and(|generations| !generations.contested.is_empty())
     }
 
@@ -255,7 +281,12 @@ impl<S: Storage> LwwMap<S> {
         let Some(((_, stamp_us), key)) = self.written(at).zip(self.typed_key(at)) else { return };
         let value = self.value_start(at);
         let (has_value, is_deleted) = (value.is_some(), value.and_then(Kind::of_head).is_none());
-        let members = if is_deleted { 0 } else { self.related(key, Some(id), Class::Member..=Class::Member).count() };
+        let is_member = |at: &u32| self.typed_entry(*at).is_some_and(|part| part.is_member);
+        let members = if is_deleted {
+            0
+        } else {
+            self.related(key, Some(id), Class::Member..=Class::Field).filter(is_member).count()
+        };
         let database = database_of(key).unwrap_or(0);
         self.note_head(stamp_us);
         self.edit_generations(|generations| {
@@ -276,20 +307,19 @@ impl<S: Storage> LwwMap<S> {
     fn update_part(&mut self, causality: &Causality<S>, at: u32, id: GenerationId, class: Class) {
         let Some(entry) = self.typed_entry(at) else { return };
         let (has_value, had_value) = (self.has_value(at), self.record(at).link.seq != 0);
-        let anchor = self.anchor_for(entry);
+        let (anchor, is_member) = (self.anchor_for(entry), entry.is_member);
         let is_superseded = anchor.is_none()
             && self.stamp_us(Value::Text(if id.is_root() { entry.key } else { entry.head })) >= Some(id.stamp_us);
         if has_value && !had_value {
             let position = self.position(entry.key, Some(id)) | class as u64;
-            let order =
-                self.key_bytes(at).get(entry.head.len()..).filter(|_| class == Class::Member).map_or(0, scan_position);
+            let order = if class >= Class::Member { scan_position(entry.name.as_bytes()) } else { 0 };
             self.edit_generations(|generations| generations.add_part(at, position, order));
         } else if had_value && !has_value {
             self.edit_generations(|generations| generations.remove_part(at));
         }
         if let Some(anchor) = anchor {
             let mut may_change = class == Class::Override && has_value;
-            if class == Class::Member && has_value != had_value && !id.is_root() {
+            if is_member && has_value != had_value && !id.is_root() {
                 let members = (self.members(anchor) + usize::from(has_value)).saturating_sub(had_value.into()) as u32;
                 self.edit_generations(|generations| {
                     generations.edit(anchor, |record| record.link.note = record.link.note & COUNTED | members);

@@ -34,6 +34,10 @@ pub(super) struct Lifetimes<S: Storage> {
     /// Deadlines up to this time have passed for readers. It is 0 during recovery.
     expired_us: u64,
     pub(super) generations: Generations<S>,
+    #[cfg(feature = "alloc")]
+    pub(super) orders: super::orders::Orders,
+    #[cfg(feature = "alloc")]
+    pub(super) lent: super::lent::Lent,
 }
 
 impl<S: Storage> Lifetimes<S> {
@@ -95,6 +99,10 @@ impl<S: Storage> LwwMap<S> {
             now_us,
             expired_us: 0,
             generations: Generations::new(limits.keys),
+            #[cfg(feature = "alloc")]
+            orders: Default::default(),
+            #[cfg(feature = "alloc")]
+            lent: Default::default(),
         });
     }
 
@@ -118,6 +126,8 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn set_time(&mut self, now_us: u64, expires: bool) {
         if let Some(lifetimes) = self.lifetimes.as_deref_mut() {
             lifetimes.now_us = now_us;
+            #[cfg(feature = "alloc")]
+            lifetimes.lent.clear();
             if expires {
                 lifetimes.expired_us = now_us;
             }

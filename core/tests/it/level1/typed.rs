@@ -3,14 +3,16 @@
 mod behind;
 mod clocks;
 mod concurrent;
+mod counters;
 mod large;
 mod model;
 mod one_node;
 mod ordinary;
 mod renewals;
 mod schedules;
+mod sorted;
 
-use rumormill_core::typed::{Bytes, Key, Kind, Transaction, View};
+use rumormill_core::typed::{Bytes, Decimal, Key, Kind, Transaction, View};
 
 use super::*;
 
@@ -24,7 +26,7 @@ fn key(name: &str) -> Key<'_> {
         .map_or(Key::new(0, name.as_bytes()), |(database, name)| Key::new(database.parse().unwrap(), name.as_bytes()))
 }
 
-/// A key as `value`, `{field=value}` or `[member]`, followed by ` expires` if it has a deadline. `-` if it is missing.
+/// A key as `value`, `{field=value}`, `[member]` or `<member=score>`, followed by ` expires` if it has a deadline. `-` if it is missing.
 fn show(view: &View<'_, Heap>, name: &str) -> String {
     let key = key(name);
     let Some(found) = view.get(&key) else { return "-".into() };
@@ -36,6 +38,7 @@ fn show(view: &View<'_, Heap>, name: &str) -> String {
     let value = match found.kind() {
         Kind::Hash => format!("{{{}}}", join(|(name, value)| format!("{name}={value}"))),
         Kind::Set => format!("[{}]", join(|(name, _)| name.clone())),
+        Kind::SortedSet => format!("<{}>", join(|(name, score)| format!("{name}={score}"))),
         _ => text(found.string().unwrap()),
     };
     if found.deadline_ms().is_some() { value + " expires" } else { value }
@@ -47,6 +50,9 @@ fn command(transaction: &mut Transaction<'_, Heap>, line: &str) -> String {
     let (key, now_ms) = (key(words[1]), transaction.now_ms());
     let deadline = |at: usize| words.get(at).map(|ms| now_ms + ms.parse::<u64>().unwrap());
     let rest = || words[2..].iter().map(|word| word.as_bytes());
+    let decimal = |at: usize| Decimal::parse(words[at].as_bytes()).unwrap();
+    let score = |at: usize| words[at].parse::<f64>().unwrap();
+    let name = words.get(2).map_or(&[][..], |name| name.as_bytes());
     match words[0] {
         "get" => show(&transaction.view(), words[1]),
         "ttl" => format!("{:?}", transaction.get(&key).and_then(|found| found.remaining_ms())),
@@ -62,6 +68,21 @@ fn command(transaction: &mut Transaction<'_, Heap>, line: &str) -> String {
         "sadd" => format!("{:?}", transaction.add_members(&key, rest())),
         "hdel" => format!("{:?}", transaction.remove(&key, Kind::Hash, rest())),
         "srem" => format!("{:?}", transaction.remove(&key, Kind::Set, rest())),
+        "incrf" => format!("{:?}", transaction.increment_decimal(&key, decimal(2)).map(|sum| sum.to_string())),
+        "hincr" => format!("{:?}", transaction.increment_field(&key, name, words[3].parse().unwrap())),
+        "hincrf" => {
+            format!("{:?}", transaction.increment_field_decimal(&key, name, decimal(3)).map(|sum| sum.to_string()))
+        }
+        "zadd" => format!("{:?}", transaction.set_scores(&key, rest().step_by(2).zip((3..).step_by(2).map(score)))),
+        "zincr" => format!("{:?}", transaction.increment_score(&key, name, score(3))),
+        "zrem" => format!("{:?}", transaction.remove(&key, Kind::SortedSet, rest())),
+        "zcard" => format!("{:?}", transaction.count_members(&key, Kind::SortedSet)),
+        // Removes the members up to a score.
+        "ztrim" => {
+            let (ranking, mut names) = (transaction.ranking(&key, Kind::SortedSet).unwrap(), Vec::new());
+            ranking.for_each(0..ranking.count_up_to(score(2)), |name, _| names.push(name.to_vec()));
+            format!("{:?}", transaction.remove(&key, Kind::SortedSet, names.iter().map(Vec::as_slice)))
+        }
         "rename" => transaction.rename(&key, &self::key(words[2])).to_string(),
         other => panic!("no command {other}"),
     }

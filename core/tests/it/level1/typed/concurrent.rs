@@ -44,6 +44,38 @@ const PAIRS: &[(&str, &str, &str, &str)] = &[
     ("", "set k a", "sadd k b & expire k 9000", "-"),
     // Each count leaves with its own window.
     ("", "incr k 1; expire k 9000", "incr k 2; expire k 90000", "2 expires"),
+    ("", "incrf k 0.1", "incrf k 0.2", "0.3"),
+    ("set k 1000.1", "incrf k 0.1", "incrf k -2", "998.2"),
+    ("incr k 1", "incrf k 0.5", "incr k 1", "2.5"),
+    ("", "set k 1.5", "incr k 1", "2.5"),
+    ("", "hincr k f 1", "hincr k f 2", "{f=3}"),
+    ("hset k g a", "hincr k f 1; hincr k f 4", "hincr k f 2", "{f=7,g=a}"),
+    ("hset k f 10", "hincr k f 1", "hincrf k f 0.5", "{f=11.5}"),
+    ("hset k f 10", "hincr k f 1", "hset k f 5", "{f=5}"),
+    ("hincr k f 10", "hset k f 5", "hincr k f 1", "{f=5}"),
+    ("hset k g a", "hincr k f 1", "hset k f 5", "{f=5,g=a}"),
+    ("hset k g a", "hset k f 5", "hincr k f 1", "{f=6,g=a}"),
+    ("", "hset k f 5", "hincr k f 1", "{f=6}"),
+    ("", "hset k f a", "hincr k f 1", "{f=1}"),
+    ("hset k f 10 g a", "hdel k f", "hincr k f 1", "{g=a}"),
+    ("hincr k f 10", "hdel k f", "hincr k f 1", "-"),
+    ("hset k g a", "hincr k f 1", "hincr k f 2; hdel k f", "{f=1,g=a}"),
+    ("hincr k f 10", "del k", "hincr k f 1", "-"),
+    ("", "zincr k a 1", "zincr k a 0.5", "<a=1.5>"),
+    ("zadd k a 10", "zincr k a 1", "zincr k a 2", "<a=13>"),
+    ("zadd k a 10", "zincr k a inf", "zincr k a -inf", "<a=0>"),
+    ("zadd k a 10", "zadd k a 5", "zincr k a 1", "<a=5>"),
+    ("zadd k b 0", "zadd k a 5", "zincr k a 1", "<a=6,b=0>"),
+    ("zadd k a 10 b 0", "zrem k a", "zincr k a 1", "<b=0>"),
+    ("zadd k b 0", "zincr k a 1", "zincr k a 2; zrem k a", "<a=1,b=0>"),
+    ("", "zadd k a 1 b 1", "zadd k a 2 c 2", "<a=2,b=1,c=2>"),
+    ("zadd k a 1 b 9", "zadd k a 2", "zrem k a", "<a=2,b=9>"),
+    ("zadd k a 1", "zadd k b 2", "ztrim k 5", "<b=2>"),
+    ("zadd k a 1 & expire k 400", "", "zadd k b 2 & expire k 90000", "<a=1,b=2> expires"),
+    // The first node sees the key expire and creates it again.
+    ("zadd k a 1 & expire k 400", "wait; zadd k c 3", "zadd k b 2 & expire k 90000", "<a=1,b=2,c=3>"),
+    ("zadd k a 1", "del k", "zadd k b 2", "-"),
+    ("", "zadd k a 1", "del k", "<a=1>"),
 ];
 
 #[test]
@@ -54,10 +86,12 @@ fn concurrent_commands_have_the_documented_result_on_every_node() {
             sim.send(2, before);
             sim.run_for_ms(300);
             sim.partition(&[first]);
+            let (earlier, after_wait) = earlier.split_once("wait;").unwrap_or((earlier, ""));
             sim.send(first, earlier);
             sim.run_for_ms(10);
             sim.send(second, later);
             sim.run_for_ms(if earlier.is_empty() { 20_000 } else { 10 });
+            sim.send(first, after_wait);
             sim.heal();
             sim.run_for_ms(40_000);
             sim.assert_shown("k", expected, &format!("{pair:?}"));

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
-use rumormill_core::typed::{Bytes, Key, Kind, Transaction, View};
+use rumormill_core::typed::{Bytes, Decimal, Key, Kind, Transaction, View};
 use rumormill_core::{Change, Config, LwwMap, Member, Node, Now, Operation, OperationErrorKind, Options, Value};
 use rumormill_sim::{Cluster, Disk, Links};
 
@@ -42,13 +42,14 @@ struct Generation {
     kind: Kind,
     is_root: bool,
     string: Vec<u8>,
-    members: Members,
+    /// Each field is a root or a head of its own.
+    members: BTreeMap<Vec<u8>, Generation>,
     deadline_ms: Option<u64>,
 }
 
 impl Generation {
     fn head(kind: Kind) -> Self {
-        Self { kind, is_root: false, string: b"0".into(), members: Members::new(), deadline_ms: None }
+        Self { kind, is_root: false, string: b"0".into(), members: BTreeMap::new(), deadline_ms: None }
     }
 
     fn root(string: &[u8], deadline_ms: Option<u64>) -> Self {
@@ -59,11 +60,24 @@ impl Generation {
         let text = str::from_utf8(&self.string).ok()?;
         text.parse().ok().filter(|int: &i64| int.to_string() == text)
     }
+
+    /// All numbers here are multiples of 0.5, so their sums are exact.
+    fn number(&self) -> Option<f64> {
+        str::from_utf8(&self.string).ok()?.parse().ok()
+    }
+
+    fn add(&mut self, delta: f64) {
+        self.string = (self.number().unwrap_or(0.0) + delta).to_string().into();
+    }
+
+    fn fields(&self) -> Members {
+        self.members.iter().map(|(name, field)| (name.clone(), field.string.clone())).collect()
+    }
 }
 
-/// The generations of one key, newest first.
-#[derive(Clone, Debug, Default)]
-struct History(Vec<Generation>);
+/// The generations of one key or field, newest first, and whether the feature level is 2.
+#[derive(Clone, Debug)]
+struct History(Vec<Generation>, bool);
 
 impl History {
     /// Drops the generations that have expired, are empty, or lose.
@@ -71,8 +85,9 @@ impl History {
         self.0.retain(|it| {
             it.deadline_ms.is_none_or(|ms| ms > now_ms) && (it.kind == Kind::String || !it.members.is_empty())
         });
+        let is_summand = |root: &Generation| root.integer().is_some() || self.1 && root.number().is_some();
         let joins = |pair: &[Generation]| {
-            !pair[0].is_root && pair[0].kind == pair[1].kind && (!pair[1].is_root || pair[1].integer().is_some())
+            !pair[0].is_root && pair[0].kind == pair[1].kind && (!pair[1].is_root || is_summand(&pair[1]))
         };
         self.0.truncate(1 + self.0.windows(2).take_while(|pair| joins(pair)).count());
     }
@@ -80,11 +95,33 @@ impl History {
     fn value(&self) -> Option<Generation> {
         let mut value = self.0.first()?.clone();
         if self.0.len() > 1 {
-            value.string = self.0.iter().filter_map(Generation::integer).sum::<i64>().to_string().into();
+            value.string = self.0.iter().filter_map(Generation::number).sum::<f64>().to_string().into();
         }
-        value.members = self.0.iter().rev().flat_map(|it| it.members.clone()).collect();
+        let names = self.0.iter().flat_map(|it| it.members.keys());
+        value.members = names.filter_map(|name| Some((name.clone(), self.field(name)?))).collect();
         value.deadline_ms = self.0.iter().try_fold(0, |latest, it| Some(it.deadline_ms?.max(latest)));
         Some(value)
+    }
+
+    /// The value of a field, as a root.
+    fn field(&self, name: &[u8]) -> Option<Generation> {
+        let mut field = Self(self.0.iter().filter_map(|it| it.members.get(name).cloned()).collect(), true);
+        field.settle(0);
+        Some(Generation::root(&field.value()?.string, None))
+    }
+
+    /// Adds to the key, or to a field, and returns the sum. An integer can only be added to an integer.
+    fn add(&mut self, kind: Kind, name: &[u8], delta: f64, is_integer: bool) -> Option<f64> {
+        self.newest(kind)?;
+        let current = if kind == Kind::String { self.value() } else { self.field(name) };
+        let current = current.unwrap_or(Generation::head(Kind::String));
+        let sum = current.number().filter(|_| !is_integer || current.integer().is_some())? + delta;
+        let at = self.0.iter().position(|it| it.members.contains_key(name)).unwrap_or(0);
+        match &mut self.0[at] {
+            generation if kind == Kind::String => generation.add(delta),
+            generation => generation.members.entry(name.into()).or_insert(Generation::head(Kind::String)).add(delta),
+        }
+        Some(sum)
     }
 
     /// The generation that an update goes to. `None` if the key has another type.
@@ -93,6 +130,14 @@ impl History {
             self.0.push(Generation::head(kind));
         }
         self.0.first_mut().filter(|it| it.kind == kind)
+    }
+
+    /// Sets fields, and returns how many are new.
+    fn set(&mut self, kind: Kind, names: &[Vec<u8>], value: &[u8]) -> Option<usize> {
+        self.newest(kind)?;
+        let added = names.iter().filter(|name| !self.remove(name)).count();
+        self.0[0].members.extend(names.iter().map(|name| (name.clone(), Generation::root(value, None))));
+        Some(added)
     }
 
     fn remove(&mut self, name: &[u8]) -> bool {
@@ -119,28 +164,48 @@ fn command(tx: &mut Transaction<'_, Heap>, model: &mut Model, [what, at, x, y]: 
     let at = usize::from(at) % KEYS.len();
     let (key, history, string) = (key(at), &mut model[at], pick(&STRINGS, x).0);
     let (deadline_ms, kind) = (ttl_ms(y).map(|ms| tx.now_ms() + ms), pick(&[Kind::Hash, Kind::Set], x / 8));
-    let many = (0..if y >= 200 { 30 } else { 0 }).map(|number| vec![b'm', number]);
+    let many = (0..if y >= 200 { 30 + y % 2 * 4 } else { 0 }).map(|number| vec![b'm', number]);
     let names: Vec<Vec<u8>> = many.chain([pick(&NAMES, y).0.into()]).collect();
-    match what % 16 {
+    let (name, half) = (pick(&NAMES, y).0, f64::from(x % 16) / 2.0 - 4.0);
+    let decimal = Decimal::parse(half.to_string().as_bytes()).expect("a number");
+    let number = |sum: Decimal| sum.to_string().parse::<f64>().expect("a number");
+    match if history.1 && what >= 80 { 16 + what % 10 } else { what % 16 } {
+        16 => assert_eq!(
+            tx.increment_decimal(&key, decimal).ok().map(number),
+            history.add(Kind::String, name, half, false)
+        ),
+        17 | 18 => {
+            let sum = tx.increment_field(&key, name, x.into()).ok().map(|sum| sum as f64);
+            assert_eq!(sum, history.add(Kind::Hash, name, x.into(), true));
+        }
+        19 => {
+            let sum = tx.increment_field_decimal(&key, name, decimal).ok().map(number);
+            assert_eq!(sum, history.add(Kind::Hash, name, half, false));
+        }
+        20 | 21 => {
+            assert_eq!(tx.increment_score(&key, name, half).ok(), history.add(Kind::SortedSet, name, half, false))
+        }
+        22 | 23 => {
+            let expected = history.set(Kind::SortedSet, &names, half.to_string().as_bytes());
+            assert_eq!(tx.set_scores(&key, names.iter().map(|name| (&name[..], half))).ok(), expected);
+        }
+        24 | 25 => {
+            let kind = pick(&[Kind::Hash, Kind::SortedSet], x);
+            let expected = history.newest(kind).is_some().then(|| usize::from(history.remove(name)));
+            assert_eq!(tx.remove(&key, kind, [name]).ok(), expected);
+        }
         0 | 1 => {
             tx.set(&key, string, deadline_ms);
             history.0 = vec![Generation::root(string, deadline_ms)];
         }
         2 => assert_eq!(tx.delete(&key), !std::mem::take(&mut history.0).is_empty()),
         3..6 => {
-            let is_added = history.newest(Kind::String).and_then(|it| {
-                it.string = (it.integer()? + i64::from(x) - 100).to_string().into();
-                Some(())
-            });
-            assert_eq!(tx.increment(&key, i64::from(x) - 100).ok(), is_added.and_then(|()| history.value()?.integer()));
+            let sum = tx.increment(&key, i64::from(x) - 100).ok().map(|sum| sum as f64);
+            assert_eq!(sum, history.add(Kind::String, name, f64::from(x) - 100.0, true));
         }
         6..11 => {
             let value = if kind == Kind::Hash { string } else { b"" };
-            let expected = history.newest(kind).is_some().then(|| {
-                let added = names.iter().filter(|name| !history.remove(name)).count();
-                history.0[0].members.extend(names.iter().map(|name| (name.clone(), value.into())));
-                added
-            });
+            let expected = history.set(kind, &names, value);
             let names = names.iter().map(Vec::as_slice);
             let added = match kind {
                 Kind::Hash => tx.set_fields(&key, names.map(|name| (name, value))),
@@ -182,18 +247,32 @@ fn compare(view: View<'_, Heap>, model: &Model) {
         let Some((found, expected)) = found.zip(expected) else { continue };
         let [actual_ms, expected_ms] = [found.deadline_ms(), expected.deadline_ms].map(|ms| ms.unwrap_or(0));
         assert!(actual_ms.abs_diff(expected_ms) < MARGIN_MS / 2, "{key:?} expires at {actual_ms}: {expected:?}");
+        let members = expected.fields();
         let string = (expected.kind == Kind::String).then_some(expected.string);
         assert_eq!(found.string_len(), string.as_ref().map_or(0, Vec::len), "{key:?}");
         assert_eq!(found.string().map(|bytes| bytes.to_bytes().into_owned()), string, "{key:?}");
-        assert_eq!(found.fields().into_iter().map(owned).collect::<Members>(), expected.members, "{key:?}");
+        assert_eq!(found.fields().into_iter().map(owned).collect::<Members>(), members, "{key:?}");
         assert_eq!((found.len(), found.scan(0, 3).0.len()), (expected.members.len(), expected.members.len()));
         for (name, _) in NAMES {
-            assert_eq!(found.field(name).map(|it| it.to_bytes().into_owned()), expected.members.get(name).cloned());
+            assert_eq!(found.field(name).map(|it| it.to_bytes().into_owned()), members.get(name).cloned());
+            assert_eq!(found.contains(name), members.contains_key(name));
         }
     }
     for database in 0..2 {
         let keys = model.iter().zip(KEYS).filter(|(history, key)| key.0 == database && !history.0.is_empty());
         assert_eq!(view.len(database), keys.count());
+    }
+}
+
+fn compare_rankings(tx: &mut Transaction<'_, Heap>, model: &Model) {
+    for (at, value) in model.iter().enumerate().filter_map(|(at, history)| Some((at, history.value()?))) {
+        let score = |field: &Generation| field.number().filter(|_| value.kind == Kind::SortedSet).unwrap_or(0.0);
+        let mut expected: Vec<_> = value.members.iter().map(|(name, field)| (score(field), name.clone())).collect();
+        expected.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let mut ranked = Vec::new();
+        let ranking = tx.ranking(&key(at), value.kind).expect("the key has this type");
+        ranking.for_each(0..usize::MAX, |name, score| ranked.push((score, name.to_vec())));
+        assert_eq!((tx.count_members(&key(at), value.kind), ranked), (Ok(expected.len()), expected));
     }
 }
 
@@ -205,20 +284,26 @@ fn base32(number: u64, digits: u32) -> String {
 type Spelled = (String, Result<i64, String>);
 
 /// A generation that another node has created, and its entries.
-fn concurrent(stamp_us: u64, now_ms: u64, [_, at, x, y]: [u8; 4]) -> (Generation, Vec<Spelled>) {
+fn concurrent(stamp_us: u64, now_ms: u64, is_level_2: bool, [_, at, x, y]: [u8; 4]) -> (Generation, Vec<Spelled>) {
     let key = pick(&["a", "ab", "\u{fdd0}k1sa", "\u{fdd0}k0b/w=="], at);
     let head = format!("\u{fdd0}g{}{}{}{key}", base32(stamp_us, 13), base32(99, 7), base32(key.len() as u64, 5));
-    let mut generation = Generation::head(pick(&[Kind::String, Kind::Hash, Kind::Set], x));
+    let is_sorted = is_level_2 && x >= 176;
+    let mut generation =
+        Generation::head(if is_sorted { Kind::SortedSet } else { pick(&[Kind::String, Kind::Hash, Kind::Set], x) });
     let mut entries = Vec::new();
     if generation.kind == Kind::String {
         entries.extend([(head.clone(), Ok(5)), (format!("{head}n{}", base32(99, 13)), Ok(x.into()))]);
         generation.string = (5 + i64::from(x)).to_string().into();
     } else {
-        let (letter, value) = if generation.kind == Kind::Hash { ("h", pick(&STRINGS, y)) } else { ("s", STRINGS[2]) };
+        let (letter, value) = match generation.kind {
+            Kind::Hash => ("h", pick(&STRINGS, y)),
+            Kind::SortedSet => ("z", STRINGS[0]),
+            _ => ("s", STRINGS[2]),
+        };
         entries.push((head.clone(), Err(letter.into())));
         for (name, spelled) in &NAMES[usize::from(x / 3 % 3)..] {
             entries.push((format!("{head}{spelled}"), Err(value.1.into())));
-            generation.members.insert(name.to_vec(), value.0.into());
+            generation.members.insert(name.to_vec(), Generation::root(value.0, None));
         }
     }
     if let Some(ms) = ttl_ms(y) {
@@ -271,7 +356,7 @@ impl Run {
                 return;
             }
             let stamp_us = oldest_us.or(now.wall_us).expect("the node has a wall clock");
-            let (generation, entries) = concurrent(stamp_us, member.keys(now).now_ms(), step);
+            let (generation, entries) = concurrent(stamp_us, member.keys(now).now_ms(), model[0].1, step);
             for (key, value) in &entries {
                 let value = value.as_ref().map_or_else(|text| Value::Text(text), |int| Value::Int(*int));
                 let entry = LwwMap::<Heap>::write(Value::Text(key), value, stamp_us);
@@ -309,6 +394,7 @@ impl Run {
                     command(tx, &mut changed, [step[2], step[1], step[3], step[0]]);
                 }
                 compare(tx.view(), &changed);
+                compare_rankings(tx, &changed);
             });
             match receipt {
                 Ok(_) => *model = changed,
@@ -331,7 +417,10 @@ impl Run {
             }
         }
         self.with(0, |member, now, model| {
-            let _ = member.transact(now, |tx| compare(tx.view(), model));
+            let _ = member.transact(now, |tx| {
+                compare(tx.view(), model);
+                compare_rankings(tx, model);
+            });
             if member.stats().staged == 0 {
                 compare(member.keys(now), model);
             }
@@ -352,7 +441,8 @@ pub fn check(script: &[u8]) -> u64 {
     let mut options = Options::new(Config { durable: true, ..Config::default() });
     (options.limits, options.feature_level) = (Some(LIMITS), 1 + setup % 2);
     let cluster = Cluster::vacant(["n1", "n2"].into_iter().take(nodes), Links::default(), 1);
-    let mut run = Run { cluster, options, model: Model::default(), oldest_us: 1_000 };
+    let model = std::array::from_fn(|_| History(Vec::new(), options.feature_level == 2));
+    let mut run = Run { cluster, options, model, oldest_us: 1_000 };
     for at in 0..nodes {
         run.cluster.set_disk(at, Disk::new(1_000, 1));
         run.start(at);

@@ -1,5 +1,5 @@
-//! Ordinary operation in a store that is 50 to 90 % full: renewed sessions, a cache that turns over, a counter and
-//! deletions. Some nodes only read. Up to two faults overlap: maintenance stops that outlast the TTL, partitions,
+//! Ordinary operation in a store that is 50 to 90 % full: renewed sessions, a cache that turns over, counters of
+//! all types and deletions. Some nodes only read. Up to two faults overlap: maintenance stops that outlast the TTL, partitions,
 //! single broken links, pauses, old disks, and one wrong clock.
 //!
 //! A session that is renewed in time never vanishes, a logout stays, and an expired key never returns. Clients move to
@@ -21,8 +21,8 @@ const CACHE_TTL_MS: u64 = 3_000;
 const TICK_MS: u64 = 250;
 /// A copy expires late by its transit time, which includes a pause that is too short to be detected.
 const LATENESS_MS: u64 = 2_000;
-/// The slots that the sessions and the counter use at most.
-const OTHER_SLOTS: usize = 3 * SESSIONS + 10;
+/// The slots that the sessions and the counters use at most.
+const OTHER_SLOTS: usize = 3 * SESSIONS + 30;
 
 /// How many runs have reached each of the two limits.
 static EXCUSED: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
@@ -70,6 +70,7 @@ struct World {
     pages: Vec<u64>,
     pages_per_tick: u64,
     total: i64,
+    is_level_2: bool,
     /// The faults and the commands on sessions, for the report of a failure.
     history: Vec<String>,
 }
@@ -111,6 +112,7 @@ impl World {
             sessions: Vec::new(),
             pages: Vec::new(),
             total: 0,
+            is_level_2: level == 2,
             history: Vec::new(),
             pages_per_tick,
             sim,
@@ -151,7 +153,12 @@ impl World {
 
     fn log_in(&mut self) {
         let (id, Some(home)) = (self.sessions.len(), self.pick(self.writers)) else { return };
-        let login = if id.is_multiple_of(2) { format!("set s{id} x") } else { format!("hset s{id} f x g y") };
+        let login = match id % 6 {
+            0 | 2 | 4 => format!("set s{id} x"),
+            3 if self.is_level_2 => format!("hset s{id} f x & hincr s{id} g 1"),
+            5 if self.is_level_2 => format!("zadd s{id} f 1 & zincr s{id} g 2"),
+            _ => format!("hset s{id} f x g y"),
+        };
         if self.send(home, &format!("{login} & expire s{id} {TTL_MS}")).is_some() {
             let (deadline_ms, seen_ms) = (self.now_ms() + TTL_MS, vec![None; self.sim.len()]);
             self.sessions.push(Session { home, deadline_ms, is_active: true, logged_out_on: None, seen_ms });
@@ -204,7 +211,8 @@ impl World {
         }
         let deleted = self.pages.len().saturating_sub(self.rng.below(60) as usize + 1);
         self.send(at, &format!("del p{deleted}"));
-        self.total += i64::from(self.send(at, "incr total 1").is_some());
+        let counts = if self.is_level_2 { "incr total 1 & hincr fields f 1 & zincr ranks m 1" } else { "incr total 1" };
+        self.total += i64::from(self.send(at, counts).is_some());
     }
 
     fn check_node(&mut self, at: usize, is_caught_up: bool) -> Checked {
@@ -384,7 +392,12 @@ impl World {
         });
         let mut kept = self.sim.snapshot(0);
         kept.retain(|name, _| !name.starts_with("0:flag"));
-        let expected = BTreeMap::from([("0:total".into(), self.total.to_string())]);
+        let total = self.total;
+        let mut expected = BTreeMap::from([("0:total".into(), total.to_string())]);
+        if self.is_level_2 {
+            expected
+                .extend([("0:fields".into(), format!("{{f={total}}}")), ("0:ranks".into(), format!("<m={total}>"))]);
+        }
         if kept == expected { Ok(()) } else { Err(format!("{kept:?} remains, and not {expected:?}")) }
     }
 }

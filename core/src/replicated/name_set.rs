@@ -4,7 +4,13 @@
 //! the rest, so similar names take a few bytes each. Every operation is O(log names). Nodes are never merged, and are
 //! freed when they become empty.
 
-use std::cmp::Ordering;
+extern crate alloc;
+
+use alloc::boxed::Box;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::cmp::Ordering;
+use core::ops::Range;
 
 /// A leaf is split when it exceeds both of these.
 const LEAF_BYTES: usize = 768;
@@ -12,10 +18,13 @@ const LEAF_NAMES_MIN: usize = 8;
 const CHILDREN_MAX: usize = 64;
 
 /// See the module.
-#[derive(Default)]
-pub(super) struct NameSet(Subtree);
+#[doc(hidden)]
+#[derive(Clone, Default)]
+pub struct NameSet(Subtree);
 
-#[derive(Default)]
+names_itself!(impl[] NameSet, "NameSet");
+
+#[derive(Clone, Default)]
 struct Subtree {
     /// A lower bound of the names. Not used for a first child.
     start: Box<[u8]>,
@@ -23,6 +32,7 @@ struct Subtree {
     node: Node,
 }
 
+#[derive(Clone)]
 enum Node {
     Leaf(Vec<u8>),
     /// Never empty.
@@ -36,27 +46,50 @@ impl Default for Node {
 }
 
 impl NameSet {
-    pub(super) fn len(&self) -> usize {
+    /// The number of names.
+    #[must_use]
+    pub fn len(&self) -> usize {
         self.0.len
     }
 
-    pub(super) fn insert(&mut self, name: &[u8]) {
+    /// Whether there are no names.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.len == 0
+    }
+
+    /// Adds a name.
+    pub fn insert(&mut self, name: &[u8]) {
         if self.0.insert(name)
             && let Some(right) = self.0.split()
         {
-            let (len, left) = (self.0.len + right.len, std::mem::take(&mut self.0));
+            let (len, left) = (self.0.len + right.len, core::mem::take(&mut self.0));
             self.0 = Subtree { start: Box::default(), len, node: Node::Branch(vec![left, right]) };
         }
     }
 
-    pub(super) fn remove(&mut self, name: &[u8]) {
-        if self.0.remove(name) && self.0.len == 0 {
+    /// Returns whether the name existed.
+    pub fn remove(&mut self, name: &[u8]) -> bool {
+        let existed = self.0.remove(name);
+        if existed && self.is_empty() {
             *self = Self::default();
         }
+        existed
+    }
+
+    /// The number of names below `name`.
+    pub(crate) fn rank(&self, name: &[u8]) -> usize {
+        self.0.rank(name)
+    }
+
+    /// Visits the names with these ranks in order.
+    pub(crate) fn visit_ranks(&self, ranks: Range<usize>, mut visit: impl FnMut(&[u8])) {
+        self.0.visit_ranks(ranks, &mut visit);
     }
 
     /// The number of names that start with `prefix`.
-    pub(super) fn count(&self, prefix: &[u8]) -> usize {
+    #[must_use]
+    pub fn count(&self, prefix: &[u8]) -> usize {
         let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map_or(self.len(), |last| {
             let mut end = prefix[..=last].to_vec();
             end[last] += 1;
@@ -66,7 +99,7 @@ impl NameSet {
     }
 
     /// Visits the names from `from` on in order, until `visit` returns false.
-    pub(super) fn visit_from(&self, from: &[u8], mut visit: impl FnMut(&[u8]) -> bool) {
+    pub fn visit_from(&self, from: &[u8], mut visit: impl FnMut(&[u8]) -> bool) {
         self.0.visit_from(from, &mut visit);
     }
 }
@@ -130,7 +163,7 @@ impl Subtree {
             Node::Branch(children) if children.len() > CHILDREN_MAX => {
                 let mut right = children.split_off(children.len() / 2);
                 children.shrink_to_fit();
-                let (start, len) = (std::mem::take(&mut right[0].start), right.iter().map(|child| child.len).sum());
+                let (start, len) = (core::mem::take(&mut right[0].start), right.iter().map(|child| child.len).sum());
                 Self { start, len, node: Node::Branch(right) }
             }
             Node::Leaf(_) | Node::Branch(_) => return None,
@@ -150,11 +183,36 @@ impl Subtree {
         }
     }
 
+    fn visit_ranks(&self, mut ranks: Range<usize>, visit: &mut impl FnMut(&[u8])) {
+        match &self.node {
+            Node::Leaf(leaf) => {
+                let (mut name, entries) =
+                    (Vec::new(), core::iter::successors(Entry::at(leaf, 0), |entry| Entry::at(leaf, entry.end)));
+                for (rank, entry) in entries.take(ranks.end).enumerate() {
+                    entry.spell(&mut name);
+                    if rank >= ranks.start {
+                        visit(&name);
+                    }
+                }
+            }
+            Node::Branch(children) => {
+                for child in children {
+                    if ranks.is_empty() {
+                        return;
+                    } else if ranks.start < child.len {
+                        child.visit_ranks(ranks.clone(), visit);
+                    }
+                    ranks = ranks.start.saturating_sub(child.len)..ranks.end.saturating_sub(child.len);
+                }
+            }
+        }
+    }
+
     fn visit_from(&self, from: &[u8], visit: &mut impl FnMut(&[u8]) -> bool) -> bool {
         match &self.node {
             Node::Leaf(leaf) => {
                 let mut name = Vec::new();
-                std::iter::successors(Entry::at(leaf, 0), |entry| Entry::at(leaf, entry.end)).all(|entry| {
+                core::iter::successors(Entry::at(leaf, 0), |entry| Entry::at(leaf, entry.end)).all(|entry| {
                     entry.spell(&mut name);
                     *name < *from || visit(&name)
                 })
@@ -274,7 +332,8 @@ fn remove_from(leaf: &mut Vec<u8>, name: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use alloc::collections::BTreeSet;
+    use alloc::format;
 
     use super::*;
 
@@ -314,10 +373,12 @@ mod tests {
                     found.push(name.to_vec());
                     found.len() < 50
                 });
-                assert!(found.iter().eq(model.range(name..).take(50)));
+                let (rank, mut ranked) = (set.rank(&name), Vec::new());
+                set.visit_ranks(rank..rank + 50, |name| ranked.push(name.to_vec()));
+                assert!(found == ranked && found.iter().eq(model.range(name..).take(50)));
             }
         }
-        model.iter().for_each(|name| set.remove(name));
+        assert!(model.iter().all(|name| set.remove(name)));
         assert!(has_three_levels && heap_bytes(&set.0) == 0);
     }
 

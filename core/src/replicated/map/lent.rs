@@ -1,0 +1,46 @@
+//! Keeps text that readers compute, such as the sum of a decimal counter, so that it can be lent like stored text.
+
+extern crate alloc;
+
+use alloc::boxed::Box;
+
+use once_cell::race::OnceBox;
+
+use super::LwwMap;
+use crate::id::Value;
+use crate::storage::Storage;
+
+/// A binary trie by hash that grows behind a shared reference. Each text is kept once, and all are dropped when the map
+/// is next given the time, so the trie is bounded by the values of one state.
+#[derive(Default)]
+pub(super) struct Lent(OnceBox<(Box<str>, [Self; 2])>);
+
+impl Clone for Lent {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl Lent {
+    #[inline]
+    pub(super) fn clear(&mut self) {
+        if self.0.get().is_some() {
+            *self = Self::default();
+        }
+    }
+}
+
+impl<S: Storage> LwwMap<S> {
+    /// A copy of `text` that lives as long as the borrow of the map. Empty at feature level 0, which computes nothing.
+    pub(crate) fn lend(&self, text: &str) -> &str {
+        let Some(mut node) = self.lifetimes.as_deref().map(|lifetimes| &lifetimes.lent) else { return "" };
+        let mut hash = self.secret_hash(Value::Text(text));
+        loop {
+            let (kept, children) = node.0.get_or_init(|| Box::new((text.into(), Default::default())));
+            if **kept == *text {
+                return kept;
+            }
+            (node, hash) = (&children[(hash >> 63) as usize], hash.rotate_left(1));
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Local state that follows the members of collections: indexes by score, and increments that have lost their field.
+//!
+//! An index is a cache. The map only records which members have changed, and `typed/sorted.rs` looks up their scores,
+//! so nothing here knows the merge rules.
+
+extern crate alloc;
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::ops::{Bound, Range};
+
+use super::LwwMap;
+use crate::id::fast_hash_bytes;
+use crate::replicated::name_set::NameSet;
+use crate::replicated::typed_entry::{Class, GenerationId, Kind, TypedEntry};
+use crate::storage::Storage;
+
+/// What the budget is charged for an index, and for each of its members in addition to the name.
+const ORDER_BYTES: usize = 1_024;
+const MEMBER_BYTES: usize = 56;
+/// All indexes share this fraction of the budget, or these bytes without a budget. The one in use may exceed it.
+const BUDGET_SHARE: usize = 4;
+const UNBUDGETED_BYTES: usize = 256 << 20;
+/// An index that has missed this many changes is updated without waiting for a read.
+const CHANGES_BEFORE_UPDATE: usize = 64;
+/// An index is dropped when it has missed this many changes more than it has members.
+const EXTRA_CHANGES_MAX: usize = 4_096;
+/// Beyond this many, orphaned increments stay until their field or key is written or deleted.
+const ENDED_FIELDS_MAX: usize = 1_024;
+
+/// The index of one collection. Scores are integers here.
+#[derive(Clone, Default)]
+pub(crate) struct Order {
+    /// The generations whose members are indexed, newest first.
+    pub(crate) generations: Vec<GenerationId>,
+    /// Each member as its score in big-endian order, followed by its name.
+    members: NameSet,
+    /// The hash of each member's name with its score, and how many members have both.
+    scores: BTreeMap<(u32, [u8; 8]), u32>,
+    name_bytes: usize,
+    /// The spelled names of the members that have changed since they were indexed.
+    pub(crate) changed: BTreeSet<Box<str>>,
+    /// Those of the members that were indexed from the overlay, and how often the overlay had been cleared by then.
+    pub(crate) uncommitted: BTreeSet<Box<str>>,
+    pub(crate) overlay_clears: u64,
+}
+
+fn position(score: [u8; 8], name: &[u8]) -> Vec<u8> {
+    [&score, name].concat()
+}
+
+impl Order {
+    pub(crate) fn new(generations: Vec<GenerationId>, overlay_clears: u64) -> Self {
+        Self { generations, overlay_clears, ..Self::default() }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.members.len()
+    }
+
+    fn bytes(&self) -> usize {
+        ORDER_BYTES + MEMBER_BYTES * self.len() + self.name_bytes
+    }
+
+    /// Adds members that are not in the index, each as the hash of its name, its score and its name.
+    pub(crate) fn fill<'n>(&mut self, members: impl IntoIterator<Item = (u32, u64, &'n [u8])>) {
+        for (hash, score, name) in members {
+            self.members.insert(&position(score.to_be_bytes(), name));
+            *self.scores.entry((hash, score.to_be_bytes())).or_default() += 1;
+            self.name_bytes += name.len();
+        }
+    }
+
+    /// Sets the score of a member, or removes the member.
+    pub(crate) fn set(&mut self, hash: u32, name: &[u8], score: Option<u64>) {
+        let mut candidates = self.scores.range_mut((hash, [0; 8])..=(hash, [u8::MAX; 8]));
+        if let Some((&old, count)) = candidates.find(|((_, score), _)| self.members.remove(&position(*score, name))) {
+            *count -= 1;
+            if *count == 0 {
+                self.scores.remove(&old);
+            }
+            self.name_bytes -= name.len();
+        }
+        self.fill(score.map(|score| (hash, score, name)));
+    }
+
+    pub(crate) fn count_below(&self, score: u64, name: &[u8]) -> usize {
+        self.members.rank(&position(score.to_be_bytes(), name))
+    }
+
+    pub(crate) fn for_each(&self, ranks: Range<usize>, mut visit: impl FnMut(u64, &[u8])) {
+        self.members.visit_ranks(ranks, |member| {
+            if let Some((score, name)) = member.split_first_chunk() {
+                visit(u64::from_be_bytes(*score), name);
+            }
+        });
+    }
+}
+
+/// Work for the engine's timer.
+pub(crate) enum Upkeep {
+    /// The index of this key has missed many changes.
+    Order(Box<str>),
+    /// The root or head of a field under this key of the store and with this timestamp has ended, and the field has
+    /// increments.
+    EndedField(Box<str>, u64),
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Orders {
+    by_key: BTreeMap<Box<str>, Box<Order>>,
+    bytes: usize,
+    outdated: BTreeSet<Box<str>>,
+    ended_fields: Vec<(Box<str>, u64)>,
+}
+
+impl Orders {
+    fn take(&mut self, key: &str) -> Option<(Box<str>, Box<Order>)> {
+        let (key, order) = self.by_key.remove_entry(key)?;
+        self.bytes -= order.bytes() + key.len();
+        self.outdated.remove(&key);
+        Some((key, order))
+    }
+}
+
+impl<S: Storage> LwwMap<S> {
+    fn orders(&self) -> Option<&Orders> {
+        self.lifetimes.as_deref().map(|lifetimes| &lifetimes.orders)
+    }
+
+    fn orders_mut(&mut self) -> Option<&mut Orders> {
+        self.lifetimes.as_deref_mut().map(|lifetimes| &mut lifetimes.orders)
+    }
+
+    /// What the indexes cost in the budget. Each node has its own, so they limit only local writes.
+    #[inline]
+    pub(super) fn order_bytes(&self) -> usize {
+        self.orders().map_or(0, |orders| orders.bytes)
+    }
+
+    pub(crate) fn name_hash(&self, name: &[u8]) -> u32 {
+        (fast_hash_bytes(self.key, name) >> 32) as u32
+    }
+
+    pub(crate) fn order(&self, key: &str) -> Option<&Order> {
+        self.orders()?.by_key.get(key).map(|order| &**order)
+    }
+
+    pub(crate) fn take_order(&mut self, key: &str) -> Option<(Box<str>, Box<Order>)> {
+        self.orders_mut()?.take(key)
+    }
+
+    pub(crate) fn drop_order(&mut self, key: &str) {
+        self.take_order(key);
+    }
+
+    /// Stores the index of a key that has none, and drops others if they would use too much memory.
+    pub(crate) fn store_order(&mut self, key: Box<str>, order: Box<Order>) {
+        let limit = self.budget().map_or(UNBUDGETED_BYTES, |(budget, _)| budget.bytes / BUDGET_SHARE);
+        let Some(orders) = self.orders_mut() else { return };
+        orders.bytes += order.bytes() + key.len();
+        while orders.bytes > limit {
+            // The next key in the alphabet is as good as a random one.
+            let later = orders.by_key.range::<str, _>((Bound::Excluded(&*key), Bound::Unbounded));
+            let Some(victim) = later.chain(&orders.by_key).next().map(|(key, _)| key.clone()) else { break };
+            orders.take(&victim);
+        }
+        orders.by_key.insert(key, order);
+    }
+
+    /// Records that an entry has changed, or is about to, if it is a member of an indexed collection.
+    #[inline]
+    pub(crate) fn note_member(&mut self, entry: &str) {
+        let Some(orders) = self.orders_mut().filter(|orders| !orders.by_key.is_empty()) else { return };
+        let Some(TypedEntry { key, name, .. }) = TypedEntry::of(entry).filter(|it| !it.name.is_empty()) else { return };
+        let Some(order) = orders.by_key.get_mut(key) else { return };
+        order.changed.insert(name.into());
+        if order.changed.len() > order.len() + EXTRA_CHANGES_MAX {
+            orders.take(key);
+        } else if order.changed.len() >= CHANGES_BEFORE_UPDATE && !orders.outdated.contains(key) {
+            orders.outdated.insert(key.into());
+        }
+    }
+
+    /// Called when the entry in a slot has changed. `ended_us` is the timestamp of the visible value that it had.
+    #[inline]
+    pub(super) fn follow_change(&mut self, at: u32, ended_us: Option<u64>) {
+        let ended_us = ended_us.filter(|us| self.has_field_parts() && self.value_stamp_us(at) != Some(*us));
+        if ended_us.is_none() && self.orders().is_none_or(|orders| orders.by_key.is_empty()) {
+            return;
+        }
+        let Some(typed) = self.typed_entry(at) else { return };
+        let is_indexed = self.order(typed.key).is_some_and(|order| order.generations.contains(&typed.id));
+        let has_increments = || self.field_parts(typed.key, typed.id, typed.name).next().is_some();
+        let ended_us = ended_us.filter(|_| typed.is_member && has_increments());
+        if typed.class == Class::Head && is_indexed && self.value_start(at).and_then(Kind::of_head).is_none() {
+            self.drop_order(&Box::<str>::from(typed.key));
+        } else if let Some(entry) = self.key_text(at).filter(|_| is_indexed || ended_us.is_some()).map(Box::<str>::from)
+        {
+            self.note_member(&entry);
+            if let Some(orders) = self.orders_mut().filter(|orders| orders.ended_fields.len() < ENDED_FIELDS_MAX) {
+                orders.ended_fields.extend(ended_us.map(|ended_us| (entry, ended_us)));
+            }
+        }
+    }
+
+    pub(super) fn has_upkeep(&self) -> bool {
+        self.orders().is_some_and(|orders| !orders.outdated.is_empty() || !orders.ended_fields.is_empty())
+    }
+
+    pub(crate) fn pop_upkeep(&mut self) -> Option<Upkeep> {
+        let orders = self.orders_mut()?;
+        let field = orders.ended_fields.pop().map(|(entry, stamp_us)| Upkeep::EndedField(entry, stamp_us));
+        field.or_else(|| orders.outdated.pop_first().map(Upkeep::Order))
+    }
+}

@@ -1,0 +1,191 @@
+//! The numbers in counters. They are fixed-point, so that every order of additions gives the same digits.
+
+extern crate alloc;
+
+use alloc::format;
+use alloc::string::ToString as _;
+use core::fmt;
+
+use super::encoding::{Bytes, parse_integer};
+use super::transaction::TypeError;
+use crate::id::Value;
+use crate::replicated::LwwMap;
+use crate::storage::Storage;
+
+const PLACES: u32 = 17;
+const ONE: u64 = 10_u64.pow(PLACES);
+/// The limit for the result of a local increment. A merged sum can exceed it.
+const RESULT_MAX: i128 = 10_i128.pow(21);
+/// Longer text is not a number.
+const TEXT_BYTES_MAX: usize = 5_119;
+
+/// A number with 17 decimal places. It prints without an exponent or trailing zeros.
+#[derive(Clone, Copy, Debug)]
+pub struct Decimal {
+    /// Rounded down, so that the fraction is never negative.
+    pub(super) whole: i128,
+    fraction: u64,
+    /// Whether the number and all its summands were written as integers. Such a counter saturates at 64 bits.
+    pub(super) is_integer: bool,
+}
+
+impl Decimal {
+    pub(super) const ZERO: Self = Self::integer(0);
+
+    pub(super) const fn integer(int: i64) -> Self {
+        Self { whole: int as i128, fraction: 0, is_integer: true }
+    }
+
+    /// Parses digits with an optional sign, point and exponent, and rounds to 17 places.
+    ///
+    /// # Errors
+    /// The text is not such a number, or the number has more than 38 digits before the point.
+    pub fn parse(text: &[u8]) -> Result<Self, TypeError> {
+        let text = core::str::from_utf8(text).ok().filter(|text| text.len() <= TEXT_BYTES_MAX);
+        let text = text.ok_or(TypeError::NotANumber)?;
+        let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+        let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
+        let (before, after) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let digits = before.bytes().chain(after.bytes());
+        let is_valid = before.len() + after.len() > 0 && digits.clone().all(|digit| digit.is_ascii_digit());
+        let exponent: i32 = exponent.parse().ok().filter(|_| is_valid).ok_or(TypeError::NotANumber)?;
+        let (mut whole, mut fraction, mut place) = (0_i128, 0_u64, i64::from(exponent) + before.len() as i64);
+        for digit in digits.map(|digit| digit - b'0') {
+            place -= 1;
+            if place >= 0 && digit > 0 {
+                let unit = u32::try_from(place).ok().and_then(|place| 10_i128.checked_pow(place));
+                let sum = unit.and_then(|unit| unit.checked_mul(digit.into())?.checked_add(whole));
+                whole = sum.ok_or(TypeError::OutOfRange)?;
+            } else if let Ok(place @ 0..PLACES) = u32::try_from(place + i64::from(PLACES)) {
+                fraction += u64::from(digit) * 10_u64.pow(place);
+            } else if place == -1 - i64::from(PLACES) {
+                fraction += u64::from(digit >= 5);
+            }
+        }
+        // The addition carries a fraction that was rounded up to 1.
+        let number = Self { whole, fraction, is_integer: false }.plus(Self::ZERO);
+        Ok(if text.starts_with('-') { number.negated() } else { number })
+    }
+
+    /// The number in a root. Only the canonical spelling of an integer counts as one.
+    pub(super) fn of_root(value: Value<'_>) -> Option<Self> {
+        match value {
+            Value::Int(int) => Some(Self::integer(int)),
+            Value::Text(text) => {
+                parse_integer(text.as_bytes()).map(Self::integer).or_else(|| Self::parse(text.as_bytes()).ok())
+            }
+        }
+    }
+
+    /// The total in a counter part or in the head of a field.
+    #[inline]
+    pub(super) fn of_part(value: Value<'_>) -> Self {
+        match value {
+            Value::Int(int) => Self::integer(int),
+            Value::Text(text) if text.contains('.') => Self::parse(text.as_bytes()).unwrap_or(Self::ZERO),
+            Value::Text(text) => Self { whole: text.parse().unwrap_or(0), ..Self::ZERO },
+        }
+    }
+
+    /// Lends `body` what [`Decimal::of_part`] reads.
+    #[inline]
+    pub(super) fn with_stored<T>(self, body: impl FnOnce(Value<'_>) -> T) -> T {
+        match i64::try_from(self.whole) {
+            Ok(int) if self.is_integer => body(Value::Int(int)),
+            _ if self.is_integer || self.fraction > 0 => body(Value::Text(&self.to_string())),
+            _ => body(Value::Text(&format!("{self}.0"))),
+        }
+    }
+
+    #[inline]
+    pub(super) fn plus(self, other: Self) -> Self {
+        let fraction = self.fraction + other.fraction;
+        let carry = fraction >= ONE;
+        Self {
+            whole: self.whole.saturating_add(other.whole).saturating_add(carry.into()),
+            fraction: if carry { fraction - ONE } else { fraction },
+            is_integer: self.is_integer && other.is_integer,
+        }
+    }
+
+    fn negated(self) -> Self {
+        let whole = if self.fraction > 0 { !self.whole } else { self.whole.saturating_neg() };
+        Self { whole, fraction: (ONE - self.fraction) % ONE, ..self }
+    }
+
+    /// The integer that readers see, if they see one.
+    #[inline]
+    pub(super) fn as_i64(self) -> Option<i64> {
+        let saturated = self.whole.clamp(i64::MIN.into(), i64::MAX.into());
+        (self.is_integer || self.fraction == 0 && saturated == self.whole).then_some(saturated as i64)
+    }
+
+    #[inline]
+    pub(super) fn to_bytes<S: Storage>(self, map: &LwwMap<S>) -> Bytes<'_> {
+        self.as_i64().map_or_else(|| Bytes::Text(map.lend(&self.to_string())), Bytes::Integer)
+    }
+
+    /// The result of a local increment by this number. `current` is `None` for a string that is not a number, and
+    /// otherwise says whether anything was added to the string yet.
+    #[inline]
+    pub(super) fn added_to(self, current: Option<(Self, bool)>) -> Result<Self, TypeError> {
+        if self.is_integer {
+            let current = current.filter(|(sum, is_counter)| sum.is_integer || *is_counter);
+            let sum = current.and_then(|(sum, _)| sum.as_i64()).ok_or(TypeError::NotAnInteger)?;
+            return sum.checked_add(self.whole as i64).map(Self::integer).ok_or(TypeError::Overflow);
+        }
+        let sum = current.ok_or(TypeError::NotANumber)?.0.plus(self);
+        Some(sum).filter(|sum| (-RESULT_MAX..=RESULT_MAX).contains(&sum.whole)).ok_or(TypeError::OutOfRange)
+    }
+}
+
+impl fmt::Display for Decimal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.fraction == 0 {
+            return write!(f, "{}", self.whole);
+        }
+        let (sign, Self { whole, fraction, .. }) = if self.whole < 0 { ("-", self.negated()) } else { ("", *self) };
+        write!(f, "{sign}{whole}.{}", format!("{fraction:017}").trim_end_matches('0'))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn reprinted(text: &str) -> Result<alloc::string::String, TypeError> {
+        Decimal::parse(text.as_bytes()).map(|number| number.to_string())
+    }
+
+    #[test]
+    fn numbers_are_rounded_to_17_places_and_printed_without_an_exponent() {
+        for (text, printed) in [
+            ("+1.50", "1.5"),
+            ("-.25", "-0.25"),
+            ("-0", "0"),
+            ("5.", "5"),
+            ("5.0E3", "5000"),
+            ("0e999", "0"),
+            ("15e-18", "0.00000000000000002"),
+            ("-0.999999999999999995", "-1"),
+        ] {
+            assert_eq!(reprinted(text).as_deref(), Ok(printed));
+        }
+        for text in ["", ".", "-", "1e", " 1", "1 ", "1.2.3", "--1", "inf", "nan", "1e99999999999"] {
+            assert_eq!(reprinted(text), Err(TypeError::NotANumber), "{text}");
+        }
+        assert_eq!(reprinted("1e39"), Err(TypeError::OutOfRange));
+    }
+
+    proptest! {
+        #[test]
+        fn sums_are_associative_and_survive_storage(texts in prop::array::uniform3("-?[0-9]{1,22}\\.[0-9]{0,19}")) {
+            let [a, b, c] = texts.map(|text| Decimal::parse(text.as_bytes()).unwrap());
+            let stored = b.plus(c).with_stored(Decimal::of_part);
+            prop_assert!(!stored.is_integer);
+            prop_assert_eq!(a.plus(b).plus(c).to_string(), a.plus(stored).to_string());
+        }
+    }
+}

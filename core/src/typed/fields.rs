@@ -1,0 +1,279 @@
+//! Counters in the fields of a hash and in the scores of a sorted set.
+//!
+//! A field is a small key without a deadline. Setting it writes its root. Incrementing a missing field writes a head,
+//! and any other increment updates its writer's part of the newest root or head. Rules 1, 2, 3 and 5 of the
+//! [module](super) apply, across all merged generations of the key. Setting or removing a field deletes all its heads
+//! and increments as seen.
+
+extern crate alloc;
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::decimal::Decimal;
+use super::encoding::{Bytes, Key, push_digits, push_name, spell_head};
+use super::overlay::Pending;
+use super::sorted::{score_in, spell_score};
+use super::transaction::{Transaction, TypeError};
+use super::view::{Live, Resolved, View};
+use crate::id::Value;
+use crate::replicated::typed_entry::{
+    Class, FieldTag, GenerationId, HEADER_BYTES, Kind, STAMP_DIGITS, TypedEntry, WRITER_DIGITS, digits,
+};
+use crate::replicated::{NO_DEADLINE, Product};
+use crate::storage::Storage;
+
+/// A head or an increment of a field.
+#[derive(Clone, Copy)]
+struct Part<'a> {
+    generation: GenerationId,
+    tag: FieldTag,
+    live: Live<'a>,
+}
+
+/// A root or a head of a field.
+#[derive(Clone, Copy)]
+struct Anchor<'a> {
+    generation: GenerationId,
+    id: GenerationId,
+    value: Value<'a>,
+}
+
+/// A field that exists.
+pub(super) struct Field<'a, S: Storage> {
+    view: View<'a, S>,
+    newest: Anchor<'a>,
+    /// The other anchors that are part of the value, newest first.
+    older: Vec<Anchor<'a>>,
+    /// Ordered by writer.
+    parts: Vec<Part<'a>>,
+}
+
+fn spelled(name: &[u8]) -> String {
+    let mut text = String::with_capacity(name.len() + 1);
+    push_name(&mut text, name);
+    text
+}
+
+impl<'a, S: Storage> View<'a, S> {
+    /// Appends the heads and increments that a field has in one generation.
+    fn collect_parts(&self, key: &str, generation: GenerationId, name: &str, parts: &mut Vec<Part<'a>>) {
+        self.for_each_field_part(key, generation, name, |live| {
+            let tag = self.key_of(&live).get(HEADER_BYTES + key.len()..).and_then(FieldTag::of);
+            parts.extend(tag.map(|tag| Part { generation, tag, live }));
+        });
+    }
+
+    /// Looks up a field or member. O(log keys), plus its writers.
+    pub(super) fn field(&self, key: &str, resolved: &Resolved, name: &[u8]) -> Option<Field<'a, S>> {
+        let (mut text, mut parts) = (String::with_capacity(HEADER_BYTES + key.len() + name.len() + 1), Vec::new());
+        let (mut newest, mut older) = (None::<Anchor<'a>>, Vec::new());
+        let mut add = |anchor: Anchor<'a>| {
+            let is_older = newest.is_some_and(|newest| anchor.id <= newest.id);
+            older.extend(if is_older { Some(anchor) } else { newest.replace(anchor) });
+        };
+        for generation in resolved.merged().map(|generation| generation.id) {
+            spell_head(&mut text, key, generation);
+            push_name(&mut text, name);
+            if let Some(root) = self.live(&text) {
+                add(Anchor { generation, id: GenerationId::root(root.stamp_us), value: self.value_of(&root) });
+            }
+            self.collect_parts(key, generation, text.get(HEADER_BYTES + key.len()..).unwrap_or(""), &mut parts);
+        }
+        for Part { generation, tag, live } in parts.iter().filter(|part| part.tag.is_head()) {
+            add(Anchor { generation: *generation, id: tag.anchor, value: self.value_of(live) });
+        }
+        let newest = newest?;
+        older.sort_unstable_by_key(|anchor| core::cmp::Reverse((anchor.id, anchor.generation)));
+        let is_number = |value| resolved.newest.kind == Kind::SortedSet || Decimal::of_root(value).is_some();
+        let joins = |(newer, older): &(&Anchor<'a>, &Anchor<'a>)| {
+            !newer.id.is_root() && (!older.id.is_root() || is_number(older.value))
+        };
+        older.truncate(core::iter::once(&newest).chain(&older).zip(&older).take_while(joins).count());
+        parts.sort_unstable_by_key(|part| part.tag.writer);
+        Some(Field { view: *self, newest, older, parts })
+    }
+}
+
+impl<'a, S: Storage> Field<'a, S> {
+    fn anchors(&self) -> impl Iterator<Item = Anchor<'a>> {
+        core::iter::once(self.newest).chain(self.older.iter().copied())
+    }
+
+    fn increments(&self, of: Anchor<'a>) -> impl Iterator<Item = &Part<'a>> {
+        let belongs = move |part: &&Part<'a>| part.generation == of.generation && part.tag.anchor == of.id;
+        self.parts.iter().filter(belongs).filter(|part| !part.tag.is_head())
+    }
+
+    fn is_counter(&self) -> bool {
+        !self.newest.id.is_root() || self.increments(self.newest).next().is_some()
+    }
+
+    /// `None` if the root is not a number.
+    fn sum(&self) -> Option<Decimal> {
+        self.anchors().try_fold(Decimal::ZERO, |sum, anchor| {
+            let base =
+                if anchor.id.is_root() { Decimal::of_root(anchor.value)? } else { Decimal::of_part(anchor.value) };
+            let totals = self.increments(anchor).map(|part| Decimal::of_part(self.view.value_of(&part.live)));
+            Some(totals.fold(sum.plus(base), Decimal::plus))
+        })
+    }
+
+    /// An increment of a score stores its anchor's value plus its writer's total, so that a single writer gets exactly
+    /// the result of its floating-point additions. The order of the remaining additions is the same on every node.
+    pub(super) fn score(&self) -> f64 {
+        let or_zero = |number: f64| if number.is_nan() { 0.0 } else { number };
+        let scores = self.anchors().map(|anchor| {
+            let base = score_in(anchor.value);
+            let scores = self.increments(anchor).map(|part| score_in(self.view.value_of(&part.live)));
+            scores.reduce(|sum, score| sum + or_zero(score - base)).unwrap_or(base)
+        });
+        // Adding to 0 also turns -0 into 0.
+        or_zero(scores.fold(0.0, |sum, score| sum + score))
+    }
+
+    pub(super) fn value(&self, kind: Kind) -> Bytes<'a> {
+        if !self.is_counter() {
+            return Bytes::of_value(self.newest.value);
+        } else if kind == Kind::SortedSet {
+            return Bytes::Text(self.view.map.lend(&spell_score(self.score())));
+        }
+        self.sum().map_or(Bytes::of_value(self.newest.value), |sum| sum.to_bytes(self.view.map))
+    }
+}
+
+/// The entry that a local increment writes.
+#[derive(Clone, Copy)]
+struct Target {
+    generation: GenerationId,
+    tag: FieldTag,
+}
+
+impl<S: Product> Transaction<'_, S> {
+    /// Adds to a field of a hash, and returns the sum. A missing key or field counts as 0. Concurrent increments all
+    /// count. Needs feature level 2.
+    ///
+    /// # Errors
+    /// The key is not a hash, the field is not an integer, or the sum would overflow.
+    pub fn increment_field(&mut self, key: &Key<'_>, name: &[u8], delta: i64) -> Result<i64, TypeError> {
+        self.increment_field_decimal(key, name, Decimal::integer(delta)).map(|sum| sum.whole as i64)
+    }
+
+    /// Like [`Transaction::increment_field`], for any number.
+    ///
+    /// # Errors
+    /// The key is not a hash, the field is not a number, or the sum would exceed ±10²¹.
+    pub fn increment_field_decimal(
+        &mut self,
+        key: &Key<'_>,
+        name: &[u8],
+        delta: Decimal,
+    ) -> Result<Decimal, TypeError> {
+        self.require_level_2()?;
+        let (key, resolved) = (key.as_str(), self.resolve(key.as_str(), Kind::Hash)?);
+        let Some(field) = resolved.as_ref().and_then(|resolved| self.view().field(key, resolved, name)) else {
+            let sum = delta.added_to(Some((Decimal::ZERO, true)))?;
+            delta.with_stored(|value| self.create_field(key, Kind::Hash, resolved.as_ref(), name, value));
+            return Ok(sum);
+        };
+        let sum = delta.added_to(field.sum().map(|sum| (sum, field.is_counter())))?;
+        let (target, total) = self.own_increment(&field);
+        let total = total.map_or(Decimal::ZERO, Decimal::of_part).plus(delta);
+        total.with_stored(|total| self.write_part(key, target, name, total));
+        Ok(sum)
+    }
+
+    /// Adds to the score of a member of a sorted set, and returns the sum. A missing key or member counts as 0.
+    /// Concurrent increments all count. Needs feature level 2.
+    ///
+    /// # Errors
+    /// The key is not a sorted set, or the sum would be NaN.
+    pub fn increment_score(&mut self, key: &Key<'_>, name: &[u8], delta: f64) -> Result<f64, TypeError> {
+        self.require_level_2()?;
+        let (key, resolved) = (key.as_str(), self.resolve(key.as_str(), Kind::SortedSet)?);
+        let field = resolved.as_ref().and_then(|resolved| self.view().field(key, resolved, name));
+        let sum = field.as_ref().map_or(0.0, Field::score) + delta;
+        if sum.is_nan() {
+            return Err(TypeError::NotANumber);
+        }
+        let Some((field, resolved)) = field.zip(resolved.as_ref()) else {
+            self.create_field(key, Kind::SortedSet, resolved.as_ref(), name, Value::Text(&spell_score(delta)));
+            return Ok(sum);
+        };
+        let (target, score) = self.own_increment(&field);
+        let score = score_in(score.unwrap_or(field.newest.value)) + delta;
+        self.write_part(key, target, name, Value::Text(&spell_score(score)));
+        // Several writers' scores are added in another order, which can round differently.
+        Ok(self.view().field(key, resolved, name).map_or(sum, |field| field.score()))
+    }
+
+    /// Where this node's increments of a field go, and the value that is there.
+    fn own_increment<'v>(&self, field: &Field<'v, S>) -> (Target, Option<Value<'v>>) {
+        let Anchor { generation, id: anchor, .. } = field.newest;
+        let writer = GenerationId::head(0, self.writer()).writer;
+        let own =
+            field.increments(field.newest).find(|part| part.tag.writer == writer || self.may_continue(&part.live));
+        let tag = own.map_or(FieldTag { anchor, writer }, |part| part.tag);
+        (Target { generation, tag }, own.map(|part| field.view.value_of(&part.live)))
+    }
+
+    fn create_field(&mut self, key: &str, kind: Kind, resolved: Option<&Resolved>, name: &[u8], value: Value<'_>) {
+        let generation = resolved.map_or_else(|| self.create(key, kind.head(), None), |resolved| resolved.newest.id);
+        let anchor = self.new_head(key);
+        self.write_part(key, Target { generation, tag: FieldTag { anchor, writer: 0 } }, name, value);
+    }
+
+    fn write_part(&mut self, key: &str, Target { generation, tag }: Target, name: &[u8], value: Value<'_>) {
+        self.with_head(key, generation, |this, part| {
+            push_tag(part, tag);
+            push_name(part, name);
+            this.write(part, Some(value), NO_DEADLINE);
+        });
+    }
+
+    /// Deletes the heads and increments of a field as seen. Returns whether it had a head.
+    #[inline]
+    pub(super) fn end_field_counters(&mut self, key: &str, resolved: &Resolved, name: &[u8]) -> bool {
+        if !self.view().may_have_field_parts() {
+            return false;
+        }
+        let name = spelled(name);
+        resolved.merged().filter(|generation| self.delete_parts(key, generation.id, &name, |_| true)).count() > 0
+    }
+
+    /// Deletes the increments of a root or head that has ended. They were concurrent to its end, and no longer count.
+    /// `entry` is the key of that root or head in the store.
+    pub(crate) fn end_orphaned_increments(&mut self, entry: &str, stamp_us: u64) {
+        let Some(typed) = TypedEntry::of(entry).filter(|typed| self.view().resolve(typed.key).is_some()) else {
+            return;
+        };
+        let head =
+            entry.as_bytes().get(typed.head.len()..).filter(|_| typed.class == Class::Field).and_then(FieldTag::of);
+        let anchor = head.map_or(GenerationId::root(stamp_us), |head| head.anchor);
+        self.delete_parts(typed.key, typed.id, typed.name, |tag| tag.anchor == anchor && !tag.is_head());
+    }
+
+    /// Returns whether a head was among the deleted parts.
+    fn delete_parts(&mut self, key: &str, id: GenerationId, name: &str, filter: impl Fn(FieldTag) -> bool) -> bool {
+        let mut parts = Vec::new();
+        self.view().collect_parts(key, id, name, &mut parts);
+        let mut parts: Vec<_> = parts.iter().filter(|it| filter(it.tag)).map(|it| (it.tag, it.live.stamp_us)).collect();
+        // Increments go first, so that no node takes them for orphans.
+        parts.sort_unstable_by_key(|(tag, _)| tag.is_head());
+        for (tag, stamp_us) in parts.iter().copied() {
+            self.with_head(key, id, |this, key| {
+                push_tag(key, tag);
+                key.push_str(name);
+                this.push(Pending { key, value: None, stamp_us, deadline_us: NO_DEADLINE });
+            });
+        }
+        parts.last().is_some_and(|(tag, _)| tag.is_head())
+    }
+}
+
+fn push_tag(text: &mut String, FieldTag { anchor, writer }: FieldTag) {
+    text.push('f');
+    push_digits(text, &digits::<STAMP_DIGITS>(anchor.stamp_us));
+    push_digits(text, &digits::<WRITER_DIGITS>(anchor.writer));
+    push_digits(text, &digits::<WRITER_DIGITS>(writer));
+}

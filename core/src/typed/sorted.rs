@@ -1,0 +1,205 @@
+//! Sorted sets, and access to any collection by rank.
+//!
+//! A sorted set is a hash whose values are scores. Its order is not replicated: a small one is sorted when it is read,
+//! and a large one gets a local index (`replicated/map/orders.rs`), which this module builds and keeps current.
+
+extern crate alloc;
+
+use alloc::borrow::Cow;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString as _};
+use alloc::vec::Vec;
+use core::cell::Cell;
+use core::ops::Range;
+
+use super::encoding::{Bytes, Key};
+use super::transaction::{Transaction, TypeError};
+use super::view::{Resolved, View};
+use crate::id::Value;
+use crate::replicated::typed_entry::{Kind, TypedEntry};
+use crate::replicated::{Order, Product};
+
+/// A collection up to this size gets no index.
+const UNINDEXED_MEMBERS_MAX: usize = 32;
+
+/// The score in a stored value. It can be NaN.
+pub(super) fn score_in(value: Value<'_>) -> f64 {
+    match value {
+        Value::Int(int) => int as f64,
+        Value::Text(text) => text.parse().unwrap_or(0.0),
+    }
+}
+
+/// The shortest text that parses as this score.
+pub(super) fn spell_score(score: f64) -> String {
+    let int = score as i64;
+    if int as f64 == score && int.unsigned_abs() < 1 << 53 { int.to_string() } else { format!("{score:?}") }
+}
+
+/// An integer with the order of the scores.
+fn sortable(score: f64) -> u64 {
+    let bits = (score + 0.0).to_bits();
+    if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
+}
+
+fn score_of(sortable: u64) -> f64 {
+    f64::from_bits(if sortable >> 63 == 1 { sortable & !(1 << 63) } else { !sortable })
+}
+
+/// The members of a collection, ordered by score and then by name. A rank counts from 0. The fields of a hash and the
+/// members of a set all have the score 0.
+pub struct Ranking<'a>(Ranked<'a>);
+
+names_itself!(impl[] Ranking<'_>, "Ranking");
+
+enum Ranked<'a> {
+    Sorted(Vec<(u64, Cow<'a, [u8]>)>),
+    Indexed(&'a Order),
+}
+
+impl Ranking<'_> {
+    /// The number of members.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        match &self.0 {
+            Ranked::Sorted(members) => members.len(),
+            Ranked::Indexed(order) => order.len(),
+        }
+    }
+
+    /// Whether the key is missing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The rank that a member with this score and name has, or would have. O(log members).
+    #[must_use]
+    pub fn rank(&self, score: f64, name: &[u8]) -> usize {
+        self.count_below(sortable(score), name)
+    }
+
+    /// The number of members with at most this score. O(log members).
+    #[must_use]
+    pub fn count_up_to(&self, score: f64) -> usize {
+        self.count_below(sortable(score).saturating_add(1), b"")
+    }
+
+    fn count_below(&self, score: u64, name: &[u8]) -> usize {
+        match &self.0 {
+            Ranked::Sorted(members) => members.partition_point(|member| (member.0, &*member.1) < (score, name)),
+            Ranked::Indexed(order) => order.count_below(score, name),
+        }
+    }
+
+    /// Visits the names and scores of the members with these ranks, in order. O(log members), plus those visited.
+    pub fn for_each(&self, ranks: Range<usize>, mut visit: impl FnMut(&[u8], f64)) {
+        match &self.0 {
+            Ranked::Sorted(members) => {
+                members.iter().take(ranks.end).skip(ranks.start).for_each(|it| visit(&it.1, score_of(it.0)));
+            }
+            Ranked::Indexed(order) => order.for_each(ranks, |score, name| visit(name, score_of(score))),
+        }
+    }
+}
+
+impl<S: Product> Transaction<'_, S> {
+    /// Adds members to a sorted set or replaces their scores, and returns how many are new. NaN counts as 0. Needs
+    /// feature level 2.
+    ///
+    /// # Errors
+    /// The key is not a sorted set.
+    pub fn set_scores<'f>(
+        &mut self,
+        key: &Key<'_>,
+        members: impl IntoIterator<Item = (&'f [u8], f64)>,
+    ) -> Result<usize, TypeError> {
+        self.require_level_2()?;
+        let members = members.into_iter().map(|(name, score)| (name, spell_score(score)));
+        self.insert(key.as_str(), Kind::SortedSet, members, None)
+    }
+
+    /// Like [`Found::len`](super::Found::len), but uses an index where that is O(members). 0 for a missing key.
+    ///
+    /// # Errors
+    /// The key is not of this type.
+    pub fn count_members(&mut self, key: &Key<'_>, kind: Kind) -> Result<usize, TypeError> {
+        let Some(found) = self.get(key) else { return Ok(0) };
+        match found.known_len().filter(|_| found.kind() == kind) {
+            Some(len) => Ok(len),
+            None => Ok(self.ranking(key, kind)?.len()),
+        }
+    }
+
+    /// The members of a collection in order; none if the key is missing.
+    ///
+    /// The first call for a large collection builds an index in O(members · log members), which the memory budget is
+    /// charged for. From then on, each change of a member costs O(log members).
+    ///
+    /// # Errors
+    /// The key is not of this type.
+    pub fn ranking(&mut self, key: &Key<'_>, kind: Kind) -> Result<Ranking<'_>, TypeError> {
+        let Some(resolved) = self.resolve(key.as_str(), kind)? else { return Ok(Ranking(Ranked::Sorted(Vec::new()))) };
+        let members: usize = resolved.merged().map(|generation| generation.members).sum();
+        if members > UNINDEXED_MEMBERS_MAX || self.replica.store.map.order(key.as_str()).is_some() {
+            self.update_order(key.as_str(), &resolved);
+        }
+        Ok(Ranking(match self.replica.store.map.order(key.as_str()) {
+            Some(order) => Ranked::Indexed(order),
+            None => Ranked::Sorted(self.sorted_members(key.as_str())),
+        }))
+    }
+
+    /// Applies the changes that an index has missed, so that they do not pile up until the next read.
+    pub(crate) fn catch_up_order(&mut self, key: &str) {
+        match self.view().resolve(key).filter(|resolved| self.is_indexed(key, resolved)) {
+            Some(resolved) => self.update_order(key, &resolved),
+            None => self.replica.store.map.drop_order(key),
+        }
+    }
+
+    fn is_indexed(&self, key: &str, resolved: &Resolved) -> bool {
+        let ids = resolved.merged().map(|generation| &generation.id);
+        self.replica.store.map.order(key).is_some_and(|order| order.generations.iter().eq(ids))
+    }
+
+    fn sorted_members(&self, key: &str) -> Vec<(u64, Cow<'_, [u8]>)> {
+        let members = self.view().found(key).map(|found| found.scores()).unwrap_or_default();
+        let mut members: Vec<_> = members.into_iter().map(|(name, score)| (sortable(score), name.to_bytes())).collect();
+        members.sort_unstable();
+        members
+    }
+
+    fn update_order(&mut self, key: &str, resolved: &Resolved) {
+        if !self.is_indexed(key, resolved) {
+            self.replica.store.map.drop_order(key);
+            let mut order =
+                Order::new(resolved.merged().map(|generation| generation.id).collect(), self.overlay.clears);
+            let map = &self.replica.store.map;
+            order.fill(self.sorted_members(key).iter().map(|(score, name)| (map.name_hash(name), *score, &**name)));
+            let uncommitted = self.overlay.entries().filter_map(|entry| TypedEntry::of(entry.key));
+            order
+                .changed
+                .extend(uncommitted.filter(|it| it.key == key && !it.name.is_empty()).map(|it| it.name.into()));
+            self.replica.store.map.store_order(key.into(), Box::new(order));
+        }
+        let Some((key, mut order)) = self.replica.store.map.take_order(key) else { return };
+        // Whatever the overlay contributed has since been committed or discarded.
+        if core::mem::replace(&mut order.overlay_clears, self.overlay.clears) != self.overlay.clears {
+            order.changed.append(&mut order.uncommitted);
+        }
+        let map = &self.replica.store.map;
+        while let Some(spelled) = order.changed.pop_first() {
+            let (name, is_uncommitted) = (Bytes::of_name(&spelled).to_bytes(), Cell::new(false));
+            let field = View::new(map, Some((self.overlay, &is_uncommitted)), self.clock).field(&key, resolved, &name);
+            let score = field.map(|field| if resolved.newest.kind == Kind::SortedSet { field.score() } else { 0.0 });
+            order.set(map.name_hash(&name), &name, score.map(sortable));
+            if is_uncommitted.get() {
+                order.uncommitted.insert(spelled);
+            }
+        }
+        self.has_read_overlay.set(self.has_read_overlay.get() || !order.uncommitted.is_empty());
+        self.replica.store.map.store_order(key, order);
+    }
+}

@@ -1,0 +1,76 @@
+//! The entries that counters keep: across restarts, and after a field has ended.
+
+use super::*;
+
+const INCREMENTS: &str = "incr k 1 & incrf d 0.5 & hincr h f 1 & zincr z a 1";
+
+fn assert_counted(sim: &Sim, count: u32) {
+    sim.assert_shown("k", &count.to_string(), "");
+    sim.assert_shown("d", &(f64::from(count) / 2.0).to_string(), "");
+    sim.assert_shown("h", &format!("{{f={count}}}"), "");
+    sim.assert_shown("z", &format!("<a={count}>"), "");
+}
+
+fn count_twice(sim: &mut Sim) {
+    sim.send(0, INCREMENTS);
+    sim.send(0, INCREMENTS);
+    sim.run_for_ms(2_000);
+}
+
+#[test]
+fn counters_do_not_grow_with_restarts() {
+    let mut sim = Sim::three(Strategy::Rumor, 100);
+    count_twice(&mut sim);
+    let used = sim.used(1);
+    for _ in 0..5 {
+        sim.restart(0);
+        sim.run_for_ms(3_000);
+        count_twice(&mut sim);
+    }
+    assert_counted(&sim, 12);
+    assert_eq!(sim.used(1), used);
+}
+
+#[test]
+fn an_old_disk_does_not_lower_a_total() {
+    let mut sim = Sim::three(Strategy::Rumor, 100);
+    count_twice(&mut sim);
+    let backup = sim.backup(0);
+    count_twice(&mut sim);
+    sim.partition(&[0]);
+    sim.restore(0, backup);
+    sim.run_for_ms(3_000);
+    count_twice(&mut sim);
+    sim.heal();
+    sim.run_for_ms(40_000);
+    count_twice(&mut sim);
+    assert_counted(&sim, 8);
+}
+
+#[test]
+fn increments_that_were_concurrent_to_the_end_of_their_field_are_freed() {
+    for (start, end, entries) in
+        [("hset k f 1", "hdel k f", 2), ("hincr k f 1", "hdel k f", 2), ("hset k f 1", "hset k f 2", 3)]
+    {
+        let mut sim = Sim::three(Strategy::Rumor, 100);
+        sim.send(0, &format!("hset k other x & {start}"));
+        sim.run_for_ms(500);
+        sim.send(0, end);
+        sim.send(1, "hincr k f 1");
+        sim.run_for_ms(20_000);
+        assert_eq!([0, 1, 2].map(|at| sim.used(at)), [entries; 3], "{start}, {end}");
+    }
+}
+
+#[test]
+fn the_new_types_are_refused_at_level_1() {
+    let mut options = options(Strategy::Rumor, 100);
+    options.feature_level = 1;
+    let mut sim = Sim::start_with(vec![options; 2], LAN, 1, false);
+    sim.wait_for_switch();
+    for line in ["incrf k 1", "hincr k f 1", "hincrf k f 1", "zadd k a 1", "zincr k a 1"] {
+        assert_eq!(sim.send(0, line), "Err(FeatureLevel)");
+    }
+    sim.run_for_ms(100);
+    assert_eq!(sim.used(0), 0);
+}

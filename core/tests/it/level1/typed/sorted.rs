@@ -1,0 +1,121 @@
+//! Sorted sets: a sliding-window limiter, and the index of large sets.
+
+use super::super::schedules::seeds;
+use super::*;
+use crate::support::Rng;
+
+impl Sim {
+    /// Checks that the ranking of `z` has what reading all its members returns. Returns their number.
+    fn check_ranking(&mut self, at: usize, lines: &str, aborts: bool) -> usize {
+        self.with(at, |watched, now| {
+            let checked = watched.node.member_mut().unwrap().transact(now, |tx| {
+                lines.split_terminator('&').for_each(|line| drop(command(tx, line)));
+                let members = tx.get(&key("z")).map(|found| found.scores()).unwrap_or_default();
+                let mut expected: Vec<_> =
+                    members.iter().map(|(name, score)| (*score, name.to_bytes().to_vec())).collect();
+                expected.sort_by(|one, other| one.partial_cmp(other).unwrap());
+                let (ranking, mut ranked) = (tx.ranking(&key("z"), Kind::SortedSet).unwrap(), Vec::new());
+                ranking.for_each(0..usize::MAX, |name, score| ranked.push((score, name.to_vec())));
+                assert_eq!(ranked, expected);
+                assert!(ranked.iter().enumerate().all(|(rank, (score, name))| ranking.rank(*score, name) == rank));
+                if aborts {
+                    tx.abort();
+                }
+                ranked.len()
+            });
+            checked.0
+        })
+    }
+
+    fn live_bytes(&self, at: usize) -> usize {
+        self.member(at).keys(Now::monotonic_ms(0)).memory().unwrap().0
+    }
+}
+
+#[test]
+fn the_index_follows_local_remote_staged_and_aborted_writes() {
+    for seed in seeds(4) {
+        println!("seed {seed}");
+        let (mut sim, mut rng, mut largest) = (Sim::three(Strategy::ALL[seed as usize % 2], 2_000), Rng(seed), 0);
+        for _ in 0..1_500 {
+            let (at, name, score) = (rng.below(3) as usize, rng.below(90), rng.below(20) as f64 / 4.0 - 2.0);
+            let line = match rng.below(400) {
+                0 => "del z".into(),
+                1..5 => "ztrim z -1.5".into(),
+                5..70 => format!("zrem z m{name}"),
+                70..220 => format!("zincr z m{name} {score}"),
+                _ => format!("zadd z m{name} {score}"),
+            };
+            if rng.chance(500) {
+                largest = largest.max(sim.check_ranking(at, &line, rng.chance(200)));
+            } else {
+                sim.send(at, &line);
+            }
+            match rng.below(100) {
+                0 => sim.partition(&[at]),
+                1..4 => sim.heal(),
+                4..40 => sim.run_for_ms(rng.below(30)),
+                _ => {}
+            }
+        }
+        sim.heal();
+        sim.run_for_ms(40_000);
+        (0..3).for_each(|at| _ = sim.check_ranking(at, "", false));
+        sim.assert_shown("z", &sim.show(0, "z"), "");
+        assert!(largest > 40, "the set has not needed an index");
+    }
+}
+
+#[test]
+fn indexes_are_charged_bounded_and_released() {
+    const BYTES: usize = 100_000;
+    let mut sim = Sim::three(Strategy::Rumor, 4_000);
+    sim.budget = Some(StoreBudget { bytes: BYTES, headroom: 0, entry_bytes: 1, key_copies: 0, value_copies: 0 });
+    sim.restart(0);
+    let members: String = (0..100).map(|member| format!(" m{member} {member}")).collect();
+    (0..20).for_each(|set| drop(sim.send(0, &format!("zadd z{set}{members}"))));
+    sim.run_for_ms(1_000);
+    let stored = sim.live_bytes(0);
+    for set in 0..20 {
+        assert_eq!(sim.send(0, &format!("ztrim z{set} -1")), "Ok(0)");
+        assert!((5_000..=BYTES / 4).contains(&(sim.live_bytes(0) - stored)), "{}", sim.live_bytes(0));
+    }
+    (0..20).for_each(|set| {
+        drop(sim.send(1, &if set % 2 == 0 { format!("del z{set}") } else { format!("expire z{set} 99") }))
+    });
+    sim.run_for_ms(30_000);
+    assert_eq!(sim.live_bytes(0), 0);
+}
+
+/// Pauses and partitions outlast the window, so that some nodes see the key expire or empty it while others add hits.
+#[test]
+fn a_sliding_window_limiter_on_three_nodes_loses_no_hit() {
+    const WINDOW_MS: u64 = 8_000;
+    for seed in seeds(6) {
+        let (mut sim, mut rng, mut hits) = (Sim::three(Strategy::ALL[seed as usize % 2], 2_000), Rng(seed), Vec::new());
+        for round in 0..12 {
+            let isolated = rng.chance(500).then(|| rng.below(3) as usize);
+            isolated.into_iter().for_each(|at| sim.partition(&[at]));
+            for _ in 0..3 {
+                sim.run_for_ms([0, WINDOW_MS / 2, WINDOW_MS - rng.below(20)][rng.below(3) as usize]);
+                for _ in 0..1 + rng.below(30) {
+                    let (now_ms, hit) = (sim.now_us() / 1_000 + WINDOW_MS, hits.len());
+                    let limiter =
+                        format!("ztrim z {} & zadd z h{hit} {now_ms} & expire z {WINDOW_MS}", now_ms - WINDOW_MS);
+                    sim.send(rng.below(3) as usize, &limiter);
+                    hits.push(now_ms);
+                    sim.run_for_ms(rng.below(3));
+                }
+            }
+            sim.heal();
+            sim.run_for_ms(WINDOW_MS / 2);
+            let now_ms = sim.now_us() / 1_000;
+            for at in 0..3 {
+                let shown = sim.show(at, "z");
+                for (hit, _) in hits.iter().enumerate().filter(|(_, deadline_ms)| **deadline_ms > now_ms + 1) {
+                    assert!(shown.contains(&format!("h{hit}=")), "seed {seed}, round {round}: n{at} lacks hit {hit}");
+                }
+            }
+        }
+    }
+}
