@@ -2,7 +2,8 @@
 
 use super::decimal::Decimal;
 use super::encoding::{Key, push_digits};
-use super::transaction::{Transaction, TypeError};
+use super::error::TypeError;
+use super::transaction::Transaction;
 use super::view::{Live, Source};
 use crate::id::Value;
 use crate::replicated::typed_entry::{Class, GenerationId, Kind, STAMP_DIGITS, digits};

@@ -7,7 +7,7 @@ use alloc::string::ToString as _;
 use core::fmt;
 
 use super::encoding::{Bytes, parse_integer};
-use super::transaction::TypeError;
+use super::error::TypeError;
 use crate::id::Value;
 use crate::replicated::LwwMap;
 use crate::storage::Storage;

@@ -12,9 +12,10 @@ use alloc::vec::Vec;
 
 use super::decimal::Decimal;
 use super::encoding::{Bytes, Key, push_digits, push_name, spell_head};
+use super::error::TypeError;
 use super::overlay::Pending;
-use super::sorted::{score_in, spell_score};
-use super::transaction::{Transaction, TypeError};
+use super::score::{score_in, spell_score};
+use super::transaction::Transaction;
 use super::view::{Live, Resolved, View};
 use crate::id::Value;
 use crate::replicated::typed_entry::{

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use super::decimal::Decimal;
 use super::encoding::{Bytes, Key, push_name, spell_head};
-use super::sorted::score_in;
+use super::score::score_in;
 use super::view::{Live, Resolved, Source, View};
 use crate::id::Value;
 use crate::replicated::typed_entry::{Class, FieldTag, HEADER_BYTES, Kind, name_in, scan_position};

@@ -7,35 +7,20 @@ extern crate alloc;
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
-use alloc::format;
-use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 use core::cell::Cell;
 use core::ops::Range;
 
 use super::encoding::{Bytes, Key};
-use super::transaction::{Transaction, TypeError};
+use super::error::TypeError;
+use super::score::spell_score;
+use super::transaction::Transaction;
 use super::view::{Resolved, View};
-use crate::id::Value;
 use crate::replicated::typed_entry::{Kind, TypedEntry};
 use crate::replicated::{Order, Product};
 
 /// A collection up to this size gets no index.
 const UNINDEXED_MEMBERS_MAX: usize = 32;
-
-/// The score in a stored value. It can be NaN.
-pub(super) fn score_in(value: Value<'_>) -> f64 {
-    match value {
-        Value::Int(int) => int as f64,
-        Value::Text(text) => text.parse().unwrap_or(0.0),
-    }
-}
-
-/// The shortest text that parses as this score.
-pub(super) fn spell_score(score: f64) -> String {
-    let int = score as i64;
-    if int as f64 == score && int.unsigned_abs() < 1 << 53 { int.to_string() } else { format!("{score:?}") }
-}
 
 /// An integer with the order of the scores.
 fn sortable(score: f64) -> u64 {

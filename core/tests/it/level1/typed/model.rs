@@ -448,7 +448,7 @@ pub fn check(script: &[u8]) -> u64 {
         run.start(at);
     }
     run.pause(5_000);
-    assert!(run.with(0, |member, now, _| member.require_level_1(now)));
+    assert!(run.with(0, |member, now, _| member.require_level_2(now) || member.require_level_1(now) && setup % 2 == 0));
     (running..nodes).for_each(|at| run.cluster.crash(at));
     steps.as_chunks().0.iter().take(STEPS_MAX).for_each(|step| run.step(*step));
     run.pause(70_000);

@@ -1,0 +1,37 @@
+//! The error of a write to a typed key.
+
+/// Why a write does not apply to a key. The transaction is unchanged and can continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TypeError {
+    /// The key has another type.
+    WrongType,
+    /// The string is not an integer.
+    NotAnInteger,
+    /// The counter would leave the range of `i64`.
+    Overflow,
+    /// The string is not a number, or a score would become NaN.
+    NotANumber,
+    /// The decimal would exceed ±10²¹.
+    OutOfRange,
+    /// The write needs feature level 2.
+    FeatureLevel,
+}
+
+impl core::fmt::Display for TypeError {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str(match self {
+            Self::WrongType => "the key has another type",
+            Self::NotAnInteger => "the value is not an integer",
+            Self::Overflow => "the counter would overflow",
+            Self::NotANumber => "the value is not a number",
+            Self::OutOfRange => "a decimal must stay between -1e21 and 1e21",
+            Self::FeatureLevel => {
+                "sorted sets, field counters and decimals need feature level 2, which starts when every member is \
+                 reachable, runs version 0.1.3 or later and allows that level"
+            }
+        })
+    }
+}
+
+impl core::error::Error for TypeError {}
