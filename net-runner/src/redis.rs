@@ -29,8 +29,8 @@ pub(crate) struct RedisOptions {
     #[command(flatten)]
     pub(crate) primary: PrimaryOptions,
 
-    /// Allow SET NX, SETNX, HSETNX and GETDEL for keys that match these glob patterns. They check only this node, so they
-    /// are not locks
+    /// Allow SET NX, GETDEL, SPOP and similar commands for keys that match these glob patterns. They check only this
+    /// node, so they are not locks
     #[arg(long, env = "RUMORMILL_REDIS_LOCAL_NX", value_name = "PATTERN", value_delimiter = ',')]
     redis_local_nx: Vec<String>,
 

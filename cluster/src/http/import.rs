@@ -27,6 +27,7 @@ enum Type {
     String,
     Hash,
     Set,
+    Zset,
     Counter,
 }
 
@@ -56,6 +57,8 @@ struct Entry {
     field_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
+    /// A number, or a string that is one.
+    score: Option<Json>,
 }
 
 fn bytes(label: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
@@ -89,14 +92,20 @@ impl Line {
                 let value = Restored::String(bytes("value", text, self.value_base64)?);
                 return Ok(Op::Restore { key, value, ttl_ms });
             }
-            (Type::Hash | Type::Set, _) if self.entries.is_empty() => return Err("entries must not be empty".into()),
+            (Type::Hash | Type::Set | Type::Zset, _) if self.entries.is_empty() => {
+                return Err("entries must not be empty".into());
+            }
             (Type::Hash, _) => Kind::Hash,
             (Type::Set, _) => Kind::Set,
+            (Type::Zset, _) => Kind::SortedSet,
         };
         let pair = |entry: Entry| {
             let value = bytes("value", entry.value, entry.value_base64)?;
             Ok(if kind == Kind::Hash {
                 (bytes("field", entry.field, entry.field_base64)?, value)
+            } else if kind == Kind::SortedSet {
+                let score = entry.score.and_then(|score| score.as_f64().or_else(|| score.as_str()?.parse().ok()));
+                (value, score.filter(|score| !score.is_nan()).ok_or("score must be a number")?.to_le_bytes().into())
             } else {
                 (value, Vec::new())
             })

@@ -51,7 +51,7 @@ fn version_of(hash: Sha256) -> u64 {
 pub(crate) enum Cached {
     Plain(Stored),
     Binary(Arc<[u8]>),
-    /// A hash or a set. The library cannot read its contents.
+    /// A hash, a set or a sorted set. The library cannot read its contents.
     Collection(Kind),
 }
 
@@ -69,6 +69,7 @@ impl Cached {
         match self {
             Self::Plain(value) => value.version(),
             Self::Binary(bytes) => version_of(Sha256::new_with_prefix([2]).chain_update(bytes)),
+            Self::Collection(Kind::SortedSet) => version_of(Sha256::new_with_prefix([3, 2])),
             Self::Collection(kind) => version_of(Sha256::new_with_prefix([3, u8::from(*kind == Kind::Hash)])),
         }
     }

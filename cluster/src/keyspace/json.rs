@@ -56,7 +56,8 @@ fn len(bytes: Bytes<'_>) -> usize {
     }
 }
 
-/// A field of a hash with its value, or a member of a set.
+/// A field of a hash with its value, or a member of a set, with its score if it has one. JSON has no infinity, so that
+/// is a string.
 pub(crate) fn field(kind: Kind, name: Bytes<'_>, value: Bytes<'_>) -> Json {
     let pair = |label: &str, bytes| match bytes {
         Bytes::Integer(int) => (label.to_owned(), Json::from(int.to_string())),
@@ -65,6 +66,9 @@ pub(crate) fn field(kind: Kind, name: Bytes<'_>, value: Bytes<'_>) -> Json {
     };
     if kind == Kind::Hash {
         Json::from_iter([pair("field", name), pair("value", value)])
+    } else if kind == Kind::SortedSet {
+        let text = value.to_text().unwrap_or_default();
+        Json::from_iter([pair("value", name), ("score".into(), text.parse::<Json>().unwrap_or_else(|_| text.into()))])
     } else {
         Json::from_iter([pair("value", name)])
     }

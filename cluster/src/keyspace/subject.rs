@@ -106,7 +106,7 @@ pub(crate) fn plain_entry<T>(
 #[derive(Debug)]
 pub(crate) enum Content<'a> {
     String(Bytes<'a>),
-    /// A hash or a set.
+    /// A hash, a set or a sorted set.
     Collection(Found<'a, 'a, Heap>),
 }
 
@@ -126,6 +126,7 @@ pub(crate) fn type_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Hash => "hash",
         Kind::Set => "set",
+        Kind::SortedSet => "zset",
         _ => "string",
     }
 }

@@ -27,6 +27,7 @@ fn classify(member: &Member<Heap>, now: Now, entry: Value<'_>) -> (&'static str,
             let kind = match (!is_root).then(|| member.keys(now).get(&key)).flatten().map(|found| found.kind()) {
                 Some(Kind::Hash) => "hashes",
                 Some(Kind::Set) => "set keys",
+                Some(Kind::SortedSet) => "sorted sets",
                 _ => "keys",
             };
             let name = String::from_utf8_lossy(&key.name().to_bytes()).into_owned();

@@ -189,8 +189,9 @@ impl Context<'_, '_> {
             return Ok(());
         }
         Err(Error::fixed(
-            "ERR NX and GETDEL check only this node, so two nodes can both grant a lock or redeem a token. If that is \
-             harmless for this key, allow it with --redis-local-nx PATTERN. Otherwise use --redis-primary",
+            "ERR NX and GETDEL check only this node, as do commands that pop, move or edit a value. Two nodes can both \
+             grant a lock or redeem a token, and an edit can be lost. If that is harmless for this key, allow it with \
+             --redis-local-nx PATTERN. Otherwise use --redis-primary",
         )
         .caused_by(Cause::Refused))
     }

@@ -21,7 +21,7 @@ use super::transaction::Queue;
 use super::watch::Watched;
 use crate::counts::Count;
 use crate::http::access::Role;
-use crate::replica::{Capacity, JobContext, require_level_1};
+use crate::replica::{Capacity, JobContext, require_level_1, require_level_2};
 
 /// A batch ends when its replies have this size.
 const BATCH_OUTPUT_BYTES: usize = 256 << 10;
@@ -403,20 +403,30 @@ impl Session {
     /// A new cluster is ready slightly before it has switched, so a write waits unless a member is known to be too old.
     #[cold]
     fn await_level_1(&mut self, node: &JobContext<'_>) -> Option<Step> {
-        let is_hopeless = node.member.members().any(|name| node.status.level_allowed_by(name) == Some(0));
-        self.level_pauses = self.level_pauses.checked_sub(1).filter(|_| !is_hopeless)?;
+        self.may_await_level(1, node).then(|| self.pause_for_level())
+    }
+
+    fn may_await_level(&self, level: u8, node: &JobContext<'_>) -> bool {
+        let is_too_old = |name| node.status.level_allowed_by(name).is_some_and(|allowed| allowed < level);
+        self.level_pauses > 0 && !node.member.members().any(is_too_old)
+    }
+
+    fn pause_for_level(&mut self) -> Step {
+        self.level_pauses -= 1;
         self.pause = Some(Pause::FeatureLevel);
-        Some(Step::Yield)
+        Step::Yield
     }
 
     /// Runs `body` in a transaction of the core. Returns an error only if it does not depend on the data. If
-    /// `body` writes although the job may not, it is rolled back and has to run again.
+    /// `body` writes although the job may not, or needs a feature level that is about to start, it is rolled back and
+    /// has to run again.
     #[inline]
     fn transact(
         &mut self,
         node: &mut JobContext<'_>,
         body: impl FnOnce(&mut Context<'_, '_>) -> Result,
     ) -> Result<Step> {
+        let mut awaits_level = node.member.feature_level() < 2 && self.may_await_level(2, node);
         let Self { shared, client, restrictions, replies, .. } = self;
         let (start, database, may_write) = (replies.len(), client.database, node.may_write);
         let ((result, has_writes), receipt) = node.member.transact(node.now, |tx| {
@@ -424,16 +434,21 @@ impl Session {
             let result = body(&mut cx).and_then(|()| cx.out.check_size());
             let is_aborted = matches!(result, Err(Error { is_fatal: true, .. }));
             let has_writes = !is_aborted && tx.has_writes();
-            if is_aborted || has_writes && !may_write {
+            awaits_level &= tx.lacks_level_2();
+            if is_aborted || awaits_level || has_writes && !may_write {
                 client.database = database;
                 tx.abort();
             }
             (result, has_writes)
         });
-        let is_discarded = matches!(result, Err(Error { is_fatal: true, .. })) || has_writes && !may_write;
+        let is_discarded =
+            matches!(result, Err(Error { is_fatal: true, .. })) || awaits_level || has_writes && !may_write;
         self.client.pubsub.end_transaction(receipt.as_ref().ok().filter(|_| !is_discarded));
-        if has_writes && !may_write {
+        if awaits_level || has_writes && !may_write {
             self.replies.truncate(start);
+            if awaits_level && require_level_2(node.member, node.status, node.now).is_err() {
+                return Ok(self.pause_for_level());
+            }
             self.pause = Some(Pause::Write);
             return Ok(Step::Yield);
         }

@@ -4,9 +4,12 @@ use std::sync::LazyLock;
 
 use rumormill_core::typed::{Kind, parse_integer};
 
+use super::commands::algebra::Operation::{Difference, Intersection, Union};
+use super::commands::algebra::{self, Output};
 use super::commands::collections::{self, Contents};
 use super::commands::expiry::{self, Unit};
-use super::commands::{channels, client, describe, info, keys, listing, monitoring, strings};
+use super::commands::ranges::{self, By};
+use super::commands::{channels, client, describe, info, keys, listing, monitoring, random, sorted, strings};
 use super::context::{Client, Context, NAME_BYTES_MAX, Restrictions};
 use super::error::{Cause, Error, Result};
 use super::parser::Args;
@@ -127,6 +130,7 @@ pub(super) static GROUPS: &[Group] = &[
     Group { title: "expiry", name: "generic", commands: EXPIRY },
     Group { title: "hashes", name: "hash", commands: HASHES },
     Group { title: "sets", name: "set", commands: SETS },
+    Group { title: "sorted sets", name: "sorted-set", commands: SORTED_SETS },
     Group { title: "[pub/sub](#publish-and-subscribe)", name: "pubsub", commands: PUBSUB },
     Group { title: "transactions", name: "transactions", commands: TRANSACTIONS },
     Group { title: "connection", name: "connection", commands: CONNECTION },
@@ -150,6 +154,12 @@ const STRINGS: &[Command] = &[
     run("decr", Grow, 2, First, |cx, args| strings::add(cx, args, -1)),
     run("incrby", Grow, 3, First, strings::incrby),
     run("decrby", Grow, 3, First, strings::decrby),
+    run("incrbyfloat", Grow, 3, First, strings::incrbyfloat),
+    run("getrange", Read, 4, First, strings::getrange),
+    run("substr", Read, 4, First, strings::getrange),
+    run("msetnx", Grow, -3, Pairs, strings::msetnx).local(),
+    run("append", Grow, 3, First, strings::append).local(),
+    run("setrange", Grow, 4, First, strings::setrange).local(),
 ];
 
 const KEYS: &[Command] = &[
@@ -157,7 +167,12 @@ const KEYS: &[Command] = &[
     run("unlink", Write, -2, All, keys::del),
     run("exists", Read, -2, All, keys::exists),
     run("type", Read, 2, First, keys::kind),
-    run("rename", Write, 3, Two, keys::rename),
+    run("touch", Read, -2, All, keys::exists),
+    run("randomkey", Read, 1, NoKeys, random::randomkey),
+    run("rename", Write, 3, Two, |cx, args| keys::rename(cx, args, false)),
+    run("renamenx", Write, 3, Two, |cx, args| keys::rename(cx, args, true)).local(),
+    run("copy", Grow, -3, Two, keys::copy),
+    run("move", Write, 3, First, keys::move_key).local(),
     run("dbsize", Read, 1, NoKeys, keys::dbsize),
     special("keys", Read, 2, Action::Sliced(Sliced::Keys, listing::keys)),
     special("scan", Read, -2, Action::Sliced(Sliced::Scan, listing::scan)),
@@ -190,6 +205,10 @@ const HASHES: &[Command] = &[
     run("hexists", Read, 3, KeyAndMembers, |cx, args| collections::contains(cx, args, Kind::Hash)),
     run("hlen", Read, 2, First, |cx, args| collections::len(cx, args, Kind::Hash)),
     run("hscan", Read, -3, First, |cx, args| collections::scan(cx, args, Kind::Hash)),
+    run("hincrby", Grow, 4, KeyAndPairs, collections::hincrby),
+    run("hincrbyfloat", Grow, 4, KeyAndPairs, collections::hincrbyfloat),
+    run("hstrlen", Read, 3, KeyAndMembers, collections::hstrlen),
+    run("hrandfield", Read, -2, First, |cx, args| random::members(cx, args, Kind::Hash)),
 ];
 
 const SETS: &[Command] = &[
@@ -200,6 +219,53 @@ const SETS: &[Command] = &[
     run("smismember", Read, -3, KeyAndMembers, collections::smismember),
     run("scard", Read, 2, First, |cx, args| collections::len(cx, args, Kind::Set)),
     run("sscan", Read, -3, First, |cx, args| collections::scan(cx, args, Kind::Set)),
+    run("srandmember", Read, -2, First, |cx, args| random::members(cx, args, Kind::Set)),
+    run("spop", Write, -2, First, random::spop).local(),
+    run("smove", Write, 4, Two, collections::smove).local(),
+    run("sunion", Read, -2, All, |cx, args| algebra::sets(cx, args, Union, Output::Reply)),
+    run("sinter", Read, -2, All, |cx, args| algebra::sets(cx, args, Intersection, Output::Reply)),
+    run("sdiff", Read, -2, All, |cx, args| algebra::sets(cx, args, Difference, Output::Reply)),
+    run("sunionstore", Grow, -3, All, |cx, args| algebra::sets(cx, args, Union, Output::Store)),
+    run("sinterstore", Grow, -3, All, |cx, args| algebra::sets(cx, args, Intersection, Output::Store)),
+    run("sdiffstore", Grow, -3, All, |cx, args| algebra::sets(cx, args, Difference, Output::Store)),
+    run("sintercard", Read, -3, SOURCES, algebra::sintercard),
+];
+
+const SOURCES: Names = Names::Counted { at: 1, has_destination: false };
+const STORED: Names = Names::Counted { at: 2, has_destination: true };
+const SORTED_SETS: &[Command] = &[
+    run("zadd", Grow, -4, KeyAndMembers, |cx, args| sorted::zadd(cx, args, false)),
+    run("zincrby", Grow, 4, KeyAndMembers, |cx, args| sorted::zadd(cx, args, true)),
+    run("zrem", Write, -3, KeyAndMembers, |cx, args| collections::remove(cx, args, Kind::SortedSet)),
+    run("zcard", Read, 2, First, |cx, args| collections::len(cx, args, Kind::SortedSet)),
+    run("zscore", Read, 3, KeyAndMembers, sorted::zscore),
+    run("zmscore", Read, -3, KeyAndMembers, sorted::zmscore),
+    run("zrank", Read, 3, KeyAndMembers, |cx, args| sorted::zrank(cx, args, false)),
+    run("zrevrank", Read, 3, KeyAndMembers, |cx, args| sorted::zrank(cx, args, true)),
+    run("zcount", Read, 4, First, |cx, args| ranges::count(cx, args, By::Score)),
+    run("zlexcount", Read, 4, First, |cx, args| ranges::count(cx, args, By::Name)),
+    run("zrange", Read, -4, First, |cx, args| ranges::zrange(cx, args, None)),
+    run("zrevrange", Read, -4, First, |cx, args| ranges::zrange(cx, args, Some((By::Rank, true)))),
+    run("zrangebyscore", Read, -4, First, |cx, args| ranges::zrange(cx, args, Some((By::Score, false)))),
+    run("zrevrangebyscore", Read, -4, First, |cx, args| ranges::zrange(cx, args, Some((By::Score, true)))),
+    run("zrangebylex", Read, -4, First, |cx, args| ranges::zrange(cx, args, Some((By::Name, false)))),
+    run("zrevrangebylex", Read, -4, First, |cx, args| ranges::zrange(cx, args, Some((By::Name, true)))),
+    run("zrangestore", Grow, -5, Two, ranges::zrangestore),
+    run("zremrangebyrank", Write, 4, First, |cx, args| ranges::remove(cx, args, By::Rank)),
+    run("zremrangebyscore", Write, 4, First, |cx, args| ranges::remove(cx, args, By::Score)),
+    run("zremrangebylex", Write, 4, First, |cx, args| ranges::remove(cx, args, By::Name)),
+    run("zscan", Read, -3, First, |cx, args| collections::scan(cx, args, Kind::SortedSet)),
+    run("zrandmember", Read, -2, First, |cx, args| random::members(cx, args, Kind::SortedSet)),
+    run("zpopmin", Write, -2, First, |cx, args| sorted::zpop(cx, args, false)).local(),
+    run("zpopmax", Write, -2, First, |cx, args| sorted::zpop(cx, args, true)).local(),
+    run("zmpop", Write, -4, SOURCES, sorted::zmpop).local(),
+    run("zunion", Read, -3, SOURCES, |cx, args| algebra::sorted(cx, args, Union, Output::Reply)),
+    run("zinter", Read, -3, SOURCES, |cx, args| algebra::sorted(cx, args, Intersection, Output::Reply)),
+    run("zdiff", Read, -3, SOURCES, |cx, args| algebra::sorted(cx, args, Difference, Output::Reply)),
+    run("zunionstore", Grow, -4, STORED, |cx, args| algebra::sorted(cx, args, Union, Output::Store)),
+    run("zinterstore", Grow, -4, STORED, |cx, args| algebra::sorted(cx, args, Intersection, Output::Store)),
+    run("zdiffstore", Grow, -4, STORED, |cx, args| algebra::sorted(cx, args, Difference, Output::Store)),
+    run("zintercard", Read, -3, SOURCES, |cx, args| algebra::sorted(cx, args, Intersection, Output::Count)),
 ];
 
 const TRANSACTIONS: &[Command] = &[

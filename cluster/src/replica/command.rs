@@ -80,7 +80,8 @@ impl Op {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Restored {
     String(Vec<u8>),
-    /// Fields with their values, or members. With `appends` they are added to an existing key, and otherwise replace it.
+    /// Fields with their values, or members with the little-endian bytes of their scores, if they have any. With
+    /// `appends` they are added to an existing key, and otherwise replace it.
     Collection {
         kind: Kind,
         entries: Vec<(Vec<u8>, Vec<u8>)>,
@@ -103,7 +104,7 @@ pub enum OpError {
     DiskBacklog(OperationError),
     /// The store or the unnamed set is full. The string continues the error's message with what to do.
     Full(OperationError, String),
-    /// The write needs feature level 1. The string explains why the cluster is not there yet.
+    /// The write needs a higher feature level. The string explains why the cluster is not there yet.
     FeatureLevel(String),
     /// A binary value or its key exceeds the limit for clients.
     TooLong { max_bytes: usize },

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
+use rumormill_core::typed::TypeError;
 use rumormill_core::{FEATURE_LEVEL_MAX, Member, Now};
 
 use super::Replica;
@@ -17,11 +18,22 @@ const REDIAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prepares for a write that needs feature level 1. A node that is alone switches, unless it is looking for its cluster.
 pub(crate) fn require_level_1(member: &mut Member<Heap>, status: &Status, now: Now) -> Result<(), OpError> {
-    let may_switch = || status.joining().is_none() && !status.peers().is_seeking_cluster;
-    if member.feature_level() > 0 || may_switch() && member.require_level_1(now) {
+    if member.feature_level() > 0 || may_switch(status) && member.require_level_1(now) {
         return Ok(());
     }
     Err(OpError::FeatureLevel(status.level_1_error()))
+}
+
+/// Like [`require_level_1`], for feature level 2.
+pub(crate) fn require_level_2(member: &mut Member<Heap>, status: &Status, now: Now) -> Result<(), OpError> {
+    if member.feature_level() >= 2 || may_switch(status) && member.require_level_2(now) {
+        return Ok(());
+    }
+    Err(OpError::FeatureLevel(TypeError::FeatureLevel.to_string()))
+}
+
+fn may_switch(status: &Status) -> bool {
+    status.joining().is_none() && !status.peers().is_seeking_cluster
 }
 
 impl Replica {

@@ -48,7 +48,7 @@ pub use command::{Op, OpError, Restored};
 pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
 pub(crate) use evictor::Evictor;
 #[cfg(feature = "redis")]
-pub(crate) use {command::Job, command::JobContext, level::require_level_1};
+pub(crate) use {command::Job, command::JobContext, level::require_level_1, level::require_level_2};
 #[cfg(feature = "redis")]
 pub(crate) use {evictor::Capacity, held::own_position};
 

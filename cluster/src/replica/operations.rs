@@ -9,7 +9,7 @@ use rumormill_core::typed::{Key, Kind, Transaction};
 use rumormill_core::{Call, Member, Now, Operation, Value};
 
 use super::command::{Op, OpError, Restored, WriteResult};
-use super::level::require_level_1;
+use super::level::{require_level_1, require_level_2};
 use crate::keyspace::{RESERVED, plain_name};
 use crate::status::Status;
 
@@ -113,6 +113,9 @@ impl Executor<'_> {
             Restored::String(value) => return self.set(key, value, ttl_ms, false),
             Restored::Collection { kind, entries, appends } => (*kind, entries, *appends),
         };
+        if kind == Kind::SortedSet {
+            require_level_2(self.member, self.status, self.now)?;
+        }
         self.transact(|keys| {
             if !appends {
                 keys.delete(key);
@@ -123,6 +126,10 @@ impl Executor<'_> {
             let entries = entries.iter().map(|(name, value)| (&name[..], &value[..]));
             let added = match kind {
                 Kind::Hash => keys.set_fields(key, entries),
+                Kind::SortedSet => keys.set_scores(
+                    key,
+                    entries.map(|(name, score)| (name, score.try_into().map_or(0.0, f64::from_le_bytes))),
+                ),
                 _ => keys.add_members(key, entries.map(|(name, _)| name)),
             };
             debug_assert!(added.is_ok(), "the key is missing or has this type");

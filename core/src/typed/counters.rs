@@ -52,7 +52,7 @@ impl<S: Product> Transaction<'_, S> {
             let mut own = view.live(part);
             if own.is_none() {
                 view.for_each(key, Some(id), Class::Count, |live| {
-                    own = own.or(this.may_continue(&live).then_some(live))
+                    own = own.or(this.may_continue(&live).then_some(live));
                 });
                 if let Some(own) = own {
                     part.truncate(head_bytes);

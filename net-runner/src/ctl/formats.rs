@@ -297,8 +297,8 @@ fn check_typed(fields: &Map<String, Value>, lists: &BTreeMap<String, List>) -> R
     let has = |name: &str| fields.contains_key(name) != fields.contains_key(&format!("{name}_base64"));
     let has_contents = match fields["type"].as_str() {
         Some("string") => has("value"),
-        Some("hash" | "set") => lists.get("entries").is_some_and(|entries| entries.len > 0),
-        _ => return Err("type must be string, hash or set".into()),
+        Some("hash" | "set" | "zset") => lists.get("entries").is_some_and(|entries| entries.len > 0),
+        _ => return Err("type must be string, hash, set or zset".into()),
     };
     if has("name") && has_contents && fields.len() + lists.len() == 3 + usize::from(fields.contains_key("db")) {
         return Ok(());

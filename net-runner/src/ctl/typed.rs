@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::call::{Node, found};
 use super::failure::Failure;
 use super::many;
-use super::show::{cell, field, row};
+use super::show::{cell, field, plain, row};
 
 /// Whether a value has to be sent as it is, because a JSON string cannot carry it, or only at several times its size.
 pub(super) fn is_binary(value: &[u8]) -> bool {
@@ -32,6 +32,7 @@ pub(super) async fn get(
         let entries = many::items(node, &(path + "&entries"), "entries").await?;
         let line = |entry: &Value| match (field(entry, "field"), field(entry, "value").unwrap_or_default()) {
             (Some(name), value) => row(&name, &value) + "\n",
+            (None, member) if entry.get("score").is_some() => row(&member, &plain(&entry["score"])) + "\n",
             (None, member) => cell(&member) + "\n",
         };
         return Ok(if is_json {

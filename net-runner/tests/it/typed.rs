@@ -110,6 +110,33 @@ fn ctl_stores_bytes_and_changes_ttls() {
 }
 
 #[test]
+fn sorted_sets_are_imported_listed_watched_and_exported() {
+    let node = Node::start("n1", &[]);
+    let sorted = |name: &str, entries: Value| json!({"type": "zset", "db": 0, "name": name, "entries": entries});
+    let large = (0..2_100).map(|at| json!({"value": format!("{at:04}"), "score": f64::from(at) * 1.1e-9 + 0.1}));
+    let small =
+        json!([{"value": "a", "score": 2}, {"value": "b", "score": "-inf"}, {"value_base64": "/w==", "score": 1e300}]);
+    let backup = [sorted("large", large.collect()), sorted("small", small.clone())];
+    assert_eq!(ctl_with(&node, &["import"], &lines(&backup)), "ok: 2 lines\n");
+    assert!(exported(&node).0 == backup);
+    assert_eq!(ctl(&node, &["get", "small"]), "a\t2\nb\t-inf\n\\xff\t1e+300\n");
+    assert_eq!(ctl(&node, &["keys"]), "large\t(zset of 2100)\nsmall\t(zset of 3)\n");
+    assert!(ctl(&node, &["usage"]).contains("sorted sets"));
+    let mut changes = Vec::new();
+    watch(&node, "/keys?prefix=new&watch", "", |_, name, data| {
+        match name {
+            "reset" => {}
+            "current" => assert_eq!(node.ask("POST", "/import", &sorted("new", small.clone()).to_string()).1, "{}\n"),
+            _ => changes.push(data.parse::<Value>().unwrap()),
+        }
+        !changes.is_empty()
+    });
+    assert_eq!(changes[0], json!({"key": "new", "type": "zset", "count": 3, "entries": small}));
+    let invalid = sorted("new", json!([{"value": "a", "score": "nan"}]));
+    assert!(node.ask("POST", "/import", &invalid.to_string()).1.contains("score must be a number"));
+}
+
+#[test]
 fn a_watch_reports_a_hash_and_its_deletion() {
     let (node, mut changes) = (Node::start("n1", &[]), Vec::new());
     watch(&node, "/keys?watch", "", |_, name, data| {

@@ -8,9 +8,10 @@ from commands import FAR_FUTURE_S, Command
 TIMEOUT_S = 60
 SCAN_PAGES_MAX = 1000
 # Replies that Redis returns in no defined order, with the number of elements that belong together.
-ITEM_WIDTHS = {b"KEYS": 1, b"HKEYS": 1, b"HVALS": 1, b"SMEMBERS": 1, b"HGETALL": 2}
+UNORDERED = b"KEYS HKEYS HVALS SMEMBERS SUNION SINTER SDIFF SPOP SRANDMEMBER HRANDFIELD ZRANDMEMBER"
+ITEM_WIDTHS = dict.fromkeys(UNORDERED.split(), 1) | {b"HGETALL": 2}
 # The position of the cursor in a scan, and the number of elements that belong together.
-SCAN_FORMS = {b"SCAN": (1, 1), b"SSCAN": (2, 1), b"HSCAN": (2, 2)}
+SCAN_FORMS = {b"SCAN": (1, 1), b"SSCAN": (2, 1), b"HSCAN": (2, 2), b"ZSCAN": (2, 2)}
 # Replies that depend on the clock, with their units per second.
 TIME_UNITS = {b"TTL": 1, b"EXPIRETIME": 1, b"PTTL": 1000, b"PEXPIRETIME": 1000}
 

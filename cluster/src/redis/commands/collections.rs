@@ -1,9 +1,11 @@
-//! Commands on hashes and sets. A set is a hash without values.
+//! Commands on hashes and sets, and those that sorted sets share with them. A set is a hash without values.
 
-use rumormill_core::typed::Kind;
+use rumormill_core::typed::{Kind, TypeError};
 
 use super::listing::{ScanOptions, parse_cursor};
-use crate::redis::context::{Context, find};
+use super::scores::format_score;
+use super::strings::decimal;
+use crate::redis::context::{Context, find, integer};
 use crate::redis::error::{Error, Result};
 use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
@@ -33,13 +35,57 @@ pub(in crate::redis) fn hsetnx(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
     Ok(())
 }
 
+/// Translates the error of an increment of a field.
+fn field_error(error: TypeError) -> Error {
+    match error {
+        TypeError::NotAnInteger => Error::fixed("ERR hash value is not an integer"),
+        TypeError::NotANumber => Error::fixed("ERR hash value is not a float"),
+        other => other.into(),
+    }
+}
+
+pub(in crate::redis) fn hincrby(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let sum = cx.tx.increment_field(&cx.key(args.get(1)), args.get(2), integer(args.get(3))?);
+    cx.out.integer(sum.map_err(field_error)?);
+    Ok(())
+}
+
+pub(in crate::redis) fn hincrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let delta = decimal(args.get(3), "ERR value is NaN or Infinity")?;
+    let sum = cx.tx.increment_field_decimal(&cx.key(args.get(1)), args.get(2), delta);
+    cx.out.bulk(sum.map_err(field_error)?.to_string().as_bytes());
+    Ok(())
+}
+
+pub(in crate::redis) fn hstrlen(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let key = cx.key(args.get(1));
+    let value = find(cx.tx, &key, Kind::Hash)?.and_then(|hash| hash.field(args.get(2)));
+    cx.out.count(value.map_or(0, |value| value.to_bytes().len()));
+    Ok(())
+}
+
+pub(in crate::redis) fn smove(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    cx.allow_local_check(args.get(1))?;
+    let (from, to, member) = (cx.key(args.get(1)), cx.key(args.get(2)), args.get(3));
+    let is_member = match find(cx.tx, &from, Kind::Set)? {
+        Some(source) => find(cx.tx, &to, Kind::Set).map(|_| source.contains(member))?,
+        None => false,
+    };
+    if is_member && from != to {
+        cx.tx.remove(&from, Kind::Set, [member])?;
+        cx.tx.add_members(&to, [member])?;
+    }
+    cx.out.count(is_member);
+    Ok(())
+}
+
 pub(in crate::redis) fn sadd(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let added = cx.tx.add_members(&cx.key(args.get(1)), args.skip(2))?;
     cx.out.count(added);
     Ok(())
 }
 
-/// `HDEL` and `SREM`.
+/// `HDEL`, `SREM` and `ZREM`.
 pub(in crate::redis) fn remove(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind) -> Result {
     let removed = cx.tx.remove(&cx.key(args.get(1)), kind, args.skip(2))?;
     cx.out.count(removed);
@@ -72,10 +118,10 @@ pub(in crate::redis) fn smismember(cx: &mut Context<'_, '_>, args: Args<'_>) -> 
     contains(cx, args, Kind::Set)
 }
 
-/// `HLEN` and `SCARD`.
+/// `HLEN`, `SCARD` and `ZCARD`.
 pub(in crate::redis) fn len(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind) -> Result {
     let key = cx.key(args.get(1));
-    cx.out.count(find(cx.tx, &key, kind)?.map_or(0, |found| found.len()));
+    cx.out.count(cx.tx.count_members(&key, kind)?);
     Ok(())
 }
 
@@ -108,11 +154,12 @@ pub(in crate::redis) fn list(cx: &mut Context<'_, '_>, args: Args<'_>, contents:
     Ok(())
 }
 
-/// `HSCAN` and `SSCAN`.
+/// `HSCAN`, `SSCAN` and `ZSCAN`.
 pub(in crate::redis) fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind) -> Result {
     let (key, cursor) = (cx.key(args.get(1)), parse_cursor(args.get(2))?);
     // Like Redis, this does not look at the options of a missing key.
-    let (pattern, (page, next)) = match find(cx.tx, &key, kind)? {
+    let found = find(cx.tx, &key, kind)?;
+    let (pattern, (page, next)) = match &found {
         Some(found) => ScanOptions::parse(args, 3).map(|it| (it.pattern, found.scan(cursor, it.count)))?,
         None => (Pattern::ALL, (Vec::new(), 0)),
     };
@@ -127,6 +174,9 @@ pub(in crate::redis) fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kin
             items += 1;
             if kind == Kind::Hash {
                 cx.out.value(Some(value));
+                items += 1;
+            } else if let Some(found) = found.as_ref().filter(|_| kind == Kind::SortedSet) {
+                cx.out.bulk(format_score(found.score(&name).unwrap_or(0.0)).as_bytes());
                 items += 1;
             }
         }

@@ -1,12 +1,14 @@
 //! Commands on keys of any type.
 
+use rumormill_core::typed::Key;
+
 use crate::keyspace::type_name;
-use crate::redis::context::Context;
-use crate::redis::error::{Error, Result};
+use crate::redis::context::{Context, DATABASES, Keyword, integer};
+use crate::redis::error::{Error, Result, quoted};
 use crate::redis::parser::Args;
 
-/// `RENAME` blocks the node for a few microseconds per member.
-const RENAMED_MEMBERS_MAX: usize = 100_000;
+/// Copying a key blocks the node for a few microseconds per member.
+const COPIED_MEMBERS_MAX: usize = 100_000;
 
 /// `DEL` and `UNLINK`.
 pub(in crate::redis) fn del(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
@@ -15,6 +17,7 @@ pub(in crate::redis) fn del(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result 
     Ok(())
 }
 
+/// `EXISTS` and `TOUCH`.
 pub(in crate::redis) fn exists(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let existing = args.skip(1).filter(|name| cx.tx.get(&cx.key(name)).is_some()).count();
     cx.out.count(existing);
@@ -27,19 +30,74 @@ pub(in crate::redis) fn kind(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
     Ok(())
 }
 
-pub(in crate::redis) fn rename(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let (from, to) = (cx.key(args.get(1)), cx.key(args.get(2)));
-    if from != to && cx.tx.get(&from).is_some_and(|found| found.len_at_most() > RENAMED_MEMBERS_MAX) {
+/// Checks that a key can be copied, and returns whether it exists.
+fn check_source(cx: &Context<'_, '_>, args: Args<'_>, from: &Key<'_>, to: &Key<'_>) -> Result<bool> {
+    let members = cx.tx.get(from).map(|found| found.len_at_most());
+    if from != to && members > Some(COPIED_MEMBERS_MAX) {
         return Err(Error::new(format!(
-            "ERR RENAME copies the key, so it takes at most {RENAMED_MEMBERS_MAX} fields or members; build the key under \
-             its final name, or store its name in another key"
-        ))
-        .into_fatal());
+            "ERR {} copies the key, so it takes at most {COPIED_MEMBERS_MAX} fields or members; build the key under its \
+             final name, or store its name in another key",
+            quoted(args.get(0)).to_uppercase()
+        )));
     }
-    if !cx.tx.rename(&from, &to) {
+    Ok(members.is_some())
+}
+
+/// `RENAME`, and with `is_nx` `RENAMENX`.
+pub(in crate::redis) fn rename(cx: &mut Context<'_, '_>, args: Args<'_>, is_nx: bool) -> Result {
+    let (from, to) = (cx.key(args.get(1)), cx.key(args.get(2)));
+    if is_nx {
+        cx.allow_local_check(args.get(2))?;
+    }
+    if !check_source(cx, args, &from, &to)? {
         return Err(Error::fixed("ERR no such key"));
     }
-    cx.out.ok();
+    let is_renamed = !(is_nx && cx.tx.get(&to).is_some()) && cx.tx.rename(&from, &to);
+    if is_nx {
+        cx.out.count(is_renamed);
+    } else {
+        cx.out.ok();
+    }
+    Ok(())
+}
+
+fn database(argument: &[u8]) -> Result<u8> {
+    let Ok(index) = i32::try_from(integer(argument)?) else {
+        return Err(Error::new(format!("ERR value is out of range, value must between {} and {}", i32::MIN, i32::MAX)));
+    };
+    u8::try_from(index).ok().filter(|index| *index < DATABASES).ok_or(Error::fixed("ERR DB index is out of range"))
+}
+
+/// Whether `COPY` or `MOVE` takes effect.
+fn may_copy(cx: &Context<'_, '_>, args: Args<'_>, from: &Key<'_>, to: &Key<'_>, replaces: bool) -> Result<bool> {
+    if from == to {
+        return Err(Error::fixed("ERR source and destination objects are the same"));
+    } else if !replaces {
+        cx.allow_local_check(&to.name().to_bytes())?;
+    }
+    Ok((replaces || cx.tx.get(to).is_none()) && check_source(cx, args, from, to)?)
+}
+
+pub(in crate::redis) fn copy(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let (mut words, mut target, mut replaces) = (args.skip(3), cx.client.database, false);
+    while let Some(word) = words.next() {
+        match Keyword::new(word).bytes() {
+            b"replace" => replaces = true,
+            b"db" => target = database(words.next().ok_or(Error::SYNTAX)?)?,
+            _ => return Err(Error::SYNTAX),
+        }
+    }
+    let (from, to) = (cx.key(args.get(1)), Key::new(target, args.get(2)));
+    let is_copied = may_copy(cx, args, &from, &to, replaces)? && cx.tx.copy(&from, &to);
+    cx.out.count(is_copied);
+    Ok(())
+}
+
+/// `MOVE`.
+pub(in crate::redis) fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let (from, to) = (cx.key(args.get(1)), Key::new(database(args.get(2))?, args.get(1)));
+    let is_moved = may_copy(cx, args, &from, &to, false)? && cx.tx.rename(&from, &to);
+    cx.out.count(is_moved);
     Ok(())
 }
 

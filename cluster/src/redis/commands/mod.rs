@@ -1,5 +1,6 @@
 //! The commands, by group. Each is a [`Handler`](super::table::Handler) whose arity and role have been checked.
 
+pub(super) mod algebra;
 pub(super) mod channels;
 pub(super) mod client;
 pub(super) mod collections;
@@ -9,4 +10,8 @@ pub(super) mod info;
 pub(super) mod keys;
 pub(super) mod listing;
 pub(super) mod monitoring;
+pub(super) mod random;
+pub(super) mod ranges;
+mod scores;
+pub(super) mod sorted;
 pub(super) mod strings;

@@ -1,12 +1,13 @@
 //! Commands on strings and counters.
 
 use rumormill_core::storage::Heap;
-use rumormill_core::typed::{Bytes, Found, Key, Kind, Transaction};
+use rumormill_core::typed::{Bytes, Decimal, Found, Key, Kind, Transaction, TypeError};
 
 use super::expiry::Unit;
+use super::scores::{NOT_A_FLOAT, parse_score};
 use crate::redis::context::{Context, Keyword, find, integer};
 use crate::redis::error::{Error, Result};
-use crate::redis::parser::Args;
+use crate::redis::parser::{ARGUMENT_BYTES_MAX, Args};
 
 #[inline]
 fn string<'a>(tx: &'a Transaction<'_, Heap>, key: &Key<'_>) -> Result<Option<Bytes<'a>>> {
@@ -136,6 +137,61 @@ pub(in crate::redis) fn mset(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
     Ok(())
 }
 
+pub(in crate::redis) fn msetnx(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    if args.len().is_multiple_of(2) {
+        return Err(Error::arity(args.get(0)));
+    }
+    args.pairs(1).try_for_each(|(name, _)| cx.allow_local_check(name))?;
+    let are_missing = args.pairs(1).all(|(name, _)| cx.tx.get(&cx.key(name)).is_none());
+    if are_missing {
+        args.pairs(1).for_each(|(name, value)| cx.tx.set(&cx.key(name), value, None));
+    }
+    cx.out.count(are_missing);
+    Ok(())
+}
+
+/// `GETRANGE` and `SUBSTR`.
+pub(in crate::redis) fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let (key, first, last) = (cx.key(args.get(1)), integer(args.get(2))?, integer(args.get(3))?);
+    let value = string(cx.tx, &key)?.map(Bytes::to_bytes).unwrap_or_default();
+    let len = value.len() as i64;
+    let [start, end] = [first, last].map(|at| if at < 0 { (at + len).max(0) } else { at.min(len) } as usize);
+    let is_reversed = first < 0 && last < first;
+    cx.out.bulk(value.get(start..value.len().min(end + 1)).filter(|_| !is_reversed).unwrap_or_default());
+    Ok(())
+}
+
+/// Writes a copy of a string with `patch` at an offset, or at its end, and replies with the new length.
+fn edit(cx: &mut Context<'_, '_>, name: &[u8], offset: Option<usize>, patch: &[u8]) -> Result {
+    cx.allow_local_check(name)?;
+    let key = cx.key(name);
+    let found = find(cx.tx, &key, Kind::String)?;
+    let (len, deadline_ms) = found.as_ref().map_or((0, None), |found| (found.string_len(), found.deadline_ms()));
+    if patch.is_empty() && (offset.is_some() || found.is_some()) {
+        cx.out.count(len);
+        return Ok(());
+    }
+    let start = offset.unwrap_or(len);
+    let Some(end) = start.checked_add(patch.len()).filter(|end| *end <= ARGUMENT_BYTES_MAX) else {
+        return Err(Error::fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
+    };
+    let mut value = found.and_then(|found| found.string()).map(Bytes::to_bytes).unwrap_or_default().into_owned();
+    value.resize(value.len().max(end), 0);
+    value[start..end].copy_from_slice(patch);
+    cx.tx.set(&key, &value, deadline_ms);
+    cx.out.count(value.len());
+    Ok(())
+}
+
+pub(in crate::redis) fn append(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    edit(cx, args.get(1), None, args.get(2))
+}
+
+pub(in crate::redis) fn setrange(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let offset = usize::try_from(integer(args.get(2))?).map_err(|_| Error::fixed("ERR offset is out of range"))?;
+    edit(cx, args.get(1), Some(offset), args.get(3))
+}
+
 pub(in crate::redis) fn getdel(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     cx.allow_local_check(args.get(1))?;
     get(cx, args)?;
@@ -168,4 +224,26 @@ pub(in crate::redis) fn incrby(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
 
 pub(in crate::redis) fn decrby(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     add(cx, args, integer(args.get(2))?.checked_neg().ok_or(Error::fixed("ERR decrement would overflow"))?)
+}
+
+/// The increment of `INCRBYFLOAT` or `HINCRBYFLOAT`. `infinite` is the command's error for an infinity.
+pub(super) fn decimal(argument: &[u8], infinite: &'static str) -> Result<Decimal> {
+    Decimal::parse(argument).map_err(|error| match error {
+        TypeError::NotANumber if parse_score(argument).is_ok_and(f64::is_infinite) => Error::fixed(infinite),
+        TypeError::NotANumber => NOT_A_FLOAT,
+        other => other.into(),
+    })
+}
+
+pub(in crate::redis) fn incrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let key = cx.key(args.get(1));
+    // Redis reports an invalid value before an invalid increment.
+    let delta = decimal(args.get(2), "ERR increment would produce NaN or Infinity").or_else(|error| {
+        let value = string(cx.tx, &key)?.map(Bytes::to_bytes);
+        value.map(|value| parse_score(&value)).transpose().and(Err(error))
+    })?;
+    let sum = cx.tx.increment_decimal(&key, delta);
+    let sum = sum.map_err(|error| if error == TypeError::NotANumber { NOT_A_FLOAT } else { error.into() })?;
+    cx.out.bulk(sum.to_string().as_bytes());
+    Ok(())
 }

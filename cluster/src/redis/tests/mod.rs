@@ -10,6 +10,7 @@ mod pubsub;
 mod replies;
 #[cfg(feature = "redis-scripts")]
 mod scripts;
+mod sorted;
 mod watched;
 
 use std::sync::Arc;
