@@ -116,7 +116,7 @@ fn sorted_sets_are_imported_listed_watched_and_exported() {
     let large = (0..2_100).map(|at| json!({"value": format!("{at:04}"), "score": f64::from(at) * 1.1e-9 + 0.1}));
     let small =
         json!([{"value": "a", "score": 2}, {"value": "b", "score": "-inf"}, {"value_base64": "/w==", "score": 1e300}]);
-    let backup = [sorted("large", large.collect()), sorted("small", small.clone())];
+    let backup = [sorted("small", small.clone()), sorted("large", large.collect())];
     assert_eq!(ctl_with(&node, &["import"], &lines(&backup)), "ok: 2 lines\n");
     assert!(exported(&node).0 == backup);
     assert_eq!(ctl(&node, &["get", "small"]), "a\t2\nb\t-inf\n\\xff\t1e+300\n");

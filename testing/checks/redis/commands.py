@@ -66,6 +66,7 @@ SCANS = """SCAN 0 COUNT 2 | SCAN 0 MATCH pattern | SCAN 0 TYPE HASH | SCAN 0 TYP
 # Each is sent to a database whose only key is a collection of one member, so that its reply is not random.
 ONLY_CHOICES = """RANDOMKEY | SRANDMEMBER ONE | SRANDMEMBER ONE index | SPOP ONE | SPOP ONE index | HRANDFIELD ONE
     | HRANDFIELD ONE index WITHVALUES | ZRANDMEMBER ONE | ZRANDMEMBER ONE index | ZRANDMEMBER ONE index WITHSCORES"""
+RANDOM_WITHOUT_COUNT = (b"SPOP", b"SRANDMEMBER", b"HRANDFIELD", b"ZRANDMEMBER")
 ONLY_MEMBERS = "SADD ONE member | HSET ONE member value | ZADD ONE score member"
 RARE = "FLUSHDB | FLUSHALL | EXEC | DISCARD | NOSUCH"
 # Each makes a key expire within EXPIRY_PAUSE_S, and one of AFTER_EXPIRY follows.
@@ -79,7 +80,7 @@ FINAL_READS = "GET key | HGETALL key | SMEMBERS key | ZRANGE key 0 -1 WITHSCORES
 KEYS = [b"a", b"b", b"c:1", b"c:2", b"", b"\xff\x00\r\n", "\ufdd0c".encode()]
 NUMBERS = [b"%d" % number for number in (0, 0, 1, -1, 7, 100, 2**63 - 1, -(2**63))]
 NOT_NUMBERS = [b"", b"abc", b"007", b"+1", b"-0", b" 1", b"1\n", b"1.5", b"%d" % 2**63]
-SCORES = b"0 1 1 2 -1 1.5 0.1 0.2 -1e-7 1e17 1700000000123.456 inf -inf".split()
+SCORES = b"0 1 1 2 -1 1.5 0.1 0.2 -1e-7 1e19 1700000000123.456 inf -inf".split()
 VALUES = {
     "value": NUMBERS * 2 + NOT_NUMBERS + [b"\x00\xff\r\n", "ä".encode(), "\ufdd0x30sv".encode(), b"\x01v" * 40_000],
     "member": [b"x", b"y", b"1", b"", b"\x80\x00", "\ufdd0".encode()],
@@ -174,7 +175,8 @@ class Generator:
     def command(self) -> Command:
         """Returns an ordinary command, occasionally without its last argument."""
         command = self.expand(self.ordinary)
-        return command[:-1] if len(command) > 1 and self.random.random() < 0.02 else command
+        is_cut = len(command) > 1 and command[0] not in RANDOM_WITHOUT_COUNT and self.random.random() < 0.02
+        return command[:-1] if is_cut else command
 
     def pipeline(self) -> list[Step]:
         return [Step([self.command() for _ in range(self.random.choice([1, 1, 1, 8]))])]
