@@ -129,7 +129,11 @@ def alternatives(templates: str) -> list[str]:
 
 
 def covered_commands() -> set[str]:
-    return {template.split()[0] for group in (*TEMPLATES.values(), SCANS, ONLY_CHOICES, RARE) for template in alternatives(group)}
+    return {
+        template.split()[0]
+        for group in (*TEMPLATES.values(), SCANS, ONLY_CHOICES, RARE)
+        for template in alternatives(group)
+    }
 
 
 class Generator:
@@ -142,7 +146,9 @@ class Generator:
         # Redis rounds a decimal to 64 binary digits, so a run has either decimals or very large integers.
         self.values = VALUES
         if self.random.random() < 0.5:
-            self.values = VALUES | {name: [it for it in VALUES[name] if len(it) not in (19, 20)] for name in WITH_LIMITS}
+            self.values = VALUES | {
+                name: [it for it in VALUES[name] if len(it) not in (19, 20)] for name in WITH_LIMITS
+            }
         else:
             self.ordinary = " | ".join(it for it in alternatives(self.ordinary) if "decimal" not in it)
         self.used_ttls_s: set[int] = set()
