@@ -7,11 +7,12 @@ extern crate alloc;
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use core::ops::Range;
 
-use super::encoding::{Bytes, Key};
+use super::encoding::{Bytes, Key, push_name};
 use super::error::TypeError;
 use super::score::spell_score;
 use super::transaction::Transaction;
@@ -21,6 +22,9 @@ use crate::replicated::{Order, Product};
 
 /// A collection up to this size gets no index.
 const UNINDEXED_MEMBERS_MAX: usize = 32;
+/// A sorted set of this size is indexed in the background, by this many members at a time, so that no read waits long.
+const LARGE_MEMBERS: usize = 4_096;
+const PAGE_MEMBERS: usize = 64;
 
 /// An integer with the order of the scores.
 fn sortable(score: f64) -> u64 {
@@ -120,7 +124,7 @@ impl<S: Product> Transaction<'_, S> {
     /// The members of a collection in order; none if the key is missing.
     ///
     /// The first call for a large collection builds an index in O(members · log members), which the memory budget is
-    /// charged for. From then on, each change of a member costs O(log members).
+    /// charged for. A large sorted set usually has one already. From then on, each change of a member costs O(log members).
     ///
     /// # Errors
     /// The key is not of this type.
@@ -128,7 +132,10 @@ impl<S: Product> Transaction<'_, S> {
         let Some(resolved) = self.resolve(key.as_str(), kind)? else { return Ok(Ranking(Ranked::Sorted(Vec::new()))) };
         let members: usize = resolved.merged().map(|generation| generation.members).sum();
         if members > UNINDEXED_MEMBERS_MAX || self.replica.store.map.order(key.as_str()).is_some() {
-            self.update_order(key.as_str(), &resolved);
+            if !self.is_indexed(key.as_str(), &resolved) {
+                self.start_order(key.as_str(), &resolved, false);
+            }
+            while !self.update_order(key.as_str(), &resolved) {}
         }
         Ok(Ranking(match self.replica.store.map.order(key.as_str()) {
             Some(order) => Ranked::Indexed(order),
@@ -136,12 +143,18 @@ impl<S: Product> Transaction<'_, S> {
         }))
     }
 
-    /// Applies the changes that an index has missed, so that they do not pile up until the next read.
+    /// Does one step of the work that the next read of a ranking would otherwise have to do.
     pub(crate) fn catch_up_order(&mut self, key: &str) {
-        match self.view().resolve(key).filter(|resolved| self.is_indexed(key, resolved)) {
-            Some(resolved) => self.update_order(key, &resolved),
-            None => self.replica.store.map.drop_order(key),
+        let Some(resolved) = self.view().resolve(key) else { return self.replica.store.map.drop_order(key) };
+        if !self.is_indexed(key, &resolved) {
+            self.replica.store.map.drop_order(key);
+            let members = resolved.merged().map(|generation| generation.members).sum();
+            let is_large = resolved.newest.kind == Kind::SortedSet && members >= LARGE_MEMBERS;
+            if is_large && self.replica.store.map.has_space_for_order(members) {
+                self.start_order(key, &resolved, true);
+            }
         }
+        self.update_order(key, &resolved);
     }
 
     fn is_indexed(&self, key: &str, resolved: &Resolved) -> bool {
@@ -156,20 +169,32 @@ impl<S: Product> Transaction<'_, S> {
         members
     }
 
-    fn update_order(&mut self, key: &str, resolved: &Resolved) {
-        if !self.is_indexed(key, resolved) {
-            self.replica.store.map.drop_order(key);
-            let mut order =
-                Order::new(resolved.merged().map(|generation| generation.id).collect(), self.overlay.clears);
+    fn start_order(&mut self, key: &str, resolved: &Resolved, is_paged: bool) {
+        self.replica.store.map.drop_order(key);
+        let mut order = Order::new(resolved.merged().map(|generation| generation.id).collect(), self.overlay.clears);
+        if is_paged {
+            order.cursor = Some(0);
+        } else {
             let map = &self.replica.store.map;
             order.fill(self.sorted_members(key).iter().map(|(score, name)| (map.name_hash(name), *score, &**name)));
-            let uncommitted = self.overlay.entries().filter_map(|entry| TypedEntry::of(entry.key));
-            order
-                .changed
-                .extend(uncommitted.filter(|it| it.key == key && !it.name.is_empty()).map(|it| it.name.into()));
-            self.replica.store.map.store_order(key.into(), Box::new(order));
         }
-        let Some((key, mut order)) = self.replica.store.map.take_order(key) else { return };
+        let uncommitted = self.overlay.entries().filter_map(|entry| TypedEntry::of(entry.key));
+        order.changed.extend(uncommitted.filter(|it| it.key == key && !it.name.is_empty()).map(|it| it.name.into()));
+        self.replica.store.map.store_order(key.into(), Box::new(order));
+    }
+
+    /// Indexes the members that have changed, and the next page if there is one. Returns whether that was the last.
+    fn update_order(&mut self, key: &str, resolved: &Resolved) -> bool {
+        let Some((key, mut order)) = self.replica.store.map.take_order(key) else { return true };
+        if let Some((cursor, found)) = order.cursor.take().and_then(|cursor| Some((cursor, self.view().found(&key)?))) {
+            let (page, next) = found.scan(cursor, PAGE_MEMBERS);
+            for (name, _) in page {
+                let mut spelled = String::new();
+                push_name(&mut spelled, &name.to_bytes());
+                order.changed.insert(spelled.into());
+            }
+            order.cursor = Some(next).filter(|next| *next > 0);
+        }
         // Whatever the overlay contributed has since been committed or discarded.
         if core::mem::replace(&mut order.overlay_clears, self.overlay.clears) != self.overlay.clears {
             order.changed.append(&mut order.uncommitted);
@@ -185,6 +210,8 @@ impl<S: Product> Transaction<'_, S> {
             }
         }
         self.has_read_overlay.set(self.has_read_overlay.get() || !order.uncommitted.is_empty());
+        let is_complete = order.cursor.is_none();
         self.replica.store.map.store_order(key, order);
+        is_complete
     }
 }

@@ -305,6 +305,10 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn update_part(&mut self, causality: &Causality<S>, at: u32, id: GenerationId, class: Class) {
+        #[cfg(feature = "alloc")]
+        if let Some(entry) = self.typed_entry(at).filter(|entry| self.is_sampled(entry)) {
+            self.suggest_order(entry.key.into());
+        }
         let Some(entry) = self.typed_entry(at) else { return };
         let (has_value, had_value) = (self.has_value(at), self.record(at).link.seq != 0);
         let (anchor, is_member) = (self.anchor_for(entry), entry.is_member);

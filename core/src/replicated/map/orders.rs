@@ -13,7 +13,7 @@ use core::ops::{Bound, Range};
 use super::LwwMap;
 use crate::id::fast_hash_bytes;
 use crate::replicated::name_set::NameSet;
-use crate::replicated::typed_entry::{Class, GenerationId, Kind, TypedEntry};
+use crate::replicated::typed_entry::{Class, GenerationId, Kind, TypedEntry, scan_position};
 use crate::storage::Storage;
 
 /// What the budget is charged for an index, and for each of its members in addition to the name.
@@ -29,6 +29,10 @@ const EXTRA_CHANGES_MAX: usize = 4_096;
 /// Beyond this many, orphaned increments stay until their field or key is written or deleted.
 const ENDED_FIELDS_MAX: usize = 1_024;
 
+/// One in this many names makes the engine check whether its collection should get an index.
+const SAMPLED_NAMES: u32 = 512;
+const SUGGESTED_KEYS_MAX: usize = 1_024;
+
 /// The index of one collection. Scores are integers here.
 #[derive(Clone, Default)]
 pub(crate) struct Order {
@@ -39,6 +43,8 @@ pub(crate) struct Order {
     /// The hash of each member's name with its score, and how many members have both.
     scores: BTreeMap<(u32, [u8; 8]), u32>,
     name_bytes: usize,
+    /// The cursor of the first page of members that is not indexed yet.
+    pub(crate) cursor: Option<u64>,
     /// The spelled names of the members that have changed since they were indexed.
     pub(crate) changed: BTreeSet<Box<str>>,
     /// Those of the members that were indexed from the overlay, and how often the overlay had been cleared by then.
@@ -100,7 +106,7 @@ impl Order {
 
 /// Work for the engine's timer.
 pub(crate) enum Upkeep {
-    /// The index of this key has missed many changes.
+    /// The index of this key has missed many changes, is incomplete, or may be worth building.
     Order(Box<str>),
     /// The root or head of a field under this key of the store and with this timestamp has ended, and the field has
     /// increments.
@@ -157,7 +163,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Stores the index of a key that has none, and drops others if they would use too much memory.
     pub(crate) fn store_order(&mut self, key: Box<str>, order: Box<Order>) {
-        let limit = self.budget().map_or(UNBUDGETED_BYTES, |(budget, _)| budget.bytes / BUDGET_SHARE);
+        let limit = self.order_bytes_max();
         let Some(orders) = self.orders_mut() else { return };
         orders.bytes += order.bytes() + key.len();
         while orders.bytes > limit {
@@ -166,7 +172,33 @@ impl<S: Storage> LwwMap<S> {
             let Some(victim) = later.chain(&orders.by_key).next().map(|(key, _)| key.clone()) else { break };
             orders.take(&victim);
         }
+        if order.cursor.is_some() {
+            orders.outdated.insert(key.clone());
+        }
         orders.by_key.insert(key, order);
+    }
+
+    fn order_bytes_max(&self) -> usize {
+        self.budget().map_or(UNBUDGETED_BYTES, |(budget, _)| budget.bytes / BUDGET_SHARE)
+    }
+
+    /// Whether an index of this size is likely to fit beside the others.
+    pub(crate) fn has_space_for_order(&self, members: usize) -> bool {
+        self.order_bytes() + ORDER_BYTES + members * MEMBER_BYTES <= self.order_bytes_max()
+    }
+
+    /// Whether the change of an entry should make the engine check if its collection has become large. Sampling by name
+    /// finds those collections without counting anything.
+    #[inline]
+    pub(super) fn is_sampled(&self, entry: &TypedEntry<'_>) -> bool {
+        entry.is_member && scan_position(entry.name.as_bytes()).is_multiple_of(SAMPLED_NAMES) && self.is_level_2()
+    }
+
+    #[cold]
+    pub(super) fn suggest_order(&mut self, key: Box<str>) {
+        if let Some(orders) = self.orders_mut().filter(|orders| orders.outdated.len() < SUGGESTED_KEYS_MAX) {
+            orders.outdated.insert(key);
+        }
     }
 
     /// Records that an entry has changed, or is about to, if it is a member of an indexed collection.

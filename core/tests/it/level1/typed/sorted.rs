@@ -87,6 +87,26 @@ fn indexes_are_charged_bounded_and_released() {
     assert_eq!(sim.live_bytes(0), 0);
 }
 
+#[test]
+fn every_node_indexes_a_large_sorted_set_before_its_first_read() {
+    const MEMBERS: usize = 9_000;
+    let mut sim = Sim::three(Strategy::Rumor, 20_000);
+    sim.budget = Some(StoreBudget { bytes: 1 << 24, headroom: 0, entry_bytes: 1, key_copies: 0, value_copies: 0 });
+    (0..3).for_each(|at| sim.restart(at));
+    for start in (0..MEMBERS).step_by(500) {
+        let members: String = (start..start + 500).map(|member| format!(" m{member} {}", member % 97)).collect();
+        sim.send(0, &format!("zadd z{members} & zincr z m7 1"));
+        sim.run_for_ms(200);
+    }
+    sim.restart(2);
+    sim.run_for_ms(2_000);
+    for at in 0..3 {
+        let before = sim.live_bytes(at);
+        assert_eq!(sim.check_ranking(at, "", false), MEMBERS);
+        assert!(before > 56 * MEMBERS && sim.live_bytes(at) == before, "n{at} used {before} bytes");
+    }
+}
+
 /// Pauses and partitions outlast the window, so that some nodes see the key expire or empty it while others add hits.
 #[test]
 fn a_sliding_window_limiter_on_three_nodes_loses_no_hit() {
