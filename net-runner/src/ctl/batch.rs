@@ -155,13 +155,7 @@ impl<'a> Writer<'a> {
     /// Sends `count` lines to `/import`, and returns as many outcomes.
     async fn post_import(&mut self, lines: String, count: usize) -> Vec<Outcome> {
         let (default, replies) = self.post("/import", lines).await;
-        let replies = replies.lines().map_while(|line| serde_json::from_str::<Value>(line).ok());
-        let outcomes = replies.map(|reply| match reply["error"].as_str() {
-            None => Outcome::Written,
-            Some(why) if reply["unknown"] == true => Outcome::Unknown(why.into()),
-            Some(why) => Outcome::NotWritten(why.into()),
-        });
-        outcomes.chain(iter::repeat(default)).take(count).collect()
+        import_outcomes(&replies).chain(iter::repeat(default)).take(count).collect()
     }
 
     /// Sends a batch. Returns the outcome of requests without a reply, and the replies.
@@ -178,6 +172,16 @@ impl<'a> Writer<'a> {
             }
         }
     }
+}
+
+/// Parses the response of `/import`.
+pub(super) fn import_outcomes(replies: &str) -> impl Iterator<Item = Outcome> {
+    let replies = replies.lines().map_while(|line| serde_json::from_str::<Value>(line).ok());
+    replies.map(|reply| match reply["error"].as_str() {
+        None => Outcome::Written,
+        Some(why) if reply["unknown"] == true => Outcome::Unknown(why.into()),
+        Some(why) => Outcome::NotWritten(why.into()),
+    })
 }
 
 fn read_reply(line: &str) -> Option<(usize, Outcome)> {

@@ -154,8 +154,14 @@ fn decode(input: Spool) -> Result<Spool, String> {
     let mut start = Vec::new();
     input.reader(0).take(8).read_to_end(&mut start).map_err(failed)?;
     let unit: fn([u8; 2]) -> u16 = match start[..] {
-        [b'R', b'E', b'D', b'I', b'S', ..] | [b'*', b'1'..=b'9', b'\r', b'\n', b'$', ..] => {
-            return Err(r#"the input is a Redis dump (RDB or AOF), which cannot be imported. Load it into Redis, and write each key as a line {"key":"KEY","value":"VALUE"}"#.into());
+        [b'R', b'E', b'D', b'I', b'S', ..]
+        | [b'V', b'A', b'L', b'K', b'E', b'Y', ..]
+        | [b'*', b'1'..=b'9', b'\r', b'\n', b'$', ..] => {
+            return Err(
+                "the input is a Redis dump (RDB or AOF), which cannot be imported. Load it into Redis, and copy \
+                        that with `ctl import --from redis://HOST:PORT`"
+                    .into(),
+            );
         }
         [0x1f, 0x8b, ..] => {
             return Err("the input is compressed: pipe it through gunzip. For Consul, use `consul kv export` rather \
@@ -447,7 +453,8 @@ mod tests {
     fn an_unusable_file_is_identified_in_the_error() {
         for (file, why) in [
             (&b" \n"[..], "is empty"),
-            (b"REDIS0011\xfe\x00", "Redis"),
+            (b"REDIS0011\xfe\x00", "--from redis://"),
+            (b"VALKEY080\xfe\x00", "--from redis://"),
             (b"*2\r\n$6\r\nSELECT", "Redis"),
             (b"\x1f\x8b\x08", "gunzip"),
             (b"{\"key\":\"\xe9\"}", "not UTF-8"),

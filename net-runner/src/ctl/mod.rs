@@ -13,6 +13,7 @@ mod named;
 mod options;
 mod output;
 mod progress;
+mod redis;
 mod scanner;
 mod show;
 mod spool;
@@ -285,7 +286,10 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
             export::export(&node, *wait).await?;
             return Ok((String::new(), true));
         }
-        What::Import { wait, no_verify } => return Ok((import::import(&node, *wait, !no_verify).await?, true)),
+        What::Import { wait, from: Some(url), .. } => return Ok((redis::import(&node, *wait, url).await?, true)),
+        What::Import { wait, no_verify, from: None } => {
+            return Ok((import::import(&node, *wait, !no_verify).await?, true));
+        }
         What::Usage { prefix, limit } => {
             let prefix = utf8_percent_encode(prefix.as_deref().unwrap_or_default(), NON_ALPHANUMERIC);
             (Method::GET, format!("/usage?prefix={prefix}&limit={limit}"), String::new())

@@ -198,7 +198,7 @@ pub(super) enum What {
     },
     /// Prints all data as JSON lines, for a backup
     Export(catch_up::Wait),
-    /// Restores a backup from standard input. Other data is kept
+    /// Restores a backup from standard input, or copies a running Redis or Valkey. Other data is kept
     ///
     /// Reads the output of `export`, `consul kv export` and `etcdctl get -w json`.
     Import {
@@ -207,6 +207,10 @@ pub(super) enum What {
         /// Imports a backup even if lines were removed or added
         #[arg(long)]
         no_verify: bool,
+        /// Copies the keys of this server with their TTLs: `redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]`,
+        /// `rediss://` for TLS, or `unix:///PATH`. Without a database, all are copied. REDISCLI_AUTH can supply the password
+        #[arg(long, value_name = "URL", conflicts_with = "no_verify")]
+        from: Option<String>,
     },
     /// Prints all events until interrupted
     Changes,

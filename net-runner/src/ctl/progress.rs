@@ -28,12 +28,17 @@ impl Progress {
             let _ = write!(io::stderr(), "\r{text}\x1b[K");
         }
     }
+
+    /// Makes way for other output.
+    pub(super) fn erase(&mut self) {
+        if std::mem::take(&mut self.is_shown) {
+            let _ = write!(io::stderr(), "\r\x1b[K");
+        }
+    }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.is_shown {
-            let _ = write!(io::stderr(), "\r\x1b[K");
-        }
+        self.erase();
     }
 }

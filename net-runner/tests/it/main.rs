@@ -9,6 +9,7 @@ mod demo;
 mod discovery;
 mod keys;
 mod memory;
+mod migration;
 mod named;
 mod operations;
 mod redis_clients;

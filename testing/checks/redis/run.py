@@ -17,6 +17,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
+import migration
 from commands import Command, Generator, covered_commands
 from pubsub import COMMANDS as PUBSUB_COMMANDS
 from pubsub import compare_pubsub
@@ -104,6 +105,8 @@ def main() -> None:
                 commands += compare_pubsub(seed, redis.port, node.port)
             except OSError as error:
                 sys.exit(f"seed {seed}: {error}")
+        with closing(Connection(redis.port)) as source, closing(Connection(durable.port)) as target:
+            migration.check(rumormill.program, source, redis.port, target, durable.http_port)
     print(f"{options.seeds} seeds: a node and Redis gave equivalent replies to {commands} commands")
 
 

@@ -1,0 +1,300 @@
+//! Reads the keys of a database, and passes them to the target.
+//!
+//! A page of `SCAN` takes two pipelines: one for the types and sizes, and one for the values and TTLs. The sizes limit the
+//! replies that the source has to buffer. A collection that does not fit one line is then copied page by page.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+
+use super::connection::{Connection, Refusal, Reply, integer};
+use super::line::{Key, Kind, Line};
+use super::source::{Database, select};
+use super::target::{Batch, Target};
+use crate::ctl::batch::{BATCH_BYTES, BATCH_SIZE, Outcome};
+
+/// The `COUNT` of a scan.
+const PAGE_SIZE: usize = 1_000;
+/// The intended size of a page of a collection. A larger collection is not read in a pipeline.
+const PAGE_BYTES: usize = 1 << 20;
+/// The `COUNT` while the size of a large collection's entries is unknown.
+const FIRST_PAGE_SIZE: usize = 16;
+/// The estimated size of the values that one pipeline requests.
+const PIPELINE_BYTES: usize = 4 << 20;
+/// The estimate if the source refuses `MEMORY USAGE`.
+const DEFAULT_KEY_BYTES: usize = 32 << 10;
+/// The limit of the Redis front end, whose clients could not name a longer key.
+const NAME_BYTES_MAX: usize = 16 << 10;
+/// The number of databases of a node.
+const DATABASES: u32 = 16;
+/// The longest TTL that a node accepts, about 136 years.
+const TTL_MAX: Duration = Duration::from_secs(u32::MAX as u64);
+
+/// The cursor and the strings of a page.
+type Page = (Vec<u8>, Vec<Vec<u8>>);
+
+fn page(reply: Reply) -> Result<Page, Refusal> {
+    let mut strings = reply?;
+    if strings.is_empty() {
+        return Err(Refusal::Error("a scan without a cursor".into()));
+    }
+    Ok((strings.remove(0), strings))
+}
+
+/// Interprets the reply to `PTTL`.
+fn deadline(reply: Reply) -> Result<Option<Instant>, Outcome> {
+    match integer(&reply?.concat()).ok_or(Refusal::Error("an invalid TTL".into()))? {
+        -1 => Ok(None),
+        ms @ 1.. => Ok(Some(Instant::now() + Duration::from_millis(ms.unsigned_abs()).min(TTL_MAX))),
+        _ => Err(Outcome::Expired),
+    }
+}
+
+/// A field with a TTL would never expire on the node.
+fn refuse_field_ttls(reply: Reply) -> Result<(), Outcome> {
+    if reply?.iter().all(|ttl| ttl.starts_with(b"-")) {
+        return Ok(());
+    }
+    Err(Outcome::NotWritten("TTLs of hash fields are not supported".into()))
+}
+
+impl From<Refusal> for Outcome {
+    fn from(refusal: Refusal) -> Self {
+        Self::NotWritten(refusal.to_string())
+    }
+}
+
+pub(super) struct Copier<'a> {
+    connection: Connection,
+    target: &'a Target<'a>,
+    batches: mpsc::Sender<Batch>,
+    batch: Batch,
+    /// See [`Database::has_field_ttls`].
+    has_field_ttls: bool,
+}
+
+impl<'a> Copier<'a> {
+    pub(super) fn new(connection: Connection, target: &'a Target<'a>, batches: mpsc::Sender<Batch>) -> Self {
+        Self { connection, target, batches, batch: Batch::default(), has_field_ttls: false }
+    }
+
+    /// Copies the databases, and then closes the channel.
+    pub(super) async fn run(mut self, databases: &[Database]) {
+        for database in databases {
+            let why = match self.copy_database(database).await {
+                Ok(Ok(())) => continue,
+                Ok(Err(refusal)) => refusal.to_string(),
+                Err(error) => error.to_string(),
+            };
+            return self.target.fail(format!("cannot read database {} of the source: {why}", database.number));
+        }
+        self.flush().await;
+    }
+
+    async fn copy_database(&mut self, database: &Database) -> io::Result<Result<(), Refusal>> {
+        if let Err(refusal) = select(&mut self.connection, database.number).await? {
+            return Ok(Err(refusal));
+        }
+        self.has_field_ttls = database.has_field_ttls;
+        let mut cursor = b"0".to_vec();
+        while !self.target.has_failed() {
+            let names;
+            (cursor, names) = match self.scan(&[b"SCAN"], &cursor, PAGE_SIZE).await? {
+                Ok(page) => page,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+            self.copy_keys(database, names).await?;
+            if cursor == b"0" {
+                break;
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    /// Reads a page, with a smaller `count` if the reply is too large.
+    async fn scan(&mut self, command: &[&[u8]], cursor: &[u8], mut count: usize) -> io::Result<Result<Page, Refusal>> {
+        loop {
+            let text = count.to_string();
+            match self.connection.call(&[command, &[cursor, b"COUNT", text.as_bytes()]].concat()).await? {
+                Err(Refusal::TooLarge) if count > 1 => count = count.div_ceil(FIRST_PAGE_SIZE),
+                reply => return Ok(page(reply)),
+            }
+        }
+    }
+
+    async fn copy_keys(&mut self, database: &Database, names: Vec<Vec<u8>>) -> io::Result<()> {
+        let (mut pipeline, mut pipeline_bytes, mut large) = (Vec::new(), 0, Vec::new());
+        for (key, kind, bytes) in self.survey(database, names).await? {
+            if kind != Kind::String && bytes > PAGE_BYTES {
+                large.push((key, kind));
+                continue;
+            }
+            pipeline.push((key, kind));
+            pipeline_bytes = bytes.saturating_add(pipeline_bytes);
+            if pipeline_bytes >= PIPELINE_BYTES {
+                large.extend(self.copy_small(std::mem::take(&mut pipeline)).await?);
+                pipeline_bytes = 0;
+            }
+        }
+        large.extend(self.copy_small(pipeline).await?);
+        for (key, kind) in large {
+            if !self.target.has_failed() {
+                self.copy_large(&key, kind).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the keys that can be copied, with their types and estimated sizes, and reports the others.
+    async fn survey(&mut self, database: &Database, names: Vec<Vec<u8>>) -> io::Result<Vec<(Key, Kind, usize)>> {
+        for name in &names {
+            self.connection.queue(&[b"TYPE", name]);
+            self.connection.queue(&[b"MEMORY", b"USAGE", name]);
+        }
+        let mut keys = Vec::with_capacity(names.len());
+        for name in names {
+            let (kind, usage) = (self.connection.reply().await?, self.connection.reply().await?);
+            let bytes = usage.ok().and_then(|usage| integer(usage.first()?)?.try_into().ok());
+            let kind = kind.map_err(Outcome::from).and_then(|kind| match &kind.concat()[..] {
+                b"none" => Err(Outcome::Expired),
+                _ if database.number >= DATABASES => {
+                    Err(Outcome::NotWritten(format!("a node has only {DATABASES} databases")))
+                }
+                _ if name.len() > NAME_BYTES_MAX => Err(Outcome::NotWritten("its name exceeds 16 KiB".into())),
+                kind => Kind::of(kind)
+                    .ok_or_else(|| Outcome::NotWritten(format!("the type {} is not supported", kind.escape_ascii()))),
+            });
+            let key = Key { database: database.number, name };
+            match kind {
+                Ok(kind) => keys.push((key, kind, bytes.unwrap_or(DEFAULT_KEY_BYTES))),
+                Err(outcome) => self.target.record(&key, outcome),
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Reads keys in one pipeline. Returns those that do not fit one line after all.
+    async fn copy_small(&mut self, keys: Vec<(Key, Kind)>) -> io::Result<Vec<(Key, Kind)>> {
+        let count = PAGE_SIZE.to_string();
+        for (key, kind) in &keys {
+            let words = [kind.command(), &key.name, b"0", b"COUNT", count.as_bytes()];
+            self.connection.queue(if *kind == Kind::String { &words[..2] } else { &words });
+            self.connection.queue(&[b"PTTL", &key.name]);
+        }
+        let (mut large, mut unchecked) = (Vec::new(), Vec::new());
+        for (key, kind) in keys {
+            let (value, ttl) = (self.connection.reply().await?, self.connection.reply().await?);
+            let value = if kind == Kind::String { value.map(|value| (b"0".to_vec(), value)) } else { page(value) };
+            match (value, deadline(ttl)) {
+                (Err(Refusal::TooLarge), _) if kind != Kind::String => large.push((key, kind)),
+                (Err(refusal), _) => self.target.record(&key, refusal.into()),
+                (_, Err(outcome)) => self.target.record(&key, outcome),
+                (Ok((cursor, _)), _) if cursor != b"0" => large.push((key, kind)),
+                (Ok((_, strings)), _) if strings.is_empty() => self.target.record(&key, Outcome::Expired),
+                (Ok((_, strings)), Ok(deadline)) => {
+                    let mut rest = &strings[..];
+                    let line = Line::take(&key, kind, &mut rest, deadline);
+                    if kind != Kind::String && (!rest.is_empty() || line.json.len() > BATCH_BYTES) {
+                        large.push((key, kind));
+                    } else if kind == Kind::Hash && self.has_field_ttls {
+                        self.queue_field_ttls(&key, &strings);
+                        unchecked.push((key, line));
+                    } else {
+                        drop(strings);
+                        self.write(key, line).await;
+                    }
+                }
+            }
+        }
+        for (key, line) in unchecked {
+            match refuse_field_ttls(self.connection.reply().await?) {
+                Ok(()) => self.write(key, line).await,
+                Err(outcome) => self.target.record(&key, outcome),
+            }
+        }
+        Ok(large)
+    }
+
+    async fn write(&mut self, key: Key, line: Line) {
+        // Only one long line is in memory at a time, and the node's refusal of it affects no other key.
+        if line.json.len() > BATCH_BYTES {
+            return self.target.record(&key, self.target.write_alone(line).await);
+        }
+        self.batch.push(key, line);
+        if self.batch.weight >= BATCH_SIZE || self.batch.bytes > BATCH_BYTES {
+            self.flush().await;
+        }
+    }
+
+    async fn flush(&mut self) {
+        // The receiver outlives this sender.
+        let _ = self.batches.send(std::mem::take(&mut self.batch)).await;
+    }
+
+    /// Copies a collection in parts. If that fails, the parts are deleted again, because they would look like a whole key.
+    async fn copy_large(&mut self, key: &Key, kind: Kind) -> io::Result<()> {
+        let mut entries = 0;
+        let result = self.copy_pages(key, kind, &mut entries).await;
+        let mut outcome = result.as_ref().map_or_else(|error| Outcome::NotWritten(error.to_string()), Outcome::clone);
+        if outcome != Outcome::Written && entries > 0 {
+            let why = match outcome.clone() {
+                Outcome::NotWritten(why) | Outcome::Unknown(why) | Outcome::Partial(why) => Some(why),
+                Outcome::Written | Outcome::Expired => None,
+            };
+            outcome = match (self.target.discard(key).await, why) {
+                (true, why) => why.map_or(Outcome::Expired, Outcome::NotWritten),
+                (false, why) => Outcome::Partial(why.unwrap_or_else(|| "it has left the source meanwhile".into())),
+            };
+        }
+        self.target.record(key, outcome);
+        result.map(drop)
+    }
+
+    /// `entries` counts what the node may have stored.
+    async fn copy_pages(&mut self, key: &Key, kind: Kind, entries: &mut usize) -> io::Result<Outcome> {
+        let (mut cursor, mut count) = (b"0".to_vec(), FIRST_PAGE_SIZE);
+        loop {
+            let page = self.scan(&[kind.command(), &key.name], &cursor, count).await?;
+            // A scan of a key that was deleted meanwhile ends like a complete one.
+            let (strings, deadline) = match (page, deadline(self.connection.call(&[b"PTTL", &key.name]).await?)) {
+                (Err(refusal), _) => return Ok(refusal.into()),
+                (_, Err(outcome)) => return Ok(outcome),
+                (Ok((next, strings)), Ok(deadline)) => {
+                    cursor = next;
+                    (strings, deadline)
+                }
+            };
+            if kind == Kind::Hash && self.has_field_ttls && !strings.is_empty() {
+                self.queue_field_ttls(key, &strings);
+                if let Err(outcome) = refuse_field_ttls(self.connection.reply().await?) {
+                    return Ok(outcome);
+                }
+            }
+            let mut rest = &strings[..];
+            while rest.len() >= kind.columns().len() {
+                let line = Line::take(key, kind, &mut rest, deadline);
+                let (weight, line) = (line.weight, if *entries > 0 { line.appending() } else { line });
+                let outcome = self.target.write_alone(line).await;
+                *entries += if matches!(outcome, Outcome::Written | Outcome::Unknown(_)) { weight } else { 0 };
+                if outcome != Outcome::Written {
+                    return Ok(outcome);
+                }
+                self.target.report.borrow_mut().show(&format!(", {entries} entries of the next"));
+            }
+            if cursor == b"0" {
+                return Ok(if *entries > 0 { Outcome::Written } else { Outcome::Expired });
+            }
+            let entry_bytes = strings.iter().map(Vec::len).sum::<usize>() * kind.columns().len() / strings.len().max(1);
+            count = (PAGE_BYTES / entry_bytes.max(1)).clamp(1, PAGE_SIZE);
+        }
+    }
+
+    /// Asks for the TTLs of the fields in a page of a hash. [`refuse_field_ttls`] interprets the reply.
+    fn queue_field_ttls(&mut self, key: &Key, pairs: &[Vec<u8>]) {
+        let count = pairs.len().div_ceil(2).to_string();
+        let mut words = vec![&b"HPTTL"[..], &key.name, b"FIELDS", count.as_bytes()];
+        words.extend(pairs.iter().step_by(2).map(Vec::as_slice));
+        self.connection.queue(&words);
+    }
+}

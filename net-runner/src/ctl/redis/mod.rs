@@ -1,0 +1,42 @@
+//! `ctl import --from`: copies the keys of a running Redis or Valkey.
+//!
+//! `copier.rs` reads the source while `target.rs` writes earlier keys to the node. Every queue between them is bounded.
+
+mod connection;
+mod copier;
+mod line;
+mod report;
+mod source;
+mod target;
+mod url;
+
+use hyper::Method;
+use tokio::sync::mpsc;
+
+use super::call::Node;
+use super::catch_up::Wait;
+use super::progress::warn;
+use crate::environment;
+use copier::Copier;
+use report::Report;
+use target::Target;
+use url::Url;
+
+/// The variable in which `redis-cli` also takes a password.
+const PASSWORD: &str = "REDISCLI_AUTH";
+
+/// Copies the server at `url`, and returns the text to print.
+pub(super) async fn import(node: &Node<'_>, wait: Wait, url: &str) -> Result<String, String> {
+    let unchanged = |why: String| format!("{}. Nothing was changed", why.trim_end_matches(['.', '?']));
+    let url = Url::parse(url, environment::variable(PASSWORD).as_deref())?;
+    url.ignored.iter().for_each(|name| warn(&format!("ignoring the parameter {name} of the URL")));
+    wait.until_caught_up(node).await.map_err(unchanged)?;
+    if !node.supports(Method::POST, "/import").await.map_err(unchanged)? {
+        return Err(unchanged("this needs a node of version 0.1.2 or later, and a token that can write".into()));
+    }
+    let (connection, databases) = source::open(&url).await.map_err(unchanged)?;
+    let total = databases.iter().fold(0, |total: u64, database| total.saturating_add(database.keys));
+    let (target, (sender, batches)) = (Target { node, report: Report::new(total).into() }, mpsc::channel(1));
+    tokio::join!(Copier::new(connection, &target, sender).run(&databases), target.write_batches(batches));
+    target.report.into_inner().finish()
+}

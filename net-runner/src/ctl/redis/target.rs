@@ -1,0 +1,114 @@
+//! Writes the lines to the node.
+
+use std::cell::RefCell;
+use std::time::Instant;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use futures_util::stream::{self, StreamExt as _};
+use hyper::Method;
+use tokio::sync::mpsc;
+
+use super::line::{Key, Line};
+use super::report::Report;
+use crate::ctl::batch::{BATCH_BYTES, Outcome, import_outcomes};
+use crate::ctl::call::Node;
+use crate::ctl::failure::{Done, Failure};
+use crate::ctl::many::key_path;
+
+/// A node commits only a few lines of one request together, so its disk needs several requests to be busy.
+const REQUESTS_IN_FLIGHT: usize = 8;
+
+/// Keys that have one line each.
+#[derive(Default)]
+pub(super) struct Batch {
+    keys: Vec<Key>,
+    lines: Vec<Line>,
+    pub(super) weight: usize,
+    pub(super) bytes: usize,
+}
+
+impl Batch {
+    pub(super) fn push(&mut self, key: Key, line: Line) {
+        (self.weight, self.bytes) = (self.weight + line.weight, self.bytes + line.json.len());
+        self.keys.push(key);
+        self.lines.push(line);
+    }
+}
+
+pub(super) struct Target<'a> {
+    pub(super) node: &'a Node<'a>,
+    pub(super) report: RefCell<Report>,
+}
+
+impl Target<'_> {
+    pub(super) fn record(&self, key: &Key, outcome: Outcome) {
+        self.report.borrow_mut().record(key, outcome);
+    }
+
+    /// Ends the copy.
+    pub(super) fn fail(&self, why: String) {
+        self.report.borrow_mut().failure.get_or_insert(why);
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.report.borrow().failure.is_some()
+    }
+
+    /// Writes batches until the channel is closed.
+    pub(super) async fn write_batches(&self, mut batches: mpsc::Receiver<Batch>) {
+        let write = async |batch: Batch| match self.post(&batch.lines).await {
+            Ok(outcomes) => {
+                batch.keys.iter().zip(outcomes).for_each(|(key, outcome)| self.record(key, outcome));
+                self.report.borrow_mut().show("");
+            }
+            Err(failure) => self.fail(failure.why),
+        };
+        stream::poll_fn(|cx| batches.poll_recv(cx)).for_each_concurrent(REQUESTS_IN_FLIGHT, write).await;
+    }
+
+    /// Writes a line in a request of its own.
+    pub(super) async fn write_alone(&self, line: Line) -> Outcome {
+        let is_long = line.json.len() > 2 * BATCH_BYTES;
+        match self.post(&[line]).await {
+            Ok(mut outcomes) => outcomes.remove(0),
+            // A node may close the connection before it has read a request that it finds too large.
+            Err(Failure { why, was_done }) if is_long && self.node.state("/live").await.is_ok() => {
+                let why = format!("{why}. The value may exceed the node's limits");
+                if was_done == Done::Maybe { Outcome::Unknown(why) } else { Outcome::NotWritten(why) }
+            }
+            Err(Failure { why, .. }) => {
+                self.fail(why.clone());
+                Outcome::Unknown(why)
+            }
+        }
+    }
+
+    /// Deletes a key of which only a part was written. Returns whether that succeeded.
+    pub(super) async fn discard(&self, key: &Key) -> bool {
+        let Ok(database) = key.database.try_into() else { return false };
+        let path = key_path(&BASE64_STANDARD.encode(&key.name), database) + "&key_base64";
+        !matches!(
+            self.node.find_with(Method::DELETE, &path).await,
+            Err(Failure { was_done: Done::Not | Done::Maybe, .. })
+        )
+    }
+
+    /// Returns an outcome for each line.
+    async fn post(&self, lines: &[Line]) -> Result<Vec<Outcome>, Failure> {
+        if let Some(why) = self.report.borrow().failure.clone() {
+            return Err(why.into());
+        }
+        let (now, mut body) = (Instant::now(), Vec::new());
+        lines.iter().filter(|line| !line.has_expired(now)).for_each(|line| line.write_to(&mut body, now));
+        let replies = self.node.change(Method::POST, "/import", body).await?;
+        let mut outcomes = import_outcomes(&replies);
+        let outcome = |line: &Line| match (!line.has_expired(now)).then(|| outcomes.next()) {
+            Some(Some(Outcome::Written)) => Outcome::Written,
+            Some(outcome) if !line.has_expired(Instant::now()) => {
+                outcome.unwrap_or_else(|| Outcome::Unknown("the node did not answer in time".into()))
+            }
+            _ => Outcome::Expired,
+        };
+        Ok(lines.iter().map(outcome).collect())
+    }
+}

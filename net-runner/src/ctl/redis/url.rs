@@ -1,0 +1,128 @@
+//! Parses the URL of the source. No error repeats it, because it may contain a password.
+
+use percent_encoding::percent_decode_str;
+use rumormill_cluster::runner::address::with_port;
+
+const PORT: u16 = 6379;
+const FORM: &str = "--from must have the form redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], with rediss:// for TLS, \
+                    or unix:///PATH";
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Address {
+    /// `host:port`.
+    Tcp(String),
+    Tls(String),
+    Unix(String),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Url {
+    pub(super) address: Address,
+    /// The arguments of `AUTH` that the URL can mean, the most likely first. Empty without credentials.
+    pub(super) logins: Vec<Vec<Vec<u8>>>,
+    /// `None` stands for all databases.
+    pub(super) database: Option<u32>,
+    /// The names of query parameters that only other clients know.
+    pub(super) ignored: Vec<String>,
+}
+
+fn decode(text: &str) -> Vec<u8> {
+    percent_decode_str(text).collect()
+}
+
+impl Url {
+    /// `other_password` is used if the URL has none.
+    pub(super) fn parse(text: &str, other_password: Option<&str>) -> Result<Self, &'static str> {
+        let text = text.trim();
+        let is_scheme =
+            |(scheme, _): &(&str, &str)| scheme.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'+');
+        let (scheme, rest) = text.split_once("://").filter(is_scheme).unwrap_or(("redis", text));
+        // Generated passwords contain @, /, ? and #, and are rarely percent-encoded.
+        let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (host, path) = location.split_once('/').unwrap_or((location, ""));
+        let host = || with_port(host, PORT).map_err(|_| FORM);
+        let (address, mut database) = match &*scheme.to_ascii_lowercase() {
+            "redis" | "valkey" => (Address::Tcp(host()?), path.trim_end_matches('/')),
+            "rediss" | "valkeys" => (Address::Tls(host()?), path.trim_end_matches('/')),
+            "unix" | "redis+unix" if !location.is_empty() => (Address::Unix(location.into()), ""),
+            _ => return Err(FORM),
+        };
+        let (mut user, mut password) = match (credentials.split_once(':'), other_password) {
+            (Some(both), _) => both,
+            (None, Some(_)) => (credentials, ""),
+            // `redis-cli` also takes a single word for the password.
+            (None, None) => ("", credentials),
+        };
+        let mut ignored = Vec::new();
+        for (name, value) in
+            query.split('&').filter(|it| !it.is_empty()).map(|it| it.split_once('=').unwrap_or((it, "")))
+        {
+            match name {
+                "db" => database = value,
+                "username" => user = value,
+                "password" => password = value,
+                _ => ignored.push(name.to_owned()),
+            }
+        }
+        let database = (!database.is_empty()).then(|| database.parse()).transpose().map_err(|_| FORM)?;
+        let passwords = match other_password {
+            Some(other) if password.is_empty() => vec![other.into()],
+            _ if password.is_empty() && user.is_empty() => Vec::new(),
+            // A percent sign may also be part of the password.
+            _ => vec![decode(password), password.into()],
+        };
+        Ok(Self { address, logins: logins(&decode(user), passwords), database, ignored })
+    }
+}
+
+fn logins(user: &[u8], mut passwords: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
+    passwords.dedup();
+    let user = Some(user.to_vec()).filter(|user| !user.is_empty());
+    passwords.into_iter().map(|password| user.iter().cloned().chain([password]).collect()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_and_the_database_are_found() {
+        let tcp = |address: &str| Address::Tcp(address.into());
+        for (text, address, database) in [
+            (" redis://cache/ ", tcp("cache:6379"), None),
+            ("cache:7", tcp("cache:7"), None),
+            ("Valkey://[::1]/2", tcp("[::1]:6379"), Some(2)),
+            ("rediss://u:a/1?b@c@cache:6380/0?timeout=5", Address::Tls("cache:6380".into()), Some(0)),
+            ("unix://:a@/run/redis.sock?db=3", Address::Unix("/run/redis.sock".into()), Some(3)),
+        ] {
+            let url = Url::parse(text, None).unwrap();
+            assert_eq!((url.address, url.database), (address, database), "{text}");
+        }
+        for text in ["", "redis://", "http://cache", "redis://cache/one", "redis://cache:port", "unix://", "a/dump.rdb"]
+        {
+            assert_eq!(Url::parse(text, None), Err(FORM), "{text}");
+        }
+    }
+
+    #[test]
+    fn credentials_are_read_as_people_type_them() {
+        for (text, other, expected) in [
+            ("redis://cache", None, &[][..]),
+            ("redis://:@cache", None, &[]),
+            ("redis://:pw@cache", None, &["pw"]),
+            ("redis://pw@cache", None, &["pw"]),
+            ("redis://ada:p@s:/?#%s@cache", None, &["ada p@s:/?#%s"]),
+            ("redis://a%40b:p%40ss@cache", None, &["a@b p@ss", "a@b p%40ss"]),
+            ("redis://ada:@cache", None, &["ada "]),
+            ("redis://cache?username=ada&password=pw", None, &["ada pw"]),
+            ("redis://cache", Some("%41"), &["%41"]),
+            ("redis://ada@cache", Some("pw"), &["ada pw"]),
+            ("redis://:mine@cache", Some("pw"), &["mine"]),
+        ] {
+            let logins = Url::parse(text, other).unwrap().logins;
+            let logins: Vec<_> = logins.iter().map(|login| String::from_utf8(login.join(&b' ')).unwrap()).collect();
+            assert_eq!(logins, expected, "{text}");
+        }
+    }
+}
