@@ -90,11 +90,8 @@ impl Replica {
         if status == before {
             return;
         }
-        if status.catch_up != before.catch_up {
-            match status.catch_up.check() {
-                Ok(()) => tracing::info!("the node has caught up and is ready for clients"),
-                Err(why) => tracing::warn!("the node is not ready for clients: {why}"),
-            }
+        if status.catch_up != before.catch_up && status.catch_up.check().is_ok() {
+            tracing::info!("the node has caught up");
         }
         if status.feature_level != before.feature_level {
             tracing::info!("the cluster is at feature level {}", status.feature_level);
