@@ -95,8 +95,8 @@ pub struct ServiceOptions {
     #[arg(short, long, env = "RUMORMILL_JOIN", value_name = "[NAME@]HOST[:PORT]", value_delimiter = ',', value_parser = seed)]
     pub(crate) join: Vec<Seed>,
 
-    /// UDP address for other nodes. Accepts one IPv4 and one IPv6 address. Without this option, --join and a secret, the
-    /// node runs alone and opens no such port
+    /// UDP address for other nodes. Accepts one IPv4 and one IPv6 address. A node without this option, seeds and a
+    /// secret runs alone and opens no such port
     #[arg(
         long,
         env = "RUMORMILL_LISTEN",
