@@ -10,7 +10,12 @@ PASSWORD = "p@ss/w:rd"
 DATABASES = (b"0", b"15")
 LARGE_ENTRIES = 5000
 # The command that reads a whole key, by type.
-READS = {b"string": [b"GET"], b"hash": [b"HSCAN", b"0"], b"set": [b"SSCAN", b"0"]}
+READS = {
+    b"string": [b"GET"],
+    b"hash": [b"HSCAN", b"0"],
+    b"set": [b"SSCAN", b"0"],
+    b"zset": [b"ZRANGE", b"0", b"-1", b"WITHSCORES"],
+}
 
 
 def fill(redis: Connection) -> None:
@@ -25,7 +30,9 @@ def fill(redis: Connection) -> None:
                     [b"HSET", b"hash:%d" % size, b"\xfe%d" % at, b'"' * (at % 300)],
                     [b"SADD", b"set:%d" % size, b"member %d" % at],
                     [b"SADD", b"integers:%d" % size, b"%d" % at],
+                    [b"ZADD", b"scores:%d" % size, b"%r" % (at / 7), b"\xfe%d" % at],
                 ]
+            commands.append([b"ZADD", b"scores:%d" % size, b"-inf", b"first", b"1e300", b"high", b"inf", b"last"])
             commands.append([b"EXPIRE", b"hash:%d" % size, b"5000"])
     # Without INFO, the import has to probe for the databases.
     commands.append([b"ACL", b"SETUSER", b"ada", b"on", b">" + PASSWORD.encode(), b"+@read", b"+select", b"~*"])
