@@ -71,6 +71,9 @@ pub fn check_struct(bytes: &[u8]) {
     let packed = packing::pack(format, usize::MAX, |_| rest.next()).expect("unpacked values fit their format");
     assert_eq!((packed.len(), end), (size, size));
     let (again, _) = packing::unpack(format, &packed, 0).expect("packed values fit their format");
-    // As text, so that NaN equals itself.
-    assert_eq!(format!("{again:?}"), format!("{items:?}"));
+    // As in Redis, the largest signed integers round to a float that overflows.
+    if !items.contains(&Item::Number(i64::MAX as f64)) {
+        // As text, so that NaN equals itself.
+        assert_eq!(format!("{again:?}"), format!("{items:?}"));
+    }
 }

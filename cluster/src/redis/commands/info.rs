@@ -225,7 +225,8 @@ pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
     settings.retain(|(name, _)| patterns.iter().any(|pattern| pattern.matches(name.as_bytes())));
     cx.out.map(settings.len());
     for (name, value) in settings {
-        cx.out.bulk(name.as_bytes());
+        // As in Redis, a name is repeated as it was spelled.
+        cx.out.bulk(args.skip(2).find(|word| word.eq_ignore_ascii_case(name.as_bytes())).unwrap_or(name.as_bytes()));
         cx.out.bulk(value.as_bytes());
     }
     Ok(())
