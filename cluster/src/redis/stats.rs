@@ -69,6 +69,8 @@ pub(super) struct Stats {
     pub(super) output_bytes: AtomicU64,
     /// Identifies this process.
     pub(super) run_id: String,
+    /// When the rate of commands was last computed, their total at that time, and the rate.
+    rate: Mutex<(tokio::time::Instant, u64, u64)>,
     slow_count: Tally,
     /// Newest first.
     slow: Mutex<VecDeque<SlowCommand>>,
@@ -88,6 +90,7 @@ impl Stats {
             input_bytes: 0.into(),
             output_bytes: 0.into(),
             run_id: (0..5).map(|_| format!("{:08x}", getrandom::u32().unwrap_or(0))).collect(),
+            rate: Mutex::new((tokio::time::Instant::now(), 0, 0)),
             slow_count: Tally::default(),
             slow: Mutex::default(),
         }
@@ -111,6 +114,16 @@ impl Stats {
         let (duration, weight) = timer.map(|(started, weight)| (started.elapsed(), weight))?;
         stats.nanos.add(duration.as_nanos() as u64 * u64::from(weight));
         Some(duration)
+    }
+
+    /// The commands per second since the previous call that was at least a second ago.
+    pub(super) fn rate(&self, total: u64) -> u64 {
+        let mut state = self.rate.lock().unwrap_or_else(PoisonError::into_inner);
+        let (elapsed_ms, commands) = (state.0.elapsed().as_millis() as u64, total.saturating_sub(state.1));
+        if elapsed_ms >= 1_000 {
+            *state = (tokio::time::Instant::now(), total, commands * 1_000 / elapsed_ms);
+        }
+        state.2
     }
 
     pub(super) fn slow(&self) -> MutexGuard<'_, VecDeque<SlowCommand>> {

@@ -196,3 +196,41 @@ fn unsafe_or_incomplete_options_exit_with_2() {
         assert!(output.status.code() == Some(2) && error.contains(part), "{error}");
     }
 }
+
+#[test]
+fn the_first_refusal_of_each_command_is_logged_with_its_remedy() {
+    let node = Node::with_redis("n1", &[]);
+    node.resp().pipeline(["EVAL secret 0", "EVAL secret 0", "NOSUCH secret", "SET lock secret NX"]);
+    let mut refusals = Vec::new();
+    until("the last refusal is logged", || {
+        refusals.extend(node.log.lock().unwrap().try_iter().filter(|line| line.contains("refused the Redis command")));
+        refusals.last().is_some_and(|line| line.contains("--redis-local-nx"))
+    });
+    assert!(refusals.len() == 3 && refusals[0].contains("--redis-scripts"), "{refusals:?}");
+    assert!(!refusals.concat().contains("secret"), "{refusals:?}");
+    assert_eq!(node.metric(r#"rumormill_redis_refusals_total{command="eval"}"#), 2);
+}
+
+#[test]
+fn watch_sees_the_writes_of_other_nodes_and_loses_no_update_with_a_disk() {
+    let folder = Folder::new("redis-watch");
+    let first = Node::with_redis("n1", &["--redis-local-nx=*", "--data-dir", &folder.at("data")]);
+    let second = Node::with_redis("n2", &[&first.join("n1")]);
+    until("the second node knows the first", || second.metric("rumormill_members") == 2);
+    let mut client = first.resp();
+    client.expect(&[("WATCH n", "+OK")]);
+    second.resp().expect(&[("SET n 0", "+OK"), ("WAIT 1 0", ":1")]);
+    client.expect(&[("MULTI", "+OK"), ("SET n 100", "+QUEUED"), ("EXEC", "*-1")]);
+    std::thread::scope(|scope| {
+        for mut client in [(); 4].map(|()| first.resp()) {
+            scope.spawn(move || {
+                let mut increment = || {
+                    let value: u32 = client.pipeline(["WATCH n", "GET n"])[1].parse().unwrap();
+                    client.pipeline(["MULTI", &format!("SET n {}", value + 1), "EXEC"])[2] == "[+OK]"
+                };
+                (0..10).for_each(|_| while !increment() {});
+            });
+        }
+    });
+    client.expect(&[("GET n", "40")]);
+}

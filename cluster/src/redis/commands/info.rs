@@ -134,6 +134,9 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
             let totals = [Count::RedisRead, Count::RedisWrite, Count::RedisOther].map(|count| counts.get(count));
             field("total_connections_received", &counts.get(Count::RedisAccepted));
             field("total_commands_processed", &totals.iter().sum::<u64>());
+            field("instantaneous_ops_per_sec", &stats.rate(totals.iter().sum()));
+            let errors = counts.all().filter(|((metric, _), _)| *metric == "redis_errors");
+            field("total_error_replies", &errors.map(|(_, count)| count).sum::<u64>());
             field("total_net_input_bytes", &stats.input_bytes.load(Relaxed));
             field("total_net_output_bytes", &stats.output_bytes.load(Relaxed));
             field("keyspace_hits", &stats.hits.get());

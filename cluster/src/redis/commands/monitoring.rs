@@ -15,7 +15,7 @@ const ENTRY_BYTES: usize = 64;
 const SAMPLES: usize = 5;
 const SAMPLES_MAX: usize = 1_024;
 
-/// Appends a line of `CLIENT LIST`.
+/// Appends a line of `CLIENT LIST`. Some clients require the fields that describe the internals of Redis.
 fn describe(id: u64, profile: &Profile, activity: &Activity, text: &mut String) {
     let ([remote, local], (channels, patterns)) = (profile.address_texts(), activity.subscriptions);
     let flags = [(activity.queued.is_some(), "x"), (activity.is_blocked, "b"), (channels + patterns > 0, "P")];
@@ -23,8 +23,9 @@ fn describe(id: u64, profile: &Profile, activity: &Activity, text: &mut String) 
     // Writing to a `String` cannot fail.
     let _ = writeln!(
         text,
-        "id={id} addr={remote} laddr={local} name={} age={} idle={} flags={} db={} sub={channels} psub={patterns} \
-         multi={} tot-mem={} cmd={} user=default resp={}",
+        "id={id} addr={remote} laddr={local} fd=-1 name={} age={} idle={} flags={} db={} sub={channels} \
+         psub={patterns} ssub=0 multi={} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 \
+         tot-mem={} events=r cmd={} user=default redir=-1 resp={}",
         String::from_utf8_lossy(&activity.name),
         profile.connected.elapsed().as_secs(),
         activity.at.unwrap_or(profile.connected).elapsed().as_secs(),
@@ -81,7 +82,8 @@ pub(super) fn list_clients(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
         _ => return Err(Error::SYNTAX),
     }
     ids.sort_unstable();
-    drop(cx.client.publish_activity(cx.out, Some("client")));
+    let command = if args.get(1).eq_ignore_ascii_case(b"info") { "client|info" } else { "client|list" };
+    drop(cx.client.publish_activity(cx.out, Some(command)));
     let mut text = String::new();
     for (&id, profile) in cx.shared.clients.all().iter() {
         if filter.is_none_or(|it| it.matches(id, profile))

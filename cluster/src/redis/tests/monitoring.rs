@@ -39,6 +39,8 @@ async fn info_counts_hits_misses_and_expiry() {
         "keyspace_misses:3",
         "expired_keys:1",
         "blocked_clients:0",
+        "total_error_replies:1",
+        "instantaneous_ops_per_sec:5",
         "db0:keys=2,expires=1,avg_ttl=98000",
         "cmdstat_get:calls=2,",
         "cmdstat_ttl:calls=1,",
@@ -66,8 +68,8 @@ async fn clients_are_listed_and_killed() {
     other.expect("CLIENT SETNAME other => +OK \n SELECT 3 => +OK \n MULTI => +OK \n GET a => +QUEUED").await;
     sleep(Duration::from_secs(5)).await;
     let cases =
-        "CLIENT LIST ID 2 => id=2 addr=?:0 laddr=?:0 name=other age=5 idle=5 flags=x db=3 sub=0 psub=0 multi=1 ...
-        CLIENT INFO => id=1 addr=?:0 laddr=?:0 name= age=5 idle=0 flags=N db=0 ...
+        "CLIENT LIST ID 2 => id=2 addr=?:0 laddr=?:0 fd=-1 name=other age=5 idle=5 flags=x db=3 sub=0 psub=0 ssub=0 multi=1 ...
+        CLIENT INFO => id=1 addr=?:0 laddr=?:0 fd=-1 name= age=5 idle=0 flags=N db=0 ...
         CLIENT KILL 127.0.0.1:1 => -ERR No such client
         CLIENT KILL TYPE pubsub => :0
         CLIENT KILL TYPE normal => :1";

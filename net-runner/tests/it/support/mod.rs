@@ -6,7 +6,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::mpsc;
+use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -59,6 +59,8 @@ pub(crate) struct Node {
     pub(crate) http: SocketAddr,
     /// The address for Redis clients, if `--redis` was given.
     pub(crate) redis: Option<SocketAddr>,
+    /// The lines of the log since the node listens.
+    pub(crate) log: Mutex<mpsc::Receiver<String>>,
 }
 
 impl Node {
@@ -100,7 +102,7 @@ impl Node {
                 http = words.find_map(|word| word.split_once("://")?.1.parse().ok());
             }
         }
-        Self { process, gossip: gossip.unwrap(), http: http.unwrap(), redis }
+        Self { process, gossip: gossip.unwrap(), http: http.unwrap(), redis, log: listens.into() }
     }
 
     /// The option that makes another node join this one.
