@@ -83,8 +83,14 @@ fn replies_that_depend_on_a_failed_disk_write_become_errors() {
     let mut client = node.resp();
     client.expect(&[("MSET a 1 b 1", "+OK")]);
     limit_files("0");
-    client.expect(&[("GET a", "1"), ("INCR a", "-ERR ..."), ("GET b", "1"), ("GET a", "-ERR ..."), ("PING", "+PONG")]);
-    client.expect(&[("GET a", "1"), ("SET b 2", "-ERR ...")]);
+    client.expect(&[
+        ("GET a", "1"),
+        ("INCR a", "-MISCONF ..."),
+        ("GET b", "1"),
+        ("GET a", "-MISCONF ..."),
+        ("PING", "+PONG"),
+    ]);
+    client.expect(&[("GET a", "1"), ("SET b 2", "-MISCONF ...")]);
     limit_files("unlimited");
     until("the disk accepts writes again", || client.ask("INCR a") == ":2");
 }
