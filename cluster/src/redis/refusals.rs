@@ -6,6 +6,10 @@ use super::parser::Args;
 /// An error for an unknown command repeats arguments until it has this many bytes of them.
 const QUOTED_ARGUMENTS_BYTES: usize = 128;
 
+pub(super) const KEYSPACE_NOTIFICATIONS: Error =
+    Error::fixed("ERR keyspace notifications are not supported and not planned; watch keys over HTTP, or use PUBLISH")
+        .caused_by(Cause::Refused);
+
 /// The commands of Redis 7.0 that are not in the command table, and the reason.
 const REFUSALS: &[(&str, &str)] = &[
     (

@@ -9,6 +9,7 @@ use crate::redis::error::{Error, Result, quoted};
 use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
 use crate::redis::pubsub::{ITEM_BYTES, Scope, matches};
+use crate::redis::refusals::KEYSPACE_NOTIFICATIONS;
 
 const CHANNEL_BYTES_MAX: usize = 1_024;
 const PAYLOAD_BYTES_MAX: usize = 1 << 20;
@@ -38,6 +39,10 @@ fn confirm(cx: &mut Context<'_, '_>, scope: Scope, command: &[u8], name: Option<
 pub(in crate::redis) fn subscribe(cx: &mut Context<'_, '_>, args: Args<'_>, scope: Scope) -> Result {
     cx.client.require(Role::Read, args.get(0))?;
     args.skip(1).try_for_each(check_name)?;
+    // Such a subscriber would wait forever without noticing.
+    if args.skip(1).any(|name| name.starts_with(b"__keyspace@") || name.starts_with(b"__keyevent@")) {
+        return Err(KEYSPACE_NOTIFICATIONS);
+    }
     let added: usize = args.skip(1).map(|name| name.len() + ITEM_BYTES).sum();
     let total = cx.client.pubsub.subscription_bytes() + added;
     if total > TOTAL_BYTES_MAX {

@@ -9,10 +9,11 @@ use rumormill_core::typed::{Key, View};
 use super::client::{REDIS_VERSION, unknown_subcommand};
 use crate::counts::Count;
 use crate::redis::context::{Context, DATABASES};
-use crate::redis::error::{Cause, Error, Result};
+use crate::redis::error::Result;
 use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
 use crate::redis::pubsub::Scope;
+use crate::redis::refusals::KEYSPACE_NOTIFICATIONS;
 use crate::redis::stats::{SLOW_COMMAND, SLOW_ENTRIES_MAX};
 use crate::redis::table::commands;
 
@@ -204,9 +205,7 @@ pub(in crate::redis) fn info(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
 /// `CONFIG GET`, for the settings that tools read.
 pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     if args.get(1).eq_ignore_ascii_case(b"set") && args.get(2).eq_ignore_ascii_case(b"notify-keyspace-events") {
-        let reason =
-            "ERR keyspace notifications are not supported and not planned; watch keys over HTTP, or use PUBLISH";
-        return Err(Error::fixed(reason).caused_by(Cause::Refused));
+        return Err(KEYSPACE_NOTIFICATIONS);
     }
     if !args.get(1).eq_ignore_ascii_case(b"get") || args.len() < 3 {
         return Err(unknown_subcommand(args, "CONFIG GET. A node is configured by its options"));
