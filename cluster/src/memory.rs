@@ -20,7 +20,7 @@ const PROCESS_BYTES: usize = 24 << 20;
 const ENTRY_BYTES: usize = 320;
 /// What replaces these two in the service at feature level 2. Unlike the library, it has no index of all values.
 const LEVEL_2_PROCESS_BYTES: usize = 12 << 20;
-pub const LEVEL_2_ENTRY_BYTES: usize = 160;
+pub const LEVEL_2_ENTRY_BYTES: usize = 128;
 /// The store and the ordered index each have a copy of every key.
 const KEY_COPIES: usize = 2;
 
@@ -57,6 +57,9 @@ pub struct Memory {
     pub(crate) store: StoreBudget,
     /// Replaces `store` at feature level 2. Whatever fits into `store` also fits here.
     pub(crate) level_2_store: StoreBudget,
+    /// Whether level 2 charges typed keys and binary values as they are stored. Explicit capacities keep counting every
+    /// field as an entry, and so does the library, whose budget does not change with the level.
+    pub(crate) charges_packed_sizes: bool,
     /// The keys and the bytes of strings that versions 0.1.0 and 0.1.1 store when they have this node's options.
     pub(crate) older_limits: (usize, usize),
 }
@@ -91,7 +94,8 @@ impl Memory {
         if !options.has_set_text_bytes {
             limits.set_text_bytes = limits.set_text_bytes.min(bytes / 64);
         }
-        Self { options, bytes, store, level_2_store, older_limits }
+        let charges_packed_sizes = !(options.is_embedded || options.has_keys || options.has_store_text_bytes);
+        Self { options, bytes, store, level_2_store, charges_packed_sizes, older_limits }
     }
 
     /// The limit for the strings in the watch changelog, and for the events that wait for a subscriber of `/changes`.

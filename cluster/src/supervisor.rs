@@ -68,6 +68,7 @@ impl Config {
         let mut options = self.core;
         (options.config.events, options.tells_deletions, options.raw_events) = (true, true, true);
         (options.config.durable, options.fast_transfers) = (self.disk.is_on(), true);
+        options.packed_sizes = self.memory.is_some_and(|memory| memory.charges_packed_sizes);
         options.limits = options.limits.map(|limits| match self.evict_after {
             None => Limits { events: CORE_EVENTS, ..limits },
             Some(_) => Limits {

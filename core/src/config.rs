@@ -157,6 +157,11 @@ pub struct Options {
     /// 100 ms per message. Use it with a transport that has congestion control. A message then has at most 4,096
     /// entries, which bounds the time that the receiver needs to merge it. Heap storage only.
     pub fast_transfers: bool,
+    /// From feature level 2 on, counts typed keys and binary values against the [`Limits`] as they are stored: a counter
+    /// or a collection is one key, and each of its parts is about 22 bytes of strings besides its name and value.
+    /// Otherwise each part is a key that repeats the name of its collection, and binary values count in base64. Use the
+    /// same setting on all members. Heap storage only.
+    pub packed_sizes: bool,
 }
 
 impl Options {
@@ -172,6 +177,7 @@ impl Options {
             feature_level: 0,
             large_entries: false,
             fast_transfers: false,
+            packed_sizes: false,
         }
     }
 

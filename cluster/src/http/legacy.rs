@@ -17,7 +17,7 @@ use super::response::{self, json, push_entry};
 use super::{App, Reply};
 use crate::handle::{Access, yield_to_clients};
 use crate::keyspace::json::{total, value};
-use crate::keyspace::{Budget, Stored, plain_entry};
+use crate::keyspace::{Budget, Stored, plain_entry, slot_count};
 use crate::replica::{Op, OpError};
 
 /// From this value on, `from` is a slot of the store rather than a number of keys to skip. `next` returns such values.
@@ -138,7 +138,7 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
         let step = app.handle.read(move |member, now| {
             let entry = |slot| plain_entry(member, now, slot, |key, new, stamp_us| (slot, entry(key, new, stamp_us)));
             let slots = Budget::slots(member, first, true);
-            let next = Some(slots.end).filter(|end| *end < member.store().map.slots());
+            let next = Some(slots.end).filter(|end| *end < slot_count(member));
             (slots.filter_map(entry).take(wanted).collect::<Vec<_>>(), next, member.keys(now).len(0))
         });
         let (found, next, count) = step.await?;

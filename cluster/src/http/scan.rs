@@ -57,7 +57,9 @@ pub(super) fn render(list: &List, name: &Name, current: Option<Json>) -> Json {
 
 fn read_key(database: u8, name: &Name, detail: Detail, member: &Member<Heap>, now: Now) -> Option<Json> {
     let (key, int) = (Key::new(database, &name.bytes), name.as_int());
-    let info = int.map_or_else(|| KeyInfo::of(member, now, &key), |int| KeyInfo::of_int(member, now, int))?;
+    let reads_value = matches!(detail, Detail::Full | Detail::Change);
+    let info =
+        int.map_or_else(|| KeyInfo::read(member, now, &key, reads_value), |int| KeyInfo::of_int(member, now, int))?;
     let current = match (detail, &info.content) {
         (Detail::Full | Detail::Change, value) => Some(content(value)),
         (Detail::Names | Detail::Info, Content::Collection(found)) => Some(summary(found)),

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use rumormill_core::Member;
 use rumormill_core::storage::Heap;
+use rumormill_core::{Instant, Member, Now, Value};
 
 const STEP_ENTRIES: usize = 1_024;
 const STEP_BYTES: usize = 1 << 20;
@@ -31,13 +31,24 @@ impl Budget {
     /// The slots from `first` on that one step can visit. Their values count only if `reads_values` is set.
     pub(crate) fn slots(member: &Member<Heap>, first: u32, reads_values: bool) -> Range<u32> {
         let (map, mut budget, mut end) = (&member.store().map, Self::new(), first);
-        while end < map.slots() && !budget.is_spent() {
-            let (key_bytes, value_bytes) = map.string_bytes(end);
-            budget.spend(1, key_bytes + if reads_values { value_bytes } else { 0 });
+        while end < slot_count(member) && !budget.is_spent() {
+            let occupant = map.occupant(end);
+            let bytes = occupant.map_or(0, |it| match (it.key, it.charges) {
+                (_, [_, bytes, _]) if reads_values && !it.is_head => bytes,
+                (Value::Text(key), _) => key.len(),
+                (Value::Int(_), _) => 0,
+            });
+            // A store of only strings uses only the even slots.
+            budget.spend((occupant.is_some() || end % 2 == 0).into(), bytes);
             end += 1;
         }
         first..end
     }
+}
+
+/// The number of slots that a scan of the store has to visit.
+pub(crate) fn slot_count(member: &Member<Heap>) -> u32 {
+    member.keys(Now { at: Instant::ZERO, wall_us: None }).slots()
 }
 
 /// Drops a collection of `len` items, on another thread if that would take longer than a step.

@@ -7,7 +7,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now, Value};
 use tokio::time::Instant;
 
-use super::budget::{Budget, release};
+use super::budget::{Budget, release, slot_count};
 use super::subject::Subject;
 
 /// A result, or an unfinished scan, is discarded after this time.
@@ -48,13 +48,17 @@ impl Census {
             match &subject {
                 Subject::Counter(name) => _ = scan.counters.insert(map.secret_hash(Value::Text(name))),
                 Subject::Element { set, .. } => _ = scan.sets.insert(map.secret_hash(Value::Text(set))),
-                Subject::IntKey(_) | Subject::Key(_) => {
+                // This does not read the value.
+                Subject::Key(key) => {
+                    scan.expiring += usize::from(member.keys(now).get(key).and_then(|it| it.remaining_ms()).is_some());
+                }
+                Subject::IntKey(_) => {
                     scan.expiring +=
                         usize::from(subject.key_info(member, now).is_some_and(|it| it.remaining_ms.is_some()));
                 }
             }
         }
-        if scan.next_slot < map.slots() {
+        if scan.next_slot < slot_count(member) {
             self.scan = Some((scan, Instant::now()));
             return None;
         }

@@ -14,7 +14,7 @@ use rumormill_core::typed::{COUNTER_DATABASE, Key};
 use rumormill_core::{Member, Now, Value};
 use tokio::time::Instant;
 
-use super::budget::{Budget, release};
+use super::budget::{Budget, release, slot_count};
 use super::entry::{List, Name};
 use super::subject::Subject;
 
@@ -61,8 +61,8 @@ fn name_of(path: &[u8]) -> Name {
 
 struct Section {
     names: NameSet,
-    /// The next slot to scan; `None` once the section is complete.
-    next_slot: Option<u32>,
+    /// The next slot to scan, and the cursor in its fields; `None` once the section is complete.
+    next: Option<(u32, u64)>,
     used_at: Instant,
 }
 
@@ -82,8 +82,12 @@ impl Section {
 
     fn add_field(&mut self, entry: Value<'_>) {
         if let Some((field, key)) = Key::field_of_entry(entry).zip(Key::of_entry(entry)) {
-            self.names.insert(&path(&List::Fields(key.into_owned()), &field.to_bytes(), false));
+            self.add_name(key, &field.to_bytes());
         }
+    }
+
+    fn add_name(&mut self, key: Key<'_>, name: &[u8]) {
+        self.names.insert(&path(&List::Fields(key.into_owned()), name, false));
     }
 }
 
@@ -132,17 +136,25 @@ impl Lists {
             List::Counters | List::Sets | List::Elements(_) => NAMED,
             List::Fields(_) => FIELDS,
         };
-        let (map, used_at) = (&member.store().map, Instant::now());
-        let section = self.0[which].get_or_insert(Section { names: NameSet::default(), next_slot: Some(0), used_at });
+        let used_at = Instant::now();
+        let section = self.0[which].get_or_insert(Section { names: NameSet::default(), next: Some((0, 0)), used_at });
         section.used_at = used_at;
-        let Some(first) = section.next_slot else { return Some(Listing(&section.names)) };
+        let Some((first, cursor)) = section.next else { return Some(Listing(&section.names)) };
         let slots = Budget::slots(member, first, false);
-        section.next_slot = Some(slots.end).filter(|end| *end < map.slots());
+        section.next = Some((slots.end, 0)).filter(|_| slots.end < slot_count(member));
+        let mut budget = Budget::new();
         for slot in slots {
             if which == FIELDS {
                 // A hidden field can reappear without an event of its own.
-                if let Some((entry, Some(_), _)) = map.slot(slot) {
-                    section.add_field(entry);
+                let rest =
+                    member.keys(now).visit_stored_names(slot, if slot == first { cursor } else { 0 }, |key, name| {
+                        section.add_name(key.clone(), name);
+                        budget.spend(1, key.as_str().len() + name.len());
+                        !budget.is_spent()
+                    });
+                if rest.is_some() || budget.is_spent() {
+                    section.next = Some(rest.map_or((slot + 1, 0), |cursor| (slot, cursor)));
+                    break;
                 }
             } else if let Some(subject) = Subject::in_slot(member, now, slot).filter(|it| section_of(it) == which) {
                 section.set(&subject, which == KEYS || subject.exists(member, now));
@@ -175,7 +187,7 @@ impl Lists {
 
     pub(super) fn release_if_idle(&mut self, member: &Member<Heap>) {
         // An element of a named set can have two names, its own and the set's. Only stale fields exceed that.
-        let names_max = 2 * member.store().map.slots() as usize;
+        let names_max = 2 * member.store().map.stored_entries();
         self.release_if(|section| section.used_at.elapsed() >= IDLE_TIMEOUT || section.names.len() > names_max);
     }
 

@@ -6,7 +6,7 @@
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now};
 
-use super::budget::Budget;
+use super::budget::{Budget, slot_count};
 use super::index::Index;
 use super::subject::Subject;
 
@@ -28,7 +28,7 @@ impl Resync {
             for subject in slots.filter_map(|slot| Subject::in_slot(member, now, slot)) {
                 index.update(&subject, member, now);
             }
-            if *next_slot >= member.store().map.slots() {
+            if *next_slot >= slot_count(member) {
                 *self = Self::Removing { last: None };
             }
         }

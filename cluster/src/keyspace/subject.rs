@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Bytes, COUNTER_DATABASE, Found, Key, Kind};
-use rumormill_core::{Expiring, Member, Now, ReservedKey, Value};
+use rumormill_core::{Member, Now, ReservedKey, Value};
 
 use super::entry::{List, Name};
 
@@ -44,7 +44,7 @@ impl<'a> Subject<'a> {
 
     /// The subject of a slot, if the slot is visible. Of the slots of a key, only one has a subject.
     pub(super) fn in_slot(member: &'a Member<Heap>, now: Now, slot: u32) -> Option<Self> {
-        let (entry, ..) = member.store().map.shown(slot)?;
+        let entry = member.store().map.occupant(slot).filter(|it| it.is_visible)?.key;
         Self::of(entry).filter(|subject| !matches!(subject, Self::Key(_)) || member.keys(now).key_in(slot).is_some())
     }
 
@@ -142,9 +142,16 @@ pub(crate) struct KeyInfo<'a> {
 impl<'a> KeyInfo<'a> {
     /// O(log keys), however many fields the key has.
     pub(crate) fn of(member: &'a Member<Heap>, now: Now, key: &'a Key<'_>) -> Option<Self> {
+        Self::read(member, now, key, true)
+    }
+
+    /// Without `reads_value`, a string appears as empty.
+    pub(crate) fn read(member: &'a Member<Heap>, now: Now, key: &'a Key<'_>, reads_value: bool) -> Option<Self> {
         let found = member.keys(now).get(key)?;
         let (stamp_us, remaining_ms) = (found.stamp_us(), found.remaining_ms());
-        let content = found.string().map_or(Content::Collection(found), Content::String);
+        let string =
+            if reads_value { found.string() } else { (found.kind() == Kind::String).then_some(Bytes::Text("")) };
+        let content = string.map_or(Content::Collection(found), Content::String);
         Some(Self { content, stamp_us, remaining_ms }.with_elapsed_time(member, now))
     }
 
@@ -170,8 +177,7 @@ impl<'a> KeyInfo<'a> {
 
 /// The TTL with which a string was written. A renewal does not change it.
 pub(crate) fn written_ttl_ms(member: &Member<Heap>, key: Value<'_>) -> Option<u64> {
-    let map = &member.store().map;
-    Some(Expiring::of(map.slot(map.find(key)?)?.1?)?.ttl_ms)
+    member.store().map.written_ttl_ms(key)
 }
 
 /// A named counter that exists.

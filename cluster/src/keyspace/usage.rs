@@ -8,23 +8,20 @@ use rumormill_core::typed::Kind;
 use rumormill_core::{Member, Now, Value};
 use serde::Serialize;
 
+use super::budget::{Budget, slot_count};
 use super::subject::Subject;
 
-/// Slots, and bytes of their strings, per batch. The replica task does its other work in between.
-const BATCH_SLOTS: usize = 2_048;
-const BATCH_BYTES: usize = 4 << 20;
 /// Prefixes that a scan tracks. When there are more, it drops the smaller half.
 const TRACKED_PREFIXES_MAX: usize = 4_096;
 /// A longer segment of a name is cut off.
 const SEGMENT_BYTES_MAX: usize = 64;
 
 /// The kind of a live entry, and the name by which clients know it. Entries without a name have no prefix.
-fn classify(member: &Member<Heap>, now: Now, entry: Value<'_>) -> (&'static str, Option<String>) {
+fn classify(member: &Member<Heap>, now: Now, entry: Value<'_>, is_head: bool) -> (&'static str, Option<String>) {
     match Subject::of(entry) {
         Some(Subject::IntKey(_)) => ("keys", Some(String::new())),
         Some(Subject::Key(key)) => {
-            let is_root = entry == Value::Text(key.as_str());
-            let kind = match (!is_root).then(|| member.keys(now).get(&key)).flatten().map(|found| found.kind()) {
+            let kind = match is_head.then(|| member.keys(now).get(&key)).flatten().map(|found| found.kind()) {
                 Some(Kind::Hash) => "hashes",
                 Some(Kind::Set) => "set keys",
                 Some(Kind::SortedSet) => "sorted sets",
@@ -99,21 +96,18 @@ impl UsageScan {
 
     /// Scans the next batch, and returns whether the scan is complete.
     pub(crate) fn step(&mut self, member: &Member<Heap>, now: Now) -> bool {
-        let (map, mut scanned_bytes) = (&member.store().map, 0);
-        let len = |value: Option<Value<'_>>| if let Some(Value::Text(text)) = value { text.len() } else { 0 };
-        for slot in (self.next_slot..map.slots()).take(BATCH_SLOTS) {
-            self.next_slot = slot + 1;
-            let Some((key, value, _)) = map.slot(slot) else { continue };
-            let (key_bytes, text_bytes) = (len(Some(key)), len(Some(key)) + len(value));
-            let bytes = map.budget().map_or(text_bytes, |(budget, _)| budget.cost(1, key_bytes, text_bytes));
-            let (kind, name) = if map.shown(slot).is_some() { classify(member, now, key) } else { ("deleted", None) };
-            self.count(kind, name.as_deref(), Share { entries: 1, bytes });
-            scanned_bytes += text_bytes;
-            if scanned_bytes >= BATCH_BYTES {
-                break;
-            }
+        let (map, slots) = (&member.store().map, Budget::slots(member, self.next_slot, false));
+        self.next_slot = slots.end;
+        for it in slots.filter_map(|slot| map.occupant(slot)) {
+            let (kind, name) =
+                if it.is_visible { classify(member, now, it.key, it.is_head) } else { ("deleted", None) };
+            self.count(kind, name.as_deref(), Share { entries: it.entries, bytes: it.charges[2] });
         }
-        self.next_slot >= map.slots()
+        let (is_complete, (entries, [.., bytes])) = (self.next_slot >= slot_count(member), map.packed_tombstones());
+        if is_complete && entries > 0 {
+            self.count("deleted", None, Share { entries, bytes });
+        }
+        is_complete
     }
 
     fn count(&mut self, kind: &'static str, name: Option<&str>, share: Share) {

@@ -1,6 +1,6 @@
 //! Encodes replies in RESP2 or RESP3.
 
-use rumormill_core::typed::Bytes;
+use std::borrow::Cow;
 
 use super::error::{Error, Result};
 
@@ -113,12 +113,11 @@ impl Replies {
 
     /// Appends a stored string, or null.
     #[inline]
-    pub(super) fn value(&mut self, value: Option<Bytes<'_>>) {
+    pub(super) fn value(&mut self, value: Option<Cow<'_, [u8]>>) {
         match value {
             None => self.null(),
             Some(_) if self.has_dropped => {}
-            Some(Bytes::Integer(integer)) => self.bulk(itoa::Buffer::new().format(integer).as_bytes()),
-            Some(bytes) => self.bulk(&bytes.to_bytes()),
+            Some(bytes) => self.bulk(&bytes),
         }
     }
 

@@ -63,13 +63,9 @@ impl Size {
         Self { entries, bytes }
     }
 
-    fn add_key(&mut self, key: &Key<'_>, found: &Found<'_, '_, Heap>) {
-        // The size of a large collection is estimated from its first page.
-        let ((sample, _), members, key_bytes) = (found.scan(0, 16), found.len_at_most(), key.as_str().len());
-        let sizes = sample.iter().map(|(name, value)| key_bytes + name.to_bytes().len() + value.to_bytes().len());
-        self.entries += 1 + members;
-        self.bytes += key_bytes + found.string_len();
-        self.bytes += (sizes.sum::<usize>() / sample.len().max(1)).saturating_mul(members);
+    fn add_key(&mut self, found: &Found<'_, '_, Heap>) {
+        let [entries, bytes, _] = found.charges();
+        (self.entries, self.bytes) = (self.entries + entries, self.bytes + bytes);
     }
 }
 
@@ -154,10 +150,6 @@ impl Evictor {
     ) -> Capacity {
         let (map, nothing) = (&member.store().map, Size::default());
         let usage = map.live_fraction();
-        // The usage is about to drop by an unknown amount. Until then only the store's own limit applies.
-        if usage >= EVICTING && map.is_hiding() {
-            return Capacity::Available;
-        }
         // Staged changes are not counted as live yet, and may as well be overwrites or deletions.
         if let Some(receipt) = uncommitted.filter(|_| usage_with(map)(staged(member, 0), nothing) >= FULL) {
             return Capacity::After(*receipt);
@@ -293,7 +285,7 @@ impl Evictor {
         }
         // After a partition, the data of both sides may not fit. The cluster has to converge even without writes.
         let map = &member.store().map;
-        let is_overfull = map.live_fraction() >= FULL && !map.is_hiding() && may_evict();
+        let is_overfull = map.live_fraction() >= FULL && may_evict();
         self.is_draining = is_overfull && self.evict(member, Size::default(), FULL, now).is_some();
     }
 
@@ -326,7 +318,7 @@ fn staged(member: &Member<Heap>, bytes: usize) -> Size {
 
 /// Evicts a key, and returns whether it existed.
 fn discard(tx: &mut Transaction<'_, Heap>, key: &Key<'_>, freed: &mut Size) -> bool {
-    let existed = tx.get(key).map(|found| freed.add_key(key, &found)).is_some();
+    let existed = tx.get(key).map(|found| freed.add_key(&found)).is_some();
     if existed {
         tx.discard(key);
     }

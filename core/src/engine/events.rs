@@ -162,6 +162,8 @@ impl<S: Storage> Events<S> {
 impl<S: Product> Engine<S> {
     /// See [`Member::poll_event`](crate::Member::poll_event).
     pub(crate) fn poll_event(&mut self) -> Option<Event<'_>> {
+        #[cfg(feature = "alloc")]
+        self.replica.store.map.drop_lent();
         // Bounded by the length of the queue.
         let event = loop {
             let Some(event) = self.events.pop() else {

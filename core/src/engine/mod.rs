@@ -161,6 +161,8 @@ impl<S: Product> Engine<S> {
             self.limits = Capacities::new(&options.limits.unwrap_or(S::LIMITS));
         }
         self.raw_events = raw_events;
+        #[cfg(feature = "alloc")]
+        self.replica.store.map.prefer_packed_measure(options.packed_sizes);
         self.fast_transfers = S::Chosen::new(()).filter(|_| options.fast_transfers);
         self.replica.causality.clock = HybridClock::new(config.max_clock_ahead_ms.saturating_mul(1_000));
         // Derive a separate hash key, because peers could infer the seed from this node's choice of peers.
@@ -295,16 +297,25 @@ impl<S: Product> Engine<S> {
         stamp_us: Option<u64>,
         now: Instant,
     ) -> Result<(Option<Made>, u64), Refused> {
-        let written = match stamp_us {
-            None => self.evicting(now, |engine| match value {
-                Some(value) => engine.replica.write(key, value),
-                None => engine.replica.delete(key),
-            })?,
-            Some(stamp_us) => {
-                let write = |value| LwwMap::<S>::write(key, value, stamp_us);
-                (self.apply(&value.map_or_else(|| LwwMap::<S>::delete(key, stamp_us), write), now)?, stamp_us)
-            }
+        let Some(stamp_us) = stamp_us else {
+            return self.write_with(now, |replica| match value {
+                Some(value) => replica.write(key, value),
+                None => replica.delete(key),
+            });
         };
+        let write = |value| LwwMap::<S>::write(key, value, stamp_us);
+        let entry = value.map_or_else(|| LwwMap::<S>::delete(key, stamp_us), write);
+        self.write_with(now, |replica| Ok((replica.apply(&entry)?, stamp_us)))
+    }
+
+    /// Every local write of the map ends here. Evicts dead entries until `write` succeeds, and announces its change.
+    #[inline(always)]
+    fn write_with(
+        &mut self,
+        now: Instant,
+        mut write: impl FnMut(&mut Replica<S>) -> Result<(Option<Made>, u64), Refused>,
+    ) -> Result<(Option<Made>, u64), Refused> {
+        let written = self.evicting(now, |engine| write(&mut engine.replica))?;
         if let (Some(made), _) = written {
             self.made(made, None, now);
         }

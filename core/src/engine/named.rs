@@ -129,7 +129,7 @@ impl<S: Product> Engine<S> {
         let count = if is_small { small.len() as u32 } else { map.slots() };
         (0..count).filter_map(move |step| {
             let at = if is_small { *small.get(step as usize)? } else { step };
-            let (key, Some(_), _) = map.slot(at)? else { return None };
+            let (key, Some(_), _) = map.outline(at)? else { return None };
             let Some(ReservedKey::Element { set: found, element, .. }) = ReservedKey::of(key) else { return None };
             // An element has an entry for each of its writers.
             (found == set && map.next_named(&Named::Element { set, element }, None) == Some(at)).then_some(element)

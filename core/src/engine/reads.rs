@@ -83,7 +83,7 @@ impl<S: Storage> StaleReads<S> {
     /// Tracks a read of `slot` at `now_us` on the hybrid clock. O(1).
     fn read(&mut self, map: &LwwMap<S>, key: Value<'_>, slot: Option<u32>, now_us: u64) {
         self.reads += 1;
-        let shown = slot.and_then(|at| Some((self.kept.get_mut(at as usize)?, map.slot(at)?)));
+        let shown = slot.and_then(|at| Some((self.kept.get_mut(at as usize)?, map.outline(at)?)));
         match shown {
             // Drop the older of the two reads.
             Some(([latest, before], (_, _, stamp_us))) => *before = core::mem::replace(latest, [now_us, stamp_us]),

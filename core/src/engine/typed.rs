@@ -4,15 +4,17 @@ extern crate alloc;
 
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::fmt::Write as _;
 
 use super::Engine;
 use crate::causality::Dot;
 use crate::id::Value;
-use crate::replicated::typed_entry::{Class, Kind, TypedEntry, database_of};
+use crate::replicated::raw::Raw;
+use crate::replicated::typed_entry::{BASE64_PREFIX, Class, TypedEntry, database_of};
 use crate::replicated::{Bound, Expiring, Made, NO_DEADLINE, Needs, Product, Refused, Upkeep};
 use crate::time::{Instant, Now};
-use crate::typed::{Bytes, Clock, Overlay, Pending, TOO_LARGE_TO_LOG, Transaction, View, counter_key, spelled};
+use crate::typed::{Clock, Overlay, Pending, TOO_LARGE_TO_LOG, Transaction, View, counter_key, spelled};
 
 /// The error for a typed write at feature level 0.
 const NEEDS_LEVEL_1: &str =
@@ -33,7 +35,7 @@ pub(crate) struct Transacted {
 
 /// Whether an entry deletes something, and so must succeed in a full store.
 fn is_deletion(entry: &Pending<'_>) -> bool {
-    entry.value.is_none_or(|value| value == Value::Text("") && is_head(entry))
+    entry.value.is_none_or(|value| value == Raw::Text(&[]) && is_head(entry))
 }
 
 fn is_head(entry: &Pending<'_>) -> bool {
@@ -44,21 +46,28 @@ fn is_head(entry: &Pending<'_>) -> bool {
 fn staged_bytes(overlay: &Overlay) -> usize {
     /// Lengths, the timestamp, and an integer or a TTL.
     const ENTRY_BYTES: usize = 40;
-    let value_bytes = |entry: &Pending<'_>| if let Some(Value::Text(text)) = entry.value { text.len() } else { 0 };
+    let value_bytes = |entry: &Pending<'_>| entry.value.map_or(0, Raw::spelled_len);
     let entries = (0..overlay.pending_len()).filter_map(|place| overlay.pending(place));
     entries.map(|entry| ENTRY_BYTES + entry.key.len() + value_bytes(&entry)).sum()
 }
 
 /// The value of an entry as it is stored. `room` takes a value with a TTL.
-fn stored_value<'a>(entry: &Pending<'a>, now_us: u64, room: &'a mut String) -> Option<Value<'a>> {
+#[inline]
+fn stored_value<'a>(entry: &Pending<'a>, now_us: u64, room: &'a mut Vec<u8>) -> Option<Raw<'a>> {
     let value = entry.value?;
     if entry.deadline_us == NO_DEADLINE {
         return Some(value);
     }
+    let (ttl_ms, mut start) = (entry.deadline_us.saturating_sub(now_us) / 1_000, heapless::String::<64>::new());
+    let int = if let Raw::Int(int) = value { Value::Int(int) } else { Value::Text("") };
+    // Cannot fail: the longest TTL and the longest integer fit.
+    let _ = write!(start, "{}", Expiring::new(int, ttl_ms).stored());
     room.clear();
-    // Writing to a `String` cannot fail.
-    let _ = write!(room, "{}", Expiring::new(value, entry.deadline_us.saturating_sub(now_us) / 1_000).stored());
-    Some(Value::Text(room))
+    room.extend_from_slice(start.as_bytes());
+    if let Raw::Text(bytes) = value {
+        room.extend_from_slice(bytes);
+    }
+    Some(if let Raw::Binary { bytes, .. } = value { Raw::Binary { prefix: room, bytes } } else { Raw::Text(room) })
 }
 
 impl<S: Product> Engine<S> {
@@ -101,7 +110,7 @@ impl<S: Product> Engine<S> {
     }
 
     fn commit(&mut self, overlay: &mut Overlay, now_us: u64, now: Instant) -> Result<Transacted, Refused> {
-        let (mark, mut room) = (self.replica.staged_mark(), core::mem::take(&mut overlay.scratch));
+        let (mark, mut room) = (self.replica.staged_mark(), core::mem::take(&mut overlay.buffer));
         let before = self.replica.last_seq();
         let done = self.check_transaction(overlay, now_us, &mut room, now).and_then(|()| {
             let mut done = Transacted { made: None, stamp_us: 0, awaits_disk: true };
@@ -122,7 +131,7 @@ impl<S: Product> Engine<S> {
             }
             Ok(done)
         });
-        overlay.scratch = room;
+        overlay.buffer = room;
         let done = match done {
             Err(Refused::Full(Bound::Disk(_))) if staged_bytes(overlay) > self.replica.staging_limit() => {
                 Err(Refused::Full(Bound::Own(&TOO_LARGE_TO_LOG)))
@@ -146,7 +155,7 @@ impl<S: Product> Engine<S> {
         &mut self,
         overlay: &Overlay,
         now_us: u64,
-        room: &mut String,
+        room: &mut Vec<u8>,
         now: Instant,
     ) -> Result<(), Refused> {
         if !self.is_level_1() {
@@ -164,7 +173,7 @@ impl<S: Product> Engine<S> {
                     return Err(Refused::Unreadable);
                 }
                 if let Some(value) = value {
-                    map.count(&mut needs, Value::Text(entry.key), value, true);
+                    map.count_raw(&mut needs, Value::Text(entry.key), value);
                 }
             }
             map.admit_group(&needs).and_then(|()| map.has_room(&needs)).map_err(Refused::Full)
@@ -176,13 +185,15 @@ impl<S: Product> Engine<S> {
         &mut self,
         entry: &Pending<'_>,
         now_us: u64,
-        room: &mut String,
+        room: &mut Vec<u8>,
         now: Instant,
     ) -> Result<Option<Made>, Refused> {
         let key = Value::Text(entry.key);
         let is_full = |done: &Result<_, _>| matches!(done, Err(Refused::Full(Bound::Keys(_) | Bound::StoreText(_))));
         if let Some(value) = stored_value(entry, now_us, room) {
-            let done = self.write_entry(key, Some(value), Some(entry.stamp_us), now).map(|(made, _)| made);
+            let done = self
+                .write_with(now, |replica| Ok((replica.write_raw(key, value, entry.stamp_us)?, 0)))
+                .map(|(made, _)| made);
             if !(is_full(&done) && is_deletion(entry)) {
                 return done;
             }
@@ -225,7 +236,7 @@ impl<S: Product> Engine<S> {
 
     /// Whether a key may have a head, in the state or staged.
     pub(super) fn may_have_heads(&self, key: &str) -> bool {
-        self.replica.store.map.related(key, None, Class::Head..=Class::EmptyHead).next().is_some()
+        self.replica.store.map.heads(key, Class::EmptyHead).next().is_some()
             || self.overlay().is_some_and(|overlay| overlay.last_head_index > self.replica.commit_index())
                 && database_of(key).is_some()
     }
@@ -274,11 +285,13 @@ impl<S: Product> Engine<S> {
         let (map, Value::Text(text)) = (&self.replica.store.map, key) else { return Untyped::Root };
         let now = Now { at: Instant::ZERO, wall_us: None };
         let Some(found) = self.is_level_1().then(|| self.keys(now).found(text)).flatten() else { return Untyped::Root };
-        let root = map.get(key).map(|(value, _)| value);
-        match (found.kind(), found.string()) {
-            (Kind::String, Some(Bytes::Text(_))) if !found.is_counter() => Untyped::Root,
-            (Kind::String, Some(Bytes::Integer(int))) if root == Some(Value::Int(int)) => Untyped::Root,
-            (Kind::String, Some(Bytes::Integer(int))) => Untyped::Counter(int, found.stamp_us()),
+        let root = || map.get(key).map(|(value, _)| value);
+        match found.raw_string() {
+            Some(Raw::Text(text)) if !text.starts_with(BASE64_PREFIX.as_bytes()) && !found.is_counter() => {
+                Untyped::Root
+            }
+            Some(Raw::Int(int)) if root() == Some(Value::Int(int)) => Untyped::Root,
+            Some(Raw::Int(int)) => Untyped::Counter(int, found.stamp_us()),
             _ => Untyped::Other,
         }
     }

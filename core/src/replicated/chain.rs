@@ -190,27 +190,6 @@ impl Ends {
         (found != NONE).then_some(found)
     }
 
-    /// The last entry that satisfies `is_before` and the first one that does not. The entries that do must precede all
-    /// others. O(log entries).
-    pub(super) fn partition<T: Linked>(&self, items: &[T], is_before: impl Fn(&Link) -> bool) -> [Option<u32>; 2] {
-        let (mut around, mut at) = ([None; 2], self.root);
-        // Bounded by the height of the tree.
-        while at != NONE {
-            let link = link_of(items, at);
-            let down = if is_before(link) { Side::After } else { Side::Before };
-            around[down.other() as usize] = Some(at);
-            at = link.child(down);
-        }
-        around
-    }
-
-    /// The root; out of range if the tree is empty.
-    #[cfg(feature = "alloc")]
-    #[inline]
-    pub(super) fn root(&self) -> u32 {
-        self.root
-    }
-
     /// The first entry.
     #[must_use]
     pub fn head(&self) -> Option<u32> {

@@ -6,21 +6,34 @@
 //! A deletion leaves a *tombstone*, which has a timestamp and a dot like a write. On equal timestamps, a deletion wins
 //! over a write. Tombstones are invisible to readers and do not affect the fingerprint. A tombstone is purged once no
 //! older write of its key can arrive; the caller of [`LwwMap::forget`] decides when that is.
+//!
+//! An entry has a slot, except that from feature level 1 on the heads and parts of typed keys are packed by generation.
 
 use core::cmp::Ordering;
 
-use super::chain::{Ends, Link};
+use super::chain::Ends;
 use super::reserved::{is_reserved, plain};
 use super::{Applied, At, Bound, Lane, Merged, Refused, Replicated, Waiting};
 use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
-use crate::id::{Value, json_len, mix};
+use crate::id::{Value, mix};
 use crate::storage::{Buf, Index, Limits, Part as _, Storage, Texts};
 
+/// Returns `$result` if `$at` is the number of a packed entry.
+macro_rules! if_packed {
+    ($at:expr, $result:expr) => {
+        #[cfg(feature = "alloc")]
+        if Self::is_packed($at) {
+            return $result;
+        }
+    };
+}
+
 mod budget;
+mod content;
+mod edits;
 mod fingerprint;
-mod generation_index;
+#[cfg_attr(not(feature = "alloc"), path = "map/no_generations.rs")]
 mod generations;
-mod hiding;
 mod holes;
 #[cfg(feature = "alloc")]
 mod lent;
@@ -30,28 +43,41 @@ mod names;
 #[cfg(feature = "alloc")]
 mod orders;
 #[cfg(feature = "alloc")]
+mod packed;
+#[cfg(feature = "alloc")]
+mod packing;
+#[cfg(feature = "alloc")]
 mod prefetch;
+#[cfg(feature = "alloc")]
+mod records;
 mod reserved;
 mod slot;
 mod stage;
 mod tombstones;
 mod totals;
+mod usage;
 use budget::Accounting;
 pub use budget::StoreBudget;
+use content::Content;
 use holes::Holes;
 pub(crate) use holes::{Anchor, Queue};
 use lifetimes::Lifetimes;
 #[cfg(feature = "alloc")]
 pub(crate) use orders::{Order, Upkeep};
 #[cfg(feature = "alloc")]
+pub(crate) use packed::Record;
+#[cfg(feature = "alloc")]
 pub use prefetch::PREFETCH_KEYS_MAX;
-use reserved::{Reserved, Shape};
-use slot::{NONE, Slot, SlotQueue, Stored, hashes, owner, text_len};
+#[cfg(feature = "alloc")]
+pub use records::Occupant;
+use reserved::Reserved;
+use slot::{Slot, SlotQueue, Stored, text_len};
 #[cfg(feature = "alloc")]
 pub(crate) use stage::NO_DEADLINE;
 pub(crate) use stage::Stage;
 pub use tombstones::GcWatermark;
 pub(crate) use totals::Known;
+use usage::{Measure, PackedTotals};
 
 /// Tag of a write.
 const WRITE: Tag = Tag(b'w');
@@ -59,11 +85,12 @@ const WRITE: Tag = Tag(b'w');
 const DELETE: Tag = Tag(b'd');
 
 /// A decoded write or deletion.
-struct Said<'a> {
-    key: Value<'a>,
+#[derive(Clone, Copy)]
+pub(crate) struct Said<'a, V = Value<'a>> {
+    pub(super) key: Value<'a>,
     /// `None`: the key is deleted.
-    value: Option<Value<'a>>,
-    stamp_us: u64,
+    pub(super) value: Option<V>,
+    pub(super) stamp_us: u64,
 }
 
 impl<'a> Said<'a> {
@@ -75,19 +102,6 @@ impl<'a> Said<'a> {
         };
         Some(Self { key: key.as_value()?, value, stamp_us: stamp.as_unsigned()? })
     }
-}
-
-/// See [`LwwMap::before`].
-#[derive(Clone, Copy)]
-struct Replaced {
-    term: u64,
-    visible: Shape,
-    /// The timestamp of the value, if there was one.
-    value_us: Option<u64>,
-}
-
-impl Replaced {
-    const NOTHING: Self = Self { term: 0, visible: Shape::NOTHING, value_us: None };
 }
 
 /// The string handle type of a storage.
@@ -106,6 +120,9 @@ pub struct Needs {
     peak_bytes: usize,
     /// The latest timestamp among the replaced entries.
     latest_us: u64,
+    /// The last generation that the writes create.
+    #[cfg(feature = "alloc")]
+    new_generation: Option<super::typed_entry::GenerationId>,
 }
 
 impl Needs {
@@ -154,7 +171,7 @@ impl<S: Storage> LwwMap<S> {
     #[must_use]
     pub fn len(&self) -> usize {
         let reserved = self.reserved.as_deref().map_or(0, |reserved| reserved.keys);
-        self.slots.len() - (self.tombstones.len + self.free.len + reserved) as usize - self.hidden()
+        self.slots.len() - (self.tombstones.len + self.free.len + reserved) as usize - self.hidden_slots()
     }
 
     /// Whether the map has no keys.
@@ -166,7 +183,32 @@ impl<S: Storage> LwwMap<S> {
     /// How many more keys fit.
     #[must_use]
     pub fn room(&self) -> usize {
-        self.slots.room() + self.free.len as usize
+        (self.slots.room() + self.free.len as usize).saturating_sub(self.packed_totals().used.entries)
+    }
+
+    /// Whether `at` is the number of a [packed](packed) entry, and not of a slot.
+    #[cfg(feature = "alloc")]
+    #[inline(always)]
+    const fn is_packed(at: u32) -> bool {
+        S::ADJUSTABLE && at & slot::PACKED != 0
+    }
+
+    #[inline(always)]
+    fn packed_totals(&self) -> &PackedTotals {
+        match self.lifetimes.as_deref() {
+            #[cfg(feature = "alloc")]
+            Some(lifetimes) => &lifetimes.packed.totals,
+            _ => &PackedTotals::NONE,
+        }
+    }
+
+    #[inline(always)]
+    fn measure(&self) -> Measure {
+        match self.lifetimes.as_deref() {
+            #[cfg(feature = "alloc")]
+            Some(lifetimes) => lifetimes.packed.measure,
+            _ => Measure::Spelled,
+        }
     }
 
     #[doc(hidden)]
@@ -185,43 +227,57 @@ impl<S: Storage> LwwMap<S> {
     /// The number of tombstones. Each occupies the slot of one key.
     #[must_use]
     pub fn tombstones(&self) -> usize {
-        if Self::IS_THERE { self.tombstones.len as usize } else { 0 }
+        if Self::IS_THERE { self.tombstones.len as usize + self.packed_totals().tombstones } else { 0 }
     }
 
     #[doc(hidden)]
     /// Adds the space that a write needs to `needs`. `frees` credits the overwritten value; if a key is written several
     /// times, only the last write may set it.
     pub fn count(&self, needs: &mut Needs, key: Value<'_>, value: Value<'_>, frees: bool) {
-        let found = self.find(key);
+        self.count_sized(needs, key, value.size(self.measure()), frees);
+    }
+
+    /// [`LwwMap::count`] for a value that is charged `size` bytes.
+    #[inline(always)]
+    fn count_sized(&self, needs: &mut Needs, key: Value<'_>, size: usize, frees: bool) {
+        #[cfg(feature = "alloc")]
+        if let Some(key) = self.packed_key(key) {
+            return self.count_packed(needs, key, self.locate(key), size, frees);
+        }
+        let found = self.find_slot(key).and_then(|at| self.slots.get(at as usize));
         needs.keys += usize::from(found.is_none());
-        needs.latest_us = needs.latest_us.max(self.replaced_us(found));
+        needs.latest_us = needs.latest_us.max(self.replaced_us(found.map(|slot| slot.stamp_us)));
         if !S::Texts::SHARED {
             return;
         }
         let key_bytes = if found.is_none() { text_len(Some(key)) } else { 0 };
         needs.key_bytes += key_bytes;
-        needs.added += text_len(Some(value)) + key_bytes;
-        let old = found.filter(|_| frees).and_then(|at| self.slots.get(at as usize));
-        needs.freed += old.map_or(0, |old| old.value.bytes(&self.texts).len());
+        needs.added += size + key_bytes;
+        needs.freed += found.filter(|_| frees).map_or(0, |old| old.value.size(&self.texts));
         needs.peak_bytes = needs.peak_bytes.max(needs.added.saturating_sub(needs.freed));
     }
 
-    #[doc(hidden)]
+    /// Like [`LwwMap::count`], and credits the overwritten value.
+    #[cfg(feature = "alloc")]
+    pub(crate) fn count_raw(&self, needs: &mut Needs, key: Value<'_>, value: super::raw::Raw<'_>) {
+        self.count_sized(needs, key, value.size(self.measure()), true);
+    }
+
     /// The timestamp that a write must exceed. For a missing key this is the GC watermark, because its tombstone may
     /// have been purged.
-    fn replaced_us(&self, found: Option<u32>) -> u64 {
+    fn replaced_us(&self, stored_us: Option<u64>) -> u64 {
         let floor_us = self.watermark.stamp_us;
-        let stamp_us = found.and_then(|at| self.slots.get(at as usize)).map_or(floor_us, |slot| slot.stamp_us);
+        let stamp_us = stored_us.unwrap_or(floor_us);
         // At level 1 a node that missed a deletion still stores the old value, while others store the tombstone.
         let lifetimes = self.lifetimes.as_deref();
-        lifetimes.map_or(stamp_us, |lifetimes| stamp_us.max(floor_us).max(lifetimes.generations.latest_head_us))
+        lifetimes.map_or(stamp_us, |lifetimes| stamp_us.max(floor_us).max(lifetimes.latest_head_us))
     }
 
     #[doc(hidden)]
     /// The timestamp that a write of `key` must exceed: that of its last write or deletion, or the GC watermark.
     #[must_use]
     pub fn before_us(&self, key: Value<'_>) -> u64 {
-        self.replaced_us(self.find(key))
+        self.replaced_us(self.stamp_us(key))
     }
 
     #[doc(hidden)]
@@ -250,9 +306,19 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// The slot of a key or of its tombstone.
+    /// The slot of a key or of its tombstone. For a head or a part of a typed key, a number that can be used like a
+    /// slot until the map changes.
     #[must_use]
+    #[inline(always)]
     pub fn find(&self, key: Value<'_>) -> Option<u32> {
+        #[cfg(feature = "alloc")]
+        if self.packed_key(key).is_some() {
+            return self.record_of(key).map(|record| record.at);
+        }
+        self.find_slot(key)
+    }
+
+    fn find_slot(&self, key: Value<'_>) -> Option<u32> {
         self.index.find(key.index_hash(self.key), |at| {
             self.slots.get(at as usize).is_some_and(|slot| slot.key.is(key, &self.texts))
         })
@@ -262,8 +328,18 @@ impl<S: Storage> LwwMap<S> {
     /// The key, value and timestamp in a slot from [`LwwMap::find`]. A tombstone has no value.
     #[must_use]
     pub fn slot(&self, at: u32) -> Option<(Value<'_>, Option<Value<'_>>, u64)> {
+        if_packed!(at, self.packed_slot(at));
         let slot = self.slots.get(at as usize)?;
-        Some((slot.key.get(&self.texts)?, slot.value.get(&self.texts), slot.stamp_us))
+        Some((slot.key.get(&self.texts)?, self.value_in(slot), slot.stamp_us))
+    }
+
+    #[inline(always)]
+    fn value_in<'s>(&'s self, slot: &'s Slot<Handle<S>>) -> Option<Value<'s>> {
+        match &slot.value {
+            #[cfg(feature = "alloc")]
+            Stored::Binary(..) => slot.value.raw(&self.texts).map(|value| self.spelled(value)),
+            value => value.get(&self.texts),
+        }
     }
 
     /// The value and timestamp of a key.
@@ -277,16 +353,19 @@ impl<S: Storage> LwwMap<S> {
     /// The timestamp of the last known write or deletion of a key.
     #[must_use]
     pub fn stamp_us(&self, key: Value<'_>) -> Option<u64> {
-        Some(self.slots.get(self.find(key)? as usize)?.stamp_us)
+        #[cfg(feature = "alloc")]
+        if self.is_level_1() && is_reserved(key) {
+            return self.record_of(key).map(|record| record.stamp_us);
+        }
+        Some(self.slots.get(self.find_slot(key)? as usize)?.stamp_us)
     }
 
     #[doc(hidden)]
     /// The slots of all keys from slot `first` on, excluding reserved keys. A key keeps its slot until it is deleted.
     pub fn places_from(&self, first: u32) -> impl Iterator<Item = u32> {
         let slots = self.slots.get(first as usize..).unwrap_or(&[]);
-        let is_shown = |slot: &Slot<_>| {
-            slot.value.get(&self.texts).is_some() && slot.key.get(&self.texts).is_some_and(|key| !is_reserved(key))
-        };
+        let is_shown =
+            |slot: &Slot<_>| !slot.is_tombstone() && slot.key.get(&self.texts).is_some_and(|key| !is_reserved(key));
         slots.iter().zip(first..).filter(move |(slot, at)| is_shown(slot) && !self.is_gone(*at)).map(|(_, at)| at)
     }
 
@@ -299,14 +378,24 @@ impl<S: Storage> LwwMap<S> {
     /// All keys with their values and timestamps, in no particular order, excluding [reserved
     /// keys](crate::ReservedKey).
     pub fn iter(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
-        self.stored().filter(|(key, ..)| !is_reserved(*key)).map(|(key, value, stamp_us)| (key, plain(value), stamp_us))
+        self.stored_slots()
+            .filter(|(key, ..)| !is_reserved(*key))
+            .map(|(key, value, stamp_us)| (key, plain(value), stamp_us))
     }
 
     /// Like [`LwwMap::iter`], but includes [reserved keys](crate::ReservedKey) and returns values in their stored form:
-    /// see [`Expiring`](crate::Expiring).
+    /// see [`Expiring`](crate::Expiring). Binary values and the entries of typed keys are spelled as text for this, and
+    /// the map keeps that text until the node's next input.
     pub fn stored(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
+        let stored = self.stored_slots();
+        #[cfg(feature = "alloc")]
+        let stored = stored.chain(self.stored_packed());
+        stored
+    }
+
+    fn stored_slots(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
         let visible = self.slots.iter().zip(0..).filter(|(_, at)| !self.is_gone(*at));
-        visible.filter_map(|(slot, _)| Some((slot.key.get(&self.texts)?, slot.value.get(&self.texts)?, slot.stamp_us)))
+        visible.filter_map(|(slot, _)| Some((slot.key.get(&self.texts)?, self.value_in(slot)?, slot.stamp_us)))
     }
 
     #[doc(hidden)]
@@ -323,174 +412,15 @@ impl<S: Storage> LwwMap<S> {
         Entry::two(DELETE, [key.into(), Arg::unsigned(stamp_us)])
     }
 
-    fn overwrite(&mut self, at: u32, dot: Dot, value: Option<Value<'_>>, stamp_us: u64) -> Result<(), Refused> {
-        let old = self.slots.get(at as usize).map(|slot| &slot.value);
-        let new = match (old, value) {
-            (Some(Stored::Text(handle)), Some(Value::Text(text))) if self.texts.overwrite(handle, text) => None,
-            _ => {
-                self.make_room(text_len(value), old.map_or(0, |old| old.bytes(&self.texts).len()))?;
-                Some(self.keep(value, owner(at, true))?)
-            }
-        };
-        self.unlink(at);
-        if let Some(slot) = self.slots.get_mut(at as usize) {
-            if let Some(new) = new {
-                slot.value.release(&mut self.texts);
-                slot.value = new;
-            }
-            (slot.stamp_us, slot.link) = (stamp_us, Link::new(dot.seq, dot.row.0));
-        }
-        self.link(at, dot);
-        Ok(())
-    }
-
-    fn insert(&mut self, dot: Dot, key: Value<'_>, value: Option<Value<'_>>, stamp_us: u64) -> Result<u32, Refused> {
-        let full = Refused::Full(Bound::Keys(self.slots.limit()));
-        if self.room() == 0 {
-            return Err(full);
-        }
-        self.make_room(text_len(Some(key)) + text_len(value), 0)?;
-        let free = self.free.first;
-        let at = if free == NONE { self.slots.len() as u32 } else { free };
-        let Self { slots, texts, index, .. } = self;
-        if !index.insert(key.index_hash(self.key), at, hashes(slots, texts, self.key)) {
-            return Err(full);
-        }
-        if let Some(accounting) = self.accounting.as_deref_mut() {
-            accounting.key_bytes += text_len(Some(key));
-        }
-        let link = Link::new(dot.seq, dot.row.0);
-        let (key, value) = (self.keep(Some(key), owner(at, false))?, self.keep(value, owner(at, true))?);
-        let slot = Slot { key, value, stamp_us, link };
-        if free == NONE {
-            self.slots.push(slot).map_err(|_| full)?;
-        } else {
-            self.free.take(&mut self.slots, at);
-            if let Some(place) = self.slots.get_mut(at as usize) {
-                *place = slot;
-            }
-        }
-        self.link(at, dot);
-        Ok(at)
-    }
-
-    /// Removes a slot from its row's tree and, if it is a tombstone, from the tombstone queue.
-    #[inline]
-    fn unlink(&mut self, at: u32) {
-        let old = self.slots.get(at as usize).map(Slot::row);
-        if let Some(ends) = old.and_then(|row| self.ends.get_mut(row.at())) {
-            ends.remove(&mut self.slots, at);
-        }
-        if self.slots.get(at as usize).is_some_and(Slot::is_tombstone) {
-            self.tombstones.take(&mut self.slots, at);
-        }
-    }
-
-    /// Inserts a slot into its row's tree and, if it is a tombstone, into the tombstone queue.
-    fn link(&mut self, at: u32, dot: Dot) {
-        if let Some(ends) = self.ends.grown_to(dot.row.at(), Ends::empty()) {
-            ends.insert(&mut self.slots, at);
-        }
-        if self.slots.get(at as usize).is_some_and(Slot::is_tombstone) {
-            self.tombstones.add(&mut self.slots, at, self.era);
-        }
-    }
-
-    /// Turns a write into a tombstone that is not queued yet.
-    fn take_value(&mut self, causality: &Causality<S>, at: u32) {
-        let before = self.before(causality, at);
-        if let Some(slot) = self.slots.get_mut(at as usize) {
-            slot.value.release(&mut self.texts);
-        }
-        self.after(causality, at, before);
-    }
-
-    /// Frees a slot, whether it stores a value or a tombstone.
-    fn remove(&mut self, causality: &Causality<S>, at: u32) {
-        if self.slots.get(at as usize).is_some_and(Slot::is_tombstone) {
-            self.tombstones.take(&mut self.slots, at);
-        } else {
-            self.take_value(causality, at);
-        }
-        self.free(at);
-    }
-
-    /// Captures what a slot contributes to the derived state, before its value changes.
-    #[inline]
-    fn before(&self, causality: &Causality<S>, at: u32) -> Replaced {
-        let Some(slot) = self.slots.get(at as usize) else { return Replaced::NOTHING };
-        let visible = if self.is_hidden(at) { Shape::NOTHING } else { Shape::of(&slot.value, &self.texts) };
-        Replaced { term: self.term(at, causality), visible, value_us: (!slot.is_tombstone()).then_some(slot.stamp_us) }
-    }
-
-    /// Updates the fingerprint, the deadline, the counter totals and the name index after a slot's value has changed.
-    #[inline]
-    fn after(&mut self, causality: &Causality<S>, at: u32, before: Replaced) {
-        self.restart_lifetime(at);
-        self.fingerprint = self.fingerprint.wrapping_sub(before.term).wrapping_add(self.term(at, causality));
-        if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize)) {
-            let shape = Shape::of(&slot.value, &self.texts);
-            if let Some(key) = reserved.note(&slot.key, &self.texts, self.key, [before.visible, shape]) {
-                if before.value_us.is_some() != shape.has_value {
-                    reserved.names.update(at, key, self.key, shape.has_value);
-                }
-                self.apply_offset(causality, at);
-            }
-        }
-        self.update_generation(causality, at, before.value_us, before.visible.has_value);
-        #[cfg(feature = "alloc")]
-        self.follow_change(at, before.value_us.filter(|_| before.visible.has_value));
-    }
-
-    /// Frees the slot of a tombstone that has already been removed from the queue.
-    fn free(&mut self, at: u32) {
-        let Self { slots, texts, index, .. } = self;
-        let Some((row, key)) = slots.get(at as usize).and_then(|slot| Some((slot.row(), slot.key.get(texts)?))) else {
-            return;
-        };
-        index.remove(key.index_hash(self.key), at, hashes(slots, texts, self.key));
-        if let Some(accounting) = self.accounting.as_deref_mut() {
-            accounting.key_bytes -= text_len(Some(key));
-        }
-        if let Some(ends) = self.ends.get_mut(row.at()) {
-            ends.remove(&mut self.slots, at);
-        }
-        if let Some(slot) = self.slots.get_mut(at as usize) {
-            slot.key.release(&mut self.texts);
-        }
-        self.free.add(&mut self.slots, at, 0);
-    }
-
     /// Whether a value is within the string limit.
-    pub(crate) fn fits(&self, value: Value<'_>) -> bool {
-        match value {
-            // JSON needs at most 6 bytes for each byte, so short strings are not scanned.
-            Value::Text(text) => {
-                S::ADJUSTABLE && text.len() <= self.text_bytes / 6 || json_len(text) <= self.text_bytes
-            }
-            Value::Int(_) => true,
-        }
+    pub(crate) fn fits(&self, value: impl Content) -> bool {
+        value.is_within::<S>(self.text_bytes)
     }
 
-    fn make_room(&mut self, bytes: usize, freed: usize) -> Result<(), Refused> {
-        if self.accounting.is_some() {
-            self.trim();
-        }
-        let fits = self.texts.make_room(bytes, freed, &mut *self.slots);
-        if fits { Ok(()) } else { Err(Refused::Full(self.texts_full())) }
-    }
-
-    /// Stores a value. The caller must have called `make_room`.
-    fn keep(&mut self, value: Option<Value<'_>>, owner: u32) -> Result<Stored<Handle<S>>, Refused> {
-        match value {
-            None => Ok(Stored::NOTHING),
-            Some(Value::Int(int)) => Ok(Stored::Int(int)),
-            Some(Value::Text(text)) => {
-                let kept = self.texts.append(text, owner);
-                debug_assert!(kept.is_some(), "room was made for the string");
-                kept.map(Stored::Text).ok_or(Refused::Full(self.texts_full()))
-            }
-        }
+    /// The bytes that a value is charged.
+    #[inline(always)]
+    fn size_of(&self, value: Option<impl Content>) -> usize {
+        value.map_or(0, |value| value.size(self.measure()))
     }
 }
 
@@ -509,10 +439,38 @@ pub(super) fn order<S: Storage>(causality: &Causality<S>, one: RowId, other: Row
 }
 
 impl<S: Storage> LwwMap<S> {
+    /// Whether `said` does not replace a stored entry with this timestamp and row, which may be a tombstone.
+    #[inline(always)]
+    fn is_older<V>(causality: &Causality<S>, dot: Dot, said: &Said<'_, V>, stored: (u64, bool), row: RowId) -> bool {
+        let stamps = (said.stamp_us, said.value.is_none()).cmp(&stored);
+        stamps.then_with(|| order(causality, dot.row, row)).is_le()
+    }
+
     /// Whether the slot's entry is at least as new as `said`.
-    fn is_superseded(causality: &Causality<S>, dot: Dot, said: &Said<'_>, slot: &Slot<Handle<S>>) -> bool {
-        let stamps = (said.stamp_us, said.value.is_none()).cmp(&(slot.stamp_us, slot.is_tombstone()));
-        stamps.then_with(|| order(causality, dot.row, slot.row())).is_le()
+    fn is_superseded<V>(causality: &Causality<S>, dot: Dot, said: &Said<'_, V>, slot: &Slot<Handle<S>>) -> bool {
+        Self::is_older(causality, dot, said, (slot.stamp_us, slot.is_tombstone()), slot.row())
+    }
+
+    /// Whether the map has an entry that is at least as new as `said`.
+    #[inline(always)]
+    fn includes<V>(&self, causality: &Causality<S>, dot: Dot, said: &Said<'_, V>) -> bool {
+        #[cfg(feature = "alloc")]
+        if self.is_level_1() && is_reserved(said.key) {
+            let is_newer =
+                |it: Record<'_>| Self::is_older(causality, dot, said, (it.stamp_us, it.value.is_none()), it.dot.row);
+            return self.record_of(said.key).is_some_and(is_newer);
+        }
+        let slot = self.find_slot(said.key).and_then(|at| self.slots.get(at as usize));
+        slot.is_some_and(|slot| Self::is_superseded(causality, dot, said, slot))
+    }
+
+    /// Checks the length of an entry's value, and its timestamp.
+    #[inline(always)]
+    fn validate(&self, causality: &Causality<S>, said: &Said<'_, impl Content>) -> Result<(), Refused> {
+        if said.value.is_some_and(|value| !self.fits(value)) {
+            return Err(Refused::Unreadable);
+        }
+        if causality.clock.is_possible(said.stamp_us) { Ok(()) } else { Err(Refused::ClockAhead) }
     }
 }
 
@@ -551,42 +509,16 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
 
     #[inline(never)]
     fn merge(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
-        let said = Said::of(entry).filter(|said| said.value.is_none_or(|value| self.fits(value)));
-        let said = said.ok_or(Refused::Unreadable)?;
-        let Said { key, value, stamp_us } = said;
-        if !causality.clock.is_possible(stamp_us) {
-            return Err(Refused::ClockAhead);
+        let said = Said::of(entry).ok_or(Refused::Unreadable)?;
+        #[cfg(feature = "alloc")]
+        if self.needs_decoding(&said) {
+            return self.merge_spelled(causality, dot, said);
         }
-        let found = self.find(key);
-        let (at, before) = match found.and_then(|at| Some((at, self.slots.get(at as usize)?))) {
-            Some((at, slot)) => {
-                if Self::is_superseded(causality, dot, &said, slot) {
-                    let _ = causality.clock.observe(stamp_us);
-                    self.close_holes(dot, key, stamp_us);
-                    return Ok(Merged::Superseded);
-                }
-                let before = self.before(causality, at);
-                self.overwrite(at, dot, value, stamp_us)?;
-                (at, before)
-            }
-            None => {
-                if !self.fits(key) {
-                    return Err(Refused::Unreadable);
-                }
-                (self.insert(dot, key, value, stamp_us)?, Replaced::NOTHING)
-            }
-        };
-        self.after(causality, at, before);
-        self.close_holes(dot, key, stamp_us);
-        // The clock ignores a timestamp that is far ahead.
-        let _ = causality.clock.observe(stamp_us);
-        Ok(Merged::Applied)
+        self.merge_slot(causality, dot, said)
     }
 
     fn covers(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>) -> bool {
-        let Some(said) = Said::of(entry) else { return true };
-        let slot = self.find(said.key).and_then(|at| self.slots.get(at as usize));
-        slot.is_some_and(|slot| Self::is_superseded(causality, dot, &said, slot))
+        Said::of(entry).is_none_or(|said| self.includes(causality, dot, &said))
     }
 
     fn check(
@@ -610,8 +542,8 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
         // An integer stands in for a tombstone, since neither uses string space.
         self.count(&mut needs, key, value.unwrap_or(Value::Int(0)), true);
         // The deletion of a stored key only frees space, so it never competes with the staged changes.
-        if value.is_some() || needs.keys > 0 {
-            needs.peak_bytes += waiting.bytes;
+        if value.is_some() || needs.keys > 0 || S::ADJUSTABLE && needs.peak_bytes > 0 {
+            needs.peak_bytes += self.measure().staged(waiting.bytes);
         }
         if needs.keys > 0 {
             needs.keys += waiting.entries;
@@ -621,14 +553,24 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
     }
 
     fn seek(&self, row: RowId, after: u64) -> Option<At> {
-        self.ends.get(row.at())?.seek(&self.slots, after).map(At::slot)
+        let slot = self.ends.get(row.at()).and_then(|ends| ends.seek(&self.slots, after));
+        #[cfg(feature = "alloc")]
+        if let packed @ Some(_) = after.checked_add(1).and_then(|seq| self.first_packed(row, seq)) {
+            return self.position(slot, packed);
+        }
+        slot.map(At::slot)
     }
 
     fn next(&self, at: At) -> Option<At> {
+        #[cfg(feature = "alloc")]
+        if S::ADJUSTABLE && at.step != 0 || Self::is_packed(at.slot) {
+            return self.next_position(at);
+        }
         Ends::next(&self.slots, at.slot).map(At::slot)
     }
 
     fn seq(&self, at: At) -> u64 {
+        if_packed!(at.slot, self.dot(at.slot).map_or(0, |dot| dot.seq));
         self.slots.get(at.slot as usize).map_or(0, |slot| slot.link.seq)
     }
 
@@ -651,7 +593,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
     }
 
     fn fingerprint(&self) -> u64 {
-        mix(self.fingerprint.rotate_left(2))
+        mix(self.fingerprint.wrapping_add(self.packed_totals().term).rotate_left(2))
     }
 }
 

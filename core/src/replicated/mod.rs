@@ -13,6 +13,8 @@ mod membership;
 #[cfg(feature = "alloc")]
 mod name_set;
 mod product;
+#[cfg(feature = "alloc")]
+pub(crate) mod raw;
 mod replica;
 mod reserved;
 mod set;
@@ -29,11 +31,13 @@ pub use chain::{Ends, Link, Linked};
 pub use change::Change;
 pub use counter::{Counter, Sign};
 #[cfg(feature = "alloc")]
-pub use map::PREFETCH_KEYS_MAX;
+pub(crate) use map::NO_DEADLINE;
 pub(crate) use map::{Anchor, Known, Queue, Stage};
 pub use map::{GcWatermark, LwwMap, Needs, StoreBudget};
 #[cfg(feature = "alloc")]
-pub(crate) use map::{Order, Upkeep};
+pub use map::{Occupant, PREFETCH_KEYS_MAX};
+#[cfg(feature = "alloc")]
+pub(crate) use map::{Order, Record, Upkeep};
 pub use membership::{Membership, Status, forgotten_after, forgotten_session};
 #[cfg(feature = "alloc")]
 pub use name_set::NameSet;
@@ -45,8 +49,6 @@ pub use set::BroadcastSet;
 pub use staged::{Committed, Mark, Waiting};
 pub use store::{Cursor, Store};
 pub use typed_entry::Kind;
-#[cfg(feature = "alloc")]
-pub(crate) use {map::NO_DEADLINE, reserved::plain};
 
 /// How the changes of a data type are sent under the `rumor` strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -1,10 +1,14 @@
 //! The state together with its version vector. This is the only place where an entry is applied and then its dot is
 //! marked.
 
+#[cfg(feature = "alloc")]
+use super::raw::Raw;
 use super::staged::Staged;
 use super::{Bound, GcWatermark, Lane, LwwMap, Membership, Merged, Product, Refused, Store, archive_node};
 use crate::causality::{Causality, Dot, Entry, HybridClock, Mark, RowId, RowRefused, Sum};
 use crate::id::NodeIndex;
+#[cfg(feature = "alloc")]
+use crate::id::Value;
 use crate::storage::Limits;
 
 /// The error message for clients of a node that is leaving or was removed.
@@ -210,7 +214,7 @@ impl<S: Product> Replica<S> {
         self.apply_inline(entry)
     }
 
-    /// Applies a local change under this node's next dot. This is the only place where dots are assigned. Returns
+    /// Applies a local change under this node's next dot. Only this and `write_raw` assign dots. Returns
     /// `None`, and uses no dot, if the state already includes the change. With a disk, the change is only staged, and
     /// merged once it is durable: see [`Replica::merge_staged`].
     ///
@@ -235,6 +239,25 @@ impl<S: Product> Replica<S> {
             }
             Merged::Superseded => Ok(None),
         }
+    }
+
+    /// [`Replica::update`] for a write of the store whose value is raw. Without a disk, a binary value is never spelled.
+    #[cfg(feature = "alloc")]
+    #[inline]
+    pub(crate) fn write_raw(&mut self, key: Value<'_>, value: Raw<'_>, stamp_us: u64) -> Result<Option<Made>, Refused> {
+        let (Some(row), false) = (self.open, self.is_staging()) else {
+            let spelled = matches!(value, Raw::Binary { .. }).then(|| value.spell());
+            let value = spelled.as_deref().map(Value::Text).or_else(|| value.as_value()).ok_or(Refused::Unreadable)?;
+            return self.apply(&LwwMap::<S>::write(key, value, stamp_us));
+        };
+        let dot = Dot { row, seq: self.causality.rows.get(row).frontier + 1 };
+        let said = super::map::Said { key, value: Some(value), stamp_us };
+        self.store.map.admit_raw(&self.causality, dot, said).map_err(Refused::Full)?;
+        let is_applied = self.store.map.merge_raw(&mut self.causality, dot, said)? == Merged::Applied;
+        Ok(is_applied.then(|| {
+            self.causality.rows.mark(dot);
+            Made { dot, lane: Lane::Push }
+        }))
     }
 
     /// Records whether some peer has no capacity for this node's row. If so, local changes are rejected, because they

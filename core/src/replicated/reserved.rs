@@ -41,6 +41,14 @@ pub(super) fn has_mark(bytes: &[u8]) -> bool {
     bytes.starts_with(MARK.as_bytes())
 }
 
+/// The start of a text, which has its TTL and is too long for an integer if the text is. O(1).
+#[inline]
+pub(super) fn start_of(text: &[u8]) -> &str {
+    const BYTES: usize = 44;
+    let end = text.get(..=BYTES).map_or(Some(text.len()), |start| start.iter().rposition(|byte| byte & 0xc0 != 0x80));
+    end.and_then(|end| core::str::from_utf8(&text[..end]).ok()).unwrap_or("")
+}
+
 /// Whether a key starts like that of a counter part, an offset or an element.
 #[inline]
 pub(super) fn may_be_named(key: &[u8]) -> bool {

@@ -16,8 +16,9 @@
 //! Numbers in keys have a fixed number of base 32 digits. The parts of a root use the key that a head with the root's
 //! timestamp and writer 0 would have. A key that is not plain text in database 0 is spelled `¦k`, the database, and
 //! then `s` and its text or `b` and base64.
+#![cfg_attr(not(feature = "alloc"), allow(dead_code, reason = "typed keys are read and written only on the heap"))]
 
-use super::reserved::{MARK, plain};
+use super::reserved::{has_mark, plain};
 use crate::id::{Value, fast_hash_bytes};
 
 /// Databases 0 to 15 belong to clients, and the last one to named counters with a TTL.
@@ -96,7 +97,7 @@ impl GenerationId {
     }
 }
 
-/// How heads and parts are grouped in indexes. Heads come first, so that one range finds them.
+/// How heads and parts are grouped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
     Head = 1,
@@ -110,9 +111,28 @@ pub(crate) enum Class {
     Field,
 }
 
+impl Class {
+    /// The class of a valid entry, from what its key has after the key of its head.
+    #[inline]
+    pub(crate) const fn of_name(name: &[u8]) -> Self {
+        match name {
+            [] => Self::Head,
+            [b't', ..] => Self::Override,
+            [b'n', ..] => Self::Count,
+            [b'f', ..] => Self::Field,
+            _ => Self::Member,
+        }
+    }
+}
+
+/// Whether the entry with this after the key of its head makes a field or member exist.
+#[inline]
+pub(crate) fn is_member(suffix: &[u8]) -> bool {
+    Class::of_name(suffix) == Class::Member || FieldTag::of(suffix).is_some_and(FieldTag::is_head)
+}
+
 /// What the key of a [`Class::Field`] part has between the key of its generation's head and its name.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "alloc"), allow(dead_code, reason = "fields are read only on the heap"))]
 pub(crate) struct FieldTag {
     /// The root or head of the field.
     pub(crate) anchor: GenerationId,
@@ -174,7 +194,7 @@ impl<'a> TypedEntry<'a> {
         };
         database_of(key)?;
         let name = if class < Class::Member { "" } else { suffix.get(tag.map_or(0, |_| FieldTag::BYTES)..)? };
-        let is_member = class == Class::Member || tag.is_some_and(FieldTag::is_head);
+        let is_member = is_member(suffix.as_bytes());
         Some(Self { key, id, class, head: text.get(..text.len() - suffix.len())?, name, is_member })
     }
 }
@@ -196,10 +216,16 @@ pub(crate) fn scan_position(suffix: &[u8]) -> u32 {
 /// The database of a root's key; `None` for all other reserved keys.
 #[inline]
 pub(crate) fn database_of(key: &str) -> Option<usize> {
-    if !key.starts_with(MARK) {
+    database_in(key.as_bytes())
+}
+
+/// [`database_of`] for the bytes of a key.
+#[inline]
+pub(crate) fn database_in(key: &[u8]) -> Option<usize> {
+    if !has_mark(key) {
         return Some(0);
     }
-    let (database, name) = number::<1>(key.strip_prefix(KEY_PREFIX)?.as_bytes())?;
+    let (database, name) = number::<1>(key.strip_prefix(KEY_PREFIX.as_bytes())?)?;
     Some(database as usize).filter(|database| *database < DATABASES && matches!(name, [b's' | b'b', ..]))
 }
 

@@ -10,6 +10,10 @@ use super::{Buf, Limits, Owners, Scratch, TEXTS, Text, Texts, longest_text};
 
 /// Size of the header before each string: a 32-bit owner and a 32-bit length.
 const HEADER: usize = 8;
+/// Spare memory per key, because the page of a typed key can be larger than what its entries are charged.
+const UNCHARGED_BYTES: usize = 32;
+/// The owner of the garbage that a shortened string leaves.
+const NO_OWNER: u32 = u32::MAX >> 1;
 /// Bytes that compaction scans for each byte added.
 const SCAN_RATIO: usize = 16;
 /// Compaction starts when garbage exceeds an eighth of the live bytes plus this amount (less in a small arena).
@@ -34,6 +38,8 @@ pub struct Arena {
     limit: usize,
     /// Total bytes of the live strings.
     live: usize,
+    /// What is charged against the limit minus `live`, modulo the range of the type.
+    excess: usize,
     strings: usize,
     pass: Option<Pass>,
     wide: bool,
@@ -63,6 +69,10 @@ impl Span {
         let start = self.start as usize + HEADER;
         start..start + self.len as usize
     }
+}
+
+fn header(owner: u32, len: usize) -> [u8; HEADER] {
+    ((len as u64) << 32 | u64::from(owner)).to_le_bytes()
 }
 
 impl Arena {
@@ -126,13 +136,14 @@ impl Texts for Arena {
 
     fn with_limits(limits: &Limits) -> Self {
         let longest = HEADER + limits.text_bytes;
-        let guaranteed = limits.store_text_bytes.saturating_add(2 * HEADER * limits.keys);
-        let memory = guaranteed.saturating_add(guaranteed / 2).saturating_add(8 * longest);
+        let guaranteed = limits.store_text_bytes.saturating_add((2 * HEADER + UNCHARGED_BYTES) * limits.keys);
+        let memory = guaranteed.saturating_add(guaranteed / 2).saturating_add(8 * longest).min(u32::MAX as usize);
         Self {
             memory: GrowingBuf::with_limit(memory),
             peak: 0,
             limit: limits.store_text_bytes,
             live: 0,
+            excess: 0,
             strings: 0,
             pass: None,
             wide: false,
@@ -165,7 +176,7 @@ impl Texts for Arena {
     }
 
     fn room(&self) -> usize {
-        self.limit.saturating_sub(self.live)
+        self.limit.saturating_sub(self.live.wrapping_add(self.excess))
     }
 
     fn make_room(&mut self, bytes: usize, freed: usize, owners: &mut (impl Owners<Span> + ?Sized)) -> bool {
@@ -219,6 +230,52 @@ impl Texts for Arena {
     fn overwrite(&mut self, handle: &Span, text: &str) -> bool {
         let place = self.memory.get_mut(handle.text()).filter(|place| place.len() == text.len());
         place.map(|place| place.copy_from_slice(text.as_bytes())).is_some()
+    }
+
+    #[inline]
+    fn append_bytes(&mut self, pieces: &[&[u8]], owner: u32) -> Option<Span> {
+        let len: usize = pieces.iter().map(|piece| piece.len()).sum();
+        let span = Span { start: self.memory.len() as u32, len: len as u32 };
+        if HEADER + len > self.memory.room() {
+            return None;
+        }
+        self.memory.extend_all(&header(owner, len));
+        pieces.iter().for_each(|piece| _ = self.memory.extend_all(piece));
+        self.live += len;
+        self.strings += 1;
+        self.charge(len, 0);
+        Some(span)
+    }
+
+    fn release_bytes(&mut self, handle: &Span) {
+        self.release(handle);
+        self.charge(0, handle.len as usize);
+    }
+
+    #[inline]
+    fn bytes_mut(&mut self, handle: &Span) -> &mut [u8] {
+        self.memory.get_mut(handle.text()).unwrap_or(&mut [])
+    }
+
+    fn resize(&mut self, handle: &mut Span, len: usize) {
+        let (start, old) = (handle.start as usize, handle.text());
+        let end = old.start + len;
+        let is_last = old.end == self.memory.len() && self.pass.is_none_or(|pass| pass.from <= start);
+        if is_last && end <= self.memory.limit() {
+            self.memory.resize(end, 0);
+        } else if let Some(garbage) = old.end.checked_sub(end + HEADER) {
+            self.memory[end..end + HEADER].copy_from_slice(&header(NO_OWNER, garbage));
+        } else {
+            return;
+        }
+        self.memory[start + HEADER / 2..old.start].copy_from_slice(&(len as u32).to_le_bytes());
+        (handle.len, self.live) = (len as u32, self.live + len - old.len());
+        self.charge(len, old.len());
+    }
+
+    #[inline]
+    fn charge(&mut self, old: usize, new: usize) {
+        self.excess = self.excess.wrapping_add(new).wrapping_sub(old);
     }
 
     #[inline]

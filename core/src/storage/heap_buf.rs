@@ -23,6 +23,14 @@ impl<T, const RESERVED: usize> GrowingBuf<T, RESERVED> {
         self.limit *= 2;
     }
 
+    /// The caller must respect the limit.
+    pub(super) fn resize(&mut self, len: usize, filler: T)
+    where
+        T: Clone,
+    {
+        self.items.resize(len, filler);
+    }
+
     /// Returns the memory beyond the last item to the allocator.
     pub(super) fn shrink(&mut self) {
         self.items.shrink_to_fit();

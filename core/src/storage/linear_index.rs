@@ -39,6 +39,12 @@ impl LinearIndex {
         core::iter::successors(first, move |(_, previous)| entry(previous.next))
     }
 
+    /// The slots that may have this hash.
+    #[inline]
+    pub(crate) fn matches(&self, hash: u64) -> impl Iterator<Item = u32> {
+        self.chain(hash as u32).filter(move |(_, entry)| entry.hash == hash as u32).map(|(slot, _)| slot)
+    }
+
     fn link(&mut self, hash: u32, slot: u32) {
         let bucket = self.bucket(hash);
         let next = core::mem::replace(&mut self.buckets[bucket], slot);
@@ -51,7 +57,12 @@ impl LinearIndex {
         if self.buckets.push(NONE).is_err() || added == 0 {
             return;
         }
-        let mut slot = core::mem::replace(&mut self.buckets[added - (1 << added.ilog2())], NONE);
+        let first = core::mem::replace(&mut self.buckets[added - (1 << added.ilog2())], NONE);
+        self.relink(first);
+    }
+
+    /// Distributes the chain that starts at `slot`.
+    fn relink(&mut self, mut slot: u32) {
         while let Some(&Entry { hash, next }) = self.entries.get(slot as usize) {
             self.link(hash, slot);
             slot = next;
@@ -105,6 +116,15 @@ impl Index for LinearIndex {
         }
         self.len -= 1;
     }
+
+    fn shrink_to(&mut self, slots: usize) {
+        while let Some(&first) = self.buckets.last().filter(|_| self.buckets.len() > slots.max(1)) {
+            self.buckets.truncate(self.buckets.len() - 1);
+            self.relink(first);
+        }
+        self.buckets.shrink_to(slots.max(1));
+        self.entries.shrink_to(slots.max(1));
+    }
 }
 
 #[cfg(test)]
@@ -127,6 +147,7 @@ mod tests {
                 if !inserts {
                     index.remove(hash(slot), slot, hash);
                     model.remove(&slot);
+                    index.shrink_to(model.last().map_or(0, |last| *last as usize + 1));
                 } else if !model.contains(&slot) {
                     let fits = model.len() < limit && (slot as usize) < 2 * limit;
                     prop_assert_eq!(index.insert(hash(slot), slot, hash), fits);

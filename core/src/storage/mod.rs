@@ -265,6 +265,9 @@ pub trait Index: Clone {
     fn insert(&mut self, hash: u64, slot: u32, hash_of: impl Fn(u32) -> u64) -> bool;
     /// Removes a slot, if it is in the index.
     fn remove(&mut self, hash: u64, slot: u32, hash_of: impl Fn(u32) -> u64);
+    #[doc(hidden)]
+    /// Returns the memory for the slots from `slots` on, none of which is in the index.
+    fn shrink_to(&mut self, _slots: usize) {}
 }
 
 /// The storage of a node: one container per class of capacity.

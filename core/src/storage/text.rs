@@ -88,6 +88,26 @@ pub trait Texts: Clone {
     fn overwrite(&mut self, _handle: &Self::Handle, _text: &str) -> bool {
         false
     }
+    #[doc(hidden)]
+    /// Like [`Texts::append`], for the concatenation of `pieces`. They need not be UTF-8, and are not
+    /// [charged](Texts::charge). Only the heap supports this and the four methods below.
+    fn append_bytes(&mut self, _pieces: &[&[u8]], _owner: u32) -> Option<Self::Handle> {
+        None
+    }
+    #[doc(hidden)]
+    /// Like [`Texts::release`], but leaves the charge.
+    fn release_bytes(&mut self, _handle: &Self::Handle) {}
+    #[doc(hidden)]
+    /// Returns the bytes of a handle's string for modification.
+    fn bytes_mut(&mut self, _handle: &Self::Handle) -> &mut [u8] {
+        &mut []
+    }
+    #[doc(hidden)]
+    /// Changes the length of an uncharged string if that is possible in place. Growth needs [`Texts::make_room`].
+    fn resize(&mut self, _handle: &mut Self::Handle, _len: usize) {}
+    #[doc(hidden)]
+    /// Replaces a charge of `old` bytes against [`Texts::limit`] by one of `new` bytes.
+    fn charge(&mut self, _old: usize, _new: usize) {}
     /// Whether the handle's string equals `text`.
     fn is(&self, handle: &Self::Handle, text: &str) -> bool;
 }

@@ -56,10 +56,10 @@ impl<S: Product> Transaction<'_, S> {
                 });
                 if let Some(own) = own {
                     part.truncate(head_bytes);
-                    push_digits(part, view.key_of(&own).get(head_bytes..).unwrap_or(&[]));
+                    push_digits(part, own.name);
                 }
             }
-            let total = own.map_or(Decimal::ZERO, |own| Decimal::of_part(view.value_of(&own))).plus(delta);
+            let total = own.map_or(Decimal::ZERO, |own| Decimal::of_part(own.text())).plus(delta);
             total.with_stored(|total| this.write(part, Some(total), NO_DEADLINE));
         });
     }
@@ -67,11 +67,9 @@ impl<S: Product> Transaction<'_, S> {
     /// Whether this node is the only one that can update a part: it wrote the part last, either in this epoch or in an
     /// earlier one whose writes it is sure to have.
     pub(super) fn may_continue(&self, part: &Live<'_>) -> bool {
-        let Source::Slot(slot) = part.source else { return true };
+        let Source::Stored { row, .. } = part.source else { return true };
         let causality = &self.replica.causality;
-        self.replica.store.map.written(slot).is_some_and(|(row, _)| {
-            Some(row) == self.replica.own_row()
-                || self.adopts_parts && causality.rows.get(row).node == causality.members.me()
-        })
+        Some(row) == self.replica.own_row()
+            || self.adopts_parts && causality.rows.get(row).node == causality.members.me()
     }
 }

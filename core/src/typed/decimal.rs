@@ -6,10 +6,11 @@ use alloc::format;
 use alloc::string::ToString as _;
 use core::fmt;
 
-use super::encoding::{Bytes, parse_integer};
+use super::encoding::parse_integer;
 use super::error::TypeError;
 use crate::id::Value;
 use crate::replicated::LwwMap;
+use crate::replicated::raw::Raw;
 use crate::storage::Storage;
 
 const PLACES: u32 = 17;
@@ -121,8 +122,8 @@ impl Decimal {
     }
 
     #[inline]
-    pub(super) fn to_bytes<S: Storage>(self, map: &LwwMap<S>) -> Bytes<'_> {
-        self.as_i64().map_or_else(|| Bytes::Text(map.lend(&self.to_string())), Bytes::Integer)
+    pub(super) fn to_raw<S: Storage>(self, map: &LwwMap<S>) -> Raw<'_> {
+        self.as_i64().map_or_else(|| Raw::Text(map.lend(&self.to_string()).as_bytes()), Raw::Int)
     }
 
     /// The result of a local increment by this number. `current` is `None` for a string that is not a number, and

@@ -1,4 +1,4 @@
-//! Converts between arbitrary bytes and the text that the store keeps. `replicated/typed_entry.rs` has the format.
+//! Converts between arbitrary bytes and the text of keys and entries. `replicated/typed_entry.rs` has the format.
 
 extern crate alloc;
 
@@ -9,10 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::id::{Value, json_len};
-use crate::replicated::typed_entry::{
-    BASE64_PREFIX, Class, DATABASES, GenerationId, HEAD_PREFIX, KEY_PREFIX, LENGTH_DIGITS, STAMP_DIGITS, TypedEntry,
-    WRITER_DIGITS, database_of, digits,
-};
+use crate::replicated::raw::{Raw, decode_base64};
+pub(super) use crate::replicated::raw::{push_utf8 as push_digits, spell_head};
+use crate::replicated::typed_entry::{BASE64_PREFIX, Class, DATABASES, KEY_PREFIX, TypedEntry, database_of, digits};
 use crate::replicated::{KeyText, is_reserved};
 
 /// The database of named counters that have a TTL. Clients use the databases below it.
@@ -103,7 +102,7 @@ pub(crate) fn counter_key(name: &str) -> Option<KeyText> {
     Some(text)
 }
 
-/// A string, as the store keeps it.
+/// A string, as entries spell it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bytes<'a> {
     /// A counter, or a value that was written as an integer. Its bytes are its decimal digits.
@@ -137,7 +136,7 @@ impl<'a> Bytes<'a> {
         match self {
             Self::Integer(int) => int.to_string().into_bytes().into(),
             Self::Text(text) => text.as_bytes().into(),
-            Self::Base64(text) => BASE64.decode(text).map_or(text.as_bytes().into(), Cow::Owned),
+            Self::Base64(text) => decode_base64(text.as_bytes()),
         }
     }
 
@@ -166,16 +165,18 @@ pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
 
 /// The stored form of a value.
 #[inline]
-pub(super) fn encode_value(bytes: &[u8]) -> Cow<'_, str> {
+pub(super) fn encode_value(bytes: &[u8]) -> Raw<'_> {
     let is_compact = |text: &str| text.len() <= ALWAYS_PLAIN_BYTES || json_len(text) <= text.len() / 3 * 4;
     match core::str::from_utf8(bytes) {
-        Ok(text) if !is_reserved(Value::Text(text)) && is_compact(text) => text.into(),
-        Ok(_) | Err(_) => {
-            let mut text = String::from(BASE64_PREFIX);
-            BASE64.encode_string(bytes, &mut text);
-            text.into()
-        }
+        Ok(text) if !is_reserved(Value::Text(text)) && is_compact(text) => Raw::Text(bytes),
+        Ok(_) | Err(_) => Raw::Binary { prefix: &[], bytes },
     }
+}
+
+/// Decodes what [`push_name`] has written.
+#[inline]
+pub(super) fn decode_name(spelled: &[u8]) -> Cow<'_, [u8]> {
+    spelled.strip_prefix(b"b").map_or_else(|| spelled.get(1..).unwrap_or(&[]).into(), decode_base64)
 }
 
 /// Appends the only spelling of the name of a key, field or member.
@@ -189,28 +190,12 @@ pub(super) fn push_name(text: &mut String, name: &[u8]) {
     }
 }
 
-#[inline]
-pub(super) fn push_digits(text: &mut String, digits: &[u8]) {
-    text.push_str(core::str::from_utf8(digits).unwrap_or(""));
-}
-
-/// Replaces `text` by the key of a generation's head, with which the keys of its parts start.
-pub(super) fn spell_head(text: &mut String, key: &str, id: GenerationId) {
-    text.clear();
-    text.push_str(HEAD_PREFIX);
-    let mut header = [0; STAMP_DIGITS + WRITER_DIGITS + LENGTH_DIGITS];
-    header[..STAMP_DIGITS].copy_from_slice(&digits::<STAMP_DIGITS>(id.stamp_us));
-    header[STAMP_DIGITS..][..WRITER_DIGITS].copy_from_slice(&digits::<WRITER_DIGITS>(id.writer));
-    header[STAMP_DIGITS + WRITER_DIGITS..].copy_from_slice(&digits::<LENGTH_DIGITS>(key.len() as u64));
-    push_digits(text, &header);
-    text.push_str(key);
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::replicated::typed_entry::GenerationId;
 
     fn bytes() -> impl Strategy<Value = std::vec::Vec<u8>> {
         prop_oneof![
@@ -224,8 +209,8 @@ mod tests {
         fn keys_values_and_members_round_trip(name in bytes(), member in bytes(), database in 0..16_u8, stamp_us: u64) {
             let key = Key::new(database, &name);
             prop_assert_eq!((key.database(), &*key.name().to_bytes()), (database, &name[..]));
-            let stored = encode_value(&name);
-            prop_assert_eq!(&*Bytes::of_value(Value::Text(&stored)).to_bytes(), &name[..]);
+            let (raw, spelled) = (encode_value(&name), encode_value(&name).spell());
+            prop_assert_eq!(&*Bytes::of_value(raw.as_value().unwrap_or(Value::Text(&spelled))).to_bytes(), &name[..]);
             let (id, mut text) = (GenerationId { stamp_us, writer: 7 }, String::new());
             spell_head(&mut text, key.as_str(), id);
             push_name(&mut text, &member);

@@ -11,13 +11,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::decimal::Decimal;
-use super::encoding::{Bytes, Key, push_digits, push_name, spell_head};
+use super::encoding::{Key, push_digits, push_name, spell_head};
 use super::error::TypeError;
 use super::overlay::Pending;
 use super::score::{score_in, spell_score};
 use super::transaction::Transaction;
 use super::view::{Live, Resolved, View};
 use crate::id::Value;
+use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::{
     Class, FieldTag, GenerationId, HEADER_BYTES, Kind, STAMP_DIGITS, TypedEntry, WRITER_DIGITS, digits,
 };
@@ -37,7 +38,7 @@ struct Part<'a> {
 struct Anchor<'a> {
     generation: GenerationId,
     id: GenerationId,
-    value: Value<'a>,
+    live: Live<'a>,
 }
 
 /// A field that exists.
@@ -60,8 +61,7 @@ impl<'a, S: Storage> View<'a, S> {
     /// Appends the heads and increments that a field has in one generation.
     fn collect_parts(&self, key: &str, generation: GenerationId, name: &str, parts: &mut Vec<Part<'a>>) {
         self.for_each_field_part(key, generation, name, |live| {
-            let tag = self.key_of(&live).get(HEADER_BYTES + key.len()..).and_then(FieldTag::of);
-            parts.extend(tag.map(|tag| Part { generation, tag, live }));
+            parts.extend(FieldTag::of(live.name).map(|tag| Part { generation, tag, live }));
         });
     }
 
@@ -77,18 +77,18 @@ impl<'a, S: Storage> View<'a, S> {
             spell_head(&mut text, key, generation);
             push_name(&mut text, name);
             if let Some(root) = self.live(&text) {
-                add(Anchor { generation, id: GenerationId::root(root.stamp_us), value: self.value_of(&root) });
+                add(Anchor { generation, id: GenerationId::root(root.stamp_us), live: root });
             }
             self.collect_parts(key, generation, text.get(HEADER_BYTES + key.len()..).unwrap_or(""), &mut parts);
         }
         for Part { generation, tag, live } in parts.iter().filter(|part| part.tag.is_head()) {
-            add(Anchor { generation: *generation, id: tag.anchor, value: self.value_of(live) });
+            add(Anchor { generation: *generation, id: tag.anchor, live: *live });
         }
         let newest = newest?;
         older.sort_unstable_by_key(|anchor| core::cmp::Reverse((anchor.id, anchor.generation)));
         let is_number = |value| resolved.newest.kind == Kind::SortedSet || Decimal::of_root(value).is_some();
         let joins = |(newer, older): &(&Anchor<'a>, &Anchor<'a>)| {
-            !newer.id.is_root() && (!older.id.is_root() || is_number(older.value))
+            !newer.id.is_root() && (!older.id.is_root() || is_number(older.live.text()))
         };
         older.truncate(core::iter::once(&newest).chain(&older).zip(&older).take_while(joins).count());
         parts.sort_unstable_by_key(|part| part.tag.writer);
@@ -113,9 +113,12 @@ impl<'a, S: Storage> Field<'a, S> {
     /// `None` if the root is not a number.
     fn sum(&self) -> Option<Decimal> {
         self.anchors().try_fold(Decimal::ZERO, |sum, anchor| {
-            let base =
-                if anchor.id.is_root() { Decimal::of_root(anchor.value)? } else { Decimal::of_part(anchor.value) };
-            let totals = self.increments(anchor).map(|part| Decimal::of_part(self.view.value_of(&part.live)));
+            let base = if anchor.id.is_root() {
+                Decimal::of_root(anchor.live.text())?
+            } else {
+                Decimal::of_part(anchor.live.text())
+            };
+            let totals = self.increments(anchor).map(|part| Decimal::of_part(part.live.text()));
             Some(totals.fold(sum.plus(base), Decimal::plus))
         })
     }
@@ -125,21 +128,21 @@ impl<'a, S: Storage> Field<'a, S> {
     pub(super) fn score(&self) -> f64 {
         let or_zero = |number: f64| if number.is_nan() { 0.0 } else { number };
         let scores = self.anchors().map(|anchor| {
-            let base = score_in(anchor.value);
-            let scores = self.increments(anchor).map(|part| score_in(self.view.value_of(&part.live)));
+            let base = score_in(anchor.live.text());
+            let scores = self.increments(anchor).map(|part| score_in(part.live.text()));
             scores.reduce(|sum, score| sum + or_zero(score - base)).unwrap_or(base)
         });
         // Adding to 0 also turns -0 into 0.
         or_zero(scores.fold(0.0, |sum, score| sum + score))
     }
 
-    pub(super) fn value(&self, kind: Kind) -> Bytes<'a> {
+    pub(super) fn value(&self, kind: Kind) -> Raw<'a> {
         if !self.is_counter() {
-            return Bytes::of_value(self.newest.value);
+            return self.newest.live.value;
         } else if kind == Kind::SortedSet {
-            return Bytes::Text(self.view.map.lend(&spell_score(self.score())));
+            return Raw::Text(self.view.map.lend(&spell_score(self.score())).as_bytes());
         }
-        self.sum().map_or(Bytes::of_value(self.newest.value), |sum| sum.to_bytes(self.view.map))
+        self.sum().map_or(self.newest.live.value, |sum| sum.to_raw(self.view.map))
     }
 }
 
@@ -202,7 +205,7 @@ impl<S: Product> Transaction<'_, S> {
             return Ok(sum);
         };
         let (target, score) = self.own_increment(&field);
-        let score = score_in(score.unwrap_or(field.newest.value)) + delta;
+        let score = score_in(score.unwrap_or(field.newest.live.text())) + delta;
         self.write_part(key, target, name, Value::Text(&spell_score(score)));
         // Several writers' scores are added in another order, which can round differently.
         Ok(self.view().field(key, resolved, name).map_or(sum, |field| field.score()))
@@ -215,7 +218,7 @@ impl<S: Product> Transaction<'_, S> {
         let own =
             field.increments(field.newest).find(|part| part.tag.writer == writer || self.may_continue(&part.live));
         let tag = own.map_or(FieldTag { anchor, writer }, |part| part.tag);
-        (Target { generation, tag }, own.map(|part| field.view.value_of(&part.live)))
+        (Target { generation, tag }, own.map(|part| part.live.text()))
     }
 
     fn create_field(&mut self, key: &str, kind: Kind, resolved: Option<&Resolved>, name: &[u8], value: Value<'_>) {

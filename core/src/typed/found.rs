@@ -2,17 +2,18 @@
 
 extern crate alloc;
 
+use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::decimal::Decimal;
-use super::encoding::{Bytes, Key, push_name, spell_head};
+use super::encoding::{Bytes, Key, decode_name, push_name, spell_head};
 use super::score::score_in;
 use super::view::{Live, Resolved, Source, View};
-use crate::id::Value;
-use crate::replicated::typed_entry::{Class, FieldTag, HEADER_BYTES, Kind, name_in, scan_position};
-use crate::replicated::{NO_DEADLINE, plain};
+use crate::replicated::NO_DEADLINE;
+use crate::replicated::raw::Raw;
+use crate::replicated::typed_entry::{Class, Kind, is_member, name_in, scan_position};
 use crate::storage::Storage;
 
 /// A collection up to this size is listed in the order in which its members arrived, and scanned in one page unless its
@@ -37,7 +38,7 @@ impl<'a, S: Storage> View<'a, S> {
     pub(crate) fn found<'k>(&self, key: &'k str) -> Option<Found<'a, 'k, S>> {
         let root = self.live(key);
         let resolved = self.resolve_with(key, root)?;
-        Some(Found { view: *self, key, root, resolved })
+        Some(Found { view: *self, key, root: root.map(|root| root.value), resolved })
     }
 }
 
@@ -45,7 +46,8 @@ impl<'a, S: Storage> View<'a, S> {
 pub struct Found<'a, 'k, S: Storage> {
     view: View<'a, S>,
     key: &'k str,
-    root: Option<Live<'a>>,
+    /// The value of the root.
+    root: Option<Raw<'a>>,
     resolved: Resolved,
 }
 
@@ -74,7 +76,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
             let deadline_ms = if generation.deadline_us == NO_DEADLINE {
                 let mut distant_ms = 0;
                 self.view.for_each(self.key, Some(generation.id), Class::Override, |it| {
-                    distant_ms = Decimal::of_part(self.view.start_of(&it)).whole;
+                    distant_ms = Decimal::of_part(it.text()).whole;
                 });
                 u64::try_from(distant_ms).ok().filter(|distant_ms| *distant_ms > 0)?
             } else {
@@ -94,32 +96,39 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     #[must_use]
     #[inline]
     pub fn string(&self) -> Option<Bytes<'a>> {
+        self.raw_string().map(|value| self.view.spelled(value))
+    }
+
+    /// The bytes of [`Found::string`]. This is faster for a binary value, which it does not convert.
+    #[must_use]
+    #[inline]
+    pub fn string_bytes(&self) -> Option<Cow<'a, [u8]>> {
+        self.raw_string().map(Raw::to_bytes)
+    }
+
+    #[inline]
+    pub(crate) fn raw_string(&self) -> Option<Raw<'a>> {
         if self.kind() != Kind::String {
             return None;
         }
         match self.view.sum(self.key, &self.resolved) {
-            Some((sum, true)) => Some(sum.to_bytes(self.view.map)),
-            Some((_, false)) | None => self.root.map(|root| Bytes::of_value(self.view.value_of(&root))),
+            Some((sum, true)) => Some(sum.to_raw(self.view.map)),
+            Some((_, false)) | None => self.root,
         }
     }
 
     /// The length in bytes of [`Found::string`], or 0 for other types. Does not read a long value.
     #[must_use]
     pub fn string_len(&self) -> usize {
-        let root = self.root.filter(|_| self.resolved.newest.id.is_root() && self.sum().is_none());
-        let Some(Live { source: Source::Slot(slot), .. }) = root else {
-            return self.string().map_or(0, |string| string.to_bytes().len());
-        };
-        let (stored, start) = (self.view.map.value_bytes(slot), self.view.map.value_start(slot));
-        let Some(start @ Value::Text(text)) = start else { return 0 };
-        let omitted = stored.len() - text.len();
-        match Bytes::of_value(plain(start)) {
-            Bytes::Base64(text) => {
-                let padding = stored.iter().rev().take(2).filter(|byte| **byte == b'=').count();
-                ((text.len() + omitted) / 4 * 3).saturating_sub(padding)
-            }
-            bytes => bytes.to_bytes().len() + omitted,
-        }
+        self.string_bytes().map_or(0, |bytes| bytes.len())
+    }
+
+    #[doc(hidden)]
+    /// What the key's committed entries count in each of [`LwwMap::live_use`](crate::LwwMap::live_use). O(1).
+    #[must_use]
+    pub fn charges(&self) -> [usize; 3] {
+        let all = self.resolved.merged().flat_map(|generation| self.view.map.charges_of(self.key, generation.id));
+        all.fold([0; 3], |sum, charges| core::array::from_fn(|at| sum[at] + charges[at]))
     }
 
     /// The exact value of a counter.
@@ -157,6 +166,16 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// The value of a field of a hash. For a member of a set it is empty, and of a sorted set the score.
     #[must_use]
     pub fn field(&self, name: &[u8]) -> Option<Bytes<'a>> {
+        self.raw_field(name).map(|value| self.view.spelled(value))
+    }
+
+    /// The bytes of [`Found::field`]. This is faster for a binary value, which it does not convert.
+    #[must_use]
+    pub fn field_bytes(&self, name: &[u8]) -> Option<Cow<'a, [u8]>> {
+        self.raw_field(name).map(Raw::to_bytes)
+    }
+
+    fn raw_field(&self, name: &[u8]) -> Option<Raw<'a>> {
         self.view.field(self.key, &self.resolved, name).map(|field| field.value(self.kind()))
     }
 
@@ -173,7 +192,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         let (is_sorted, has_counters) = (self.kind() == Kind::SortedSet, self.has_counters());
         let score = |live: &Live<'a>| match (is_sorted, has_counters) {
             (false, _) => 0.0,
-            (true, false) => Some(score_in(self.view.value_of(live))).filter(|score| !score.is_nan()).unwrap_or(0.0),
+            (true, false) => Some(score_in(live.text())).filter(|score| !score.is_nan()).unwrap_or(0.0),
             (true, true) => self.score(&self.name_of(live).to_bytes()).unwrap_or(0.0),
         };
         self.members_between(0, END).iter().map(|live| (self.name_of(live), score(live))).collect()
@@ -194,7 +213,17 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// The names and values of all fields or members, in no particular order.
     #[must_use]
     pub fn fields(&self) -> Vec<(Bytes<'a>, Bytes<'a>)> {
-        self.fields_between(0, END)
+        self.fields_between(0, END).map(|field| self.spelled(field)).collect()
+    }
+
+    /// The bytes of [`Found::fields`]. This is faster, because it converts no value.
+    #[must_use]
+    pub fn fields_bytes(&self) -> Vec<[Cow<'a, [u8]>; 2]> {
+        self.fields_between(0, END).map(|(name, value)| [decode_name(name), value.to_bytes()]).collect()
+    }
+
+    fn spelled(&self, (name, value): (&'a [u8], Raw<'a>)) -> (Bytes<'a>, Bytes<'a>) {
+        (Bytes::of_name(core::str::from_utf8(name).unwrap_or("")), self.view.spelled(value))
     }
 
     /// A page of about `count` fields or members from `cursor` on, and the cursor of the next page, which is 0 after
@@ -202,58 +231,70 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// on another node. O(log keys + `count`), plus O(uncommitted members) in a transaction.
     #[must_use]
     pub fn scan(&self, cursor: u64, count: usize) -> (Vec<(Bytes<'a>, Bytes<'a>)>, u64) {
-        let Ok(from) = u32::try_from(cursor) else { return (Vec::new(), 0) };
+        let (from, end) = self.page(cursor, count);
+        (self.fields_between(from, end).map(|field| self.spelled(field)).collect(), end % END)
+    }
+
+    /// The bytes of [`Found::scan`]. This is faster, because it converts no value.
+    #[must_use]
+    pub fn scan_bytes(&self, cursor: u64, count: usize) -> (Vec<[Cow<'a, [u8]>; 2]>, u64) {
+        let (from, end) = self.page(cursor, count);
+        (self.fields_between(from, end).map(|(name, value)| [decode_name(name), value.to_bytes()]).collect(), end % END)
+    }
+
+    /// The first scan position of a page, and the one after its last.
+    fn page(&self, cursor: u64, count: usize) -> (u32, u64) {
+        let Ok(from) = u32::try_from(cursor) else { return (0, 0) };
         let (map, is_small) = (self.view.map, self.len_at_most() <= SMALL_MEMBERS);
         let classes = self.resolved.merged().flat_map(|it| [(it, Class::Member), (it, Class::Field)]);
         let ends = classes.filter_map(|(generation, class)| {
             let (mut members, mut bytes, mut last) = (0, 0, None);
-            map.members_from(self.key, generation.id, class, from).find_map(|(position, slot)| {
+            map.parts_from(self.key, generation.id, class, from).find_map(|(position, part)| {
                 let has_count = members >= count.min(PAGE_MEMBERS_MAX) && (!is_small || bytes >= SMALL_BYTES);
                 let is_end = (has_count || bytes >= PAGE_BYTES) && last.is_some_and(|last| last < position);
-                (members, bytes, last) = (members + 1, bytes + map.slot_bytes(slot), Some(position));
+                (members, bytes, last) =
+                    (members + 1, bytes + part.name.len() + part.value.map_or(0, Raw::len), Some(position));
                 is_end.then_some(u64::from(position))
             })
         });
-        let end = ends.min().unwrap_or(END);
-        (self.fields_between(from, end), end % END)
+        (from, ends.min().unwrap_or(END))
     }
 
-    /// The fields or members with scan positions in `from..end`.
-    fn fields_between(&self, from: u32, end: u64) -> Vec<(Bytes<'a>, Bytes<'a>)> {
+    /// The spelled names and the values of the fields or members with scan positions in `from..end`.
+    fn fields_between(&self, from: u32, end: u64) -> impl Iterator<Item = (&'a [u8], Raw<'a>)> {
         let has_counters = self.has_counters();
-        let field = |live: &Live<'a>| {
-            let name = self.name_of(live);
-            let sum = has_counters.then(|| self.field(&name.to_bytes())).flatten();
-            (name, sum.unwrap_or_else(|| Bytes::of_value(self.view.value_of(live))))
-        };
-        self.members_between(from, end).iter().map(field).collect()
-    }
-
-    fn spelled_name(&self, live: &Live<'a>) -> &'a [u8] {
-        name_in(self.view.key_of(live).get(HEADER_BYTES + self.key.len()..).unwrap_or(&[]))
+        self.members_between(from, end).into_iter().map(move |live| {
+            let name = name_in(live.name);
+            (name, has_counters.then(|| self.raw_field(&decode_name(name))).flatten().unwrap_or(live.value))
+        })
     }
 
     fn name_of(&self, live: &Live<'a>) -> Bytes<'a> {
-        Bytes::of_name(core::str::from_utf8(self.spelled_name(live)).unwrap_or(""))
+        Bytes::of_name(core::str::from_utf8(name_in(live.name)).unwrap_or(""))
     }
 
     /// The newest root or head of each field or member with a scan position in `from..end`.
     fn members_between(&self, from: u32, end: u64) -> Vec<Live<'a>> {
-        let (view, has_counters, name) = (&self.view, self.has_counters(), |live: &Live<'a>| self.spelled_name(live));
+        let (view, has_counters, name) = (&self.view, self.has_counters(), |live: &Live<'a>| name_in(live.name));
         let mut members = Vec::with_capacity(self.len_at_most().min(SMALL_MEMBERS));
         for generation in self.resolved.merged() {
             for class in core::iter::once(Class::Member).chain(has_counters.then_some(Class::Field)) {
-                let stored = view.map.members_from(self.key, generation.id, class, from);
-                let stored = stored.take_while(|(position, _)| u64::from(*position) < end);
-                members.extend(stored.filter_map(|(_, slot)| view.stored(slot)));
+                if (from, end) == (0, END) && self.len_at_most() <= SMALL_MEMBERS {
+                    members.extend(
+                        view.map.parts(self.key, generation.id, class).filter_map(|it| view.stored(self.key, it)),
+                    );
+                } else {
+                    let stored = view.map.parts_from(self.key, generation.id, class, from);
+                    let stored = stored.take_while(|(position, _)| u64::from(*position) < end);
+                    members.extend(stored.filter_map(|(_, part)| view.stored(self.key, part)));
+                }
                 view.for_each_uncommitted(self.key, Some(generation.id), class, |live| {
                     members.extend((from.into()..end).contains(&u64::from(scan_position(name(&live)))).then_some(live));
                 });
             }
         }
         if has_counters {
-            let suffix = |live: &Live<'a>| view.key_of(live).get(HEADER_BYTES + self.key.len()..);
-            members.retain(|live| suffix(live).and_then(FieldTag::of).is_none_or(FieldTag::is_head));
+            members.retain(|live| is_member(live.name));
         }
         if self.resolved.merged > 0 || has_counters {
             let mut newest = BTreeMap::new();
@@ -266,9 +307,8 @@ impl<'a, S: Storage> Found<'a, '_, S> {
             members = newest.into_values().collect();
         }
         if self.resolved.merged == 0 && members.len() <= SMALL_MEMBERS {
-            members.sort_by_key(
-                |live| if let Source::Slot(slot) = live.source { view.map.arrival(slot) } else { u64::MAX },
-            );
+            members
+                .sort_by_key(|live| if let Source::Stored { arrival, .. } = live.source { arrival } else { u64::MAX });
         }
         members
     }

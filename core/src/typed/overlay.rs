@@ -14,8 +14,9 @@ use hashbrown::HashTable;
 
 use crate::causality::Sum;
 use crate::id::{Value, mix2};
+use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::{Class, GenerationId, Kind, TypedEntry};
-use crate::replicated::{Expiring, LwwMap, NO_DEADLINE, Product, Replica};
+use crate::replicated::{Expiring, LwwMap, NO_DEADLINE, Product, Record, Replica};
 use crate::storage::Storage;
 
 /// Buffers that are emptied keep this much capacity: bytes of text, and items.
@@ -27,6 +28,7 @@ enum Held {
     Deleted,
     Int(i64),
     Text(Range<usize>),
+    Binary(Range<usize>),
 }
 
 /// The latest entry of one key.
@@ -58,7 +60,7 @@ struct Group {
 pub(crate) struct Pending<'a> {
     pub(crate) key: &'a str,
     /// Without a TTL prefix. `None` is a deletion.
-    pub(crate) value: Option<Value<'a>>,
+    pub(crate) value: Option<Raw<'a>>,
     pub(crate) stamp_us: u64,
     pub(crate) deadline_us: u64,
 }
@@ -66,12 +68,11 @@ pub(crate) struct Pending<'a> {
 impl Pending<'_> {
     /// Whether the entry will replace what the map stores under its key.
     pub(super) fn wins<S: Storage>(&self, map: &LwwMap<S>) -> bool {
-        self.replaces(map, map.find(Value::Text(self.key)))
+        self.replaces(map.record_of(Value::Text(self.key)))
     }
 
-    fn replaces<S: Storage>(&self, map: &LwwMap<S>, slot: Option<u32>) -> bool {
-        let stored = slot.and_then(|at| Some((map.written(at)?.1, !map.has_value(at))));
-        stored.is_none_or(|stored| (self.stamp_us, self.value.is_none()) >= stored)
+    fn replaces(&self, stored: Option<Record<'_>>) -> bool {
+        stored.is_none_or(|stored| (self.stamp_us, self.value.is_none()) >= (stored.stamp_us, stored.value.is_none()))
     }
 }
 
@@ -86,7 +87,9 @@ struct StagedDeadline {
 /// See the [module](self).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overlay {
+    /// The keys and the values of all items.
     text: String,
+    values: Vec<u8>,
     items: Vec<Item>,
     by_key: HashTable<u32>,
     groups: HashTable<Group>,
@@ -106,8 +109,9 @@ pub(crate) struct Overlay {
     pub(crate) last_head_index: u64,
     /// Unix time minus uptime, in microseconds.
     pub(crate) wall_offset_us: i64,
-    /// Space for building keys and values.
+    /// Space for building keys, and for building values.
     pub(crate) scratch: String,
+    pub(crate) buffer: Vec<u8>,
 }
 
 fn group_hash<S: Storage>(map: &LwwMap<S>, key: &str, id: Option<GenerationId>, class: Class) -> u64 {
@@ -127,7 +131,7 @@ impl Overlay {
 
     /// The bytes of all keys and values that were written since the overlay was last emptied.
     pub(super) fn bytes(&self) -> usize {
-        self.text.len()
+        self.text.len() + self.values.len()
     }
 
     /// Indexes the changes that were staged since the last call. Amortized O(1) per change.
@@ -154,7 +158,7 @@ impl Overlay {
                 next += usize::from(known.is_some());
                 known.map_or(now_us.saturating_add(expiring.ttl_ms * 1_000), |known| known.deadline_us)
             });
-            let value = expiring.map(|expiring| expiring.value).or(value);
+            let value = expiring.map(|expiring| expiring.value).or(value).map(Raw::from);
             self.insert(&replica.store.map, Pending { key, value, stamp_us, deadline_us });
         }
         (self.basis, self.indexed_bytes) = (Some(basis), cursor.end);
@@ -179,6 +183,8 @@ impl Overlay {
         self.groups.clear();
         self.text.clear();
         self.text.shrink_to(KEPT_BYTES);
+        self.values.clear();
+        self.values.shrink_to(KEPT_BYTES);
         self.items.clear();
         self.items.shrink_to(KEPT_ITEMS);
         self.pending.clear();
@@ -225,8 +231,9 @@ impl Overlay {
         let item = self.items.get(at as usize)?;
         let value = match &item.value {
             Held::Deleted => None,
-            Held::Int(int) => Some(Value::Int(*int)),
-            Held::Text(text) => Some(Value::Text(self.text.get(text.clone())?)),
+            Held::Int(int) => Some(Raw::Int(*int)),
+            Held::Text(bytes) => Some(Raw::Text(self.values.get(bytes.clone())?)),
+            Held::Binary(bytes) => Some(Raw::Binary { prefix: &[], bytes: self.values.get(bytes.clone())? }),
         };
         Some(Pending { key: self.key(item), value, stamp_us: item.stamp_us, deadline_us: item.deadline_us })
     }
@@ -317,9 +324,9 @@ impl Overlay {
         }
     }
 
-    fn keep(&mut self, text: &str) -> Range<usize> {
-        self.text.push_str(text);
-        self.text.len() - text.len()..self.text.len()
+    fn keep(&mut self, bytes: &[u8]) -> Range<usize> {
+        self.values.extend_from_slice(bytes);
+        self.values.len() - bytes.len()..self.values.len()
     }
 
     fn insert<S: Storage>(&mut self, map: &LwwMap<S>, entry: Pending<'_>) -> u32 {
@@ -327,23 +334,25 @@ impl Overlay {
         let (hash, typed) = (map.secret_hash(Value::Text(key)), TypedEntry::of(key));
         let found = self.find(hash, key);
         let added = typed.filter(|typed| typed.is_member).map(|_| {
-            let slot = map.find(Value::Text(key));
-            let is_member = |entry: Option<Pending<'_>>| match entry.filter(|entry| entry.replaces(map, slot)) {
+            let stored = map.record_of(Value::Text(key));
+            let is_member = |entry: Option<Pending<'_>>| match entry.filter(|entry| entry.replaces(stored)) {
                 Some(entry) => entry.value.is_some(),
-                None => slot.is_some_and(|at| map.has_value(at)),
+                None => stored.is_some_and(|stored| stored.value.is_some()),
             };
             isize::from(is_member(Some(entry))) - isize::from(is_member(found.and_then(|at| self.entry(at))))
         });
         let held = match value {
             None => Held::Deleted,
-            Some(Value::Int(int)) => Held::Int(int),
-            Some(Value::Text(text)) => Held::Text(self.keep(text)),
+            Some(Raw::Int(int)) => Held::Int(int),
+            Some(Raw::Text(bytes)) => Held::Text(self.keep(bytes)),
+            Some(Raw::Binary { bytes, .. }) => Held::Binary(self.keep(bytes)),
         };
         let at = found.unwrap_or(self.items.len() as u32);
         if let Some(item) = self.items.get_mut(at as usize) {
             (item.value, item.stamp_us, item.deadline_us) = (held, stamp_us, deadline_us);
         } else {
-            let key = self.keep(key);
+            self.text.push_str(key);
+            let key = self.text.len() - key.len()..self.text.len();
             self.items.push(Item { hash, key, value: held, stamp_us, deadline_us, is_pending: false, next: None });
             let items = &self.items;
             self.by_key.insert_unique(hash, at, |at| items.get(*at as usize).map_or(0, |item| item.hash));
@@ -352,7 +361,7 @@ impl Overlay {
         let heads = |class| group_hash(map, typed.key, None, class);
         if typed.class == Class::Head {
             // Deleted and empty heads leave the group that every command walks.
-            if value.and_then(Kind::of_head).is_none() {
+            if value.and_then(|value| Kind::of_head(value.start())).is_none() {
                 let _ = self.unlink(heads(Class::Head), at) || self.unlink(heads(Class::EmptyHead), at);
             } else if found.is_none() {
                 self.link(heads(Class::Head), at);

@@ -187,10 +187,10 @@ impl<S: Product> Transaction<'_, S> {
     fn update_order(&mut self, key: &str, resolved: &Resolved) -> bool {
         let Some((key, mut order)) = self.replica.store.map.take_order(key) else { return true };
         if let Some((cursor, found)) = order.cursor.take().and_then(|cursor| Some((cursor, self.view().found(&key)?))) {
-            let (page, next) = found.scan(cursor, PAGE_MEMBERS);
-            for (name, _) in page {
+            let (page, next) = found.scan_bytes(cursor, PAGE_MEMBERS);
+            for [name, _] in page {
                 let mut spelled = String::new();
-                push_name(&mut spelled, &name.to_bytes());
+                push_name(&mut spelled, &name);
                 order.changed.insert(spelled.into());
             }
             order.cursor = Some(next).filter(|next| *next > 0);

@@ -2,16 +2,18 @@
 
 extern crate alloc;
 
+use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::Cell;
 
-use super::encoding::{Bytes, Key, encode_value, push_name, spell_head};
+use super::encoding::{Key, encode_value, push_name, spell_head};
 use super::error::TypeError;
 use super::found::Found;
 use super::overlay::{Overlay, Pending};
 use super::view::{Clock, Resolved, View};
 use crate::id::Value;
+use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::{Class, GenerationId, Kind};
 use crate::replicated::{Bound, NO_DEADLINE, Product, Refused, Replica};
 
@@ -40,6 +42,8 @@ pub struct Transaction<'a, S: Product> {
     start_bytes: usize,
     /// The entries, bytes of keys and bytes of all strings that the checked writes add to the store.
     added: [usize; 3],
+    /// The bytes of their strings in the log.
+    logged_bytes: usize,
     pub(super) has_read_overlay: Cell<bool>,
     is_aborted: bool,
     failure: Option<Refused>,
@@ -60,6 +64,7 @@ impl<'a, S: Product> Transaction<'a, S> {
             lacks_level_2: false,
             start_bytes,
             added: [0; 3],
+            logged_bytes: 0,
             has_read_overlay: Cell::new(false),
             is_aborted: false,
             failure: None,
@@ -124,12 +129,12 @@ impl<'a, S: Product> Transaction<'a, S> {
     /// Replaces a key of any type by a string.
     #[inline]
     pub fn set(&mut self, key: &Key<'_>, value: &[u8], deadline_ms: Option<u64>) {
-        self.replace(key.as_str(), Some(Value::Text(&encode_value(value))), deadline_ms);
+        self.replace(key.as_str(), Some(encode_value(value)), deadline_ms);
     }
 
     /// Replaces a key of any type by an integer.
     pub fn set_integer(&mut self, key: &Key<'_>, value: i64, deadline_ms: Option<u64>) {
-        self.replace(key.as_str(), Some(Value::Int(value)), deadline_ms);
+        self.replace(key.as_str(), Some(Raw::Int(value)), deadline_ms);
     }
 
     /// Deletes a key, and returns whether it existed. The deletion also beats an older write that is still in flight.
@@ -211,18 +216,20 @@ impl<'a, S: Product> Transaction<'a, S> {
         if from == to {
             return true;
         }
-        let owned = |bytes: Bytes<'_>| bytes.to_bytes().into_owned();
         let (kind, deadline_ms) = (found.kind(), found.deadline_ms());
-        match found.string() {
-            Some(Bytes::Integer(int)) => self.set_integer(to, int, deadline_ms),
-            Some(bytes) => self.set(to, &owned(bytes), deadline_ms),
+        match found.raw_string() {
+            Some(Raw::Int(int)) => self.set_integer(to, int, deadline_ms),
+            Some(value) => {
+                let bytes = value.to_bytes().into_owned();
+                self.set(to, &bytes, deadline_ms);
+            }
             None => {
                 self.delete(to);
                 let mut next = Some(0);
                 while let Some((cursor, found)) = next.filter(|_| self.failure.is_none()).zip(self.get(from)) {
-                    let (page, cursor) = found.scan(cursor, usize::MAX);
-                    let page: Vec<_> = page.into_iter().map(|(name, value)| (owned(name), owned(value))).collect();
-                    let fields = page.iter().map(|(name, value)| (&name[..], &value[..]));
+                    let (page, cursor) = found.scan_bytes(cursor, usize::MAX);
+                    let page: Vec<_> = page.into_iter().map(|field| field.map(Cow::into_owned)).collect();
+                    let fields = page.iter().map(|[name, value]| (&name[..], &value[..]));
                     // Cannot fail: the key was just deleted.
                     let _ = self.insert(to.as_str(), kind, fields, deadline_ms);
                     next = Some(cursor).filter(|cursor| *cursor > 0);
@@ -260,7 +267,7 @@ impl<'a, S: Product> Transaction<'a, S> {
             return self.push(Pending { key, value: None, stamp_us, deadline_us: NO_DEADLINE });
         }
         self.with_head(key, id, |this, key| {
-            this.push(Pending { key, value: Some(Value::Text("")), stamp_us: stamp_us.saturating_add(1), deadline_us });
+            this.push(Pending { key, value: Some(Raw::Text(&[])), stamp_us: stamp_us.saturating_add(1), deadline_us });
         });
     }
 
@@ -286,7 +293,7 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     #[inline]
-    fn replace(&mut self, key: &str, value: Option<Value<'_>>, deadline_ms: Option<u64>) {
+    fn replace(&mut self, key: &str, value: Option<Raw<'_>>, deadline_ms: Option<u64>) {
         let deadline_us = self.clock.deadline_us(deadline_ms);
         let value = value.filter(|_| deadline_us > self.clock.now_us);
         let stamp_us = self.stamp(key);
@@ -306,7 +313,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         let id = self.new_head(key);
         let deadline_us = self.clock.deadline_us(deadline_ms);
         self.with_head(key, id, |this, key| {
-            this.push(Pending { key, value: Some(value), stamp_us: id.stamp_us, deadline_us });
+            this.push(Pending { key, value: Some(value.into()), stamp_us: id.stamp_us, deadline_us });
         });
         if self.clock.distant(deadline_ms).is_some() {
             self.renew(key, id, deadline_ms);
@@ -341,7 +348,7 @@ impl<'a, S: Product> Transaction<'a, S> {
                 push_name(part, name);
                 added += usize::from(!was_older && this.view().live(part).is_none());
                 // An existing member is written again, so that it survives a concurrent removal.
-                this.write(part, Some(Value::Text(&encode_value(value.as_ref()))), NO_DEADLINE);
+                this.write(part, Some(encode_value(value.as_ref())), NO_DEADLINE);
             });
         }
         Ok(added)
@@ -387,9 +394,9 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     #[inline]
-    pub(super) fn write(&mut self, key: &str, value: Option<Value<'_>>, deadline_us: u64) {
+    pub(super) fn write<'v>(&mut self, key: &str, value: Option<impl Into<Raw<'v>>>, deadline_us: u64) {
         let stamp_us = self.stamp(key);
-        self.push(Pending { key, value, stamp_us, deadline_us });
+        self.push(Pending { key, value: value.map(Into::into), stamp_us, deadline_us });
     }
 
     #[inline]
@@ -412,17 +419,15 @@ impl<'a, S: Product> Transaction<'a, S> {
         }
         let is_known = self.overlay.get(map, entry.key).is_some() || map.find(Value::Text(entry.key)).is_some();
         let Some(value) = entry.value.filter(|_| !is_known) else { return Ok(()) };
-        let value_bytes = if let Value::Text(text) = value { text.len() } else { 0 };
+        let charge = map.charge_of(entry.key, value);
+        self.added = core::array::from_fn(|at| self.added[at] + charge[at]);
+        self.logged_bytes += entry.key.len() + value.spelled_len();
         let [entries, key_bytes, bytes] = self.added;
-        let [entries, key_bytes, bytes] =
-            [entries + 1, key_bytes + entry.key.len(), bytes + entry.key.len() + value_bytes];
-        self.added = [entries, key_bytes, bytes];
         if let Some(((budget, _), (live, _))) = map.budget().zip(self.view().memory())
-            // Data that is about to be hidden still counts as live.
-            && budget.cost(entries, key_bytes, bytes) + if map.is_hiding() { 0 } else { live } > budget.bytes
+            && budget.cost(entries, key_bytes, bytes) + live > budget.bytes
         {
             return Err(Bound::StoreText(budget.bytes));
         }
-        if bytes > self.replica.staging_limit() { Err(Bound::Own(&TOO_LARGE_TO_LOG)) } else { Ok(()) }
+        if self.logged_bytes > self.replica.staging_limit() { Err(Bound::Own(&TOO_LARGE_TO_LOG)) } else { Ok(()) }
     }
 }

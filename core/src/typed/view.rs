@@ -8,11 +8,13 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 
 use super::decimal::Decimal;
-use super::encoding::Key;
+use super::encoding::{Bytes, Key, decode_name};
 use super::overlay::{Overlay, Pending};
+use crate::causality::RowId;
 use crate::id::Value;
-use crate::replicated::typed_entry::{Class, GenerationId, Kind, header_of};
-use crate::replicated::{Expiring, LwwMap, NO_DEADLINE, PREFETCH_KEYS_MAX, plain};
+use crate::replicated::raw::{Raw, spell_key};
+use crate::replicated::typed_entry::{BASE64_PREFIX, Class, GenerationId, HEADER_BYTES, Kind, header_of, name_in};
+use crate::replicated::{Expiring, LwwMap, NO_DEADLINE, PREFETCH_KEYS_MAX, Record};
 use crate::storage::Storage;
 
 /// [`View::len`] may count expired keys beyond this many until the expiry timer has run.
@@ -65,13 +67,45 @@ impl Clock {
 #[derive(Clone, Copy)]
 pub(super) struct Live<'a> {
     pub(super) stamp_us: u64,
-    pub(super) source: Source<'a>,
+    pub(super) id: GenerationId,
+    /// What its key has after the key of its generation's head.
+    pub(super) name: &'a [u8],
+    /// Without its TTL.
+    pub(super) value: Raw<'a>,
+    pub(super) source: Source,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Source<'a> {
-    Slot(u32),
-    Overlay { key: &'a str, value: Value<'a>, deadline_us: u64 },
+pub(super) enum Source {
+    /// `arrival` grows with the time at which a member was added on this node.
+    Stored {
+        at: u32,
+        row: RowId,
+        arrival: u64,
+    },
+    Overlay {
+        deadline_us: u64,
+    },
+}
+
+impl<'a> Live<'a> {
+    #[inline]
+    fn stored(Record { at, id, name, value, stamp_us, dot, number, .. }: Record<'a>) -> Option<Self> {
+        let source = Source::Stored { at, row: dot.row, arrival: number };
+        Some(Self { stamp_us, id, name, value: value?.plain(), source })
+    }
+
+    fn pending(Pending { key, value, stamp_us, deadline_us }: Pending<'a>) -> Option<Self> {
+        let (id, key_len) = header_of(key.as_bytes()).unwrap_or((GenerationId::root(stamp_us), key.len()));
+        let name = key.as_bytes().get(HEADER_BYTES + key_len..).unwrap_or(&[]);
+        Some(Self { stamp_us, id, name, value: value?, source: Source::Overlay { deadline_us } })
+    }
+
+    /// The value, for reading a number or a type from it. A binary value has neither. O(length).
+    #[inline]
+    pub(super) fn text(&self) -> Value<'a> {
+        self.value.as_value().unwrap_or(Value::Text(BASE64_PREFIX))
+    }
 }
 
 /// A root or a head.
@@ -166,7 +200,7 @@ impl<'a, S: Storage> View<'a, S> {
     /// The number of slots, for [`View::key_in`].
     #[must_use]
     pub fn slots(&self) -> u32 {
-        self.map.slots()
+        self.map.place_count()
     }
 
     /// The key that this slot stands for. Each committed key has exactly one such slot, which [`View::slot_of`]
@@ -174,19 +208,42 @@ impl<'a, S: Storage> View<'a, S> {
     /// still exists in a transaction.
     #[must_use]
     pub fn key_in(&self, slot: u32) -> Option<Key<'a>> {
-        if self.map.typed_entry(slot).is_some_and(|entry| entry.class != Class::Head) {
-            return None;
-        }
-        let key = Key(Cow::Borrowed(self.map.typed_key(slot).filter(|_| self.map.is_shown(slot))?));
-        (self.map.typed_entry(slot).is_none() || self.slot_of(&key) == Some(slot)).then_some(key)
+        let at = LwwMap::<S>::at_place(slot).filter(|at| self.map.is_shown(*at))?;
+        let key = Key(Cow::Borrowed(self.map.typed_key(at)?));
+        (self.map.generation_in(slot).is_none() || self.slot_of(&key) == Some(slot)).then_some(key)
     }
 
     /// See [`View::key_in`].
     #[must_use]
     pub fn slot_of(&self, key: &Key<'_>) -> Option<u32> {
-        let is_visible = |slot: &u32| self.map.is_shown(*slot);
-        let root = self.map.find(Value::Text(key.as_str())).filter(is_visible);
-        root.or_else(|| self.map.related(key.as_str(), None, Class::Head..=Class::Head).find(is_visible))
+        let root = self.map.find(Value::Text(key.as_str())).filter(|at| self.map.is_shown(*at));
+        let heads = || self.map.heads(key.as_str(), Class::Head).filter(|head| self.map.is_shown(head.at));
+        self.map.place_of(root.or_else(|| Some(heads().min_by_key(|head| head.id)?.at))?)
+    }
+
+    #[doc(hidden)]
+    /// Visits the stored fields or members of the generation in a slot from `cursor` on, even hidden ones, until `visit`
+    /// returns false. Returns the cursor at which to continue, unless none are left. A name may be visited again.
+    pub fn visit_stored_names(
+        &self,
+        slot: u32,
+        cursor: u64,
+        mut visit: impl FnMut(&Key<'a>, &[u8]) -> bool,
+    ) -> Option<u64> {
+        let (key, id) = self.map.generation_in(slot)?;
+        let (typed_key, mut stop) = (Key(Cow::Borrowed(key)), None);
+        for (class, base) in [(Class::Member, 0), (Class::Field, 1 << 32)] {
+            let Ok(from) = u32::try_from(cursor.saturating_sub(base)) else { continue };
+            for (position, record) in self.map.parts_from(key, id, class, from) {
+                let position = base + u64::from(position);
+                if stop.is_some_and(|stop| stop < position) {
+                    return Some(position);
+                } else if !visit(&typed_key, &decode_name(name_in(record.name))) {
+                    stop = Some(position);
+                }
+            }
+        }
+        None
     }
 
     /// The keys with entries that are not committed yet. Listings add those that exist to the keys of the slots.
@@ -200,7 +257,7 @@ impl<'a, S: Storage> View<'a, S> {
     /// The committed keys that have a deadline, earliest first. A key with several generations appears once for each.
     pub fn expiring_keys(&self) -> impl Iterator<Item = Key<'a>> + use<'a, S> {
         let map = self.map;
-        map.expiring_slots().filter_map(move |slot| Some(Key(Cow::Borrowed(map.typed_key(slot)?))))
+        map.expiring_anchors().filter_map(move |slot| Some(Key(Cow::Borrowed(map.typed_key(slot)?))))
     }
 
     /// Whether an entry of the overlay takes effect.
@@ -217,64 +274,36 @@ impl<'a, S: Storage> View<'a, S> {
         self.overlay?.0.get(self.map, key).filter(|entry| self.uses(entry))
     }
 
+    /// A value without a TTL, as the text API spells it. O(length).
     #[inline]
-    fn in_slot(&self, slot: u32) -> Option<Live<'a>> {
-        Some(Live { stamp_us: self.map.value_stamp_us(slot)?, source: Source::Slot(slot) })
+    pub(super) fn spelled(&self, value: Raw<'a>) -> Bytes<'a> {
+        Bytes::of_value(self.map.spelled(value))
     }
 
-    fn in_overlay(Pending { key, value, stamp_us, deadline_us }: Pending<'a>) -> Option<Live<'a>> {
-        Some(Live { stamp_us, source: Source::Overlay { key, value: value?, deadline_us } })
-    }
-
-    /// An entry's value without its TTL. O(length).
+    /// A head or a part of `key` in the state, unless the overlay replaces it.
     #[inline]
-    pub(super) fn value_of(&self, live: &Live<'a>) -> Value<'a> {
-        match live.source {
-            Source::Slot(slot) => self.map.value(slot).map_or(Value::Text(""), plain),
-            Source::Overlay { value, .. } => value,
-        }
-    }
-
-    /// Like [`View::value_of`], but O(1): a text that is too long for a number may be cut off.
-    #[inline]
-    pub(super) fn start_of(&self, live: &Live<'a>) -> Value<'a> {
-        match live.source {
-            Source::Slot(slot) => self.map.value_start(slot).map_or(Value::Text(""), plain),
-            Source::Overlay { value, .. } => value,
-        }
-    }
-
-    /// An entry's key in the store.
-    #[inline]
-    pub(super) fn key_of(&self, live: &Live<'a>) -> &'a [u8] {
-        match live.source {
-            Source::Slot(slot) => self.map.key_bytes(slot),
-            Source::Overlay { key, .. } => key.as_bytes(),
-        }
-    }
-
-    /// The entry in a slot, unless the overlay replaces it.
-    #[inline]
-    pub(super) fn stored(&self, slot: u32) -> Option<Live<'a>> {
-        let is_replaced =
-            self.overlay.is_some() && self.map.key_text(slot).and_then(|key| self.overlaid(key)).is_some();
-        self.in_slot(slot).filter(|_| !is_replaced)
+    pub(super) fn stored(&self, key: &str, record: Record<'a>) -> Option<Live<'a>> {
+        let is_replaced = self.overlay.is_some() && self.overlaid(&spell_key(key, record.id, record.name)).is_some();
+        Live::stored(record).filter(|_| !is_replaced)
     }
 
     /// The entry under a key of the store, even if it is hidden.
     #[inline]
     pub(super) fn live(&self, key: &str) -> Option<Live<'a>> {
         match self.overlaid(key) {
-            Some(entry) => Self::in_overlay(entry),
-            None => self.in_slot(self.map.find(Value::Text(key))?),
+            Some(entry) => Live::pending(entry),
+            None => Live::stored(self.map.record_of(Value::Text(key))?),
         }
     }
 
     /// The heads of a key in the classes up to `class` if `id` is `None`, otherwise a generation's parts of that class.
     #[inline]
     pub(super) fn for_each(&self, key: &str, id: Option<GenerationId>, class: Class, mut visit: impl FnMut(Live<'a>)) {
-        let first = if id.is_some() { class } else { Class::Head };
-        self.map.related(key, id, first..=class).filter_map(|slot| self.stored(slot)).for_each(&mut visit);
+        let stored = |record| self.stored(key, record);
+        match id {
+            None => self.map.heads(key, class).filter_map(stored).for_each(&mut visit),
+            Some(id) => self.map.parts(key, id, class).filter_map(stored).for_each(&mut visit),
+        }
         self.for_each_uncommitted(key, id, class, visit);
     }
 
@@ -295,7 +324,7 @@ impl<'a, S: Storage> View<'a, S> {
         );
         for class in core::iter::once(first).chain((class == Class::EmptyHead).then_some(class)) {
             let entries = overlay.related(self.map, key, id, class).filter(|entry| self.uses(entry));
-            entries.filter_map(Self::in_overlay).for_each(&mut visit);
+            entries.filter_map(Live::pending).for_each(&mut visit);
         }
     }
 
@@ -309,11 +338,11 @@ impl<'a, S: Storage> View<'a, S> {
     #[inline]
     pub(super) fn for_each_field_part(&self, key: &str, id: GenerationId, name: &str, mut visit: impl FnMut(Live<'a>)) {
         if self.map.has_field_parts() {
-            self.map.field_parts(key, id, name).filter_map(|slot| self.stored(slot)).for_each(&mut visit);
+            self.map.field_parts(key, id, name).filter_map(|part| self.stored(key, part)).for_each(&mut visit);
         }
         if let Some((overlay, _)) = self.overlay.filter(|(overlay, _)| overlay.has_field_parts()) {
             let entries = overlay.field_parts(self.map, key, id, name).filter(|entry| self.uses(entry));
-            entries.filter_map(Self::in_overlay).for_each(visit);
+            entries.filter_map(Live::pending).for_each(visit);
         }
     }
 
@@ -322,27 +351,26 @@ impl<'a, S: Storage> View<'a, S> {
         let is_uncommitted =
             |(overlay, _): (&Overlay, _)| overlay.related(self.map, key, Some(id), Class::Field).next().is_some();
         self.may_have_field_parts()
-            && (self.map.related(key, Some(id), Class::Field..=Class::Field).next().is_some()
-                || self.overlay.is_some_and(is_uncommitted))
+            && (self.map.parts(key, id, Class::Field).next().is_some() || self.overlay.is_some_and(is_uncommitted))
     }
 
     #[inline]
     fn generation(&self, key: &str, anchor: Live<'a>, id: GenerationId) -> Option<Generation> {
-        let value = self.start_of(&anchor);
+        let value = anchor.value.start();
         let kind = if id.is_root() { Kind::String } else { Kind::of_head(value)? };
         let base = match value {
             Value::Int(int) => Some(Decimal::integer(int)),
             Value::Text(start)
                 if start.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E')) =>
             {
-                Decimal::of_root(self.value_of(&anchor))
+                Decimal::of_root(anchor.text())
             }
             Value::Text(_) => None,
         };
         let (mut deadline_us, mut members) = match anchor.source {
-            Source::Overlay { deadline_us, .. } => (deadline_us, 0),
-            Source::Slot(slot) if id.is_root() => (self.map.root_deadline(slot, self.clock.now_us), 0),
-            Source::Slot(slot) => (self.map.recorded_deadline(slot), self.map.members(slot)),
+            Source::Overlay { deadline_us } => (deadline_us, 0),
+            Source::Stored { at, .. } if id.is_root() => (self.map.root_deadline(at, self.clock.now_us), 0),
+            Source::Stored { at, .. } => self.map.deadline_and_members(at)?,
         };
         if let Some((overlay, was_read)) = self.overlay {
             let renewal = overlay.related(self.map, key, Some(id), Class::Override).find(|entry| self.uses(entry));
@@ -360,10 +388,7 @@ impl<'a, S: Storage> View<'a, S> {
     fn for_each_generation(&self, key: &str, root: Option<Live<'a>>, class: Class, mut visit: impl FnMut(Generation)) {
         let root = root.and_then(|root| self.generation(key, root, GenerationId::root(root.stamp_us)));
         root.into_iter().for_each(&mut visit);
-        self.for_each(key, None, class, |head| {
-            let generation = header_of(self.key_of(&head)).and_then(|(id, _)| self.generation(key, head, id));
-            generation.into_iter().for_each(&mut visit);
-        });
+        self.for_each(key, None, class, |head| self.generation(key, head, head.id).into_iter().for_each(&mut visit));
     }
 
     pub(super) fn is_expired(&self, generation: &Generation) -> bool {
@@ -418,7 +443,7 @@ impl<'a, S: Storage> View<'a, S> {
         for generation in resolved.merged() {
             sum = sum.plus(generation.base?);
             self.for_each(key, Some(generation.id), Class::Count, |part| {
-                (sum, is_counter) = (sum.plus(Decimal::of_part(self.value_of(&part))), true);
+                (sum, is_counter) = (sum.plus(Decimal::of_part(part.text())), true);
             });
         }
         Some((sum, is_counter))

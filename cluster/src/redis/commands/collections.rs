@@ -59,8 +59,8 @@ pub(in crate::redis) fn hincrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>) -
 
 pub(in crate::redis) fn hstrlen(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let key = cx.key(args.get(1));
-    let value = find(cx.tx, &key, Kind::Hash)?.and_then(|hash| hash.field(args.get(2)));
-    cx.out.count(value.map_or(0, |value| value.to_bytes().len()));
+    let value = find(cx.tx, &key, Kind::Hash)?.and_then(|hash| hash.field_bytes(args.get(2)));
+    cx.out.count(value.map_or(0, |value| value.len()));
     Ok(())
 }
 
@@ -96,7 +96,7 @@ pub(in crate::redis) fn remove(cx: &mut Context<'_, '_>, args: Args<'_>, kind: K
 pub(in crate::redis) fn hget(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let key = cx.key(args.get(1));
     let hash = find(cx.tx, &key, Kind::Hash)?;
-    args.skip(2).for_each(|name| cx.out.value(hash.as_ref().and_then(|hash| hash.field(name))));
+    args.skip(2).for_each(|name| cx.out.value(hash.as_ref().and_then(|hash| hash.field_bytes(name))));
     Ok(())
 }
 
@@ -137,13 +137,13 @@ pub(in crate::redis) enum Contents {
 /// `HGETALL`, `HKEYS`, `HVALS` and `SMEMBERS`.
 pub(in crate::redis) fn list(cx: &mut Context<'_, '_>, args: Args<'_>, contents: Contents) -> Result {
     let (key, kind) = (cx.key(args.get(1)), if contents == Contents::Members { Kind::Set } else { Kind::Hash });
-    let fields = find(cx.tx, &key, kind)?.map(|found| found.fields()).unwrap_or_default();
+    let fields = find(cx.tx, &key, kind)?.map(|found| found.fields_bytes()).unwrap_or_default();
     match contents {
         Contents::Pairs => cx.out.map(fields.len()),
         Contents::Fields | Contents::Values => cx.out.array(fields.len()),
         Contents::Members => cx.out.set(fields.len()),
     }
-    for (name, value) in fields {
+    for [name, value] in fields {
         if contents != Contents::Values {
             cx.out.value(Some(name));
         }
@@ -160,14 +160,13 @@ pub(in crate::redis) fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kin
     // Like Redis, this does not look at the options of a missing key.
     let found = find(cx.tx, &key, kind)?;
     let (pattern, (page, next)) = match &found {
-        Some(found) => ScanOptions::parse(args, 3).map(|it| (it.pattern, found.scan(cursor, it.count)))?,
+        Some(found) => ScanOptions::parse(args, 3).map(|it| (it.pattern, found.scan_bytes(cursor, it.count)))?,
         None => (Pattern::ALL, (Vec::new(), 0)),
     };
     cx.out.array(2);
     cx.out.bulk(next.to_string().as_bytes());
     let (start, mut items) = (cx.out.len(), 0);
-    for (name, value) in page {
-        let name = name.to_bytes();
+    for [name, value] in page {
         cx.time_limit.spend(pattern.cost(&name))?;
         if pattern.matches(&name) {
             cx.out.bulk(&name);

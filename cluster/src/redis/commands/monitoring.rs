@@ -9,8 +9,9 @@ use crate::redis::error::{Error, Result, quoted};
 use crate::redis::parser::Args;
 use crate::redis::refusals::unknown_subcommand;
 
-/// About what an entry takes in the store, apart from its strings.
-const ENTRY_BYTES: usize = 64;
+/// About what a key, and a field or member, take in the store apart from their strings.
+const ENTRY_BYTES: usize = crate::memory::LEVEL_2_ENTRY_BYTES;
+const MEMBER_BYTES: usize = 23;
 /// The fields or members from which `MEMORY USAGE` estimates by default, and at most.
 const SAMPLES: usize = 5;
 const SAMPLES_MAX: usize = 1_024;
@@ -191,9 +192,9 @@ pub(in crate::redis) fn memory(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
         cx.out.null();
         return Ok(());
     };
-    let (sample, _) = found.scan(0, samples);
-    let strings = sample.iter().map(|(name, value)| name.to_bytes().len() + value.to_bytes().len());
-    let member_bytes = ENTRY_BYTES + strings.sum::<usize>() / sample.len().max(1);
+    let (sample, _) = found.scan_bytes(0, samples);
+    let strings = sample.iter().map(|[name, value]| name.len() + value.len());
+    let member_bytes = MEMBER_BYTES + strings.sum::<usize>() / sample.len().max(1);
     cx.out.count(ENTRY_BYTES + key.as_str().len() + found.string_len() + member_bytes * found.len_at_most());
     Ok(())
 }

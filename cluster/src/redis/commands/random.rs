@@ -67,7 +67,7 @@ pub(in crate::redis) fn members(cx: &mut Context<'_, '_>, args: Args<'_>, kind: 
         if let Some(hash) = &hash {
             cx.out.pair();
             cx.out.bulk(&name);
-            cx.out.value(hash.field(&name));
+            cx.out.value(hash.field_bytes(&name));
         } else {
             cx.out.member(&name, has_pairs.then_some(score));
         }

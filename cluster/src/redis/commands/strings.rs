@@ -1,7 +1,9 @@
 //! Commands on strings and counters.
 
+use std::borrow::Cow;
+
 use rumormill_core::storage::Heap;
-use rumormill_core::typed::{Bytes, Decimal, Found, Key, Kind, Transaction, TypeError};
+use rumormill_core::typed::{Decimal, Found, Key, Kind, Transaction, TypeError};
 
 use super::expiry::Unit;
 use super::scores::{NOT_A_FLOAT, parse_score};
@@ -10,8 +12,8 @@ use crate::redis::error::{Error, Result};
 use crate::redis::parser::{ARGUMENT_BYTES_MAX, Args};
 
 #[inline]
-fn string<'a>(tx: &'a Transaction<'_, Heap>, key: &Key<'_>) -> Result<Option<Bytes<'a>>> {
-    Ok(find(tx, key, Kind::String)?.and_then(|found| found.string()))
+fn string<'a>(tx: &'a Transaction<'_, Heap>, key: &Key<'_>) -> Result<Option<Cow<'a, [u8]>>> {
+    Ok(find(tx, key, Kind::String)?.and_then(|found| found.string_bytes()))
 }
 
 #[inline]
@@ -25,7 +27,7 @@ pub(in crate::redis) fn mget(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
     cx.out.array(args.len() - 1);
     for name in args.skip(1) {
         let key = cx.key(name);
-        cx.out.value(cx.tx.get(&key).and_then(|found| found.string()));
+        cx.out.value(cx.tx.get(&key).and_then(|found| found.string_bytes()));
     }
     Ok(())
 }
@@ -153,7 +155,7 @@ pub(in crate::redis) fn msetnx(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
 /// `GETRANGE` and `SUBSTR`.
 pub(in crate::redis) fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let (key, first, last) = (cx.key(args.get(1)), integer(args.get(2))?, integer(args.get(3))?);
-    let value = string(cx.tx, &key)?.map(Bytes::to_bytes).unwrap_or_default();
+    let value = string(cx.tx, &key)?.unwrap_or_default();
     let len = value.len() as i64;
     let [start, end] = [first, last].map(|at| if at < 0 { (at + len).max(0) } else { at.min(len) } as usize);
     let is_reversed = first < 0 && last < first;
@@ -175,7 +177,7 @@ fn edit(cx: &mut Context<'_, '_>, name: &[u8], offset: Option<usize>, patch: &[u
     let Some(end) = start.checked_add(patch.len()).filter(|end| *end <= ARGUMENT_BYTES_MAX) else {
         return Err(Error::fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     };
-    let mut value = found.and_then(|found| found.string()).map(Bytes::to_bytes).unwrap_or_default().into_owned();
+    let mut value = found.and_then(|found| found.string_bytes()).unwrap_or_default().into_owned();
     value.resize(value.len().max(end), 0);
     value[start..end].copy_from_slice(patch);
     cx.tx.set(&key, &value, deadline_ms);
@@ -202,7 +204,7 @@ pub(in crate::redis) fn getdel(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
 pub(in crate::redis) fn getex(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let (key, options) = (cx.key(args.get(1)), Options::parse(args.skip(2), false)?);
     let found = find(cx.tx, &key, Kind::String)?;
-    cx.out.value(found.as_ref().and_then(Found::string));
+    cx.out.value(found.as_ref().and_then(Found::string_bytes));
     let Some(expires) = found.map(|found| found.deadline_ms().is_some()) else { return Ok(()) };
     let deadline_ms = options.deadline_ms(cx, args)?;
     if deadline_ms.is_some() || options.has_ttl_flag && expires {
@@ -239,7 +241,7 @@ pub(in crate::redis) fn incrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>) ->
     let key = cx.key(args.get(1));
     // Redis reports an invalid value before an invalid increment.
     let delta = decimal(args.get(2), "ERR increment would produce NaN or Infinity").or_else(|error| {
-        let value = string(cx.tx, &key)?.map(Bytes::to_bytes);
+        let value = string(cx.tx, &key)?;
         value.map(|value| parse_score(&value)).transpose().and(Err(error))
     })?;
     let sum = cx.tx.increment_decimal(&key, delta);

@@ -22,9 +22,8 @@ fn may_be_renewed(key: Value<'_>, value: Option<Value<'_>>) -> bool {
 }
 
 impl<S: Product> Context<'_, S> {
-    /// Hides a batch of values whose deadline has passed, and of parts whose generation has ended.
+    /// Hides a batch of values whose deadline has passed.
     pub(super) fn expire(&mut self) {
-        self.replica.store.map.hide_next(&self.replica.causality, 2 * BATCH_SIZE, BATCH_BYTES);
         let mut bytes = 0;
         for _ in 0..BATCH_SIZE {
             let next = self.replica.store.map.first_queued(Stage::Expiring);
@@ -54,7 +53,7 @@ impl<S: Product> Context<'_, S> {
     /// `at`.
     fn spent_part(&self, at: u32) -> u32 {
         let map = &self.replica.store.map;
-        let key = map.slot(at).and_then(|(key, ..)| ReservedKey::of(key));
+        let key = map.key_text(at).and_then(|key| ReservedKey::of(Value::Text(key)));
         let is_spent_offset = matches!(key, Some(ReservedKey::CounterOffset { .. })) && map.is_hidden(at);
         if is_spent_offset { map.counterpart(at).unwrap_or(at) } else { at }
     }
@@ -77,7 +76,7 @@ impl<S: Product> Context<'_, S> {
     /// visible on another member.
     fn forget(&mut self, at: u32) -> bool {
         let map = &self.replica.store.map;
-        let may_be_visible = map.slot(at).is_some_and(|(key, value, _)| may_be_renewed(key, value));
+        let may_be_visible = map.outline(at).is_some_and(|(key, value, _)| may_be_renewed(key, value));
         if may_be_visible && self.opens_holes() { self.free_slot(at, true) } else { self.free(at) }
     }
 
@@ -87,7 +86,7 @@ impl<S: Product> Context<'_, S> {
 
     fn free_slot(&mut self, at: u32, leaves_hole: bool) -> bool {
         let map = &self.replica.store.map;
-        let Some(((key, value, stamp_us), dot)) = map.slot(at).zip(map.dot(at)) else { return false };
+        let Some(((key, value, stamp_us), dot)) = map.outline(at).zip(map.dot(at)) else { return false };
         let hole = leaves_hole.then(|| (Range::of(dot), Anchor::of(key, stamp_us)));
         let opening = hole.into_iter().flat_map(|(range, anchor)| opening(&self.replica.causality, range, anchor));
         let entries = [LwwMap::<S>::delete(key, stamp_us)].into_iter().chain(opening);
@@ -120,7 +119,7 @@ impl<S: Product> Context<'_, S> {
         let map = &self.replica.store.map;
         let Some((at, _)) = map.oldest_tombstone().filter(|(_, since)| *since <= era) else { return false };
         // Keep the tombstone while a staged write may be older, because the tombstone has to supersede that write.
-        let is_needed = map.slot(at).is_none_or(|(.., stamp_us)| stamp_us >= self.replica.staged_since_us());
+        let is_needed = map.written(at).is_none_or(|(_, stamp_us)| stamp_us >= self.replica.staged_since_us());
         let is_purged = !is_needed && self.free(at);
         reached(Rare::TombstoneForgotten, is_purged);
         is_purged
@@ -180,7 +179,7 @@ impl<S: Product> Context<'_, S> {
     pub(super) fn next_purge(&self) -> Instant {
         let has_work = self.state.check_in.confirmed.is_some() || self.unconfirmed().is_some();
         let map = &self.replica.store.map;
-        if has_work && !self.is_log_full() || map.has_contested() || map.is_hiding() { self.now } else { NEVER }
+        if has_work && !self.is_log_full() || map.has_contested() { self.now } else { NEVER }
     }
 
     /// Frees one dead entry without waiting for a check-in. Returns false if none could be freed.
@@ -191,14 +190,6 @@ impl<S: Product> Context<'_, S> {
         let prefers_parked = is_short_of_text || map.queued(Stage::Parked) > map.tombstones();
         let oldest = if prefers_parked { parked.or(tombstone) } else { tombstone.or(parked) };
         if oldest.is_none() && map.queued(Stage::Hidden) == 0 && self.expire_next() {
-            self.gossip.state_changed(self.now);
-        }
-        // Terminates because each call hides a part or finishes a generation.
-        while oldest.is_none()
-            && self.replica.store.map.queued(Stage::Hidden) == 0
-            && self.replica.store.map.is_hiding()
-        {
-            self.replica.store.map.hide_next(&self.replica.causality, 1, 1);
             self.gossip.state_changed(self.now);
         }
         let map = &self.replica.store.map;

@@ -328,8 +328,8 @@ impl<S: Product> Context<'_, S> {
             let seq = map.seq(at);
             // A value above the floor was not deleted. It was overwritten, and the new write was lost with its author.
             // Keep the value; a repair will restore it on the source.
-            let is_dead = map.slot(at.slot).is_some_and(|(_, value, stamp_us)| {
-                value.is_some() && (ignores_floor || stamp_us <= map.watermark().stamp_us)
+            let is_dead = map.written(at.slot).is_some_and(|(_, stamp_us)| {
+                map.has_value(at.slot) && (ignores_floor || stamp_us <= map.watermark().stamp_us)
             });
             if is_dead && !self.free(at.slot) {
                 self.state.resync.wake_at = self.now.plus_ms(POLL_MS);

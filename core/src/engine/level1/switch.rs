@@ -96,7 +96,8 @@ impl<S: Product> Context<'_, S> {
         let peers = self.state.peers.all();
         if peers.is_empty() {
             // An empty node that is alone waits, so that nodes of earlier versions can still join it.
-            return self.replica.store.map.slots() > 0 && !self.replica.is_retired();
+            let map = &self.replica.store.map;
+            return (map.slots() > 0 || map.used().0 > 0) && !self.replica.is_retired();
         }
         self.common_level() > self.level() && !peers.iter().any(|peer| self.is_undecided(peer.node, peer.level))
     }

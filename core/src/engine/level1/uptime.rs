@@ -170,7 +170,7 @@ impl<S: Product> Engine<S> {
     /// See [`Member::remaining_ms`](crate::Member::remaining_ms).
     pub(crate) fn remaining_ms(&self, key: Value<'_>, now: Instant) -> Option<u64> {
         let map = &self.replica.store.map;
-        let deadline_us = map.deadline(map.find(key).filter(|at| map.shown(*at).is_some())?)?;
+        let deadline_us = map.deadline(map.find(key).filter(|at| map.is_shown(*at))?)?;
         Some(deadline_us.saturating_sub(self.level1.as_deref()?.uptime.at(now)).div_ceil(1_000))
     }
 }

@@ -3,12 +3,13 @@
 //! The budget decides which new entries are admitted. Staged changes and the log were admitted before, so they are
 //! merged without this check. An entry that needs no additional memory, such as a deletion, is always admitted.
 
+use super::content::Content;
 use super::slot::text_len;
+use super::usage::Usage;
 use super::{LwwMap, Needs, Said};
 use crate::causality::{Causality, Dot, Entry};
-use crate::id::Value;
 use crate::replicated::{Bound, Refused, Replicated as _, Waiting};
-use crate::storage::{Buf as _, Part as _, Storage, Texts as _};
+use crate::storage::{Buf as _, Index as _, Part as _, Storage, Texts as _};
 
 /// An index of names is assumed to fit into [`StoreBudget::entry_bytes`] while keys are no longer than this on average.
 const SHORT_KEY_BYTES: usize = 96;
@@ -54,28 +55,17 @@ pub(super) struct Accounting {
     local_limits: Option<(usize, usize)>,
 }
 
-/// Totals of the entries that are neither tombstones nor hidden.
+/// Totals of the slots that are neither tombstones nor hidden.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Live {
-    entries: usize,
-    key_bytes: usize,
-    value_bytes: usize,
-}
+pub(super) struct Live(Usage);
 
 impl Live {
     /// Records that the visible value of a key has changed. All arguments are sizes in bytes.
     #[inline]
     pub(super) fn replace(&mut self, key_bytes: usize, before: Option<usize>, after: Option<usize>) {
-        if let Some(value_bytes) = before {
-            self.entries = self.entries.saturating_sub(1);
-            self.key_bytes = self.key_bytes.saturating_sub(key_bytes);
-            self.value_bytes = self.value_bytes.saturating_sub(value_bytes);
-        }
-        if let Some(value_bytes) = after {
-            self.entries += 1;
-            self.key_bytes += key_bytes;
-            self.value_bytes += value_bytes;
-        }
+        let usage =
+            |value_bytes: Option<usize>| value_bytes.map_or(Usage::NONE, |bytes| Usage::entry(key_bytes, bytes));
+        self.0 = self.0.minus(usage(before)).plus(usage(after));
     }
 }
 
@@ -111,6 +101,8 @@ impl<S: Storage> LwwMap<S> {
     #[inline(never)]
     pub(super) fn trim(&mut self) {
         self.texts.trim();
+        #[cfg(feature = "alloc")]
+        self.packed_mut().into_iter().for_each(super::packed::Packed::trim);
         for _ in 0..TRIM_BATCH_SIZE {
             let Some(last) = self.slots.len().checked_sub(1).filter(|last| *last >= SHRINK_STEP) else { return };
             if (self.free.len as usize) < last / 4 || !self.slots[last].is_free() || !self.is_level_2() {
@@ -120,6 +112,7 @@ impl<S: Storage> LwwMap<S> {
             self.slots.truncate(last);
             if last.is_multiple_of(SHRINK_STEP) {
                 self.slots.shrink_to(last);
+                self.index.shrink_to(last);
                 self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.truncate(last));
                 self.reserved.iter_mut().for_each(|reserved| reserved.names.truncate(last));
             }
@@ -133,10 +126,13 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// The number of occupied slots, and the bytes of their strings.
+    /// The number of entries, and the bytes of their strings, as they are charged.
     #[must_use]
     pub fn used(&self) -> (usize, usize) {
-        (self.slots.len() - self.free.len as usize, self.texts.limit() - self.texts.room())
+        (
+            self.slots.len() - self.free.len as usize + self.packed_totals().used.entries,
+            self.texts.limit() - self.texts.room(),
+        )
     }
 
     #[doc(hidden)]
@@ -145,7 +141,7 @@ impl<S: Storage> LwwMap<S> {
     pub fn budget(&self) -> Option<(StoreBudget, usize)> {
         let (Accounting { budgets, key_bytes, .. }, (entries, text_bytes)) = (self.accounting.as_deref()?, self.used());
         let budget = budgets[usize::from(self.is_level_2())];
-        Some((budget, budget.cost(entries, *key_bytes, text_bytes)))
+        Some((budget, budget.cost(entries, key_bytes + self.packed_totals().used.key_bytes, text_bytes)))
     }
 
     #[doc(hidden)]
@@ -153,8 +149,9 @@ impl<S: Storage> LwwMap<S> {
     /// feature level 1 only live data counts, because tombstones and hidden entries give way. O(1).
     #[must_use]
     pub fn live_use(&self) -> [Option<(usize, usize)>; 3] {
-        let live = self.reserved.as_deref().filter(|_| self.is_level_1()).map(|reserved| reserved.live);
-        let (entries, text_bytes) = live.map_or(self.used(), |live| (live.entries, live.key_bytes + live.value_bytes));
+        let live = self.reserved.as_deref().filter(|_| self.is_level_1()).map(|reserved| reserved.live.0);
+        let live = live.map(|live| live.plus(self.packed_totals().live));
+        let (entries, text_bytes) = live.map_or(self.used(), |live| (live.entries, live.bytes));
         let (max_entries, max_text_bytes) = self.local_limits().unwrap_or((usize::MAX, usize::MAX));
         let memory = self.budget().map(|(budget, used)| {
             (
@@ -206,7 +203,18 @@ impl<S: Storage> LwwMap<S> {
 
     #[inline(never)]
     fn admit_own(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>, waiting: Waiting) -> Result<(), Bound> {
-        let Some(Said { key, value, .. }) = Said::of(entry) else { return Ok(()) };
+        Said::of(entry).map_or(Ok(()), |said| self.admit_said(causality, dot, said, waiting))
+    }
+
+    #[inline]
+    pub(super) fn admit_said(
+        &self,
+        causality: &Causality<S>,
+        dot: Dot,
+        said: Said<'_, impl Content>,
+        waiting: Waiting,
+    ) -> Result<(), Bound> {
+        let (Said { key, value, .. }, size) = (said, self.size_of(said.value));
         let is_local = causality.rows.is_immune(dot.row);
         let check = |keys: usize, key_bytes: usize, bytes: usize| {
             // Any staged byte may belong to a key.
@@ -216,7 +224,7 @@ impl<S: Storage> LwwMap<S> {
         };
         // Assuming a new key saves a lookup unless the store is nearly full.
         let key_bytes = text_len(Some(key));
-        if check(1, key_bytes, key_bytes + text_len(value)).is_ok() || self.covers(causality, dot, entry) {
+        if check(1, key_bytes, key_bytes + size).is_ok() || self.includes(causality, dot, &said) {
             return Ok(());
         }
         // The merge reports a string that is too long, which is the more useful error.
@@ -224,7 +232,7 @@ impl<S: Storage> LwwMap<S> {
             return Ok(());
         }
         let mut needs = Needs::default();
-        self.count(&mut needs, key, value.unwrap_or(Value::Int(0)), true);
+        self.count_sized(&mut needs, key, size, true);
         if needs.keys + needs.peak_bytes == 0 { Ok(()) } else { check(needs.keys, needs.key_bytes, needs.peak_bytes) }
     }
 

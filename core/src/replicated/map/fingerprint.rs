@@ -6,9 +6,15 @@
 
 use super::LwwMap;
 use super::slot::Stored;
-use crate::causality::Causality;
+use crate::causality::{Causality, RowId};
 use crate::id::{fast_hash_bytes, mix2};
 use crate::storage::{Storage, Texts as _};
+
+/// The term of an entry whose key, or key and value, have the hash `contents`.
+#[inline(always)]
+pub(super) fn term_of<S: Storage>(causality: &Causality<S>, contents: u64, stamp_us: u64, row: RowId) -> u64 {
+    mix2(contents, mix2(stamp_us, causality.rows.get(row).hash))
+}
 
 impl<S: Storage> LwwMap<S> {
     /// Tombstones and hidden entries contribute 0, so freeing them does not change the fingerprint.
@@ -21,7 +27,7 @@ impl<S: Storage> LwwMap<S> {
     pub(super) fn visible_term(&self, at: u32, causality: &Causality<S>) -> u64 {
         let Some(slot) = self.slots.get(at as usize) else { return 0 };
         let contents = match (&slot.key, &slot.value) {
-            (Stored::Text(key), Stored::Int(_) | Stored::Text(_)) if self.is_level_2() => {
+            (Stored::Text(key), _) if self.is_level_2() && !slot.is_tombstone() => {
                 fast_hash_bytes(0, self.texts.bytes(key))
             }
             (key, value) => {
@@ -30,12 +36,14 @@ impl<S: Storage> LwwMap<S> {
                 mix2(key, value)
             }
         };
-        mix2(contents, mix2(slot.stamp_us, causality.rows.get(slot.row()).hash))
+        term_of(causality, contents, slot.stamp_us, slot.row())
     }
 
     /// Called after the switch to feature level 2. O(bytes of all keys).
     pub(crate) fn recompute_fingerprint(&mut self, causality: &Causality<S>) {
         self.fingerprint = (0..self.slots()).map(|at| self.term(at, causality)).fold(0, u64::wrapping_add);
+        #[cfg(feature = "alloc")]
+        self.remeasure(causality);
     }
 }
 

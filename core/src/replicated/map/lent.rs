@@ -1,14 +1,19 @@
-//! Keeps text that readers compute, such as the sum of a decimal counter, so that it can be lent like stored text.
+//! Keeps text that readers compute, such as the sum of a decimal counter or the spelling of a binary value, so that it
+//! can be lent like stored text.
 
 extern crate alloc;
 
 use alloc::boxed::Box;
 
-use once_cell::race::OnceBox;
-
 use super::LwwMap;
 use crate::id::Value;
 use crate::storage::Storage;
+
+/// Keeps the map `Sync`, on targets that have threads.
+#[cfg(target_has_atomic = "ptr")]
+type OnceBox<T> = once_cell::race::OnceBox<T>;
+#[cfg(not(target_has_atomic = "ptr"))]
+type OnceBox<T> = core::cell::OnceCell<Box<T>>;
 
 /// A binary trie by hash that grows behind a shared reference. Each text is kept once, and all are dropped when the map
 /// is next given the time, so the trie is bounded by the values of one state.
@@ -31,6 +36,12 @@ impl Lent {
 }
 
 impl<S: Storage> LwwMap<S> {
+    /// Drops the text that was lent.
+    #[inline]
+    pub(crate) fn drop_lent(&mut self) {
+        self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.lent.clear());
+    }
+
     /// A copy of `text` that lives as long as the borrow of the map. Empty at feature level 0, which computes nothing.
     pub(crate) fn lend(&self, text: &str) -> &str {
         let Some(mut node) = self.lifetimes.as_deref().map(|lifetimes| &lifetimes.lent) else { return "" };

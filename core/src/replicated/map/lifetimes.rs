@@ -6,19 +6,17 @@
 //!
 //! Times are microseconds on the node's uptime clock.
 
-use super::generation_index::Generations;
 use super::reserved::Shape;
-use super::slot::Slot;
-use super::stage::{NO_DEADLINE, Stage};
+#[cfg(feature = "alloc")]
+use super::stage::NO_DEADLINE;
+use super::stage::Stage;
 use super::{LwwMap, Said};
 use crate::causality::{Causality, Dot, Entry, RowId};
 use crate::replicated::chain::{Ends, Link};
 use crate::replicated::reserved::has_mark;
-use crate::replicated::typed_entry::Class;
 use crate::replicated::{Expiring, GcWatermark};
 use crate::storage::{Buf, Limits, Part as _, Storage, Texts as _};
 
-const STAGES: [Stage; 4] = [Stage::Expiring, Stage::Hidden, Stage::Parked, Stage::Waiting];
 /// The link of a slot that is in no queue.
 const UNQUEUED: Link = Link::new(0, u32::MAX);
 
@@ -26,14 +24,17 @@ const UNQUEUED: Link = Link::new(0, u32::MAX);
 pub(super) struct Lifetimes<S: Storage> {
     /// Indexed by slot. `seq` is the time and `note` the stage.
     links: S::PerKey<Link>,
-    queues: [Ends; STAGES.len()],
-    lens: [u32; STAGES.len()],
+    queues: [Ends; Stage::ALL.len()],
+    lens: [u32; Stage::ALL.len()],
     /// For each row, the highest dot that may have been a deletion which this node cannot pass on.
     horizons: S::PerRow<u64>,
     now_us: u64,
     /// Deadlines up to this time have passed for readers. It is 0 during recovery.
     expired_us: u64,
-    pub(super) generations: Generations<S>,
+    /// The latest timestamp of any head. New timestamps exceed it, so that a new generation beats a deleted one.
+    pub(super) latest_head_us: u64,
+    #[cfg(feature = "alloc")]
+    pub(super) packed: super::packed::Packed<super::Handle<S>>,
     #[cfg(feature = "alloc")]
     pub(super) orders: super::orders::Orders,
     #[cfg(feature = "alloc")]
@@ -43,7 +44,7 @@ pub(super) struct Lifetimes<S: Storage> {
 impl<S: Storage> Lifetimes<S> {
     fn stage(&self, at: u32) -> Option<(Stage, u64)> {
         let link = self.links.get(at as usize)?;
-        Some((*STAGES.get(link.note as usize)?, link.seq))
+        Some((*Stage::ALL.get(link.note as usize)?, link.seq))
     }
 
     fn dequeue(&mut self, at: u32) {
@@ -56,12 +57,10 @@ impl<S: Storage> Lifetimes<S> {
     /// Drops the records of the slots from `len` on, which are free.
     pub(super) fn truncate(&mut self, len: usize) {
         self.links.shrink_to(len);
-        self.generations.records.shrink_to(len);
     }
 
     pub(super) fn prepare_to_shrink(&mut self) {
         self.links.prepare_to_shrink();
-        self.generations.records.prepare_to_shrink();
     }
 
     fn enqueue(&mut self, at: u32, stage: Stage, time_us: u64) {
@@ -77,7 +76,7 @@ impl<S: Storage> LwwMap<S> {
     /// The TTL with which the value in a slot was written.
     #[inline]
     pub(super) fn ttl_us(&self, at: u32) -> Option<u64> {
-        let start = has_mark(self.value_bytes(at)).then(|| self.value_start(at))??;
+        let start = has_mark(self.slots.get(at as usize)?.value.bytes(&self.texts)).then(|| self.value_start(at))??;
         Expiring::of(start).map(|expiring| expiring.ttl_ms.saturating_mul(1_000))
     }
 
@@ -93,12 +92,14 @@ impl<S: Storage> LwwMap<S> {
         self.text_bytes = limits.text_bytes;
         self.lifetimes = S::Chosen::new(Lifetimes {
             links: S::PerKey::with_limit(limits.keys),
-            queues: [const { Ends::empty() }; STAGES.len()],
-            lens: [0; STAGES.len()],
+            queues: [const { Ends::empty() }; Stage::ALL.len()],
+            lens: [0; Stage::ALL.len()],
             horizons: S::PerRow::with_limit(limits.rows),
             now_us,
             expired_us: 0,
-            generations: Generations::new(limits.keys),
+            latest_head_us: 0,
+            #[cfg(feature = "alloc")]
+            packed: super::packed::Packed::new(self.key, limits.keys),
             #[cfg(feature = "alloc")]
             orders: Default::default(),
             #[cfg(feature = "alloc")]
@@ -146,13 +147,14 @@ impl<S: Storage> LwwMap<S> {
 
     #[inline]
     pub(super) fn stage(&self, at: u32) -> Option<(Stage, u64)> {
+        if_packed!(at, self.packed_stage(at));
         self.lifetimes.as_deref()?.stage(at)
     }
 
     /// The visible slots that have a deadline, earliest first.
     #[cfg(feature = "alloc")]
-    pub(crate) fn expiring_slots(&self) -> impl Iterator<Item = u32> {
-        let first = self.first_queued(Stage::Expiring).map(|(at, _)| at);
+    pub(super) fn expiring_slots(&self) -> impl Iterator<Item = u32> {
+        let first = self.lifetimes.as_deref().and_then(|lifetimes| lifetimes.queues[Stage::Expiring as usize].head());
         core::iter::successors(first, |at| Ends::next(&self.lifetimes.as_deref()?.links, *at))
     }
 
@@ -168,16 +170,26 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    /// The number of slots in a queue.
+    /// The number of entries in a queue.
     pub(crate) fn queued(&self, stage: Stage) -> usize {
-        self.lifetimes.as_deref().map_or(0, |lifetimes| lifetimes.lens[stage as usize] as usize)
+        let slots = self.lifetimes.as_deref().map_or(0, |lifetimes| lifetimes.lens[stage as usize] as usize);
+        slots + self.packed_totals().queued[stage as usize]
     }
 
-    /// The first slot of a queue, and its time.
+    /// The share of [`LwwMap::hidden`] that has slots.
+    pub(super) fn hidden_slots(&self) -> usize {
+        self.lifetimes
+            .as_deref()
+            .map_or(0, |lifetimes| lifetimes.lens[Stage::Hidden as usize..].iter().sum::<u32>() as usize)
+    }
+
+    /// The first entry of a queue, and its time.
     pub(crate) fn first_queued(&self, stage: Stage) -> Option<(u32, u64)> {
         let lifetimes = self.lifetimes.as_deref()?;
-        let at = lifetimes.queues[stage as usize].head()?;
-        Some((at, lifetimes.stage(at)?.1))
+        let first = lifetimes.queues[stage as usize].head().and_then(|at| Some((at, lifetimes.stage(at)?.1)));
+        #[cfg(feature = "alloc")]
+        let first = self.first_queued_packed(stage, first).or(first);
+        first
     }
 
     /// The number of entries that are stored but hidden from readers: expired values, counter parts that were
@@ -195,9 +207,7 @@ impl<S: Storage> LwwMap<S> {
     /// Whether readers must not see a slot. Unlike [`LwwMap::is_hidden`] this does not wait for the expiry timer.
     #[inline]
     pub(super) fn is_gone(&self, at: u32) -> bool {
-        self.lifetimes.as_deref().is_some_and(|lifetimes| {
-            lifetimes.stage(at).is_some_and(|(stage, time)| stage != Stage::Expiring || time <= lifetimes.expired_us)
-        })
+        self.stage(at).is_some_and(|(stage, time)| stage != Stage::Expiring || time <= self.expired_us())
     }
 
     /// A slot got a new value or lost its value: its TTL, if any, starts now.
@@ -205,8 +215,7 @@ impl<S: Storage> LwwMap<S> {
         if !self.is_level_1() {
             return;
         }
-        // A head or part that is already indexed gets its queue from its generation.
-        let ttl_us = if self.record(at).link.seq == 0 { self.ttl_us(at) } else { None };
+        let ttl_us = self.ttl_us(at);
         let Some(lifetimes) = self.lifetimes.as_deref_mut() else { return };
         match ttl_us {
             Some(ttl_us) => lifetimes.enqueue(at, Stage::Expiring, lifetimes.now_us.saturating_add(ttl_us)),
@@ -237,13 +246,18 @@ impl<S: Storage> LwwMap<S> {
     /// Hides the value with the earliest deadline if that has passed, and returns its dot. O(log keys).
     pub(crate) fn expire_next(&mut self, causality: &Causality<S>) -> Option<Dot> {
         let (at, deadline_us) = self.first_queued(Stage::Expiring).filter(|(at, _)| self.is_gone(*at))?;
+        if_packed!(at, {
+            self.expire_head(causality, at);
+            self.dot(at)
+        });
         self.set_stage(causality, at, Some((Stage::Hidden, deadline_us)));
-        self.settle_if_anchor(causality, at, false);
+        self.root_restaged(causality, at);
         self.dot(at)
     }
 
     /// Moves a hidden slot to the parked queue.
     pub(crate) fn park(&mut self, at: u32) {
+        if_packed!(at, self.park_generation(at));
         if let Some(((_, time_us), lifetimes)) = self.stage(at).zip(self.lifetimes.as_deref_mut()) {
             lifetimes.enqueue(at, Stage::Parked, time_us);
         }
@@ -251,11 +265,8 @@ impl<S: Storage> LwwMap<S> {
 
     /// The deadline of the value in a slot.
     pub(crate) fn deadline(&self, at: u32) -> Option<u64> {
+        if_packed!(at, self.packed_deadline(at));
         self.ttl_us(at)?;
-        if let Some(entry) = self.typed_entry(at) {
-            let has_deadline = |deadline_us: &u64| *deadline_us != NO_DEADLINE && entry.class <= Class::Override;
-            return Some(self.recorded_deadline(at)).filter(has_deadline);
-        }
         self.stage(at).map(|(_, time_us)| time_us)
     }
 
@@ -290,14 +301,13 @@ impl<S: Storage> LwwMap<S> {
     /// Sets the deadline of the value in a slot, at most its whole TTL from now. Returns whether that hid the value or
     /// made it visible again.
     pub(crate) fn set_deadline(&mut self, causality: &Causality<S>, at: u32, deadline_us: u64) -> bool {
+        if_packed!(at, self.set_packed_deadline(causality, at, deadline_us));
         let Some(ttl_us) = self.ttl_us(at) else { return false };
         let (now_us, was_hidden) = (self.now_us(), self.is_hidden(at));
         let deadline_us = deadline_us.min(now_us.saturating_add(ttl_us));
-        if !self.record_deadline(causality, at, deadline_us) {
-            let stage = if deadline_us <= now_us { Stage::Hidden } else { Stage::Expiring };
-            self.set_stage(causality, at, Some((stage, deadline_us)));
-            self.settle_if_anchor(causality, at, was_hidden);
-        }
+        let stage = if deadline_us <= now_us { Stage::Hidden } else { Stage::Expiring };
+        self.set_stage(causality, at, Some((stage, deadline_us)));
+        self.root_restaged(causality, at);
         was_hidden != self.is_hidden(at)
     }
 
@@ -316,28 +326,31 @@ impl<S: Storage> LwwMap<S> {
                 self.set_stage(causality, at, Some((stage, self.now_us())));
             }
         }
+        #[cfg(feature = "alloc")]
+        self.rewind_generations(causality, &mut changed);
     }
 
-    #[doc(hidden)]
-    /// The bytes of the key and of the value in a slot, as far as they are strings.
-    #[must_use]
-    pub fn string_bytes(&self, at: u32) -> (usize, usize) {
-        (self.key_bytes(at).len(), self.value_bytes(at).len())
-    }
-
-    /// The bytes of the strings in a slot.
+    /// The bytes of the strings in a slot, or of a packed entry's typed key.
     pub(crate) fn slot_bytes(&self, at: u32) -> usize {
-        let (key, value) = self.string_bytes(at);
-        key + value
+        if_packed!(
+            at,
+            self.packed().and_then(|reader| Some(reader.key(reader.generation_at(at)?))).map_or(0, <[u8]>::len)
+        );
+        self.slots.get(at as usize).map_or(0, |slot| slot.key.size(&self.texts) + slot.value.size(&self.texts))
     }
 
     /// The dot of the entry in a slot.
     pub(crate) fn dot(&self, at: u32) -> Option<Dot> {
+        if_packed!(at, self.packed()?.record(at).map(|record| record.dot));
         self.slots.get(at as usize).map(|slot| Dot { row: slot.row(), seq: slot.link.seq })
     }
 
     /// The slot of the entry with this dot. O(log keys).
     pub(crate) fn slot_of(&self, dot: Dot) -> Option<u32> {
+        #[cfg(feature = "alloc")]
+        if let Some((_, at)) = self.first_packed(dot.row, dot.seq).filter(|(seq, _)| *seq == dot.seq) {
+            return Some(at);
+        }
         let at = self.ends.get(dot.row.at())?.floor(&self.slots, dot.seq)?;
         (self.dot(at) == Some(dot)).then_some(at)
     }
@@ -363,9 +376,12 @@ impl<S: Storage> LwwMap<S> {
 
     /// Frees the slot of a tombstone or a value. From then on the causal context is the only record of the deletion.
     pub(crate) fn free_dead(&mut self, causality: &Causality<S>, at: u32) {
-        if let Some((dot, Slot { stamp_us, .. })) = self.dot(at).zip(self.slots.get(at as usize)) {
-            self.note_dead(dot, *stamp_us);
+        if let Some((dot, (_, stamp_us))) = self.dot(at).zip(self.written(at)) {
+            self.note_dead(dot, stamp_us);
             self.remove(causality, at);
         }
+        // The caller has spelled the key, and one input can evict many entries.
+        #[cfg(feature = "alloc")]
+        self.drop_lent();
     }
 }

@@ -13,7 +13,7 @@ use core::ops::{Bound, Range};
 use super::LwwMap;
 use crate::id::fast_hash_bytes;
 use crate::replicated::name_set::NameSet;
-use crate::replicated::typed_entry::{Class, GenerationId, Kind, TypedEntry, scan_position};
+use crate::replicated::typed_entry::{Class, GenerationId, TypedEntry, scan_position};
 use crate::storage::Storage;
 
 /// What the budget is charged for an index, and for each of its members in addition to the name.
@@ -190,12 +190,12 @@ impl<S: Storage> LwwMap<S> {
     /// Whether the change of an entry should make the engine check if its collection has become large. Sampling by name
     /// finds those collections without counting anything.
     #[inline]
-    pub(super) fn is_sampled(&self, entry: &TypedEntry<'_>) -> bool {
+    fn is_sampled(&self, entry: &TypedEntry<'_>) -> bool {
         entry.is_member && scan_position(entry.name.as_bytes()).is_multiple_of(SAMPLED_NAMES) && self.is_level_2()
     }
 
     #[cold]
-    pub(super) fn suggest_order(&mut self, key: Box<str>) {
+    fn suggest_order(&mut self, key: Box<str>) {
         if let Some(orders) = self.orders_mut().filter(|orders| orders.outdated.len() < SUGGESTED_KEYS_MAX) {
             orders.outdated.insert(key);
         }
@@ -215,24 +215,26 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    /// Called when the entry in a slot has changed. `ended_us` is the timestamp of the visible value that it had.
+    /// Called when a head or a part has changed. `entry` is its key, `has_head` whether its generation still has a
+    /// head, and `ended_us` the timestamp of a visible value that it no longer has.
     #[inline]
-    pub(super) fn follow_change(&mut self, at: u32, ended_us: Option<u64>) {
-        let ended_us = ended_us.filter(|us| self.has_field_parts() && self.value_stamp_us(at) != Some(*us));
+    pub(super) fn follow_change(&mut self, entry: &str, typed: TypedEntry<'_>, has_head: bool, ended_us: Option<u64>) {
+        if self.is_sampled(&typed) {
+            self.suggest_order(typed.key.into());
+        }
+        let ended_us = ended_us.filter(|_| self.has_field_parts());
         if ended_us.is_none() && self.orders().is_none_or(|orders| orders.by_key.is_empty()) {
             return;
         }
-        let Some(typed) = self.typed_entry(at) else { return };
         let is_indexed = self.order(typed.key).is_some_and(|order| order.generations.contains(&typed.id));
         let has_increments = || self.field_parts(typed.key, typed.id, typed.name).next().is_some();
         let ended_us = ended_us.filter(|_| typed.is_member && has_increments());
-        if typed.class == Class::Head && is_indexed && self.value_start(at).and_then(Kind::of_head).is_none() {
-            self.drop_order(&Box::<str>::from(typed.key));
-        } else if let Some(entry) = self.key_text(at).filter(|_| is_indexed || ended_us.is_some()).map(Box::<str>::from)
-        {
-            self.note_member(&entry);
+        if typed.class == Class::Head && is_indexed && !has_head {
+            self.drop_order(typed.key);
+        } else if is_indexed || ended_us.is_some() {
+            self.note_member(entry);
             if let Some(orders) = self.orders_mut().filter(|orders| orders.ended_fields.len() < ENDED_FIELDS_MAX) {
-                orders.ended_fields.extend(ended_us.map(|ended_us| (entry, ended_us)));
+                orders.ended_fields.extend(ended_us.map(|ended_us| (entry.into(), ended_us)));
             }
         }
     }

@@ -4,16 +4,14 @@
 //! the next one lets the processor overlap their misses. Safe Rust has no prefetch instruction, so the memory is read.
 
 use super::LwwMap;
-use crate::id::Value;
 use crate::storage::{Index as _, Storage};
 
 /// The number of keys that one call of [`View::prefetch`](crate::typed::View::prefetch) handles.
 pub const PREFETCH_KEYS_MAX: usize = 32;
-/// A counter that one node writes has a head and a part.
-const SLOTS_PER_KEY: usize = 2;
-const CACHE_LINE_BYTES: usize = 64;
+pub(super) const CACHE_LINE_BYTES: usize = 64;
 /// The hardware prefetches the rest of a longer value.
 const VALUE_LINES: usize = 3;
+const PAGE_LINES: usize = 8;
 
 /// Evaluates all items, although their values are not needed.
 #[inline]
@@ -25,10 +23,9 @@ impl<S: Storage> LwwMap<S> {
     /// `hashes` come from [`LwwMap::secret_hash`]. `writes` includes the slots that an overwrite relinks.
     pub(crate) fn prefetch(&self, hashes: &[u64], writes: bool) {
         self.index.prefetch(hashes);
-        self.prefetch_trees(hashes);
-        let related = |hash: &u64| self.index.find(*hash, |_| true).into_iter().chain(self.slots_by_hash(*hash));
-        let all = hashes.iter().take(PREFETCH_KEYS_MAX).flat_map(|hash| related(hash).take(SLOTS_PER_KEY));
-        let found: heapless::Vec<u32, { SLOTS_PER_KEY * PREFETCH_KEYS_MAX }> = all.collect();
+        self.packed().into_iter().for_each(|reader| reader.prefetch(hashes, PAGE_LINES));
+        let all = hashes.iter().take(PREFETCH_KEYS_MAX).filter_map(|hash| self.index.find(*hash, |_| true));
+        let found: heapless::Vec<u32, PREFETCH_KEYS_MAX> = all.collect();
         let slots = || found.iter().filter_map(|at| self.slots.get(*at as usize));
         // A slot can span two cache lines.
         load(slots().map(|slot| slot.link.note ^ slot.key.bytes(&self.texts).len() as u32));
@@ -42,10 +39,6 @@ impl<S: Storage> LwwMap<S> {
                 + byte(key, usize::MAX)
         }));
         if writes {
-            // An increment looks up its counter part by name.
-            let parts = found.iter().filter(|at| self.is_counter_part(**at)).filter_map(|at| self.key_text(*at));
-            let hashes = parts.map(|key| self.secret_hash(Value::Text(key))).take(PREFETCH_KEYS_MAX);
-            self.index.prefetch(&hashes.collect::<heapless::Vec<_, PREFETCH_KEYS_MAX>>());
             let last = self.slots.len().saturating_sub(1);
             let neighbours = slots().flat_map(|slot| slot.link.neighbours());
             load(neighbours.map(|at| self.slots.get(last.min(at as usize)).map_or(0, |slot| slot.link.note)));

@@ -7,7 +7,10 @@ use super::totals::{self, Known, Totals};
 use super::{Handle, LwwMap};
 use crate::causality::RowId;
 use crate::id::Value;
-use crate::replicated::reserved::{ReservedKey, has_mark, may_be_named, plain};
+#[cfg(feature = "alloc")]
+use crate::replicated::raw::Raw;
+use crate::replicated::reserved::{ReservedKey, has_mark, may_be_named, plain, start_of};
+use crate::replicated::typed_entry::{DATABASES, HEAD_PREFIX, database_in};
 use crate::storage::{Storage, Texts};
 
 /// State derived from the reserved keys.
@@ -15,6 +18,13 @@ use crate::storage::{Storage, Texts};
 pub(super) struct Reserved<S: Storage> {
     /// The number of visible reserved keys.
     pub(super) keys: u32,
+    /// How many of them are roots of typed keys, by database.
+    pub(super) roots: [u32; DATABASES],
+    /// Whether a slot has had a key like that of a head or a part.
+    pub(super) has_unpacked: bool,
+    /// Whether feature level 2 charges entries as they are stored.
+    #[cfg(feature = "alloc")]
+    pub(super) prefers_packed: bool,
     pub(super) live: Live,
     /// Whether a value with a TTL was written since the last [`LwwMap::take_expiring_news`].
     has_expiring_news: bool,
@@ -40,7 +50,7 @@ impl Shape {
     pub(super) fn of<H>(value: &Stored<H>, texts: &impl Texts<Handle = H>) -> Self {
         let (bytes, int) = (value.bytes(texts), if let Stored::Int(int) = value { Some(*int) } else { None });
         let has_value = !matches!(value, Stored::Nothing(_));
-        Self { has_value, is_reserved: has_mark(bytes), int, text_bytes: bytes.len() }
+        Self { has_value, is_reserved: has_mark(bytes), int, text_bytes: value.size(texts) }
     }
 
     fn size(self) -> Option<usize> {
@@ -52,7 +62,18 @@ impl<S: Storage> Reserved<S> {
     /// Creates the bookkeeping for a store with capacity for `keys` keys.
     pub(super) fn new(keys: usize) -> Self {
         let (totals, names) = (Totals::new(keys), NameIndex::new(keys));
-        Self { keys: 0, live: Live::default(), has_expiring_news: false, totals, names, part_generation: 0 }
+        Self {
+            keys: 0,
+            roots: [0; DATABASES],
+            has_unpacked: false,
+            #[cfg(feature = "alloc")]
+            prefers_packed: false,
+            live: Live::default(),
+            has_expiring_news: false,
+            totals,
+            names,
+            part_generation: 0,
+        }
     }
 
     /// Records that the visible value of any key has changed. `secret` is the map's hash key. Returns the key if it may
@@ -69,7 +90,10 @@ impl<S: Storage> Reserved<S> {
         self.live.replace(bytes.len(), before.size(), after.size());
         self.has_expiring_news |= after.is_reserved;
         if has_mark(bytes) {
-            self.keys = (self.keys + u32::from(after.has_value)).saturating_sub(before.has_value.into());
+            for keys in database_in(bytes).and_then(|it| self.roots.get_mut(it)).into_iter().chain([&mut self.keys]) {
+                *keys = (*keys + u32::from(after.has_value)).saturating_sub(before.has_value.into());
+            }
+            self.has_unpacked |= bytes.starts_with(HEAD_PREFIX.as_bytes());
         }
         let key = may_be_named(bytes).then(|| key.get(texts))??;
         let (name, sign) = match ReservedKey::of(key) {
@@ -98,51 +122,52 @@ impl<S: Storage> LwwMap<S> {
         if let Value::Text(text) = self.slots.get(at as usize)?.key.get(&self.texts)? { Some(text) } else { None }
     }
 
-    /// The bytes of the key in a slot; empty unless it is a string.
+    /// The value in a slot. O(1): a long text is cut off. The rest has its TTL, and is too long for an integer.
     #[inline]
-    pub(crate) fn key_bytes(&self, at: u32) -> &[u8] {
-        self.slots.get(at as usize).map_or(&[], |slot| slot.key.bytes(&self.texts))
-    }
-
-    /// The bytes of the value in a slot; empty unless it is a string.
-    #[inline]
-    pub(crate) fn value_bytes(&self, at: u32) -> &[u8] {
-        self.slots.get(at as usize).map_or(&[], |slot| slot.value.bytes(&self.texts))
-    }
-
-    /// The value in a slot, unless it is a tombstone or free. O(length), because the text is validated.
-    #[cfg(feature = "alloc")]
-    #[inline]
-    pub(crate) fn value(&self, at: u32) -> Option<Value<'_>> {
-        self.slots.get(at as usize)?.value.get(&self.texts)
-    }
-
-    /// Like [`LwwMap::value`], but O(1): a long text is cut off. The rest has its TTL, and is too long for an integer.
-    #[inline]
-    pub(crate) fn value_start(&self, at: u32) -> Option<Value<'_>> {
-        const BYTES: usize = 44;
-        let stored = &self.slots.get(at as usize)?.value;
-        let bytes = stored.bytes(&self.texts);
-        if bytes.len() <= BYTES {
-            return stored.get(&self.texts);
+    pub(super) fn value_start(&self, at: u32) -> Option<Value<'_>> {
+        match &self.slots.get(at as usize)?.value {
+            #[cfg(feature = "alloc")]
+            value @ Stored::Binary(..) => value.raw(&self.texts).map(Raw::start),
+            Stored::Text(handle) => Some(Value::Text(start_of(self.texts.bytes(handle)))),
+            value => value.get(&self.texts),
         }
-        let end = bytes[..=BYTES].iter().rposition(|byte| byte & 0xc0 != 0x80)?;
-        core::str::from_utf8(&bytes[..end]).ok().map(Value::Text)
+    }
+
+    /// Like [`LwwMap::slot`], but on the heap the value is only its [start](LwwMap::value_start). O(length of the key).
+    #[inline(always)]
+    pub(crate) fn outline(&self, at: u32) -> Option<(Value<'_>, Option<Value<'_>>, u64)> {
+        if !S::ADJUSTABLE {
+            return self.slot(at);
+        }
+        if_packed!(
+            at,
+            self.record(at).and_then(|it| Some((self.spelled_key(&it)?, it.value.map(Raw::start), it.stamp_us)))
+        );
+        let slot = self.slots.get(at as usize)?;
+        Some((slot.key.get(&self.texts)?, self.value_start(at), slot.stamp_us))
+    }
+
+    #[doc(hidden)]
+    /// The TTL with which a plain key was written. A renewal does not change it.
+    #[must_use]
+    pub fn written_ttl_ms(&self, key: Value<'_>) -> Option<u64> {
+        self.ttl_us(self.find_slot(key)?).map(|ttl_us| ttl_us / 1_000)
     }
 
     /// The timestamp in a slot, unless it is a tombstone or free.
+    #[cfg(feature = "alloc")]
     #[inline]
-    pub(crate) fn value_stamp_us(&self, at: u32) -> Option<u64> {
+    pub(super) fn value_stamp_us(&self, at: u32) -> Option<u64> {
         self.slots.get(at as usize).filter(|slot| !slot.is_tombstone()).map(|slot| slot.stamp_us)
     }
 
     #[inline]
     pub(crate) fn has_value(&self, at: u32) -> bool {
+        if_packed!(at, self.record(at).is_some_and(|record| record.value.is_some()));
         self.slots.get(at as usize).is_some_and(|slot| !slot.is_tombstone())
     }
 
     /// Whether [`LwwMap::shown`] returns an entry.
-    #[cfg(feature = "alloc")]
     #[inline]
     pub(crate) fn is_shown(&self, at: u32) -> bool {
         self.has_value(at) && !self.is_gone(at)
@@ -159,6 +184,7 @@ impl<S: Storage> LwwMap<S> {
     /// The row and timestamp of the entry in a slot.
     #[must_use]
     pub fn written(&self, at: u32) -> Option<(RowId, u64)> {
+        if_packed!(at, self.record(at).map(|record| (record.dot.row, record.stamp_us)));
         self.slots.get(at as usize).map(|slot| (slot.row(), slot.stamp_us))
     }
 

@@ -4,25 +4,34 @@
 use crate::causality::RowId;
 use crate::id::{Value, hash_bytes};
 use crate::replicated::chain::{Link, Linked};
+#[cfg(feature = "alloc")]
+use crate::replicated::raw::Raw;
 use crate::storage::{Owners, Texts};
 
 /// A stored key or value. A string is stored as its handle.
 #[derive(Clone, Debug)]
-pub(super) enum Stored<H> {
+pub(crate) enum Stored<H> {
     Int(i64),
     Text(H),
+    /// A binary value, and the bytes that it is charged.
+    #[cfg(feature = "alloc")]
+    Binary(H, u32),
     /// As a value: the key was deleted. As a key: the slot is free.
     Nothing(Place),
 }
 
 /// A slot's links in a [`SlotQueue`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(crate) struct Place {
     pub(super) before: u32,
     pub(super) after: u32,
     /// For a tombstone, the era in which it was stored. See `LwwMap::forget`.
     pub(super) era: u32,
 }
+
+/// Set in the number of a packed entry, and in that of no slot.
+#[cfg(feature = "alloc")]
+pub(super) const PACKED: u32 = 1 << 31;
 
 /// The null link.
 pub(super) const NONE: u32 = u32::MAX;
@@ -42,19 +51,47 @@ impl SlotQueue {
 impl<H> Stored<H> {
     pub(super) const NOTHING: Self = Self::Nothing(Place { before: NONE, after: NONE, era: 0 });
 
-    /// The value; `None` for a tombstone or free slot.
+    /// The value; `None` for a tombstone or free slot, and for a binary value, which has to be spelled.
     pub(super) fn get<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> Option<Value<'a>> {
         match self {
             Self::Int(int) => Some(Value::Int(*int)),
             Self::Text(handle) => Some(Value::Text(texts.get(handle))),
+            #[cfg(feature = "alloc")]
+            Self::Binary(..) => None,
             Self::Nothing(_) => None,
+        }
+    }
+
+    #[cfg(feature = "alloc")]
+    #[inline]
+    pub(super) fn raw<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> Option<Raw<'a>> {
+        match self {
+            Self::Int(int) => Some(Raw::Int(*int)),
+            Self::Text(handle) => Some(Raw::Text(texts.bytes(handle))),
+            Self::Binary(handle, _) => Some(Raw::binary(texts.bytes(handle))),
+            Self::Nothing(_) => None,
+        }
+    }
+
+    /// The bytes that the string is charged.
+    #[inline(always)]
+    pub(super) fn size(&self, texts: &impl Texts<Handle = H>) -> usize {
+        match self {
+            #[cfg(feature = "alloc")]
+            Self::Binary(_, size) => *size as usize,
+            _ => self.bytes(texts).len(),
         }
     }
 
     /// The bytes of a string; empty for anything else. Cheaper than [`Stored::get`], which validates them.
     #[inline]
     pub(super) fn bytes<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> &'a [u8] {
-        if let Self::Text(handle) = self { texts.bytes(handle) } else { &[] }
+        match self {
+            Self::Text(handle) => texts.bytes(handle),
+            #[cfg(feature = "alloc")]
+            Self::Binary(handle, _) => texts.bytes(handle),
+            Self::Int(_) | Self::Nothing(_) => &[],
+        }
     }
 
     /// See [`Value::hash`].
@@ -62,6 +99,8 @@ impl<H> Stored<H> {
         match self {
             Self::Int(int) => Some(Value::Int(*int).hash()),
             Self::Text(handle) => Some(hash_bytes(texts.bytes(handle))),
+            #[cfg(feature = "alloc")]
+            Self::Binary(..) => self.raw(texts).map(Raw::hash),
             Self::Nothing(_) => None,
         }
     }
@@ -70,7 +109,7 @@ impl<H> Stored<H> {
         match (self, value) {
             (Self::Int(int), Value::Int(other)) => *int == other,
             (Self::Text(handle), Value::Text(text)) => texts.is(handle, text),
-            (Self::Int(_), Value::Text(_)) | (Self::Text(_), Value::Int(_)) | (Self::Nothing(_), _) => false,
+            _ => false,
         }
     }
 
@@ -78,20 +117,25 @@ impl<H> Stored<H> {
         match self {
             Self::Int(_) | Self::Nothing(_) => None,
             Self::Text(handle) => Some(handle),
+            #[cfg(feature = "alloc")]
+            Self::Binary(handle, _) => Some(handle),
         }
     }
 
     pub(super) fn place_mut(&mut self) -> Option<&mut Place> {
-        match self {
-            Self::Int(_) | Self::Text(_) => None,
-            Self::Nothing(place) => Some(place),
-        }
+        if let Self::Nothing(place) = self { Some(place) } else { None }
     }
 
     /// Clears the value and frees its string, if it has one.
     pub(super) fn release(&mut self, texts: &mut impl Texts<Handle = H>) {
-        if let Self::Text(handle) = core::mem::replace(self, Self::NOTHING) {
-            texts.release(&handle);
+        match core::mem::replace(self, Self::NOTHING) {
+            Self::Text(handle) => texts.release(&handle),
+            #[cfg(feature = "alloc")]
+            Self::Binary(handle, size) => {
+                texts.release_bytes(&handle);
+                texts.charge(size as usize, 0);
+            }
+            Self::Int(_) | Self::Nothing(_) => {}
         }
     }
 }
@@ -110,7 +154,7 @@ pub(super) fn owner(slot: u32, is_value: bool) -> u32 {
 }
 
 #[derive(Clone)]
-pub(super) struct Slot<H> {
+pub(crate) struct Slot<H> {
     pub(super) key: Stored<H>,
     pub(super) value: Stored<H>,
     pub(super) stamp_us: u64,

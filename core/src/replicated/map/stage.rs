@@ -1,9 +1,10 @@
 //! The stages through which an entry passes at feature level 1.
 
 /// The deadline of an entry that does not expire.
+#[cfg(feature = "alloc")]
 pub(crate) const NO_DEADLINE: u64 = u64::MAX;
 
-/// The queue in which a slot waits. Each queue is ordered by time.
+/// The queue in which a slot or a generation waits. Each queue is ordered by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// Visible until its deadline.
@@ -14,4 +15,8 @@ pub(crate) enum Stage {
     Parked,
     /// Hidden because the rest of its typed key has not arrived yet. A full store does not evict it right away.
     Waiting,
+}
+
+impl Stage {
+    pub(super) const ALL: [Self; 4] = [Self::Expiring, Self::Hidden, Self::Parked, Self::Waiting];
 }

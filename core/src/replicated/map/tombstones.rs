@@ -1,6 +1,6 @@
 //! The tombstone queue, and the GC watermark that remains after tombstones are purged.
 
-use super::{LwwMap, Said, Stored};
+use super::{LwwMap, Said, Slot, Stored};
 use crate::causality::{Causality, Entry};
 use crate::id::Value;
 use crate::storage::Storage;
@@ -22,7 +22,7 @@ impl<S: Storage> LwwMap<S> {
         let Some(said) = Said::of(tombstone) else { return };
         self.holes_mut().into_iter().for_each(|holes| holes.close_replaced(said.key, said.stamp_us));
         let Some(at) = self.find(said.key) else { return };
-        if self.slots.get(at as usize).is_some_and(|slot| slot.stamp_us <= said.stamp_us) {
+        if self.written(at).is_some_and(|(_, stamp_us)| stamp_us <= said.stamp_us) {
             self.remove(causality, at);
         }
     }
@@ -30,8 +30,17 @@ impl<S: Storage> LwwMap<S> {
     /// The slot of the oldest tombstone, and its era.
     pub(crate) fn oldest_tombstone(&self) -> Option<(u32, u32)> {
         let at = self.tombstones.first;
-        let Stored::Nothing(place) = self.slots.get(at as usize)?.value else { return None };
-        Some((at, place.era))
+        let era = |slot: &Slot<_>| if let Stored::Nothing(place) = slot.value { Some(place.era) } else { None };
+        let oldest = self.slots.get(at as usize).and_then(era).map(|era| (at, era));
+        #[cfg(feature = "alloc")]
+        if let Some(packed) = self.packed().and_then(|reader| reader.record(reader.packed.oldest_tombstone()?)) {
+            // Within an era, the timestamps approximate the order of arrival.
+            let is_older = |(at, era): &(u32, u32)| {
+                (*era, self.written(*at).map(|it| it.1)) <= (packed.era, Some(packed.stamp_us))
+            };
+            return oldest.filter(is_older).or(Some((packed.at, packed.era)));
+        }
+        oldest
     }
 
     /// Ends the current era, and returns it.

@@ -36,24 +36,24 @@ fn live_entries(sim: &Sim) -> usize {
 }
 
 #[test]
-fn a_large_set_vanishes_immediately_and_is_hidden_in_bounded_steps() {
+fn a_large_set_vanishes_immediately_and_is_freed_in_bounded_steps() {
     for ending in ["del big", "expire big 100", "set big x & del big"] {
         let mut sim = start(1, 8_000);
         sim.send(0, &sadd(0..5_000));
         sim.run_for_ms(100);
         sim.send(0, ending);
-        let (end_us, mut live) = (sim.now_us() + 1_000_000, live_entries(&sim));
+        let (end_us, mut used) = (sim.now_us() + 1_000_000, sim.used(0));
         while sim.step(end_us).is_some() {
-            let before = std::mem::replace(&mut live, live_entries(&sim));
-            assert!(before <= live + 1_100, "{ending}: from {before} to {live}");
-            assert!(live > 5_000 || sim.show(0, "big") == "-");
+            let before = std::mem::replace(&mut used, sim.used(0));
+            assert!(before <= used + 1_100, "{ending}: from {before} to {used}");
+            assert!(live_entries(&sim) > 5_000 || live_entries(&sim) == 1 && sim.show(0, "big") == "-");
         }
         assert_eq!(sim.used(0), 1, "{ending}");
     }
 }
 
 #[test]
-fn a_renewal_restores_a_set_that_is_partly_hidden() {
+fn a_renewal_restores_a_set_that_is_hidden() {
     let mut sim = start(1, 8_000);
     sim.send(0, &sadd(0..5_000));
     sim.run_for_ms(100);
@@ -66,7 +66,7 @@ fn a_renewal_restores_a_set_that_is_partly_hidden() {
     while sim.step(end_us).is_some() {
         least = least.min(live_entries(&sim));
     }
-    assert!((100..5_000).contains(&least), "{least}");
+    assert_eq!(least, 1);
     assert_eq!((live_entries(&sim), sim.show(0, "big").split(',').count()), (5_003, 5_000));
 }
 
@@ -135,24 +135,43 @@ fn a_transaction_that_exceeds_the_log_or_the_budget_is_refused_with_that_reason(
 }
 
 #[test]
-fn the_table_of_slots_shrinks_after_most_keys_are_gone() {
-    let mut sim = start(1, 40_000);
+fn the_tables_shrink_after_most_keys_are_gone() {
     let budget = StoreBudget { bytes: 1 << 30, headroom: 0, entry_bytes: 160, key_copies: 1, value_copies: 1 };
-    sim.with(0, |watched, _| watched.node.member_mut().unwrap().set_store_budget(budget));
-    for members in [0..12_000, 12_000..24_000, 24_000..36_000] {
-        sim.send(0, &sadd(members));
-        sim.run_for_ms(100);
+    let slots = |sim: &Sim| sim.member(0).keys(Now::monotonic_ms(0)).slots();
+    for write in ["set", "incr"] {
+        let mut sim = start(1, 40_000);
+        sim.with(0, |watched, _| watched.node.member_mut().unwrap().set_store_budget(budget));
+        let mut run = |keys: std::ops::Range<usize>, command: &str| {
+            let commands: Vec<_> = keys.map(|key| command.replace('#', &key.to_string())).collect();
+            for batch in commands.chunks(6_000) {
+                sim.send(0, &batch.join(" & "));
+                sim.run_for_ms(100);
+            }
+            (slots(&sim), live_entries(&sim))
+        };
+        let (full, _) = run(0..36_000, &format!("{write} # 1"));
+        run(0..36_000, "del #");
+        (0..400).for_each(|at| _ = run(0..1, &format!("set other {}", "x".repeat(at % 2 + 1))));
+        assert!(run(0..0, "").0 < full * 5 / 9, "{write}");
+        assert_eq!(run(0..12_000, &format!("{write} # 1")).1, 12_001);
     }
-    sim.send(0, "del big");
+}
+
+#[test]
+fn packed_sizes_let_a_node_store_and_recover_more_fields_than_it_has_slots() {
+    let mut sim = start(1, 100);
+    assert!(sim.try_run(0, &sadd(0..1_000)).unwrap_err().to_string().contains("store full"));
+    sim.options[0].packed_sizes = true;
+    sim.options[0].limits.as_mut().unwrap().store_text_bytes = 1 << 20;
+    sim.restart(0);
     sim.run_for_ms(1_000);
-    for at in 0..400 {
-        sim.send(0, &format!("set x {}; del x", "x".repeat(at % 2 + 1)));
-        sim.run_for_ms(10);
+    for members in [0..1, 1..1_000] {
+        sim.send(0, &sadd(members));
+        sim.run_for_ms(1_000);
     }
-    assert!(sim.member(0).store().map.slots() < 20_000, "{}", sim.member(0).store().map.slots());
-    sim.send(0, &sadd(0..12_000));
-    sim.run_for_ms(100);
-    assert_eq!((sim.snapshot(0).len(), live_entries(&sim)), (2, 12_002));
+    sim.restart(0);
+    sim.run_for_ms(1_000);
+    assert_eq!((sim.show(0, "big").split(',').count(), sim.used(0)), (1_000, 2));
 }
 
 #[test]

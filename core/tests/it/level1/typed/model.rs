@@ -183,7 +183,7 @@ fn command(tx: &mut Transaction<'_, Heap>, model: &mut Model, [what, at, x, y]: 
             assert_eq!(sum, history.add(Kind::Hash, name, half, false));
         }
         20 | 21 => {
-            assert_eq!(tx.increment_score(&key, name, half).ok(), history.add(Kind::SortedSet, name, half, false))
+            assert_eq!(tx.increment_score(&key, name, half).ok(), history.add(Kind::SortedSet, name, half, false));
         }
         22 | 23 => {
             let expected = history.set(Kind::SortedSet, &names, half.to_string().as_bytes());
@@ -440,6 +440,7 @@ pub fn check(script: &[u8]) -> u64 {
     let (nodes, running) = pick(&[(1, 1), (2, 2), (2, 1)], setup / 2);
     let mut options = Options::new(Config { durable: true, ..Config::default() });
     (options.limits, options.feature_level) = (Some(LIMITS), 1 + setup % 2);
+    options.packed_sizes = setup / 6 % 3 == 2;
     let cluster = Cluster::vacant(["n1", "n2"].into_iter().take(nodes), Links::default(), 1);
     let model = std::array::from_fn(|_| History(Vec::new(), options.feature_level == 2));
     let mut run = Run { cluster, options, model, oldest_us: 1_000 };

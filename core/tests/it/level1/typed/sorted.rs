@@ -81,7 +81,7 @@ fn indexes_are_charged_bounded_and_released() {
         assert!((5_000..=BYTES / 4).contains(&(sim.live_bytes(0) - stored)), "{}", sim.live_bytes(0));
     }
     (0..20).for_each(|set| {
-        drop(sim.send(1, &if set % 2 == 0 { format!("del z{set}") } else { format!("expire z{set} 99") }))
+        drop(sim.send(1, &if set % 2 == 0 { format!("del z{set}") } else { format!("expire z{set} 99") }));
     });
     sim.run_for_ms(30_000);
     assert_eq!(sim.live_bytes(0), 0);

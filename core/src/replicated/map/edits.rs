@@ -1,0 +1,221 @@
+//! Writes, overwrites and frees slots, and keeps what is derived from them up to date.
+
+use super::content::Content;
+use super::reserved::Shape;
+use super::slot::{NONE, Slot, Stored, hashes, owner, text_len};
+use super::{Handle, LwwMap, Said};
+use crate::causality::{Causality, Dot};
+use crate::id::Value;
+use crate::replicated::chain::{Ends, Link};
+use crate::replicated::{Bound, Merged, Refused};
+use crate::storage::{Buf as _, Index as _, Storage, Texts as _};
+
+/// See [`LwwMap::before`].
+#[derive(Clone, Copy)]
+struct Replaced {
+    term: u64,
+    visible: Shape,
+    has_value: bool,
+}
+
+impl Replaced {
+    const NOTHING: Self = Self { term: 0, visible: Shape::NOTHING, has_value: false };
+}
+
+impl<S: Storage> LwwMap<S> {
+    /// Merges an entry that has a slot of its own.
+    #[inline(always)]
+    pub(super) fn merge_slot(
+        &mut self,
+        causality: &mut Causality<S>,
+        dot: Dot,
+        said: Said<'_, impl Content>,
+    ) -> Result<Merged, Refused> {
+        self.validate(causality, &said)?;
+        let Said { key, value, stamp_us } = said;
+        let found = self.find_slot(key);
+        let (at, before) = match found.and_then(|at| Some((at, self.slots.get(at as usize)?))) {
+            Some((at, slot)) => {
+                if Self::is_superseded(causality, dot, &said, slot) {
+                    let _ = causality.clock.observe(stamp_us);
+                    self.close_holes(dot, key, stamp_us);
+                    return Ok(Merged::Superseded);
+                }
+                let before = self.before(causality, at);
+                self.overwrite(at, dot, value, stamp_us)?;
+                (at, before)
+            }
+            None => {
+                if !self.fits(key) {
+                    return Err(Refused::Unreadable);
+                }
+                (self.insert(dot, key, value, stamp_us)?, Replaced::NOTHING)
+            }
+        };
+        self.after(causality, at, before);
+        self.close_holes(dot, key, stamp_us);
+        // The clock ignores a timestamp that is far ahead.
+        let _ = causality.clock.observe(stamp_us);
+        Ok(Merged::Applied)
+    }
+
+    fn overwrite(&mut self, at: u32, dot: Dot, value: Option<impl Content>, stamp_us: u64) -> Result<(), Refused> {
+        let old = self.slots.get(at as usize).map(|slot| &slot.value);
+        let new = match (old, value) {
+            (Some(old), Some(value)) if value.overwrite(old, &mut self.texts) => None,
+            _ => {
+                self.make_room(self.size_of(value), old.map_or(0, |old| old.size(&self.texts)))?;
+                Some(self.keep(value, owner(at, true))?)
+            }
+        };
+        self.unlink(at);
+        if let Some(slot) = self.slots.get_mut(at as usize) {
+            if let Some(new) = new {
+                slot.value.release(&mut self.texts);
+                slot.value = new;
+            }
+            (slot.stamp_us, slot.link) = (stamp_us, Link::new(dot.seq, dot.row.0));
+        }
+        self.link(at, dot);
+        Ok(())
+    }
+
+    fn insert(&mut self, dot: Dot, key: Value<'_>, value: Option<impl Content>, stamp_us: u64) -> Result<u32, Refused> {
+        let full = Refused::Full(Bound::Keys(self.slots.limit()));
+        if self.room() == 0 {
+            return Err(full);
+        }
+        self.make_room(text_len(Some(key)) + self.size_of(value), 0)?;
+        let free = self.free.first;
+        let at = if free == NONE { self.slots.len() as u32 } else { free };
+        let Self { slots, texts, index, .. } = self;
+        if !index.insert(key.index_hash(self.key), at, hashes(slots, texts, self.key)) {
+            return Err(full);
+        }
+        if let Some(accounting) = self.accounting.as_deref_mut() {
+            accounting.key_bytes += text_len(Some(key));
+        }
+        let link = Link::new(dot.seq, dot.row.0);
+        let (key, value) = (self.keep(Some(key), owner(at, false))?, self.keep(value, owner(at, true))?);
+        let slot = Slot { key, value, stamp_us, link };
+        if free == NONE {
+            self.slots.push(slot).map_err(|_| full)?;
+        } else {
+            self.free.take(&mut self.slots, at);
+            if let Some(place) = self.slots.get_mut(at as usize) {
+                *place = slot;
+            }
+        }
+        self.link(at, dot);
+        Ok(at)
+    }
+
+    /// Removes a slot from its row's tree and, if it is a tombstone, from the tombstone queue.
+    #[inline]
+    pub(super) fn unlink(&mut self, at: u32) {
+        let old = self.slots.get(at as usize).map(Slot::row);
+        if let Some(ends) = old.and_then(|row| self.ends.get_mut(row.at())) {
+            ends.remove(&mut self.slots, at);
+        }
+        if self.slots.get(at as usize).is_some_and(Slot::is_tombstone) {
+            self.tombstones.take(&mut self.slots, at);
+        }
+    }
+
+    /// Inserts a slot into its row's tree and, if it is a tombstone, into the tombstone queue.
+    pub(super) fn link(&mut self, at: u32, dot: Dot) {
+        if let Some(ends) = self.ends.grown_to(dot.row.at(), Ends::empty()) {
+            ends.insert(&mut self.slots, at);
+        }
+        if self.slots.get(at as usize).is_some_and(Slot::is_tombstone) {
+            self.tombstones.add(&mut self.slots, at, self.era);
+        }
+    }
+
+    /// Turns a write into a tombstone that is not queued yet.
+    pub(super) fn take_value(&mut self, causality: &Causality<S>, at: u32) {
+        let before = self.before(causality, at);
+        if let Some(slot) = self.slots.get_mut(at as usize) {
+            slot.value.release(&mut self.texts);
+        }
+        self.after(causality, at, before);
+    }
+
+    /// Frees a slot, whether it stores a value or a tombstone.
+    pub(super) fn remove(&mut self, causality: &Causality<S>, at: u32) {
+        if_packed!(at, self.remove_packed(causality, at));
+        if self.slots.get(at as usize).is_some_and(Slot::is_tombstone) {
+            self.tombstones.take(&mut self.slots, at);
+        } else {
+            self.take_value(causality, at);
+        }
+        self.free(at);
+    }
+
+    /// Captures what a slot contributes to the derived state, before its value changes.
+    #[inline]
+    fn before(&self, causality: &Causality<S>, at: u32) -> Replaced {
+        let Some(slot) = self.slots.get(at as usize) else { return Replaced::NOTHING };
+        let visible = if self.is_hidden(at) { Shape::NOTHING } else { Shape::of(&slot.value, &self.texts) };
+        Replaced { term: self.term(at, causality), visible, has_value: !slot.is_tombstone() }
+    }
+
+    /// Updates the fingerprint, the deadline, the counter totals and the name index after a slot's value has changed.
+    #[inline]
+    fn after(&mut self, causality: &Causality<S>, at: u32, before: Replaced) {
+        self.restart_lifetime(at);
+        self.fingerprint = self.fingerprint.wrapping_sub(before.term).wrapping_add(self.term(at, causality));
+        if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize)) {
+            let shape = Shape::of(&slot.value, &self.texts);
+            if let Some(key) = reserved.note(&slot.key, &self.texts, self.key, [before.visible, shape]) {
+                if before.has_value != shape.has_value {
+                    reserved.names.update(at, key, self.key, shape.has_value);
+                }
+                self.apply_offset(causality, at);
+            }
+        }
+        self.root_written(causality, at);
+    }
+
+    /// Frees the slot of a tombstone that has already been removed from the queue.
+    pub(super) fn free(&mut self, at: u32) {
+        let Self { slots, texts, index, .. } = self;
+        let Some((row, key)) = slots.get(at as usize).and_then(|slot| Some((slot.row(), slot.key.get(texts)?))) else {
+            return;
+        };
+        index.remove(key.index_hash(self.key), at, hashes(slots, texts, self.key));
+        if let Some(accounting) = self.accounting.as_deref_mut() {
+            accounting.key_bytes -= text_len(Some(key));
+        }
+        if let Some(ends) = self.ends.get_mut(row.at()) {
+            ends.remove(&mut self.slots, at);
+        }
+        if let Some(slot) = self.slots.get_mut(at as usize) {
+            slot.key.release(&mut self.texts);
+        }
+        self.free.add(&mut self.slots, at, 0);
+    }
+
+    fn make_room(&mut self, bytes: usize, freed: usize) -> Result<(), Refused> {
+        if self.accounting.is_some() {
+            self.trim();
+        }
+        let fits = match self.lifetimes.as_deref_mut() {
+            #[cfg(feature = "alloc")]
+            Some(lifetimes) => {
+                let mut owners = super::packed::AllOwners { slots: &mut self.slots, packed: &mut lifetimes.packed };
+                self.texts.make_room(bytes, freed, &mut owners)
+            }
+            _ => self.texts.make_room(bytes, freed, &mut *self.slots),
+        };
+        if fits { Ok(()) } else { Err(Refused::Full(self.texts_full())) }
+    }
+
+    /// Stores a value. The caller must have called `make_room`.
+    fn keep(&mut self, value: Option<impl Content>, owner: u32) -> Result<Stored<Handle<S>>, Refused> {
+        let measure = self.measure();
+        let kept = value.map_or(Some(Stored::NOTHING), |value| value.keep(&mut self.texts, owner, measure));
+        debug_assert!(kept.is_some(), "room was made for the string");
+        kept.ok_or(Refused::Full(self.texts_full()))
+    }
+}

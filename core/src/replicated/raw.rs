@@ -1,0 +1,235 @@
+//! Values as the heap stores them, and the codec between them and the text of the wire, the log and the text API.
+//!
+//! A binary value is stored as its TTL prefix, if any, then [`MARKER`] and its bytes. Only canonical base64 is decoded,
+//! so every value is spelled exactly as it was received.
+
+extern crate alloc;
+
+use alloc::borrow::Cow;
+use alloc::string::{String, ToString as _};
+use alloc::vec::Vec;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
+use super::reserved::{Expiring, has_mark, plain, start_of};
+use super::typed_entry::{
+    BASE64_PREFIX, GenerationId, HEAD_PREFIX, HEADER_BYTES, LENGTH_DIGITS, STAMP_DIGITS, WRITER_DIGITS, digits,
+};
+use crate::id::{Value, hash_bytes};
+
+/// Precedes the bytes of a binary value. It does not occur in UTF-8.
+const MARKER: u8 = 0xff;
+
+/// A value of the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Raw<'a> {
+    Int(i64),
+    /// UTF-8, which is validated only when it is lent as a string.
+    Text(&'a [u8]),
+    /// Spelled in base64. `prefix` has the TTL, or is empty.
+    Binary {
+        prefix: &'a [u8],
+        bytes: &'a [u8],
+    },
+}
+
+impl<'a> From<Value<'a>> for Raw<'a> {
+    #[inline]
+    fn from(value: Value<'a>) -> Self {
+        match value {
+            Value::Int(int) => Self::Int(int),
+            Value::Text(text) => Self::Text(text.as_bytes()),
+        }
+    }
+}
+
+/// The TTL prefix and the digits of a value in base64.
+#[inline]
+fn split_base64(value: Value<'_>) -> Option<(&str, &str)> {
+    let (Value::Text(text), Value::Text(body)) = (value, plain(value)) else { return None };
+    Some((text.get(..text.len() - body.len())?, body.strip_prefix(BASE64_PREFIX)?))
+}
+
+impl<'a> Raw<'a> {
+    /// Decodes a spelled value. `buffer` takes the bytes of a binary one.
+    #[inline]
+    pub(crate) fn decode(value: Value<'a>, buffer: &'a mut Vec<u8>) -> Self {
+        let Some((prefix, digits)) = split_base64(value) else { return value.into() };
+        buffer.clear();
+        match BASE64.decode_vec(digits, buffer) {
+            Ok(()) => Self::Binary { prefix: prefix.as_bytes(), bytes: buffer },
+            Err(_) => value.into(),
+        }
+    }
+
+    /// The [length](Raw::len) that a spelled value has once it is decoded, if its base64 is canonical. O(1).
+    pub(crate) fn decoded_len(value: Value<'_>) -> usize {
+        let Some((prefix, digits)) = split_base64(value) else { return Raw::from(value).len() };
+        let padding = digits.bytes().rev().take(2).filter(|digit| *digit == b'=').count();
+        prefix.len() + 1 + (digits.len() / 4 * 3).saturating_sub(padding)
+    }
+
+    /// The binary value whose [pieces](Raw::pieces) were stored.
+    #[inline]
+    pub(crate) fn binary(stored: &'a [u8]) -> Self {
+        let (prefix, rest) = stored.split_at(stored.iter().position(|byte| *byte == MARKER).unwrap_or(0));
+        Self::Binary { prefix, bytes: rest.get(1..).unwrap_or(&[]) }
+    }
+
+    /// The bytes to store, one piece after the other. An integer has none.
+    #[inline]
+    pub(crate) fn pieces(self) -> [&'a [u8]; 3] {
+        match self {
+            Self::Int(_) => [&[], &[], &[]],
+            Self::Text(bytes) => [&[], &[], bytes],
+            Self::Binary { prefix, bytes } => [prefix, &[MARKER], bytes],
+        }
+    }
+
+    /// The number of bytes to store.
+    #[inline]
+    pub(crate) fn len(self) -> usize {
+        match self {
+            Self::Int(_) => 0,
+            Self::Text(bytes) => bytes.len(),
+            Self::Binary { prefix, bytes } => prefix.len() + 1 + bytes.len(),
+        }
+    }
+
+    /// The length of the spelled value; 0 for an integer.
+    #[inline]
+    pub(crate) fn spelled_len(self) -> usize {
+        match self {
+            Self::Int(_) | Self::Text(_) => self.len(),
+            Self::Binary { prefix, bytes } => prefix.len() + BASE64_PREFIX.len() + bytes.len().div_ceil(3) * 4,
+        }
+    }
+
+    /// The spelled value, unless it is binary. O(length).
+    #[inline]
+    pub(crate) fn as_value(self) -> Option<Value<'a>> {
+        match self {
+            Self::Int(int) => Some(Value::Int(int)),
+            Self::Text(bytes) => core::str::from_utf8(bytes).ok().map(Value::Text),
+            Self::Binary { .. } => None,
+        }
+    }
+
+    /// The text of a binary value.
+    pub(crate) fn spell(self) -> String {
+        let ([prefix, _, bytes], mut text) = (self.pieces(), String::with_capacity(self.spelled_len()));
+        push_utf8(&mut text, prefix);
+        text.push_str(BASE64_PREFIX);
+        BASE64.encode_string(bytes, &mut text);
+        text
+    }
+
+    /// [`Value::hash`] of the spelled value.
+    pub(crate) fn hash(self) -> u64 {
+        match self {
+            Self::Int(int) => Value::Int(int).hash(),
+            Self::Text(bytes) => hash_bytes(bytes),
+            Self::Binary { .. } => hash_bytes(self.spell().as_bytes()),
+        }
+    }
+
+    /// As much of the value as has its TTL, its type and any number. O(1).
+    #[inline]
+    pub(crate) fn start(self) -> Value<'a> {
+        match self {
+            Self::Int(int) => Value::Int(int),
+            Self::Text(bytes) | Self::Binary { prefix: bytes, .. } => Value::Text(start_of(bytes)),
+        }
+    }
+
+    /// The TTL with which the value was written.
+    #[inline]
+    pub(crate) fn ttl_us(self) -> Option<u64> {
+        Expiring::of(self.start()).map(|expiring| expiring.ttl_ms.saturating_mul(1_000))
+    }
+
+    /// The value without its TTL. O(1) for a text whose prefix is canonical.
+    #[inline]
+    pub(crate) fn plain(self) -> Self {
+        match self {
+            Self::Text(bytes) if has_mark(bytes) => {
+                let start = start_of(bytes);
+                match Expiring::of(Value::Text(start)).map(|expiring| expiring.value) {
+                    Some(Value::Text(rest)) => Self::Text(&bytes[start.len() - rest.len()..]),
+                    Some(int) if start.len() == bytes.len() => int.into(),
+                    Some(_) | None => self.as_value().map_or(self, |value| plain(value).into()),
+                }
+            }
+            Self::Binary { bytes, .. } => Self::Binary { prefix: &[], bytes },
+            Self::Int(_) | Self::Text(_) => self,
+        }
+    }
+
+    /// What a client reads from a value without a TTL.
+    #[inline]
+    pub(crate) fn to_bytes(self) -> Cow<'a, [u8]> {
+        match self {
+            Self::Int(int) => int.to_string().into_bytes().into(),
+            Self::Text(bytes) => bytes.strip_prefix(BASE64_PREFIX.as_bytes()).map_or(bytes.into(), decode_base64),
+            Self::Binary { bytes, .. } => bytes.into(),
+        }
+    }
+}
+
+/// Invalid base64 stands for itself.
+pub(crate) fn decode_base64(digits: &[u8]) -> Cow<'_, [u8]> {
+    BASE64.decode(digits).map_or(digits.into(), Cow::Owned)
+}
+
+/// Appends bytes that are known to be UTF-8.
+#[inline]
+pub(crate) fn push_utf8(text: &mut String, bytes: &[u8]) {
+    text.push_str(core::str::from_utf8(bytes).unwrap_or(""));
+}
+
+/// Replaces `text` by the key of a generation's head, with which the keys of its parts start.
+pub(crate) fn spell_head(text: &mut String, key: &str, id: GenerationId) {
+    text.clear();
+    text.push_str(HEAD_PREFIX);
+    let mut header = [0; STAMP_DIGITS + WRITER_DIGITS + LENGTH_DIGITS];
+    header[..STAMP_DIGITS].copy_from_slice(&digits::<STAMP_DIGITS>(id.stamp_us));
+    header[STAMP_DIGITS..][..WRITER_DIGITS].copy_from_slice(&digits::<WRITER_DIGITS>(id.writer));
+    header[STAMP_DIGITS + WRITER_DIGITS..].copy_from_slice(&digits::<LENGTH_DIGITS>(key.len() as u64));
+    push_utf8(text, &header);
+    text.push_str(key);
+}
+
+/// The key of a head or a part. `name` is what follows the key of the head.
+pub(crate) fn spell_key(key: &str, id: GenerationId, name: &[u8]) -> String {
+    let mut text = String::with_capacity(HEADER_BYTES + key.len() + name.len());
+    spell_head(&mut text, key, id);
+    push_utf8(&mut text, name);
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn every_text_is_spelled_as_it_was_received_and_means_the_same(
+            text in "(\u{fdd0}x0{0,2}[0-9]{1,3}m?[si])?(\u{fdd0}b)?([AQgw+/]{4}){0,14}(A|AA|AA==|AB==|AAA=|=|é|12)?",
+        ) {
+            let (value, mut buffer) = (Value::Text(&text), Vec::new());
+            let raw = Raw::decode(value, &mut buffer);
+            prop_assert_eq!((raw.spelled_len(), raw.hash()), (text.len(), value.hash()));
+            prop_assert_eq!(raw.plain().to_bytes(), Raw::from(plain(value)).to_bytes());
+            let ttl_ms = |value| Expiring::of(value).map(|expiring| expiring.ttl_ms);
+            prop_assert_eq!(ttl_ms(raw.start()), ttl_ms(value));
+            if raw.as_value() != Some(value) {
+                let stored = raw.pieces().concat();
+                prop_assert_eq!((Raw::binary(&stored), Raw::decoded_len(value)), (raw, stored.len()));
+                prop_assert_eq!(&raw.spell(), &text);
+            }
+        }
+    }
+}
