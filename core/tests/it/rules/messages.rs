@@ -444,8 +444,11 @@ fn a_rumor_is_not_duplicated_in_the_same_message() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     broadcast(&mut one, 5);
     one.run_for_ms(2_000);
-    one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":2}}"#));
+    let digest = format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":2}}"#);
+    one.hear("n2", &digest);
     one.run_for_ms(2_000);
+    // A silent peer would get no push.
+    one.hear("n2", &digest);
     one.sent.clear();
     one.update(Change::Broadcast(Value::Int(6)));
     one.run_for_ms(1);
