@@ -202,6 +202,8 @@ impl Turnover {
 fn turned(config: Config) -> Turnover {
     let mut turnover = Turnover::new(3 * BATCH, config, 1);
     (0..BATCH + 3).for_each(|_| turnover.turn());
+    // Equal states are not enough: a late `Settled` event would make a member report each archived entry.
+    turnover.cluster.fall_silent(60_000);
     turnover
 }
 
