@@ -37,7 +37,8 @@ TEMPLATES = {
     "sets": """SADD key member | SADD key member member | SREM key member | SREM key member member member
         | SMEMBERS key | SISMEMBER key member | SMISMEMBER key member member | SCARD key | SMOVE key key member
         | SRANDMEMBER key all | SPOP key all | SUNION key key | SINTER key key | SDIFF key key | SUNIONSTORE key key key
-        | SINTERSTORE key key key | SDIFFSTORE key key key | SINTERCARD two key key | SINTERCARD two key key limit-option""",
+        | SINTERSTORE key key key | SDIFFSTORE key key key | SINTERCARD two key key
+        | SINTERCARD two key key limit-option""",
     "sorted sets": """ZADD key score member | ZADD key score member score member score member
         | ZADD key zadd-option score member | ZADD key zadd-option zadd-option score member
         | ZADD key zadd-option score member score member | ZINCRBY key score member | ZINCRBY key score member
@@ -48,7 +49,8 @@ TEMPLATES = {
         | ZRANGEBYSCORE key bound bound range-option | ZREVRANGEBYSCORE key bound bound range-option range-option
         | ZRANGESTORE key key index index | ZRANGESTORE key key bound bound BYSCORE range-option
         | ZREMRANGEBYRANK key index index | ZREMRANGEBYSCORE key bound bound | ZPOPMIN key | ZPOPMAX key
-        | ZPOPMIN key index | ZPOPMAX key index | ZMPOP two key key end-option | ZMPOP two key key end-option COUNT index
+        | ZPOPMIN key index | ZPOPMAX key index | ZMPOP two key key end-option
+        | ZMPOP two key key end-option COUNT index
         | ZRANDMEMBER key all | ZRANDMEMBER key all WITHSCORES | ZUNION two key key union-option union-option
         | ZINTER two key key union-option union-option | ZDIFF two key key | ZDIFF two key key union-option
         | ZUNIONSTORE key two key key | ZUNIONSTORE key two key key union-option
