@@ -27,6 +27,13 @@ def items(elements: list[Reply], width: int) -> list[tuple[Reply, ...]]:
     return sorted(tuple(elements[at : at + width]) for at in range(0, len(elements), width))
 
 
+def without_negative_zero(reply: Reply) -> Reply:
+    """A node has no score -0, as docs/redis.md says."""
+    if isinstance(reply.content, list):
+        return Reply(reply.kind, [without_negative_zero(item) for item in reply.content])
+    return Reply(reply.kind, b"0") if reply.content == b"-0" else reply
+
+
 class Connection:
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
@@ -85,6 +92,8 @@ def is_equivalent(name: bytes, expected: Reply, actual: Reply, queued: list[byte
             replies = zip(queued, expected.content, actual.content, strict=True)
             is_complete = len(queued) == len(expected.content) == len(actual.content)
             return is_complete and all(is_equivalent(*each, [], elapsed_s) for each in replies)
+        if name.startswith(b"Z") and without_negative_zero(expected) == actual:
+            return True
         if width := ITEM_WIDTHS.get(name):
             return items(expected.content, width) == items(actual.content, width)
     if expected.kind == ":" and (units := TIME_UNITS.get(name)):
