@@ -40,7 +40,8 @@ pub(in crate::redis) fn subscribe(cx: &mut Context<'_, '_>, args: Args<'_>, scop
     cx.client.require(Role::Read, args.get(0))?;
     args.skip(1).try_for_each(check_name)?;
     // Such a subscriber would wait forever without noticing.
-    if args.skip(1).any(|name| name.starts_with(b"__keyspace@") || name.starts_with(b"__keyevent@")) {
+    if args.skip(1).any(|name| ["__keyspace", "__keyevent", "__key*"].iter().any(|it| name.starts_with(it.as_bytes())))
+    {
         return Err(KEYSPACE_NOTIFICATIONS);
     }
     let added: usize = args.skip(1).map(|name| name.len() + ITEM_BYTES).sum();
