@@ -36,8 +36,8 @@ const NAMES_WITH_EVICTION: usize = 1 << 16;
 const VECTORS_WITH_EVICTION: usize = 64;
 /// Events that the core can queue for one message.
 const CORE_EVENTS: usize = 16_384;
-/// Fits a transaction of 8 MiB as base64, in addition to the backlog at which the replica task stops taking commands.
-const STAGED_BYTES: usize = 16 << 20;
+/// Fits a value of 32 MiB as base64, in addition to the backlog at which the replica task stops taking commands.
+const STAGED_BYTES: usize = 48 << 20;
 const READ_QUEUE_CAPACITY: usize = 4_096;
 const NETWORK_QUEUE_CAPACITY: usize = 64;
 const PEER_COMMAND_QUEUE_CAPACITY: usize = 64;
@@ -89,6 +89,7 @@ impl Config {
         if options.feature_level > 0 {
             let limits = options.limits.get_or_insert(Heap::LIMITS);
             (options.large_entries, limits.staged_bytes) = (true, limits.staged_bytes.max(STAGED_BYTES));
+            options.huge_values = options.feature_level >= 2;
         }
         let access_times = self.eviction.is_lru().then(|| self.access_times(&options.limits.unwrap_or(Heap::LIMITS)));
         let mut node = Node::with_options(options).map_err(|why| invalid(&why))?;

@@ -153,6 +153,14 @@ pub struct Options {
     /// message of its own, so the transport must accept [`LARGE_ENTRY_BYTES`](crate::storage::LARGE_ENTRY_BYTES) more.
     /// With a disk, [`Limits::staged_bytes`] should be at least 8 MiB.
     pub large_entries: bool,
+    /// Whether [`large_entries`](Self::large_entries) extends to values of up to
+    /// [`HUGE_TEXT_BYTES`](crate::storage::HUGE_TEXT_BYTES) once the node is at feature level 2; false by default. The
+    /// names of typed keys must stay within the smaller limit.
+    ///
+    /// All members must set this option, and the transport must accept
+    /// [`HUGE_ENTRY_BYTES`](crate::storage::HUGE_ENTRY_BYTES) more than [`Config::max_message_bytes`]. With a disk,
+    /// [`Limits::staged_bytes`] should be at least 48 MiB.
+    pub huge_values: bool,
     /// Whether bulk transfers are paced by the receiver's acknowledgements alone; false by default, which pauses for
     /// 100 ms per message. Use it with a transport that has congestion control. A message then has at most 4,096
     /// entries, which bounds the time that the receiver needs to merge it. Heap storage only.
@@ -176,6 +184,7 @@ impl Options {
             raw_events: false,
             feature_level: 0,
             large_entries: false,
+            huge_values: false,
             fast_transfers: false,
             packed_sizes: false,
         }

@@ -11,6 +11,9 @@ use rumormill_core::{Batch, Node, Now, RecoveryError};
 
 use crate::{AppendError, Directory, ReadError};
 
+/// The buffer for a batch returns its memory beyond this size, which only a huge value needs.
+const KEPT_BYTES: usize = 8 << 20;
+
 /// A data directory whose data the node has refused.
 #[derive(Debug)]
 struct Unusable {
@@ -140,6 +143,7 @@ impl Disk {
         let Written { write, result } = written;
         (self.directory, self.bytes) = (DirectoryState::Idle(write.directory), write.bytes);
         self.bytes.clear();
+        self.bytes.shrink_to(KEPT_BYTES);
         match result {
             Ok(()) => {
                 node.handle_persisted(now, write.batch.number);

@@ -134,6 +134,9 @@ impl<B: http_body::Body<Data = axum::body::Bytes, Error: Into<axum::BoxError>> +
 /// All endpoints except those of single keys, counters and sets.
 pub fn router(app: App) -> Router {
     let limit = DefaultBodyLimit::max(app.config.body_bytes);
+    // A line can have the longest value as base64.
+    let import_limit =
+        DefaultBodyLimit::max(app.config.body_bytes.saturating_add(app.handle.status().value_bytes_max() / 3 * 4));
     Router::new()
         .route("/", get(page::page))
         .route("/page.css", get(page::style))
@@ -152,7 +155,7 @@ pub fn router(app: App) -> Router {
         .route("/links", get(cluster::links))
         .route("/changes", get(operation::changes))
         .route("/lines", post(operation::lines))
-        .route("/import", post(import::import))
+        .route("/import", post(import::import).layer(import_limit))
         .route("/stats", get(operation::stats))
         .route("/usage", get(usage::usage))
         .route("/metrics", get(operation::metrics))

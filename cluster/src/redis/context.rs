@@ -19,6 +19,7 @@ use super::watch::Watched;
 use crate::eviction::Policy;
 use crate::handle::Handle;
 use crate::http::access::{self, Role, TokenHash};
+use crate::status::LEVEL_1_VALUE_BYTES_MAX;
 
 /// The number of databases that `SELECT` accepts.
 pub(super) const DATABASES: u8 = 16;
@@ -180,6 +181,24 @@ impl Context<'_, '_> {
     #[inline]
     pub(super) fn key<'k>(&self, name: &'k [u8]) -> Key<'k> {
         Key::new(self.client.database, name)
+    }
+
+    /// Checks that the node may store a value of this size.
+    #[inline]
+    pub(super) fn allow_value(&mut self, bytes: usize) -> Result {
+        if bytes <= LEVEL_1_VALUE_BYTES_MAX {
+            return Ok(());
+        }
+        let limit = self.shared.handle.status().value_bytes_max();
+        if bytes > limit {
+            let text = format!(
+                "ERR the value is too large, and nothing was changed: it may have a sixteenth of --max-memory, which is \
+                 {limit} bytes on this node"
+            );
+            return Err(Error::new(text).caused_by(Cause::Refused).into_fatal());
+        }
+        let too_early = "ERR a value of more than 1 MiB needs feature level 2, which starts when all members allow it";
+        self.tx.require_level_2().map_err(|_| Error::fatal(too_early).caused_by(Cause::Refused))
     }
 
     /// Checks that a command that looks like a lock is allowed for a key.

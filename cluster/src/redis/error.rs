@@ -46,8 +46,8 @@ impl Error {
     pub(super) const REPLY_TOO_LARGE: Self =
         Self::fatal("ERR the reply exceeds 64 MiB, and nothing was changed; request less, or use SCAN");
     pub(super) const REQUEST_TOO_LARGE: Self = Self::fatal(
-        "ERR the command is too large, and nothing was changed: a value may have 1 MiB, and a command 8 MiB and 65536 \
-         arguments",
+        "ERR the command is too large, and nothing was changed: a value may have 32 MiB, and a command 40 MiB and \
+         65536 arguments",
     );
     pub(super) const BUFFERS_FULL: Self = Self::fatal(
         "OOM the buffers for Redis clients are full, and nothing was changed; retry later, or send and request less",

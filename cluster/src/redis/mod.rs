@@ -7,12 +7,12 @@
 //!
 //! | Limit | Value | When exceeded |
 //! |---|---|---|
-//! | argument; arguments; request | 1 MiB; 65,536; 8 MiB | error |
+//! | argument; arguments; request | 32 MiB; 65,536; 40 MiB | error |
 //! | inline line | 64 KiB | error, disconnect |
 //! | before authentication | 10 arguments of 16 KiB, 15 s | error, disconnect |
 //! | incomplete request, blocked output | 15 s | disconnect |
 //! | key, field or member; pattern | 16 KiB; 1 KiB | error |
-//! | transaction | 8 MiB, 5 s | error, discarded |
+//! | transaction | 40 MiB, 5 s | error, discarded |
 //! | script | 64 KiB, 10 million instructions, 1 s, 32 MiB | error, discarded |
 //! | one reply | 64 MiB | error |
 //! | output that waits for a client | 64 MiB | its commands wait |

@@ -7,13 +7,16 @@ use super::refusals::listed;
 use super::stats::{SLOW_COMMAND, Timer};
 use super::table::{Class, Command, Handler, lookup};
 use crate::counts::OTHER_COMMAND;
+use crate::status::LEVEL_1_VALUE_BYTES_MAX;
 
 /// Runs a handler, and counts its refusal, or its hits and misses.
 #[inline]
 pub(super) fn observe(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args: Args<'_>) -> Result {
     let start = cx.out.len();
     command.touch(cx, args);
-    handler(cx, args).inspect_err(|error| record_refusal(cx.shared, cx.client, args, error))?;
+    let is_large = command.class == Class::Grow && args.size() > LEVEL_1_VALUE_BYTES_MAX;
+    let allowed = if is_large { args.skip(1).try_for_each(|argument| cx.allow_value(argument.len())) } else { Ok(()) };
+    allowed.and_then(|()| handler(cx, args)).inspect_err(|error| record_refusal(cx.shared, cx.client, args, error))?;
     if command.class == Class::Read && !command.is_scripting() {
         let stats = &cx.shared.stats;
         // A value in the reply saves a second lookup.

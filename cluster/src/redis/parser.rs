@@ -4,10 +4,10 @@
 //! This file uses only `std`, because the fuzz target includes it by path.
 
 /// The size limit of one argument, and therefore of a value.
-pub(super) const ARGUMENT_BYTES_MAX: usize = 1 << 20;
+pub(super) const ARGUMENT_BYTES_MAX: usize = 32 << 20;
 pub(super) const ARGUMENTS_MAX: usize = 1 << 16;
 /// The size limit of a request or of a transaction.
-pub(super) const REQUEST_BYTES_MAX: usize = 8 << 20;
+pub(super) const REQUEST_BYTES_MAX: usize = 40 << 20;
 pub(super) const INLINE_BYTES_MAX: usize = 64 << 10;
 /// A request that exceeds a limit is skipped, unless Redis would not accept it either.
 const SKIPPED_ARGUMENT_BYTES_MAX: i64 = 512 << 20;
@@ -143,6 +143,10 @@ impl Commands {
                 self.bytes.truncate(bytes);
                 self.spans.truncate(spans);
                 return false;
+            }
+            if self.bytes.capacity() - start < argument.len() {
+                // The capacity doubles only up to the limit, because it is charged to the buffer pool.
+                self.bytes.reserve_exact(argument.len().max(start.min(REQUEST_BYTES_MAX - start)));
             }
             self.bytes.extend_from_slice(argument);
             self.spans.push(Span { start: start as u32, end: self.bytes.len() as u32 });

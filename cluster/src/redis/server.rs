@@ -34,7 +34,7 @@ const RESERVED_FILES: usize = 64;
 /// The idle time after which TCP probes whether the client still exists.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(300);
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The smallest pool, which fits one request of the largest size.
+/// The smallest pool, which fits several values of the size that such a budget allows.
 const POOL_BYTES_MIN: usize = 16 << 20;
 
 impl Shared {

@@ -39,7 +39,7 @@ impl Queue {
             return Ok(());
         }
         self.class = self.class.max(class);
-        let too_large = Error::fixed("ERR the transaction exceeds 8 MiB; split it");
+        let too_large = Error::fixed("ERR the transaction exceeds 40 MiB; split it");
         if self.commands.push(args.skip(0)) { Ok(()) } else { Err(too_large) }
     }
 

@@ -4,14 +4,14 @@
 //! transaction on typed keys.
 
 use rumormill_core::id::json_len;
-use rumormill_core::storage::Heap;
+use rumormill_core::storage::{Heap, LARGE_TEXT_BYTES};
 use rumormill_core::typed::{Key, Kind, Transaction};
 use rumormill_core::{Call, Member, Now, Operation, Value};
 
 use super::command::{Op, OpError, Restored, WriteResult};
 use super::level::{require_level_1, require_level_2};
 use crate::keyspace::{RESERVED, plain_name};
-use crate::status::Status;
+use crate::status::{LEVEL_1_VALUE_BYTES_MAX, Status};
 
 /// An upper bound on what a TTL adds to a stored value.
 const TTL_BYTES_MAX: usize = 20;
@@ -109,6 +109,23 @@ impl Executor<'_> {
     }
 
     fn restore(&mut self, key: &Key<'_>, value: &Restored, ttl_ms: Option<u64>) -> WriteResult {
+        let (name_bytes, value_bytes) = match value {
+            Restored::String(value) => (0, value.len()),
+            Restored::Collection { entries, .. } => entries
+                .iter()
+                .fold((0, 0), |(names, values), (name, value)| (name.len().max(names), value.len().max(values))),
+        };
+        // Keys that were written at level 1 can use all of the store's limit.
+        if name_bytes.max(key.as_str().len()) > LARGE_TEXT_BYTES {
+            return Err(OpError::TooLong { max_bytes: LARGE_TEXT_BYTES });
+        }
+        if value_bytes > self.status.value_bytes_max() {
+            return Err(OpError::TooLong { max_bytes: self.status.value_bytes_max() });
+        }
+        if value_bytes > LEVEL_1_VALUE_BYTES_MAX {
+            // At level 1, the store refuses a value that is too long.
+            let _ = require_level_2(self.member, self.status, self.now);
+        }
         let (kind, entries, appends) = match value {
             Restored::String(value) => return self.set(key, value, ttl_ms, false),
             Restored::Collection { kind, entries, appends } => (*kind, entries, *appends),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use rumormill_core::{Call, Member, NodeIndex, Now, Rejected, Sum, Transmit};
 use tokio::sync::mpsc::{self, error::TrySendError};
@@ -22,12 +23,17 @@ const SUPPLY_BYTES: usize = 8 << 10;
 /// repeated, but a dropped part would be sent again only after a long timeout.
 const BULK_RESERVE: usize = 2;
 
+/// The size from which a message counts as huge. Each peer is sent its own copy, so these need a limit in bytes.
+const HUGE_BYTES: usize = 8 << 20;
+/// A huge message is dropped if that many bytes of them are queued or in flight: to its peer, and to all peers.
+const HUGE_BYTES_IN_FLIGHT_MAX: (usize, usize) = (48 << 20, 128 << 20);
+
 /// The connection to a peer.
 struct Link {
     id: u64,
     queue: mpsc::Sender<Bytes>,
-    /// Each bulk message that is queued or in flight has a clone.
-    token: Arc<()>,
+    /// Each bulk message that is queued or in flight has a clone. It counts the bytes of the huge ones.
+    token: Arc<AtomicUsize>,
     /// A message of at least [`SUPPLY_BYTES`] was queued since the last tick.
     has_supplied: bool,
 }
@@ -37,7 +43,11 @@ impl Link {
         Arc::strong_count(&self.token) > 1
     }
 
-    fn send(&mut self, message: &[u8]) -> Result<(), TrySendError<()>> {
+    /// Takes the buffer of a huge message, and copies any other.
+    fn send(&mut self, message: &mut Vec<u8>) -> Result<(), TrySendError<()>> {
+        if message.len() >= HUGE_BYTES && self.token.load(Relaxed) >= HUGE_BYTES_IN_FLIGHT_MAX.0 {
+            return Err(TrySendError::Full(()));
+        }
         if message.len() < BULK_BYTES && self.is_transmitting() && self.queue.capacity() <= BULK_RESERVE {
             return Err(TrySendError::Full(()));
         }
@@ -45,7 +55,13 @@ impl Link {
         self.has_supplied |= message.len() >= SUPPLY_BYTES;
         permit.send(match message.len() {
             ..BULK_BYTES => Bytes::copy_from_slice(message),
-            _ => Bytes::from_owner(BulkMessage { bytes: message.to_vec(), _token: Arc::clone(&self.token) }),
+            BULK_BYTES..HUGE_BYTES => {
+                Bytes::from_owner(BulkMessage { bytes: message.clone(), token: Arc::clone(&self.token) })
+            }
+            huge_bytes => {
+                self.token.fetch_add(huge_bytes, Relaxed);
+                Bytes::from_owner(BulkMessage { bytes: std::mem::take(message), token: Arc::clone(&self.token) })
+            }
         });
         Ok(())
     }
@@ -54,7 +70,15 @@ impl Link {
 /// The buffer of a bulk message, which the transport drops after the delivery.
 struct BulkMessage {
     bytes: Vec<u8>,
-    _token: Arc<()>,
+    token: Arc<AtomicUsize>,
+}
+
+impl Drop for BulkMessage {
+    fn drop(&mut self) {
+        if self.bytes.len() >= HUGE_BYTES {
+            self.token.fetch_sub(self.bytes.len(), Relaxed);
+        }
+    }
 }
 
 impl AsRef<[u8]> for BulkMessage {
@@ -184,6 +208,7 @@ impl Replica {
     fn poll_message(&mut self, now: Now) -> Option<Transmit> {
         let (node, out) = (&mut self.node, &mut self.outbox.scratch);
         out.clear();
+        out.shrink_to(HUGE_BYTES);
         if self.form == Form::Compact && node.next_peer().is_some() {
             let max_bytes = node.config().max_message_bytes;
             return node.poll_compact(now, max_bytes, out).ok()?.map(Transmit::Gossip);
@@ -193,7 +218,7 @@ impl Replica {
 
     fn send(&mut self, to: NodeIndex, now: Now) {
         let Some(member) = self.node.member_mut() else { return };
-        let (peer, message) = (member.id(to), &self.outbox.scratch[..]);
+        let (peer, message) = (member.id(to), &mut self.outbox.scratch);
         self.outbox.sent_bytes = self.outbox.sent_bytes.saturating_add(message.len());
         // A member may have been replaced by an older version, which does not accept a message with a large entry.
         let is_large = message.len() > member.config().max_message_bytes;
@@ -202,6 +227,10 @@ impl Replica {
         }
         if message.len() >= SUPPLY_BYTES && self.status.is_supplied_by_another(peer) {
             return;
+        }
+        let in_flight = || self.outbox.connections.values().map(|link| link.token.load(Relaxed)).sum::<usize>();
+        if message.len() >= HUGE_BYTES && in_flight() >= HUGE_BYTES_IN_FLIGHT_MAX.1 {
+            return self.counts.one(Count::QueueFull);
         }
         let mut link = self.outbox.connections.get_mut(peer);
         match link.as_mut().map(|link| link.send(message)) {
@@ -234,7 +263,8 @@ mod tests {
     use crate::status::{CatchUp, PeerStatus, Status};
 
     fn replica(name: &str, members: &[&str], strategy: Strategy) -> Replica {
-        let core = rumormill_core::Config { strategy, ..rumormill_core::Config::default() };
+        let core =
+            rumormill_core::Config { strategy, max_message_bytes: 64 << 20, ..rumormill_core::Config::default() };
         let config = Config { form: Form::Json, ..Config::new(name, Options::new(core)) };
         let mut node = Node::new(core).unwrap();
         node.join(name, members.iter().copied(), config.clock.now()).unwrap();
@@ -272,6 +302,26 @@ mod tests {
     fn write(replica: &mut Replica, value: i64) {
         let now = replica.clock.now();
         replica.node.member_mut().unwrap().update(now, Change::Broadcast(Value::Int(value))).unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn huge_messages_in_flight_are_limited_per_peer_and_in_total() {
+        let mut replica = replica("n1", &["n1", "n2", "n3", "n4"], Strategy::Rumor);
+        let mut queues = ["n2", "n3", "n4"].map(|peer| {
+            let (queue, sent) = mpsc::channel(16);
+            replica.handle_network(NetworkEvent::Connected { peer: peer.into(), id: 1, queue });
+            (peer, sent)
+        });
+        let mut send = |peer: &str| {
+            let to = replica.node.member().unwrap().replica().causality.members.find(peer).unwrap();
+            replica.outbox.scratch = vec![0; 43 << 20];
+            replica.send(to, replica.clock.now());
+        };
+        queues.iter().for_each(|(peer, _)| (0..3).for_each(|_| send(peer)));
+        assert_eq!(queues.each_ref().map(|(_, sent)| sent.len()), [2, 1, 0]);
+        drop(queues[0].1.try_recv());
+        send("n4");
+        assert_eq!(queues[2].1.len(), 1);
     }
 
     /// Connects a peer briefly, and returns the messages that it is sent.

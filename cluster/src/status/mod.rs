@@ -32,6 +32,11 @@ pub(crate) use readiness::{CatchUp, Health, describe_clock_skew, describe_thrott
 /// How long the connections may take to return after a secret has changed.
 const KEY_ROTATION_GRACE: Duration = Duration::from_secs(2);
 
+/// The size limit of a value below feature level 2.
+pub(crate) const LEVEL_1_VALUE_BYTES_MAX: usize = 1 << 20;
+/// The same from level 2 on, if the budget allows it.
+const VALUE_BYTES_MAX: usize = 32 << 20;
+
 /// A set of node names, cheap to clone.
 pub(crate) type Names = Arc<BTreeSet<Arc<str>>>;
 /// Other members, and connected nodes that are not members yet, by name.
@@ -234,7 +239,13 @@ impl Status {
         self.peers().joining.clone()
     }
 
-    /// The longest key or value that every member stores, in bytes of JSON.
+    /// The size limit of a value that a client of this node writes, from feature level 2 on. Storing and replicating a
+    /// value makes several temporary copies of it, so the limit is a share of the memory budget.
+    pub(crate) fn value_bytes_max(&self) -> usize {
+        self.memory.map_or(usize::MAX, |memory| memory.bytes / 16).min(VALUE_BYTES_MAX)
+    }
+
+    /// The longest key that every member stores, and below feature level 2 also the longest value, in bytes of JSON.
     ///
     /// At feature level 1 this does not depend on any option: every node that allows the level stores large entries, and
     /// accepts the messages that carry them. At level 0 it is the smallest string limit that is known.

@@ -18,7 +18,7 @@ use quinn::{
     ClientConfig, Connecting, ConnectionError, Endpoint, EndpointConfig, Incoming, RecvStream, ServerConfig,
     TokioRuntime, TransportConfig, TransportErrorCode, VarInt,
 };
-use rumormill_core::storage::LARGE_ENTRY_BYTES;
+use rumormill_core::storage::HUGE_ENTRY_BYTES;
 use rustls::pki_types::CertificateDer;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::{Mutex, Semaphore, mpsc};
@@ -368,7 +368,7 @@ impl QuicConnection {
     async fn receive_streams(&self, inbox: &impl Inbox) -> Result<(), Disconnect> {
         loop {
             let stream = self.connection.accept_uni().await?;
-            if let Ok(message) = self.read(stream, self.common.message_bytes.saturating_add(LARGE_ENTRY_BYTES)).await
+            if let Ok(message) = self.read(stream, self.common.message_bytes.saturating_add(HUGE_ENTRY_BYTES)).await
                 && !inbox.deliver(message).await
             {
                 return Ok(());

@@ -46,7 +46,7 @@ use crate::output::{Timer, Wakeup};
 use crate::rare::{Rare, reached};
 use crate::replicated::{Change, Expiring, LwwMap, Made, Product, Refused, Replica, Store, forgotten_session};
 use crate::stats::{Standing, Stats};
-use crate::storage::{Capacities, LARGE_TEXT_BYTES, Limits, Part as _, Scratch as _, Text};
+use crate::storage::{Capacities, HUGE_TEXT_BYTES, LARGE_TEXT_BYTES, Limits, Part as _, Scratch as _, Text};
 use crate::time::{Instant, Now};
 use crate::wire::gossip::size::can_travel;
 
@@ -152,9 +152,11 @@ impl<S: Product> Engine<S> {
         let tables = *self.limits;
         if S::ADJUSTABLE && options.feature_level > 0 {
             let text_bytes = if options.large_entries { LARGE_TEXT_BYTES } else { tables.text_bytes };
-            self.level1 = S::Chosen::new(Level1::new(&tables, text_bytes, options.feature_level));
+            let level_2_text_bytes =
+                if options.large_entries && options.huge_values { HUGE_TEXT_BYTES } else { text_bytes };
+            self.level1 = S::Chosen::new(Level1::new(&tables, [text_bytes, level_2_text_bytes], options.feature_level));
             if options.large_entries {
-                let large = Limits { text_bytes, ..tables };
+                let large = Limits { text_bytes: level_2_text_bytes, ..tables };
                 self.scratch = S::Scratch::with_limits(&large);
                 self.replica.store.map.reserve_texts(&large);
             }

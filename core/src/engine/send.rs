@@ -50,8 +50,8 @@ impl<S: Product> Engine<S> {
         if self.next_probe().is_some() {
             return self.write_probe(now, room, head, number, sink);
         }
-        let is_large = self.has_large_entries();
-        let room = if is_large { room.with_large_entry() } else { room };
+        let (is_large, huge_bytes) = (self.has_large_entries(), self.huge_entry_bytes());
+        let room = if is_large { room.with_large_entry().with_entry_bytes(huge_bytes) } else { room };
         let (level, announced) = (self.level_header(None, now), (self.feature_level(), self.allowed_level()));
         let Some(mut plan) = self.gossip.plan(&self.replica, most, now.at) else { return Ok(None) };
         let (to, lane) = (plan.to(), plan.lane());
@@ -80,7 +80,7 @@ impl<S: Product> Engine<S> {
             announced,
             transactions: self.transactions(),
             entries_max,
-            is_large,
+            large_entry: S::Chosen::new(huge_bytes).filter(|_| is_large),
             is_unsaved,
             ranked,
             form,
@@ -108,8 +108,8 @@ pub(super) struct Draft<'t, S: Product, F: Form> {
     announced: (u8, u8),
     transactions: Option<&'t Transactions<S>>,
     entries_max: Option<S::Chosen<usize>>,
-    /// Whether the message has extra space for a large entry.
-    is_large: bool,
+    /// Present if the message has extra space for a large entry: the bytes that it has beyond that for a huge value.
+    large_entry: Option<S::Chosen<usize>>,
     /// Whether some membership entry is not durable yet.
     is_unsaved: bool,
     /// Whether members are named by their ranks.
@@ -146,8 +146,8 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
             horizon: 0,
             reserved_to: 0,
         };
-        if S::ADJUSTABLE && self.is_large {
-            page.data.reserve_large_entry();
+        if let Some(huge_bytes) = self.large_entry.as_deref() {
+            page.data.reserve_huge_entry(*huge_bytes);
         }
         let ended = outgoing.entries(listed, &mut page);
         (header.full, header.want, header.number) = (ended.full, ended.want, Some(number.cast_signed()));
@@ -266,7 +266,8 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
         let (last, mut cursor) = (self.reserved_to, store.seek(row, seq - 1));
         let entries = core::iter::from_fn(|| store.next(&mut cursor, causality)).take_while(|(seq, _)| *seq <= last);
         let has_count = self.entries_left.as_deref().is_none_or(|left| last - seq < *left as u64);
-        has_count && self.data.reserve(entries.map(|(_, entry)| entry)) || !self.data.has_data()
+        let huge_bytes = self.draft.large_entry.as_deref().copied().unwrap_or(0);
+        has_count && self.data.reserve(entries.map(|(_, entry)| entry), huge_bytes) || !self.data.has_data()
     }
 }
 

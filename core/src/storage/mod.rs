@@ -54,6 +54,11 @@ pub const LARGE_TEXT_BYTES: usize = 3 << 19;
 /// Maximum number of bytes by which a message with a large entry exceeds
 /// [`Config::max_message_bytes`](crate::Config::max_message_bytes).
 pub const LARGE_ENTRY_BYTES: usize = 2 * LARGE_TEXT_BYTES;
+/// Replaces [`LARGE_TEXT_BYTES`] with [`Options::huge_values`](crate::Options::huge_values). It fits 32 MiB of binary
+/// data as base64.
+pub const HUGE_TEXT_BYTES: usize = 43 << 20;
+/// Replaces [`LARGE_ENTRY_BYTES`] with [`Options::huge_values`](crate::Options::huge_values).
+pub const HUGE_ENTRY_BYTES: usize = 2 * HUGE_TEXT_BYTES;
 
 /// The capacities of one node. [`Storage::LIMITS`] contains a storage's defaults; only [`Heap`] accepts other values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

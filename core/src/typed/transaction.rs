@@ -22,7 +22,7 @@ pub const TRANSACTION_BYTES_MAX: usize = 64 << 20;
 const TOO_LARGE: &str = "the transaction writes more than 64 MiB; split it";
 /// The error for a transaction that exceeds [`Limits::staged_bytes`](crate::storage::Limits::staged_bytes) on its own.
 pub(crate) const TOO_LARGE_TO_LOG: &str =
-    "the transaction writes more than fits into one batch of the log (16 MiB in the service); split it";
+    "the transaction writes more than fits into one batch of the log (48 MiB in the service); split it";
 /// Beyond this size, each write of a transaction first checks that the transaction can still be accepted.
 const UNCHECKED_BYTES: usize = 256 << 10;
 

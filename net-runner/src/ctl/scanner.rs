@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 
 use super::spool::{Reader, Spool};
 
-/// The size limit of an item, and of an object without its lists. It is far above what a node accepts.
-const PART_BYTES: usize = 16 << 20;
+/// The size limit of an item, and of an object without its lists. It is above what a node accepts.
+const PART_BYTES: usize = 48 << 20;
 const BYTE_ORDER_MARK: [u8; 3] = [0xef, 0xbb, 0xbf];
 
 #[derive(Debug)]

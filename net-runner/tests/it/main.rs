@@ -8,6 +8,7 @@ mod configuration;
 mod demo;
 mod discovery;
 mod keys;
+mod large_values;
 mod memory;
 mod migration;
 mod named;

@@ -178,6 +178,7 @@ fn edit(cx: &mut Context<'_, '_>, name: &[u8], offset: Option<usize>, patch: &[u
         return Err(Error::fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     };
     let mut value = found.and_then(|found| found.string_bytes()).unwrap_or_default().into_owned();
+    cx.allow_value(end)?;
     value.resize(value.len().max(end), 0);
     value[start..end].copy_from_slice(patch);
     cx.tx.set(&key, &value, deadline_ms);

@@ -109,10 +109,10 @@ async fn a_transaction_and_a_reply_have_a_size_limit() {
     let (mut client, value) = (server.connect(), vec![b'v'; 1 << 20]);
     assert_eq!(client.ask(&[b"SET", b"a", &value]).await, "+OK");
     client.expect(&format!("MGET{} => -ERR the reply exceeds 64 MiB... \n MULTI => +OK", " a".repeat(10_000))).await;
-    for _ in 0..7 {
+    for _ in 0..39 {
         assert_eq!(client.ask(&[b"ECHO", &value]).await, "+QUEUED");
     }
-    assert_eq!(client.ask(&[b"ECHO", &value]).await, "-ERR the transaction exceeds 8 MiB; split it");
+    assert_eq!(client.ask(&[b"ECHO", &value]).await, "-ERR the transaction exceeds 40 MiB; split it");
     client.expect("EXEC => -EXECABORT ...").await;
 }
 

@@ -2,6 +2,7 @@
 
 mod command_table;
 mod eviction;
+mod large_values;
 mod limits;
 mod monitoring;
 mod parsing;

@@ -97,8 +97,8 @@ pub(super) struct Level1<S: Storage> {
     transactions: Transactions<S>,
     /// The highest feature level that the options allow.
     allowed_level: u8,
-    /// The map's string limit at level 1.
-    text_bytes: usize,
+    /// The map's string limit at levels 1 and 2.
+    text_bytes: [usize; 2],
     /// The driver has postponed the switch.
     is_held: bool,
     /// When members that have not announced their level are asked again.
@@ -112,7 +112,7 @@ pub(super) struct Level1<S: Storage> {
 
 impl<S: Storage> Level1<S> {
     /// `tables` are the capacities including the history of rows and names.
-    pub(super) fn new(tables: &Limits, text_bytes: usize, allowed_level: u8) -> Self {
+    pub(super) fn new(tables: &Limits, text_bytes: [usize; 2], allowed_level: u8) -> Self {
         Self {
             peers: Peers::new(tables),
             outbox: Outbox::new(tables),
@@ -231,6 +231,13 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(crate) fn has_large_entries(&self) -> bool {
         S::ADJUSTABLE && self.replica.store.map.text_bytes() > self.configured_text_bytes()
+    }
+
+    /// The space that a message has for a huge value, in addition to that for a large entry.
+    #[inline]
+    pub(crate) fn huge_entry_bytes(&self) -> usize {
+        let is_huge = S::ADJUSTABLE && self.replica.store.map.text_bytes() > crate::storage::LARGE_TEXT_BYTES;
+        if is_huge { crate::storage::HUGE_ENTRY_BYTES - crate::storage::LARGE_ENTRY_BYTES } else { 0 }
     }
 
     /// Advances the clocks to the time of an input. Called before the input is handled.

@@ -119,7 +119,7 @@ impl<S: Product> Context<'_, S> {
     fn write_lists<W: Sink, F: Form>(
         &mut self,
         queued: &Queued,
-        is_large: bool,
+        huge_bytes: Option<usize>,
         writer: &mut Writer<'_, '_, W, F>,
     ) -> bool {
         let (causality, Probe { kind, id }) = (&self.replica.causality, queued.probe);
@@ -147,8 +147,8 @@ impl<S: Product> Context<'_, S> {
         let (mut data, (page, is_whole)) = (writer.data(), queued.page.clone());
         let page = self.state.outbox.ranges.get(page).unwrap_or(&[]);
         if kind == ProbeKind::Fates {
-            if is_large {
-                data.reserve_large_entry();
+            if let Some(huge_bytes) = huge_bytes {
+                data.reserve_huge_entry(huge_bytes);
             }
             write_fates(&mut data, self.replica, page, self.state.uptime.durable_us());
             data.end();
@@ -203,12 +203,13 @@ impl<S: Product> Engine<S> {
             ..Header::default()
         };
         let is_large = queued.probe.kind == ProbeKind::Fates && self.has_large_entries();
-        let room = if is_large { room.with_large_entry() } else { room };
+        let huge_bytes = is_large.then(|| self.huge_entry_bytes());
+        let room = if let Some(bytes) = huge_bytes { room.with_large_entry().with_entry_bytes(bytes) } else { room };
         let mut out = Out::new(sink);
         let mut writer = Writer::new(&mut out, room, head, self.replica.causality.members.id(queued.to), Kind::Gossip);
         writer.header(&header, None);
         if let Some(mut cx) = self.context(now.at) {
-            header.full = cx.write_lists(&queued, is_large, &mut writer);
+            header.full = cx.write_lists(&queued, huge_bytes, &mut writer);
             cx.state.outbox.pop();
         }
         writer.finish(&header);

@@ -254,7 +254,7 @@ impl<S: Product> Engine<S> {
 
     fn enable_level_1(&mut self, uptime_us: u64) {
         if let Some(state) = self.level1.as_deref() {
-            let tables = Limits { text_bytes: state.text_bytes, ..self.table_limits() };
+            let tables = Limits { text_bytes: state.text_bytes[0], ..self.table_limits() };
             self.replica.store.map.enable_level_1(&tables, uptime_us);
         }
     }
@@ -262,7 +262,8 @@ impl<S: Product> Engine<S> {
     /// Enables what a level adds to level 1.
     fn enable_level(&mut self, level: u8) {
         if level >= 2 && self.is_level_1() && !self.is_level_2() {
-            let tables = self.table_limits();
+            let text_bytes = self.level1.as_deref().map_or(0, |state| state.text_bytes[1]);
+            let tables = Limits { text_bytes, ..self.table_limits() };
             self.replica.store.map.enable_level_2(&tables);
             self.replica.store.map.recompute_fingerprint(&self.replica.causality);
             self.replica.store.map.prepare_to_trim();

@@ -288,6 +288,7 @@ impl<S: Storage> Holes<S> {
 impl<S: Storage> LwwMap<S> {
     /// Switches from feature level 1 to 2.
     pub(crate) fn enable_level_2(&mut self, limits: &Limits) {
+        self.text_bytes = limits.text_bytes;
         self.holes = S::Chosen::new(Holes::new(limits, self.key));
     }
 

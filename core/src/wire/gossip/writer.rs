@@ -42,10 +42,16 @@ impl<F: Form> Room<F> {
     /// Adds space for one large entry, which the header and the lists cannot use. The space is in addition to that for
     /// two ordinary strings, so it also covers the longer length prefixes. See [`Data::reserve_large_entry`].
     #[must_use]
-    pub fn with_large_entry(mut self) -> Self {
-        self.limit = self.limit.saturating_add(LARGE_ENTRY_BYTES);
-        self.sizes.must += LARGE_ENTRY_BYTES;
-        self.sizes.entry += LARGE_ENTRY_BYTES;
+    pub fn with_large_entry(self) -> Self {
+        self.with_entry_bytes(LARGE_ENTRY_BYTES)
+    }
+
+    /// Adds space that only entries can use.
+    #[must_use]
+    pub(crate) fn with_entry_bytes(mut self, bytes: usize) -> Self {
+        self.limit = self.limit.saturating_add(bytes);
+        self.sizes.must += bytes;
+        self.sizes.entry += bytes;
         self
     }
 }
@@ -231,13 +237,18 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
 
     /// Lets only the message's first entry use the space that [`Room::with_large_entry`] has added.
     pub fn reserve_large_entry(&mut self) {
-        self.end = self.hard_end.saturating_sub(LARGE_ENTRY_BYTES);
+        self.reserve_huge_entry(0);
+    }
+
+    /// The same if [`Room::with_entry_bytes`] has added `huge_bytes` more.
+    pub(crate) fn reserve_huge_entry(&mut self, huge_bytes: usize) {
+        self.end = self.hard_end.saturating_sub(LARGE_ENTRY_BYTES + huge_bytes);
     }
 
     /// Returns whether all of `entries` fit, each with notes and a skip. At the start of a message they may use the
-    /// space that [`Data::bound`] and [`Data::reserve_large_entry`] withhold.
-    pub(crate) fn reserve<'e>(&mut self, mut entries: impl Iterator<Item = Entry<'e>>) -> bool {
-        let limit = if *self.has_data { self.end } else { self.hard_end };
+    /// space that [`Data::bound`] and [`Data::reserve_large_entry`] withhold, except for the `huge_bytes`.
+    pub(crate) fn reserve<'e>(&mut self, mut entries: impl Iterator<Item = Entry<'e>>, huge_bytes: usize) -> bool {
+        let limit = if *self.has_data { self.end } else { self.hard_end.saturating_sub(huge_bytes) };
         let mut end = self.out.written() + self.head_len();
         let fits = entries.all(|entry| {
             end += F::entry_len(&entry) + F::AROUND.entry + F::AROUND.skip + F::LEVEL.notes;

@@ -1,0 +1,41 @@
+//! A value that exceeds the sizes of ordinary messages and requests. A campaign repeats this with 32 MiB.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+
+use crate::support::{Folder, Node, binary, until};
+
+fn stores(node: &Node, value: &[u8]) -> bool {
+    let mut client = node.resp();
+    if client.ask("STRLEN large") != format!(":{}", value.len()) {
+        return false;
+    }
+    let expected = [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat();
+    let mut reply = vec![0; expected.len()];
+    client.send("GET large\r\n");
+    client.0.read_exact(&mut reply).unwrap();
+    reply == expected
+}
+
+#[test]
+fn a_large_value_is_replicated_recovered_exported_and_imported() {
+    let (folder, value) = (Folder::new("large-value"), (0..=255).cycle().take(7 << 20).collect::<Vec<u8>>());
+    let options = ["--data-dir", &folder.at("data")];
+    let one = Node::with_redis("n1", &options);
+    let mut client = one.resp();
+    client
+        .send([format!("*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n${}\r\n", value.len()).as_bytes(), &value, b"\r\n"].concat());
+    assert_eq!(client.reply(), "+OK");
+    drop(one);
+
+    let one = Node::with_redis("n1", &options);
+    let two = Node::with_redis("n2", &[&one.join("n1")]);
+    until("the other node has the value", || stores(&two, &value));
+
+    let export = binary(&["ctl", "export"]).env("RUMORMILL_CTL", two.http.to_string()).output().unwrap();
+    fs::write(folder.at("backup"), export.stdout).unwrap();
+    let (three, backup) = (Node::with_redis("n3", &[]), File::open(folder.at("backup")).unwrap());
+    let import =
+        binary(&["ctl", "import"]).env("RUMORMILL_CTL", three.http.to_string()).stdin(backup).output().unwrap();
+    assert!(import.status.success() && stores(&three, &value), "{import:?}");
+}
