@@ -10,24 +10,24 @@ use rumormill_core::{Node, fixed_storage};
 use crate::board::host;
 
 fixed_storage! {
-    /// `Tiny` for eight nodes more, with four rows each.
+    /// `Tiny` with eight more nodes of four rows each.
     struct TinyNodes { nodes: 16, rows: 64, ..Tiny::LIMITS }
 }
 fixed_storage! {
-    /// `Tiny` for 128 values more.
+    /// `Tiny` with 128 more values.
     struct TinyValues { values: 256, set_text_bytes: 1_024, dense_values: 2_048, ..Tiny::LIMITS }
 }
 fixed_storage! {
-    /// `Small` for 32 nodes more, with four rows each.
+    /// `Small` with 32 more nodes of four rows each.
     struct SmallNodes { nodes: 64, rows: 256, ..Small::LIMITS }
 }
 fixed_storage! {
-    /// `Small` for 4,096 values more.
+    /// `Small` with 4,096 more values.
     struct SmallValues { values: 8_192, set_text_bytes: 32_768, dense_values: 32_768, ..Small::LIMITS }
 }
 
 /// Logs all figures, one per line.
-pub(crate) fn say() {
+pub(crate) fn log() {
     let tiny = size_of::<Node<Tiny>>();
     let small = size_of::<Node<Small>>();
     for (name, number) in [
@@ -45,9 +45,9 @@ pub(crate) fn say() {
         ("part gossip", size_of::<Gossip<Tiny>>()),
         ("part service", size_of::<Service<Tiny>>()),
     ] {
-        host::say(name);
-        host::say(": ");
-        host::say_number(number as u32);
-        host::say("\n");
+        host::log(name);
+        host::log(": ");
+        host::log_number(number as u32);
+        host::log("\n");
     }
 }

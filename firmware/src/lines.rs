@@ -8,16 +8,16 @@ pub(crate) enum Next<'a> {
     Line(&'a [u8]),
     /// The end of a line that exceeded the buffer and was skipped.
     TooLong,
-    /// No line is complete at present.
+    /// No complete line is available yet.
     Nothing,
     /// The end of input.
     End,
 }
 
-/// The line that is being read.
+/// A buffer for the line being read.
 pub(crate) struct Lines<const BYTES: usize> {
     line: heapless::Vec<u8, BYTES>,
-    /// The line is complete, so the next byte begins another one.
+    /// Whether the line is complete, so that the next byte starts a new one.
     complete: bool,
     too_long: bool,
 }
@@ -37,8 +37,8 @@ impl<const BYTES: usize> Lines<BYTES> {
             }
             match byte {
                 Byte::NoneYet => return Next::Nothing,
-                Byte::Is(b'\n') => break,
-                Byte::Is(byte) => self.too_long |= self.line.push(byte).is_err(),
+                Byte::Data(b'\n') => break,
+                Byte::Data(byte) => self.too_long |= self.line.push(byte).is_err(),
                 Byte::End if self.line.is_empty() => return Next::End,
                 // The last line has no newline. The next UART read returns the end again.
                 Byte::End => break,

@@ -30,11 +30,11 @@ const LINE_BYTES: usize = 1_024;
 
 #[entry]
 fn main() -> ! {
-    let Some((mut uart, mut clock)) = board::start() else { host::fail("a second start") };
+    let Some((mut uart, mut clock)) = board::start() else { host::fail("started twice") };
     let config = Config { max_message_bytes: LINE_BYTES, ..Config::default() };
-    let config = options::read(config).unwrap_or_else(|wrong| host::refuse(wrong));
-    let node = start(config).unwrap_or_else(|| host::refuse("a choice is out of its bounds"));
-    let Some(lines) = singleton!(: Lines<LINE_BYTES> = Lines::new()) else { host::fail("a second start") };
+    let config = options::read(config).unwrap_or_else(|error| host::refuse(error));
+    let node = start(config).unwrap_or_else(|| host::refuse("an option is out of range"));
+    let Some(lines) = singleton!(: Lines<LINE_BYTES> = Lines::new()) else { host::fail("started twice") };
     let mut report = Report::default();
     loop {
         let now = clock.now();
@@ -58,7 +58,7 @@ fn main() -> ! {
     node.finish(now);
     transmit(node, now, &mut uart);
     #[cfg(feature = "footprint")]
-    footprint::say();
+    footprint::log();
     host::succeed()
 }
 

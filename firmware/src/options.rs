@@ -4,16 +4,16 @@ use rumormill_core::config::{Config, FANOUT, INCARNATION_MAX, INTERVAL_MS, Strat
 
 use crate::board::{self, host};
 
-/// Why a command line is refused.
-pub(crate) type Wrong = &'static str;
+/// The error message for an invalid command line.
+pub(crate) type UsageError = &'static str;
 
 /// The maximum length of the command line.
 const BYTES: usize = 256;
 
 /// Returns `config` with the command line applied. Seed and incarnation default to values from the board.
-pub(crate) fn read(mut config: Config) -> Result<Config, Wrong> {
+pub(crate) fn read(mut config: Config) -> Result<Config, UsageError> {
     let mut memory = [0; BYTES];
-    let line = host::command_line(&mut memory).ok_or("the command line must be ASCII of 255 bytes at most")?;
+    let line = host::command_line(&mut memory).ok_or("the command line must be ASCII, up to 255 bytes")?;
     let mut incarnation = None;
     let mut seed = None;
     // The first word is the name of the program.
@@ -31,17 +31,18 @@ pub(crate) fn read(mut config: Config) -> Result<Config, Wrong> {
                 let ms = number(value, INTERVAL_MS).ok_or("--gossip-interval-ms must be from 1 to 60000")?;
                 config.gossip_interval_ms = Some(ms);
             }
-            "--seed" => seed = Some(value.parse().map_err(|_| "--seed must be an integer of 64 bits")?),
+            "--seed" => seed = Some(value.parse().map_err(|_| "--seed must be a 64-bit integer")?),
             "--incarnation" => {
-                let wrong = "--incarnation must be from 0 to 9007199254740991";
-                incarnation = Some(value.parse().ok().filter(|life| *life <= INCARNATION_MAX).ok_or(wrong)?);
+                let error = "--incarnation must be from 0 to 9007199254740991";
+                incarnation = Some(value.parse().ok().filter(|number| *number <= INCARNATION_MAX).ok_or(error)?);
             }
             #[cfg(feature = "sabotage")]
             "--sabotage" => host::sabotage(value),
-            _ => return Err("there are --workload, --strategy, --fanout, --gossip-interval-ms, --seed, --incarnation"),
+            _ => return Err("allowed: --workload, --strategy, --fanout, --gossip-interval-ms, --seed, --incarnation"),
         }
     }
-    config.incarnation = incarnation.or_else(board::starts).ok_or("--incarnation, or a count of starts in flash")?;
+    config.incarnation =
+        incarnation.or_else(board::boot_count).ok_or("needs --incarnation or a boot count in flash")?;
     config.seed = seed.unwrap_or_else(board::id);
     Ok(config)
 }
@@ -51,13 +52,13 @@ fn number<T: TryFrom<u32>>(text: &str, (min, max): (u32, u32)) -> Option<T> {
     T::try_from(number).ok()
 }
 
-fn workload(name: &str) -> Result<Workload, Wrong> {
+fn workload(name: &str) -> Result<Workload, UsageError> {
     Workload::ALL
         .into_iter()
         .find(|workload| workload.name() == name)
         .ok_or("--workload must be broadcast, g-set, g-counter, pn-counter, kv, echo, unique-ids or txn-rw-register")
 }
 
-fn strategy(name: &str) -> Result<Strategy, Wrong> {
+fn strategy(name: &str) -> Result<Strategy, UsageError> {
     Strategy::ALL.into_iter().find(|strategy| strategy.name() == name).ok_or("--strategy must be rumor or relay")
 }

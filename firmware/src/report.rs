@@ -4,10 +4,10 @@ use rumormill_core::{Instant, Now, Rejected};
 
 use crate::board::host;
 
-/// How many reports are written before the limit applies.
+/// The number of reports before the rate limit applies.
 const BURST: u32 = 10;
 
-/// Limits how often a line is reported.
+/// A rate limiter for reports.
 pub(crate) struct Report {
     allowed: u32,
     second: Instant,
@@ -22,24 +22,24 @@ impl Default for Report {
 impl Report {
     /// Reports a line that got no reply.
     pub(crate) fn rejected(&mut self, why: Rejected, now: Now) {
-        self.say(why.reason(), now);
+        self.log(why.reason(), now);
     }
 
-    /// Reports a line that did not fit the memory.
+    /// Reports a line that exceeded the buffer.
     pub(crate) fn too_long(&mut self, now: Now) {
-        self.say("too long", now);
+        self.log("too long", now);
     }
 
-    fn say(&mut self, why: &str, now: Now) {
+    fn log(&mut self, why: &str, now: Now) {
         if now.at.ms_since(self.second) >= 1_000 {
             self.second = now.at;
             self.allowed = self.allowed.max(1);
         }
         if self.allowed > 0 {
             self.allowed -= 1;
-            host::say("line not answered: ");
-            host::say(why);
-            host::say("\n");
+            host::log("line not answered: ");
+            host::log(why);
+            host::log("\n");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! One faulty member and one correct member. The first node's messages are altered in transit to the second node;
 //! afterwards the two communicate normally.
 //!
-//! The second node may reject any altered message. Whatever was sent, [`Talk::end`] then checks these invariants:
+//! The second node may reject any altered message. Whatever was sent, [`Exchange::end`] then checks these invariants:
 //!
 //! 1. No table and no message exceeds its limit, and the receiver accepts every message.
 //! 2. Each node stores every set value that was added at that node: no message removes an entry.
@@ -32,30 +32,28 @@ use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Change, Config, Member, Options, Transmit, Value};
 use rumormill_sim::{Delay, Fate, Links, Micros, Network, Nodes, State};
 
-use claims::shows_more_than;
+use claims::claims_more_than;
 use edit::Edit;
 use script::{Setup, Step, steps};
 
-/// How many steps of a script are run.
+/// The maximum number of steps run per script.
 const STEPS_MAX: usize = 64;
-/// How long a script may take while messages are altered, in milliseconds.
+/// The maximum duration of the phase in which messages are altered, in milliseconds.
 const ALTERED_MS_MAX: u64 = 600_000;
-/// Two nodes that talk undisturbed hold the same state after at most this time. It is long because a node takes
-/// sessions above invented ones only at pauses of up to five minutes.
-const HONEST_US: Micros = 1_800 * 1_000_000;
-/// After this many messages two nodes that differ for good are not run any longer: their states no longer change.
+/// Without faults, two nodes converge within this time. It is long because bumps above forged incarnations back off up
+/// to five minutes.
+const CONVERGENCE_TIMEOUT_US: Micros = 1_800 * 1_000_000;
+/// A run with permanently divergent nodes stops after this many messages, when their states no longer change.
 const FORGED_MESSAGES_MAX: u64 = 500;
-/// How long a message takes.
+/// The one-way network delay.
 const DELAY_US: Micros = 10_000;
-/// Session and life in which both nodes begin.
+/// The initial incarnation and epoch of both nodes.
 const SESSION: u64 = 7;
-/// The names of the nodes.
 const IDS: [&str; 2] = ["n1", "n2"];
 const FIRST: usize = 0;
 const SECOND: usize = 1;
 
-/// Room for every entry that the messages of a script carry, unless the script has little else or asks for small
-/// tables.
+/// Enough capacity for every entry in a script's messages, unless the script is mostly entries or selects small tables.
 const LIMITS: Limits = Limits {
     nodes: 2,
     rows: 64,
@@ -83,56 +81,56 @@ const LIMITS: Limits = Limits {
 /// If an invariant is violated.
 pub fn check(script: &[u8]) {
     let setup = Setup::of(script);
-    let mut talk = Talk::new(&setup);
+    let mut exchange = Exchange::new(&setup);
     for step in steps(script).take(STEPS_MAX) {
-        talk.step(step);
+        exchange.step(step);
     }
-    talk.end();
+    exchange.end();
 }
 
-struct Talk {
+struct Exchange {
     nodes: Nodes<Member<Heap>>,
     network: Network<Vec<u8>>,
     limits: Limits,
     feature_level: u8,
     now_us: Micros,
-    /// The edits of the next messages of the first node.
+    /// The edits for the first node's next messages.
     edits: VecDeque<Vec<Edit>>,
-    /// The messages that the first node has sent, as it wrote them.
-    said: Vec<Vec<u8>>,
-    /// Whether an altered message showed a frontier that the first node had not reached.
+    /// The first node's sent messages, before any edits.
+    history: Vec<Vec<u8>>,
+    /// Whether an altered message claimed a frontier that the first node had not reached.
     forged: bool,
-    /// Values of the set that were added at each node.
+    /// The set values added at each node.
     added: [BTreeSet<String>; 2],
     is_altered: bool,
 }
 
-impl Talk {
+impl Exchange {
     fn new(setup: &Setup) -> Self {
         let limits = if setup.small { Limits { values: 8, keys: 2, rows: 8, ..LIMITS } } else { LIMITS };
         let config = Config { strategy: setup.strategy, incarnation: SESSION, ..Config::default() };
         let mut options = Options::new(config);
         (options.limits, options.feature_level) = (Some(limits), setup.feature_level);
         options.config.max_message_bytes = options.min_message_bytes(&limits) + setup.message_bytes;
-        let mut talk = Self {
+        let mut exchange = Self {
             nodes: Nodes::new(2),
             network: Network::new(2, Links { delay: Delay::Constant(DELAY_US), ..Links::default() }, 0),
             limits,
             feature_level: setup.feature_level,
             now_us: 0,
             edits: VecDeque::new(),
-            said: Vec::new(),
+            history: Vec::new(),
             forged: false,
             added: Default::default(),
             is_altered: true,
         };
         for at in [FIRST, SECOND] {
             options.config.seed = at as u64;
-            let member = Member::join_with_options(options, IDS[at], IDS, talk.nodes.clock(0, at));
-            talk.nodes.start(at, member.expect("choices within their bounds, and room for two"));
-            talk.drain(at);
+            let member = Member::join_with_options(options, IDS[at], IDS, exchange.nodes.clock(0, at));
+            exchange.nodes.start(at, member.expect("the options are valid for two nodes"));
+            exchange.drain(at);
         }
-        talk
+        exchange
     }
 
     fn step(&mut self, step: Step<'_>) {
@@ -183,12 +181,12 @@ impl Talk {
         true
     }
 
-    /// Sends the messages that wait at a node, and checks its tables.
+    /// Sends a node's pending messages and checks its tables.
     fn drain(&mut self, at: usize) {
         let mut line = Vec::new();
         while let Some(sent) = self.nodes.poll_transmit(self.now_us, at, &mut line) {
             match sent {
-                // A reply to the peer, which an edit made ask like a client. Nodes do not read replies.
+                // An edit turned the peer's message into a client request. Nodes ignore replies.
                 Transmit::Reply => {}
                 Transmit::Gossip(_) => self.send(at, &line),
             }
@@ -201,52 +199,52 @@ impl Talk {
     }
 
     fn send(&mut self, from: usize, line: &[u8]) {
-        let most = self.node(from).config().max_message_bytes;
-        assert!(line.len() <= most, "{} bytes, {most} are allowed: {}", line.len(), line.escape_ascii());
+        let max = self.node(from).config().max_message_bytes;
+        assert!(line.len() <= max, "{} bytes, {max} are allowed: {}", line.len(), line.escape_ascii());
         let line = line.trim_ascii_end().to_vec();
         let edits = if self.is_altered && from == FIRST { self.edits.pop_front() } else { None };
-        let sent = edits.into_iter().flatten().try_fold(line.clone(), |line, edit| edit.apply(line, &self.said));
+        let sent = edits.into_iter().flatten().try_fold(line.clone(), |line, edit| edit.apply(line, &self.history));
         if from == FIRST && self.is_altered {
-            self.said.push(line);
+            self.history.push(line);
         }
         if let Some(line) = sent {
             if from == FIRST && self.is_altered {
                 let causality = &self.node(FIRST).replica().causality;
                 let reached = |name: &str| causality.find_row(name).map_or(0, |row| causality.rows.get(row).frontier);
-                self.forged |= shows_more_than(&line, reached);
+                self.forged |= claims_more_than(&line, reached);
             }
             self.network.send(self.now_us, from, 1 - from, line.len() + 1, line);
         }
     }
 
-    /// The two nodes talk undisturbed. The head of this file says what has to hold then.
+    /// Runs both nodes without faults, then checks the invariants in the module documentation.
     fn end(mut self) {
-        // Messages under way may have been altered. They arrive like all before them.
+        // Messages in flight may have been altered, so deliver them under the old rules.
         self.edits.clear();
         let last_us = self.now_us + DELAY_US;
         while self.next(last_us) {}
         self.now_us = self.now_us.max(last_us);
         self.is_altered = false;
-        let (until_us, before) = (self.now_us + HONEST_US, self.network.counts().sent);
+        let (until_us, before) = (self.now_us + CONVERGENCE_TIMEOUT_US, self.network.counts().sent);
         while self.node(FIRST).digest() != self.node(SECOND).digest() {
             if self.is_full() {
                 return;
             }
             let enough = self.forged && self.network.counts().sent > before + FORGED_MESSAGES_MAX;
             if enough || !self.next(until_us) {
-                assert!(self.forged, "they differ, for good: {}", self.difference());
+                assert!(self.forged, "the nodes diverged: {}", self.difference());
                 break;
             }
         }
         let [first, second] = [FIRST, SECOND].map(|at| State::of(self.node(at)));
         let is_equal = self.node(FIRST).digest() == self.node(SECOND).digest();
-        assert!(!is_equal || first == second, "equal digests, and other states: {}", self.difference());
+        assert!(!is_equal || first == second, "equal digests but different states: {}", self.difference());
         for (at, state) in [&first, &second].into_iter().enumerate() {
             assert!(self.added[at].is_subset(&state.set), "not all of {:?}: {}", self.added[at], self.difference());
         }
     }
 
-    /// Whether an entry found no room, so that the nodes cannot agree.
+    /// Whether a full table rejected an entry, so that the nodes cannot converge.
     fn is_full(&self) -> bool {
         let refused = |(_, node): (usize, &Member<Heap>)| node.stats().refused_full + node.stats().refused_rows > 0;
         self.nodes.iter().any(refused)
@@ -266,18 +264,18 @@ impl Talk {
     }
 
     fn node(&self, at: usize) -> &Member<Heap> {
-        self.nodes.get(at).expect("both run for ever")
+        self.nodes.get(at).expect("neither node is ever stopped")
     }
 }
 
-/// Prints which message arrives where, if `RUMORMILL_TRACE` is set: to look into a find of the fuzzer.
+/// Prints each delivered message if `RUMORMILL_TRACE` is set, for debugging a fuzzer finding.
 fn trace(now_us: Micros, to: usize, line: &[u8]) {
     if std::env::var_os("RUMORMILL_TRACE").is_some() {
         eprintln!("{} ms, {}: {}", now_us / 1_000, IDS[to], line.escape_ascii());
     }
 }
 
-/// A value of the set or the map as a script has it: an integer if it reads as one.
+/// Parses a set or map value of a script: an integer if possible, otherwise a string.
 fn value(text: &str) -> Value<'_> {
     text.parse().map_or(Value::Text(text), Value::Int)
 }
@@ -289,9 +287,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_wall_clock_of_a_script_is_that_of_the_simulator() {
-        let talk = Talk::new(&Setup::of(b""));
-        assert_eq!(talk.nodes.clock(0, FIRST).wall_us, Some(EPOCH_US));
-        assert_eq!(talk.node(FIRST).session(), SESSION);
+    fn a_script_uses_the_wall_clock_of_the_simulator() {
+        let exchange = Exchange::new(&Setup::of(b""));
+        assert_eq!(exchange.nodes.clock(0, FIRST).wall_us, Some(EPOCH_US));
+        assert_eq!(exchange.node(FIRST).session(), SESSION);
     }
 }

@@ -18,32 +18,32 @@ use rumormill_sim::rewrite;
 /// If an invariant is violated.
 pub fn check(bytes: &[u8]) {
     if let Some((kind, received)) = Compact::decode(bytes) {
-        same_again(kind, &received);
+        check_round_trip(kind, &received);
     }
-    let mut node = Known::<Tiny>::new(options_of_both());
+    let mut node = InView::<Tiny>::new(shared_options());
     for flags in [0_u8, 0x38] {
-        node.takes(flags, bytes);
+        node.receive(flags, bytes);
     }
-    node.goes_on();
+    node.converge();
 
     for level in [1, 2] {
-        let mut options = options_of_both();
+        let mut options = shared_options();
         (options.limits, options.feature_level) = (Some(Limits { changing_members: 1, ..Tiny::LIMITS }), level);
-        let mut node = Known::<Heap>::new(options);
+        let mut node = InView::<Heap>::new(options);
         assert_eq!(node.node.feature_level(), level);
         let _ = node.node.handle_compact(node.now, "b", bytes);
-        node.goes_on();
+        node.converge();
     }
 }
 
-fn options_of_both() -> Options {
+fn shared_options() -> Options {
     Options::new(Config { incarnation: 7, ..Config::default() })
 }
 
-/// Everything in a message, as text.
+/// Returns the whole contents of a message as text.
 fn all<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Vec<String> {
     let header = &received.header;
-    // The same set may be kept in different ways.
+    // The same set has several representations.
     let members = |holders: &Holders<'_>| match holders {
         Holders::Listed(digits) => format!("{:?}", digits.iter().collect::<Vec<_>>()),
         Holders::Sender | Holders::All => format!("{holders:?}"),
@@ -52,8 +52,8 @@ fn all<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Vec<String> {
     let gc_round = header.gc_round.map(|gc| GcRound { reached: Holders::Sender, ..gc });
     let text = |name: &RowName<'_>| match name {
         RowName::Text(text) => text.chars().collect(),
-        RowName::Own(life) => format!("own {life}"),
-        RowName::Rank(rank, life) => format!("{rank} {life:?}"),
+        RowName::Own(epoch) => format!("own {epoch}"),
+        RowName::Rank(rank, epoch) => format!("{rank} {epoch:?}"),
     };
     let relay = received.relay.map(|relay| text(&relay));
     let header = Header { holders: Holders::Sender, gc_round, ..*header };
@@ -85,7 +85,7 @@ fn all<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Vec<String> {
     all
 }
 
-/// Whether each entry is one that this version can read and write.
+/// Whether this version can decode and encode every entry.
 fn can_be_written<'a, L: Lists<'a>>(received: &Received<'a, L>) -> bool {
     let mut data = received.lists.data();
     while let Some((_, _)) = data.as_mut().and_then(ReadChunks::chunk) {
@@ -103,27 +103,27 @@ fn can_be_written<'a, L: Lists<'a>>(received: &Received<'a, L>) -> bool {
     true
 }
 
-/// Writes what was read.
+/// Encodes a decoded message again.
 fn write<'a, F: Form, L: Lists<'a>>(kind: Kind, received: &Received<'a, L>) -> Vec<u8> {
     rewrite::<F, L>(kind, received, ["a", "b"], |name| match name {
-        // All of a text counts as the id, so a life stays in it.
+        // The whole string is used as the id, so it keeps any epoch suffix.
         RowName::Text(text) => (text.chars().collect(), Name::full("", 0)),
-        RowName::Own(life) => (String::new(), Name { rank: Some((0, false)), is_own: true, ..Name::full("", life) }),
-        RowName::Rank(rank, life) => {
-            (String::new(), Name { rank: Some((rank, life.is_none())), ..Name::full("", life.unwrap_or(0)) })
+        RowName::Own(epoch) => (String::new(), Name { rank: Some((0, false)), is_own: true, ..Name::full("", epoch) }),
+        RowName::Rank(rank, epoch) => {
+            (String::new(), Name { rank: Some((rank, epoch.is_none())), ..Name::full("", epoch.unwrap_or(0)) })
         }
     })
 }
 
-fn same_again<'a>(kind: Kind, received: &Received<'a, impl Lists<'a>>) {
+fn check_round_trip<'a>(kind: Kind, received: &Received<'a, impl Lists<'a>>) {
     if !can_be_written(received) {
         return;
     }
     let before = all(received);
     let message = write::<Compact, _>(kind, received);
-    let (again, compact) = Compact::decode(&message).expect("what was written is read");
+    let (again, compact) = Compact::decode(&message).expect("an encoded message decodes");
     assert_eq!((again, all(&compact)), (kind, before.clone()));
-    // A line names all rows by text.
+    // JSON can only name rows by string.
     let mut data = received.lists.data();
     let mut names = std::iter::from_fn(|| {
         let chunks = data.as_mut()?;
@@ -136,34 +136,34 @@ fn same_again<'a>(kind: Kind, received: &Received<'a, impl Lists<'a>>) {
     }
     let line = write::<Json, _>(kind, received);
     let mut message = Message::new();
-    message.decode(line.trim_ascii_end()).expect("what was written is a line");
-    let Letter::Ours(line) = Letter::decode(kind, &message) else { panic!("it has a session") };
+    message.decode(line.trim_ascii_end()).expect("an encoded line decodes");
+    let Letter::Ours(line) = Letter::decode(kind, &message) else { panic!("the line has no session") };
     assert_eq!(all(&line), before);
 }
 
 /// A node that shares the view of its peers, so that it reads names by rank.
-struct Known<S: Application> {
+struct InView<S: Application> {
     node: Member<S>,
     peer: Member<S>,
     now: Now,
 }
 
-impl<S: Application> Known<S> {
+impl<S: Application> InView<S> {
     fn new(options: Options) -> Self {
         let now = Now::monotonic_ms(0);
         let join = |id| Member::join_with_options(options, id, ["a", "b"], now).expect("a cluster of two");
         let mut known = Self { node: join("a"), peer: join("b"), now };
-        known.node.update(now, Change::Add(1)).expect("there is room");
-        known.goes_on();
+        known.node.update(now, Change::Add(1)).expect("there is enough capacity");
+        known.converge();
         known
     }
 
-    /// Both talk until they agree. They have to, whatever one of them was told.
-    fn goes_on(&mut self) {
+    /// Exchanges messages until both nodes converge, which they must after any input.
+    fn converge(&mut self) {
         for _ in 0..200 {
             let Self { node, peer, now } = self;
-            hand_over(node, "a", peer, *now);
-            hand_over(peer, "b", node, *now);
+            deliver(node, "a", peer, *now);
+            deliver(peer, "b", node, *now);
             if node.is_settled() && peer.is_settled() {
                 return;
             }
@@ -174,8 +174,8 @@ impl<S: Application> Known<S> {
         }
     }
 
-    /// The peer seems to say these lists, in the present view.
-    fn takes(&mut self, flags: u8, lists: &[u8]) {
+    /// Delivers `lists` as a message from the peer, in the current view.
+    fn receive(&mut self, flags: u8, lists: &[u8]) {
         let mut message = vec![0x10, flags];
         if flags != 0 {
             // `ord`, `echoed` and `relay`.
@@ -188,12 +188,12 @@ impl<S: Application> Known<S> {
     }
 }
 
-fn hand_over<S: Application>(from: &mut Member<S>, id: &str, to: &mut Member<S>, now: Now) {
+fn deliver<S: Application>(from: &mut Member<S>, id: &str, to: &mut Member<S>, now: Now) {
     for _ in 0..64 {
         let mut message = Vec::new();
-        if from.poll_compact(now, 1 << 12, &mut message).expect("there is room").is_none() {
+        if from.poll_compact(now, 1 << 12, &mut message).expect("there is enough capacity").is_none() {
             return;
         }
-        to.handle_compact(now, id, &message).expect("it is a message of a member");
+        to.handle_compact(now, id, &message).expect("the sender is a member");
     }
 }

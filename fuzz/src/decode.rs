@@ -14,7 +14,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-/// How many lines of an input are checked.
+/// The maximum number of lines checked per input.
 const LINES_MAX: usize = 64;
 
 /// Checks one fuzzer input.
@@ -26,7 +26,7 @@ pub fn check(data: &[u8]) {
     let lines = data.split(|byte| *byte == b'\n').take(LINES_MAX);
     for line in lines.clone() {
         check_line(line);
-        // Each line is read twice, so that the second reading uses a layout that the first one may have learned.
+        // Each line is decoded twice, so that the second pass uses any layout learned in the first.
         check_predicted(&mut predictor, line);
         check_predicted(&mut predictor, line);
         for change in [next_digits, doubled_digits, without_digits, negative, fractions, other_letters] {
@@ -35,17 +35,17 @@ pub fn check(data: &[u8]) {
             check_predicted(&mut predictor, line);
         }
     }
-    // The lines are read again in the reverse order, without changed lines between them.
+    // Decode the lines again in reverse order, without mutated lines between them.
     let lines: Vec<&[u8]> = lines.collect();
     for line in lines.iter().rev() {
         check_predicted(&mut predictor, line);
     }
-    // Newlines are white space inside a line.
+    // Within one line, newlines count as whitespace.
     check_line(data);
     check_predicted(&mut predictor, data);
 }
 
-/// The predictor reads the same as the decoder.
+/// Checks that the predictor agrees with the decoder.
 fn check_predicted(predictor: &mut Predictor, line: &[u8]) {
     let (mut predicted, mut decoded) = (Message::new(), Message::new());
     let outcome = predictor.decode(line, &mut predicted);
@@ -110,7 +110,7 @@ fn other_letters(line: &[u8]) -> Vec<u8> {
     changed
 }
 
-/// The decoder reads the same as `serde_json`.
+/// Checks that the decoder agrees with `serde_json`.
 fn check_line(line: &[u8]) {
     let mut message = Message::new();
     let outcome = message.decode(line);
@@ -139,7 +139,7 @@ fn reference(line: &[u8]) -> Option<(&str, Value)> {
     Some((text, serde_json::from_str(text).ok()?))
 }
 
-/// Arrays and objects around the innermost value.
+/// Returns the nesting depth of arrays and objects.
 fn depth(value: &Value) -> u32 {
     match value {
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
@@ -220,8 +220,8 @@ fn body_of(text: &str) -> Option<&str> {
     body.map(|(_, value)| value.get())
 }
 
-/// A line that is a message was read as `serde_json` reads it. If a key is duplicate, the first value counts, and the
-/// message says so.
+/// Checks that a message was decoded as by `serde_json`. For a duplicate key, the first value wins and the duplicate is
+/// reported.
 fn check_message(message: &Message<'_>, text: &str) {
     let envelope = pairs(text);
     let mut twice = false;
@@ -262,7 +262,7 @@ fn check_message(message: &Message<'_>, text: &str) {
             (None, None) => {}
             (token, value) => panic!("{} is {token:?}, not {value:?}: {text}", key.name()),
         }
-        // The requests of a user's data type are read by name.
+        // Requests of custom data types look up fields by name.
         match (by_name.get(key.name()), of(key.name()).next()) {
             (Ok(Some(token)), Some(value)) => check_token(token, value, text),
             (Ok(None), None) => {}
@@ -276,12 +276,12 @@ fn check_message(message: &Message<'_>, text: &str) {
         }
     }
     match message.known_field_twice() {
-        Some(key) => assert!(twice.contains(&key), "{key:?} does not stand twice: {text}"),
-        None => assert!(twice.is_empty(), "{twice:?} stand twice: {text}"),
+        Some(key) => assert!(twice.contains(&key), "{key:?} is not a duplicate: {text}"),
+        None => assert!(twice.is_empty(), "{twice:?} are duplicates: {text}"),
     }
 }
 
-/// The entries are the same whether their integers were kept while the line was checked or are read from it again.
+/// Checks that entries cached during validation equal those decoded from the line again.
 fn check_entries(message: &Message<'_>, text: &str) {
     let array = if let Some(Token::Array(array)) = message.get(Key::Data) { Some(array) } else { None };
     assert_eq!(message.chunks().map(entries), array.map(Chunks::new).map(entries), "{text}");
@@ -303,7 +303,7 @@ fn integer(value: &RawValue) -> Option<i64> {
     serde_json::from_str::<Value>(value.get()).ok()?.as_i64()
 }
 
-/// A string without its escapes. All ways to get it give the same.
+/// Unescapes a string, and checks that all accessors agree.
 fn text_of(string: Str<'_>) -> String {
     let text: String = string.chars().collect();
     assert!(string.is(&text));
@@ -316,7 +316,8 @@ fn text_of(string: Str<'_>) -> String {
     text
 }
 
-/// A value was read as `serde_json` reads it. Recurses into arrays and objects, which are at most [`DEPTH_MAX`] deep.
+/// Checks that a value was decoded as by `serde_json`. Recurses into arrays and objects, which are at most
+/// [`DEPTH_MAX`] deep.
 fn check_token(token: Token<'_>, value: &RawValue, line: &str) {
     let parsed = serde_json::from_str::<Value>(value.get()).expect("serde_json read it as part of the line");
     match (token, &parsed) {
@@ -335,7 +336,7 @@ fn check_token(token: Token<'_>, value: &RawValue, line: &str) {
         (Token::Array(array), Value::Array(_)) => {
             assert_eq!(array, value.get(), "{line}");
             let items: Vec<Token<'_>> = Items::new(array).collect();
-            let Array(expected) = serde_json::from_str(array).expect("it was read before");
+            let Array(expected) = serde_json::from_str(array).expect("the array was parsed before");
             assert_eq!(items.len(), expected.len(), "{array} in {line}");
             for (item, expected) in items.into_iter().zip(expected) {
                 check_token(item, expected, line);

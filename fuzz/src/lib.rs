@@ -19,7 +19,7 @@ pub mod typed;
 mod tests {
     use std::path::Path;
 
-    /// Hands every file of a corpus to `check`, and names all that fail.
+    /// Passes every file of a corpus to `check`, and reports all failures.
     fn replay(corpus: &str, check: fn(&[u8])) {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(corpus);
         let mut files: Vec<_> = folder.read_dir().unwrap().map(|file| file.unwrap().path()).collect();
@@ -39,12 +39,12 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_lied_to_agrees_in_the_end() {
+    fn nodes_converge_after_altered_messages() {
         replay("altered", crate::altered::check);
     }
 
     #[test]
-    fn a_message_is_the_same_in_both_forms_and_harms_no_node() {
+    fn compact_messages_round_trip_and_cause_no_panic() {
         replay("compact", crate::compact::check);
     }
 
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_sealed_is_opened() {
+    fn only_sealed_datagrams_can_be_opened() {
         replay("seal", crate::seal::check);
     }
 

@@ -80,7 +80,7 @@ fn history(level: u8) -> Cluster<Node<Heap>> {
     execute(&mut cluster, 0, &[put("expires", Some(60_000)), delete, reset, element]);
     if level == 2 {
         for names in [["a", "b", "c", "d", "e", "f", "g"], ["h", "i", "j", "k", "l", "m", "n"]] {
-            // The peer is heard in between, so that it may store the expired values.
+            // The peer is reachable in between, so it may store the expired values.
             cluster.start(1, |seat| seat.node_with_options(options(level)));
             cluster.run_for_ms(100);
             cluster.crash(1);
@@ -94,8 +94,8 @@ fn history(level: u8) -> Cluster<Node<Heap>> {
 /// Runs operations at a node, and lets enough time pass for check-ins to complete.
 fn execute(cluster: &mut Cluster<Node<Heap>>, at: usize, operations: &[Operation<'_>]) {
     for operation in operations {
-        let done =
-            cluster.with(at, |node, now| node.member_mut().expect("it has joined").execute(now, *operation).is_ok());
+        let done = cluster
+            .with(at, |node, now| node.member_mut().expect("the node has joined").execute(now, *operation).is_ok());
         assert!(done, "{operation:?}");
     }
     cluster.run_for_ms(5_000);

@@ -69,7 +69,7 @@ fn op(bytes: &[u8]) -> Option<Op<'_>> {
     Op::arbitrary_take_rest(Unstructured::new(bytes)).ok()
 }
 
-/// The digits at the start, at most six of them.
+/// Parses up to six leading digits.
 fn number(digits: &[u8]) -> u64 {
     let digits = digits.iter().take(6).take_while(|byte| byte.is_ascii_digit());
     digits.fold(0, |number, digit| number * 10 + u64::from(digit - b'0'))
@@ -111,7 +111,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// The options of a script.
+    /// Parses the options of a script.
     pub fn of(script: &[u8]) -> Self {
         let mut setup = Self {
             smallest: false,

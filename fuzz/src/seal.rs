@@ -9,24 +9,24 @@ use rumormill_seal::{Seal, ShortTag};
 /// # Panics
 /// If an invariant is violated.
 pub fn check(bytes: &[u8]) {
-    // The secret follows from the input. Otherwise the fuzzer would find the right tag by watching how it is compared.
+    // The secret depends on the input. Otherwise the fuzzer would learn the right tag by observing the comparison.
     let secret = &[&b"the secret of this test"[..], bytes].concat();
     let mut one = Seal::<ShortTag, 2>::new(secret, 1, 5).expect("a session");
     let mut two = Seal::<ShortTag, 2>::new(secret, 2, 300).expect("a session");
-    assert!(two.open(&mut bytes.to_vec()).is_err(), "it was forged");
+    assert!(two.open(&mut bytes.to_vec()).is_err(), "a forged datagram was opened");
     for turn in 0..3_u8 {
         let mut datagram = [0; 64];
-        let len = one.seal(2, &[turn; 7], &mut datagram).expect("there is room");
+        let len = one.seal(2, &[turn; 7], &mut datagram).expect("there is enough capacity");
         if let [cut, changes @ ..] = bytes {
             let mut changed = datagram[..len].to_vec();
             changed.truncate(len - usize::from(*cut) % 8);
             changed.iter_mut().rev().zip(changes).for_each(|(byte, change)| *byte ^= change);
             if changed != datagram[..len] {
-                assert!(two.open(&mut changed).is_err(), "it was changed");
+                assert!(two.open(&mut changed).is_err(), "a modified datagram was opened");
             }
         }
         assert_eq!(two.open(&mut datagram[..len]), Ok((1, &[turn; 7][..])));
-        let len = two.seal(1, &[], &mut datagram).expect("there is room");
+        let len = two.seal(1, &[], &mut datagram).expect("there is enough capacity");
         assert_eq!(one.open(&mut datagram[..len]), Ok((2, &[][..])));
     }
 }

@@ -17,7 +17,7 @@ use rumormill_semihosting as host;
 pub(crate) use host::Flash;
 
 const CORE_HZ: u32 = 12_000_000;
-/// Run-mode clock gating, and its bits of the Ethernet controller and its PHY.
+/// The run-mode clock gating register, and its bits for the Ethernet controller and its PHY.
 const CLOCK_GATING_2: usize = 0x400f_e108;
 const ETHERNET: u32 = 1 << 28 | 1 << 30;
 const INTERRUPTS: usize = 0x4004_8000;
@@ -32,8 +32,8 @@ const TRANSMIT: usize = INTERRUPTS + 0x38;
 /// The longest frame, without its checksum.
 const FRAME: usize = 1_514;
 const MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
-/// What the controller adds to a received frame: two bytes with the length, and the checksum.
-const ADDED: usize = 6;
+/// The bytes that the controller adds to a received frame: a two-byte length and the checksum.
+const RX_OVERHEAD: usize = 6;
 /// The controller's length field excludes the two addresses and the type.
 const HEADER: usize = 14;
 
@@ -82,7 +82,7 @@ pub(crate) fn start() -> (Ethernet, Flash) {
     set(CLOCK_GATING_2, get(CLOCK_GATING_2) | ETHERNET);
     set(ADDRESS[0], u32::from_le_bytes([MAC[0], MAC[1], MAC[2], MAC[3]]));
     set(ADDRESS[1], u32::from_le_bytes([MAC[4], MAC[5], 0, 0]));
-    // On; the transmitter pads frames, adds their checksum, and is full duplex.
+    // Enable both directions. The transmitter pads frames, appends their checksum, and runs full duplex.
     set(RECEIVE_CONTROL, 1);
     set(TRANSMIT_CONTROL, 1 | 1 << 1 | 1 << 2 | 1 << 4);
     set(INTERRUPT_MASK, 1);
@@ -95,9 +95,9 @@ pub(crate) fn start() -> (Ethernet, Flash) {
 
 /// Writes a number to the log.
 pub(crate) fn show(what: &str, number: u32) {
-    host::say(what);
-    host::say_number(number);
-    host::say("\n");
+    host::log(what);
+    host::log_number(number);
+    host::log("\n");
 }
 
 /// The Ethernet controller, and a token for one of its frames.
@@ -134,7 +134,7 @@ impl Driver for Ethernet {
 impl RxToken for Ethernet {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, f: F) -> R {
         let mut frame = [0; 2 + FRAME + 4];
-        // The first word begins with the length.
+        // The first word starts with the length.
         let first = get(DATA).to_le_bytes();
         let len = usize::from(u16::from_le_bytes([first[0], first[1]]));
         frame[..4].copy_from_slice(&first);
@@ -143,7 +143,7 @@ impl RxToken for Ethernet {
             let place = frame.get_mut(at..).unwrap_or_default();
             place.iter_mut().zip(word).for_each(|(to, from)| *to = from);
         }
-        f(frame.get_mut(2..len.saturating_sub(ADDED) + 2).unwrap_or_default())
+        f(frame.get_mut(2..len.saturating_sub(RX_OVERHEAD) + 2).unwrap_or_default())
     }
 }
 

@@ -10,7 +10,7 @@ use rumormill_core::storage::Limits;
 use rumormill_core::{Change, Config, Node, Now, Value, fixed_storage};
 use rumormill_seal::{Seal, ShortTag};
 
-/// 1 if the part is among PARTS, else 0.
+/// Returns 1 if `PARTS` lists the part, otherwise 0.
 const fn has(part: &str) -> usize {
     let parts = match option_env!("PARTS") {
         Some(parts) => parts.as_bytes(),

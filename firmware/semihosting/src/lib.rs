@@ -41,7 +41,7 @@ fn call(operation: u32, argument: *const u32) -> u32 {
 #[cfg(target_arch = "riscv32")]
 fn call(operation: u32, argument: *const u32) -> u32 {
     let result;
-    // SAFETY: as above. The two instructions beside the break tell the host that it is a call.
+    // SAFETY: as above. The instructions around `ebreak` mark it as a semihosting call.
     unsafe {
         core::arch::asm!(
             ".balign 16", ".option push", ".option norvc", "slli x0, x0, 0x1f", "ebreak", "srai x0, x0, 7", ".option pop",
@@ -90,7 +90,7 @@ impl File {
 }
 
 /// Writes a string to the host's log.
-pub fn say(what: &str) {
+pub fn log(what: &str) {
     const BYTES: usize = 63;
     for piece in what.as_bytes().chunks(BYTES) {
         // The host expects a NUL-terminated string.
@@ -101,7 +101,7 @@ pub fn say(what: &str) {
 }
 
 /// Writes a number to the host's log.
-pub fn say_number(number: u32) {
+pub fn log_number(number: u32) {
     let mut rest = number;
     let mut text = [0; 10];
     let mut len = 0;
@@ -114,7 +114,7 @@ pub fn say_number(number: u32) {
         }
     }
     let digits = text.iter().rev().take(len).rev();
-    digits.for_each(|digit| say(core::str::from_utf8(&[*digit]).unwrap_or("?")));
+    digits.for_each(|digit| log(core::str::from_utf8(&[*digit]).unwrap_or("?")));
 }
 
 /// Returns the peak stack usage: the bytes that no longer have the pattern written by cortex-m-rt's `paint-stack`
@@ -127,7 +127,7 @@ pub fn stack_used() -> usize {
         static _stack_end: u32;
     }
     let (top, bottom) = (&raw const _stack_start as usize, &raw const _stack_end as usize);
-    // SAFETY: the words lie in the memory of the stack, and are only read.
+    // SAFETY: the words are within the stack and are only read.
     let is_painted = |at: &usize| unsafe { core::ptr::read_volatile(*at as *const u32) } == COLOUR;
     let clean = (bottom..top).step_by(4).take_while(is_painted).count();
     top - bottom - 4 * clean
@@ -149,9 +149,9 @@ pub fn fail(what: &str) -> ! {
 }
 
 fn end(why: &str, status: u32) -> ! {
-    say("error: ");
-    say(why);
-    say("\n");
+    log("error: ");
+    log(why);
+    log("\n");
     exit(status)
 }
 
@@ -164,15 +164,15 @@ fn exit(status: u32) -> ! {
 
 /// Exits with a failure, reporting a location in the program.
 pub fn fail_at(what: &str, number: u32) -> ! {
-    say(what);
-    say_number(number);
-    say("\n");
+    log(what);
+    log_number(number);
+    log("\n");
     exit(FAILED)
 }
 
 #[panic_handler]
 fn panic(info: &PanicInfo<'_>) -> ! {
-    say("panicked at ");
-    say(info.location().map_or("an unknown place", |place| place.file()));
+    log("panicked at ");
+    log(info.location().map_or("an unknown place", |place| place.file()));
     fail_at(" line ", info.location().map_or(0, |place| place.line()))
 }

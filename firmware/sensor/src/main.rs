@@ -14,7 +14,7 @@ use rumormill_device::{Device, buffer_bytes};
 use board::{Flash, Radio, host};
 
 fixed_storage! {
-    /// Counter and set of a cluster of eight nodes.
+    /// A counter and a set, for a cluster of eight nodes.
     struct Sensor {
         nodes: 8,
         rows: 10,
@@ -34,7 +34,7 @@ const SECRET: &[u8] = b"a secret for the test bench";
 /// The radio's maximum datagram size.
 const DATAGRAM: usize = 222;
 /// The time between two events.
-const EVERY_MS: u64 = 500;
+const EVENT_INTERVAL_MS: u64 = 500;
 /// The number of events to count.
 const EVENTS: i64 = 8;
 
@@ -57,18 +57,18 @@ fn main() -> ! {
         flash,
         now,
     ) else {
-        host::fail("the flash is of another cluster, or damaged")
+        host::fail("the flash is corrupt or of another cluster")
     };
-    let mut next = now.at.plus_ms(EVERY_MS);
+    let mut next = now.at.plus_ms(EVENT_INTERVAL_MS);
     loop {
         while let Some(len) = radio.receive(&mut datagram) {
             // Forged and replayed datagrams are ignored.
             let _ = device.receive(now, &mut datagram[..len]);
         }
         if now.at >= next && !device.is_waiting() {
-            next = now.at.plus_ms(EVERY_MS);
+            next = now.at.plus_ms(EVENT_INTERVAL_MS);
             #[cfg(feature = "footprint")]
-            board::say_stack();
+            board::log_stack();
             let number = i64::from(device.member().me().0) * 100;
             let seen = |event: &i64| device.member().store().set.contains(Value::Int(number + event));
             if let Some(event) = (1..=EVENTS).find(|event| !seen(event)) {

@@ -7,7 +7,7 @@ use cortex_m::peripheral::syst::SystClkSource;
 use cortex_m_rt::exception;
 use rumormill_core::Now;
 
-/// Clock of the core after reset, without the PLL.
+/// The core clock after reset, without the PLL.
 const CORE_HZ: u32 = 12_000_000;
 
 /// Milliseconds since the start, modulo 2^32.
@@ -15,7 +15,7 @@ static MILLIS: AtomicU32 = AtomicU32::new(0);
 
 #[exception]
 fn SysTick() {
-    // Only this handler writes it.
+    // This handler is the only writer.
     MILLIS.store(MILLIS.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
 }
 

@@ -2,9 +2,9 @@
 
 use cortex_m_rt::{ExceptionFrame, exception};
 
-pub(crate) use rumormill_semihosting::{command_line, fail, refuse, say, succeed};
+pub(crate) use rumormill_semihosting::{command_line, fail, log, refuse, succeed};
 #[cfg(feature = "footprint")]
-pub(crate) use rumormill_semihosting::{say_number, stack_used};
+pub(crate) use rumormill_semihosting::{log_number, stack_used};
 
 #[exception]
 unsafe fn HardFault(frame: &ExceptionFrame) -> ! {
@@ -15,7 +15,7 @@ unsafe fn HardFault(frame: &ExceptionFrame) -> ! {
 #[cfg(feature = "sabotage")]
 pub(crate) fn sabotage(what: &str) -> ! {
     match what {
-        "panic" => panic!("as was asked for"),
+        "panic" => panic!("requested panic"),
         "fault" => cortex_m::asm::udf(),
         "overflow" => {
             #[expect(unconditional_recursion)]
@@ -23,7 +23,7 @@ pub(crate) fn sabotage(what: &str) -> ! {
                 let further = core::hint::black_box([at[0] + 1; 64]);
                 deeper(&further) + further[1]
             }
-            rumormill_semihosting::fail_at("there is no end of the stack: ", deeper(&[0; 64]))
+            rumormill_semihosting::fail_at("the stack did not overflow: ", deeper(&[0; 64]))
         }
         _ => refuse("--sabotage must be panic, fault or overflow"),
     }

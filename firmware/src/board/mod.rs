@@ -14,7 +14,7 @@ pub(crate) fn start() -> Option<(Uart, Clock)> {
 }
 
 /// Returns the boot count that the loader keeps in the last flash page, or `None` if it keeps none.
-pub(crate) fn starts() -> Option<u64> {
+pub(crate) fn boot_count() -> Option<u64> {
     unsafe extern "C" {
         static _starts: [u32; 2];
     }

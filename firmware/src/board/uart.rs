@@ -13,20 +13,20 @@ use rumormill_core::{Sink, SinkFull};
 const RING: usize = 256;
 
 static BYTES: [AtomicU8; RING] = [const { AtomicU8::new(0) }; RING];
-/// How many bytes were received. Only the interrupt writes it.
+/// The number of bytes received. Only the interrupt handler writes this.
 static RECEIVED: AtomicUsize = AtomicUsize::new(0);
-/// How many bytes were read. Only the program writes it.
+/// The number of bytes read. Only the main program writes this.
 static READ: AtomicUsize = AtomicUsize::new(0);
-/// The ring was full, so the interrupt is off.
+/// Whether the interrupt is disabled because the ring was full.
 static STOPPED: AtomicBool = AtomicBool::new(false);
 const BASE: usize = 0x4000_c000;
-/// The register of data, with flags about the byte that was received.
+/// The data register, which also has status flags for the received byte.
 const DATA: *mut u32 = BASE as *mut u32;
 const FLAGS: *mut u32 = (BASE + 0x18) as *mut u32;
 const LINE_CONTROL: *mut u32 = (BASE + 0x2c) as *mut u32;
 const CONTROL: *mut u32 = (BASE + 0x30) as *mut u32;
 const INTERRUPT_MASK: *mut u32 = (BASE + 0x38) as *mut u32;
-/// Run-mode clock gating, and its bit of UART0.
+/// The run-mode clock gating register, and its bit for UART0.
 const CLOCK_GATING_1: *mut u32 = 0x400f_e104 as *mut u32;
 const UART0: u32 = 1;
 
@@ -35,7 +35,7 @@ const TRANSMIT_EMPTY: u32 = 1 << 7;
 /// Eight bits, FIFOs on. Enabling them discards a byte that arrived earlier, so a sender that does not wait starts with
 /// a SYN.
 const EIGHT_BITS: u32 = 0b11 << 5 | 1 << 4;
-/// How many bytes the FIFO for sending holds.
+/// The capacity of the transmit FIFO in bytes.
 const FIFO: usize = 16;
 /// The bits that enable UART, transmitter and receiver.
 const ENABLED: u32 = 1 | 1 << 8 | 1 << 9;
@@ -57,7 +57,7 @@ fn UART0() {
     let mut received = RECEIVED.load(Ordering::Relaxed);
     while get(FLAGS) & RECEIVE_EMPTY == 0 {
         if received.wrapping_sub(READ.load(Ordering::Acquire)) == RING {
-            // `Uart::received` switches it on again.
+            // `Uart::received` re-enables the interrupt.
             set(INTERRUPT_MASK, 0);
             STOPPED.store(true, Ordering::Release);
             break;
@@ -71,22 +71,20 @@ fn UART0() {
 /// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Byte {
-    /// A byte.
-    Is(u8),
-    /// There is no byte at present.
+    Data(u8),
+    /// No byte is available yet.
     NoneYet,
     /// The end of the transmission.
     End,
 }
 
-/// Data link escape: the next byte has another meaning.
+/// Data link escape: changes the meaning of the next byte.
 const DLE: u8 = 0x10;
 /// After a DLE, the end of the transmission.
 const EOT: u8 = 0x04;
-/// Synchronous idle: it means nothing.
+/// Synchronous idle, which is ignored.
 const SYN: u8 = 0x16;
 
-/// UART0.
 pub(crate) struct Uart {
     escaped: bool,
     ended: bool,
@@ -103,7 +101,7 @@ impl Uart {
         Self { escaped: false, ended: false }
     }
 
-    /// The next byte.
+    /// Returns the next byte without blocking.
     pub(crate) fn read(&mut self) -> Byte {
         loop {
             if self.ended {
@@ -118,7 +116,7 @@ impl Uart {
                     self.ended = true;
                     return Byte::End;
                 }
-                (false | true, byte) => return Byte::Is(byte),
+                (false | true, byte) => return Byte::Data(byte),
             }
         }
     }
@@ -138,7 +136,7 @@ impl Uart {
 
     /// Waits for any interrupt, if no byte was received.
     pub(crate) fn sleep(&self) {
-        // An interrupt that comes after this check still wakes the core, and is handled afterwards.
+        // An interrupt that arrives after this check still wakes the core, and is handled afterwards.
         cortex_m::interrupt::free(|_| {
             if RECEIVED.load(Ordering::Relaxed) == READ.load(Ordering::Relaxed) {
                 cortex_m::asm::wfi();
@@ -149,9 +147,9 @@ impl Uart {
 
 impl Sink for Uart {
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
-        for some in bytes.chunks(FIFO) {
+        for chunk in bytes.chunks(FIFO) {
             while get(FLAGS) & TRANSMIT_EMPTY == 0 {}
-            for byte in some {
+            for byte in chunk {
                 set(DATA, u32::from(*byte));
             }
         }

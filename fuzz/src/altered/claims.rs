@@ -2,13 +2,13 @@
 
 use serde_json::Value as Json;
 
-/// Whether a message shows a frontier that its sender has not reached. `reached` is the frontier of a row. In doubt it
-/// does.
-pub(super) fn shows_more_than(line: &[u8], reached: impl Fn(&str) -> u64) -> bool {
-    // No message at all.
+/// Whether a message claims a frontier that its sender has not reached. `reached` returns a row's actual frontier.
+/// Ambiguous messages count as claims.
+pub(super) fn claims_more_than(line: &[u8], reached: impl Fn(&str) -> u64) -> bool {
+    // Invalid JSON claims nothing.
     let Ok(message) = serde_json::from_slice::<Json>(line) else { return false };
     let text = String::from_utf8_lossy(line);
-    // A key may be written with escapes, or twice: which of the two counts is not asked here.
+    // Escaped or duplicate keys are ambiguous.
     if text.contains('\\') || ["\"digest\"", "\"old\""].iter().any(|key| text.matches(key).count() > 1) {
         return true;
     }
@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frontier_that_was_not_reached_is_found_wherever_it_is_shown() {
+    fn an_unreached_frontier_is_detected_in_any_field() {
         for (body, shows) in [
             (r#""inc":7,"data":[["n1@7",0,1,[3]]]"#, false),
             (r#""inc":9,"digest":{"n1@7":4},"data":[["n1@7",0,1,[3]]]"#, false),
@@ -34,7 +34,7 @@ mod tests {
         ] {
             let line = format!(r#"{{"src":"n1","dest":"n2","body":{{"type":"gossip",{body}}}}}"#);
             let reached = |row: &str| if row == "n1@7" { 4 } else { 0 };
-            assert_eq!(shows_more_than(line.as_bytes(), reached), shows, "{line}");
+            assert_eq!(claims_more_than(line.as_bytes(), reached), shows, "{line}");
         }
     }
 }

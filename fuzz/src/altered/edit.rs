@@ -17,12 +17,12 @@ pub(crate) enum Edit {
     Bytes(usize, usize, Vec<u8>),
     Number(usize, Vec<u8>),
     Text(usize, Vec<u8>),
-    Again(usize),
+    Replay(usize),
     Lost,
 }
 
 impl Edit {
-    /// The edit of a line of a script.
+    /// Parses a script line as an edit.
     pub(crate) fn of(line: &[u8]) -> Option<Self> {
         let (letter, rest) = line.split_first()?;
         let (count, text) = field(rest);
@@ -33,14 +33,14 @@ impl Edit {
             }
             b'#' => Some(Self::Number(count, cut(text))),
             b'"' => Some(Self::Text(count, cut(text))),
-            b'&' => Some(Self::Again(count)),
+            b'&' => Some(Self::Replay(count)),
             b'-' => Some(Self::Lost),
             _ => None,
         }
     }
 
-    /// The message as it arrives, or `None` if it is lost. `said` are the messages that were sent before it.
-    pub(crate) fn apply(&self, line: Vec<u8>, said: &[Vec<u8>]) -> Option<Vec<u8>> {
+    /// Returns the edited message, or `None` if it is dropped. `history` has the earlier messages.
+    pub(crate) fn apply(&self, line: Vec<u8>, history: &[Vec<u8>]) -> Option<Vec<u8>> {
         let (range, text) = match self {
             Self::Bytes(place, count, text) => {
                 let place = place % (line.len() + 1);
@@ -48,7 +48,7 @@ impl Edit {
             }
             Self::Number(which, text) => (pick(&tokens(&line).0, *which)?, text),
             Self::Text(which, text) => (pick(&tokens(&line).1, *which)?, text),
-            Self::Again(which) => return Some(said.get(which % said.len().max(1)).cloned().unwrap_or(line)),
+            Self::Replay(which) => return Some(history.get(which % history.len().max(1)).cloned().unwrap_or(line)),
             Self::Lost => return None,
         };
         let mut line = line;
@@ -57,7 +57,7 @@ impl Edit {
     }
 }
 
-/// A number, and the text after the comma that follows it.
+/// Parses a number, and returns it with the text after the next comma.
 fn field(bytes: &[u8]) -> (usize, &[u8]) {
     let comma = bytes.iter().position(|byte| *byte == b',').map_or(bytes.len(), |at| at + 1);
     (number(bytes) as usize, &bytes[comma..])
@@ -71,7 +71,7 @@ fn pick(tokens: &[Range<usize>], which: usize) -> Option<Range<usize>> {
     tokens.get(which % tokens.len().max(1)).cloned()
 }
 
-/// The numbers of a line, and its strings without their quotes.
+/// Returns the ranges of a line's numbers, and of its strings without their quotes.
 fn tokens(line: &[u8]) -> (Vec<Range<usize>>, Vec<Range<usize>>) {
     let (mut numbers, mut strings, mut at) = (Vec::new(), Vec::new(), 0);
     while at < line.len() {
@@ -97,7 +97,7 @@ fn tokens(line: &[u8]) -> (Vec<Range<usize>>, Vec<Range<usize>>) {
     (numbers, strings)
 }
 
-/// The digits at the start, at most six of them.
+/// Parses up to six leading digits.
 pub(super) fn number(digits: &[u8]) -> u64 {
     let digits = digits.iter().take(6).take_while(|byte| byte.is_ascii_digit());
     digits.fold(0, |number, digit| number * 10 + u64::from(digit - b'0'))
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn each_edit_does_what_the_table_says() {
+    fn each_edit_matches_the_table() {
         let line = br#"{"n1@7": [17, "a\"b", 5]}"#;
         for (edit, expected) in [
             (&b"*1,3,xy"[..], r#"{xy@7": [17, "a\"b", 5]}"#),

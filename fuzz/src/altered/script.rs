@@ -28,18 +28,18 @@ pub(super) enum Step<'a> {
 
 /// The options of a script, each a letter and a number, such as `!r1m200`.
 pub(super) struct Setup {
-    /// `rN`: the strategy at this place of `Strategy::ALL`, such as `r1` for `relay`; else `rumor`.
+    /// `rN`: the strategy at index N of `Strategy::ALL`, such as `r1` for `relay`. The default is `rumor`.
     pub(super) strategy: Strategy,
     /// `s1`: tables that a few entries fill.
     pub(super) small: bool,
-    /// `mN`: bytes of a message beyond the least that is allowed.
+    /// `mN`: the message size limit, in bytes above the minimum.
     pub(super) message_bytes: usize,
     /// `v1`, `v2`: the feature level.
     pub(super) feature_level: u8,
 }
 
 impl Setup {
-    /// The options of a script.
+    /// Parses the options of a script.
     pub(super) fn of(script: &[u8]) -> Self {
         let mut setup = Self { strategy: Strategy::Rumor, small: false, message_bytes: 1_000, feature_level: 0 };
         let first = script.split(|byte| *byte == b'\n').next().unwrap_or_default();

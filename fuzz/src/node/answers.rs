@@ -10,16 +10,16 @@ use serde_json::Value as Json;
 
 use super::pair::Pair;
 
-/// A request, as far as it decides what the answer has to be.
-pub(super) struct Asked {
+/// The parts of a request that determine its reply.
+pub(super) struct PendingRequest {
     src: String,
     pub(super) msg_id: i64,
     echo: Option<Json>,
 }
 
 impl<S: Application> Pair<S> {
-    /// The request in a line, if the node has to answer it.
-    pub(super) fn asked(&self, line: &[u8]) -> Option<Asked> {
+    /// Returns the request in a line, if the node must answer it.
+    pub(super) fn asked(&self, line: &[u8]) -> Option<PendingRequest> {
         let mut message = Message::new();
         message.decode(line).ok()?;
         let usable = |id: Option<Str<'_>>| {
@@ -36,11 +36,11 @@ impl<S: Application> Pair<S> {
             let line: Json = serde_json::from_slice(line).ok()?;
             line["body"].get("echo").cloned()
         });
-        Some(Asked { src, msg_id: message.msg_id?, echo })
+        Some(PendingRequest { src, msg_id: message.msg_id?, echo })
     }
 
-    /// An answer goes to the sender of the request. It has the keys of its type in their order, and no others.
-    pub(super) fn check_answer(&mut self, reply: &Json, asked: &Asked) {
+    /// Checks that a reply goes to the request's sender and has exactly the keys of its type.
+    pub(super) fn check_answer(&mut self, reply: &Json, asked: &PendingRequest) {
         assert_eq!(reply["dest"], asked.src, "{reply}");
         let body = &reply["body"];
         assert_eq!(body["in_reply_to"].as_i64(), Some(asked.msg_id), "{reply}");
@@ -58,7 +58,7 @@ impl<S: Application> Pair<S> {
             }
             "write_ok" => {
                 let micros = (body["ts"].as_f64().unwrap_or_default() * 1e6).round() as u64;
-                // Beyond 2^53 a double no longer tells microseconds apart.
+                // Beyond 2^53 a double cannot distinguish microseconds.
                 assert!(micros > self.stamps || micros >= 1 << 53, "{reply} after {}", self.stamps);
                 self.stamps = micros;
             }
@@ -79,7 +79,7 @@ impl<S: Application> Pair<S> {
     }
 }
 
-/// The answers: type, and fields besides `type`, `in_reply_to` and `msg_id`.
+/// Each reply type, with its fields other than `type`, `in_reply_to` and `msg_id`.
 const ANSWERS: &[(&str, &[&str])] = &[
     ("init_ok", &[]),
     ("topology_ok", &[]),

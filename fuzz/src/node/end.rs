@@ -5,18 +5,19 @@ use rumormill_sim::{Joined as _, Machine as _, State};
 use super::world::World;
 use rumormill_core::data_type::Application;
 
-/// How many timers may run until two nodes agree. With eight members, six of which are silent, it takes a few dozen.
+/// The maximum number of timer wakeups until two nodes converge. With eight members, six of them down, it takes a few
+/// dozen.
 const WAKEUPS_MAX: usize = 2_000;
-/// Nodes that cannot agree send few messages after this time without news.
-const UNREST_MS: u64 = 60_000;
-/// The messages are counted during this time after it.
-const REST_MS: u64 = 30_000;
-/// The largest number of messages per second then: there may be a burst now and then.
+/// After this long without changes, nodes that cannot converge must have backed off.
+const BACKOFF_MS: u64 = 60_000;
+/// The following period, in which messages are counted.
+const MEASURED_MS: u64 = 30_000;
+/// The maximum message rate in that period. It allows for occasional bursts.
 const PER_SECOND_MAX: u64 = 8;
 
 impl<S: Application> World<S> {
-    /// If no line was forged and no table was full, the two nodes come to hold the same state. If there are no other
-    /// nodes, they also know it and fall silent. In any case they come to rest.
+    /// Checks that the two nodes converge unless a line was forged or a table was full. Without other members, they
+    /// must also detect convergence and go quiet. In every case they must back off.
     pub(super) fn converge(mut self) {
         self.setup.lost = 0;
         self.room = usize::MAX;
@@ -26,38 +27,38 @@ impl<S: Application> World<S> {
         }
         for _ in 0..WAKEUPS_MAX {
             if self.forged || self.is_refusing() {
-                return self.check_rest();
+                return self.check_backoff();
             }
             let equal = self.first.one.digest() == self.second.one.digest();
             if equal && self.setup.nodes > 2 {
                 return self.compare();
             }
             if !self.wake() {
-                assert!(equal, "both nodes are silent and do not hold the same");
+                assert!(equal, "both nodes are quiet but have not converged");
                 assert!(self.first.one.is_settled() && self.second.one.is_settled());
                 return self.compare();
             }
         }
-        panic!("{:?}\n{:?}\nno end", self.first.one.stats(), self.second.one.stats());
+        panic!("{:?}\n{:?}\nno convergence", self.first.one.stats(), self.second.one.stats());
     }
 
-    /// Whether an entry of a peer did not fit, or was not taken yet.
+    /// Whether a peer's entry did not fit or was deferred.
     fn is_refusing(&self) -> bool {
         [self.first.one.stats(), self.second.one.stats()]
             .iter()
             .any(|stats| stats.refused_full + stats.refused_rows + stats.refused_clock_ahead > 0)
     }
 
-    /// Two nodes that can never agree do not send messages all the time.
-    fn check_rest(mut self) {
+    /// Checks that two nodes that can never converge back off.
+    fn check_backoff(mut self) {
         let started_us = self.now_us;
-        while self.now_us < started_us + UNREST_MS * 1_000 {
+        while self.now_us < started_us + BACKOFF_MS * 1_000 {
             if !self.wake() {
                 return;
             }
         }
         let (sent, rested_us) = (self.sent, self.now_us);
-        while self.now_us < rested_us + REST_MS * 1_000 {
+        while self.now_us < rested_us + MEASURED_MS * 1_000 {
             if !self.wake() {
                 return;
             }
@@ -66,7 +67,7 @@ impl<S: Application> World<S> {
         assert!(messages <= PER_SECOND_MAX * seconds, "{messages} messages in {seconds} s");
     }
 
-    /// Both nodes hold the same state, and not only equal digests.
+    /// Checks that the states are equal, not just their digests.
     fn compare(&self) {
         assert_eq!(State::of(self.first.one.joined()), State::of(self.second.one.joined()));
     }

@@ -13,12 +13,12 @@ use serde_json::Value as Json;
 use super::sinks::{Bounded, Lending};
 use crate::script::Change;
 
-/// How many messages one peer may get at once.
+/// The maximum number of messages to one peer in a burst.
 const BURST: usize = 8;
 /// The start of a value with a TTL in a gossip message.
 const EXPIRING_PREFIX: &str = "\u{fdd0}x";
 
-/// One node, twice.
+/// Two copies of one node.
 pub(super) struct Pair<S: Application> {
     pub(super) one: Node<S>,
     other: Node<Heap>,
@@ -34,8 +34,8 @@ pub(super) struct Pair<S: Application> {
 impl<S: Application> Pair<S> {
     pub(super) fn new(options: Options, me: &str) -> Self {
         Self {
-            one: Node::with_options(options).expect("within the bounds"),
-            other: Node::with_options(options).expect("within the bounds"),
+            one: Node::with_options(options).expect("the options are valid"),
+            other: Node::with_options(options).expect("the options are valid"),
             me: me.into(),
             next_msg_id: 0,
             has_level_0_ttl: false,
@@ -53,14 +53,14 @@ impl<S: Application> Pair<S> {
         self.one.member().is_some()
     }
 
-    /// Hands a line to the node, and checks the answer, if there is one. Returns the messages to peers.
+    /// Passes a line to the node and checks any reply. Returns the messages to peers.
     pub(super) fn line(&mut self, now: Now, line: &[u8], room: usize) -> Vec<Vec<u8>> {
         let asked = self.asked(line);
         let was_initialised = self.is_initialised();
         let before = self.state();
         let outcome = self.one.handle_line(now, line);
         assert_eq!(outcome, self.other.handle_line(now, line), "{}", line.escape_ascii());
-        assert_ne!(outcome, Err(Rejected::ReplyPending), "the reply before was polled");
+        assert_ne!(outcome, Err(Rejected::ReplyPending), "the previous reply was polled");
         let after = self.state();
         let is_level_0 = self.one.member().is_some_and(|member| member.feature_level() == 0);
         let text = String::from_utf8_lossy(line);
@@ -70,7 +70,7 @@ impl<S: Application> Pair<S> {
             assert!(replies.is_empty());
             if let Some(reply) = reply {
                 assert!(outcome.is_ok());
-                let asked = asked.expect("only what can be answered is answered");
+                let asked = asked.expect("only valid requests are answered");
                 self.check_answer(&reply, &asked);
                 assert!(reply["body"]["type"] != "error" || before == after, "an error changed something: {reply}");
             }
@@ -118,13 +118,13 @@ impl<S: Application> Pair<S> {
         self.poll(now, room).1
     }
 
-    /// Polls all messages, and checks each of them by itself. Returns the replies (`None` for one that did not fit the
-    /// sink) and the messages to peers.
+    /// Polls and checks all messages. Returns the replies (`None` for one that did not fit the sink) and the messages
+    /// to peers.
     fn poll(&mut self, now: Now, room: usize) -> (Vec<Option<Json>>, Vec<Vec<u8>>) {
-        let most = 1 + BURST * self.one.limits().nodes;
+        let max = 1 + BURST * self.one.limits().nodes;
         let (mut replies, mut gossip) = (Vec::new(), Vec::new());
         for polled in 0.. {
-            assert!(polled <= most, "more than {most} messages at once");
+            assert!(polled <= max, "more than {max} messages at once");
             // The bytes that are written do not depend on the kind of sink.
             let (mut sink, mut other) = (Bounded { bytes: Vec::new(), room }, Lending::new(room));
             let polled = self.one.poll_transmit(now, &mut sink);
@@ -137,8 +137,7 @@ impl<S: Application> Pair<S> {
                 Ok(None) => break,
                 Err(SinkFull) => {
                     assert!(room < usize::MAX);
-                    // A message that did not fit does not say which kind it was. A reply is polled before all other
-                    // messages.
+                    // `SinkFull` does not report the kind of message, but a reply is always polled first.
                     if replies.is_empty() && gossip.is_empty() {
                         replies.push(None);
                     }
@@ -157,7 +156,7 @@ impl<S: Application> Pair<S> {
         (replies, gossip)
     }
 
-    /// Checks what has to hold between two inputs.
+    /// Checks the invariants that hold between two inputs.
     fn check_quiet(&mut self, now: Now) {
         let wakeup = self.one.poll_timeout();
         assert_eq!(wakeup, self.other.poll_timeout());
@@ -175,7 +174,7 @@ impl<S: Application> Pair<S> {
         }
     }
 
-    /// A message is one line of JSON with the keys of an envelope, the next `msg_id`, and no more than its bound.
+    /// Checks that a message is one JSON line with the envelope keys and the next `msg_id`, within its size limit.
     fn check_message(&mut self, transmit: Transmit, bytes: &[u8]) -> Json {
         let shown = bytes.escape_ascii();
         let Some((b'\n', line)) = bytes.split_last() else { panic!("no newline at the end: {shown}") };

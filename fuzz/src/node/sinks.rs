@@ -2,7 +2,7 @@
 
 use rumormill_core::output::{Sink, SinkFull};
 
-/// A sink with room for `room` bytes.
+/// A sink with a capacity of `room` bytes.
 pub(super) struct Bounded {
     pub(super) bytes: Vec<u8>,
     pub(super) room: usize,
@@ -18,7 +18,7 @@ impl Sink for Bounded {
     }
 }
 
-/// As [`Bounded`], with memory to lend.
+/// Like [`Bounded`], but lends its buffer.
 pub(super) struct Lending {
     memory: Vec<u8>,
     len: usize,
@@ -26,7 +26,7 @@ pub(super) struct Lending {
 }
 
 impl Lending {
-    /// How many bytes are lent at most: enough for a reply that is written in one block, but not for long messages.
+    /// The maximum number of bytes lent: enough for a reply that is written in one block, but not for long messages.
     const LENT: usize = 1_500;
 
     pub(super) fn new(room: usize) -> Self {

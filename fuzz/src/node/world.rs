@@ -10,30 +10,30 @@ use rumormill_core::{Config, Instant, Now, Options, config};
 use super::pair::Pair;
 use crate::script::{Facts, Op, Setup, Side, Step, steps};
 
-/// How many steps of a script are run.
+/// The maximum number of steps run per script.
 const STEPS_MAX: usize = 256;
-/// How many messages may be under way between the nodes. Further ones are lost.
+/// The maximum number of messages in flight. Further ones are dropped.
 const IN_FLIGHT_MAX: usize = 64;
-/// How many messages are delivered after one step.
+/// The maximum number of messages delivered after one step.
 const DELIVERIES_MAX: usize = 32;
-/// How many messages two nodes may exchange while no time passes.
-const AT_ONCE_MAX: usize = 2_048;
+/// The maximum number of messages that two nodes may exchange while no time passes.
+const INSTANT_MESSAGES_MAX: usize = 2_048;
 /// Wall time when a script starts, in microseconds.
 const START_US: u64 = 1_700_000_000_000_000;
 /// Monotonic time when a script starts, in milliseconds.
 const START_MS: u64 = 1_000_000;
 
-/// Prints which message arrives where, if `RUMORMILL_TRACE` is set: to look into a find of the fuzzer.
+/// Prints each delivered message if `RUMORMILL_TRACE` is set, for debugging a fuzzer finding.
 fn trace(now: Now, to: Side, line: &[u8]) {
     if std::env::var_os("RUMORMILL_TRACE").is_some() {
         eprintln!("{} ms, {to:?}: {}", now.at.as_micros() / 1_000, line.escape_ascii());
     }
 }
 
-/// Two nodes, and the messages under way between them.
+/// Two nodes and the messages in flight between them.
 pub(super) struct World<S: Application> {
     pub(super) setup: Setup,
-    /// Ids of the members, and one id that is no member.
+    /// The member ids, and one non-member id.
     ids: Vec<String>,
     options: Options,
     pub(super) first: Pair<S>,
@@ -42,7 +42,7 @@ pub(super) struct World<S: Application> {
     pub(super) sent: u64,
     pub(super) now_us: u64,
     pub(super) room: usize,
-    /// Whether a line claimed to be from a peer, and was not.
+    /// Whether a line impersonated a peer.
     pub(super) forged: bool,
     restarts: u64,
 }
@@ -194,7 +194,7 @@ impl<S: Application> World<S> {
         wakeups.into_iter().flatten().map(|wakeup| wakeup.at).min()
     }
 
-    /// Puts messages on their way, unless they are for a node that does not run.
+    /// Queues messages, except those for nodes that are not running.
     fn send(&mut self, gossip: Vec<Vec<u8>>) {
         for line in gossip {
             let mut message = Message::new();
@@ -220,18 +220,18 @@ impl<S: Application> World<S> {
         }
     }
 
-    /// Delivers the messages under way, and those that they cause, while no time passes.
+    /// Delivers the messages in flight and their responses, without advancing time.
     pub(super) fn settle(&mut self) {
-        for _ in 0..AT_ONCE_MAX / DELIVERIES_MAX {
+        for _ in 0..INSTANT_MESSAGES_MAX / DELIVERIES_MAX {
             self.deliver();
             if self.in_flight.is_empty() {
                 return;
             }
         }
-        panic!("after {AT_ONCE_MAX} messages the two still have something to say, and no time has passed");
+        panic!("after {INSTANT_MESSAGES_MAX} messages the nodes are still sending, and no time has passed");
     }
 
-    /// Runs the next timer, and delivers the messages that it causes. True if there was a timer.
+    /// Runs the next timer and delivers the resulting messages. Returns false if no timer is armed.
     pub(super) fn wake(&mut self) -> bool {
         let Some(at) = self.next_wakeup() else { return false };
         self.now_us = self.now_us.max(at.as_micros());

@@ -142,7 +142,7 @@ pub enum Stamp {
 #[derive(Arbitrary, Debug)]
 pub struct Gossip<'a> {
     replicate: bool,
-    life: u8,
+    incarnation: u8,
     data: Vec<Chunk<'a>>,
     digest: Option<Vec<(Row, Number)>>,
     sum: Option<Sum>,
@@ -152,7 +152,7 @@ pub struct Gossip<'a> {
     /// `refuses`, if this is 1 to 3. The value 3 is unknown to nodes.
     refuses: u8,
     /// `lives`. These fields come last, so that the bytes of older scripts keep their meaning.
-    lives: Vec<(u8, Life)>,
+    lives: Vec<(u8, Epoch)>,
 }
 
 /// A chunk of `data`.
@@ -167,12 +167,12 @@ pub struct Chunk<'a> {
 #[derive(Arbitrary, Clone, Copy, Debug)]
 pub struct Row {
     node: u8,
-    life: Life,
+    epoch: Epoch,
 }
 
 /// An epoch of a node.
 #[derive(Arbitrary, Clone, Copy, Debug)]
-pub enum Life {
+pub enum Epoch {
     /// The epoch in which the script starts.
     Present,
     /// Epoch 0, which other implementations use.

@@ -16,7 +16,7 @@ int main(int argc, char **argv) {
            r.timeouts, r.checksum);
     printf("Node<Tiny> takes %u bytes, Node<Small> %u\n", r.tiny_bytes, r.small_bytes);
     if (r.wrong != 0) {
-        printf("went wrong: number %u of Wrong in src/lib.rs\n", r.wrong);
+        printf("failed: number %u of Failure in src/lib.rs\n", r.wrong);
         return 1;
     }
     return 0;

@@ -6,8 +6,8 @@ const SEND: usize = 0x1001_3000;
 const RECEIVE: usize = SEND + 0x04;
 const SEND_CONTROL: usize = SEND + 0x08;
 const RECEIVE_CONTROL: usize = SEND + 0x0c;
-/// The sign bit: full for sending, empty for receiving.
-const CANNOT: u32 = 1 << 31;
+/// The sign bit: the transmit FIFO is full, or the receive FIFO is empty.
+const NOT_READY: u32 = 1 << 31;
 const TIME: usize = 0x0200_bff8;
 const TICKS_PER_SECOND: u64 = 32_768;
 
@@ -18,11 +18,11 @@ pub(super) fn start() {
 
 pub(super) fn receive() -> Option<u8> {
     let word = get(RECEIVE);
-    (word & CANNOT == 0).then_some(word as u8)
+    (word & NOT_READY == 0).then_some(word as u8)
 }
 
 pub(super) fn send(byte: u8) {
-    while get(SEND) & CANNOT != 0 {}
+    while get(SEND) & NOT_READY != 0 {}
     set(SEND, byte.into());
 }
 

@@ -7,7 +7,7 @@ use cortex_m_rt::exception;
 
 use super::{get, set};
 
-/// Run-mode clock gating, and its bit of UART0.
+/// The run-mode clock gating register, and its bit for UART0.
 const CLOCK_GATING_1: usize = 0x400f_e104;
 const UART0: u32 = 1;
 const DATA: usize = 0x4000_c000;
@@ -28,7 +28,7 @@ fn SysTick() {
 
 pub(super) fn start() {
     set(CLOCK_GATING_1, get(CLOCK_GATING_1) | UART0);
-    // Eight bits, with FIFOs; UART, transmitter and receiver on.
+    // Eight data bits with FIFOs; then enable the UART, transmitter and receiver.
     set(LINE_CONTROL, 0b11 << 5 | 1 << 4);
     set(CONTROL, 1 | 1 << 8 | 1 << 9);
     if let Some(mut core) = cortex_m::Peripherals::take() {

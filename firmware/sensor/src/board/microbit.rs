@@ -10,14 +10,14 @@ const RECEIVED: usize = UART + 0x108;
 const SENT: usize = UART + 0x11c;
 
 /// The number of timer wraps, and the timer's last value.
-static ROUNDS: AtomicU32 = AtomicU32::new(0);
+static WRAPS: AtomicU32 = AtomicU32::new(0);
 static LAST: AtomicU32 = AtomicU32::new(0);
 
 pub(super) fn start() {
-    // Pins 24 and 25, 115,200 baud, on.
+    // Select pins 24 and 25 and 115,200 baud, then enable the UART.
     let uart = [(0x50c, 24), (0x514, 25), (0x524, 0x01d7_e000), (0x500, 4), (0x000, 1), (0x008, 1)];
     uart.into_iter().for_each(|(register, value)| set(UART + register, value));
-    // 32 bits, 1 MHz, begin.
+    // Select 32 bits at 1 MHz, then start the timer.
     [(0x508, 3), (0x510, 4), (0x000, 1)].into_iter().for_each(|(register, value)| set(TIMER + register, value));
 }
 
@@ -40,10 +40,10 @@ pub(super) fn millis() -> u64 {
     set(TIMER + 0x040, 1);
     let micros = get(TIMER + 0x540);
     if micros < LAST.load(Ordering::Relaxed) {
-        ROUNDS.store(ROUNDS.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        WRAPS.store(WRAPS.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
     LAST.store(micros, Ordering::Relaxed);
-    (u64::from(ROUNDS.load(Ordering::Relaxed)) << 32 | u64::from(micros)) / 1_000
+    (u64::from(WRAPS.load(Ordering::Relaxed)) << 32 | u64::from(micros)) / 1_000
 }
 
 /// Does not sleep, because the UART must be polled continuously.

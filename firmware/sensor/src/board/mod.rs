@@ -23,14 +23,14 @@ pub(crate) fn now() -> rumormill_core::Now {
 
 /// Logs the peak stack usage, which includes the node.
 #[cfg(feature = "footprint")]
-pub(crate) fn say_stack() {
-    host::say("stack ");
-    host::say_number(host::stack_used() as u32);
-    host::say("\n");
+pub(crate) fn log_stack() {
+    host::log("stack ");
+    host::log_number(host::stack_used() as u32);
+    host::log("\n");
 }
 
 fn get(register: usize) -> u32 {
-    // SAFETY: all addresses in the files of the boards are registers, which can be read at any time.
+    // SAFETY: all addresses in the board modules are registers, which can be read at any time.
     unsafe { (register as *const u32).read_volatile() }
 }
 

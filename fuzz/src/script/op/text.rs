@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::{Chunk, Foreign, Gossip, Item, Life, Number, ODD, Op, PLAIN, Request, Row, Scalar, Stamp, Sum};
+use super::{Chunk, Epoch, Foreign, Gossip, Item, Number, ODD, Op, PLAIN, Request, Row, Scalar, Stamp, Sum};
 
 /// The facts about the nodes that the text of a message depends on.
 #[derive(Clone, Debug)]
@@ -15,7 +15,7 @@ pub struct Facts {
     pub incarnation: u64,
     /// The receiver's digest: vector and state.
     pub sum: (u64, u64),
-    /// Name of the receiver's view; 0 before it is a member of a cluster.
+    /// The hash of the receiver's view, or 0 before it has joined a cluster.
     pub view: u64,
     /// Wall time at the start of the script, in microseconds.
     pub start_us: u64,
@@ -63,7 +63,7 @@ impl Op<'_> {
     }
 }
 
-/// The id of a member, or an id that is no member, in quotes.
+/// Returns a quoted member id or non-member id.
 fn node(number: usize, facts: &Facts) -> String {
     quoted(&facts.ids[number % facts.ids.len()])
 }
@@ -176,8 +176,8 @@ impl Request<'_> {
     }
 }
 
-/// The value of `agree`. Its view is that of the receiver, or another one if the highest bit is set. Its set has all
-/// members for 0, the sender alone for 1, and otherwise the members of these bits.
+/// Returns the value of `agree`. The view is the receiver's, or a different one if the highest bit is set. The
+/// remaining bits select the members: 0 means all, 1 only the sender, and anything else is a bitmap.
 fn agree(agree: u32, facts: &Facts) -> String {
     let (view, digits) = (facts.view ^ u64::from(agree >> 31), (facts.ids.len() - 1).div_ceil(4));
     match agree & !(1 << 31) {
@@ -187,13 +187,13 @@ fn agree(agree: u32, facts: &Facts) -> String {
     }
 }
 
-impl Life {
+impl Epoch {
     fn number(self, facts: &Facts) -> u64 {
         match self {
             Self::Present => facts.incarnation,
             Self::Zero => 0,
-            Self::Other(life) => life.into(),
-            Self::Any(life) => life,
+            Self::Other(epoch) => epoch.into(),
+            Self::Any(epoch) => epoch,
         }
     }
 }
@@ -201,8 +201,8 @@ impl Life {
 impl Row {
     fn name(self, facts: &Facts) -> String {
         let node = node(usize::from(self.node), facts);
-        let life = self.life.number(facts);
-        if life == 0 { node } else { format!("{}@{life}\"", &node[..node.len() - 1]) }
+        let epoch = self.epoch.number(facts);
+        if epoch == 0 { node } else { format!("{}@{epoch}\"", &node[..node.len() - 1]) }
     }
 }
 
@@ -234,8 +234,8 @@ fn vector(rows: &[(Row, Number)], facts: &Facts) -> String {
 impl Gossip<'_> {
     fn body(&self, facts: &Facts) -> String {
         let name = if self.replicate { "replicate" } else { "gossip" };
-        let life = if self.life < 192 { facts.incarnation } else { u64::from(self.life - 192) };
-        let mut body = format!("\"type\":\"{name}\",\"inc\":{life}");
+        let incarnation = if self.incarnation < 192 { facts.incarnation } else { u64::from(self.incarnation - 192) };
+        let mut body = format!("\"type\":\"{name}\",\"inc\":{incarnation}");
         if let Some(sum) = &self.sum {
             let (vector, state) = match *sum {
                 Sum::Same => facts.sum,
@@ -252,7 +252,7 @@ impl Gossip<'_> {
         }
         if !self.lives.is_empty() {
             let lives =
-                list(&self.lives, |(at, life)| format!("{}:{}", node(usize::from(*at), facts), life.number(facts)));
+                list(&self.lives, |(at, epoch)| format!("{}:{}", node(usize::from(*at), facts), epoch.number(facts)));
             let _ = write!(body, ",\"lives\":{{{lives}}}");
         }
         if let Some(digest) = &self.digest {

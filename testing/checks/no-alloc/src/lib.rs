@@ -9,9 +9,9 @@ use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Small, Tiny};
 use rumormill_core::{Config, Instant, Node, Now, Transmit};
 
-/// Bytes of the longest message: a `read` of all values.
+/// The size of the longest message: a `read` of all values.
 const BYTES: usize = 4_096;
-/// How many values and keys are used. All of them fit the smaller node.
+/// The number of values and keys used. All of them fit the smaller node.
 const VALUES: u32 = 120;
 const KEYS: u32 = 15;
 
@@ -19,7 +19,7 @@ const KEYS: u32 = 15;
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(C)]
 pub struct Report {
-    /// 0, or the number of the first failure, counted from 1 in the order of [`Wrong`].
+    /// 0, or the first failure, numbered from 1 in the order of [`Failure`].
     pub wrong: u32,
     /// Lines handled by the two nodes.
     pub lines: u32,
@@ -37,10 +37,9 @@ pub struct Report {
     pub small_bytes: u32,
 }
 
-/// The failures.
 #[derive(Clone, Copy, Debug)]
 #[repr(u32)]
-enum Wrong {
+enum Failure {
     Config = 1,
     LineRejected,
     SinkFull,
@@ -51,7 +50,7 @@ enum Wrong {
     CountsDiffer,
 }
 
-/// Sends `requests` requests of all kinds to the two nodes of a cluster, lets them gossip, and waits until they agree.
+/// Sends `requests` requests of all kinds to a cluster of two nodes, and waits until they converge.
 #[unsafe(no_mangle)]
 pub extern "C" fn rumormill_no_alloc_drive(requests: u32) -> Report {
     let mut report = Report {
@@ -78,11 +77,11 @@ enum Side {
     Small,
 }
 
-fn drive(requests: u32, report: &mut Report) -> Result<(), Wrong> {
+fn drive(requests: u32, report: &mut Report) -> Result<(), Failure> {
     let config = Config { incarnation: 3, max_message_bytes: 1_500, ..Config::default() };
     let mut pair = Pair {
-        tiny: Node::new(config).map_err(|_| Wrong::Config)?,
-        small: Node::new(config).map_err(|_| Wrong::Config)?,
+        tiny: Node::new(config).map_err(|_| Failure::Config)?,
+        small: Node::new(config).map_err(|_| Failure::Config)?,
         now_ms: 0,
         sink: heapless::Vec::new(),
     };
@@ -118,11 +117,12 @@ fn drive(requests: u32, report: &mut Report) -> Result<(), Wrong> {
         }
         pair.pass(1, report)?;
     }
-    agree(&mut pair, count, report)
+    converge(&mut pair, count, report)
 }
 
-/// Lets the nodes gossip until they agree, for at most a minute. Both have to hold the same state, and count `count`.
-fn agree(pair: &mut Pair, count: i128, report: &mut Report) -> Result<(), Wrong> {
+/// Runs the nodes until they converge, for at most a minute. Their states must be equal and their counters must be
+/// `count`.
+fn converge(pair: &mut Pair, count: i128, report: &mut Report) -> Result<(), Failure> {
     for _ in 0..60_000 {
         if pair.tiny.is_settled() && pair.small.is_settled() {
             break;
@@ -130,53 +130,53 @@ fn agree(pair: &mut Pair, count: i128, report: &mut Report) -> Result<(), Wrong>
         pair.pass(1, report)?;
     }
     if !(pair.tiny.is_settled() && pair.small.is_settled()) {
-        return Err(Wrong::NotSettled);
+        return Err(Failure::NotSettled);
     }
     let (Some(tiny), Some(small)) = (pair.tiny.member(), pair.small.member()) else {
-        return Err(Wrong::NotSettled);
+        return Err(Failure::NotSettled);
     };
     if tiny.digest() != small.digest() {
-        return Err(Wrong::StatesDiffer);
+        return Err(Failure::StatesDiffer);
     }
     let counts = [tiny.store().counter.value(), small.store().counter.value()];
     if counts != [count; 2] {
-        return Err(Wrong::CountsDiffer);
+        return Err(Failure::CountsDiffer);
     }
     Ok(())
 }
 
 impl Pair {
-    /// Sends a request of a client. It gets one reply, which is no error.
-    fn request(&mut self, side: Side, body: fmt::Arguments<'_>, report: &mut Report) -> Result<(), Wrong> {
+    /// Sends a client request, which must get exactly one successful reply.
+    fn request(&mut self, side: Side, body: fmt::Arguments<'_>, report: &mut Report) -> Result<(), Failure> {
         let before = report.replies;
         self.line(side, "c1", body, report)?;
-        if report.replies == before + 1 { Ok(()) } else { Err(Wrong::NoReply) }
+        if report.replies == before + 1 { Ok(()) } else { Err(Failure::NoReply) }
     }
 
-    /// Sends a message in the name of the other node.
-    fn gossip(&mut self, side: Side, body: fmt::Arguments<'_>, report: &mut Report) -> Result<(), Wrong> {
+    /// Sends a message on behalf of the other node.
+    fn gossip(&mut self, side: Side, body: fmt::Arguments<'_>, report: &mut Report) -> Result<(), Failure> {
         let from = if side == Side::Tiny { "n2" } else { "n1" };
         self.line(side, from, body, report)
     }
 
-    fn line(&mut self, side: Side, src: &str, body: fmt::Arguments<'_>, report: &mut Report) -> Result<(), Wrong> {
+    fn line(&mut self, side: Side, src: &str, body: fmt::Arguments<'_>, report: &mut Report) -> Result<(), Failure> {
         let dest = if side == Side::Tiny { "n1" } else { "n2" };
         let msg_id = report.lines;
         let mut line = heapless::String::<256>::new();
         let written = write!(line, r#"{{"src": "{src}", "dest": "{dest}", "body": {{{body}, "msg_id": {msg_id}}}}}"#);
-        written.map_err(|_| Wrong::SinkFull)?;
+        written.map_err(|_| Failure::SinkFull)?;
         report.lines += 1;
         let (now, line) = (self.now(), line.as_bytes());
         let handled = match side {
             Side::Tiny => self.tiny.handle_line(now, line),
             Side::Small => self.small.handle_line(now, line),
         };
-        handled.map_err(|_| Wrong::LineRejected)?;
+        handled.map_err(|_| Failure::LineRejected)?;
         self.exchange(report)
     }
 
-    /// Lets time pass, and runs the timers that are due.
-    fn pass(&mut self, ms: u64, report: &mut Report) -> Result<(), Wrong> {
+    /// Advances time and runs due timers.
+    fn pass(&mut self, ms: u64, report: &mut Report) -> Result<(), Failure> {
         self.now_ms += ms;
         let now = self.now();
         let due = |timer: Option<rumormill_core::Wakeup>| timer.is_some_and(|timer| timer.at <= now.at);
@@ -191,11 +191,11 @@ impl Pair {
         self.exchange(report)
     }
 
-    /// Polls both nodes and hands over their messages to each other, until both have none.
-    fn exchange(&mut self, report: &mut Report) -> Result<(), Wrong> {
+    /// Delivers messages between the nodes until neither has any.
+    fn exchange(&mut self, report: &mut Report) -> Result<(), Failure> {
         let now = self.now();
         let Self { tiny, small, sink, .. } = self;
-        while hand_over(tiny, small, now, sink, report)? || hand_over(small, tiny, now, sink, report)? {}
+        while deliver(tiny, small, now, sink, report)? || deliver(small, tiny, now, sink, report)? {}
         Ok(())
     }
 
@@ -205,16 +205,16 @@ impl Pair {
     }
 }
 
-/// Polls one message of a node. True if there was one.
-fn hand_over<A: Application, B: Application>(
+/// Polls and delivers one message. Returns whether there was one.
+fn deliver<A: Application, B: Application>(
     from: &mut Node<A>,
     to: &mut Node<B>,
     now: Now,
     sink: &mut heapless::Vec<u8, BYTES>,
     report: &mut Report,
-) -> Result<bool, Wrong> {
+) -> Result<bool, Failure> {
     sink.clear();
-    let sent = from.poll_transmit(now, sink).map_err(|_| Wrong::SinkFull)?;
+    let sent = from.poll_transmit(now, sink).map_err(|_| Failure::SinkFull)?;
     for byte in sink.iter() {
         report.checksum = (report.checksum ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
     }
@@ -223,14 +223,14 @@ fn hand_over<A: Application, B: Application>(
         Some(Transmit::Reply) => {
             report.replies += 1;
             if sink.windows(7).any(|window| window == b"\"error\"") {
-                return Err(Wrong::ErrorReply);
+                return Err(Failure::ErrorReply);
             }
         }
         Some(Transmit::Gossip(_)) => {
             report.gossip += 1;
             report.lines += 1;
             let line = sink.strip_suffix(b"\n").unwrap_or(sink);
-            to.handle_line(now, line).map_err(|_| Wrong::LineRejected)?;
+            to.handle_line(now, line).map_err(|_| Failure::LineRejected)?;
         }
     }
     Ok(true)
