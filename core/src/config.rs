@@ -248,8 +248,8 @@ impl core::fmt::Display for ConfigError {
             Self::Incarnation => write!(f, "incarnation must be from 0 to {INCARNATION_MAX}"),
             Self::MessageBytes { min } => write!(
                 f,
-                "max_message_bytes must be from {min} to {MESSAGE_BYTES_MAX}, to fit the header, one digest row \
-                 and the largest entry; lower max_text_bytes and max_id_bytes to allow less"
+                "max_message_bytes must be from {min} to {MESSAGE_BYTES_MAX}: the header of a message, one row of \
+                 the digest and the largest entry have to fit; with a smaller max_text_bytes and max_id_bytes it may be smaller"
             ),
             Self::Capacity { name, min, max } => write!(f, "{name} must be from {min} to {max}"),
             Self::NoStrategy => f.write_str("strategy must be rumor with this storage"),
