@@ -22,6 +22,8 @@ use crate::storage::Storage;
 /// Buffers that are emptied keep this much capacity: bytes of text, and items.
 const KEPT_BYTES: usize = 1 << 20;
 const KEPT_ITEMS: usize = 4_096;
+/// The step by which the keys of a large transaction grow.
+const LARGE_TEXT_BYTES: usize = 64 << 20;
 
 #[derive(Clone, Debug)]
 enum Held {
@@ -351,6 +353,10 @@ impl Overlay {
         if let Some(item) = self.items.get_mut(at as usize) {
             (item.value, item.stamp_us, item.deadline_us) = (held, stamp_us, deadline_us);
         } else {
+            if self.text.len() + key.len() > self.text.capacity().max(KEPT_BYTES) {
+                // Doubling would leave several copies resident. Pages that stay unused cost nothing.
+                let _ = self.text.try_reserve(LARGE_TEXT_BYTES);
+            }
             self.text.push_str(key);
             let key = self.text.len() - key.len()..self.text.len();
             self.items.push(Item { hash, key, value: held, stamp_us, deadline_us, is_pending: false, next: None });
