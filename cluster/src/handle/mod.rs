@@ -91,6 +91,10 @@ pub(crate) struct Submitted {
 #[derive(Clone)]
 pub struct Handle(pub(crate) Arc<Shared>);
 
+// The library's released types are unwind safe. Tokio's mutex does not declare that, but here it only guards a channel.
+impl std::panic::UnwindSafe for Handle {}
+impl std::panic::RefUnwindSafe for Handle {}
+
 pub(crate) struct Shared {
     pub(crate) status: Status,
     /// [`Queue::Writes`].
