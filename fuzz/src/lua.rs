@@ -19,7 +19,7 @@ fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
     (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
 }
 
-/// The first line is a pattern, and the rest is the text. A search stops when it is told to, a match and its captures
+/// The first line is a pattern, and the rest is the text. A search stops on request, a match and its captures
 /// lie within the text, and an escaped pattern finds what a plain search finds.
 ///
 /// # Panics

@@ -21,7 +21,7 @@ const NEW_PAGE_BYTES: usize = PAGE_BYTES * 5 / 8;
 const NEW_PAGE_RECORDS: usize = PAGE_RECORDS * 5 / 8;
 /// More than the pages that one split creates.
 const PIECES_MAX: usize = 8;
-/// The most by which a page's capacity is rounded up.
+/// The maximum amount by which a page's capacity is rounded up.
 const STEP_MAX: usize = 64;
 /// The scratch buffer keeps this much capacity.
 const KEPT_BYTES: usize = 128 << 10;

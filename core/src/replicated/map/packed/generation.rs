@@ -11,7 +11,7 @@ pub(crate) struct Share {
     pub(crate) term: u64,
     pub(crate) values: u32,
     pub(crate) members: u32,
-    /// The bytes that they are charged for their keys, and in all.
+    /// The bytes that these entries are charged for their keys, and their total charge.
     pub(crate) key_bytes: u32,
     pub(crate) bytes: u32,
 }

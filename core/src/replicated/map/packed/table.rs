@@ -17,7 +17,7 @@ pub(super) struct Table<T> {
     /// Includes released items.
     pub(super) items: Vec<T>,
     free: BTreeSet<u32>,
-    /// The most items since the memory was last returned.
+    /// The peak number of items since the memory was last returned.
     peak: usize,
 }
 
