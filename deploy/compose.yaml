@@ -1,4 +1,4 @@
-# Three nodes on one machine. See docs/kubernetes.md.
+# Three nodes on one machine. See docs/operating/kubernetes.md.
 #     deploy/new-secrets deploy && docker compose -f deploy/compose.yaml up --build --wait
 name: rumormill
 

@@ -247,7 +247,7 @@ impl prometheus_client::collector::Collector for Snapshot {
             }
         }
         for (name, value) in &self.core {
-            let help = format!("The value {name} of the stats request, see docs/clients.md");
+            let help = format!("The value {name} of the stats request, see docs/reference/maelstrom.md");
             if GAUGES.contains(&&**name) {
                 let gauge = ConstGauge::new(*value as i64);
                 gauge.encode(encoder.encode_descriptor(name, &help, None, gauge.metric_type())?)?;

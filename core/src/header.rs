@@ -1,7 +1,7 @@
 //! The header of a message between nodes. `wire` encodes and decodes it; `gossip` produces and consumes it.
 //!
 //! This module contains only plain values. Fields are named as on the wire unless their comment gives another name.
-//! docs/wire.md specifies them.
+//! docs/internals/wire.md specifies them.
 
 use crate::causality::Sum;
 use crate::id::NodeIndex;

@@ -1,4 +1,4 @@
-# A program that embeds rumormill-cluster, without volumes. See docs/kubernetes.md.
+# A program that embeds rumormill-cluster, without volumes. See docs/operating/kubernetes.md.
 #     deploy/new-secrets deploy/embedded && kubectl apply -k deploy/embedded
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

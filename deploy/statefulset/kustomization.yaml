@@ -1,4 +1,4 @@
-# Three nodes with volumes. See docs/kubernetes.md.
+# Three nodes with volumes. See docs/operating/kubernetes.md.
 #     deploy/new-secrets deploy/statefulset && kubectl apply -k deploy/statefulset
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

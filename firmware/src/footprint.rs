@@ -1,4 +1,4 @@
-//! Reports type sizes and stack depth for the tables in docs/embedding.md.
+//! Reports type sizes and stack depth for the tables in docs/guides/devices.md.
 
 use rumormill_core::causality::Causality;
 use rumormill_core::gossip::Gossip;

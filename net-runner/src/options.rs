@@ -228,7 +228,7 @@ pub struct ServiceOptions {
 pub(crate) enum Form {
     /// Binary
     Compact,
-    /// Readable lines, as described in docs/wire.md
+    /// Readable lines, as described in docs/internals/wire.md
     Json,
 }
 

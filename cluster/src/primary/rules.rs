@@ -1,4 +1,4 @@
-//! The rules of the election, without I/O. `docs/redis-primary.md` lists them under the same numbers.
+//! The rules of the election, without I/O. `docs/reference/redis-primary.md` lists them under the same numbers.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -119,7 +119,7 @@ pub(super) struct Group {
     pub(super) commands: &'static [Command],
 }
 
-/// The command table. `COMMAND` and the list in `docs/redis.md` are derived from it. After a change, update that list:
+/// The command table. `COMMAND` and the list in `docs/reference/redis.md` are derived from it. After a change, update that list:
 ///
 /// ```text
 /// RUMORMILL_WRITE_DOCS=1 cargo test -p rumormill-cluster --lib documented

@@ -118,7 +118,7 @@ pub(super) struct Draft<'t, S: Product, F: Form> {
 }
 
 impl<S: Product, F: Form> Draft<'_, S, F> {
-    /// Writes the message, in the order of docs/wire.md.
+    /// Writes the message, in the order of docs/internals/wire.md.
     fn write<W: Sink>(&self, mut writer: Writer<'_, '_, W, F>, number: u64) -> (Named, Ended) {
         let Self { replica, outgoing, .. } = self;
         let causality = &replica.causality;

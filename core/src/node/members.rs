@@ -66,7 +66,7 @@ impl<S: Application> Member<S> {
     }
 
     /// Drops the names and rows of 64 departed nodes at all members, and returns whether it did. Returns false at
-    /// feature level 1. `docs/level-0.md` has the rules.
+    /// feature level 1. `docs/internals/level-0.md` has the rules.
     ///
     /// # Errors
     /// A table is too full for the archive.

@@ -10,7 +10,7 @@
 //!    its original.
 //!
 //! A replica that misses the markers resends the rows to its peers, and a later archive takes them over again. The
-//! caller decides when to create an archive. `docs/level-0.md` has the rules.
+//! caller decides when to create an archive. `docs/internals/level-0.md` has the rules.
 
 use core::fmt::Write as _;
 

@@ -1,7 +1,7 @@
 //! Decodes the entries of a gossip message. A chunk covers a contiguous range of dots in one row.
 //!
 //! `["n1@7", 4, 10, "a", [2], ["w", "k", "v", 1700000000000001], ["p", 12]]` covers dots 5 to 10 of row `n1@7`: two
-//! values of the set, two superseded dots, one write, and one cell of the counter. See `docs/wire.md`.
+//! values of the set, two superseded dots, one write, and one cell of the counter. See `docs/internals/wire.md`.
 
 use super::fast::Kept;
 use super::json::{Scanner, Str, Token};

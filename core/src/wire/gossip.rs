@@ -1,4 +1,4 @@
-//! The gossip message, as specified in `docs/wire.md`: decoding, encoding and size bounds.
+//! The gossip message, as specified in `docs/internals/wire.md`: decoding, encoding and size bounds.
 //!
 //! This module defines all literals and sizes of the message. It is independent of members, rows and peer state: row
 //! names are plain strings here, and the caller chooses the contents of each list.

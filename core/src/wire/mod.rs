@@ -4,7 +4,7 @@
 //! A strict scanner that neither recurses nor copies ([`json`]) reads each line once. The result is a [`Message`]: the
 //! envelope and the body fields, borrowed from the line. Lines of one type look alike, so the [`Predictor`] first tries
 //! the layout of an earlier line. The predictor and all other pure optimizations are in the module `fast`, which is
-//! compiled only with the feature `fast`. `docs/wire.md` specifies the gossip messages.
+//! compiled only with the feature `fast`. `docs/internals/wire.md` specifies the gossip messages.
 
 mod body;
 mod chunks;

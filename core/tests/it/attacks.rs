@@ -1,4 +1,4 @@
-//! Attacks by a malicious member, and the limits on their effects. Each row of docs/attacks.md has a test here. The
+//! Attacks by a malicious member, and the limits on their effects. Each row of docs/internals/attacks.md has a test here. The
 //! file is long because it mirrors that single page.
 
 use rumormill_core::config::INCARNATION_MAX;
@@ -34,7 +34,7 @@ fn each_documented_attack_has_a_test() {
     let sources = ["attacks", "clocks", "faults", "faults_cluster", "membership"]
         .map(|name| read(&format!("core/tests/it/{name}.rs")))
         .concat();
-    let table = read("docs/attacks.md");
+    let table = read("docs/internals/attacks.md");
     let rows: Vec<&str> =
         table.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| attack")).collect();
     assert!(rows.len() >= 18, "{} rows", rows.len());

@@ -229,15 +229,15 @@ impl Calm {
     }
 }
 
-/// Compares messages with a block of `docs/wire.md`.
+/// Compares messages with a block of `docs/internals/wire.md`.
 fn assert_golden(name: &str, messages: &[(usize, usize, Vec<u8>)]) {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!(" {byte:02x}")).collect::<String>();
     let line =
         |(from, to, message): &(usize, usize, Vec<u8>)| format!("n{} to n{}:{}\n", from + 1, to + 1, hex(message));
     let written: String = messages.iter().map(line).collect();
-    let document = include_str!("../../../docs/wire.md");
+    let document = include_str!("../../../docs/internals/wire.md");
     let block = document.split(&format!("```golden {name}\n")).nth(1).and_then(|rest| rest.split("```").next());
-    assert!(block == Some(&written), "docs/wire.md, golden {name}, should be:\n{written}");
+    assert!(block == Some(&written), "docs/internals/wire.md, golden {name}, should be:\n{written}");
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Deleted keys stay deleted, and their tombstones are purged once no member needs them. Each rule of
-//! `docs/level-0.md` is also disabled once, to show why it is needed. `deletion_model.rs` checks the same rules in
+//! `docs/internals/level-0.md` is also disabled once, to show why it is needed. `deletion_model.rs` checks the same rules in
 //! a small model.
 
 use rumormill_core::gossip::Rule;

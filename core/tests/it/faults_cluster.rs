@@ -247,7 +247,7 @@ fn truncation_and_loss_cause_no_storm() {
     for strategy in Strategy::ALL {
         let (with, without) = (worst(strategy, &[]), worst(strategy, &[Rule::Window]));
         eprintln!("{strategy:?}: in the worst second {with:?} on a link and from a node, {without:?} without the rule");
-        // The per-link limit of docs/relay.md. Even messages split into six pieces stay below it.
+        // The per-link limit of docs/internals/relay.md. Even messages split into six pieces stay below it.
         assert!(with.0 <= 28 && with.1 <= 4 * 28, "{strategy:?}: {with:?}");
         if strategy == Strategy::Rumor {
             assert!(without.1 > 2 * with.1);

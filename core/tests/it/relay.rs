@@ -242,7 +242,7 @@ fn offers_to_a_full_member_back_off() {
     assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 30));
 }
 
-/// The limit on messages per second from a node to one peer, with T = 460 ms and a round trip of 200 ms. docs/relay.md
+/// The limit on messages per second from a node to one peer, with T = 460 ms and a round trip of 200 ms. docs/internals/relay.md
 /// derives a bound of 28. At most 9 are observed; there were 26 before the rule *pacing*.
 const LINK_MOST: usize = 12;
 

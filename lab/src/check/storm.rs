@@ -1,4 +1,4 @@
-//! Checks that the messages per second from one node to one peer stay below the bound derived in docs/relay.md.
+//! Checks that the messages per second from one node to one peer stay below the bound derived in docs/internals/relay.md.
 
 use std::collections::{HashMap, VecDeque};
 

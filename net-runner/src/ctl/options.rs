@@ -226,7 +226,7 @@ pub(super) enum What {
     Stats,
     /// Shows the node's effective options and their sources
     Options,
-    /// Sends requests of the line protocol (docs/clients.md) from standard input, and prints the replies
+    /// Sends requests of the line protocol (docs/reference/maelstrom.md) from standard input, and prints the replies
     Lines,
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Sends the requests of docs/clients.md, and those of the file `cases` here, to the node and compares the answers.
+"""Sends the requests of docs/reference/maelstrom.md, and those of the file `cases` here, to the node and compares the answers.
 
     testing/checks/clients/run.py            compares; the status is 1 when page and binary differ
     testing/checks/clients/run.py --write    writes the answers of the binary into page and file
@@ -18,7 +18,7 @@ import subprocess
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
-PAGE = ROOT / "docs/clients.md"
+PAGE = ROOT / "docs/reference/maelstrom.md"
 CASES = ROOT / "testing/checks/clients/cases"
 BINARY = os.environ.get("RUMORMILL") or ROOT / "target/debug/rumormill"
 INIT = '{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}'
@@ -183,8 +183,8 @@ def main():
         if "no example" not in pattern[2][2] and not any(fits(body, pattern) for body in problems):
             wrong.append(f"no example of the error {pattern[2][0]} {pattern[2][1]}")
     if wrong:
-        sys.exit("docs/clients.md and binary differ:\n" + "\n\n".join(wrong))
-    print(f"{examples} requests of docs/clients.md and its cases are answered as they say")
+        sys.exit("docs/reference/maelstrom.md and binary differ:\n" + "\n\n".join(wrong))
+    print(f"{examples} requests of docs/reference/maelstrom.md and its cases are answered as they say")
 
 
 main()

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the commands of docs/redis-failover.md in one shell, and checks each `# prints` comment.
+"""Runs the commands of docs/guides/redis-failover.md in one shell, and checks each `# prints` comment.
 
     testing/checks/guide/run.py [--all] [--programs FOLDER]
 
@@ -27,7 +27,7 @@ expect() { [[ $2 == *"$1"* ]] || { echo "expected '$1', got '$2'" >&2; exit 1; }
 
 
 def script(with_proxies: bool) -> str:
-    blocks = re.findall(r"^```sh\n(.*?)^```", (ROOT / "docs/redis-failover.md").read_text(), re.M | re.S)
+    blocks = re.findall(r"^```sh\n(.*?)^```", (ROOT / "docs/guides/redis-failover.md").read_text(), re.M | re.S)
     text = "".join(block for block in blocks if with_proxies or not re.search("haproxy|nutcracker", block))
     return re.sub(r"^(.*?) +# prints (.*)$", lambda it: f'expect {shlex.quote(it[2])} "$({it[1]})"', text, flags=re.M)
 

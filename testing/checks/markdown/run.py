@@ -174,7 +174,7 @@ def dead_links(page):
 
 def gone_pages():
     """Places in the sources that name a page which is not there."""
-    found = subprocess.run(["git", "grep", "-noE", r"docs/[a-z-]+\.md", "--", ":!*.md"], cwd=ROOT, capture_output=True, text=True).stdout
+    found = subprocess.run(["git", "grep", "-noE", r"docs/[A-Za-z0-9/-]+\.md", "--", ":!*.md", ":!testing/checks/released/0.*"], cwd=ROOT, capture_output=True, text=True).stdout
     for line in found.splitlines():
         file, number, page = line.split(":")
         if not (ROOT / page).exists():

@@ -28,7 +28,7 @@ def items(elements: list[Reply], width: int) -> list[tuple[Reply, ...]]:
 
 
 def without_negative_zero(reply: Reply) -> Reply:
-    """A node has no score -0, as docs/redis.md says."""
+    """A node has no score -0, as docs/reference/redis.md says."""
     if isinstance(reply.content, list):
         return Reply(reply.kind, [without_negative_zero(item) for item in reply.content])
     return Reply(reply.kind, b"0") if reply.content == b"-0" else reply

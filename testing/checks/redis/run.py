@@ -31,12 +31,12 @@ from servers import REDIS, RUMORMILL, Product, run_server  # type: ignore[import
 
 STEPS_PER_SEED = 300
 COMMANDS_SHOWN = 12
-# Rows of the command table in docs/redis.md whose replies describe the server, or which need a script.
+# Rows of the command table in docs/reference/redis.md whose replies describe the server, or which need a script.
 UNCOMPARED_ROWS = ("transactions", "connection", "server", "with `--redis-scripts`")
 
 
 def documented_commands() -> set[str]:
-    page = (ROOT / "docs/redis.md").read_text()
+    page = (ROOT / "docs/reference/redis.md").read_text()
     table = page.partition("| group | commands |\n")[2].partition("\n\n")[0]
     rows = [row for row in table.splitlines() if not row.removeprefix("| ").startswith(UNCOMPARED_ROWS)]
     return set(re.findall(r"`([A-Z]+)\b", "\n".join(rows)))
@@ -84,9 +84,9 @@ def main() -> None:
         parser.error(f"this check needs redis-server and {options.program}")
     documented = documented_commands()
     if not documented:
-        sys.exit("docs/redis.md has no table of commands")
+        sys.exit("docs/reference/redis.md has no table of commands")
     if missing := documented - covered_commands() - COVERED - PUBSUB_COMMANDS:
-        sys.exit(f"commands.py has no template for {', '.join(sorted(missing))}, which docs/redis.md lists")
+        sys.exit(f"commands.py has no template for {', '.join(sorted(missing))}, which docs/reference/redis.md lists")
     rumormill = Product(RUMORMILL, str(options.program.resolve()), ("--redis-local-nx", "*", "--redis-scripts"))
     commands = 0
     with (

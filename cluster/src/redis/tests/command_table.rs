@@ -23,7 +23,7 @@ fn the_documented_commands_are_those_of_the_table() {
     }
     table += &documented_row("with `--redis-local-nx`", rows().map(|(_, it)| it).filter(|command| command.is_local));
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/redis.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/redis.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (before, rest) = page.split_once(HEADER).unwrap();
     let (documented, after) = rest.split_once("\n\n").unwrap();

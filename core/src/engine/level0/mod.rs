@@ -1,5 +1,5 @@
 //! The deletion rules of feature level 0, which fixed storage and clusters with nodes of earlier versions use.
-//! `docs/level-0.md` has the rules.
+//! `docs/internals/level-0.md` has the rules.
 //!
 //! A tombstone is purged only when every member stores it, so one unreachable member blocks all purging. The GC rounds
 //! that establish this are in `gossip/level0.rs`, and the map's part is in `replicated/map/level0.rs`.

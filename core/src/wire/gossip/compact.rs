@@ -1,4 +1,4 @@
-//! The compact encoding of a gossip message, as specified under "Compact form" in `docs/wire.md`.
+//! The compact encoding of a gossip message, as specified under "Compact form" in `docs/internals/wire.md`.
 //!
 //! It is meant for radio links and datagrams. Integers are varints, members are identified by rank in the shared view,
 //! and sessions that the view determines are omitted. A peer that may have a different view receives full names.

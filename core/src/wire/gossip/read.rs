@@ -1,4 +1,4 @@
-//! Decodes gossip messages. In a JSON line, a field that does not conform to `docs/wire.md` is treated as absent.
+//! Decodes gossip messages. In a JSON line, a field that does not conform to `docs/internals/wire.md` is treated as absent.
 
 use super::super::chunks::{Chunks, Item, SEQ_MAX};
 use super::super::field::Scalar;

@@ -5,7 +5,7 @@
 //! A session that is renewed in time never vanishes, a logout stays, and an expired key never returns. Clients move to
 //! another node only if it has their latest renewal, so no key is written concurrently except by a logout.
 //!
-//! Two limits of `docs/deletion.md` are excused, each recognized by its cause: see `World::expires_late` and
+//! Two limits of `docs/concepts/deletion.md` are excused, each recognized by its cause: see `World::expires_late` and
 //! `World::has_overflowed`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
