@@ -1,4 +1,4 @@
-//! Feature level 1: deletion by causal context, and deadlines. `docs/concepts/deletion.md` has the rules.
+//! Feature level 1: deletion by causal context, and deadlines. `docs/internals/deletion.md` has the rules.
 //!
 //! A dot that a node has seen and does not store is dead, so tombstones and expired values can be evicted whenever
 //! space runs out. A node that may have missed a deletion resynchronizes with a peer.

@@ -1,4 +1,4 @@
-//! The table of concurrent commands in `docs/reference/redis.md`.
+//! The table of concurrent commands in `docs/concepts/consistency.md`.
 
 use super::*;
 
