@@ -9,8 +9,8 @@ Needs root, and these programs in PATH:
     apt-get install buildah iproute2 openssl procps
     micromamba create -p DIR -c conda-forge kubernetes-server kubernetes-client etcd docker-compose
 
-Everything runs in private network, mount and process namespaces, and ends with the campaign. README.md in this folder lists
-what is real and what is imitated.
+Everything runs in private network, mount and process namespaces, and ends with the campaign.
+README.md in this folder lists what is real and what is imitated.
 """
 
 import argparse
