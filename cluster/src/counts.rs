@@ -90,6 +90,9 @@ counts! {
     RedisRead = redis_commands "read",
     RedisWrite = redis_commands "write",
     RedisOther = redis_commands "other",
+    /// Keys that a reading command has found, or has not.
+    RedisHit = redis_lookups "hit",
+    RedisMiss = redis_lookups "miss",
     /// The command was invalid or unsupported, or did not apply to its key.
     RedisCommandError = redis_errors "command",
     /// The token was missing or unknown, or its role was too low.
@@ -132,6 +135,12 @@ impl Counts {
         self.add(count, 1);
     }
 
+    /// Like [`Counts::one`] without an atomic addition, for a counter that only the replica task changes.
+    #[inline]
+    pub fn one_in_replica_task(&self, count: Count) {
+        self.0[count as usize].store(self.get(count).wrapping_add(1), Relaxed);
+    }
+
     pub fn get(&self, count: Count) -> u64 {
         self.0[count as usize].load(Relaxed)
     }
@@ -139,6 +148,11 @@ impl Counts {
     /// The number of open Redis connections.
     pub fn redis_clients(&self) -> u64 {
         self.get(Count::RedisAccepted).saturating_sub(self.get(Count::RedisClosed) + self.get(Count::RedisBroken))
+    }
+
+    /// The number of Redis commands that this node has executed.
+    pub fn redis_commands(&self) -> u64 {
+        self.get(Count::RedisRead) + self.get(Count::RedisWrite) + self.get(Count::RedisOther)
     }
 
     /// Counts a refusal of a Redis command, and returns whether it is the first.

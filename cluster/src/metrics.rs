@@ -13,7 +13,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use rumormill_core::storage::Heap;
-use rumormill_core::{DeletionStats, Member, Stats};
+use rumormill_core::typed::COUNTER_DATABASE;
+use rumormill_core::{DeletionStats, Member, Now, Stats};
 
 use crate::counts::Counts;
 use crate::handle::Handle;
@@ -33,7 +34,7 @@ struct Snapshot {
     node_labels: Vec<(String, String)>,
     core: Vec<(String, u64)>,
     runner: Vec<((&'static str, &'static str), u64)>,
-    gauges: [(&'static str, &'static str, i64); 11],
+    gauges: [(&'static str, &'static str, i64); 12],
     tables: Vec<Table>,
 }
 
@@ -96,20 +97,26 @@ pub fn tables(member: &Member<Heap>) -> Vec<Table> {
     set.into_iter().chain(store).map(|(name, free, size)| Table { name, free, size }).collect()
 }
 
+/// What `DBSIZE` returns for each database.
+pub(crate) fn database_sizes(member: &Member<Heap>, now: Now) -> Vec<usize> {
+    (0..COUNTER_DATABASE).map(|database| member.keys(now).len(database)).collect()
+}
+
 /// The metrics of a running node.
 ///
 /// # Errors
 /// The replica task did not answer.
 pub async fn render(handle: &Handle) -> Result<String, OpError> {
     let sizes = handle.sizes().await?;
-    let (stats, tables, deletion) =
-        handle.read(|member, _| (member.stats(), tables(member), Deletion::of(member))).await?;
+    let (stats, tables, keys, deletion) = handle
+        .read(|member, now| (member.stats(), tables(member), database_sizes(member, now), Deletion::of(member)))
+        .await?;
     let (connections, health) = (handle.connections().await?.len(), handle.health().await);
     let unreplicated = handle.status().replica().unreplicated_since.map_or(Duration::ZERO, |since| since.elapsed());
     let departed = handle.status().peers().departed.len();
     let labels = handle.status().process().labels.clone();
     let text = encode(
-        (&stats, tables, sizes, deletion),
+        (&stats, tables, keys.iter().sum(), sizes, deletion),
         (connections, departed, unreplicated),
         (health.problem.is_none(), health.clock_ahead_s),
         (handle.name(), &labels),
@@ -123,7 +130,7 @@ pub async fn render(handle: &Handle) -> Result<String, OpError> {
 /// # Errors
 /// None in practice, since writing to a `String` cannot fail.
 pub fn encode(
-    (stats, tables, sizes, deletion): (&Stats, Vec<Table>, Sizes, Deletion),
+    (stats, tables, keys, sizes, deletion): (&Stats, Vec<Table>, usize, Sizes, Deletion),
     (links, departed, unshared): (usize, usize, Duration),
     health: (bool, i64),
     (name, labels): (&str, &BTreeMap<String, String>),
@@ -149,6 +156,7 @@ pub fn encode(
         ("redis_clients", "Open connections of Redis clients", counts.redis_clients() as i64),
         ("redis_is_primary", "1 if this node is the Redis primary", counts.is_primary().into()),
         ("redis_has_primary", "1 if this node is or reaches the Redis primary", counts.has_primary().into()),
+        ("keys", "Number of keys in all databases, as DBSIZE counts them", keys as i64),
         ("named_counters", "Number of named counters", sizes.counters as i64),
         ("named_sets", "Number of named sets", sizes.sets as i64),
         ("expiring_keys", "Number of keys with a TTL", sizes.expiring as i64),
@@ -211,6 +219,7 @@ fn help(metric: &str) -> &'static str {
         "redis_connections" => "Redis connections that were accepted, refused, forwarded or ended",
         "redis_primary_events" => "Changes of the Redis primary, and of this node's own terms",
         "redis_commands" => "Redis commands, by kind",
+        "redis_lookups" => "Keys that reading Redis commands have looked up, by result",
         "redis_errors" => "Error replies to Redis clients, by cause",
         "redis_evicted_keys" => "Keys that this node has deleted because of --eviction",
         "refused_full_writes" => {
@@ -290,6 +299,7 @@ mod tests {
             (
                 &stats,
                 vec![Table { name: "store_keys", free: 9, size: 10 }],
+                6,
                 Sizes { counters: 1, sets: 2, expiring: 3 },
                 Deletion::default(),
             ),
@@ -304,6 +314,7 @@ mod tests {
             "rumormill_redis_refusals_total{command=\"eval\"} 2",
             "rumormill_healthy 1",
             "rumormill_unshared_seconds 7",
+            "rumormill_keys 6",
             "rumormill_named_counters 1",
             "rumormill_named_sets 2",
             "rumormill_expiring_keys 3",
@@ -322,6 +333,6 @@ mod tests {
         let helped = text.lines().filter(|line| line.starts_with("# HELP") && line.len() > 30).count();
         let types = text.lines().filter(|line| line.starts_with("# TYPE")).count();
         assert_eq!(helped, types);
-        assert_eq!(series, 2 + 11 + 9 + 3 + size_of::<Stats>() / 8 + counts.all().count() + counts.refusals().len());
+        assert_eq!(series, 2 + 12 + 9 + 3 + size_of::<Stats>() / 8 + counts.all().count() + counts.refusals().len());
     }
 }

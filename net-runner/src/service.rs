@@ -282,7 +282,7 @@ mod tests {
     #[test]
     fn alert_rules_use_only_existing_metrics() {
         let tables = vec![Table { name: "store_keys", free: 9, size: 10 }];
-        let state = (&Stats::default(), tables, Sizes::default(), Deletion::default());
+        let state = (&Stats::default(), tables, 0, Sizes::default(), Deletion::default());
         let text =
             encode(state, (4, 0, Duration::ZERO), (true, 0), ("n1", &BTreeMap::new()), &Counts::default()).unwrap();
         let rules = include_str!("../alerts.yml").split(|one: char| !one.is_ascii_alphanumeric() && one != '_');

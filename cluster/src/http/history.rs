@@ -1,4 +1,4 @@
-//! Recent traffic samples for the status page.
+//! Recent samples of commands and traffic for the status page.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,9 +14,12 @@ pub(super) const STEP: Duration = Duration::from_secs(5);
 /// Ten minutes of samples.
 pub(super) const SAMPLES: usize = 120;
 
-/// The traffic between nodes during one step.
+/// The activity during one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sample {
+    /// Redis commands.
+    pub(super) commands: u64,
+    /// The traffic between nodes.
     pub(super) messages: u64,
     pub(super) bytes: u64,
 }
@@ -27,6 +30,7 @@ pub(super) type History = Arc<VecDeque<Sample>>;
 fn total(counts: &Counts) -> Sample {
     let sum = |counted: &[Count]| counted.iter().map(|count| counts.get(*count)).sum();
     Sample {
+        commands: counts.redis_commands(),
         messages: sum(&[Count::SentDatagram, Count::SentStream, Count::ReceivedDatagram, Count::ReceivedStream]),
         bytes: sum(&[Count::SentBytes, Count::ReceivedBytes]),
     }
@@ -42,7 +46,11 @@ pub(super) async fn record(counts: Arc<Counts>, history: watch::Sender<History>)
     while !history.is_closed() {
         steps.tick().await;
         let now = total(&counts);
-        let sample = Sample { messages: now.messages - before.messages, bytes: now.bytes - before.bytes };
+        let sample = Sample {
+            commands: now.commands - before.commands,
+            messages: now.messages - before.messages,
+            bytes: now.bytes - before.bytes,
+        };
         history.send_modify(|history| {
             let history = Arc::make_mut(history);
             let surplus = (history.len() + 1).saturating_sub(SAMPLES);

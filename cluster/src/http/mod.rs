@@ -5,6 +5,7 @@
 
 pub mod access;
 mod cluster;
+mod figures;
 mod files;
 mod history;
 mod import;

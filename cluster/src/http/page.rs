@@ -12,9 +12,11 @@ use axum::http::{HeaderMap, Method, Response};
 use axum::response::IntoResponse;
 use rumormill_core::{NodeIndex, Stats};
 
-use super::history::{SAMPLES, STEP, Sample};
+use super::figures::{Figure, Number, activity, keys, per_second};
+use super::history::{SAMPLES, Sample};
 use super::problem::Problem;
 use super::{App, Reply};
+use crate::counts::Counts;
 use crate::keyspace::{Group, Sizes, Usage};
 use crate::memory::LEVEL_2_ENTRY_BYTES;
 use crate::metrics::{self, Table};
@@ -40,6 +42,9 @@ pub(super) async fn script() -> ([(HeaderName, &'static str); 1], &'static str) 
 
 struct Snapshot {
     members: Vec<Row>,
+    /// The number of keys in each database.
+    databases: Vec<usize>,
+    /// The unnamed counter.
     counter: i128,
     /// The numbers of named counters and sets.
     sizes: Sizes,
@@ -56,6 +61,8 @@ struct Snapshot {
     older_member: Option<Arc<str>>,
     primary: Option<Arc<str>>,
     is_missing_primary: bool,
+    /// The node is part of a program that uses the library, so it has no Redis clients.
+    is_embedded: bool,
 }
 
 impl Snapshot {
@@ -79,7 +86,7 @@ struct Row {
     agrees: bool,
     heard_ms: Option<u64>,
     is_me: bool,
-    link: Option<ConnectionInfo>,
+    connection: Option<ConnectionInfo>,
 }
 
 /// The title and the description of a problem that needs an operator.
@@ -101,39 +108,27 @@ impl Display for Escaped<'_> {
     }
 }
 
-/// Displays a number with thousands separators.
-struct Number(usize);
-
-impl Display for Number {
-    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
-        let digits = self.0.to_string();
-        digits.char_indices().try_for_each(|(at, digit)| {
-            let comma = if at > 0 && (digits.len() - at).is_multiple_of(3) { "," } else { "" };
-            write!(to, "{comma}{digit}")
-        })
-    }
-}
-
 pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
     let tokens = app.config.tokens.as_ref();
     let shows_prefixes = tokens.is_none_or(|tokens| tokens.borrow().check(&Method::GET, "/usage", &headers).is_ok());
     let usage = app.scans.recent(&app.handle).await;
     let max_memory = app.handle.status().memory.map(|memory| memory.bytes);
     let older_member = app.handle.status().older_member().map(|(name, _)| name);
-    let links = app.handle.connections().await?;
+    let connections = app.handle.connections().await?;
+    let is_embedded = app.handle.index().stores_values();
     let sizes = app.handle.sizes().await?;
     let not_ready = app.handle.readiness().await.err().map(|why| why.to_string());
     let clock_ahead_s = app.handle.status().peers().clock_ahead_s;
     let (primary, is_missing_primary) = (app.handle.status().primary(), app.handle.status().is_missing_primary());
     let snapshot = app.handle.read(move |member, now| {
         let stats = member.stats();
-        let mut links: HashMap<_, _> = links.into_iter().map(|link| (link.name.to_string(), link)).collect();
+        let mut connections: HashMap<_, _> = connections.into_iter().map(|it| (it.name.to_string(), it)).collect();
         let numbers = (0..).map(NodeIndex).take_while(|node| !member.id(*node).is_empty());
         let is_member: BTreeSet<&str> = member.members().collect();
         let row = |node| {
             let (name, standing) = (member.id(node).to_owned(), member.standing(node, now.at));
-            let link = links.remove(&name);
-            Row { name, agrees: standing.agrees, heard_ms: standing.heard_ms, is_me: node == member.me(), link }
+            let connection = connections.remove(&name);
+            Row { name, agrees: standing.agrees, heard_ms: standing.heard_ms, is_me: node == member.me(), connection }
         };
         let mut members: Vec<_> = numbers.filter(|node| is_member.contains(member.id(*node))).map(row).collect();
         members.sort_unstable_by(|one, other| one.name.cmp(&other.name));
@@ -141,6 +136,7 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
         let older_member = older_member.filter(|_| member.store().map.local_limits().is_some());
         Snapshot {
             members,
+            databases: metrics::database_sizes(member, now),
             counter,
             sizes,
             tables,
@@ -153,11 +149,12 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
             older_member,
             primary,
             is_missing_primary,
+            is_embedded,
         }
     });
     let snapshot = snapshot.await?;
     let mut html = String::new();
-    write(&mut html, app.handle.name(), &snapshot, app.history.borrow().iter().copied())
+    write(&mut html, app.handle.name(), &snapshot, app.handle.counts(), app.history.borrow().iter().copied())
         .map_err(|error| Problem::new(axum::http::StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     let response: Response<Body> =
         ([(CONTENT_TYPE, "text/html; charset=utf-8"), (CONTENT_SECURITY_POLICY, POLICY)], html).into_response();
@@ -170,7 +167,8 @@ fn faults(snapshot: &Snapshot) -> Vec<Fault> {
     if snapshot.is_missing_primary {
         faults.push(Fault("No Redis primary", "this node reaches none, and refuses Redis clients".into()));
     }
-    let unreachable: Vec<_> = snapshot.members.iter().filter(|member| !member.is_me && member.link.is_none()).collect();
+    let unreachable: Vec<_> =
+        snapshot.members.iter().filter(|member| !member.is_me && member.connection.is_none()).collect();
     if !unreachable.is_empty() {
         let mut names: Vec<_> = unreachable.iter().take(NAMES).map(|member| &*member.name).collect();
         let more = format!("{} more", unreachable.len() - names.len());
@@ -202,7 +200,7 @@ fn faults(snapshot: &Snapshot) -> Vec<Fault> {
 
 /// A number of a table's entries or bytes.
 fn amount(table: &Table, count: usize) -> String {
-    if table.name.ends_with("_bytes") { format_size(count) } else { Number(count).to_string() }
+    if table.name.ends_with("_bytes") { format_size(count) } else { Number(count as u64).to_string() }
 }
 
 /// Uses the thresholds of the alerts `RumormillTableNearlyFull` and `RumormillTableFull`.
@@ -211,9 +209,9 @@ fn capacity_fault(snapshot: &Snapshot, table: &Table) -> Option<Fault> {
         return None;
     }
     let (what, advice, full_below) = match table.name {
-        "set_values" => ("values in the set", "The set only grows. Raise --max-values", 1),
-        "set_text_bytes" => ("of strings in the set", "The set only grows. Raise --max-set-text-bytes", 256),
-        "store_keys" => ("keys in the store", "Delete keys, or raise --max-keys", 1),
+        "set_values" => ("values in the unnamed set", "The set only grows. Raise --max-values", 1),
+        "set_text_bytes" => ("of strings in the unnamed set", "The set only grows. Raise --max-set-text-bytes", 256),
+        "store_keys" => ("entries in the store", "Delete keys, or raise --max-keys", 1),
         MEMORY => ("of store memory", "Delete keys, or raise --max-memory", table.size / 100),
         _ => ("of strings in the store", "Delete keys, or raise --max-store-text-bytes", 256),
     };
@@ -231,6 +229,7 @@ fn write(
     to: &mut String,
     name: &str,
     snapshot: &Snapshot,
+    counts: &Counts,
     samples: impl ExactSizeIterator<Item = Sample> + Clone,
 ) -> fmt::Result {
     let (name, faults) = (Escaped(name), faults(snapshot));
@@ -249,40 +248,49 @@ fn write(
         to.push_str("</ul>");
     }
     let agreeing = snapshot.members.iter().filter(|member| member.agrees).count();
-    write!(
-        to,
-        "<dl><div><dt>Members in sync</dt><dd>{agreeing} <small>of {}</small></dd></div>",
-        snapshot.members.len()
-    )?;
-    for (name, term) in
-        [(MEMORY, "Store memory"), ("store_keys", "Keys in the store"), ("set_values", "Values in the set")]
-    {
-        let Some(table) = snapshot.table(name) else { continue };
-        write!(to, "<div><dt>{term}</dt><dd>{}", amount(table, table.used()))?;
-        if !snapshot.follows_from_budget(table) {
-            write!(to, " <small>of {}</small>", amount(table, table.size))?;
-        }
-        to.push_str("</dd></div>");
-    }
-    write!(to, "<div><dt>Counter</dt><dd>{}</dd></div>", snapshot.counter)?;
-    for (term, count) in [("Named counters", snapshot.sizes.counters), ("Named sets", snapshot.sizes.sets)] {
-        if count > 0 {
-            write!(to, "<div><dt>{term}</dt><dd>{}</dd></div>", Number(count))?;
-        }
-    }
+    let mut figures = vec![Figure::new("Members in sync", agreeing, format!("of {}", snapshot.members.len()))];
+    figures.extend(data_figures(snapshot));
+    let latest = samples.clone().last().unwrap_or_default();
+    figures.extend(activity(counts, (!snapshot.is_embedded).then_some(latest)));
+    to.push_str("<dl>");
+    figures.iter().try_for_each(|figure| write!(to, "{figure}"))?;
     to.push_str("</dl>");
     members(to, snapshot)?;
-    usage(to, snapshot)?;
     to.push_str("<h2>Last ten minutes</h2><div class=\"plots\">");
-    plot(to, "Messages per second", samples.clone().map(|sample| sample.messages))?;
-    plot(to, "Kilobytes per second", samples.map(|sample| sample.bytes / 1_000))?;
+    if !snapshot.is_embedded {
+        plot(to, "Commands/s", samples.clone().map(|sample| sample.commands))?;
+    }
+    plot(to, "Peer messages/s", samples.clone().map(|sample| sample.messages))?;
+    plot(to, "Peer kB/s", samples.map(|sample| sample.bytes / 1_000))?;
+    to.push_str("</div>");
+    usage(to, snapshot)?;
     writeln!(
         to,
-        "</div></main><footer>Version {}. Raw data: <a href=\"health\">health</a>, <a href=\"ready\">ready</a>, \
+        "</main><footer>Version {}. Raw data: <a href=\"health\">health</a>, <a href=\"ready\">ready</a>, \
          <a href=\"metrics\">metrics</a>, <a href=\"members\">members</a>, <a href=\"links\">links</a>, \
          <a href=\"stats\">stats</a></footer></body></html>",
         env!("CARGO_PKG_VERSION")
     )
+}
+
+/// The figures that describe the data. Those of the older data types appear only while they are in use.
+fn data_figures(snapshot: &Snapshot) -> Vec<Figure> {
+    let of_table = |name, term| {
+        let table = snapshot.table(name).filter(|table| !snapshot.follows_from_budget(table))?;
+        Some(Figure::new(term, amount(table, table.used()), format!("of {}", amount(table, table.size))))
+    };
+    let count = |term, count: usize| (count > 0).then(|| Figure::new(term, Number(count as u64), ""));
+    let uses_set = snapshot.table("set_values").is_some_and(|table| table.used() > 0);
+    let figures = [
+        Some(keys(&snapshot.databases)),
+        of_table(MEMORY, "Store memory"),
+        of_table("store_keys", "Store entries"),
+        count("Named counters", snapshot.sizes.counters),
+        count("Named sets", snapshot.sizes.sets),
+        of_table("set_values", "Values in the unnamed set").filter(|_| uses_set),
+        (snapshot.counter != 0).then(|| Figure::new("Unnamed counter", snapshot.counter, "")),
+    ];
+    figures.into_iter().flatten().collect()
 }
 
 fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
@@ -290,14 +298,14 @@ fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
         "<h2>Members</h2><table class=\"members\"><thead><tr><th>Name<th>State<th>Address<th class=\"number\">Round trip\
          <th class=\"number\">Last heard</tr></thead><tbody>",
     );
-    for Row { name, agrees, heard_ms, is_me, link } in snapshot.members.iter().take(ROWS) {
-        let address = match link {
+    for Row { name, agrees, heard_ms, is_me, connection } in snapshot.members.iter().take(ROWS) {
+        let address = match connection {
             _ if *is_me => "<span class=\"quiet\">this node</span>".to_owned(),
             Some(ConnectionInfo { address: Some(address), .. }) => address.to_string(),
             Some(_) => "connected".to_owned(),
             None => "<span class=\"bad\">unreachable</span>".to_owned(),
         };
-        let round_trip = link.as_ref().and_then(|link| link.round_trip_us);
+        let round_trip = connection.as_ref().and_then(|it| it.round_trip_us);
         let round_trip = round_trip.map_or_else(String::new, |us| format!("{:.1} ms", us as f64 / 1e3));
         let heard = match heard_ms {
             _ if *is_me => String::new(),
@@ -326,10 +334,12 @@ fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
 fn usage(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
     let Some(usage) = snapshot.usage.as_deref().filter(|usage| !usage.kinds.is_empty()) else { return Ok(()) };
     to.push_str("<h2>Memory use</h2>");
+    to.push_str("<p class=\"quiet\">");
     if let Some((store, budget)) = snapshot.table(MEMORY).zip(snapshot.max_memory) {
         let (store, budget) = (format_size(store.size), format_size(budget));
-        write!(to, "<p class=\"quiet\">The store gets {store} of the memory budget of {budget}.</p>")?;
+        write!(to, "The store gets {store} of the memory budget of {budget}. ")?;
     }
+    to.push_str("A counter, a collection or a key whose TTL was changed has several entries.</p>");
     to.push_str("<div class=\"usage\">");
     groups(to, "Kind", &usage.kinds)?;
     if snapshot.shows_prefixes && !usage.prefixes.is_empty() {
@@ -353,7 +363,7 @@ fn groups(to: &mut String, title: &str, groups: &[Group]) -> fmt::Result {
             Some(prefix) => write!(to, "<tr><td>{} <span class=\"quiet\">{kind}</span>", Escaped(prefix))?,
             None => write!(to, "<tr><td>{kind}")?,
         }
-        let (entries, bytes) = (Number(share.entries), format_size(share.bytes));
+        let (entries, bytes) = (Number(share.entries as u64), format_size(share.bytes));
         write!(to, "<td class=\"number\">{entries}<td class=\"number\">{bytes}</tr>")?;
     }
     to.push_str("</tbody></table>");
@@ -362,12 +372,11 @@ fn groups(to: &mut String, title: &str, groups: &[Group]) -> fmt::Result {
 
 /// A bar for each step, the newest at the right.
 fn plot(to: &mut String, title: &str, steps: impl ExactSizeIterator<Item = u64> + Clone) -> fmt::Result {
-    let per_second = |count: u64| count as f64 / STEP.as_secs_f64();
     let most = steps.clone().max().unwrap_or_default();
     let now = steps.clone().last().unwrap_or_default();
     write!(
         to,
-        "<div class=\"plot\"><p><span>{title}</span><span class=\"quiet\">now {:.1}, peak {:.1}</span></p>\
+        "<div class=\"plot\"><p><span>{title}</span><span class=\"quiet\">now {}, peak {}</span></p>\
          <svg viewBox=\"0 0 {SAMPLES} 50\" preserveAspectRatio=\"none\" role=\"img\" aria-label=\"{title}\"><path d=\"",
         per_second(now),
         per_second(most)
@@ -385,13 +394,14 @@ mod tests {
     use super::*;
 
     fn row(name: &str, is_me: bool) -> Row {
-        Row { name: name.into(), agrees: is_me, heard_ms: None, is_me, link: None }
+        Row { name: name.into(), agrees: is_me, heard_ms: None, is_me, connection: None }
     }
 
     fn snapshot(members: Vec<Row>) -> Snapshot {
         let tables = vec![Table { name: "store_keys", free: 1_000, size: 1_000_000 }];
         Snapshot {
             members,
+            databases: vec![3_000, 0, 600],
             counter: -7,
             sizes: Sizes { counters: 1_200, ..Sizes::default() },
             tables,
@@ -404,13 +414,16 @@ mod tests {
             older_member: None,
             primary: None,
             is_missing_primary: false,
+            is_embedded: false,
         }
     }
 
     fn html(snapshot: &Snapshot) -> String {
-        let samples = [Sample { messages: 50, bytes: 0 }, Sample { messages: 10, bytes: 9_000 }].into_iter();
+        let samples =
+            [Sample { commands: 0, messages: 50, bytes: 0 }, Sample { commands: 61_000, messages: 10, bytes: 9_000 }]
+                .into_iter();
         let mut html = String::new();
-        write(&mut html, "n1", snapshot, samples).unwrap();
+        write(&mut html, "n1", snapshot, &Counts::default(), samples).unwrap();
         html
     }
 
@@ -422,10 +435,31 @@ mod tests {
         assert_eq!(html.matches("<tr><td>").count(), 2);
         assert!(html.contains("<dt>Named counters</dt><dd>1,200<") && !html.contains("Named sets"));
         for part in
-            ["unreachable", "this node", ">-7<", "999,000 <small>of 1,000,000<", "now 2.0, peak 10.0", "M118 50v-48.0"]
+            ["unreachable", "this node", ">-7<", "999,000 <small>of 1,000,000<", "now 2, peak 10", "M118 50v-48.0"]
         {
             assert!(html.contains(part), "{part} is not in {html}");
         }
+    }
+
+    #[test]
+    fn the_unnamed_set_and_counter_appear_only_when_they_are_in_use() {
+        let mut node = snapshot(vec![row("n1", true)]);
+        node.tables.push(Table { name: "set_values", free: 100, size: 100 });
+        node.counter = 0;
+        assert!(!html(&node).to_lowercase().contains("unnamed"));
+        (node.tables[1].free, node.counter) = (98, 5);
+        let html = html(&node);
+        assert!(html.contains("unnamed set</dt><dd>2 <small>of 100<") && html.contains("Unnamed counter</dt><dd>5<"));
+    }
+
+    #[test]
+    fn only_the_service_has_figures_for_redis_clients() {
+        let mut node = snapshot(vec![row("n1", true)]);
+        assert!(html(&node).contains("<dt>Commands per second</dt><dd>12,200<"));
+        assert!(html(&node).contains("now 12,200, peak 12,200"));
+        node.is_embedded = true;
+        let html = html(&node);
+        assert!(!html.contains("Redis") && !html.contains("Commands") && html.contains("Evictions"), "{html}");
     }
 
     #[test]
@@ -445,7 +479,7 @@ mod tests {
         for (fault, part) in faults.iter().zip([
             "<b>Not ready for clients:</b> still joining",
             "n2, n3, n4, n5, n6, n7, n8, n9, n10, n11, 8 more.",
-            "<b>Full:</b> 1,000,000 of 1,000,000 keys",
+            "<b>Full:</b> 1,000,000 of 1,000,000 entries",
             "90 s behind",
             "<b>Rejected:</b> entries from other members because a table is full",
         ]) {

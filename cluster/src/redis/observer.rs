@@ -6,7 +6,7 @@ use super::parser::Args;
 use super::refusals::listed;
 use super::stats::{SLOW_COMMAND, Timer};
 use super::table::{Class, Command, Handler, lookup};
-use crate::counts::OTHER_COMMAND;
+use crate::counts::{Count, OTHER_COMMAND};
 use crate::status::LEVEL_1_VALUE_BYTES_MAX;
 
 /// Runs a handler, and counts its refusal, or its hits and misses.
@@ -18,14 +18,15 @@ pub(super) fn observe(cx: &mut Context<'_, '_>, command: &Command, handler: Hand
     let allowed = if is_large { args.skip(1).try_for_each(|argument| cx.allow_value(argument.len())) } else { Ok(()) };
     allowed.and_then(|()| handler(cx, args)).inspect_err(|error| record_refusal(cx.shared, cx.client, args, error))?;
     if command.class == Class::Read && !command.is_scripting() {
-        let stats = &cx.shared.stats;
+        let counts = cx.shared.handle.counts();
         // A value in the reply saves a second lookup.
         if matches!(cx.out.bytes.get(start..), Some([b'$', b'1'..=b'9', ..])) && command.has_one_key() {
-            stats.hits.add(1);
+            counts.one_in_replica_task(Count::RedisHit);
             return Ok(());
         }
         for name in command.keys(args) {
-            (if cx.tx.get(&cx.key(name)).is_some() { &stats.hits } else { &stats.misses }).add(1);
+            let is_hit = cx.tx.get(&cx.key(name)).is_some();
+            counts.one_in_replica_task(if is_hit { Count::RedisHit } else { Count::RedisMiss });
         }
     }
     Ok(())

@@ -61,8 +61,6 @@ pub(super) struct SlowCommand {
 pub(super) struct Stats {
     /// By the id in the command table.
     pub(super) commands: Vec<CommandStats>,
-    pub(super) hits: Tally,
-    pub(super) misses: Tally,
     /// A copy of the core's count, which a transaction cannot read.
     pub(super) expired: Tally,
     pub(super) input_bytes: AtomicU64,
@@ -84,8 +82,6 @@ impl Stats {
         let of = |name| CommandStats { is_sampled: SAMPLED_COMMANDS.contains(&name), ..Default::default() };
         Self {
             commands: commands.map(of).collect(),
-            hits: Tally::default(),
-            misses: Tally::default(),
             expired: Tally::default(),
             input_bytes: 0.into(),
             output_bytes: 0.into(),

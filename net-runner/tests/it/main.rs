@@ -18,5 +18,6 @@ mod redis_limits;
 mod requests;
 mod secrets;
 mod service;
+mod status_page;
 mod support;
 mod typed;

@@ -132,16 +132,15 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
             field("aof_rewrite_in_progress", &0);
         }
         "Stats" => {
-            let totals = [Count::RedisRead, Count::RedisWrite, Count::RedisOther].map(|count| counts.get(count));
             field("total_connections_received", &counts.get(Count::RedisAccepted));
-            field("total_commands_processed", &totals.iter().sum::<u64>());
-            field("instantaneous_ops_per_sec", &stats.rate(totals.iter().sum()));
+            field("total_commands_processed", &counts.redis_commands());
+            field("instantaneous_ops_per_sec", &stats.rate(counts.redis_commands()));
             let errors = counts.all().filter(|((metric, _), _)| *metric == "redis_errors");
             field("total_error_replies", &errors.map(|(_, count)| count).sum::<u64>());
             field("total_net_input_bytes", &stats.input_bytes.load(Relaxed));
             field("total_net_output_bytes", &stats.output_bytes.load(Relaxed));
-            field("keyspace_hits", &stats.hits.get());
-            field("keyspace_misses", &stats.misses.get());
+            field("keyspace_hits", &counts.get(Count::RedisHit));
+            field("keyspace_misses", &counts.get(Count::RedisMiss));
             field("expired_keys", &stats.expired.get());
             field("rumormill_refused_commands", &counts.refusals().values().sum::<u64>());
             field("rejected_connections", &counts.get(Count::RedisRefused));
