@@ -1,8 +1,9 @@
-//! `rumormill-net demo`: a cluster of three on this machine, which shows what a cluster does.
+//! `rumormill-net demo`: three nodes on this machine, which replicate a session, a counter and a hash.
 //!
 //! Every printed command can be typed as shown, and is followed by its real output.
 
 mod node;
+mod redis;
 
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
@@ -53,7 +54,7 @@ pub fn main(args: &[OsString]) -> Result<(), String> {
         }
         print(
             "\nThe cluster runs until you press Ctrl-C. Meanwhile the commands above work in\n\
-             another terminal, and each node has a page for your browser:\n",
+             another terminal, and each node has a status page:\n",
         )?;
         nodes.iter().try_for_each(|node| print(&format!("  {}  http://{}\n", node.name, node.http)))?;
         stopped.await;
@@ -92,56 +93,62 @@ fn called(program: &OsString) -> &str {
 /// Runs all steps, and returns the nodes.
 async fn show<'f>(folder: &'f Folder, called: &str) -> Result<[Node<'f>; 3], String> {
     let show_start = |node: &Node<'_>| print(&format!("  $ {called} --config {}\n", node.config()));
-    let show = |node: &Node<'_>, command: &str| print(&format!("  $ {called} ctl --node {} {command}\n", node.http));
-    // A write is sent once. A query is repeated until it prints this line.
-    let write = async |node: &Node<'_>, command: &str| {
+    let show = |node: &Node<'_>, command: &str| print(&format!("  $ redis-cli -p {} {command}\n", node.redis.port()));
+    let run = async |node: &Node<'_>, command: &str| {
         show(node, command)?;
-        print(&format!("  {}", node.answer(command).await?))
+        print(&format!("  {}\n", node.call(command).await?))
     };
-    let read = async |node: &mut Node<'_>, command: &str, line: &str| {
+    // Replication is asynchronous, so a read of another node's write is repeated until it has this reply.
+    let read = async |node: &mut Node<'_>, command: &str, reply: &str| {
         show(node, command)?;
-        node.until(command, line).await?;
-        print(&format!("  {line}\n"))
+        node.await_reply(command, reply).await?;
+        print(&format!("  {reply}\n"))
     };
 
     print("Three nodes start on this machine, each in its own process:\n")?;
     let began = Instant::now();
     let mut n1 = Node::start(folder, "n1", None)?;
     show_start(&n1)?;
-    n1.until("health", "n1: the node is a cluster by itself").await?;
+    n1.await_health("the node is a cluster by itself").await?;
     let mut n2 = Node::start(folder, "n2", Some(&n1))?;
     show_start(&n2)?;
     let mut n3 = Node::start(folder, "n3", Some(&n1))?;
     show_start(&n3)?;
     for node in [&mut n1, &mut n2, &mut n3] {
-        node.until("health", &format!("{}: the node is one of 3 members", node.name)).await?;
+        node.await_health("the node is one of 3 members").await?;
+        node.await_reply("PING", "PONG").await?;
     }
-    print(&format!("They are one cluster after {}.\n", since(began)))?;
+    let [p1, p2, p3] = [&n1, &n2, &n3].map(|node| node.redis.port());
+    print(&format!("They formed a cluster in {}. Redis ports: n1 {p1}, n2 {p2}, n3 {p3}.\n", since(began)))?;
 
     sleep(PAUSE).await;
-    print("\nA value is written at n1, and read at n2:\n")?;
-    write(&n1, "add hello").await?;
+    print("\nA session that expires in an hour is written on n1, and read on n2:\n")?;
+    run(&n1, "SET session:42 ada EX 3600").await?;
     let began = Instant::now();
-    read(&mut n2, "set", "hello").await?;
-    print(&format!("n2 had it {} after n1 answered.\n", since(began)))?;
-    n3.until("set", "hello").await?;
+    read(&mut n2, "GET session:42", "\"ada\"").await?;
+    let delay = since(began);
+    run(&n2, "TTL session:42").await?;
+    print(&format!("The session reached n2 within {delay}.\n"))?;
+    n3.await_reply("GET session:42", "\"ada\"").await?;
 
     sleep(PAUSE).await;
-    print("\nn3 is killed, and the others keep accepting writes:\n")?;
+    print("\nn3 is killed. n1 and n2 keep accepting writes, here to a counter and a hash:\n")?;
     print(&format!("  $ kill -9 {}\n", n3.id()))?;
     n3.kill()?;
-    write(&n1, "counter 5").await?;
-    write(&n2, "put lamp on").await?;
+    run(&n1, "INCRBY visits 5").await?;
+    n2.await_reply("GET visits", "\"5\"").await?;
+    run(&n2, "INCRBY visits 2").await?;
+    run(&n2, "HSET user:ada name Ada plan free").await?;
 
     sleep(PAUSE).await;
-    print("\nn3 starts again. It still has hello, and gets the rest from the others:\n")?;
+    print("\nn3 restarts. It loads the session from its disk, and gets the rest from the others:\n")?;
     let began = Instant::now();
     n3.restart()?;
     show_start(&n3)?;
-    read(&mut n3, "set", "hello").await?;
-    read(&mut n3, "counter", "5").await?;
-    read(&mut n3, "get lamp", "on").await?;
-    print(&format!("n3 had everything {} after its start.\n", since(began)))?;
+    read(&mut n3, "GET session:42", "\"ada\"").await?;
+    read(&mut n3, "GET visits", "\"7\"").await?;
+    read(&mut n3, "HGET user:ada plan", "\"free\"").await?;
+    print(&format!("n3 caught up within {} of its start.\n", since(began)))?;
     Ok([n1, n2, n3])
 }
 
@@ -149,11 +156,10 @@ async fn show<'f>(folder: &'f Folder, called: &str) -> Result<[Node<'f>; 3], Str
 fn show_next(called: &str) -> Result<(), String> {
     print(&format!(
         "
-This cluster again, to play with it until you press Ctrl-C:
+To try this cluster yourself, keep it running:
   $ {called} demo --keep-running
-A node of your own, with a page for your browser at http://127.0.0.1:7118:
-  $ {called} new-secret > secret
-  $ {called} --name n1 --secret-file secret --data-dir data
+To start a single node, with a status page at http://127.0.0.1:7118:
+  $ {called} --name n1 --redis 6379 --data-dir data
 "
     ))
 }

@@ -9,9 +9,10 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use toml::Table;
 
+use super::redis;
 use crate::ctl;
 use rumormill_cluster::runner::identity::new_secret;
 
@@ -60,19 +61,20 @@ pub(super) struct Node<'f> {
     pub(super) name: &'static str,
     /// The address for other nodes.
     gossip: SocketAddr,
-    /// The address for clients.
     pub(super) http: SocketAddr,
+    pub(super) redis: SocketAddr,
     process: Child,
 }
 
 impl<'f> Node<'f> {
     /// Starts a node, which joins the other node's cluster if one is given.
     pub(super) fn start(folder: &'f Folder, name: &'static str, other: Option<&Self>) -> Result<Self, String> {
-        let (gossip, http) = free_ports().map_err(|error| format!("127.0.0.1 has no free port: {error}"))?;
+        let [gossip, http, redis] = free_ports().map_err(|error| format!("127.0.0.1 has no free port: {error}"))?;
         let options = [
             ("name", name.to_owned()),
             ("listen", gossip.to_string()),
             ("http", http.to_string()),
+            ("redis", redis.to_string()),
             ("secret_file", folder.path("secret")),
             ("data_dir", folder.path("data")),
         ];
@@ -81,7 +83,7 @@ impl<'f> Node<'f> {
             options.into_iter().chain(join).map(|(key, value)| (key.to_owned(), value.into())).collect();
         let path = config(folder, name);
         fs::write(&path, options.to_string()).map_err(|error| format!("{path}: {error}"))?;
-        Ok(Self { folder, name, gossip, http, process: spawn(folder, name)? })
+        Ok(Self { folder, name, gossip, http, redis, process: spawn(folder, name)? })
     }
 
     /// The node's configuration file.
@@ -106,16 +108,32 @@ impl<'f> Node<'f> {
         Ok(())
     }
 
-    /// The output of a `ctl` command for this node.
-    pub(super) async fn answer(&self, command: &str) -> Result<String, String> {
-        ctl::answer(&self.http.to_string(), command).await.map_err(|why| format!("{}: {why}", self.name))
+    /// Sends a Redis command, and returns what `redis-cli` would print.
+    pub(super) async fn call(&self, command: &str) -> Result<String, String> {
+        let reply = timeout(TIMEOUT, redis::call(self.redis, command)).await.unwrap_or_else(|late| Err(late.into()));
+        reply.map_err(|why| format!("{}: {command}: {why}", self.name))
     }
 
-    /// Repeats a `ctl` command until it prints this line.
-    pub(super) async fn until(&mut self, command: &str, line: &str) -> Result<(), String> {
+    /// Repeats a Redis command until it has this reply.
+    pub(super) async fn await_reply(&mut self, command: &str, reply: &str) -> Result<(), String> {
+        self.until(command, reply, async |node| node.call(command).await).await
+    }
+
+    /// Waits until `ctl health` describes the node like this.
+    pub(super) async fn await_health(&mut self, detail: &str) -> Result<(), String> {
+        let line = format!("{}: {detail}", self.name);
+        self.until("ctl health", &line, async |node| ctl::answer(&node.http.to_string(), "health").await).await
+    }
+
+    async fn until(
+        &mut self,
+        command: &str,
+        line: &str,
+        run: impl AsyncFn(&Self) -> Result<String, String>,
+    ) -> Result<(), String> {
         let began = Instant::now();
         let why = loop {
-            let answer = self.answer(command).await.unwrap_or_else(|why| why);
+            let answer = run(self).await.unwrap_or_else(|why| why);
             if answer.trim_end() == line {
                 return Ok(());
             }
@@ -123,7 +141,7 @@ impl<'f> Node<'f> {
                 break format!("{} has exited ({status})", self.name);
             }
             if began.elapsed() > TIMEOUT {
-                break format!("`ctl {command}` should print {line:?}, but printed {:?}", answer.trim_end());
+                break format!("`{command}` should print {line:?}, but printed {:?}", answer.trim_end());
             }
             sleep(POLL_INTERVAL).await;
         };
@@ -154,10 +172,11 @@ fn log(folder: &Folder, name: &str) -> String {
     folder.path(&format!("{name}.log"))
 }
 
-/// A free port for nodes and one for clients.
-fn free_ports() -> io::Result<(SocketAddr, SocketAddr)> {
+/// One free UDP port and two free TCP ports.
+fn free_ports() -> io::Result<[SocketAddr; 3]> {
     let any = (Ipv4Addr::LOCALHOST, 0);
-    Ok((UdpSocket::bind(any)?.local_addr()?, TcpListener::bind(any)?.local_addr()?))
+    let (http, redis) = (TcpListener::bind(any)?, TcpListener::bind(any)?);
+    Ok([UdpSocket::bind(any)?.local_addr()?, http.local_addr()?, redis.local_addr()?])
 }
 
 fn spawn(folder: &Folder, name: &str) -> Result<Child, String> {

@@ -39,20 +39,22 @@ fn the_demo_ignores_the_environment_and_cleans_up() {
     for part in [
         "Three nodes start",
         "n3.toml\n",
-        "They are one cluster after ",
-        " add hello\n  ok\n",
-        " set\n  hello\n",
-        "n2 had it ",
+        "They formed a cluster in ",
+        " SET session:42 ada EX 3600\n  OK\n",
+        " GET session:42\n  \"ada\"\n",
+        " TTL session:42\n  (integer) 3",
+        "The session reached n2 ",
         "kill -9 ",
-        " counter 5\n  ok\n",
-        " put lamp on\n  ok\n",
-        "n3 starts again",
-        " set\n  hello\n",
-        " counter\n  5\n",
-        " get lamp\n  on\n",
-        "n3 had everything ",
+        " INCRBY visits 5\n  (integer) 5\n",
+        " INCRBY visits 2\n  (integer) 7\n",
+        " HSET user:ada name Ada plan free\n  (integer) 2\n",
+        "n3 restarts",
+        " GET session:42\n  \"ada\"\n",
+        " GET visits\n  \"7\"\n",
+        " HGET user:ada plan\n  \"free\"\n",
+        "n3 caught up ",
         "demo --keep-running\n",
-        "new-secret > secret\n",
+        "--redis 6379 --data-dir data\n",
     ] {
         let at = rest.find(part).unwrap_or_else(|| panic!("{part:?} is missing, or not at its place, in\n{text}"));
         rest = &rest[at + part.len()..];
@@ -81,7 +83,7 @@ fn a_failed_demo_reports_the_cause_and_the_node_log() {
 #[test]
 fn a_stopped_or_killed_demo_leaves_no_process() {
     for (signal, last_line, code) in [
-        ("-INT", "They are one cluster", Some(1)),
+        ("-INT", "They formed a cluster", Some(1)),
         ("-INT", "  n3  http://", Some(0)),
         ("-HUP", "  n3  http://", Some(0)),
         ("-KILL", "  n3  http://", None),
