@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::builder::TypedValueParser as _;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _, Parser, ValueEnum};
 use tokio::runtime::{Builder, Runtime};
 
@@ -27,9 +27,9 @@ use rumormill_cluster::runner::protocol;
 /// The variable with the secret itself. It has no flag, because other users can read a process's arguments.
 const SECRET: &str = "RUMORMILL_SECRET";
 /// The first line of `--help`.
-const ABOUT: &str = "Runs one node of a replicated key-value store with counters and sets";
+const ABOUT: &str = "Runs one node of a replicated key-value store for Redis and HTTP clients";
 const MORE: &str = "Other commands:
-  rumormill-net demo        Demonstrates a local cluster in a few seconds
+  rumormill-net demo        Runs a short demonstration with three local nodes
   rumormill-net ctl         Queries and changes a running node
   rumormill-net new-secret  Generates a cluster secret or a node's private key
   rumormill-net public-key  Prints a node's public key for --peer
@@ -39,8 +39,8 @@ Every option can also be set by its environment variable, or in the --config fil
 
 Durations may have a unit: 250ms, 30s, 5m, 1h or 7d. A bare number is seconds, or milliseconds for options that end in -ms";
 
-/// The sections of `--help` with their options, in order. All other options are capacities.
-const SECTIONS: [(&str, &[&str]); 7] = [
+/// The sections of `--help` with their options, in order. All other options are capacities, which precede [`RARE`].
+const SECTIONS: [(&str, &[&str]); 8] = [
     ("Node", &["name", "data-dir", "max-memory", "eviction", "config", "label", "threads", "log", "log-format"]),
     (
         "Cluster",
@@ -57,7 +57,7 @@ const SECTIONS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Authentication between nodes", &["secret-file", "key-file", "peer"]),
-    ("Clients", &["http", "http-name", "tokens-file", "tls-cert-file", "tls-key-file", "socket"]),
+    ("HTTP and client authentication", &["http", "http-name", "tokens-file", "tls-cert-file", "tls-key-file"]),
     (
         "Redis clients",
         &[
@@ -71,15 +71,71 @@ const SECTIONS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Gossip", &["profile", "strategy", "gossip-interval-ms", "fanout", "max-clock-ahead-ms"]),
-    (DEBUGGING, &["workload", "form", "seed", "incarnation"]),
+    (RARE[0], &["form", "seed", "incarnation"]),
+    (RARE[1], &["socket", "workload", "max-values", "max-set-text-bytes", "max-payload-bytes"]),
 ];
-/// This section comes last, and `-h` omits it.
-const DEBUGGING: &str = "Maelstrom and debugging";
+/// These sections come last, and `-h` omits them.
+const RARE: [&str; 2] = ["Debugging", "Maelstrom interface (the unnamed set and counter, /store and /lines)"];
 
-fn eviction_parser() -> impl clap::builder::TypedValueParser<Value = Policy> {
-    use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+/// Help for the options of the `rumormill` program that have another meaning or default in the service, by id.
+const SERVICE_HELP: [(&str, &str); 10] = [
+    ("strategy", "Gossip strategy [default: set by --profile]"),
+    (
+        "gossip_interval_ms",
+        "Time between two gossip rounds, or between two flushes with strategy relay, 1 to 60000 [default: set by \
+         --profile]",
+    ),
+    (
+        "feature_level",
+        "Highest feature level that this node allows, 0 to 2. The cluster switches to a level once all members allow \
+         it, and cannot switch back. Lower it only to keep a downgrade possible: see \
+         docs/operating/upgrading.md#feature-levels [default: 2]",
+    ),
+    (
+        "max_keys",
+        "Maximum number of keys, 1 to 16777216. With this option, each field of a hash and each member of a set counts \
+         as a key [default: set by --max-memory; small 256, tiny 16]",
+    ),
+    (
+        "max_store_text_bytes",
+        "Maximum total size of all keys and values, 0 to 2147483648 [default: set by --max-memory; small 32768, tiny \
+         768]",
+    ),
+    (
+        "max_text_bytes",
+        "Maximum size of a key or value that is written over HTTP, after JSON escaping, 8 to 65536. It does not apply \
+         to Redis clients [default: large 65536, small 64, tiny 24; with large, the lowest limit among the members \
+         applies]",
+    ),
+    ("max_line_bytes", "Maximum size of an HTTP request body or a JSON line, 1024 to 1073741824"),
+    (
+        "max_values",
+        "Maximum number of values in the unnamed set, 1 to 1073741824. Use the same value on all nodes [default: large \
+         1048576, small 4096, tiny 128; with large, at most one per KiB of --max-memory]",
+    ),
+    (
+        "max_set_text_bytes",
+        "Maximum total size of the strings in the unnamed set, 0 to 2147483648. Use the same value on all nodes \
+         [default: large 16777216, small 16384, tiny 512; with large, at most 1/64 of --max-memory]",
+    ),
+    (
+        "max_payload_bytes",
+        "Maximum size of the payload of an `echo` or `txn` reply, 64 to 1073741824 [default: large 524288, small 2048, \
+         tiny 256; with large, a lower --max-text-bytes lowers it, but not below 65536]",
+    ),
+];
+
+fn eviction_parser() -> impl TypedValueParser<Value = Policy> {
+    let describe = |policy: Policy| {
+        PossibleValue::new(policy.name()).help(match policy {
+            Policy::AllKeysLru => "The least recently used keys",
+            Policy::VolatileLru => "The least recently used keys that have a TTL",
+            Policy::VolatileTtl => "The keys that expire first, except recently written ones",
+            _ => "None: a full store rejects writes",
+        })
+    };
     let find = |name: String| Policy::ALL.into_iter().find(|policy| policy.name() == name).unwrap_or_default();
-    PossibleValuesParser::new(Policy::ALL.map(Policy::name)).map(find)
+    PossibleValuesParser::new(Policy::ALL.map(describe)).map(find)
 }
 
 /// The options of a node.
@@ -90,13 +146,13 @@ pub struct ServiceOptions {
     #[arg(short, long, env = "RUMORMILL_NAME", value_parser = name)]
     pub name: String,
 
-    /// Members to join; one that answers is enough. A HOST without a NAME stands for the nodes at all of its addresses.
-    /// All nodes can use the same list: one of the listed nodes starts the cluster if there is none
+    /// Seed nodes through which to join the cluster; one reachable seed is enough. A HOST without a NAME means every node
+    /// that it resolves to. All nodes can use the same list: if no cluster exists yet, one of the seeds starts it
     #[arg(short, long, env = "RUMORMILL_JOIN", value_name = "[NAME@]HOST[:PORT]", value_delimiter = ',', value_parser = seed)]
     pub(crate) join: Vec<Seed>,
 
-    /// UDP address for other nodes. Accepts one IPv4 and one IPv6 address. A node without this option, seeds and a
-    /// secret runs alone and opens no such port
+    /// UDP address for other nodes. Accepts one IPv4 and one IPv6 address. If none of --listen, --join and a secret is
+    /// set, the node runs standalone and does not open this port
     #[arg(
         long,
         env = "RUMORMILL_LISTEN",
@@ -107,7 +163,7 @@ pub struct ServiceOptions {
     )]
     listen: Vec<SocketAddr>,
 
-    /// Address at which other nodes reach this node, if it cannot be detected, as behind port forwarding
+    /// Address at which other nodes reach this node, if it cannot be detected, for example behind port forwarding
     #[arg(long, env = "RUMORMILL_ADVERTISE", value_name = "ADDRESS:PORT", value_delimiter = ',', value_parser = address)]
     advertise: Vec<SocketAddr>,
 
@@ -145,7 +201,7 @@ pub struct ServiceOptions {
     #[arg(long, env = "RUMORMILL_TLS_KEY_FILE", value_name = "FILE")]
     tls_key_file: Option<PathBuf>,
 
-    /// Unix socket for the line protocol
+    /// Unix socket that accepts Maelstrom requests as JSON lines, like POST /lines
     #[arg(long, env = "RUMORMILL_SOCKET", value_name = "PATH")]
     pub(crate) socket: Option<PathBuf>,
 
@@ -154,7 +210,7 @@ pub struct ServiceOptions {
     pub(crate) form: Form,
 
     /// Log format
-    #[arg(long, env = "RUMORMILL_LOG_FORMAT", value_enum, default_value = "text")]
+    #[arg(long, env = "RUMORMILL_LOG_FORMAT", value_enum, default_value = "text", value_name = "FORMAT")]
     pub(crate) log_format: LogFormat,
 
     /// Threads for peers and clients, 1 to 64. One thread uses the least CPU
@@ -173,9 +229,9 @@ pub struct ServiceOptions {
     #[arg(long, env = "RUMORMILL_LABEL", value_name = "NAME=VALUE", value_delimiter = ',')]
     pub(crate) label: Vec<String>,
 
-    /// Evict members that no node has reached for this long, at least 60s. Use it when every instance has a new name. An
-    /// evicted node that is still running rejoins when it reaches the cluster. Without --data-dir, the node also leaves
-    /// the cluster on SIGTERM [default: no eviction]
+    /// Remove members that have been unreachable for this long, at least 60s. Use it when every instance has a new name. A
+    /// removed node that is still running rejoins when it reaches the cluster. Without --data-dir, the node also leaves
+    /// the cluster on SIGTERM [default: never remove them]
     #[arg(long, env = "RUMORMILL_FORGET_AFTER", value_parser = seconds(60..=u64::MAX), value_name = "DURATION")]
     pub(crate) forget_after: Option<Duration>,
 
@@ -193,8 +249,7 @@ pub struct ServiceOptions {
     #[arg(long, env = "RUMORMILL_MAX_MEMORY", value_parser = parse_budget, value_name = "SIZE")]
     max_memory: Option<usize>,
 
-    /// Which keys a write deletes, on all nodes, from 90 % of the capacity: the least recently used ones, the same among
-    /// those with a TTL, or older ones that expire first. Use the same value on all nodes
+    /// Which keys to evict from all nodes once the store is 90 % full. Use the same value on all nodes
     #[arg(long, env = "RUMORMILL_EVICTION", value_parser = eviction_parser(), default_value = "noeviction")]
     #[arg(value_name = "POLICY")]
     pub(crate) eviction: Policy,
@@ -409,52 +464,20 @@ fn command() -> Command {
         None => name,
     });
     // Unlike the stdin node, a service logs by default.
-    let command = command.mut_arg("log", |log| log.default_value("info"));
+    let command = command.mut_arg("log", |log| log.default_value("info").value_name("LEVEL"));
     let command = command.mut_arg("profile", |profile| profile.default_value("adaptive"));
-    let of_profile = |arg: Arg, text: &str| {
-        let text = format!("{text} [default: set by --profile]");
-        arg.help(text.clone()).long_help(text)
-    };
-    let command = command.mut_arg("strategy", |strategy| of_profile(strategy, "Gossip strategy"));
-    let command = command.mut_arg("gossip_interval_ms", |interval| {
-        of_profile(interval, "Time between two gossip rounds, or between two flushes with strategy relay, 1 to 60000")
-    });
     let command = command.mut_arg("gossip_interval_ms", |arg| arg.value_parser(millis(1..=60_000).map(|ms| ms as u32)));
     let command = command.mut_arg("max_clock_ahead_ms", |arg| arg.value_parser(millis(0..=31_536_000_000)));
-    // The service raises these two defaults of the `large` profile.
-    let command = command.mut_arg("max_text_bytes", |arg| {
-        with_default(arg, "large 65536, small 64, tiny 24; with large, the lowest limit among the members applies")
-    });
-    let command = command.mut_arg("max_payload_bytes", |arg| {
-        with_default(
-            arg,
-            "large 524288, small 2048, tiny 256; with large, a lower --max-text-bytes lowers it, but not below 65536",
-        )
-    });
-    let command = command
-        .mut_arg("max_keys", |arg| with_default(arg, "set by --max-memory; small 256, tiny 16"))
-        .mut_arg("max_store_text_bytes", |arg| with_default(arg, "set by --max-memory; small 32768, tiny 768"))
-        .mut_arg("max_values", |arg| {
-            with_default(arg, "large 1048576, small 4096, tiny 128; with large, at most one per KiB of --max-memory")
-        })
-        .mut_arg("max_set_text_bytes", |arg| {
-            with_default(arg, "large 16777216, small 16384, tiny 512; with large, at most 1/64 of --max-memory")
-        });
-    in_sections(command)
-}
-
-/// Replaces the default that an option's help text states.
-fn with_default(arg: Arg, default: &str) -> Arg {
-    let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
-    let help = format!("{}[default: {default}]", help.split("[default:").next().unwrap_or_default());
-    arg.help(help).long_help(None)
+    let command = command.mut_arg("capacity_profile", |arg| arg.value_name("PROFILE"));
+    let reword = |command: Command, (id, help)| command.mut_arg(id, |arg| arg.help(help).long_help(None));
+    in_sections(SERVICE_HELP.into_iter().fold(command, reword))
 }
 
 /// Sorts the options into [`SECTIONS`].
 fn in_sections(command: Command) -> Command {
     let position = |arg: &Arg| {
         let find = |(section, (heading, names)): (usize, (&'static str, &[&str]))| {
-            let section = if heading == DEBUGGING { usize::MAX } else { section };
+            let section = if RARE.contains(&heading) { SECTIONS.len() + section } else { section };
             Some((section, heading, names.iter().position(|name| arg.get_long() == Some(name))?))
         };
         SECTIONS.into_iter().enumerate().find_map(find)
@@ -464,7 +487,9 @@ fn in_sections(command: Command) -> Command {
     // clap prints headings in the order of the arguments, and `mut_arg` moves an argument to the end.
     args.into_iter().fold(command, |command, (position, id)| {
         command.mut_arg(id, |arg| match position {
-            Some((_, heading, at)) => arg.help_heading(heading).display_order(at).hide_short_help(heading == DEBUGGING),
+            Some((_, heading, at)) => {
+                arg.help_heading(heading).display_order(at).hide_short_help(RARE.contains(&heading))
+            }
             None => arg,
         })
     })
@@ -505,8 +530,12 @@ mod tests {
     fn the_help_is_grouped_and_states_the_defaults_in_force() {
         let (short, long) = (command().render_help().to_string(), command().render_long_help().to_string());
         let headings: Vec<_> = long.lines().filter(|line| line.ends_with(':') && !line.starts_with(' ')).collect();
-        assert_eq!((headings[1], headings[headings.len() - 2]), ("Node:", "Maelstrom and debugging:"), "{headings:?}");
-        assert!(long.contains("--workload") && !short.contains("--workload"));
+        assert_eq!((headings[1], headings[headings.len() - 2]), ("Node:", &*format!("{}:", RARE[1])), "{headings:?}");
+        let (before, maelstrom) = long.split_once(RARE[1]).unwrap();
+        for part in ["--workload", "--socket", "--max-values", "--max-set-text-bytes", "--max-payload-bytes", "unnamed"]
+        {
+            assert!(maelstrom.contains(part) && !before.contains(part) && !short.contains(part), "{part}");
+        }
         let command = command();
         assert!(command.get_arguments().all(|arg| arg.get_help_heading().is_some()));
         let matches = command.clone().get_matches_from(["x", "--name", "n1"]);

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Checks every page: no line is longer than 100 columns, and every link inside the repository has a target. Pages that sources name
-have to exist too.
+have to exist too, with their anchors.
 
     testing/checks/markdown/run.py [PAGE…]          the status is 1 when something is wrong
     testing/checks/markdown/run.py --fix [PAGE…]    breaks the lines of paragraphs, list items and quotes anew
@@ -173,12 +173,13 @@ def dead_links(page):
 
 
 def gone_pages():
-    """Places in the sources that name a page which is not there."""
-    found = subprocess.run(["git", "grep", "-noE", r"docs/[A-Za-z0-9/-]+\.md", "--", ":!*.md", ":!testing/checks/released/0.*"], cwd=ROOT, capture_output=True, text=True).stdout
+    """Places in the sources that name a page or an anchor which does not exist."""
+    found = subprocess.run(["git", "grep", "-noE", r"docs/[A-Za-z0-9/_-]+\.md(#[a-z0-9_-]+)?", "--", ":!*.md", ":!testing/checks/released/0.*"], cwd=ROOT, capture_output=True, text=True).stdout
     for line in found.splitlines():
-        file, number, page = line.split(":")
-        if not (ROOT / page).exists():
-            yield f"{file}:{number}: there is no {page}"
+        file, number, link = line.split(":")
+        page, _, anchor = link.partition("#")
+        if not (ROOT / page).exists() or anchor and anchor not in anchors(ROOT / page):
+            yield f"{file}:{number}: there is no {link}"
 
 
 def pages():
