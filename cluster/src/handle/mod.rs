@@ -45,11 +45,6 @@ const CENSUS_STEPS: usize = 128;
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const COMMAND_QUEUE_CAPACITY: usize = QUEUED_WRITES_MAX + OPEN_BATCHES_MAX;
 
-/// Call this between the steps of a long operation. Otherwise the runtime polls the sockets only every few dozen steps.
-pub(crate) async fn yield_to_clients() {
-    tokio::task::yield_now().await;
-}
-
 /// Whether a request changes the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -319,6 +314,17 @@ impl Handle {
         self.run(Queue::Reads, read).await
     }
 
+    /// Like [`Handle::read_keyspace`], for one step of a long read. It then yields, because the runtime would otherwise
+    /// poll the sockets only every few dozen steps.
+    pub(crate) async fn read_step<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(&mut Member<Heap>, &mut Keyspace, Now) -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        let result = self.read_keyspace(step).await;
+        tokio::task::yield_now().await;
+        result
+    }
+
     async fn run<T: Send + 'static>(
         &self,
         queue: Queue,
@@ -344,14 +350,13 @@ impl Handle {
         loop {
             steps += 1;
             let is_last = steps >= CENSUS_STEPS || started.elapsed() >= CENSUS_TIMEOUT;
-            let step = self.read_keyspace(move |member, keyspace, now| {
+            let step = self.read_step(move |member, keyspace, now| {
                 let census = keyspace.census();
                 census.step(member, now).or_else(|| census.latest().filter(|_| is_last))
             });
             if let Some(sizes) = step.await? {
                 return Ok(sizes);
             }
-            yield_to_clients().await;
         }
     }
 

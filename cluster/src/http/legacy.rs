@@ -15,7 +15,7 @@ use super::problem::{HOW_BYTES_COUNT, Problem};
 use super::request::{PAGE, PAGE_MAX, flag, number};
 use super::response::{self, json, push_entry};
 use super::{App, Reply};
-use crate::handle::{Access, yield_to_clients};
+use crate::handle::Access;
 use crate::keyspace::json::{total, value};
 use crate::keyspace::{Budget, Stored, plain_entry, slot_count};
 use crate::replica::{Op, OpError};
@@ -135,7 +135,7 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
     loop {
         // One entry more than the page needs shows whether there is another page.
         let wanted = if page.limit > 0 { skipped + page.limit + 1 - len } else { 0 };
-        let step = app.handle.read(move |member, now| {
+        let step = app.handle.read_step(move |member, _, now| {
             let entry = |slot| plain_entry(member, now, slot, |key, new, stamp_us| (slot, entry(key, new, stamp_us)));
             let slots = Budget::slots(member, first, true);
             let next = Some(slots.end).filter(|end| *end < slot_count(member));
@@ -154,7 +154,6 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
         }
         let Some(next) = next.filter(|_| page.limit > 0) else { return Ok(response::page(entries, count, None)) };
         first = next;
-        yield_to_clients().await;
     }
 }
 

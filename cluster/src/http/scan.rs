@@ -7,7 +7,6 @@ use rumormill_core::{Member, Now, Value};
 use serde_json::{Value as Json, json};
 
 use super::App;
-use crate::handle::yield_to_clients;
 use crate::keyspace::json::{content, field, size, summary, total};
 use crate::keyspace::{Budget, Content, CounterInfo, KeyInfo, Keyspace, List, Name, RESERVED, written_ttl_ms};
 use crate::replica::OpError;
@@ -134,10 +133,7 @@ impl Scan {
             (scan.step(from, limit, member, keyspace, now), scan)
         };
         let entries: Vec<_>;
-        (entries, *self) = app.handle.read_keyspace(step).await?;
-        if self.next.is_some() {
-            yield_to_clients().await;
-        }
+        (entries, *self) = app.handle.read_step(step).await?;
         Ok(Some(entries.iter().map(Json::to_string).collect()))
     }
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::request::{number, parameters, query};
 use super::response::json;
 use super::{App, Reply};
-use crate::handle::{Handle, yield_to_clients};
+use crate::handle::Handle;
 use crate::keyspace::{Usage, UsageScan};
 use crate::metrics::tables;
 use crate::replica::OpError;
@@ -38,12 +38,11 @@ pub(super) struct Scans {
 async fn scan(handle: &Handle, below: &str, limit: usize) -> Result<Usage, OpError> {
     let mut scan = UsageScan::new(below);
     loop {
-        let (is_complete, advanced) = handle.read(move |member, now| (scan.step(member, now), scan)).await?;
+        let (is_complete, advanced) = handle.read_step(move |member, _, now| (scan.step(member, now), scan)).await?;
         if is_complete {
             return Ok(advanced.finish(limit));
         }
         scan = advanced;
-        yield_to_clients().await;
     }
 }
 
