@@ -230,3 +230,11 @@ const _: () = {
     is_shared::<(Node, Member, Map<Local>, Set<Local>, Counter, Builder, Error, PendingWrite)>();
     is_shared::<(Watch<Local>, Iter<Local>)>();
 };
+
+/// Released versions have these auto traits, which a field with a lock of Tokio would remove.
+const _: () = {
+    const fn is_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    is_unwind_safe::<(Map<String>, Set<String>, Counter)>();
+    #[cfg(not(feature = "http"))]
+    is_unwind_safe::<Node>();
+};

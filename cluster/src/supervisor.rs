@@ -41,7 +41,6 @@ const STAGED_BYTES: usize = 48 << 20;
 const READ_QUEUE_CAPACITY: usize = 4_096;
 const NETWORK_QUEUE_CAPACITY: usize = 64;
 const PEER_COMMAND_QUEUE_CAPACITY: usize = 64;
-const STREAM_QUEUE_CAPACITY: usize = 64;
 /// Events queued per subscriber of `/changes`.
 const EVENT_QUEUE_CAPACITY: usize = 1_024;
 /// The time that shutdown may take beyond the hand-over timeout.
@@ -167,7 +166,6 @@ impl Supervisor {
         let (reads, read_queue) = mpsc::channel(READ_QUEUE_CAPACITY);
         let (network, network_queue) = mpsc::channel(NETWORK_QUEUE_CAPACITY);
         let (peer_commands, peer_command_queue) = mpsc::channel(PEER_COMMAND_QUEUE_CAPACITY);
-        let (streams, stream_queue) = mpsc::channel(STREAM_QUEUE_CAPACITY);
         let (disk_lease, disk_released) = mpsc::channel(1);
         let events = broadcast::Sender::new(EVENT_QUEUE_CAPACITY);
 
@@ -187,7 +185,6 @@ impl Supervisor {
             commands: commands.clone(),
             reads,
             peer_commands,
-            streams: stream_queue.into(),
             open_batches: Arc::new(OpenBatches::new()),
             index: Arc::new(Index::new(config.is_embedded, config.clock)),
             events: events.clone(),
@@ -213,7 +210,7 @@ impl Supervisor {
         };
         let messenger = Arc::clone(&shared.messenger);
         let peer_wiring =
-            peers::Wiring { status, publisher: peer_status, identity, network, commands, streams, messenger, events };
+            peers::Wiring { status, publisher: peer_status, identity, network, commands, messenger, events };
         let (born, folder) = (member.config().incarnation, disk.folder().map(Into::into));
         let has_data = member.replica().causality.rows.iter().any(|(_, row)| row.highest() > 0);
         let start = peers::Start { born, has_data, folder };

@@ -26,6 +26,7 @@ use crate::messages::Messenger;
 use crate::peers::{ConnectionInfo, PeerCommand};
 use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, Queue, WriteResult};
 use crate::status::{Health, NotReady, Phase, Status};
+#[cfg(feature = "redis")]
 use crate::transport::Stream;
 
 pub use copies::Required;
@@ -43,6 +44,8 @@ const QUEUED_WRITES_MAX: usize = 16_384;
 /// The steps and the time that one call of [`Handle::sizes`] spends if it can fall back on a recent result.
 const CENSUS_STEPS: usize = 128;
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
+#[cfg(feature = "redis")]
+const STREAM_QUEUE_CAPACITY: usize = 64;
 pub(crate) const COMMAND_QUEUE_CAPACITY: usize = QUEUED_WRITES_MAX + OPEN_BATCHES_MAX;
 
 /// Whether a request changes the state.
@@ -86,10 +89,6 @@ pub(crate) struct Submitted {
 #[derive(Clone)]
 pub struct Handle(pub(crate) Arc<Shared>);
 
-// The library's released types are unwind safe. Tokio's mutex does not declare that, but here it only guards a channel.
-impl std::panic::UnwindSafe for Handle {}
-impl std::panic::RefUnwindSafe for Handle {}
-
 pub(crate) struct Shared {
     pub(crate) status: Status,
     /// [`Queue::Writes`].
@@ -97,9 +96,6 @@ pub(crate) struct Shared {
     /// [`Queue::Reads`].
     pub(crate) reads: mpsc::Sender<Command>,
     pub(crate) peer_commands: mpsc::Sender<PeerCommand>,
-    /// The streams that peers have opened.
-    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end forwards clients"))]
-    pub(crate) streams: tokio::sync::Mutex<mpsc::Receiver<Stream>>,
     pub(crate) open_batches: Arc<OpenBatches<WriteResult>>,
     pub(crate) index: Arc<Index>,
     pub(crate) events: broadcast::Sender<Arc<str>>,
@@ -414,10 +410,12 @@ impl Handle {
         stream.await.ok()
     }
 
-    /// The next stream that a peer has opened, or `None` once the node has stopped.
+    /// Lets peers open streams to this node, and returns their queue. It closes when the node has stopped.
     #[cfg(feature = "redis")]
-    pub(crate) async fn accept_stream(&self) -> Option<Stream> {
-        self.0.streams.lock().await.recv().await
+    pub(crate) async fn accept_streams(&self) -> mpsc::Receiver<Stream> {
+        let (sender, streams) = mpsc::channel(STREAM_QUEUE_CAPACITY);
+        let _ = self.0.peer_commands.send(PeerCommand::AcceptStreams(sender)).await;
+        streams
     }
 
     fn sender(&self, queue: Queue) -> &mpsc::Sender<Command> {

@@ -66,6 +66,9 @@ pub(crate) enum PeerCommand {
     /// Opens a byte stream to a member that claims to be the Redis primary.
     #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end forwards clients"))]
     OpenStream(Arc<str>, oneshot::Sender<Stream>),
+    /// Sends the streams that peers open to this queue. Until then, their tunnels are refused.
+    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end serves forwarded clients"))]
+    AcceptStreams(mpsc::Sender<Stream>),
     List(oneshot::Sender<Vec<ConnectionInfo>>),
     /// Sends what is queued, closes all connections, and ends the task.
     Stop,
@@ -139,8 +142,6 @@ pub(crate) struct Wiring {
     pub(crate) identity: watch::Receiver<Identity>,
     pub(crate) network: mpsc::Sender<NetworkEvent>,
     pub(crate) commands: mpsc::Sender<Command>,
-    /// The streams that peers open.
-    pub(crate) streams: mpsc::Sender<Stream>,
     pub(crate) messenger: Arc<Messenger>,
     /// The subscribers of `/changes`, who also learn of changes in reachability.
     pub(crate) events: broadcast::Sender<Arc<str>>,
@@ -158,6 +159,8 @@ pub(crate) struct PeerManager<T: Transport> {
     connections_max: usize,
     /// By peer, and by whether this node has dialed.
     tunnels: HashMap<(Arc<str>, bool), tunnel::Tunnel>,
+    /// See [`PeerCommand::AcceptStreams`].
+    streams: Option<mpsc::Sender<Stream>>,
     /// The id of the latest connection; 0 before the first.
     last_id: u64,
     dials: HashMap<Arc<str>, dialer::Dial>,
@@ -203,6 +206,7 @@ impl<T: Transport> PeerManager<T> {
             connections: HashMap::new(),
             connections_max: 2 * live_nodes,
             tunnels: HashMap::new(),
+            streams: None,
             last_id: 0,
             dials: HashMap::new(),
             dial_permits: Arc::new(Semaphore::new(CONCURRENT_DIALS)),
@@ -265,6 +269,7 @@ impl<T: Transport> PeerManager<T> {
                         self.check_cluster_name(name, host, reply);
                     }
                     Some(PeerCommand::OpenStream(peer, reply)) => self.open_stream(peer, reply),
+                    Some(PeerCommand::AcceptStreams(streams)) => self.streams = Some(streams),
                     Some(PeerCommand::List(reply)) => drop(reply.send(self.list())),
                     Some(PeerCommand::Stop) | None => return self.stop().await,
                 },

@@ -106,8 +106,8 @@ impl<T: Transport> PeerManager<T> {
         if self.connections.get(peer).is_none_or(|established| established.hello.entry.born != born) {
             return connection.close(CloseReason::Stranger);
         }
-        let (reply, streams) = (encode(&self.tunnel_hello(peer)), self.wiring.streams.clone());
-        let connection = Arc::new(connection);
+        let Some(streams) = self.streams.clone() else { return connection.close(CloseReason::Stopping) };
+        let (reply, connection) = (encode(&self.tunnel_hello(peer)), Arc::new(connection));
         let watched = Arc::clone(&connection);
         let accept_all = async move {
             connection.allow_streams();

@@ -188,14 +188,14 @@ impl Router {
     /// Serves the clients that other members forward. Never returns.
     pub(super) async fn serve_forwarded(self: &Arc<Self>) {
         let handle = &self.shared.handle;
-        let mut process = handle.status().watch_process();
+        let (mut streams, mut process) = (handle.accept_streams().await, handle.status().watch_process());
         if !handle.status().role.is_on() && process.wait_for(|now| now.election.primary.is_ok()).await.is_ok() {
             tracing::warn!(
                 "the cluster has a Redis primary, but this node executes its clients' commands itself; set \
                  --redis-primary on all nodes that serve Redis"
             );
         }
-        while let Some(stream) = handle.accept_stream().await {
+        while let Some(stream) = streams.recv().await {
             let router = Arc::clone(self);
             tokio::spawn(async move { router.serve_stream(stream).await });
         }
