@@ -5,19 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
-use super::state_file;
 use crate::protocol::{ADDRESSES_MAX, AddressEntry};
 
 /// In a larger cluster, the remaining members are found through these.
 const NODES_MAX: usize = 4_096;
-/// The file in the node's data directory.
-const FILE: &str = "addresses.json";
 
 #[derive(Clone, Debug, Default)]
 struct Record {
@@ -32,8 +28,6 @@ struct Record {
 pub(super) struct AddressBook {
     own: AddressEntry,
     others: BTreeMap<Arc<str>, Record>,
-    /// The data directory, if there is one.
-    folder: Option<PathBuf>,
     is_saved: bool,
 }
 
@@ -47,16 +41,13 @@ fn put_first(addresses: &mut Vec<SocketAddr>, address: SocketAddr) -> bool {
 }
 
 impl AddressBook {
-    /// Loads the book of a process that started at `born`.
-    pub(super) fn open(name: Arc<str>, born: u64, addresses: Vec<SocketAddr>, folder: Option<PathBuf>) -> Self {
+    /// The book of a process that started at `born`, with the entries that the previous one has saved.
+    pub(super) fn new(name: Arc<str>, born: u64, addresses: Vec<SocketAddr>, saved: Vec<AddressEntry>) -> Self {
         let mut own = AddressEntry { name, born, revision: 0, addresses };
         own.addresses.truncate(ADDRESSES_MAX);
-        let mut book = Self { own, others: BTreeMap::new(), folder, is_saved: true };
-        if let Some(folder) = &book.folder {
-            // Without the file, the node still dials its seeds, and other members dial the node.
-            for entry in state_file::read::<Vec<AddressEntry>>(&folder.join(FILE)) {
-                book.merge(entry);
-            }
+        let mut book = Self { own, others: BTreeMap::new(), is_saved: true };
+        for entry in saved {
+            book.merge(entry);
         }
         book.is_saved = true;
         book
@@ -81,8 +72,8 @@ impl AddressBook {
 
     /// Stores an entry if it is newer than the known one, and returns whether it was.
     pub(super) fn merge(&mut self, mut entry: AddressEntry) -> bool {
-        let has_room = self.others.len() < NODES_MAX || self.others.contains_key(&entry.name);
-        if entry.name == self.own.name || !has_room || crate::identity::check_name(&entry.name).is_err() {
+        let fits = self.others.len() < NODES_MAX || self.others.contains_key(&entry.name);
+        if entry.name == self.own.name || !fits || crate::identity::check_name(&entry.name).is_err() {
             return false;
         }
         entry.addresses.truncate(ADDRESSES_MAX);
@@ -153,32 +144,15 @@ impl AddressBook {
         hash.finalize().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
     }
 
-    /// A snapshot to save, if the book has changed.
-    pub(super) fn unsaved(&mut self) -> Option<Unsaved> {
-        let folder = self.folder.clone().filter(|_| !self.is_saved)?;
-        self.is_saved = true;
-        let all = self.others.keys().cloned().collect();
-        Some(Unsaved { folder, entries: self.entries(&all) })
-    }
-}
-
-#[derive(Debug)]
-pub(super) struct Unsaved {
-    folder: PathBuf,
-    entries: Vec<AddressEntry>,
-}
-
-impl Unsaved {
-    /// Replaces the file atomically. Blocks.
-    pub(super) fn write(self) {
-        state_file::write(&self.folder.join(FILE), &self.entries);
+    /// All entries, if the book has changed since the previous call.
+    pub(super) fn take_unsaved(&mut self) -> Option<Vec<AddressEntry>> {
+        let was_saved = std::mem::replace(&mut self.is_saved, true);
+        (!was_saved).then(|| self.entries(&self.others.keys().cloned().collect()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     fn address(port: u16) -> SocketAddr {
@@ -190,7 +164,7 @@ mod tests {
     }
 
     fn book() -> AddressBook {
-        AddressBook::open("n1".into(), 1, vec![address(1)], None)
+        AddressBook::new("n1".into(), 1, vec![address(1)], Vec::new())
     }
 
     #[test]
@@ -223,27 +197,11 @@ mod tests {
     #[test]
     fn books_with_the_same_members_have_the_same_hash() {
         let members: BTreeSet<Arc<str>> = ["n1".into(), "n2".into()].into();
-        let (mut one, mut other) = (book(), AddressBook::open("n2".into(), 7, vec![address(2)], None));
+        let (mut one, mut other) = (book(), AddressBook::new("n2".into(), 7, vec![address(2)], Vec::new()));
         assert_ne!(one.hash(&members), other.hash(&members));
         one.merge(other.own().clone());
         other.merge(one.own().clone());
         one.merge(entry("no member", 1, 0, 3));
         assert_eq!(one.hash(&members), other.hash(&members));
-    }
-
-    #[test]
-    fn the_book_survives_a_restart_and_tolerates_a_damaged_file() {
-        let folder = std::env::temp_dir().join(format!("rumormill-book-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        let open = || AddressBook::open("n1".into(), 1, Vec::new(), Some(folder.clone()));
-        let mut book = open();
-        book.merge(entry("n2", 1, 0, 2));
-        book.observe(&"n2".into(), address(5));
-        book.unsaved().unwrap().write();
-        assert!(book.unsaved().is_none());
-        assert_eq!(open().addresses("n2"), [address(5), address(2)]);
-        fs::write(folder.join(FILE), "[{").unwrap();
-        assert_eq!(open().addresses("n2"), []);
-        fs::remove_dir_all(folder).unwrap();
     }
 }

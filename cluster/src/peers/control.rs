@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::clock_skew::ClockSample;
@@ -24,12 +23,11 @@ pub(super) struct AddressSync {
     last_sent: Instant,
     /// Since when the address of some member has been unknown.
     incomplete_since: Option<Instant>,
-    pub(super) saving: Option<JoinHandle<()>>,
 }
 
 impl AddressSync {
     pub(super) fn new() -> Self {
-        Self { started: Instant::now(), last_sent: Instant::now(), incomplete_since: None, saving: None }
+        Self { started: Instant::now(), last_sent: Instant::now(), incomplete_since: None }
     }
 
     /// Returns whether `interval` has passed since the last message, and if so, restarts it.
@@ -148,14 +146,6 @@ impl<T: Transport> PeerManager<T> {
             };
             address_book.retain(is_needed);
             dials.retain(|name, dial| dial.is_in_flight || is_needed(name));
-        }
-    }
-
-    /// Starts a write if the address book has changed. A node that restarts without seeds finds its peers only there.
-    pub(super) fn save_addresses(&mut self) {
-        let Self { address_book, address_sync: sync, .. } = self;
-        if sync.saving.as_ref().is_none_or(JoinHandle::is_finished) {
-            sync.saving = address_book.unsaved().map(|unsaved| tokio::task::spawn_blocking(|| unsaved.write()));
         }
     }
 }

@@ -172,7 +172,7 @@ pub(crate) struct PeerManager<T: Transport> {
     address_book: address_book::AddressBook,
     address_sync: control::AddressSync,
     cluster: cluster_id::ClusterId,
-    cluster_file: Option<state_file::ClusterFile>,
+    state_files: Option<state_file::StateFiles>,
     joiner: join::Joiner,
     discovery: discovery::Discovery,
     directory: metadata::Directory,
@@ -191,8 +191,8 @@ impl<T: Transport> PeerManager<T> {
         let addresses: Vec<_> = config.advertise.iter().copied().chain(transport.addresses()).collect();
         let live_nodes = if config.evict_after.is_some() { max_nodes.min(LIVE_NODES_WITH_EVICTION) } else { max_nodes };
         let (events, event_queue) = mpsc::channel(EVENT_QUEUE_CAPACITY);
-        let cluster_file = folder.as_deref().map(state_file::ClusterFile::open);
-        let saved = cluster_file.as_ref().map(|file| file.saved.clone()).unwrap_or_default();
+        let (state_files, saved_addresses) = folder.as_deref().map(state_file::StateFiles::open).unzip();
+        let saved = state_files.as_ref().map(|files| files.saved_cluster.clone()).unwrap_or_default();
         let members = Arc::clone(&wiring.status.replica().members);
         let seeds = seed_list::SeedList::new(&config.seeds, &config.name, &members, has_data);
         let discovery = discovery::Discovery::new(seeds.hosts.clone(), addresses.clone());
@@ -214,10 +214,15 @@ impl<T: Transport> PeerManager<T> {
             reply_permits: Arc::new(Semaphore::new(probe::REPLIES_MAX)),
             events,
             event_queue,
-            address_book: address_book::AddressBook::open(Arc::clone(&config.name), born, addresses, folder),
+            address_book: address_book::AddressBook::new(
+                Arc::clone(&config.name),
+                born,
+                addresses,
+                saved_addresses.unwrap_or_default(),
+            ),
             address_sync: control::AddressSync::new(),
             cluster: cluster_id::ClusterId::new(config.cluster_name.clone(), &saved.ids),
-            cluster_file,
+            state_files,
             joiner: join::Joiner::new(seeds, &config.name, config.expected_members),
             discovery,
             directory: metadata::Directory::new(config.negotiate_text_limit, born, &saved.text_bytes),
@@ -302,8 +307,10 @@ impl<T: Transport> PeerManager<T> {
         });
         self.exchange_metadata();
         self.prune_tunnels();
-        self.save_addresses();
-        self.save_cluster_state();
+        let cluster_state = self.cluster_state();
+        if let Some(files) = &mut self.state_files {
+            files.save(&mut self.address_book, cluster_state);
+        }
         if let Some((peer, request)) = self.joiner.next_request(&replica, |name| self.connections.contains_key(name)) {
             match self.wiring.status.check_level_of(&peer) {
                 Ok(()) => self.send(&peer, &request),
@@ -367,12 +374,12 @@ impl<T: Transport> PeerManager<T> {
         (self.address_book.own().born, &*self.name) > (born, name)
     }
 
-    fn save_cluster_state(&mut self) {
-        // A node that has connected to a cluster without joining it remains free to join another.
-        if let Some(file) = self.cluster_file.as_mut().filter(|_| self.members.len() > 1) {
-            let (ids, text_bytes) = (self.cluster.ids().clone(), self.directory.text_limits());
-            file.save(state_file::ClusterState { ids, text_bytes });
-        }
+    /// What to save. A node that has connected to a cluster without joining it remains free to join another.
+    fn cluster_state(&self) -> Option<state_file::ClusterState> {
+        (self.state_files.is_some() && self.members.len() > 1).then(|| state_file::ClusterState {
+            ids: self.cluster.ids().clone(),
+            text_bytes: self.directory.text_limits(),
+        })
     }
 
     fn list(&self) -> Vec<ConnectionInfo> {
@@ -393,15 +400,9 @@ impl<T: Transport> PeerManager<T> {
 
     /// Flushes and closes all connections. The replica task has already ended, so no more gossip is queued.
     async fn stop(&mut self) {
-        if let Some(saving) = self.address_sync.saving.take() {
-            let _ = timeout(Duration::from_secs(1), saving).await;
-        }
-        // The first round waits for a write that may be outdated.
-        for _ in 0..2 {
-            self.save_cluster_state();
-            if let Some(file) = &mut self.cluster_file {
-                file.flush().await;
-            }
+        let cluster_state = self.cluster_state();
+        if let Some(files) = self.state_files.take() {
+            files.close(&mut self.address_book, cluster_state).await;
         }
         // Dropping the control queues lets each writer end once it has sent everything.
         let (connections, writers): (Vec<_>, Vec<_>) =

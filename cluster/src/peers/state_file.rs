@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-const CLUSTER_FILE: &str = "cluster.json";
+use super::address_book::AddressBook;
+use crate::protocol::AddressEntry;
+
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a node has learned about its cluster.
@@ -24,40 +26,71 @@ pub(super) struct ClusterState {
     pub(super) text_bytes: BTreeMap<Arc<str>, usize>,
 }
 
-/// Keeps a [`ClusterState`] on disk.
+/// A file with at most one write in flight.
 #[derive(Debug)]
-pub(super) struct ClusterFile {
+struct StateFile {
     path: PathBuf,
-    /// The state that was last read or passed to a write.
-    pub(super) saved: ClusterState,
-    saving: Option<JoinHandle<()>>,
+    writing: Option<JoinHandle<()>>,
 }
 
-impl ClusterFile {
-    pub(super) fn open(folder: &Path) -> Self {
-        let path = folder.join(CLUSTER_FILE);
-        Self { saved: read(&path), path, saving: None }
-    }
-
-    /// Starts a write if the state has changed. While a write is in flight, a later call has to repeat the state.
-    pub(super) fn save(&mut self, state: ClusterState) {
-        if state != self.saved && self.saving.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.saved = state.clone();
-            let path = self.path.clone();
-            self.saving = Some(tokio::task::spawn_blocking(move || write(&path, &state)));
+impl StateFile {
+    /// Starts a write if `unsaved` returns new contents. It is not called while a write is in flight.
+    fn save<T: Serialize + Send + 'static>(&mut self, unsaved: impl FnOnce() -> Option<T>) {
+        if self.writing.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.writing = unsaved().map(|contents| {
+                let path = self.path.clone();
+                tokio::task::spawn_blocking(move || write(&path, &contents))
+            });
         }
     }
 
-    /// Waits for the write in flight.
-    pub(super) async fn flush(&mut self) {
-        if let Some(saving) = self.saving.take() {
-            let _ = timeout(FLUSH_TIMEOUT, saving).await;
+    async fn flush(&mut self) {
+        if let Some(writing) = &mut self.writing
+            && timeout(FLUSH_TIMEOUT, writing).await.is_ok()
+        {
+            self.writing = None;
         }
+    }
+}
+
+/// The files of one data directory.
+#[derive(Debug)]
+pub(super) struct StateFiles {
+    addresses: StateFile,
+    cluster: StateFile,
+    /// The state that was last read or passed to a write.
+    pub(super) saved_cluster: ClusterState,
+}
+
+impl StateFiles {
+    /// Also returns the saved addresses. A node that restarts without seeds finds its peers only there.
+    pub(super) fn open(folder: &Path) -> (Self, Vec<AddressEntry>) {
+        let [addresses, cluster] =
+            ["addresses.json", "cluster.json"].map(|name| StateFile { path: folder.join(name), writing: None });
+        let entries = read(&addresses.path);
+        (Self { saved_cluster: read(&cluster.path), addresses, cluster }, entries)
+    }
+
+    /// Starts writes for what has changed. A change during a write is saved by a later call.
+    pub(super) fn save(&mut self, address_book: &mut AddressBook, cluster: Option<ClusterState>) {
+        self.addresses.save(|| address_book.take_unsaved());
+        let saved = &mut self.saved_cluster;
+        self.cluster.save(|| {
+            *saved = cluster.filter(|state| state != saved)?;
+            Some(saved.clone())
+        });
+    }
+
+    /// Saves everything, and waits for the writes.
+    pub(super) async fn close(mut self, address_book: &mut AddressBook, cluster: Option<ClusterState>) {
+        tokio::join!(self.addresses.flush(), self.cluster.flush());
+        self.save(address_book, cluster);
+        tokio::join!(self.addresses.flush(), self.cluster.flush());
     }
 }
 
 /// Returns the default if the file is missing or damaged.
-pub(super) fn read<T: DeserializeOwned + Default>(path: &Path) -> T {
+fn read<T: DeserializeOwned + Default>(path: &Path) -> T {
     fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
             tracing::warn!("{}: {error}: ignoring the file", path.display());
@@ -67,7 +100,7 @@ pub(super) fn read<T: DeserializeOwned + Default>(path: &Path) -> T {
 }
 
 /// Replaces the file atomically. Blocks. A failure is logged, and the next change tries again.
-pub(super) fn write(path: &Path, contents: &impl Serialize) {
+fn write(path: &Path, contents: &impl Serialize) {
     let replace = || {
         let new = path.with_extension("json.new");
         let mut file = File::create(&new)?;
@@ -79,5 +112,38 @@ pub(super) fn write(path: &Path, contents: &impl Serialize) {
     };
     if let Err(error) = replace() {
         tracing::warn!("{}: {error}: the file was not saved", path.display());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use super::*;
+
+    fn open(folder: &Path) -> (StateFiles, AddressBook) {
+        let (files, entries) = StateFiles::open(folder);
+        (files, AddressBook::new("n1".into(), 1, Vec::new(), entries))
+    }
+
+    #[tokio::test]
+    async fn changes_during_a_write_survive_a_shutdown_and_a_damaged_file_is_ignored() {
+        let folder = std::env::temp_dir().join(format!("rumormill-state-files-{}", std::process::id()));
+        fs::create_dir_all(&folder).unwrap();
+        let [announced, observed] = [2, 5].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let state = ClusterState { ids: [7].into(), ..ClusterState::default() };
+        let (mut files, mut book) = open(&folder);
+        // On this runtime's single thread, these tasks cannot finish before the first `await`.
+        (files.addresses.writing, files.cluster.writing) = (Some(tokio::spawn(async {})), Some(tokio::spawn(async {})));
+        book.merge(AddressEntry { name: "n2".into(), born: 1, revision: 0, addresses: vec![announced] });
+        book.observe(&"n2".into(), observed);
+        files.save(&mut book, Some(state.clone()));
+        files.close(&mut book, Some(state.clone())).await;
+        assert!(book.take_unsaved().is_none());
+        let (files, book) = open(&folder);
+        assert_eq!((files.saved_cluster, book.addresses("n2")), (state, vec![observed, announced]));
+        fs::write(folder.join("addresses.json"), "[{").unwrap();
+        assert_eq!(open(&folder).1.addresses("n2"), []);
+        fs::remove_dir_all(folder).unwrap();
     }
 }
