@@ -169,6 +169,8 @@ mod protocol;
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end publishes"))]
 mod messages;
 
+mod level0;
+
 mod config;
 
 mod status;

@@ -22,6 +22,7 @@ use crate::eviction::AccessTimes;
 use crate::handle::{COMMAND_QUEUE_CAPACITY, Handle, Shared};
 use crate::identity::{Identity, new_secret};
 use crate::keyspace::{Index, Keyspace};
+use crate::level0;
 use crate::messages::Messenger;
 use crate::peers::{self, PeerCommand, PeerManager};
 use crate::primary::{Elector, resign};
@@ -30,10 +31,6 @@ use crate::replica::{self, Command, Evictor, OpenBatches, Replica};
 use crate::status::{PeerStatus, Phase, PrimaryRole, ProcessStatus, Status};
 use crate::transport::Transport;
 
-/// With eviction every new instance has a new name, and at feature level 0 all of them count against the limit of nodes.
-const NAMES_WITH_EVICTION: usize = 1 << 16;
-/// The number of peer version vectors kept with eviction. Each grows with the number of names.
-const VECTORS_WITH_EVICTION: usize = 64;
 /// Events that the core can queue for one message.
 const CORE_EVENTS: usize = 16_384;
 /// Fits a value of 32 MiB as base64, in addition to the backlog at which the replica task stops taking commands.
@@ -68,22 +65,8 @@ impl Config {
         (options.config.events, options.tells_deletions, options.raw_events) = (true, true, true);
         (options.config.durable, options.fast_transfers) = (self.disk.is_on(), true);
         options.packed_sizes = self.memory.is_some_and(|memory| memory.charges_packed_sizes);
-        options.limits = options.limits.map(|limits| match self.evict_after {
-            None => Limits { events: CORE_EVENTS, ..limits },
-            Some(_) => Limits {
-                events: CORE_EVENTS,
-                nodes: limits.nodes.max(NAMES_WITH_EVICTION),
-                rows: limits.rows.max(2 * NAMES_WITH_EVICTION),
-                known_peers: limits.known_peers.min(VECTORS_WITH_EVICTION),
-                ..limits
-            },
-        });
-        // Level 1 has a longer header. A message size that was valid before has to remain so.
-        let message_bytes = options.min_message_bytes(&options.limits.unwrap_or(Heap::LIMITS));
-        if options.feature_level > 0 && options.config.max_message_bytes < message_bytes {
-            tracing::warn!("staying at feature level 0: level 1 needs a max-message-bytes of at least {message_bytes}");
-            options.feature_level = 0;
-        }
+        options.limits = options.limits.map(|limits| Limits { events: CORE_EVENTS, ..limits });
+        level0::adapt(&mut options, self.evict_after.is_some());
         self.core.feature_level = options.feature_level;
         if options.feature_level > 0 {
             let limits = options.limits.get_or_insert(Heap::LIMITS);

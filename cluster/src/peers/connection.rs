@@ -78,7 +78,7 @@ impl<T: Transport> PeerManager<T> {
         let members = self.eviction.unreachable_seconds();
         if !members.is_empty() {
             let departed = self.eviction.departed().take(members.len()).cloned().collect();
-            self.send_unless_legacy(&name, &ControlMessage::UnreachableFor { members, departed });
+            self.send(&name, &ControlMessage::UnreachableFor { members, departed });
         }
         if needs_addresses {
             self.send_addresses(&name);

@@ -106,14 +106,8 @@ impl<T: Transport> PeerManager<T> {
 
     /// Drops the message if the queue is full. Every message that matters is repeated.
     pub(super) fn send(&self, name: &str, message: &ControlMessage) {
-        if let Some(peer) = self.connections.get(name) {
+        if let Some(peer) = self.connections.get(name).filter(|peer| peer.understands(message)) {
             let _ = peer.control.try_send(encode(message));
-        }
-    }
-
-    pub(super) fn send_unless_legacy(&self, name: &str, message: &ControlMessage) {
-        if self.connections.get(name).is_some_and(|peer| !peer.is_legacy()) {
-            self.send(name, message);
         }
     }
 

@@ -1,7 +1,6 @@
 //! Dials disconnected nodes, with exponential backoff.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::{DIAL_GRACE, Event, PeerManager, TICK, handshake};
-use crate::protocol::ADDRESSES_MAX;
-use crate::transport::{CloseReason, Connection as _, Disconnect, Key, Transport};
+use crate::transport::{CloseReason, Disconnect, Transport};
 
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// A slower dial continues without its permit, so that it does not delay others.
@@ -40,16 +38,6 @@ pub(super) fn random_fraction() -> f64 {
     f64::from(RandomState::new().hash_one(0) as u32) / f64::from(u32::MAX)
 }
 
-/// Whether the node at these addresses proves that it has the key.
-async fn has_key(transport: &impl Transport, key: Key, mut addresses: Vec<SocketAddr>, host: Option<Arc<str>>) -> bool {
-    if let Some(host) = host
-        && let Ok(resolved) = handshake::resolve(transport, &host, ADDRESSES_MAX).await
-    {
-        addresses.extend(resolved);
-    }
-    transport.dial(&[key], &addresses).await.map(|connection| connection.close(CloseReason::NewKey)).is_ok()
-}
-
 impl<T: Transport> PeerManager<T> {
     /// Dials a node if an attempt is due and an address is known.
     pub(super) fn dial(&mut self, name: Arc<str>) {
@@ -73,8 +61,7 @@ impl<T: Transport> PeerManager<T> {
         if keys.is_empty() {
             return self.joiner.on_unreachable(&name, &Disconnect::Failed("its key is not listed".into()));
         }
-        let unsplit_keys = self.wiring.identity.borrow().unsplit_keys(&self.name, &name);
-        let fallback = unsplit_keys.map(|keys| (keys, addresses.clone(), host.clone()));
+        let fallback = self.fallback_dial(&name, &addresses, host.as_ref());
         let (hello, transport, events) = (self.hello(&name, None), Arc::clone(&self.transport), self.events.clone());
         let Some(dial) = self.dials.get_mut(&name) else { return };
         dial.is_in_flight = true;
@@ -90,16 +77,10 @@ impl<T: Transport> PeerManager<T> {
                 Ok(result) => result,
                 Err(_) => dialing.await,
             };
-            // A peer that has the key of the unsplit secrets, and refuses this node's key, runs version 0.1.1 or older.
-            if matches!(result, Err(Disconnect::Closed(CloseReason::Stranger)))
-                && let Some(((own_key, peer_key), addresses, host)) = fallback
-                && has_key(&*transport, peer_key, addresses, host).await
-                && transport.set_key(&own_key).is_ok()
+            if let Some(fallback) =
+                fallback.filter(|_| matches!(result, Err(Disconnect::Closed(CloseReason::Stranger))))
             {
-                tracing::warn!(
-                    "{name} reads the whole secrets file, including comments, as one secret, so this node does too. \
-                     Once all nodes are upgraded, restart this one before you edit the file"
-                );
+                fallback.run(&*transport, &name).await;
             }
             let event = match result {
                 Ok((connection, hello)) if hello.entry.name == name => {

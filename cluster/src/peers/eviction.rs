@@ -227,7 +227,7 @@ impl<T: Transport> PeerManager<T> {
         }
         if let Some((names, after)) = self.eviction.propose(me) {
             let proposal = ControlMessage::ProposeEviction { names, seconds: after.as_secs() };
-            connections.keys().for_each(|name| self.send_unless_legacy(name, &proposal));
+            connections.keys().for_each(|name| self.send(name, &proposal));
         }
         for peer in self.eviction.take_decided() {
             let seconds = self.eviction.evict_after.unwrap_or_default().as_secs();

@@ -181,11 +181,10 @@ impl<T: Transport> PeerManager<T> {
         if *directory.own != own {
             directory.own = Arc::new(NodeMetadata { revision: own.revision.saturating_add(1), ..own });
         }
-        for peer in self.connections.values_mut().filter(|peer| !peer.is_legacy()) {
+        let message = ControlMessage::Metadata(directory.own());
+        for peer in self.connections.values_mut().filter(|peer| peer.understands(&message)) {
             // If the queue is full, the next call tries again.
-            if peer.metadata_revision != directory.own.revision
-                && peer.control.try_send(encode(&ControlMessage::Metadata(directory.own()))).is_ok()
-            {
+            if peer.metadata_revision != directory.own.revision && peer.control.try_send(encode(&message)).is_ok() {
                 peer.metadata_revision = directory.own.revision;
             }
         }

@@ -6,6 +6,7 @@
 mod address_book;
 mod clock_skew;
 mod cluster_id;
+mod compat;
 mod connection;
 mod control;
 mod dialer;
@@ -13,7 +14,6 @@ mod discovery;
 mod eviction;
 mod handshake;
 mod join;
-mod key_fallback;
 mod metadata;
 mod probe;
 mod seed_list;
@@ -118,13 +118,6 @@ struct Established<C> {
     writer: JoinHandle<()>,
 }
 
-impl<C> Established<C> {
-    /// Version 0.1.0 knows neither metadata nor eviction, and counts such messages as foreign.
-    fn is_legacy(&self) -> bool {
-        self.hello.metadata.is_none()
-    }
-}
-
 /// How this process has started.
 pub(crate) struct Start {
     /// The start time, in microseconds since 1970.
@@ -165,7 +158,7 @@ pub(crate) struct PeerManager<T: Transport> {
     last_id: u64,
     dials: HashMap<Arc<str>, dialer::Dial>,
     dial_permits: Arc<Semaphore>,
-    key_fallback: key_fallback::KeyFallback,
+    key_fallback: compat::KeyFallback,
     reply_permits: Arc<Semaphore>,
     events: mpsc::Sender<Event<T::Connection>>,
     event_queue: mpsc::Receiver<Event<T::Connection>>,
@@ -210,7 +203,7 @@ impl<T: Transport> PeerManager<T> {
             last_id: 0,
             dials: HashMap::new(),
             dial_permits: Arc::new(Semaphore::new(CONCURRENT_DIALS)),
-            key_fallback: key_fallback::KeyFallback::default(),
+            key_fallback: compat::KeyFallback::default(),
             reply_permits: Arc::new(Semaphore::new(probe::REPLIES_MAX)),
             events,
             event_queue,
@@ -291,7 +284,7 @@ impl<T: Transport> PeerManager<T> {
             self.eviction.note_members(&replica.members);
             // A connected node may not know yet that it is no longer a member.
             for name in before.difference(&self.members) {
-                self.send_unless_legacy(name, &ControlMessage::NotAMember);
+                self.send(name, &ControlMessage::NotAMember);
             }
         }
         self.create_cluster_id();

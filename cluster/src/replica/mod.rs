@@ -5,9 +5,9 @@
 
 mod admission;
 mod backpressure;
-mod capacity;
 mod catch_up;
 mod command;
+mod compat;
 mod counters;
 mod evictor;
 mod held;

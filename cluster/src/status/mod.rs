@@ -4,6 +4,7 @@
 //! supervisor and the application [`ProcessStatus`]. [`Status`] combines them, and decides [readiness](Status::readiness).
 
 mod election;
+mod level0;
 #[warn(missing_docs)]
 mod member;
 mod readiness;
@@ -14,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill_core::Bound;
-use rumormill_core::storage::LARGE_TEXT_BYTES;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -134,11 +134,6 @@ impl Peer {
         self.metadata.as_ref().map(|metadata| metadata.allowed_level).or(self.is_connected.then_some(0))
     }
 
-    /// Whether the peer runs version 0.1.1 or earlier, whose metadata has no revision; `None` if it is unknown.
-    fn is_older(&self) -> Option<bool> {
-        self.metadata.as_ref().map(|metadata| metadata.revision == 0).or(self.is_connected.then_some(true))
-    }
-
     /// Whether the peer is connected and reports that it is ready.
     pub(crate) fn is_ready(&self) -> bool {
         self.is_connected && self.metadata.as_ref().is_some_and(|metadata| metadata.ready)
@@ -245,17 +240,6 @@ impl Status {
         self.memory.map_or(usize::MAX, |memory| memory.bytes / 16).min(VALUE_BYTES_MAX)
     }
 
-    /// The longest key that every member stores, and below feature level 2 also the longest value, in bytes of JSON.
-    ///
-    /// At feature level 1 this does not depend on any option: every node that allows the level stores large entries, and
-    /// accepts the messages that carry them. At level 0 it is the smallest string limit that is known.
-    pub fn stored_text_bytes(&self) -> usize {
-        if self.replica().feature_level > 0 {
-            return LARGE_TEXT_BYTES;
-        }
-        self.peers().text_limit.as_ref().map_or(self.text_bytes, |(bytes, _)| self.text_bytes.min(*bytes))
-    }
-
     /// The highest feature level that a node allows; `None` if it is unknown.
     pub(crate) fn level_allowed_by(&self, name: &str) -> Option<u8> {
         if name == &*self.name { Some(self.allowed_level) } else { self.peers().peers.get(name)?.allowed_level() }
@@ -278,24 +262,6 @@ impl Status {
         })
     }
 
-    /// The error for a write that needs feature level 1. It names the members that hold the cluster at level 0.
-    pub fn level_1_error(&self) -> String {
-        let members = Arc::clone(&self.replica().members);
-        let is_connected = |name: &str| self.peers().peers.get(name).is_none_or(|peer| peer.is_connected);
-        let obstacle = |name: &Arc<str>| match self.level_allowed_by(name) {
-            Some(0) => Some(format!("{name} is older than 0.1.2 or runs with --feature-level 0")),
-            Some(_) if is_connected(name) => None,
-            Some(_) | None => Some(format!("{name} is unreachable")),
-        };
-        let obstacles: Vec<_> = members.iter().filter_map(obstacle).take(10).collect();
-        let why = match &obstacles[..] {
-            [] if members.len() <= 1 => "this node has not reached its cluster yet".into(),
-            [] => "the members are still agreeing on it; retry shortly".into(),
-            _ => obstacles.join(", and "),
-        };
-        format!("this write needs feature level 1, but {why}")
-    }
-
     /// Checks that a peer can be in one cluster with this node.
     pub(crate) fn check_level_of(&self, peer: &str) -> Result<(), String> {
         let level = self.replica().feature_level;
@@ -307,16 +273,6 @@ impl Status {
             )),
             _ => Ok(()),
         }
-    }
-
-    /// A member that may run version 0.1.1 or earlier, and whether that is certain.
-    pub(crate) fn older_member(&self) -> Option<(Arc<str>, bool)> {
-        let members = Some(self.replica()).filter(|replica| replica.feature_level == 0)?.members.clone();
-        let peers = Arc::clone(&self.peers().peers);
-        let others = members.iter().filter(|name| **name != self.name);
-        let versions = others.map(|name| (name, peers.get(name).and_then(Peer::is_older)));
-        let (name, is_older) = versions.filter(|(_, is_older)| *is_older != Some(false)).max_by_key(|(_, is)| *is)?;
-        Some((Arc::clone(name), is_older.is_some()))
     }
 
     /// What to do about a full table, as a continuation of the core's message. May be empty.

@@ -1,0 +1,109 @@
+//! What the peer manager does only for members of versions 0.1.0 and 0.1.1.
+//!
+//! Version 0.1.0 knows neither metadata nor eviction, and counts such messages as foreign.
+//!
+//! Both versions take a secrets file with comments for one secret, so they expect another key and abort the TLS handshake.
+//! A node that dials finds this out from its peer ([`FallbackDial`]). A diskless node without seeds sees only the failed
+//! handshakes, so it alternates between its two keys until a connection succeeds ([`KeyFallback`]).
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use super::{Established, PeerManager, handshake};
+use crate::counts::Count;
+use crate::protocol::{ADDRESSES_MAX, ControlMessage};
+use crate::transport::{CloseReason, Connection as _, Key, Transport};
+
+impl<C> Established<C> {
+    /// Whether the peer may be sent this message.
+    pub(super) fn understands(&self, message: &ControlMessage) -> bool {
+        use ControlMessage::{Metadata, NotAMember, ProposeEviction, UnreachableFor};
+        self.hello.metadata.is_some()
+            || !matches!(message, Metadata(_) | NotAMember | UnreachableFor { .. } | ProposeEviction { .. })
+    }
+}
+
+/// A second dial of a peer that has refused this node's key.
+pub(super) struct FallbackDial {
+    /// This node's private key and the peer's public key, from the unsplit secrets.
+    keys: (Key, Key),
+    addresses: Vec<SocketAddr>,
+    host: Option<Arc<str>>,
+}
+
+impl FallbackDial {
+    /// Switches to the key of the unsplit secrets if the peer proves that it uses them.
+    pub(super) async fn run(mut self, transport: &impl Transport, peer: &str) {
+        if let Some(host) = &self.host
+            && let Ok(resolved) = handshake::resolve(transport, host, ADDRESSES_MAX).await
+        {
+            self.addresses.extend(resolved);
+        }
+        let (own_key, peer_key) = self.keys;
+        let Ok(connection) = transport.dial(&[peer_key], &self.addresses).await else { return };
+        connection.close(CloseReason::NewKey);
+        if transport.set_key(&own_key).is_ok() {
+            tracing::warn!(
+                "{peer} reads the whole secrets file, including comments, as one secret, so this node does too. Once all \
+                 nodes are upgraded, restart this one before you edit the file"
+            );
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct KeyFallback {
+    failed_handshakes: u64,
+    uses_unsplit_key: bool,
+}
+
+impl KeyFallback {
+    /// Returns whether to use the key of the unsplit secrets, if a handshake has failed since the last call.
+    fn next(&mut self, failed_handshakes: u64) -> Option<bool> {
+        if std::mem::replace(&mut self.failed_handshakes, failed_handshakes) == failed_handshakes {
+            return None;
+        }
+        self.uses_unsplit_key = !self.uses_unsplit_key;
+        Some(self.uses_unsplit_key)
+    }
+}
+
+impl<T: Transport> PeerManager<T> {
+    /// Returns `None` if all versions read the secrets alike.
+    pub(super) fn fallback_dial(
+        &self,
+        peer: &str,
+        addresses: &[SocketAddr],
+        host: Option<&Arc<str>>,
+    ) -> Option<FallbackDial> {
+        let keys = self.wiring.identity.borrow().unsplit_keys(&self.name, peer)?;
+        Some(FallbackDial { keys, addresses: addresses.to_vec(), host: host.cloned() })
+    }
+
+    pub(super) fn alternate_key_while_unreached(&mut self) {
+        if self.last_id > 0 || !self.dials.is_empty() {
+            return;
+        }
+        let identity = self.wiring.identity.borrow();
+        let Some(uses_unsplit_key) = self.key_fallback.next(self.counts.get(Count::Handshake)) else { return };
+        let Some((unsplit_key, _)) = identity.unsplit_keys(&self.name, &self.name) else { return };
+        let key = if uses_unsplit_key { &unsplit_key } else { identity.own() };
+        if self.transport.set_key(key).is_ok() && uses_unsplit_key {
+            tracing::warn!(
+                "a handshake failed; trying the whole secrets file, including comments, as one secret, as version 0.1.1 \
+                 reads it. Once all nodes are upgraded, restart this one before you edit the file"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_changes_only_after_a_failed_handshake() {
+        let mut fallback = KeyFallback::default();
+        assert_eq!([0, 2, 2, 3, 3].map(|failed| fallback.next(failed)), [None, Some(true), None, Some(false), None]);
+    }
+}
