@@ -30,6 +30,14 @@ fn decode(text: &str) -> Vec<u8> {
     percent_decode_str(text).collect()
 }
 
+/// Generated passwords contain @, /, ? and #, and are rarely percent-encoded, so the credentials end at the last @. That
+/// excludes one in a socket's path or in the credentials of the query, whose rest would be taken for the host.
+fn split_credentials(text: &str, is_socket: bool) -> (&str, &str) {
+    let in_query = ["?password=", "&password=", "?username=", "&username="].into_iter().filter_map(|it| text.find(it));
+    let end = if is_socket && text.starts_with('/') { 0 } else { in_query.min().unwrap_or(text.len()) };
+    text[..end].rfind('@').map_or(("", text), |at| (&text[..at], &text[at + 1..]))
+}
+
 impl Url {
     /// `other_password` is used if the URL has none.
     pub(super) fn parse(text: &str, other_password: Option<&str>) -> Result<Self, &'static str> {
@@ -37,8 +45,7 @@ impl Url {
         let is_scheme =
             |(scheme, _): &(&str, &str)| scheme.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'+');
         let (scheme, rest) = text.split_once("://").filter(is_scheme).unwrap_or(("redis", text));
-        // Generated passwords contain @, /, ? and #, and are rarely percent-encoded.
-        let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (credentials, rest) = split_credentials(rest, scheme.to_ascii_lowercase().ends_with("unix"));
         let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (host, path) = location.split_once('/').unwrap_or((location, ""));
         let host = || with_port(host, PORT).map_err(|_| FORM);
@@ -94,6 +101,9 @@ mod tests {
             ("cache:7", tcp("cache:7"), None),
             ("Valkey://[::1]/2", tcp("[::1]:6379"), Some(2)),
             ("rediss://u:a/1?b@c@cache:6380/0?timeout=5", Address::Tls("cache:6380".into()), Some(0)),
+            ("redis://cache?db=1&password=p@other", tcp("cache:6379"), Some(1)),
+            ("redis:///pw@cache", tcp("cache:6379"), None),
+            ("unix:///run/redis@1/redis.sock", Address::Unix("/run/redis@1/redis.sock".into()), None),
             ("unix://:a@/run/redis.sock?db=3", Address::Unix("/run/redis.sock".into()), Some(3)),
         ] {
             let url = Url::parse(text, None).unwrap();
@@ -116,6 +126,7 @@ mod tests {
             ("redis://a%40b:p%40ss@cache", None, &["a@b p@ss", "a@b p%40ss"]),
             ("redis://ada:@cache", None, &["ada "]),
             ("redis://cache?username=ada&password=pw", None, &["ada pw"]),
+            ("redis://cache?username=ada@example.org&password=p@ss", None, &["ada@example.org p@ss"]),
             ("redis://cache", Some("%41"), &["%41"]),
             ("redis://ada@cache", Some("pw"), &["ada pw"]),
             ("redis://:mine@cache", Some("pw"), &["mine"]),
