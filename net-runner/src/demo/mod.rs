@@ -17,8 +17,7 @@ use tokio::time::sleep;
 use crate::ctl::print;
 use node::{Folder, Node};
 
-/// The first argument of a demo node's process. The node's options follow.
-pub const NODE: &str = "demo-node";
+pub use node::NODE;
 
 /// The pause between steps. It lets a person follow along, and lets gossip go quiet as it would between typed commands.
 const PAUSE: Duration = Duration::from_millis(500);

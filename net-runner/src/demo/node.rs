@@ -16,6 +16,8 @@ use super::redis;
 use crate::ctl;
 use rumormill_cluster::runner::identity::new_secret;
 
+/// The first argument of a demo node's process. The node's options follow.
+pub const NODE: &str = "demo-node";
 /// How long a node may take to give the expected answer.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The polling interval.
@@ -185,7 +187,7 @@ fn spawn(folder: &Folder, name: &str) -> Result<Child, String> {
         // This process's environment may configure other nodes. Ctrl-C must reach only the demo, which stops its nodes
         // itself.
         let mut command = Command::new(program);
-        command.args([super::NODE, "--config", &config(folder, name)]).env_clear().process_group(0);
+        command.args([NODE, "--config", &config(folder, name)]).env_clear().process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn()
     });
     process.map_err(|error| format!("cannot start {name}: {error}"))
