@@ -17,6 +17,7 @@ use super::history::{SAMPLES, Sample};
 use super::problem::Problem;
 use super::{App, Reply};
 use crate::counts::Counts;
+use crate::eviction::Policy;
 use crate::keyspace::{Group, Sizes, Usage};
 use crate::memory::LEVEL_2_ENTRY_BYTES;
 use crate::metrics::{self, Table};
@@ -63,6 +64,7 @@ struct Snapshot {
     is_missing_primary: bool,
     /// The node is part of a program that uses the library, so it has no Redis clients.
     is_embedded: bool,
+    evicts_keys: bool,
 }
 
 impl Snapshot {
@@ -116,6 +118,7 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
     let older_member = app.handle.status().older_member().map(|(name, _)| name);
     let connections = app.handle.connections().await?;
     let is_embedded = app.handle.index().stores_values();
+    let evicts_keys = app.handle.0.eviction != Policy::NoEviction;
     let sizes = app.handle.sizes().await?;
     let not_ready = app.handle.readiness().await.err().map(|why| why.to_string());
     let clock_ahead_s = app.handle.status().peers().clock_ahead_s;
@@ -150,6 +153,7 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
             primary,
             is_missing_primary,
             is_embedded,
+            evicts_keys,
         }
     });
     let snapshot = snapshot.await?;
@@ -173,7 +177,7 @@ fn faults(snapshot: &Snapshot) -> Vec<Fault> {
         let mut names: Vec<_> = unreachable.iter().take(NAMES).map(|member| &*member.name).collect();
         let more = format!("{} more", unreachable.len() - names.len());
         names.extend((unreachable.len() > NAMES).then_some(&*more));
-        let text = format!("{}. Check that they are running and that the network allows UDP", names.join(", "));
+        let text = format!("{}. Check that each is running and that the network allows UDP", names.join(", "));
         faults.push(Fault("Unreachable", text));
     }
     faults.extend(snapshot.tables.iter().filter_map(|table| capacity_fault(snapshot, table)));
@@ -203,9 +207,11 @@ fn amount(table: &Table, count: usize) -> String {
     if table.name.ends_with("_bytes") { format_size(count) } else { Number(count as u64).to_string() }
 }
 
-/// Uses the thresholds of the alerts `RumormillTableNearlyFull` and `RumormillTableFull`.
+/// Uses the thresholds of the alerts `RumormillTableNearlyFull` and `RumormillTableFull`, except that eviction keeps a
+/// healthy store 90 % full.
 fn capacity_fault(snapshot: &Snapshot, table: &Table) -> Option<Fault> {
-    if table.free > table.size / 5 || snapshot.follows_from_budget(table) {
+    let is_cache = snapshot.evicts_keys && table.name.starts_with("store_");
+    if table.free > table.size / if is_cache { 20 } else { 5 } || snapshot.follows_from_budget(table) {
         return None;
     }
     let (what, advice, full_below) = match table.name {
@@ -247,8 +253,9 @@ fn write(
         faults.iter().try_for_each(|Fault(title, why)| write!(to, "<li><b>{title}:</b> {}", Escaped(why)))?;
         to.push_str("</ul>");
     }
-    let agreeing = snapshot.members.iter().filter(|member| member.agrees).count();
-    let mut figures = vec![Figure::new("Members in sync", agreeing, format!("of {}", snapshot.members.len()))];
+    // While clients write, the members are rarely in sync, so that would be a poor summary.
+    let reachable = snapshot.members.iter().filter(|member| member.is_me || member.connection.is_some()).count();
+    let mut figures = vec![Figure::new("Reachable members", reachable, format!("of {}", snapshot.members.len()))];
     figures.extend(data_figures(snapshot));
     let latest = samples.clone().last().unwrap_or_default();
     figures.extend(activity(counts, (!snapshot.is_embedded).then_some(latest)));
@@ -258,10 +265,10 @@ fn write(
     members(to, snapshot)?;
     to.push_str("<h2>Last ten minutes</h2><div class=\"plots\">");
     if !snapshot.is_embedded {
-        plot(to, "Commands/s", samples.clone().map(|sample| sample.commands))?;
+        plot(to, "Commands per second", samples.clone().map(|sample| sample.commands))?;
     }
-    plot(to, "Peer messages/s", samples.clone().map(|sample| sample.messages))?;
-    plot(to, "Peer kB/s", samples.map(|sample| sample.bytes / 1_000))?;
+    plot(to, "Peer messages per second", samples.clone().map(|sample| sample.messages))?;
+    plot(to, "Peer kilobytes per second", samples.map(|sample| sample.bytes / 1_000))?;
     to.push_str("</div>");
     usage(to, snapshot)?;
     writeln!(
@@ -315,6 +322,7 @@ fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
         let agrees = match agrees {
             _ if *is_me => "",
             true => "in sync",
+            false if connection.is_some() => "syncing",
             false => "not in sync",
         };
         let role = if snapshot.primary.as_deref() == Some(name) { " <b>Redis primary</b>" } else { "" };
@@ -415,6 +423,7 @@ mod tests {
             primary: None,
             is_missing_primary: false,
             is_embedded: false,
+            evicts_keys: false,
         }
     }
 
@@ -460,6 +469,15 @@ mod tests {
         node.is_embedded = true;
         let html = html(&node);
         assert!(!html.contains("Redis") && !html.contains("Commands") && html.contains("Evictions"), "{html}");
+    }
+
+    #[test]
+    fn a_store_that_evicts_needs_attention_only_when_eviction_does_not_keep_up() {
+        let mut node = snapshot(vec![row("n1", true)]);
+        for (evicts_keys, free, expected) in [(false, 100_000, 1), (true, 100_000, 0), (true, 50_000, 1)] {
+            (node.evicts_keys, node.tables[0].free) = (evicts_keys, free);
+            assert_eq!(faults(&node).len(), expected, "{evicts_keys} {free}");
+        }
     }
 
     #[test]
