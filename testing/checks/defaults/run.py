@@ -41,7 +41,7 @@ def help_of(*command):
 
 def defaults(text):
     """The default of each option: the text after `default:`, or an empty one."""
-    parts = re.split(r"^ +(?:-\w, )?(--[a-z-]+)", text, flags=re.M)
+    parts = re.split(r"^ {2,6}(?:-\w, )?(--[a-z-]+)", text, flags=re.M)
     found = (re.search(r"\[default:\s(.*?)\]", part, re.S) for part in parts[2::2])
     return {name: " ".join(what[1].split()) if what else "" for name, what in zip(parts[1::2], found)}
 
