@@ -14,7 +14,7 @@ use criterion::{Criterion, criterion_group, criterion_main};
 use rumormill_core::causality::{Arg, Entry, Sum};
 use rumormill_core::storage::{Heap, Storage as _};
 use rumormill_core::wire::gossip::{
-    Compact, Form, Header, Json, Letter, Lists, Name, ReadChunks as _, Received, Room, Writer,
+    Compact, Form, Header, Inbound, Json, Lists, Name, ReadChunks as _, Received, Room, Writer,
 };
 use rumormill_core::wire::{Item, Kind, Message, Out, Predictor};
 use serde::{Deserialize, Serialize};
@@ -110,9 +110,9 @@ fn read_compact(message: &[u8]) -> u64 {
 
 fn read_line<'l>(line: &'l [u8], predictor: &mut Predictor, message: &mut Message<'l>) -> u64 {
     predictor.decode(line, message).expect("the benchmark encoded this message");
-    match Letter::decode(Kind::Gossip, message) {
-        Letter::Ours(received) => read(&received),
-        Letter::Foreign(_) | Letter::Unreadable => 0,
+    match Inbound::decode(Kind::Gossip, message) {
+        Inbound::Ours(received) => read(&received),
+        Inbound::Foreign(_) | Inbound::Unreadable => 0,
     }
 }
 

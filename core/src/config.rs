@@ -269,7 +269,7 @@ pub const fn min_message_bytes(limits: &Limits) -> usize {
 /// The smallest compact message size that fits the header, one digest row and any single entry.
 #[must_use]
 pub const fn min_compact_bytes(limits: &Limits, strategy: Strategy) -> usize {
-    Compact::least(limits, strategy.says_control())
+    Compact::least(limits, strategy.sends_control())
 }
 
 /// How many bytes strategy `relay` adds to a message: the ordinal, the echo, the name of the relay, times and flags.
@@ -282,7 +282,7 @@ impl Config {
     /// The smallest `max_message_bytes` with the chosen strategy.
     #[must_use]
     pub const fn min_message_bytes(&self, limits: &Limits) -> usize {
-        min_message_bytes(limits) + if self.strategy.says_control() { control_bytes(limits) } else { 0 }
+        min_message_bytes(limits) + if self.strategy.sends_control() { control_bytes(limits) } else { 0 }
     }
 
     /// The minimum size limit for compact messages: see [`Member::poll_compact`](crate::Member::poll_compact).

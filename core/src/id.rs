@@ -13,7 +13,7 @@ pub(crate) use hash::fast_hash_bytes;
 use hash::hash_bytes_from;
 pub use hash::{hash_bytes, mix, mix2};
 pub use members::{Members, NotACluster};
-pub(crate) use members::{id_of_row, is_fit};
+pub(crate) use members::{id_of_row, is_valid_id};
 pub use ranks::Ranks;
 pub(crate) use sort::heap_sort;
 

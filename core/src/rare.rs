@@ -59,13 +59,13 @@ impl Rare {
 
 /// Counts one execution of the path if the condition is true.
 #[inline(always)]
-pub(crate) fn reached(place: Rare, is_there: bool) {
+pub(crate) fn reached(place: Rare, condition: bool) {
     #[cfg(feature = "rare")]
-    if is_there {
+    if condition {
         counts::COUNTS[place as usize].fetch_add(1, core::sync::atomic::Ordering::Relaxed);
     }
     #[cfg(not(feature = "rare"))]
-    let _ = (place, is_there);
+    let _ = (place, condition);
 }
 
 #[cfg(feature = "rare")]

@@ -47,8 +47,8 @@ pub(crate) fn read(mut config: Config) -> Result<Config, UsageError> {
     Ok(config)
 }
 
-fn number<T: TryFrom<u32>>(text: &str, (min, max): (u32, u32)) -> Option<T> {
-    let number = text.parse().ok().filter(|number| (min..=max).contains(number))?;
+fn number<T: TryFrom<u64>>(text: &str, (min, max): (u32, u32)) -> Option<T> {
+    let number = text.parse::<u64>().ok().filter(|number| (min.into()..=max.into()).contains(number))?;
     T::try_from(number).ok()
 }
 

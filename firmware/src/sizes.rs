@@ -15,11 +15,11 @@ macro_rules! sizes {
 }
 
 sizes! {
-    Node<Tiny>: 22_696,
-    Node<Small>: 296_920,
+    Node<Tiny>: 22_648,
+    Node<Small>: 296_872,
     Replica<Tiny>: 12_192,
     Store<Tiny>: 10_152,
-    Gossip<Tiny>: 6_696,
+    Gossip<Tiny>: 6_648,
     Service<Tiny>: 912,
     Reply: 256,
     Config: 48,

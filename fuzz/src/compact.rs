@@ -5,7 +5,7 @@ use rumormill_core::causality::Entry;
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
 use rumormill_core::wire::gossip::{
-    Compact, Form, GcRound, Header, Holders, Json, Letter, Lists, Name, Note, ReadChunks, Received, RowName,
+    Compact, Form, GcRound, Header, Holders, Json, Inbound, Lists, Name, Note, ReadChunks, Received, RowName,
 };
 use rumormill_core::wire::{Item, Kind, Message, Scratch};
 use rumormill_core::{Change, Config, Member, Now, Options};
@@ -137,7 +137,7 @@ fn check_round_trip<'a>(kind: Kind, received: &Received<'a, impl Lists<'a>>) {
     let line = write::<Json, _>(kind, received);
     let mut message = Message::new();
     message.decode(line.trim_ascii_end()).expect("an encoded line decodes");
-    let Letter::Ours(line) = Letter::decode(kind, &message) else { panic!("the line has no session") };
+    let Inbound::Ours(line) = Inbound::decode(kind, &message) else { panic!("the line has no session") };
     assert_eq!(all(&line), before);
 }
 

@@ -52,8 +52,8 @@ fn check_predicted(predictor: &mut Predictor, line: &[u8]) {
     assert_eq!(outcome, decoded.decode(line), "outcome of {}", line.escape_ascii());
     if outcome.is_ok() {
         assert!(predicted == decoded, "{}\npredicted {predicted:?}\ndecoded {decoded:?}", line.escape_ascii());
-        assert_eq!(predicted.envelope_twice(), decoded.envelope_twice());
-        assert_eq!(predicted.known_field_twice(), decoded.known_field_twice());
+        assert_eq!(predicted.duplicate_envelope_field(), decoded.duplicate_envelope_field());
+        assert_eq!(predicted.duplicate_known_field(), decoded.duplicate_known_field());
     }
 }
 
@@ -228,7 +228,7 @@ fn check_message(message: &Message<'_>, text: &str) {
     for name in ["src", "dest", "body"] {
         twice |= envelope.iter().filter(|(key, _)| key == name).count() > 1;
     }
-    assert_eq!(message.envelope_twice().is_some(), twice, "{text}");
+    assert_eq!(message.duplicate_envelope_field().is_some(), twice, "{text}");
     for (name, read) in [("src", message.src), ("dest", message.dest)] {
         let first = envelope.iter().find(|(key, _)| key == name).and_then(|(_, value)| string(value));
         if !twice {
@@ -275,7 +275,7 @@ fn check_message(message: &Message<'_>, text: &str) {
             twice.push(key);
         }
     }
-    match message.known_field_twice() {
+    match message.duplicate_known_field() {
         Some(key) => assert!(twice.contains(&key), "{key:?} is not a duplicate: {text}"),
         None => assert!(twice.is_empty(), "{twice:?} are duplicates: {text}"),
     }

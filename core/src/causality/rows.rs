@@ -365,7 +365,7 @@ impl<S: Storage> Rows<S> {
 
     /// Whether the row of a node's epoch exists or could be created now. O(log rows).
     #[must_use]
-    pub fn has_room_for_epoch(&self, node: NodeIndex, epoch: u64) -> bool {
+    pub fn has_capacity_for_epoch(&self, node: NodeIndex, epoch: u64) -> bool {
         self.find(node, epoch).is_some() || (node.at() < self.members && self.has_free_row(node))
     }
 
@@ -410,7 +410,7 @@ impl<S: Storage> Rows<S> {
     }
 
     /// Turns an immune row into an ordinary row, because another process also writes to it.
-    pub fn give_up(&mut self, row: RowId) {
+    pub fn revoke_immunity(&mut self, row: RowId) {
         if let Some(row) = self.rows.get_mut(row.at()) {
             row.immune = false;
         }
@@ -426,13 +426,13 @@ impl<S: Storage> Rows<S> {
 
     /// Whether the dot is close enough to the frontier to be marked now.
     #[must_use]
-    pub fn has_room_for(&self, dot: super::Dot) -> bool {
+    pub fn can_mark(&self, dot: super::Dot) -> bool {
         dot.seq <= self.get(dot.row).frontier + 1 + WINDOW
     }
 
     /// Marks a dot as applied. Call this only after applying the entry.
     ///
-    /// A dot beyond the window is not marked: see [`Rows::has_room_for`].
+    /// A dot beyond the window is not marked: see [`Rows::can_mark`].
     #[cfg_attr(feature = "fast", inline(always))]
     pub fn mark(&mut self, dot: super::Dot) -> Mark {
         let Some(row) = self.rows.get_mut(dot.row.at()) else {

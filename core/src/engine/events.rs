@@ -176,7 +176,7 @@ impl<S: Product> Engine<S> {
             match event {
                 Queued::Settled => return Some(Event::Settled),
                 Queued::Lagged { missed } => {
-                    self.replica.store.members.tell_all();
+                    self.replica.store.members.mark_all_reported();
                     return Some(Event::Lagged { missed });
                 }
                 Queued::Applied(_) | Queued::Removed { .. } if self.should_report(event) => break event,
@@ -210,7 +210,7 @@ impl<S: Product> Engine<S> {
             Some(_) => None,
             None => return false,
         };
-        member.is_none_or(|node| self.replica.store.members.tell(node))
+        member.is_none_or(|node| self.replica.store.members.mark_reported(node))
     }
 
     fn applied(&self, event: Queued) -> Option<(RowId, Applied<'_>)> {

@@ -60,7 +60,7 @@ impl<S: Product> Engine<S> {
         let only_a_counter = self.replica.store.fingerprint() == self.replica.store.counter.fingerprint();
         // The peer listed every cell of this node with the same number, so both have the same state.
         if cells == mine && cells > 0 && only_a_counter {
-            self.gossip.holds_the_same(from, self.replica.sum().short());
+            self.gossip.record_equal_digest(from, self.replica.sum().short());
         }
     }
 
@@ -86,10 +86,10 @@ impl<S: Product> Engine<S> {
             return;
         }
         match self.replica.apply(entry) {
-            Ok(Some(made)) => {
+            Ok(Some(accepted)) => {
                 self.stats.entries_applied += 1;
                 self.data_from_peer(entry.tag);
-                self.made(made, Some(from), now.at);
+                self.on_accepted(accepted, Some(from), now.at);
             }
             Ok(None) => self.stats.entries_known += 1,
             Err(refused) => self.count(Outcome::Refused(refused)),

@@ -6,9 +6,7 @@ use crate::causality::{Causality, Entry, RowId};
 use crate::gossip::Rule;
 use crate::id::{Id, NodeIndex};
 use crate::journal::Journal;
-use crate::replicated::{
-    Bound, Membership, Product, Refused, Status, archive_node, forgotten_after, forgotten_session,
-};
+use crate::replicated::{Bound, Membership, Product, Refused, Status, archive_node, evicted_session, eviction_number};
 use crate::storage::{Buf, Scratch as _, Storage};
 use crate::time::{Instant, Now};
 use crate::wire::Item;
@@ -30,7 +28,7 @@ impl<S: Storage> Default for Departure<S> {
 
 impl<S: Storage> Departure<S> {
     /// Excludes a dropped row from the handover.
-    pub(super) fn forget_row(&mut self, row: RowId) {
+    pub(super) fn clear_row(&mut self, row: RowId) {
         if let Some(frontier) = self.frontiers.get_mut(row.at()) {
             *frontier = 0;
         }
@@ -69,14 +67,14 @@ impl<S: Product> Engine<S> {
     ///
     /// # Errors
     /// A table or the disk is full.
-    pub(crate) fn forget_member(&mut self, id: &str, now: Instant) -> Result<(), Refused> {
+    pub(crate) fn evict_member(&mut self, id: &str, now: Instant) -> Result<(), Refused> {
         // Take staged changes into account.
         let staged = self.replica.staged_member(id);
         let Some(node) = self.peer(id).filter(|_| Status::of(staged) != Some(Status::Out)) else { return Ok(()) };
         self.write_missing_entries(now)?;
         let session = self.gossip.session_of(node).unwrap_or(0);
         let before = self.replica.store.members.number(node).max(staged).max(Status::In.number(session));
-        self.write_member_number(node, forgotten_after(before), now)?;
+        self.write_member_number(node, eviction_number(before), now)?;
         self.sync_membership(now);
         self.advance_departure(now);
         Ok(())
@@ -188,7 +186,7 @@ impl<S: Product> Engine<S> {
             Step::Announced(seq) => {
                 // All data was handed over before the announcement. If no known member responds, no confirmation will
                 // come, so stop waiting.
-                if self.gossip.holders(sum, seq).any(stays) || self.gossip.nobody_answers(now) {
+                if self.gossip.holders(sum, seq).any(stays) || self.gossip.is_isolated(now) {
                     self.departure.step = Step::Staying;
                     self.members_changed(now);
                 }
@@ -221,7 +219,7 @@ impl<S: Product> Engine<S> {
                     // The node learns of its membership from its entry, and initial members have none yet.
                     self.write_missing_entries(now)?;
                 }
-                self.gossip.tell_member(node);
+                self.gossip.notify_member(node);
             }
             return Ok(());
         }
@@ -239,11 +237,11 @@ impl<S: Product> Engine<S> {
         if stays {
             self.replica.retire(false);
         }
-        let said = self.write_member_entry(id, number, now);
+        let written = self.write_member_entry(id, number, now);
         if stays {
             self.replica.retire(true);
         }
-        said
+        written
     }
 
     /// Whether [`Limits::nodes`](crate::storage::Limits::nodes) forbids one more member, although the tables have
@@ -303,8 +301,8 @@ impl<S: Product> Engine<S> {
 
     /// Writes a membership entry that assigns `number` to the node `id`.
     fn write_member_entry(&mut self, id: &str, number: u64, now: Instant) -> Result<(), Refused> {
-        if let Some(made) = self.replica.apply(&Membership::<S>::entry_of(id, number))? {
-            self.made(made, None, now);
+        if let Some(accepted) = self.replica.apply(&Membership::<S>::entry_of(id, number))? {
+            self.on_accepted(accepted, None, now);
         }
         Ok(())
     }
@@ -355,7 +353,7 @@ impl<S: Product> Engine<S> {
         let is_saved = self.journal.as_deref().is_some_and(Journal::is_saved);
         if S::MEMBERS_CHANGE && self.replica.store.members.is_unsaved() && is_saved {
             self.replica.store.members.saved();
-            self.gossip.speak_again(now);
+            self.gossip.resume_gossip(now);
         }
     }
 
@@ -363,7 +361,7 @@ impl<S: Product> Engine<S> {
     fn update_gossip_view(&mut self, now: Instant) {
         self.gossip.set_members(&mut self.replica.causality, now);
         if let Some(journal) = self.journal.as_deref_mut() {
-            journal.hurry(now);
+            journal.expedite(now);
         }
         self.note_settled();
     }
@@ -386,11 +384,11 @@ impl<S: Product> Engine<S> {
                 let _ = self.write_member_number(node, later, now);
             }
             // This node was evicted but is still running. It rejoins with a higher incarnation.
-            let forgotten = forgotten_session(number).filter(|_| node == me && stays.is_none());
-            if let Some(session) = forgotten {
-                self.gossip.want_session_above(session, now);
+            let evicted = evicted_session(number).filter(|_| node == me && stays.is_none());
+            if let Some(session) = evicted {
+                self.gossip.schedule_session_above(session, now);
             }
-            let is_member = stays.is_some() || status.is_in() || forgotten.is_some();
+            let is_member = stays.is_some() || status.is_in() || evicted.is_some();
             is_in &= node != me || is_member;
             self.replica.causality.members.set_member(node, is_member || node == me);
         }
@@ -485,7 +483,7 @@ impl<S: Product> Engine<S> {
                 if let Item::Entry(raw) = item
                     && let Some(entry) = raw.resolve(scratch.as_mut())
                 {
-                    is_named |= Membership::<S>::said(&entry).is_some_and(is_match);
+                    is_named |= Membership::<S>::decode(&entry).is_some_and(is_match);
                 }
             }
         }
@@ -498,7 +496,7 @@ impl<S: Product> Engine<S> {
     #[cold]
     pub(super) fn check_departure_confirmed(&mut self, from: NodeIndex, entry: &Entry<'_>) {
         let me = self.me();
-        let known = Membership::<S>::said(entry).filter(|(id, _)| *id == self.replica.causality.members.id(me));
+        let known = Membership::<S>::decode(entry).filter(|(id, _)| *id == self.replica.causality.members.id(me));
         // While the announcement is being written to disk, this node's own entry still says `Leaving`.
         let confirms_departure =
             |number| Status::of(number) == Some(Status::Out) && number >= self.replica.store.members.number(me);

@@ -8,7 +8,7 @@ use crate::gossip::{DotRange, Rule};
 use crate::replicated::{Bound, Lane, Outcome, Product, Refused, Replica, Store, is_archive};
 use crate::storage::Scratch as _;
 use crate::time::Now;
-use crate::wire::gossip::size::can_travel;
+use crate::wire::gossip::size::fits_in_message;
 use crate::wire::gossip::{Lists, Note, ReadChunks as _, RowName};
 use crate::wire::{Item, RawEntry, SEQ_MAX};
 
@@ -98,7 +98,7 @@ impl<S: Product> Engine<S> {
     ) {
         if reading.same_vector && self.journal.is_some() && !self.is_level_1() && self.gossip.keeps(Rule::DeletedAgain)
         {
-            self.bury(reading, row, after, last);
+            self.infer_deletions(reading, row, after, last);
         }
         let (from, before) = (reading.incoming.from(), *self.replica.causality.rows.get(row));
         let bound = self.skip_bound(reading, row, name);
@@ -142,7 +142,7 @@ impl<S: Product> Engine<S> {
     fn merge_raw<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, dot: Dot, raw: &RawEntry<'_>) {
         let mut scratch = self.scratch.lend();
         match raw.resolve(scratch.as_mut()) {
-            Some(entry) if !Store::<S>::is_own(entry.tag) || can_travel(&entry, &self.limits) => {
+            Some(entry) if !Store::<S>::is_own(entry.tag) || fits_in_message(&entry, &self.limits) => {
                 if S::MEMBERS_CHANGE && self.is_leaving() {
                     self.check_departure_confirmed(reading.incoming.from(), &entry);
                 }
@@ -162,7 +162,7 @@ impl<S: Product> Engine<S> {
     /// The highest dot up to which a skip is trusted: the row's frontier in the sender's digest. Without this bound, a
     /// skip to the maximum sequence number would leave the row's author with no usable dots.
     fn skip_bound<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, row: RowId, name: RowName<'_>) -> u64 {
-        if reading.incoming.has_to_learn_digest() {
+        if reading.incoming.must_record_digest() {
             self.learn_frontiers(reading);
         }
         let shown = self.gossip.shown(&reading.incoming, row);
@@ -180,7 +180,7 @@ impl<S: Product> Engine<S> {
     fn in_digest<'m, 'n, L: Lists<'m>>(&self, reading: &Reading<'_, 'm, L>, name: RowName<'n>) -> RowName<'n> {
         let (RowName::Own(epoch), Some(view), true) = (name, reading.view, L::RANKED) else { return name };
         let from = reading.incoming.from();
-        let is_present = self.gossip.session_then(from, view) == Some(epoch);
+        let is_present = self.gossip.session_in_view(from, view) == Some(epoch);
         let rank = self.replica.causality.members.ranks().rank(from);
         rank.map_or(name, |rank| RowName::Rank(rank, Some(epoch).filter(|_| !is_present)))
     }
@@ -288,9 +288,9 @@ impl<S: Product> Engine<S> {
     /// epoch, the node starts a new epoch. For an earlier epoch, it gives up ownership of the row.
     pub(super) fn own_row_claimed(&mut self, now: Now, row: RowId) {
         if self.replica.own_row() == Some(row) {
-            self.gossip.want_session_above(self.gossip.session(), now.at);
+            self.gossip.schedule_session_above(self.gossip.session(), now.at);
         } else {
-            self.replica.causality.rows.give_up(row);
+            self.replica.causality.rows.revoke_immunity(row);
         }
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! | input or output | function | effect |
 //! |---|---|---|
-//! | local change | `Engine::change`, or `Replica::apply` and `Engine::made` | merged, or staged for the disk |
+//! | local change | `Engine::change`, or `Replica::apply` and `Engine::on_accepted` | merged, or staged for the disk |
 //! | message from a peer | `Engine::receive` | its entries are merged, and gossip records its digest |
 //! | message to a peer | `Engine::write` | built from the current state |
 //! | batch for the disk | `Engine::write_batch` | contains what the disk is missing |
@@ -44,11 +44,11 @@ use crate::id::{NodeIndex, Value, hash_bytes, json_len, mix2};
 use crate::journal::Journal;
 use crate::output::{Timer, Wakeup};
 use crate::rare::{Rare, reached};
-use crate::replicated::{Change, Expiring, LwwMap, Made, Product, Refused, Replica, Store, forgotten_session};
+use crate::replicated::{Accepted, Change, Expiring, LwwMap, Product, Refused, Replica, Store, evicted_session};
 use crate::stats::{Standing, Stats};
 use crate::storage::{Capacities, HUGE_TEXT_BYTES, LARGE_TEXT_BYTES, Limits, Part as _, Scratch as _, Text};
 use crate::time::{Instant, Now};
-use crate::wire::gossip::size::can_travel;
+use crate::wire::gossip::size::fits_in_message;
 
 pub use events::Event;
 use events::{Events, Queued};
@@ -210,7 +210,7 @@ impl<S: Product> Engine<S> {
         *gossip = Gossip::unfilled(nodes, me, limits, rng, config.incarnation);
         gossip.fill(members, now.at);
         let epoch = epoch.unwrap_or(config.incarnation);
-        gossip.go_on_in(epoch);
+        gossip.resume_epoch(epoch);
         let begun = replica.begin(epoch);
         debug_assert!(begun.is_ok(), "the row table has space for the row of this node, or already contains it");
         gossip.adapt_interval(self.adaptive_interval);
@@ -242,10 +242,10 @@ impl<S: Product> Engine<S> {
     ///
     /// # Errors
     /// The change was rejected, and nothing changed.
-    pub(crate) fn change(&mut self, change: &Change<'_>, now: Instant) -> Result<Option<Made>, Refused> {
+    pub(crate) fn change(&mut self, change: &Change<'_>, now: Instant) -> Result<Option<Accepted>, Refused> {
         if let Change::Entry(entry) = change
             && Store::<S>::is_own(entry.tag)
-            && !can_travel(entry, &self.limits)
+            && !fits_in_message(entry, &self.limits)
         {
             return Err(Refused::Unreadable);
         }
@@ -255,11 +255,11 @@ impl<S: Product> Engine<S> {
             Change::Delete { key } if S::ADJUSTABLE => return Ok(self.write_key(key, None, None, now)?.0),
             _ => {}
         }
-        let made = self.evicting(now, |engine| engine.replica.change(change))?;
-        if let Some(made) = made {
-            self.made(made, None, now);
+        let accepted = self.evicting(now, |engine| engine.replica.change(change))?;
+        if let Some(accepted) = accepted {
+            self.on_accepted(accepted, None, now);
         }
-        Ok(made)
+        Ok(accepted)
     }
 
     /// Replaces a key of any type by a value, or deletes it if `value` is `None`. Every write outside a transaction on
@@ -271,7 +271,7 @@ impl<S: Product> Engine<S> {
         value: Option<Value<'_>>,
         stamp_us: Option<u64>,
         now: Instant,
-    ) -> Result<(Option<Made>, u64), Refused> {
+    ) -> Result<(Option<Accepted>, u64), Refused> {
         #[cfg(feature = "alloc")]
         if self.is_level_1() && matches!(key, Value::Text(key) if self.may_have_heads(key)) {
             return self.write_over_heads(key, value, stamp_us, now);
@@ -298,7 +298,7 @@ impl<S: Product> Engine<S> {
         value: Option<Value<'_>>,
         stamp_us: Option<u64>,
         now: Instant,
-    ) -> Result<(Option<Made>, u64), Refused> {
+    ) -> Result<(Option<Accepted>, u64), Refused> {
         let Some(stamp_us) = stamp_us else {
             return self.write_with(now, |replica| match value {
                 Some(value) => replica.write(key, value),
@@ -315,11 +315,11 @@ impl<S: Product> Engine<S> {
     fn write_with(
         &mut self,
         now: Instant,
-        mut write: impl FnMut(&mut Replica<S>) -> Result<(Option<Made>, u64), Refused>,
-    ) -> Result<(Option<Made>, u64), Refused> {
+        mut write: impl FnMut(&mut Replica<S>) -> Result<(Option<Accepted>, u64), Refused>,
+    ) -> Result<(Option<Accepted>, u64), Refused> {
         let written = self.evicting(now, |engine| write(&mut engine.replica))?;
-        if let (Some(made), _) = written {
-            self.made(made, None, now);
+        if let (Some(accepted), _) = written {
+            self.on_accepted(accepted, None, now);
         }
         Ok(written)
     }
@@ -333,7 +333,7 @@ impl<S: Product> Engine<S> {
         ttl_ms: u64,
         room: &mut impl Text,
         now: Instant,
-    ) -> Result<(Option<Made>, u64), Refused> {
+    ) -> Result<(Option<Accepted>, u64), Refused> {
         let ttl_ms = if self.is_level_1() { ttl_ms } else { ttl_ms.div_ceil(1_000).saturating_mul(1_000) };
         room.clear();
         // Peers apply their string limit to the stored value, which includes the TTL prefix.
@@ -345,8 +345,8 @@ impl<S: Product> Engine<S> {
         Ok(written)
     }
 
-    /// Applies an entry as a local change. The caller passes it on with [`Engine::made`].
-    pub(crate) fn apply(&mut self, entry: &Entry<'_>, now: Instant) -> Result<Option<Made>, Refused> {
+    /// Applies an entry as a local change. The caller passes it on with [`Engine::on_accepted`].
+    pub(crate) fn apply(&mut self, entry: &Entry<'_>, now: Instant) -> Result<Option<Accepted>, Refused> {
         self.evicting(now, |engine| engine.replica.apply(entry))
     }
 
@@ -368,18 +368,18 @@ impl<S: Product> Engine<S> {
     /// Announces a local change to gossip and events. A staged change is announced later, when it is durable. `source`
     /// is the peer that supplied the change and therefore need not receive it.
     #[cfg_attr(feature = "fast", inline(always))]
-    pub(crate) fn made(&mut self, made: Made, source: Option<NodeIndex>, now: Instant) {
+    pub(crate) fn on_accepted(&mut self, accepted: Accepted, source: Option<NodeIndex>, now: Instant) {
         if !self.replica.is_staging() {
-            self.announce(made, source, now);
+            self.announce(accepted, source, now);
         }
     }
 
     /// The only place where gossip and events learn that a local change has been merged.
     #[cfg_attr(feature = "fast", inline(always))]
-    fn announce(&mut self, made: Made, source: Option<NodeIndex>, now: Instant) {
-        self.gossip.news(made.lane, DotRange::dot(made.dot, source), now);
+    fn announce(&mut self, accepted: Accepted, source: Option<NodeIndex>, now: Instant) {
+        self.gossip.news(accepted.lane, DotRange::dot(accepted.dot, source), now);
         if self.config.events {
-            self.events.push(Queued::Applied(made.dot));
+            self.events.push(Queued::Applied(accepted.dot));
         }
     }
 
@@ -425,10 +425,10 @@ impl<S: Product> Engine<S> {
             self.replica.over_bound(true);
             // The log must not record an epoch that has no row.
             if let Some(own) = self.replica.own_row() {
-                self.gossip.go_on_in(self.replica.causality.rows.get(own).epoch);
+                self.gossip.resume_epoch(self.replica.causality.rows.get(own).epoch);
             }
         }
-        if S::MEMBERS_CHANGE && forgotten_session(self.replica.store.members.number(self.me())).is_some() {
+        if S::MEMBERS_CHANGE && evicted_session(self.replica.store.members.number(self.me())).is_some() {
             // This node was evicted, and the new incarnation makes it a member again.
             self.members_changed(now.at);
         }
@@ -465,7 +465,7 @@ impl<S: Product> Engine<S> {
     /// See [`Member::is_settled`](crate::Member::is_settled).
     pub(crate) fn is_settled(&self) -> bool {
         let sum = self.replica.sum().short();
-        self.replica.staged() == 0 && self.gossip.is_about(sum) && self.gossip.agreement().is_complete()
+        self.replica.staged() == 0 && self.gossip.is_for_digest(sum) && self.gossip.agreement().is_complete()
     }
 
     /// The node's counters and gauges.
@@ -489,7 +489,7 @@ impl<S: Product> Engine<S> {
         }
         let (unanswered, heard_at) = self.gossip.last_heard(member);
         let heard_ms = heard_at.map(|at| now.ms_since(at));
-        let agrees = self.gossip.is_about(self.replica.sum().short()) && self.gossip.agreement().contains(member);
+        let agrees = self.gossip.is_for_digest(self.replica.sum().short()) && self.gossip.agreement().contains(member);
         Standing { session: self.gossip.session_of(member), agrees, unanswered, heard_ms }
     }
 
@@ -499,9 +499,9 @@ impl<S: Product> Engine<S> {
     }
 
     /// How many of this node's changes every member is known to store. O(peers).
-    pub(crate) fn everybody_has(&mut self) -> u64 {
+    pub(crate) fn acked_by_all(&mut self) -> u64 {
         let own = self.replica.own_seq();
-        self.gossip.everybody_has(self.replica.sum().short(), own)
+        self.gossip.acked_by_all(self.replica.sum().short(), own)
     }
 
     /// Runs the next gossip round immediately. Returns the number of peers chosen and of messages queued.

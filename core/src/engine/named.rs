@@ -9,7 +9,7 @@ use super::Engine;
 use crate::causality::RowRefused;
 use crate::id::Value;
 use crate::replicated::{
-    Bound, Change, KeyText, Known, LwwMap, Made, Named, Product, Refused, ReservedKey, counterpart,
+    Accepted, Bound, Change, KeyText, Known, LwwMap, Named, Product, Refused, ReservedKey, counterpart,
 };
 use crate::time::Instant;
 
@@ -41,7 +41,7 @@ impl<S: Product> Engine<S> {
         name: &str,
         delta: i64,
         now: Instant,
-    ) -> Result<(Option<Made>, i128), Refused> {
+    ) -> Result<(Option<Accepted>, i128), Refused> {
         #[cfg(feature = "alloc")]
         if self.is_level_1()
             && let Some(added) = self.add_to_window(name, delta, None, now)?
@@ -51,13 +51,13 @@ impl<S: Product> Engine<S> {
         let key = self.part_key(name, now)?;
         let key = Value::Text(&key);
         let total = self.replica.counted(key).checked_add(delta).ok_or(Refused::Overflow)?;
-        let mut made = None;
+        let mut accepted = None;
         if delta != 0 || self.counter(name).is_none() {
-            made = self.change(&Change::Write { key, value: Value::Int(total) }, now)?;
+            accepted = self.change(&Change::Write { key, value: Value::Int(total) }, now)?;
             self.replica.note_counted(key, Some(total));
         }
         let part = self.replica.store.map.get(key).map_or(0, |(part, _)| integer(part));
-        Ok((made, i128::from(total) - i128::from(part)))
+        Ok((accepted, i128::from(total) - i128::from(part)))
     }
 
     /// The key of the part that this node adds to.
@@ -96,12 +96,12 @@ impl<S: Product> Engine<S> {
     }
 
     /// Adds an element to a set. It is written even if it exists, or a concurrent removal would win.
-    pub(crate) fn insert(&mut self, set: &str, element: &str, now: Instant) -> Result<Option<Made>, Refused> {
+    pub(crate) fn insert(&mut self, set: &str, element: &str, now: Instant) -> Result<Option<Accepted>, Refused> {
         let named = Named::Element { set, element };
         let key = self.own_key(&named, 0)?;
-        let made = self.change(&Change::Write { key: Value::Text(&key), value: Value::Int(1) }, now)?;
+        let accepted = self.change(&Change::Write { key: Value::Text(&key), value: Value::Int(1) }, now)?;
         if !self.is_level_1() {
-            return Ok(made);
+            return Ok(accepted);
         }
         // The new entry replaces those of ended epochs, or each restart would leave one behind.
         let is_ended = |engine: &Self, at| {
@@ -109,7 +109,7 @@ impl<S: Product> Engine<S> {
             let row = engine.replica.store.map.dot(at).map(|dot| causality.rows.get(dot.row));
             row.is_some_and(|row| !row.is_newest() || !causality.members.ranks().contains(row.node))
         };
-        Ok(self.remove_stored(&named, now, is_ended).ok().flatten().or(made))
+        Ok(self.remove_stored(&named, now, is_ended).ok().flatten().or(accepted))
     }
 
     /// Whether an element is in a set.
@@ -138,7 +138,7 @@ impl<S: Product> Engine<S> {
 
     /// Removes a counter, a set or an element as this node sees it, including this node's writes that still wait for
     /// the disk. Returns the last change; `None` if there was nothing to remove.
-    pub(crate) fn delete_named(&mut self, named: &Named<'_>, now: Instant) -> Result<Option<Made>, Refused> {
+    pub(crate) fn delete_named(&mut self, named: &Named<'_>, now: Instant) -> Result<Option<Accepted>, Refused> {
         let mut staged = self.replica.staged_cursor();
         let mut last = self.remove_stored(named, now, |_, _| true)?;
         let mut pending: Option<Seen> = None;
@@ -166,7 +166,7 @@ impl<S: Product> Engine<S> {
         named: &Named<'_>,
         now: Instant,
         is_chosen: impl Fn(&Self, u32) -> bool,
-    ) -> Result<Option<Made>, Refused> {
+    ) -> Result<Option<Accepted>, Refused> {
         let (mut next, mut last) = (self.replica.store.map.next_named(named, None), None);
         while let Some(at) = next {
             next = self.replica.store.map.next_named(named, Some(at));
@@ -178,7 +178,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Cancels one write, and no later write of its key.
-    fn remove_seen(&mut self, seen: &Seen, now: Instant) -> Result<Option<Made>, Refused> {
+    fn remove_seen(&mut self, seen: &Seen, now: Instant) -> Result<Option<Accepted>, Refused> {
         let key = Value::Text(&seen.key);
         if let Some(offset) = self.is_level_1().then(|| counterpart(key)).flatten() {
             let entry = LwwMap::<S>::write(Value::Text(&offset), Value::Int(seen.value), seen.stamp_us);
@@ -188,9 +188,9 @@ impl<S: Product> Engine<S> {
                 done => return done,
             }
         }
-        let made = self.change(&Change::Entry(LwwMap::<S>::delete(key, seen.stamp_us)), now)?;
+        let accepted = self.change(&Change::Entry(LwwMap::<S>::delete(key, seen.stamp_us)), now)?;
         self.replica.note_counted(key, None);
-        Ok(made)
+        Ok(accepted)
     }
 
     /// The key that this node writes in its present epoch.

@@ -7,7 +7,7 @@ use super::Engine;
 use crate::gossip::DotRange;
 use crate::journal::{Batch, Journal};
 use crate::output::{Sink, SinkFull, Timer, Wakeup};
-use crate::replicated::{Bound, Committed, Made, Merged, Product, Refused};
+use crate::replicated::{Accepted, Bound, Committed, Merged, Product, Refused};
 use crate::time::{Instant, Now};
 
 /// The error message for clients while the disk is full.
@@ -45,7 +45,7 @@ impl<S: Product> Engine<S> {
             committed(self.replica.commit_index(), merged);
             #[cfg(feature = "alloc")]
             self.restore_deadline(dot);
-            self.announce(Made { dot, lane }, None, now.at);
+            self.announce(Accepted { dot, lane }, None, now.at);
         }
         let Self { journal, replica, .. } = self;
         if let Some((journal, own)) = journal.as_deref_mut().zip(replica.own_row()) {
@@ -59,7 +59,7 @@ impl<S: Product> Engine<S> {
         if self.has_unsaved_peer_names()
             && let Some(journal) = self.journal.as_deref_mut()
         {
-            journal.hurry(now.at);
+            journal.expedite(now.at);
         }
         self.advance_departure(now.at);
         self.note_settled();
@@ -107,8 +107,8 @@ impl<S: Product> Engine<S> {
 
     /// Whether the log has recorded the start of this process.
     #[inline]
-    pub(crate) fn has_begun(&self) -> bool {
-        self.journal.as_deref().is_none_or(Journal::has_begun)
+    pub(crate) fn has_logged_start(&self) -> bool {
+        self.journal.as_deref().is_none_or(Journal::has_logged_start)
     }
 
     /// Whether a batch is in flight or still has to be written.
@@ -133,7 +133,7 @@ impl<S: Product> Engine<S> {
     pub(super) fn own_frontier_reported(&mut self, now: Instant) {
         let Self { journal, gossip, .. } = self;
         if let Some(journal) = journal.as_deref_mut().filter(|journal| journal.waits_for_peers()) {
-            if gossip.everybody_lists_own() {
+            if gossip.all_list_own_row() {
                 journal.heard_from_peers();
             } else {
                 journal.heard_from_a_peer(now);

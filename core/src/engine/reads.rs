@@ -23,7 +23,7 @@ const AT_US: usize = 0;
 const SAW_US: usize = 1;
 
 /// Whether the read should have seen a write with timestamp `stamp_us`. Returns true at most once per read.
-fn turns_out_stale(read: &mut Read, stamp_us: u64) -> bool {
+fn detect_stale(read: &mut Read, stamp_us: u64) -> bool {
     let stale = read[SAW_US] < stamp_us && stamp_us < read[AT_US];
     if stale {
         read[AT_US] = 0;
@@ -118,7 +118,7 @@ impl<S: Storage> StaleReads<S> {
             .filter(|miss| miss.0 == hash)
             .map(|miss| &mut miss.1);
         let stale =
-            kept.into_iter().flatten().chain(misses).filter_map(|read| turns_out_stale(read, stamp_us).then_some(()));
+            kept.into_iter().flatten().chain(misses).filter_map(|read| detect_stale(read, stamp_us).then_some(()));
         self.stale += stale.count() as u64;
     }
 

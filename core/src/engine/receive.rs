@@ -135,7 +135,7 @@ impl<S: Product> Engine<S> {
             return Some(PastView::default());
         }
         let view = self.gossip.view_named(header.view?)?;
-        let [sender, receiver] = [peer, self.me()].map(|node| self.gossip.session_then(node, view));
+        let [sender, receiver] = [peer, self.me()].map(|node| self.gossip.session_in_view(node, view));
         header.name_sessions(sender?, receiver?);
         Some(view)
     }
@@ -205,7 +205,7 @@ impl<S: Product> Engine<S> {
     #[cold]
     fn read_own_changes<'m, L: Lists<'m>>(&mut self, now: Now, from: NodeIndex, message: &Received<'m, L>) {
         self.stats.other_views += 1;
-        let incoming = self.gossip.overhear(from, now.at);
+        let incoming = self.gossip.begin_other_view(from, now.at);
         self.merge_entries(&mut Reading::new(now, message, None, incoming));
         self.gossip.unread(from, now.at);
     }
@@ -296,7 +296,7 @@ impl<S: Product> Engine<S> {
             RowName::Own(epoch) if L::RANKED => Some((reading.incoming.from(), epoch)),
             RowName::Rank(rank, epoch) if L::RANKED => {
                 let node = self.replica.causality.members.ranks().node(rank).filter(|_| reading.view.is_some())?;
-                Some((node, epoch.or_else(|| self.gossip.session_then(node, reading.view?))?))
+                Some((node, epoch.or_else(|| self.gossip.session_in_view(node, reading.view?))?))
             }
             RowName::Own(_) | RowName::Rank(..) => None,
         }

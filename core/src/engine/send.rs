@@ -45,7 +45,7 @@ impl<S: Product> Engine<S> {
     ) -> Result<Option<NodeIndex>, SinkFull> {
         // The state can contain longer strings than clients may currently write.
         let limits = Limits { text_bytes: self.configured_text_bytes(), ..*self.limits };
-        let room = Room::<F>::new(most, &limits, self.config.strategy.says_control());
+        let room = Room::<F>::new(most, &limits, self.config.strategy.sends_control());
         let room = if self.is_level_1() { room.with_level() } else { room };
         if self.next_probe().is_some() {
             return self.write_probe(now, room, head, number, sink);

@@ -12,7 +12,7 @@ use crate::causality::Dot;
 use crate::id::Value;
 use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::{BASE64_PREFIX, Class, TypedEntry, database_of};
-use crate::replicated::{Bound, Expiring, Made, NO_DEADLINE, Needs, Product, Refused, Upkeep};
+use crate::replicated::{Accepted, Bound, Expiring, NO_DEADLINE, Needs, Product, Refused, Upkeep};
 use crate::time::{Instant, Now};
 use crate::typed::{Clock, Overlay, Pending, TOO_LARGE_TO_LOG, Transaction, View, counter_key, spelled};
 
@@ -27,7 +27,7 @@ const UPKEEP_BATCH_SIZE: usize = 32;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transacted {
     /// The last change.
-    pub(crate) made: Option<Made>,
+    pub(crate) accepted: Option<Accepted>,
     pub(crate) stamp_us: u64,
     /// Whether the results must be withheld until the staged changes are durable.
     pub(crate) awaits_disk: bool,
@@ -100,7 +100,7 @@ impl<S: Product> Engine<S> {
         transaction.adopts_parts = adopts_parts;
         let result = body(&mut transaction);
         let done = transaction.end().and_then(|has_read_staged| {
-            let done = Transacted { made: None, stamp_us: 0, awaits_disk: has_read_staged };
+            let done = Transacted { accepted: None, stamp_us: 0, awaits_disk: has_read_staged };
             if overlay.pending_len() == 0 { Ok(done) } else { self.commit(&mut overlay, clock.now_us, now.at) }
         });
         if let Some(place) = self.overlay.as_deref_mut() {
@@ -113,15 +113,15 @@ impl<S: Product> Engine<S> {
         let (mark, mut room) = (self.replica.staged_mark(), core::mem::take(&mut overlay.buffer));
         let before = self.replica.last_seq();
         let done = self.check_transaction(overlay, now_us, &mut room, now).and_then(|()| {
-            let mut done = Transacted { made: None, stamp_us: 0, awaits_disk: true };
+            let mut done = Transacted { accepted: None, stamp_us: 0, awaits_disk: true };
             for place in 0..overlay.pending_len() {
                 let Some(entry) = overlay.pending(place) else { break };
                 let Pending { stamp_us, deadline_us, .. } = entry;
                 let expires = deadline_us != NO_DEADLINE && !is_deletion(&entry);
                 let is_staged_head = self.replica.is_staging() && is_head(&entry);
                 done.stamp_us = done.stamp_us.max(stamp_us);
-                let Some(made) = self.apply_typed(&entry, now_us, &mut room, now)? else { continue };
-                done.made = Some(made);
+                let Some(accepted) = self.apply_typed(&entry, now_us, &mut room, now)? else { continue };
+                done.accepted = Some(accepted);
                 if is_staged_head {
                     overlay.last_head_index = self.replica.staged_index();
                 }
@@ -176,7 +176,7 @@ impl<S: Product> Engine<S> {
                     map.count_raw(&mut needs, Value::Text(entry.key), value);
                 }
             }
-            map.admit_group(&needs).and_then(|()| map.has_room(&needs)).map_err(Refused::Full)
+            map.admit_group(&needs).and_then(|()| map.check_capacity(&needs)).map_err(Refused::Full)
         })
     }
 
@@ -187,18 +187,18 @@ impl<S: Product> Engine<S> {
         now_us: u64,
         room: &mut Vec<u8>,
         now: Instant,
-    ) -> Result<Option<Made>, Refused> {
+    ) -> Result<Option<Accepted>, Refused> {
         let key = Value::Text(entry.key);
         let is_full = |done: &Result<_, _>| matches!(done, Err(Refused::Full(Bound::Keys(_) | Bound::StoreText(_))));
         if let Some(value) = stored_value(entry, now_us, room) {
             let done = self
                 .write_with(now, |replica| Ok((replica.write_raw(key, value, entry.stamp_us)?, 0)))
-                .map(|(made, _)| made);
+                .map(|(accepted, _)| accepted);
             if !(is_full(&done) && is_deletion(entry)) {
                 return done;
             }
         }
-        let done = self.write_entry(key, None, Some(entry.stamp_us), now).map(|(made, _)| made);
+        let done = self.write_entry(key, None, Some(entry.stamp_us), now).map(|(accepted, _)| accepted);
         // The tombstone of a missing key would be the first entry that a full store evicts.
         let is_missing = || self.replica.latest_with_staged(key).is_none_or(|(value, _)| value.is_none());
         if is_full(&done) && is_missing() && self.drop_dead(key, entry.stamp_us, None, now) { Ok(None) } else { done }
@@ -260,7 +260,7 @@ impl<S: Product> Engine<S> {
         value: Option<Value<'_>>,
         stamp_us: Option<u64>,
         now: Instant,
-    ) -> Result<(Option<Made>, u64), Refused> {
+    ) -> Result<(Option<Accepted>, u64), Refused> {
         let mark = self.replica.staged_mark();
         let written = self.write_entry(key, value, stamp_us, now)?;
         // Only the deletion of a head that is still staged needs space, so the root can be taken back.
@@ -270,11 +270,11 @@ impl<S: Product> Engine<S> {
 
     /// Deletes the heads of a key outside a transaction.
     #[inline]
-    fn end_heads(&mut self, key: Value<'_>, now: Instant) -> Result<Option<Made>, Refused> {
+    fn end_heads(&mut self, key: Value<'_>, now: Instant) -> Result<Option<Accepted>, Refused> {
         match key {
             Value::Text(key) if self.is_level_1() && self.may_have_heads(key) => {
                 let now = Now { at: now, wall_us: None };
-                Ok(self.transact(now, |transaction| transaction.end_generations(key, false)).1?.made)
+                Ok(self.transact(now, |transaction| transaction.end_generations(key, false)).1?.accepted)
             }
             Value::Text(_) | Value::Int(_) => Ok(None),
         }
@@ -310,7 +310,7 @@ impl<S: Product> Engine<S> {
         delta: i64,
         ttl_ms: Option<u64>,
         now: Instant,
-    ) -> Result<Option<(Option<Made>, i128)>, Refused> {
+    ) -> Result<Option<(Option<Accepted>, i128)>, Refused> {
         let Some(text) = counter_key(name).filter(|key| ttl_ms.is_some() || self.may_have_heads(key)) else {
             return Ok(None);
         };
@@ -325,12 +325,12 @@ impl<S: Product> Engine<S> {
                 (false, None) => Ok(None),
             }
         });
-        let made = done?.made;
-        Ok(total?.map(|total| (made, i128::from(total) - self.window_total(name).unwrap_or(0))))
+        let accepted = done?.accepted;
+        Ok(total?.map(|total| (accepted, i128::from(total) - self.window_total(name).unwrap_or(0))))
     }
 
     /// Deletes the windows of a named counter.
-    pub(super) fn end_windows(&mut self, name: &str, now: Instant) -> Result<Option<Made>, Refused> {
+    pub(super) fn end_windows(&mut self, name: &str, now: Instant) -> Result<Option<Accepted>, Refused> {
         counter_key(name).map_or(Ok(None), |key| self.end_heads(Value::Text(&key), now))
     }
 }

@@ -42,7 +42,7 @@ impl<S: Storage> Gossip<S> {
 
     /// How many of this node's `own` changes a peer is known to have. `sum` is this node's short digest.
     pub(crate) fn acknowledged_by(&self, peer: NodeIndex, sum: u64, own: u64) -> u64 {
-        if self.is_about(sum) && self.agreement().contains(peer) { own } else { self.shared.peers.own_acked(peer) }
+        if self.is_for_digest(sum) && self.agreement().contains(peer) { own } else { self.shared.peers.own_acked(peer) }
     }
 
     /// Records that the transport is still transmitting entries to `peer`. Does nothing if `peer` is not a member.

@@ -135,7 +135,7 @@ impl Incoming {
 
     /// Whether the caller must record the digest's frontiers now. They are needed because a skip is accepted only up to
     /// the frontier that the sender has reported. Returns true once per message, and never for a stale incarnation.
-    pub fn has_to_learn_digest(&mut self) -> bool {
+    pub fn must_record_digest(&mut self) -> bool {
         !core::mem::replace(&mut self.digest_learned, true)
     }
 
@@ -181,7 +181,7 @@ impl<S: Product> Gossip<S> {
     }
 
     /// Records that a peer has the same state as this node. `sum` is this node's short digest.
-    pub fn holds_the_same(&mut self, peer: NodeIndex, sum: u64) {
+    pub fn record_equal_digest(&mut self, peer: NodeIndex, sum: u64) {
         self.shared.refresh(sum);
         self.shared.agreement.insert(peer);
     }
@@ -203,7 +203,7 @@ impl<S: Product> Gossip<S> {
 
     /// Starts processing a message that refers to a different view. As with a stale incarnation, only its entries are
     /// used.
-    pub fn overhear(&mut self, peer: NodeIndex, now: Instant) -> Incoming {
+    pub fn begin_other_view(&mut self, peer: NodeIndex, now: Instant) -> Incoming {
         Incoming::new(peer, 0, Session::Old, now)
     }
 
@@ -239,15 +239,15 @@ impl<S: Product> Gossip<S> {
     }
 
     /// Discards the recorded version vector of a peer that may have dropped rows. Later digests rebuild it.
-    pub(crate) fn forget_vector(&mut self, peer: NodeIndex) {
+    pub(crate) fn clear_vector(&mut self, peer: NodeIndex) {
         if peer != self.shared.me() {
             self.shared.peers.reset_vector(peer);
         }
     }
 
     /// Clears the recorded frontiers of a row that the peers are about to drop. O(peers).
-    pub(crate) fn forget_row(&mut self, row: RowId) {
-        self.shared.peers.forget_row(row);
+    pub(crate) fn clear_row(&mut self, row: RowId) {
+        self.shared.peers.clear_row(row);
     }
 
     /// The frontier of `row` that the sender has reported in the message's incarnation.
@@ -283,7 +283,7 @@ impl<S: Product> Gossip<S> {
         let rows = &mut replica.causality.rows;
         let Some(row) = rows.find(node, epoch) else {
             // Do not allocate a row just because a digest mentions it.
-            let fits = rows.has_room_for_epoch(node, epoch);
+            let fits = rows.has_capacity_for_epoch(node, epoch);
             incoming.can_pull |= fits;
             incoming.unknown |= fits;
             incoming.rows_behind += 1;
@@ -419,7 +419,7 @@ impl<S: Product> Gossip<S> {
         let from = incoming.from;
         if let Some(moved) = incoming.known {
             // The peer sent entries that this node already has, so it does not know this node's frontier.
-            self.shared.peers.list_again(from, moved - 1);
+            self.shared.peers.relist(from, moved - 1);
         }
         let differs = theirs.is_some_and(|theirs| theirs.vector != mine.vector) && incoming.rows_behind == 0;
         let is_missing_data = differs && self.shared.is_missing_data(from, rows);

@@ -90,7 +90,7 @@ impl<S: Storage> Gossip<S> {
             let shown = |row: RowId| shown.get(row.at()).copied().unwrap_or(0);
             let knows = rows.iter().all(|(id, row)| row.node != *peer || shown(id) <= row.frontier);
             let all = (0..).map(RowId).zip(held).all(|(id, held)| *held <= shown(id));
-            shared.agreement.contains(*peer) || shared.peers.had_same(*peer) || all && knows
+            shared.agreement.contains(*peer) || shared.peers.reported_same_state(*peer) || all && knows
         };
         let staying = || shared.peers_by_rank().filter(|peer| stays(*peer));
         let is_early = now.ms_since(since) <= CANDIDATE_TIMEOUT_MS;
@@ -106,7 +106,7 @@ impl<S: Storage> Gossip<S> {
         if !is_done {
             self.for_each_peer(|peers, peer| {
                 if stays(peer) {
-                    peers.ask_again(peer, POLL_INTERVAL_MS, now);
+                    peers.retry_digest_request(peer, POLL_INTERVAL_MS, now);
                 }
             });
         }
@@ -115,7 +115,7 @@ impl<S: Storage> Gossip<S> {
 
     /// Whether members have responded before, but none has for a long time. O(peers).
     #[must_use]
-    pub fn nobody_answers(&self, now: Instant) -> bool {
+    pub fn is_isolated(&self, now: Instant) -> bool {
         let last = self.shared.peers_by_rank().filter_map(|peer| self.shared.peers.heard_at(peer)).max();
         last.is_some_and(|last| now.ms_since(last) >= CLUSTER_GONE_TIMEOUT_MS)
     }

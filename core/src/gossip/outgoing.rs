@@ -188,7 +188,7 @@ impl<S: Product> Gossip<S> {
             || if assumed.is_some() { peers.window_is_open(peer, now) } else { peers.may_send_entries(peer, now) };
         let is_withheld = S::ADJUSTABLE && plan.is_withheld;
         let window_is_open = window_is_open && !is_withheld;
-        let all = plan.notice.is_some() || self.shared.peers.lacks_dormant(peer);
+        let all = plan.notice.is_some() || self.shared.peers.is_missing_dormant(peer);
         let fits_unrequested = || {
             count_missing_changes(&replica.causality.rows, vector.unwrap_or(&[]), all) <= MAX_UNREQUESTED_CHANGES
                 || !bounded
@@ -318,7 +318,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
         *is_member
             && notice.is_none()
             && shared.view.is_complete()
-            && !shared.lacks_view(*to)
+            && !shared.is_missing_view(*to)
             && !shared.peers.is_old_session(*to)
     }
 
@@ -363,7 +363,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
     pub fn has_no_row(&self) -> bool {
         let to = self.plan.to;
         let epoch = self.gossip.shared.epoch(to);
-        epoch.is_some_and(|epoch| !self.selection.replica.causality.rows.has_room_for_epoch(to, epoch))
+        epoch.is_some_and(|epoch| !self.selection.replica.causality.rows.has_capacity_for_epoch(to, epoch))
     }
 
     /// Lists the incarnations learned since the view that the peer is known to have. `write` returns false if an item
@@ -372,7 +372,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
         let to = self.plan.to;
         let shared = &self.gossip.shared;
         let old = shared.peers.is_old_session(to);
-        if !old && !shared.lacks_view(to) {
+        if !old && !shared.is_missing_view(to) {
             return Named(Ok(()));
         }
         if old && let Some(session) = shared.view.session(to) {

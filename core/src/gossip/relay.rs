@@ -39,7 +39,6 @@ use crate::storage::{Limits, Part as _, Storage};
 use crate::time::Instant;
 
 use delivery::{Delivery, NEVER, RttEstimator, after, since};
-use late::Late;
 use mesh::Mesh;
 use sites::Sites;
 use snapshots::Snapshots;
@@ -75,10 +74,7 @@ pub(super) struct Relay<S: Storage> {
     is_light: bool,
     /// The number of times the relay role has rotated.
     turn: u32,
-    /// The relay role has just rotated, so the next change of relay is planned rather than a failover.
-    rotated: bool,
-    /// The previous relay announced the rotation in a message that followed its last flush, and may show more.
-    missed_last_flush: bool,
+    rotation: Rotation,
     /// This node's relay. A root is its own relay.
     relay: NodeIndex,
     uplink: Uplink,
@@ -87,7 +83,6 @@ pub(super) struct Relay<S: Storage> {
     quiet: Quiet,
     sites: Option<S::Chosen<Sites<S>>>,
     mesh: Option<S::Chosen<Mesh<S>>>,
-    late: Late,
     /// The RTT estimate across all peers, used for peers without samples of their own.
     path: RttEstimator,
     /// When [`Relay::poll`] must run to handle an event.
@@ -100,6 +95,15 @@ pub(super) struct Relay<S: Storage> {
     rounds: u64,
     rules: Rules,
     finished: bool,
+}
+
+/// Whether the relay role has just rotated, which makes the next change of relay planned rather than a failover.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rotation {
+    None,
+    Planned,
+    /// The previous relay announced the rotation in a message that followed its last flush, and may report more.
+    MissedLastFlush,
 }
 
 /// The schedule of messages to the relay.
@@ -115,10 +119,16 @@ struct Uplink {
     last_sent_at: Instant,
     /// The scheduled uplink has no entries and only updates the relay's view.
     only_view: bool,
-    /// When the relay's last flush arrived.
-    down_at: Option<Instant>,
+    /// When the relay's last flush arrived, or `NEVER`.
+    down_at: Instant,
     /// The time from that flush to the next one, as announced by the relay.
     next_us: u64,
+    /// How much later than announced that flush arrived.
+    flush_delay_us: u32,
+    /// The send time of the last uplink that was timed for a flush.
+    timed_slot: Instant,
+    /// The queued message to the relay is such an uplink.
+    is_marked: bool,
 }
 
 /// The schedule of messages to children or, on a root, to all peers.
@@ -128,7 +138,10 @@ struct Flush {
     at: Instant,
     /// Whether some peer may be missing data.
     dirty: bool,
-    last: Option<Instant>,
+    /// When the last regular flush was sent, or `NEVER`.
+    last: Instant,
+    /// The time of the scheduled or last extra flush, or `NEVER`.
+    extra_at: Instant,
     /// The number of flushes since this node became a root, that is, its own relay.
     count: u32,
 }
@@ -158,7 +171,7 @@ struct Quiet {
     last_change: Instant,
     stable: bool,
     /// Some peer may still need to be notified that the cluster has converged.
-    tell: bool,
+    notify: bool,
     ask_at: Instant,
     ask_pause_us: u64,
 }
@@ -178,8 +191,7 @@ impl<S: Storage> Relay<S> {
             drained_at: Instant::ZERO,
             is_light: false,
             turn: 0,
-            rotated: false,
-            missed_last_flush: false,
+            rotation: Rotation::None,
             relay: NodeIndex(0),
             uplink: Uplink {
                 slot: NEVER,
@@ -187,10 +199,13 @@ impl<S: Storage> Relay<S> {
                 urgent: false,
                 last_sent_at: Instant::ZERO,
                 only_view: false,
-                down_at: None,
+                down_at: NEVER,
                 next_us: 0,
+                flush_delay_us: 0,
+                timed_slot: NEVER,
+                is_marked: false,
             },
-            flush: Flush { at: NEVER, dirty: false, last: None, count: 0 },
+            flush: Flush { at: NEVER, dirty: false, last: NEVER, extra_at: NEVER, count: 0 },
             watch: Watch {
                 suspects: 0,
                 last_suspicion: Instant::ZERO,
@@ -203,10 +218,9 @@ impl<S: Storage> Relay<S> {
                 digest_pause_us: 0,
                 digest_round: Draw::default(),
             },
-            quiet: Quiet { last_change: Instant::ZERO, stable: false, tell: false, ask_at: NEVER, ask_pause_us: 0 },
+            quiet: Quiet { last_change: Instant::ZERO, stable: false, notify: false, ask_at: NEVER, ask_pause_us: 0 },
             sites: S::Chosen::new(Sites::new(node_capacity(nodes, limits))),
             mesh: S::Chosen::new(Mesh::new(node_capacity(nodes, limits), me)),
-            late: Late::NEW,
             path: RttEstimator::default(),
             poll_at: NEVER,
             deliveries_at: NEVER,
@@ -307,7 +321,7 @@ impl<S: Storage> Relay<S> {
 
     /// Whether a peer is believed to be missing an entry or a member's incarnation. O(rows).
     fn is_missing_data(&self, shared: &Shared<S>, rows: &Rows<S>, peer: NodeIndex) -> bool {
-        shared.peers.is_untold(peer, shared.view_name()) || self.is_missing_entry(shared, rows, peer)
+        shared.peers.needs_view(peer, shared.view_name()) || self.is_missing_entry(shared, rows, peer)
     }
 
     /// Whether a peer is believed to be missing an entry. O(rows).
@@ -319,7 +333,7 @@ impl<S: Storage> Relay<S> {
         let assumed = self.assumed_of(shared, peer);
         let vector = shared.peers.vector(peer).unwrap_or(&[]);
         let shown = |id: RowId| vector.get(id.at()).copied().unwrap_or(0);
-        let all = shared.peers.lacks_dormant(peer);
+        let all = shared.peers.is_missing_dormant(peer);
         rows.awake(all).any(|(id, row)| row.frontier > shown(id) && row.frontier > assumed.frontier(peer, id, row))
     }
 
@@ -328,7 +342,7 @@ impl<S: Storage> Relay<S> {
             frontiers: self.snapshots.frontiers(),
             at: self.snapshots.place(self.delivery(peer).snapshot),
             epoch: shared.epoch(peer),
-            refuses: self.delivery(peer).unfit,
+            refuses: self.delivery(peer).refuses,
         }
     }
 
@@ -370,7 +384,7 @@ impl<S: Storage> Relay<S> {
     /// Builds the delivery control fields for a message to `to`.
     fn control(&self, to: NodeIndex, now: Instant) -> Control {
         let delivery = self.delivery(to);
-        let next_flush = self.flush.last.map_or(NEVER, |last| after(last, self.interval_us));
+        let next_flush = after(self.flush.last, self.interval_us);
         let flush_ms = u32::try_from(since(next_flush, now).saturating_add(500) / 1_000).unwrap_or(u32::MAX);
         Control {
             ord: delivery.next_ord(),
@@ -440,8 +454,8 @@ impl<S: Storage> Policy<S> for Relay<S> {
             shared.record_transfer_from(observed.from, now);
         }
         if observed.newest {
-            let unfit = observed.refuses && self.keeps(Rule::FitRelay);
-            self.delivery_mut(observed.from).unfit = unfit;
+            let refuses = observed.refuses && self.keeps(Rule::FitRelay);
+            self.delivery_mut(observed.from).refuses = refuses;
         }
         self.clear_suspicion(shared, observed.from, now);
         self.handle_control(shared, &observed, rows, now);
@@ -459,7 +473,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
     fn view_changed(&mut self, shared: &mut Shared<S>, member: NodeIndex, now: Instant) {
         if member == shared.me() {
             // Echoes addressed to the previous incarnation no longer count.
-            self.deliveries.all_mut().for_each(Delivery::forget_echoes);
+            self.deliveries.all_mut().for_each(Delivery::clear_echoes);
             self.changed(shared, now);
         } else {
             if let Some(delivery) = self.deliveries.find_mut(member) {
@@ -522,7 +536,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
 
     fn finish(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         // Unacknowledged data may have been lost, and this node will not be running to find out.
-        self.deliveries.all_mut().for_each(Delivery::assume_nothing);
+        self.deliveries.all_mut().for_each(Delivery::reset_assumed);
         self.send_now(shared, rows, now);
         self.finished = true;
     }
@@ -539,22 +553,22 @@ impl<S: Storage> Policy<S> for Relay<S> {
     fn sent(&mut self, shared: &mut Shared<S>, sent: Sent, rows: &Rows<S>, now: Instant) {
         let Sent { to, data, delta, full, want, sum, .. } = sent;
         // Refused entries are retransmitted in the same way as lost ones.
-        let full = full || (delta && self.delivery(to).unfit);
+        let full = full || (delta && self.delivery(to).refuses);
         if full {
             self.retain_snapshots(to, sum);
         }
-        let snapshot = if full { self.snapshots.take(sum, rows, shared.peers.lacks_dormant(to)) } else { 0 };
+        let snapshot = if full { self.snapshots.take(sum, rows, shared.peers.is_missing_dormant(to)) } else { 0 };
         let hold_us = if want == Want::Nothing { self.hold_us(to) } else { 0 };
         let deadline = after(now, hold_us + self.path(to).rto_us());
         let watched = self.is_watched(to);
-        let told = self.quiet.stable && self.is_target(to);
+        let notified = self.quiet.stable && self.is_target(to);
         let delivery = self.delivery_mut(to);
         delivery.record_send(now);
         delivery.ack_due = NEVER;
         delivery.unanswered = false;
         delivery.flushed = false;
         delivery.random = false;
-        delivery.told |= told;
+        delivery.notified |= notified;
         if full {
             delivery.snapshot = snapshot;
         }

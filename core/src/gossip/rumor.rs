@@ -203,7 +203,7 @@ impl<S: Storage> Policy<S> for Rumor<S> {
                 && want == Want::Nothing
                 && shared.keeps(Rule::Window)
                 && !shared.peers.was_sent(from, shared.key())
-                && count_missing_changes(rows, vector, shared.peers.lacks_dormant(from)) > MAX_UNREQUESTED_CHANGES;
+                && count_missing_changes(rows, vector, shared.peers.is_missing_dormant(from)) > MAX_UNREQUESTED_CHANGES;
             let answer =
                 if offers { Reasons { delta: false, want: Want::Reply, ..answer } } else { Reasons { want, ..answer } };
             shared.peers.enqueue(from, answer);
@@ -306,9 +306,13 @@ impl<S: Storage> Rumor<S> {
 
     /// Removes the rumors of the push in progress, after all of its messages were written.
     fn all_sent(&mut self) {
-        let told = core::mem::take(&mut self.sealed);
-        self.rumors.rotate_left(told);
-        self.rumors.truncate(self.rumors.len() - told);
+        let sent = core::mem::take(&mut self.sealed);
+        self.drop_oldest(sent);
+    }
+
+    fn drop_oldest(&mut self, count: usize) {
+        self.rumors.copy_within(count.., 0);
+        self.rumors.truncate(self.rumors.len() - count);
     }
 
     /// Appends `range` to the newest pending rumor if the two are contiguous. Returns true if it did.
@@ -330,8 +334,7 @@ impl<S: Storage> Rumor<S> {
     fn add_rumor(&mut self, range: DotRange) {
         if self.rumors.room() == 0 {
             // Drop the oldest rumor. Anti-entropy will deliver its entries.
-            self.rumors.rotate_left(1);
-            self.rumors.truncate(self.rumors.limit() - 1);
+            self.drop_oldest(1);
             self.sealed = self.sealed.saturating_sub(1);
             self.forgotten += 1;
         }

@@ -61,7 +61,7 @@ impl OwnIncarnation {
     }
 
     /// Continues an earlier epoch whose state was loaded from disk.
-    pub(super) const fn go_on_in(&mut self, epoch: u64) {
+    pub(super) const fn resume_epoch(&mut self, epoch: u64) {
         self.epoch = epoch;
     }
 
@@ -73,7 +73,7 @@ impl OwnIncarnation {
 
     /// Schedules a bump above `seen`, an incarnation of this node's name that this process did not use. The first bump
     /// is immediate; later ones back off from 1 s to 5 min.
-    pub(super) fn want_above(&mut self, seen: u64, now: Instant) {
+    pub(super) fn schedule_bump_above(&mut self, seen: u64, now: Instant) {
         let at = match self.wanted {
             Some((_, at)) => at,
             None => self.taken_at.map_or(now, |taken| taken.plus_ms(self.pause_ms).max(now)),
@@ -125,7 +125,7 @@ mod tests {
         let mut now = 1_000;
         let mut pauses = std::vec::Vec::new();
         for _ in 0..12 {
-            own.want_above(own.session() + 3, MS(now));
+            own.schedule_bump_above(own.session() + 3, MS(now));
             let due = own.due().unwrap();
             assert!(due == MS(now) || own.take(MS(now)).is_none(), "not before its time");
             pauses.push(due.ms_since(MS(now)));
@@ -139,8 +139,8 @@ mod tests {
     #[test]
     fn a_bump_exceeds_the_highest_incarnation_seen() {
         let mut own = OwnIncarnation::new(5);
-        own.want_above(9, MS(0));
-        own.want_above(7, MS(0));
+        own.schedule_bump_above(9, MS(0));
+        own.schedule_bump_above(7, MS(0));
         assert_eq!((own.take(MS(0)), own.session(), own.epoch()), (Some(10), 10, 10));
         assert_eq!(own.take(MS(0)), None);
     }
@@ -150,7 +150,7 @@ mod tests {
         const SEEN: u64 = 1_700_000_000_000_000;
         let taken = [(5, 0), (SEEN - 9, 0), (SEEN - 9, 1)].map(|(first, ms)| {
             let mut own = OwnIncarnation::new(first);
-            own.want_above(SEEN, MS(ms));
+            own.schedule_bump_above(SEEN, MS(ms));
             own.take(MS(ms)).unwrap()
         });
         assert!(taken[0] != taken[1] && taken[1] != taken[2], "{taken:?}");
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn no_bump_exceeds_the_maximum() {
         let mut own = OwnIncarnation::new(5);
-        own.want_above(INCARNATION_MAX, MS(0));
+        own.schedule_bump_above(INCARNATION_MAX, MS(0));
         assert_eq!((own.take(MS(0)), own.is_exhausted(), own.session()), (None, true, 5));
         assert_eq!(INCARNATION_MAX, (1 << 53) - 1, "what every implementation of JSON reads exactly");
     }

@@ -172,8 +172,8 @@ impl<S: Storage> Shared<S> {
 
     /// Whether a peer may be missing this node's view.
     #[must_use]
-    pub(super) fn lacks_view(&self, peer: NodeIndex) -> bool {
-        self.peers.lacks_view(peer, self.view_name())
+    pub(super) fn is_missing_view(&self, peer: NodeIndex) -> bool {
+        self.peers.is_missing_view(peer, self.view_name())
     }
 
     /// Records that `from` sent part of a bulk transfer. The first peer to do so becomes the source, and is the only
@@ -231,7 +231,7 @@ impl<S: Storage> Shared<S> {
 
     /// Whether every peer's digest has listed the row of this node's current epoch. O(peers).
     #[must_use]
-    pub(super) fn everybody_lists_own(&self) -> bool {
+    pub(super) fn all_list_own_row(&self) -> bool {
         self.peers_by_rank().all(|peer| self.peers.own_acked(peer) > 0)
     }
 
@@ -284,14 +284,14 @@ impl<S: Storage> Shared<S> {
     pub(super) fn is_missing_data(&self, peer: NodeIndex, rows: &Rows<S>) -> bool {
         let vector = self.peers.vector(peer).unwrap_or(&[]);
         let known = |row: RowId| vector.get(row.at()).copied().unwrap_or(0);
-        let all = self.peers.lacks_dormant(peer);
+        let all = self.peers.is_missing_dormant(peer);
         !self.agreement.contains(peer) && rows.awake(all).any(|(id, row)| row.highest() > known(id))
     }
 
     /// Periodically marks past-epoch rows as dormant if there are many. `version` is the row table's version.
     /// O(peers · rows) when the check runs, otherwise O(1).
     pub(super) fn make_dormant(&mut self, rows: &mut Rows<S>, version: u64) {
-        if S::MEMBERS_CHANGE && version.is_multiple_of(DORMANCY_CHECK_PERIOD) && self.has_many_past(rows) {
+        if S::MEMBERS_CHANGE && version.is_multiple_of(DORMANCY_CHECK_PERIOD) && self.has_many_past_rows(rows) {
             let Self { peers, agreement, ranks, me, .. } = self;
             let others = || ranks.iter().filter(|peer| peer != me);
             // Let a new member receive the existing dormant rows before adding more.
@@ -306,10 +306,10 @@ impl<S: Storage> Shared<S> {
         if !S::MEMBERS_CHANGE {
             return;
         }
-        let has_many_past = self.has_many_past(rows);
+        let has_many_past_rows = self.has_many_past_rows(rows);
         let Self { peers, ranks, me, view, .. } = self;
         let others = || ranks.iter().filter(|peer| peer != me);
-        if has_many_past {
+        if has_many_past_rows {
             let version = rows.seal();
             peers.make_dormant(rows, |_| true, ranks, others());
             for peer in others() {
@@ -327,13 +327,13 @@ impl<S: Storage> Shared<S> {
         }
     }
 
-    fn has_many_past(&self, rows: &Rows<S>) -> bool {
+    fn has_many_past_rows(&self, rows: &Rows<S>) -> bool {
         rows.len() - rows.dormant() > 2 * self.ranks.len() + DORMANCY_ROW_THRESHOLD
     }
 
     /// How many of the `own` changes that this node has made are known to be on every member. O(peers).
     #[must_use]
-    pub(super) fn everybody_has(&self, own: u64) -> u64 {
+    pub(super) fn acked_by_all(&self, own: u64) -> u64 {
         let acked = |peer| {
             if self.agreement.contains(peer) { own } else { self.peers.own_acked(peer) }
         };

@@ -88,7 +88,7 @@ impl<S: Storage> Members<S> {
     /// # Errors
     /// The id is invalid, or the table is full. The caller must then call [`Members::clear`].
     pub fn add(&mut self, id: &str) -> Result<(), NotACluster> {
-        if !is_fit(id, self.id_bytes) {
+        if !is_valid_id(id, self.id_bytes) {
             return Err(NotACluster::BadId);
         }
         let span = Span { start: self.bytes.len() as u32, len: id.len() as u16 };
@@ -262,8 +262,8 @@ impl<S: Storage> Members<S> {
     /// Looks up a node by id, trying `expected` first because messages list members in order.
     #[must_use]
     pub fn find_at(&self, expected: NodeIndex, id: &str) -> Option<NodeIndex> {
-        let is_there = self.spans.get(expected.at()).is_some_and(|span| self.text(span) == id.as_bytes());
-        if is_there { Some(expected) } else { self.find(id) }
+        let is_expected = self.spans.get(expected.at()).is_some_and(|span| self.text(span) == id.as_bytes());
+        if is_expected { Some(expected) } else { self.find(id) }
     }
 
     /// Parses a row name into node and epoch: `"n1"` is epoch 0 of node `n1`, and `"n1@k"` is its epoch k.
@@ -306,7 +306,7 @@ pub(crate) fn id_of_row(name: &str) -> &str {
 
 /// Whether a string is a valid node id: not empty, at most `max` bytes in JSON, and not ending like a row name.
 #[must_use]
-pub(crate) fn is_fit(id: &str, max: usize) -> bool {
+pub(crate) fn is_valid_id(id: &str, max: usize) -> bool {
     !id.is_empty() && json_len(id) <= max && !ends_like_a_row(id)
 }
 

@@ -49,7 +49,7 @@ pub(crate) fn replay<S: Product>(Replica { causality, store, .. }: &mut Replica<
                 range_of(causality, &entry).into_iter().for_each(|range| holes.open(range, anchor.take(), Queue::Open));
             }
             (Some(holes), CLOSE, _) => range_of(causality, &entry).into_iter().for_each(|range| holes.close(range)),
-            _ => store.map.forget_again(causality, &entry),
+            _ => store.map.replay_purge(causality, &entry),
         }
     }
 }

@@ -202,14 +202,14 @@ impl<S: Storage> Journal<S> {
 
     /// Makes the next batch due immediately.
     #[cold]
-    pub fn hurry(&mut self, now: Instant) {
+    pub fn expedite(&mut self, now: Instant) {
         self.progress.save_at = Some(now);
     }
 
     /// Whether the disk has the first session of this process.
     #[inline(always)]
     #[must_use]
-    pub fn has_begun(&self) -> bool {
+    pub fn has_logged_start(&self) -> bool {
         self.begun
     }
 
@@ -308,12 +308,12 @@ impl<S: Storage> Journal<S> {
     /// Records that a tombstone is being purged while the log still contains it or an older entry of its key. Without
     /// this record, recovery could exceed the key capacity. Returns false if the buffer is full; the caller must then
     /// keep the tombstone for now.
-    pub fn forgets(&mut self, tombstone: &Entry<'_>) -> bool {
-        self.forgets_all([*tombstone].into_iter())
+    pub fn log_purge(&mut self, tombstone: &Entry<'_>) -> bool {
+        self.log_purges([*tombstone].into_iter())
     }
 
-    /// Like [`Journal::forgets`], for several entries that must be in one batch.
-    pub(crate) fn forgets_all<'e>(&mut self, mut entries: impl Iterator<Item = Entry<'e>>) -> bool {
+    /// Like [`Journal::log_purge`], for several entries that must be in one batch.
+    pub(crate) fn log_purges<'e>(&mut self, mut entries: impl Iterator<Item = Entry<'e>>) -> bool {
         let before = self.purged.len();
         let purged = &mut self.purged;
         let is_recorded = entries.all(|entry| pack(&entry, |piece| purged.extend_all(piece)));
@@ -343,7 +343,7 @@ impl<S: Storage> Journal<S> {
         let session = Session { session, epoch, clock_us, floor_us };
         let nodes = replica.causality.members.known();
         let has_state = self.progress.save_at.is_some() || self.progress.checkpointing;
-        let is_missing_names = || nodes > self.nodes || has_state && self.places.lack_a_name(replica);
+        let is_missing_names = || nodes > self.nodes || has_state && self.places.is_missing_name(replica);
         if self.next != self.progress.checkpoint && is_missing_names() {
             // Node names can only be written at the start of a checkpoint.
             self.begin_checkpoint();
@@ -373,7 +373,7 @@ impl<S: Storage> Journal<S> {
         }
         if !self.purged.is_empty() {
             // The slots of these keys may have been reused, so recovery must free them first.
-            writer.forgotten(&self.purged);
+            writer.purged(&self.purged);
         }
         let max_bytes = writer.written() + self.batch_bytes;
         let complete = self.write_state(&mut writer, replica, max_bytes);

@@ -55,7 +55,7 @@ impl<S: Product> Places<S> {
     }
 
     /// Whether an omitted node name is needed again. O(1) without archives, else O(rows).
-    pub(super) fn lack_a_name(&self, replica: &Replica<S>) -> bool {
+    pub(super) fn is_missing_name(&self, replica: &Replica<S>) -> bool {
         self.0.is_some()
             && replica.causality.rows.iter().any(|(id, row)| self.place(row.node) == OMITTED && is_used(replica, id))
     }

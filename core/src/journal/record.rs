@@ -21,7 +21,7 @@ const CHANGES: u8 = 3;
 const STATE: u8 = 4;
 const COVERED: u8 = 5;
 const WHOLE: u8 = 6;
-const FORGOTTEN: u8 = 7;
+const PURGED: u8 = 7;
 const NODES: u8 = 8;
 const CLOCK: u8 = 9;
 const MARKED: u8 = 10;
@@ -224,7 +224,7 @@ impl<'r> Records<'r> {
             MARKED => Record::Marked { row: row(from)?, seq: number(from)? },
             CHANGES => Record::Changes(entries(from)?),
             STATE => Record::State(entries(from)?),
-            FORGOTTEN => Record::Forgotten(up_to_end(from, RowName { node: 0, epoch: 0 }, 0)?),
+            PURGED => Record::Forgotten(up_to_end(from, RowName { node: 0, epoch: 0 }, 0)?),
             COVERED => Record::Covered { row: row(from)?, frontier: number(from)? },
             WHOLE => Record::Whole { first: number(from)?, bytes: number(from)? },
             _ => return None,
@@ -367,14 +367,14 @@ impl<'s, W: Sink> Writer<'s, W> {
 
     /// Writes the entries that open a hole.
     pub(super) fn hole<'e>(&mut self, entries: impl Iterator<Item = Entry<'e>>) {
-        self.raw(&[FORGOTTEN]);
+        self.raw(&[PURGED]);
         entries.for_each(|entry| self.entry(&entry));
         self.end();
     }
 
     /// Writes purged tombstones that are already packed.
-    pub(super) fn forgotten(&mut self, packed: &[u8]) {
-        self.raw(&[FORGOTTEN]);
+    pub(super) fn purged(&mut self, packed: &[u8]) {
+        self.raw(&[PURGED]);
         self.raw(packed);
         self.raw(&[END]);
     }

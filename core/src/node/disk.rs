@@ -139,7 +139,7 @@ impl<S: Application> Member<S> {
     /// that is not durable yet. `from` is the index of the last change before the request.
     pub(super) fn wait_for_disk(&mut self, from: u64, now: Instant) {
         let until = self.engine.replica.staged_index();
-        let waits = until > from || self.reply.answer.names_session() && !self.engine.has_begun();
+        let waits = until > from || self.reply.answer.names_session() && !self.engine.has_logged_start();
         let Some(service) = self.service.as_deref_mut().filter(|_| waits) else { return };
         let payload = &service.payload;
         if service.queue.as_deref_mut().is_some_and(|queue| queue.push(&self.reply, payload, (from, until), now)) {
@@ -157,11 +157,11 @@ impl<S: Application> Member<S> {
     }
 
     fn release_in_time(&mut self, now: Instant) -> bool {
-        let (commit_index, has_begun) = (self.engine.replica.commit_index(), self.engine.has_begun());
+        let (commit_index, has_logged_start) = (self.engine.replica.commit_index(), self.engine.has_logged_start());
         let Some(service) = self.service.as_deref_mut() else { return false };
         let Some(queue) = service.queue.as_deref_mut() else { return false };
         // Bounded by the number of queued replies.
-        while queue.is_ready(commit_index, has_begun) {
+        while queue.is_ready(commit_index, has_logged_start) {
             if queue.release(&mut self.reply, &mut service.payload, now) {
                 return true;
             }

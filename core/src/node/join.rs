@@ -48,7 +48,7 @@ impl<S: Application> Node<S> {
     /// The second half of [`Node::with_options`]. It cannot fail, but wrapping the result in `Ok` in the caller would
     /// copy the node once more.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn around(mut engine: Engine<S>, options: Options) -> Result<Self, ConfigError> {
+    pub(super) fn with_engine(mut engine: Engine<S>, options: Options) -> Result<Self, ConfigError> {
         let mut service = S::Clients::new(Service::unfilled(&engine.limits));
         fill(&mut engine, service.as_deref_mut(), options);
         Ok(Self { member: member! { engine, service, head: Head::default(), joined: false } })

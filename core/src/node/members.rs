@@ -2,7 +2,7 @@
 
 use super::{Member, UpdateError};
 use crate::engine::Engine;
-use crate::id::{NodeIndex, is_fit};
+use crate::id::{NodeIndex, is_valid_id};
 use crate::service::Application;
 use crate::time::{Instant, Now};
 
@@ -62,7 +62,7 @@ impl<S: Application> Member<S> {
         if !S::MEMBERS_CHANGE {
             return Err(UpdateError::Unreadable);
         }
-        self.engine.forget_member(id, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
+        self.engine.evict_member(id, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
     /// Drops the names and rows of 64 departed nodes at all members, and returns whether it did. Returns false at
@@ -93,7 +93,7 @@ impl<S: Application> Member<S> {
         if !S::MEMBERS_CHANGE {
             return Err(UpdateError::FixedMembers);
         }
-        if !is_fit(id, max_bytes) {
+        if !is_valid_id(id, max_bytes) {
             return Err(UpdateError::BadId { max_bytes });
         }
         self.engine
@@ -125,7 +125,7 @@ impl<S: Application> Member<S> {
     pub fn changes_only_here(&self) -> u64 {
         let Engine { replica, gossip, .. } = &self.engine;
         // A member with the same state has all changes, even if it has not acknowledged each one.
-        let is_held = gossip.is_about(replica.sum().short()) && gossip.agreement().count() > 1;
+        let is_held = gossip.is_for_digest(replica.sum().short()) && gossip.agreement().count() > 1;
         if is_held { replica.staged() } else { replica.last_seq().saturating_sub(gossip.most_own_acked()) }
     }
 

@@ -4,7 +4,7 @@ use super::{Member, UpdateError};
 use crate::causality::Dot;
 use crate::engine::Expiry;
 use crate::id::Value;
-use crate::replicated::{Made, NAMES_BYTES_MAX, Named, Refused};
+use crate::replicated::{Accepted, NAMES_BYTES_MAX, Named, Refused};
 use crate::service::Application;
 use crate::storage::Scratch as _;
 use crate::time::{Instant, Now};
@@ -16,7 +16,7 @@ impl<S: Application> Member<S> {
     /// As [`Member::update`].
     pub fn add_to_counter(&mut self, now: Now, name: &str, delta: i64) -> Result<Option<Dot>, UpdateError> {
         self.change_named(now, &Named::Counter(name), |member, now| {
-            member.engine.add_to_counter(name, delta, now).map(|(made, _)| made)
+            member.engine.add_to_counter(name, delta, now).map(|(accepted, _)| accepted)
         })
     }
 
@@ -87,12 +87,12 @@ impl<S: Application> Member<S> {
         value: Value<'_>,
         ttl_s: u32,
     ) -> Result<Option<Dot>, UpdateError> {
-        self.change_in_time(now, |member, now| {
+        self.change_at(now, |member, now| {
             let mut lent = member.engine.scratch.lend();
             let [room, ..] = lent.as_mut();
             let written = member.engine.write_with_ttl(key, value, u64::from(ttl_s) * 1_000, room, now);
             member.engine.scratch.give_back(lent);
-            written.map(|(made, _)| made)
+            written.map(|(accepted, _)| accepted)
         })
     }
 
@@ -108,22 +108,22 @@ impl<S: Application> Member<S> {
         &mut self,
         now: Now,
         named: &Named<'_>,
-        change: impl FnOnce(&mut Self, Instant) -> Result<Option<Made>, Refused>,
+        change: impl FnOnce(&mut Self, Instant) -> Result<Option<Accepted>, Refused>,
     ) -> Result<Option<Dot>, UpdateError> {
         if !named.is_allowed() {
             return Err(UpdateError::BadName { max_bytes: NAMES_BYTES_MAX });
         }
-        self.change_in_time(now, change)
+        self.change_at(now, change)
     }
 
-    fn change_in_time(
+    fn change_at(
         &mut self,
         now: Now,
-        change: impl FnOnce(&mut Self, Instant) -> Result<Option<Made>, Refused>,
+        change: impl FnOnce(&mut Self, Instant) -> Result<Option<Accepted>, Refused>,
     ) -> Result<Option<Dot>, UpdateError> {
         self.engine.begin_input(now);
-        let made = change(self, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))?;
+        let accepted = change(self, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))?;
         self.run_due(now);
-        Ok(made.map(|made| made.dot))
+        Ok(accepted.map(|accepted| accepted.dot))
     }
 }

@@ -6,7 +6,7 @@ use crate::id::Id;
 use crate::replicated::Lane;
 use crate::service::{Answer, Application, Context, Problem};
 use crate::time::Now;
-use crate::wire::gossip::{Foreign, Letter, Lists, Received};
+use crate::wire::gossip::{Foreign, Inbound, Lists, Received};
 use crate::wire::{BadField, Key, Kind, Message, Str, Why, same};
 
 impl<S: Application> Member<S> {
@@ -42,12 +42,12 @@ impl<S: Application> Member<S> {
         let mut room = Id::new();
         // No node has an empty id.
         let src = message.src.and_then(|src| src.unescape(&mut room)).unwrap_or("");
-        let has_twice = message.envelope_twice().is_some() || message.known_field_twice().is_some();
-        let foreign = match Letter::decode(kind, message) {
-            _ if has_twice => Foreign::Unreadable,
-            Letter::Ours(received) => return self.receive(now, src, kind, received),
-            Letter::Foreign(foreign) => foreign,
-            Letter::Unreadable => Foreign::Unreadable,
+        let has_duplicate = message.duplicate_envelope_field().is_some() || message.duplicate_known_field().is_some();
+        let foreign = match Inbound::decode(kind, message) {
+            _ if has_duplicate => Foreign::Unreadable,
+            Inbound::Ours(received) => return self.receive(now, src, kind, received),
+            Inbound::Foreign(foreign) => foreign,
+            Inbound::Unreadable => Foreign::Unreadable,
         };
         self.engine.receive_foreign(now, src, foreign).map_err(|Stranger| Rejected::Stranger)?;
         self.measure_convergence(now.at);
@@ -96,7 +96,7 @@ impl<S: Application> Member<S> {
     /// Passes a request to its handler in the service.
     #[inline(always)]
     fn call_service(&mut self, now: Now, line: &[u8], message: &Message<'_>) -> Result<Answer, Problem> {
-        check_twice(message)?;
+        check_duplicates(message)?;
         let Self { engine, service, .. } = self;
         let Some(service) = service.as_deref_mut() else { return Err(Problem::UnknownType) };
         let mut cx = Context { engine, now };
@@ -150,16 +150,16 @@ impl<S: Application> Member<S> {
 }
 
 #[inline]
-pub(super) fn check_twice(message: &Message<'_>) -> Result<(), Problem> {
-    if message.has_twice() { duplicate_field_error(message) } else { Ok(()) }
+pub(super) fn check_duplicates(message: &Message<'_>) -> Result<(), Problem> {
+    if message.has_duplicate() { duplicate_field_error(message) } else { Ok(()) }
 }
 
 #[cold]
 fn duplicate_field_error(message: &Message<'_>) -> Result<(), Problem> {
-    if let Some(part) = message.envelope_twice() {
+    if let Some(part) = message.duplicate_envelope_field() {
         return Err(Problem::EnvelopeTwice(part));
     }
-    match message.known_field_twice() {
+    match message.duplicate_known_field() {
         Some(key) => Err(BadField { key, why: Why::Twice }.into()),
         None => Ok(()),
     }

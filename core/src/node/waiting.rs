@@ -18,7 +18,7 @@ pub(super) fn check<S: Application>(config: &Config, limits: &Limits) -> Result<
     if !S::ADJUSTABLE && *limits != S::LIMITS {
         return Err(ConfigError::Capacity { name: "capacities of fixed storage", min: 0, max: 0 });
     }
-    if !config.strategy.is_there::<S>() {
+    if !config.strategy.is_available::<S>() {
         return Err(ConfigError::NoStrategy);
     }
     config.check(limits)
@@ -88,7 +88,7 @@ impl<S: Application> Node<S> {
         if message.kind != Some(Kind::Init) {
             return Err(Problem::NotInitialised);
         }
-        request::check_twice(message)?;
+        request::check_duplicates(message)?;
         let Engine { replica, limits, config, .. } = &mut self.member.engine;
         service::init(message, &mut replica.causality.members, limits)?;
         if !config.durable {

@@ -87,7 +87,7 @@ impl<S: Product> Replica<S> {
     /// # Errors
     /// A table is full, or a marker is too long. No entry has changed.
     pub(crate) fn archive(&mut self, random: u64) -> Result<Option<RowId>, Refused> {
-        let batch = self.gone();
+        let batch = self.departed();
         self.store.members.age();
         if !batch.is_full() {
             return Ok(None);
@@ -99,7 +99,7 @@ impl<S: Product> Replica<S> {
         if batch.iter().any(|node| json_len(&self.marker(*node)) > self.store.map.text_bytes()) {
             return Err(Refused::Unreadable);
         }
-        self.store.map.has_room(&needs).map_err(Refused::Full)?;
+        self.store.map.check_capacity(&needs).map_err(Refused::Full)?;
         let archive = self.open_archive(&batch, random)?;
         let mut last = Dot { row: archive, seq: 0 };
         for (place, node) in batch.iter().enumerate() {
@@ -121,11 +121,11 @@ impl<S: Product> Replica<S> {
     }
 
     /// Up to one batch of departed nodes that have something to drop.
-    fn gone(&self) -> Batch {
+    fn departed(&self) -> Batch {
         let (Causality { members, rows, .. }, entries) = (&self.causality, &self.store.members);
         let can_go = |node: &NodeIndex| !members.ranks().contains(*node) && members.id(*node) <= ARCHIVE;
         let nodes = (0..members.known() as u32).map(NodeIndex);
-        let mut batch: Batch = nodes.filter(|node| entries.is_long_out(*node)).filter(can_go).take(BATCH).collect();
+        let mut batch: Batch = nodes.filter(|node| entries.is_long_removed(*node)).filter(can_go).take(BATCH).collect();
         // Add rows whose node has no membership entry: empty archives, and rows that have shrunk or were resent.
         for (id, row) in rows.iter().filter(|(_, row)| row.frontier > 0 && entries.number(row.node) == 0) {
             if can_go(&row.node)
@@ -157,7 +157,7 @@ impl<S: Product> Replica<S> {
     }
 
     fn is_movable(&self, entry: &Entry<'_>, batch: &Batch) -> bool {
-        if let Some((id, number)) = Membership::<S>::said(entry) {
+        if let Some((id, number)) = Membership::<S>::decode(entry) {
             // A removed node is sent only its removal entry, which it would not merge out of order from an archive.
             let is_dropped = || self.causality.members.find(id).is_some_and(|node| batch.contains(&node));
             return Status::of(number) != Some(Status::Out) || is_dropped();

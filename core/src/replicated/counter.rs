@@ -237,7 +237,7 @@ impl<S: Storage> Replicated<S> for Counter<S> {
             None => Some(dot.row),
             Some((node, incarnation)) => match rows.find(node, incarnation) {
                 Some(row) if rows.is_immune(row) && number > self.cell(row, sign) => return Err(Refused::Impostor),
-                None if number > 0 && !rows.has_room_for_epoch(node, incarnation) => {
+                None if number > 0 && !rows.has_capacity_for_epoch(node, incarnation) => {
                     return Err(Refused::Row(RowRefused::Full));
                 }
                 found => found,

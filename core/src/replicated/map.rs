@@ -86,14 +86,14 @@ const DELETE: Tag = Tag(b'd');
 
 /// A decoded write or deletion.
 #[derive(Clone, Copy)]
-pub(crate) struct Said<'a, V = Value<'a>> {
+pub(crate) struct Decoded<'a, V = Value<'a>> {
     pub(super) key: Value<'a>,
     /// `None`: the key is deleted.
     pub(super) value: Option<V>,
     pub(super) stamp_us: u64,
 }
 
-impl<'a> Said<'a> {
+impl<'a> Decoded<'a> {
     fn of(entry: &Entry<'a>) -> Option<Self> {
         let (key, value, stamp) = match entry.args() {
             [key, value, stamp] if entry.tag == WRITE => (key, Some(value.as_value()?), stamp),
@@ -285,7 +285,7 @@ impl<S: Storage> LwwMap<S> {
     ///
     /// # Errors
     /// The limit that would be exceeded.
-    pub fn has_room(&self, needs: &Needs) -> Result<(), Bound> {
+    pub fn check_capacity(&self, needs: &Needs) -> Result<(), Bound> {
         if needs.keys > self.room() {
             return Err(Bound::Keys(self.slots.limit()));
         }
@@ -439,38 +439,44 @@ pub(super) fn order<S: Storage>(causality: &Causality<S>, one: RowId, other: Row
 }
 
 impl<S: Storage> LwwMap<S> {
-    /// Whether `said` does not replace a stored entry with this timestamp and row, which may be a tombstone.
+    /// Whether `decoded` does not replace a stored entry with this timestamp and row, which may be a tombstone.
     #[inline(always)]
-    fn is_older<V>(causality: &Causality<S>, dot: Dot, said: &Said<'_, V>, stored: (u64, bool), row: RowId) -> bool {
-        let stamps = (said.stamp_us, said.value.is_none()).cmp(&stored);
+    fn is_older<V>(
+        causality: &Causality<S>,
+        dot: Dot,
+        decoded: &Decoded<'_, V>,
+        stored: (u64, bool),
+        row: RowId,
+    ) -> bool {
+        let stamps = (decoded.stamp_us, decoded.value.is_none()).cmp(&stored);
         stamps.then_with(|| order(causality, dot.row, row)).is_le()
     }
 
-    /// Whether the slot's entry is at least as new as `said`.
-    fn is_superseded<V>(causality: &Causality<S>, dot: Dot, said: &Said<'_, V>, slot: &Slot<Handle<S>>) -> bool {
-        Self::is_older(causality, dot, said, (slot.stamp_us, slot.is_tombstone()), slot.row())
+    /// Whether the slot's entry is at least as new as `decoded`.
+    fn is_superseded<V>(causality: &Causality<S>, dot: Dot, decoded: &Decoded<'_, V>, slot: &Slot<Handle<S>>) -> bool {
+        Self::is_older(causality, dot, decoded, (slot.stamp_us, slot.is_tombstone()), slot.row())
     }
 
-    /// Whether the map has an entry that is at least as new as `said`.
+    /// Whether the map has an entry that is at least as new as `decoded`.
     #[inline(always)]
-    fn includes<V>(&self, causality: &Causality<S>, dot: Dot, said: &Said<'_, V>) -> bool {
+    fn includes<V>(&self, causality: &Causality<S>, dot: Dot, decoded: &Decoded<'_, V>) -> bool {
         #[cfg(feature = "alloc")]
-        if self.is_level_1() && is_reserved(said.key) {
+        if self.is_level_1() && is_reserved(decoded.key) {
             let is_newer =
-                |it: Record<'_>| Self::is_older(causality, dot, said, (it.stamp_us, it.value.is_none()), it.dot.row);
-            return self.record_of(said.key).is_some_and(is_newer);
+                |it: Record<'_>| Self::is_older(causality, dot, decoded, (it.stamp_us, it.value.is_none()), it.dot.row);
+            return self.record_of(decoded.key).is_some_and(is_newer);
         }
-        let slot = self.find_slot(said.key).and_then(|at| self.slots.get(at as usize));
-        slot.is_some_and(|slot| Self::is_superseded(causality, dot, said, slot))
+        let slot = self.find_slot(decoded.key).and_then(|at| self.slots.get(at as usize));
+        slot.is_some_and(|slot| Self::is_superseded(causality, dot, decoded, slot))
     }
 
     /// Checks the length of an entry's value, and its timestamp.
     #[inline(always)]
-    fn validate(&self, causality: &Causality<S>, said: &Said<'_, impl Content>) -> Result<(), Refused> {
-        if said.value.is_some_and(|value| !self.fits(value)) {
+    fn validate(&self, causality: &Causality<S>, decoded: &Decoded<'_, impl Content>) -> Result<(), Refused> {
+        if decoded.value.is_some_and(|value| !self.fits(value)) {
             return Err(Refused::Unreadable);
         }
-        if causality.clock.is_possible(said.stamp_us) { Ok(()) } else { Err(Refused::ClockAhead) }
+        if causality.clock.is_possible(decoded.stamp_us) { Ok(()) } else { Err(Refused::ClockAhead) }
     }
 }
 
@@ -509,16 +515,16 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
 
     #[inline(never)]
     fn merge(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
-        let said = Said::of(entry).ok_or(Refused::Unreadable)?;
+        let decoded = Decoded::of(entry).ok_or(Refused::Unreadable)?;
         #[cfg(feature = "alloc")]
-        if self.needs_decoding(&said) {
-            return self.merge_spelled(causality, dot, said);
+        if self.needs_decoding(&decoded) {
+            return self.merge_spelled(causality, dot, decoded);
         }
-        self.merge_slot(causality, dot, said)
+        self.merge_slot(causality, dot, decoded)
     }
 
     fn covers(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>) -> bool {
-        Said::of(entry).is_none_or(|said| self.includes(causality, dot, &said))
+        Decoded::of(entry).is_none_or(|decoded| self.includes(causality, dot, &decoded))
     }
 
     fn check(
@@ -528,7 +534,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
         entry: &Entry<'_>,
         waiting: Waiting,
     ) -> Result<Merged, Refused> {
-        let Said { key, value, stamp_us } = Said::of(entry).ok_or(Refused::Unreadable)?;
+        let Decoded { key, value, stamp_us } = Decoded::of(entry).ok_or(Refused::Unreadable)?;
         if !self.fits(key) || value.is_some_and(|value| !self.fits(value)) {
             return Err(Refused::Unreadable);
         }
@@ -548,7 +554,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
         if needs.keys > 0 {
             needs.keys += waiting.entries;
         }
-        self.has_room(&needs).map_err(Refused::Full)?;
+        self.check_capacity(&needs).map_err(Refused::Full)?;
         Ok(Merged::Applied)
     }
 
@@ -585,9 +591,9 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
     }
 
     fn applied<'a>(&self, entry: &Entry<'a>) -> Applied<'a> {
-        match Said::of(entry) {
-            Some(Said { key, value: Some(value), .. }) => Applied::Written { key, value },
-            Some(Said { key, value: None, .. }) => Applied::Deleted { key },
+        match Decoded::of(entry) {
+            Some(Decoded { key, value: Some(value), .. }) => Applied::Written { key, value },
+            Some(Decoded { key, value: None, .. }) => Applied::Deleted { key },
             None => Applied::Other(*entry),
         }
     }

@@ -11,7 +11,7 @@ use super::chain::{Ends, Link, Linked};
 use super::map::order;
 use super::{Applied, At, Bound, Lane, Merged, Refused, Replicated, Waiting, is_archive};
 use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
-use crate::id::{NodeIndex, NotACluster, hash_bytes, is_fit, mix, mix2};
+use crate::id::{NodeIndex, NotACluster, hash_bytes, is_valid_id, mix, mix2};
 use crate::storage::{Buf, INCARNATION_MAX, Limits, SESSIONS_COUNTED, Storage};
 
 /// The tag of membership entries.
@@ -63,13 +63,13 @@ impl Status {
 /// The membership number above `before` that marks a node as evicted. It decodes as [`Status::Out`], but the node may
 /// still be running, and starts a new incarnation when it learns of the eviction.
 #[must_use]
-pub const fn forgotten_after(before: u64) -> u64 {
+pub const fn eviction_number(before: u64) -> u64 {
     Status::Out.after(before) + 1
 }
 
 /// If `number` marks an eviction, the incarnation that the node must exceed to rejoin.
 #[must_use]
-pub const fn forgotten_session(number: u64) -> Option<u64> {
+pub const fn evicted_session(number: u64) -> Option<u64> {
     if number > 4 && number % 4 == 3 { Some(session(number)) } else { None }
 }
 
@@ -92,7 +92,7 @@ impl Record {
         RowId(self.link.note)
     }
 
-    fn tell(&mut self) -> bool {
+    fn mark_reported(&mut self) -> bool {
         let is_in = Status::of(self.number).is_some_and(Status::is_in);
         core::mem::replace(&mut self.reported, is_in) != is_in
     }
@@ -134,7 +134,7 @@ impl<S: Storage> Membership<S> {
     #[doc(hidden)]
     /// Decodes the node id and number of a membership entry; `None` for other entries.
     #[must_use]
-    pub fn said<'e>(entry: &Entry<'e>) -> Option<(&'e str, u64)> {
+    pub fn decode<'e>(entry: &Entry<'e>) -> Option<(&'e str, u64)> {
         if entry.tag == MEMBER { read(entry) } else { None }
     }
 
@@ -176,15 +176,15 @@ impl<S: Storage> Membership<S> {
 
     #[doc(hidden)]
     /// Marks a node's status as reported to the driver. Returns false if the driver already knew it.
-    pub fn tell(&mut self, node: NodeIndex) -> bool {
-        self.records.get_mut(node.at()).is_some_and(Record::tell)
+    pub fn mark_reported(&mut self, node: NodeIndex) -> bool {
+        self.records.get_mut(node.at()).is_some_and(Record::mark_reported)
     }
 
     #[doc(hidden)]
     /// Marks the status of all nodes as reported, because the driver is about to read the state.
-    pub fn tell_all(&mut self) {
+    pub fn mark_all_reported(&mut self) {
         for record in self.records.iter_mut() {
-            record.tell();
+            record.mark_reported();
         }
     }
 
@@ -207,7 +207,7 @@ impl<S: Storage> Membership<S> {
     }
 
     /// Whether a node is out, and already was at the last call of [`Membership::age`].
-    pub(super) fn is_long_out(&self, node: NodeIndex) -> bool {
+    pub(super) fn is_long_removed(&self, node: NodeIndex) -> bool {
         self.records.get(node.at()).is_some_and(|record| record.aged && Status::of(record.number) == Some(Status::Out))
     }
 
@@ -347,7 +347,7 @@ impl<S: Storage> Replicated<S> for Membership<S> {
             return Ok(Merged::Superseded);
         }
         let members = &causality.members;
-        if !is_fit(id, members.id_bytes_max()) {
+        if !is_valid_id(id, members.id_bytes_max()) {
             return Err(Refused::Unreadable);
         }
         if members.find(id).is_none() && members.known() + waiting.members >= self.nodes {

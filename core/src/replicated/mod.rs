@@ -38,11 +38,11 @@ pub use map::{GcWatermark, LwwMap, Needs, StoreBudget};
 pub use map::{Occupant, PREFETCH_KEYS_MAX};
 #[cfg(feature = "alloc")]
 pub(crate) use map::{Order, Record, Upkeep};
-pub use membership::{Membership, Status, forgotten_after, forgotten_session};
+pub use membership::{Membership, Status, evicted_session, eviction_number};
 #[cfg(feature = "alloc")]
 pub use name_set::NameSet;
 pub use product::Product;
-pub use replica::{Made, Outcome, Replica};
+pub use replica::{Accepted, Outcome, Replica};
 pub use reserved::{Expiring, NAMES_BYTES_MAX, ReservedKey};
 pub(crate) use reserved::{KeyText, Named, counterpart, is_reserved};
 pub use set::BroadcastSet;

@@ -93,7 +93,7 @@ names_itself!(impl[S: Product] Replica<S>, "Replica");
 
 /// An accepted local change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Made {
+pub struct Accepted {
     /// The change's dot.
     pub dot: Dot,
     /// How the change is sent.
@@ -148,7 +148,7 @@ impl<S: Product> Replica<S> {
     }
 
     /// Switches to a new epoch, which must be higher than all known epochs of this node. The rows of earlier epochs
-    /// stay immune until they are given up: see [`Rows::give_up`](crate::causality::Rows::give_up).
+    /// stay immune until they are given up: see [`Rows::revoke_immunity`](crate::causality::Rows::revoke_immunity).
     ///
     /// # Errors
     /// The row pool is full, or the epoch is not higher than all known epochs; nothing changed.
@@ -200,9 +200,9 @@ impl<S: Product> Replica<S> {
     /// As [`Replica::change`].
     // Inlined so that the compiler can avoid building the entry when the tag is a constant.
     #[cfg_attr(feature = "fast", inline(always))]
-    pub fn apply_inline(&mut self, entry: &Entry<'_>) -> Result<Option<Made>, Refused> {
+    pub fn apply_inline(&mut self, entry: &Entry<'_>) -> Result<Option<Accepted>, Refused> {
         let dot = self.update(entry)?;
-        Ok(dot.map(|dot| Made { dot, lane: Self::lane(entry) }))
+        Ok(dot.map(|dot| Accepted { dot, lane: Self::lane(entry) }))
     }
 
     /// Like [`Replica::apply_inline`], but not inlined.
@@ -210,7 +210,7 @@ impl<S: Product> Replica<S> {
     /// # Errors
     /// As [`Replica::change`].
     #[inline(never)]
-    pub fn apply(&mut self, entry: &Entry<'_>) -> Result<Option<Made>, Refused> {
+    pub fn apply(&mut self, entry: &Entry<'_>) -> Result<Option<Accepted>, Refused> {
         self.apply_inline(entry)
     }
 
@@ -224,7 +224,7 @@ impl<S: Product> Replica<S> {
     #[inline(always)]
     pub fn update(&mut self, entry: &Entry<'_>) -> Result<Option<Dot>, Refused> {
         let Some(row) = self.open else {
-            return Err(self.why_closed());
+            return Err(self.closed_reason());
         };
         if self.is_staging() {
             return self.update_staged(row, entry);
@@ -244,19 +244,24 @@ impl<S: Product> Replica<S> {
     /// [`Replica::update`] for a write of the store whose value is raw. Without a disk, a binary value is never spelled.
     #[cfg(feature = "alloc")]
     #[inline]
-    pub(crate) fn write_raw(&mut self, key: Value<'_>, value: Raw<'_>, stamp_us: u64) -> Result<Option<Made>, Refused> {
+    pub(crate) fn write_raw(
+        &mut self,
+        key: Value<'_>,
+        value: Raw<'_>,
+        stamp_us: u64,
+    ) -> Result<Option<Accepted>, Refused> {
         let (Some(row), false) = (self.open, self.is_staging()) else {
             let spelled = matches!(value, Raw::Binary { .. }).then(|| value.spell());
             let value = spelled.as_deref().map(Value::Text).or_else(|| value.as_value()).ok_or(Refused::Unreadable)?;
             return self.apply(&LwwMap::<S>::write(key, value, stamp_us));
         };
         let dot = Dot { row, seq: self.causality.rows.get(row).frontier + 1 };
-        let said = super::map::Said { key, value: Some(value), stamp_us };
-        self.store.map.admit_raw(&self.causality, dot, said).map_err(Refused::Full)?;
-        let is_applied = self.store.map.merge_raw(&mut self.causality, dot, said)? == Merged::Applied;
+        let decoded = super::map::Decoded { key, value: Some(value), stamp_us };
+        self.store.map.admit_raw(&self.causality, dot, decoded).map_err(Refused::Full)?;
+        let is_applied = self.store.map.merge_raw(&mut self.causality, dot, decoded)? == Merged::Applied;
         Ok(is_applied.then(|| {
             self.causality.rows.mark(dot);
-            Made { dot, lane: Lane::Push }
+            Accepted { dot, lane: Lane::Push }
         }))
     }
 
@@ -279,7 +284,7 @@ impl<S: Product> Replica<S> {
     }
 
     #[cold]
-    fn why_closed(&self) -> Refused {
+    fn closed_reason(&self) -> Refused {
         match self.own {
             Some(_) if S::MEMBERS_CHANGE && self.removed => Refused::Full(Bound::Own(&REMOVED)),
             Some(_) => Refused::Full(Bound::Rows(self.causality.rows.limit())),
@@ -302,13 +307,15 @@ impl<S: Product> Replica<S> {
                 return Outcome::Known;
             }
             // The rule above requires that the dot of every merged entry is marked.
-            if !self.causality.rows.has_room_for(dot) && !self.causality.rows.is_immune(dot.row) {
+            if !self.causality.rows.can_mark(dot) && !self.causality.rows.is_immune(dot.row) {
                 return Outcome::TooFarAhead { news: false };
             }
         }
         // An archive may have dropped a membership entry that this node made.
         let may_be_dropped = || {
-            dot.seq <= row.frontier && Membership::<S>::said(entry).is_some() && archive_node(&self.causality).is_some()
+            dot.seq <= row.frontier
+                && Membership::<S>::decode(entry).is_some()
+                && archive_node(&self.causality).is_some()
         };
         if self.causality.rows.is_immune(dot.row) && !(S::ADJUSTABLE && may_be_dropped()) {
             // For each change that this node made, it stores either that change or one that superseded it. Any other
@@ -316,12 +323,12 @@ impl<S: Product> Replica<S> {
             let is_own = dot.seq <= row.frontier && self.store.covers(&self.causality, dot, entry);
             return if is_own { Outcome::Known } else { Outcome::Impostor };
         }
-        if let Err(refused) = self.check_room(dot, entry) {
+        if let Err(refused) = self.check_staging_capacity(dot, entry) {
             return Outcome::Refused(refused);
         }
-        let has_room = self.causality.rows.has_room_for(dot);
+        let can_mark = self.causality.rows.can_mark(dot);
         match self.store.merge(&mut self.causality, dot, entry) {
-            Ok(merged) if !has_room => Outcome::TooFarAhead { news: merged == Merged::Applied },
+            Ok(merged) if !can_mark => Outcome::TooFarAhead { news: merged == Merged::Applied },
             Ok(Merged::Applied) => {
                 self.check_law(dot, entry);
                 self.causality.rows.mark(dot);
@@ -337,8 +344,8 @@ impl<S: Product> Replica<S> {
     }
 
     /// Merges an entry whose dot was marked before, even in one of this node's own rows.
-    pub(crate) fn merge_again(&mut self, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
-        self.check_room(dot, entry)?;
+    pub(crate) fn remerge(&mut self, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
+        self.check_staging_capacity(dot, entry)?;
         self.store.merge(&mut self.causality, dot, entry)
     }
 
@@ -388,7 +395,7 @@ impl<S: Product> Replica<S> {
             Outcome::SkipTooFar { marked }
         } else if marked {
             Outcome::Covered
-        } else if self.causality.rows.has_room_for(Dot { row, seq: to }) {
+        } else if self.causality.rows.can_mark(Dot { row, seq: to }) {
             Outcome::Known
         } else {
             Outcome::TooFarAhead { news: false }

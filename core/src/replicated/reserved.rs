@@ -200,7 +200,7 @@ impl<'a> Expiring<'a> {
         let (digits, rest) = rest.split_at_checked(rest.bytes().take_while(u8::is_ascii_digit).count())?;
         let (ttl_ms, rest) = match rest.strip_prefix('m') {
             Some(rest) => (u64::try_from(digits.parse::<i64>().ok()?).ok()?, rest),
-            None => (u64::from(digits.parse::<u32>().ok()?) * 1_000, rest),
+            None => (digits.parse::<u64>().ok().filter(|seconds| *seconds <= u32::MAX.into())? * 1_000, rest),
         };
         let value = match rest.split_at_checked(1)? {
             ("s", text) => Value::Text(text),

@@ -102,7 +102,7 @@ impl<S: Application> Bench<S> {
     }
 
     /// Records that all peers store this node's changes up to `seq`.
-    pub fn everybody_has(&mut self, seq: u64, now: Instant) {
+    pub fn acked_by_all(&mut self, seq: u64, now: Instant) {
         let known = |watched: &&mut TrackedChange| watched.seq > 0 && watched.seq <= seq && watched.took_ms.is_none();
         if let Some(counter) = Some(&mut self.counter).filter(known) {
             counter.took_ms = Some(now.ms_since(counter.at));

@@ -1,7 +1,7 @@
 //! The membership requests: `init`, `join`, `leave` and `remove`.
 
 use super::{Answered, Application, Context, Done, Problem, Service};
-use crate::id::{Id, Members, NotACluster, hash_bytes, heap_sort, is_fit};
+use crate::id::{Id, Members, NotACluster, hash_bytes, heap_sort, is_valid_id};
 use crate::replicated::{Bound, Refused};
 use crate::storage::{Buf, Limits};
 use crate::wire::{BadField, Key, Kind, Message, Token, Why};
@@ -42,17 +42,17 @@ fn each_id(
         let Token::Text(id) = token else {
             return Err(BadField { key: Key::NodeIds, why: Why::Not("a list of strings") }.into());
         };
-        show(id.unescape(&mut scratch).ok_or(BadField { key: Key::NodeIds, why: unfit(limits) })?)?;
+        show(id.unescape(&mut scratch).ok_or(BadField { key: Key::NodeIds, why: not_an_id(limits) })?)?;
     }
     Ok(())
 }
 
 fn own_id<'s>(message: &Message<'s>, limits: &Limits, scratch: &'s mut Id) -> Result<&'s str, Problem> {
-    let unfit = BadField { key: Key::NodeId, why: unfit(limits) };
-    Ok(message.text(Key::NodeId)?.unescape(scratch).ok_or(unfit)?)
+    let invalid = BadField { key: Key::NodeId, why: not_an_id(limits) };
+    Ok(message.text(Key::NodeId)?.unescape(scratch).ok_or(invalid)?)
 }
 
-fn unfit(limits: &Limits) -> Why {
+fn not_an_id(limits: &Limits) -> Why {
     Why::NotAnId { max: limits.id_bytes }
 }
 
@@ -60,7 +60,7 @@ fn not_a_cluster(why: NotACluster, limits: &Limits) -> Problem {
     let bad = |key, why| Problem::Field(BadField { key, why });
     match why {
         NotACluster::TooMany => Problem::Full(Bound::Nodes(limits.nodes)),
-        NotACluster::BadId => bad(Key::NodeIds, unfit(limits)),
+        NotACluster::BadId => bad(Key::NodeIds, not_an_id(limits)),
         NotACluster::Twice => bad(Key::NodeIds, Why::Not("a list without duplicate ids")),
         NotACluster::Absent => bad(Key::NodeId, Why::Not("among node_ids")),
     }
@@ -89,7 +89,7 @@ fn is_same_cluster<S: Application>(
     hashes.clear();
     let (mut only_members, mut fits) = (true, true);
     each_id(message, limits, |id| {
-        if !is_fit(id, limits.id_bytes) {
+        if !is_valid_id(id, limits.id_bytes) {
             return Err(not_a_cluster(NotACluster::BadId, limits));
         }
         only_members &= members.find(id).is_some_and(|node| node.at() < members.listed());
@@ -138,11 +138,11 @@ pub(super) fn change_member<S: Application>(id: Option<&str>, joins: bool, cx: &
     if !S::MEMBERS_CHANGE {
         return Err(FIXED);
     }
-    let unfit = |why| Problem::Field(BadField { key: Key::NodeId, why });
+    let invalid = |why| Problem::Field(BadField { key: Key::NodeId, why });
     let max = engine.limits.id_bytes;
-    let id = id.filter(|id| is_fit(id, max)).ok_or(unfit(Why::NotAnId { max }))?;
+    let id = id.filter(|id| is_valid_id(id, max)).ok_or(invalid(Why::NotAnId { max }))?;
     if !joins && id == engine.replica.causality.members.id(engine.me()) {
-        return Err(unfit(Why::Not("the id of another node")));
+        return Err(invalid(Why::Not("the id of another node")));
     }
     engine.change_member(id, joins, 0, now.at).map_err(rejection)?;
     Ok(if joins { Done::Join } else { Done::Remove }.into())

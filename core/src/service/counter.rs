@@ -56,8 +56,8 @@ impl<S: Application> Service<S> {
     pub(super) fn add_token(&mut self, delta: Token<'_>, cx: &mut Context<'_, S>) -> Answered {
         let min = if cx.engine.config.workload == Some(Workload::GCounter) { 0 } else { i64::MIN };
         let delta = integer(delta, min, i64::MAX).map_err(|why| BadField { key: Key::Delta, why })?;
-        let made = cx.engine.replica.add(delta);
-        if cx.made(made, Key::Delta)? {
+        let accepted = cx.engine.replica.add(delta);
+        if cx.on_accepted(accepted, Key::Delta)? {
             self.bench.counter_changed(cx.engine.replica.last_seq(), cx.now.at);
         }
         self.shape = Some(Shape::Count);

@@ -160,7 +160,10 @@ fn micros(token: Token<'_>) -> Option<u64> {
     let (mantissa, exponent) = split(text, |byte| matches!(byte, b'e' | b'E')).unwrap_or((text, "0"));
     let (whole, fraction) = split(mantissa, |byte| byte == b'.').unwrap_or((mantissa, ""));
     // In units of 10^scale microseconds.
-    let mut scale = exponent.parse::<i32>().ok()?.checked_add(6)?.checked_sub(i32::try_from(fraction.len()).ok()?)?;
+    let mut scale = i32::try_from(exponent.parse::<i64>().ok()?)
+        .ok()?
+        .checked_add(6)?
+        .checked_sub(i32::try_from(fraction.len()).ok()?)?;
     let mut units: u128 = 0;
     for digit in whole.bytes().chain(fraction.bytes()) {
         if digit == b'-' {
@@ -210,9 +213,9 @@ struct Op<'a> {
 /// Parses the operations of a validated transaction again from its line. This avoids a table of operations, which would
 /// be the largest stack allocation on a microcontroller.
 #[derive(Clone)]
-struct Reread<'a>(Items<'a>);
+struct LazyOps<'a>(Items<'a>);
 
-impl<'a> Iterator for Reread<'a> {
+impl<'a> Iterator for LazyOps<'a> {
     type Item = Op<'a>;
 
     fn next(&mut self) -> Option<Op<'a>> {
@@ -312,7 +315,7 @@ impl<S: Application> Service<S> {
             return self.txn_in_table(message, cx, strings);
         }
         check_ops(message, cx, strings, |_| ())?;
-        self.run(Reread(message.list(Key::Txn)?), cx, strings)
+        self.run(LazyOps(message.list(Key::Txn)?), cx, strings)
     }
 
     /// Runs a transaction from a table of parsed operations, which is faster but needs more stack.
@@ -410,7 +413,7 @@ fn make_space<S: Application>(
         let mut needs = Needs::default();
         count(cx, &mut needs)?;
         let map = &cx.engine.replica.store.map;
-        match map.admit_group(&needs).and_then(|()| map.has_room(&needs)) {
+        match map.admit_group(&needs).and_then(|()| map.check_capacity(&needs)) {
             Ok(()) => return Ok(needs),
             Err(bound) if cx.engine.is_level_1() && cx.engine.evict(bound, attempt, cx.now.at) => attempt += 1,
             Err(bound) => return Err(Problem::Full(bound)),

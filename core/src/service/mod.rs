@@ -29,7 +29,7 @@ use crate::causality::Entry;
 use crate::config::Workload;
 use crate::engine::Engine;
 use crate::id::{Value, json_len};
-use crate::replicated::{Bound, Counter, Made, Refused, Replicated as _, is_reserved};
+use crate::replicated::{Accepted, Bound, Counter, Refused, Replicated as _, is_reserved};
 use crate::storage::{Limits, Part as _, Scratch as _, Text};
 use crate::time::Now;
 use crate::wire::{BadField, Key, Kind, Message, Scalar, Why};
@@ -225,8 +225,8 @@ impl<S: Application> Context<'_, S> {
     /// The change was rejected; nothing changed.
     #[inline(never)]
     fn apply(&mut self, entry: &Entry<'_>, key: Key) -> Result<bool, Problem> {
-        let made = self.engine.apply(entry, self.now.at);
-        self.made(made, key)
+        let accepted = self.engine.apply(entry, self.now.at);
+        self.on_accepted(accepted, key)
     }
 
     /// Like [`Context::apply`] for the write of a key, which replaces a key of any type.
@@ -236,14 +236,14 @@ impl<S: Application> Context<'_, S> {
         let parts = self.engine.is_level_1().then(|| crate::replicated::LwwMap::<S>::parts_of(entry));
         let Some((key, value, stamp_us)) = parts.flatten() else { return self.apply(entry, field) };
         let written = self.engine.write_key(key, value, Some(stamp_us), self.now.at);
-        written.map(|(made, _)| made.is_some()).map_err(|refused| self.problem(refused, field))
+        written.map(|(accepted, _)| accepted.is_some()).map_err(|refused| self.problem(refused, field))
     }
 
     /// Like [`Context::apply`], but inlined.
     #[cfg_attr(feature = "fast", inline(always))]
     fn apply_inline(&mut self, entry: &Entry<'_>, key: Key) -> Result<bool, Problem> {
-        let made = self.engine.replica.apply_inline(entry);
-        self.made(made, key)
+        let accepted = self.engine.replica.apply_inline(entry);
+        self.on_accepted(accepted, key)
     }
 
     /// Notifies gossip of an accepted local change. Returns whether the state changed.
@@ -251,10 +251,10 @@ impl<S: Application> Context<'_, S> {
     /// # Errors
     /// The change was rejected.
     #[cfg_attr(feature = "fast", inline(always))]
-    fn made(&mut self, made: Result<Option<Made>, Refused>, key: Key) -> Result<bool, Problem> {
-        match made {
-            Ok(Some(made)) => {
-                self.engine.made(made, None, self.now.at);
+    fn on_accepted(&mut self, accepted: Result<Option<Accepted>, Refused>, key: Key) -> Result<bool, Problem> {
+        match accepted {
+            Ok(Some(accepted)) => {
+                self.engine.on_accepted(accepted, None, self.now.at);
                 Ok(true)
             }
             Ok(None) => Ok(false),

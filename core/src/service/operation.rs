@@ -2,7 +2,7 @@
 //!
 //! The line protocol and [`Member::execute`](crate::Member::execute) both end here, so they validate and fail alike.
 
-use super::problem::Sentence;
+use super::problem::ProblemText;
 use super::{Problem, too_long, within_bounds};
 use crate::engine::Engine;
 use crate::id::Value;
@@ -193,7 +193,7 @@ impl OperationError {
 
 impl core::fmt::Display for OperationError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        Sentence { problem: self.problem, name: "" }.fmt(f)
+        ProblemText { problem: self.problem, name: "" }.fmt(f)
     }
 }
 

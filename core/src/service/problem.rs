@@ -72,13 +72,13 @@ impl Problem {
 }
 
 /// Formats a problem as an error message.
-pub(super) struct Sentence<'a> {
+pub(super) struct ProblemText<'a> {
     pub(super) problem: Problem,
     /// The message type, for [`Problem::UnknownType`].
     pub(super) name: &'a str,
 }
 
-impl core::fmt::Display for Sentence<'_> {
+impl core::fmt::Display for ProblemText<'_> {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self.problem {
             Problem::UnknownType => write!(f, "unknown type {}", self.name),

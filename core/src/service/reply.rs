@@ -6,7 +6,7 @@
 use core::fmt::Write as _;
 
 use super::answer::{Done, Source, fields};
-use super::problem::{Problem, Sentence};
+use super::problem::{Problem, ProblemText};
 use super::{Application, basic, bench, broadcast, counter, kv, own, tuning};
 #[cfg(feature = "serde")]
 use super::{members, stats};
@@ -189,7 +189,7 @@ impl Reply {
         out.str(", \"text\": \"");
         let name = &self.name;
         // Writing to an `Out` cannot fail; overflow is reported by `finish`.
-        let _ = write!(Escaped(out), "{}", Sentence { problem, name });
+        let _ = write!(Escaped(out), "{}", ProblemText { problem, name });
         out.raw(b"\"");
     }
 }

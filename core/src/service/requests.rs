@@ -162,9 +162,9 @@ impl<S: Product> RequestContext<'_, S> {
     ///
     /// # Errors
     /// The change was rejected; nothing changed.
-    pub fn change(&mut self, made: Change<'_>) -> Result<bool, RequestError> {
-        let changed = self.engine.change(&made, self.now.at);
-        changed.map(|made| made.is_some()).map_err(|refused| RequestError(self.problem(refused)))
+    pub fn change(&mut self, change: Change<'_>) -> Result<bool, RequestError> {
+        let changed = self.engine.change(&change, self.now.at);
+        changed.map(|accepted| accepted.is_some()).map_err(|refused| RequestError(self.problem(refused)))
     }
 
     #[cold]

@@ -54,7 +54,7 @@ pub(super) fn configure<S: Application>(message: &Message<'_>, cx: &mut Context<
     let fanout = ranged(Key::Fanout, FANOUT)?;
     let interval_ms = ranged(Key::GossipIntervalMs, INTERVAL_MS)?;
     let strategy = strategy(message)?;
-    if strategy.is_some_and(|strategy| !strategy.is_there::<S>()) {
+    if strategy.is_some_and(|strategy| !strategy.is_available::<S>()) {
         return Err(BadField { key: Key::Strategy, why: Why::Not("\"rumor\" on this node") }.into());
     }
     if fanout.is_none() && interval_ms.is_none() && strategy.is_none() {

@@ -393,7 +393,7 @@ mod tests {
             if !self.arena.make_room(text.len(), freed, &mut self.handles) {
                 return false;
             }
-            let span = self.arena.append(text, owner as u32).expect("room was made");
+            let span = self.arena.append(text, owner as u32).expect("space was reserved");
             // `make_room` may have moved the old string.
             if let Some(old) = self.handles.0[owner].replace(span) {
                 self.arena.release(&old);

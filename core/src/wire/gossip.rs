@@ -21,7 +21,7 @@ pub use crate::header::{Ack, Control, Digits, GcRound, Header, Holders, LevelHea
 pub use compact::{Compact, Packed};
 pub use form::{Form, Json, Name, RowName};
 pub use note::Note;
-pub use read::{Foreign, Letter, Line, Lists, ReadChunks, Received, Search};
+pub use read::{Foreign, Inbound, Line, Lists, ReadChunks, Received, Search};
 pub use writer::{Data, List, Room, Writer};
 
 /// Placeholder for a session that the message omits because the view determines it.

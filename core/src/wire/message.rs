@@ -25,7 +25,7 @@ pub struct Message<'a> {
     pub is_reply: bool,
     /// The fields that occur twice in the body, one bit each.
     pub(super) twice: u64,
-    pub(super) envelope_twice: Option<&'static str>,
+    pub(super) duplicate_envelope_field: Option<&'static str>,
     pub(super) fields: heapless::Vec<(Key, Token<'a>), { Key::ALL.len() }>,
     /// Integers cached from the `data` array, for decoding its entries.
     pub(super) tape: Tape,
@@ -52,7 +52,7 @@ impl<'a> Message<'a> {
             msg_id: None,
             is_reply: false,
             twice: 0,
-            envelope_twice: None,
+            duplicate_envelope_field: None,
             fields: heapless::Vec::new(),
             tape: Tape::new(),
         }
@@ -81,7 +81,7 @@ impl<'a> Message<'a> {
                 let key = scanner.key()?;
                 match Envelope::find(key) {
                     Some(part) if seen.contains(&part) => {
-                        self.envelope_twice = self.envelope_twice.or(Some(part.name()));
+                        self.duplicate_envelope_field = self.duplicate_envelope_field.or(Some(part.name()));
                         if part == Envelope::Body && !has_body {
                             has_body = self.part(part, &mut scanner)?;
                         } else {
@@ -116,7 +116,7 @@ impl<'a> Message<'a> {
         self.msg_id = None;
         self.is_reply = false;
         self.twice = 0;
-        self.envelope_twice = None;
+        self.duplicate_envelope_field = None;
         self.fields.clear();
     }
 
@@ -222,19 +222,19 @@ impl<'a> Message<'a> {
 
     /// Whether any field is a duplicate.
     #[inline]
-    pub(crate) fn has_twice(&self) -> bool {
-        self.twice != 0 || self.envelope_twice.is_some()
+    pub(crate) fn has_duplicate(&self) -> bool {
+        self.twice != 0 || self.duplicate_envelope_field.is_some()
     }
 
     /// The name of a part of the envelope that occurs twice.
     #[must_use]
-    pub fn envelope_twice(&self) -> Option<&'static str> {
-        self.envelope_twice
+    pub fn duplicate_envelope_field(&self) -> Option<&'static str> {
+        self.duplicate_envelope_field
     }
 
     /// Returns a duplicated field that this message type uses, if any.
     #[must_use]
-    pub fn known_field_twice(&self) -> Option<Key> {
+    pub fn duplicate_known_field(&self) -> Option<Key> {
         if self.twice == 0 {
             return None;
         }

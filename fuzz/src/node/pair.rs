@@ -192,7 +192,7 @@ impl<S: Application> Pair<S> {
         let mut message = Message::new();
         assert_eq!(message.decode(line), Ok(()), "{shown}");
         assert_eq!(message.msg_id.map(i64::cast_unsigned), Some(self.next_msg_id - 1), "{shown}");
-        assert!(message.envelope_twice().is_none() && message.known_field_twice().is_none(), "{shown}");
+        assert!(message.duplicate_envelope_field().is_none() && message.duplicate_known_field().is_none(), "{shown}");
         assert_eq!(message.is_reply, transmit == Transmit::Reply, "{shown}");
         if let Transmit::Gossip(peer) = transmit {
             let members = &self.one.replica().causality.members;

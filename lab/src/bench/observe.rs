@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use rumormill_core::causality::{Arg, Tag};
-use rumormill_core::wire::gossip::{Letter, Note, Received};
+use rumormill_core::wire::gossip::{Inbound, Note, Received};
 use rumormill_core::wire::{Chunks, Item, Key, Kind, Message, Pairs, RawEntry, Scratch, Str, Token};
 
 use crate::settings::value_of;
@@ -81,7 +81,7 @@ impl Default for Rows {
 pub(super) fn inspect_message(line: &[u8], values: bool, two_cells: bool) -> Observed {
     let mut message = Message::new();
     if message.decode(line).is_ok()
-        && let Letter::Ours(Received { header, .. }) = Letter::decode(Kind::Gossip, &message)
+        && let Inbound::Ours(Received { header, .. }) = Inbound::decode(Kind::Gossip, &message)
     {
         let sender =
             Observed { incarnation: Some(header.session), is_level_1: header.level.is_some(), ..Observed::default() };

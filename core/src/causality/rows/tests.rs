@@ -59,7 +59,7 @@ fn restarting_node_takes_only_unreserved_rows() {
     let (mut rows, _) = rows();
     let mut epochs = 0;
     for epoch in 8..100 {
-        assert_eq!(rows.has_room_for_epoch(NodeIndex(1), epoch), rows.open(NodeIndex(1), epoch, "n1").is_ok());
+        assert_eq!(rows.has_capacity_for_epoch(NodeIndex(1), epoch), rows.open(NodeIndex(1), epoch, "n1").is_ok());
         epochs += u64::from(rows.find_or_add(NodeIndex(1), epoch, "n1").is_ok());
     }
     // The node's quota of 2 plus the 16 unreserved rows, minus the row it already had.
@@ -72,7 +72,7 @@ fn restarting_node_takes_only_unreserved_rows() {
     assert_eq!(rows.len(), 32);
     assert!(rows.find_or_add(NodeIndex(1), 8, "n1").is_ok(), "what is there is found in a full pool");
     assert_eq!(rows.find_or_add(NodeIndex(8), 1, "n8"), Err(RowRefused::Stranger));
-    assert!(!rows.has_room_for_epoch(NodeIndex(8), 1));
+    assert!(!rows.has_capacity_for_epoch(NodeIndex(8), 1));
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn one_node_takes_at_most_half_of_a_small_pool() {
     let mut add = |node, epoch| rows.find_or_add(NodeIndex(node), epoch, "n").is_ok();
     assert_eq!((0..100).filter(|epoch| add(7, *epoch)).count(), 16);
     assert_eq!((0..1_000).filter(|node| add(*node, 500)).count(), 16);
-    assert!(!rows.has_room_for_epoch(NodeIndex(999), 1));
+    assert!(!rows.has_capacity_for_epoch(NodeIndex(999), 1));
 }
 
 #[test]
@@ -99,8 +99,8 @@ fn one_row_per_node_allows_no_second_epoch() {
 fn non_member_gets_no_row_even_in_an_empty_table() {
     let mut rows = Rows::<Tiny>::new(32);
     rows.set_nodes(8);
-    assert!(rows.is_empty() && rows.has_room_for_epoch(NodeIndex(7), 1));
-    assert!(!rows.has_room_for_epoch(NodeIndex(8), 1));
+    assert!(rows.is_empty() && rows.has_capacity_for_epoch(NodeIndex(7), 1));
+    assert!(!rows.has_capacity_for_epoch(NodeIndex(8), 1));
     assert_eq!(rows.open(NodeIndex(8), 1, "n8"), Err(RowRefused::Stranger));
     assert!(rows.find_or_add(NodeIndex(7), 1, "n7").is_ok() && !rows.is_empty());
 }
@@ -129,7 +129,7 @@ proptest! {
             let count = |node| model.keys().filter(|key: &&(NodeIndex, u64)| key.0 == node).count();
             let reserved: usize = (0..8).map(|node| 2_usize.saturating_sub(count(NodeIndex(node)))).sum();
             let fits = model.contains_key(&key) || count(key.0) < 2 || 32 - model.len() > reserved;
-            prop_assert_eq!(rows.has_room_for_epoch(key.0, epoch), fits);
+            prop_assert_eq!(rows.has_capacity_for_epoch(key.0, epoch), fits);
             let Ok(row) = rows.open(key.0, epoch, "n") else {
                 prop_assert!(!fits);
                 continue;

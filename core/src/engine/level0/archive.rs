@@ -22,9 +22,9 @@ impl<S: Product> Engine<S> {
         }
         let me = hash_bytes(self.replica.causality.members.id_bytes(self.me()));
         self.replica.store.map.begin_era(self.gossip.era());
-        let made = self.replica.archive(mix2(mix2(me, self.gossip.session()), now.as_micros()));
+        let archive = self.replica.archive(mix2(mix2(me, self.gossip.session()), now.as_micros()));
         self.sync_membership(now);
-        let Some(row) = made? else { return Ok(false) };
+        let Some(row) = archive? else { return Ok(false) };
         let range = DotRange { row, from: 0, to: self.replica.causality.rows.get(row).frontier, source: None };
         self.mark_unsaved(range, now);
         self.process_markers(row, true, now);
@@ -40,7 +40,7 @@ impl<S: Product> Engine<S> {
         let has_caught_up = self.replica.causality.members.ranks().iter().any(|peer| self.gossip.has_caught_up(peer));
         if has_caught_up && has_missed {
             // This node missed markers, so it cannot know which rows its peers have dropped.
-            self.replica.causality.members.ranks().iter().for_each(|peer| self.gossip.forget_vector(peer));
+            self.replica.causality.members.ranks().iter().for_each(|peer| self.gossip.clear_vector(peer));
         }
         self.process_markers(archive, has_caught_up, now);
     }
@@ -83,10 +83,10 @@ impl<S: Product> Engine<S> {
             for place in rows.places_of(node) {
                 let row = rows.at_place(place);
                 if rows.get(row).frontier == 0 {
-                    self.gossip.forget_row(row);
-                    self.departure.forget_row(row);
+                    self.gossip.clear_row(row);
+                    self.departure.clear_row(row);
                 } else if node != rows.get(archive).node {
-                    self.gossip.forget_row(row);
+                    self.gossip.clear_row(row);
                     rows.wake(row);
                 }
             }

@@ -34,7 +34,7 @@ impl<S: Product> Engine<S> {
             let has_lost = replica.causality.rows.len() > replica.causality.members.len();
             let floor = replica.store.map.forget(done, |slot, tombstone| {
                 let is_older = tombstone.args().last().and_then(Arg::as_unsigned).is_some_and(|at_us| at_us < since_us);
-                let may_go = is_older && journal.as_mut().is_none_or(|journal| journal.forgets(tombstone));
+                let may_go = is_older && journal.as_mut().is_none_or(|journal| journal.log_purge(tombstone));
                 if may_go {
                     reached(Rare::TombstoneForgotten, true);
                     reached(Rare::TombstoneForgottenAfterLoss, has_lost);
@@ -75,18 +75,25 @@ impl<S: Product> Engine<S> {
         outcome
     }
 
-    /// Deletes values that a peer knows to be deleted: see [`LwwMap::bury`]. Only needed with a disk, which can restore
-    /// such values. Without a disk, the peer may instead be missing a newer write that was lost with its author.
+    /// Deletes values that a peer knows to be deleted: see [`LwwMap::infer_deletions`]. Only needed with a disk, which
+    /// can restore such values. Without a disk, the peer may instead be missing a newer write that was lost with its
+    /// author.
     ///
     /// The range is marked as unsaved, because the log still has the values and the tombstones may be purged
     /// immediately.
-    pub(super) fn bury<'m, L: Lists<'m>>(&mut self, reading: &Reading<'_, 'm, L>, row: RowId, from: u64, to: u64) {
-        let tell = |dot| {
+    pub(super) fn infer_deletions<'m, L: Lists<'m>>(
+        &mut self,
+        reading: &Reading<'_, 'm, L>,
+        row: RowId,
+        from: u64,
+        to: u64,
+    ) {
+        let notify = |dot| {
             if self.config.events {
                 self.events.push(Queued::Applied(dot));
             }
         };
-        if let Some(from) = self.replica.store.map.bury_each(&self.replica.causality, row, from, to, tell) {
+        if let Some(from) = self.replica.store.map.infer_each_deletion(&self.replica.causality, row, from, to, notify) {
             self.mark_unsaved(DotRange { row, from, to, source: None }, reading.now.at);
         }
     }
@@ -123,10 +130,10 @@ impl<S: Product> Engine<S> {
                 self.report_outcome(reading, DotRange::dot(dot, None), Outcome::Refused(refused), Some(entry));
                 return Outcome::Refused(refused);
             }
-            Some(Ok(Some(made))) => {
+            Some(Ok(Some(accepted))) => {
                 self.stats.deleted_again += 1;
                 reached(Rare::DeletedAgain, true);
-                self.made(made, None, reading.now.at);
+                self.on_accepted(accepted, None, reading.now.at);
             }
             Some(Ok(None)) | None => {}
         }

@@ -90,7 +90,7 @@ impl<S: Product> Context<'_, S> {
         let hole = leaves_hole.then(|| (Range::of(dot), Anchor::of(key, stamp_us)));
         let opening = hole.into_iter().flat_map(|(range, anchor)| opening(&self.replica.causality, range, anchor));
         let entries = [LwwMap::<S>::delete(key, stamp_us)].into_iter().chain(opening);
-        if self.journal.as_mut().is_some_and(|journal| !journal.forgets_all(entries)) {
+        if self.journal.as_mut().is_some_and(|journal| !journal.log_purges(entries)) {
             return false;
         }
         let is_visible = value.is_some() && !map.is_hidden(at);
@@ -183,11 +183,11 @@ impl<S: Product> Context<'_, S> {
     }
 
     /// Frees one dead entry without waiting for a check-in. Returns false if none could be freed.
-    fn evict(&mut self, is_short_of_text: bool) -> bool {
+    fn evict(&mut self, needs_string_space: bool) -> bool {
         let map = &self.replica.store.map;
         let tombstone = map.oldest_tombstone().map(|(at, _)| at);
         let parked = map.first_queued(Stage::Parked).map(|(at, _)| at);
-        let prefers_parked = is_short_of_text || map.queued(Stage::Parked) > map.tombstones();
+        let prefers_parked = needs_string_space || map.queued(Stage::Parked) > map.tombstones();
         let oldest = if prefers_parked { parked.or(tombstone) } else { tombstone.or(parked) };
         if oldest.is_none() && map.queued(Stage::Hidden) == 0 && self.expire_next() {
             self.gossip.state_changed(self.now);
@@ -212,8 +212,8 @@ impl<S: Product> Engine<S> {
         }
         let Some(mut cx) = self.context(now) else { return false };
         let most = 1 << attempt.min(BATCH_SIZE.ilog2());
-        let is_short_of_text = cx.replica.store.map.is_short_of_text(full);
-        (0..most).take_while(|_| cx.evict(is_short_of_text)).count() > 0
+        let needs_string_space = cx.replica.store.map.needs_string_space(full);
+        (0..most).take_while(|_| cx.evict(needs_string_space)).count() > 0
     }
 
     /// Makes a change, and evicts dead entries for as long as it is refused for lack of space.
@@ -276,10 +276,10 @@ impl<S: Product> Engine<S> {
     ) -> bool {
         let Some(cx) = self.context(now).filter(Context::opens_holes) else { return true };
         if let Some(journal) = cx.journal.filter(|_| cx.replica.store.map.holes().is_some()) {
-            if !journal.forgets(&LwwMap::<S>::delete(key, stamp_us)) {
+            if !journal.log_purge(&LwwMap::<S>::delete(key, stamp_us)) {
                 return false;
             }
-            journal.hurry(now);
+            journal.expedite(now);
         }
         if let Some(holes) = cx.replica.store.map.holes_mut() {
             holes.close_replaced(key, stamp_us);

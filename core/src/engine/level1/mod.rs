@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `switch` | agrees on the level with the other members |
 //! | `uptime` | the clock of deadlines, across restarts and suspensions |
-//! | `walls` | the members' wall clocks |
+//! | `wall_clocks` | the members' wall clocks |
 //! | `freeing` | expires, purges and evicts entries |
 //! | `check_in` | confirms that all reachable members store what is about to be purged |
 //! | `resync` | finds and removes values that were deleted elsewhere |
@@ -27,7 +27,7 @@ mod resync;
 mod switch;
 mod transactions;
 mod uptime;
-mod walls;
+mod wall_clocks;
 
 use super::Engine;
 use super::events::Events;
@@ -47,7 +47,7 @@ use resync::Resync;
 pub(super) use switch::{Disposition, announcements};
 pub(super) use transactions::Transactions;
 use uptime::Uptime;
-use walls::Walls;
+use wall_clocks::WallClocks;
 
 /// The highest feature level that this version supports.
 pub const FEATURE_LEVEL_MAX: u8 = 2;
@@ -93,7 +93,7 @@ pub(super) struct Level1<S: Storage> {
     resync: Resync<S>,
     inquiry: Inquiry<S>,
     skips: Skips<S>,
-    walls: Walls<S>,
+    wall_clocks: WallClocks<S>,
     transactions: Transactions<S>,
     /// The highest feature level that the options allow.
     allowed_level: u8,
@@ -121,7 +121,7 @@ impl<S: Storage> Level1<S> {
             resync: Resync::new(tables),
             inquiry: Inquiry::new(tables),
             skips: Skips::new(tables),
-            walls: Walls::new(tables),
+            wall_clocks: WallClocks::new(tables),
             transactions: Transactions::new(),
             allowed_level: allowed_level.min(FEATURE_LEVEL_MAX),
             text_bytes,
@@ -159,11 +159,11 @@ impl<S: Product> Context<'_, S> {
 
     /// Whether a peer is known to store exactly this node's state.
     fn agrees(&self, peer: NodeIndex) -> bool {
-        self.gossip.is_about(self.replica.sum().short()) && self.gossip.agreement().contains(peer)
+        self.gossip.is_for_digest(self.replica.sum().short()) && self.gossip.agreement().contains(peer)
     }
 
     fn is_settled(&self) -> bool {
-        self.gossip.is_about(self.replica.sum().short()) && self.gossip.agreement().is_complete()
+        self.gossip.is_for_digest(self.replica.sum().short()) && self.gossip.agreement().is_complete()
     }
 
     /// Computes when the next timer is due. O(1).

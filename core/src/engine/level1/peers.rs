@@ -8,7 +8,7 @@ use crate::time::Instant;
 
 /// The check-in state of one member.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Attendance {
+pub(super) struct CheckInState {
     /// Requests sent since the member was last heard.
     pub(super) unanswered: u8,
     pub(super) unreachable_since: Option<Instant>,
@@ -17,7 +17,7 @@ pub(super) struct Attendance {
     pub(super) deferred: Option<(u32, u64)>,
 }
 
-impl Attendance {
+impl CheckInState {
     pub(super) fn is_unreachable(&self) -> bool {
         self.unreachable_since.is_some()
     }
@@ -69,7 +69,7 @@ pub(super) struct Peer {
     pub(super) greeted_at: Option<Instant>,
     /// The peer's wall clock minus this node's monotonic clock.
     pub(super) wall_offset_us: Option<i64>,
-    pub(super) attendance: Attendance,
+    pub(super) attendance: CheckInState,
     pub(super) debt: Debt,
     /// Whether holes wait for this node to catch up with the peer.
     pub(super) has_skipped: bool,
@@ -89,7 +89,7 @@ impl Peer {
             level: None,
             greeted_at: None,
             wall_offset_us: None,
-            attendance: Attendance::default(),
+            attendance: CheckInState::default(),
             debt: Debt::default(),
             has_skipped: false,
             is_asked: false,

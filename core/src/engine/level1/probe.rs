@@ -135,7 +135,7 @@ impl<S: Product> Context<'_, S> {
             ProbeKind::Confirm | ProbeKind::Dead | ProbeKind::DeadSoFar | ProbeKind::Fates => {
                 // This node's own row comes first, because a short message may have no space for the others.
                 let own = self.replica.own_row();
-                let with_dormant = kind != ProbeKind::Confirm && self.gossip.lacks_dormant(queued.to);
+                let with_dormant = kind != ProbeKind::Confirm && self.gossip.is_missing_dormant(queued.to);
                 let others = causality.rows.awake(with_dormant).map(|(row, _)| row).filter(|row| Some(*row) != own);
                 own.into_iter().chain(others).all(|row| list((row, causality.rows.get(row).frontier)));
             }

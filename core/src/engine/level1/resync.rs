@@ -124,23 +124,23 @@ impl<S: Storage> Resync<S> {
 
     /// Records a debt that is not tied to one peer. One pass pays it if the source has no debts of its own. Otherwise a
     /// pass with every reachable peer is needed.
-    pub(super) fn owe_anybody(&mut self, now: Instant) {
+    pub(super) fn owe_any_peer(&mut self, now: Instant) {
         self.latest += 1;
         self.due = self.latest;
         self.wake(now);
     }
 
-    fn has_paid(&self, debt: &Debt, (own, any): (u64, u64)) -> bool {
+    fn is_paid(&self, debt: &Debt, (own, any): (u64, u64)) -> bool {
         debt.paid >= own && debt.paid.max(self.paid) >= any
     }
 
     fn is_owed(&self, debt: &Debt) -> bool {
-        debt.is_reachable && !self.has_paid(debt, (debt.due, self.due))
+        debt.is_reachable && !self.is_paid(debt, (debt.due, self.due))
     }
 
     /// Whether this node has paid the debts that it had when it caught up with `peer`.
     pub(super) fn is_synced(&self, peer: &Peer) -> bool {
-        peer.debt.required.is_some_and(|required| self.has_paid(&peer.debt, required))
+        peer.debt.required.is_some_and(|required| self.is_paid(&peer.debt, required))
     }
 
     /// The page that request `id` has to list; `None` if the request is obsolete.
@@ -410,7 +410,7 @@ impl<S: Product> Engine<S> {
             None => _ = cx.state.resync.missed.push(last),
         }
         // The debt is also recorded for all peers, in case this one does not respond.
-        cx.state.resync.owe_anybody(now);
+        cx.state.resync.owe_any_peer(now);
         if let Some(peer) = cx.state.peers.get_mut(from) {
             peer.debt.due = cx.state.resync.latest;
         }

@@ -4,7 +4,7 @@
 //! wall clocks, first with this node's own. If the peers' clocks then show a shorter downtime, the uptime is set back,
 //! so that a wrong clock lets values expire late rather than early.
 
-use super::walls::{CLOCK_TOLERANCE_US, wall_at};
+use super::wall_clocks::{CLOCK_TOLERANCE_US, wall_at};
 use super::{Context, Engine, NEVER};
 use crate::id::Value;
 use crate::journal::{Clock, Clocks};
@@ -83,7 +83,7 @@ impl<S: Product> Context<'_, S> {
     /// Checks the downtime against the peers' wall clocks. If it was overestimated, sets the uptime back, which can
     /// make expired values visible again. Returns false while it is disputed, because no deadline can be set meanwhile.
     pub(super) fn verify_downtime(&mut self) -> bool {
-        let (uptime, offsets) = (&mut self.state.uptime, self.state.walls.offsets());
+        let (uptime, offsets) = (&mut self.state.uptime, self.state.wall_clocks.offsets());
         let Some((Clocks { cluster, .. }, latest)) = uptime.unverified.zip(offsets.last()) else { return true };
         let running_us = self.now.as_micros().saturating_sub(uptime.base_at.as_micros());
         let by_peers = uptime_by_wall(cluster, wall_at(*latest, self.now));
@@ -151,7 +151,7 @@ impl<S: Product> Engine<S> {
         if let Some(Clocks { own, cluster }) = state.uptime.unverified {
             return Some(Clocks { own: Clock { uptime_us, ..own }, cluster: Clock { uptime_us, ..cluster } });
         }
-        let median_us = state.walls.median_us(now.wall_us, now.at);
+        let median_us = state.wall_clocks.median_us(now.wall_us, now.at);
         let [own, cluster] = [now.wall_us.or(median_us), median_us].map(|wall_us| Clock {
             uptime_us,
             anchor_uptime_us: uptime_us,

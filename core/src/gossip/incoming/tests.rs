@@ -29,7 +29,7 @@ fn change(replica: &mut Replica<Small>, value: i64) {
 }
 
 /// A header with only a digest and this node's view.
-fn said(gossip: &Gossip<Small>, sum: Sum, number: i64) -> Header<'static> {
+fn decoded(gossip: &Gossip<Small>, sum: Sum, number: i64) -> Header<'static> {
     Header { sum: Some(sum), view: Some(gossip.view_name()), number: Some(number), ..Header::default() }
 }
 
@@ -38,8 +38,8 @@ fn a_peer_with_equal_state_and_view_agrees_and_has_all_rows() {
     let (mut gossip, mut replica) = cluster();
     change(&mut replica, 1);
     let incoming = gossip.meet(PEER, SESSION, NOW);
-    let said = said(&gossip, replica.sum(), 1);
-    gossip.learned(incoming, Lane::Push, &said, false, &replica);
+    let decoded = decoded(&gossip, replica.sum(), 1);
+    gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
     assert!(gossip.agreement().contains(PEER));
     assert_eq!((gossip.known(PEER, OWN_ROW), gossip.shared.peers.own_acked(PEER)), (1, 1));
 }
@@ -51,8 +51,8 @@ fn a_different_state_revokes_agreement_unless_the_message_is_older() {
     change(&mut replica, 1);
     for (number, sum, agrees) in [(5, replica.sum(), true), (4, nothing, true), (6, nothing, false)] {
         let incoming = gossip.meet(PEER, SESSION, NOW);
-        let said = said(&gossip, sum, number);
-        gossip.learned(incoming, Lane::Push, &said, false, &replica);
+        let decoded = decoded(&gossip, sum, number);
+        gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
         assert_eq!(gossip.agreement().contains(PEER), agrees, "{number}");
     }
 }
@@ -61,14 +61,14 @@ fn a_different_state_revokes_agreement_unless_the_message_is_older() {
 fn a_state_change_resets_agreement() {
     let (mut gossip, mut replica) = cluster();
     let before = replica.sum();
-    gossip.holds_the_same(OTHER, before.short());
+    gossip.record_equal_digest(OTHER, before.short());
     assert_eq!(gossip.peers_that_agree(before.short()), 1);
     change(&mut replica, 1);
     assert_eq!(gossip.peers_that_agree(replica.sum().short()), 0);
-    gossip.holds_the_same(OTHER, before.short());
+    gossip.record_equal_digest(OTHER, before.short());
     let incoming = gossip.meet(PEER, SESSION, NOW);
-    let said = said(&gossip, before, 1);
-    gossip.learned(incoming, Lane::Push, &said, false, &replica);
+    let decoded = decoded(&gossip, before, 1);
+    gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
     assert_eq!(gossip.agreement().count(), 1, "only this node");
 }
 
@@ -143,7 +143,7 @@ fn frontiers_from_a_stale_incarnation_are_ignored() {
     gossip.frontier_shown(&present, OWN_ROW, 4);
     assert_eq!(gossip.shown(&present, OWN_ROW), 4);
     let mut old = gossip.meet(PEER, SESSION - 1, NOW);
-    assert!(old.is_old() && !old.has_to_learn_digest());
+    assert!(old.is_old() && !old.must_record_digest());
     assert_eq!(gossip.shown(&old, OWN_ROW), 0);
     gossip.end_chunk(&mut old, &replica.causality.rows, Some(OWN_ROW), 9);
     assert_eq!(gossip.known(PEER, OWN_ROW), 4);
@@ -155,7 +155,7 @@ fn frontiers_from_a_stale_incarnation_are_ignored() {
 fn a_digest_is_learned_once_and_searched_32_times() {
     let (mut gossip, _) = cluster();
     let mut incoming = gossip.meet(PEER, SESSION, NOW);
-    assert!(incoming.has_to_learn_digest() && !incoming.has_to_learn_digest());
+    assert!(incoming.must_record_digest() && !incoming.must_record_digest());
     assert_eq!((0..100).filter(|_| incoming.may_search_digest()).count(), MAX_DIGEST_SCANS as usize);
 }
 
@@ -166,8 +166,8 @@ fn a_repair_starts_on_the_second_state_mismatch() {
     let other = Sum { state: 7, ..replica.sum() };
     let begins = [1, 2, 3].map(|number| {
         let incoming = gossip.meet(PEER, SESSION, NOW);
-        let said = said(&gossip, other, number);
-        gossip.learned(incoming, Lane::Push, &said, false, &replica).repair_begins
+        let decoded = decoded(&gossip, other, number);
+        gossip.learned(incoming, Lane::Push, &decoded, false, &replica).repair_begins
     });
     assert_eq!(begins, [false, true, false]);
 }
@@ -177,11 +177,11 @@ fn a_peers_full_row_table_is_reported_only_on_change() {
     let (mut gossip, replica) = cluster();
     let changes = [(1, true), (2, true), (3, false)].map(|(number, no_row)| {
         let incoming = gossip.meet(PEER, SESSION, NOW);
-        let said = Header {
+        let decoded = Header {
             refuses: if no_row { Refuses::Row } else { Refuses::Nothing },
-            ..said(&gossip, replica.sum(), number)
+            ..decoded(&gossip, replica.sum(), number)
         };
-        gossip.learned(incoming, Lane::Push, &said, false, &replica).is_without_row
+        gossip.learned(incoming, Lane::Push, &decoded, false, &replica).is_without_row
     });
     assert_eq!(changes, [Some(true), None, Some(false)]);
 }
@@ -194,12 +194,12 @@ fn a_different_view_revokes_agreement() {
         let (mut gossip, mut replica) = cluster();
         change(&mut replica, 1);
         let incoming = gossip.meet(PEER, SESSION, NOW);
-        let equal = said(&gossip, replica.sum(), 1);
+        let equal = decoded(&gossip, replica.sum(), 1);
         gossip.learned(incoming, Lane::Push, &equal, false, &replica);
         assert!(gossip.agreement().contains(PEER));
         let incoming = gossip.meet(PEER, SESSION, NOW);
         let other = if sum { replica.sum() } else { Sum { state: 7, ..replica.sum() } };
-        let later = Header { view, ..said(&gossip, other, 2) };
+        let later = Header { view, ..decoded(&gossip, other, 2) };
         gossip.learned(incoming, Lane::Push, &later, false, &replica);
         assert_eq!(gossip.agreement().contains(PEER), agrees, "{view:?} {sum}");
     }
@@ -209,15 +209,15 @@ fn a_different_view_revokes_agreement() {
 fn an_unconfirmed_view_counts_as_lost_after_500_ms() {
     let (mut gossip, replica) = cluster();
     let incoming = gossip.meet(PEER, SESSION, NOW);
-    let first = said(&gossip, replica.sum(), 1);
+    let first = decoded(&gossip, replica.sum(), 1);
     gossip.learned(incoming, Lane::Push, &first, false, &replica);
     gossip.named(OTHER, 9, NOW);
     gossip.shared.peers.record_view_sent(PEER, gossip.view_name(), NOW);
     for (number, later_ms, untold) in [(2, 500, false), (3, 501, true)] {
         let incoming = gossip.meet(PEER, SESSION, NOW.plus_ms(later_ms));
-        let other = Header { view: Some(7), ..said(&gossip, replica.sum(), number) };
+        let other = Header { view: Some(7), ..decoded(&gossip, replica.sum(), number) };
         gossip.learned(incoming, Lane::Push, &other, false, &replica);
-        assert_eq!(gossip.is_untold(PEER), untold, "{later_ms}");
+        assert_eq!(gossip.needs_view(PEER), untold, "{later_ms}");
     }
 }
 
@@ -258,8 +258,8 @@ fn two_unexplained_vector_mismatches_reset_the_recorded_vector() {
     let other = Sum { vector: 7, ..replica.sum() };
     let known = [replica.sum(), other, other].map(|sum| {
         let incoming = gossip.meet(PEER, SESSION, NOW);
-        let said = said(&gossip, sum, 1);
-        gossip.learned(incoming, Lane::Push, &said, false, &replica);
+        let decoded = decoded(&gossip, sum, 1);
+        gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
         gossip.known(PEER, OWN_ROW)
     });
     assert_eq!(known, [1, 1, 0]);

@@ -166,7 +166,7 @@ fn only_dots_after_the_peers_frontier_are_sent() {
 fn a_peer_that_agrees_is_sent_a_digest_only() {
     let mut sender = Sender::new(3, 5);
     let sum = sender.replica.sum().short();
-    sender.gossip.holds_the_same(PEER, sum);
+    sender.gossip.record_equal_digest(PEER, sum);
     sender.send(PEER, true, 1);
     sender.send(OTHER, true, 1);
     assert_eq!(sender.entries(1), [&[][..], &[(0, 1)]]);
@@ -176,7 +176,7 @@ fn a_peer_that_agrees_is_sent_a_digest_only() {
 fn a_peer_that_agreed_before_a_change_is_sent_the_change() {
     let mut sender = Sender::new(3, 1);
     let sum = sender.replica.sum().short();
-    sender.gossip.holds_the_same(PEER, sum);
+    sender.gossip.record_equal_digest(PEER, sum);
     sender.gossip.shared.peers.learn(PEER, OWN_ROW, 1);
     sender.change(7);
     sender.send(PEER, true, 1);
@@ -431,7 +431,7 @@ fn queued_rumors_are_not_sent_to_a_peer_that_now_agrees() {
     let mut sender = Sender::new(3, 1);
     let sum = sender.replica.sum().short();
     sender.gossip.timeout(sum, &sender.replica.causality.rows, NOW);
-    sender.gossip.holds_the_same(PEER, sum);
+    sender.gossip.record_equal_digest(PEER, sum);
     let entries = pushed(&mut sender);
     assert_eq!(entries, []);
 }

@@ -9,7 +9,7 @@ use crate::storage::Storage;
 impl<S: Storage> Peers<S> {
     /// Whether a peer may be missing dormant rows.
     #[must_use]
-    pub(in crate::gossip) fn lacks_dormant(&self, peer: NodeIndex) -> bool {
+    pub(in crate::gossip) fn is_missing_dormant(&self, peer: NodeIndex) -> bool {
         S::MEMBERS_CHANGE && !self.peers.get(peer).holds_dormant
     }
 
@@ -23,7 +23,7 @@ impl<S: Storage> Peers<S> {
     }
 
     /// Resets every peer's recorded frontier in `row` to 0.
-    pub(in crate::gossip) fn forget_row(&mut self, row: RowId) {
+    pub(in crate::gossip) fn clear_row(&mut self, row: RowId) {
         self.known.iter_mut().filter_map(|known| known.frontiers.get_mut(row.at())).for_each(|frontier| *frontier = 0);
     }
 

@@ -10,18 +10,18 @@ use crate::time::Instant;
 impl<S: Storage> Peers<S> {
     /// Records that a peer reported the same state as this node, possibly in a different view.
     pub(in crate::gossip) fn record_same_state(&mut self, peer: NodeIndex) {
-        self.peers.get_mut(peer).had_same = true;
+        self.peers.get_mut(peer).reported_same_state = true;
     }
 
     /// Whether a peer's current incarnation has reported the same state as this node since [`Peers::begin_hand_over`].
     #[must_use]
-    pub(in crate::gossip) fn had_same(&self, peer: NodeIndex) -> bool {
-        self.peers.get(peer).had_same
+    pub(in crate::gossip) fn reported_same_state(&self, peer: NodeIndex) -> bool {
+        self.peers.get(peer).reported_same_state
     }
 
-    /// Starts a handover by clearing `had_same` for all peers. O(peers with a record).
+    /// Starts a handover by clearing `reported_same_state` for all peers. O(peers with a record).
     pub(in crate::gossip) fn begin_hand_over(&mut self) {
-        self.peers.all_mut().for_each(|peer| peer.had_same = false);
+        self.peers.all_mut().for_each(|peer| peer.reported_same_state = false);
     }
 
     /// Records that this node has everything the peer has.
@@ -37,7 +37,7 @@ impl<S: Storage> Peers<S> {
 
     /// Asks a peer for its digest after `ms` milliseconds without a message in either direction. Backs off
     /// exponentially while the peer does not respond.
-    pub(in crate::gossip) fn ask_again(&mut self, peer: NodeIndex, ms: u64, now: Instant) {
+    pub(in crate::gossip) fn retry_digest_request(&mut self, peer: NodeIndex, ms: u64, now: Instant) {
         let Peer { heard_at, sent_at, unanswered_count, .. } = *self.peers.get(peer);
         let is_due = |at: Option<Instant>| at.is_none_or(|at| now.ms_since(at) > ms << unanswered_count.min(5));
         if is_due(heard_at) && is_due(sent_at) {

@@ -39,7 +39,7 @@ fn a_new_incarnation_resets_the_peer_state() {
     assert!(!peers.was_sent(A, 7) && peers.sent_at(A).is_none() && peers.unanswered_count(A) == 0, "sent");
     assert_eq!((peers.vector(A), peers.own_acked(A)), (Some(&[][..]), 0), "held");
     assert!(peers.is_newest(A, Some(1)), "numbers of messages");
-    assert_eq!((peers.lacks_view(A, 3), peers.view_version(A)), (true, 0), "view");
+    assert_eq!((peers.is_missing_view(A, 3), peers.view_version(A)), (true, 0), "view");
     assert_eq!((peers.listed(A), peers.resume(A)), ((0, false, 0), Resume::default()), "listed");
     assert!(!peers.any_without_row() && !peers.is_diverged(A) && peers.may_send_entries(A, MS(21)), "the rest");
 }
@@ -64,17 +64,17 @@ fn a_message_is_newest_if_its_number_is_the_highest() {
 #[test]
 fn a_view_is_sent_to_a_peer_once() {
     let mut peers = peers(3);
-    assert!(peers.is_untold(A, 7));
+    assert!(peers.needs_view(A, 7));
     peers.record_view_sent(A, 7, MS(0));
-    assert!(!peers.is_untold(A, 7) && peers.lacks_view(A, 7), "told, but it has not shown the view");
-    assert!(peers.is_untold(A, 8), "another view");
+    assert!(!peers.needs_view(A, 7) && peers.is_missing_view(A, 7), "told, but it has not shown the view");
+    assert!(peers.needs_view(A, 8), "another view");
 }
 
 #[test]
 fn a_view_is_not_sent_to_a_peer_that_has_it() {
     let mut peers = peers(3);
     peers.record_peer_view(A, 7, (7, 4), LOSS_TIMEOUT_US, MS(0));
-    assert!(!peers.is_untold(A, 7) && !peers.lacks_view(A, 7));
+    assert!(!peers.needs_view(A, 7) && !peers.is_missing_view(A, 7));
     assert_eq!(peers.view_version(A), 4);
 }
 
@@ -83,9 +83,9 @@ fn an_unconfirmed_view_counts_as_lost_after_the_timeout() {
     let mut peers = peers(3);
     peers.record_view_sent(A, 7, MS(0));
     peers.record_peer_view(A, 3, (7, 4), LOSS_TIMEOUT_US, MS(500));
-    assert!(!peers.is_untold(A, 7), "it may be in flight");
+    assert!(!peers.needs_view(A, 7), "it may be in flight");
     peers.record_peer_view(A, 3, (7, 4), LOSS_TIMEOUT_US, MS(501));
-    assert!(peers.is_untold(A, 7));
+    assert!(peers.needs_view(A, 7));
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_peer_with_another_view_keeps_its_confirmed_version() {
     let mut peers = peers(3);
     peers.record_peer_view(A, 7, (7, 4), LOSS_TIMEOUT_US, MS(0));
     peers.record_peer_view(A, 3, (8, 5), LOSS_TIMEOUT_US, MS(0));
-    assert_eq!((peers.view_version(A), peers.lacks_view(A, 8)), (4, true));
+    assert_eq!((peers.view_version(A), peers.is_missing_view(A, 8)), (4, true));
 }
 
 #[test]
@@ -113,9 +113,9 @@ fn a_truncated_digest_does_not_advance_the_listed_version() {
     peers.set_listed(A, None, 4);
     assert_eq!(peers.listed(A), (5, false, 4));
     peers.set_list_all(A, true);
-    peers.list_again(A, 7);
+    peers.relist(A, 7);
     assert_eq!(peers.listed(A), (5, true, 4), "nothing has moved since that it was not listed");
-    peers.list_again(A, 2);
+    peers.relist(A, 2);
     assert_eq!(peers.listed(A), (2, true, 4));
 }
 
@@ -144,7 +144,7 @@ fn recorded_frontiers_never_decrease_within_an_incarnation() {
 fn a_new_own_row_starts_unacknowledged() {
     let mut peers = peers(3);
     peers.learn_own(A, 9);
-    peers.forget_own();
+    peers.reset_own_acks();
     assert_eq!(peers.own_acked(A), 0);
 }
 
@@ -165,8 +165,8 @@ fn the_least_recently_used_vector_is_evicted() {
 #[test]
 fn set_no_row_reports_only_changes() {
     let mut peers = peers(3);
-    let said: Vec<bool> = [true, true, false, false].into_iter().map(|no_row| peers.set_no_row(A, no_row)).collect();
-    assert_eq!(said, [true, false, true, false]);
+    let decoded: Vec<bool> = [true, true, false, false].into_iter().map(|no_row| peers.set_no_row(A, no_row)).collect();
+    assert_eq!(decoded, [true, false, true, false]);
     peers.set_no_row(B, true);
     assert!(peers.any_without_row());
 }

@@ -19,6 +19,11 @@ pub(super) const fn after(at: Instant, us: u64) -> Instant {
     Instant::from_micros(at.as_micros().saturating_add(us))
 }
 
+/// `None` for [`NEVER`]. The sentinel takes half the memory of an `Option`.
+pub(super) fn unless_never(at: Instant) -> Option<Instant> {
+    (at != NEVER).then_some(at)
+}
+
 /// Microseconds from `earlier` to `now`.
 #[cfg_attr(not(feature = "fast"), inline(never))]
 pub(super) const fn since(now: Instant, earlier: Instant) -> u64 {
@@ -152,11 +157,11 @@ pub(super) struct Delivery {
     /// The queued message is a digest, and this peer was chosen at random to receive it.
     pub(super) random: bool,
     /// The peer refuses entries, so it cannot be the relay.
-    pub(super) unfit: bool,
+    pub(super) refuses: bool,
     /// The peer has rows in which this node has no entry.
     pub(super) unknown: bool,
     /// The peer was notified that the cluster has converged.
-    pub(super) told: bool,
+    pub(super) notified: bool,
     /// The peer's messages have no ordinals because it uses another strategy.
     pub(super) unordered: bool,
 }
@@ -189,9 +194,9 @@ impl Unknown for Delivery {
         unanswered: false,
         flushed: false,
         random: false,
-        unfit: false,
+        refuses: false,
         unknown: false,
-        told: false,
+        notified: false,
         unordered: false,
     };
 }
@@ -266,7 +271,7 @@ impl Delivery {
     }
 
     /// Stops waiting for echoes of messages sent by this node's previous incarnation.
-    pub(super) fn forget_echoes(&mut self) {
+    pub(super) fn clear_echoes(&mut self) {
         self.deadline = NEVER;
         self.data_ord = 0;
         self.asked = false;
@@ -279,7 +284,7 @@ impl Delivery {
     }
 
     /// Stops assuming that the peer has received what it was sent.
-    pub(super) fn assume_nothing(&mut self) {
+    pub(super) fn reset_assumed(&mut self) {
         (self.data_ord, self.snapshot) = (0, 0);
     }
 
@@ -398,7 +403,7 @@ mod tests {
         let samples = [9, 10].map(|ord| sample(&mut delivery, ord, 1_200 + hour));
         assert_eq!(samples, [None, Some(200_000)]);
         // After either side restarts, earlier messages yield no samples.
-        delivery.forget_echoes();
+        delivery.clear_echoes();
         assert_eq!(sample(&mut delivery, 10, 1_200 + hour), None);
         delivery.record_send(MS(1_300 + hour));
         delivery.on_new_incarnation();
@@ -445,11 +450,11 @@ mod tests {
     #[test]
     fn a_new_incarnation_keeps_only_ordinals_and_rtt() {
         let mut delivery =
-            Delivery { heard_ord: 9, snapshot: 3, told: true, unfit: true, path: measured(200), ..delivery() };
+            Delivery { heard_ord: 9, snapshot: 3, notified: true, refuses: true, path: measured(200), ..delivery() };
         delivery.on_new_incarnation();
         assert_eq!((delivery.sent_ord, delivery.sent_at, delivery.path.rtt_us()), (2, MS(100), 200_000));
         assert_eq!(
-            (delivery.heard_ord, delivery.snapshot, delivery.told, delivery.unfit, delivery.next()),
+            (delivery.heard_ord, delivery.snapshot, delivery.notified, delivery.refuses, delivery.next()),
             (0, 0, false, false, NEVER)
         );
     }

@@ -4,7 +4,7 @@
 //! sender's process looks like an uplink that was not timed at all. An extra flush does not move the regular ones.
 
 use super::Relay;
-use super::delivery::{NEVER, after, since};
+use super::delivery::{after, since, unless_never};
 use crate::gossip::policy::Observed;
 use crate::id::NodeIndex;
 use crate::storage::Storage;
@@ -23,37 +23,20 @@ const GATHER_US: u64 = 1_000;
 /// Extra flushes are at least an interval divided by this apart.
 const MIN_SPACING_DIVISOR: u64 = 20;
 
-/// The state of extra flushes.
-#[derive(Clone)]
-pub(super) struct Late {
-    /// The send time of the last uplink that was timed for a flush.
-    timed_slot: Instant,
-    /// The queued message to the relay is such an uplink.
-    is_marked: bool,
-    /// How much later than announced the relay's last flush arrived.
-    flush_delay_us: u64,
-    /// The time of the scheduled or last extra flush.
-    extra_at: Option<Instant>,
-}
-
-impl Late {
-    pub(super) const NEW: Self = Self { timed_slot: NEVER, is_marked: false, flush_delay_us: 0, extra_at: None };
-}
-
 impl<S: Storage> Relay<S> {
     /// Devices with a fixed membership do not link this module, which saves flash memory.
     const HAS_EXTRA_FLUSHES: bool = S::MEMBERS_CHANGE;
 
     #[inline(always)]
-    fn late_mut(&mut self) -> Option<&mut Late> {
-        (Self::HAS_EXTRA_FLUSHES && self.interval_us >= MIN_INTERVAL_US).then_some(&mut self.late)
+    fn uses_extra_flushes(&self) -> bool {
+        Self::HAS_EXTRA_FLUSHES && self.interval_us >= MIN_INTERVAL_US
     }
 
     /// Adjusts the margin by which an uplink precedes its flush. The minimum avoids most extra flushes. Extra flushes
     /// cover jitter above the maximum, where giving up alignment would delay changes by up to a third of an interval.
     #[inline(always)]
-    pub(super) fn covered_guard_us(&mut self, guard_us: u64) -> u64 {
-        let is_covered = self.late_mut().is_some() && guard_us <= MAX_COVERED_GUARD_US;
+    pub(super) fn covered_guard_us(&self, guard_us: u64) -> u64 {
+        let is_covered = self.uses_extra_flushes() && guard_us <= MAX_COVERED_GUARD_US;
         if is_covered { guard_us.max(MIN_GUARD_US).min(self.interval_us / 10) } else { guard_us }
     }
 
@@ -61,33 +44,33 @@ impl<S: Storage> Relay<S> {
     /// Earlier flushes may have been skipped or extra ones, so only the phase counts.
     #[inline(always)]
     pub(super) fn measure_flush_delay(&mut self, next_at: Instant) {
-        let (interval_us, expected) = (self.interval_us, self.uplink.down_at.map(|at| after(at, self.uplink.next_us)));
-        if let Some(late) = self.late_mut() {
-            let delay_us = expected.map_or(0, |expected| since(next_at, expected) % interval_us);
-            late.flush_delay_us = if delay_us <= interval_us / MAX_FLUSH_DELAY_DIVISOR { delay_us } else { 0 };
+        if self.uses_extra_flushes() {
+            // The delay is 0 if no flush has arrived before.
+            let delay_us = since(next_at, after(self.uplink.down_at, self.uplink.next_us)) % self.interval_us;
+            let is_delay = delay_us <= self.interval_us / MAX_FLUSH_DELAY_DIVISOR;
+            self.uplink.flush_delay_us = if is_delay { delay_us as u32 } else { 0 };
         }
     }
 
     /// How much earlier an uplink is sent because the flush from which it is timed was late.
     #[inline(always)]
-    pub(super) fn flush_delay_us(&mut self) -> u64 {
-        self.late_mut().map_or(0, |late| late.flush_delay_us)
+    pub(super) fn flush_delay_us(&self) -> u64 {
+        if self.uses_extra_flushes() { self.uplink.flush_delay_us.into() } else { 0 }
     }
 
     /// Records that an uplink sent at `slot` should arrive just before a flush.
     #[inline(always)]
     pub(super) fn time_uplink(&mut self, slot: Instant) {
-        if let Some(late) = self.late_mut() {
-            late.timed_slot = slot;
+        if self.uses_extra_flushes() {
+            self.uplink.timed_slot = slot;
         }
     }
 
     /// Marks the uplink that is about to be queued, if it was timed for a flush.
     #[inline(always)]
     pub(super) fn mark_uplink(&mut self) {
-        let slot = self.uplink.slot;
-        if let Some(late) = self.late_mut() {
-            late.is_marked = late.timed_slot == slot;
+        if self.uses_extra_flushes() {
+            self.uplink.is_marked = self.uplink.timed_slot == self.uplink.slot;
         }
     }
 
@@ -95,20 +78,20 @@ impl<S: Storage> Relay<S> {
     #[inline(always)]
     pub(super) fn unmark_uplink(&mut self, to: NodeIndex) {
         if Self::HAS_EXTRA_FLUSHES {
-            self.late.is_marked &= to != self.relay;
+            self.uplink.is_marked &= to != self.relay;
         }
     }
 
     /// The `flush` field of a message to `to` that is not part of a flush.
     #[inline(always)]
     pub(super) fn uplink_mark(&self, to: NodeIndex) -> Option<u32> {
-        (Self::HAS_EXTRA_FLUSHES && self.late.is_marked && to == self.relay).then_some(0)
+        (Self::HAS_EXTRA_FLUSHES && self.uplink.is_marked && to == self.relay).then_some(0)
     }
 
     /// Whether the scheduled flush is an extra one.
     #[inline(always)]
     pub(super) fn is_extra_flush(&self) -> bool {
-        Self::HAS_EXTRA_FLUSHES && self.late.extra_at == Some(self.flush.at)
+        Self::HAS_EXTRA_FLUSHES && unless_never(self.flush.extra_at) == Some(self.flush.at)
     }
 
     /// Schedules an extra flush if a marked uplink with new entries has missed its flush. A punctual uplink arrives in
@@ -117,16 +100,16 @@ impl<S: Storage> Relay<S> {
     #[inline(always)]
     pub(super) fn handle_late_uplink(&mut self, observed: &Observed, now: Instant) {
         let (me, interval_us, scheduled_at) = (self.me, self.interval_us, self.flush.at);
-        let (Some(last), Some(late)) = (self.flush.last, self.late_mut()) else { return };
+        let Some(last) = unless_never(self.flush.last).filter(|_| self.uses_extra_flushes()) else { return };
         let is_marked =
             observed.control.is_some_and(|control| control.flush_ms == Some(0) && control.relay == Some(me));
         if !is_marked || !observed.news || since(now, last) >= interval_us * 3 / 4 {
             return;
         }
         let spaced = |at| after(at, (since(at, last) * 2 / 3).max(interval_us / MIN_SPACING_DIVISOR));
-        let at = late.extra_at.map_or(now, spaced).max(after(now, GATHER_US));
+        let at = unless_never(self.flush.extra_at).map_or(now, spaced).max(after(now, GATHER_US));
         if at < scheduled_at.min(after(last, interval_us)) {
-            late.extra_at = Some(at);
+            self.flush.extra_at = at;
             self.flush.at = at;
         }
         if !self.is_root() {

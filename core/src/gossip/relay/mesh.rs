@@ -91,12 +91,12 @@ impl<S: Storage> Relay<S> {
             mesh.is_alerted = false;
             self.watch.digest_at = NEVER;
         } else if self.watch.digest_at == NEVER && (suspects || mesh.is_alerted) {
-            self.hasten_mesh(now);
+            self.expedite_mesh(now);
         }
     }
 
     /// Schedules the next round as early as allowed, and resets the backoff.
-    pub(super) fn hasten_mesh(&mut self, now: Instant) {
+    pub(super) fn expedite_mesh(&mut self, now: Instant) {
         let interval_us = self.mesh_interval_us();
         let polled_at = self.mesh.as_deref().and_then(|mesh| mesh.polled_at);
         self.watch.digest_at = polled_at.map_or(now, |at| after(at, interval_us).max(now));

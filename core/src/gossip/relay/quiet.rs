@@ -20,18 +20,18 @@ impl<S: Storage> Relay<S> {
         }
         self.quiet.ask_at = after(now, 3 * self.ack_timeout_us() + ACK_GRACE_US);
         if core::mem::take(&mut self.quiet.stable) {
-            self.deliveries.all_mut().for_each(|delivery| delivery.told = false);
+            self.deliveries.all_mut().for_each(|delivery| delivery.notified = false);
         }
     }
 
     /// Adopts and forwards the relay's `stable` flag. This requires the same digest and view as the relay, so that this
     /// node itself knows that all members agree.
     pub(super) fn handle_stable(&mut self, shared: &Shared<S>, observed: &Observed) {
-        let said = observed.control.is_some_and(|control| control.stable);
+        let is_stable = observed.control.is_some_and(|control| control.stable);
         let known = shared.is_settled() || !self.keeps(Rule::StableByAll);
-        if said && observed.from == self.relay && observed.equal && known && !self.quiet.stable {
+        if is_stable && observed.from == self.relay && observed.equal && known && !self.quiet.stable {
             self.quiet.stable = true;
-            self.quiet.tell = true;
+            self.quiet.notify = true;
         }
     }
 
@@ -41,11 +41,11 @@ impl<S: Storage> Relay<S> {
             let mut targets = self.peers().filter(|peer| !self.delivery(*peer).suspected);
             let stable = targets.all(|peer| shared.agreement.contains(peer));
             drop(targets);
-            (self.quiet.stable, self.quiet.tell) = (stable, stable);
+            (self.quiet.stable, self.quiet.notify) = (stable, stable);
         }
         if shared.is_settled() && !self.quiet.stable {
             self.quiet.stable = true;
-            self.quiet.tell = true;
+            self.quiet.notify = true;
             self.ask_at = NEVER;
         } else if self.quiet.stable && !shared.is_settled() && self.keeps(Rule::StableByAll) {
             // Some member has since reported a different digest or view.
@@ -53,10 +53,10 @@ impl<S: Storage> Relay<S> {
         }
         if self.quiet.stable {
             self.quiet.ask_at = NEVER;
-            if core::mem::take(&mut self.quiet.tell) {
+            if core::mem::take(&mut self.quiet.notify) {
                 for at in 0..self.members() {
                     let Some(peer) = self.peer(at) else { continue };
-                    if self.is_target(peer) && !self.delivery(peer).told {
+                    if self.is_target(peer) && !self.delivery(peer).notified {
                         Self::write(shared, peer, Want::Nothing);
                     }
                 }

@@ -1,7 +1,7 @@
 //! Fault-free operation: choosing the relay, and scheduling uplinks and flushes.
 
-use super::delivery::{NEVER, after};
-use super::{FLUSHES_PER_TURN, Relay, Rule, Want};
+use super::delivery::{NEVER, after, unless_never};
+use super::{FLUSHES_PER_TURN, Relay, Rotation, Rule, Want};
 use crate::causality::Rows;
 use crate::gossip::policy::Observed;
 use crate::gossip::shared::Shared;
@@ -43,7 +43,7 @@ impl<S: Storage> Relay<S> {
     #[inline(always)]
     pub(super) fn can_relay(&self, peer: NodeIndex) -> bool {
         let delivery = self.delivery(peer);
-        !(delivery.suspected || delivery.unordered || delivery.unfit)
+        !(delivery.suspected || delivery.unordered || delivery.refuses)
     }
 
     /// The lowest-ranked node that can be a relay, preferably in this node's site.
@@ -56,8 +56,8 @@ impl<S: Storage> Relay<S> {
     }
 
     pub(super) fn choose_relay(&mut self, shared: &mut Shared<S>, now: Instant) {
-        let planned = core::mem::take(&mut self.rotated);
-        let missed_last_flush = core::mem::take(&mut self.missed_last_flush);
+        let rotation = core::mem::replace(&mut self.rotation, Rotation::None);
+        let (planned, missed_last_flush) = (rotation != Rotation::None, rotation == Rotation::MissedLastFlush);
         let lowest = self.lowest(shared.refuses(now) && self.keeps(Rule::FitRelay));
         if lowest == self.relay {
             return;
@@ -77,13 +77,13 @@ impl<S: Storage> Relay<S> {
             self.take_over(shared, before);
         }
         if !planned {
-            self.uplink.down_at = None;
+            self.uplink.down_at = NEVER;
             self.uplink.slot = NEVER;
             self.uplink.urgent = lowest != self.me;
         } else if lowest == self.me {
             // Continue the previous relay's flush schedule.
             let flushed_us = now.as_micros().saturating_sub(self.path(before).rtt_us() / 2);
-            self.flush.last = Some(Instant::from_micros(flushed_us));
+            self.flush.last = Instant::from_micros(flushed_us);
             self.flush.at = NEVER;
         }
         self.uplink.dirty = true;
@@ -127,7 +127,9 @@ impl<S: Storage> Relay<S> {
         }
         self.turn += 1;
         reached(Rare::RankHandedOn, true);
-        self.rotated = true;
+        if self.rotation == Rotation::None {
+            self.rotation = Rotation::Planned;
+        }
         self.choose_relay(shared, now);
         let relay = self.relay;
         for at in 0..self.members() {
@@ -135,7 +137,7 @@ impl<S: Storage> Relay<S> {
             self.delivery_mut(peer).relay = Some(relay);
         }
         let path = self.path(relay);
-        self.uplink.down_at = Some(after(now, path.rtt_us() / 2));
+        self.uplink.down_at = after(now, path.rtt_us() / 2);
         self.uplink.next_us = self.interval_us;
     }
 
@@ -219,16 +221,17 @@ impl<S: Storage> Relay<S> {
         if control.turn > self.turn {
             reached(Rare::RankHandedOnInDoubt, self.watch.suspects > 0);
             self.turn = control.turn;
-            self.rotated = true;
-            self.missed_last_flush = from == self.relay && control.flush_ms.is_none_or(|ms| ms == 0);
+            let missed_last_flush = from == self.relay && control.flush_ms.is_none_or(|ms| ms == 0);
+            self.rotation = if missed_last_flush { Rotation::MissedLastFlush } else { Rotation::Planned };
         }
         if from == self.relay
             && let Some(flush_ms) = control.flush_ms
         {
             let waited = self.uplink.slot != NEVER
-                && self.uplink.down_at.is_none_or(|down_at| self.uplink.slot > after(down_at, self.uplink.next_us));
+                && unless_never(self.uplink.down_at)
+                    .is_none_or(|down_at| self.uplink.slot > after(down_at, self.uplink.next_us));
             self.measure_flush_delay(after(now, u64::from(flush_ms) * 1_000));
-            self.uplink.down_at = Some(now);
+            self.uplink.down_at = now;
             self.uplink.next_us = (u64::from(flush_ms) * 1_000).min(MAX_FLUSH_WAIT_INTERVALS * self.interval_us);
             if waited {
                 self.uplink.slot = NEVER;
@@ -250,7 +253,8 @@ impl<S: Storage> Relay<S> {
                 self.is_target(peer) && (self.delivery(peer).unanswered || self.is_missing_data(shared, rows, peer))
             };
             if self.peers().any(needs) {
-                self.flush.at = self.flush.last.map_or(now, |last| after(last, self.interval_us).max(now));
+                self.flush.at =
+                    unless_never(self.flush.last).map_or(now, |last| after(last, self.interval_us).max(now));
             }
         }
         if self.flush.at <= now {
@@ -265,7 +269,7 @@ impl<S: Storage> Relay<S> {
         self.flush.at = NEVER;
         self.flush.dirty = false;
         if is_regular {
-            self.flush.last = Some(now);
+            self.flush.last = now;
         }
         self.rounds += 1;
         for at in 0..self.members() {
@@ -296,8 +300,8 @@ impl<S: Storage> Relay<S> {
         if self.uplink.dirty && (self.uplink.slot == NEVER || self.uplink.only_view) {
             self.uplink.dirty = false;
             let is_missing_entry = self.is_missing_entry(shared, rows, self.relay);
-            let lacks_view = shared.peers.is_untold(self.relay, shared.view_name());
-            if is_missing_entry || self.uplink.slot == NEVER && (self.uplink.urgent || lacks_view) {
+            let is_missing_view = shared.peers.needs_view(self.relay, shared.view_name());
+            if is_missing_entry || self.uplink.slot == NEVER && (self.uplink.urgent || is_missing_view) {
                 self.uplink.only_view = !is_missing_entry;
                 self.uplink.slot = self.slot(now);
             }
@@ -322,7 +326,9 @@ impl<S: Storage> Relay<S> {
     fn slot(&mut self, now: Instant) -> Instant {
         // Until the RTT is measured, a long one is assumed and the uplink does not wait beyond the next flush.
         let path = self.path(self.relay);
-        let Some(down_at) = self.uplink.down_at.filter(|_| !self.uplink.urgent && self.keeps(Rule::Alignment)) else {
+        let Some(down_at) =
+            unless_never(self.uplink.down_at).filter(|_| !self.uplink.urgent && self.keeps(Rule::Alignment))
+        else {
             return self.paced(now);
         };
         // Scale both margins down for short intervals, or no uplink could ever be aligned.
@@ -354,7 +360,7 @@ impl<S: Storage> Relay<S> {
     fn paced(&self, now: Instant) -> Instant {
         let delivery = self.delivery(self.relay);
         let path = self.path(self.relay);
-        let (due, pause_us) = match self.uplink.down_at {
+        let (due, pause_us) = match unless_never(self.uplink.down_at) {
             // Without an RTT, the latest send time that still makes the next flush is unknown, so send several uplinks.
             // The flush echoes the last one to arrive, which provides an RTT sample.
             Some(down_at) if !path.is_measured() => {

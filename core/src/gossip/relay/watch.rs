@@ -99,10 +99,10 @@ impl<S: Storage> Relay<S> {
                 now.max(after(delivery.sent_at, MIN_REPLY_INTERVAL_US))
             };
         } else if !delivery.gap_asked {
-            let told = observed.control.is_some_and(|control| control.stable);
+            let is_stable = observed.control.is_some_and(|control| control.stable);
             let wait_us = if observed.full && !elsewhere {
                 if path.var_us() > JITTER_THRESHOLD_US { 4 * path.var_us() } else { 0 }
-            } else if told || observed.control.is_some_and(|control| control.random) {
+            } else if is_stable || observed.control.is_some_and(|control| control.random) {
                 alert_wait_us
             } else {
                 // The missing entries may still arrive from the relay.
@@ -173,7 +173,7 @@ impl<S: Storage> Relay<S> {
     pub(super) fn has_shown(&self, shared: &Shared<S>, rows: &Rows<S>, peer: NodeIndex) -> bool {
         let assumed = self.assumed_of(shared, peer);
         let Some(vector) = shared.peers.vector(peer) else { return true };
-        rows.awake(shared.peers.lacks_dormant(peer)).all(|(id, row)| {
+        rows.awake(shared.peers.is_missing_dormant(peer)).all(|(id, row)| {
             let frontier = assumed.frontier(peer, id, row);
             frontier == u64::MAX || frontier <= vector.get(id.at()).copied().unwrap_or(0)
         })
@@ -182,7 +182,7 @@ impl<S: Storage> Relay<S> {
     /// Whether a peer's digests show everything this node has.
     pub(super) fn covers(&self, shared: &Shared<S>, rows: &Rows<S>, peer: NodeIndex) -> bool {
         let vector = shared.peers.vector(peer).unwrap_or(&[]);
-        rows.awake(shared.peers.lacks_dormant(peer))
+        rows.awake(shared.peers.is_missing_dormant(peer))
             .all(|(id, row)| row.frontier <= vector.get(id.at()).copied().unwrap_or(0))
     }
 
@@ -191,7 +191,7 @@ impl<S: Storage> Relay<S> {
         let vector = shared.peers.vector(peer).unwrap_or(&[]);
         let epoch = shared.epoch(peer);
         !shared.agreement.contains(peer)
-            && rows.awake(shared.peers.lacks_dormant(peer)).any(|(id, row)| {
+            && rows.awake(shared.peers.is_missing_dormant(peer)).any(|(id, row)| {
                 let own = row.node == peer && Some(row.epoch) == epoch;
                 !own && row.frontier > vector.get(id.at()).copied().unwrap_or(0)
             })
@@ -296,7 +296,7 @@ impl<S: Storage> Relay<S> {
             self.watch.suspects -= 1;
             self.flush.dirty = true;
             self.uplink.dirty = true;
-            self.quiet.tell = true;
+            self.quiet.notify = true;
         }
     }
 
@@ -398,7 +398,7 @@ impl<S: Storage> Relay<S> {
         self.watch.digest_pause_us = DIGEST_INTERVAL_US;
         if self.has_mesh(shared) {
             if self.watch.digest_at != NEVER {
-                self.hasten_mesh(now);
+                self.expedite_mesh(now);
             }
         } else if self.watch.digest_at != NEVER && self.watch.digest_at > after(now, DIGEST_INTERVAL_US * 5 / 4) {
             self.watch.digest_at = after(now, jittered(shared, DIGEST_INTERVAL_US));

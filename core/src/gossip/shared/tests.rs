@@ -143,11 +143,11 @@ fn a_rumor_is_new_to_peers_that_neither_sent_nor_reported_it() {
 fn everybody_has_returns_the_minimum_over_peers() {
     let mut shared = shared(3, 0, &[]);
     shared.peers.learn_own(PEER, 7);
-    assert_eq!(shared.everybody_has(9), 0);
+    assert_eq!(shared.acked_by_all(9), 0);
     shared.peers.learn_own(OTHER, 5);
-    assert_eq!(shared.everybody_has(9), 5);
+    assert_eq!(shared.acked_by_all(9), 5);
     shared.agreement.insert(OTHER);
-    assert_eq!(shared.everybody_has(9), 7);
+    assert_eq!(shared.acked_by_all(9), 7);
 }
 
 #[test]

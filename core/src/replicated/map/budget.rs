@@ -6,7 +6,7 @@
 use super::content::Content;
 use super::slot::text_len;
 use super::usage::Usage;
-use super::{LwwMap, Needs, Said};
+use super::{Decoded, LwwMap, Needs};
 use crate::causality::{Causality, Dot, Entry};
 use crate::replicated::{Bound, Refused, Replicated as _, Waiting};
 use crate::storage::{Buf as _, Index as _, Part as _, Storage, Texts as _};
@@ -203,18 +203,18 @@ impl<S: Storage> LwwMap<S> {
 
     #[inline(never)]
     fn admit_own(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>, waiting: Waiting) -> Result<(), Bound> {
-        Said::of(entry).map_or(Ok(()), |said| self.admit_said(causality, dot, said, waiting))
+        Decoded::of(entry).map_or(Ok(()), |decoded| self.admit_decoded(causality, dot, decoded, waiting))
     }
 
     #[inline]
-    pub(super) fn admit_said(
+    pub(super) fn admit_decoded(
         &self,
         causality: &Causality<S>,
         dot: Dot,
-        said: Said<'_, impl Content>,
+        decoded: Decoded<'_, impl Content>,
         waiting: Waiting,
     ) -> Result<(), Bound> {
-        let (Said { key, value, .. }, size) = (said, self.size_of(said.value));
+        let (Decoded { key, value, .. }, size) = (decoded, self.size_of(decoded.value));
         let is_local = causality.rows.is_immune(dot.row);
         let check = |keys: usize, key_bytes: usize, bytes: usize| {
             // Any staged byte may belong to a key.
@@ -224,7 +224,7 @@ impl<S: Storage> LwwMap<S> {
         };
         // Assuming a new key saves a lookup unless the store is nearly full.
         let key_bytes = text_len(Some(key));
-        if check(1, key_bytes, key_bytes + size).is_ok() || self.includes(causality, dot, &said) {
+        if check(1, key_bytes, key_bytes + size).is_ok() || self.includes(causality, dot, &decoded) {
             return Ok(());
         }
         // The merge reports a string that is too long, which is the more useful error.
@@ -238,7 +238,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Whether only strings can free the space that a change was refused for. The budget is reported as a limit on
     /// strings, but it also charges each entry, so that a tombstone frees some of it too.
-    pub(crate) fn is_short_of_text(&self, full: Bound) -> bool {
+    pub(crate) fn needs_string_space(&self, full: Bound) -> bool {
         matches!(full, Bound::StoreText(max) if self.budget().is_none_or(|(budget, _)| max != budget.bytes))
     }
 

@@ -3,7 +3,7 @@
 use super::content::Content;
 use super::reserved::Shape;
 use super::slot::{NONE, Slot, Stored, hashes, owner, text_len};
-use super::{Handle, LwwMap, Said};
+use super::{Decoded, Handle, LwwMap};
 use crate::causality::{Causality, Dot};
 use crate::id::Value;
 use crate::replicated::chain::{Ends, Link};
@@ -29,14 +29,14 @@ impl<S: Storage> LwwMap<S> {
         &mut self,
         causality: &mut Causality<S>,
         dot: Dot,
-        said: Said<'_, impl Content>,
+        decoded: Decoded<'_, impl Content>,
     ) -> Result<Merged, Refused> {
-        self.validate(causality, &said)?;
-        let Said { key, value, stamp_us } = said;
+        self.validate(causality, &decoded)?;
+        let Decoded { key, value, stamp_us } = decoded;
         let found = self.find_slot(key);
         let (at, before) = match found.and_then(|at| Some((at, self.slots.get(at as usize)?))) {
             Some((at, slot)) => {
-                if Self::is_superseded(causality, dot, &said, slot) {
+                if Self::is_superseded(causality, dot, &decoded, slot) {
                     let _ = causality.clock.observe(stamp_us);
                     self.close_holes(dot, key, stamp_us);
                     return Ok(Merged::Superseded);
@@ -215,7 +215,7 @@ impl<S: Storage> LwwMap<S> {
     fn keep(&mut self, value: Option<impl Content>, owner: u32) -> Result<Stored<Handle<S>>, Refused> {
         let measure = self.measure();
         let kept = value.map_or(Some(Stored::NOTHING), |value| value.keep(&mut self.texts, owner, measure));
-        debug_assert!(kept.is_some(), "room was made for the string");
+        debug_assert!(kept.is_some(), "space was reserved for the string");
         kept.ok_or(Refused::Full(self.texts_full()))
     }
 }

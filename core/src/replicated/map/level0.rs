@@ -1,6 +1,6 @@
 //! What the deletion rules of feature level 0 and archives need from the map. See `engine/level0`.
 
-use super::{GcWatermark, LwwMap, Said, Slot};
+use super::{Decoded, GcWatermark, LwwMap, Slot};
 use crate::causality::{Causality, Dot, Entry, RowId};
 use crate::replicated::chain::Link;
 use crate::replicated::{At, Replicated};
@@ -39,31 +39,34 @@ impl<S: Storage> LwwMap<S> {
         if !Self::IS_THERE || self.watermark.stamp_us == 0 || !<Self as Replicated<S>>::owns(entry.tag) {
             return false;
         }
-        let Some(said) = Said::of(entry).filter(|said| said.stamp_us <= self.watermark.stamp_us) else { return false };
+        let Some(decoded) = Decoded::of(entry).filter(|decoded| decoded.stamp_us <= self.watermark.stamp_us) else {
+            return false;
+        };
         // An absent key suggests a purged deletion. So does an older tombstone, which may have arrived after the purge.
         // An older value normally means that the entry is simply new here. The exception is an entry that this node
         // wrote: it must have been stored once, and then removed.
         let proves = |slot: &Slot<_>| slot.is_tombstone() || causality.rows.is_immune(dot.row);
-        let slot = self.find(said.key).and_then(|at| self.slots.get(at as usize));
-        slot.is_none_or(|slot| proves(slot) && !Self::is_superseded(causality, dot, &said, slot))
+        let slot = self.find(decoded.key).and_then(|at| self.slots.get(at as usize));
+        slot.is_none_or(|slot| proves(slot) && !Self::is_superseded(causality, dot, &decoded, slot))
     }
 
     #[doc(hidden)]
     /// Replaces the values in `(from, to]` that are at or below the GC watermark with tombstones. Called when a peer
     /// with the same version vector has no entries in that range, which proves that they were deleted. Returns the
     /// sequence number before the first replaced value, if any. O(log entries) per value.
-    pub fn bury(&mut self, causality: &Causality<S>, row: RowId, from: u64, to: u64) -> Option<u64> {
-        self.bury_each(causality, row, from, to, |_| {})
+    pub fn infer_deletions(&mut self, causality: &Causality<S>, row: RowId, from: u64, to: u64) -> Option<u64> {
+        self.infer_each_deletion(causality, row, from, to, |_| {})
     }
 
-    /// Like [`LwwMap::bury`], and calls `buried` with the dot of each replaced value. The tombstone keeps that dot.
-    pub(crate) fn bury_each(
+    /// Like [`LwwMap::infer_deletions`], and calls `deleted` with the dot of each replaced value. The tombstone keeps
+    /// that dot.
+    pub(crate) fn infer_each_deletion(
         &mut self,
         causality: &Causality<S>,
         row: RowId,
         from: u64,
         to: u64,
-        mut buried: impl FnMut(Dot),
+        mut deleted: impl FnMut(Dot),
     ) -> Option<u64> {
         let mut before_first = None;
         let mut next = if !Self::IS_THERE || self.watermark.stamp_us == 0 { None } else { self.seek(row, from) };
@@ -72,7 +75,7 @@ impl<S: Storage> LwwMap<S> {
             let Some(slot) = self.slots.get(at as usize) else { break };
             if !slot.is_tombstone() && slot.stamp_us <= self.watermark.stamp_us {
                 before_first = before_first.or(slot.link.seq.checked_sub(1));
-                buried(Dot { row, seq: slot.link.seq });
+                deleted(Dot { row, seq: slot.link.seq });
                 self.take_value(causality, at);
                 self.tombstones.add(&mut self.slots, at, self.era);
             }
@@ -94,7 +97,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Whether the map stores exactly this key, value and timestamp, under any dot.
     pub(crate) fn holds(&self, entry: &Entry<'_>) -> bool {
-        let Some(Said { key, value, stamp_us }) = Said::of(entry) else { return false };
+        let Some(Decoded { key, value, stamp_us }) = Decoded::of(entry) else { return false };
         self.find(key).and_then(|at| self.slot(at)) == Some((key, value, stamp_us))
     }
 }

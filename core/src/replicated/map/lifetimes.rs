@@ -10,7 +10,7 @@ use super::reserved::Shape;
 #[cfg(feature = "alloc")]
 use super::stage::NO_DEADLINE;
 use super::stage::Stage;
-use super::{LwwMap, Said};
+use super::{Decoded, LwwMap};
 use crate::causality::{Causality, Dot, Entry, RowId};
 use crate::replicated::chain::{Ends, Link};
 use crate::replicated::reserved::has_mark;
@@ -276,7 +276,7 @@ impl<S: Storage> LwwMap<S> {
         if !self.is_level_1() {
             return None;
         }
-        let Said { key, value, .. } = Said::of(entry)?;
+        let Decoded { key, value, .. } = Decoded::of(entry)?;
         Expiring::of(value?).and_then(|_| self.deadline(self.find(key)?))
     }
 

@@ -11,7 +11,7 @@ use super::packed::{Editor, Flag, Generation, Packed, Place, Reader, Record, Sha
 use super::slot::Stored;
 use super::stage::NO_DEADLINE;
 use super::usage::{Measure, Usage};
-use super::{Handle, LwwMap, Needs, Said};
+use super::{Decoded, Handle, LwwMap, Needs};
 use crate::causality::{Causality, Dot};
 use crate::id::{Value, fast_hash_bytes, hash_bytes, mix2};
 use crate::replicated::raw::{Raw, spell_key};
@@ -98,8 +98,8 @@ impl<S: Storage> LwwMap<S> {
 
     /// Whether an entry may have a packed key or a binary value.
     #[inline(always)]
-    pub(super) fn needs_decoding(&self, said: &Said<'_>) -> bool {
-        self.is_level_1() && (is_reserved(said.key) || said.value.is_some_and(is_reserved))
+    pub(super) fn needs_decoding(&self, decoded: &Decoded<'_>) -> bool {
+        self.is_level_1() && (is_reserved(decoded.key) || decoded.value.is_some_and(is_reserved))
     }
 
     #[inline(never)]
@@ -107,11 +107,11 @@ impl<S: Storage> LwwMap<S> {
         &mut self,
         causality: &mut Causality<S>,
         dot: Dot,
-        Said { key, value, stamp_us }: Said<'_>,
+        Decoded { key, value, stamp_us }: Decoded<'_>,
     ) -> Result<Merged, Refused> {
         let mut buffer = Vec::new();
         let value = value.map(|value| Raw::decode(value, &mut buffer));
-        self.merge_raw(causality, dot, Said { key, value, stamp_us })
+        self.merge_raw(causality, dot, Decoded { key, value, stamp_us })
     }
 
     /// Like [`Replicated::merge`](crate::replicated::Replicated::merge). Needs feature level 1.
@@ -120,19 +120,19 @@ impl<S: Storage> LwwMap<S> {
         &mut self,
         causality: &mut Causality<S>,
         dot: Dot,
-        said: Said<'_, Raw<'_>>,
+        decoded: Decoded<'_, Raw<'_>>,
     ) -> Result<Merged, Refused> {
-        let Some(key) = self.packed_key(said.key) else { return self.merge_slot(causality, dot, said) };
-        self.validate(causality, &said)?;
+        let Some(key) = self.packed_key(decoded.key) else { return self.merge_slot(causality, dot, decoded) };
+        self.validate(causality, &decoded)?;
         let unpacked = self.unpacked(key);
-        let merged = if unpacked.is_some() && self.includes(causality, dot, &said) {
+        let merged = if unpacked.is_some() && self.includes(causality, dot, &decoded) {
             Merged::Superseded
         } else {
-            self.merge_packed(causality, dot, key, &said)?
+            self.merge_packed(causality, dot, key, &decoded)?
         };
         unpacked.filter(|_| merged == Merged::Applied).into_iter().for_each(|at| self.remove(causality, at));
-        self.close_holes(dot, said.key, said.stamp_us);
-        let _ = causality.clock.observe(said.stamp_us);
+        self.close_holes(dot, decoded.key, decoded.stamp_us);
+        let _ = causality.clock.observe(decoded.stamp_us);
         Ok(merged)
     }
 
@@ -141,19 +141,19 @@ impl<S: Storage> LwwMap<S> {
         causality: &Causality<S>,
         dot: Dot,
         key: PackedKey<'_>,
-        said: &Said<'_, Raw<'_>>,
+        decoded: &Decoded<'_, Raw<'_>>,
     ) -> Result<Merged, Refused> {
-        let ((generation, old), Said { value, stamp_us, .. }) = (self.locate(key), *said);
+        let ((generation, old), Decoded { value, stamp_us, .. }) = (self.locate(key), *decoded);
         match old {
-            Some(old) if Self::is_older(causality, dot, said, (old.stamp_us, old.value.is_none()), old.dot.row) => {
+            Some(old) if Self::is_older(causality, dot, decoded, (old.stamp_us, old.value.is_none()), old.dot.row) => {
                 return Ok(Merged::Superseded);
             }
-            None if !self.fits(said.key) => return Err(Refused::Unreadable),
+            None if !self.fits(decoded.key) => return Err(Refused::Unreadable),
             Some(_) | None => {}
         }
         let (mut needs, size) = (Needs::default(), value.map_or(0, |value| value.size(self.measure())));
         self.count_packed(&mut needs, key, (generation, old), size, true);
-        self.has_room(&needs).map_err(Refused::Full)?;
+        self.check_capacity(&needs).map_err(Refused::Full)?;
         let (full, hash) = (Refused::Full(self.texts_full()), self.term_hash(key.text));
         let old = old.map(|old| self.old(causality, key, hash, &old));
         let generation = generation.or_else(|| self.add_generation(key)).ok_or(full)?;
@@ -431,7 +431,12 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Checks that a local write fits into the budget. The merge checks the capacities.
-    pub(crate) fn admit_raw(&self, causality: &Causality<S>, dot: Dot, said: Said<'_, Raw<'_>>) -> Result<(), Bound> {
-        if self.accounting.is_none() { Ok(()) } else { self.admit_said(causality, dot, said, Default::default()) }
+    pub(crate) fn admit_raw(
+        &self,
+        causality: &Causality<S>,
+        dot: Dot,
+        decoded: Decoded<'_, Raw<'_>>,
+    ) -> Result<(), Bound> {
+        if self.accounting.is_none() { Ok(()) } else { self.admit_decoded(causality, dot, decoded, Default::default()) }
     }
 }

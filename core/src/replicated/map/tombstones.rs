@@ -1,6 +1,6 @@
 //! The tombstone queue, and the GC watermark that remains after tombstones are purged.
 
-use super::{LwwMap, Said, Slot, Stored};
+use super::{Decoded, LwwMap, Slot, Stored};
 use crate::causality::{Causality, Entry};
 use crate::id::Value;
 use crate::storage::Storage;
@@ -18,11 +18,11 @@ pub struct GcWatermark {
 impl<S: Storage> LwwMap<S> {
     #[doc(hidden)]
     /// Replays the purge of `tombstone` during recovery. A newer entry for the key is kept.
-    pub fn forget_again(&mut self, causality: &Causality<S>, tombstone: &Entry<'_>) {
-        let Some(said) = Said::of(tombstone) else { return };
-        self.holes_mut().into_iter().for_each(|holes| holes.close_replaced(said.key, said.stamp_us));
-        let Some(at) = self.find(said.key) else { return };
-        if self.written(at).is_some_and(|(_, stamp_us)| stamp_us <= said.stamp_us) {
+    pub fn replay_purge(&mut self, causality: &Causality<S>, tombstone: &Entry<'_>) {
+        let Some(decoded) = Decoded::of(tombstone) else { return };
+        self.holes_mut().into_iter().for_each(|holes| holes.close_replaced(decoded.key, decoded.stamp_us));
+        let Some(at) = self.find(decoded.key) else { return };
+        if self.written(at).is_some_and(|(_, stamp_us)| stamp_us <= decoded.stamp_us) {
             self.remove(causality, at);
         }
     }
@@ -51,13 +51,13 @@ impl<S: Storage> LwwMap<S> {
 
     /// The key, value and timestamp of a write or a deletion.
     pub(crate) fn parts_of<'a>(entry: &Entry<'a>) -> Option<(Value<'a>, Option<Value<'a>>, u64)> {
-        Said::of(entry).map(|said| (said.key, said.value, said.stamp_us))
+        Decoded::of(entry).map(|decoded| (decoded.key, decoded.value, decoded.stamp_us))
     }
 
     /// The timestamp of a write or a deletion; `None` for entries of other data types.
     #[inline]
     pub(crate) fn stamp_of(entry: &Entry<'_>) -> Option<u64> {
-        Said::of(entry).map(|said| said.stamp_us)
+        Decoded::of(entry).map(|decoded| decoded.stamp_us)
     }
 
     #[doc(hidden)]
@@ -77,7 +77,7 @@ impl<S: Storage> LwwMap<S> {
     /// The deletion that cancels a write, with the same timestamp. `None` if the entry is not a write.
     #[must_use]
     pub fn deletion_of<'a>(entry: &Entry<'a>) -> Option<Entry<'a>> {
-        let Said { key, value, stamp_us } = Said::of(entry)?;
+        let Decoded { key, value, stamp_us } = Decoded::of(entry)?;
         value.map(|_| Self::delete(key, stamp_us))
     }
 

@@ -71,7 +71,7 @@ impl<'a> Message<'a> {
     ) {
         (self.src, self.dest, self.type_name) = (src, dest, type_name);
         (self.kind, self.msg_id, self.is_reply) = (kind, msg_id, false);
-        (self.twice, self.envelope_twice) = (0, None);
+        (self.twice, self.duplicate_envelope_field) = (0, None);
         self.fields.clear();
         if let Some(field) = field {
             // Cannot fail: `fields` has capacity for every key.
@@ -82,7 +82,7 @@ impl<'a> Message<'a> {
     /// Whether the layout of the line can be learned: no field is a duplicate, and besides `type` and `msg_id` the body
     /// has at most one known field, which is an integer.
     fn is_predictable(&self) -> bool {
-        !self.has_twice()
+        !self.has_duplicate()
             && !self.is_reply
             && self.fields.len() <= 1
             && self.fields.iter().all(|field| matches!(field.1, Token::Int(_)))

@@ -8,7 +8,7 @@ mod read;
 mod tests;
 
 use super::form::{Form, Name, Part};
-use super::size::{Around, LevelBytes, SESSION, Sizes};
+use super::size::{Framing, LevelBytes, SESSION, Sizes};
 use super::{Digits, Header, Holders, Kind, Refuses, RowName, Want};
 use crate::causality::{Arg, Entry, Tag};
 use crate::output::Sink;
@@ -116,7 +116,8 @@ impl Compact {
 
 impl Form for Compact {
     const IS_LINE: bool = false;
-    const AROUND: Around = Around { session: 1, sessions: 0, late: 2, random: 1, chunk: 2, entry: 0, skip: 1 + LONG };
+    const FRAMING: Framing =
+        Framing { session: 1, sessions: 0, late: 2, random: 1, chunk: 2, entry: 0, skip: 1 + LONG };
     const LEVEL: LevelBytes = LevelBytes { header: 3 + 2 * VARINT_MAX + SHORT, notes: 2 * (3 + VARINT_MAX) };
 
     fn sizes(limits: &Limits, _: bool) -> Sizes {

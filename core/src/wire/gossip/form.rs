@@ -3,7 +3,7 @@
 //! [`Writer`](super::Writer) decides what fits in a message, and a [`Form`] encodes it: [`Json`] as one line, or
 //! [`Compact`](super::Compact) in binary.
 
-use super::size::{self, Around, LevelBytes, Sizes};
+use super::size::{self, Framing, LevelBytes, Sizes};
 use super::{AND, DATA, DIGEST, Header, Kind, LIVES, OLD, Str, TYPE, TYPE_END};
 use crate::causality::{Arg, Entry, Tag};
 use crate::output::Sink;
@@ -59,7 +59,7 @@ pub trait Form {
     /// members by rank where possible.
     const IS_LINE: bool;
     /// The framing overhead that [`Writer`](super::Writer) reserves for each part.
-    const AROUND: Around;
+    const FRAMING: Framing;
     /// The additional bytes of a message at feature level 1.
     const LEVEL: LevelBytes;
 
@@ -100,7 +100,7 @@ pub struct Json;
 
 impl Form for Json {
     const IS_LINE: bool = true;
-    const AROUND: Around = size::AROUND_JSON;
+    const FRAMING: Framing = size::FRAMING_JSON;
     const LEVEL: LevelBytes = size::LEVEL_JSON;
 
     fn sizes(limits: &Limits, relay: bool) -> Sizes {

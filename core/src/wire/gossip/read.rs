@@ -12,8 +12,8 @@ use crate::storage::INCARNATION_MAX;
 
 /// A decoded gossip message.
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a letter lies on the stack while it is read, and most are large")]
-pub enum Letter<'a> {
+#[expect(clippy::large_enum_variant, reason = "the value is on the stack only while it is read, and most are large")]
+pub enum Inbound<'a> {
     /// A message from this implementation, recognized by its session.
     Ours(Received<'a, Line<'a>>),
     /// A message from another implementation.
@@ -148,7 +148,7 @@ pub enum Foreign<'a> {
     Unreadable,
 }
 
-impl<'a> Letter<'a> {
+impl<'a> Inbound<'a> {
     /// Decodes a message of type `kind`. O(fields), or O(length of the line) for a message from another implementation.
     #[must_use]
     pub fn decode(kind: Kind, message: &'a Message<'a>) -> Self {
@@ -318,7 +318,8 @@ fn gc_round(token: Token<'_>, session: u64) -> Option<GcRound<'_>> {
         Some((round, epoch)) => (round, epoch.parse().ok()?),
         None => (numbers, session),
     };
-    Some(GcRound { round: round.parse().ok()?, epoch, reached })
+    // Parsed as `u64`, so that devices do not link a second parser.
+    Some(GcRound { round: round.parse::<u64>().ok()?.try_into().ok()?, epoch, reached })
 }
 
 /// Replaces `str::split_once`, which can add a panic site to the firmware.

@@ -56,7 +56,7 @@ const fn vector(key: Key) -> usize {
 
 /// The framing overhead of each part of a message, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Around {
+pub struct Framing {
     /// The separators around a session.
     pub session: usize,
     /// The opening of the session list.
@@ -122,13 +122,13 @@ impl Sizes {
 
 /// The framing overhead in a JSON line. The writer measures the start of each chunk (row name, starting dot and their
 /// separators) itself, so those separators are subtracted from `chunk`.
-pub(super) const AROUND_JSON: Around = Around {
-    session: AROUND_SESSION - 2 * DELIMITER - COLON,
+pub(super) const FRAMING_JSON: Framing = Framing {
+    session: FRAMING_SESSION - 2 * DELIMITER - COLON,
     sessions: LIVES.len(),
     late: LATE,
     random: EMPTY_OLD,
     chunk: CHUNK - AND.len() - DELIMITER - AND.len(),
-    entry: AROUND_ENTRY,
+    entry: FRAMING_ENTRY,
     skip: SKIP,
 };
 
@@ -143,15 +143,15 @@ pub(super) const LATE: usize = EMPTY_DIGEST + DATA.len() + 23;
 /// The empty `old` field, which marks a digest that is sent to a random peer.
 pub(super) const EMPTY_OLD: usize = OLD.len() + 5;
 /// The separators of a row in a list: a comma before it, and a colon.
-pub(super) const AROUND_ROW: usize = AND.len() + COLON;
+pub(super) const FRAMING_ROW: usize = AND.len() + COLON;
 /// The separators of a session in a list, with the brace that ends the list.
-pub(super) const AROUND_SESSION: usize = AND.len() + 2 * DELIMITER + COLON + DELIMITER + 1;
+pub(super) const FRAMING_SESSION: usize = AND.len() + 2 * DELIMITER + COLON + DELIMITER + 1;
 /// The text that opens and closes a chunk, without its row and its first dot. The first chunk also opens the list.
 pub(super) const CHUNK: usize = DATA.len() + DELIMITER + AND.len() + DELIMITER + 1;
 /// A count of superseded dots.
 pub(super) const SKIP: usize = AND.len() + DELIMITER + LONG + DELIMITER;
 /// The separator before an entry.
-pub(super) const AROUND_ENTRY: usize = AND.len();
+pub(super) const FRAMING_ENTRY: usize = AND.len();
 
 /// The longest name of a row, with quotes and `@`.
 const fn row_name(limits: &Limits) -> usize {
@@ -161,7 +161,7 @@ const fn row_name(limits: &Limits) -> usize {
 /// The longest row of a digest.
 #[must_use]
 pub const fn digest_row(limits: &Limits) -> usize {
-    row_name(limits) + LONG + AROUND_ROW
+    row_name(limits) + LONG + FRAMING_ROW
 }
 
 /// A chunk that contains only the largest entry.
@@ -182,7 +182,7 @@ const fn entry(limits: &Limits) -> usize {
 /// Whether an entry of a custom data type can be sent. Its tag must need no JSON escape, each string must be within the
 /// string limit, and the entry must be no longer than the largest built-in entry.
 #[must_use]
-pub fn can_travel(of_user: &Entry<'_>, limits: &Limits) -> bool {
+pub fn fits_in_message(of_user: &Entry<'_>, limits: &Limits) -> bool {
     let tag = of_user.tag.0;
     let fits = |arg: &Arg<'_>| match *arg {
         Arg::Int(_) | Arg::Big(_) => true,

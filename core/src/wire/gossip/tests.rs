@@ -195,9 +195,9 @@ fn messages() -> impl Strategy<Value = Owned> {
 }
 
 fn decode<'a>(message: &'a Message<'a>) -> Received<'a, Line<'a>> {
-    match Letter::decode(message.kind.unwrap(), message) {
-        Letter::Ours(received) => received,
-        Letter::Foreign(_) | Letter::Unreadable => panic!("it has a session: {message:?}"),
+    match Inbound::decode(message.kind.unwrap(), message) {
+        Inbound::Ours(received) => received,
+        Inbound::Foreign(_) | Inbound::Unreadable => panic!("it has a session: {message:?}"),
     }
 }
 
@@ -400,7 +400,7 @@ fn gc_fields_are_omitted_if_they_do_not_fit() {
 fn truncation_sizes_are_stable() {
     let limits = Limits { id_bytes: 10, text_bytes: 100, ..Tiny::LIMITS };
     assert_eq!((size::REST, size::TAIL, size::LATE, size::CHUNK, size::SKIP), (216, 56, 48, 16, 24));
-    assert_eq!((size::EMPTY_OLD, size::AROUND_SESSION, size::AROUND_ROW), (16, 8, 4));
+    assert_eq!((size::EMPTY_OLD, size::FRAMING_SESSION, size::FRAMING_ROW), (16, 8, 4));
     let (row, entry) = (size::digest_row(&limits), size::largest_entry(&limits));
     assert_eq!((row, entry), (53, 10 + 16 + 3 + 36 + 232));
     assert_eq!(size::least(&limits), 297 + 16 + 20 + row + entry);
@@ -413,9 +413,9 @@ fn a_missing_session_is_foreign_and_a_bad_one_unreadable() {
         let line = std::format!("{{\"body\":{{\"type\":\"gossip\",\"inc\":{inc},\"value\":1}}}}");
         let mut message = Message::new();
         message.decode(line.as_bytes()).unwrap();
-        let letter = Letter::decode(Kind::Gossip, &message);
-        assert_eq!(matches!(letter, Letter::Ours(_)), readable, "{inc}");
-        assert_eq!(matches!(letter, Letter::Unreadable), !readable, "{inc}");
+        let inbound = Inbound::decode(Kind::Gossip, &message);
+        assert_eq!(matches!(inbound, Inbound::Ours(_)), readable, "{inc}");
+        assert_eq!(matches!(inbound, Inbound::Unreadable), !readable, "{inc}");
     }
     for (body, kind) in [
         (r#""type":"gossip","value":1"#, "value"),
@@ -427,7 +427,7 @@ fn a_missing_session_is_foreign_and_a_bad_one_unreadable() {
         let line = std::format!("{{\"body\":{{{body}}}}}");
         let mut message = Message::new();
         message.decode(line.as_bytes()).unwrap();
-        let Letter::Foreign(foreign) = Letter::decode(message.kind.unwrap(), &message) else { panic!("{body}") };
+        let Inbound::Foreign(foreign) = Inbound::decode(message.kind.unwrap(), &message) else { panic!("{body}") };
         let found = match foreign {
             Foreign::Value(_) => "value",
             Foreign::Vectors(..) => "vectors",

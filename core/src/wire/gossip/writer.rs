@@ -105,7 +105,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
     /// fit after it.
     pub fn sessions(&mut self) -> List<'_, 'w, W, F> {
         let Sizes { digest_row, entry, .. } = self.room.sizes;
-        let least = digest_row + F::AROUND.sessions + 1;
+        let least = digest_row + F::FRAMING.sessions + 1;
         let spare = self.late_spare().saturating_sub(digest_row);
         let end = self.out.written() + (spare / 2).max(least).min(spare + entry);
         List::begun(self.out, Part::Sessions, end, &self.room.sizes, self.ranked)
@@ -121,7 +121,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
 
     /// Marks the digest as sent to a random peer, if the marker fits.
     pub fn random(&mut self) {
-        if self.late_spare() >= self.room.sizes.digest_row + F::AROUND.random {
+        if self.late_spare() >= self.room.sizes.digest_row + F::FRAMING.random {
             F::random(self.out);
         }
     }
@@ -130,7 +130,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
     pub fn data<'n>(&mut self) -> Data<'_, 'w, 'n, W, F> {
         let end = self.room.limit.saturating_sub(self.room.sizes.tail);
         let chunk = (Name::full("", 0), 0);
-        let longest = self.room.sizes.entry + F::AROUND.skip;
+        let longest = self.room.sizes.entry + F::FRAMING.skip;
         Data {
             out: self.out,
             end,
@@ -157,7 +157,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
     /// The bytes available once only the digest and entries remain to be written.
     fn late_spare(&self) -> usize {
         let Sizes { tail, entry, .. } = self.room.sizes;
-        self.room.limit.saturating_sub(self.out.written() + tail + entry + F::AROUND.late)
+        self.room.limit.saturating_sub(self.out.written() + tail + entry + F::FRAMING.late)
     }
 }
 
@@ -197,7 +197,7 @@ impl<'l, 'w, W: Sink, F: Form> List<'l, 'w, W, F> {
     /// Writes a node with its session. Returns false if it does not fit.
     pub fn session(&mut self, node: &str, session: u64) -> bool {
         let piece = length(|out: &mut Out<'_, Count>| F::session(out, node, session, true));
-        if self.out.written() + piece + F::AROUND.session > self.end {
+        if self.out.written() + piece + F::FRAMING.session > self.end {
             return false;
         }
         F::session(self.out, node, session, self.is_empty);
@@ -251,7 +251,7 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
         let limit = if *self.has_data { self.end } else { self.hard_end.saturating_sub(huge_bytes) };
         let mut end = self.out.written() + self.head_len();
         let fits = entries.all(|entry| {
-            end += F::entry_len(&entry) + F::AROUND.entry + F::AROUND.skip + F::LEVEL.notes;
+            end += F::entry_len(&entry) + F::FRAMING.entry + F::FRAMING.skip + F::LEVEL.notes;
             end <= limit
         });
         self.end = if fits { self.end.max(end) } else { self.end };
@@ -273,9 +273,9 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
     /// Writes a count of superseded dots followed by an entry. Returns false, writing nothing, unless both fit.
     #[inline]
     pub fn entry(&mut self, superseded: u64, entry: &Entry<'_>) -> bool {
-        let skip = if superseded == 0 { 0 } else { F::AROUND.skip };
+        let skip = if superseded == 0 { 0 } else { F::FRAMING.skip };
         // Measure the entry only if a maximum-size entry would not fit.
-        if self.out.written() + self.longest > self.end && !self.fits(skip + F::entry_len(entry) + F::AROUND.entry) {
+        if self.out.written() + self.longest > self.end && !self.fits(skip + F::entry_len(entry) + F::FRAMING.entry) {
             return false;
         }
         self.open();
@@ -290,8 +290,8 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
     pub fn annotated(&mut self, notes: [Option<Note>; 2], superseded: u64, entry: Option<&Entry<'_>>) -> bool {
         let notes = notes.map(|note| note.map(Note::entry));
         let bytes = || {
-            let entries = notes.iter().flatten().chain(entry).map(|entry| F::entry_len(entry) + F::AROUND.entry);
-            entries.sum::<usize>() + if superseded == 0 { 0 } else { F::AROUND.skip }
+            let entries = notes.iter().flatten().chain(entry).map(|entry| F::entry_len(entry) + F::FRAMING.entry);
+            entries.sum::<usize>() + if superseded == 0 { 0 } else { F::FRAMING.skip }
         };
         if self.out.written() + self.longest > self.end && !self.fits(bytes()) {
             return false;
@@ -309,7 +309,7 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
 
     /// Writes a count of superseded dots. Returns false if it does not fit.
     pub fn skip(&mut self, superseded: u64) -> bool {
-        let fits = self.fits(F::AROUND.skip);
+        let fits = self.fits(F::FRAMING.skip);
         if fits {
             self.open();
             if superseded > 0 {
@@ -338,7 +338,7 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
     #[inline(never)]
     fn head_len(&self) -> usize {
         let (name, from) = self.chunk;
-        F::AROUND.chunk + length(|out: &mut Out<'_, Count>| F::chunk(out, name, from, false))
+        F::FRAMING.chunk + length(|out: &mut Out<'_, Count>| F::chunk(out, name, from, false))
     }
 
     #[inline]

@@ -77,16 +77,16 @@ fn duplicate_envelope_field_is_reported_and_the_first_wins() {
         (r#"{"src":"a","x":1,"x":2,"body":{}}"#, None),
     ] {
         let message = read(line);
-        assert_eq!(message.envelope_twice(), part, "{line}");
+        assert_eq!(message.duplicate_envelope_field(), part, "{line}");
         assert_eq!(text(message.src).as_deref(), Some("a"), "{line}");
-        assert_eq!(message.has_twice(), part.is_some(), "{line}");
+        assert_eq!(message.has_duplicate(), part.is_some(), "{line}");
     }
 }
 
 #[test]
 fn first_object_body_wins() {
     let message = read(r#"{"body":5,"body":{"msg_id":1},"body":{"msg_id":2}}"#);
-    assert_eq!((message.msg_id, message.envelope_twice()), (Some(1), Some("body")));
+    assert_eq!((message.msg_id, message.duplicate_envelope_field()), (Some(1), Some("body")));
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn first_duplicate_field_wins() {
         let line = with_body(fields);
         let message = read(&line);
         assert_eq!((message.kind, message.msg_id), (kind, msg_id), "{fields}");
-        assert_eq!(message.known_field_twice(), Some(Key::Type), "{fields}");
+        assert_eq!(message.duplicate_known_field(), Some(Key::Type), "{fields}");
     }
     let line = with_body(r#""message":1,"message":2"#);
     assert_eq!(read(&line).get(Key::Message), Some(Token::Int(1)));
@@ -111,11 +111,11 @@ fn duplicate_field_is_reported_only_if_the_type_uses_it() {
     for (kind, key) in [("add", Some(Key::Delta)), ("echo", None), ("nonsense", None)] {
         let line = with_body(&format!(r#""type":"{kind}",{twice}"#));
         let message = read(&line);
-        assert_eq!(message.known_field_twice(), key, "{kind}");
-        assert!(message.has_twice(), "{kind}: what stands twice is never predicted");
+        assert_eq!(message.duplicate_known_field(), key, "{kind}");
+        assert!(message.has_duplicate(), "{kind}: what stands twice is never predicted");
     }
     let line = with_body(r#""type":"nonsense","msg_id":1,"msg_id":1"#);
-    assert_eq!(read(&line).known_field_twice(), Some(Key::MsgId), "every message has a number");
+    assert_eq!(read(&line).duplicate_known_field(), Some(Key::MsgId), "every message has a number");
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn names_are_known_however_they_are_escaped() {
         let escaped: String = key.name().bytes().map(|byte| format!("\\u{byte:04x}")).collect();
         let name = format!(r#"{{"body":{{"{escaped}":1,"{}":1}}}}"#, key.name());
         let message = read(&name);
-        let is_known = message.has_twice() || message.is_reply;
+        let is_known = message.has_duplicate() || message.is_reply;
         assert!(is_known, "{} and {escaped} are one name", key.name());
     }
 }
@@ -193,7 +193,7 @@ fn decode_clears_the_previous_message() {
         let _ = message.decode(line.as_bytes());
     }
     assert_eq!(message, Message::new());
-    assert_eq!((message.envelope_twice(), message.get(Key::Delta)), (None, None));
+    assert_eq!((message.duplicate_envelope_field(), message.get(Key::Delta)), (None, None));
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn type_error_names_the_expected_type() {
         let line = with_body(&format!(r#""key":{value}"#));
         let message = read(&line);
         let bad = |what| Some(BadField { key: Key::Key, why: Why::Not(what) });
-        let unless = |is_fit: bool, what| if is_fit { None } else { bad(what) };
+        let unless = |is_valid: bool, what| if is_valid { None } else { bad(what) };
         let scalar = "a 64-bit integer or a string";
         assert_eq!(message.scalar(Key::Key).err(), unless(fits <= 1, scalar), "{value}");
         assert_eq!(message.text(Key::Key).err(), unless(fits == 1, "a string"), "{value}");

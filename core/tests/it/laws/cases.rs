@@ -238,7 +238,7 @@ fn own_counter_cells_change_only_locally_under_any_name() {
         assert_eq!(replica.skip(row, 1, 2, u64::MAX), Outcome::Impostor);
         assert_eq!(replica.skip(row, 0, 1, u64::MAX), Outcome::Known);
     }
-    replica.causality.rows.give_up(first);
+    replica.causality.rows.revoke_immunity(first);
     assert_eq!(replica.merge(Dot { row: first, seq: 2 }, &cell(&[Arg::Int(9)])), Outcome::News);
     assert_eq!(replica.merge(Dot { row: other, seq: 3 }, &cell(&[Arg::Text("b@5"), Arg::Int(10)])), Outcome::News);
     assert_eq!(replica.merge(Dot { row: second, seq: 2 }, &cell(&[Arg::Int(9)])), Outcome::Impostor);

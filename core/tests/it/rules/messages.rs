@@ -185,7 +185,7 @@ fn a_partial_incarnation_list_does_not_count_as_the_view() {
         one.run_for_ms(600);
         assert!(one.sent_to("n11").last().unwrap().body.get("lives").is_some());
         let n11 = one.node().replica().causality.members.find("n11").unwrap();
-        assert_eq!(one.node().gossip().is_untold(n11), !told, "{nodes} nodes");
+        assert_eq!(one.node().gossip().needs_view(n11), !told, "{nodes} nodes");
     }
 }
 

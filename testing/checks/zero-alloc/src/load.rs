@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rumormill_core::storage::{Heap, Limits, Storage};
-use rumormill_core::wire::gossip::{Letter, ProbeKind};
+use rumormill_core::wire::gossip::{Inbound, ProbeKind};
 use rumormill_core::wire::{Kind, Message};
 use rumormill_core::{Change, Config, Instant, Node, Now, Operation, Options, Transmit, Value};
 
@@ -285,7 +285,7 @@ impl Peers {
 fn is_check_in(line: &str) -> bool {
     let mut message = Message::new();
     message.decode(line.trim_ascii_end().as_bytes()).expect("the node writes JSON");
-    let Letter::Ours(gossip) = Letter::decode(Kind::Gossip, &message) else { return false };
+    let Inbound::Ours(gossip) = Inbound::decode(Kind::Gossip, &message) else { return false };
     gossip.header.level.and_then(|level| level.probe).is_some_and(|probe| probe.kind == ProbeKind::CheckIn)
 }
 

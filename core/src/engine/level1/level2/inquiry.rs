@@ -426,8 +426,7 @@ impl<S: Product> Engine<S> {
         if self.replica.store.map.first_hole(Range::of(dot)).is_none() {
             return true;
         }
-        if !LwwMap::<S>::owns(entry.tag) || self.evicting(now, |engine| engine.replica.merge_again(dot, entry)).is_err()
-        {
+        if !LwwMap::<S>::owns(entry.tag) || self.evicting(now, |engine| engine.replica.remerge(dot, entry)).is_err() {
             return false;
         }
         self.replica.store.map.set_remaining(&self.replica.causality, dot, remaining_ms);
@@ -437,7 +436,7 @@ impl<S: Product> Engine<S> {
             cx.state.stats.restored += 1;
             cx.gossip.state_changed(now);
             // The member may have missed a deletion of the entry.
-            cx.state.resync.owe_anybody(now);
+            cx.state.resync.owe_any_peer(now);
         }
         true
     }

@@ -46,7 +46,7 @@ impl<S: Product> Context<'_, S> {
     /// Closes the holes in a range. Returns false if the next log batch has no space to record that.
     fn close_holes(&mut self, range: Range) -> bool {
         if let Some(journal) = &mut self.journal {
-            if !journal.forgets(&closing(&self.replica.causality, range)) {
+            if !journal.log_purge(&closing(&self.replica.causality, range)) {
                 return false;
             }
             journal.touched(range.row, u64::MAX, self.now);

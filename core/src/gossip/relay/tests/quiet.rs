@@ -17,9 +17,9 @@ fn a_converged_root_announces_stable_once_per_peer() {
     let mut bench = bench(3, 0, &[]);
     bench.write();
     bench.run(0);
-    let told = settle(&mut bench, &[1, 2]);
-    assert_eq!(receivers(&told), [1, 2]);
-    assert!(told.iter().all(|message| message.control.unwrap().stable));
+    let notified = settle(&mut bench, &[1, 2]);
+    assert_eq!(receivers(&notified), [1, 2]);
+    assert!(notified.iter().all(|message| message.control.unwrap().stable));
     assert_eq!([bench.policy.ask_at, bench.policy.quiet.ask_at], [NEVER; 2]);
     assert!(bench.run(100_000).is_empty());
     assert_eq!(bench.policy.next_timeout(), None);
@@ -63,8 +63,8 @@ fn a_root_announces_stable_only_when_all_members_agree() {
         bench.write();
         run_with(&mut bench, &[1], A + 2 * RTO + 100);
         assert!(is_suspected(&bench, 2));
-        let told = settle(&mut bench, &[1]);
-        assert_eq!(told.iter().any(|message| message.control.unwrap().stable), says, "{off:?}");
+        let notified = settle(&mut bench, &[1]);
+        assert_eq!(notified.iter().any(|message| message.control.unwrap().stable), says, "{off:?}");
     }
 }
 
@@ -106,9 +106,9 @@ fn a_node_forwards_stable_to_its_children() {
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
     bench.hear(child);
     let word = next_with(&bench, 0, |control| control.stable = true);
-    let told = bench.hear(Observed { equal: true, peer_settled: true, ..word });
-    assert_eq!(receivers(&told), [3]);
-    assert!(told[0].control.unwrap().stable);
+    let notified = bench.hear(Observed { equal: true, peer_settled: true, ..word });
+    assert_eq!(receivers(&notified), [3]);
+    assert!(notified[0].control.unwrap().stable);
 }
 
 #[test]
@@ -179,13 +179,13 @@ fn a_change_resets_the_backoff_of_random_digests() {
 
 #[test]
 fn stable_is_accepted_only_from_the_relay() {
-    for (from, said, equal, counts) in
+    for (from, decoded, equal, counts) in
         [(0, true, true, true), (0, false, true, false), (1, true, true, false), (0, true, false, false)]
     {
         let mut bench = bench(3, 2, &[Rule::StableByAll]);
-        let word = next_with(&bench, from, |control| control.stable = said);
+        let word = next_with(&bench, from, |control| control.stable = decoded);
         bench.policy.handle_stable(&bench.shared, &Observed { equal, ..word });
-        assert_eq!(bench.policy.quiet.stable, counts, "{from} {said} {equal}");
+        assert_eq!(bench.policy.quiet.stable, counts, "{from} {decoded} {equal}");
     }
 }
 

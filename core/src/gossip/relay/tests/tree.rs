@@ -284,8 +284,8 @@ fn a_peer_with_another_strategy_cannot_be_the_relay() {
 fn a_peer_that_refuses_entries_cannot_be_the_relay() {
     for (off, relay) in [(&[][..], 1), (&[Rule::FitRelay][..], 0)] {
         let mut bench = bench(3, 2, off);
-        let unfit = Observed { refuses: true, ..next(&bench, 0) };
-        bench.hear(unfit);
+        let refusing = Observed { refuses: true, ..next(&bench, 0) };
+        bench.hear(refusing);
         assert_eq!(bench.policy.relay, NodeIndex(relay), "{off:?}");
         let fit = next(&bench, 0);
         bench.hear(fit);
@@ -466,8 +466,8 @@ fn the_successor_of_a_refusing_relay_is_contacted_immediately() {
     let down = flush(&bench, 0);
     bench.hear(down);
     bench.run(10);
-    let unfit = Observed { refuses: true, ..next(&bench, 0) };
-    let written = bench.hear(unfit);
+    let refusing = Observed { refuses: true, ..next(&bench, 0) };
+    let written = bench.hear(refusing);
     assert_eq!(receivers(&written), [1]);
 }
 
@@ -570,10 +570,10 @@ fn a_due_uplink_is_sent_when_the_flush_arrives() {
 
 #[test]
 fn the_announced_flush_time_is_capped_at_four_intervals() {
-    for (said, waited) in [(3, 3), (4, 4), (10, 4)] {
+    for (decoded, waited) in [(3, 3), (4, 4), (10, 4)] {
         let mut bench = bench(3, 2, &[]);
         measure(&mut bench, 0, 200);
-        let down = next_with(&bench, 0, |control| control.flush_ms = Some(said * T as u32));
+        let down = next_with(&bench, 0, |control| control.flush_ms = Some(decoded * T as u32));
         bench.hear(down);
         bench.run(10);
         bench.write();
@@ -657,8 +657,8 @@ fn a_new_relay_is_contacted_immediately_despite_a_recent_message() {
     let question = Observed { want: Want::Gap, ..next(&bench, 1) };
     assert_eq!(to(&bench.hear(question), 1).len(), 1);
     bench.run(50);
-    let unfit = Observed { refuses: true, ..next(&bench, 0) };
-    assert_eq!(receivers(&to(&bench.hear(unfit), 1)), [1]);
+    let refusing = Observed { refuses: true, ..next(&bench, 0) };
+    assert_eq!(receivers(&to(&bench.hear(refusing), 1)), [1]);
 }
 
 #[test]

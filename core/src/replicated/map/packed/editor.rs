@@ -83,7 +83,7 @@ impl<T: Texts> Editor<'_, T> {
             self.texts.release_bytes(handle);
         }
         *place = self.texts.append_bytes(&[contents, &[0; STEP_MAX][..wanted - contents.len()]], page);
-        debug_assert!(place.is_some(), "room was made for the page");
+        debug_assert!(place.is_some(), "space was reserved for the page");
     }
 
     fn release(&mut self, page: u32) {

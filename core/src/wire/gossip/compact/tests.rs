@@ -56,10 +56,10 @@ fn sessions_in_the_view_are_omitted() {
     read.header.name_sessions(70, 80);
     assert_eq!(read.header, header);
     let rows: Vec<_> = read.lists.digest().collect();
-    let gone = RowName::Text(Str::literal("gone@5"));
-    assert_eq!(rows, [(RowName::Rank(0, None), 9), (RowName::Rank(62, Some(71)), 10), (gone, 11)]);
+    let departed = RowName::Text(Str::literal("gone@5"));
+    assert_eq!(rows, [(RowName::Rank(0, None), 9), (RowName::Rank(62, Some(71)), 10), (departed, 11)]);
     let mut search = read.lists.search();
-    assert_eq!((search.find(gone, || false), search.find(RowName::Rank(0, None), || true)), (11, 9));
+    assert_eq!((search.find(departed, || false), search.find(RowName::Rank(0, None), || true)), (11, 9));
     let mut data = read.lists.data().expect("it has an entry");
     assert_eq!(data.chunk(), Some((RowName::Rank(0, None), 0)));
     assert!(
@@ -122,7 +122,7 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
         assert_eq!(
             (read.header.holders, read.header.gc_round, read.header.floor_us),
             (Holders::Sender, None, 0),
-            "no room"
+            "does not fit"
         );
     }
     let all = ranked(4_000, (&header, relay), &[], &[]);

@@ -25,7 +25,7 @@ pub(super) fn wall_at(offset_us: i64, at: Instant) -> u64 {
 }
 
 #[derive(Clone)]
-pub(super) struct Walls<S: Storage> {
+pub(super) struct WallClocks<S: Storage> {
     /// The offsets of the peers that have reported a wall clock, in order.
     offsets: S::Changing<i64>,
     /// Whether this node's clock was far ahead of a peer's at the last input.
@@ -33,7 +33,7 @@ pub(super) struct Walls<S: Storage> {
     ask_at: Instant,
 }
 
-impl<S: Storage> Walls<S> {
+impl<S: Storage> WallClocks<S> {
     pub(super) fn new(limits: &Limits) -> Self {
         Self { offsets: S::Changing::with_limit(limits.nodes), is_ahead: false, ask_at: Instant::ZERO }
     }
@@ -57,7 +57,7 @@ impl<S: Storage> Walls<S> {
 impl<S: Product> Context<'_, S> {
     /// O(peers · log peers).
     pub(super) fn sort_walls(&mut self) {
-        let offsets = &mut self.state.walls.offsets;
+        let offsets = &mut self.state.wall_clocks.offsets;
         offsets.clear();
         // Cannot fail: the table has capacity for every node.
         self.state.peers.all().iter().filter_map(|peer| peer.wall_offset_us).for_each(|it| _ = offsets.push(it));
@@ -86,20 +86,21 @@ impl<S: Product> Context<'_, S> {
     /// would not follow. Otherwise this node's writes would raise the floor, and with it all later timestamps.
     #[inline]
     pub(super) fn correct_wall_clock(&mut self, wall_us: u64, max_ahead_us: u64) {
-        let walls = &mut self.state.walls;
+        let wall_clocks = &mut self.state.wall_clocks;
         let is_far_ahead_of = |other_us: u64| wall_us.saturating_sub(other_us) > max_ahead_us.max(CLOCK_TOLERANCE_US);
-        let is_ahead = walls.offsets.first().is_some_and(|earliest| is_far_ahead_of(wall_at(*earliest, self.now)));
-        let was_ahead = core::mem::replace(&mut walls.is_ahead, is_ahead);
+        let is_ahead =
+            wall_clocks.offsets.first().is_some_and(|earliest| is_far_ahead_of(wall_at(*earliest, self.now)));
+        let was_ahead = core::mem::replace(&mut wall_clocks.is_ahead, is_ahead);
         if !is_ahead {
             return;
         }
         // A node may rarely hear any member but its relay, so it has to ask for a current second opinion.
-        let lacks_opinion = walls.offsets.len() < self.state.peers.all().len().min(2);
-        if (!was_ahead || lacks_opinion) && walls.ask_at <= self.now {
-            walls.ask_at = self.now.plus_ms(ASK_INTERVAL_MS);
+        let has_too_few = wall_clocks.offsets.len() < self.state.peers.all().len().min(2);
+        if (!was_ahead || has_too_few) && wall_clocks.ask_at <= self.now {
+            wall_clocks.ask_at = self.now.plus_ms(ASK_INTERVAL_MS);
             self.gossip.ask_all();
         }
-        if let Some(median_us) = walls.median_us(Some(wall_us), self.now).filter(|it| is_far_ahead_of(*it)) {
+        if let Some(median_us) = wall_clocks.median_us(Some(wall_us), self.now).filter(|it| is_far_ahead_of(*it)) {
             self.replica.causality.clock.set_wall(Some(median_us));
         }
     }
