@@ -1,4 +1,5 @@
-//! Feature level 2: a dot that a node drops without confirmation is not dead. `docs/internals/deletion.md` has the rules.
+//! Feature level 2: a dot that a node drops without confirmation is not dead. `docs/internals/deletion.md` has the
+//! rules.
 //!
 //! Such a dot is a *hole*. A node never reports a hole as dead, and asks the members whether it is.
 //!
