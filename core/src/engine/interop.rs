@@ -92,7 +92,7 @@ impl<S: Product> Engine<S> {
                 self.on_accepted(accepted, Some(from), now.at);
             }
             Ok(None) => self.stats.entries_known += 1,
-            Err(refused) => self.count(Outcome::Refused(refused)),
+            Err(refused) => self.count(Outcome::Refused(refused.as_released())),
         }
     }
 }

@@ -6,7 +6,9 @@ use crate::causality::{Causality, Entry, RowId};
 use crate::gossip::Rule;
 use crate::id::{Id, NodeIndex};
 use crate::journal::Journal;
-use crate::replicated::{Bound, Membership, Product, Refused, Status, archive_node, evicted_session, eviction_number};
+use crate::replicated::{
+    Bound, Membership, Product, Status, WriteError, archive_node, evicted_session, eviction_number,
+};
 use crate::storage::{Buf, Scratch as _, Storage};
 use crate::time::{Instant, Now};
 use crate::wire::Item;
@@ -55,7 +57,13 @@ impl<S: Product> Engine<S> {
     ///
     /// # Errors
     /// A table or the disk is full.
-    pub(crate) fn change_member(&mut self, id: &str, joins: bool, session: u64, now: Instant) -> Result<(), Refused> {
+    pub(crate) fn change_member(
+        &mut self,
+        id: &str,
+        joins: bool,
+        session: u64,
+        now: Instant,
+    ) -> Result<(), WriteError> {
         self.set_member(id, joins, session, now)?;
         self.sync_membership(now);
         self.advance_departure(now);
@@ -67,7 +75,7 @@ impl<S: Product> Engine<S> {
     ///
     /// # Errors
     /// A table or the disk is full.
-    pub(crate) fn evict_member(&mut self, id: &str, now: Instant) -> Result<(), Refused> {
+    pub(crate) fn evict_member(&mut self, id: &str, now: Instant) -> Result<(), WriteError> {
         // Take staged changes into account.
         let staged = self.replica.staged_member(id);
         let Some(node) = self.peer(id).filter(|_| Status::of(staged) != Some(Status::Out)) else { return Ok(()) };
@@ -90,7 +98,7 @@ impl<S: Product> Engine<S> {
     ///
     /// # Errors
     /// The announcement cannot be stored because a table or the disk is full.
-    pub(crate) fn leave(&mut self, now: Instant) -> Result<(), Refused> {
+    pub(crate) fn leave(&mut self, now: Instant) -> Result<(), WriteError> {
         if self.departure.step == Step::Staying {
             self.departure.step = Step::HandingOver(now);
             self.write_own_status(Status::Leaving, now).inspect_err(|_| self.departure.step = Step::Staying)?;
@@ -194,7 +202,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    fn write_own_status(&mut self, status: Status, now: Instant) -> Result<(), Refused> {
+    fn write_own_status(&mut self, status: Status, now: Instant) -> Result<(), WriteError> {
         self.write_missing_entries(now)?;
         let me = self.me();
         let before = self.replica.store.members.number(me).max(status.number(self.gossip.session()) - 1);
@@ -202,7 +210,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Writes the membership entry that adds or removes a node, unless the node already has that status.
-    fn set_member(&mut self, id: &str, joins: bool, session: u64, now: Instant) -> Result<(), Refused> {
+    fn set_member(&mut self, id: &str, joins: bool, session: u64, now: Instant) -> Result<(), WriteError> {
         let members = &self.replica.causality.members;
         let node = members.find(id);
         // The new number must also exceed that of any staged change.
@@ -224,7 +232,7 @@ impl<S: Product> Engine<S> {
             return Ok(());
         }
         if joins && self.is_cluster_full(node) {
-            return Err(Refused::Full(Bound::Nodes(self.limits.nodes)));
+            return Err(WriteError::Full(Bound::Nodes(self.limits.nodes)));
         }
         self.write_missing_entries(now)?;
         let status = if joins { Status::In } else { Status::Out };
@@ -282,7 +290,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Writes an entry for each member that has none, so that joining nodes learn the full membership.
-    fn write_missing_entries(&mut self, now: Instant) -> Result<(), Refused> {
+    fn write_missing_entries(&mut self, now: Instant) -> Result<(), WriteError> {
         for rank in 0..self.replica.causality.members.len() as u32 {
             let Some(node) = self.replica.causality.members.ranks().node(rank) else { continue };
             if self.replica.store.members.number(node) == 0 {
@@ -292,7 +300,7 @@ impl<S: Product> Engine<S> {
         Ok(())
     }
 
-    fn write_member_number(&mut self, node: NodeIndex, number: u64, now: Instant) -> Result<(), Refused> {
+    fn write_member_number(&mut self, node: NodeIndex, number: u64, now: Instant) -> Result<(), WriteError> {
         let mut id = Id::new();
         // A node's id always fits.
         let _ = id.push_str(self.replica.causality.members.id(node));
@@ -300,7 +308,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Writes a membership entry that assigns `number` to the node `id`.
-    fn write_member_entry(&mut self, id: &str, number: u64, now: Instant) -> Result<(), Refused> {
+    fn write_member_entry(&mut self, id: &str, number: u64, now: Instant) -> Result<(), WriteError> {
         if let Some(accepted) = self.replica.apply(&Membership::<S>::entry_of(id, number))? {
             self.on_accepted(accepted, None, now);
         }

@@ -44,7 +44,7 @@ use crate::id::{NodeIndex, Value, hash_bytes, json_len, mix2};
 use crate::journal::Journal;
 use crate::output::{Timer, Wakeup};
 use crate::rare::{Rare, reached};
-use crate::replicated::{Accepted, Change, Expiring, LwwMap, Product, Refused, Replica, Store, evicted_session};
+use crate::replicated::{Accepted, Change, Expiring, LwwMap, Product, Replica, Store, WriteError, evicted_session};
 use crate::stats::{Standing, Stats};
 use crate::storage::{Capacities, HUGE_TEXT_BYTES, LARGE_TEXT_BYTES, Limits, Part as _, Scratch as _, Text};
 use crate::time::{Instant, Now};
@@ -242,12 +242,12 @@ impl<S: Product> Engine<S> {
     ///
     /// # Errors
     /// The change was rejected, and nothing changed.
-    pub(crate) fn change(&mut self, change: &Change<'_>, now: Instant) -> Result<Option<Accepted>, Refused> {
+    pub(crate) fn change(&mut self, change: &Change<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         if let Change::Entry(entry) = change
             && Store::<S>::is_own(entry.tag)
             && !fits_in_message(entry, &self.limits)
         {
-            return Err(Refused::Unreadable);
+            return Err(WriteError::InvalidEntry);
         }
         // Fixed storage has no typed keys, and is smaller with a single path for all changes.
         match *change {
@@ -271,7 +271,7 @@ impl<S: Product> Engine<S> {
         value: Option<Value<'_>>,
         stamp_us: Option<u64>,
         now: Instant,
-    ) -> Result<(Option<Accepted>, u64), Refused> {
+    ) -> Result<(Option<Accepted>, u64), WriteError> {
         #[cfg(feature = "alloc")]
         if self.is_level_1() && matches!(key, Value::Text(key) if self.may_have_heads(key)) {
             return self.write_over_heads(key, value, stamp_us, now);
@@ -286,7 +286,7 @@ impl<S: Product> Engine<S> {
         key: Value<'_>,
         value: Option<Value<'_>>,
         now: Instant,
-    ) -> Result<u64, Refused> {
+    ) -> Result<u64, WriteError> {
         Ok(self.write_key(key, value, None, now)?.1)
     }
 
@@ -298,7 +298,7 @@ impl<S: Product> Engine<S> {
         value: Option<Value<'_>>,
         stamp_us: Option<u64>,
         now: Instant,
-    ) -> Result<(Option<Accepted>, u64), Refused> {
+    ) -> Result<(Option<Accepted>, u64), WriteError> {
         let Some(stamp_us) = stamp_us else {
             return self.write_with(now, |replica| match value {
                 Some(value) => replica.write(key, value),
@@ -315,8 +315,8 @@ impl<S: Product> Engine<S> {
     fn write_with(
         &mut self,
         now: Instant,
-        mut write: impl FnMut(&mut Replica<S>) -> Result<(Option<Accepted>, u64), Refused>,
-    ) -> Result<(Option<Accepted>, u64), Refused> {
+        mut write: impl FnMut(&mut Replica<S>) -> Result<(Option<Accepted>, u64), WriteError>,
+    ) -> Result<(Option<Accepted>, u64), WriteError> {
         let written = self.evicting(now, |engine| write(&mut engine.replica))?;
         if let (Some(accepted), _) = written {
             self.on_accepted(accepted, None, now);
@@ -333,12 +333,12 @@ impl<S: Product> Engine<S> {
         ttl_ms: u64,
         room: &mut impl Text,
         now: Instant,
-    ) -> Result<(Option<Accepted>, u64), Refused> {
+    ) -> Result<(Option<Accepted>, u64), WriteError> {
         let ttl_ms = if self.is_level_1() { ttl_ms } else { ttl_ms.div_ceil(1_000).saturating_mul(1_000) };
         room.clear();
         // Peers apply their string limit to the stored value, which includes the TTL prefix.
         if !Expiring::new(value, ttl_ms).write(room) || json_len(room.as_str()) > self.limits.text_bytes {
-            return Err(Refused::Unreadable);
+            return Err(WriteError::TooLong);
         }
         let written = self.write_key(key, Some(Value::Text(room.as_str())), None, now)?;
         self.note_expiring(now);
@@ -346,7 +346,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Applies an entry as a local change. The caller passes it on with [`Engine::on_accepted`].
-    pub(crate) fn apply(&mut self, entry: &Entry<'_>, now: Instant) -> Result<Option<Accepted>, Refused> {
+    pub(crate) fn apply(&mut self, entry: &Entry<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         self.evicting(now, |engine| engine.replica.apply(entry))
     }
 

@@ -9,7 +9,7 @@ use super::Engine;
 use crate::causality::RowRefused;
 use crate::id::Value;
 use crate::replicated::{
-    Accepted, Bound, Change, KeyText, Known, LwwMap, Named, Product, Refused, ReservedKey, counterpart,
+    Accepted, Bound, Change, KeyText, Known, LwwMap, Named, Product, ReservedKey, WriteError, counterpart,
 };
 use crate::time::Instant;
 
@@ -41,7 +41,7 @@ impl<S: Product> Engine<S> {
         name: &str,
         delta: i64,
         now: Instant,
-    ) -> Result<(Option<Accepted>, i128), Refused> {
+    ) -> Result<(Option<Accepted>, i128), WriteError> {
         #[cfg(feature = "alloc")]
         if self.is_level_1()
             && let Some(added) = self.add_to_window(name, delta, None, now)?
@@ -50,7 +50,7 @@ impl<S: Product> Engine<S> {
         }
         let key = self.part_key(name, now)?;
         let key = Value::Text(&key);
-        let total = self.replica.counted(key).checked_add(delta).ok_or(Refused::Overflow)?;
+        let total = self.replica.counted(key).checked_add(delta).ok_or(WriteError::Overflow)?;
         let mut accepted = None;
         if delta != 0 || self.counter(name).is_none() {
             accepted = self.change(&Change::Write { key, value: Value::Int(total) }, now)?;
@@ -61,7 +61,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// The key of the part that this node adds to.
-    fn part_key(&mut self, name: &str, now: Instant) -> Result<KeyText, Refused> {
+    fn part_key(&mut self, name: &str, now: Instant) -> Result<KeyText, WriteError> {
         if !self.is_level_1() {
             return self.own_key(&Named::Counter(name), 0);
         }
@@ -96,7 +96,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Adds an element to a set. It is written even if it exists, or a concurrent removal would win.
-    pub(crate) fn insert(&mut self, set: &str, element: &str, now: Instant) -> Result<Option<Accepted>, Refused> {
+    pub(crate) fn insert(&mut self, set: &str, element: &str, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let named = Named::Element { set, element };
         let key = self.own_key(&named, 0)?;
         let accepted = self.change(&Change::Write { key: Value::Text(&key), value: Value::Int(1) }, now)?;
@@ -138,7 +138,7 @@ impl<S: Product> Engine<S> {
 
     /// Removes a counter, a set or an element as this node sees it, including this node's writes that still wait for
     /// the disk. Returns the last change; `None` if there was nothing to remove.
-    pub(crate) fn delete_named(&mut self, named: &Named<'_>, now: Instant) -> Result<Option<Accepted>, Refused> {
+    pub(crate) fn delete_named(&mut self, named: &Named<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let mut staged = self.replica.staged_cursor();
         let mut last = self.remove_stored(named, now, |_, _| true)?;
         let mut pending: Option<Seen> = None;
@@ -166,7 +166,7 @@ impl<S: Product> Engine<S> {
         named: &Named<'_>,
         now: Instant,
         is_chosen: impl Fn(&Self, u32) -> bool,
-    ) -> Result<Option<Accepted>, Refused> {
+    ) -> Result<Option<Accepted>, WriteError> {
         let (mut next, mut last) = (self.replica.store.map.next_named(named, None), None);
         while let Some(at) = next {
             next = self.replica.store.map.next_named(named, Some(at));
@@ -178,13 +178,13 @@ impl<S: Product> Engine<S> {
     }
 
     /// Cancels one write, and no later write of its key.
-    fn remove_seen(&mut self, seen: &Seen, now: Instant) -> Result<Option<Accepted>, Refused> {
+    fn remove_seen(&mut self, seen: &Seen, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let key = Value::Text(&seen.key);
         if let Some(offset) = self.is_level_1().then(|| counterpart(key)).flatten() {
             let entry = LwwMap::<S>::write(Value::Text(&offset), Value::Int(seen.value), seen.stamp_us);
             match self.change(&Change::Entry(entry), now) {
                 // A tombstone needs no additional space.
-                Err(Refused::Full(Bound::Keys(_) | Bound::StoreText(_))) => {}
+                Err(WriteError::Full(Bound::Keys(_) | Bound::StoreText(_))) => {}
                 done => return done,
             }
         }
@@ -194,9 +194,9 @@ impl<S: Product> Engine<S> {
     }
 
     /// The key that this node writes in its present epoch.
-    fn own_key(&self, named: &Named<'_>, generation: u64) -> Result<KeyText, Refused> {
+    fn own_key(&self, named: &Named<'_>, generation: u64) -> Result<KeyText, WriteError> {
         let (node, epoch) =
-            self.replica.causality.name(self.replica.own_row().ok_or(Refused::Row(RowRefused::Stranger))?);
-        named.key(node, epoch, generation).ok_or(Refused::Unreadable)
+            self.replica.causality.name(self.replica.own_row().ok_or(WriteError::Row(RowRefused::Stranger))?);
+        named.key(node, epoch, generation).ok_or(WriteError::TooLong)
     }
 }

@@ -12,13 +12,10 @@ use crate::causality::Dot;
 use crate::id::Value;
 use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::{BASE64_PREFIX, Class, TypedEntry, database_of};
-use crate::replicated::{Accepted, Bound, Expiring, NO_DEADLINE, Needs, Product, Refused, Upkeep};
+use crate::replicated::{Accepted, Bound, Expiring, NO_DEADLINE, Needs, Product, Upkeep, WriteError};
 use crate::time::{Instant, Now};
-use crate::typed::{Clock, Overlay, Pending, TOO_LARGE_TO_LOG, Transaction, View, counter_key, spelled};
+use crate::typed::{Clock, Overlay, Pending, Transaction, View, counter_key, spelled};
 
-/// The error for a typed write at feature level 0.
-const NEEDS_LEVEL_1: &str =
-    "this write needs feature level 1, which starts when every member is reachable and runs version 0.1.2 or later";
 /// Maximum number of keys that one timer step checks for losing generations.
 const CONTESTED_BATCH_SIZE: usize = 512;
 const UPKEEP_BATCH_SIZE: usize = 32;
@@ -91,7 +88,7 @@ impl<S: Product> Engine<S> {
         &mut self,
         now: Now,
         body: impl FnOnce(&mut Transaction<'_, S>) -> T,
-    ) -> (T, Result<Transacted, Refused>) {
+    ) -> (T, Result<Transacted, WriteError>) {
         let clock = self.typed_clock(now);
         let mut overlay: Box<Overlay> = self.overlay.as_deref_mut().and_then(Option::take).unwrap_or_default();
         overlay.wall_offset_us = clock.wall_offset_us;
@@ -109,7 +106,7 @@ impl<S: Product> Engine<S> {
         (result, done)
     }
 
-    fn commit(&mut self, overlay: &mut Overlay, now_us: u64, now: Instant) -> Result<Transacted, Refused> {
+    fn commit(&mut self, overlay: &mut Overlay, now_us: u64, now: Instant) -> Result<Transacted, WriteError> {
         let (mark, mut room) = (self.replica.staged_mark(), core::mem::take(&mut overlay.buffer));
         let before = self.replica.last_seq();
         let done = self.check_transaction(overlay, now_us, &mut room, now).and_then(|()| {
@@ -133,8 +130,8 @@ impl<S: Product> Engine<S> {
         });
         overlay.buffer = room;
         let done = match done {
-            Err(Refused::Full(Bound::Disk(_))) if staged_bytes(overlay) > self.replica.staging_limit() => {
-                Err(Refused::Full(Bound::Own(&TOO_LARGE_TO_LOG)))
+            Err(WriteError::Full(Bound::Disk(_))) if staged_bytes(overlay) > self.replica.staging_limit() => {
+                Err(WriteError::TransactionTooLargeToLog)
             }
             done => done,
         };
@@ -157,9 +154,9 @@ impl<S: Product> Engine<S> {
         now_us: u64,
         room: &mut Vec<u8>,
         now: Instant,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), WriteError> {
         if !self.is_level_1() {
-            return Err(Refused::Full(Bound::Own(&NEEDS_LEVEL_1)));
+            return Err(WriteError::NeedsLevel1);
         }
         // Staged changes can be taken back, and a single change fails as a whole.
         if self.replica.is_staging() || overlay.pending_len() == 1 {
@@ -170,13 +167,13 @@ impl<S: Product> Engine<S> {
             for entry in (0..overlay.pending_len()).filter_map(|place| overlay.pending(place)) {
                 let value = stored_value(&entry, now_us, room).filter(|_| !is_deletion(&entry));
                 if !map.fits(Value::Text(entry.key)) || value.is_some_and(|value| !map.fits(value)) {
-                    return Err(Refused::Unreadable);
+                    return Err(WriteError::TooLong);
                 }
                 if let Some(value) = value {
                     map.count_raw(&mut needs, Value::Text(entry.key), value);
                 }
             }
-            map.admit_group(&needs).and_then(|()| map.check_capacity(&needs)).map_err(Refused::Full)
+            map.admit_group(&needs).and_then(|()| map.check_capacity(&needs)).map_err(WriteError::Full)
         })
     }
 
@@ -187,9 +184,9 @@ impl<S: Product> Engine<S> {
         now_us: u64,
         room: &mut Vec<u8>,
         now: Instant,
-    ) -> Result<Option<Accepted>, Refused> {
+    ) -> Result<Option<Accepted>, WriteError> {
         let key = Value::Text(entry.key);
-        let is_full = |done: &Result<_, _>| matches!(done, Err(Refused::Full(Bound::Keys(_) | Bound::StoreText(_))));
+        let is_full = |done: &Result<_, _>| matches!(done, Err(WriteError::Full(Bound::Keys(_) | Bound::StoreText(_))));
         if let Some(value) = stored_value(entry, now_us, room) {
             let done = self
                 .write_with(now, |replica| Ok((replica.write_raw(key, value, entry.stamp_us)?, 0)))
@@ -260,7 +257,7 @@ impl<S: Product> Engine<S> {
         value: Option<Value<'_>>,
         stamp_us: Option<u64>,
         now: Instant,
-    ) -> Result<(Option<Accepted>, u64), Refused> {
+    ) -> Result<(Option<Accepted>, u64), WriteError> {
         let mark = self.replica.staged_mark();
         let written = self.write_entry(key, value, stamp_us, now)?;
         // Only the deletion of a head that is still staged needs space, so the root can be taken back.
@@ -270,7 +267,7 @@ impl<S: Product> Engine<S> {
 
     /// Deletes the heads of a key outside a transaction.
     #[inline]
-    fn end_heads(&mut self, key: Value<'_>, now: Instant) -> Result<Option<Accepted>, Refused> {
+    fn end_heads(&mut self, key: Value<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         match key {
             Value::Text(key) if self.is_level_1() && self.may_have_heads(key) => {
                 let now = Now { at: now, wall_us: None };
@@ -310,14 +307,14 @@ impl<S: Product> Engine<S> {
         delta: i64,
         ttl_ms: Option<u64>,
         now: Instant,
-    ) -> Result<Option<(Option<Accepted>, i128)>, Refused> {
+    ) -> Result<Option<(Option<Accepted>, i128)>, WriteError> {
         let Some(text) = counter_key(name).filter(|key| ttl_ms.is_some() || self.may_have_heads(key)) else {
             return Ok(None);
         };
         let key = spelled(&text);
         let (total, done) = self.transact(Now { at: now, wall_us: None }, |transaction| {
             match (transaction.get(&key).is_some(), ttl_ms) {
-                (true, _) => transaction.increment(&key, delta).map(Some).map_err(|_| Refused::Overflow),
+                (true, _) => transaction.increment(&key, delta).map(Some).map_err(|_| WriteError::Overflow),
                 (false, Some(ttl_ms)) => {
                     transaction.create_counter(&key, delta, Some(transaction.now_ms().saturating_add(ttl_ms)));
                     Ok(Some(delta))
@@ -330,7 +327,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Deletes the windows of a named counter.
-    pub(super) fn end_windows(&mut self, name: &str, now: Instant) -> Result<Option<Accepted>, Refused> {
+    pub(super) fn end_windows(&mut self, name: &str, now: Instant) -> Result<Option<Accepted>, WriteError> {
         counter_key(name).map_or(Ok(None), |key| self.end_heads(Value::Text(&key), now))
     }
 }

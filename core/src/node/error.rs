@@ -2,7 +2,7 @@
 
 use crate::config::ConfigError;
 use crate::id::NotACluster;
-use crate::replicated::{Bound, Refused};
+use crate::replicated::{Bound, Refused, WriteError};
 use crate::storage::Limits;
 use crate::wire::Malformed;
 
@@ -170,8 +170,8 @@ pub enum UpdateError {
 }
 
 impl UpdateError {
-    pub(super) fn new(refused: Refused, limits: &Limits) -> Self {
-        match refused {
+    pub(super) fn new(error: WriteError, limits: &Limits) -> Self {
+        match error.as_released() {
             Refused::Full(bound) => Self::Full(bound),
             Refused::ClockAhead | Refused::EndOfTime => Self::EndOfTime,
             Refused::Overflow => Self::Overflow,

@@ -7,7 +7,7 @@ use super::{Member, Ticket, Undone};
 #[cfg(feature = "alloc")]
 use crate::engine::Untyped;
 use crate::id::{Value, is_valid_id};
-use crate::replicated::{Bound, Refused};
+use crate::replicated::{Bound, WriteError};
 use crate::service::operation::{self, Executed};
 use crate::service::{Answer, Application, Call, Context, Operation, OperationError, OperationErrorKind, Problem};
 use crate::storage::Scratch as _;
@@ -53,7 +53,7 @@ impl<S: Application> Member<S> {
     pub fn execute_removal(&mut self, now: Now, id: &str) -> Result<Receipt, OperationError> {
         self.client_write(now, |member| {
             if S::MEMBERS_CHANGE && is_valid_id(id, member.engine.limits.id_bytes) && id != member.id(member.me()) {
-                let removed: Result<(), Refused> = member.engine.change_member(id, false, 0, now.at);
+                let removed: Result<(), WriteError> = member.engine.change_member(id, false, 0, now.at);
                 removed.map_err(|refused| OperationError::refused(refused, "node_id", &member.engine))?;
             }
             Ok(Executed::default())

@@ -4,7 +4,7 @@ use super::{Member, UpdateError};
 use crate::causality::Dot;
 use crate::engine::Expiry;
 use crate::id::Value;
-use crate::replicated::{Accepted, NAMES_BYTES_MAX, Named, Refused};
+use crate::replicated::{Accepted, NAMES_BYTES_MAX, Named, WriteError};
 use crate::service::Application;
 use crate::storage::Scratch as _;
 use crate::time::{Instant, Now};
@@ -108,7 +108,7 @@ impl<S: Application> Member<S> {
         &mut self,
         now: Now,
         named: &Named<'_>,
-        change: impl FnOnce(&mut Self, Instant) -> Result<Option<Accepted>, Refused>,
+        change: impl FnOnce(&mut Self, Instant) -> Result<Option<Accepted>, WriteError>,
     ) -> Result<Option<Dot>, UpdateError> {
         if !named.is_allowed() {
             return Err(UpdateError::BadName { max_bytes: NAMES_BYTES_MAX });
@@ -119,7 +119,7 @@ impl<S: Application> Member<S> {
     fn change_at(
         &mut self,
         now: Now,
-        change: impl FnOnce(&mut Self, Instant) -> Result<Option<Accepted>, Refused>,
+        change: impl FnOnce(&mut Self, Instant) -> Result<Option<Accepted>, WriteError>,
     ) -> Result<Option<Dot>, UpdateError> {
         self.engine.begin_input(now);
         let accepted = change(self, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))?;

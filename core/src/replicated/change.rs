@@ -3,7 +3,7 @@
 //! Client requests, calls to [`crate::Node`] and data from other implementations all end here. A change becomes an
 //! entry, which is merged under this node's next dot. The caller is responsible for notifying gossip.
 
-use super::{Accepted, LwwMap, Product, Refused, Replica, Sign};
+use super::{Accepted, LwwMap, Product, Replica, Sign, WriteError};
 use crate::causality::{Arg, Entry};
 use crate::id::Value;
 
@@ -37,13 +37,15 @@ impl<S: Product> Replica<S> {
     ///
     /// # Errors
     /// The change was rejected. Nothing changed, not even the clock, and no dot was used.
-    pub fn change(&mut self, change: &Change<'_>) -> Result<Option<Accepted>, Refused> {
+    pub fn change(&mut self, change: &Change<'_>) -> Result<Option<Accepted>, WriteError> {
         match *change {
             Change::Broadcast(value) => self.apply(&Entry::bare(value.into())),
             Change::Add(delta) => self.add(delta),
             Change::Write { key, value } => self.write(key, value).map(|(accepted, _)| accepted),
             Change::Delete { key } => self.delete(key).map(|(accepted, _)| accepted),
-            Change::Entry(entry) => self.apply(&entry),
+            Change::Entry(entry) => self
+                .apply(&entry)
+                .map_err(|error| if error == WriteError::TooLong { WriteError::InvalidEntry } else { error }),
         }
     }
 
@@ -51,13 +53,13 @@ impl<S: Product> Replica<S> {
     ///
     /// # Errors
     /// As [`Replica::change`].
-    pub fn add(&mut self, delta: i64) -> Result<Option<Accepted>, Refused> {
-        let row = self.own_row().ok_or(Refused::Row(crate::causality::RowRefused::Stranger))?;
+    pub fn add(&mut self, delta: i64) -> Result<Option<Accepted>, WriteError> {
+        let row = self.own_row().ok_or(WriteError::Row(crate::causality::RowRefused::Stranger))?;
         if delta == 0 {
             return Ok(None);
         }
         let numbers = Sign::ALL.map(|sign| self.number_after_staged(row, sign));
-        let (sign, number) = self.store.counter.after_others(row, numbers, delta).ok_or(Refused::Overflow)?;
+        let (sign, number) = self.store.counter.after_others(row, numbers, delta).ok_or(WriteError::Overflow)?;
         let accepted = self.apply(&Entry::one(sign.tag(), Arg::unsigned(number)))?;
         self.staged_number(sign, number);
         Ok(accepted)
@@ -67,7 +69,7 @@ impl<S: Product> Replica<S> {
     ///
     /// # Errors
     /// As [`Replica::change`].
-    pub fn write(&mut self, key: Value<'_>, value: Value<'_>) -> Result<(Option<Accepted>, u64), Refused> {
+    pub fn write(&mut self, key: Value<'_>, value: Value<'_>) -> Result<(Option<Accepted>, u64), WriteError> {
         self.stamped(key, |stamp_us| LwwMap::<S>::write(key, value, stamp_us))
     }
 
@@ -75,7 +77,7 @@ impl<S: Product> Replica<S> {
     ///
     /// # Errors
     /// As [`Replica::change`].
-    pub fn delete(&mut self, key: Value<'_>) -> Result<(Option<Accepted>, u64), Refused> {
+    pub fn delete(&mut self, key: Value<'_>) -> Result<(Option<Accepted>, u64), WriteError> {
         self.stamped(key, |stamp_us| LwwMap::<S>::delete(key, stamp_us))
     }
 
@@ -84,10 +86,10 @@ impl<S: Product> Replica<S> {
         &mut self,
         key: Value<'_>,
         entry: impl FnOnce(u64) -> Entry<'a>,
-    ) -> Result<(Option<Accepted>, u64), Refused> {
+    ) -> Result<(Option<Accepted>, u64), WriteError> {
         let before = self.causality.clock.clone();
         let replaced_us = || self.store.map.before_us(key);
-        let stamp_us = self.causality.clock.tick_after(replaced_us).ok_or(Refused::EndOfTime)?;
+        let stamp_us = self.causality.clock.tick_after(replaced_us).ok_or(WriteError::EndOfTime)?;
         match self.apply(&entry(stamp_us)) {
             Ok(accepted) => Ok((accepted, stamp_us)),
             Err(refused) => {

@@ -21,6 +21,7 @@ mod set;
 mod staged;
 mod store;
 pub(crate) mod typed_entry;
+mod write_error;
 
 use crate::causality::{Causality, Dot, Entry, RowId, Tag};
 use crate::id::Value;
@@ -49,6 +50,7 @@ pub use set::BroadcastSet;
 pub use staged::{Committed, Mark, Waiting};
 pub use store::{Cursor, Store};
 pub use typed_entry::Kind;
+pub use write_error::WriteError;
 
 /// How the changes of a data type are sent under the `rumor` strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -4,15 +4,12 @@
 #[cfg(feature = "alloc")]
 use super::raw::Raw;
 use super::staged::Staged;
-use super::{Bound, GcWatermark, Lane, LwwMap, Membership, Merged, Product, Refused, Store, archive_node};
+use super::{Bound, GcWatermark, Lane, LwwMap, Membership, Merged, Product, Refused, Store, WriteError, archive_node};
 use crate::causality::{Causality, Dot, Entry, HybridClock, Mark, RowId, RowRefused, Sum};
 use crate::id::NodeIndex;
 #[cfg(feature = "alloc")]
 use crate::id::Value;
 use crate::storage::Limits;
-
-/// The error message for clients of a node that is leaving or was removed.
-const REMOVED: &str = "this node is leaving or is no longer a member; rejoin or restart it to resume writes";
 
 /// The result of merging a peer's entry, or a skip: a range of dots for which the peer sends no entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,7 +197,7 @@ impl<S: Product> Replica<S> {
     /// As [`Replica::change`].
     // Inlined so that the compiler can avoid building the entry when the tag is a constant.
     #[cfg_attr(feature = "fast", inline(always))]
-    pub fn apply_inline(&mut self, entry: &Entry<'_>) -> Result<Option<Accepted>, Refused> {
+    pub fn apply_inline(&mut self, entry: &Entry<'_>) -> Result<Option<Accepted>, WriteError> {
         let dot = self.update(entry)?;
         Ok(dot.map(|dot| Accepted { dot, lane: Self::lane(entry) }))
     }
@@ -210,7 +207,7 @@ impl<S: Product> Replica<S> {
     /// # Errors
     /// As [`Replica::change`].
     #[inline(never)]
-    pub fn apply(&mut self, entry: &Entry<'_>) -> Result<Option<Accepted>, Refused> {
+    pub fn apply(&mut self, entry: &Entry<'_>) -> Result<Option<Accepted>, WriteError> {
         self.apply_inline(entry)
     }
 
@@ -222,12 +219,12 @@ impl<S: Product> Replica<S> {
     /// The change was rejected; nothing changed and no dot was used.
     // Inlined so that a constant tag compiles to a direct call of one data type.
     #[inline(always)]
-    pub fn update(&mut self, entry: &Entry<'_>) -> Result<Option<Dot>, Refused> {
+    pub fn update(&mut self, entry: &Entry<'_>) -> Result<Option<Dot>, WriteError> {
         let Some(row) = self.open else {
             return Err(self.closed_reason());
         };
         if self.is_staging() {
-            return self.update_staged(row, entry);
+            return Ok(self.update_staged(row, entry)?);
         }
         let dot = Dot { row, seq: self.causality.rows.get(row).frontier + 1 };
         self.store.map.admit(&self.causality, dot, entry, super::Waiting::default)?;
@@ -249,15 +246,16 @@ impl<S: Product> Replica<S> {
         key: Value<'_>,
         value: Raw<'_>,
         stamp_us: u64,
-    ) -> Result<Option<Accepted>, Refused> {
+    ) -> Result<Option<Accepted>, WriteError> {
         let (Some(row), false) = (self.open, self.is_staging()) else {
             let spelled = matches!(value, Raw::Binary { .. }).then(|| value.spell());
-            let value = spelled.as_deref().map(Value::Text).or_else(|| value.as_value()).ok_or(Refused::Unreadable)?;
+            let value =
+                spelled.as_deref().map(Value::Text).or_else(|| value.as_value()).ok_or(WriteError::InvalidEntry)?;
             return self.apply(&LwwMap::<S>::write(key, value, stamp_us));
         };
         let dot = Dot { row, seq: self.causality.rows.get(row).frontier + 1 };
         let decoded = super::map::Decoded { key, value: Some(value), stamp_us };
-        self.store.map.admit_raw(&self.causality, dot, decoded).map_err(Refused::Full)?;
+        self.store.map.admit_raw(&self.causality, dot, decoded).map_err(WriteError::Full)?;
         let is_applied = self.store.map.merge_raw(&mut self.causality, dot, decoded)? == Merged::Applied;
         Ok(is_applied.then(|| {
             self.causality.rows.mark(dot);
@@ -284,11 +282,11 @@ impl<S: Product> Replica<S> {
     }
 
     #[cold]
-    fn closed_reason(&self) -> Refused {
+    fn closed_reason(&self) -> WriteError {
         match self.own {
-            Some(_) if S::MEMBERS_CHANGE && self.removed => Refused::Full(Bound::Own(&REMOVED)),
-            Some(_) => Refused::Full(Bound::Rows(self.causality.rows.limit())),
-            None => Refused::Row(RowRefused::Stranger),
+            Some(_) if S::MEMBERS_CHANGE && self.removed => WriteError::Removed,
+            Some(_) => WriteError::Full(Bound::Rows(self.causality.rows.limit())),
+            None => WriteError::Row(RowRefused::Stranger),
         }
     }
 

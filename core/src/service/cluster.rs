@@ -2,7 +2,7 @@
 
 use super::{Answered, Application, Context, Done, Problem, Service};
 use crate::id::{Id, Members, NotACluster, hash_bytes, heap_sort, is_valid_id};
-use crate::replicated::{Bound, Refused};
+use crate::replicated::{Bound, Refused, WriteError};
 use crate::storage::{Buf, Limits};
 use crate::wire::{BadField, Key, Kind, Message, Token, Why};
 
@@ -148,8 +148,8 @@ pub(super) fn change_member<S: Application>(id: Option<&str>, joins: bool, cx: &
     Ok(if joins { Done::Join } else { Done::Remove }.into())
 }
 
-fn rejection(refused: Refused) -> Problem {
-    match refused {
+fn rejection(error: WriteError) -> Problem {
+    match error.as_released() {
         Refused::Full(bound) => Problem::Full(bound),
         _ => Problem::Full(Bound::Own(&"this node cannot make the change now")),
     }

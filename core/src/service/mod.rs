@@ -29,7 +29,7 @@ use crate::causality::Entry;
 use crate::config::Workload;
 use crate::engine::Engine;
 use crate::id::{Value, json_len};
-use crate::replicated::{Accepted, Bound, Counter, Refused, Replicated as _, is_reserved};
+use crate::replicated::{Accepted, Bound, Counter, Refused, Replicated as _, WriteError, is_reserved};
 use crate::storage::{Limits, Part as _, Scratch as _, Text};
 use crate::time::Now;
 use crate::wire::{BadField, Key, Kind, Message, Scalar, Why};
@@ -251,7 +251,7 @@ impl<S: Application> Context<'_, S> {
     /// # Errors
     /// The change was rejected.
     #[cfg_attr(feature = "fast", inline(always))]
-    fn on_accepted(&mut self, accepted: Result<Option<Accepted>, Refused>, key: Key) -> Result<bool, Problem> {
+    fn on_accepted(&mut self, accepted: Result<Option<Accepted>, WriteError>, key: Key) -> Result<bool, Problem> {
         match accepted {
             Ok(Some(accepted)) => {
                 self.engine.on_accepted(accepted, None, self.now.at);
@@ -263,8 +263,8 @@ impl<S: Application> Context<'_, S> {
     }
 
     #[cold]
-    fn problem(&self, refused: Refused, key: Key) -> Problem {
-        match refused {
+    fn problem(&self, error: WriteError, key: Key) -> Problem {
+        match error.as_released() {
             Refused::Full(bound) => Problem::Full(bound),
             Refused::ClockAhead => {
                 let max_ms = self.engine.config.max_clock_ahead_ms;

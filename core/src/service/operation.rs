@@ -7,7 +7,7 @@ use super::{Problem, too_long, within_bounds};
 use crate::engine::Engine;
 use crate::id::Value;
 use crate::replicated::typed_entry::BASE64_PREFIX;
-use crate::replicated::{Bound, NAMES_BYTES_MAX, Named, Product, Refused, is_reserved};
+use crate::replicated::{Bound, NAMES_BYTES_MAX, Named, Product, Refused, WriteError, is_reserved};
 use crate::storage::{Limits, Text};
 use crate::time::Instant;
 use crate::wire::{BadField, Key, Why};
@@ -160,12 +160,9 @@ impl OperationError {
     /// Translates the rejection of a transaction, whose strings are only limited by the store.
     #[cfg(feature = "alloc")]
     #[cold]
-    pub(crate) fn refused_typed<S: Product>(refused: Refused, engine: &Engine<S>) -> Self {
-        match refused {
-            Refused::Full(bound) if !engine.is_level_1() => {
-                Self { kind: OperationErrorKind::FeatureLevel, problem: Problem::Full(bound) }
-            }
-            Refused::Unreadable => {
+    pub(crate) fn refused_typed<S: Product>(error: WriteError, engine: &Engine<S>) -> Self {
+        match error {
+            WriteError::TooLong => {
                 Self::too_long("value", &Limits { text_bytes: engine.replica.store.map.text_bytes(), ..*engine.limits })
             }
             other => Self::refused(other, "value", engine),
@@ -174,12 +171,17 @@ impl OperationError {
 
     /// Translates the engine's rejection. `field` names the string that may have been too long.
     #[cold]
-    pub(crate) fn refused<S: Product>(refused: Refused, field: &'static str, engine: &Engine<S>) -> Self {
-        match refused {
-            Refused::Full(bound @ Bound::Own(_)) if engine.replica.is_retired() => {
-                Self { kind: OperationErrorKind::Removed, problem: Problem::Full(bound) }
+    pub(crate) fn refused<S: Product>(error: WriteError, field: &'static str, engine: &Engine<S>) -> Self {
+        match error.as_released() {
+            Refused::Full(bound) => {
+                let kind = match error {
+                    WriteError::Removed => OperationErrorKind::Removed,
+                    #[cfg(feature = "alloc")]
+                    WriteError::NeedsLevel1 => OperationErrorKind::FeatureLevel,
+                    _ => OperationErrorKind::Full(bound),
+                };
+                Self { kind, problem: Problem::Full(bound) }
             }
-            Refused::Full(bound) => Self::full(bound),
             Refused::ClockAhead | Refused::EndOfTime => {
                 Self { kind: OperationErrorKind::EndOfTime, problem: Problem::EndOfTime }
             }
@@ -234,7 +236,7 @@ pub(crate) fn execute<S: Product>(
             }
             check_length(value, "value", limits)?;
             let written = engine.write_with_ttl(key, value, ttl_ms, room, now);
-            if written == Err(Refused::Unreadable) {
+            if written == Err(WriteError::TooLong) {
                 let kind = OperationErrorKind::TooLong { max_bytes: engine.limits.text_bytes };
                 return Err(OperationError { kind, problem: TOO_LONG_WITH_TTL });
             }

@@ -5,7 +5,7 @@ use super::{Problem, too_long, within_bounds};
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::id::Value;
-use crate::replicated::{Change, Product, Refused, Replicated, Store};
+use crate::replicated::{Change, Product, Refused, Replicated, Store, WriteError};
 use crate::storage::{Buf, Limits, Scratch, Storage, TEXTS, Text};
 use crate::time::Now;
 use crate::wire::{Body, Out, Scalar, Why, integer};
@@ -168,8 +168,8 @@ impl<S: Product> RequestContext<'_, S> {
     }
 
     #[cold]
-    pub(super) fn problem(&self, refused: Refused) -> Problem {
-        match refused {
+    pub(super) fn problem(&self, error: WriteError) -> Problem {
+        match error.as_released() {
             Refused::Full(bound) => Problem::Full(bound),
             Refused::ClockAhead | Refused::EndOfTime => Problem::EndOfTime,
             Refused::Overflow => Problem::Own { code: 12, text: "the result would overflow its integer type" },

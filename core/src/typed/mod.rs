@@ -44,7 +44,6 @@ pub use error::TypeError;
 pub use found::Found;
 pub(crate) use overlay::{Overlay, Pending};
 pub use sorted::Ranking;
-pub(crate) use transaction::TOO_LARGE_TO_LOG;
 pub use transaction::{TRANSACTION_BYTES_MAX, Transaction};
 pub(crate) use view::Clock;
 pub use view::View;

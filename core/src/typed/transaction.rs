@@ -15,14 +15,10 @@ use super::view::{Clock, Resolved, View};
 use crate::id::Value;
 use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::{Class, GenerationId, Kind};
-use crate::replicated::{Bound, NO_DEADLINE, Product, Refused, Replica};
+use crate::replicated::{Bound, NO_DEADLINE, Product, Replica, WriteError};
 
 /// Size limit of the keys and values that one transaction can write.
 pub const TRANSACTION_BYTES_MAX: usize = 64 << 20;
-const TOO_LARGE: &str = "the transaction writes more than 64 MiB; split it";
-/// The error for a transaction that exceeds [`Limits::staged_bytes`](crate::storage::Limits::staged_bytes) on its own.
-pub(crate) const TOO_LARGE_TO_LOG: &str =
-    "the transaction writes more than fits into one batch of the log (48 MiB in the service); split it";
 /// Beyond this size, each write of a transaction first checks that the transaction can still be accepted.
 const UNCHECKED_BYTES: usize = 256 << 10;
 
@@ -46,7 +42,7 @@ pub struct Transaction<'a, S: Product> {
     logged_bytes: usize,
     pub(super) has_read_overlay: Cell<bool>,
     is_aborted: bool,
-    failure: Option<Refused>,
+    failure: Option<WriteError>,
 }
 
 names_itself!(impl[S: Product] Transaction<'_, S>, "Transaction");
@@ -73,7 +69,7 @@ impl<'a, S: Product> Transaction<'a, S> {
 
     /// Leaves the entries to commit in the overlay. Returns whether a result depends on changes that are not durable.
     #[inline]
-    pub(crate) fn end(self) -> Result<bool, Refused> {
+    pub(crate) fn end(self) -> Result<bool, WriteError> {
         if self.is_aborted || self.failure.is_some() {
             self.overlay.clear();
         }
@@ -388,7 +384,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         let (map, overlay) = (&self.replica.store.map, &*self.overlay);
         let replaced_us = || map.before_us(Value::Text(key)).max(overlay.get(map, key).map_or(0, |it| it.stamp_us));
         self.replica.causality.clock.tick_after(replaced_us).unwrap_or_else(|| {
-            self.failure = Some(Refused::EndOfTime);
+            self.failure = Some(WriteError::EndOfTime);
             0
         })
     }
@@ -402,7 +398,7 @@ impl<'a, S: Product> Transaction<'a, S> {
     #[inline]
     pub(super) fn push(&mut self, entry: Pending<'_>) {
         if self.overlay.bytes() - self.start_bytes > UNCHECKED_BYTES && self.failure.is_none() {
-            self.failure = self.check_size(&entry).err().map(Refused::Full);
+            self.failure = self.check_size(&entry).err();
         }
         if self.failure.is_none() {
             self.replica.store.map.note_member(entry.key);
@@ -412,10 +408,10 @@ impl<'a, S: Product> Transaction<'a, S> {
 
     /// Fails as soon as it is certain that the commit would, so that a refused transaction uses little memory.
     #[cold]
-    fn check_size(&mut self, entry: &Pending<'_>) -> Result<(), Bound> {
+    fn check_size(&mut self, entry: &Pending<'_>) -> Result<(), WriteError> {
         let map = &self.replica.store.map;
         if self.overlay.bytes() - self.start_bytes > TRANSACTION_BYTES_MAX {
-            return Err(Bound::Own(&TOO_LARGE));
+            return Err(WriteError::TransactionTooLarge);
         }
         let is_known = self.overlay.get(map, entry.key).is_some() || map.find(Value::Text(entry.key)).is_some();
         let Some(value) = entry.value.filter(|_| !is_known) else { return Ok(()) };
@@ -426,8 +422,12 @@ impl<'a, S: Product> Transaction<'a, S> {
         if let Some(((budget, _), (live, _))) = map.budget().zip(self.view().memory())
             && budget.cost(entries, key_bytes, bytes) + live > budget.bytes
         {
-            return Err(Bound::StoreText(budget.bytes));
+            return Err(WriteError::Full(Bound::StoreText(budget.bytes)));
         }
-        if self.logged_bytes > self.replica.staging_limit() { Err(Bound::Own(&TOO_LARGE_TO_LOG)) } else { Ok(()) }
+        if self.logged_bytes > self.replica.staging_limit() {
+            Err(WriteError::TransactionTooLargeToLog)
+        } else {
+            Ok(())
+        }
     }
 }

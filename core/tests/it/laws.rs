@@ -16,7 +16,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{RngSeed, TestCaseError};
 use rumormill_core::causality::{Arg, Dot, Entry, RowId, RowRefused, Sum, Tag, WINDOW};
 use rumormill_core::id::NodeIndex;
-use rumormill_core::replicated::{Bound, Lane, Outcome, Refused, Replica, Replicated as _, Sign, Store};
+use rumormill_core::replicated::{Bound, Lane, Outcome, Refused, Replica, Replicated as _, Sign, Store, WriteError};
 use rumormill_core::storage::{Storage as _, Tiny};
 use rumormill_core::{Value, fixed_storage};
 
@@ -277,7 +277,7 @@ fn a_full_store_changes_nothing<T: Subject>(history: &[Dotted], local: &[Change]
             }
             Ok(None) => prop_assert_eq!(before, whole(&replica, T::content)),
             Err(refused) => {
-                prop_assert!(matches!(refused, Refused::Full(_)), "{refused:?}");
+                prop_assert!(matches!(refused, WriteError::Full(_)), "{refused:?}");
                 prop_assert_eq!(before, whole(&replica, T::content));
                 prop_assert_eq!(replica.own_seq() + 1, next);
             }

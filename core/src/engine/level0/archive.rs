@@ -4,7 +4,7 @@ use super::Engine;
 use crate::causality::{Causality, RowId};
 use crate::gossip::{DotRange, Incoming};
 use crate::id::{NodeIndex, hash_bytes, mix2};
-use crate::replicated::{Lane, Product, Refused, is_archive_node};
+use crate::replicated::{Lane, Product, WriteError, is_archive_node};
 use crate::storage::Part as _;
 use crate::time::Instant;
 
@@ -14,7 +14,7 @@ const IGNORE_DROPPED_ROWS_MS: u64 = 5_000;
 
 impl<S: Product> Engine<S> {
     /// See [`Member::archive`](crate::Member::archive).
-    pub(crate) fn archive(&mut self, now: Instant) -> Result<bool, Refused> {
+    pub(crate) fn archive(&mut self, now: Instant) -> Result<bool, WriteError> {
         // A queued event finds its entry by dot, and archiving changes dots.
         let is_allowed = S::ADJUSTABLE && !self.is_level_1() && !self.replica.is_retired();
         if !is_allowed || self.events.wait() || self.has_just_dropped(now) {

@@ -126,7 +126,8 @@ impl<S: Product> Engine<S> {
     ) -> Outcome {
         let deletion = LwwMap::<S>::deletion_of(entry).filter(|_| self.gossip.keeps(Rule::DeletedAgain));
         match deletion.map(|deletion| self.replica.apply(&deletion)) {
-            Some(Err(refused)) => {
+            Some(Err(error)) => {
+                let refused = error.as_released();
                 self.report_outcome(reading, DotRange::dot(dot, None), Outcome::Refused(refused), Some(entry));
                 return Outcome::Refused(refused);
             }

@@ -7,7 +7,9 @@ use crate::id::Value;
 use crate::journal::holes::opening;
 use crate::rare::{Rare, reached};
 use crate::replicated::typed_entry::{Class, Kind, TypedEntry};
-use crate::replicated::{Anchor, Bound, GcWatermark, LwwMap, Outcome, Product, Queue, Refused, ReservedKey, Stage};
+use crate::replicated::{
+    Anchor, Bound, GcWatermark, LwwMap, Outcome, Product, Queue, Refused, ReservedKey, Stage, WriteError,
+};
 use crate::time::Instant;
 
 /// A full store evicts an entry that has waited this long for the rest of its typed key.
@@ -218,16 +220,21 @@ impl<S: Product> Engine<S> {
 
     /// Makes a change, and evicts dead entries for as long as it is refused for lack of space.
     #[inline]
-    pub(crate) fn evicting<T>(
+    pub(crate) fn evicting<T, E: Copy + Into<WriteError>>(
         &mut self,
         now: Instant,
-        mut change: impl FnMut(&mut Self) -> Result<T, Refused>,
-    ) -> Result<T, Refused> {
+        mut change: impl FnMut(&mut Self) -> Result<T, E>,
+    ) -> Result<T, E> {
         let mut attempt = 0;
         // Terminates because each retry follows the eviction of at least one entry.
         loop {
             match change(self) {
-                Err(Refused::Full(bound)) if self.is_level_1() && self.evict(bound, attempt, now) => attempt += 1,
+                Err(error)
+                    if self.is_level_1()
+                        && matches!(error.into(), WriteError::Full(bound) if self.evict(bound, attempt, now)) =>
+                {
+                    attempt += 1;
+                }
                 done => return done,
             }
         }

@@ -236,11 +236,7 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
     }
 
     /// Lets only the message's first entry use the space that [`Room::with_large_entry`] has added.
-    pub fn reserve_large_entry(&mut self) {
-        self.reserve_huge_entry(0);
-    }
-
-    /// The same if [`Room::with_entry_bytes`] has added `huge_bytes` more.
+    /// `huge_bytes` is what [`Room::with_entry_bytes`] has added to that.
     pub(crate) fn reserve_huge_entry(&mut self, huge_bytes: usize) {
         self.end = self.hard_end.saturating_sub(LARGE_ENTRY_BYTES + huge_bytes);
     }

@@ -157,7 +157,7 @@ fn full<T: Subject>(changes: &mut dyn Iterator<Item = Change>, fitting: u64, bou
     }
     let before = (whole(&local, T::content), whole(&remote, T::content));
     let last = dotted(fitting + 1, last);
-    assert_eq!(last.change.with_entry(|entry| local.update(entry)), Err(refused));
+    assert_eq!(last.change.with_entry(|entry| local.update(entry)), Err(WriteError::Full(bound)));
     assert_eq!(deliver(&mut remote, &last), Outcome::Refused(refused));
     assert_eq!(before, (whole(&local, T::content), whole(&remote, T::content)));
     assert_eq!((local.own_seq(), frontiers(&remote)), (fitting, vec![("n10@7".into(), fitting)]));
@@ -226,7 +226,7 @@ fn own_counter_cells_change_only_locally_under_any_name() {
         let (node, incarnation) = (&name[..1], name[2..].parse().expect("a life"));
         let structured = cell(&[Arg::Row { node, incarnation }, Arg::Int(8)]);
         assert_eq!(replica.merge(Dot { row: other, seq }, &structured), Outcome::Impostor);
-        assert_eq!(replica.update(&structured), Err(Refused::Impostor));
+        assert_eq!(replica.update(&structured), Err(WriteError::Impostor));
         assert_eq!(before, whole(&replica, Together::content));
         // One of the node's own changes is not a false claim.
         let known = cell(&[Arg::Text(name), Arg::Int(1)]);
@@ -295,7 +295,7 @@ fn strings_are_limited_by_wire_size_and_unknown_tags_ignored() {
         Entry::new(Tag(b'?'), &[Arg::Int(1), Arg::Int(1), Arg::Int(1)]).expect("three arguments"),
         Entry::new(Tag(b'?'), &[Arg::Int(1)]).expect("one argument"),
     ] {
-        assert_eq!(replica.update(&entry), Err(Refused::Unreadable), "{entry:?}");
+        assert_eq!(replica.change(&rumormill_core::Change::Entry(entry)), Err(WriteError::InvalidEntry), "{entry:?}");
     }
     assert_eq!((before, replica.own_seq()), (whole(&replica, Together::content), 0));
     for (seq, entry) in [
