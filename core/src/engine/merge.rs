@@ -15,9 +15,7 @@ use crate::wire::{Item, RawEntry, SEQ_MAX};
 impl<S: Product> Engine<S> {
     /// Merges the entries of a message, which may change the membership. Returns false if the message has no entries.
     pub(super) fn merge_entries<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>) -> bool {
-        if !self.is_level_1() {
-            self.replica.store.map.begin_era(self.gossip.era());
-        }
+        self.begin_era();
         let Some(chunks) = reading.message.lists.data() else { return false };
         self.merge_chunks(reading, chunks);
         self.sync_membership(reading.now.at);
@@ -96,8 +94,7 @@ impl<S: Product> Engine<S> {
         horizon: u64,
         is_hole: bool,
     ) {
-        if reading.same_vector && self.journal.is_some() && !self.is_level_1() && self.gossip.keeps(Rule::DeletedAgain)
-        {
+        if self.may_infer_deletions(reading) {
             self.infer_deletions(reading, row, after, last);
         }
         let (from, before) = (reading.incoming.from(), *self.replica.causality.rows.get(row));

@@ -273,7 +273,7 @@ impl<S: Product> Engine<S> {
         now: Instant,
     ) -> Result<(Option<Accepted>, u64), WriteError> {
         #[cfg(feature = "alloc")]
-        if self.is_level_1() && matches!(key, Value::Text(key) if self.may_have_heads(key)) {
+        if matches!(key, Value::Text(key) if self.may_have_heads(key)) {
             return self.write_over_heads(key, value, stamp_us, now);
         }
         self.write_entry(key, value, stamp_us, now)
@@ -334,7 +334,7 @@ impl<S: Product> Engine<S> {
         room: &mut impl Text,
         now: Instant,
     ) -> Result<(Option<Accepted>, u64), WriteError> {
-        let ttl_ms = if self.is_level_1() { ttl_ms } else { ttl_ms.div_ceil(1_000).saturating_mul(1_000) };
+        let ttl_ms = self.storable_ttl_ms(ttl_ms);
         room.clear();
         // Peers apply their string limit to the stored value, which includes the TTL prefix.
         if !Expiring::new(value, ttl_ms).write(room) || json_len(room.as_str()) > self.limits.text_bytes {

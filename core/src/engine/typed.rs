@@ -232,7 +232,11 @@ impl<S: Product> Engine<S> {
     }
 
     /// Whether a key may have a head, in the state or staged.
+    #[inline]
     pub(super) fn may_have_heads(&self, key: &str) -> bool {
+        if !self.is_level_1() {
+            return false;
+        }
         self.replica.store.map.heads(key, Class::EmptyHead).next().is_some()
             || self.overlay().is_some_and(|overlay| overlay.last_head_index > self.replica.commit_index())
                 && database_of(key).is_some()
@@ -242,7 +246,7 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(crate) fn created_us(&mut self, key: Value<'_>, now: Now) -> Option<u64> {
         match key {
-            Value::Text(key) if self.is_level_1() && self.may_have_heads(key) => {
+            Value::Text(key) if self.may_have_heads(key) => {
                 self.transact(now, |transaction| transaction.view().found(key).map(|found| found.stamp_us())).0
             }
             Value::Text(_) | Value::Int(_) => None,
@@ -269,7 +273,7 @@ impl<S: Product> Engine<S> {
     #[inline]
     fn end_heads(&mut self, key: Value<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         match key {
-            Value::Text(key) if self.is_level_1() && self.may_have_heads(key) => {
+            Value::Text(key) if self.may_have_heads(key) => {
                 let now = Now { at: now, wall_us: None };
                 Ok(self.transact(now, |transaction| transaction.end_generations(key, false)).1?.accepted)
             }

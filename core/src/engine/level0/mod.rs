@@ -20,6 +20,26 @@ pub use expiry::Expiry;
 pub(super) use migration::Migration;
 
 impl<S: Product> Engine<S> {
+    /// Tags the tombstones of a message that is about to be merged with the current GC era.
+    #[inline(always)]
+    pub(super) fn begin_era(&mut self) {
+        if !self.is_level_1() {
+            self.replica.store.map.begin_era(self.gossip.era());
+        }
+    }
+
+    /// Whether the skips of a message prove deletions: see [`Engine::infer_deletions`].
+    #[inline(always)]
+    pub(super) fn may_infer_deletions<'m, L: Lists<'m>>(&self, reading: &Reading<'_, 'm, L>) -> bool {
+        reading.same_vector && self.journal.is_some() && !self.is_level_1() && self.gossip.keeps(Rule::DeletedAgain)
+    }
+
+    /// Level 0 stores a TTL in whole seconds.
+    #[inline(always)]
+    pub(super) fn storable_ttl_ms(&self, ttl_ms: u64) -> u64 {
+        if self.is_level_1() { ttl_ms } else { ttl_ms.div_ceil(1_000).saturating_mul(1_000) }
+    }
+
     /// Purges the tombstones that no member needs any more. O(1), plus O(log keys) per purged tombstone.
     pub(super) fn collect_tombstones(&mut self) {
         if self.is_level_1() || self.tells_deletions && self.events.wait() {

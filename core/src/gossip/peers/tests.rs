@@ -4,6 +4,7 @@ use std::vec::Vec;
 
 use super::*;
 use crate::gossip::bench::{peers, rows};
+use crate::gossip::send_window::Goal;
 use crate::storage::Small;
 
 const A: NodeIndex = NodeIndex(1);
