@@ -7,6 +7,7 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use rumormill_core::typed::TypeError;
 use tokio::time::Instant;
 
 /// Each kind of unobserved error is logged at most once in this interval.
@@ -47,7 +48,7 @@ pub enum Error {
         #[doc(hidden)]
         advice: String,
     },
-    /// The node cannot take the write right now, usually because too many are queued. It is safe to retry.
+    /// The node cannot take the request right now, usually because too many writes are queued. It is safe to retry.
     Busy,
     /// The node is stopping, has stopped, or was removed from the cluster.
     Stopped,
@@ -63,12 +64,22 @@ pub enum Error {
     /// One of the node's tasks ended unexpectedly, which is a bug. The node has stopped, and the write may have been
     /// applied.
     Internal(String),
-    /// The write needs [feature level](crate::Builder::feature_level) 1. The message names the members that hold the
-    /// cluster at level 0.
+    /// The write needs [feature level](crate::Builder::feature_level) 1 or 2. At level 0, the message names the members
+    /// that hold the cluster there.
     FeatureLevel(String),
+    /// A [`Key`](crate::Key) has another type than the method needs, or its value is not an integer.
+    WrongType(String),
 }
 
 impl Error {
+    pub(crate) fn of_type(error: TypeError) -> Self {
+        match error {
+            TypeError::Overflow => Self::Full { table: "counter", advice: String::new() },
+            TypeError::NotANumber => Self::Options("a score must not be NaN".into()),
+            _ => Self::WrongType(error.to_string()),
+        }
+    }
+
     /// Whether the write was certainly not applied, so that it is safe to retry.
     #[must_use]
     pub fn nothing_changed(&self) -> bool {
@@ -94,9 +105,11 @@ impl UnobservedErrors {
 impl Display for Error {
     fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Options(why) | Self::NotJoined(why) | Self::Internal(why) | Self::FeatureLevel(why) => {
-                to.write_str(why)
-            }
+            Self::Options(why)
+            | Self::NotJoined(why)
+            | Self::Internal(why)
+            | Self::FeatureLevel(why)
+            | Self::WrongType(why) => to.write_str(why),
             Self::Serde { key, source } => write!(to, "cannot convert the value of {key:?}: {source}"),
             Self::TooLong { max_bytes, member } => {
                 write!(to, "too long: {member} accepts at most {max_bytes} bytes, measured as JSON")
@@ -122,14 +135,14 @@ impl std::error::Error for Error {
     }
 }
 
-/// Maps `TooLong` to 413, `Serde` to 500, `Full` to 507, a write that may have been applied to 504, and the rest to 503.
-/// The body is empty, because the messages contain member names and addresses.
+/// Maps `TooLong` to 413, `Serde` and `WrongType` to 500, `Full` to 507, a write that may have been applied to 504, and the
+/// rest to 503. The body is empty, because the messages contain member names and addresses.
 #[cfg(feature = "axum-0_8")]
 impl axum_core::response::IntoResponse for Error {
     fn into_response(self) -> axum_core::response::Response {
         let status = match self {
             Self::TooLong { .. } => http::StatusCode::PAYLOAD_TOO_LARGE,
-            Self::Serde { .. } => http::StatusCode::INTERNAL_SERVER_ERROR,
+            Self::Serde { .. } | Self::WrongType(_) => http::StatusCode::INTERNAL_SERVER_ERROR,
             Self::Full { .. } => http::StatusCode::INSUFFICIENT_STORAGE,
             _ if !self.nothing_changed() => http::StatusCode::GATEWAY_TIMEOUT,
             _ => http::StatusCode::SERVICE_UNAVAILABLE,

@@ -2,9 +2,12 @@
 //! server and no leader.
 //!
 //! Each instance of your service starts a [`Node`]. Every node stores all data, so reads are local and never wait, and
-//! every node accepts writes. A write usually reaches the other nodes within milliseconds. Keys can
-//! [expire](Map::insert_with_ttl) and be [renewed](Map::expire), counters can [count per time window](Counter::add_with_ttl),
-//! and members can [shard work](Member::score).
+//! every node accepts writes. A write usually reaches the other nodes within milliseconds. Members can
+//! [shard work](Member::score).
+//!
+//! The data are [`Key`]s: strings, counters, hashes, sets and sorted sets, each with an optional TTL. A [`Map`] stores
+//! your own types as JSON in the keys under a prefix. A named [`Counter`] or [`Set`] is separate from the keys, and keeps
+//! additions that are concurrent with its deletion.
 //!
 //! ```
 //! use std::time::Duration;
@@ -25,8 +28,8 @@
 //! flags.insert("dark mode", &true).await?;
 //! assert_eq!(flags.get("dark mode")?, Some(true));
 //!
-//! let requests = node.counter("requests");
-//! requests.add(1);
+//! let requests = node.key("requests/alice").with_ttl(Duration::from_secs(60));
+//! println!("{} in this minute", requests.increment(1).await?);
 //!
 //! for member in node.members() {
 //!     println!("{} is {}", member.name(), if member.is_reachable() { "up" } else { "down" });
@@ -39,8 +42,8 @@
 //! ```
 //!
 //! In production, the options usually come from the environment: see [`Node::from_env`]. A cluster can also include
-//! standalone `rumormill-net` nodes, which see the same data. `examples/` has five axum services: feature flags, work
-//! sharded by key, a search index, orders that survive a crash, and a graceful shutdown.
+//! standalone `rumormill-net` nodes, which see the same data. `examples/` has six axum services: a rate limiter,
+//! feature flags, work sharded by key, a search index, orders that survive a crash, and a graceful shutdown.
 //!
 //! # Guarantees
 //!
@@ -130,7 +133,7 @@
     allow(dead_code, unused_imports, reason = "without a TLS provider, only the in-memory network starts nodes")
 )]
 
-// A write starts in `api/map.rs` or `http/keys.rs` as an `Op`. `handle/mod.rs` queues it for the replica task, where
+// A write starts in `api/key.rs` or `http/keys.rs` as an `Op`. `handle/mod.rs` queues it for the replica task, where
 // `replica/writes.rs` calls `replica/operations.rs`, which calls `rumormill_core::Member::execute` or `transact`. The
 // core's `Node` and `Member` are the local state machine, not the types that this crate exports under those names.
 //
@@ -217,6 +220,7 @@ pub use api::admin::{AdminBody, AdminService};
 pub use api::builder::Builder;
 pub use api::counter::Counter;
 pub use api::iter::Iter;
+pub use api::key::{Key, Value};
 pub use api::map::{Change, Map};
 pub use api::node::Node;
 pub use api::set::Set;
@@ -229,7 +233,7 @@ pub use status::Member;
 const _: () = {
     const fn is_shared<T: Send + Sync + 'static>() {}
     type Local = std::rc::Rc<()>;
-    is_shared::<(Node, Member, Map<Local>, Set<Local>, Counter, Builder, Error, PendingWrite)>();
+    is_shared::<(Node, Member, Key, Map<Local>, Set<Local>, Counter, Builder, Error, PendingWrite)>();
     is_shared::<(Watch<Local>, Iter<Local>)>();
 };
 

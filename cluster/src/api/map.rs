@@ -7,11 +7,12 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill_core::typed::Key;
+use rumormill_core::typed;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::iter::Iter;
+use super::key::Key;
 use super::value::{decode, encode};
 use super::watch::{Source, Watch};
 use super::write::{PendingWrite, ttl_ms};
@@ -26,6 +27,10 @@ use crate::supervisor::Supervisor;
 ///
 /// Reads are local and never wait. There are no locks or conditional writes: two members can both find a key absent and
 /// write it. Keys have the same length limit as values.
+///
+/// Entry `beta` of the map `flags` is the [`Key`] `flags/beta`, so any client can also store bytes, a hash or a set in it.
+/// [`get`](Self::get) and [`iter`](Self::iter) decode only text and integers. [`len`](Self::len), [`keys`](Self::keys) and
+/// [`key`](Self::key) cover all types.
 pub struct Map<V> {
     node: Arc<Supervisor>,
     /// The escaped name and a slash. It precedes each of the map's keys in the store.
@@ -35,7 +40,7 @@ pub struct Map<V> {
 
 fn wrong_type(key: &str, value: &Cached) -> Error {
     let why = match value {
-        Cached::Collection(kind) => format!("the key is a {}", type_name(*kind)),
+        Cached::Collection(kind) => format!("the key is a {}; read it with `Map::key`", type_name(*kind)),
         Cached::Plain(_) | Cached::Binary(_) => "the value is binary; read it with `get_bytes`".into(),
     };
     Error::Serde { key: key.into(), source: Box::<dyn std::error::Error + Send + Sync>::from(why).into() }
@@ -57,14 +62,30 @@ impl<V> Map<V> {
         [&self.prefix, key].concat()
     }
 
-    fn typed_key(&self, key: &str) -> Key<'static> {
-        Key::new(0, self.full_key(key).as_bytes()).into_owned()
+    fn typed_key(&self, key: &str) -> typed::Key<'static> {
+        typed::Key::new(0, self.full_key(key).as_bytes()).into_owned()
     }
 
     /// Reads a value, which counts as a use of its key.
     fn lookup(&self, key: &str) -> Option<Cached> {
         let (handle, key) = (self.node.handle(), self.full_key(key));
         handle.index().get(&key).inspect(|_| handle.touch(&key))
+    }
+
+    /// An entry as a [`Key`], which reads and changes values of any type.
+    #[must_use]
+    pub fn key(&self, key: &str) -> Key {
+        Key::new(&self.node, self.typed_key(key))
+    }
+
+    /// The keys in order, of any type.
+    #[must_use]
+    pub fn keys(&self) -> Iter<String> {
+        let all = (Bound::Included(Arc::clone(&self.prefix)), Bound::Unbounded);
+        Iter::new(self.node.handle(), &self.prefix, all, |index, prefix, from| {
+            let (full_key, _) = index.next_entry(prefix, from)?;
+            Some((Arc::clone(&full_key), Ok(full_key[prefix.len()..].to_owned())))
+        })
     }
 
     /// Whether the key has a value, of any type.
@@ -183,7 +204,7 @@ impl<V> Map<V> {
     /// The bytes of a value as they are stored. An integer or a counter is returned as decimal digits.
     ///
     /// # Errors
-    /// [`Error::Serde`] if a Redis client has made the key a hash or a set.
+    /// [`Error::Serde`] if the key is a hash or a set, which [`key`](Self::key) reads.
     pub fn get_bytes(&self, key: &str) -> Result<Option<Vec<u8>>, Error> {
         let bytes = |value| match value {
             Cached::Plain(Stored::Int(int)) => Ok(int.to_string().into_bytes()),
@@ -208,12 +229,12 @@ impl<V: DeserializeOwned> Map<V> {
     ///
     /// # Errors
     /// [`Error::Serde`] if the value has another type, for example because a newer version of your program wrote it,
-    /// or because it is binary, a hash or a set.
+    /// or because it is binary, a hash or a set, which [`key`](Self::key) reads.
     pub fn get(&self, key: &str) -> Result<Option<V>, Error> {
         self.lookup(key).map(|value| read(key, &value)).transpose()
     }
 
-    /// All entries in key order. Binary values, hashes and sets are skipped.
+    /// All entries in key order. Binary values, hashes and sets are skipped; [`keys`](Self::keys) includes them.
     #[must_use]
     pub fn iter(&self) -> Iter<(String, V)> {
         self.range(..)

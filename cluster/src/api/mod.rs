@@ -6,6 +6,7 @@ pub(crate) mod builder;
 pub(crate) mod counter;
 mod finite;
 pub(crate) mod iter;
+pub(crate) mod key;
 pub(crate) mod map;
 pub(crate) mod node;
 pub(crate) mod set;

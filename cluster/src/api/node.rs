@@ -5,8 +5,11 @@ use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rumormill_core::typed::{self, COUNTER_DATABASE};
+
 use super::counter::{Counter, saturate};
 use super::iter::Iter;
+use super::key::Key;
 use super::map::Map;
 use super::set::Set;
 use super::watch::{Source, Watch};
@@ -20,8 +23,8 @@ use crate::supervisor::{Shutdown, Supervisor};
 
 /// This process as a member of its cluster. Clones refer to the same node.
 ///
-/// The node runs until [`stop`](Self::stop) or [`leave`](Self::leave). If the last `Node`, [`Map`], [`Set`] or
-/// [`Counter`] is dropped first, the node stops as if it had crashed, and logs a warning.
+/// The node runs until [`stop`](Self::stop) or [`leave`](Self::leave). If the last `Node`, [`Key`], [`Map`], [`Set`]
+/// or [`Counter`] is dropped first, the node stops as if it had crashed, and logs a warning.
 #[derive(Clone)]
 pub struct Node {
     pub(crate) supervisor: Arc<Supervisor>,
@@ -55,19 +58,36 @@ impl Node {
         self.handle().name()
     }
 
+    /// The key with this name: a string, counter, hash, set or sorted set that Redis and HTTP clients share.
+    #[must_use]
+    pub fn key(&self, name: impl AsRef<[u8]>) -> Key {
+        Key::new(&self.supervisor, typed::Key::new(0, name.as_ref()).into_owned())
+    }
+
+    /// Like [`key`](Self::key), in the database that Redis clients choose with `SELECT`.
+    ///
+    /// # Errors
+    /// [`Error::Options`] if the database is above 15.
+    pub fn key_in(&self, database: u8, name: impl AsRef<[u8]>) -> Result<Key, Error> {
+        if database >= COUNTER_DATABASE {
+            return Err(Error::Options(format!("the database must be below {COUNTER_DATABASE}")));
+        }
+        Ok(Key::new(&self.supervisor, typed::Key::new(database, name.as_ref()).into_owned()))
+    }
+
     /// The map with this name. Maps need not be created, and an empty one uses no memory.
     #[must_use]
     pub fn map<V>(&self, name: &str) -> Map<V> {
         Map::new(&self.supervisor, name)
     }
 
-    /// The counter with this name.
+    /// The named counter with this name. It is separate from the [key](Self::key) of that name.
     #[must_use]
     pub fn counter(&self, name: &str) -> Counter {
         Counter::new(&self.supervisor, name)
     }
 
-    /// The set of integers or strings with this name.
+    /// The named set of integers or strings with this name. It is separate from the [key](Self::key) of that name.
     #[must_use]
     pub fn set_of<T>(&self, name: &str) -> Set<T> {
         Set::new(&self.supervisor, name)

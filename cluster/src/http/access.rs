@@ -130,7 +130,9 @@ fn needed(method: &Method, path: &str) -> Option<Role> {
     let reads = *method == Method::GET || *method == Method::HEAD;
     match path.trim_start_matches('/').split('/').next().unwrap_or_default() {
         "live" | "ready" | "health" => None,
-        "" | "page.css" | "page.js" | "metrics" | "stats" | "links" | "members" if reads => Some(Role::Metrics),
+        "" | "page.css" | "page.js" | "openapi.json" | "metrics" | "stats" | "links" | "members" if reads => {
+            Some(Role::Metrics)
+        }
         "set" | "counter" | "store" | "keys" | "counters" | "sets" | "changes" | "usage" => {
             Some(if reads { Role::Read } else { Role::Write })
         }

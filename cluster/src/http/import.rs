@@ -7,15 +7,14 @@ use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use rumormill_core::OperationErrorKind;
-use rumormill_core::typed::{COUNTER_DATABASE, Key, Kind};
+use rumormill_core::typed::{COUNTER_DATABASE, Key};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use super::problem::{HOW_BYTES_COUNT, Problem};
+use super::problem::{Problem, too_long};
 use super::{App, Reply};
 use crate::handle::PIPELINE_DEPTH;
-use crate::replica::{Op, OpError, Restored};
+use crate::replica::{Entries, Op, OpError, Restored};
 
 /// Limits of one request: lines, and entries in all lines together.
 const LINES_MAX: usize = 10_000;
@@ -69,6 +68,22 @@ fn bytes(label: &str, text: Option<String>, base64: Option<String>) -> Result<Ve
     }
 }
 
+impl Entry {
+    fn member(self) -> Result<Vec<u8>, String> {
+        bytes("value", self.value, self.value_base64)
+    }
+
+    fn field(self) -> Result<(Vec<u8>, Vec<u8>), String> {
+        let value = bytes("value", self.value, self.value_base64)?;
+        Ok((bytes("field", self.field, self.field_base64)?, value))
+    }
+
+    fn score(self) -> Result<(Vec<u8>, f64), String> {
+        let score = self.score.as_ref().and_then(|score| score.as_f64().or_else(|| score.as_str()?.parse().ok()));
+        Ok((self.member()?, score.filter(|score| !score.is_nan()).ok_or("score must be a number")?))
+    }
+}
+
 impl Line {
     fn into_op(self) -> Result<Op, String> {
         let (name, ttl_ms) = (bytes("name", self.name, self.name_base64)?, self.ttl_ms);
@@ -76,7 +91,7 @@ impl Line {
             return Err(format!("db must be below {COUNTER_DATABASE}, and ttl_ms above 0"));
         }
         let (key, integer) = (Key::new(self.db, &name).into_owned(), self.value.as_ref().and_then(Json::as_i64));
-        let kind = match (self.kind, integer) {
+        let entries = match (self.kind, integer) {
             (Type::Counter, None) => return Err("the value of a counter must be a 64-bit integer".into()),
             (Type::Counter, Some(delta)) => {
                 let name = String::from_utf8(name).map_err(|_| "the name of a counter must be UTF-8")?.into();
@@ -95,23 +110,11 @@ impl Line {
             (Type::Hash | Type::Set | Type::Zset, _) if self.entries.is_empty() => {
                 return Err("entries must not be empty".into());
             }
-            (Type::Hash, _) => Kind::Hash,
-            (Type::Set, _) => Kind::Set,
-            (Type::Zset, _) => Kind::SortedSet,
+            (Type::Hash, _) => Entries::Fields(self.entries.into_iter().map(Entry::field).collect::<Result<_, _>>()?),
+            (Type::Set, _) => Entries::Members(self.entries.into_iter().map(Entry::member).collect::<Result<_, _>>()?),
+            (Type::Zset, _) => Entries::Scores(self.entries.into_iter().map(Entry::score).collect::<Result<_, _>>()?),
         };
-        let pair = |entry: Entry| {
-            let value = bytes("value", entry.value, entry.value_base64)?;
-            Ok(if kind == Kind::Hash {
-                (bytes("field", entry.field, entry.field_base64)?, value)
-            } else if kind == Kind::SortedSet {
-                let score = entry.score.and_then(|score| score.as_f64().or_else(|| score.as_str()?.parse().ok()));
-                (value, score.filter(|score| !score.is_nan()).ok_or("score must be a number")?.to_le_bytes().into())
-            } else {
-                (value, Vec::new())
-            })
-        };
-        let entries = self.entries.into_iter().map(pair).collect::<Result<_, String>>()?;
-        Ok(Op::Restore { key, value: Restored::Collection { kind, entries, appends: self.append }, ttl_ms })
+        Ok(Op::Restore { key, value: Restored::Collection { entries, appends: self.append }, ttl_ms })
     }
 }
 
@@ -140,10 +143,7 @@ pub(super) async fn import(State(app): State<App>, body: Bytes) -> Reply {
                 }
                 Ok(_) => json!({}),
                 Err(error @ OpError::Unanswered) => json!({"error": error.to_string(), "unknown": true}),
-                Err(OpError::Rejected(error)) if matches!(error.kind(), OperationErrorKind::TooLong { .. }) => {
-                    json!({"error": format!("{error}. {HOW_BYTES_COUNT}")})
-                }
-                Err(error) => json!({"error": error.to_string()}),
+                Err(error) => json!({"error": too_long(&error).unwrap_or_else(|| error.to_string())}),
             },
             Some(Err(why)) => json!({"error": why}),
         };

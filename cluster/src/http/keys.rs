@@ -8,7 +8,8 @@ use rumormill_core::storage::{Heap, TEXT_BYTES_MAX};
 use rumormill_core::typed::{COUNTER_DATABASE, Key};
 use rumormill_core::{Member, Now, OperationErrorKind as Kind, Value};
 
-use super::problem::{HOW_BYTES_COUNT, Problem};
+use super::entries::{self, Selector};
+use super::problem::{Problem, too_long};
 use super::request::{Parameters, body_bytes, decoded, flag, number, parameters, query, required_copies, ttl_ms};
 use super::response::{json, method_not_allowed, stored, written};
 use super::scan::{Detail, read_entry};
@@ -48,17 +49,20 @@ fn key_of(path: &str, db: Option<&str>, base64: Option<&str>) -> Result<Key<'sta
     Ok(Key::new(database, name.as_bytes()).into_owned())
 }
 
-fn not_found() -> Problem {
-    Problem::coded(20, "Key not found")
-}
-
 /// `/keys/KEY`
 pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply {
     let (path, query) = (request.uri().path(), query(request.uri())?);
+    let selector = entries::selector(request.uri())?;
     match *request.method() {
+        Method::GET | Method::HEAD if let Some(selector) = selector => {
+            let [db, base64, ..] = parameters(&query, ["db", "key_base64", "field", "element", "score_of"])?;
+            entries::get(app, key_of(path, db, base64)?, selector).await
+        }
         Method::GET => {
-            let [watch, info, entries, from, limit, db, base64] =
-                parameters(&query, ["watch", "info", "entries", "from", "limit", "db", "key_base64"])?;
+            let [watch, info, entries, from, limit, db, base64, ..] = parameters(
+                &query,
+                ["watch", "info", "entries", "from", "limit", "db", "key_base64", "field", "element", "score_of"],
+            )?;
             let key = key_of(path, db, base64)?;
             let of = || (List::Keys(key.database()), Name::of_bytes(&key.name().to_bytes()));
             match (flag("watch", watch)?, flag("info", info)?, flag("entries", entries)?, from.or(limit)) {
@@ -67,7 +71,7 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
                 (false, true, false, None) => Ok(json(&read_info(app, of()).await?)),
                 (false, false, true, _) => {
                     if read_info(app, of()).await?["type"] == "string" {
-                        return Err(wrong_type("the key is a string and has no entries"));
+                        return Err(Problem::wrong_type("the key is a string and has no entries"));
                     }
                     app.handle.touch(key.as_str());
                     list::respond(app, List::Fields(key), [None, from, limit, None], Detail::Full, request.headers())
@@ -77,10 +81,16 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
             }
         }
         Method::HEAD => {
-            let [db, base64] = parameters(&query, ["db", "key_base64"])?;
+            let [db, base64, ..] = parameters(&query, ["db", "key_base64", "field", "element", "score_of"])?;
             get(app, key_of(path, db, base64)?).await
         }
-        Method::PUT => put(app, &query, request).await,
+        Method::PUT | Method::POST if path == PREFIX => Err(Problem::bad("the key after /keys/ is missing")),
+        Method::PUT => put(app, &query, selector, request).await,
+        Method::POST => {
+            let [ttl, members, db, base64, ..] =
+                parameters(&query, ["ttl", "members", "db", "key_base64", "field", "score_of"])?;
+            entries::edit(app, key_of(path, db, base64)?, selector, [ttl, members], request).await
+        }
         Method::PATCH => {
             let [ttl, persist, members, db, base64] =
                 parameters(&query, ["ttl", "persist", "members", "db", "key_base64"])?;
@@ -93,24 +103,28 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
                 return Err(Problem::bad("PATCH changes only the TTL and takes no body; PUT writes a value"));
             }
             let receipt = app.handle.execute(op).await?;
-            if receipt.stamp_us == 0 { Err(not_found()) } else { written(app, receipt, copies).await }
+            if receipt.stamp_us == 0 { Err(Problem::key_not_found()) } else { written(app, receipt, copies).await }
         }
         Method::DELETE => {
-            let [members, db, base64] = parameters(&query, ["members", "db", "key_base64"])?;
-            let (key, copies) = (key_of(path, db, base64)?, required_copies(app, members)?);
+            let [members, db, base64, ..] =
+                parameters(&query, ["members", "db", "key_base64", "field", "element", "score_of"])?;
+            let key = key_of(path, db, base64)?;
+            if selector.is_some() {
+                return entries::edit(app, key, selector, [None, members], request).await;
+            }
+            let copies = required_copies(app, members)?;
             written(app, app.handle.execute(Op::Remove { key }).await?, copies).await
         }
-        _ => Ok(method_not_allowed("GET,HEAD,PUT,PATCH,DELETE")),
+        _ => Ok(method_not_allowed("GET,HEAD,PUT,POST,PATCH,DELETE")),
     }
-}
-
-fn wrong_type(detail: impl Into<String>) -> Problem {
-    Problem { reason: Some("wrong-type"), ..Problem::coded(22, detail) }
 }
 
 async fn read_info(app: &App, (list, name): (List, Name)) -> Result<serde_json::Value, Problem> {
     app.handle.admit(Access::Read)?;
-    app.handle.read(move |member, now| read_entry(&list, &name, Detail::Info, member, now)).await?.ok_or_else(not_found)
+    app.handle
+        .read(move |member, now| read_entry(&list, &name, Detail::Info, member, now))
+        .await?
+        .ok_or_else(Problem::key_not_found)
 }
 
 async fn get(app: &App, key: Key<'static>) -> Reply {
@@ -127,12 +141,12 @@ fn read(member: &mut Member<Heap>, now: Now, key: &Key<'_>) -> Result<(Vec<u8>, 
     let found = info.map(|info| match info.content {
         Content::String(value) => Ok((value.to_bytes().into_owned(), info.remaining_ms)),
         Content::Collection(found) => {
-            Err(wrong_type(format!("the key is a {}; ?entries lists its contents", type_name(found.kind()))))
+            Err(Problem::wrong_type(format!("the key is a {}; ?entries lists its contents", type_name(found.kind()))))
         }
     });
     // Reads of plain keys take part in the statistics and in stale-read tracking.
     let error = plain_name(key).filter(|_| is_plain).and_then(|name| member.read_key(now, Value::Text(name)).err());
-    let (None, Some(error)) = (&found, error) else { return found.unwrap_or_else(|| Err(not_found())) };
+    let (None, Some(error)) = (&found, error) else { return found.unwrap_or_else(|| Err(Problem::key_not_found())) };
     let (mut problem, key) = (Problem::from(OpError::Rejected(error)), key.as_str());
     if let (Kind::NotFound, Ok(integer)) = (error.kind(), key.parse())
         && member.read_key(now, Value::Int(integer)).is_ok()
@@ -144,14 +158,21 @@ fn read(member: &mut Member<Heap>, now: Now, key: &Key<'_>) -> Result<(Vec<u8>, 
 }
 
 /// `PUT /keys/KEY`. The `ttl` parameter is in seconds, and `members` is the number of copies to wait for.
-async fn put(app: &App, query: &[(String, String)], request: Request<impl RequestBody>) -> Reply {
-    let [members, integer, ttl, db, base64] =
-        parameters(query, ["members", "integer_value", "ttl", "db", "key_base64"])?;
-    let (key, ttl_ms) = (key_of(request.uri().path(), db, base64)?, ttl.map(ttl_ms).transpose()?);
-    let (is_integer, copies) = (flag("integer_value", integer)?, required_copies(app, members)?);
-    if request.uri().path() == PREFIX {
-        return Err(Problem::bad("the key after /keys/ is missing"));
+async fn put(
+    app: &App,
+    query: &[(String, String)],
+    selector: Option<Selector>,
+    request: Request<impl RequestBody>,
+) -> Reply {
+    let [members, integer, ttl, db, base64, ..] =
+        parameters(query, ["members", "integer_value", "ttl", "db", "key_base64", "field", "element", "score_of"])?;
+    let (key, is_integer) = (key_of(request.uri().path(), db, base64)?, flag("integer_value", integer)?);
+    match (&selector, is_integer) {
+        (Some(_), true) => return Err(Problem::bad("integer_value applies only to a whole key")),
+        (Some(_), false) => return entries::edit(app, key, selector, [ttl, members], request).await,
+        (None, _) => {}
     }
+    let (ttl_ms, copies) = (ttl.map(ttl_ms).transpose()?, required_copies(app, members)?);
     let value = body_bytes(app, request).await?;
     let text = str::from_utf8(&value).ok();
     let (key_bytes, value_bytes) = (json_len(key.as_str()), text.map_or(value.len(), json_len));
@@ -164,9 +185,8 @@ async fn put(app: &App, query: &[(String, String)], request: Request<impl Reques
     };
     match app.handle.execute(op).await {
         Ok(receipt) => written(app, receipt, copies).await,
-        Err(OpError::Rejected(error)) if matches!(error.kind(), Kind::TooLong { .. }) => {
-            let mut detail =
-                format!("{error}. {HOW_BYTES_COUNT}: the key has {key_bytes} bytes and the value {value_bytes}");
+        Err(error) if let Some(why) = too_long(&error) => {
+            let mut detail = format!("{why}: the key has {key_bytes} bytes and the value {value_bytes}");
             if ttl_ms.is_some() {
                 detail += ", plus up to 15 for the TTL";
             }
@@ -176,7 +196,7 @@ async fn put(app: &App, query: &[(String, String)], request: Request<impl Reques
             } else if let Some((_, peer)) = &app.handle.status().peers().text_limit {
                 detail += &format!(". Member {peer} does not accept longer strings");
             }
-            Err(Problem { status: StatusCode::PAYLOAD_TOO_LARGE, ..Problem::coded(error.code(), detail) })
+            Err(Problem { status: StatusCode::PAYLOAD_TOO_LARGE, detail, ..error.into() })
         }
         Err(error @ OpError::TooLong { .. }) => Err(Problem { status: StatusCode::PAYLOAD_TOO_LARGE, ..error.into() }),
         Err(error) => Err(error.into()),

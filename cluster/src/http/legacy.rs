@@ -11,7 +11,7 @@ use rumormill_core::{Bound, OperationErrorKind as Kind, Value};
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
-use super::problem::{HOW_BYTES_COUNT, Problem};
+use super::problem::{Problem, too_long};
 use super::request::{PAGE, PAGE_MAX, flag, number};
 use super::response::{self, json, push_entry};
 use super::{App, Reply};
@@ -74,13 +74,13 @@ fn problem(error: OpError) -> Problem {
 
 /// `value_bytes` is the size of the request's string, as the limit counts it.
 fn problem_of_value(error: OpError, value_bytes: Option<usize>) -> Problem {
+    if let Some(why) = too_long(&error) {
+        let size = value_bytes.map(|bytes| format!(": the value has {bytes}")).unwrap_or_default();
+        return Problem { detail: why + &size, ..error.into() };
+    }
     let kind = if let OpError::Rejected(error) | OpError::Full(error, _) = &error { Some(error.kind()) } else { None };
     let problem = Problem::from(error);
     match kind {
-        Some(Kind::TooLong { .. }) => {
-            let size = value_bytes.map(|bytes| format!(": the value has {bytes}")).unwrap_or_default();
-            Problem { detail: format!("{}. {HOW_BYTES_COUNT}{size}", problem.detail), ..problem }
-        }
         // The set only grows, so once it is full a retry cannot succeed.
         Some(Kind::Full(Bound::Values(_) | Bound::SetText(_))) => {
             Problem { status: StatusCode::INSUFFICIENT_STORAGE, ..problem }

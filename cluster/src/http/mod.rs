@@ -5,6 +5,7 @@
 
 pub mod access;
 mod cluster;
+mod entries;
 mod figures;
 mod files;
 mod history;
@@ -164,6 +165,7 @@ pub fn router(app: App) -> Router {
         .route("/live", get(operation::live))
         .route("/ready", get(operation::ready))
         .route("/options", get(operation::options))
+        .route("/openapi.json", get(operation::openapi))
         .fallback(|| async { Problem::new(StatusCode::NOT_FOUND, "no such endpoint") })
         .method_not_allowed_fallback(|| async { Problem::method_not_allowed() })
         .layer(limit)

@@ -14,7 +14,7 @@ use super::{App, Reply, Request, RequestBody, list, watch};
 use crate::handle::{Access, Required};
 use crate::keyspace::json::total;
 use crate::keyspace::{CounterInfo, Filter, List};
-use crate::replica::{Op, OpError};
+use crate::replica::Op;
 
 pub(super) const COUNTER_PREFIX: &str = "/counters/";
 pub(super) const SET_PREFIX: &str = "/sets/";
@@ -35,16 +35,6 @@ pub(super) async fn sets(State(app): State<App>, Query(query): Parameters, heade
 
 async fn write(app: &App, op: Op, copies: Option<Required>) -> Reply {
     written(app, app.handle.execute(op).await?, copies).await
-}
-
-/// An addition is not idempotent, and clients such as `curl --retry` repeat a request after 504. So an unknown outcome
-/// is reported as 409.
-fn addition_failed(error: OpError) -> Problem {
-    if error != OpError::Unanswered {
-        return error.into();
-    }
-    let detail = format!("the addition may have been counted, so do not retry it: {error}");
-    Problem { reason: Some("maybe-counted"), ..Problem::new(StatusCode::CONFLICT, detail) }
 }
 
 /// `/counters/NAME`
@@ -76,7 +66,7 @@ pub(super) async fn counter(app: &App, request: Request<impl RequestBody>) -> Re
                 Some(ttl_ms) => Op::CounterAddWithTtl { name, delta, ttl_ms },
                 None => Op::CounterAdd { name, delta },
             };
-            let receipt = app.handle.execute(op).await.map_err(addition_failed)?;
+            let receipt = app.handle.execute(op).await.map_err(Problem::of_addition)?;
             Ok(json(&json!({"value": total(receipt.counter)})))
         }
         Method::DELETE => write(app, Op::CounterDelete { name }, None).await,
@@ -131,13 +121,14 @@ pub(super) async fn set(app: &App, request: Request<impl RequestBody>) -> Reply 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::OpError;
 
     #[test]
     fn an_unconfirmed_addition_gets_a_non_retryable_status() {
         for (error, status, reason) in
             [(OpError::Unanswered, 409, Some("maybe-counted")), (OpError::Stopping, 503, None)]
         {
-            let problem = addition_failed(error);
+            let problem = Problem::of_addition(error);
             assert_eq!((problem.status.as_u16(), problem.reason), (status, reason), "{}", problem.detail);
         }
     }

@@ -30,6 +30,12 @@ pub(super) async fn stats(State(app): State<App>) -> Reply {
     Ok(json(&app.handle.read(|member, _| json!(member.stats())).await?))
 }
 
+/// The description of this API. `tests/it/openapi.rs` checks it against the routes.
+pub(super) async fn openapi() -> Response<Body> {
+    let document = include_str!("openapi.json").replace("@VERSION@", env!("CARGO_PKG_VERSION"));
+    ([(CONTENT_TYPE, "application/json")], document).into_response()
+}
+
 /// The value and the source of each option.
 pub(super) async fn options(State(app): State<App>) -> Reply {
     let options = Arc::clone(&app.config.options);

@@ -4,6 +4,8 @@ use axum::body::{Body, to_bytes};
 use axum::http::header::{CONTENT_TYPE, HeaderValue};
 use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse;
+use rumormill_core::OperationErrorKind;
+use rumormill_core::typed::TypeError;
 use serde_json::json;
 
 use crate::replica::OpError;
@@ -11,9 +13,12 @@ use crate::replica::OpError;
 /// The size limit for the text of one of axum's rejections.
 const DETAIL_BYTES: usize = 4 << 10;
 
-/// Explains the string limit, which a file can exceed although it is smaller.
-pub(super) const HOW_BYTES_COUNT: &str =
-    "Bytes are counted after JSON escaping, so a quote, backslash or newline counts as 2";
+/// The message for a string that exceeds the core's limit, which a smaller file can do. `None` for other errors.
+pub(super) fn too_long(error: &OpError) -> Option<String> {
+    matches!(error, OpError::Rejected(error) if matches!(error.kind(), OperationErrorKind::TooLong { .. })).then(|| {
+        format!("{error}. Bytes are counted after JSON escaping, so a quote, backslash or newline counts as 2")
+    })
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Problem {
@@ -38,6 +43,25 @@ impl Problem {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "this endpoint does not support this method")
     }
 
+    pub(super) fn key_not_found() -> Self {
+        Self::coded(20, "Key not found")
+    }
+
+    pub(super) fn wrong_type(detail: impl Into<String>) -> Self {
+        Self { reason: Some("wrong-type"), ..Self::coded(22, detail) }
+    }
+
+    /// An addition is not idempotent, and clients such as `curl --retry` repeat a request after 504. So an unknown
+    /// outcome is reported as 409.
+    pub(super) fn maybe_counted(why: impl std::fmt::Display) -> Self {
+        let detail = format!("the addition may have been counted, so do not retry it: {why}");
+        Self { reason: Some("maybe-counted"), ..Self::new(StatusCode::CONFLICT, detail) }
+    }
+
+    pub(super) fn of_addition(error: OpError) -> Self {
+        if error == OpError::Unanswered { Self::maybe_counted(error) } else { error.into() }
+    }
+
     /// The problem for an error code of the line protocol.
     pub(super) fn coded(code: u64, detail: impl Into<String>) -> Self {
         let status = match code {
@@ -55,7 +79,13 @@ impl From<OpError> for Problem {
     fn from(error: OpError) -> Self {
         match error.code() {
             Some(code) => {
-                let reason = matches!(error, OpError::FeatureLevel(_)).then_some("feature-level");
+                let reason = match error {
+                    OpError::FeatureLevel(_) => Some("feature-level"),
+                    OpError::Type(TypeError::WrongType, _) => Some("wrong-type"),
+                    OpError::Type(TypeError::Overflow, _) => Some("overflow"),
+                    OpError::Type(..) => Some("not-a-number"),
+                    _ => None,
+                };
                 Self { reason, ..Self::coded(code, error.to_string()) }
             }
             None => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()),

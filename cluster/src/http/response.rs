@@ -76,16 +76,29 @@ pub(super) async fn written(app: &App, receipt: Receipt, required: Option<Requir
         let _ = write!(body, "\"ts\":{}.{:06}", receipt.stamp_us / 1_000_000, receipt.stamp_us % 1_000_000);
     }
     if let Some(required) = required {
-        let (members, required) = app.handle.await_required(receipt, required, deadline_after(COPIES_TIMEOUT)).await;
-        if members < required {
-            let detail =
-                format!("written, but confirmed by only {members} of {required} required members. Safe to retry");
-            return Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, detail));
-        }
+        let members = confirmed(app, receipt, required, true).await?;
         let _ = write!(body, "{}\"members\":{members}", if receipt.stamp_us > 0 { "," } else { "" });
     }
     body.push_str("}\n");
     Ok(json_text(body))
+}
+
+/// Waits for the `required` copies of a committed write, and returns their number.
+pub(super) async fn confirmed(
+    app: &App,
+    receipt: Receipt,
+    required: Required,
+    is_idempotent: bool,
+) -> Result<usize, Problem> {
+    let (members, required) = app.handle.await_required(receipt, required, deadline_after(COPIES_TIMEOUT)).await;
+    if members >= required {
+        return Ok(members);
+    }
+    let why = format!("written, but confirmed by only {members} of {required} required members");
+    Err(match is_idempotent {
+        true => Problem::new(StatusCode::GATEWAY_TIMEOUT, format!("{why}. Safe to retry")),
+        false => Problem::maybe_counted(why),
+    })
 }
 
 pub(super) fn method_not_allowed(allowed: &'static str) -> Response<Body> {

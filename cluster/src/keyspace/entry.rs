@@ -51,7 +51,7 @@ fn version_of(hash: Sha256) -> u64 {
 pub(crate) enum Cached {
     Plain(Stored),
     Binary(Arc<[u8]>),
-    /// A hash, a set or a sorted set. The library cannot read its contents.
+    /// A hash, a set or a sorted set. The library reads its contents from the store.
     Collection(Kind),
 }
 

@@ -66,6 +66,7 @@ pub(crate) struct Index {
     overdue_at_us: AtomicU64,
     map_watches: Arc<Registry<MapWatch>>,
     counter_watches: Arc<Registry<Notify>>,
+    key_watches: Arc<Registry<Notify>>,
 }
 
 /// Omits the contents, which may be confidential.
@@ -78,8 +79,16 @@ impl std::fmt::Debug for Index {
 impl Index {
     /// Without `stores_values` the index stays empty. The service reads from the store, and saves the memory.
     pub(crate) fn new(stores_values: bool, clock: Clock) -> Self {
-        let (entries, map_watches, counter_watches) = Default::default();
-        Self { entries, stores_values, clock, overdue_at_us: u64::MAX.into(), map_watches, counter_watches }
+        let (entries, map_watches, counter_watches, key_watches) = Default::default();
+        Self {
+            entries,
+            stores_values,
+            clock,
+            overdue_at_us: u64::MAX.into(),
+            map_watches,
+            counter_watches,
+            key_watches,
+        }
     }
 
     /// Records the core's next timer. The index must have all changes up to now.
@@ -196,11 +205,22 @@ impl Index {
         self.counter_watches.subscribe(name, Notify::new())
     }
 
+    /// The returned `Notify` fires when a key of any type may have changed.
+    pub(crate) fn watch_key(&self, key: &Key<'_>) -> Subscription<Notify> {
+        self.key_watches.subscribe(&key.as_str().into(), Notify::new())
+    }
+
+    /// Call this after events were missed. The index has no copy of most keys, so a resync would not find deletions.
+    pub(super) fn notify_key_watches(&self) {
+        self.key_watches.for_all(Notify::notify_one);
+    }
+
     /// Copies the current value of a subject from the core.
     pub(super) fn update(&self, subject: &Subject<'_>, member: &Member<Heap>, now: Now) {
         match subject {
             Subject::IntKey(_) => {}
             Subject::Key(key) => {
+                self.key_watches.for_each(key.as_str(), Notify::notify_one);
                 let Some(name) = plain_name(key).filter(|name| name.contains('/')) else { return };
                 let current = KeyInfo::of(member, now, key).map(|info| match info.content {
                     Content::String(value) => timed(Cached::of_string(value), info.remaining_ms, now),

@@ -24,6 +24,11 @@ pub(crate) fn total(sum: i128) -> Json {
     i64::try_from(sum).map_or_else(|_| sum.to_string().into(), Json::from)
 }
 
+/// A score. JSON has no infinity, so that is a string.
+pub(crate) fn score(score: f64) -> Json {
+    score.to_string().parse().unwrap_or_else(|_| score.to_string().into())
+}
+
 /// The value of a key: a number, a string, or for other types an object with the fields that describe the value.
 pub(crate) fn content(content: &Content<'_>) -> Json {
     match content {

@@ -200,6 +200,7 @@ impl Keyspace {
         self.lists.clear();
         self.scan_index.clear();
         self.versions.update_all();
+        self.index.notify_key_watches();
         if self.index.stores_values() {
             self.resync = Some((Resync::START, Instant::now()));
         }

@@ -33,6 +33,10 @@ impl<T> Registry<T> {
         lock(&self.0).get(name).into_iter().flatten().for_each(|watch| notify(watch));
     }
 
+    pub(super) fn for_all(&self, notify: impl Fn(&T)) {
+        lock(&self.0).values().flatten().for_each(|watch| notify(watch));
+    }
+
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         lock(&self.0).is_empty()
@@ -47,7 +51,7 @@ pub(crate) struct Subscription<T> {
 }
 
 impl<T> Subscription<T> {
-    /// The map prefix or counter name.
+    /// The map prefix, counter name or key.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }

@@ -4,11 +4,12 @@ use std::fmt::{self, Display, Formatter};
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::typed::{Key, Kind};
+use rumormill_core::typed::{Key, Kind, TypeError};
 use rumormill_core::{Member, Node, Now, OperationError, Receipt};
 use tokio::sync::{mpsc, oneshot};
 
 use super::counters::Batch;
+use super::edit::Edit;
 use super::evictor::Evictor;
 use crate::keyspace::scan::ScanIndex;
 use crate::keyspace::versions::Versions;
@@ -19,13 +20,15 @@ use crate::transport::Bytes;
 /// A write, from any front end.
 ///
 /// `Set` writes any bytes within the clients' size limit, and `Restore` up to that of the store. `Expire` replaces the TTL
-/// of a key. If `Expire` or an appending `Restore` finds no key, the timestamp in its receipt is 0.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// of a key. If `Expire` or an appending `Restore` finds no key, the timestamp in its receipt is 0. `Edit` applies its
+/// TTL only to a key that has none.
+#[derive(Clone, Debug, PartialEq)]
 pub enum Op {
     Put { key: String, value: Stored, ttl_ms: Option<u64> },
     Delete { key: String },
     Set { key: Key<'static>, value: Vec<u8>, ttl_ms: Option<u64> },
     SetInteger { key: Key<'static>, value: i64, ttl_ms: Option<u64> },
+    Edit { key: Key<'static>, edit: Edit, ttl_ms: Option<u64> },
     Remove { key: Key<'static> },
     Expire { key: Key<'static>, ttl_ms: Option<u64> },
     Restore { key: Key<'static>, value: Restored, ttl_ms: Option<u64> },
@@ -53,8 +56,10 @@ impl Op {
             Self::Put { value, .. } | Self::Write { value: Some(value), .. } => Some(len(value)),
             Self::Set { value, .. } | Self::Restore { value: Restored::String(value), .. } => Some(value.len()),
             Self::Restore { value: Restored::Collection { entries, .. }, .. } => {
-                Some(entries.iter().map(|(name, value)| name.len() + value.len()).sum())
+                Some(entries.lengths().into_iter().map(|(name, value)| name + value).sum())
             }
+            Self::Edit { edit: Edit::Remove { .. }, .. } => None,
+            Self::Edit { edit, .. } => Some(edit.lengths()).map(|(name, value)| name + value),
             Self::SetInteger { .. }
             | Self::Expire { .. }
             | Self::CounterAdd { .. }
@@ -77,16 +82,41 @@ impl Op {
 }
 
 /// The value of a key from a backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Restored {
     String(Vec<u8>),
-    /// Fields with their values, or members with the little-endian bytes of their scores, if they have any. With
-    /// `appends` they are added to an existing key, and otherwise replace it.
+    /// With `appends` the entries are added to an existing key, and otherwise replace it.
     Collection {
-        kind: Kind,
-        entries: Vec<(Vec<u8>, Vec<u8>)>,
+        entries: Entries,
         appends: bool,
     },
+}
+
+/// The contents of a hash, a set or a sorted set.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Entries {
+    Fields(Vec<(Vec<u8>, Vec<u8>)>),
+    Members(Vec<Vec<u8>>),
+    Scores(Vec<(Vec<u8>, f64)>),
+}
+
+impl Entries {
+    pub(super) fn kind(&self) -> Kind {
+        match self {
+            Self::Fields(_) => Kind::Hash,
+            Self::Members(_) => Kind::Set,
+            Self::Scores(_) => Kind::SortedSet,
+        }
+    }
+
+    /// The lengths of each name and its value.
+    pub(super) fn lengths(&self) -> Vec<(usize, usize)> {
+        match self {
+            Self::Fields(fields) => fields.iter().map(|(name, value)| (name.len(), value.len())).collect(),
+            Self::Members(members) => members.iter().map(|name| (name.len(), 0)).collect(),
+            Self::Scores(scores) => scores.iter().map(|(name, score)| (name.len(), size_of_val(score))).collect(),
+        }
+    }
 }
 
 /// Why a request failed. Nothing changed, except possibly with [`OpError::Unanswered`].
@@ -106,8 +136,10 @@ pub enum OpError {
     Full(OperationError, String),
     /// The write needs a higher feature level. The string explains why the cluster is not there yet.
     FeatureLevel(String),
-    /// A binary value or its key exceeds the limit for clients.
+    /// A binary value, a part of an edit, or their key exceeds the limit for clients.
     TooLong { max_bytes: usize },
+    /// An edit does not apply to the key's value. The receipt tells when that value is durable.
+    Type(TypeError, Receipt),
     /// The core rejected the request.
     Rejected(OperationError),
     /// The request timed out, or the node stopped before it answered. A write may have been applied.
@@ -120,6 +152,7 @@ impl OpError {
         match self {
             Self::Stopping | Self::Replaced | Self::Joining(_) | Self::QueueFull | Self::FeatureLevel(_) => Some(11),
             Self::TooLong { .. } => Some(12),
+            Self::Type(..) => Some(22),
             Self::DiskBacklog(error) | Self::Full(error, _) | Self::Rejected(error) => Some(error.code()),
             Self::Unanswered => None,
         }
@@ -134,6 +167,7 @@ impl Display for OpError {
             Self::Joining(progress) => progress,
             Self::FeatureLevel(why) => why,
             Self::TooLong { max_bytes } => return write!(to, "a key or value may have at most {max_bytes} bytes"),
+            Self::Type(error, _) => return error.fmt(to),
             Self::QueueFull => "too many writes are queued; retry later",
             Self::DiskBacklog(error) | Self::Rejected(error) => return error.fmt(to),
             Self::Full(error, advice) => return write!(to, "{error}{advice}"),

@@ -9,6 +9,7 @@ mod catch_up;
 mod command;
 mod compat;
 mod counters;
+mod edit;
 mod evictor;
 mod held;
 mod jobs;
@@ -44,13 +45,15 @@ use crate::protocol::Form;
 use crate::status::{CatchUp, Phase, ReplicaStatus, Status};
 
 pub(crate) use command::{Command, NetworkEvent, Queue, WriteResult};
-pub use command::{Op, OpError, Restored};
+pub use command::{Entries, Op, OpError, Restored};
 pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
+pub use edit::Edit;
+pub(crate) use edit::Outcome;
 pub(crate) use evictor::Evictor;
 #[cfg(feature = "redis")]
 pub(crate) use {command::Job, command::JobContext, level::require_level_1, level::require_level_2};
 #[cfg(feature = "redis")]
-pub(crate) use {evictor::Capacity, held::own_position};
+pub(crate) use {edit::NAME_BYTES_MAX, evictor::Capacity, held::own_position};
 
 /// After merging a message of this size, the task lets the other tasks of its thread run.
 const YIELD_AFTER_BYTES: usize = 32 << 10;
@@ -102,6 +105,8 @@ pub(crate) struct Replica {
     awaits_resync: bool,
     evictor: Evictor,
     deferred: Option<writes::Deferred>,
+    /// When a write first waited for the cluster to switch its feature level.
+    awaits_level_since: Option<Instant>,
     jobs: jobs::Jobs,
     pending_copies: pending::PendingCopies,
     counter_batches: VecDeque<counters::Batch<WriteResult>>,
@@ -149,6 +154,7 @@ impl Replica {
             awaits_resync: false,
             evictor: wiring.evictor,
             deferred: None,
+            awaits_level_since: None,
             jobs: jobs::Jobs::default(),
             pending_copies: pending::PendingCopies::default(),
             counter_batches: VecDeque::new(),

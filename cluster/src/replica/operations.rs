@@ -8,7 +8,8 @@ use rumormill_core::storage::{Heap, LARGE_TEXT_BYTES};
 use rumormill_core::typed::{Key, Kind, Transaction};
 use rumormill_core::{Call, Member, Now, Operation, Value};
 
-use super::command::{Op, OpError, Restored, WriteResult};
+use super::command::{Entries, Op, OpError, Restored, WriteResult};
+use super::edit::{Edit, NAME_BYTES_MAX};
 use super::level::{require_level_1, require_level_2};
 use crate::keyspace::{RESERVED, plain_name};
 use crate::status::{LEVEL_1_VALUE_BYTES_MAX, Status};
@@ -39,6 +40,7 @@ impl Executor<'_> {
                 Some(name) => Operation::Put { key: Value::Text(name), value: Value::Int(*value), ttl_ms: *ttl_ms },
                 None => return self.transact(|keys| keys.set_integer(key, *value, deadline_ms(keys, *ttl_ms))),
             },
+            Op::Edit { key, edit, ttl_ms } => return self.edit(key, edit, *ttl_ms),
             Op::Remove { key } => match plain_name(key).filter(|name| !self.is_oversized(key, name)) {
                 Some(name) => Operation::Delete { key: Value::Text(name) },
                 None => return self.transact(|keys| _ = keys.delete(key)),
@@ -108,12 +110,38 @@ impl Executor<'_> {
         self.transact(|keys| keys.set(key, value, deadline_ms(keys, ttl_ms)))
     }
 
+    fn edit(&mut self, key: &Key<'_>, edit: &Edit, ttl_ms: Option<u64>) -> WriteResult {
+        require_level_1(self.member, self.status, self.now)?;
+        let (text_bytes, (name_bytes, value_bytes)) = (self.member.limits().text_bytes, edit.lengths());
+        let removes = matches!(edit, Edit::Remove { .. });
+        if !removes && name_bytes.max(key.name().to_bytes().len()) > NAME_BYTES_MAX {
+            return Err(OpError::TooLong { max_bytes: NAME_BYTES_MAX });
+        }
+        if value_bytes > text_bytes {
+            return Err(OpError::TooLong { max_bytes: text_bytes });
+        }
+        if edit.feature_level() > 1 {
+            require_level_2(self.member, self.status, self.now)?;
+        }
+        let (outcome, receipt) = self.member.transact(self.now, |keys| {
+            let outcome = edit.apply(keys, key)?;
+            if !removes && ttl_ms.is_some() && keys.get(key).is_some_and(|found| found.deadline_ms().is_none()) {
+                keys.set_deadline(key, deadline_ms(keys, ttl_ms));
+            }
+            Ok(outcome)
+        });
+        let mut receipt = receipt.map_err(OpError::Rejected)?;
+        receipt.counter = outcome.map_err(|error| OpError::Type(error, receipt))?.0;
+        Ok(receipt)
+    }
+
     fn restore(&mut self, key: &Key<'_>, value: &Restored, ttl_ms: Option<u64>) -> WriteResult {
         let (name_bytes, value_bytes) = match value {
             Restored::String(value) => (0, value.len()),
             Restored::Collection { entries, .. } => entries
-                .iter()
-                .fold((0, 0), |(names, values), (name, value)| (name.len().max(names), value.len().max(values))),
+                .lengths()
+                .into_iter()
+                .fold((0, 0), |(names, values), (name, value)| (name.max(names), value.max(values))),
         };
         // Keys that were written at level 1 can use all of the store's limit.
         if name_bytes.max(key.as_str().len()) > LARGE_TEXT_BYTES {
@@ -128,7 +156,7 @@ impl Executor<'_> {
         }
         let (kind, entries, appends) = match value {
             Restored::String(value) => return self.set(key, value, ttl_ms, false),
-            Restored::Collection { kind, entries, appends } => (*kind, entries, *appends),
+            Restored::Collection { entries, appends } => (entries.kind(), entries, *appends),
         };
         if kind == Kind::SortedSet {
             require_level_2(self.member, self.status, self.now)?;
@@ -140,14 +168,10 @@ impl Executor<'_> {
                 // The rest of a key that has expired or was replaced must not become a key of its own.
                 return;
             }
-            let entries = entries.iter().map(|(name, value)| (&name[..], &value[..]));
-            let added = match kind {
-                Kind::Hash => keys.set_fields(key, entries),
-                Kind::SortedSet => keys.set_scores(
-                    key,
-                    entries.map(|(name, score)| (name, score.try_into().map_or(0.0, f64::from_le_bytes))),
-                ),
-                _ => keys.add_members(key, entries.map(|(name, _)| name)),
+            let added = match entries {
+                Entries::Fields(all) => keys.set_fields(key, all.iter().map(|(name, value)| (&name[..], &value[..]))),
+                Entries::Members(all) => keys.add_members(key, all.iter().map(Vec::as_slice)),
+                Entries::Scores(all) => keys.set_scores(key, all.iter().map(|(name, score)| (&name[..], *score))),
             };
             debug_assert!(added.is_ok(), "the key is missing or has this type");
             if !appends && ttl_ms.is_some() {

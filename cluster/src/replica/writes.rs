@@ -1,7 +1,11 @@
 //! Executes writes in order, and acknowledges them once they are durable.
 
+use std::time::Duration;
+
+use rumormill_core::typed::TypeError;
 use rumormill_core::{Bound, Now, OperationError, OperationErrorKind as Kind, Receipt};
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
 use super::Replica;
 use super::command::{Op, OpError, WriteResult};
@@ -13,17 +17,23 @@ use crate::counts::Count;
 use crate::error::Error;
 use crate::status::Status;
 
+/// How long edits wait for a switch of the feature level, in total over the life of the process.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The receiver of a write's result.
 pub(super) enum Waiter {
     One(oneshot::Sender<WriteResult>),
+    /// An edit that failed because of a value, which the client must not learn of before it is durable.
+    Failed(oneshot::Sender<WriteResult>, TypeError),
     Batch(watch::Sender<Option<WriteResult>>),
 }
 
-/// A write that waits for space. Later writes stay in their queue meanwhile.
+/// A write that waits for space or for a feature level. Later writes stay in their queue meanwhile.
 pub(super) struct Deferred {
     op: Op,
     reply: oneshot::Sender<WriteResult>,
-    awaited: Receipt,
+    /// The eviction that makes the space.
+    awaited: Option<Receipt>,
 }
 
 impl OpError {
@@ -36,6 +46,7 @@ impl OpError {
             Self::Joining(progress) => return Error::NotJoined(progress.to_string()),
             Self::QueueFull | Self::DiskBacklog(_) => return Error::Busy,
             Self::FeatureLevel(why) => return Error::FeatureLevel(why),
+            Self::Type(error, _) => return Error::of_type(error),
             Self::TooLong { max_bytes } => Kind::TooLong { max_bytes },
             Self::Unanswered => {
                 let error = status.stop_error();
@@ -71,14 +82,27 @@ impl OpError {
 
 impl Replica {
     pub(super) fn write(&mut self, op: Op, reply: oneshot::Sender<WriteResult>, now: Now) {
-        if let Some(awaited) = op.added_bytes().and_then(|bytes| self.make_space(bytes, now)) {
+        if matches!(&op, Op::Edit { edit, .. } if self.awaits_level(edit.feature_level())) {
+            self.deferred = Some(Deferred { op, reply, awaited: None });
+            return;
+        }
+        if let awaited @ Some(_) = op.added_bytes().and_then(|bytes| self.make_space(bytes, now)) {
             self.deferred = Some(Deferred { op, reply, awaited });
             return;
         }
-        if let Op::Expire { key, .. } = &op {
+        if let Op::Expire { key, .. } | Op::Edit { key, .. } = &op {
             self.evictor.touch(key);
         }
         self.write_now(&op, reply, now);
+    }
+
+    /// A new cluster is ready slightly before it has switched, so an edit waits unless a member is known to be too old.
+    fn awaits_level(&mut self, level: u8) -> bool {
+        let Some(member) = self.node.member().filter(|member| member.feature_level() < level) else { return false };
+        let is_too_old = |name| self.status.level_allowed_by(name).is_some_and(|allowed| allowed < level);
+        member.members().nth(1).is_some()
+            && !member.members().any(is_too_old)
+            && self.awaits_level_since.get_or_insert_with(Instant::now).elapsed() < LEVEL_TIMEOUT
     }
 
     /// Evicts keys for a write of this size. Returns the receipt of a change that the disk has to commit first.
@@ -101,9 +125,13 @@ impl Replica {
         }
     }
 
-    /// Continues a write that has waited for the disk to commit an eviction.
+    /// Continues a write that has waited for the disk to commit an eviction, or for a feature level.
     pub(super) fn resume_deferred(&mut self, now: Now) {
-        let state = self.deferred.as_ref().zip(self.node.member()).map(|(it, member)| member.is_committed(&it.awaited));
+        let state = self
+            .deferred
+            .as_ref()
+            .zip(self.node.member())
+            .map(|(it, member)| it.awaited.map_or(Ok(true), |eviction| member.is_committed(&eviction)));
         match self.deferred.take_if(|_| state != Some(Ok(false))) {
             Some(Deferred { op, reply, .. }) if state == Some(Ok(true)) => self.write(op, reply, now),
             Some(Deferred { op, reply, .. }) => self.write_now(&op, reply, now),
@@ -167,9 +195,12 @@ impl Replica {
     }
 
     fn track(&mut self, result: WriteResult, waiter: Waiter) {
-        match result {
-            Ok(receipt) => self.uncommitted.push_back((receipt, waiter)),
-            Err(_) => self.answer(waiter, result),
+        match (result, waiter) {
+            (Ok(receipt), waiter) => self.uncommitted.push_back((receipt, waiter)),
+            (Err(OpError::Type(error, receipt)), Waiter::One(reply)) => {
+                self.uncommitted.push_back((receipt, Waiter::Failed(reply, error)));
+            }
+            (result, waiter) => self.answer(waiter, result),
         }
     }
 
@@ -196,6 +227,9 @@ impl Replica {
     fn answer(&self, waiter: Waiter, result: WriteResult) {
         let unobserved = match waiter {
             Waiter::One(reply) => reply.send(result).err(),
+            Waiter::Failed(reply, error) => {
+                reply.send(result.and_then(|receipt| Err(OpError::Type(error, receipt)))).err()
+            }
             Waiter::Batch(batch) => batch.send(Some(result)).err().and_then(|unsent| unsent.0),
         };
         if let Some(Err(error)) = unobserved {

@@ -6,8 +6,13 @@ mod deletion;
 mod eviction;
 mod faults;
 mod forgotten;
+mod key;
 mod layering;
 mod memory;
+mod openapi;
+#[path = "../../examples/rate_limit.rs"]
+#[expect(dead_code, reason = "only the test of the example runs here")]
+mod rate_limit;
 mod scenarios;
 mod service;
 mod turnover;

@@ -14,14 +14,14 @@ use super::MINUTE;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-async fn joined(builder: Builder) -> Node {
+pub(crate) async fn joined(builder: Builder) -> Node {
     let node = builder.start().await.unwrap();
     node.joined(MINUTE).await.unwrap();
     node
 }
 
 /// Returns the status, the header with the remaining time, and the body.
-async fn http(node: &Node, method: &str, path: &str, body: impl Into<Body>) -> (u16, Option<u64>, Vec<u8>) {
+pub(crate) async fn http(node: &Node, method: &str, path: &str, body: impl Into<Body>) -> (u16, Option<u64>, Vec<u8>) {
     let request = Request::builder().method(method).uri(path).body(body.into()).unwrap();
     let (head, body) = node.admin_service().oneshot(request).await.unwrap().into_parts();
     let remaining_ms = head.headers.get("rumormill-remaining-ms").map(|ms| ms.to_str().unwrap().parse().unwrap());

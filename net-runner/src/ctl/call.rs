@@ -115,8 +115,18 @@ impl<'a> Node<'a> {
                 | StatusCode::BAD_GATEWAY
                 | StatusCode::GATEWAY_TIMEOUT
         );
-        let was_done = if is_late { Done::Maybe } else { Done::Not };
+        // Error 22 is a conflict with the key's type or value.
+        let is_refused = serde_json::from_str::<Value>(&text).is_ok_and(|problem| problem["code"] == 22);
+        let was_done = if is_late && !is_refused { Done::Maybe } else { Done::Not };
         Err(Failure { why: problem(status, &text), was_done })
+    }
+
+    /// Posts an addition.
+    pub(super) async fn add(&self, path: &str, delta: impl Into<Vec<u8>>) -> Result<String, Failure> {
+        self.change(Method::POST, path, delta).await.map_err(|failure| match failure.was_done {
+            Done::Maybe => Failure { why: failure.why + ". It may have been counted: do not repeat it", ..failure },
+            Done::No | Done::Not => failure,
+        })
     }
 
     /// Fetches a path that may not exist.

@@ -3,6 +3,7 @@
 mod batch;
 mod call;
 mod catch_up;
+mod entries;
 mod export;
 mod failure;
 mod formats;
@@ -37,6 +38,7 @@ use tokio::runtime;
 use tokio::time::sleep;
 
 use call::{Node, POLL_INTERVAL};
+use entries::Target;
 use failure::{Done, Failure};
 use options::{Counters, Database, KeyKind, Options, What, ttl_parameter};
 pub use output::print;
@@ -104,7 +106,7 @@ pub fn main(args: &[OsString]) -> Result<(), String> {
 /// Runs `ctl` and prints any error to stderr. `args` starts with the command name.
 ///
 /// The exit code is 0 for success or yes, 1 for no (not found, not ready), 2 for wrong usage, 3 for a failure, and 4 if
-/// `counters add` may have been applied. Commands from version 0.1.0, except `get`, exit with 1 on any failure.
+/// `incr` or `counters add` may have been applied. Commands from version 0.1.0, except `get`, exit with 1 on any failure.
 #[must_use]
 pub fn exit_code(args: &[OsString]) -> ExitCode {
     let options = Options::try_parse_from(args).unwrap_or_else(|error| {
@@ -120,7 +122,7 @@ pub fn exit_code(args: &[OsString]) -> ExitCode {
     let Err(Failure { why, was_done }) = run(&options) else { return ExitCode::SUCCESS };
     // stderr may be closed.
     let _ = writeln!(io::stderr(), "error: {why}");
-    let adds = matches!(options.what, What::Counters { what: Some(Counters::Add { .. }) });
+    let adds = matches!(options.what, What::Incr { .. } | What::Counters { what: Some(Counters::Add { .. }) });
     match was_done {
         Done::Maybe if adds => ExitCode::from(MAYBE_COUNTED),
         Done::Not | Done::Maybe if options.what.tells_failures() => ExitCode::from(FAILED),
@@ -173,7 +175,9 @@ async fn leave(node: &Node<'_>, wait: Duration) -> Result<(String, bool), String
 /// The output to print, and whether the answer is positive.
 async fn ask(options: &Options) -> Result<(String, bool), Failure> {
     let node = Node::new(&options.node);
-    if let What::Get { key, of, .. } | What::Delete { key: Some(key), of, .. } = &options.what {
+    if let What::Get { key, of, selector, .. } | What::Delete { key: Some(key), of, selector, .. } = &options.what
+        && !selector.is_given()
+    {
         check_key(&node, key, *of).await?;
     }
     let (method, path, body) = match &options.what {
@@ -218,7 +222,24 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
             }
             (Method::GET, path + &page.query(), String::new())
         }
-        What::Get { key, of, raw } => {
+        What::Incr { key, delta, selector, ttl, database, members } => {
+            let (target, request) =
+                (Target { key, database: *database, selector }, (Method::POST, delta.clone().into()));
+            return Ok((target.edit(&node, request, *ttl, members.as_deref(), options.json).await?, true));
+        }
+        What::Get { key, of, raw, selector } if selector.is_given() => {
+            return Ok((Target { key, database: of.database, selector }.get(&node, *raw, options.json).await?, true));
+        }
+        What::Put { key, value, file, of, ttl, copies, selector, .. } if selector.is_given() => {
+            let value = file.as_deref().map_or_else(|| Ok(value.clone().unwrap_or_default().into()), read_file)?;
+            let (target, members) = (Target { key, database: of.database, selector }, copies.members.as_deref());
+            return Ok((target.edit(&node, (Method::PUT, value), *ttl, members, options.json).await?, true));
+        }
+        What::Delete { key: Some(key), of, copies, selector, .. } if selector.is_given() => {
+            let (target, members) = (Target { key, database: of.database, selector }, copies.members.as_deref());
+            return Ok((target.edit(&node, (Method::DELETE, Vec::new()), None, members, options.json).await?, true));
+        }
+        What::Get { key, of, raw, .. } => {
             if of.database.other().is_none() {
                 let (status, body) = node.fetch(&of.path(key)).await?;
                 // A conflict means that the key is binary, a hash or a set.
@@ -240,7 +261,7 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
             let path = many::key_path(key, database.number());
             return Ok((typed::set_ttl(&node, path, &change, members.as_deref(), options.json).await?, true));
         }
-        What::Put { key, value, file, kind, of, ttl, copies } => {
+        What::Put { key, value, file, kind, of, ttl, copies, .. } => {
             let ttl = ttl.map(ttl_parameter);
             let parameters = [("members", copies.members.as_deref()), ("ttl", ttl.as_deref())];
             let value = match file.as_deref().map(read_file).transpose()? {

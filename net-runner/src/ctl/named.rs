@@ -5,7 +5,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::call::Node;
-use super::failure::{Done, Failure};
+use super::failure::Failure;
 use super::many;
 use super::options::{Counters, Sets, ttl_parameter};
 use super::show::{cell, plain, row};
@@ -30,13 +30,7 @@ pub(super) async fn counters(node: &Node<'_>, what: Option<&Counters>, is_json: 
         Some(Counters::Get { name }) => Ok(node.find(&path(name)).await? + "\n"),
         Some(Counters::Add { name, delta, ttl }) => {
             let path = path(name) + &ttl.map_or_else(String::new, |ttl| format!("?ttl={}", ttl_parameter(ttl)));
-            let answer = node.change(Method::POST, &path, delta.to_string()).await.map_err(|failure| {
-                let why = match failure.was_done {
-                    Done::Maybe => format!("{}. It may have been counted: do not repeat it", failure.why),
-                    _ => failure.why,
-                };
-                Failure { why, ..failure }
-            })?;
+            let answer = node.add(&path, delta.to_string()).await?;
             let value = serde_json::from_str::<Value>(&answer).ok().filter(|_| !is_json);
             Ok(value.map_or(answer, |answer| plain(&answer["value"]) + "\n"))
         }

@@ -1,5 +1,6 @@
 //! The command line of `ctl`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::catch_up;
 /// Queries and changes a running node
 #[derive(Debug, Parser)]
 #[command(name = "rumormill-net ctl", bin_name = "rumormill-net ctl", version, max_term_width = 110)]
-#[command(mut_args = crate::environment::ignore_empty)]
+#[command(mut_args = crate::environment::ignore_empty, help_template = help_template())]
 pub(super) struct Options {
     /// HTTP address of the node, as in its --http option
     #[arg(
@@ -34,80 +35,28 @@ pub(super) struct Options {
     pub(super) what: What,
 }
 
+/// The first command of each group in [`What`], and the group's heading.
+const GROUPS: [(&str, &str); 5] = [
+    ("get", "Commands for keys (strings, counters, hashes, sets and sorted sets, shared with Redis clients)"),
+    ("counters", "Commands for named counters and sets (separate from the keys)"),
+    ("health", "Commands for the cluster"),
+    ("export", "Commands for backups and inspection"),
+    ("set", "Commands of the Maelstrom interface"),
+];
+
+/// The layout of `--help`. Clap cannot group commands, so the headings are inserted into its list.
+fn help_template() -> String {
+    let commands = What::augment_subcommands(clap::Command::new("ctl")).disable_help_subcommand(true);
+    let list = format!("\n{}", commands.max_term_width(110).help_template("{subcommands}").render_help());
+    let list = GROUPS.iter().fold(list, |list, (first, heading)| {
+        list.replacen(&format!("\n  {first} "), &format!("\n\n{heading}:\n  {first} "), 1)
+    });
+    format!("{{about}}\n\n{{usage-heading}} {{usage}}{list}\nOptions:\n{{options}}")
+}
+
 #[derive(Debug, Subcommand)]
 pub(super) enum What {
-    /// Shows whether the node is healthy, and if not, why
-    Health,
-    /// Shows whether the node is ready for clients: it has caught up and accepts writes
-    Ready {
-        /// Waits up to this long, even for a node that is still starting
-        #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
-        wait: Duration,
-    },
-    /// Shows the members, and whether each is in sync with this node
-    Members,
-    /// Shows the connections to other nodes
-    Links,
-    /// Adds a node to the cluster
-    Join {
-        /// The node's name, and its address unless it dials by itself
-        #[arg(value_name = "NAME[@HOST[:PORT]]")]
-        member: String,
-    },
-    /// Removes a node that is permanently gone. Data that only that node stores is lost
-    Remove {
-        /// The node's name
-        name: String,
-    },
-    /// Makes the node hand over its data and leave the cluster
-    Leave {
-        /// Waits up to this long until it has left
-        #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
-        wait: Duration,
-    },
-    /// Shows the values of the unnamed set
-    Set(Page),
-    /// Adds a value to the unnamed set
-    Add {
-        /// An integer or a string
-        #[arg(allow_negative_numbers = true)]
-        value: String,
-        #[command(flatten)]
-        kind: Kind,
-    },
-    /// Shows the unnamed counter, or adds to it
-    Counter {
-        /// The amount to add
-        #[arg(allow_negative_numbers = true)]
-        delta: Option<i64>,
-    },
-    /// Lists the named counters, or operates on one
-    Counters {
-        #[command(subcommand)]
-        what: Option<Counters>,
-    },
-    /// Lists the named sets, or operates on one
-    Sets {
-        #[command(subcommand)]
-        what: Option<Sets>,
-    },
-    /// Lists keys and their values
-    Keys {
-        /// Only keys with this prefix
-        #[arg(allow_negative_numbers = true)]
-        prefix: Option<String>,
-        /// Omits the values
-        #[arg(long)]
-        keys_only: bool,
-        /// Shows only the number of keys
-        #[arg(long, conflicts_with_all = ["keys_only", "from", "limit"])]
-        count: bool,
-        #[command(flatten)]
-        page: Page,
-        #[command(flatten)]
-        database: Database,
-    },
-    /// Shows the value of a key
+    /// Shows the value of a key of any type, or one field, element or score. Exit code 1 if it does not exist
     Get {
         /// The key
         #[arg(allow_negative_numbers = true)]
@@ -116,26 +65,66 @@ pub(super) enum What {
         #[arg(long, conflicts_with = "json")]
         raw: bool,
         #[command(flatten)]
+        selector: Selector,
+        #[command(flatten)]
         of: KeyKind,
     },
-    /// Writes a value under a key
+    /// Writes a string, a field of a hash, an element of a set or a score of a sorted set
     Put {
         /// The key
         #[arg(allow_negative_numbers = true)]
         key: String,
-        /// An integer or a string
-        #[arg(allow_negative_numbers = true, required_unless_present = "file")]
+        /// An integer or a string, or the score with --score-of
+        #[arg(allow_negative_numbers = true, required_unless_present_any = ["file", "element"], conflicts_with = "element")]
         value: Option<String>,
         /// Uses the contents of a file as the value, which may be binary. `-` is standard input
         #[arg(long, value_name = "FILE", conflicts_with = "value")]
         file: Option<PathBuf>,
         #[command(flatten)]
+        selector: Selector,
+        #[command(flatten)]
         kind: Kind,
         #[command(flatten)]
         of: KeyKind,
-        /// Expires the key after this time, such as 30s, 250ms or 1h, unless it is written again
+        /// Expires the key after this time, such as 30s, 250ms or 1h, unless it is written again. With a field,
+        /// element or score, it applies only if the key has no TTL
         #[arg(long, value_name = "DURATION", conflicts_with = "integer_key", value_parser = parse_duration)]
         ttl: Option<Duration>,
+        #[command(flatten)]
+        copies: Copies,
+    },
+    /// Adds to a counter, field or score and shows the sum. After exit code 4 it may have been applied, so do not repeat it
+    #[command(mut_arg("element", |arg| arg.hide(true)))]
+    Incr {
+        /// The key
+        #[arg(allow_negative_numbers = true)]
+        key: String,
+        /// The amount to add: an integer, or any number with --score-of
+        #[arg(allow_negative_numbers = true, default_value = "1")]
+        delta: String,
+        #[command(flatten)]
+        selector: Selector,
+        /// Expires the key after this time, such as 60s, unless it already has a TTL
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        database: Database,
+        /// Waits until this many members, or a `majority`, store the write
+        #[arg(long, value_name = "N")]
+        members: Option<String>,
+    },
+    /// Deletes a key, or one field, element or score
+    Delete {
+        /// The key
+        #[arg(allow_negative_numbers = true, required_unless_present = "prefix")]
+        key: Option<String>,
+        /// Deletes all keys with this prefix instead. It must end in /
+        #[arg(long, conflicts_with_all = ["key", "integer_key", "members", "Selector"])]
+        prefix: Option<String>,
+        #[command(flatten)]
+        selector: Selector,
+        #[command(flatten)]
+        of: KeyKind,
         #[command(flatten)]
         copies: Copies,
     },
@@ -172,18 +161,21 @@ pub(super) enum What {
         #[command(flatten)]
         database: Database,
     },
-    /// Deletes a key
-    Delete {
-        /// The key
-        #[arg(allow_negative_numbers = true, required_unless_present = "prefix")]
-        key: Option<String>,
-        /// Deletes all keys with this prefix instead. It must end in /
-        #[arg(long, conflicts_with_all = ["key", "integer_key", "members"])]
+    /// Lists keys and their values
+    Keys {
+        /// Only keys with this prefix
+        #[arg(allow_negative_numbers = true)]
         prefix: Option<String>,
+        /// Omits the values
+        #[arg(long)]
+        keys_only: bool,
+        /// Shows only the number of keys
+        #[arg(long, conflicts_with_all = ["keys_only", "from", "limit"])]
+        count: bool,
         #[command(flatten)]
-        of: KeyKind,
+        page: Page,
         #[command(flatten)]
-        copies: Copies,
+        database: Database,
     },
     /// Prints keys and their values, and then each change, as JSON lines
     Watch {
@@ -195,6 +187,45 @@ pub(super) enum What {
         prefix: Option<String>,
         #[command(flatten)]
         database: Database,
+    },
+    /// Lists the named counters, or operates on one
+    Counters {
+        #[command(subcommand)]
+        what: Option<Counters>,
+    },
+    /// Lists the named sets, or operates on one
+    Sets {
+        #[command(subcommand)]
+        what: Option<Sets>,
+    },
+    /// Shows whether the node is healthy, and if not, why
+    Health,
+    /// Shows whether the node is ready for clients: it has caught up and accepts writes
+    Ready {
+        /// Waits up to this long, even for a node that is still starting
+        #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
+        wait: Duration,
+    },
+    /// Shows the members, and whether each is in sync with this node
+    Members,
+    /// Shows the connections to other nodes
+    Links,
+    /// Adds a node to the cluster
+    Join {
+        /// The node's name, and its address unless it dials by itself
+        #[arg(value_name = "NAME[@HOST[:PORT]]")]
+        member: String,
+    },
+    /// Removes a node that is permanently gone. Data that only that node stores is lost
+    Remove {
+        /// The node's name
+        name: String,
+    },
+    /// Makes the node hand over its data and leave the cluster
+    Leave {
+        /// Waits up to this long until it has left
+        #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
+        wait: Duration,
     },
     /// Prints all data as JSON lines, for a backup
     Export(catch_up::Wait),
@@ -212,8 +243,6 @@ pub(super) enum What {
         #[arg(long, value_name = "URL", conflicts_with = "no_verify")]
         from: Option<String>,
     },
-    /// Prints all events until interrupted
-    Changes,
     /// Shows what takes the store's memory, by kind and by prefix
     Usage {
         /// Only names with this prefix, grouped by their next part
@@ -226,6 +255,24 @@ pub(super) enum What {
     Stats,
     /// Shows the node's effective options and their sources
     Options,
+    /// Prints all events until interrupted
+    Changes,
+    /// Shows the values of the unnamed set
+    Set(Page),
+    /// Adds a value to the unnamed set
+    Add {
+        /// An integer or a string
+        #[arg(allow_negative_numbers = true)]
+        value: String,
+        #[command(flatten)]
+        kind: Kind,
+    },
+    /// Shows the unnamed counter, or adds to it
+    Counter {
+        /// The amount to add
+        #[arg(allow_negative_numbers = true)]
+        delta: Option<i64>,
+    },
     /// Sends requests of the line protocol (docs/reference/maelstrom.md) from standard input, and prints the replies
     Lines,
 }
@@ -269,10 +316,30 @@ pub(super) struct Copies {
     pub(super) members: Option<String>,
 }
 
+#[derive(Clone, Debug, clap::Args)]
+#[group(multiple = false)]
+pub(super) struct Selector {
+    /// Selects this field of a hash
+    #[arg(long, value_name = "NAME", allow_negative_numbers = true)]
+    pub(super) field: Option<OsString>,
+    /// Selects this element of a set
+    #[arg(long, value_name = "NAME", allow_negative_numbers = true)]
+    pub(super) element: Option<OsString>,
+    /// Selects the score of this element of a sorted set
+    #[arg(long, value_name = "NAME", allow_negative_numbers = true)]
+    pub(super) score_of: Option<OsString>,
+}
+
+impl Selector {
+    pub(super) fn is_given(&self) -> bool {
+        self.field.is_some() || self.element.is_some() || self.score_of.is_some()
+    }
+}
+
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct KeyKind {
     /// Treats the key as an integer. Programs can write such keys
-    #[arg(long, conflicts_with = "db")]
+    #[arg(long, conflicts_with_all = ["db", "Selector"])]
     pub(super) integer_key: bool,
     #[command(flatten)]
     pub(super) database: Database,
@@ -328,6 +395,7 @@ impl What {
     pub(super) fn tells_failures(&self) -> bool {
         match self {
             Self::Get { .. }
+            | Self::Incr { .. }
             | Self::Expire { .. }
             | Self::Persist { .. }
             | Self::Ttl { .. }

@@ -43,6 +43,7 @@ pub(super) fn text(what: &What, answer: &Value) -> String {
         | What::Counters { .. }
         | What::Sets { .. }
         | What::Put { .. }
+        | What::Incr { .. }
         | What::Expire { .. }
         | What::Persist { .. }
         | What::Ttl { .. }

@@ -18,7 +18,7 @@ pub(super) fn is_binary(value: &[u8]) -> bool {
     !str::from_utf8(value).is_ok_and(|text| !text.starts_with('\u{fdd0}') && !text.contains(is_control))
 }
 
-/// `ctl get` for a key of any type. With `is_raw`, a string is printed here, because it need not be text.
+/// `ctl get` for a key of any type.
 pub(super) async fn get(
     node: &Node<'_>,
     key: &str,
@@ -41,16 +41,20 @@ pub(super) async fn get(
             entries.iter().map(line).collect()
         });
     }
-    let value = found(status, body)?;
+    string(key, &found(status, body)?, is_raw, is_json)
+}
+
+/// Formats a string. With `is_raw`, it is printed here, because it need not be text.
+pub(super) fn string(key: &str, value: &[u8], is_raw: bool, is_json: bool) -> Result<String, Failure> {
     if is_raw && !io::stdout().is_terminal() {
-        return match io::stdout().write_all(&value).and_then(|()| io::stdout().flush()) {
+        return match io::stdout().write_all(value).and_then(|()| io::stdout().flush()) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(format!("standard output: {error}").into()),
             _ => Ok(String::new()),
         };
     }
-    let entry = match str::from_utf8(&value) {
+    let entry = match str::from_utf8(value) {
         Ok(text) => json!({"key": key, "value": text}),
-        Err(_) => json!({"key": key, "value_base64": BASE64_STANDARD.encode(&value)}),
+        Err(_) => json!({"key": key, "value_base64": BASE64_STANDARD.encode(value)}),
     };
     Ok(if is_json { entry.to_string() } else { field(&entry, "value").unwrap_or_default() } + "\n")
 }

@@ -5,6 +5,7 @@ mod access;
 mod adversary;
 mod backup;
 mod configuration;
+mod data_model;
 mod demo;
 mod discovery;
 mod keys;

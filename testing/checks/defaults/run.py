@@ -34,8 +34,8 @@ def help_of(*command):
     )
     if done.returncode:
         sys.exit(f"{' '.join(command)} --help: {done.stderr}")
-    commands = re.search(r"^Commands:\n(.*?)^\S", done.stdout, re.S | re.M)
-    names = re.findall(r"^  (\w+)  ", commands[1], re.M) if commands else []
+    commands = re.findall(r"^Commands[^\n]*:\n(.*?)(?=^\S)", done.stdout, re.S | re.M)
+    names = re.findall(r"^  (\w+)  ", "".join(commands), re.M)
     return done.stdout + "".join(help_of(*command, name) for name in names if name != "help")
 
 

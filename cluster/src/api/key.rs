@@ -1,0 +1,348 @@
+//! Typed keys, as Redis and HTTP clients see them.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Debug, Formatter};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rumormill_core::Receipt;
+use rumormill_core::storage::Heap;
+use rumormill_core::typed::{self, Found, Kind, TypeError, parse_integer};
+use tokio::sync::Notify;
+
+use super::watch::{Source, Watch};
+use super::write::{PendingWrite, ttl_ms};
+use crate::clock::deadline_after;
+use crate::error::Error;
+use crate::handle::Handle;
+use crate::keyspace::Subscription;
+use crate::replica::{Edit, Op, Outcome};
+use crate::supervisor::Supervisor;
+
+/// The pause of a watch after the node has not answered.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A string, counter, hash, set or sorted set: the same key that Redis clients, `/keys` and `ctl` use.
+///
+/// The first write creates the key and decides its type. Methods for another type then fail with [`Error::WrongType`],
+/// except [`set`](Self::set) and [`delete`](Self::delete). A hash or set exists only while it has entries. Names, fields,
+/// members and values are bytes. Reads are local, and see every write that has completed on this node.
+///
+/// Concurrent increments all count, and concurrent changes of different fields or members all apply. Deleting or
+/// setting the key discards concurrent changes; a [`Counter`](crate::Counter) and a [`Set`](crate::Set) keep them.
+///
+/// Most writes need [feature level](crate::Builder::feature_level) 1, and [`increment_field`](Self::increment_field)
+/// and sorted sets level 2. A cluster without older members reaches both by itself.
+///
+/// ```
+/// # use std::time::Duration;
+/// # async fn example(node: rumormill_cluster::Node) -> Result<(), rumormill_cluster::Error> {
+/// let attempts = node.key("logins/alice").with_ttl(Duration::from_secs(60));
+/// if attempts.increment(1).await? > 5 {
+///     println!("too many attempts; retry in {:?}", attempts.ttl().await?);
+/// }
+///
+/// let user = node.key("users/alice");
+/// user.set_field("city", "Lisbon").await?;
+/// assert_eq!(user.field("city").await?.as_deref(), Some(&b"Lisbon"[..]));
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Key {
+    node: Arc<Supervisor>,
+    key: typed::Key<'static>,
+    ttl_ms: Option<u64>,
+}
+
+/// The whole value of a [`Key`].
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum Value {
+    /// A string, or a counter as decimal digits.
+    String(Vec<u8>),
+    /// The fields of a hash with their values.
+    Hash(BTreeMap<Vec<u8>, Vec<u8>>),
+    /// The members of a set.
+    Set(BTreeSet<Vec<u8>>),
+    /// The members of a sorted set with their scores, ordered by score and then by name.
+    SortedSet(Vec<(Vec<u8>, f64)>),
+}
+
+impl Value {
+    fn of(found: &Found<'_, '_, Heap>) -> Self {
+        let fields = || found.fields_bytes().into_iter().map(|field| field.map(Cow::into_owned));
+        match found.kind() {
+            Kind::Hash => Self::Hash(fields().map(Into::into).collect()),
+            Kind::Set => Self::Set(fields().map(|[name, _]| name).collect()),
+            Kind::SortedSet => {
+                let scores = found.scores().into_iter().map(|(name, score)| (name.to_bytes().into_owned(), score));
+                let mut scores: Vec<_> = scores.collect();
+                scores.sort_unstable_by(|one, other| one.1.total_cmp(&other.1).then_with(|| one.0.cmp(&other.0)));
+                Self::SortedSet(scores)
+            }
+            _ => Self::String(found.string_bytes().unwrap_or_default().into_owned()),
+        }
+    }
+}
+
+/// Reads a key in the replica task. Returns `None` if the key does not exist.
+async fn read<T: Send + 'static>(
+    handle: &Handle,
+    key: &typed::Key<'static>,
+    read: impl FnOnce(&Found<'_, '_, Heap>) -> T + Send + 'static,
+) -> Result<Option<T>, Error> {
+    let key = key.clone();
+    let found = handle.read(move |member, now| member.keys(now).get(&key).map(|found| read(&found))).await;
+    found.map_err(|_| if handle.status().has_stopped() { handle.status().stop_error() } else { Error::Busy })
+}
+
+fn bytes(name: impl AsRef<[u8]>) -> Vec<u8> {
+    name.as_ref().to_vec()
+}
+
+fn sum(receipt: &Receipt) -> i64 {
+    Outcome::of(receipt).sum()
+}
+
+fn is_resized(receipt: &Receipt) -> bool {
+    Outcome::of(receipt).is_resized()
+}
+
+/// Keys of any type.
+impl Key {
+    pub(super) fn new(node: &Arc<Supervisor>, key: typed::Key<'static>) -> Self {
+        Self { node: Arc::clone(node), key, ttl_ms: None }
+    }
+
+    /// Makes the writes of this handle give the key a TTL. [`set`](Self::set) starts the TTL again. Writes that
+    /// increment, or set a field, member or score, apply it only if the key has none, so they do not extend it.
+    #[must_use]
+    pub fn with_ttl(self, ttl: Duration) -> Self {
+        Self { ttl_ms: Some(ttl_ms(ttl)), ..self }
+    }
+
+    /// The whole value, or `None` if the key does not exist. The node pauses other requests while it copies the value.
+    ///
+    /// # Errors
+    /// The node has stopped, or [does not answer](Error::Busy). This applies to all reads.
+    pub async fn value(&self) -> Result<Option<Value>, Error> {
+        self.node.handle().touch(self.key.as_str());
+        read(self.node.handle(), &self.key, Value::of).await
+    }
+
+    /// Reports the current [`value`](Self::value), and then each new one. It starts once the node has joined.
+    #[must_use]
+    pub fn watch(&self) -> Watch<Option<Value>> {
+        let handle = self.node.handle().clone();
+        let changed = handle.index().watch_key(&self.key);
+        Watch::new(Values { handle, key: self.key.clone(), changed, reported: None })
+    }
+
+    /// The time until the key expires. `None` if it has no TTL or does not exist.
+    ///
+    /// # Errors
+    /// See [`value`](Self::value).
+    pub async fn ttl(&self) -> Result<Option<Duration>, Error> {
+        let ttl = read(self.node.handle(), &self.key, |found| found.remaining_ms().map(Duration::from_millis));
+        Ok(ttl.await?.flatten())
+    }
+
+    /// Replaces the TTL, and returns whether the key exists on this node (`PEXPIRE`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn expire(&self, ttl: Duration) -> PendingWrite<bool> {
+        self.set_ttl(Some(ttl_ms(ttl)))
+    }
+
+    /// Removes the TTL, and returns whether the key exists on this node (`PERSIST`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn persist(&self) -> PendingWrite<bool> {
+        self.set_ttl(None)
+    }
+
+    /// Deletes the key (`DEL`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn delete(&self) -> PendingWrite {
+        PendingWrite::submit(self.node.handle(), Op::Remove { key: self.key.clone() })
+    }
+
+    fn set_ttl(&self, ttl_ms: Option<u64>) -> PendingWrite<bool> {
+        let op = Op::Expire { key: self.key.clone(), ttl_ms };
+        PendingWrite::returning(self.node.handle(), op, |receipt| receipt.stamp_us > 0)
+    }
+
+    fn edit<T>(&self, edit: Edit, output: fn(&Receipt) -> T) -> PendingWrite<T> {
+        let op = Op::Edit { key: self.key.clone(), edit, ttl_ms: self.ttl_ms };
+        PendingWrite::returning(self.node.handle(), op, output)
+    }
+
+    /// Reads a part of a key that must have this type.
+    async fn part<T: Send + 'static>(
+        &self,
+        kind: Kind,
+        part: impl FnOnce(&Found<'_, '_, Heap>) -> Option<T> + Send + 'static,
+    ) -> Result<Option<T>, Error> {
+        self.node.handle().touch(self.key.as_str());
+        let found = read(self.node.handle(), &self.key, move |found| (found.kind() == kind).then(|| part(found)));
+        found.await?.unwrap_or(Some(None)).ok_or_else(|| Error::of_type(TypeError::WrongType))
+    }
+}
+
+/// Strings and counters. A counter is a string that is an integer.
+impl Key {
+    /// The string (`GET`).
+    ///
+    /// # Errors
+    /// [`Error::WrongType`] if the key is not a string.
+    pub async fn get(&self) -> Result<Option<Vec<u8>>, Error> {
+        self.part(Kind::String, |found| found.string_bytes().map(Cow::into_owned)).await
+    }
+
+    /// The counter, or 0 if the key does not exist.
+    ///
+    /// # Errors
+    /// [`Error::WrongType`] if the key is not a 64-bit integer.
+    pub async fn count(&self) -> Result<i64, Error> {
+        let count = self.get().await?.map_or(Some(0), |digits| parse_integer(&digits));
+        count.ok_or_else(|| Error::of_type(TypeError::NotAnInteger))
+    }
+
+    /// Replaces a key of any type, and its TTL, with a string (`SET`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn set(&self, value: impl AsRef<[u8]>) -> PendingWrite {
+        let op = Op::Set { key: self.key.clone(), value: bytes(value), ttl_ms: self.ttl_ms };
+        PendingWrite::submit(self.node.handle(), op)
+    }
+
+    /// Adds to the counter, and returns the sum known to this node (`INCRBY`). After an error, retry an increment only
+    /// if [`Error::nothing_changed`] is true.
+    #[must_use = "await it, or `detach` it"]
+    pub fn increment(&self, delta: i64) -> PendingWrite<i64> {
+        self.edit(Edit::Increment { delta }, sum)
+    }
+}
+
+/// Hashes.
+impl Key {
+    /// The value of a field (`HGET`).
+    ///
+    /// # Errors
+    /// [`Error::WrongType`] if the key is not a hash.
+    pub async fn field(&self, field: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
+        let name = bytes(field);
+        self.part(Kind::Hash, move |found| found.field_bytes(&name).map(Cow::into_owned)).await
+    }
+
+    /// Writes a field, and returns whether it is new (`HSET`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn set_field(&self, field: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> PendingWrite<bool> {
+        self.edit(Edit::SetField { name: bytes(field), value: bytes(value) }, is_resized)
+    }
+
+    /// Adds to a field, and returns the sum known to this node (`HINCRBY`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn increment_field(&self, field: impl AsRef<[u8]>, delta: i64) -> PendingWrite<i64> {
+        self.edit(Edit::IncrementField { name: bytes(field), delta }, sum)
+    }
+
+    /// Removes a field, and returns whether it existed (`HDEL`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn remove_field(&self, field: impl AsRef<[u8]>) -> PendingWrite<bool> {
+        self.edit(Edit::Remove { kind: Kind::Hash, name: bytes(field) }, is_resized)
+    }
+}
+
+/// Sets.
+impl Key {
+    /// Whether the set has this member (`SISMEMBER`).
+    ///
+    /// # Errors
+    /// [`Error::WrongType`] if the key is not a set.
+    pub async fn contains(&self, member: impl AsRef<[u8]>) -> Result<bool, Error> {
+        let name = bytes(member);
+        Ok(self.part(Kind::Set, move |found| Some(found.contains(&name))).await? == Some(true))
+    }
+
+    /// Adds a member, and returns whether it is new (`SADD`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn insert(&self, member: impl AsRef<[u8]>) -> PendingWrite<bool> {
+        self.edit(Edit::AddMember { name: bytes(member) }, is_resized)
+    }
+
+    /// Removes a member, and returns whether it existed (`SREM`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn remove(&self, member: impl AsRef<[u8]>) -> PendingWrite<bool> {
+        self.edit(Edit::Remove { kind: Kind::Set, name: bytes(member) }, is_resized)
+    }
+}
+
+/// Sorted sets. A write that would make a score NaN fails with [`Error::Options`].
+impl Key {
+    /// The score of a member (`ZSCORE`).
+    ///
+    /// # Errors
+    /// [`Error::WrongType`] if the key is not a sorted set.
+    pub async fn score(&self, member: impl AsRef<[u8]>) -> Result<Option<f64>, Error> {
+        let name = bytes(member);
+        self.part(Kind::SortedSet, move |found| found.score(&name)).await
+    }
+
+    /// Writes the score of a member, and returns whether the member is new (`ZADD`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn set_score(&self, member: impl AsRef<[u8]>, score: f64) -> PendingWrite<bool> {
+        self.edit(Edit::SetScore { name: bytes(member), score }, is_resized)
+    }
+
+    /// Adds to the score of a member, and returns the sum known to this node (`ZINCRBY`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn increment_score(&self, member: impl AsRef<[u8]>, delta: f64) -> PendingWrite<f64> {
+        self.edit(Edit::IncrementScore { name: bytes(member), delta }, |receipt| Outcome::of(receipt).score())
+    }
+
+    /// Removes a member with its score, and returns whether it existed (`ZREM`).
+    #[must_use = "await it, or `detach` it"]
+    pub fn remove_score(&self, member: impl AsRef<[u8]>) -> PendingWrite<bool> {
+        self.edit(Edit::Remove { kind: Kind::SortedSet, name: bytes(member) }, is_resized)
+    }
+}
+
+impl Debug for Key {
+    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
+        let name = self.key.name().to_bytes().escape_ascii().to_string();
+        to.debug_struct("Key").field("database", &self.key.database()).field("name", &name).finish_non_exhaustive()
+    }
+}
+
+struct Values {
+    handle: Handle,
+    key: typed::Key<'static>,
+    changed: Subscription<Notify>,
+    reported: Option<Option<Value>>,
+}
+
+impl Source<Option<Value>> for Values {
+    async fn next(&mut self) -> Result<Option<Value>, Error> {
+        loop {
+            if self.reported.is_none() {
+                self.handle.status().clone().wait_until_joined().await?;
+            } else {
+                tokio::select! {
+                    biased;
+                    () = self.changed.notified() => {}
+                    _ = self.handle.status().stopped() => return Err(self.handle.status().stop_error()),
+                }
+            }
+            match read(&self.handle, &self.key, Value::of).await {
+                Ok(value) if self.reported.as_ref() == Some(&value) => {}
+                Ok(value) => return Ok(self.reported.insert(value).clone()),
+                Err(Error::Busy) => {
+                    // The node is overloaded or about to stop. Read again unless it stops.
+                    self.handle.until(deadline_after(RETRY_INTERVAL), self.handle.status().stopped()).await;
+                    self.changed.notify_one();
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Requests within a key: increments, and single fields, set members and scores.
+
+use std::borrow::Cow;
+
+use axum::http::{Method, StatusCode, Uri};
+use percent_encoding::percent_decode_str;
+use rumormill_core::typed::{Key, Kind, parse_integer};
+use serde_json::json;
+
+use super::problem::Problem;
+use super::request::{body_bytes, required_copies, ttl_ms};
+use super::response::{confirmed, json, stored};
+use super::{App, Reply, Request, RequestBody};
+use crate::handle::Access;
+use crate::keyspace::json::score;
+use crate::keyspace::type_name;
+use crate::replica::{Edit, Op, OpError, Outcome};
+
+/// The parameters that select one entry of a key, and the type that each implies.
+const SELECTORS: [(&str, Kind); 3] = [("field", Kind::Hash), ("element", Kind::Set), ("score_of", Kind::SortedSet)];
+
+/// The type of a key, and the name of one of its entries.
+pub(super) type Selector = (Kind, Vec<u8>);
+
+/// Finds the selector in a query. Unlike other parameters, its value need not be UTF-8.
+pub(super) fn selector(uri: &Uri) -> Result<Option<Selector>, Problem> {
+    let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).collect::<Vec<u8>>();
+    let mut selectors = uri.query().into_iter().flat_map(|query| query.split('&')).filter_map(|pair| {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let name = decode(name);
+        SELECTORS.iter().find(|(known, _)| known.as_bytes() == name).map(|(_, kind)| (*kind, decode(value)))
+    });
+    match (selectors.next(), selectors.next()) {
+        (selector, None) => Ok(selector),
+        _ => Err(Problem::bad("a request may have only one field, element or score_of")),
+    }
+}
+
+/// `GET` with a selector: the value of a field, the score of a member, or nothing for a member of a set.
+pub(super) async fn get(app: &App, key: Key<'static>, (kind, name): Selector) -> Reply {
+    app.handle.admit(Access::Read)?;
+    app.handle.touch(key.as_str());
+    let found = app.handle.read(move |member, now| {
+        let found = member.keys(now).get(&key).ok_or_else(Problem::key_not_found)?;
+        if found.kind() != kind {
+            let (actual, expected) = (type_name(found.kind()), type_name(kind));
+            return Err(Problem::wrong_type(format!("the key is a {actual}, not a {expected}")));
+        }
+        let value = found.field_bytes(&name).map(Cow::into_owned);
+        let value = value.ok_or_else(|| Problem::coded(20, "the key has no such field or member"))?;
+        Ok((value, found.remaining_ms()))
+    });
+    let (value, remaining_ms) = found.await??;
+    Ok(stored(value, remaining_ms))
+}
+
+fn edit_of(method: &Method, selector: Option<Selector>, body: Vec<u8>) -> Result<Edit, Problem> {
+    let delta = || {
+        parse_integer(body.trim_ascii())
+            .ok_or_else(|| Problem::bad("the body must be the 64-bit integer to add, such as 1"))
+    };
+    let number = || {
+        let number = String::from_utf8_lossy(&body).trim().parse().ok().filter(|number: &f64| !number.is_nan());
+        number.ok_or_else(|| Problem::bad("the body must be a number, such as 1.5"))
+    };
+    let Some((kind, name)) = selector else { return Ok(Edit::Increment { delta: delta()? }) };
+    Ok(match (method, kind) {
+        (&Method::DELETE, _) => Edit::Remove { kind, name },
+        (&Method::PUT, Kind::Hash) => Edit::SetField { name, value: body },
+        (&Method::PUT, Kind::SortedSet) => Edit::SetScore { name, score: number()? },
+        (&Method::PUT, _) if body.is_empty() => Edit::AddMember { name },
+        (&Method::PUT, _) => return Err(Problem::bad("an element of a set has no value, so the body must be empty")),
+        (_, Kind::Hash) => Edit::IncrementField { name, delta: delta()? },
+        (_, _) => Edit::IncrementScore { name, delta: number()? },
+    })
+}
+
+/// `POST`, and `PUT` or `DELETE` with a selector.
+pub(super) async fn edit(
+    app: &App,
+    key: Key<'static>,
+    selector: Option<Selector>,
+    [ttl, members]: [Option<&str>; 2],
+    request: Request<impl RequestBody>,
+) -> Reply {
+    let (ttl_ms, copies, method) =
+        (ttl.map(ttl_ms).transpose()?, required_copies(app, members)?, request.method().clone());
+    let edit = edit_of(&method, selector, body_bytes(app, request).await?)?;
+    let is_score = matches!(edit, Edit::IncrementScore { .. });
+    let committed = app.handle.execute(Op::Edit { key, edit, ttl_ms }).await;
+    let receipt = committed.map_err(|error| match error {
+        OpError::TooLong { .. } => Problem { status: StatusCode::PAYLOAD_TOO_LARGE, ..error.into() },
+        _ if method == Method::POST => Problem::of_addition(error),
+        _ => error.into(),
+    })?;
+    let outcome = Outcome::of(&receipt);
+    let mut answer = match method {
+        Method::POST if is_score => json!({"value": score(outcome.score())}),
+        Method::POST => json!({"value": outcome.sum()}),
+        Method::PUT => json!({"added": outcome.is_resized()}),
+        _ => json!({"removed": outcome.is_resized()}),
+    };
+    if let Some(required) = copies {
+        answer["members"] = confirmed(app, receipt, required, method != Method::POST).await?.into();
+    }
+    Ok(json(&answer))
+}

@@ -1,0 +1,126 @@
+//! Typed keys through the library and the HTTP API: results, errors, TTLs and limits.
+
+use std::time::Duration;
+
+use rumormill_cluster::test_util::Network;
+use rumormill_cluster::{Error, Value};
+use tokio::time::sleep;
+
+use super::MINUTE;
+use super::typed::{http, joined};
+
+#[tokio::test(start_paused = true)]
+async fn increments_on_both_sides_of_a_partition_add_up_and_expire_with_the_first_ttl() {
+    let network = Network::new();
+    let (a, b) = (joined(network.builder("a")).await, joined(network.builder("b")).await);
+    let (here, there) = (a.key("hits").with_ttl(MINUTE), b.key("hits").with_ttl(MINUTE));
+    let mut watch = here.watch();
+    // The cluster is new, so this also shows that an edit waits for the feature level.
+    assert_eq!(there.increment(1).copies(2).await.unwrap(), 1);
+    network.cut_off(&b);
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!((here.increment(2).await.unwrap(), there.increment(4).await.unwrap()), (3, 5));
+    let (status, _, problem) = http(&a, "POST", "/keys/hits?members=2", "8").await;
+    assert!(status == 409 && String::from_utf8(problem).unwrap().contains("maybe-counted"));
+    network.heal(&b);
+    network.settled().await;
+    assert_eq!(there.count().await.unwrap(), 15);
+    assert!(here.ttl().await.unwrap().unwrap() <= Duration::from_secs(46));
+    assert_eq!(watch.next().await.unwrap(), Some(Value::String(b"15".into())));
+    assert_eq!(watch.next().await.unwrap(), None);
+    assert!(a.stop().await.is_ok() && watch.next().await.is_err());
+    assert!(matches!(here.get().await, Err(Error::Stopped)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_library_returns_results_and_type_errors() {
+    let node = joined(Network::new().builder("a")).await;
+    let map = node.map::<String>("m");
+    let (hash, board) = (map.key("hash"), node.key(b"\xff"));
+    assert!(hash.set_field(b"\xff", b"\0").await.unwrap() && !hash.set_field(b"\xff", b"\xfe").await.unwrap());
+    assert_eq!(http(&node, "GET", "/keys/m/hash?field=%FF", "").await.2, b"\xfe");
+    assert_eq!(hash.value().await.unwrap(), Some(Value::Hash([(vec![0xff], vec![0xfe])].into())));
+    assert_eq!((map.len(), map.keys().map(Result::unwrap).collect::<Vec<_>>()), (1, vec!["hash".into()]));
+    assert!(map.get("hash").unwrap_err().to_string().contains("Map::key"));
+    for error in [
+        hash.get().await.unwrap_err(),
+        hash.increment(1).await.unwrap_err(),
+        hash.remove("a").await.unwrap_err(),
+        hash.increment_field(b"\xff", 1).await.unwrap_err(),
+    ] {
+        assert!(matches!(error, Error::WrongType(_)) && error.nothing_changed(), "{error}");
+    }
+    for (member, score) in [("c", -0.5), ("b", f64::INFINITY), ("a", -0.5)] {
+        assert_eq!(board.increment_score(member, score).await.unwrap(), score);
+    }
+    assert!(
+        board.set_score("a", f64::NAN).await.is_err() && board.increment_score("b", f64::NEG_INFINITY).await.is_err()
+    );
+    let ranking = vec![("a".into(), -0.5), ("c".into(), -0.5), ("b".into(), f64::INFINITY)];
+    assert_eq!(board.value().await.unwrap(), Some(Value::SortedSet(ranking)));
+    assert!(matches!(hash.set_field("a", vec![0; 65_537]).await, Err(Error::TooLong { max_bytes: 65_536, .. })));
+    assert!(matches!(node.key("set").insert(vec![0; 16_385]).await, Err(Error::TooLong { max_bytes: 16_384, .. })));
+    assert!(node.key_in(16, "a").is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn http_edits_report_their_outcome_and_reject_bad_requests() {
+    let node = joined(Network::new().builder("a")).await;
+    for (method, path, body, status, part) in [
+        ("PUT", "h?field=a+b", "text", 200, r#"{"added":true}"#),
+        ("PUT", "h?field=a%20b", "x", 200, r#"{"added":false}"#),
+        ("POST", "h?field=a+b", "1", 409, "not-a-number"),
+        ("POST", "h", "1", 409, "wrong-type"),
+        ("GET", "h?element=a", "", 409, "the key is a hash, not a set"),
+        ("GET", "h?field=b", "", 404, "no such field"),
+        ("DELETE", "h?field=b", "", 200, r#"{"removed":false}"#),
+        ("DELETE", "h?field=b&element=b", "", 400, "only one"),
+        ("DELETE", "h?fild=b", "", 400, "unknown parameter"),
+        ("GET", "h?field=a&watch", "", 400, "unknown parameter"),
+        ("PATCH", "h?field=a&ttl=1", "", 400, "unknown parameter"),
+        ("PUT", "h?field=a&integer_value", "1", 400, "whole key"),
+        ("GET", "h?field=a+b", "", 200, "x"),
+        ("POST", "n", "9223372036854775807", 200, r#"{"value":9223372036854775807}"#),
+        ("POST", "n?ttl=1", "1", 409, "overflow"),
+        ("POST", "n", "1.5", 400, "64-bit integer"),
+        ("POST", "", "1", 400, "is missing"),
+        ("POST", "s?element=a", "1", 400, "unknown parameter"),
+        ("PUT", "s?element=a", "1", 400, "must be empty"),
+        ("POST", "z?score_of=a", "2", 200, r#"{"value":2}"#),
+        ("POST", "z?score_of=a", "inf", 200, r#"{"value":"inf"}"#),
+        ("POST", "z?score_of=a", "-inf", 409, "not-a-number"),
+        ("PUT", "z?score_of=a", "nan", 400, "must be a number"),
+    ] {
+        let (found, _, answer) = http(&node, method, &format!("/keys/{path}"), body).await;
+        let answer = String::from_utf8(answer).unwrap();
+        assert!(found == status && answer.contains(part), "{method} {path}: {found} {answer}");
+    }
+    assert_eq!(node.key("n").ttl().await.unwrap(), None, "a failed increment sets no TTL");
+    assert_eq!(http(&node, "PUT", "/keys/h?field=a", vec![0; 65_537]).await.0, 413);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edit_fails_while_a_member_holds_the_feature_level_back() {
+    let network = Network::new();
+    let _old = joined(network.builder("old").feature_level(1)).await;
+    let key = joined(network.builder("new")).await.key("k");
+    key.set_field("a", "1").await.unwrap();
+    assert!(matches!(key.increment_field("a", 1).await, Err(Error::FeatureLevel(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_store_refuses_additions_unless_it_evicts() {
+    for (policy, evicts) in [("noeviction", false), ("allkeys-lru", true)] {
+        let node = joined(Network::new().builder("a").max_keys(200).eviction(policy)).await;
+        let mut refused = 0;
+        for name in 0..300 {
+            match node.key(name.to_string()).insert("a").await {
+                Err(Error::Full { .. }) => refused += 1,
+                added => assert!(added.unwrap()),
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(refused == 0, evicts, "{policy}: {refused}");
+        assert_eq!(node.key("0").remove("a").await.unwrap(), !evicts, "{policy}");
+    }
+}
