@@ -5,7 +5,7 @@ use rumormill_core::causality::Entry;
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
 use rumormill_core::wire::gossip::{
-    Compact, Form, GcRound, Header, Holders, Json, Inbound, Lists, Name, Note, ReadChunks, Received, RowName,
+    Compact, Form, GcRound, Header, Holders, Inbound, Json, Lists, Name, Note, ReadChunks, Received, RowName,
 };
 use rumormill_core::wire::{Item, Kind, Message, Scratch};
 use rumormill_core::{Change, Config, Member, Now, Options};
