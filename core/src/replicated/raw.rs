@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use super::reserved::{Expiring, has_mark, plain, start_of};
+use super::reserved::{TtlPrefix, has_mark, plain, start_of};
 use super::typed_entry::{
     BASE64_PREFIX, GenerationId, HEAD_PREFIX, HEADER_BYTES, LENGTH_DIGITS, STAMP_DIGITS, WRITER_DIGITS, digits,
 };
@@ -146,20 +146,16 @@ impl<'a> Raw<'a> {
     /// The TTL with which the value was written.
     #[inline]
     pub(crate) fn ttl_us(self) -> Option<u64> {
-        Expiring::of(self.start()).map(|expiring| expiring.ttl_ms.saturating_mul(1_000))
+        let (Self::Text(bytes) | Self::Binary { prefix: bytes, .. }) = self else { return None };
+        TtlPrefix::of(bytes).map(|prefix| prefix.ttl_ms * 1_000)
     }
 
-    /// The value without its TTL. O(1) for a text whose prefix is canonical.
+    /// The value without its TTL. O(length of the prefix).
     #[inline]
     pub(crate) fn plain(self) -> Self {
         match self {
             Self::Text(bytes) if has_mark(bytes) => {
-                let start = start_of(bytes);
-                match Expiring::of(Value::Text(start)).map(|expiring| expiring.value) {
-                    Some(Value::Text(rest)) => Self::Text(&bytes[start.len() - rest.len()..]),
-                    Some(int) if start.len() == bytes.len() => int.into(),
-                    Some(_) | None => self.as_value().map_or(self, |value| plain(value).into()),
-                }
+                TtlPrefix::of(bytes).map_or(self, |it| it.int.map_or(Self::Text(&bytes[it.len..]), Self::Int))
             }
             Self::Binary { bytes, .. } => Self::Binary { prefix: &[], bytes },
             Self::Int(_) | Self::Text(_) => self,
@@ -213,6 +209,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::replicated::Expiring;
 
     proptest! {
         #[test]
@@ -225,6 +222,7 @@ mod tests {
             prop_assert_eq!(raw.plain().to_bytes(), Raw::from(plain(value)).to_bytes());
             let ttl_ms = |value| Expiring::of(value).map(|expiring| expiring.ttl_ms);
             prop_assert_eq!(ttl_ms(raw.start()), ttl_ms(value));
+            prop_assert_eq!(raw.ttl_us(), ttl_ms(value).map(|ttl_ms| ttl_ms * 1_000));
             if raw.as_value() != Some(value) {
                 let stored = raw.pieces().concat();
                 prop_assert_eq!((Raw::binary(&stored), Raw::decoded_len(value)), (raw, stored.len()));

@@ -196,18 +196,8 @@ impl<'a> Expiring<'a> {
     #[must_use]
     pub fn of(value: Value<'a>) -> Option<Self> {
         let Value::Text(text) = value else { return None };
-        let rest = text.strip_prefix(MARK)?.strip_prefix('x')?;
-        let (digits, rest) = rest.split_at_checked(rest.bytes().take_while(u8::is_ascii_digit).count())?;
-        let (ttl_ms, rest) = match rest.strip_prefix('m') {
-            Some(rest) => (u64::try_from(digits.parse::<i64>().ok()?).ok()?, rest),
-            None => (digits.parse::<u64>().ok().filter(|seconds| *seconds <= u32::MAX.into())? * 1_000, rest),
-        };
-        let value = match rest.split_at_checked(1)? {
-            ("s", text) => Value::Text(text),
-            ("i", digits) => Value::Int(digits.parse().ok()?),
-            _ => return None,
-        };
-        Some(Self::new(value, ttl_ms))
+        let TtlPrefix { ttl_ms, len, int } = TtlPrefix::of(text.as_bytes())?;
+        Some(Self::new(int.map_or(Value::Text(text.get(len..)?), Value::Int), ttl_ms))
     }
 
     /// Encodes the value as it is stored. Returns false if it does not fit.
@@ -219,10 +209,48 @@ impl<'a> Expiring<'a> {
     pub(crate) fn stored(self) -> impl core::fmt::Display {
         let is_whole = self.ttl_ms == u64::from(self.ttl_s) * 1_000;
         let (ttl, unit) = if is_whole { (self.ttl_s.into(), "") } else { (self.ttl_ms, "m") };
-        core::fmt::from_fn(move |f| match self.value {
-            Value::Text(value) => write!(f, "{MARK}x{ttl}{unit}s{value}"),
-            Value::Int(int) => write!(f, "{MARK}x{ttl}{unit}i{int}"),
+        // Piece by piece, which is faster than a format string.
+        core::fmt::from_fn(move |f| {
+            [MARK, "x"].into_iter().try_for_each(|piece| f.write_str(piece))?;
+            core::fmt::Display::fmt(&ttl, f)?;
+            f.write_str(unit)?;
+            match self.value {
+                Value::Text(text) => f.write_str("s").and_then(|()| f.write_str(text)),
+                Value::Int(int) => f.write_str("i").and_then(|()| core::fmt::Display::fmt(&int, f)),
+            }
         })
+    }
+}
+
+/// What precedes a stored value that has a TTL.
+pub(super) struct TtlPrefix {
+    pub(super) ttl_ms: u64,
+    /// The length of the prefix in bytes.
+    pub(super) len: usize,
+    /// The value, if it is an integer.
+    pub(super) int: Option<i64>,
+}
+
+impl TtlPrefix {
+    /// Does not read a text value, so the caller need not validate it as UTF-8.
+    #[cfg_attr(feature = "fast", inline)]
+    pub(super) fn of(stored: &[u8]) -> Option<Self> {
+        let digits = stored.strip_prefix(MARK.as_bytes())?.strip_prefix(b"x")?;
+        let (mut ttl, mut rest) = (0_i64, digits);
+        while let [digit @ b'0'..=b'9', after @ ..] = rest {
+            (ttl, rest) = (ttl.checked_mul(10)?.checked_add((digit - b'0').into())?, after);
+        }
+        let (ttl_ms, rest) = match rest {
+            _ if rest.len() == digits.len() => return None,
+            [b'm', rest @ ..] => (ttl.cast_unsigned().min(Expiring::TTL_MS_MAX), rest),
+            _ => (u64::from(u32::try_from(ttl).ok()?) * 1_000, rest),
+        };
+        let (int, value) = match rest {
+            [b's', text @ ..] => (None, text),
+            [b'i', digits @ ..] => (Some(core::str::from_utf8(digits).ok()?.parse().ok()?), digits),
+            _ => return None,
+        };
+        Some(Self { ttl_ms, len: stored.len() - value.len(), int })
     }
 }
 
@@ -277,6 +305,16 @@ mod tests {
             let value = Value::Text(&text);
             prop_assert_eq!(ReservedKey::of(value).is_some(), is_reserved(value));
             prop_assert!(Expiring::of(value).is_none() || is_reserved(value));
+        }
+    }
+
+    #[test]
+    fn only_a_complete_prefix_within_its_range_is_a_ttl() {
+        let ttl_ms = |text| Expiring::of(Value::Text(&std::format!("{MARK}x{text}"))).map(|it| it.ttl_ms);
+        assert_eq!(["007s", "7mi-1", "4294967295s"].map(ttl_ms), [7_000, 7, Expiring::TTL_MS_MAX].map(Some));
+        assert_eq!(ttl_ms("9223372036854775807ms"), Some(Expiring::TTL_MS_MAX));
+        for text in ["s", "ms", "7", "7m", "7i", "7i1.5", "+7s", "7é", "4294967296s", "9223372036854775808ms"] {
+            assert_eq!(ttl_ms(text), None, "{text}");
         }
     }
 

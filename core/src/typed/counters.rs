@@ -4,9 +4,9 @@ use super::decimal::Decimal;
 use super::encoding::{Key, push_digits};
 use super::error::TypeError;
 use super::transaction::Transaction;
-use super::view::{Live, Source};
+use super::view::{Live, Resolved, Source};
 use crate::id::Value;
-use crate::replicated::typed_entry::{Class, GenerationId, Kind, STAMP_DIGITS, digits};
+use crate::replicated::typed_entry::{Kind, STAMP_DIGITS, digits};
 use crate::replicated::{NO_DEADLINE, Product};
 
 impl<S: Product> Transaction<'_, S> {
@@ -29,39 +29,37 @@ impl<S: Product> Transaction<'_, S> {
 
     #[inline]
     fn add(&mut self, key: &str, delta: Decimal) -> Result<Decimal, TypeError> {
-        let resolved = self.resolve(key, Kind::String)?;
-        let current = resolved.as_ref().map_or(Some((Decimal::ZERO, true)), |resolved| self.view().sum(key, resolved));
-        let sum = delta.added_to(current)?;
-        match resolved {
-            Some(resolved) => self.add_to_part(key, resolved.newest.id, delta),
-            None if delta.is_integer => _ = self.create(key, Value::Int(delta.whole as i64), None),
-            None => {
-                let id = self.create(key, Value::Int(0), None);
-                self.add_to_part(key, id, delta);
-            }
+        if let Some(resolved) = self.resolve(key, Kind::String)? {
+            return self.add_to_part(key, &resolved, delta);
+        }
+        let sum = delta.added_to(Some((Decimal::ZERO, true)))?;
+        // A head stores only an integer.
+        self.create(key, Value::Int(if delta.is_integer { delta.whole as i64 } else { 0 }), None);
+        if !delta.is_integer
+            && let Some(resolved) = self.view().resolve(key)
+        {
+            self.add_to_part(key, &resolved, delta)?;
         }
         Ok(sum)
     }
 
     #[inline]
-    fn add_to_part(&mut self, key: &str, id: GenerationId, delta: Decimal) {
+    fn add_to_part(&mut self, key: &str, resolved: &Resolved, delta: Decimal) -> Result<Decimal, TypeError> {
+        let (id, mut name) = (resolved.newest.id, [b'n'; 1 + STAMP_DIGITS]);
+        name[1..].copy_from_slice(&digits::<STAMP_DIGITS>(self.writer()));
         self.with_head(key, id, |this, part| {
-            let (view, head_bytes) = (this.view(), part.len());
-            part.push('n');
-            push_digits(part, &digits::<STAMP_DIGITS>(this.writer()));
-            let mut own = view.live(part);
-            if own.is_none() {
-                view.for_each(key, Some(id), Class::Count, |live| {
-                    own = own.or(this.may_continue(&live).then_some(live));
-                });
-                if let Some(own) = own {
-                    part.truncate(head_bytes);
-                    push_digits(part, own.name);
+            let mut own = None;
+            let current = this.view().sum_visiting(key, resolved, |live| {
+                if live.id == id && (live.name == name || own.is_none() && this.may_continue(&live)) {
+                    own = Some(live);
                 }
-            }
+            });
+            let sum = delta.added_to(current)?;
+            push_digits(part, own.map_or(&name, |own| own.name));
             let total = own.map_or(Decimal::ZERO, |own| Decimal::of_part(own.text())).plus(delta);
             total.with_stored(|total| this.write(part, Some(total), NO_DEADLINE));
-        });
+            Ok(sum)
+        })
     }
 
     /// Whether this node is the only one that can update a part: it wrote the part last, either in this epoch or in an

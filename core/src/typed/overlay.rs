@@ -99,6 +99,8 @@ pub(crate) struct Overlay {
     field_parts: HashTable<(u64, u32)>,
     /// How often items were discarded.
     pub(super) clears: u64,
+    /// How often an item has added a member that did not exist.
+    pub(super) new_members: u64,
     /// The items that the open transaction has written, in order.
     pending: Vec<u32>,
     /// The commit index and the state for which the items were indexed. `None` forces a rebuild.
@@ -384,6 +386,7 @@ impl Overlay {
         }
         if let Some(added) = added {
             self.has_members = true;
+            self.new_members += u64::from(added > 0);
             let group = self.group_mut(group_hash(map, typed.key, Some(typed.id), Class::Member));
             group.members += added;
             // A transaction may stage the removal of the last member before the addition of another.

@@ -342,9 +342,10 @@ impl<'a, S: Product> Transaction<'a, S> {
             let was_older = resolved.as_ref().is_some_and(|resolved| self.remove_member(key, resolved, 1, name));
             self.with_head(key, id, |this, part| {
                 push_name(part, name);
-                added += usize::from(!was_older && this.view().live(part).is_none());
+                let before = this.overlay.new_members;
                 // An existing member is written again, so that it survives a concurrent removal.
                 this.write(part, Some(encode_value(value.as_ref())), NO_DEADLINE);
+                added += usize::from(!was_older && this.overlay.new_members != before);
             });
         }
         Ok(added)
@@ -366,11 +367,17 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     /// Lends `body` a buffer with the key of a generation's head.
-    pub(super) fn with_head(&mut self, key: &str, id: GenerationId, body: impl FnOnce(&mut Self, &mut String)) {
+    pub(super) fn with_head<T>(
+        &mut self,
+        key: &str,
+        id: GenerationId,
+        body: impl FnOnce(&mut Self, &mut String) -> T,
+    ) -> T {
         let mut text = core::mem::take(&mut self.overlay.scratch);
         spell_head(&mut text, key, id);
-        body(self, &mut text);
+        let result = body(self, &mut text);
         self.overlay.scratch = text;
+        result
     }
 
     /// A hash of this node's row. Each start of a node is another writer: see [`Transaction::may_continue`].

@@ -19,6 +19,8 @@ use crate::storage::Storage;
 
 /// [`View::len`] may count expired keys beyond this many until the expiry timer has run.
 const OVERDUE_KEYS_MAX: usize = 512;
+/// A string is parsed as a number only if this many bytes at its start could belong to one.
+const NUMBER_CHECK_BYTES: usize = 44;
 
 /// Converts between the uptime clock, on which deadlines are kept, and Unix time.
 #[derive(Clone, Copy, Debug)]
@@ -356,16 +358,12 @@ impl<'a, S: Storage> View<'a, S> {
 
     #[inline]
     fn generation(&self, key: &str, anchor: Live<'a>, id: GenerationId) -> Option<Generation> {
-        let value = anchor.value.start();
-        let kind = if id.is_root() { Kind::String } else { Kind::of_head(value)? };
-        let base = match value {
-            Value::Int(int) => Some(Decimal::integer(int)),
-            Value::Text(start)
-                if start.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E')) =>
-            {
-                Decimal::of_root(anchor.text())
-            }
-            Value::Text(_) => None,
+        let kind = if id.is_root() { Kind::String } else { Kind::of_head(anchor.value.start())? };
+        let is_numeric = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
+        let base = match anchor.value {
+            Raw::Int(int) => Some(Decimal::integer(int)),
+            Raw::Text(text) if text.iter().take(NUMBER_CHECK_BYTES).all(is_numeric) => Decimal::of_root(anchor.text()),
+            Raw::Text(_) | Raw::Binary { .. } => None,
         };
         let (mut deadline_us, mut members) = match anchor.source {
             Source::Overlay { deadline_us } => (deadline_us, 0),
@@ -439,11 +437,23 @@ impl<'a, S: Storage> View<'a, S> {
 
     /// The exact sum of a counter, and whether anything was added to a root. `None` if the string is not a number.
     pub(super) fn sum(&self, key: &str, resolved: &Resolved) -> Option<(Decimal, bool)> {
+        self.sum_visiting(key, resolved, |_| ())
+    }
+
+    /// [`View::sum`], which also visits each writer's part.
+    #[inline]
+    pub(super) fn sum_visiting(
+        &self,
+        key: &str,
+        resolved: &Resolved,
+        mut visit: impl FnMut(Live<'a>),
+    ) -> Option<(Decimal, bool)> {
         let (mut sum, mut is_counter) = (Decimal::ZERO, !resolved.newest.id.is_root());
         for generation in resolved.merged() {
             sum = sum.plus(generation.base?);
             self.for_each(key, Some(generation.id), Class::Count, |part| {
                 (sum, is_counter) = (sum.plus(Decimal::of_part(part.text())), true);
+                visit(part);
             });
         }
         Some((sum, is_counter))

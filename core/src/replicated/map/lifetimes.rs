@@ -6,6 +6,8 @@
 //!
 //! Times are microseconds on the node's uptime clock.
 
+#[cfg(feature = "alloc")]
+use super::prefetch::load_neighbours;
 use super::reserved::Shape;
 #[cfg(feature = "alloc")]
 use super::stage::NO_DEADLINE;
@@ -13,7 +15,7 @@ use super::stage::Stage;
 use super::{Decoded, LwwMap};
 use crate::causality::{Causality, Dot, Entry, RowId};
 use crate::replicated::chain::{Ends, Link};
-use crate::replicated::reserved::has_mark;
+use crate::replicated::reserved::TtlPrefix;
 use crate::replicated::{Expiring, GcWatermark};
 use crate::storage::{Buf, Limits, Part as _, Storage, Texts as _};
 
@@ -59,6 +61,12 @@ impl<S: Storage> Lifetimes<S> {
         self.links.shrink_to(len);
     }
 
+    /// Loads what moving these slots in their queues will touch.
+    #[cfg(feature = "alloc")]
+    pub(super) fn prefetch(&self, slots: &[u32]) {
+        load_neighbours(&self.links, slots);
+    }
+
     pub(super) fn prepare_to_shrink(&mut self) {
         self.links.prepare_to_shrink();
     }
@@ -76,8 +84,7 @@ impl<S: Storage> LwwMap<S> {
     /// The TTL with which the value in a slot was written.
     #[inline]
     pub(super) fn ttl_us(&self, at: u32) -> Option<u64> {
-        let start = has_mark(self.slots.get(at as usize)?.value.bytes(&self.texts)).then(|| self.value_start(at))??;
-        Expiring::of(start).map(|expiring| expiring.ttl_ms.saturating_mul(1_000))
+        TtlPrefix::of(self.slots.get(at as usize)?.value.bytes(&self.texts)).map(|prefix| prefix.ttl_ms * 1_000)
     }
 
     /// Sizes the memory of an empty map for the string limit that it will have at feature level 1.

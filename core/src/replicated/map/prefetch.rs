@@ -4,6 +4,7 @@
 //! the next one lets the processor overlap their misses. Safe Rust has no prefetch instruction, so the memory is read.
 
 use super::LwwMap;
+use crate::replicated::chain::Linked;
 use crate::storage::{Index as _, Storage};
 
 /// The number of keys that one call of [`View::prefetch`](crate::typed::View::prefetch) handles.
@@ -17,6 +18,14 @@ const PAGE_LINES: usize = 8;
 #[inline]
 pub(super) fn load(items: impl Iterator<Item = u32>) {
     core::hint::black_box(items.fold(0, u32::wrapping_add));
+}
+
+/// Loads the parents and children of some items of a tree.
+pub(super) fn load_neighbours<T: Linked>(items: &[T], of: &[u32]) {
+    // A missing neighbour is clamped, because a mispredicted branch would end the overlap of the loads.
+    let last = items.len().saturating_sub(1);
+    let neighbours = of.iter().filter_map(|at| items.get(*at as usize)).flat_map(|item| item.link().neighbours());
+    load(neighbours.map(|at| items.get(last.min(at as usize)).map_or(0, |item| item.link().note)));
 }
 
 impl<S: Storage> LwwMap<S> {
@@ -39,9 +48,8 @@ impl<S: Storage> LwwMap<S> {
                 + byte(key, usize::MAX)
         }));
         if writes {
-            let last = self.slots.len().saturating_sub(1);
-            let neighbours = slots().flat_map(|slot| slot.link.neighbours());
-            load(neighbours.map(|at| self.slots.get(last.min(at as usize)).map_or(0, |slot| slot.link.note)));
+            load_neighbours(&self.slots, &found);
+            self.lifetimes.iter().for_each(|lifetimes| lifetimes.prefetch(&found));
         }
     }
 }

@@ -9,6 +9,8 @@ use core::ops::Bound::{Excluded, Unbounded};
 const CHUNK_ITEMS: usize = 128;
 /// The capacity of a chunk changes in steps of this many items.
 const STEP: usize = 16;
+/// The items in a cache line.
+const LINE_ITEMS: usize = 8;
 
 /// A list and the upper half of a number, then the lower half of the number and an entry.
 type Position = (u64, u64);
@@ -53,7 +55,11 @@ impl Ordered {
     pub(super) fn remove(&mut self, list: u32, number: u64, at: u32) {
         let (group, item) = position(list, number, at);
         let Some((&start, chunk)) = self.chunk_mut((group, item)) else { return };
-        let Ok(index) = chunk.binary_search(&item) else { return };
+        // Unlike the loads of a binary search, these do not depend on each other, so their cache misses overlap.
+        let line = chunk.iter().step_by(LINE_ITEMS).filter(|first| **first <= item).count().saturating_sub(1);
+        let Some(index) = (line * LINE_ITEMS..chunk.len()).take(LINE_ITEMS).find(|at| chunk[*at] == item) else {
+            return;
+        };
         chunk.remove(index);
         if chunk.capacity() >= chunk.len() + 2 * STEP {
             chunk.shrink_to(chunk.len() + STEP / 2);
