@@ -20,7 +20,7 @@ const PROCESS_BYTES: usize = 24 << 20;
 const ENTRY_BYTES: usize = 320;
 /// What replaces these two in the service at feature level 2. Unlike the library, it has no index of all values.
 const LEVEL_2_PROCESS_BYTES: usize = 12 << 20;
-pub const LEVEL_2_ENTRY_BYTES: usize = 128;
+pub const LEVEL_2_ENTRY_BYTES: usize = 112;
 /// The store and the ordered index each have a copy of every key.
 const KEY_COPIES: usize = 2;
 
@@ -193,7 +193,7 @@ fn store_budget(bytes: usize, is_embedded: bool) -> StoreBudget {
 }
 
 fn level_2_store_budget(bytes: usize) -> StoreBudget {
-    let bytes = bytes.saturating_sub(LEVEL_2_PROCESS_BYTES) / 10 * 9;
+    let bytes = bytes.saturating_sub(LEVEL_2_PROCESS_BYTES) / 5 * 4;
     StoreBudget { bytes, headroom: bytes / 32, entry_bytes: LEVEL_2_ENTRY_BYTES, key_copies: 1, value_copies: 1 }
 }
 

@@ -192,7 +192,7 @@ impl Context<'_, '_> {
         let limit = self.shared.handle.status().value_bytes_max();
         if bytes > limit {
             let text = format!(
-                "ERR the value is too large, and nothing was changed: it may have a sixteenth of --max-memory, which is \
+                "ERR the value is too large, and nothing was changed: it may have 1/32 of --max-memory, which is \
                  {limit} bytes on this node"
             );
             return Err(Error::new(text).caused_by(Cause::Refused).into_fatal());

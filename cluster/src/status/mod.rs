@@ -237,7 +237,7 @@ impl Status {
     /// The size limit of a value that a client of this node writes, from feature level 2 on. Storing and replicating a
     /// value makes several temporary copies of it, so the limit is a share of the memory budget.
     pub(crate) fn value_bytes_max(&self) -> usize {
-        self.memory.map_or(usize::MAX, |memory| memory.bytes / 16).min(VALUE_BYTES_MAX)
+        self.memory.map_or(usize::MAX, |memory| memory.bytes / 32).min(VALUE_BYTES_MAX)
     }
 
     /// The highest feature level that a node allows; `None` if it is unknown.

@@ -42,8 +42,8 @@ fn the_store_has_a_larger_share_and_lower_charges_at_level_2() {
     node.answers(&[("PUT", "/keys/big/000", &value, 200, "")]);
     until("the node is at level 2", || node.metric("rumormill_feature_level") == 2);
     let stored = (0..400).take_while(|at| node.ask("PUT", &format!("/keys/big/{at:03}"), &value).0 == 200).count();
-    assert_eq!(stored, 18_874_368 / (128 + 7 + 60_000));
-    let advice = "at most 18874368 bytes (each key also counts 128 bytes); raise --max-memory";
+    assert_eq!(stored, (16 << 20) / (112 + 7 + 60_000));
+    let advice = "at most 16777216 bytes (each key also counts 112 bytes); raise --max-memory";
     node.answers(&[("PUT", "/keys/more", &value, 503, advice)]);
 }
 

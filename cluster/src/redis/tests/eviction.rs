@@ -19,6 +19,8 @@ use crate::transport::memory::Network;
 const BUDGET_BYTES: usize = 32 << 20;
 const PAGE_BYTES: usize = 8_000;
 const SESSIONS: usize = 300;
+/// The pages that nearly fill the store, without causing an eviction.
+const FITTING_PAGES: usize = 1_775;
 
 async fn start(network: &Network, number: u16, policy: Policy) -> Server {
     start_at(network, number, policy, 1_800_000_000_000_000).await
@@ -95,7 +97,7 @@ async fn a_restarted_writer_knows_which_keys_were_used_before_it_started() {
     let (one, two) = (start(&network, 1, Policy::AllKeysLru).await, start(&network, 2, Policy::AllKeysLru).await);
     let mut client = one.connect();
     for_sessions(&mut client, "SET # ada", "+OK").await;
-    write_pages(&mut client, "old", 2_000).await;
+    write_pages(&mut client, "old", FITTING_PAGES).await;
     sleep(Duration::from_secs(20)).await;
     for_sessions(&mut client, "GET #", "ada").await;
     two.node.shut_down(Shutdown::Stop);
@@ -114,8 +116,8 @@ async fn two_full_sides_of_a_partition_converge_without_further_writes() {
     let network = Network::default();
     let nodes = three_nodes(&network, Policy::AllKeysLru).await;
     network.cut_off(key_of("n3"));
-    write_pages(&mut nodes[0].connect(), "left", 2_000).await;
-    write_pages(&mut nodes[2].connect(), "right", 2_000).await;
+    write_pages(&mut nodes[0].connect(), "left", FITTING_PAGES).await;
+    write_pages(&mut nodes[2].connect(), "right", FITTING_PAGES).await;
     network.heal_all();
     sleep(Duration::from_secs(120)).await;
     let mut states = Vec::new();

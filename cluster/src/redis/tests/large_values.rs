@@ -9,9 +9,9 @@ use crate::redis::context::RedisConfig;
 use crate::transport::memory::Network;
 
 #[tokio::test(start_paused = true)]
-async fn a_value_may_have_a_sixteenth_of_the_budget() {
+async fn a_value_may_have_one_32nd_of_the_budget() {
     let configure = |config: &mut Config| {
-        let (options, mut limits) = (MemoryOptions { max_memory: Some(64 << 20), ..Default::default() }, Heap::LIMITS);
+        let (options, mut limits) = (MemoryOptions { max_memory: Some(128 << 20), ..Default::default() }, Heap::LIMITS);
         config.memory = Some(Memory::derive(options, &mut limits));
         (config.core.limits, config.core.feature_level) = (Some(limits), 2);
     };
@@ -21,7 +21,7 @@ async fn a_value_may_have_a_sixteenth_of_the_budget() {
     assert_eq!(client.ask(&[b"SET", b"a", &value[1..]]).await, "+OK");
     assert_eq!(client.ask(&[b"HSET", b"h", b"f", &value[1..]]).await, ":1");
     assert_eq!(client.ask(&[b"HGET", b"h", b"f"]).await.len(), 4 << 20);
-    assert!(client.ask(&[b"SET", b"a", &value]).await.contains("a sixteenth of --max-memory, which is 4194304 bytes"));
+    assert!(client.ask(&[b"SET", b"a", &value]).await.contains("1/32 of --max-memory, which is 4194304 bytes"));
     client.expect("APPEND a v => -ERR the value is too large...\nSTRLEN a => :4194304").await;
 }
 

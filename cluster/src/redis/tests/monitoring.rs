@@ -105,7 +105,7 @@ async fn tools_get_their_replies_and_only_refusals_are_counted() {
         LATENCY LATEST => *0
         MODULE LIST => *0
         HSET h a 12345 b 12345 => :2
-        MEMORY USAGE h => :187
+        MEMORY USAGE h => :171
         MEMORY USAGE none SAMPLES 0 => $-1
         CLUSTER NODES => -ERR This instance has cluster support disabled...
         CLIENT MAINT_NOTIFICATIONS ON => -ERR unknown subcommand...

@@ -2,7 +2,7 @@
 """Takes values of 32 MiB through three nodes with disks, a restart, an export and an import, and reports memory.
 
 The nodes have the smallest budget that allows such values. The script fails if a value differs anywhere, or if the
-peak resident memory of a node exceeds the budget.
+peak resident memory of a node exceeds what a full store would leave.
 """
 
 import argparse
@@ -18,7 +18,9 @@ from client import Client, encode
 from servers import RUMORMILL, Product, Server, run_server, wait_for_replicas
 
 ROOT = Path(__file__).resolve().parents[4]
-VALUE_BYTES, BUDGET_MIB, OVERWRITES = 32 << 20, 512, 3
+VALUE_BYTES, BUDGET_MIB, OVERWRITES = 32 << 20, 1024, 3
+# A full store takes the rest of 1.25 times the budget.
+PEAK_SHARE_MAX = 0.45
 
 
 def write(server: Server, key: str, value: bytes) -> None:
@@ -37,7 +39,7 @@ def report_memory(step: str, server: Server) -> bool:
     status = Path(f"/proc/{server.process.pid}/status").read_text()
     peak, now = (int(status.partition(field)[2].split()[0]) >> 10 for field in ("VmHWM:", "VmRSS:"))
     print(f"{step}: {server.name} has {now} MiB, and had {peak} MiB at its peak", flush=True)
-    return peak <= BUDGET_MIB
+    return peak <= PEAK_SHARE_MAX * BUDGET_MIB
 
 
 def main() -> None:
