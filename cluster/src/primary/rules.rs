@@ -1,5 +1,6 @@
 //! The rules of the election, without I/O. `docs/reference/redis-primary.md` lists them under the same numbers.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,6 +71,7 @@ impl Election {
     /// Applies the rules once. A step that ends a term neither follows nor offers, so whatever the node offers later
     /// includes all writes of the term.
     pub(super) fn step(&mut self, view: &View) -> Option<Withdrawal> {
+        self.retract_rolled_back(view);
         // Rule 1.
         let has_majority = view.links.len() + 1 >= view.majority;
         self.ballot.is_eligible = view.is_ready
@@ -88,6 +90,14 @@ impl Election {
         let withdrawal = self.lead(claim, view)?;
         (self.ballot.follows, self.ballot.offered, self.is_frozen) = (None, None, false);
         was_elected.then_some(withdrawal)
+    }
+
+    /// Lowers the offer to what the node still stores. It included staged changes, and nobody can receive those that
+    /// were rolled back.
+    fn retract_rolled_back(&mut self, view: &View) {
+        let Some(offered) = &mut self.ballot.offered else { return };
+        let stored: HashMap<_, _> = view.stored.iter().copied().collect();
+        *offered = offered.iter().filter_map(|(row, offer)| Some((*row, *offer.min(stored.get(row)?)))).collect();
     }
 
     /// Rule 2.
@@ -186,9 +196,10 @@ mod tests {
             for at in (0..3).cycle().take(30 * seconds as usize) {
                 let others =
                     (0..3).filter(|other| *other != at && !self.cut.contains(&(at.min(*other), at.max(*other))));
+                let stores = |offered: &Frontiers| offered.iter().all(|row| self.views[at].stored.contains(row));
                 let link = |Election { name, ballot, .. }: &Election| Link {
                     name: Arc::clone(name),
-                    is_received: ballot.offered.is_some() && !self.lags,
+                    is_received: ballot.offered.as_ref().is_some_and(stores) && !self.lags,
                     ballot: ballot.clone().into(),
                 };
                 self.views[at].links = others.map(|other| link(&self.nodes[other])).collect();
@@ -239,5 +250,23 @@ mod tests {
         trio.cut = vec![(0, 1), (0, 2)];
         assert!(trio.run(4).0.is_empty());
         assert_eq!(trio.run(2).0, [1]);
+    }
+
+    #[test]
+    fn nobody_waits_for_an_offered_change_that_was_rolled_back() {
+        // The follower's row keeps an earlier change, or becomes empty.
+        for durable in [vec![(7, 4)], vec![]] {
+            let mut trio = Trio { cut: vec![(0, 2), (1, 2)], ..Trio::new() };
+            (trio.views[0].stored, trio.views[1].stored) = (durable.clone(), vec![(7, 5)]);
+            assert!(trio.run(20).0.is_empty());
+            trio.views[1].stored.clone_from(&durable);
+            assert_eq!(trio.run(1).0, [0]);
+
+            trio.views[0].stored.push((8, 1));
+            trio.views[0].is_resigning = true;
+            assert_eq!(trio.run(1), (vec![], vec![]));
+            (trio.views[0].stored, trio.views[0].is_ready) = (durable, false);
+            assert_eq!(trio.run(1).1, [Withdrawal::HandedOver]);
+        }
     }
 }
