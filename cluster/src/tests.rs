@@ -8,6 +8,7 @@ mod election;
 mod joining;
 mod large_entries;
 mod load;
+pub(crate) mod log;
 mod lossy;
 #[cfg(feature = "redis")]
 mod messages;

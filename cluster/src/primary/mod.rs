@@ -216,7 +216,9 @@ impl Elector {
             None => {}
         }
         let has_peers = self.handle.status().replica().members.len() > 1;
-        if withdrawal.is_some_and(|how| how != Withdrawal::HandedOver) && has_peers {
+        // A new cluster deposes its first primary when an admission raises the majority, usually before any write.
+        let has_written = counts.get(Count::RedisWrite) > 0;
+        if withdrawal.is_some_and(|how| how != Withdrawal::HandedOver) && has_peers && has_written {
             tracing::warn!(
                 "this node has stopped being the Redis primary without a complete hand-over; the next primary may be \
                  missing acknowledged writes until they merge"

@@ -10,7 +10,8 @@ use rumormill_core::typed::Key;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, advance, sleep_until};
 
-use super::{Cluster, Node, key};
+use super::log::Log;
+use super::{Cluster, Node, key, until};
 use crate::ballot::PrimaryMode;
 use crate::clock::Clock;
 use crate::counts::Count;
@@ -178,4 +179,20 @@ fn a_minority_never_starts_to_serve_and_a_connected_cluster_has_one_primary_with
         }
         world.heal_and_expect_one_primary();
     }
+}
+
+#[tokio::test]
+async fn a_deposed_primary_warns_only_if_it_has_executed_a_write() {
+    const WARNING: &str = "without a complete hand-over";
+    let (log, cluster) = (Log::capture(), Cluster::default());
+    let first = cluster.start_with("n1", &[], |config| config.primary_mode = PrimaryMode::Majority);
+    until("n1 is the primary", async || first.counts.is_primary()).await;
+    // The admission raises the majority before the new member votes.
+    let second = cluster.start("n2", &["n1"]);
+    until("n2 follows n1", async || second.counts.has_primary() && first.counts.is_primary()).await;
+    assert_eq!(log.count(WARNING), 0);
+
+    first.counts.one(Count::RedisWrite);
+    cluster.network.kill(key("n2"));
+    until("n1 warns", async || log.count(WARNING) == 1).await;
 }

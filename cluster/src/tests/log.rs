@@ -1,0 +1,42 @@
+//! Captures what the current thread logs.
+
+use std::io::{self, Write};
+use std::sync::{Arc, Mutex};
+
+use tracing::Dispatch;
+use tracing::subscriber::{DefaultGuard, NoSubscriber};
+
+#[derive(Clone, Default)]
+struct Buffer(Arc<Mutex<Vec<u8>>>);
+
+impl Write for Buffer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().unwrap().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Captures until it is dropped.
+pub(crate) struct Log {
+    buffer: Buffer,
+    _guard: DefaultGuard,
+    /// With a single subscriber, `tracing` lets another test's thread disable a call site for all threads.
+    _second: Dispatch,
+}
+
+impl Log {
+    pub(crate) fn capture() -> Self {
+        let buffer = Buffer::default();
+        let writer = buffer.clone();
+        let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
+        let guard = tracing::subscriber::set_default(subscriber);
+        Self { buffer, _guard: guard, _second: Dispatch::new(NoSubscriber::new()) }
+    }
+
+    pub(crate) fn count(&self, text: &str) -> usize {
+        String::from_utf8_lossy(&self.buffer.0.lock().unwrap()).matches(text).count()
+    }
+}
