@@ -112,6 +112,9 @@ pub(super) struct Discovery {
 
 impl Discovery {
     pub(super) fn new(hosts: Vec<Arc<str>>, own: Vec<SocketAddr>) -> Self {
+        for host in hosts.iter().skip(HOSTS_MAX) {
+            tracing::warn!("ignoring the seed {host}: a node resolves at most {HOSTS_MAX} hosts, and a few are enough");
+        }
         let hosts = hosts.into_iter().take(HOSTS_MAX).map(|host| (host, Host::default())).collect();
         Self { hosts, addresses: BTreeMap::new(), own, listed_since: None, sole_node: None, tasks: JoinSet::new() }
     }

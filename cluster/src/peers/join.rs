@@ -112,6 +112,8 @@ impl Joiner {
         if self.seeds.len() < SEEDS_MAX || self.seeds.contains_key(&name) {
             let seed = self.seeds.entry(name).or_default();
             (seed.host, seed.is_discovered) = (host.or(seed.host.take()), false);
+        } else {
+            tracing::warn!("ignoring the seed {name}: a node keeps at most {SEEDS_MAX} seeds, and a few are enough");
         }
     }
 
@@ -309,6 +311,7 @@ mod tests {
 
     use super::super::seed_list::BOOTSTRAP_TIMEOUT;
     use super::*;
+    use crate::tests::log::Log;
 
     #[tokio::test(start_paused = true)]
     async fn the_first_seed_starts_a_cluster_only_after_each_dial_has_ended() {
@@ -340,5 +343,21 @@ mod tests {
         assert_eq!(asked(&["n1", "n2"]), None);
         sleep(MERGE_DELAY).await;
         assert_eq!(asked(&["n1", "n2"]), Some("n3".into()));
+    }
+
+    #[test]
+    fn seeds_beyond_the_limit_are_reported() {
+        let log = Log::capture();
+        let seed = |at| Target { name: format!("n{at}").into(), host: None };
+        let nodes = (0..=SEEDS_MAX).map(seed).collect();
+        let mut joiner = Joiner::new(SeedList { nodes, ..SeedList::default() }, "me", 1);
+        joiner.add(seed(0));
+        joiner.add(seed(999));
+        assert_eq!(joiner.names().count(), SEEDS_MAX);
+        assert_eq!(["ignoring the seed", "seed n256:", "seed n999:"].map(|text| log.count(text)), [2, 1, 1]);
+
+        let hosts = (0..258).map(|at| format!("host{at}:7117").into()).collect();
+        assert_eq!(Discovery::new(hosts, Vec::new()).hosts().count(), 256);
+        assert_eq!(["seed host255:", "seed host256:", "seed host257:"].map(|text| log.count(text)), [0, 1, 1]);
     }
 }
