@@ -29,7 +29,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.table }} is full, and writes are rejected"
       - alert: RumormillTableNearlyFull
-        expr: rumormill_used / rumormill_capacity >= 0.8
+        # Eviction keeps a healthy store 90 % full.
+        expr: >
+          rumormill_used / rumormill_capacity >= 0.8
+          unless (rumormill_used{table=~"store_.*"} / rumormill_capacity < 0.95
+          and ignoring (table) rumormill_eviction_enabled == 1)
         for: 5m
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.table }} is {{ $value | humanizePercentage }} full"
@@ -45,7 +49,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses the Redis command {{ $labels.command }}: its log has the remedy"
       - alert: RumormillTableFillsUp
-        expr: predict_linear(rumormill_free[6h], 86400) < 0
+        expr: >
+          predict_linear(rumormill_free[6h], 86400) < 0
+          unless (rumormill_free{table=~"store_.*"} and ignoring (table) rumormill_eviction_enabled == 1)
         for: 30m
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.table }} will be full within a day at this rate"

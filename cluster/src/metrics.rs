@@ -17,6 +17,7 @@ use rumormill_core::typed::COUNTER_DATABASE;
 use rumormill_core::{DeletionStats, Member, Now, Stats};
 
 use crate::counts::Counts;
+use crate::eviction::Policy;
 use crate::handle::Handle;
 use crate::keyspace::Sizes;
 use crate::replica::OpError;
@@ -57,12 +58,13 @@ impl Table {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Deletion {
     feature_level: u8,
+    evicts_keys: bool,
     stats: DeletionStats,
 }
 
 impl Deletion {
-    fn of(member: &Member<Heap>) -> Self {
-        Self { feature_level: member.feature_level(), stats: member.deletion_stats() }
+    fn of(member: &Member<Heap>, evicts_keys: bool) -> Self {
+        Self { feature_level: member.feature_level(), evicts_keys, stats: member.deletion_stats() }
     }
 
     fn register(self, registry: &mut Registry) {
@@ -72,6 +74,8 @@ impl Deletion {
             "The feature level in force",
             ConstGauge::new(i64::from(self.feature_level)),
         );
+        let evicts_keys = ConstGauge::new(i64::from(self.evicts_keys));
+        registry.register("eviction_enabled", "1 if --eviction deletes keys to make space for writes", evicts_keys);
         let holes = ConstGauge::new(stats.holes.cast_signed());
         registry.register("holes", "Ranges of changes that were dropped without knowing that they are dead", holes);
         for (name, help, count) in [
@@ -107,9 +111,11 @@ pub(crate) fn database_sizes(member: &Member<Heap>, now: Now) -> Vec<usize> {
 /// # Errors
 /// The replica task did not answer.
 pub async fn render(handle: &Handle) -> Result<String, OpError> {
-    let sizes = handle.sizes().await?;
+    let (sizes, evicts_keys) = (handle.sizes().await?, handle.0.eviction != Policy::NoEviction);
     let (stats, tables, keys, deletion) = handle
-        .read(|member, now| (member.stats(), tables(member), database_sizes(member, now), Deletion::of(member)))
+        .read(move |member, now| {
+            (member.stats(), tables(member), database_sizes(member, now), Deletion::of(member, evicts_keys))
+        })
         .await?;
     let (connections, health) = (handle.connections().await?.len(), handle.health().await);
     let unreplicated = handle.status().replica().unreplicated_since.map_or(Duration::ZERO, |since| since.elapsed());
@@ -301,7 +307,7 @@ mod tests {
                 vec![Table { name: "store_keys", free: 9, size: 10 }],
                 6,
                 Sizes { counters: 1, sets: 2, expiring: 3 },
-                Deletion::default(),
+                Deletion { evicts_keys: true, ..Deletion::default() },
             ),
             (4, 0, Duration::from_secs(7)),
             (true, 0),
@@ -313,6 +319,7 @@ mod tests {
             "rumormill_links 4",
             "rumormill_redis_refusals_total{command=\"eval\"} 2",
             "rumormill_healthy 1",
+            "rumormill_eviction_enabled 1",
             "rumormill_unshared_seconds 7",
             "rumormill_keys 6",
             "rumormill_named_counters 1",
@@ -333,6 +340,6 @@ mod tests {
         let helped = text.lines().filter(|line| line.starts_with("# HELP") && line.len() > 30).count();
         let types = text.lines().filter(|line| line.starts_with("# TYPE")).count();
         assert_eq!(helped, types);
-        assert_eq!(series, 2 + 12 + 9 + 3 + size_of::<Stats>() / 8 + counts.all().count() + counts.refusals().len());
+        assert_eq!(series, 2 + 12 + 10 + 3 + size_of::<Stats>() / 8 + counts.all().count() + counts.refusals().len());
     }
 }

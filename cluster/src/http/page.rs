@@ -207,8 +207,8 @@ fn amount(table: &Table, count: usize) -> String {
     if table.name.ends_with("_bytes") { format_size(count) } else { Number(count as u64).to_string() }
 }
 
-/// Uses the thresholds of the alerts `RumormillTableNearlyFull` and `RumormillTableFull`, except that eviction keeps a
-/// healthy store 90 % full.
+/// Uses the thresholds of the alerts `RumormillTableNearlyFull` and `RumormillTableFull`. Eviction keeps a healthy
+/// store 90 % full.
 fn capacity_fault(snapshot: &Snapshot, table: &Table) -> Option<Fault> {
     let is_cache = snapshot.evicts_keys && table.name.starts_with("store_");
     if table.free > table.size / if is_cache { 20 } else { 5 } || snapshot.follows_from_budget(table) {

@@ -68,3 +68,37 @@ tests:
             exp_annotations: {summary: "a refuses the Redis command eval: its log has the remedy"}
       - eval_time: 30m
         alertname: RumormillRedisCommandRefused
+  # Eviction keeps the store of "cache" 90 % full, and does not keep up on "stuck". It never frees the unnamed set.
+  - interval: 1m
+    input_series:
+      - {series: 'rumormill_eviction_enabled{instance="cache"}', values: 1x60}
+      - {series: 'rumormill_capacity{instance="cache",table="store_memory_bytes"}', values: 100x60}
+      - {series: 'rumormill_used{instance="cache",table="store_memory_bytes"}', values: 0 50 90x58}
+      - {series: 'rumormill_free{instance="cache",table="store_memory_bytes"}', values: 100 50 10x58}
+      - {series: 'rumormill_capacity{instance="cache",table="set_values"}', values: 100x60}
+      - {series: 'rumormill_used{instance="cache",table="set_values"}', values: 0 50 90x58}
+      - {series: 'rumormill_free{instance="cache",table="set_values"}', values: 100 50 10x58}
+      - {series: 'rumormill_eviction_enabled{instance="stuck"}', values: 1x60}
+      - {series: 'rumormill_capacity{instance="stuck",table="store_keys"}', values: 100x60}
+      - {series: 'rumormill_used{instance="stuck",table="store_keys"}', values: 95x60}
+      - {series: 'rumormill_eviction_enabled{instance="plain"}', values: 0x60}
+      - {series: 'rumormill_capacity{instance="plain",table="store_keys"}', values: 100x60}
+      - {series: 'rumormill_used{instance="plain",table="store_keys"}', values: 0 50 90x58}
+      - {series: 'rumormill_free{instance="plain",table="store_keys"}', values: 100 50 10x58}
+    alert_rule_test:
+      - eval_time: 60m
+        alertname: RumormillTableNearlyFull
+        exp_alerts:
+          - exp_labels: {instance: cache, table: set_values}
+            exp_annotations: {summary: "cache: set_values is 90% full"}
+          - exp_labels: {instance: stuck, table: store_keys}
+            exp_annotations: {summary: "stuck: store_keys is 95% full"}
+          - exp_labels: {instance: plain, table: store_keys}
+            exp_annotations: {summary: "plain: store_keys is 90% full"}
+      - eval_time: 60m
+        alertname: RumormillTableFillsUp
+        exp_alerts:
+          - exp_labels: {instance: cache, table: set_values}
+            exp_annotations: {summary: "cache: set_values will be full within a day at this rate"}
+          - exp_labels: {instance: plain, table: store_keys}
+            exp_annotations: {summary: "plain: store_keys will be full within a day at this rate"}
