@@ -22,9 +22,9 @@ use crate::http::access::{self, Role, TokenHash};
 use crate::status::LEVEL_1_VALUE_BYTES_MAX;
 
 /// The number of databases that `SELECT` accepts.
-pub(super) const DATABASES: u8 = 16;
+pub const DATABASES: u8 = 16;
 /// The size limit of a key, field or member.
-pub(super) const NAME_BYTES_MAX: usize = crate::replica::NAME_BYTES_MAX;
+pub const NAME_BYTES_MAX: usize = crate::replica::NAME_BYTES_MAX;
 /// Loops read the clock after this much work, in units of about one key lookup.
 const WORK_BETWEEN_CHECKS: usize = 1_024;
 

@@ -48,6 +48,6 @@ pub(crate) mod tests;
 mod transaction;
 mod watch;
 
-pub use context::RedisConfig;
+pub use context::{DATABASES, NAME_BYTES_MAX, RedisConfig};
 pub use listener::Listener;
 pub use server::serve;

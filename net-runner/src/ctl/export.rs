@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use rumormill_cluster::runner::redis::DATABASES;
 use serde_json::{Value, json};
 
 use super::call::Node;
@@ -18,8 +19,6 @@ use super::progress::Progress;
 use super::show::plain;
 use super::spool::Spool;
 
-/// The databases of Redis clients.
-const DATABASES: u8 = 16;
 /// How often a large hash or set is read if it keeps being replaced meanwhile.
 const READ_ATTEMPTS: usize = 3;
 const BUFFER_BYTES: usize = 64 << 10;

@@ -6,6 +6,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use rumormill_cluster::runner::redis::{DATABASES, NAME_BYTES_MAX};
 use tokio::sync::mpsc;
 
 use super::connection::{Connection, Refusal, Reply, integer};
@@ -24,10 +25,6 @@ const FIRST_PAGE_SIZE: usize = 16;
 const PIPELINE_BYTES: usize = 4 << 20;
 /// The estimate if the source refuses `MEMORY USAGE`.
 const DEFAULT_KEY_BYTES: usize = 32 << 10;
-/// The limit of the Redis front end, whose clients could not name a longer key.
-const NAME_BYTES_MAX: usize = 16 << 10;
-/// The number of databases of a node.
-const DATABASES: u32 = 16;
 /// The longest TTL that a node accepts, about 136 years.
 const TTL_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 
@@ -158,10 +155,12 @@ impl<'a> Copier<'a> {
             let bytes = usage.ok().and_then(|usage| integer(usage.first()?)?.try_into().ok());
             let kind = kind.map_err(Outcome::from).and_then(|kind| match &kind.concat()[..] {
                 b"none" => Err(Outcome::Expired),
-                _ if database.number >= DATABASES => {
+                _ if database.number >= u32::from(DATABASES) => {
                     Err(Outcome::NotWritten(format!("a node has only {DATABASES} databases")))
                 }
-                _ if name.len() > NAME_BYTES_MAX => Err(Outcome::NotWritten("its name exceeds 16 KiB".into())),
+                _ if name.len() > NAME_BYTES_MAX => {
+                    Err(Outcome::NotWritten(format!("its name exceeds {} KiB", NAME_BYTES_MAX >> 10)))
+                }
                 kind => Kind::of(kind)
                     .ok_or_else(|| Outcome::NotWritten(format!("the type {} is not supported", kind.escape_ascii()))),
             });
