@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-/// Replaces a leading `~` by the home directory.
-///
-/// Version 0.1.1 took `~` for a directory name. If the path exists under that name, it is kept, with a warning.
+use crate::compat;
+
+/// Replaces a leading `~` by the home directory, unless the path exists as it is written.
 ///
 /// # Errors
 /// `HOME` is not set, or the path starts with `~USER/`.
@@ -14,12 +14,7 @@ pub fn expand_home(path: &Path) -> Result<PathBuf, String> {
     if rest.is_err() && !(shown.to_string().starts_with('~') && path.components().count() > 1) {
         return Ok(path.to_owned());
     }
-    if path.exists() {
-        let literal = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        tracing::warn!(
-            "{shown}: `~` is a literal name here, not a home directory, because {} already exists",
-            literal.display()
-        );
+    if compat::is_literal_tilde(path) {
         return Ok(path.to_owned());
     }
     let rest = rest.map_err(|_| format!("{shown}: ~USER is not supported; use an absolute path"))?;

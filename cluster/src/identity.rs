@@ -3,6 +3,8 @@
 //! Usually a cluster has one shared secret. A node's key is derived from the secret and its name, so every member can
 //! compute the others' public keys. Alternatively, each node has its own key and a list of the others' public keys.
 
+mod compat;
+
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Display, Formatter};
 use std::fs;
@@ -67,7 +69,7 @@ enum Others {
     /// Keys are derived from the shared secrets. There are several during a rotation, and this node uses the first.
     Derived {
         secrets: Vec<String>,
-        /// The whole text, if version 0.1.1 reads it as one secret because it has comments or CR line ends.
+        /// See [`compat::unsplit`].
         unsplit: Option<String>,
     },
     Listed(BTreeMap<String, Key>),
@@ -87,7 +89,8 @@ impl Identity {
     /// # Errors
     /// The secret is too short.
     pub fn derived(secret: &str, name: &str) -> Result<Self, BadIdentity> {
-        let (secrets, unsplit) = secrets(secret);
+        let secrets = secrets(secret);
+        let unsplit = compat::unsplit(secret, &secrets);
         let secret = secrets.first().copied().unwrap_or_default();
         if secret.len() < SECRET_BYTES_MIN {
             return bad(format!(
@@ -96,7 +99,7 @@ impl Identity {
             ));
         }
         let own = derive(secret.as_bytes(), name);
-        let (secrets, unsplit) = (secrets.into_iter().map(str::to_owned).collect(), unsplit.map(str::to_owned));
+        let secrets = secrets.into_iter().map(str::to_owned).collect();
         Ok(Self { own, others: Others::Derived { secrets, unsplit } })
     }
 
@@ -136,13 +139,6 @@ impl Identity {
         self.keys_of(name).first().copied()
     }
 
-    /// If version 0.1.1 reads the secrets differently, the keys that it derives: the private key of the node `own`, and
-    /// the public key of `peer`.
-    pub(crate) fn unsplit_keys(&self, own: &str, peer: &str) -> Option<(Key, Key)> {
-        let Others::Derived { unsplit: Some(text), .. } = &self.others else { return None };
-        Some((derive(text.as_bytes(), own).to_bytes(), public(&derive(text.as_bytes(), peer))))
-    }
-
     /// The number of accepted secrets.
     pub fn secrets(&self) -> usize {
         match &self.others {
@@ -175,15 +171,9 @@ fn without_comments(text: &str) -> Vec<&str> {
 
 /// Splits a text into secrets if each line has the format of [`new_secret`] or is a comment. Any other text is a single
 /// secret.
-///
-/// The second value is the whole text if it was split although version 0.1.1 reads it as a single secret.
-fn secrets(text: &str) -> (Vec<&str>, Option<&str>) {
+fn secrets(text: &str) -> Vec<&str> {
     let listed = without_comments(text);
-    if listed.is_empty() || listed.iter().any(|line| from_hex(line).is_none()) {
-        return (vec![text.trim()], None);
-    }
-    let is_plain = text.lines().all(|line| line.trim().is_empty() || from_hex(line).is_some());
-    (listed, (!is_plain).then(|| text.trim()))
+    if listed.is_empty() || listed.iter().any(|line| from_hex(line).is_none()) { vec![text.trim()] } else { listed }
 }
 
 fn derive(secret: &[u8], name: &str) -> SigningKey {
@@ -276,7 +266,7 @@ pub fn read_secret(path: &Path) -> Result<String, BadIdentity> {
              reject this node"
         );
     }
-    if lines(text.trim()).count() > 1 && secrets(&text).0 == [text.trim()] {
+    if lines(text.trim()).count() > 1 && secrets(&text) == [text.trim()] {
         tracing::warn!(
             "all lines of {shown}, including comments, form a single secret, because not every line is a secret from \
              `rumormill-net new-secret`"

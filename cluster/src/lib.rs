@@ -174,6 +174,8 @@ mod messages;
 
 mod level0;
 
+mod compat;
+
 mod config;
 
 mod status;

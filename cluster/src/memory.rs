@@ -9,8 +9,8 @@
 use rumormill_core::storage::Limits;
 use rumormill_core::{Bound, StoreBudget};
 
-use crate::cgroup;
 use crate::size::{format_size, parse_size};
+use crate::{cgroup, compat};
 
 pub const DEFAULT_BYTES: usize = 1 << 30;
 const MIN_BYTES: usize = 32 << 20;
@@ -104,7 +104,7 @@ impl Memory {
     }
 
     /// The spelling of an option for this node's user.
-    fn option(&self, flag: &str) -> String {
+    pub(crate) fn option(&self, flag: &str) -> String {
         if self.options.is_embedded { format!("Builder::{}", flag.replace('-', "_")) } else { format!("--{flag}") }
     }
 
@@ -141,30 +141,23 @@ impl Memory {
     pub(crate) fn advice(&self, full: Bound, older: Option<&str>) -> Option<String> {
         let MemoryOptions { has_keys, has_store_text_bytes, .. } = self.options;
         let raise = |flag| format!("; raise {} on all nodes, or delete keys", self.option(flag));
-        Some(match (full, older) {
-            (Bound::StoreText(max), _) if max == self.store.bytes => {
+        Some(match full {
+            Bound::StoreText(max) if max == self.store.bytes => {
                 format!(" (each key also counts {ENTRY_BYTES} bytes){}", raise("max-memory"))
             }
-            (Bound::StoreText(max), _) if max == self.level_2_store.bytes => {
+            Bound::StoreText(max) if max == self.level_2_store.bytes => {
                 format!(" (each key also counts {LEVEL_2_ENTRY_BYTES} bytes){}", raise("max-memory"))
             }
-            (Bound::Keys(_), _) if has_keys => raise("max-keys"),
-            (Bound::StoreText(_), _) if has_store_text_bytes => raise("max-store-text-bytes"),
-            (Bound::Keys(Self::KEYS_MAX) | Bound::StoreText(Self::TEXT_MAX), _) => {
+            Bound::Keys(_) if has_keys => raise("max-keys"),
+            Bound::StoreText(_) if has_store_text_bytes => raise("max-store-text-bytes"),
+            Bound::Keys(Self::KEYS_MAX) | Bound::StoreText(Self::TEXT_MAX) => {
                 ", which is the most that any budget allows; delete keys".into()
             }
-            (Bound::Keys(max) | Bound::StoreText(max), Some(older))
-                if max == self.older_limits.0 || max == self.older_limits.1 =>
-            {
-                let flag = if matches!(full, Bound::Keys(_)) { "max-keys" } else { "max-store-text-bytes" };
-                format!(
-                    " while member {older} may run version 0.1.1 or earlier; upgrade it, or set {} on all nodes",
-                    self.option(flag)
-                )
+            Bound::Keys(_) | Bound::StoreText(_) => {
+                compat::older_member_advice(self, full, older).unwrap_or_else(|| raise("max-memory"))
             }
-            (Bound::Keys(_) | Bound::StoreText(_), _) => raise("max-memory"),
-            (Bound::Values(_), _) => format!("; raise {} on all nodes", self.option("max-values")),
-            (Bound::SetText(_), _) => format!("; raise {} on all nodes", self.option("max-set-text-bytes")),
+            Bound::Values(_) => format!("; raise {} on all nodes", self.option("max-values")),
+            Bound::SetText(_) => format!("; raise {} on all nodes", self.option("max-set-text-bytes")),
             _ => return None,
         })
     }
