@@ -54,7 +54,7 @@ pub use events::Event;
 use events::{Events, Queued};
 use full_tables::FullTables;
 pub use level0::Expiry;
-use level0::Migration;
+use level0::Level0;
 use level1::Level1;
 pub use level1::{DeletionStats, FEATURE_LEVEL_MAX};
 use members::Departure;
@@ -101,12 +101,7 @@ pub struct Engine<S: Product> {
     raw_events: bool,
     /// Present if the options allow feature level 1.
     level1: Option<S::Chosen<Level1<S>>>,
-    /// Keys that expire at feature level 0; `None` on fixed storage and at level 1.
-    expiry: Option<S::Chosen<Expiry<S>>>,
-    /// Present after the switch to level 1, until all values of level 0 have their deadlines.
-    migration: Option<S::Chosen<Migration<S>>>,
-    /// Until this time, rows that an archive has replaced are ignored.
-    ignores_until: Option<S::Chosen<Instant>>,
+    level0: Level0<S>,
     /// What transactions read besides the state. The first transaction allocates it.
     #[cfg(feature = "alloc")]
     overlay: Option<S::Chosen<Option<alloc::boxed::Box<crate::typed::Overlay>>>>,
@@ -135,9 +130,7 @@ impl<S: Product> Engine<S> {
             tells_deletions: false,
             raw_events: false,
             level1: None,
-            expiry: None,
-            migration: None,
-            ignores_until: None,
+            level0: Level0::UNFILLED,
             #[cfg(feature = "alloc")]
             overlay: S::Chosen::new(None),
             config: Config::default(),
@@ -148,7 +141,7 @@ impl<S: Product> Engine<S> {
     /// Initializes the preallocated tables in place.
     pub(crate) fn fill(&mut self, options: Options) {
         let Options { config, adaptive_interval, tells_deletions, raw_events, .. } = options;
-        self.expiry = S::Chosen::new(Expiry::new(&self.limits));
+        self.level0.fill(&self.limits);
         let tables = *self.limits;
         if S::ADJUSTABLE && options.feature_level > 0 {
             let text_bytes = if options.large_entries { LARGE_TEXT_BYTES } else { tables.text_bytes };
@@ -352,12 +345,7 @@ impl<S: Product> Engine<S> {
 
     /// Runs the timers that can remove values. No reply may be waiting, because it could refer to such a value.
     pub(crate) fn expire(&mut self, now: Now) {
-        self.delete_expired_keys(now);
-        if self.migration.is_some() {
-            self.migrate(now.at);
-            // The batch may contain the earliest deadline.
-            self.end_input(now);
-        }
+        self.run_level_0_timers(now);
         if self.level1.is_some() {
             #[cfg(feature = "alloc")]
             self.end_losing_generations(now);

@@ -128,6 +128,15 @@ impl<S: Storage> Gossip<S> {
 }
 
 impl<S: Product> Gossip<S> {
+    /// See [`Outgoing::gc_round`](super::Outgoing::gc_round).
+    #[inline]
+    pub(super) fn gc_round(&self, replica: &Replica<S>) -> Option<(u32, u64, &Agreement<S>)> {
+        let map = &replica.store.map;
+        let (round, reached) = self.shared.gc.as_deref()?.stated();
+        let is_needed = !map.is_level_1() && (map.tombstones() > 0 || map.watermark().stamp_us > 0);
+        is_needed.then(|| (round, self.shared.own.epoch(), reached))
+    }
+
     /// If this node has everything the peer has reported, merges the peer's round state and returns true. O(rows) if
     /// anything was ever deleted, otherwise O(1).
     pub(super) fn join_gc_round(

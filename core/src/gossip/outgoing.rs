@@ -346,10 +346,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
     /// deletion.
     #[must_use]
     pub fn gc_round(&self) -> Option<(u32, u64, &'e Agreement<S>)> {
-        let map = &self.selection.replica.store.map;
-        let (round, reached) = self.gossip.shared.gc.as_deref()?.stated();
-        let is_needed = !map.is_level_1() && (map.tombstones() > 0 || map.watermark().stamp_us > 0);
-        is_needed.then(|| (round, self.gossip.shared.own.epoch(), reached))
+        self.gossip.gc_round(self.selection.replica)
     }
 
     /// Whether this node has recently refused entries.

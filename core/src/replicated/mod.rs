@@ -4,10 +4,10 @@
 //! timers. A new built-in type needs a file here and a line in [`Store`]; a custom type is set as [`Storage::Own`] and
 //! needs neither. The laws that every type must satisfy are tested in `core/tests/it/laws.rs`.
 
-mod archive;
 mod chain;
 mod change;
 mod counter;
+mod level0;
 mod map;
 mod membership;
 #[cfg(feature = "alloc")]
@@ -27,10 +27,10 @@ use crate::causality::{Causality, Dot, Entry, RowId, Tag};
 use crate::id::Value;
 use crate::storage::{Limits, Storage};
 
-pub(crate) use archive::{archive_node, is_archive, is_archive_node, may_be_archived};
 pub use chain::{Ends, Link, Linked};
 pub use change::Change;
 pub use counter::{Counter, Sign};
+pub(crate) use level0::archive::{archive_node, is_archive, is_archive_node, may_be_archived};
 #[cfg(feature = "alloc")]
 pub(crate) use map::NO_DEADLINE;
 pub(crate) use map::{Anchor, Known, Queue, Stage};

@@ -1,4 +1,4 @@
-//! Updates gossip and the journal when an archive is created or received. See `replicated/archive.rs`.
+//! Updates gossip and the journal when an archive is created or received. See `replicated/level0/archive.rs`.
 
 use super::Engine;
 use crate::causality::{Causality, RowId};
@@ -65,7 +65,7 @@ impl<S: Product> Engine<S> {
 
     fn process_markers(&mut self, archive: RowId, drops: bool, now: Instant) {
         if drops && self.replica.apply_markers(archive) {
-            self.ignores_until = S::Chosen::new(now.plus_ms(IGNORE_DROPPED_ROWS_MS));
+            self.level0.ignores_until = S::Chosen::new(now.plus_ms(IGNORE_DROPPED_ROWS_MS));
             if let Some(journal) = self.journal.as_deref_mut() {
                 // The log keeps the dropped rows until it is rewritten.
                 journal.restart();
@@ -96,7 +96,7 @@ impl<S: Product> Engine<S> {
     /// Whether rows were dropped so recently that some members may not have the archive yet.
     #[inline]
     fn has_just_dropped(&self, now: Instant) -> bool {
-        self.ignores_until.as_deref().is_some_and(|until| now < *until)
+        self.level0.ignores_until.as_deref().is_some_and(|until| now < *until)
     }
 
     /// Whether the row was dropped recently, so that peers' references to it must be ignored.

@@ -106,7 +106,7 @@ impl<S: Product> Engine<S> {
     /// Schedules a scan if a value with a TTL has been written.
     #[inline]
     pub(in crate::engine) fn note_expiring(&mut self, now: Instant) {
-        if let Some(expiry) = self.expiry.as_deref_mut()
+        if let Some(expiry) = self.level0.expiry.as_deref_mut()
             && self.replica.store.map.take_expiring_news()
             && expiry.next_scan.is_none()
         {
@@ -117,13 +117,13 @@ impl<S: Product> Engine<S> {
 
     /// Deletes expired keys, if the engine has its own [`Expiry`] and a deadline or scan is due.
     pub(in crate::engine) fn delete_expired_keys(&mut self, now: Now) {
-        if self.expiry.as_deref().is_none_or(|expiry| expiry.next() > now.at) {
+        if self.level0.expiry.as_deref().is_none_or(|expiry| expiry.next() > now.at) {
             return;
         }
-        let Some(mut expiry) = self.expiry.take() else { return };
+        let Some(mut expiry) = self.level0.expiry.take() else { return };
         self.expire_with(&mut expiry, now.at);
         self.gossip.call_at(expiry.next());
-        self.expiry = Some(expiry);
+        self.level0.expiry = Some(expiry);
         // A node without peers needs no tombstones.
         self.collect_tombstones();
     }

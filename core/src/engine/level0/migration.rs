@@ -13,7 +13,7 @@ use crate::time::Instant;
 const BATCH_SLOTS: u32 = 4_096;
 
 #[derive(Clone)]
-pub(in crate::engine) struct Migration<S: Storage> {
+pub(super) struct Migration<S: Storage> {
     /// The deadlines of level 0.
     expiry: S::Chosen<Expiry<S>>,
     next_slot: u32,
@@ -22,13 +22,14 @@ pub(in crate::engine) struct Migration<S: Storage> {
 impl<S: Product> Engine<S> {
     /// Called on the switch to level 1. Migrates the first batch.
     pub(in crate::engine) fn start_migration(&mut self, now: Instant) {
-        self.migration = self.expiry.take().and_then(|expiry| S::Chosen::new(Migration { expiry, next_slot: 0 }));
+        self.level0.migration =
+            self.level0.expiry.take().and_then(|expiry| S::Chosen::new(Migration { expiry, next_slot: 0 }));
         self.migrate(now);
     }
 
     /// Migrates the next batch of slots, and sets the timer for the one after it.
-    pub(in crate::engine) fn migrate(&mut self, now: Instant) {
-        let Some(Migration { expiry, next_slot }) = self.migration.as_deref_mut() else { return };
+    pub(super) fn migrate(&mut self, now: Instant) {
+        let Some(Migration { expiry, next_slot }) = self.level0.migration.as_deref_mut() else { return };
         let slots = self.replica.store.map.slots();
         let end = slots.min(next_slot.saturating_add(BATCH_SLOTS));
         for at in core::mem::replace(next_slot, end)..end {
@@ -38,7 +39,7 @@ impl<S: Product> Engine<S> {
         }
         self.gossip.call_at(if end < slots { now.plus_ms(1) } else { NEVER });
         if end == slots {
-            self.migration = None;
+            self.level0.migration = None;
         }
     }
 }

@@ -15,11 +15,48 @@ use crate::causality::{Arg, Dot, Entry, RowId};
 use crate::gossip::{DotRange, Rule};
 use crate::rare::{Rare, reached};
 use crate::replicated::{LwwMap, Outcome, Product, Replica};
+use crate::storage::{Limits, Part as _, Storage};
+use crate::time::{Instant, Now};
 use crate::wire::gossip::Lists;
 pub use expiry::Expiry;
-pub(super) use migration::Migration;
+use migration::Migration;
+
+/// The state that only level 0 needs.
+#[derive(Clone)]
+pub(super) struct Level0<S: Storage> {
+    /// Keys that expire at feature level 0; `None` on fixed storage and at level 1.
+    expiry: Option<S::Chosen<Expiry<S>>>,
+    /// Present after the switch to level 1, until all values of level 0 have their deadlines.
+    migration: Option<S::Chosen<Migration<S>>>,
+    /// Until this time, rows that an archive has replaced are ignored.
+    ignores_until: Option<S::Chosen<Instant>>,
+}
+
+impl<S: Storage> Level0<S> {
+    pub(super) const UNFILLED: Self = Self { expiry: None, migration: None, ignores_until: None };
+
+    pub(super) fn fill(&mut self, limits: &Limits) {
+        self.expiry = S::Chosen::new(Expiry::new(limits));
+    }
+
+    /// Called when recovery finds a log of a higher level, whose values need no migration.
+    pub(super) fn drop_expiry(&mut self) {
+        self.expiry = None;
+    }
+}
 
 impl<S: Product> Engine<S> {
+    /// Deletes expired keys, or migrates the next batch of them after the switch to level 1.
+    #[inline]
+    pub(super) fn run_level_0_timers(&mut self, now: Now) {
+        self.delete_expired_keys(now);
+        if self.level0.migration.is_some() {
+            self.migrate(now.at);
+            // The batch may contain the earliest deadline.
+            self.end_input(now);
+        }
+    }
+
     /// Tags the tombstones of a message that is about to be merged with the current GC era.
     #[inline(always)]
     pub(super) fn begin_era(&mut self) {

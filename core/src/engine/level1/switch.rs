@@ -275,7 +275,7 @@ impl<S: Product> Engine<S> {
     pub(crate) fn recover_clock(&mut self, clock: Clock, level: u8) -> bool {
         if self.level1.is_some() && !self.is_level_1() {
             self.enable_level_1(clock.uptime_us);
-            self.expiry = None;
+            self.level0.drop_expiry();
             let map = &mut self.replica.store.map;
             for at in 0..map.slots() {
                 map.start_lifetime(at);

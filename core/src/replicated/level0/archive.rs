@@ -14,10 +14,12 @@
 
 use core::fmt::Write as _;
 
-use super::reserved::MARK;
-use super::{Bound, KeyText, LwwMap, Membership, Needs, Product, Refused, Replica, Replicated, ReservedKey, Status};
 use crate::causality::{Arg, Causality, Dot, Entry, Row, RowId};
 use crate::id::{NodeIndex, Value, json_len};
+use crate::replicated::reserved::MARK;
+use crate::replicated::{
+    Bound, KeyText, LwwMap, Membership, Needs, Product, Refused, Replica, Replicated, ReservedKey, Status,
+};
 use crate::storage::{INCARNATION_MAX, Storage};
 
 /// The node id of all archives. It sorts after all alphanumeric ids.
