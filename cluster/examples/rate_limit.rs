@@ -3,8 +3,9 @@
 use std::env;
 use std::time::Duration;
 
-use axum::extract::{Path, State};
+use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Router, routing::get};
 use rumormill_cluster::{Error, Node};
@@ -16,13 +17,15 @@ const WINDOW: Duration = Duration::from_secs(60);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let listener = TcpListener::bind(env::var("ADDRESS")?).await?;
     let node = Node::from_env().start().await?;
     node.joined(Duration::from_secs(60)).await?;
 
     let mut terminate = signal(SignalKind::terminate())?;
     let shutdown = async move { _ = terminate.recv().await };
-    let app = Router::new().route("/hello/{user}", get(hello)).with_state(node.clone());
+    let limiter = from_fn_with_state(node.clone(), limit);
+    let app = Router::new().route("/hello/{user}", get(hello)).route_layer(limiter);
     axum::serve(listener, app).with_graceful_shutdown(shutdown).await?;
 
     // The last instance has no one to hand its counts to.
@@ -41,9 +44,13 @@ async fn check(node: &Node, user: &str) -> Result<Option<Duration>, Error> {
     Ok(Some(requests.ttl().await?.unwrap_or_default()))
 }
 
-async fn hello(State(node): State<Node>, Path(user): Path<String>) -> Result<Response, Error> {
+async fn hello(Path(user): Path<String>) -> String {
+    format!("hello, {user}\n")
+}
+
+async fn limit(node: State<Node>, user: Path<String>, request: Request, next: Next) -> Result<Response, Error> {
     let Some(wait) = check(&node, &user).await? else {
-        return Ok(format!("hello, {user}\n").into_response());
+        return Ok(next.run(request).await);
     };
     let retry_after = [("retry-after", (wait.as_secs() + 1).to_string())];
     Ok((StatusCode::TOO_MANY_REQUESTS, retry_after, "too many requests\n").into_response())

@@ -16,24 +16,22 @@ use crate::status::Status;
 /// A diskless node that has restarted does not know its cluster until a member dials it. This covers two dial backoffs.
 const REDIAL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Prepares for a write that needs feature level 1. A node that is alone switches, unless it is looking for its cluster.
+/// Prepares for a write that needs feature level 1. A node that is alone switches once it serves, even if its seeds
+/// are still down. Otherwise it would be ready, but refuse every typed write.
 pub(crate) fn require_level_1(member: &mut Member<Heap>, status: &Status, now: Now) -> Result<(), OpError> {
-    if member.feature_level() > 0 || may_switch(status) && member.require_level_1(now) {
+    if member.feature_level() > 0 || status.joining().is_none() && member.require_level_1(now) {
         return Ok(());
     }
     Err(OpError::FeatureLevel(status.level_1_error()))
 }
 
-/// Like [`require_level_1`], for feature level 2.
+/// Like [`require_level_1`], for feature level 2. That waits for the seeds, because they may run version 0.1.2.
 pub(crate) fn require_level_2(member: &mut Member<Heap>, status: &Status, now: Now) -> Result<(), OpError> {
-    if member.feature_level() >= 2 || may_switch(status) && member.require_level_2(now) {
+    let may_switch = || status.joining().is_none() && !status.peers().is_seeking_cluster;
+    if member.feature_level() >= 2 || may_switch() && member.require_level_2(now) {
         return Ok(());
     }
     Err(OpError::FeatureLevel(TypeError::FeatureLevel.to_string()))
-}
-
-fn may_switch(status: &Status) -> bool {
-    status.joining().is_none() && !status.peers().is_seeking_cluster
 }
 
 impl Replica {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rumormill_core::storage::Limits;
+use rumormill_core::typed::Key;
 use rumormill_store::node::Disk;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -13,6 +14,7 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::counts::Count;
 use crate::protocol::{ControlMessage, HELLO_BYTES_MAX, encode};
+use crate::replica::{Edit, Op, OpError, Outcome};
 use crate::supervisor::Shutdown;
 use crate::transport::{Connection as _, Transport as _};
 
@@ -307,4 +309,40 @@ async fn a_new_clock_sample_replaces_that_of_the_handshake() {
     until("the skew shows", async || one.handle.status().peers().clock_ahead_s < 0).await;
     link.send_reliable(encode(&ControlMessage::Clock { us: site.clock.wall_us() }).into()).await.unwrap();
     until("the skew is gone", async || one.handle.status().peers().clock_ahead_s == 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_node_counts_while_its_seeds_are_down_and_merges_when_it_reaches_them() {
+    let (cluster, clock) = (Cluster::default(), Clock::simulated(in_seconds(0)));
+    let start = |name| {
+        cluster.start_with(name, &["n1", "n2"], |config| {
+            (config.clock, config.core.config.incarnation) = (clock, clock.wall_us());
+            config.core.feature_level = 2;
+        })
+    };
+    let edit = async |node: &Node, name: &'static [u8], edit| {
+        let receipt = node.handle.execute(Op::Edit { key: Key::new(0, name), edit, ttl_ms: None }).await;
+        receipt.map(|receipt| Outcome::of(&receipt).sum())
+    };
+    let add = async |node: &Node, delta| edit(node, b"hits", Edit::Increment { delta }).await;
+    let add_to_field = async |node: &Node| edit(node, b"hash", Edit::IncrementField { name: vec![], delta: 1 }).await;
+
+    let one = start("n1");
+    sleep(MINUTE).await;
+    assert_eq!(add(&one, 1).await, Ok(1));
+    assert!(matches!(add_to_field(&one).await, Err(OpError::FeatureLevel(_))), "n2 may run version 0.1.2");
+    let two = start("n2");
+    sleep(MINUTE).await;
+    assert_eq!((add(&two, 1).await, add_to_field(&two).await), (Ok(2), Ok(1)));
+
+    // It loses its data, and cannot reach a cluster that is at a higher level.
+    one.stop().await;
+    cluster.network.cut_off(key("n2"));
+    sleep(SECOND).await;
+    let one = start("n1");
+    sleep(MINUTE).await;
+    assert_eq!(add(&one, 4).await, Ok(4));
+    cluster.network.heal(key("n2"));
+    sleep(MINUTE).await;
+    assert_eq!((add(&one, 0).await, add(&two, 0).await, add_to_field(&one).await), (Ok(6), Ok(6), Ok(2)));
 }
