@@ -15,7 +15,6 @@ async fn increments_on_both_sides_of_a_partition_add_up_and_expire_with_the_firs
     let (a, b) = (joined(network.builder("a")).await, joined(network.builder("b")).await);
     let (here, there) = (a.key("hits").with_ttl(MINUTE), b.key("hits").with_ttl(MINUTE));
     let mut watch = here.watch();
-    // The cluster is new, so this also shows that an edit waits for the feature level.
     assert_eq!(there.increment(1).copies(2).await.unwrap(), 1);
     network.cut_off(&b);
     sleep(Duration::from_secs(10)).await;
@@ -123,4 +122,15 @@ async fn a_full_store_refuses_additions_unless_it_evicts() {
         assert_eq!(refused == 0, evicts, "{policy}: {refused}");
         assert_eq!(node.key("0").remove("a").await.unwrap(), !evicts, "{policy}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_edit_of_a_new_cluster_waits_for_the_feature_level() {
+    let network = Network::new();
+    network.set_latency(Duration::from_millis(50));
+    let a = joined(network.builder("a")).await;
+    let _b = network.builder("b").start().await.unwrap();
+    let mut members = a.watch_members();
+    while members.next().await.unwrap().len() < 2 {}
+    assert_eq!(a.key("k").increment_field("a", 1).await.unwrap(), 1);
 }
