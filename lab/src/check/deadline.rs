@@ -140,52 +140,14 @@ pub fn recovery_us(settings: &Settings) -> Micros {
     let faults = &settings.faults;
     let is_random = |kind| faults.schedule.is_empty() && faults.kinds.contains(&kind);
     let planned = |is: fn(&Planned) -> bool| faults.schedule.iter().any(|event| is(&event.what));
-    let cuts = |what: &Planned| match what {
-        Planned::Partition(..) | Planned::Isolate(_) | Planned::OneWay(_) | Planned::Ring(..) | Planned::Cut(..) => {
-            true
-        }
-        Planned::Heal
-        | Planned::Kill(_)
-        | Planned::LoseDisk(_)
-        | Planned::Backup(_)
-        | Planned::Restore(_)
-        | Planned::Disk(..)
-        | Planned::Restart(_)
-        | Planned::Pause(_)
-        | Planned::Resume(_)
-        | Planned::Loss(_)
-        | Planned::Duplicate(_)
-        | Planned::Clock(..)
-        | Planned::Configure(..)
-        | Planned::Join(..)
-        | Planned::Leave(_)
-        | Planned::Remove(_)
-        | Planned::Replace(_) => false,
+    let cuts = |what: &Planned| {
+        matches!(
+            what,
+            Planned::Partition(..) | Planned::Isolate(_) | Planned::OneWay(_) | Planned::Ring(..) | Planned::Cut(..)
+        )
     };
-    let loses = |what: &Planned| match what {
-        Planned::Loss(rate) => *rate > 0.0,
-        Planned::Pause(_) => true,
-        Planned::Partition(..)
-        | Planned::Isolate(_)
-        | Planned::OneWay(_)
-        | Planned::Ring(..)
-        | Planned::Cut(..)
-        | Planned::Heal
-        | Planned::Kill(_)
-        | Planned::LoseDisk(_)
-        | Planned::Backup(_)
-        | Planned::Restore(_)
-        | Planned::Disk(..)
-        | Planned::Restart(_)
-        | Planned::Resume(_)
-        | Planned::Duplicate(_)
-        | Planned::Clock(..)
-        | Planned::Configure(..)
-        | Planned::Join(..)
-        | Planned::Leave(_)
-        | Planned::Remove(_)
-        | Planned::Replace(_) => false,
-    };
+    let loses =
+        |what: &Planned| matches!(what, Planned::Pause(_)) || matches!(what, Planned::Loss(rate) if *rate > 0.0);
     let mut bound = scaled(NO_FAULT_BOUND_US, settings);
     if is_random(FaultKind::Partition) || planned(cuts) {
         bound = scaled(PARTITION_BOUND_US, settings);
