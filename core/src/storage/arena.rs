@@ -15,8 +15,8 @@ const UNCHARGED_BYTES: usize = 32;
 /// The owner of the garbage that a shortened string leaves.
 const NO_OWNER: u32 = u32::MAX >> 1;
 /// Bytes that compaction scans for each byte added.
-const SCAN_RATIO: usize = 16;
-/// Compaction starts when garbage exceeds an eighth of the live bytes plus this amount (less in a small arena).
+const SCAN_RATIO: usize = 32;
+/// Compaction starts when garbage exceeds a tenth of the live bytes plus this amount (less in a small arena).
 const GARBAGE_SLACK: usize = 64 << 10;
 /// A larger arena grows on demand, because a small machine may refuse to reserve a generous limit up front.
 const RESERVED_BYTES: usize = 256 << 20;
@@ -83,7 +83,7 @@ impl Arena {
 
     fn is_pass_due(&self) -> bool {
         let needed = self.needed();
-        self.memory.len() - needed > needed / 8 + GARBAGE_SLACK.min(self.memory.limit() / 24)
+        self.memory.len() - needed > needed / 10 + GARBAGE_SLACK.min(self.memory.limit() / 24)
     }
 
     /// Advances the pass by one string. Returns the number of bytes scanned.
