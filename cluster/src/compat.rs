@@ -4,8 +4,6 @@ use std::path::Path;
 
 use rumormill_core::Bound;
 
-use crate::memory::Memory;
-
 /// Whether a path that starts with `~` exists as it is written, and warns if so. Version 0.1.1 took `~` for a directory
 /// name.
 pub(crate) fn is_literal_tilde(path: &Path) -> bool {
@@ -18,15 +16,16 @@ pub(crate) fn is_literal_tilde(path: &Path) -> bool {
     true
 }
 
-/// What to do about a full table, if its limit is that of the member `older`.
-pub(crate) fn older_member_advice(memory: &Memory, full: Bound, older: Option<&str>) -> Option<String> {
-    let (older, (keys, text_bytes)) = (older?, memory.older_limits);
+/// The option that limits a full table, if the limit is one of the `older_limits` of keys and bytes.
+pub(crate) fn older_option(full: Bound, older_limits: (usize, usize)) -> Option<&'static str> {
     let (max, option) = match full {
-        Bound::Keys(max) => (max, memory.option("max-keys")),
-        Bound::StoreText(max) => (max, memory.option("max-store-text-bytes")),
+        Bound::Keys(max) => (max, "max-keys"),
+        Bound::StoreText(max) => (max, "max-store-text-bytes"),
         _ => return None,
     };
-    (max == keys || max == text_bytes).then(|| {
-        format!(" while member {older} may run version 0.1.1 or earlier; upgrade it, or set {option} on all nodes")
-    })
+    (max == older_limits.0 || max == older_limits.1).then_some(option)
+}
+
+pub(crate) fn older_member_advice(member: &str, option: &str) -> String {
+    format!(" while member {member} may run version 0.1.1 or earlier; upgrade it, or set {option} on all nodes")
 }

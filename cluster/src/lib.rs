@@ -145,6 +145,8 @@ mod clock;
 
 mod duration;
 
+mod compat;
+
 mod home;
 
 mod size;
@@ -173,8 +175,6 @@ mod protocol;
 mod messages;
 
 mod level0;
-
-mod compat;
 
 mod config;
 

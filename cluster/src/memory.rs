@@ -104,7 +104,7 @@ impl Memory {
     }
 
     /// The spelling of an option for this node's user.
-    pub(crate) fn option(&self, flag: &str) -> String {
+    fn option(&self, flag: &str) -> String {
         if self.options.is_embedded { format!("Builder::{}", flag.replace('-', "_")) } else { format!("--{flag}") }
     }
 
@@ -153,9 +153,10 @@ impl Memory {
             Bound::Keys(Self::KEYS_MAX) | Bound::StoreText(Self::TEXT_MAX) => {
                 ", which is the most that any budget allows; delete keys".into()
             }
-            Bound::Keys(_) | Bound::StoreText(_) => {
-                compat::older_member_advice(self, full, older).unwrap_or_else(|| raise("max-memory"))
-            }
+            Bound::Keys(_) | Bound::StoreText(_) => match older.zip(compat::older_option(full, self.older_limits)) {
+                Some((member, flag)) => compat::older_member_advice(member, &self.option(flag)),
+                None => raise("max-memory"),
+            },
             Bound::Values(_) => format!("; raise {} on all nodes", self.option("max-values")),
             Bound::SetText(_) => format!("; raise {} on all nodes", self.option("max-set-text-bytes")),
             _ => return None,
