@@ -18,9 +18,9 @@ const WINDOW: Duration = Duration::from_secs(60);
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
-    let listener = TcpListener::bind(env::var("ADDRESS")?).await?;
     let node = Node::from_env().start().await?;
     node.joined(Duration::from_secs(60)).await?;
+    let listener = TcpListener::bind(env::var("ADDRESS")?).await?;
 
     let mut terminate = signal(SignalKind::terminate())?;
     let shutdown = async move { _ = terminate.recv().await };
