@@ -372,7 +372,8 @@ impl<S: Product> Engine<S> {
     }
 
     /// Runs the timers that are due. If staged changes were rolled back, returns the commit index that precedes them.
-    #[inline]
+    #[cfg_attr(feature = "fast", inline(always))]
+    #[cfg_attr(not(feature = "fast"), inline)]
     #[must_use = "requests that wait for the rolled-back changes must be failed"]
     pub(crate) fn handle_timeout(&mut self, now: Now) -> Option<u64> {
         let undone_after = if self.gossip.is_due(now.at) { self.run_timers(now) } else { None };
