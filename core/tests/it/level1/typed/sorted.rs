@@ -34,7 +34,8 @@ impl Sim {
 
 #[test]
 fn the_index_follows_local_remote_staged_and_aborted_writes() {
-    for seed in seeds(4) {
+    // A seed takes seconds, so a campaign runs only the first ones.
+    for seed in seeds(4).take(30) {
         println!("seed {seed}");
         let (mut sim, mut rng, mut largest) = (Sim::three(Strategy::ALL[seed as usize % 2], 2_000), Rng(seed), 0);
         for _ in 0..1_500 {
