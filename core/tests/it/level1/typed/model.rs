@@ -321,6 +321,8 @@ struct Run {
     model: Model,
     /// The timestamp of the oldest concurrent generation.
     oldest_us: u64,
+    /// Whether a second node is running.
+    has_peer: bool,
 }
 
 impl Run {
@@ -347,10 +349,23 @@ impl Run {
         self.model.iter_mut().for_each(|history| history.settle(now_ms));
     }
 
+    /// A peer that has missed a deletion rightly ends an older generation as a loser, but the model has only one node.
+    fn let_peer_catch_up(&mut self) {
+        for _ in 0..100 {
+            if !self.has_peer || self.with(0, |member, _, _| member.digest()) == self.with(1, |it, _, _| it.digest()) {
+                return;
+            }
+            self.pause(100);
+        }
+    }
+
     fn receive(&mut self, step: [u8; 4]) {
         self.pause(10);
         self.oldest_us -= 1;
         let oldest_us = Some(self.oldest_us).filter(|_| step[0].is_multiple_of(2));
+        if oldest_us.is_some() {
+            self.let_peer_catch_up();
+        }
         self.with(0, |member, now, model| {
             if member.store().map.room() + member.store().map.tombstones() < 6 {
                 return;
@@ -443,7 +458,7 @@ pub fn check(script: &[u8]) -> u64 {
     options.packed_sizes = setup / 6 % 3 == 2;
     let cluster = Cluster::vacant(["n1", "n2"].into_iter().take(nodes), Links::default(), 1);
     let model = std::array::from_fn(|_| History(Vec::new(), options.feature_level == 2));
-    let mut run = Run { cluster, options, model, oldest_us: 1_000 };
+    let mut run = Run { cluster, options, model, oldest_us: 1_000, has_peer: running > 1 };
     for at in 0..nodes {
         run.cluster.set_disk(at, Disk::new(1_000, 1));
         run.start(at);
