@@ -3,6 +3,7 @@
 //! Every printed command can be typed as shown, and is followed by its real output.
 
 mod node;
+mod ports;
 mod redis;
 
 use std::ffi::OsString;
@@ -16,6 +17,7 @@ use tokio::time::sleep;
 
 use crate::ctl::print;
 use node::{Folder, Node};
+use ports::Ports;
 
 pub use node::NODE;
 
@@ -42,11 +44,12 @@ pub fn main(args: &[OsString]) -> Result<(), String> {
         let stopped = stopped().map_err(|error| error.to_string())?;
         tokio::pin!(stopped);
         let folder = Folder::new()?;
+        let ports = Ports::claim()?;
         let called = called(&args[0]);
         let nodes = tokio::select! {
             biased;
             () = &mut stopped => Err("the demo was interrupted".into()),
-            nodes = show(&folder, called) => nodes,
+            nodes = show(&folder, &ports, called) => nodes,
         }?;
         if !options.keep_running {
             return show_next(called);
@@ -55,7 +58,7 @@ pub fn main(args: &[OsString]) -> Result<(), String> {
             "\nThe cluster runs until you press Ctrl-C. Meanwhile the commands above work in\n\
              another terminal, and each node has a status page:\n",
         )?;
-        nodes.iter().try_for_each(|node| print(&format!("  {}  http://{}\n", node.name, node.http)))?;
+        nodes.iter().try_for_each(|node| print(&format!("  {}  http://{}\n", node.name, node.at.http)))?;
         stopped.await;
         Ok(())
     })
@@ -90,9 +93,10 @@ fn called(program: &OsString) -> &str {
 }
 
 /// Runs all steps, and returns the nodes.
-async fn show<'f>(folder: &'f Folder, called: &str) -> Result<[Node<'f>; 3], String> {
+async fn show<'f>(folder: &'f Folder, ports: &Ports, called: &str) -> Result<[Node<'f>; 3], String> {
     let show_start = |node: &Node<'_>| print(&format!("  $ {called} --config {}\n", node.config()));
-    let show = |node: &Node<'_>, command: &str| print(&format!("  $ redis-cli -p {} {command}\n", node.redis.port()));
+    let show =
+        |node: &Node<'_>, command: &str| print(&format!("  $ redis-cli -p {} {command}\n", node.at.redis.port()));
     let run = async |node: &Node<'_>, command: &str| {
         show(node, command)?;
         print(&format!("  {}\n", node.call(command).await?))
@@ -106,18 +110,21 @@ async fn show<'f>(folder: &'f Folder, called: &str) -> Result<[Node<'f>; 3], Str
 
     print("Three nodes start on this machine, each in its own process:\n")?;
     let began = Instant::now();
-    let mut n1 = Node::start(folder, "n1", None)?;
+    let mut n1 = Node::start(folder, "n1", ports.nodes[0], None)?;
     show_start(&n1)?;
     n1.await_health("the node is a cluster by itself").await?;
-    let mut n2 = Node::start(folder, "n2", Some(&n1))?;
+    let mut n2 = Node::start(folder, "n2", ports.nodes[1], Some(&n1))?;
     show_start(&n2)?;
-    let mut n3 = Node::start(folder, "n3", Some(&n1))?;
+    let mut n3 = Node::start(folder, "n3", ports.nodes[2], Some(&n1))?;
     show_start(&n3)?;
+    // Each node answers first, so that an error has the log of the node that failed to start.
     for node in [&mut n1, &mut n2, &mut n3] {
-        node.await_health("the node is one of 3 members").await?;
         node.await_reply("PING", "PONG").await?;
     }
-    let [p1, p2, p3] = [&n1, &n2, &n3].map(|node| node.redis.port());
+    for node in [&mut n1, &mut n2, &mut n3] {
+        node.await_health("the node is one of 3 members").await?;
+    }
+    let [p1, p2, p3] = [&n1, &n2, &n3].map(|node| node.at.redis.port());
     print(&format!("They formed a cluster in {}. Redis ports: n1 {p1}, n2 {p2}, n3 {p3}.\n", since(began)))?;
 
     sleep(PAUSE).await;

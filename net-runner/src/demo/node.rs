@@ -3,7 +3,6 @@
 use std::env;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 use toml::Table;
 
+use super::ports::Addresses;
 use super::redis;
 use crate::ctl;
 use rumormill_cluster::runner::identity::new_secret;
@@ -61,31 +61,32 @@ impl Drop for Folder {
 pub(super) struct Node<'f> {
     folder: &'f Folder,
     pub(super) name: &'static str,
-    /// The address for other nodes.
-    gossip: SocketAddr,
-    pub(super) http: SocketAddr,
-    pub(super) redis: SocketAddr,
+    pub(super) at: Addresses,
     process: Child,
 }
 
 impl<'f> Node<'f> {
     /// Starts a node, which joins the other node's cluster if one is given.
-    pub(super) fn start(folder: &'f Folder, name: &'static str, other: Option<&Self>) -> Result<Self, String> {
-        let [gossip, http, redis] = free_ports().map_err(|error| format!("127.0.0.1 has no free port: {error}"))?;
+    pub(super) fn start(
+        folder: &'f Folder,
+        name: &'static str,
+        at: Addresses,
+        other: Option<&Self>,
+    ) -> Result<Self, String> {
         let options = [
             ("name", name.to_owned()),
-            ("listen", gossip.to_string()),
-            ("http", http.to_string()),
-            ("redis", redis.to_string()),
+            ("listen", at.gossip.to_string()),
+            ("http", at.http.to_string()),
+            ("redis", at.redis.to_string()),
             ("secret_file", folder.path("secret")),
             ("data_dir", folder.path("data")),
         ];
-        let join = other.map(|other| ("join", format!("{}@{}", other.name, other.gossip)));
+        let join = other.map(|other| ("join", format!("{}@{}", other.name, other.at.gossip)));
         let options: Table =
             options.into_iter().chain(join).map(|(key, value)| (key.to_owned(), value.into())).collect();
         let path = config(folder, name);
         fs::write(&path, options.to_string()).map_err(|error| format!("{path}: {error}"))?;
-        Ok(Self { folder, name, gossip, http, redis, process: spawn(folder, name)? })
+        Ok(Self { folder, name, at, process: spawn(folder, name)? })
     }
 
     /// The node's configuration file.
@@ -112,7 +113,7 @@ impl<'f> Node<'f> {
 
     /// Sends a Redis command, and returns what `redis-cli` would print.
     pub(super) async fn call(&self, command: &str) -> Result<String, String> {
-        let reply = timeout(TIMEOUT, redis::call(self.redis, command)).await.unwrap_or_else(|late| Err(late.into()));
+        let reply = timeout(TIMEOUT, redis::call(self.at.redis, command)).await.unwrap_or_else(|late| Err(late.into()));
         reply.map_err(|why| format!("{}: {command}: {why}", self.name))
     }
 
@@ -124,7 +125,7 @@ impl<'f> Node<'f> {
     /// Waits until `ctl health` describes the node like this.
     pub(super) async fn await_health(&mut self, detail: &str) -> Result<(), String> {
         let line = format!("{}: {detail}", self.name);
-        self.until("ctl health", &line, async |node| ctl::answer(&node.http.to_string(), "health").await).await
+        self.until("ctl health", &line, async |node| ctl::answer(&node.at.http.to_string(), "health").await).await
     }
 
     async fn until(
@@ -172,13 +173,6 @@ fn config(folder: &Folder, name: &str) -> String {
 
 fn log(folder: &Folder, name: &str) -> String {
     folder.path(&format!("{name}.log"))
-}
-
-/// One free UDP port and two free TCP ports.
-fn free_ports() -> io::Result<[SocketAddr; 3]> {
-    let any = (Ipv4Addr::LOCALHOST, 0);
-    let (http, redis) = (TcpListener::bind(any)?, TcpListener::bind(any)?);
-    Ok([UdpSocket::bind(any)?.local_addr()?, http.local_addr()?, redis.local_addr()?])
 }
 
 fn spawn(folder: &Folder, name: &str) -> Result<Child, String> {
