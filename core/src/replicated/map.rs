@@ -40,6 +40,7 @@ mod lent;
 mod level0;
 mod lifetimes;
 mod names;
+mod needs;
 #[cfg(feature = "alloc")]
 mod orders;
 #[cfg(feature = "alloc")]
@@ -62,6 +63,7 @@ use content::Content;
 use holes::Holes;
 pub(crate) use holes::{Anchor, Queue};
 use lifetimes::Lifetimes;
+pub use needs::Needs;
 #[cfg(feature = "alloc")]
 pub(crate) use orders::{Order, Upkeep};
 #[cfg(feature = "alloc")]
@@ -71,7 +73,7 @@ pub use prefetch::PREFETCH_KEYS_MAX;
 #[cfg(feature = "alloc")]
 pub use records::Occupant;
 use reserved::Reserved;
-use slot::{Slot, SlotQueue, Stored, text_len};
+use slot::{Slot, SlotQueue, Stored};
 #[cfg(feature = "alloc")]
 pub(crate) use stage::NO_DEADLINE;
 pub(crate) use stage::Stage;
@@ -106,32 +108,6 @@ impl<'a> Decoded<'a> {
 
 /// The string handle type of a storage.
 type Handle<S> = <<S as Storage>::Texts as Texts>::Handle;
-
-/// The space that a group of writes needs, computed before any of them is applied.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Needs {
-    keys: usize,
-    /// Bytes of the new keys.
-    key_bytes: usize,
-    /// Bytes of strings that the writes add. `freed` counts the bytes they overwrite.
-    added: usize,
-    freed: usize,
-    /// The peak of `added - freed`.
-    peak_bytes: usize,
-    /// The latest timestamp among the replaced entries.
-    latest_us: u64,
-    /// The last generation that the writes create.
-    #[cfg(feature = "alloc")]
-    new_generation: Option<super::typed_entry::GenerationId>,
-}
-
-impl Needs {
-    /// The latest timestamp among the replaced entries.
-    #[must_use]
-    pub fn latest_us(&self) -> u64 {
-        self.latest_us
-    }
-}
 
 /// A last-writer-wins map.
 #[derive(Clone)]
@@ -228,71 +204,6 @@ impl<S: Storage> LwwMap<S> {
     #[must_use]
     pub fn tombstones(&self) -> usize {
         if Self::IS_THERE { self.tombstones.len as usize + self.packed_totals().tombstones } else { 0 }
-    }
-
-    #[doc(hidden)]
-    /// Adds the space that a write needs to `needs`. `frees` credits the overwritten value; if a key is written several
-    /// times, only the last write may set it.
-    pub fn count(&self, needs: &mut Needs, key: Value<'_>, value: Value<'_>, frees: bool) {
-        self.count_sized(needs, key, value.size(self.measure()), frees);
-    }
-
-    /// [`LwwMap::count`] for a value that is charged `size` bytes.
-    #[inline(always)]
-    fn count_sized(&self, needs: &mut Needs, key: Value<'_>, size: usize, frees: bool) {
-        #[cfg(feature = "alloc")]
-        if let Some(key) = self.packed_key(key) {
-            return self.count_packed(needs, key, self.locate(key), size, frees);
-        }
-        let found = self.find_slot(key).and_then(|at| self.slots.get(at as usize));
-        needs.keys += usize::from(found.is_none());
-        needs.latest_us = needs.latest_us.max(self.replaced_us(found.map(|slot| slot.stamp_us)));
-        if !S::Texts::SHARED {
-            return;
-        }
-        let key_bytes = if found.is_none() { text_len(Some(key)) } else { 0 };
-        needs.key_bytes += key_bytes;
-        needs.added += size + key_bytes;
-        needs.freed += found.filter(|_| frees).map_or(0, |old| old.value.size(&self.texts));
-        needs.peak_bytes = needs.peak_bytes.max(needs.added.saturating_sub(needs.freed));
-    }
-
-    /// Like [`LwwMap::count`], and credits the overwritten value.
-    #[cfg(feature = "alloc")]
-    pub(crate) fn count_raw(&self, needs: &mut Needs, key: Value<'_>, value: super::raw::Raw<'_>) {
-        self.count_sized(needs, key, value.size(self.measure()), true);
-    }
-
-    /// The timestamp that a write must exceed. For a missing key this is the GC watermark, because its tombstone may
-    /// have been purged.
-    fn replaced_us(&self, stored_us: Option<u64>) -> u64 {
-        let floor_us = self.watermark.stamp_us;
-        let stamp_us = stored_us.unwrap_or(floor_us);
-        // At level 1 a node that missed a deletion still stores the old value, while others store the tombstone.
-        let lifetimes = self.lifetimes.as_deref();
-        lifetimes.map_or(stamp_us, |lifetimes| stamp_us.max(floor_us).max(lifetimes.latest_head_us))
-    }
-
-    #[doc(hidden)]
-    /// The timestamp that a write of `key` must exceed: that of its last write or deletion, or the GC watermark.
-    #[must_use]
-    pub fn before_us(&self, key: Value<'_>) -> u64 {
-        self.replaced_us(self.stamp_us(key))
-    }
-
-    #[doc(hidden)]
-    /// Checks that the writes counted in `needs` fit.
-    ///
-    /// # Errors
-    /// The limit that would be exceeded.
-    pub fn check_capacity(&self, needs: &Needs) -> Result<(), Bound> {
-        if needs.keys > self.room() {
-            return Err(Bound::Keys(self.slots.limit()));
-        }
-        if needs.peak_bytes > self.texts.room() {
-            return Err(self.texts_full());
-        }
-        Ok(())
     }
 
     #[doc(hidden)]

@@ -1,0 +1,101 @@
+//! What local writes need before they are applied: space, and a timestamp that supersedes what they replace.
+
+use super::LwwMap;
+use super::content::Content as _;
+use super::slot::text_len;
+use crate::id::Value;
+use crate::replicated::Bound;
+use crate::storage::{Buf as _, Storage, Texts};
+
+/// The space that a group of writes needs, computed before any of them is applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Needs {
+    pub(super) keys: usize,
+    /// Bytes of the new keys.
+    pub(super) key_bytes: usize,
+    /// Bytes of strings that the writes add. `freed` counts the bytes they overwrite.
+    pub(super) added: usize,
+    pub(super) freed: usize,
+    /// The peak of `added - freed`.
+    pub(super) peak_bytes: usize,
+    /// The latest timestamp among the replaced entries.
+    pub(super) latest_us: u64,
+    /// The last generation that the writes create.
+    #[cfg(feature = "alloc")]
+    pub(super) new_generation: Option<crate::replicated::typed_entry::GenerationId>,
+}
+
+impl Needs {
+    /// The latest timestamp among the replaced entries.
+    #[must_use]
+    pub fn latest_us(&self) -> u64 {
+        self.latest_us
+    }
+}
+
+impl<S: Storage> LwwMap<S> {
+    #[doc(hidden)]
+    /// Adds the space that a write needs to `needs`. `frees` credits the overwritten value; if a key is written several
+    /// times, only the last write may set it.
+    pub fn count(&self, needs: &mut Needs, key: Value<'_>, value: Value<'_>, frees: bool) {
+        self.count_sized(needs, key, value.size(self.measure()), frees);
+    }
+
+    /// [`LwwMap::count`] for a value that is charged `size` bytes.
+    #[inline(always)]
+    pub(super) fn count_sized(&self, needs: &mut Needs, key: Value<'_>, size: usize, frees: bool) {
+        #[cfg(feature = "alloc")]
+        if let Some(key) = self.packed_key(key) {
+            return self.count_packed(needs, key, self.locate(key), size, frees);
+        }
+        let found = self.find_slot(key).and_then(|at| self.slots.get(at as usize));
+        needs.keys += usize::from(found.is_none());
+        needs.latest_us = needs.latest_us.max(self.replaced_us(found.map(|slot| slot.stamp_us)));
+        if !S::Texts::SHARED {
+            return;
+        }
+        let key_bytes = if found.is_none() { text_len(Some(key)) } else { 0 };
+        needs.key_bytes += key_bytes;
+        needs.added += size + key_bytes;
+        needs.freed += found.filter(|_| frees).map_or(0, |old| old.value.size(&self.texts));
+        needs.peak_bytes = needs.peak_bytes.max(needs.added.saturating_sub(needs.freed));
+    }
+
+    /// Like [`LwwMap::count`], and credits the overwritten value.
+    #[cfg(feature = "alloc")]
+    pub(crate) fn count_raw(&self, needs: &mut Needs, key: Value<'_>, value: crate::replicated::raw::Raw<'_>) {
+        self.count_sized(needs, key, value.size(self.measure()), true);
+    }
+
+    /// The timestamp that a write must exceed. For a missing key this is the GC watermark, because its tombstone may
+    /// have been purged.
+    pub(super) fn replaced_us(&self, stored_us: Option<u64>) -> u64 {
+        let floor_us = self.watermark.stamp_us;
+        let stamp_us = stored_us.unwrap_or(floor_us);
+        // At level 1 a node that missed a deletion still stores the old value, while others store the tombstone.
+        let lifetimes = self.lifetimes.as_deref();
+        lifetimes.map_or(stamp_us, |lifetimes| stamp_us.max(floor_us).max(lifetimes.latest_head_us))
+    }
+
+    #[doc(hidden)]
+    /// The timestamp that a write of `key` must exceed: that of its last write or deletion, or the GC watermark.
+    #[must_use]
+    pub fn before_us(&self, key: Value<'_>) -> u64 {
+        self.replaced_us(self.stamp_us(key))
+    }
+
+    #[doc(hidden)]
+    /// Checks that the writes counted in `needs` fit.
+    ///
+    /// # Errors
+    /// The limit that would be exceeded.
+    pub fn check_capacity(&self, needs: &Needs) -> Result<(), Bound> {
+        if needs.keys > self.room() {
+            return Err(Bound::Keys(self.slots.limit()));
+        }
+        if needs.peak_bytes > self.texts.room() {
+            return Err(self.texts_full());
+        }
+        Ok(())
+    }
+}
