@@ -21,7 +21,7 @@ use super::transaction::Queue;
 use super::watch::Watched;
 use crate::counts::Count;
 use crate::http::access::Role;
-use crate::replica::{Capacity, JobContext, require_level_1, require_level_2};
+use crate::replica::{Capacity, JobContext, may_reach_level, require_level_1, require_level_2};
 
 /// A batch ends when its replies have this size.
 const BATCH_OUTPUT_BYTES: usize = 256 << 10;
@@ -400,15 +400,13 @@ impl Session {
         Ok(Step::Done)
     }
 
-    /// A new cluster is ready slightly before it has switched, so a write waits unless a member is known to be too old.
     #[cold]
     fn await_level_1(&mut self, node: &JobContext<'_>) -> Option<Step> {
         self.may_await_level(1, node).then(|| self.pause_for_level())
     }
 
     fn may_await_level(&self, level: u8, node: &JobContext<'_>) -> bool {
-        let is_too_old = |name| node.status.level_allowed_by(name).is_some_and(|allowed| allowed < level);
-        self.level_pauses > 0 && !node.member.members().any(is_too_old)
+        self.level_pauses > 0 && may_reach_level(level, node.member, node.status)
     }
 
     fn pause_for_level(&mut self) -> Step {

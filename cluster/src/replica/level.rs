@@ -34,6 +34,12 @@ pub(crate) fn require_level_2(member: &mut Member<Heap>, status: &Status, now: N
     Err(OpError::FeatureLevel(TypeError::FeatureLevel.to_string()))
 }
 
+/// Whether the cluster may be about to switch to a level: no member is known to be too old. A new cluster is ready
+/// slightly before it has switched, so a write that needs the level waits briefly in that case.
+pub(crate) fn may_reach_level(level: u8, member: &Member<Heap>, status: &Status) -> bool {
+    member.members().all(|name| status.level_allowed_by(name).is_none_or(|allowed| allowed >= level))
+}
+
 impl Replica {
     pub(super) fn hold_level_while_alone(&mut self, now: Now) {
         let Some(member) = self.node.member_mut().filter(|member| member.feature_level() < FEATURE_LEVEL_MAX) else {

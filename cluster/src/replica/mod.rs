@@ -46,12 +46,13 @@ use crate::status::{CatchUp, Phase, ReplicaStatus, Status};
 
 pub(crate) use command::{Command, NetworkEvent, Queue, WriteResult};
 pub use command::{Entries, Op, OpError, Restored};
+#[cfg(feature = "redis")]
+pub(crate) use command::{Job, JobContext};
 pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
 pub use edit::Edit;
 pub(crate) use edit::Outcome;
 pub(crate) use evictor::Evictor;
-#[cfg(feature = "redis")]
-pub(crate) use {command::Job, command::JobContext, level::require_level_1, level::require_level_2};
+pub(crate) use level::{may_reach_level, require_level_1, require_level_2};
 #[cfg(feature = "redis")]
 pub(crate) use {edit::NAME_BYTES_MAX, evictor::Capacity, held::own_position};
 

@@ -11,7 +11,7 @@ use super::Replica;
 use super::command::{Op, OpError, WriteResult};
 use super::counters::{Batch, OPEN_BATCHES_MAX};
 use super::evictor::Capacity;
-use super::level::require_level_1;
+use super::level::{may_reach_level, require_level_1};
 use super::operations::Executor;
 use crate::counts::Count;
 use crate::error::Error;
@@ -96,12 +96,11 @@ impl Replica {
         self.write_now(&op, reply, now);
     }
 
-    /// A new cluster is ready slightly before it has switched, so an edit waits unless a member is known to be too old.
+    /// Whether an edit that needs this feature level should wait for the switch.
     fn awaits_level(&mut self, level: u8) -> bool {
         let Some(member) = self.node.member().filter(|member| member.feature_level() < level) else { return false };
-        let is_too_old = |name| self.status.level_allowed_by(name).is_some_and(|allowed| allowed < level);
         member.members().nth(1).is_some()
-            && !member.members().any(is_too_old)
+            && may_reach_level(level, member, &self.status)
             && self.awaits_level_since.get_or_insert_with(Instant::now).elapsed() < LEVEL_TIMEOUT
     }
 
