@@ -56,7 +56,7 @@ impl Op {
             Self::Put { value, .. } | Self::Write { value: Some(value), .. } => Some(len(value)),
             Self::Set { value, .. } | Self::Restore { value: Restored::String(value), .. } => Some(value.len()),
             Self::Restore { value: Restored::Collection { entries, .. }, .. } => {
-                Some(entries.lengths().into_iter().map(|(name, value)| name + value).sum())
+                Some(entries.lengths().map(|(name, value)| name + value).sum())
             }
             Self::Edit { edit: Edit::Remove { .. }, .. } => None,
             Self::Edit { edit, .. } => Some(edit.lengths()).map(|(name, value)| name + value),
@@ -110,11 +110,11 @@ impl Entries {
     }
 
     /// The lengths of each name and its value.
-    pub(super) fn lengths(&self) -> Vec<(usize, usize)> {
+    pub(super) fn lengths(&self) -> Box<dyn Iterator<Item = (usize, usize)> + '_> {
         match self {
-            Self::Fields(fields) => fields.iter().map(|(name, value)| (name.len(), value.len())).collect(),
-            Self::Members(members) => members.iter().map(|name| (name.len(), 0)).collect(),
-            Self::Scores(scores) => scores.iter().map(|(name, score)| (name.len(), size_of_val(score))).collect(),
+            Self::Fields(fields) => Box::new(fields.iter().map(|(name, value)| (name.len(), value.len()))),
+            Self::Members(members) => Box::new(members.iter().map(|name| (name.len(), 0))),
+            Self::Scores(scores) => Box::new(scores.iter().map(|(name, score)| (name.len(), size_of_val(score)))),
         }
     }
 }

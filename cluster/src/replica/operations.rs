@@ -138,10 +138,9 @@ impl Executor<'_> {
     fn restore(&mut self, key: &Key<'_>, value: &Restored, ttl_ms: Option<u64>) -> WriteResult {
         let (name_bytes, value_bytes) = match value {
             Restored::String(value) => (0, value.len()),
-            Restored::Collection { entries, .. } => entries
-                .lengths()
-                .into_iter()
-                .fold((0, 0), |(names, values), (name, value)| (name.max(names), value.max(values))),
+            Restored::Collection { entries, .. } => {
+                entries.lengths().fold((0, 0), |(names, values), (name, value)| (name.max(names), value.max(values)))
+            }
         };
         // Keys that were written at level 1 can use all of the store's limit.
         if name_bytes.max(key.as_str().len()) > LARGE_TEXT_BYTES {
