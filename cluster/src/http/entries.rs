@@ -16,8 +16,10 @@ use crate::keyspace::json::score;
 use crate::keyspace::type_name;
 use crate::replica::{Edit, Op, OpError, Outcome};
 
-/// The parameters that select one entry of a key, and the type that each implies.
-const SELECTORS: [(&str, Kind); 3] = [("field", Kind::Hash), ("element", Kind::Set), ("score_of", Kind::SortedSet)];
+/// The parameters that select one entry of a key.
+pub(super) const SELECTORS: &[&str; 3] = &["field", "element", "score_of"];
+/// The type that each of [`SELECTORS`] implies.
+const SELECTED_KINDS: [Kind; 3] = [Kind::Hash, Kind::Set, Kind::SortedSet];
 
 /// The type of a key, and the name of one of its entries.
 pub(super) type Selector = (Kind, Vec<u8>);
@@ -28,7 +30,11 @@ pub(super) fn selector(uri: &Uri) -> Result<Option<Selector>, Problem> {
     let mut selectors = uri.query().into_iter().flat_map(|query| query.split('&')).filter_map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let name = decode(name);
-        SELECTORS.iter().find(|(known, _)| known.as_bytes() == name).map(|(_, kind)| (*kind, decode(value)))
+        SELECTORS
+            .iter()
+            .zip(SELECTED_KINDS)
+            .find(|(known, _)| known.as_bytes() == name)
+            .map(|(_, kind)| (kind, decode(value)))
     });
     match (selectors.next(), selectors.next()) {
         (selector, None) => Ok(selector),

@@ -8,9 +8,11 @@ use rumormill_core::storage::{Heap, TEXT_BYTES_MAX};
 use rumormill_core::typed::{COUNTER_DATABASE, Key};
 use rumormill_core::{Member, Now, OperationErrorKind as Kind, Value};
 
-use super::entries::{self, Selector};
+use super::entries::{self, SELECTORS, Selector};
 use super::problem::{Problem, too_long};
-use super::request::{Parameters, body_bytes, decoded, flag, number, parameters, query, required_copies, ttl_ms};
+use super::request::{
+    Parameters, body_bytes, decoded, flag, number, parameters, parameters_besides, query, required_copies, ttl_ms,
+};
 use super::response::{json, method_not_allowed, stored, written};
 use super::scan::{Detail, read_entry};
 use super::{App, Reply, Request, RequestBody, list, watch};
@@ -55,13 +57,14 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
     let selector = entries::selector(request.uri())?;
     match *request.method() {
         Method::GET | Method::HEAD if let Some(selector) = selector => {
-            let [db, base64, ..] = parameters(&query, ["db", "key_base64", "field", "element", "score_of"])?;
+            let [db, base64] = parameters_besides(&query, ["db", "key_base64"], SELECTORS)?;
             entries::get(app, key_of(path, db, base64)?, selector).await
         }
         Method::GET => {
-            let [watch, info, entries, from, limit, db, base64, ..] = parameters(
+            let [watch, info, entries, from, limit, db, base64] = parameters_besides(
                 &query,
-                ["watch", "info", "entries", "from", "limit", "db", "key_base64", "field", "element", "score_of"],
+                ["watch", "info", "entries", "from", "limit", "db", "key_base64"],
+                SELECTORS,
             )?;
             let key = key_of(path, db, base64)?;
             let of = || (List::Keys(key.database()), Name::of_bytes(&key.name().to_bytes()));
@@ -81,14 +84,14 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
             }
         }
         Method::HEAD => {
-            let [db, base64, ..] = parameters(&query, ["db", "key_base64", "field", "element", "score_of"])?;
+            let [db, base64] = parameters_besides(&query, ["db", "key_base64"], SELECTORS)?;
             get(app, key_of(path, db, base64)?).await
         }
         Method::PUT | Method::POST if path == PREFIX => Err(Problem::bad("the key after /keys/ is missing")),
         Method::PUT => put(app, &query, selector, request).await,
         Method::POST => {
-            let [ttl, members, db, base64, ..] =
-                parameters(&query, ["ttl", "members", "db", "key_base64", "field", "score_of"])?;
+            let [ttl, members, db, base64] =
+                parameters_besides(&query, ["ttl", "members", "db", "key_base64"], &["field", "score_of"])?;
             entries::edit(app, key_of(path, db, base64)?, selector, [ttl, members], request).await
         }
         Method::PATCH => {
@@ -106,8 +109,7 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
             if receipt.stamp_us == 0 { Err(Problem::key_not_found()) } else { written(app, receipt, copies).await }
         }
         Method::DELETE => {
-            let [members, db, base64, ..] =
-                parameters(&query, ["members", "db", "key_base64", "field", "element", "score_of"])?;
+            let [members, db, base64] = parameters_besides(&query, ["members", "db", "key_base64"], SELECTORS)?;
             let key = key_of(path, db, base64)?;
             if selector.is_some() {
                 return entries::edit(app, key, selector, [None, members], request).await;
@@ -164,8 +166,8 @@ async fn put(
     selector: Option<Selector>,
     request: Request<impl RequestBody>,
 ) -> Reply {
-    let [members, integer, ttl, db, base64, ..] =
-        parameters(query, ["members", "integer_value", "ttl", "db", "key_base64", "field", "element", "score_of"])?;
+    let [members, integer, ttl, db, base64] =
+        parameters_besides(query, ["members", "integer_value", "ttl", "db", "key_base64"], SELECTORS)?;
     let (key, is_integer) = (key_of(request.uri().path(), db, base64)?, flag("integer_value", integer)?);
     match (&selector, is_integer) {
         (Some(_), true) => return Err(Problem::bad("integer_value applies only to a whole key")),

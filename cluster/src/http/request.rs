@@ -39,10 +39,19 @@ pub(super) fn parameters<'a, const N: usize>(
     query: &'a [(String, String)],
     allowed: [&str; N],
 ) -> Result<[Option<&'a str>; N], Problem> {
+    parameters_besides(query, allowed, &[])
+}
+
+/// Like [`parameters`], and also accepts the `others`, which the caller reads itself.
+pub(super) fn parameters_besides<'a, const N: usize>(
+    query: &'a [(String, String)],
+    allowed: [&str; N],
+    others: &[&str],
+) -> Result<[Option<&'a str>; N], Problem> {
     let mut values = [None; N];
-    for (name, value) in query {
+    for (name, value) in query.iter().filter(|(name, _)| !others.contains(&name.as_str())) {
         let Some(at) = allowed.iter().position(|allowed| allowed == name) else {
-            let allowed = if N == 0 { "none".into() } else { allowed.join(", ") };
+            let allowed = if N == 0 { "none".into() } else { [&allowed, others].concat().join(", ") };
             return Err(Problem::bad(format!("unknown parameter `{name}`. Allowed: {allowed}")));
         };
         if values[at].replace(value.as_str()).is_some() {
