@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 use tokio::runtime::Runtime;
 
 use crate::keys::ctl;
-use crate::support::{Node, SECRET, TIMEOUT, binary, output, until};
+use crate::support::{Folder, Node, SECRET, TIMEOUT, binary, output, until};
 
 #[derive(Clone, Copy, Debug)]
 enum Interface {
@@ -294,6 +294,32 @@ fn every_interface_reads_and_watches_each_type_that_any_interface_writes() {
         ];
         assert!(seconds.iter().all(|seconds| (1..=3_601).contains(seconds)), "{name}: {seconds:?}");
     }
+}
+
+#[test]
+fn acknowledged_edits_survive_a_kill() {
+    let folder = Folder::new("edits");
+    let start = || Node::start("n1", &["--data-dir", &folder.at("data")]);
+    let node = start();
+    node.answers(&[
+        ("POST", "/keys/n?ttl=1h", "5", 200, r#"{"value":5}"#),
+        ("PUT", "/keys/h?field=a", "1", 200, r#"{"added":true}"#),
+        ("POST", "/keys/h?field=a", "2", 200, r#"{"value":3}"#),
+        ("PUT", "/keys/s?element=a", "", 200, r#"{"added":true}"#),
+        ("PUT", "/keys/s?element=b", "", 200, r#"{"added":true}"#),
+        ("POST", "/keys/z?score_of=a", "1.5", 200, r#"{"value":1.5}"#),
+        ("DELETE", "/keys/s?element=a", "", 200, r#"{"removed":true}"#),
+    ]);
+    drop(node);
+    let node = start();
+    node.answers(&[
+        ("POST", "/keys/n", "1", 200, r#"{"value":6}"#),
+        ("GET", "/keys/h?field=a", "", 200, "3"),
+        ("GET", "/keys/s?element=a", "", 404, "no such field or member"),
+        ("GET", "/keys/s?element=b", "", 200, ""),
+        ("GET", "/keys/z?score_of=a", "", 200, "1.5"),
+    ]);
+    assert!(node.json("/keys/n?info")["remaining_ms"].is_u64());
 }
 
 #[test]

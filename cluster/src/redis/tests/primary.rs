@@ -21,6 +21,7 @@ use crate::identity::Identity;
 use crate::redis::context::{RedisConfig, Shared};
 use crate::redis::forward::Router;
 use crate::redis::sentinel;
+use crate::replica::{Edit, Op};
 use crate::supervisor::{Shutdown, Supervisor};
 use crate::transport::Key;
 use crate::transport::memory::Network;
@@ -160,6 +161,20 @@ async fn a_minority_disconnects_its_clients_and_refuses_new_ones() {
     one.connect().expect("SET a 2 NX => -LOADING this node cannot reach a primary...").await;
     assert!(one.supervisor.handle().status().is_missing_primary());
     one.sentinel().expect("SENTINEL MASTERS => *0\nSENTINEL GET-MASTER-ADDR-BY-NAME mymaster => *-1").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edit_stays_local_and_available_without_a_primary() {
+    let (network, [one, two, _three]) = cluster().await;
+    network.cut_off(one.key);
+    sleep(15 * SECOND).await;
+    assert!(one.supervisor.handle().status().is_missing_primary());
+    let key = rumormill_core::typed::Key::new(0, b"n").into_owned();
+    one.supervisor.handle().execute(Op::Edit { key, edit: Edit::Increment { delta: 5 }, ttl_ms: None }).await.unwrap();
+    two.connect().expect("INCR n => :1").await;
+    network.heal(one.key);
+    sleep(30 * SECOND).await;
+    two.connect().expect("GET n => 6").await;
 }
 
 #[tokio::test(start_paused = true)]
