@@ -36,7 +36,7 @@ const PARTITIONED_TXN: Challenge = Challenge { nodes: 2, is_partitioned: true, .
 const LOG: Challenge = Challenge { workload: Workload::Kafka, rate: 1000.0, clients_per_node: 2, ..PLAIN };
 const FAST: Challenge = Challenge { nodes: 25, latency_ms: 100, rate: 100.0, ..PLAIN };
 
-const ALL: [Challenge; 13] = [
+const ALL: [Challenge; 15] = [
     // The challenge's command sets no rate, and Maelstrom's default is 5.
     Challenge { name: "1", workload: Workload::Echo, rate: 5.0, seconds: 10, ..PLAIN },
     Challenge {
@@ -54,6 +54,9 @@ const ALL: [Challenge; 13] = [
     Challenge { name: "3c", nodes: 5, is_partitioned: true, ..PLAIN },
     Challenge { name: "3d", ..FAST },
     Challenge { name: "3e", ..FAST },
+    // Both challenges also require a valid run with partitions, to which their limits do not apply.
+    Challenge { name: "3d with partitions", is_partitioned: true, ..FAST },
+    Challenge { name: "3e with partitions", is_partitioned: true, ..FAST },
     Challenge { name: "4", workload: Workload::GCounter, nodes: 3, is_partitioned: true, rate: 100.0, ..PLAIN },
     Challenge { name: "5a", ..LOG },
     Challenge { name: "5b", nodes: 2, ..LOG },
@@ -149,6 +152,17 @@ mod tests {
             (sample.settings.concurrency, sample.settings.availability) = (2 * nodes, Some(1.0));
             assert_eq!(challenges(&sample.run()), format!("Gossip Glomers {name}: passed\n"));
         }
+    }
+
+    #[test]
+    fn a_run_of_3d_with_partitions_only_has_to_be_valid() {
+        let mut sample = testing::quiet_run();
+        sample.settings.faults.kinds = vec![FaultKind::Partition];
+        sample.judgement.messages_per_op = 35.0;
+        let passed = "Gossip Glomers 3d with partitions: passed\nGossip Glomers 3e with partitions: passed\n";
+        assert_eq!(challenges(&sample.run()), passed);
+        sample.judgement.validity = Validity::Invalid;
+        assert!(challenges(&sample.run()).contains("3d with partitions: not passed"));
     }
 
     #[test]
