@@ -85,12 +85,11 @@ impl Eviction {
         self.unreachable.remove(name);
     }
 
+    /// Also recorded for a node that was no member at the last tick, because it may have been admitted since.
     pub(super) fn on_clean_shutdown(&mut self, name: &Arc<str>) {
-        if self.connected.remove(name) {
-            let member =
-                Unreachable { time: Duration::ZERO, was_connected: true, is_suspected: false, has_departed: true };
-            self.unreachable.insert(Arc::clone(name), member);
-        }
+        self.connected.remove(name);
+        let member = Unreachable { time: Duration::ZERO, was_connected: true, is_suspected: false, has_departed: true };
+        self.unreachable.insert(Arc::clone(name), member);
     }
 
     /// The members that have shut down cleanly.
@@ -387,6 +386,19 @@ mod tests {
             run(&mut nodes, AFTER).await;
             assert_eq!(nodes[0].members.len(), 2);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_shuts_down_right_after_its_admission_has_departed() {
+        let (mut eviction, name) = (Eviction::new(Some(AFTER), 0), Arc::<str>::from("n2"));
+        eviction.on_connected(&name);
+        // The node is connected, but not a member yet.
+        eviction.tick([].into_iter(), 0);
+        eviction.on_clean_shutdown(&name);
+        eviction.tick([(&name, false)].into_iter(), 0);
+        assert_eq!(eviction.departed().collect::<Vec<_>>(), [&name]);
+        eviction.tick([].into_iter(), 0);
+        assert_eq!(eviction.departed().count(), 0, "only members are remembered");
     }
 
     #[tokio::test(start_paused = true)]
