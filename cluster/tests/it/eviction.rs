@@ -42,7 +42,8 @@ async fn writes_wait_in_order_for_the_disk_to_commit_evictions() {
     let (pages, value) = (node.map::<String>("pages"), "v".repeat(VALUE_BYTES));
     let write = |number: u32| [pages.insert(&number.to_string(), &value), pages.insert("last", &number.to_string())];
     for write in (0..400).flat_map(write).collect::<Vec<_>>() {
-        write.await.unwrap();
+        // This test runs in real time, and the default timeout of 4 s would have to cover all 800 writes.
+        write.within(MINUTE).await.unwrap();
     }
     assert_eq!(pages.get("last").unwrap().as_deref(), Some("399"));
     assert!(pages.contains_key("399") && (70..100).contains(&pages.len()), "{}", pages.len());
