@@ -182,11 +182,17 @@ impl Clients {
 
     /// When the next operation can be invoked, in the load stage.
     pub(super) fn next_op(&self) -> Option<Micros> {
-        if let Some(recorded) = &self.recorded {
-            return recorded.front().map(|next| self.next_op_us + next.at_us);
+        if self.recorded.is_some() {
+            return self.next_replayed_op();
         }
         let is_over = self.ends_us.is_some_and(|ends| self.next_op_us >= ends);
         (self.free > 0 && !is_over).then_some(self.next_op_us)
+    }
+
+    /// When the next operation of a replay is due.
+    pub(super) fn next_replayed_op(&self) -> Option<Micros> {
+        // A replay never advances `next_op_us`, so that is still the time at which the clients started.
+        self.recorded.as_ref()?.front().map(|next| self.next_op_us + next.at_us)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Micros> {
@@ -278,11 +284,8 @@ impl Clients {
     /// The next replayed operation, if it is due. If its client is still busy because a reply is slower than in the
     /// recorded run, the client continues under a new id.
     fn repeat_next(&mut self, now: Micros) -> Option<(usize, usize, Call)> {
-        // A replay never advances this field, so it still holds the time at which the clients started.
-        let began_us = self.next_op_us;
-        let recorded = self.recorded.as_mut()?;
-        recorded.front().filter(|next| began_us + next.at_us <= now)?;
-        let Request { client, node, call, .. } = recorded.pop_front()?;
+        self.next_replayed_op().filter(|due| *due <= now)?;
+        let Request { client, node, call, .. } = self.recorded.as_mut()?.pop_front()?;
         self.calls.note(&call);
         if let Some(worker) = self.workers.get_mut(client).filter(|worker| worker.is_busy) {
             worker.id = self.next_id;

@@ -305,9 +305,14 @@ impl Bench {
     pub fn stop_clients(&mut self, now: Micros) {
         if self.stage == Stage::Load && now < self.stage_until {
             self.now = self.now.max(now);
-            self.stage_until = self.now;
-            self.settings.time_limit_us = self.now - self.trace.main_from_us;
+            self.end_load_at(self.now);
         }
+    }
+
+    /// Moves the time limit, also in the settings that the run's recording gets.
+    fn end_load_at(&mut self, end: Micros) {
+        self.stage_until = end;
+        self.settings.time_limit_us = end - self.trace.main_from_us;
     }
 
     /// Aborts the run. Phases that did not happen cannot be judged.
@@ -455,6 +460,11 @@ impl Bench {
     }
 
     fn run_clients(&mut self) {
+        // A driver that wakes up after the time limit must not cost a replay its last operations.
+        let is_late = self.stage == Stage::Load && self.now >= self.stage_until;
+        if is_late && self.clients.next_replayed_op().is_some_and(|due| due < self.stage_until) {
+            self.end_load_at(self.now + 1);
+        }
         while self.stage == Stage::Load && self.now < self.stage_until {
             let Some((client, node, call)) = self.clients.generate(self.now, &self.settings) else { return };
             self.invoke(client, node, Phase::Main, call);

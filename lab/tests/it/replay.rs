@@ -4,6 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rumormill_lab::bench::{Action, Bench};
+use rumormill_lab::history::Call;
+use rumormill_lab::recording::{self, Event, Request};
+use rumormill_lab::settings::{SECOND, Settings};
+use serde_json::{Value, json};
+
 fn lab(args: &[&str]) -> (Option<i32>, String) {
     let done = Command::new(env!("CARGO_BIN_EXE_rumormill-lab")).args(args).output().unwrap();
     (done.status.code(), String::from_utf8(done.stdout).unwrap() + &String::from_utf8(done.stderr).unwrap())
@@ -87,7 +93,7 @@ fn failure_of_real_processes_is_replayed_and_shrunk() {
     let (status, out) = lab(&run);
     assert_eq!(status, Some(1), "{out}");
     let first = &commands(&out)[0];
-    let (status, again) = lab(&[first.as_slice(), &["--results", &folder, "--shrink=30"]].concat());
+    let (status, again) = lab(&[first.as_slice(), &["--results", &folder, "--shrink=300"]].concat());
     assert_eq!(status, Some(1), "{again}");
     let commands = commands(&again);
     let smallest = commands.last().unwrap();
@@ -96,4 +102,29 @@ fn failure_of_real_processes_is_replayed_and_shrunk() {
     assert!((1..=10).contains(&events(smallest).len()), "{again}");
     let (status, last) = lab(&[smallest.as_slice(), &["--results", &folder]].concat());
     assert_eq!((status, verdict(&last)), (Some(1), verdict(&out)), "{last}");
+}
+
+#[test]
+fn a_replay_that_wakes_up_after_its_time_limit_runs_and_records_its_last_operation() {
+    let settings = Settings { nodes: 1, concurrency: 1, latency_us: 0, time_limit_us: SECOND, ..Settings::default() };
+    let last = Request { at_us: SECOND - 1, client: 0, node: 0, call: Call::Add(7) };
+    let mut bench = Bench::repeating(settings, vec![last]);
+    bench.handle_timeout(0);
+    // Answers `init` and `topology`.
+    while let Some(action) = bench.poll_action() {
+        let Action::Deliver(node, line) = action else { continue };
+        let Value::Object(request) = serde_json::from_slice(&line).unwrap() else { panic!() };
+        let kind = format!("{}_ok", request["body"]["type"].as_str().unwrap());
+        let body = json!({"type": kind, "in_reply_to": request["body"]["msg_id"]});
+        let reply = json!({"src": request["dest"], "dest": request["src"], "body": body});
+        bench.handle_line(0, node, reply.to_string().as_bytes());
+        bench.handle_timeout(0);
+    }
+    assert_eq!(bench.began_us(), Some(0));
+
+    bench.handle_timeout(SECOND + 5_000);
+    let (settings, history, trace) = bench.finish();
+    let events = recording::events(&history, &trace);
+    let [Event::Request(Request { at_us, call: Call::Add(7), .. })] = events[..] else { panic!("{events:?}") };
+    assert!(at_us < settings.time_limit_us, "the recording can be replayed in turn");
 }
