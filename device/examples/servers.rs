@@ -4,10 +4,11 @@
 //! cargo run -p rumormill-device --example servers      # and beside it: firmware/embassy/run
 //! ```
 //!
-//! Each server adds to the counter too, and exits once it has the full sum and both peers have its share.
+//! Each server adds to the counter too. They exit once each has the full sum and knows that its peers have its share.
 
 use std::error::Error;
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant as Clock, SystemTime, UNIX_EPOCH};
 
 use rumormill_core::storage::Heap;
@@ -23,6 +24,9 @@ const DATAGRAM: usize = 1_024;
 /// Each server's share, and the count that the microcontroller must reach before they exit.
 const SHARE: i64 = 100;
 const PULSES: i128 = 5;
+
+/// By index in `IDS`. A server that is done keeps serving, because the other may still need its acknowledgement.
+static IS_DONE: [AtomicBool; 3] = [const { AtomicBool::new(false) }; 3];
 
 fn main() {
     std::thread::scope(|threads| {
@@ -49,7 +53,7 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
 
     let (mut message, mut datagram) = (Vec::new(), [0; DATAGRAM]);
     let all = 2 * i128::from(SHARE) + PULSES;
-    while node.store().counter.value() < all || node.copies(node.latest_change()) < IDS.len() {
+    while !IS_DONE[1..].iter().all(|is_done| is_done.load(Relaxed)) {
         while let Some(to) = node.next_peer() {
             let address = to.at() as u16;
             node.poll_compact(now(), DATAGRAM - seal.overhead(address), &mut message)?;
@@ -70,6 +74,8 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
             node.handle_compact(now(), from, message).unwrap_or_else(|why| eprintln!("{}: {why}", IDS[me]));
         }
         node.handle_timeout(now());
+        let is_done = node.store().counter.value() >= all && node.copies(node.latest_change()) == IDS.len();
+        IS_DONE[me].fetch_or(is_done, Relaxed);
     }
     println!("{}: the cluster counts {}", IDS[me], node.store().counter.value());
     Ok(())
