@@ -34,7 +34,6 @@ def environment(copy):
         "CARGO_INCREMENTAL": "1",
         "CARGO_TARGET_DIR": str(copy / "target"),
         # The tests run many times here, so they stay optimized.
-        "RUSTC_WORKSPACE_WRAPPER": "",
         "CARGO_TERM_COLOR": "never",
         **{key: value for key, value in os.environ.items() if key != "RUSTFLAGS"},
         # Warnings about code that a change leaves unused do not matter.
