@@ -19,6 +19,8 @@ BINARY = b"\x00\xff\xfe\r\n"
 # A day in 2056, counted from 1970.
 DAY = 31_500
 BRIEF_MS = 4_000
+# Above the limit of feature level 1. It repeats, so that git stores a few kilobytes.
+LARGE = BINARY * 250_000
 
 
 def create(name: str | bytes) -> list[Command]:
@@ -82,6 +84,50 @@ def fill(model: Model, nodes: list[RedisService]) -> None:
     model.wait_for(nodes, "after the updates")
 
 
+def create_numbers(name: str) -> list[Command]:
+    """A sorted set, a field counter and a decimal, which need feature level 2."""
+    return [
+        ("ZADD", f"zset:{name}", "1.5", "ada", "1.5", "tie", -2, "old", "inf", BINARY, "-inf", ""),
+        ("HINCRBY", f"tally:{name}", "views", 40),
+        ("INCRBYFLOAT", f"decimal:{name}", "0.1"),
+    ]
+
+
+def each_number(command: str, name: str, *arguments: int) -> list[Command]:
+    return [(command, key, *arguments) for _, key, *_ in create_numbers(name)]
+
+
+def update_numbers(name: str, writer: str) -> list[Command]:
+    """These commands commute with those of other writers."""
+    return [
+        ("ZINCRBY", f"zset:{name}", "0.25", "ada"),
+        ("ZADD", f"zset:{name}", 7, writer),
+        ("ZREM", f"zset:{name}", "old"),
+        ("HINCRBY", f"tally:{name}", "views", 2),
+        ("HINCRBYFLOAT", f"tally:{name}", "price", "-0.1"),
+        ("INCRBYFLOAT", f"decimal:{name}", "0.2"),
+    ]
+
+
+def fill_numbers(model: Model, nodes: list[RedisService]) -> None:
+    """Like `fill`, for the types of feature level 2."""
+    first, last = nodes[0], nodes[-1]
+    for name in ["plain", "renewed", "deleted", "recreated", "reset", "removed"]:
+        model.write(first, 0, create_numbers(name))
+    model.write(first, 0, each_number("EXPIREAT", "renewed", noon(DAY)))
+    model.write(first, 2, [("ZADD", "ranking", *(part for rank in range(300) for part in (rank % 7, f"m{rank}")))])
+    model.wait_for(nodes, "after the first numbers")
+
+    model.write(last, 0, [*each_number("DEL", "deleted"), *each_number("DEL", "recreated")])
+    model.write(last, 0, each_number("EXPIREAT", "renewed", noon(DAY + 1)))
+    model.write(last, 0, [("ZADD", "zset:reset", 9, "ada"), ("HSET", "tally:reset", "views", 9)])
+    model.write(last, 0, [("SET", "decimal:reset", "9.5"), ("HSET", "tally:removed", "other", 1)])
+    model.write(last, 0, [("ZREM", "zset:removed", "ada"), ("HDEL", "tally:removed", "views")])
+    for name in ["plain", "renewed", "recreated", "reset", "removed"]:
+        model.write(last, 0, update_numbers(name, last.name))
+    model.wait_for(nodes, "after the numbers were updated")
+
+
 @contextmanager
 def new_cluster(program: Path, folder: Path, size: int) -> Iterator[list[RedisService]]:
     addresses = [f"127.0.0.1:{port}" for port in free_ports(size)]
@@ -95,8 +141,8 @@ def new_cluster(program: Path, folder: Path, size: int) -> Iterator[list[RedisSe
         yield nodes
 
 
-def restarted(node: RedisService) -> RedisService:
-    return RedisService(node.program, node.directory, node.name, node.address)
+def restarted(node: RedisService, *options: str) -> RedisService:
+    return RedisService(node.program, node.directory, node.name, node.address, options)
 
 
 def write_converged(program: Path, folder: Path) -> Model:
@@ -104,6 +150,7 @@ def write_converged(program: Path, folder: Path) -> Model:
     model = Model()
     with new_cluster(program, folder, 2) as nodes:
         fill(model, nodes)
+        fill_numbers(model, nodes)
         model.write(nodes[0], 0, [*create("brief"), *each("PEXPIRE", "brief", BRIEF_MS)])
     return model
 
@@ -114,6 +161,7 @@ def write_diverged(program: Path, folder: Path) -> Model:
     with new_cluster(program, folder, 2) as nodes:
         names = ["shared", "deleted by n1", "deleted by n2", "renewed by n1", "logged out"]
         model.write(nodes[0], 0, [command for name in names for command in create(name)])
+        model.write(nodes[0], 0, create_numbers("shared"))
         model.wait_for(nodes, "before they diverge")
         for node in nodes:
             node.stop()
@@ -121,6 +169,7 @@ def write_diverged(program: Path, folder: Path) -> Model:
         with restarted(stopped) as node:
             model.write(node, 0, [*update("shared", node.name), *each("DEL", f"deleted by {node.name}")])
             model.write(node, 5, [*update("created twice", node.name), ("SET", "string", node.name)])
+            model.write(node, 0, [*update_numbers("shared", node.name), *update_numbers("created twice", node.name)])
             if node.name == "n1":
                 model.write(node, 0, [*each("EXPIREAT", "renewed by n1", noon(DAY)), *each("DEL", "logged out")])
             else:
@@ -133,15 +182,56 @@ def write_checkpoint(program: Path, folder: Path) -> Model:
     model = Model()
     with new_cluster(program, folder, 1) as [node]:
         fill(model, [node])
+        fill_numbers(model, [node])
         model.write(node, 4, [("SET", f"key:{number % 50}", f"{number:0200}") for number in range(8_000)])
     for start in range(3):
         with restarted(node) as again:
-            model.write(again, 0, update("plain", f"start {start}"))
+            model.write(again, 0, [*update("plain", f"start {start}"), *update_numbers("plain", f"start {start}")])
+    return model
+
+
+def write_large(program: Path, folder: Path) -> Model:
+    """One node with a large string and a large field."""
+    model = Model()
+    with new_cluster(program, folder, 1) as [node]:
+        model.write(node, 0, [*create_numbers("plain"), ("SET", "large", LARGE, "EXAT", noon(DAY))])
+        model.write(node, 0, [("HSET", "files", "a", "small", "large", "text" * 400_000)])
+    return model
+
+
+def write_holes(program: Path, folder: Path) -> Model:
+    """n2 has evicted expired keys that n1 has renewed. Only its holes distinguish them from deleted keys."""
+    model = Model()
+    with new_cluster(program, folder, 2) as [one, two]:
+        writes = [write for name in ["renewed", "expired"] for write in [*create(name), *create_numbers(name)]]
+        model.write(one, 0, writes)
+        one.run(0, [("PEXPIRE", key, 5 * BRIEF_MS) for _, key, *_ in writes])
+        if one.run(0, [("WAIT", 1, BRIEF_MS)]) != [1]:
+            raise two.failed("has not received the deadlines")
+        two.stop()
+        model.write(one, 0, [*each("EXPIREAT", "renewed", noon(DAY)), *each_number("EXPIREAT", "renewed", noon(DAY))])
+        model.keys = {key: entry for key, entry in model.keys.items() if key.endswith(":renewed")}
+    with restarted(two, "--max-keys=200") as node:
+        Model().wait_for([node], "after all have expired")
+        for number in range(190):
+            model.write(node, 1, [("SET", number, "filler")])
+        node.stop()
+    with tempfile.TemporaryDirectory(prefix="released-") as copy:
+        shutil.copytree(folder, copy, dirs_exist_ok=True)
+        with RedisService(program, Path(copy), two.name, two.address) as node:
+            if not (holes := node.metric("holes")):
+                raise node.failed("has no holes in its data directory")
+            with RedisService(program, Path(copy), one.name, one.address):
+                model.wait_for([node], "after n1 has returned")
+                if not (restored := node.metric("restored_total")):
+                    raise node.failed("has evicted none of the renewed keys")
+    print(f"{folder.name}: n2 opens with {holes} holes, and n1 returns {restored} entries for them")
     return model
 
 
 def write(folder: Path, programs: Path) -> None:
     writers = {"redis": write_converged, "redis-diverged": write_diverged, "redis-checkpoint": write_checkpoint}
+    writers |= {"redis-large": write_large, "redis-holes": write_holes}
     for name, writer in writers.items():
         keys = writer(programs / "rumormill-net", folder / name).keys
         lines = [json.dumps([key, *entry], sort_keys=True) + "\n" for key, entry in sorted(keys.items())]
@@ -156,6 +246,12 @@ def change_every_key(model: Model, node: RedisService) -> None:
         commands: list[Command] = [("EXPIREAT", key, noon(DAY + 3)) if day is None else ("PERSIST", key)]
         if number % 5 == 4:
             commands = [("DEL", key)]
+        elif kind == "zset":
+            commands += [("ZINCRBY", key, "0.5", "ada"), ("ZREM", key, unquote_to_bytes(max(value)))]
+        elif key.startswith(b"tally:"):
+            commands += [("HINCRBY", key, "views", -1), ("HINCRBYFLOAT", key, "price", "0.7")]
+        elif key.startswith(b"decimal:"):
+            commands += [("INCRBYFLOAT", key, "0.7")]
         elif kind == "hash":
             commands += [("HSET", key, "new", "field"), ("HDEL", key, unquote_to_bytes(min(value)))]
         elif kind == "set":

@@ -4,6 +4,7 @@ import hashlib
 import socket
 import time
 from collections.abc import Iterable, Sequence
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -31,6 +32,17 @@ def encode(argument: Argument) -> bytes:
 def text(argument: Argument) -> str:
     data = encode(argument)
     return quote(data, safe="/:") if len(data) < 1_000 else f"{len(data)} bytes, {hashlib.sha256(data).hexdigest()}"
+
+
+def add(number: str, delta: str) -> str:
+    """The exact sum. It equals a sum of scores only if both numbers are exact in binary."""
+    return f"{(Decimal(number) + Decimal(delta)).normalize():f}"
+
+
+def read_command(kind: str, key: bytes) -> Command:
+    if kind == "zset":
+        return ("ZRANGE", key, 0, -1, "WITHSCORES")
+    return ({"string": "GET", "hash": "HGETALL", "set": "SMEMBERS", "none": "EXISTS"}[kind], key)
 
 
 class RedisService(Service):
@@ -61,7 +73,7 @@ class RedisService(Service):
             raise self.failed(f"exits with status {status} after SIGTERM")
 
     def run(self, database: int, commands: Sequence[Command]) -> list[Any]:
-        """Pipelines commands and returns their replies. Any error reply fails the check."""
+        """Pipelines commands and returns their replies. An error reply fails the check."""
         replies: list[Any] = []
         for first in range(0, len(commands), PIPELINE_LENGTH):
             batch = [("SELECT", database), *commands[first : first + PIPELINE_LENGTH]]
@@ -86,21 +98,27 @@ class RedisService(Service):
                 return self.replies.read(int(length) + 2)[:-2]
             case b"*", count:
                 return [self.read(command) for _ in range(int(count))]
+            case b"-", error if error.startswith(b"WRONGTYPE") and command[0] in ("GET", "HGETALL", "SMEMBERS"):
+                # A peer's write has replaced the key since `keys` read its type. No model has this value.
+                return [error, error]
         raise self.failed(f"answers {line!r} to {' '.join(map(text, command))}")
 
     def keys(self) -> Keys:
         """All keys of all databases. The result is consistent only while nothing changes."""
         found: Keys = {}
-        readers = {"string": "GET", "hash": "HGETALL", "set": "SMEMBERS", "none": "EXISTS"}
         for database in range(DATABASES):
             names, size = self.run(database, [("KEYS", "*"), ("DBSIZE",)])
             if size != len(names):
                 found[f"{database} DBSIZE"] = [size, len(names)]
             kinds = self.run(database, [("TYPE", name) for name in names])
-            values = self.run(database, [(readers[kind], name) for kind, name in zip(kinds, names, strict=True)])
+            values = self.run(database, [read_command(kind, name) for kind, name in zip(kinds, names, strict=True)])
             deadlines = self.run(database, [("EXPIRETIME", name) for name in names])
             for name, kind, value, deadline in zip(names, kinds, values, deadlines, strict=True):
-                if kind == "hash":
+                if kind == "zset":
+                    ranking = list(zip(map(float, value[1::2]), value[::2], strict=True))
+                    if ranking != sorted(ranking):
+                        raise self.failed(f"returns {text(name)} out of order: {ranking}")
+                if kind in ("hash", "zset"):
                     value = dict(zip(map(text, value[::2]), map(text, value[1::2]), strict=True))
                 else:
                     value = dict.fromkeys(map(text, value), "") if kind == "set" else text(value or b"")
@@ -111,6 +129,35 @@ class RedisService(Service):
         """The feature level in force, and the highest level that all members are known to allow."""
         reply = self.get("/members")
         return reply["feature_level"], min(member["allowed_level"] or 0 for member in reply["members"].values())
+
+    def metric(self, name: str) -> int:
+        return int(self.http("GET", "/metrics")[1].decode().partition(f"\nrumormill_{name} ")[2].split()[0])
+
+
+class ForwardingService(RedisService):
+    """A node with `--redis-primary majority`, whose client reconnects when the primary changes.
+
+    The client resends all its commands, so at most one of them may write while a change is possible. A planned change
+    answers every command that has run, and the model detects one that ran twice.
+    """
+
+    def __init__(self, program: Path, directory: Path | None, name: str, address: str, options: Sequence[str] = ()):
+        super().__init__(program, directory, name, address, [*options, "--redis-primary=majority"])
+
+    def run(self, database: int, commands: Sequence[Command]) -> list[Any]:
+        end = time.monotonic() + PATIENCE_S
+        while time.monotonic() < end:
+            try:
+                return super().run(database, commands)
+            except ConnectionError:
+                self.connection = None
+                time.sleep(0.05)
+        raise self.failed(f"does not reach a primary: {self.get('/members')}")
+
+    def read(self, command: Command) -> Any:
+        if self.replies.peek()[:8] in (b"", b"-LOADING"):
+            raise ConnectionResetError
+        return super().read(command)
 
 
 def wait_for_switch(nodes: Sequence[RedisService]) -> None:
@@ -140,14 +187,19 @@ class Model:
                 self.keys[key] = ["string", value, None]
             case "SET", [value, "EXAT", deadline]:
                 self.keys[key] = ["string", value, int(deadline) // DAY_S]
-            case "INCRBY", [delta]:
+            case (("INCRBY" | "INCRBYFLOAT"), [delta]):
                 entry = self.keys.setdefault(key, ["string", "0", None])
-                entry[1] = str(int(entry[1]) + int(delta))
+                entry[1] = add(entry[1], delta)
+            case (("HINCRBY" | "HINCRBYFLOAT"), [field, delta]) | ("ZINCRBY", [delta, field]):
+                fields = self.keys.setdefault(key, ["zset" if name == "ZINCRBY" else "hash", {}, None])[1]
+                fields[field] = add(fields.get(field, "0"), delta)
+            case "ZADD", pairs:
+                self.keys.setdefault(key, ["zset", {}, None])[1].update(zip(pairs[1::2], pairs[::2], strict=True))
             case "HSET", pairs:
                 self.keys.setdefault(key, ["hash", {}, None])[1].update(zip(pairs[::2], pairs[1::2], strict=True))
             case "SADD", members:
                 self.keys.setdefault(key, ["set", {}, None])[1].update(dict.fromkeys(members, ""))
-            case (("HDEL" | "SREM"), [field]) if key in self.keys:
+            case (("HDEL" | "SREM" | "ZREM"), [field]) if key in self.keys:
                 self.keys[key][1].pop(field, None)
                 if not self.keys[key][1]:
                     del self.keys[key]
@@ -162,7 +214,7 @@ class Model:
             case "FLUSHDB", []:
                 self.keys = {key: entry for key, entry in self.keys.items() if not key.startswith(f"{database} ")}
             case _:
-                assert name in ("MULTI", "EXEC", "HDEL", "SREM", "EXPIREAT", "PERSIST"), f"the model lacks {name}"
+                assert name in ("MULTI", "EXEC", "HDEL", "SREM", "ZREM", "EXPIREAT", "PERSIST"), f"unknown: {name}"
 
     def wait_for(self, nodes: Iterable[RedisService], when: str) -> None:
         end = time.monotonic() + PATIENCE_S

@@ -9,8 +9,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from nodes import PATIENCE_S, Failed, free_ports
-from redis_data import BINARY, DAY, fill
-from redis_nodes import Command, Model, RedisService, noon, wait_for_switch
+from redis_data import BINARY, DAY, fill, fill_numbers, update_numbers
+from redis_nodes import Command, ForwardingService, Model, RedisService, noon, wait_for_switch
 
 NAMES = ["n1", "n2", "n3"]
 # Transactions that each ready node must acknowledge between two steps of the upgrade.
@@ -18,7 +18,7 @@ TRANSACTIONS_PER_STEP = 20
 PAUSE_S = 0.02
 
 
-def transaction(name: str, number: int, rng: random.Random) -> list[Command]:
+def transaction(name: str, number: int, rng: random.Random, level: int) -> list[Command]:
     """Commands for one node. Those on shared keys commute, and all others use keys that only this node writes."""
     own, field = f"{name}:{rng.randrange(4)}", f"field {rng.randrange(4)}"
     key = f"{rng.choice(['string', 'counter', 'hash', 'set'])}:{own}"
@@ -35,6 +35,8 @@ def transaction(name: str, number: int, rng: random.Random) -> list[Command]:
         ("DEL", key),
     ]
     shared: list[Command] = [("INCRBY", "hits", 1), ("HSET", "latest", name, number), ("SADD", "all", number)]
+    if level >= 2:
+        shared.append(rng.choice(update_numbers("shared", name)))
     return [("MULTI",), *rng.sample(choices, 3), *shared, ("EXEC",)]
 
 
@@ -49,13 +51,14 @@ class Load:
         self.changed = threading.Condition()
         self.is_over = threading.Event()
 
-    def run(self) -> None:
+    def run(self, level: int) -> None:
         numbers = itertools.count()
         try:
             while not self.is_over.wait(PAUSE_S):
                 with self.changed:
                     for name, node in self.ready.items():
-                        self.model.write(node, self.rng.choice([0, 7]), transaction(name, next(numbers), self.rng))
+                        commands = transaction(name, next(numbers), self.rng, level)
+                        self.model.write(node, self.rng.choice([0, 7]), commands)
                     self.rounds += 1
                     self.changed.notify_all()
         finally:
@@ -70,39 +73,45 @@ class Load:
                 raise Failed(f"the clients did not complete {TRANSACTIONS_PER_STEP} transactions per node")
 
 
-def check(ours: Path, theirs: Path, strategy: str, has_disks: bool) -> None:
+def check(ours: Path, theirs: Path, strategy: str, has_disks: bool, has_primary: bool = False) -> None:
     seed = random.randrange(2**32)
     try:
-        upgrade(ours / "rumormill-net", theirs / "rumormill-net", strategy, has_disks, seed)
+        upgrade(ours / "rumormill-net", theirs / "rumormill-net", strategy, has_disks, has_primary, seed)
     except Failed as why:
         raise Failed(f"with commands from seed {seed}: {why}") from None
 
 
-def upgrade(new: Path, old: Path, strategy: str, has_disks: bool, seed: int) -> None:
+def upgrade(new: Path, old: Path, strategy: str, has_disks: bool, has_primary: bool, seed: int) -> None:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="released-"))) if has_disks else None
         addresses = {name: f"127.0.0.1:{port}" for name, port in zip(NAMES, free_ports(3), strict=True)}
         model = Model()
         load = Load(model, seed)
 
-        def launch(name: str, program: Path) -> RedisService:
+        def launch(name: str, program: Path, service: type[RedisService]) -> RedisService:
             options = [f"--strategy={strategy}", *(f"--join={other}@{addresses[other]}" for other in load.ready)]
-            return stack.enter_context(RedisService(program, folder, name, addresses[name], options))
+            return stack.enter_context(service(program, folder, name, addresses[name], options))
 
         def start(name: str, program: Path) -> RedisService:
-            node = launch(name, program)
+            node = launch(name, program, ForwardingService if has_primary else RedisService)
             node.connect()
             with load.changed:
                 load.ready[name] = node
             return node
 
         def replace(name: str, program: Path) -> None:
+            # With a disk, a crash must lose nothing either.
+            crashes = has_disks and name != "n2"
             with load.changed:
                 node = load.ready.pop(name)
-            # With a disk, a crash must lose nothing either.
-            if has_disks and name != "n2":
-                node.kill()
-            else:
+                if crashes and has_primary:
+                    # The model has one order of writes, so the next primary must have all earlier ones.
+                    model.write(node, 0, [("SET", "crashed", name)])
+                    if node.run(0, [("WAIT", 2, PATIENCE_S * 500)]) != [2]:
+                        raise node.failed("reports that the primary's writes do not reach both other nodes")
+                if crashes:
+                    node.kill()
+            if not crashes:
                 node.stop()
             load.wait_for_progress()
             start(name, program)
@@ -115,8 +124,11 @@ def upgrade(new: Path, old: Path, strategy: str, has_disks: bool, seed: int) -> 
         nodes = [start(name, old) for name in NAMES]
         wait_for_switch(nodes)
         fill(model, nodes)
+        level = nodes[0].levels()[0]
+        if level >= 2:
+            fill_numbers(model, nodes)
         with ThreadPoolExecutor(1) as pool:
-            clients = pool.submit(load.run)
+            clients = pool.submit(load.run, level)
             try:
                 load.wait_for_progress()
                 replace("n1", new)
@@ -137,4 +149,5 @@ def upgrade(new: Path, old: Path, strategy: str, has_disks: bool, seed: int) -> 
         if has_disks:
             for name in NAMES:
                 load.ready.pop(name).kill()
-            model.wait_for([launch(name, new) for name in NAMES], "after all upgraded nodes were killed")
+            # Without a primary, each node answers from its own copy.
+            model.wait_for([launch(name, new, RedisService) for name in NAMES], "after all upgraded nodes were killed")
