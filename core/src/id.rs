@@ -11,6 +11,8 @@ use crate::storage::ID_BYTES_MAX;
 
 pub(crate) use hash::fast_hash_bytes;
 use hash::hash_bytes_from;
+#[cfg(feature = "alloc")]
+pub(crate) use hash::{begin_hash, continue_hash};
 pub use hash::{hash_bytes, mix, mix2};
 pub use members::{Members, NotACluster};
 pub(crate) use members::{id_of_row, is_valid_id};

@@ -37,7 +37,18 @@ pub(crate) fn fast_hash_bytes(key: u64, bytes: &[u8]) -> u64 {
 }
 
 pub(super) fn hash_bytes_from(key: u64, bytes: &[u8]) -> u64 {
-    let mut hash = key ^ 0x243f_6a88_85a3_08d3 ^ bytes.len() as u64;
+    continue_hash(key ^ begin_hash(bytes.len()), bytes)
+}
+
+/// The state of [`hash_bytes`] before the first of `len` bytes.
+#[inline(always)]
+pub(crate) const fn begin_hash(len: usize) -> u64 {
+    0x243f_6a88_85a3_08d3 ^ len as u64
+}
+
+/// Hashes the next piece. All pieces but the last must have a multiple of 8 bytes.
+#[inline(always)]
+pub(crate) fn continue_hash(mut hash: u64, bytes: &[u8]) -> u64 {
     for chunk in bytes.chunks(8) {
         let word = chunk.first_chunk().copied().unwrap_or_else(|| {
             let mut word = [0; 8];

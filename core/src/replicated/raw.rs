@@ -16,8 +16,10 @@ use super::reserved::{TtlPrefix, has_mark, plain, start_of};
 use super::typed_entry::{
     BASE64_PREFIX, GenerationId, HEAD_PREFIX, HEADER_BYTES, LENGTH_DIGITS, STAMP_DIGITS, WRITER_DIGITS, digits,
 };
-use crate::id::{Value, hash_bytes};
+use crate::id::{Value, begin_hash, continue_hash, hash_bytes};
 
+/// A binary value is spelled in pieces of this size to hash it. A multiple of 3 needs no padding.
+const HASHED_PIECE_BYTES: usize = 3 << 12;
 /// Precedes the bytes of a binary value. It does not occur in UTF-8.
 const MARKER: u8 = 0xff;
 
@@ -130,7 +132,16 @@ impl<'a> Raw<'a> {
         match self {
             Self::Int(int) => Value::Int(int).hash(),
             Self::Text(bytes) => hash_bytes(bytes),
-            Self::Binary { .. } => hash_bytes(self.spell().as_bytes()),
+            Self::Binary { prefix, bytes } => {
+                let mut pieces = bytes.chunks(HASHED_PIECE_BYTES);
+                let mut text = Self::Binary { prefix, bytes: pieces.next().unwrap_or(&[]) }.spell();
+                let mut hash = begin_hash(self.spelled_len());
+                for piece in pieces {
+                    hash = continue_hash(hash, text.drain(..text.len() / 8 * 8).as_str().as_bytes());
+                    BASE64.encode_string(piece, &mut text);
+                }
+                continue_hash(hash, text.as_bytes())
+            }
         }
     }
 
@@ -210,6 +221,15 @@ mod tests {
 
     use super::*;
     use crate::replicated::Expiring;
+
+    #[test]
+    fn a_value_of_several_pieces_has_the_hash_of_its_spelling() {
+        let bytes: Vec<u8> = (0..=250).cycle().take(2 * HASHED_PIECE_BYTES + 4).collect();
+        for skipped in 0..8 {
+            let raw = Raw::Binary { prefix: &b"a prefix"[skipped..], bytes: &bytes[skipped..] };
+            assert_eq!(raw.hash(), hash_bytes(raw.spell().as_bytes()));
+        }
+    }
 
     proptest! {
         #[test]

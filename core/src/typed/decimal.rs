@@ -123,7 +123,7 @@ impl Decimal {
 
     #[inline]
     pub(super) fn to_raw<S: Storage>(self, map: &LwwMap<S>) -> Raw<'_> {
-        self.as_i64().map_or_else(|| Raw::Text(map.lend(&self.to_string()).as_bytes()), Raw::Int)
+        self.as_i64().map_or_else(|| Raw::Text(map.lend(self.to_string()).as_bytes()), Raw::Int)
     }
 
     /// The result of a local increment by this number. `current` is `None` for a string that is not a number, and

@@ -140,7 +140,7 @@ impl<'a, S: Storage> Field<'a, S> {
         if !self.is_counter() {
             return self.newest.live.value;
         } else if kind == Kind::SortedSet {
-            return Raw::Text(self.view.map.lend(&spell_score(self.score())).as_bytes());
+            return Raw::Text(self.view.map.lend(spell_score(self.score())).as_bytes());
         }
         self.sum().map_or(self.newest.live.value, |sum| sum.to_raw(self.view.map))
     }

@@ -4,6 +4,7 @@
 extern crate alloc;
 
 use alloc::boxed::Box;
+use alloc::string::String;
 
 use super::LwwMap;
 use crate::id::Value;
@@ -18,7 +19,7 @@ type OnceBox<T> = core::cell::OnceCell<Box<T>>;
 /// A binary trie by hash that grows behind a shared reference. Each text is kept once, and all are dropped when the map
 /// is next given the time, so the trie is bounded by the values of one state.
 #[derive(Default)]
-pub(super) struct Lent(OnceBox<(Box<str>, [Self; 2])>);
+pub(super) struct Lent(OnceBox<(String, [Self; 2])>);
 
 impl Clone for Lent {
     fn clone(&self) -> Self {
@@ -42,13 +43,14 @@ impl<S: Storage> LwwMap<S> {
         self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.lent.clear());
     }
 
-    /// A copy of `text` that lives as long as the borrow of the map. Empty at feature level 0, which computes nothing.
-    pub(crate) fn lend(&self, text: &str) -> &str {
+    /// Keeps `text` for as long as the borrow of the map. Empty at feature level 0, which computes nothing.
+    pub(crate) fn lend(&self, text: String) -> &str {
         let Some(mut node) = self.lifetimes.as_deref().map(|lifetimes| &lifetimes.lent) else { return "" };
-        let mut hash = self.secret_hash(Value::Text(text));
+        let (mut hash, mut text) = (self.secret_hash(Value::Text(&text)), Some(text));
         loop {
-            let (kept, children) = node.0.get_or_init(|| Box::new((text.into(), Default::default())));
-            if **kept == *text {
+            let (kept, children) =
+                node.0.get_or_init(|| Box::new((text.take().unwrap_or_default(), Default::default())));
+            if text.as_ref().is_none_or(|text| text == kept) {
                 return kept;
             }
             (node, hash) = (&children[(hash >> 63) as usize], hash.rotate_left(1));

@@ -179,12 +179,12 @@ impl<S: Storage> LwwMap<S> {
     /// A value as entries have it. A binary one is kept until the map is next given the time.
     #[inline]
     pub(crate) fn spelled<'s>(&'s self, value: Raw<'s>) -> Value<'s> {
-        value.as_value().unwrap_or_else(|| Value::Text(self.lend(&value.spell())))
+        value.as_value().unwrap_or_else(|| Value::Text(self.lend(value.spell())))
     }
 
     /// The key of a packed entry as entries have it, which is kept like a [binary value](LwwMap::spelled).
     pub(super) fn spelled_key(&self, record: &Record<'_>) -> Option<Value<'_>> {
-        Some(Value::Text(self.lend(&spell_key(self.typed_key(record.at)?, record.id, record.name))))
+        Some(Value::Text(self.lend(spell_key(self.typed_key(record.at)?, record.id, record.name))))
     }
 
     /// [`LwwMap::slot`] for a packed entry.
