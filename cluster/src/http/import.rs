@@ -1,4 +1,6 @@
 //! `POST /import`: writes keys of all types and counters in bulk, for `ctl import`.
+//!
+//! A parsed line takes about as much memory as its text: no JSON tree is built, and surplus entries are skipped.
 
 use std::collections::VecDeque;
 
@@ -8,8 +10,10 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rumormill_core::typed::{COUNTER_DATABASE, Key};
-use serde::Deserialize;
-use serde_json::{Value as Json, json};
+use serde::de::{IgnoredAny, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::json;
+use serde_json::value::RawValue;
 
 use super::problem::{Problem, too_long};
 use super::{App, Reply};
@@ -19,6 +23,8 @@ use crate::replica::{Entries, Op, OpError, Restored};
 /// Limits of one request: lines, and entries in all lines together.
 const LINES_MAX: usize = 10_000;
 const ENTRIES_MAX: usize = 2_048;
+/// The parser's error can repeat a whole string of the line.
+const ERROR_CHARS_MAX: usize = 256;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -32,17 +38,18 @@ enum Type {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Line {
+struct Line<'a> {
     #[serde(rename = "type")]
     kind: Type,
     #[serde(default)]
     db: u8,
     name: Option<String>,
     name_base64: Option<String>,
-    value: Option<Json>,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
     value_base64: Option<String>,
-    #[serde(default)]
-    entries: Vec<Entry>,
+    #[serde(default, borrow, deserialize_with = "first_entries")]
+    entries: Vec<Entry<'a>>,
     /// The entries continue a key that an earlier line has written.
     #[serde(default)]
     append: bool,
@@ -51,13 +58,38 @@ struct Line {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct Entry<'a> {
     field: Option<String>,
     field_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
     /// A number, or a string that is one.
-    score: Option<Json>,
+    #[serde(borrow)]
+    score: Option<&'a RawValue>,
+}
+
+/// Keeps at most one entry more than a request may have.
+fn first_entries<'de: 'a, 'a, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Entry<'a>>, D::Error> {
+    struct First;
+    impl<'de> Visitor<'de> for First {
+        type Value = Vec<Entry<'de>>;
+
+        fn expecting(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            to.write_str("a sequence")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
+            let first = std::iter::from_fn(|| items.next_element().transpose()).take(ENTRIES_MAX + 1);
+            let entries = first.collect::<Result<Vec<_>, _>>()?;
+            while entries.len() > ENTRIES_MAX && items.next_element::<IgnoredAny>()?.is_some() {}
+            Ok(entries)
+        }
+    }
+    deserializer.deserialize_seq(First)
+}
+
+fn text(json: &RawValue) -> Option<String> {
+    serde_json::from_str(json.get()).ok()
 }
 
 fn bytes(label: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
@@ -68,7 +100,7 @@ fn bytes(label: &str, text: Option<String>, base64: Option<String>) -> Result<Ve
     }
 }
 
-impl Entry {
+impl Entry<'_> {
     fn member(self) -> Result<Vec<u8>, String> {
         bytes("value", self.value, self.value_base64)
     }
@@ -79,18 +111,18 @@ impl Entry {
     }
 
     fn score(self) -> Result<(Vec<u8>, f64), String> {
-        let score = self.score.as_ref().and_then(|score| score.as_f64().or_else(|| score.as_str()?.parse().ok()));
+        let score = self.score.and_then(|score| score.get().parse::<f64>().ok().or_else(|| text(score)?.parse().ok()));
         Ok((self.member()?, score.filter(|score| !score.is_nan()).ok_or("score must be a number")?))
     }
 }
 
-impl Line {
+impl Line<'_> {
     fn into_op(self) -> Result<Op, String> {
         let (name, ttl_ms) = (bytes("name", self.name, self.name_base64)?, self.ttl_ms);
         if self.db >= COUNTER_DATABASE || ttl_ms == Some(0) {
             return Err(format!("db must be below {COUNTER_DATABASE}, and ttl_ms above 0"));
         }
-        let (key, integer) = (Key::new(self.db, &name).into_owned(), self.value.as_ref().and_then(Json::as_i64));
+        let (key, integer) = (Key::new(self.db, &name).into_owned(), self.value.and_then(|it| it.get().parse().ok()));
         let entries = match (self.kind, integer) {
             (Type::Counter, None) => return Err("the value of a counter must be a 64-bit integer".into()),
             (Type::Counter, Some(delta)) => {
@@ -102,8 +134,8 @@ impl Line {
             }
             (Type::String, Some(value)) => return Ok(Op::SetInteger { key, value, ttl_ms }),
             (Type::String, None) => {
-                let text = self.value.map(serde_json::from_value).transpose();
-                let text = text.map_err(|_| "value must be a 64-bit integer or a string")?;
+                let text =
+                    self.value.map(|it| text(it).ok_or("value must be a 64-bit integer or a string")).transpose()?;
                 let value = Restored::String(bytes("value", text, self.value_base64)?);
                 return Ok(Op::Restore { key, value, ttl_ms });
             }
@@ -118,19 +150,34 @@ impl Line {
     }
 }
 
+/// The write of each line, or why the line is invalid.
+pub(super) fn parse_lines(body: &[u8]) -> Result<Vec<Result<Op, String>>, Problem> {
+    let (mut ops, mut entries) = (Vec::new(), 0);
+    for line in body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()) {
+        let line = serde_json::from_slice::<Line<'_>>(line);
+        entries += line.as_ref().map_or(0, |line| line.entries.len());
+        if ops.len() == LINES_MAX || entries > ENTRIES_MAX {
+            return Err(Problem::bad(format!(
+                "a request may have at most {LINES_MAX} lines and {ENTRIES_MAX} entries"
+            )));
+        }
+        ops.push(
+            line.map_err(|error| error.to_string().chars().take(ERROR_CHARS_MAX).collect()).and_then(Line::into_op),
+        );
+    }
+    Ok(ops)
+}
+
 /// Executes the lines in order, and answers each with one line: `{}`, or an `error`. With `unknown`, the line may have
 /// been written nevertheless.
 pub(super) async fn import(State(app): State<App>, body: Bytes) -> Reply {
-    let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
-    let lines: Vec<_> = lines.take(LINES_MAX + 1).map(serde_json::from_slice::<Line>).collect();
-    if lines.len() > LINES_MAX || lines.iter().flatten().map(|line| line.entries.len()).sum::<usize>() > ENTRIES_MAX {
-        return Err(Problem::bad(format!("a request may have at most {LINES_MAX} lines and {ENTRIES_MAX} entries")));
-    }
+    let lines = parse_lines(&body)?;
+    drop(body);
     let (mut lines, mut in_flight, mut replies) = (lines.into_iter(), VecDeque::new(), String::new());
     loop {
         for line in lines.by_ref().take(PIPELINE_DEPTH - in_flight.len()) {
-            let appends = line.as_ref().is_ok_and(|line| line.append);
-            in_flight.push_back(match line.map_err(|error| error.to_string()).and_then(Line::into_op) {
+            let appends = matches!(line, Ok(Op::Restore { value: Restored::Collection { appends: true, .. }, .. }));
+            in_flight.push_back(match line {
                 Ok(op) => Ok((app.handle.submit(op).await, appends)),
                 Err(why) => Err(why),
             });
@@ -150,4 +197,18 @@ pub(super) async fn import(State(app): State<App>, body: Bytes) -> Reply {
         replies.extend([&reply.to_string(), "\n"]);
     }
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], replies).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn surplus_entries_are_not_kept_and_errors_are_short() {
+        let text = format!(r#"{{"type":"set","name":"a","entries":[{}{{}}]}}"#, "{},".repeat(3 * ENTRIES_MAX));
+        assert_eq!(serde_json::from_str::<Line<'_>>(&text).unwrap().entries.len(), ENTRIES_MAX + 1);
+        assert!(parse_lines(text.as_bytes()).is_err());
+        let lines = parse_lines(format!(r#"{{"type":"{}"}}"#, "x".repeat(9_999)).as_bytes()).unwrap();
+        assert!(matches!(&lines[..], [Err(why)] if why.len() <= ERROR_CHARS_MAX));
+    }
 }
