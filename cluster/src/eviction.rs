@@ -4,6 +4,8 @@
 //! same on all nodes up to a delay: a node that records an access also sends it to its peers as a *touch*. An access is
 //! only recorded if the key has been idle for a while, so a hot key costs few touches.
 //!
+//! The table runs on a monotonic clock, so a step of the wall clock does not change the age of any access.
+//!
 //! `replica/evictor.rs` chooses the keys. The eviction of members is unrelated, and is in `peers/eviction.rs`.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -19,6 +21,8 @@ const WAYS: usize = 8;
 const AGE_MS_MAX: i32 = 1 << 30;
 /// Another thread may have recorded a later time than this one has read.
 const RACE_MS: i32 = 60_000;
+/// A timestamp that is further ahead of the wall clock does not tell when its key was written.
+const SKEW_US_MAX: u64 = 1_000_000;
 /// Further accesses are recorded only locally until the touches are sent.
 const UNSENT_BYTES_MAX: usize = 512 << 10;
 
@@ -54,8 +58,11 @@ impl Policy {
 pub(crate) struct AccessTimes {
     /// The hash of a key in the upper half, and the low bits of the time in the lower half. 0 is empty.
     cells: Box<[AtomicU64]>,
-    /// Milliseconds since 1970. The replica task advances it, so that a read need not ask the clock.
+    /// The wall clock at the start plus the uptime. The replica task advances it, so that a read need not ask the clock.
     now_ms: AtomicU64,
+    start_ms: u64,
+    /// What the wall clock showed at `now_ms`.
+    wall_ms: AtomicU64,
     /// The table knows nothing of earlier accesses, so all keys count as used at this time.
     known_since_ms: AtomicU64,
     /// An access is recorded if the previous one is at least this old.
@@ -96,15 +103,24 @@ impl AccessTimes {
         Self {
             cells: (0..bytes / size_of::<AtomicU64>()).map(|_| AtomicU64::new(0)).collect(),
             now_ms: now_ms.into(),
+            start_ms: now_ms,
+            wall_ms: now_ms.into(),
             known_since_ms: now_ms.into(),
             resolution_ms: 1.into(),
             unsent: Mutex::default(),
         }
     }
 
-    /// Returns the table's time, which never goes back.
-    pub(crate) fn advance(&self, now_ms: u64) -> u64 {
-        self.now_ms.fetch_max(now_ms, Relaxed).max(now_ms)
+    pub(crate) fn memory(&self) -> usize {
+        size_of_val(&*self.cells)
+    }
+
+    /// Returns the table's time.
+    pub(crate) fn advance(&self, uptime_ms: u64, wall_ms: u64) -> u64 {
+        let now_ms = self.start_ms.saturating_add(uptime_ms);
+        self.now_ms.store(now_ms, Relaxed);
+        self.wall_ms.store(wall_ms, Relaxed);
+        now_ms
     }
 
     pub(crate) fn set_resolution(&self, resolution_ms: u32) {
@@ -150,11 +166,18 @@ impl AccessTimes {
         }
     }
 
-    /// When a key with this timestamp was last used, in microseconds since 1970.
+    /// When a key with this timestamp was last used, in microseconds of the table's time.
     pub(crate) fn last_used_us(&self, key: &str, stamp_us: u64) -> u64 {
-        let now_ms = self.now_ms.load(Relaxed);
-        let used_ms = self.age(hash_of(key), now_ms).map(|age_ms| now_ms.saturating_sub(age_ms.into()));
-        stamp_us.max(used_ms.unwrap_or_else(|| self.known_since_ms.load(Relaxed)).saturating_mul(1_000))
+        let (hash, now_ms) = (hash_of(key), self.now_ms.load(Relaxed));
+        let (now_us, wall_us) = (now_ms.saturating_mul(1_000), self.wall_ms.load(Relaxed).saturating_mul(1_000));
+        let is_future = stamp_us > wall_us.saturating_add(SKEW_US_MAX);
+        // Such a key ages from the first time that it is seen. Otherwise it would outlast every key that is in use.
+        if is_future && self.age(hash, now_ms).is_none() {
+            self.record(hash, 0, now_ms);
+        }
+        let written_us = if is_future { 0 } else { stamp_us.saturating_add(now_us).saturating_sub(wall_us) };
+        let used_ms = self.age(hash, now_ms).map(|age_ms| now_ms.saturating_sub(age_ms.into()));
+        written_us.max(used_ms.unwrap_or_else(|| self.known_since_ms.load(Relaxed)).saturating_mul(1_000))
     }
 
     pub(crate) fn has_unsent(&self) -> bool {
@@ -218,18 +241,32 @@ mod tests {
         let times = table(100, START_MS);
         times.set_resolution(100);
         for elapsed_ms in 1..=1_000 {
-            times.advance(START_MS + elapsed_ms);
+            times.advance(elapsed_ms, START_MS + elapsed_ms);
             times.touch("hot");
         }
         assert_eq!((times.take_unsent().len(), last_used_ms(&times, "hot")), (10 * 8, START_MS + 901));
-        assert_eq!(times.last_used_us("hot", u64::MAX), u64::MAX);
+        assert_eq!(times.last_used_us("hot", (START_MS + 950) * 1_000), (START_MS + 950) * 1_000);
+    }
+
+    #[test]
+    fn a_step_of_the_wall_clock_keeps_the_order_of_later_uses() {
+        let (times, future_ms) = (table(100, START_MS), START_MS + 3_600_000);
+        times.advance(1_000, future_ms);
+        times.touch("read early");
+        times.advance(4_000, START_MS + 4_000);
+        times.last_used_us("written early", future_ms * 1_000);
+        times.advance(6_000, START_MS + 6_000);
+        times.touch("read");
+        let keys = [("read early", 0), ("written early", future_ms), ("written", START_MS + 5_000), ("read", 0)];
+        let used_ms = keys.map(|(key, stamp_ms)| times.last_used_us(key, stamp_ms * 1_000) / 1_000 - START_MS);
+        assert_eq!(used_ms, [1_000, 4_000, 5_000, 6_000]);
     }
 
     #[test]
     fn a_full_table_forgets_the_oldest_accesses() {
         let times = table(WAYS / 2, START_MS);
         for key in 1..=20 {
-            times.advance(START_MS + key);
+            times.advance(key, START_MS + key);
             times.touch(&key.to_string());
         }
         let known = (1..=20).filter(|key| last_used_ms(&times, &key.to_string()) == START_MS + key);
@@ -240,7 +277,7 @@ mod tests {
     fn a_restarted_node_learns_the_access_times_of_a_peer() {
         let (old, new) = (table(100, START_MS), table(1_000, START_MS + 9_000));
         old.touch("read");
-        old.advance(START_MS + 9_000);
+        old.advance(9_000, START_MS + 9_000);
         assert_eq!(last_used_ms(&new, "unread"), START_MS + 9_000);
         let mut next = Some(0);
         while let Some((touches, following)) = next.map(|first| old.export(first, 64, 8)) {
@@ -254,9 +291,9 @@ mod tests {
     fn a_swept_access_does_not_return_when_the_clock_wraps_around() {
         let times = table(100, START_MS);
         times.touch("old");
-        times.advance(START_MS + (1 << 30));
+        times.advance(1 << 30, START_MS + (1 << 30));
         assert_eq!(times.sweep(0, 1_000), 0);
-        times.advance(START_MS + (1 << 32));
+        times.advance(1 << 32, START_MS + (1 << 32));
         assert_eq!(last_used_ms(&times, "old"), START_MS);
     }
 }

@@ -127,6 +127,10 @@ impl Evictor {
         }
     }
 
+    pub(super) fn memory(&self) -> usize {
+        self.access_times.as_ref().map_or(0, |access_times| access_times.memory())
+    }
+
     /// Notes that a write has used a key without replacing it.
     pub(super) fn touch(&self, key: &Key<'_>) {
         self.access_times.iter().for_each(|access_times| access_times.touch(key.as_str()));
@@ -271,9 +275,8 @@ impl Evictor {
         if self.policy == Policy::NoEviction {
             return;
         }
-        // Access times are compared with timestamps, so they use the same clock.
-        let clock_us = member.replica().causality.clock.read().max(now.wall_us.unwrap_or(0));
-        let now_ms = self.access_times.as_ref().map(|access_times| access_times.advance(clock_us / 1_000));
+        let (uptime_ms, wall_ms) = (now.at.as_micros() / 1_000, now.wall_us.unwrap_or(0) / 1_000);
+        let now_ms = self.access_times.as_ref().map(|access_times| access_times.advance(uptime_ms, wall_ms));
         if Instant::now() < self.next_step {
             return;
         }
