@@ -1,10 +1,14 @@
 //! `rumormill-net`: a gossip node as a service on a network.
 
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod allocator;
+
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 use rumormill_net::options::{self, ServiceOptions};
 use rumormill_net::{Failure, ctl, demo, identity, run_service};
+use tokio::signal::unix::{SignalKind, signal};
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
@@ -38,6 +42,8 @@ fn exit_code(done: Result<(), Failure>) -> ExitCode {
 
 /// Runs a node.
 fn node(args: &[OsString]) -> ExitCode {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    allocator::configure();
     // The tables reserve address space and touch little of it, but a huge page is resident as a whole. If the kernel
     // refuses, the node merely uses more memory.
     #[cfg(target_os = "linux")]
@@ -47,6 +53,8 @@ fn node(args: &[OsString]) -> ExitCode {
     let options = ServiceOptions::read(args);
     let runtime = options.runtime().map_err(|error| Failure::Runtime(error.to_string()));
     exit_code(runtime.and_then(|runtime| {
+        // A failed `exec` leaves SIGPIPE fatal.
+        let _ = runtime.block_on(async { signal(SignalKind::pipe()) });
         let result = runtime.block_on(run_service(&options));
         // Dropping the runtime would wait for DNS lookups, which cannot be cancelled.
         runtime.shutdown_timeout(std::time::Duration::from_millis(500));
