@@ -73,6 +73,9 @@ pub struct NodeMetadata {
     /// The node is still catching up.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_behind: bool,
+    /// The node has rejected entries for lack of space, and has not agreed with all connected members since.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_full: bool,
     /// The node waits to join, and will start the cluster if it finds none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_candidate: bool,
@@ -271,6 +274,7 @@ mod tests {
             cluster_ids: ids.clone(),
             joining_hops: Some(u8::MAX),
             is_behind: true,
+            is_full: true,
             is_candidate: true,
             outside_seeds: OutsideSeeds::Unavailable,
             supplies: (0..SUPPLIED_MAX).map(|at| format!("{at:064}").into()).collect(),

@@ -158,6 +158,7 @@ impl<T: Transport> PeerManager<T> {
         let text_limit = directory.text_limit();
         let ready = status.readiness().is_ok();
         let is_behind = status.replica().catch_up == CatchUp::Behind;
+        let is_full = status.replica().is_full;
         let is_joining = status.joining().is_some();
         let outside_seeds = status.peers().outside_seeds;
         let supplies = (*status.replica().supplies).clone();
@@ -172,6 +173,7 @@ impl<T: Transport> PeerManager<T> {
             cluster_ids: self.cluster.ids().clone(),
             joining_hops: is_joining.then(|| self.joiner.hops()),
             is_behind,
+            is_full,
             is_candidate: is_joining && self.joiner.is_candidate(),
             outside_seeds,
             supplies,

@@ -43,6 +43,7 @@ pub(super) struct Tracker {
     /// The count of peers' entries rejected for lack of space, at the last update.
     rejected: u64,
     is_missing_entries: bool,
+    is_full: bool,
     /// The greatest value that this node or a connected member reports.
     outside_seeds: OutsideSeeds,
 }
@@ -55,6 +56,7 @@ struct Other {
     agrees: bool,
     is_ready: bool,
     is_behind: bool,
+    is_full: bool,
     /// A message has arrived since this node began to catch up.
     was_heard: bool,
 }
@@ -70,6 +72,7 @@ impl Tracker {
             has_caught_up: false,
             rejected: 0,
             is_missing_entries: false,
+            is_full: false,
             outside_seeds: OutsideSeeds::None,
         }
     }
@@ -95,6 +98,11 @@ impl Tracker {
         self.may_be_stale
     }
 
+    /// See [`NodeMetadata::is_full`](crate::protocol::NodeMetadata::is_full).
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
     /// O(members).
     pub(super) fn update(
         &mut self,
@@ -115,6 +123,7 @@ impl Tracker {
                 agrees,
                 is_ready: peer.is_some_and(Peer::is_ready),
                 is_behind: peer.and_then(|peer| peer.metadata.as_ref()).is_some_and(|metadata| metadata.is_behind),
+                is_full: peer.and_then(|peer| peer.metadata.as_ref()).is_some_and(|metadata| metadata.is_full),
                 was_heard: heard_ms.is_some_and(|ms| u128::from(ms) <= uptime.as_millis()),
             }
         });
@@ -165,7 +174,17 @@ impl Tracker {
         // A member that agrees has the same state, so nothing is missing.
         self.is_missing_entries =
             (self.is_missing_entries || rejected > self.rejected) && !others.iter().any(|other| other.agrees);
+        self.is_full = self.is_missing_entries
+            || (self.is_full || rejected > self.rejected) && connected().any(|other| !other.agrees);
         self.rejected = rejected;
+        // If clients have no better member to go to, they must be able to delete keys here.
+        if self.is_full
+            && connected().any(|other| other.is_full)
+            && connected().all(|other| other.is_full || !other.is_ready)
+        {
+            self.has_caught_up = true;
+            return CatchUp::Done;
+        }
         match (self.has_caught_up, self.is_missing_entries) {
             (_, true) => CatchUp::MissingEntries,
             (false, _) => CatchUp::Behind,
@@ -184,6 +203,7 @@ mod tests {
         agrees: false,
         is_ready: false,
         is_behind: false,
+        is_full: false,
         was_heard: false,
     };
     const NEW: Other = Other { is_connected: true, ..DOWN };
@@ -256,6 +276,16 @@ mod tests {
         assert_eq!(tracker.judge(&[SAME, DOWN], 0, 60 * SECOND), few);
         assert_eq!(tracker.judge(&[SAME, SAME], 0, 60 * SECOND), CatchUp::Done);
         assert_eq!(tracker.judge(&[SAME, DOWN], 0, 60 * SECOND), CatchUp::Done);
+    }
+
+    #[test]
+    fn a_full_node_is_ready_unless_a_ready_member_has_space() {
+        let (mut tracker, full) = (Tracker::new(1), || Other { is_full: true, ..NEW });
+        assert_eq!(tracker.judge(&[full(), full()], 0, SECOND), CatchUp::Behind);
+        assert_eq!(tracker.judge(&[full(), Other { is_ready: true, ..NEW }], 1, SECOND), CatchUp::MissingEntries);
+        assert_eq!(tracker.judge(&[full(), Other { is_ready: true, ..full() }], 1, SECOND), CatchUp::Done);
+        assert_eq!(tracker.judge(&[full(), DOWN], 2, SECOND), CatchUp::Done);
+        assert_eq!((tracker.judge(&[SAME, SAME], 2, SECOND), tracker.is_full()), (CatchUp::Done, false));
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl Replica {
             let peers = self.status.peers().clone();
             let is_connected = |name: &str| self.outbox.is_connected(name);
             status.catch_up = self.catch_up.update(member, &peers, is_connected, self.clock.now().at);
-            status.may_be_stale = self.catch_up.may_be_stale();
+            (status.may_be_stale, status.is_full) = (self.catch_up.may_be_stale(), self.catch_up.is_full());
         }
         if is_tick && self.tracks_in_sync {
             let (now, members) = (self.clock.now().at, &member.replica().causality.members);

@@ -55,6 +55,8 @@ pub struct ReplicaStatus {
     /// The last disk write failed for lack of space.
     pub is_disk_full: bool,
     pub catch_up: CatchUp,
+    /// See [`NodeMetadata::is_full`].
+    pub is_full: bool,
     /// The node has stopped waiting to catch up, and no member has confirmed its data since.
     pub may_be_stale: bool,
     /// Members known to have the same state as this node. Only maintained for the library.
