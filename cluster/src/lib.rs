@@ -157,6 +157,9 @@ mod tcp;
 
 mod memory;
 
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "the front ends reserve most memory"))]
+mod pool;
+
 mod counts;
 
 mod eviction;

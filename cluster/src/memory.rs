@@ -1,7 +1,6 @@
 //! The memory budget: derives a node's capacities from one size, and explains which option a full table needs.
 //!
-//! The store gets most of the budget. The rest covers the process, and the garbage that the string arena accumulates
-//! between compactions. The watch changelog and the unnamed set may each use about a sixteenth.
+//! The store gets most of the budget. `replica/balance.rs` divides what it leaves.
 //!
 //! Below feature level 2 the store has the share and the charges of version 0.1.2, because it must not accept more than
 //! a member of that version can store.
@@ -23,6 +22,9 @@ const LEVEL_2_PROCESS_BYTES: usize = 12 << 20;
 pub const LEVEL_2_ENTRY_BYTES: usize = 112;
 /// The store and the ordered index each have a copy of every key.
 const KEY_COPIES: usize = 2;
+
+/// The size limit of a value from feature level 2 on, if the budget allows it.
+pub(crate) const VALUE_BYTES_MAX: usize = 32 << 20;
 
 /// Parses the value of `--max-memory`.
 ///
@@ -98,6 +100,16 @@ impl Memory {
         Self { options, bytes, store, level_2_store, charges_packed_sizes, older_limits }
     }
 
+    /// The resident memory that the node stays within.
+    pub(crate) fn ceiling(&self) -> usize {
+        self.bytes.saturating_add(self.bytes / 4)
+    }
+
+    /// Storing and replicating a value makes several temporary copies of it, so its limit is a share of the budget.
+    pub(crate) fn value_bytes_max(&self) -> usize {
+        (self.bytes / 32).min(VALUE_BYTES_MAX)
+    }
+
     /// The limit for the strings in the watch changelog, and for the events that wait for a subscriber of `/changes`.
     pub(crate) fn buffer_bytes(&self) -> usize {
         self.bytes.min(DEFAULT_BYTES) / 16
@@ -119,7 +131,7 @@ impl Memory {
             let (keys, text) = (self.option("max-keys"), self.option("max-store-text-bytes"));
             format!("{keys} or {text} overrides {option} {}: the node may use {budget}", format_size(bytes))
         });
-        let confined = cgroup_limit.filter(|limit| *limit < (self.bytes as u64).saturating_add(self.bytes as u64 / 4)).map(|limit| {
+        let confined = cgroup_limit.filter(|limit| *limit < self.ceiling() as u64).map(|limit| {
             format!(
                 "the cgroup allows {} of memory, but the budget is {budget}, so the node may be throttled or killed \
                  before it is full; set {option} to at most 80 % of the cgroup's limit",

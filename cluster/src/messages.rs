@@ -140,6 +140,11 @@ impl Messenger {
         self.needs_push.load(Relaxed) && self.needs_push.swap(false, Relaxed)
     }
 
+    /// The size of the longest queue. Peers share the buffers of broadcasts. O(peers).
+    pub(crate) fn queued_bytes(&self) -> usize {
+        read(&self.links).values().map(|link| link.queued_bytes.load(Relaxed)).max().unwrap_or(0)
+    }
+
     fn enqueue(&self, link: &Link, message: Bytes) -> bool {
         let cost = message.len() + OVERHEAD_BYTES;
         let add = |queued: usize| Some(queued + cost).filter(|queued| *queued <= QUEUED_BYTES_MAX);

@@ -12,7 +12,7 @@ use rumormill_core::{Batch, Node, Now, RecoveryError};
 use crate::{AppendError, Directory, ReadError};
 
 /// The buffer for a batch returns its memory beyond this size, which only a huge value needs.
-const KEPT_BYTES: usize = 8 << 20;
+const KEPT_BYTES: usize = 4 << 20;
 
 /// A data directory whose data the node has refused.
 #[derive(Debug)]

@@ -4,6 +4,7 @@
 //! that needs the other one waits for them. A read follows the client's own writes through the queue of writes.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 use tokio::sync::RwLock;
@@ -54,6 +55,9 @@ impl Handle {
             };
             Some((reply, (lines, in_flight)))
         });
-        replies.buffered(PIPELINE_DEPTH).filter_map(std::future::ready)
+        // Each reply in flight can have the largest entry.
+        let pools = &self.status().pools;
+        let depth = pools.clients.free() / 2 / pools.entry_bytes.load(Relaxed).max(1);
+        replies.buffered(depth.clamp(1, PIPELINE_DEPTH)).filter_map(std::future::ready)
     }
 }

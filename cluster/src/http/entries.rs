@@ -1,12 +1,11 @@
 //! Requests within a key: increments, and single fields, set members and scores.
 
-use std::borrow::Cow;
-
 use axum::http::{Method, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
 use rumormill_core::typed::{Key, Kind, parse_integer};
 use serde_json::json;
 
+use super::buffers::Output;
 use super::problem::Problem;
 use super::request::{body_bytes, required_copies, ttl_ms};
 use super::response::{confirmed, json, stored};
@@ -46,17 +45,18 @@ pub(super) fn selector(uri: &Uri) -> Result<Option<Selector>, Problem> {
 pub(super) async fn get(app: &App, key: Key<'static>, (kind, name): Selector) -> Reply {
     app.handle.admit(Access::Read)?;
     app.handle.touch(key.as_str());
+    let output = Output::new(app);
     let found = app.handle.read(move |member, now| {
         let found = member.keys(now).get(&key).ok_or_else(Problem::key_not_found)?;
         if found.kind() != kind {
             let (actual, expected) = (type_name(found.kind()), type_name(kind));
             return Err(Problem::wrong_type(format!("the key is a {actual}, not a {expected}")));
         }
-        let value = found.field_bytes(&name).map(Cow::into_owned);
+        let value = found.field_bytes(&name);
         let value = value.ok_or_else(|| Problem::coded(20, "the key has no such field or member"))?;
-        Ok((value, found.remaining_ms()))
+        output.reserve(value.len()).map(|output| (value.into_owned(), found.remaining_ms(), output))
     });
-    let (value, remaining_ms) = found.await??;
+    let (value, remaining_ms, _output) = found.await??;
     Ok(stored(value, remaining_ms))
 }
 

@@ -8,6 +8,7 @@ use rumormill_core::storage::{Heap, TEXT_BYTES_MAX};
 use rumormill_core::typed::{COUNTER_DATABASE, Key};
 use rumormill_core::{Member, Now, OperationErrorKind as Kind, Value};
 
+use super::buffers::Output;
 use super::entries::{self, SELECTORS, Selector};
 use super::problem::{Problem, too_long};
 use super::request::{
@@ -132,7 +133,12 @@ async fn read_info(app: &App, (list, name): (List, Name)) -> Result<serde_json::
 async fn get(app: &App, key: Key<'static>) -> Reply {
     app.handle.admit(Access::Read)?;
     app.handle.touch(key.as_str());
-    let (value, remaining_ms) = app.handle.read(move |member, now| read(member, now, &key)).await??;
+    let output = Output::new(app);
+    let found = app.handle.read(move |member, now| {
+        let (value, remaining_ms) = read(member, now, &key)?;
+        output.reserve(value.len()).map(|output| (value, remaining_ms, output))
+    });
+    let (value, remaining_ms, _output) = found.await??;
     Ok(stored(value, remaining_ms))
 }
 

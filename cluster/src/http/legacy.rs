@@ -11,13 +11,14 @@ use rumormill_core::{Bound, OperationErrorKind as Kind, Value};
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
+use super::buffers::Output;
 use super::problem::{Problem, too_long};
 use super::request::{PAGE, PAGE_MAX, flag, number};
 use super::response::{self, json, push_entry};
 use super::{App, Reply};
 use crate::handle::Access;
-use crate::keyspace::json::{total, value};
-use crate::keyspace::{Budget, Stored, plain_entry, slot_count};
+use crate::keyspace::json::{size, total, value};
+use crate::keyspace::{Budget, STEP_BYTES, Stored, plain_entry, slot_count};
 use crate::replica::{Op, OpError};
 
 /// From this value on, `from` is a slot of the store rather than a number of keys to skip. `next` returns such values.
@@ -100,12 +101,14 @@ fn entry(key: Value<'_>, stored: Value<'_>, stamp_us: u64) -> Json {
 pub(super) async fn set(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
     app.handle.admit(Access::Read)?;
     let page = Page::read(&query)?;
+    let output = Output::new(&app);
     let answer = app.handle.read(move |member, _| {
         let set = &member.store().set;
         let values: Vec<_> = set.values_from(page.from).take(page.limit).map(value).collect();
-        page.answer("values", &values, set.len())
+        let answer = page.answer("values", &values, set.len());
+        output.reserve(size(&answer).1 + size_of_val(&*values)).map(|output| (answer, output))
     });
-    Ok(json(&answer.await?))
+    Ok(json(&answer.await??.0))
 }
 
 pub(super) async fn add_to_set(State(app): State<App>, body: String) -> Reply {
@@ -132,6 +135,9 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
     // A key keeps its slot when others are deleted, so paging by slot misses none.
     let mut first = page.from.checked_sub(SLOT_BASE).map_or(0, |slot| u32::try_from(slot).unwrap_or(u32::MAX));
     let (mut skipped, mut entries, mut len) = (if page.from < SLOT_BASE { page.from } else { 0 }, String::new(), 0);
+    let mut output = Output::new(&app);
+    // A page can end only before an entry, so all of it is reserved now.
+    output.extend(&app, 0, if page.limit > 0 { app.page_bytes() + STEP_BYTES } else { 0 }).await?;
     loop {
         // One entry more than the page needs shows whether there is another page.
         let wanted = if page.limit > 0 { skipped + page.limit + 1 - len } else { 0 };
@@ -190,11 +196,14 @@ pub(super) async fn delete((State(app), Path(name), Query(query)): KeyRequest) -
 
 async fn read_key(app: &App, key: Stored) -> Reply {
     app.handle.admit(Access::Read)?;
+    let output = Output::new(app);
     let found = app.handle.read(move |member, now| {
         let found = member.read_key_with_stamp(now, key.as_value());
-        found.map(|(stored, stamp_us)| entry(key.as_value(), stored, stamp_us))
+        let (stored, stamp_us) = found.map_err(|error| problem(OpError::Rejected(error)))?;
+        let entry = entry(key.as_value(), stored, stamp_us);
+        output.reserve(size(&entry).1).map(|output| (entry, output))
     });
-    Ok(json(&found.await?.map_err(|error| problem(OpError::Rejected(error)))?))
+    Ok(json(&found.await??.0))
 }
 
 async fn write_key(app: &App, key: Stored, value: Option<Stored>) -> Reply {

@@ -3,13 +3,14 @@
 use axum::http::HeaderMap;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 
+use super::buffers::Output;
 use super::problem::Problem;
 use super::request::{PAGE, PAGE_MAX, flag, number};
 use super::response::{page, push_entry};
 use super::scan::{Detail, Scan};
 use super::{App, Reply, watch};
 use crate::handle::Access;
-use crate::keyspace::{Filter, List, Name};
+use crate::keyspace::{Filter, List, Name, STEP_BYTES};
 
 /// Starts the cursor of an integer key.
 const INTEGER: char = '.';
@@ -46,8 +47,10 @@ pub(super) async fn respond(
     let from = from.ok_or_else(|| Problem::bad("from must be the `next` value of an earlier response"))?;
     app.handle.admit(Access::Read)?;
     let (mut scan, mut entries, mut len) = (Scan::new(list, prefix, from, detail), String::new(), 0);
+    let mut output = Output::new(app);
     while len < limit
         && entries.len() < app.page_bytes()
+        && output.extend(app, entries.len(), STEP_BYTES).await?
         && let Some(batch) = scan.read(app, limit - len).await?
     {
         len += batch.len();

@@ -4,6 +4,7 @@
 //! paths through [`router`].
 
 pub mod access;
+mod buffers;
 mod cluster;
 mod entries;
 mod figures;
@@ -112,6 +113,12 @@ impl App {
         self.handle.status().memory.map_or(DEFAULT_BYTES / 16, |memory| memory.buffer_bytes())
     }
 
+    /// A line of an import can have the longest value as base64.
+    fn body_limit(&self, path: &str) -> usize {
+        let value_bytes = if path.starts_with("/import") { self.handle.status().value_bytes_max() / 3 * 4 } else { 0 };
+        self.config.body_bytes.saturating_add(value_bytes)
+    }
+
     /// A page of a list ends when its entries reach this size.
     fn page_bytes(&self) -> usize {
         self.buffer_bytes() / 2
@@ -136,9 +143,7 @@ impl<B: http_body::Body<Data = axum::body::Bytes, Error: Into<axum::BoxError>> +
 /// All endpoints except those of single keys, counters and sets.
 pub fn router(app: App) -> Router {
     let limit = DefaultBodyLimit::max(app.config.body_bytes);
-    // A line can have the longest value as base64.
-    let import_limit =
-        DefaultBodyLimit::max(app.config.body_bytes.saturating_add(app.handle.status().value_bytes_max() / 3 * 4));
+    let import_limit = DefaultBodyLimit::max(app.body_limit("/import"));
     Router::new()
         .route("/", get(page::page))
         .route("/page.css", get(page::style))
@@ -191,9 +196,22 @@ pub async fn serve_request(
             return (AppendHeaders(schemes.map(|scheme| (WWW_AUTHENTICATE, scheme))), problem).into_response();
         }
     }
+    let response = match buffers::buffer_request(app, request, |path| app.body_limit(path)).await {
+        Ok((request, _reservation)) => dispatch(app, rest, request).await,
+        Err(problem) => problem.into_response(),
+    };
+    app.handle.counts().one(match response.status().as_u16() {
+        400..500 => Count::HttpClientError,
+        500.. => Count::HttpServerError,
+        _ => Count::HttpOk,
+    });
+    buffers::hold_response(app, response).await
+}
+
+async fn dispatch(app: &App, rest: &TowerToHyperService<Router>, request: Request<impl RequestBody>) -> Response<Body> {
     // Single keys, counters and sets are the hot path. They bypass the router, which would double their cost.
     let path = request.uri().path();
-    let response = if let Err(problem) = reject_unsupported_headers(request.method(), request.headers()) {
+    if let Err(problem) = reject_unsupported_headers(request.method(), request.headers()) {
         problem.into_response()
     } else if path.starts_with(keys::PREFIX) {
         keys::key(app, request).await.unwrap_or_else(IntoResponse::into_response)
@@ -207,13 +225,7 @@ pub async fn serve_request(
         let timed_out = || Problem::new(StatusCode::REQUEST_TIMEOUT, "the request timed out").into_response();
         let Ok(response) = timeout(REQUEST_TIMEOUT, rest.call(request)).await.unwrap_or_else(|_| Ok(timed_out()));
         problem::from_rejection(response).await
-    };
-    app.handle.counts().one(match response.status().as_u16() {
-        400..500 => Count::HttpClientError,
-        500.. => Count::HttpServerError,
-        _ => Count::HttpOk,
-    });
-    response
+    }
 }
 
 /// Rejects cross-origin requests, and DNS rebinding attacks on a loopback listener.

@@ -1,6 +1,7 @@
 //! Operational endpoints: health, metrics, options, the event stream, and the line protocol.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
@@ -14,6 +15,7 @@ use serde_json::json;
 use tokio::sync::broadcast::{self, error::RecvError};
 
 use super::access::tokens_changed;
+use super::buffers::Output;
 use super::problem::Problem;
 use super::response::{UNBUFFERED, json};
 use super::{App, Reply, in_force, queue};
@@ -98,7 +100,7 @@ fn with_probe_status(mut response: Response<Body>, is_ok: bool) -> Response<Body
 /// Executes requests of the line protocol (`docs/reference/maelstrom.md`), and returns the replies in request order.
 pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Bytes) -> Reply {
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
-    let lines: Vec<Bytes> = lines.map(|line| body.slice_ref(line)).collect();
+    let lines: Vec<Bytes> = lines.take(LINES_MAX + 1).map(|line| body.slice_ref(line)).collect();
     if lines.len() > LINES_MAX {
         return Err(Problem::bad(format!("a request may have at most {LINES_MAX} lines")));
     }
@@ -107,7 +109,15 @@ pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Byte
     {
         tokens.borrow().require_admin(&headers)?;
     }
-    let replies = app.handle.lines(stream::iter(lines)).concat().await;
+    let (mut pending, mut replies, mut output) =
+        (pin!(app.handle.lines(stream::iter(lines))), Vec::new(), Output::new(&app));
+    while let Some(reply) = pending.next().await {
+        // Not status 503, after which clients repeat a request.
+        let detail = "the replies exceed the buffers for clients, and only some lines were executed; send fewer lines";
+        let reserved = output.reserve(replies.len() + reply.len());
+        output = reserved.map_err(|_| Problem::new(StatusCode::INSUFFICIENT_STORAGE, detail))?;
+        replies.extend(reply);
+    }
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], replies).into_response())
 }
 
@@ -117,7 +127,8 @@ pub(super) async fn changes(State(app): State<App>) -> Reply {
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too many clients are watching; retry later"));
     };
     let (events, mut tokens) = (app.handle.events(), app.current_tokens());
-    let (sender, receiver) = queue::channel(QUEUED_EVENTS_MAX, app.buffer_bytes() as u32);
+    let (sender, receiver) =
+        queue::channel(QUEUED_EVENTS_MAX, app.buffer_bytes() as u32, &app.handle.status().pools.clients);
     app.handle.0.runtime.spawn(async move {
         tokio::select! {
             () = forward(events, &sender) => {}
@@ -157,7 +168,7 @@ mod tests {
     #[tokio::test]
     async fn a_stalled_subscriber_learns_how_many_events_it_missed() {
         let (events, subscription) = broadcast::channel(8);
-        let (sender, mut receiver) = queue::channel(2, 100);
+        let (sender, mut receiver) = queue::channel(2, 100, &crate::pool::Pool::new(100));
         tokio::spawn(async move { forward(subscription, &sender).await });
         for event in ["1", "2", "3", "4", "5"] {
             events.send(event.into()).unwrap();

@@ -4,18 +4,26 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
+use super::buffers::OWN_BYTES;
+use crate::pool::{Direction, Pool, Reservation};
+
 pub(super) struct Sender<T> {
-    items: mpsc::Sender<(T, OwnedSemaphorePermit)>,
+    items: mpsc::Sender<(T, OwnedSemaphorePermit, Reservation)>,
     free_bytes: Arc<Semaphore>,
     max_bytes: u32,
+    pool: Arc<Pool>,
 }
 
-pub(super) struct Receiver<T>(mpsc::Receiver<(T, OwnedSemaphorePermit)>);
+pub(super) struct Receiver<T> {
+    items: mpsc::Receiver<(T, OwnedSemaphorePermit, Reservation)>,
+    /// The server buffers an item until it asks for the next.
+    last: Option<Reservation>,
+}
 
 /// An item larger than `max_bytes` fits only into an empty queue.
-pub(super) fn channel<T>(max_len: usize, max_bytes: u32) -> (Sender<T>, Receiver<T>) {
-    let (items, receiver) = mpsc::channel(max_len);
-    (Sender { items, free_bytes: Arc::new(Semaphore::new(max_bytes as usize)), max_bytes }, Receiver(receiver))
+pub(super) fn channel<T>(max_len: usize, max_bytes: u32, pool: &Arc<Pool>) -> (Sender<T>, Receiver<T>) {
+    let ((items, receiver), free_bytes) = (mpsc::channel(max_len), Arc::new(Semaphore::new(max_bytes as usize)));
+    (Sender { items, free_bytes, max_bytes, pool: Arc::clone(pool) }, Receiver { items: receiver, last: None })
 }
 
 impl<T> Sender<T> {
@@ -23,16 +31,36 @@ impl<T> Sender<T> {
         bytes.min(self.max_bytes as usize) as u32
     }
 
-    /// Waits for space. Returns `None` if the client has gone.
+    /// What the pool is charged for an item whose permits were just acquired.
+    fn charge(&self, bytes: usize) -> usize {
+        if self.max_bytes as usize - self.free_bytes.available_permits() > OWN_BYTES { bytes } else { 0 }
+    }
+
+    /// Waits for space, and only then builds an item of about `bytes` bytes. Returns `None` if the client has gone, the
+    /// pool stays exhausted, or `item` returns `None`.
+    pub(super) async fn send_with(&self, bytes: usize, item: impl FnOnce() -> Option<T>) -> Option<()> {
+        let place = self.items.reserve().await.ok()?;
+        let permit = Arc::clone(&self.free_bytes).acquire_many_owned(self.permits(bytes)).await.ok()?;
+        let mut reservation = Reservation::new(&self.pool, Direction::Output);
+        reservation.wait_for_up_to(self.charge(bytes)).await.then_some(())?;
+        place.send((item()?, permit, reservation));
+        Some(())
+    }
+
+    /// Waits for space for an item that is already allocated. Returns `None` if the client has gone.
     pub(super) async fn send(&self, item: T, bytes: usize) -> Option<()> {
         let permit = Arc::clone(&self.free_bytes).acquire_many_owned(self.permits(bytes)).await.ok()?;
-        self.items.send((item, permit)).await.ok()
+        let mut reservation = Reservation::new(&self.pool, Direction::Output);
+        reservation.set(self.charge(bytes));
+        self.items.send((item, permit, reservation)).await.ok()
     }
 
     /// Returns whether the item was queued.
     pub(super) fn try_send(&self, item: T, bytes: usize) -> bool {
-        let permit = Arc::clone(&self.free_bytes).try_acquire_many_owned(self.permits(bytes));
-        permit.is_ok_and(|permit| self.items.try_send((item, permit)).is_ok())
+        let Ok(permit) = Arc::clone(&self.free_bytes).try_acquire_many_owned(self.permits(bytes)) else { return false };
+        let (mut reservation, charge) = (Reservation::new(&self.pool, Direction::Output), self.charge(bytes));
+        (charge == 0 || !self.pool.is_tight() && reservation.try_set(charge))
+            && self.items.try_send((item, permit, reservation)).is_ok()
     }
 
     pub(super) async fn closed(&self) {
@@ -42,7 +70,10 @@ impl<T> Sender<T> {
 
 impl<T> Receiver<T> {
     pub(super) async fn recv(&mut self) -> Option<T> {
-        self.0.recv().await.map(|(item, _)| item)
+        self.last = None;
+        let (item, _, reservation) = self.items.recv().await?;
+        self.last = Some(reservation);
+        Some(item)
     }
 }
 
@@ -52,7 +83,7 @@ mod tests {
 
     #[tokio::test]
     async fn both_bounds_apply_and_an_oversized_item_travels_alone() {
-        let (sender, mut receiver) = channel(2, 10);
+        let (sender, mut receiver) = channel(2, 10, &Pool::new(0));
         let sent = [6, 6, 4, 0].map(|bytes| sender.try_send(bytes, bytes));
         assert_eq!(sent, [true, false, true, false]);
         assert_eq!((receiver.recv().await, sender.try_send(99, 99)), (Some(6), false));

@@ -134,7 +134,7 @@ impl Scan {
         };
         let entries: Vec<_>;
         (entries, *self) = app.handle.read_step(step).await?;
-        Ok(Some(entries.iter().map(Json::to_string).collect()))
+        Ok(Some(entries.into_iter().map(|entry| entry.to_string()).collect()))
     }
 
     fn step(

@@ -1,6 +1,7 @@
 //! Watches as server-sent events: first the current entries, then each change.
 
 use std::convert::Infallible;
+use std::sync::Weak;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -13,11 +14,12 @@ use tokio::time::sleep;
 
 use super::App;
 use super::access::tokens_changed;
+use super::buffers::Output;
 use super::queue::{Sender, channel};
 use super::response::UNBUFFERED;
 use super::scan::{Detail, Scan, read_entry, render};
 use crate::handle::Access;
-use crate::keyspace::{Change, Filter, Name};
+use crate::keyspace::{Change, Filter, Name, STEP_BYTES};
 use crate::replica::OpError;
 
 /// Events, and bytes of them, queued for the connection.
@@ -39,7 +41,7 @@ pub(super) fn respond(app: &App, filter: Filter, headers: &HeaderMap) -> Respons
     let resume_after = headers
         .get(LAST_EVENT_ID)
         .and_then(|id| id.to_str().ok()?.strip_prefix(&*app.session)?.strip_prefix('-')?.parse().ok());
-    let (events, queue) = channel(QUEUE_CAPACITY, QUEUE_BYTES);
+    let (events, queue) = channel(QUEUE_CAPACITY, QUEUE_BYTES, &app.handle.status().pools.clients);
     let (app, mut tokens) = (app.clone(), app.current_tokens());
     tokio::spawn(async move {
         tokio::select! {
@@ -56,9 +58,15 @@ pub(super) fn respond(app: &App, filter: Filter, headers: &HeaderMap) -> Respons
 /// Runs until the client has gone or the node stops.
 async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64>, to: &Sender<Event>) -> Option<()> {
     let id = |number: u64| Event::default().id(format!("{}-{number}", app.session));
-    let send = |Change { number, of: (list, name), value }: &Change| {
-        let data = render(list, name, Some(value.clone())).to_string();
-        to.send(id(*number).data(&data), data.len())
+    // Returns the number of the change, unless the changelog has dropped it while it waited, or there is no memory.
+    let send = |change: Weak<Change>| async move {
+        let (number, bytes) = change.upgrade().map(|change| (change.number, change.bytes()))?;
+        let event = || {
+            let change = change.upgrade()?;
+            let data = render(&change.of.0, &change.of.1, Some(change.value.clone())).to_string();
+            Some(id(number).data(data))
+        };
+        to.send_with(bytes, event).await.map(|()| number)
     };
     'subscribe: loop {
         // A client takes every key that is missing from the snapshot for deleted.
@@ -95,18 +103,17 @@ async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64
             to.send(id(last).event("current").data("{}"), 0).await?;
         }
         for change in subscription.missed {
-            let Some(change) = change.upgrade() else {
+            if send(change).await.is_none() {
                 resume_after = None;
                 continue 'subscribe;
-            };
-            send(&change).await?;
+            }
         }
         loop {
             tokio::select! {
                 change = subscription.changes.recv() => {
-                    let Some(change) = change.and_then(|change| change.upgrade()) else { break };
-                    last = change.number;
-                    send(&change).await?;
+                    let Some(change) = change else { break };
+                    let Some(number) = send(change).await else { break };
+                    last = number;
                 }
                 () = sleep(HEARTBEAT_INTERVAL) => {
                     let latest = app.handle.read_keyspace(|_, keyspace, _| keyspace.changelog().last()).await;
@@ -124,19 +131,25 @@ async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64
 
 async fn send_snapshot(app: &App, filter: &Filter, to: &Sender<Event>) -> Option<()> {
     let send = |entry: String| to.send(Event::default().data(&entry), entry.len());
+    let mut output = Output::new(app);
     match filter.clone() {
         Filter::One((list, name)) => {
+            output.extend(app, 0, 0).await.ok()?;
             let entry = app.handle.read(move |member, now| read_entry(&list, &name, Detail::Change, member, now));
-            if let Some(entry) = entry.await.ok()? {
-                send(entry.to_string()).await?;
+            if let Some(entry) = entry.await.ok()?.map(|entry| entry.to_string()) {
+                send(entry).await?;
             }
         }
         Filter::Prefix(list, prefix) => {
             let mut scan = Scan::new(list, &prefix, Name::default(), Detail::Change);
-            while let Some(entries) = scan.read(app, usize::MAX).await.ok()? {
+            while scan.next.is_some() {
+                output.extend(app, 0, STEP_BYTES).await.ok()?;
+                let entries = scan.read(app, usize::MAX).await.ok()??;
+                output.set(entries.iter().map(String::len).sum());
                 for entry in entries {
                     send(entry).await?;
                 }
+                output.set(0);
             }
         }
     }

@@ -6,7 +6,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Instant, Member, Now, Value};
 
 const STEP_ENTRIES: usize = 1_024;
-const STEP_BYTES: usize = 1 << 20;
+pub(crate) const STEP_BYTES: usize = 1 << 20;
 
 /// The work that is left for one step.
 #[derive(Debug)]

@@ -31,7 +31,7 @@ pub struct Change {
 }
 
 impl Change {
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let set = if let List::Elements(set) = &self.of.0 { set.len() } else { 0 };
         set + self.of.1.bytes.len() + json::size(&self.value).1
     }
@@ -87,6 +87,10 @@ pub struct Changelog {
 impl Changelog {
     pub fn last(&self) -> u64 {
         self.last
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.retained_bytes + self.retained.len() * size_of::<Change>()
     }
 
     pub(crate) fn set_max_bytes(&mut self, bytes: usize) {

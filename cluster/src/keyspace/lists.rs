@@ -163,6 +163,11 @@ impl Lists {
         None
     }
 
+    /// An estimate of the allocated bytes.
+    pub(crate) fn memory(&self) -> usize {
+        self.0.iter().flatten().map(|section| section.names.memory()).sum()
+    }
+
     pub(super) fn is_active(&self) -> bool {
         self.0.iter().any(Option::is_some)
     }

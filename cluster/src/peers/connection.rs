@@ -10,9 +10,10 @@ use super::{Established, Event, PeerManager};
 use crate::address::Target;
 use crate::counts::{Count, Counts};
 use crate::messages::{Messenger, Outgoing, parse_frame};
+use crate::pool::{Direction, Pool, Reservation};
 use crate::protocol::{ControlMessage, Hello, decode, encode, is_compact};
 use crate::replica::NetworkEvent;
-use crate::transport::{Bytes, CloseReason, Connection, Disconnect, Inbox, Transport};
+use crate::transport::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, HUGE_BYTES, Inbox, Transport};
 
 /// The core has at most 16 messages in flight to a peer.
 const GOSSIP_QUEUE_CAPACITY: usize = 16;
@@ -102,6 +103,8 @@ impl<T: Transport> PeerManager<T> {
             json_prefix: format!("{{\"src\": \"{name}\", \"dest\": \"{}\", \"body\": {{\"type\": \"", self.name),
             network: self.wiring.network.clone(),
             events: self.events.clone(),
+            pool: Arc::clone(&self.wiring.status.pools.peers),
+            huge_bytes: self.wiring.status.value_bytes_max() / 3 * 4,
             counts: Arc::clone(&self.counts),
         };
         tokio::spawn(Arc::new(reader).run(Arc::clone(&connection)));
@@ -219,6 +222,9 @@ struct Reader<C> {
     json_prefix: String,
     network: mpsc::Sender<NetworkEvent>,
     events: mpsc::Sender<Event<C>>,
+    pool: Arc<Pool>,
+    /// The size of a message with the largest value.
+    huge_bytes: usize,
     counts: Arc<Counts>,
 }
 
@@ -226,6 +232,15 @@ impl<C: Connection> Reader<C> {
     async fn run(self: Arc<Self>, connection: Arc<C>) {
         let why = connection.receive(Arc::clone(&self)).await;
         let _ = self.events.send(Event::Closed { name: Arc::clone(&self.peer), id: self.id, why }).await;
+    }
+
+    /// Waits for memory, which slows the sender down. After a timeout the message is accepted anyway, because control
+    /// messages wait behind it.
+    async fn reserve_bytes(&self, bytes: usize) -> Reservation {
+        let mut reservation = Reservation::new(&self.pool, Direction::Input);
+        reservation.wait_for_up_to(bytes).await;
+        reservation.set(bytes);
+        reservation
     }
 
     /// Delivers the messages of a frame that need not wait for writes, and returns whether others are left. Returns
@@ -245,8 +260,17 @@ impl<C: Connection> Reader<C> {
 }
 
 impl<C: Connection> Inbox for Reader<C> {
+    async fn reserve(&self) -> impl Send {
+        self.reserve_bytes(self.huge_bytes).await
+    }
+
     /// A peer may only send gossip under its own name, and never client requests.
     async fn deliver(&self, message: Bytes) -> bool {
+        let message = match message.len() {
+            ..BULK_BYTES => message,
+            bytes @ BULK_BYTES..HUGE_BYTES => self.reserve_bytes(bytes).await.attach(message),
+            _ => Reservation::new(&self.pool, Direction::Input).attach(message),
+        };
         let kind = message.strip_prefix(self.json_prefix.as_bytes());
         let is_json = kind.is_some_and(|kind| kind.starts_with(b"gossip\"") || kind.starts_with(b"replicate\""));
         if is_json || is_compact(&message) {

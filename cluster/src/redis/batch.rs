@@ -7,11 +7,13 @@ use rumormill_core::Member;
 use rumormill_core::storage::Heap;
 use tokio::sync::{mpsc, watch};
 
-use super::budget::{CONNECTION_BYTES, Reservation};
+use super::budget::CONNECTION_BYTES;
+use super::clients::Profile;
 use super::context::Shared;
 use super::parser::Requests;
 use super::reply::OUTPUT_BYTES_MAX;
 use super::session::{Pause, Session};
+use crate::pool::{Direction, Reservation};
 use crate::replica::{Job, JobContext};
 
 /// The first size of the input buffer.
@@ -30,6 +32,8 @@ const OWN_OUTPUT_BYTES: usize = CONNECTION_BYTES / 2;
 pub(super) struct Batch {
     pub(super) requests: Requests,
     pub(super) session: Session,
+    /// For the replies, and for everything else.
+    output: Reservation,
     reservation: Reservation,
     /// In primary mode, becomes true when the term in which the client has connected ends.
     stops: watch::Receiver<bool>,
@@ -38,10 +42,15 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    pub(super) fn new(shared: &Arc<Shared>, stops: watch::Receiver<bool>) -> (Box<Self>, mpsc::Receiver<Box<Self>>) {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        profile: &Arc<Profile>,
+        stops: watch::Receiver<bool>,
+    ) -> (Box<Self>, mpsc::Receiver<Box<Self>>) {
         let (connection, returns) = mpsc::channel(1);
-        let (session, reservation) = (Session::new(shared), Reservation::new(&shared.pool));
-        (Box::new(Self { requests: Requests::default(), session, reservation, stops, connection }), returns)
+        let (session, reservation) = (Session::new(shared), profile.reservation(&shared.pool, Direction::Input));
+        let output = Reservation::new(&shared.pool, Direction::Output);
+        (Box::new(Self { requests: Requests::default(), session, output, reservation, stops, connection }), returns)
     }
 
     fn memory(&self) -> usize {
@@ -50,7 +59,28 @@ impl Batch {
 
     /// Records the current size of the buffers in the pool.
     pub(super) fn account(&mut self) {
-        self.reservation.set(self.memory().saturating_sub(CONNECTION_BYTES));
+        self.output.set(self.session.replies.bytes.capacity().saturating_sub(CONNECTION_BYTES));
+        self.reservation.set(self.reserved_with(0));
+    }
+
+    /// The size of `reservation` after the input buffer has grown.
+    fn reserved_with(&self, growth: usize) -> usize {
+        (self.memory() + growth).saturating_sub(CONNECTION_BYTES + self.output.bytes())
+    }
+
+    /// A large argument is reserved as a whole. Otherwise many clients could each get a part, and none could finish.
+    fn input_growth(&mut self) -> usize {
+        let capacity = self.requests.input().capacity();
+        let awaited = self.requests.awaited_len().filter(|len| *len > READ_AHEAD_BYTES);
+        let missing = awaited.map_or(0, |len| (len + INPUT_BYTES_MIN).saturating_sub(capacity));
+        capacity.clamp(INPUT_BYTES_MIN, INPUT_GROWTH_BYTES_MAX).max(missing)
+    }
+
+    /// Like [`Batch::reserve_input`] after it has failed, but waits for other clients to return memory.
+    pub(super) async fn await_input_memory(&mut self) -> bool {
+        let growth = self.input_growth();
+        self.reserve_input(false)
+            || self.reservation.wait_for(self.reserved_with(growth)).await && self.reserve_input(false)
     }
 
     /// Releases large buffers between two requests.
@@ -66,15 +96,16 @@ impl Batch {
     /// Makes sure that the input buffer has free space. Returns false if the pool is exhausted. `is_busy` means that
     /// the previous read has filled the buffer.
     pub(super) fn reserve_input(&mut self, is_busy: bool) -> bool {
-        let (memory, is_tight) = (self.memory(), || self.session.shared.pool.is_tight());
+        let is_tight = || self.session.shared.pool.is_tight();
         let input = self.requests.input();
         let capacity = input.capacity();
         if input.len() < capacity && !(is_busy && capacity < READ_AHEAD_BYTES && !is_tight()) {
             return true;
         }
-        let growth = capacity.clamp(INPUT_BYTES_MIN, INPUT_GROWTH_BYTES_MAX);
-        let fits = self.reservation.try_set((memory + growth).saturating_sub(CONNECTION_BYTES));
+        let growth = self.input_growth();
+        let fits = self.reservation.try_set(self.reserved_with(growth));
         if fits {
+            let input = self.requests.input();
             input.reserve_exact(capacity + growth - input.len());
         }
         fits
@@ -93,8 +124,9 @@ impl Job for Batch {
         }
         // Batches run one at a time, so two of them never count on the same free memory.
         let reserved = self.session.unfinished_memory().min(self.reservation.bytes());
-        let available = OWN_OUTPUT_BYTES + reserved + self.reservation.pool().free();
-        self.session.replies.limit = available.min(OUTPUT_BYTES_MAX);
+        let available = |direction| OWN_OUTPUT_BYTES + reserved + self.reservation.pool().free_for(direction);
+        self.session.replies.limit = (available(Direction::Output) + self.output.bytes()).min(OUTPUT_BYTES_MAX);
+        self.session.queue_limit = available(Direction::Input);
         self.session.run_batch(&mut self.requests, node);
         let replies = &mut self.session.replies.bytes;
         if replies.capacity() > RETAINED_BYTES_MAX {

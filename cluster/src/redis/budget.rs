@@ -1,81 +1,65 @@
-//! Bounds the total memory of all connections' buffers.
+//! What a connection and a command may use of the memory budget, and what happens to a command that needs more.
 //!
-//! A connection has [`CONNECTION_BYTES`] of its own. Anything beyond comes from one shared [`Pool`], so clients with
-//! small requests and replies keep working while others have exhausted it.
+//! A connection has [`CONNECTION_BYTES`] of its own. Anything beyond comes from the clients' [`Pool`], so clients with
+//! small requests and replies keep working while others have exhausted it. Commands run one at a time, and each may use
+//! the whole workspace. A command that is short of memory has changed nothing, so it can run again.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use super::error::{Cause, Error};
+use crate::eviction::Policy;
+use crate::pool::{Direction, Pool};
+use crate::replica::JobContext;
 
 /// The buffer memory that a connection may use without the pool.
 pub(super) const CONNECTION_BYTES: usize = 16 << 10;
+const ATTEMPTS_MAX: u32 = 8;
+/// Doubles with each attempt.
+const REPLY_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The memory that connections share.
-#[derive(Debug)]
-pub(super) struct Pool {
-    size: usize,
-    used: AtomicUsize,
+/// The memory that the next command may use while it runs.
+#[inline]
+pub(super) fn workspace(node: &JobContext<'_>) -> usize {
+    node.workspace.saturating_sub(node.member.store().map.order_bytes())
 }
 
-impl Pool {
-    pub(super) fn new(size: usize) -> Arc<Self> {
-        Arc::new(Self { size, used: AtomicUsize::new(0) })
-    }
-
-    pub(super) fn size(&self) -> usize {
-        self.size
-    }
-
-    pub(super) fn free(&self) -> usize {
-        self.size.saturating_sub(self.used.load(Relaxed))
-    }
-
-    /// Whether connections should stop using memory that only makes them faster.
-    pub(super) fn is_tight(&self) -> bool {
-        self.free() < self.size / 2
-    }
+/// The failed attempts of the current command.
+#[derive(Debug, Default)]
+pub(super) struct Attempts {
+    count: u32,
+    has_dropped_indexes: bool,
+    /// What eviction has to free before the next attempt.
+    pub(super) needed_space: usize,
 }
 
-/// A part of the pool, which is returned on drop.
-#[derive(Debug)]
-pub(super) struct Reservation {
-    pool: Arc<Pool>,
-    bytes: usize,
-}
-
-impl Reservation {
-    pub(super) fn new(pool: &Arc<Pool>) -> Self {
-        Self { pool: Arc::clone(pool), bytes: 0 }
-    }
-
-    pub(super) fn pool(&self) -> &Pool {
-        &self.pool
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Changes the size even if the pool is exhausted, for memory that is already allocated.
-    #[inline]
-    pub(super) fn set(&mut self, bytes: usize) {
-        if bytes != self.bytes {
-            self.pool.used.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
-            self.bytes = bytes;
+impl Attempts {
+    /// Makes memory for a command that was rolled back with `error`, and whose writes need `needed_space` in the store.
+    /// Returns the delay before the next attempt, or `None` if the error is final.
+    #[cold]
+    pub(super) fn retry(
+        &mut self,
+        error: &Error,
+        (policy, needed_space): (Policy, usize),
+        pool: &Pool,
+        node: &mut JobContext<'_>,
+    ) -> Option<Duration> {
+        self.count += 1;
+        match error.cause {
+            _ if self.count > ATTEMPTS_MAX => None,
+            // Only the commit fails for the size of the writes. A fatal error means that nothing is left to evict.
+            Cause::StoreFull if policy != Policy::NoEviction && !error.is_fatal && self.count <= ATTEMPTS_MAX / 2 => {
+                self.needed_space = needed_space;
+                Some(Duration::ZERO)
+            }
+            Cause::WorkspaceFull if !self.has_dropped_indexes && workspace(node) < node.workspace => {
+                self.has_dropped_indexes = true;
+                node.member.limit_indexes(0);
+                Some(Duration::ZERO)
+            }
+            Cause::BuffersFull if pool.used_for(Direction::Output) > pool.capacity() / 4 => {
+                Some(REPLY_RETRY_INTERVAL * (1 << (self.count - 1)))
+            }
+            _ => None,
         }
-    }
-
-    /// Changes the size, unless it grows by more than is free.
-    pub(super) fn try_set(&mut self, bytes: usize) -> bool {
-        let fits = bytes.saturating_sub(self.bytes) <= self.pool.free();
-        if fits {
-            self.set(bytes);
-        }
-        fits
-    }
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.set(0);
     }
 }

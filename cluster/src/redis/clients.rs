@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::pool::{Direction, Pool, Reservation};
+
 /// The remote and the local address of a TCP connection.
 pub(super) type Addresses = Option<(SocketAddr, SocketAddr)>;
 
@@ -44,6 +46,12 @@ impl Default for Profile {
 impl Profile {
     pub(super) fn new(addresses: Addresses) -> Self {
         Self { addresses, connected: Instant::now(), activity: Mutex::default(), killed: Notify::new() }
+    }
+
+    /// A reservation that disconnects the client if it is revoked.
+    pub(super) fn reservation(self: &Arc<Self>, pool: &Arc<Pool>, direction: Direction) -> Reservation {
+        let profile = Arc::clone(self);
+        Reservation::revocable(pool, direction, move || profile.killed.notify_one())
     }
 
     pub(super) fn activity(&self) -> MutexGuard<'_, Activity> {

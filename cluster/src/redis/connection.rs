@@ -23,6 +23,7 @@ use crate::clock::deadline_after;
 use crate::counts::Count;
 use crate::handle::Access;
 use crate::http::access;
+use crate::pool::Direction;
 use crate::replica::Queue;
 
 /// How long a client may take to authenticate, to complete a request, or to accept more output. There is no idle
@@ -45,14 +46,15 @@ pub(super) async fn serve(
     stops: watch::Receiver<bool>,
     entry_tokens: Option<Arc<access::Tokens>>,
 ) -> io::Result<()> {
-    let ((mut batch, returns), profile) = (Batch::new(shared, stops.clone()), Arc::new(Profile::new(addresses)));
+    let profile = Arc::new(Profile::new(addresses));
+    let (mut batch, returns) = Batch::new(shared, &profile, stops.clone());
     batch.session.client.profile = Arc::clone(&profile);
     batch.session.client.entry_tokens = entry_tokens;
     let _registration = shared.clients.register(batch.session.client.id, &profile);
     let mut connection = Connection {
         stream,
         shared,
-        outbox: Outbox::new(&shared.pool),
+        outbox: Outbox::new(profile.reservation(&shared.pool, Direction::Output)),
         returns,
         tokens: shared.config.tokens.clone(),
         has_ended: false,
@@ -121,6 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 None => {}
                 Some(Pause::Write) => queue = Queue::Writes,
                 Some(Pause::FeatureLevel) => sleep(LEVEL_RETRY_INTERVAL).await,
+                Some(Pause::Memory(delay)) => sleep(delay).await,
                 Some(Pause::Copies { receipt, other_members, timeout_ms }) => {
                     self.wait(&mut batch, receipt, other_members, timeout_ms).await?;
                 }
@@ -162,7 +165,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         } else {
             batch.trim();
         }
-        if !batch.reserve_input(self.is_busy) {
+        if !batch.reserve_input(self.is_busy) && !batch.await_input_memory().await {
             if is_authenticated && batch.requests.skip_request() {
                 return Ok(());
             }

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key, Kind, Transaction, parse_integer};
 
-use super::budget::Pool;
 use super::clients::{Activity, Clients, Profile};
 use super::error::{Cause, Error, Result, quoted};
 use super::glob;
@@ -19,6 +18,7 @@ use super::watch::Watched;
 use crate::eviction::Policy;
 use crate::handle::Handle;
 use crate::http::access::{self, Role, TokenHash};
+use crate::pool::Pool;
 use crate::status::LEVEL_1_VALUE_BYTES_MAX;
 
 /// The number of databases that `SELECT` accepts.
@@ -174,6 +174,8 @@ pub(super) struct Context<'c, 't> {
     pub(super) shared: &'c Shared,
     pub(super) restrictions: &'c Restrictions,
     pub(super) time_limit: TimeLimit,
+    /// The memory for intermediate results, which are freed before the commit.
+    pub(super) scratch_bytes: usize,
 }
 
 impl Context<'_, '_> {

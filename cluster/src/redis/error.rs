@@ -32,6 +32,7 @@ pub(super) enum Cause {
     Denied,
     StoreFull,
     BuffersFull,
+    WorkspaceFull,
     /// The node cannot serve the command now.
     Unavailable,
 }
@@ -53,6 +54,11 @@ impl Error {
         "OOM the buffers for Redis clients are full, and nothing was changed; retry later, or send and request less",
     )
     .caused_by(Cause::BuffersFull);
+    pub(super) const WORKSPACE_FULL: Self = Self::fatal(
+        "OOM the command needs more memory than the data leaves, and nothing was changed; split it, or raise \
+         --max-memory",
+    )
+    .caused_by(Cause::WorkspaceFull);
 
     pub(super) const fn fixed(text: &'static str) -> Self {
         Self { text: Cow::Borrowed(text), is_fatal: false, cause: Cause::Command }
@@ -130,7 +136,7 @@ impl Error {
         match self.cause {
             Cause::Command | Cause::Refused => Count::RedisCommandError,
             Cause::Denied => Count::RedisDenied,
-            Cause::StoreFull | Cause::BuffersFull => Count::RedisOutOfMemory,
+            Cause::StoreFull | Cause::BuffersFull | Cause::WorkspaceFull => Count::RedisOutOfMemory,
             Cause::Unavailable => Count::RedisUnavailable,
         }
     }
@@ -142,6 +148,10 @@ impl From<TypeError> for Error {
             TypeError::WrongType => Self::WRONG_TYPE,
             TypeError::NotAnInteger => Self::NOT_AN_INTEGER,
             TypeError::Overflow => Self::fixed("ERR increment or decrement would overflow"),
+            TypeError::OutOfMemory => {
+                let text = format!("OOM {error}, and nothing was changed; split the collection, or raise --max-memory");
+                Self::new(text).caused_by(Cause::BuffersFull).into_fatal()
+            }
             other => Self::new(format!("ERR {other}")),
         }
     }

@@ -5,19 +5,7 @@
 //! (`commands/`) in a transaction of the core. The buffers return once the replies are durable. A batch thus costs one
 //! channel round trip and one socket write, however many commands it has.
 //!
-//! | Limit | Value | When exceeded |
-//! |---|---|---|
-//! | argument; arguments; request | 32 MiB; 65,536; 40 MiB | error |
-//! | inline line | 64 KiB | error, disconnect |
-//! | before authentication | 10 arguments of 16 KiB, 15 s | error, disconnect |
-//! | incomplete request, blocked output | 15 s | disconnect |
-//! | key, field or member; pattern | 16 KiB; 1 KiB | error |
-//! | transaction | 40 MiB, 5 s | error, discarded |
-//! | script | 64 KiB, 10 million instructions, 1 s, 32 MiB | error, discarded |
-//! | one reply | 64 MiB | error |
-//! | output that waits for a client | 64 MiB | its commands wait |
-//! | buffers of all connections | 16 KiB each, plus a quarter of the memory budget (16 to 256 MiB) | `-OOM` |
-//! | connections | 10,000, or what the file descriptor limit leaves | error, disconnect |
+//! `docs/reference/limits.md` lists the limits, and `budget.rs` applies the memory budget.
 
 mod batch;
 mod budget;

@@ -6,13 +6,12 @@
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::AsyncWrite;
 
-use super::budget::{Pool, Reservation};
 use super::reply::OUTPUT_BYTES_MAX;
+use crate::pool::Reservation;
 
 /// Smaller chunks are joined.
 const CHUNK_BYTES_MIN: usize = 16 << 10;
@@ -30,8 +29,8 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) fn new(pool: &Arc<Pool>) -> Self {
-        Self { chunks: VecDeque::new(), written: 0, reservation: Reservation::new(pool), needs_flush: false }
+    pub(super) fn new(reservation: Reservation) -> Self {
+        Self { chunks: VecDeque::new(), written: 0, reservation, needs_flush: false }
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -208,6 +208,13 @@ impl Requests {
         self.start < self.commands.bytes.len() || self.is_skipping
     }
 
+    /// The length that the input will have at the end of the argument that is arriving, if that is known.
+    pub(super) fn awaited_len(&self) -> Option<usize> {
+        let is_in_argument = self.missing > 0 && !self.is_skipping && self.error.is_none();
+        let (length, start) = self.length(ProtocolError::ArgumentLength).ok().flatten().filter(|_| is_in_argument)?;
+        Some(start + usize::try_from(length).ok().filter(|length| *length <= ARGUMENT_BYTES_MAX)? + 2)
+    }
+
     pub(super) fn is_skipping(&self) -> bool {
         self.is_skipping
     }

@@ -11,10 +11,11 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Receipt};
 use tokio::sync::Notify;
 
-use super::budget::{CONNECTION_BYTES, Pool, Reservation};
+use super::budget::CONNECTION_BYTES;
 use super::glob;
 use super::reply::Replies;
 use crate::messages::{Messenger, Topic};
+use crate::pool::{Direction, Pool, Reservation};
 use crate::replica::own_position;
 
 /// The messages that may wait for one subscriber, unless a quarter of the pool is less.
@@ -280,7 +281,7 @@ impl PubSub {
 
     pub(super) fn subscribe(&mut self, hub: &Arc<Hub>, pool: &Arc<Pool>, scope: Scope, name: &[u8]) {
         let (hub, mailbox) = self.subscriber.get_or_insert_with(|| {
-            let reservation = Reservation::new(pool);
+            let reservation = Reservation::new(pool, Direction::Output);
             let mail = Mail { bytes: Vec::new(), sealed: 0, is_resp3: false, has_overflowed: false, reservation };
             (Arc::clone(hub), Arc::new(Mailbox { state: Mutex::new(mail), changed: Notify::new() }))
         });

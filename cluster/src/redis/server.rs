@@ -12,7 +12,6 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use super::budget::Pool;
 use super::clients::Clients;
 use super::connection::CLIENT_TIMEOUT;
 use super::context::{RedisConfig, Shared};
@@ -25,7 +24,6 @@ use super::table::commands;
 use crate::counts::Count;
 use crate::handle::Handle;
 use crate::http::{server as http, tls};
-use crate::memory::DEFAULT_BYTES;
 
 /// The connection limit, if the file descriptor limit allows it.
 const CONNECTIONS_MAX: usize = 10_000;
@@ -34,13 +32,10 @@ const RESERVED_FILES: usize = 64;
 /// The idle time after which TCP probes whether the client still exists.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(300);
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The smallest pool, which fits several values of the size that such a budget allows.
-const POOL_BYTES_MIN: usize = 16 << 20;
 
 impl Shared {
-    /// The pool has a quarter of the memory budget, between 16 and 256 MiB.
     pub(super) fn new(handle: Handle, config: RedisConfig) -> Self {
-        let budget = handle.status().memory.map_or(DEFAULT_BYTES, |memory| memory.bytes.min(DEFAULT_BYTES));
+        let pool = Arc::clone(&handle.status().pools.clients);
         let files = http::open_files_max().saturating_sub(http::connections_max() + RESERVED_FILES);
         Self {
             #[cfg(feature = "redis-scripts")]
@@ -50,7 +45,7 @@ impl Shared {
             hub: Hub::new(handle.messenger()),
             handle,
             config,
-            pool: Pool::new((budget / 4).max(POOL_BYTES_MIN)),
+            pool,
             connections_max: files.clamp(16, CONNECTIONS_MAX),
             clients: Clients::default(),
             stats: Stats::new(commands().iter().map(|command| command.name)),

@@ -3,11 +3,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, PREFETCH_KEYS_MAX};
 use rumormill_core::{Member, Receipt};
 
+use super::budget::{Attempts, workspace};
 use super::commands::client::{allow_watch, parse_wait};
 use super::context::{Client, Context, Restrictions, Shared, TimeLimit};
 use super::error::{Cause, Error, Result};
@@ -20,11 +22,14 @@ use super::table::{Action, Class, Command, Sliced, admit};
 use super::transaction::Queue;
 use super::watch::Watched;
 use crate::counts::Count;
+use crate::eviction::Policy;
 use crate::http::access::Role;
 use crate::replica::{Capacity, JobContext, may_reach_level, require_level_1, require_level_2};
 
 /// A batch ends when its replies have this size.
 const BATCH_OUTPUT_BYTES: usize = 256 << 10;
+/// A batch also ends when its writes have this size, because the free memory was computed before it.
+const BATCH_WRITTEN_BYTES: usize = 1 << 20;
 /// A longer argument, such as a script, is not prefetched.
 const PREFETCH_NAME_BYTES_MAX: usize = 256;
 /// How often a connection pauses for a cluster that is about to switch its feature level.
@@ -37,6 +42,8 @@ pub(super) enum Pause {
     Write,
     /// A short time, after which the same command is tried again.
     FeatureLevel,
+    /// Memory to become free, after which the same command is tried again.
+    Memory(Duration),
     /// `WAIT`, to which the connection replies. A timeout of 0 means none.
     Copies { receipt: Receipt, other_members: usize, timeout_ms: u64 },
 }
@@ -58,6 +65,11 @@ pub(super) struct Session {
     pub(super) replies: Replies,
     pub(super) pause: Option<Pause>,
     queue: Option<Queue>,
+    /// The memory that `queue` may have.
+    pub(super) queue_limit: usize,
+    attempts: Attempts,
+    /// The size of this batch's writes.
+    written_bytes: usize,
     progress: Progress,
     /// The replies that depend on changes that are not durable yet.
     uncommitted: Vec<(Range<usize>, Receipt)>,
@@ -80,6 +92,9 @@ impl Session {
             replies: Replies::default(),
             pause: None,
             queue: None,
+            queue_limit: 0,
+            attempts: Attempts::default(),
+            written_bytes: 0,
             progress: Progress::default(),
             uncommitted: Vec::new(),
             barrier: None,
@@ -113,7 +128,7 @@ impl Session {
         let (first_change, output_bytes) =
             (node.member.latest_change(), BATCH_OUTPUT_BYTES.min(self.replies.limit / 4));
         let (mut reads, mut writes, mut others) = (0_u64, 0_u64, 0_u64);
-        self.is_batch_start = true;
+        (self.is_batch_start, self.written_bytes) = (true, 0);
         let mut latest = None;
         while let Some(args) = requests.peek() {
             let command = match (args.len(), requests.skip) {
@@ -140,7 +155,7 @@ impl Session {
             }
             latest = row.map(|row| row.name).or(latest);
             requests.advance();
-            self.is_batch_start = false;
+            (self.is_batch_start, self.attempts) = (false, Attempts::default());
             match class {
                 Class::Open | Class::Connection | Class::Probe => others += 1,
                 Class::Read => reads += 1,
@@ -149,6 +164,7 @@ impl Session {
             let may_have_written = class != Class::Read;
             let has_written_enough = may_have_written
                 && (node.member.latest_change().wrapping_sub(first_change) >= node.changes_max
+                    || self.written_bytes >= BATCH_WRITTEN_BYTES
                     || node.member.is_backlogged());
             if has_written_enough
                 || self.replies.len() + self.client.pubsub.unsent_weight() >= output_bytes
@@ -263,9 +279,8 @@ impl Session {
                 return self.exec(class, node);
             }
             (_, Some(queue)) => {
-                // The queue takes its memory from the same budget as the replies.
                 let fits =
-                    if queue.memory() + args.size() <= self.replies.limit { Ok(()) } else { Err(Error::BUFFERS_FULL) };
+                    if queue.memory() + args.size() <= self.queue_limit { Ok(()) } else { Err(Error::BUFFERS_FULL) };
                 fits.and_then(|()| queue.push(class, args)).inspect_err(|_| queue.fail())?;
                 self.replies.status(b"QUEUED");
             }
@@ -390,6 +405,7 @@ impl Session {
         }
         if class >= Class::Script && node.may_write {
             let uncommitted = self.uncommitted.last().map(|(_, receipt)| receipt);
+            let bytes = bytes.max(self.attempts.needed_space);
             let capacity = node.evictor.make_space(node.member, bytes, uncommitted, node.now);
             self.restrictions.full = matches!(capacity, Capacity::Full).then_some(self.shared.handle.0.eviction);
             if let Capacity::After(receipt) = capacity {
@@ -417,7 +433,7 @@ impl Session {
 
     /// Runs `body` in a transaction of the core. Returns an error only if it does not depend on the data. If
     /// `body` writes although the job may not, or needs a feature level that is about to start, it is rolled back and
-    /// has to run again.
+    /// has to run again. So does one that is short of memory that can be freed.
     #[inline]
     fn transact(
         &mut self,
@@ -427,9 +443,15 @@ impl Session {
         let mut awaits_level = node.member.feature_level() < 2 && self.may_await_level(2, node);
         let Self { shared, client, restrictions, replies, .. } = self;
         let (start, database, may_write) = (replies.len(), client.database, node.may_write);
+        let (workspace, policy, mut needed_space) = (workspace(node), shared.handle.0.eviction, 0);
         let ((result, has_writes), receipt) = node.member.transact(node.now, |tx| {
-            let mut cx = Context { tx, out: replies, client, shared, restrictions, time_limit: TimeLimit::default() };
+            tx.limit_memory(workspace, policy != Policy::NoEviction);
+            // Until the commit, the writes take at most the other half.
+            let (time_limit, scratch_bytes) = (TimeLimit::default(), workspace / 2);
+            let mut cx = Context { tx, out: replies, client, shared, restrictions, time_limit, scratch_bytes };
             let result = body(&mut cx).and_then(|()| cx.out.check_size());
+            let result = if tx.is_out_of_memory() { Err(Error::WORKSPACE_FULL) } else { result };
+            needed_space = tx.needed_space();
             let is_aborted = matches!(result, Err(Error { is_fatal: true, .. }));
             let has_writes = !is_aborted && tx.has_writes();
             awaits_level &= tx.lacks_level_2();
@@ -450,7 +472,16 @@ impl Session {
             self.pause = Some(Pause::Write);
             return Ok(Step::Yield);
         }
-        let receipt = receipt.map_err(|error| Error::rejected(error, node.status))?;
+        let receipt = receipt.map_err(|error| Error::rejected(error, node.status));
+        if let Some(error) = receipt.as_ref().err().or(result.as_ref().err().filter(|_| is_discarded))
+            && let Some(delay) = self.attempts.retry(error, (policy, needed_space), &self.shared.pool, node)
+        {
+            self.replies.truncate(start);
+            (self.client.database, self.pause) = (database, Some(Pause::Memory(delay)));
+            return Ok(Step::Yield);
+        }
+        let receipt = receipt?;
+        self.written_bytes += needed_space;
         if let Err(error) = result {
             self.reply_error(start, &error);
         }

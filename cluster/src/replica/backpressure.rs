@@ -9,7 +9,7 @@ use super::{Replica, TICK};
 use crate::status::{Phase, describe_throttling};
 
 /// While the disk is backlogged, writes wait for at most this long. After that the core rejects writes when its
-/// staging buffer is full.
+/// staging buffer is full. Writes keep waiting if the backlog takes more than a small part of the free memory.
 const DISK_BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
 /// The disk is backlogged when this many changes or bytes wait for it. A batch is committed in one step, so these
 /// limits bound that step. They also keep its events within the core's queue.
@@ -39,7 +39,9 @@ impl Replica {
             member.replica().staged() >= BACKLOG_CHANGES || member.replica().staged_bytes().len() >= BACKLOG_BYTES
         });
         if is_batch_full || self.disk_write.is_some() && self.node.is_backlogged() {
-            return self.backlogged_since.get_or_insert_with(Instant::now).elapsed() >= DISK_BACKLOG_TIMEOUT;
+            let staged_bytes = self.node.member().map_or(0, |member| member.replica().staged_bytes().len());
+            return self.backlogged_since.get_or_insert_with(Instant::now).elapsed() >= DISK_BACKLOG_TIMEOUT
+                && staged_bytes < self.balance.workspace / 12;
         }
         self.backlogged_since = None;
         true

@@ -209,6 +209,8 @@ pub(crate) struct JobContext<'a> {
     pub(crate) may_write: bool,
     /// The job should return once it has made this many changes.
     pub(crate) changes_max: u64,
+    /// The memory for one command and the indexes of collections together.
+    pub(crate) workspace: usize,
 }
 
 /// The two queues of the replica task. The commands of one queue run in order.

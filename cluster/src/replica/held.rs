@@ -47,6 +47,10 @@ pub(super) struct Held {
 }
 
 impl Held {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.queues
             .values()

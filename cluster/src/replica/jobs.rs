@@ -38,6 +38,7 @@ impl Jobs {
 
 impl Replica {
     pub(super) fn run_job(&mut self, mut job: Box<dyn Job>, may_write: bool, now: Now) {
+        self.rebalance();
         let Some(member) = self.node.member_mut() else { return };
         let first_change = member.latest_change();
         let changes_max = if self.keyspace.is_watched() { WATCHED_JOB_CHANGES_MAX } else { JOB_CHANGES_MAX };
@@ -52,6 +53,7 @@ impl Replica {
             now,
             may_write,
             changes_max,
+            workspace: self.balance.workspace,
         });
         self.jobs.changes_since_flush += member.latest_change().saturating_sub(first_change);
         let is_committed = job.poll_committed(member);

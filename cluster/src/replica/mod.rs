@@ -5,6 +5,7 @@
 
 mod admission;
 mod backpressure;
+mod balance;
 mod catch_up;
 mod command;
 mod compat;
@@ -106,6 +107,7 @@ pub(crate) struct Replica {
     awaits_resync: bool,
     evictor: Evictor,
     deferred: Option<writes::Deferred>,
+    balance: balance::Balance,
     /// When a write first waited for the cluster to switch its feature level.
     awaits_level_since: Option<Instant>,
     jobs: jobs::Jobs,
@@ -155,6 +157,7 @@ impl Replica {
             awaits_resync: false,
             evictor: wiring.evictor,
             deferred: None,
+            balance: balance::Balance::UNLIMITED,
             awaits_level_since: None,
             jobs: jobs::Jobs::default(),
             pending_copies: pending::PendingCopies::default(),
@@ -172,10 +175,8 @@ impl Replica {
             timed_seq: 0,
             is_handed_over: false,
         };
-        if let Some(memory) = config.memory {
-            replica.keyspace.changelog().set_max_bytes(memory.buffer_bytes());
-        }
         replica.hold_level_while_alone(replica.clock.now());
+        replica.rebalance();
         replica.publish_status(false);
         replica
     }
@@ -239,6 +240,7 @@ impl Replica {
                     }
                 }
                 written = finished(&mut self.disk_write) => self.handle_written(written?)?,
+                () = self.status.pools.clients.recalled.notified(), if self.balance.has_lent => {}
                 () = &mut timer => self.node.handle_timeout(self.clock.now()),
             }
         }
@@ -314,6 +316,7 @@ impl Replica {
                 !is_behind && self.status.joining().is_none() && self.status.process().phase != Phase::Stopping
             });
         }
+        self.rebalance();
         self.transmit(now);
         self.start_disk_write(now);
         self.apply_events();
@@ -347,6 +350,7 @@ impl Replica {
         self.report_transmissions(self.clock.now());
         self.lines.drop_abandoned();
         self.measure_lag();
+        self.reclaim_memory();
         if let Some(member) = self.node.member() {
             self.keyspace.release_if_idle(member);
         }
@@ -384,7 +388,7 @@ impl Replica {
         let core = self.node.poll_timeout().map(|wakeup| self.clock.instant_of(wakeup.at));
         [core, self.keyspace.resync_due(), self.pending_copies.next_retry(), self.throttle.paused_until()]
             .into_iter()
-            .chain([self.held.next_deadline(), self.evictor.next_deadline()])
+            .chain([self.held.next_deadline(), self.evictor.next_deadline(), self.outbox.next_deadline()])
             .flatten()
             .fold(self.next_tick, Instant::min)
     }

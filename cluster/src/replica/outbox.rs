@@ -3,16 +3,19 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use rumormill_core::{Call, Member, NodeIndex, Now, Rejected, Sum, Transmit};
 use tokio::sync::mpsc::{self, error::TrySendError};
+use tokio::time::Instant;
 
 use super::Replica;
 use super::command::NetworkEvent;
 use crate::counts::Count;
+use crate::pool::{Direction, Pool, Reservation};
 use crate::protocol::{Form, is_compact};
 use crate::status::Names;
-use crate::transport::{BULK_BYTES, Bytes};
+use crate::transport::{BULK_BYTES, Bytes, HUGE_BYTES};
 
 /// The longest message that is buffered for a disconnected peer.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
@@ -23,10 +26,12 @@ const SUPPLY_BYTES: usize = 8 << 10;
 /// repeated, but a dropped part would be sent again only after a long timeout.
 const BULK_RESERVE: usize = 2;
 
-/// The size from which a message counts as huge. Each peer is sent its own copy, so these need a limit in bytes.
-const HUGE_BYTES: usize = 8 << 20;
-/// A huge message is dropped if that many bytes of them are queued or in flight: to its peer, and to all peers.
-const HUGE_BYTES_IN_FLIGHT_MAX: (usize, usize) = (48 << 20, 128 << 20);
+/// A huge message is dropped if that many bytes of them are queued or in flight to its peer.
+const HUGE_BYTES_IN_FLIGHT_MAX: usize = 48 << 20;
+/// How long gossip waits for messages in flight to return their memory. After that, one slow link no longer delays the
+/// others, and messages that do not fit are dropped.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(1);
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The connection to a peer.
 struct Link {
@@ -44,23 +49,33 @@ impl Link {
     }
 
     /// Takes the buffer of a huge message, and copies any other.
-    fn send(&mut self, message: &mut Vec<u8>) -> Result<(), TrySendError<()>> {
-        if message.len() >= HUGE_BYTES && self.token.load(Relaxed) >= HUGE_BYTES_IN_FLIGHT_MAX.0 {
+    fn send(&mut self, message: &mut Vec<u8>, pool: &Arc<Pool>) -> Result<(), TrySendError<()>> {
+        if message.len() >= HUGE_BYTES && self.token.load(Relaxed) >= HUGE_BYTES_IN_FLIGHT_MAX {
             return Err(TrySendError::Full(()));
         }
         if message.len() < BULK_BYTES && self.is_transmitting() && self.queue.capacity() <= BULK_RESERVE {
             return Err(TrySendError::Full(()));
         }
+        // Replication must progress with any pool: one ordinary message per peer, and one huge message in total.
+        let is_guaranteed = match message.len() {
+            ..BULK_BYTES => true,
+            BULK_BYTES..HUGE_BYTES => !self.is_transmitting(),
+            _ => pool.used_for(Direction::Output) < message.len() / 2,
+        };
+        if !is_guaranteed && message.len() > pool.free_for(Direction::Output) {
+            return Err(TrySendError::Full(()));
+        }
+        let bulk = |bytes| {
+            Reservation::new(pool, Direction::Output).attach(BulkMessage { bytes, token: Arc::clone(&self.token) })
+        };
         let permit = self.queue.try_reserve()?;
         self.has_supplied |= message.len() >= SUPPLY_BYTES;
         permit.send(match message.len() {
             ..BULK_BYTES => Bytes::copy_from_slice(message),
-            BULK_BYTES..HUGE_BYTES => {
-                Bytes::from_owner(BulkMessage { bytes: message.clone(), token: Arc::clone(&self.token) })
-            }
+            BULK_BYTES..HUGE_BYTES => bulk(message.clone()),
             huge_bytes => {
                 self.token.fetch_add(huge_bytes, Relaxed);
-                Bytes::from_owner(BulkMessage { bytes: std::mem::take(message), token: Arc::clone(&self.token) })
+                bulk(std::mem::take(message))
             }
         });
         Ok(())
@@ -94,11 +109,18 @@ pub(super) struct Outbox {
     /// neither side has to wait for a timer.
     buffered: HashMap<Arc<str>, (Bytes, Sum)>,
     scratch: Vec<u8>,
+    /// Since when gossip has been short of memory.
+    short_since: Option<Instant>,
+    is_postponing: bool,
     /// Bytes of gossip since the last tick.
     pub(super) sent_bytes: usize,
 }
 
 impl Outbox {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.is_postponing.then(|| Instant::now() + MEMORY_RETRY_INTERVAL)
+    }
+
     pub(super) fn peers(&self) -> impl ExactSizeIterator<Item = &Arc<str>> {
         self.connections.keys()
     }
@@ -204,11 +226,27 @@ impl Replica {
         }
     }
 
+    /// Whether the next message is gossip that has to wait for memory. Its size is unknown until it is written.
+    fn must_postpone(&mut self) -> bool {
+        let pools = &self.status.pools;
+        let needed = pools.entry_bytes.load(Relaxed).max(HUGE_BYTES / 2);
+        if pools.peers.used_for(Direction::Output) == 0 || pools.peers.free_for(Direction::Output) >= needed {
+            self.outbox.short_since = None;
+            return false;
+        }
+        self.node.next_peer().is_some()
+            && self.outbox.short_since.get_or_insert_with(Instant::now).elapsed() < MEMORY_TIMEOUT
+    }
+
     /// Writes the next message to the scratch buffer. Writing to a `Vec` cannot fail.
     fn poll_message(&mut self, now: Now) -> Option<Transmit> {
+        self.outbox.is_postponing = self.must_postpone();
         let (node, out) = (&mut self.node, &mut self.outbox.scratch);
         out.clear();
         out.shrink_to(HUGE_BYTES);
+        if self.outbox.is_postponing {
+            return None;
+        }
         if self.form == Form::Compact && node.next_peer().is_some() {
             let max_bytes = node.config().max_message_bytes;
             return node.poll_compact(now, max_bytes, out).ok()?.map(Transmit::Gossip);
@@ -228,12 +266,8 @@ impl Replica {
         if message.len() >= SUPPLY_BYTES && self.status.is_supplied_by_another(peer) {
             return;
         }
-        let in_flight = || self.outbox.connections.values().map(|link| link.token.load(Relaxed)).sum::<usize>();
-        if message.len() >= HUGE_BYTES && in_flight() >= HUGE_BYTES_IN_FLIGHT_MAX.1 {
-            return self.counts.one(Count::QueueFull);
-        }
         let mut link = self.outbox.connections.get_mut(peer);
-        match link.as_mut().map(|link| link.send(message)) {
+        match link.as_mut().map(|link| link.send(message, &self.status.pools.peers)) {
             Some(Ok(())) => {}
             // To the core this is packet loss, and it retransmits.
             Some(Err(TrySendError::Full(()))) => self.counts.one(Count::QueueFull),

@@ -19,7 +19,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::{Error, UnobservedErrors};
-use crate::memory::Memory;
+use crate::memory::{Memory, VALUE_BYTES_MAX};
+use crate::pool::Pools;
 use crate::protocol::{NodeMetadata, OutsideSeeds};
 
 #[cfg(feature = "http")]
@@ -34,8 +35,6 @@ const KEY_ROTATION_GRACE: Duration = Duration::from_secs(2);
 
 /// The size limit of a value below feature level 2.
 pub(crate) const LEVEL_1_VALUE_BYTES_MAX: usize = 1 << 20;
-/// The same from level 2 on, if the budget allows it.
-const VALUE_BYTES_MAX: usize = 32 << 20;
 
 /// A set of node names, cheap to clone.
 pub(crate) type Names = Arc<BTreeSet<Arc<str>>>;
@@ -181,6 +180,7 @@ pub struct Status {
     /// The highest feature level that this node allows.
     pub(crate) allowed_level: u8,
     pub(crate) memory: Option<Memory>,
+    pub(crate) pools: Arc<Pools>,
     pub(crate) role: Arc<PrimaryRole>,
     pub(crate) unobserved: Arc<UnobservedErrors>,
     pub(crate) replica: watch::Receiver<ReplicaStatus>,
@@ -199,7 +199,19 @@ impl Status {
     ) -> Self {
         let (replica, peers, process) = (replica.subscribe(), peers.subscribe(), process.subscribe());
         let (started, role, unobserved) = (Instant::now(), Arc::default(), Arc::default());
-        Self { name, started, text_bytes, allowed_level, memory: None, role, unobserved, replica, peers, process }
+        Self {
+            name,
+            started,
+            text_bytes,
+            allowed_level,
+            memory: None,
+            pools: Arc::default(),
+            role,
+            unobserved,
+            replica,
+            peers,
+            process,
+        }
     }
 
     pub fn replica(&self) -> watch::Ref<'_, ReplicaStatus> {
@@ -236,10 +248,9 @@ impl Status {
         self.peers().joining.clone()
     }
 
-    /// The size limit of a value that a client of this node writes, from feature level 2 on. Storing and replicating a
-    /// value makes several temporary copies of it, so the limit is a share of the memory budget.
+    /// The size limit of a value that a client of this node writes, from feature level 2 on.
     pub(crate) fn value_bytes_max(&self) -> usize {
-        self.memory.map_or(usize::MAX, |memory| memory.bytes / 32).min(VALUE_BYTES_MAX)
+        self.memory.map_or(VALUE_BYTES_MAX, |memory| memory.value_bytes_max())
     }
 
     /// The highest feature level that a node allows; `None` if it is unknown.

@@ -32,6 +32,8 @@ pub use bytes::Bytes;
 /// A message of this size is a bulk transfer. A connection delivers it reliably, and keeps a clone of it until the peer
 /// has received it, so that the sender can observe the progress.
 pub(crate) const BULK_BYTES: usize = 32 << 10;
+/// Only a message with a large value has this size, unless `--max-message-bytes` was raised.
+pub(crate) const HUGE_BYTES: usize = 2 << 20;
 
 /// Defines the close reasons, each with its wire code and its text.
 macro_rules! close_reasons {
@@ -157,6 +159,11 @@ pub trait Transport: Send + Sync + 'static {
 pub trait Inbox: Send + Sync + 'static {
     /// Accepts a message, waiting while the queue is full. Returns false if the receiver is gone.
     fn deliver(&self, message: Bytes) -> impl Future<Output = bool> + Send;
+
+    /// Waits for the memory to receive a huge message. It stays reserved until the result is dropped.
+    fn reserve(&self) -> impl Future<Output = impl Send> + Send {
+        async {}
+    }
 }
 
 /// A connection to another node.

@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use super::resolver::Resolver;
 use super::stream::{STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES};
 use super::tls::{Tls, shown_key};
-use super::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, Inbox, Key, Stream, Transport};
+use super::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, HUGE_BYTES, Inbox, Key, Stream, Transport};
 use crate::counts::{Count, Counts};
 
 /// The ALPN protocol name. Nodes with another name fail the handshake.
@@ -348,10 +348,13 @@ impl QuicConnection {
         self.connection.close_reason().map_or_else(|| Disconnect::Failed(error.to_string()), Disconnect::from)
     }
 
-    /// Reads a stream to its end.
-    async fn read(&self, mut stream: RecvStream, most: usize) -> Result<Bytes, Disconnect> {
-        let mut bytes = Vec::new();
+    /// Reads a stream to its end. A huge message awaits `reserve`, and keeps the result while it arrives.
+    async fn read(&self, mut stream: RecvStream, most: usize, reserve: impl Future) -> Result<Bytes, Disconnect> {
+        let (mut bytes, mut reserve, mut _reservation) = (Vec::new(), Some(reserve), None);
         loop {
+            if let Some(reserve) = reserve.take_if(|_| bytes.len() >= HUGE_BYTES) {
+                _reservation = Some(reserve.await);
+            }
             match timeout(STREAM_TIMEOUT, stream.read_chunk(usize::MAX, true)).await {
                 Ok(Ok(Some(chunk))) if bytes.len() + chunk.bytes.len() <= most => bytes.extend_from_slice(&chunk.bytes),
                 Ok(Ok(Some(_))) => return Err(Disconnect::Failed(format!("a message exceeds {most} bytes"))),
@@ -368,7 +371,8 @@ impl QuicConnection {
     async fn receive_streams(&self, inbox: &impl Inbox) -> Result<(), Disconnect> {
         loop {
             let stream = self.connection.accept_uni().await?;
-            if let Ok(message) = self.read(stream, self.common.message_bytes.saturating_add(HUGE_ENTRY_BYTES)).await
+            let most = self.common.message_bytes.saturating_add(HUGE_ENTRY_BYTES);
+            if let Ok(message) = self.read(stream, most, inbox.reserve()).await
                 && !inbox.deliver(message).await
             {
                 return Ok(());
@@ -456,7 +460,7 @@ impl Connection for QuicConnection {
 
     async fn receive_first(&self, most: usize) -> Result<Bytes, Disconnect> {
         let stream = self.connection.accept_uni().await?;
-        self.read(stream, most).await
+        self.read(stream, most, async {}).await
     }
 
     async fn receive(&self, inbox: Arc<impl Inbox>) -> Disconnect {

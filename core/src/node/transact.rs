@@ -43,6 +43,12 @@ impl<S: Application> Member<S> {
         self.engine.is_level_1() || self.engine.switch_if_alone(1, now)
     }
 
+    #[doc(hidden)]
+    /// Limits the memory of the indexes of collections, and drops those that no longer fit.
+    pub fn limit_indexes(&mut self, bytes: usize) {
+        self.engine.replica.store.map.limit_orders(bytes);
+    }
+
     /// Like [`Member::require_level_1`], for feature level 2.
     pub fn require_level_2(&mut self, now: Now) -> bool {
         self.engine.switch_if_alone(2, now)

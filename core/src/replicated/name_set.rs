@@ -16,6 +16,7 @@ use core::ops::Range;
 const LEAF_BYTES: usize = 768;
 const LEAF_NAMES_MIN: usize = 8;
 const CHILDREN_MAX: usize = 64;
+const SAMPLED_CHILDREN: usize = 8;
 
 /// See the module.
 #[doc(hidden)]
@@ -56,6 +57,12 @@ impl NameSet {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.len == 0
+    }
+
+    /// An estimate of the allocated bytes, from a few paths through the tree.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.0.memory()
     }
 
     /// Adds a name.
@@ -109,6 +116,18 @@ fn child_for(children: &[Subtree], name: &[u8]) -> usize {
 }
 
 impl Subtree {
+    fn memory(&self) -> usize {
+        let below = match &self.node {
+            Node::Leaf(leaf) => leaf.capacity(),
+            Node::Branch(children) => {
+                let sample = children.iter().step_by(children.len().div_ceil(SAMPLED_CHILDREN).max(1));
+                let sampled = sample.len().max(1);
+                sample.map(Self::memory).sum::<usize>() / sampled * children.len()
+            }
+        };
+        size_of::<Self>() + self.start.len() + below
+    }
+
     /// Returns whether the name is new.
     fn insert(&mut self, name: &[u8]) -> bool {
         let is_new = match &mut self.node {

@@ -22,6 +22,7 @@ const GARBAGE_SLACK: usize = 64 << 10;
 const RESERVED_BYTES: usize = 256 << 20;
 /// The least amount of unused memory that is worth returning to the allocator.
 const TRIM_BYTES_MIN: usize = 1 << 20;
+const LARGE_BYTES: usize = 1 << 20;
 
 /// An append-only string arena with incremental compaction. Each string is prefixed with its owner.
 ///
@@ -34,6 +35,8 @@ pub struct Arena {
     memory: GrowingBuf<u8, RESERVED_BYTES>,
     /// The peak memory use at the end of a pass since the last trim.
     peak: usize,
+    /// The most bytes that one write has added.
+    longest: usize,
     /// The guaranteed capacity, in bytes of strings.
     limit: usize,
     /// Total bytes of the live strings.
@@ -83,7 +86,10 @@ impl Arena {
 
     fn is_pass_due(&self) -> bool {
         let needed = self.needed();
-        self.memory.len() - needed > needed / 10 + GARBAGE_SLACK.min(self.memory.limit() / 24)
+        // A nearly full node needs the memory for the copies of large values.
+        let garbage_max =
+            if self.longest > LARGE_BYTES && self.room() < self.limit / 4 { needed / 24 } else { needed / 10 };
+        self.memory.len() - needed > garbage_max + GARBAGE_SLACK.min(self.memory.limit() / 24)
     }
 
     /// Advances the pass by one string. Returns the number of bytes scanned.
@@ -141,6 +147,7 @@ impl Texts for Arena {
         Self {
             memory: GrowingBuf::with_limit(memory),
             peak: 0,
+            longest: 0,
             limit: limits.store_text_bytes,
             live: 0,
             excess: 0,
@@ -164,11 +171,15 @@ impl Texts for Arena {
     }
 
     fn trim(&mut self) {
-        // Steady overwrites vary the length by less than a factor of two, so they never cause a trim.
-        if self.peak / 2 > self.memory.len() + TRIM_BYTES_MIN {
+        // Steady overwrites vary the length by less than a fifth, so they never cause a trim.
+        if self.peak / 5 * 4 > self.memory.len() + TRIM_BYTES_MIN {
             self.memory.shrink();
             self.peak = 0;
         }
+    }
+
+    fn garbage_and_longest(&self) -> (usize, usize) {
+        (self.peak.max(self.memory.len()).saturating_sub(self.needed()), self.longest)
     }
 
     fn limit(&self) -> usize {
@@ -185,6 +196,7 @@ impl Texts for Arena {
         }
         // At most two strings are added, a key and a value.
         let added = bytes + 2 * HEADER;
+        self.longest = self.longest.max(bytes);
         if self.pass.is_none() && self.is_pass_due() {
             self.pass = Some(Pass::START);
         }

@@ -62,6 +62,11 @@ pub trait Texts: Clone {
     fn widen(&mut self, _wide: bool) {}
     /// Returns memory to the allocator if the strings have shrunk a lot. Later strings may then have to allocate.
     fn trim(&mut self) {}
+    #[doc(hidden)]
+    /// The bytes that were written to and no longer store a string, and the size of the longest string so far.
+    fn garbage_and_longest(&self) -> (usize, usize) {
+        (0, 0)
+    }
     /// Creates an empty container with the capacity that `limits` specifies.
     fn with_limits(limits: &Limits) -> Self;
     /// The maximum total size of the strings, in bytes.

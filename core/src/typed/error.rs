@@ -16,6 +16,8 @@ pub enum TypeError {
     OutOfRange,
     /// The write needs feature level 2.
     FeatureLevel,
+    /// The index of a large collection does not fit into the free memory.
+    OutOfMemory,
 }
 
 impl core::fmt::Display for TypeError {
@@ -26,6 +28,7 @@ impl core::fmt::Display for TypeError {
             Self::Overflow => "the counter would overflow",
             Self::NotANumber => "the value is not a number",
             Self::OutOfRange => "a decimal must stay between -1e21 and 1e21",
+            Self::OutOfMemory => "the index of the collection does not fit into the free memory",
             Self::FeatureLevel => {
                 "sorted sets, field counters and decimals need feature level 2, which starts when every member is \
                  reachable, runs version 0.1.3 or later and allows that level"

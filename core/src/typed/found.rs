@@ -145,7 +145,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// has field counters.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.known_len().unwrap_or_else(|| self.members_between(0, END).len())
+        self.known_len().unwrap_or_else(|| self.pages().map(|(from, end)| self.members_between(from, end).len()).sum())
     }
 
     /// [`Found::len`], if no member can have several entries.
@@ -189,13 +189,23 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// All names with their [scores](Found::score), in no particular order.
     #[must_use]
     pub fn scores(&self) -> Vec<(Bytes<'a>, f64)> {
+        self.iter_scores().collect()
+    }
+
+    #[doc(hidden)]
+    /// [`Found::scores`] in bounded memory.
+    pub fn iter_scores(&self) -> impl Iterator<Item = (Bytes<'a>, f64)> {
+        self.pages().flat_map(|page| self.scores_in(page))
+    }
+
+    pub(super) fn scores_in(&self, (from, end): (u32, u64)) -> Vec<(Bytes<'a>, f64)> {
         let (is_sorted, has_counters) = (self.kind() == Kind::SortedSet, self.has_counters());
         let score = |live: &Live<'a>| match (is_sorted, has_counters) {
             (false, _) => 0.0,
             (true, false) => Some(score_in(live.text())).filter(|score| !score.is_nan()).unwrap_or(0.0),
             (true, true) => self.score(&self.name_of(live).to_bytes()).unwrap_or(0.0),
         };
-        self.members_between(0, END).iter().map(|live| (self.name_of(live), score(live))).collect()
+        self.members_between(from, end).iter().map(|live| (self.name_of(live), score(live))).collect()
     }
 
     /// Whether a field or member exists. Does not read its value.
@@ -219,7 +229,25 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// The bytes of [`Found::fields`]. This is faster, because it converts no value.
     #[must_use]
     pub fn fields_bytes(&self) -> Vec<[Cow<'a, [u8]>; 2]> {
-        self.fields_between(0, END).map(|(name, value)| [decode_name(name), value.to_bytes()]).collect()
+        self.iter_fields().collect()
+    }
+
+    #[doc(hidden)]
+    /// [`Found::fields_bytes`] in bounded memory.
+    pub fn iter_fields(&self) -> impl Iterator<Item = [Cow<'a, [u8]>; 2]> {
+        let fields = self.pages().flat_map(|(from, end)| self.fields_between(from, end));
+        fields.map(|(name, value)| [decode_name(name), value.to_bytes()])
+    }
+
+    /// Ranges of scan positions that cover the collection.
+    fn pages(&self) -> impl Iterator<Item = (u32, u64)> {
+        core::iter::successors(Some(self.large_page(0)), |(_, end)| Some(self.large_page(u32::try_from(*end).ok()?)))
+    }
+
+    /// The scan positions from `from` on that have about [`PAGE_MEMBERS_MAX`] members, because positions are hashes.
+    pub(super) fn large_page(&self, from: u32) -> (u32, u64) {
+        let pages = self.len_at_most().div_ceil(PAGE_MEMBERS_MAX).max(1);
+        (from, END.min(u64::from(from) + END.div_ceil(pages as u64)))
     }
 
     fn spelled(&self, (name, value): (&'a [u8], Raw<'a>)) -> (Bytes<'a>, Bytes<'a>) {

@@ -138,6 +138,12 @@ impl Overlay {
         self.text.len() + self.values.len()
     }
 
+    /// [`Overlay::bytes`], and the memory of the items with their share of the tables.
+    #[inline]
+    pub(super) fn memory(&self) -> usize {
+        self.bytes() + self.items.len() * (size_of::<Item>() + 32)
+    }
+
     /// Indexes the changes that were staged since the last call. Amortized O(1) per change.
     #[inline]
     pub(crate) fn catch_up<S: Product>(&mut self, replica: &Replica<S>, now_us: u64) {
@@ -189,6 +195,8 @@ impl Overlay {
         self.text.shrink_to(KEPT_BYTES);
         self.values.clear();
         self.values.shrink_to(KEPT_BYTES);
+        self.buffer.clear();
+        self.buffer.shrink_to(KEPT_BYTES);
         self.items.clear();
         self.items.shrink_to(KEPT_ITEMS);
         self.pending.clear();

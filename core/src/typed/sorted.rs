@@ -117,17 +117,20 @@ impl<S: Product> Transaction<'_, S> {
         let Some(found) = self.get(key) else { return Ok(0) };
         match found.known_len().filter(|_| found.kind() == kind) {
             Some(len) => Ok(len),
-            None => Ok(self.ranking(key, kind)?.len()),
+            None => match self.ranking(key, kind).map(|ranking| ranking.len()) {
+                Err(TypeError::OutOfMemory) => Ok(self.get(key).map_or(0, |found| found.len())),
+                len => len,
+            },
         }
     }
 
     /// The members of a collection in order; none if the key is missing.
     ///
-    /// The first call for a large collection builds an index in O(members · log members), which the memory budget is
-    /// charged for. A large sorted set usually has one already. From then on, each change of a member costs O(log members).
+    /// The first call for a large collection builds an index in O(members · log members). A large sorted set usually has
+    /// one already. From then on, each change of a member costs O(log members).
     ///
     /// # Errors
-    /// The key is not of this type.
+    /// The key is not of this type, or the driver's memory limit does not allow the index.
     pub fn ranking(&mut self, key: &Key<'_>, kind: Kind) -> Result<Ranking<'_>, TypeError> {
         let Some(resolved) = self.resolve(key.as_str(), kind)? else { return Ok(Ranking(Ranked::Sorted(Vec::new()))) };
         let members: usize = resolved.merged().map(|generation| generation.members).sum();
@@ -139,6 +142,7 @@ impl<S: Product> Transaction<'_, S> {
         }
         Ok(Ranking(match self.replica.store.map.order(key.as_str()) {
             Some(order) => Ranked::Indexed(order),
+            None if members > UNINDEXED_MEMBERS_MAX => return Err(TypeError::OutOfMemory),
             None => Ranked::Sorted(self.sorted_members(key.as_str())),
         }))
     }
@@ -174,13 +178,30 @@ impl<S: Product> Transaction<'_, S> {
         let mut order = Order::new(resolved.merged().map(|generation| generation.id).collect(), self.overlay.clears);
         if is_paged {
             order.cursor = Some(0);
-        } else {
-            let map = &self.replica.store.map;
-            order.fill(self.sorted_members(key).iter().map(|(score, name)| (map.name_hash(name), *score, &**name)));
+        } else if !self.fill_order(key, &mut order) {
+            return;
         }
         let uncommitted = self.overlay.entries().filter_map(|entry| TypedEntry::of(entry.key));
         order.changed.extend(uncommitted.filter(|it| it.key == key && !it.name.is_empty()).map(|it| it.name.into()));
         self.replica.store.map.store_order(key.into(), Box::new(order));
+    }
+
+    /// Indexes all members, a page at a time. Returns false as soon as they are not going to fit.
+    fn fill_order(&mut self, key: &str, order: &mut Order) -> bool {
+        let mut next = Some(0);
+        while let Some((cursor, found)) = next.zip(self.view().found(key)) {
+            let (map, page) = (&self.replica.store.map, found.large_page(cursor));
+            for (name, score) in found.scores_in(page) {
+                let name = name.to_bytes();
+                order.fill([(map.name_hash(&name), sortable(score), &*name)]);
+            }
+            next = u32::try_from(page.1).ok();
+            let more = found.known_len().map_or(0, |len| len.saturating_sub(order.len()));
+            if !self.replica.store.map.make_space_for_order(key, order, more) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Indexes the members that have changed, and the next page if there is one. Returns whether that was the last.

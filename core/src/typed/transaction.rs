@@ -21,6 +21,7 @@ use crate::replicated::{Bound, NO_DEADLINE, Product, Replica, WriteError};
 pub const TRANSACTION_BYTES_MAX: usize = 64 << 20;
 /// Beyond this size, each write of a transaction first checks that the transaction can still be accepted.
 const UNCHECKED_BYTES: usize = 256 << 10;
+const OUT_OF_MEMORY: WriteError = WriteError::Full(Bound::Own(&"the transaction does not fit into the free memory"));
 
 /// Reads and writes that are isolated on this node and atomic on its disk. Peers receive the writes in one
 /// message if they fit into it.
@@ -34,8 +35,14 @@ pub struct Transaction<'a, S: Product> {
     /// Whether counter parts of this node's earlier epochs may be continued.
     pub(crate) adopts_parts: bool,
     lacks_level_2: bool,
-    /// The bytes that the overlay had at the start.
+    /// The bytes and the memory that the overlay had at the start.
     start_bytes: usize,
+    start_memory: usize,
+    /// See [`Transaction::limit_memory`].
+    memory_max: usize,
+    is_evicting: bool,
+    /// The bytes that the checked writes need when they are committed.
+    commit_bytes: usize,
     /// The entries, bytes of keys and bytes of all strings that the checked writes add to the store.
     added: [usize; 3],
     /// The bytes of their strings in the log.
@@ -51,7 +58,7 @@ impl<'a, S: Product> Transaction<'a, S> {
     #[inline]
     pub(crate) fn begin(replica: &'a mut Replica<S>, overlay: &'a mut Overlay, clock: Clock) -> Self {
         overlay.catch_up(replica, clock.now_us);
-        let start_bytes = overlay.bytes();
+        let (start_bytes, start_memory) = (overlay.bytes(), overlay.memory());
         Self {
             replica,
             overlay,
@@ -59,6 +66,10 @@ impl<'a, S: Product> Transaction<'a, S> {
             adopts_parts: false,
             lacks_level_2: false,
             start_bytes,
+            start_memory,
+            memory_max: usize::MAX,
+            is_evicting: false,
+            commit_bytes: 0,
             added: [0; 3],
             logged_bytes: 0,
             has_read_overlay: Cell::new(false),
@@ -85,6 +96,45 @@ impl<'a, S: Product> Transaction<'a, S> {
     #[must_use]
     pub fn has_writes(&self) -> bool {
         self.overlay.pending_len() > 0
+    }
+
+    #[doc(hidden)]
+    /// Makes the transaction fail if all copies of its writes need more than `bytes` bytes. If the caller `is_evicting`, a
+    /// full store fails it only at the end, so that [`Transaction::needed_space`] is complete.
+    pub fn limit_memory(&mut self, bytes: usize, is_evicting: bool) {
+        (self.memory_max, self.is_evicting) = (bytes, is_evicting);
+    }
+
+    #[doc(hidden)]
+    /// Whether the transaction has exceeded [`Transaction::limit_memory`].
+    #[must_use]
+    #[inline]
+    pub fn is_out_of_memory(&self) -> bool {
+        self.failure == Some(OUT_OF_MEMORY)
+    }
+
+    #[doc(hidden)]
+    /// The free bytes of the store's budget with which the writes are admitted. O(writes) for a large transaction, and an
+    /// estimate in O(1) for others.
+    #[must_use]
+    #[inline]
+    pub fn needed_space(&self) -> usize {
+        let memory = self.overlay.memory() - self.start_memory;
+        if memory > UNCHECKED_BYTES { self.count_needed_space() } else { memory }
+    }
+
+    #[cold]
+    fn count_needed_space(&self) -> usize {
+        let map = &self.replica.store.map;
+        let Some((budget, _)) = map.budget() else { return 0 };
+        let cost = |entry: Pending<'_>| {
+            // A staged change counts as a whole entry, all of whose bytes may be in its key.
+            let logged = entry.key.len() + entry.value.map_or(0, Raw::spelled_len);
+            let [entries, key_bytes, bytes] =
+                if self.replica.is_staging() { [1, logged, logged] } else { map.charge_of(entry.key, entry.value?) };
+            Some(budget.cost(entries, key_bytes, bytes))
+        };
+        (0..self.overlay.pending_len()).filter_map(|place| cost(self.overlay.pending(place)?)).sum()
     }
 
     /// Whether a write has failed with [`TypeError::FeatureLevel`].
@@ -404,8 +454,9 @@ impl<'a, S: Product> Transaction<'a, S> {
 
     #[inline]
     pub(super) fn push(&mut self, entry: Pending<'_>) {
-        if self.overlay.bytes() - self.start_bytes > UNCHECKED_BYTES && self.failure.is_none() {
-            self.failure = self.check_size(&entry).err();
+        let memory = self.overlay.memory() - self.start_memory + entry.value.map_or(0, Raw::len);
+        if memory > UNCHECKED_BYTES && self.failure.is_none() {
+            self.failure = self.check_size(&entry, memory).err();
         }
         if self.failure.is_none() {
             self.replica.store.map.note_member(entry.key);
@@ -415,10 +466,17 @@ impl<'a, S: Product> Transaction<'a, S> {
 
     /// Fails as soon as it is certain that the commit would, so that a refused transaction uses little memory.
     #[cold]
-    fn check_size(&mut self, entry: &Pending<'_>) -> Result<(), WriteError> {
+    fn check_size(&mut self, entry: &Pending<'_>, memory: usize) -> Result<(), WriteError> {
         let map = &self.replica.store.map;
         if self.overlay.bytes() - self.start_bytes > TRANSACTION_BYTES_MAX {
             return Err(WriteError::TransactionTooLarge);
+        }
+        // The store has one copy. With a disk, the staging buffer and the batch each have another.
+        let (stored, logged) = entry.value.map_or((0, 0), |value| (value.len(), value.spelled_len()));
+        let log_copies = if self.replica.is_staging() { 2 } else { 0 };
+        self.commit_bytes += entry.key.len() + stored + log_copies * (entry.key.len() + logged);
+        if memory + self.commit_bytes > self.memory_max {
+            return Err(OUT_OF_MEMORY);
         }
         let is_known = self.overlay.get(map, entry.key).is_some() || map.find(Value::Text(entry.key)).is_some();
         let Some(value) = entry.value.filter(|_| !is_known) else { return Ok(()) };
@@ -427,7 +485,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         self.logged_bytes += entry.key.len() + value.spelled_len();
         let [entries, key_bytes, bytes] = self.added;
         if let Some(((budget, _), (live, _))) = map.budget().zip(self.view().memory())
-            && budget.cost(entries, key_bytes, bytes) + live > budget.bytes
+            && budget.cost(entries, key_bytes, bytes) + if self.is_evicting { 0 } else { live } > budget.bytes
         {
             return Err(WriteError::Full(Bound::StoreText(budget.bytes)));
         }

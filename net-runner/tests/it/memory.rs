@@ -115,3 +115,12 @@ fn a_page_of_large_values_ends_early_and_the_next_continues_it() {
         assert_eq!((keys, &first["count"], &second["next"]), ((0..25).collect(), &json!(25), &Value::Null), "{path}");
     }
 }
+
+#[test]
+fn replies_to_lines_are_bounded_and_their_memory_is_returned() {
+    let node = Node::start("n1", &["--max-memory", "32MiB"]);
+    assert_eq!(node.ask("PUT", "/keys/a", &"v".repeat(60_000)).0, 200);
+    let read =
+        format!("{}\n", json!({"src": "c1", "dest": "n1", "body": {"type": "kv_read", "key": "a", "msg_id": 1}}));
+    assert_eq!([300, 100, 100].map(|lines| node.ask("POST", "/lines", &read.repeat(lines)).0), [507, 200, 200]);
+}

@@ -101,9 +101,9 @@ impl<'a> Query<'a> {
             if found.kind() == Kind::Set { weight } else { score * weight }
         };
         let (listed, probed) = inputs.split_at(if self.operation == Operation::Union { inputs.len() } else { 1 });
-        let (mut result, mut copied) = (HashMap::<Vec<u8>, f64>::new(), Copied::default());
+        let (mut result, mut copied) = (HashMap::<Vec<u8>, f64>::new(), Copied::new(cx.scratch_bytes));
         for (found, weight) in listed.iter().filter_map(|(found, weight)| Some((found.as_ref()?, *weight))) {
-            for (name, score) in found.scores() {
+            for (name, score) in found.iter_scores() {
                 cx.time_limit.spend(1 + probed.len())?;
                 let (name, score) = (name.to_bytes(), or_zero(weighted(found, score, weight)));
                 let mut others = probed.iter().map(|(other, weight)| {

@@ -1,6 +1,6 @@
 //! Commands on hashes and sets, and those that sorted sets share with them. A set is a hash without values.
 
-use rumormill_core::typed::{Kind, TypeError};
+use rumormill_core::typed::{Found, Kind, TypeError};
 
 use super::listing::{ScanOptions, parse_cursor};
 use super::scores::format_score;
@@ -137,13 +137,15 @@ pub(in crate::redis) enum Contents {
 /// `HGETALL`, `HKEYS`, `HVALS` and `SMEMBERS`.
 pub(in crate::redis) fn list(cx: &mut Context<'_, '_>, args: Args<'_>, contents: Contents) -> Result {
     let (key, kind) = (cx.key(args.get(1)), if contents == Contents::Members { Kind::Set } else { Kind::Hash });
-    let fields = find(cx.tx, &key, kind)?.map(|found| found.fields_bytes()).unwrap_or_default();
+    let found = find(cx.tx, &key, kind)?;
+    let len = found.as_ref().map_or(0, Found::len);
     match contents {
-        Contents::Pairs => cx.out.map(fields.len()),
-        Contents::Fields | Contents::Values => cx.out.array(fields.len()),
-        Contents::Members => cx.out.set(fields.len()),
+        Contents::Pairs => cx.out.map(len),
+        Contents::Fields | Contents::Values => cx.out.array(len),
+        Contents::Members => cx.out.set(len),
     }
-    for [name, value] in fields {
+    for [name, value] in found.iter().flat_map(Found::iter_fields) {
+        cx.out.check_size()?;
         if contents != Contents::Values {
             cx.out.value(Some(name));
         }

@@ -19,7 +19,7 @@ fn below(end: usize) -> usize {
 /// Chooses up to `count` different members, or with `repeats` exactly that many. O(`count` · log members).
 fn choose(cx: &mut Context<'_, '_>, key: &Key<'_>, kind: Kind, count: usize, repeats: bool) -> Result<Members> {
     let ranking = cx.tx.ranking(key, kind)?;
-    let (len, mut members, mut copied) = (ranking.len(), Members::new(), Copied::default());
+    let (len, mut members, mut copied) = (ranking.len(), Members::new(), Copied::new(cx.scratch_bytes));
     // The first steps of a Fisher-Yates shuffle, which stores only the ranks that it has moved.
     let mut moved = HashMap::new();
     for step in 0..if repeats && len > 0 { count } else { count.min(len) } {

@@ -14,25 +14,40 @@ use crate::redis::reply::OUTPUT_BYTES_MAX;
 pub(super) type Members = Vec<(Vec<u8>, f64)>;
 
 /// Limits the memory of the members that one command copies.
-#[derive(Default)]
-pub(super) struct Copied(usize);
+pub(super) struct Copied {
+    members: usize,
+    name_bytes: usize,
+    scratch_bytes: usize,
+}
 
 impl Copied {
+    /// What a member counts against the size limit of a result, and the memory that it takes in a growing hash table.
     const MEMBER_BYTES: usize = 48;
+    const MEMBER_MEMORY: usize = 112;
+
+    pub(super) fn new(scratch_bytes: usize) -> Self {
+        Self { members: 0, name_bytes: 0, scratch_bytes }
+    }
 
     pub(super) fn add(&mut self, name: &[u8]) -> Result {
-        self.0 += Self::MEMBER_BYTES + name.len();
+        (self.members, self.name_bytes) = (self.members + 1, self.name_bytes + name.len());
         self.check()
     }
 
     fn check(&self) -> Result {
         let too_large = "ERR the result exceeds 64 MiB, and nothing was changed; work on fewer members at a time";
-        if self.0 > OUTPUT_BYTES_MAX { Err(Error::fatal(too_large)) } else { Ok(()) }
+        if self.name_bytes + self.members * Self::MEMBER_BYTES > OUTPUT_BYTES_MAX {
+            Err(Error::fatal(too_large))
+        } else if self.name_bytes + self.members * Self::MEMBER_MEMORY > self.scratch_bytes {
+            Err(Error::WORKSPACE_FULL)
+        } else {
+            Ok(())
+        }
     }
 }
 
-pub(super) fn copy_ranks(ranking: &Ranking<'_>, ranks: Range<usize>) -> Result<Members> {
-    let (mut members, mut copied) = (Vec::new(), Copied::default());
+pub(super) fn copy_ranks(ranking: &Ranking<'_>, ranks: Range<usize>, scratch_bytes: usize) -> Result<Members> {
+    let (mut members, mut copied) = (Vec::new(), Copied::new(scratch_bytes));
     ranking.for_each(ranks, |name, score| members.extend(copied.add(name).ok().map(|()| (name.into(), score))));
     copied.check().map(|()| members)
 }
@@ -199,7 +214,7 @@ pub(in crate::redis) fn zrange(cx: &mut Context<'_, '_>, args: Args<'_>, form: O
         return Ok(());
     }
     for start in ranks.clone().step_by(PAGE_MEMBERS).rev() {
-        let page = copy_ranks(&ranking, start..ranks.end.min(start + PAGE_MEMBERS))?;
+        let page = copy_ranks(&ranking, start..ranks.end.min(start + PAGE_MEMBERS), cx.scratch_bytes)?;
         page.iter().rev().for_each(|(name, score)| reply(name, *score));
     }
     Ok(())
@@ -208,7 +223,7 @@ pub(in crate::redis) fn zrange(cx: &mut Context<'_, '_>, args: Args<'_>, form: O
 pub(in crate::redis) fn zrangestore(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let (key, query) = (cx.key(args.get(2)), Query::parse(args.tail(2), None, true)?);
     let ranking = cx.tx.ranking(&key, Kind::SortedSet)?;
-    let members = copy_ranks(&ranking, query.ranks(&ranking))?;
+    let members = copy_ranks(&ranking, query.ranks(&ranking), cx.scratch_bytes)?;
     store(cx, args.get(1), Kind::SortedSet, &members)
 }
 
@@ -223,7 +238,7 @@ pub(in crate::redis) fn count(cx: &mut Context<'_, '_>, args: Args<'_>, by: By) 
 pub(in crate::redis) fn remove(cx: &mut Context<'_, '_>, args: Args<'_>, by: By) -> Result {
     let (key, span) = (cx.key(args.get(1)), Span::parse(by, args.get(2), args.get(3))?);
     let ranking = cx.tx.ranking(&key, Kind::SortedSet)?;
-    let members = copy_ranks(&ranking, span.ranks(&ranking))?;
+    let members = copy_ranks(&ranking, span.ranks(&ranking), cx.scratch_bytes)?;
     let removed = remove_members(cx, &key, &members)?;
     cx.out.count(removed);
     Ok(())

@@ -134,7 +134,7 @@ fn pop(cx: &mut Context<'_, '_>, name: &[u8], count: usize, is_max: bool) -> Res
     let key = cx.key(name);
     let ranking = cx.tx.ranking(&key, Kind::SortedSet)?;
     let (len, count) = (ranking.len(), count.min(ranking.len()));
-    let mut members = copy_ranks(&ranking, if is_max { len - count..len } else { 0..count })?;
+    let mut members = copy_ranks(&ranking, if is_max { len - count..len } else { 0..count }, cx.scratch_bytes)?;
     remove_members(cx, &key, &members)?;
     if is_max {
         members.reverse();

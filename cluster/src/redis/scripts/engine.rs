@@ -1,5 +1,7 @@
 //! The Lua state: compiles scripts, and runs them in the caller's transaction.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState};
 
 use super::cache::{Cache, split_shebang};
@@ -14,6 +16,9 @@ use crate::redis::reply::Replies;
 use crate::redis::table::{Action, Class, Command, lookup};
 use crate::redis::transaction::run_atomically;
 
+/// The garbage that may stay between scripts, unless the cached scripts take more.
+const GARBAGE_BYTES_MAX: usize = 1 << 20;
+
 /// Whether a script succeeded, its result or error, its protocol version, and the line of the error.
 type Outcome = (bool, Value, u8, Option<usize>);
 
@@ -26,6 +31,8 @@ pub(super) struct Engine {
     environment: Table,
     runner: Function,
     pub(super) cache: Cache,
+    /// The memory that the last full collection left.
+    live_bytes: usize,
 }
 
 impl Engine {
@@ -40,7 +47,7 @@ impl Engine {
         let triggers = HookTriggers::new().every_nth_instruction(CHECK_INTERVAL);
         lua.set_global_hook(triggers, move |_, _| for_hook.check(CHECK_INTERVAL).map(|()| VmState::Continue))?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-        Ok(Self { lua, limits, environment, runner, cache: Cache::default() })
+        Ok(Self { lua, limits, environment, runner, cache: Cache::default(), live_bytes: 0 })
     }
 
     /// Compiles a script unless it is cached, and returns its hash.
@@ -75,7 +82,8 @@ impl Engine {
             return Err(Error::fixed("ERR Can not execute a script with write flag using *_ro command."));
         }
         let (function, is_read_only) = (script.function.clone(), script.is_read_only.unwrap_or(is_read_only));
-        self.collect_garbage();
+        let memory = self.lua.used_memory().saturating_add(cx.scratch_bytes).min(MEMORY_BYTES_MAX);
+        self.limit_memory(memory);
         let (database, mut cause) = (cx.client.database, Cause::Command);
         let outcome = self.call(cx, &function, (args, keys), is_read_only, &mut cause);
         let outcome = outcome.and_then(|(is_ok, value, protocol, line)| {
@@ -90,7 +98,16 @@ impl Engine {
             Converter { out: cx.out, limits: &self.limits, has_booleans: protocol == 3 }.value(&value, 1).map(Ok)
         });
         cx.client.database = database;
-        self.limits.finish(outcome.unwrap_or_else(|error| Err(raised(&Value::Error(error.into()), sha, None))))
+        let result = outcome.unwrap_or_else(|error| Err(raised(&Value::Error(error.into()), sha, None)));
+        let result = self.limits.finish(result);
+        self.collect_garbage();
+        if memory < MEMORY_BYTES_MAX && result == Err(OUT_OF_MEMORY) { Err(Error::WORKSPACE_FULL) } else { result }
+    }
+
+    fn limit_memory(&self, bytes: usize) {
+        self.limits.memory.store(bytes, Relaxed);
+        // This fails only for a state that `mlua` has not created.
+        let _ = self.lua.set_memory_limit(bytes);
     }
 
     /// Sets `cause` when a command fails.
@@ -105,9 +122,10 @@ impl Engine {
         let key_names = self.lua.create_sequence_from(args.skip(3).take(keys).map(LuaString::wrap))?;
         let arguments = self.lua.create_sequence_from(args.skip(3 + keys).map(LuaString::wrap))?;
         let (mut replies, mut words) = (Replies::new(cx.out.limit), Commands::default());
+        let scratch_bytes = cx.scratch_bytes;
         let Context { tx, client, shared, restrictions, .. } = cx;
         let time_limit = TimeLimit::until(self.limits.start());
-        let mut inner = Context { tx, out: &mut replies, client, shared, restrictions, time_limit };
+        let mut inner = Context { tx, out: &mut replies, client, shared, restrictions, time_limit, scratch_bytes };
         self.lua.scope(|scope| {
             let command =
                 scope.create_function_mut(|lua, (arguments, count, protocol): (Table, usize, Option<u8>)| {
@@ -134,12 +152,13 @@ impl Engine {
     }
 
     /// Lua 5.1 does not collect when it reaches the limit, so one script's garbage could make the next one fail.
-    fn collect_garbage(&self) {
-        if self.lua.used_memory() > MEMORY_BYTES_MAX / 4 {
+    fn collect_garbage(&mut self) {
+        if self.lua.used_memory() > self.live_bytes + self.live_bytes.max(GARBAGE_BYTES_MAX) {
             // The collector itself allocates. No finalizer of a script can run, so it does not fail.
             let _ = self.lua.set_memory_limit(0).and_then(|_| self.lua.gc_collect());
-            let _ = self.lua.set_memory_limit(MEMORY_BYTES_MAX);
+            self.live_bytes = self.lua.used_memory();
         }
+        self.limit_memory(MEMORY_BYTES_MAX);
     }
 }
 

@@ -1,5 +1,6 @@
 //! The limits of the running script.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,11 @@ const TOO_LONG: Error = Error::fatal("ERR the script exceeded 10 million instruc
 
 /// Shared with the interpreter's hook.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Limits(Arc<Mutex<State>>);
+pub(super) struct Limits {
+    state: Arc<Mutex<State>>,
+    /// The interpreter's current memory limit.
+    pub(super) memory: Arc<AtomicUsize>,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -39,7 +44,7 @@ struct State {
 
 impl Limits {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the deadline of the new script.
@@ -88,7 +93,12 @@ pub(super) struct Buffer<'a> {
 
 impl<'a> Buffer<'a> {
     pub(super) fn new(lua: &'a Lua, limits: &'a Limits) -> Self {
-        Self { lua, limits, bytes: Vec::new(), limit: MEMORY_BYTES_MAX.saturating_sub(lua.used_memory()) / 2 }
+        Self {
+            lua,
+            limits,
+            bytes: Vec::new(),
+            limit: limits.memory.load(Relaxed).saturating_sub(lua.used_memory()) / 2,
+        }
     }
 
     fn fit(&self, more: usize) -> mlua::Result<()> {

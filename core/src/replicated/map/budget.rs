@@ -76,11 +76,6 @@ impl<S: Storage> LwwMap<S> {
         self.accounting = S::Chosen::new(Accounting { budgets: [budget; 2], key_bytes, local_limits: None });
     }
 
-    #[cfg(not(feature = "alloc"))]
-    fn order_bytes(&self) -> usize {
-        0
-    }
-
     pub(crate) fn set_level_2_budget(&mut self, budget: StoreBudget) {
         if let Some(accounting) = self.accounting.as_deref_mut() {
             accounting.budgets[1] = budget;
@@ -145,6 +140,15 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
+    /// An estimate of the map's resident bytes without its indexes, and the size of its largest entry so far. Unlike the
+    /// charges, the estimate includes garbage and free slots. It is 0 without a budget. O(1).
+    #[must_use]
+    pub fn footprint(&self) -> (usize, usize) {
+        let ((garbage, longest), free_slots) = (self.texts.garbage_and_longest(), self.free.len as usize);
+        (self.budget().map_or(0, |(budget, used)| used + garbage + free_slots * budget.entry_bytes), longest)
+    }
+
+    #[doc(hidden)]
     /// The use and the limit, for local writes, of entries, of bytes of strings, and of the budget if there is one. At
     /// feature level 1 only live data counts, because tombstones and hidden entries give way. O(1).
     #[must_use]
@@ -154,10 +158,7 @@ impl<S: Storage> LwwMap<S> {
         let (entries, text_bytes) = live.map_or(self.used(), |live| (live.entries, live.bytes));
         let (max_entries, max_text_bytes) = self.local_limits().unwrap_or((usize::MAX, usize::MAX));
         let memory = self.budget().map(|(budget, used)| {
-            (
-                live.map_or(used, |live| budget.cost(entries, live.key_bytes, text_bytes)) + self.order_bytes(),
-                budget.bytes,
-            )
+            (live.map_or(used, |live| budget.cost(entries, live.key_bytes, text_bytes)), budget.bytes)
         });
         [
             Some((entries, max_entries.min(self.slots.limit()))),
@@ -253,7 +254,6 @@ impl<S: Storage> LwwMap<S> {
                 return Err(Bound::StoreText(max_text_bytes));
             }
         }
-        let used = used + if is_local { self.order_bytes() } else { 0 };
         let limit = budget.bytes.saturating_add(if is_local { 0 } else { budget.headroom });
         if used.saturating_add(budget.cost(needs.keys, needs.key_bytes, needs.peak_bytes)) > limit {
             return Err(Bound::StoreText(budget.bytes));

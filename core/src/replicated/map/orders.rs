@@ -1,7 +1,8 @@
 //! Local state that follows the members of collections: indexes by score, and increments that have lost their field.
 //!
 //! An index is a cache. The map only records which members have changed, and `typed/sorted.rs` looks up their scores,
-//! so nothing here knows the merge rules.
+//! so nothing here knows the merge rules. Indexes are not charged to the store. The driver lends them unused memory, and
+//! takes it back by lowering their limit.
 
 extern crate alloc;
 
@@ -16,11 +17,13 @@ use crate::replicated::name_set::NameSet;
 use crate::replicated::typed_entry::{Class, GenerationId, TypedEntry, scan_position};
 use crate::storage::Storage;
 
-/// What the budget is charged for an index, and for each of its members in addition to the name.
+/// The memory of an index, and of each of its members in addition to the name.
 const ORDER_BYTES: usize = 1_024;
-const MEMBER_BYTES: usize = 56;
-/// All indexes share this fraction of the budget, or these bytes without a budget. The one in use may exceed it.
-const BUDGET_SHARE: usize = 4;
+const MEMBER_BYTES: usize = 40;
+const TYPICAL_NAME_BYTES: usize = 16;
+/// All indexes share this fraction of the store's budget, or these bytes without a budget. The one in use may exceed it.
+/// Indexes consist of small allocations, whose memory the allocator cannot always return for data.
+const BUDGET_SHARE: usize = 2;
 const UNBUDGETED_BYTES: usize = 256 << 20;
 /// An index that has missed this many changes is updated without waiting for a read.
 const CHANGES_BEFORE_UPDATE: usize = 64;
@@ -118,6 +121,8 @@ pub(super) struct Orders {
     by_key: BTreeMap<Box<str>, Box<Order>>,
     bytes: usize,
     outdated: BTreeSet<Box<str>>,
+    /// The driver's limit for `bytes`, which also applies to the index in use.
+    limit: Option<usize>,
     ended_fields: Vec<(Box<str>, u64)>,
 }
 
@@ -127,6 +132,16 @@ impl Orders {
         self.bytes -= order.bytes() + key.len();
         self.outdated.remove(&key);
         Some((key, order))
+    }
+
+    /// Drops indexes until the rest has at most `bytes` bytes.
+    fn shrink_to(&mut self, bytes: usize, first_key: &str) {
+        while self.bytes > bytes {
+            // The next key in the alphabet is as good as a random one.
+            let later = self.by_key.range::<str, _>((Bound::Excluded(first_key), Bound::Unbounded));
+            let Some(victim) = later.chain(&self.by_key).next().map(|(key, _)| key.clone()) else { break };
+            self.take(&victim);
+        }
     }
 }
 
@@ -139,10 +154,31 @@ impl<S: Storage> LwwMap<S> {
         self.lifetimes.as_deref_mut().map(|lifetimes| &mut lifetimes.orders)
     }
 
-    /// What the indexes cost in the budget. Each node has its own, so they limit only local writes.
+    #[doc(hidden)]
+    /// The memory of all indexes of collections.
+    #[must_use]
     #[inline]
-    pub(super) fn order_bytes(&self) -> usize {
+    pub fn order_bytes(&self) -> usize {
         self.orders().map_or(0, |orders| orders.bytes)
+    }
+
+    pub(crate) fn limit_orders(&mut self, bytes: usize) {
+        if let Some(orders) = self.orders_mut() {
+            orders.limit = Some(bytes);
+            orders.shrink_to(bytes, "");
+        }
+    }
+
+    fn order_limit(&self) -> usize {
+        self.orders().and_then(|orders| orders.limit).unwrap_or(usize::MAX)
+    }
+
+    /// Drops other indexes for one that is not stored, and that will get `more` further members. Returns false, and drops
+    /// nothing, if it cannot fit.
+    pub(crate) fn make_space_for_order(&mut self, key: &str, order: &Order, more: usize) -> bool {
+        let bytes = key.len() + order.bytes() + more * (MEMBER_BYTES + order.name_bytes / order.len().max(1));
+        let (fits, others) = (bytes <= self.order_limit(), self.order_bytes_max().saturating_sub(bytes));
+        self.orders_mut().filter(|_| fits).map(|orders| orders.shrink_to(others, key)).is_some()
     }
 
     pub(crate) fn name_hash(&self, name: &[u8]) -> u32 {
@@ -161,17 +197,11 @@ impl<S: Storage> LwwMap<S> {
         self.take_order(key);
     }
 
-    /// Stores the index of a key that has none, and drops others if they would use too much memory.
+    /// Stores the index of a key that has none, if it fits.
     pub(crate) fn store_order(&mut self, key: Box<str>, order: Box<Order>) {
-        let limit = self.order_bytes_max();
-        let Some(orders) = self.orders_mut() else { return };
+        let fits = self.make_space_for_order(&key, &order, 0);
+        let Some(orders) = self.orders_mut().filter(|_| fits) else { return };
         orders.bytes += order.bytes() + key.len();
-        while orders.bytes > limit {
-            // The next key in the alphabet is as good as a random one.
-            let later = orders.by_key.range::<str, _>((Bound::Excluded(&*key), Bound::Unbounded));
-            let Some(victim) = later.chain(&orders.by_key).next().map(|(key, _)| key.clone()) else { break };
-            orders.take(&victim);
-        }
         if order.cursor.is_some() {
             orders.outdated.insert(key.clone());
         }
@@ -179,12 +209,12 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn order_bytes_max(&self) -> usize {
-        self.budget().map_or(UNBUDGETED_BYTES, |(budget, _)| budget.bytes / BUDGET_SHARE)
+        self.budget().map_or(UNBUDGETED_BYTES, |(budget, _)| budget.bytes / BUDGET_SHARE).min(self.order_limit())
     }
 
     /// Whether an index of this size is likely to fit beside the others.
     pub(crate) fn has_space_for_order(&self, members: usize) -> bool {
-        self.order_bytes() + ORDER_BYTES + members * MEMBER_BYTES <= self.order_bytes_max()
+        self.order_bytes() + ORDER_BYTES + members * (MEMBER_BYTES + TYPICAL_NAME_BYTES) <= self.order_bytes_max()
     }
 
     /// Whether the change of an entry should make the engine check if its collection has become large. Sampling by name

@@ -27,6 +27,10 @@ impl Sim {
         })
     }
 
+    fn index_bytes(&self, at: usize) -> usize {
+        self.member(at).store().map.order_bytes()
+    }
+
     fn live_bytes(&self, at: usize) -> usize {
         self.member(at).keys(Now::monotonic_ms(0)).memory().unwrap().0
     }
@@ -68,7 +72,7 @@ fn the_index_follows_local_remote_staged_and_aborted_writes() {
 }
 
 #[test]
-fn indexes_are_charged_bounded_and_released() {
+fn indexes_are_bounded_and_released_and_take_no_space_from_data() {
     const BYTES: usize = 100_000;
     let mut sim = Sim::three(Strategy::Rumor, 4_000);
     sim.budget = Some(StoreBudget { bytes: BYTES, headroom: 0, entry_bytes: 1, key_copies: 0, value_copies: 0 });
@@ -79,13 +83,14 @@ fn indexes_are_charged_bounded_and_released() {
     let stored = sim.live_bytes(0);
     for set in 0..20 {
         assert_eq!(sim.send(0, &format!("ztrim z{set} -1")), "Ok(0)");
-        assert!((5_000..=BYTES / 4).contains(&(sim.live_bytes(0) - stored)), "{}", sim.live_bytes(0));
+        assert!((5_000..=BYTES / 2).contains(&sim.index_bytes(0)), "{}", sim.index_bytes(0));
+        assert_eq!(sim.live_bytes(0), stored);
     }
     (0..20).for_each(|set| {
         drop(sim.send(1, &if set % 2 == 0 { format!("del z{set}") } else { format!("expire z{set} 99") }));
     });
     sim.run_for_ms(30_000);
-    assert_eq!(sim.live_bytes(0), 0);
+    assert_eq!((sim.live_bytes(0), sim.index_bytes(0)), (0, 0));
 }
 
 #[test]
@@ -102,9 +107,9 @@ fn every_node_indexes_a_large_sorted_set_before_its_first_read() {
     sim.restart(2);
     sim.run_for_ms(2_000);
     for at in 0..3 {
-        let before = sim.live_bytes(at);
+        let before = sim.index_bytes(at);
         assert_eq!(sim.check_ranking(at, "", false), MEMBERS);
-        assert!(before > 56 * MEMBERS && sim.live_bytes(at) == before, "n{at} used {before} bytes");
+        assert!(before > 40 * MEMBERS && sim.index_bytes(at) == before, "n{at} used {before} bytes");
     }
 }
 

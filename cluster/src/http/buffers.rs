@@ -1,0 +1,135 @@
+//! Reserves the large bodies of requests and responses from the clients' pool.
+
+use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+
+use axum::body::{Body, Bytes, to_bytes};
+use axum::http::{Response, StatusCode};
+use http_body::{Body as _, Frame, SizeHint};
+use http_body_util::{BodyExt as _, Either, Full};
+use tokio::time::timeout;
+
+use super::problem::Problem;
+use super::{App, REQUEST_TIMEOUT, Request, RequestBody};
+use crate::pool::{Direction, Reservation};
+
+/// A body up to this size needs no reservation, so small requests work while the pool is exhausted.
+pub(super) const OWN_BYTES: usize = 32 << 10;
+
+fn exhausted() -> Problem {
+    let detail = "the buffers for clients are full; retry later, or raise --max-memory";
+    Problem { reason: Some("buffers-full"), ..Problem::coded(11, detail) }
+}
+
+/// The memory of a response that is being built.
+#[derive(Debug)]
+pub(super) struct Output(Reservation);
+
+impl Output {
+    pub(super) fn new(app: &App) -> Self {
+        Self(Reservation::new(&app.handle.status().pools.clients, Direction::Output))
+    }
+
+    /// Records the size of what is already allocated.
+    pub(super) fn set(&mut self, bytes: usize) {
+        self.0.set(bytes.saturating_sub(OWN_BYTES));
+    }
+
+    /// For the replica task, which cannot wait.
+    pub(super) fn reserve(mut self, bytes: usize) -> Result<Self, Problem> {
+        if self.0.try_set(bytes.saturating_sub(OWN_BYTES)) { Ok(self) } else { Err(exhausted()) }
+    }
+
+    /// Reserves memory for reading `bytes` bytes and one entry of any size, and returns whether there is some. A page
+    /// that already `has` bytes does not wait, because it can end here.
+    pub(super) async fn extend(&mut self, app: &App, has: usize, bytes: usize) -> Result<bool, Problem> {
+        let bytes = (has + bytes + app.handle.status().pools.entry_bytes.load(Relaxed)).saturating_sub(OWN_BYTES);
+        match has {
+            0 => self.0.wait_for_up_to(bytes).await.then_some(true).ok_or_else(exhausted),
+            _ => Ok(self.0.try_set(bytes)),
+        }
+    }
+}
+
+/// Reads a large body into reserved memory. It is cut off beyond `limit` bytes, which the endpoint then rejects.
+pub(super) async fn buffer_request<B: RequestBody>(
+    app: &App,
+    request: Request<B>,
+    limit: impl FnOnce(&str) -> usize,
+) -> Result<(Request<Either<B, Full<Bytes>>>, Option<Reservation>), Problem> {
+    let size = request.body().size_hint();
+    if request.method().is_safe() || size.upper().is_some_and(|bytes| bytes <= OWN_BYTES as u64) {
+        return Ok((request.map(Either::Left), None));
+    }
+    let (limit, (head, body)) = (limit(request.uri().path()), request.into_parts());
+    let mut reservation = Reservation::new(&app.handle.status().pools.clients, Direction::Input);
+    let read = async {
+        let (mut body, mut bytes, mut received) = (pin!(body), Some(Vec::new()), 0);
+        while received <= limit {
+            let frame = body.frame().await.transpose().map_err(|error| {
+                Problem::bad(format!("the request body is incomplete or malformed: {}", error.into()))
+            })?;
+            let Some(frame) = frame else { break };
+            let Ok(data) = frame.into_data() else { continue };
+            received += data.len();
+            // Without memory the rest is discarded, because a client that is still sending would miss the response.
+            let Some(buffer) = &mut bytes else { continue };
+            if received > buffer.capacity() {
+                let capacity = (size.lower() as usize).max(2 * buffer.capacity()).min(limit).max(received);
+                if !reservation.wait_for_up_to(capacity.saturating_sub(OWN_BYTES)).await {
+                    bytes = None;
+                    continue;
+                }
+                buffer.reserve_exact(capacity - buffer.len());
+            }
+            buffer.extend_from_slice(&data);
+        }
+        bytes.ok_or_else(exhausted)
+    };
+    let bytes = Box::pin(timeout(REQUEST_TIMEOUT, read)).await;
+    let bytes =
+        bytes.map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"))??;
+    Ok((Request::from_parts(head, Either::Right(Full::new(bytes.into()))), Some(reservation)))
+}
+
+/// Keeps the memory of a large response reserved until the client has read it.
+pub(super) async fn hold_response(app: &App, response: Response<Body>) -> Response<Body> {
+    if response.body().size_hint().exact().is_none_or(|bytes| bytes <= OWN_BYTES as u64) {
+        return response;
+    }
+    let ((head, body), rest) = (response.into_parts(), Arc::new(Mutex::new(None)));
+    // A body of a known size is one buffer, so this neither fails nor copies.
+    let (bytes, revoked) = (to_bytes(body, usize::MAX).await.unwrap_or_default(), Arc::downgrade(&rest));
+    let revoke = move || drop(revoked.upgrade().and_then(|rest| lock(&rest).take()));
+    let (len, pool) = (bytes.len(), &app.handle.status().pools.clients);
+    *lock(&rest) = Some(Reservation::revocable(pool, Direction::Output, revoke).attach(bytes));
+    Response::from_parts(head, Body::new(Unread { rest, len }))
+}
+
+fn lock(rest: &Mutex<Option<Bytes>>) -> MutexGuard<'_, Option<Bytes>> {
+    rest.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A body that fails once its memory is revoked. The server gets small copies, so that it never keeps the buffer alive.
+struct Unread {
+    rest: Arc<Mutex<Option<Bytes>>>,
+    len: usize,
+}
+
+impl http_body::Body for Unread {
+    type Data = Bytes;
+    type Error = &'static str;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let len = self.len.min(OWN_BYTES);
+        self.len -= len;
+        let frame = lock(&self.rest).as_mut().map(|rest| Frame::data(Bytes::copy_from_slice(&rest.split_to(len))));
+        Poll::Ready((len > 0).then_some(frame.ok_or("data needs the memory of this unread response")))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.len as u64)
+    }
+}

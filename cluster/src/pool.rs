@@ -1,0 +1,243 @@
+//! Memory that tasks reserve before they allocate a large buffer.
+//!
+//! A node has one [`Pool`] for its clients and one for its peers. The replica task sizes both from what the data leaves of
+//! the memory budget (`replica/balance.rs`).
+
+use std::collections::HashMap;
+use std::fmt::{self, Debug, Formatter};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+/// How long a task waits for others to return memory.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// A smaller reservation is never revoked.
+const REVOCABLE_BYTES_MIN: usize = 256 << 10;
+
+/// The pools of a node.
+#[derive(Debug)]
+pub(crate) struct Pools {
+    pub(crate) clients: Arc<Pool>,
+    pub(crate) peers: Arc<Pool>,
+    /// The size of the largest stored entry so far, in base64.
+    pub(crate) entry_bytes: AtomicUsize,
+}
+
+impl Default for Pools {
+    /// The sizes for a node without a budget.
+    fn default() -> Self {
+        Self { clients: Pool::new(256 << 20), peers: Pool::new(160 << 20), entry_bytes: 0.into() }
+    }
+}
+
+/// What memory is reserved for. Neither direction can take the other's guaranteed share, so unread replies do not block
+/// writes, and two nodes that send to each other do not deadlock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Direction {
+    Input,
+    Output,
+}
+
+/// Makes the owner of a reservation drop it.
+type Revoke = Arc<dyn Fn() + Send + Sync>;
+
+/// See the [module](self).
+#[derive(Default)]
+pub(crate) struct Pool {
+    size: AtomicUsize,
+    guaranteed: AtomicUsize,
+    /// By [`Direction`].
+    used: [AtomicUsize; 2],
+    /// The free bytes that caches occupy.
+    lent: AtomicUsize,
+    /// Notified when reservations need some of those.
+    pub(crate) recalled: Notify,
+    /// The large revocable reservations with their sizes, by the address of their callback.
+    revocable: Mutex<HashMap<usize, (usize, Revoke)>>,
+}
+
+impl Debug for Pool {
+    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
+        to.debug_struct("Pool").field("size", &self.size).field("used", &self.used).finish_non_exhaustive()
+    }
+}
+
+impl Pool {
+    pub(crate) fn new(size: usize) -> Arc<Self> {
+        Arc::new(Self { size: size.into(), ..Self::default() })
+    }
+
+    /// `guaranteed` bytes are kept for each direction.
+    pub(crate) fn resize(&self, size: usize, guaranteed: usize) {
+        self.size.store(size, Relaxed);
+        self.guaranteed.store(guaranteed, Relaxed);
+    }
+
+    /// Records how much of the pool caches occupy. That memory still counts as free.
+    pub(crate) fn lend(&self, bytes: usize) {
+        self.lent.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.size.load(Relaxed)
+    }
+
+    /// The most that one direction can reserve.
+    pub(crate) fn capacity(&self) -> usize {
+        self.size().saturating_sub(self.guaranteed.load(Relaxed))
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.used_for(Direction::Input) + self.used_for(Direction::Output)
+    }
+
+    pub(crate) fn used_for(&self, direction: Direction) -> usize {
+        self.used[direction as usize].load(Relaxed)
+    }
+
+    pub(crate) fn free(&self) -> usize {
+        self.size().saturating_sub(self.used())
+    }
+
+    pub(crate) fn free_for(&self, direction: Direction) -> usize {
+        self.free().min(self.capacity().saturating_sub(self.used_for(direction)))
+    }
+
+    /// Whether connections should stop using memory that only makes them faster.
+    pub(crate) fn is_tight(&self) -> bool {
+        self.used() > self.capacity() / 2
+    }
+
+    /// By how much the reservations exceed a pool that has shrunk.
+    pub(crate) fn excess(&self) -> usize {
+        let of_output = self.used_for(Direction::Output).saturating_sub(self.capacity());
+        self.used().saturating_sub(self.size()).max(of_output)
+    }
+
+    fn revocable(&self) -> MutexGuard<'_, HashMap<usize, (usize, Revoke)>> {
+        self.revocable.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Revokes the largest reservations until they cover the [excess](Pool::excess). Returns their number.
+    pub(crate) fn revoke_excess(&self) -> usize {
+        let mut candidates: Vec<_> = self.revocable().values().cloned().collect();
+        candidates.sort_unstable_by_key(|(bytes, _)| *bytes);
+        let (mut excess, mut revoked) = (self.excess(), 0);
+        while let Some((bytes, revoke)) = candidates.pop_if(|_| excess > 0) {
+            revoke();
+            (excess, revoked) = (excess.saturating_sub(bytes), revoked + 1);
+        }
+        revoked
+    }
+}
+
+/// A part of a pool, which is returned on drop.
+pub(crate) struct Reservation {
+    pool: Arc<Pool>,
+    direction: Direction,
+    bytes: usize,
+    revoke: Option<Revoke>,
+}
+
+impl Debug for Reservation {
+    fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
+        to.debug_struct("Reservation").field("bytes", &self.bytes).finish_non_exhaustive()
+    }
+}
+
+impl Reservation {
+    pub(crate) fn new(pool: &Arc<Pool>, direction: Direction) -> Self {
+        Self { pool: Arc::clone(pool), direction, bytes: 0, revoke: None }
+    }
+
+    /// For memory that a client can keep indefinitely. `revoke` is called when data needs the memory.
+    pub(crate) fn revocable(pool: &Arc<Pool>, direction: Direction, revoke: impl Fn() + Send + Sync + 'static) -> Self {
+        Self { pool: Arc::clone(pool), direction, bytes: 0, revoke: Some(Arc::new(revoke)) }
+    }
+
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes the size even if the pool is exhausted, for memory that is already allocated.
+    #[inline]
+    pub(crate) fn set(&mut self, bytes: usize) {
+        if bytes != self.bytes {
+            self.change(bytes);
+        }
+    }
+
+    fn change(&mut self, bytes: usize) {
+        let (pool, before) = (&self.pool, std::mem::replace(&mut self.bytes, bytes));
+        pool.used[self.direction as usize].fetch_add(bytes.wrapping_sub(before), Relaxed);
+        if bytes > before && pool.free() < pool.lent.load(Relaxed) {
+            pool.recalled.notify_one();
+        }
+        if let Some(revoke) = self.revoke.as_ref().filter(|_| bytes.max(before) >= REVOCABLE_BYTES_MIN) {
+            let id = Arc::as_ptr(revoke).addr();
+            match bytes {
+                ..REVOCABLE_BYTES_MIN => pool.revocable().remove(&id),
+                _ => pool.revocable().insert(id, (bytes, Arc::clone(revoke))),
+            };
+        }
+    }
+
+    /// Changes the size, unless it grows by more than is free.
+    pub(crate) fn try_set(&mut self, bytes: usize) -> bool {
+        let fits = bytes.saturating_sub(self.bytes) <= self.pool.free_for(self.direction);
+        if fits {
+            self.set(bytes);
+        }
+        fits
+    }
+
+    /// Like [`Reservation::try_set`], but waits a few seconds for a size that the pool can provide.
+    pub(crate) async fn wait_for(&mut self, bytes: usize) -> bool {
+        let mut waited = Duration::ZERO;
+        while !self.try_set(bytes) {
+            if waited >= WAIT_TIMEOUT || bytes > self.pool.capacity() {
+                return false;
+            }
+            sleep(RETRY_INTERVAL).await;
+            waited += RETRY_INTERVAL;
+        }
+        true
+    }
+
+    /// Like [`Reservation::wait_for`], for work that must be possible with any pool: it settles for the whole capacity.
+    pub(crate) async fn wait_for_up_to(&mut self, bytes: usize) -> bool {
+        self.wait_for(bytes.min(self.pool.capacity())).await
+    }
+
+    /// Keeps the size of `buffer` reserved until its last clone is dropped.
+    pub(crate) fn attach(mut self, buffer: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+        self.set(buffer.as_ref().len());
+        Bytes::from_owner(Reserved { buffer, _reservation: self })
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+struct Reserved<B> {
+    buffer: B,
+    _reservation: Reservation,
+}
+
+impl<B: AsRef<[u8]>> AsRef<[u8]> for Reserved<B> {
+    fn as_ref(&self) -> &[u8] {
+        self.buffer.as_ref()
+    }
+}

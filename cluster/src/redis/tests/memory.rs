@@ -1,0 +1,156 @@
+//! How commands, buffers and indexes share the memory that the data leaves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rumormill_core::FEATURE_LEVEL_MAX;
+use rumormill_core::storage::{Heap, Storage as _};
+use tokio::time::sleep;
+
+use super::{Client, Server, encode};
+use crate::config::Config;
+use crate::eviction::Policy;
+use crate::memory::{Memory, MemoryOptions};
+use crate::pool::{Direction, Reservation};
+use crate::redis::context::{RedisConfig, Shared};
+use crate::transport::memory::Network;
+
+const MIB: usize = 1 << 20;
+
+/// A node whose clients use its own pool.
+async fn start(budget_mib: usize, policy: Policy) -> (Server, Client) {
+    let configure = |config: &mut Config| {
+        let (options, mut limits) =
+            (MemoryOptions { max_memory: Some(budget_mib * MIB), ..Default::default() }, Heap::LIMITS);
+        (config.memory, config.eviction) = (Some(Memory::derive(options, &mut limits)), policy);
+        (config.core.limits, config.core.feature_level) = (Some(limits), FEATURE_LEVEL_MAX);
+    };
+    let mut server = Server::start_in(&Network::default(), 1, RedisConfig::default(), 0, configure).await;
+    let redis = RedisConfig { runs_scripts: true, local_nx: vec!["*".into()], ..RedisConfig::default() };
+    server.shared = Arc::new(Shared::new(server.node.handle().clone(), redis));
+    let mut client = server.connect();
+    client.expect("ZADD level-2 1 a => :1").await;
+    (server, client)
+}
+
+/// Writes pages of 100 kB.
+async fn write_pages(client: &mut Client, count: usize) {
+    for number in 0..count {
+        assert_eq!(client.ask(&[b"SET", format!("page:{number}").as_bytes(), &vec![b'x'; 100_000]]).await, "+OK");
+    }
+}
+
+/// Writes a sorted set whose members have 10 kB.
+async fn write_board(client: &mut Client, key: &str, members: usize) {
+    for number in 0..members {
+        let member = format!("{number:010}").repeat(1_000);
+        assert_eq!(client.ask(&[b"ZADD", key.as_bytes(), b"1", member.as_bytes()]).await, ":1");
+    }
+}
+
+async fn index_bytes(server: &Server) -> usize {
+    server.node.handle().read(|member, _| member.store().map.order_bytes()).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn indexes_use_idle_memory_and_give_way_to_buffers_and_data() {
+    let (server, mut client) = start(64, Policy::AllKeysLru).await;
+    let reads = "ZCOUNT a 1 1 => :700\nZCOUNT b 1 1 => :700";
+    write_board(&mut client, "a", 700).await;
+    write_board(&mut client, "b", 700).await;
+    write_pages(&mut client, 150).await;
+    client.expect(reads).await;
+    assert!(index_bytes(&server).await > 14_000_000, "both indexes fit");
+
+    let mut buffers = Reservation::new(&server.shared.pool, Direction::Input);
+    buffers.set(server.shared.pool.size());
+    sleep(Duration::from_millis(1)).await;
+    assert!(index_bytes(&server).await < 8_000_000);
+    drop(buffers);
+
+    client.expect(reads).await;
+    write_pages(&mut client, 230).await;
+    assert_eq!(server.node.handle().counts().evicted_keys(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_cannot_fit_is_refused_and_changes_nothing() {
+    let (_server, mut client) = start(32, Policy::NoEviction).await;
+    write_board(&mut client, "a", 780).await;
+    let cases = "ZCOUNT a 1 1 => -OOM the index of the collection does not fit...
+        ZUNION 1 a => -OOM the command needs more memory...
+        COPY a b => -OOM the command needs more memory...
+        ZCARD a => :780
+        EXISTS b => :0";
+    client.expect(cases).await;
+    #[cfg(feature = "redis-scripts")]
+    client.expect("EVAL \"return #('x'):rep(1e7)\" 0 => -OOM the command needs more memory...").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_drops_the_indexes_whose_memory_it_needs() {
+    let (_server, mut client) = start(32, Policy::NoEviction).await;
+    write_board(&mut client, "a", 550).await;
+    client.expect("ZCOUNT a 1 1 => :550\nCOPY a b => :1").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_cache_evicts_for_what_a_command_writes() {
+    let (server, mut client) = start(32, Policy::AllKeysLru).await;
+    write_pages(&mut client, 150).await;
+    sleep(Duration::from_secs(1)).await;
+    write_board(&mut client, "a", 250).await;
+    client.expect("MULTI => +OK\nCOPY a b => +QUEUED\nSELECT 1 => +QUEUED\nEXEC => *2 :1 +OK").await;
+    client.expect("SELECT 0 => +OK\nZCARD a => :250\nZCARD b => :250").await;
+    assert!(server.node.handle().counts().evicted_keys() < 60);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_requests_and_replies_take_turns() {
+    let (server, _) = start(32, Policy::NoEviction).await;
+    let mut unread = Reservation::new(&server.shared.pool, Direction::Output);
+    while unread.try_set(unread.bytes() + 4_096) {}
+    let ask_all = |request: Vec<u8>| {
+        futures_util::future::join_all((0..4).map(|_| (server.connect(), request.clone())).map(
+            |(mut client, request)| {
+                tokio::spawn(async move {
+                    client.send(request).await;
+                    client.reply().await.len()
+                })
+            },
+        ))
+    };
+    // The value takes 1 MiB from the pool.
+    unread.set(unread.bytes() - MIB - MIB / 4);
+    let writes = ask_all(encode(&[b"SET", b"a", &vec![b'v'; MIB]])).await;
+    assert!(writes.iter().all(|len| matches!(len, Ok(3))), "{writes:?}");
+    let reads = ask_all(encode(&[b"GET", b"a"]));
+    sleep(Duration::from_millis(100)).await;
+    drop(unread);
+    assert!(reads.await.iter().all(|len| matches!(len, Ok(MIB))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_takes_the_memory_of_unread_replies() {
+    let (server, mut client) = start(32, Policy::NoEviction).await;
+    write_pages(&mut client, 1).await;
+    let mut stalled = server.connect();
+    stalled.send(format!("MGET{}\r\n", " page:0".repeat(70))).await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(server.shared.pool.used() > 6 * MIB);
+    write_pages(&mut client, 140).await;
+    assert!(server.shared.pool.used() < MIB);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_collection_of_several_pages_is_read_completely() {
+    let (_server, mut client) = start(64, Policy::NoEviction).await;
+    let members: String = (0..5_000).map(|member| format!(" {member}")).collect();
+    client.expect(&format!("SADD s{members} => :5000\nSINTERCARD 1 s => :5000")).await;
+    for request in ["SMEMBERS s\r\n", "SRANDMEMBER s 6000\r\n"] {
+        client.send(request).await;
+        let mut listed: Vec<u32> = client.reply().await.split(' ').skip(1).map(|it| it.parse().unwrap()).collect();
+        listed.sort_unstable();
+        assert!(listed.into_iter().eq(0..5_000), "{request}");
+    }
+}
