@@ -103,7 +103,6 @@ fn spread(mut times: Vec<Duration>) -> (Duration, Duration) {
 }
 
 fn resident_kib() -> Result<u64, Box<dyn Error>> {
-    let status = fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
-    Ok(line.trim().trim_end_matches(" kB").parse()?)
+    let ps = std::process::Command::new("ps").args(["-o", "rss=", "-p", &std::process::id().to_string()]).output()?;
+    Ok(String::from_utf8(ps.stdout)?.trim().parse()?)
 }

@@ -7,16 +7,14 @@
 use std::fmt::{self, Display, Formatter, Write};
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::Advice;
-
 use crate::disk::Disk;
-use crate::front;
 use crate::log::{Log, Refusal};
+use crate::{front, sync};
 
 /// Why a data directory cannot be opened. The directory is left unchanged.
 #[derive(Debug)]
@@ -193,44 +191,27 @@ fn open_log(folder: &Path, node: &str) -> Result<Log, Refusal> {
         let unfinished = folder.join("records.new");
         let disk: Arc<dyn Disk> = Arc::new(open.clone().create(true).truncate(true).open(&unfinished)?);
         Log::make(&disk, node, random_key())?;
-        folder.ancestors().skip(1).try_for_each(sync_folder)?;
+        folder.ancestors().skip(1).try_for_each(sync::folder)?;
         fs::rename(unfinished, &path)?;
     }
     // Sync even if the log existed: an earlier process may have been killed between the rename and this sync.
-    sync_folder(folder)?;
+    sync::folder(folder)?;
     let file = open.open(&path)?;
     drop_cache(&file)?;
     Log::open(Arc::new(file), node)
 }
 
-/// Makes later reads come from the disk. After a failed sync, the page cache still has the lost writes and considers
-/// them clean.
+/// Makes later reads come from the disk. After a failed sync, Linux keeps the lost writes in its page cache and
+/// considers them clean.
 fn drop_cache(file: &File) -> io::Result<()> {
-    file.sync_all()?;
-    // Only clean pages are dropped. File systems without `fadvise` keep reading from the cache.
-    let _ = rustix::fs::fadvise(file, 0, None, Advice::DontNeed);
+    sync::file(file)?;
+    // Only clean pages are dropped. macOS and file systems without `fadvise` keep reading from the cache.
+    #[cfg(not(target_vendor = "apple"))]
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
     Ok(())
 }
 
 /// Returns an unpredictable key, using the standard library's OS-seeded hasher.
 fn random_key() -> u32 {
     RandomState::new().hash_one(0) as u32
-}
-
-/// Makes a directory's entries durable, if the file system supports that.
-fn sync_folder(folder: &Path) -> io::Result<()> {
-    let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
-    match File::open(folder).and_then(|folder| folder.sync_all()) {
-        // This process cannot have created anything in an unreadable or read-only directory, and some file systems do
-        // not sync directories.
-        Err(error)
-            if matches!(
-                error.kind(),
-                ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::InvalidInput
-            ) =>
-        {
-            Ok(())
-        }
-        result => result,
-    }
 }

@@ -39,8 +39,10 @@ impl Disk for File {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let old = self.metadata()?.len();
-        // Preallocated space stays writable when other programs fill the disk.
-        if len > old && rustix::fs::fallocate(self, FallocateFlags::empty(), old, len - old).is_ok() {
+        // Preallocated space stays writable when other programs fill the disk. On macOS, each call would reserve the
+        // whole new length again, because `F_PREALLOCATE` counts from the end of the allocated space.
+        let preallocates = len > old && !cfg!(target_vendor = "apple");
+        if preallocates && rustix::fs::fallocate(self, FallocateFlags::empty(), old, len - old).is_ok() {
             return Ok(());
         }
         // Preallocation failed or is unsupported. Release any partial reservation and fall back to a sparse file.
@@ -49,6 +51,6 @@ impl Disk for File {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_data()
+        crate::sync::file(self)
     }
 }

@@ -33,6 +33,7 @@
 //! | `segments` | the mapping from log positions to file offsets |
 //! | `front` | the file's first page: node id, version, seals |
 //! | `disk` | the file operations that the store needs |
+//! | `sync` | syncing files and directories on each platform |
 //! | `node` | persistence for a `rumormill-core` node (feature `node`) |
 
 pub mod clock;
@@ -44,6 +45,8 @@ mod log;
 #[cfg(feature = "node")]
 pub mod node;
 mod segments;
+#[doc(hidden)]
+pub mod sync;
 
 #[cfg(test)]
 mod tests;

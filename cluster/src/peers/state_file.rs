@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rumormill_store::sync;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
@@ -105,10 +106,10 @@ fn write(path: &Path, contents: &impl Serialize) {
         let new = path.with_extension("json.new");
         let mut file = File::create(&new)?;
         file.write_all(&serde_json::to_vec_pretty(contents)?)?;
-        file.sync_all()?;
+        sync::file(&file)?;
         fs::rename(new, path)?;
         // Otherwise a power cut could restore the previous file.
-        path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+        path.parent().map_or(Ok(()), sync::folder)
     };
     if let Err(error) = replace() {
         tracing::warn!("{}: {error}: the file was not saved", path.display());
