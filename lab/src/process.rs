@@ -10,10 +10,10 @@ mod examine;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufRead as _, BufReader, PipeReader, PipeWriter, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -133,6 +133,8 @@ struct Process {
     number: u64,
     /// `None` once its stdin is closed.
     stdin: Option<Sender<Vec<u8>>>,
+    /// The reading end of its stdin, where a diagnosis finds the input that it has not read.
+    unread: PipeReader,
     /// The offset in the log at which its output starts.
     log_from: u64,
 }
@@ -155,6 +157,8 @@ struct Processes<'a, 'b> {
 /// # Errors
 /// The program cannot be started, or a log cannot be written. Any started processes have been killed.
 pub fn run(mut bench: Bench, program: &Program, output: &mut Output<'_>) -> io::Result<(Settings, History, Trace)> {
+    // Each node takes at least three descriptors.
+    rumormill::platform::raise_open_files_limit();
     let (to_lab, from_nodes) = mpsc::sync_channel(MAX_QUEUED_LINES);
     let nodes = bench.settings().seats();
     let running = (0..nodes).map(|_| None).collect();
@@ -304,17 +308,16 @@ impl Processes<'_, '_> {
             clocks.configure(node, &mut command);
         }
         let folder = data.unwrap_or_default();
+        let (unread, stdin) = io::pipe()?;
         let mut child = command
             .args(program.args.iter().map(|arg| with_folder(arg, &folder)))
             // A separate process group keeps Ctrl-C from the nodes, and lets the lab kill their child processes.
             .process_group(0)
-            .stdin(Stdio::piped())
+            .stdin(unread.try_clone()?)
             .stdout(Stdio::piped())
             .stderr(if self.output.show_stderr { Stdio::piped() } else { Stdio::from(log.try_clone()?) })
             .spawn()?;
-        let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(io::Error::other("the process has no stdin or stdout pipe"));
-        };
+        let stdout = child.stdout.take().ok_or_else(|| io::Error::other("the process has no stdout pipe"))?;
         self.next_number += 1;
         let (number, to_lab) = (self.next_number, self.to_lab.clone());
         thread::spawn(move || read_lines(stdout, node, number, &to_lab));
@@ -324,7 +327,7 @@ impl Processes<'_, '_> {
             let id = settings.id(node);
             thread::spawn(move || show_stderr(stderr, log, &id));
         }
-        self.children[node] = Some(Process { child, number, stdin: Some(to_stdin), log_from });
+        self.children[node] = Some(Process { child, number, stdin: Some(to_stdin), unread, log_from });
         Ok(())
     }
 
@@ -400,9 +403,11 @@ impl Processes<'_, '_> {
         let (mut found, mut logs) = (Vec::new(), Vec::new());
         for ((node, pid), (before, cause, log)) in watched.into_iter().zip(before) {
             let mut silent = Silent { is_busy: is_busy(before, sample(pid)), cause, ..Silent::default() };
-            silent.drain_stdin(pid);
-            // A node that is reading exits now, and may flush buffered output.
-            self.children[node].iter_mut().for_each(|process| process.stdin = None);
+            if let Some(process) = &mut self.children[node] {
+                silent.drain_stdin(&process.unread);
+                // A node that is reading exits now, and may flush buffered output.
+                process.stdin = None;
+            }
             found.push((node, silent));
             logs.push((node, log));
         }
@@ -516,7 +521,7 @@ fn read_lines(stdout: ChildStdout, node: usize, incarnation: u64, to_lab: &SyncS
     }
 }
 
-fn write_lines(mut stdin: ChildStdin, lines: &Receiver<Vec<u8>>) {
+fn write_lines(mut stdin: PipeWriter, lines: &Receiver<Vec<u8>>) {
     while let Ok(line) = lines.recv() {
         if stdin.write_all(&line).is_err() {
             return;

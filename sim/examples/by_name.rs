@@ -31,10 +31,10 @@ fn cluster(nodes: usize) -> Cluster<Member<Heap>> {
     })
 }
 
-/// Memory of this process in MiB.
+/// Memory of this process in MiB, or NaN on a system other than Linux.
 fn memory() -> f64 {
     let status = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages: f64 = status.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or_default();
+    let pages: f64 = status.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or(f64::NAN);
     pages * 4_096.0 / f64::from(1 << 20)
 }
 

@@ -10,6 +10,8 @@ pub mod input;
 pub mod log;
 pub mod options;
 pub mod output;
+#[doc(hidden)]
+pub mod platform;
 mod process;
 pub mod report;
 pub mod standstill;

@@ -8,15 +8,15 @@
 //! There are two exceptions: input pauses briefly while the queue of staged changes is full, and at end of input the
 //! process waits until all changes are durable.
 
-use std::io;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::io::{self, PipeReader, PipeWriter};
+use std::os::fd::AsFd as _;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rumormill_core::Node;
 use rumormill_core::data_type::Application;
-use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use crate::disk::{Disk, Write};
@@ -39,7 +39,8 @@ pub fn run<S: Application>(node: Node<S>, max_line: usize, disk: Disk) -> io::Re
 where
     Node<S>: Send,
 {
-    let signal = if disk.is_on() { Some(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?) } else { None };
+    crate::platform::make_stdin_pollable()?;
+    let signal = if disk.is_on() { Some(nonblocking_pipe()?) } else { None };
     let shared =
         Shared { process: Process::new(node, max_line, disk), has_leader: false, is_exiting: false, polls_until: None };
     let threads = Threads { shared: Mutex::new(shared), change: Condvar::new(), signal };
@@ -59,6 +60,13 @@ where
     }
 }
 
+fn nonblocking_pipe() -> io::Result<(PipeReader, PipeWriter)> {
+    let (reader, writer) = io::pipe()?;
+    rustix::io::ioctl_fionbio(&reader, true)?;
+    rustix::io::ioctl_fionbio(&writer, true)?;
+    Ok((reader, writer))
+}
+
 struct Shared<S: Application> {
     process: Process<S>,
     /// Whether a thread is currently the leader.
@@ -73,8 +81,8 @@ struct Threads<S: Application> {
     shared: Mutex<Shared<S>>,
     /// Signalled when the leader role is free, a batch completes, or the process is exiting.
     change: Condvar,
-    /// An eventfd that wakes the leader to recheck its timers. `None` with a single thread.
-    signal: Option<OwnedFd>,
+    /// A pipe that wakes the leader to recheck its timers. `None` with a single thread.
+    signal: Option<(PipeReader, PipeWriter)>,
 }
 
 type Guard<'a, S> = MutexGuard<'a, Shared<S>>;
@@ -97,9 +105,9 @@ impl<S: Application> Threads<S> {
     }
 
     fn wake_leader(&self) {
-        if let Some(signal) = &self.signal {
-            // This fails only if the counter is full, in which case the descriptor is already readable.
-            let _ = rustix::io::write(signal, &1_u64.to_ne_bytes());
+        if let Some((_, writer)) = &self.signal {
+            // This fails only if the pipe is full, in which case it is already readable.
+            let _ = rustix::io::write(writer, &[0]);
         }
     }
 
@@ -209,8 +217,8 @@ impl<S: Application> Threads<S> {
     /// Waits for input or a wake-up. Returns true if stdin is readable or closed.
     fn wait_for_input(&self, max_wait: Duration) -> io::Result<bool> {
         let stdin = rustix::stdio::stdin();
-        // Without an eventfd the second slot is a placeholder and is not polled.
-        let signal = self.signal.as_ref().map_or(stdin, |signal| signal.as_fd());
+        // Without a pipe the second slot is a placeholder and is not polled.
+        let signal = self.signal.as_ref().map_or(stdin, |(reader, _)| reader.as_fd());
         let mut fds = [PollFd::from_borrowed_fd(stdin, PollFlags::IN), PollFd::from_borrowed_fd(signal, PollFlags::IN)];
         let fds = &mut fds[..1 + usize::from(self.signal.is_some())];
         let timeout = Timespec { tv_sec: max_wait.as_secs() as i64, tv_nsec: i64::from(max_wait.subsec_nanos()) };
@@ -219,8 +227,8 @@ impl<S: Application> Threads<S> {
             Err(error) => return Err(error.into()),
         }
         if fds.get(1).is_some_and(|signal| !signal.revents().is_empty()) {
-            // Reset the eventfd.
-            let _ = rustix::io::read(signal, &mut [0; 8]);
+            // Any wake-ups that remain only end the next poll early.
+            let _ = rustix::io::read(signal, &mut [0; 64]);
         }
         Ok(!fds[0].revents().is_empty())
     }

@@ -323,11 +323,8 @@ fn line(progress: &Progress, reach: Reach) -> String {
 
 /// The CPU time of this process in seconds, or `None` if the system does not report it.
 fn cpu_seconds() -> Option<f64> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The program name, in parentheses, is the only field that may contain spaces. Times are in hundredths of a second.
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    let ticks = |at: usize| fields.get(at)?.parse::<f64>().ok();
-    Some((ticks(11)? + ticks(12)?) / 100.0)
+    let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    Some(std::time::Duration::try_from(used).ok()?.as_secs_f64())
 }
 
 fn format_report(report: &Report, reach: Reach) -> String {

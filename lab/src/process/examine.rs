@@ -1,11 +1,11 @@
-//! Diagnoses a running node that does not reply. The diagnosis uses `/proc` on Linux and is less detailed elsewhere.
+//! Diagnoses a running node that does not reply.
 
-use std::fs::{self, File};
-use std::io::Read as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io::{PipeReader, Read as _};
+use std::process::Command;
 use std::time::Duration;
 
-use rustix::fs::OFlags;
+use rustix::io::{ioctl_fionbio, ioctl_fionread};
 
 use super::cause::Cause;
 
@@ -42,12 +42,13 @@ pub(super) struct Silent {
 
 impl Silent {
     /// Inspects and consumes the unread messages on a process's stdin.
-    pub(super) fn drain_stdin(&mut self, pid: u32) {
-        let flags = OFlags::NONBLOCK.bits().cast_signed();
-        let stdin = File::options().read(true).custom_flags(flags).open(format!("/proc/{pid}/fd/0"));
+    pub(super) fn drain_stdin(&mut self, stdin: &PipeReader) {
         let mut waiting = Vec::new();
-        // The read ends with `WouldBlock` once the pipe is empty.
-        let _ = stdin.map(|stdin| stdin.take(WAITING_MAX).read_to_end(&mut waiting));
+        // The process shares the non-blocking mode, so the stdin of one that is reading must stay unchanged.
+        if ioctl_fionread(stdin).is_ok_and(|bytes| bytes > 0) && ioctl_fionbio(stdin, true).is_ok() {
+            // The read ends with `WouldBlock` once the pipe is empty.
+            let _ = stdin.take(WAITING_MAX).read_to_end(&mut waiting);
+        }
         self.has_unread_input = !waiting.is_empty();
         self.reply_of = waiting.split(|byte| *byte == b'\n').find_map(|line| {
             let message: serde_json::Value = serde_json::from_slice(line).ok()?;
@@ -105,12 +106,23 @@ pub(super) struct Sample {
 
 /// Samples a process. `None` if the system does not report it.
 pub(super) fn sample(pid: u32) -> Option<Sample> {
+    if !cfg!(target_os = "linux") {
+        let ps = Command::new("ps").args(["-o", "state=", "-o", "time=", "-p", &pid.to_string()]).output().ok()?;
+        return parse_ps(&String::from_utf8_lossy(&ps.stdout));
+    }
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The program name is in parentheses and may contain spaces. After it, the state is the first field, and the times
     // are the 12th and 13th.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks = |at: usize| fields.get(at)?.parse::<f64>().ok();
     Some(Sample { used: ticks(11)? + ticks(12)?, is_running: fields.first() == Some(&"R") })
+}
+
+/// Parses a state and a CPU time, such as `R+ 1:02.50`.
+fn parse_ps(line: &str) -> Option<Sample> {
+    let (state, time) = line.trim().split_once(' ')?;
+    let seconds = time.trim().split(':').try_fold(0.0, |sum, part| Some(sum * 60.0 + part.parse::<f64>().ok()?))?;
+    Some(Sample { used: seconds * TICKS, is_running: state.starts_with('R') })
 }
 
 /// Whether a process was busy between two samples.
@@ -150,14 +162,23 @@ mod tests {
     }
 
     #[test]
+    fn the_output_of_ps_is_parsed() {
+        let parse = |line| parse_ps(line).map(|sample| (sample.used, sample.is_running));
+        assert_eq!(
+            ["R+     1:02.50\n", "S      0:00.00\n", ""].map(parse),
+            [Some((6_250.0, true)), Some((0.0, false)), None]
+        );
+    }
+
+    #[test]
     fn cpu_time_and_unread_input_are_observed() {
         use std::io::Write as _;
-        let mut child =
-            std::process::Command::new("sleep").arg("9").stdin(std::process::Stdio::piped()).spawn().unwrap();
+        let (unread, mut stdin) = std::io::pipe().unwrap();
+        let mut child = Command::new("sleep").arg("9").stdin(unread.try_clone().unwrap()).spawn().unwrap();
         let message = b"{\"src\":\"lin-kv\",\"dest\":\"n0\",\"body\":{\"type\":\"read_ok\",\"in_reply_to\":1}}\n";
-        child.stdin.as_mut().unwrap().write_all(message).unwrap();
+        stdin.write_all(message).unwrap();
         let mut silent = Silent::default();
-        silent.drain_stdin(child.id());
+        silent.drain_stdin(&unread);
         // The process may still be starting.
         let idle = (0..1_000).find_map(|_| {
             std::thread::sleep(Duration::from_millis(10));

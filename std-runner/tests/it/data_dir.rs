@@ -284,6 +284,7 @@ fn with_faults(folder: &Folder, faults: &Folder) -> Node {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn a_stalled_disk_delays_only_acknowledgements() {
     let (folder, faults) = (Folder::new("stall"), Folder::new("stall-faults"));
     let mut node = with_faults(&folder, &faults);
@@ -327,6 +328,7 @@ fn has_everything_but_the_count(node: &mut Node) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn a_failed_sync_exits_and_loses_no_acknowledged_write() {
     let (folder, faults) = (Folder::new("fail"), Folder::new("fail-faults"));
     let mut node = with_faults(&folder, &faults);
@@ -345,6 +347,7 @@ fn a_failed_sync_exits_and_loses_no_acknowledged_write() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn reads_continue_while_the_staging_queue_is_full() {
     let (folder, faults) = (Folder::new("backlog"), Folder::new("backlog-faults"));
     let mut node = with_faults(&folder, &faults);
@@ -367,6 +370,7 @@ fn reads_continue_while_the_staging_queue_is_full() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn a_slow_disk_does_not_prevent_the_final_push() {
     let (folder, faults) = (Folder::new("slow-end"), Folder::new("slow-end-faults"));
     let mut node = with_faults(&folder, &faults);

@@ -13,7 +13,6 @@ const MIB: usize = 1 << 20;
 const GROWTH_KIB: u64 = 16 * 1_024;
 
 /// `VmRSS` or `VmHWM` of a process in KiB.
-#[cfg(target_os = "linux")]
 fn memory_kib(pid: u32, row: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find(|line| line.starts_with(row)).unwrap();
@@ -21,7 +20,6 @@ fn memory_kib(pid: u32, row: &str) -> u64 {
 }
 
 /// Runs `attack`, then asserts that the next line is answered and that memory grew by at most [`GROWTH_KIB`].
-#[cfg(target_os = "linux")]
 fn survives(name: &str, node: &mut Node, attack: impl FnOnce(&mut Node)) {
     node.still_answers();
     let (rss_before, peak_before) = (memory_kib(node.pid(), "VmRSS:"), memory_kib(node.pid(), "VmHWM:"));
@@ -36,7 +34,7 @@ fn survives(name: &str, node: &mut Node, attack: impl FnOnce(&mut Node)) {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_gigabyte_on_one_line_is_skipped_in_bounded_memory() {
     for (name, start, filler) in [
         ("1 GiB of an endless string", r#"{"src":"c1","dest":"n1","body":{"type":"echo","msg_id":1,"echo":""#, b'x'),
@@ -56,7 +54,7 @@ fn a_gigabyte_on_one_line_is_skipped_in_bounded_memory() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_hundred_thousand_opening_brackets_are_survived() {
     let mut node = Node::start(1, &[]);
     let deep = "[".repeat(100_000);
@@ -84,7 +82,7 @@ fn echo_with_unknown_keys(node: &mut Node, count: usize) -> String {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_request_with_100000_unknown_keys_is_answered() {
     let mut node = Node::start(1, &[]);
     let line = echo_with_unknown_keys(&mut node, 100_000);
@@ -99,7 +97,7 @@ fn a_request_with_100000_unknown_keys_is_answered() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_million_unknown_keys_exceed_the_line_limit() {
     let mut node = Node::start(1, &[]);
     let line = echo_with_unknown_keys(&mut node, 1_000_000);
@@ -112,7 +110,7 @@ fn a_million_unknown_keys_exceed_the_line_limit() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_million_bad_lines_are_survived() {
     let mut node = Node::start(1, &[]);
     survives("1,000,000 bad lines", &mut node, |node| {
