@@ -50,11 +50,11 @@ pub fn check_name(name: &str) -> Result<(), BadIdentity> {
     bad(format!("{name:?} is not a valid node name: use 1 to {NAME_BYTES_MAX} letters, digits, -, _ and ."))
 }
 
-/// The default name of a node: the machine's host name, if the system exposes it and it is a valid node name.
+/// The default name of a node: the machine's host name, if it is a valid node name.
 #[must_use]
 pub fn host_name() -> Option<String> {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    check_name(name.trim()).is_ok().then(|| name.trim().to_owned())
+    let name = rustix::system::uname().nodename().to_str().ok()?.to_owned();
+    check_name(&name).is_ok().then_some(name)
 }
 
 /// This node's key, and the source of the other nodes' public keys.

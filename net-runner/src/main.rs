@@ -48,8 +48,8 @@ fn node(args: &[OsString]) -> ExitCode {
     // refuses, the node merely uses more memory.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    #[cfg(target_os = "linux")]
-    raise_open_files_limit();
+    // The Redis server warns if the limit remains too low.
+    rumormill::platform::raise_open_files_limit();
     let options = ServiceOptions::read(args);
     let runtime = options.runtime().map_err(|error| Failure::Runtime(error.to_string()));
     exit_code(runtime.and_then(|runtime| {
@@ -60,15 +60,6 @@ fn node(args: &[OsString]) -> ExitCode {
         runtime.shutdown_timeout(std::time::Duration::from_millis(500));
         result
     }))
-}
-
-/// Container engines and shells start processes with a soft limit of 1,024 files, and a Pod has no setting for it.
-#[cfg(target_os = "linux")]
-fn raise_open_files_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let limit = getrlimit(Resource::Nofile);
-    // The Redis server warns if the limit remains too low.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
 /// Prints a shell's completion script.

@@ -44,10 +44,8 @@ pub(crate) fn connections_max() -> usize {
 
 /// The file descriptor limit of this process.
 pub(crate) fn open_files_max() -> usize {
-    let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
-    let files =
-        limits.lines().find_map(|line| line.strip_prefix("Max open files")?.split_whitespace().next()?.parse().ok());
-    files.unwrap_or(1_024)
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    limit.current.and_then(|files| files.try_into().ok()).unwrap_or(usize::MAX)
 }
 
 /// Serves clients until `stops` becomes true, and then finishes the requests in flight.

@@ -71,6 +71,7 @@ fn with_little_memory(node: &Node, folder: &Folder, script: &str) -> String {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs a limit of data memory")]
 fn a_backup_may_exceed_the_memory_of_ctl() {
     // Pages end at a size that follows the budget.
     let (node, folder) = (Node::start("n1", &["--max-memory", "128MiB"]), Folder::new("large-backup"));
@@ -87,6 +88,7 @@ fn a_backup_may_exceed_the_memory_of_ctl() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs a limit of data memory")]
 fn a_counter_that_a_file_repeats_much_later_counts_once() {
     let (node, folder) = (Node::start("n1", &[]), Folder::new("counter-groups"));
     let counter = "{\"counter\":\"a\",\"value\":7}\n";

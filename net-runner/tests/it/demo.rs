@@ -9,6 +9,10 @@ use crate::support::{Folder, binary, until};
 /// The number of processes with this directory in their command line.
 fn processes(folder: &Folder) -> usize {
     let folder = folder.0.to_str().unwrap();
+    if !cfg!(target_os = "linux") {
+        let all = Command::new("ps").args(["-A", "-ww", "-o", "command="]).output().unwrap();
+        return String::from_utf8_lossy(&all.stdout).lines().filter(|line| line.contains(folder)).count();
+    }
     let all = fs::read_dir("/proc").unwrap().flatten();
     all.filter(|process| {
         fs::read(process.path().join("cmdline")).is_ok_and(|line| String::from_utf8_lossy(&line).contains(folder))

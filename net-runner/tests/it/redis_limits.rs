@@ -73,6 +73,7 @@ fn eviction_deletes_the_keys_nearest_their_deadlines() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs prlimit")]
 fn replies_that_depend_on_a_failed_disk_write_become_errors() {
     let folder = Folder::new("redis-full-disk");
     let node = Node::with_redis("n1", &["--data-dir", &folder.at("data")]);

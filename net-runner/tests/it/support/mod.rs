@@ -163,6 +163,10 @@ impl Node {
 
     /// Resident memory in bytes.
     pub(crate) fn memory(&self) -> u64 {
+        if !cfg!(target_os = "linux") {
+            let ps = Command::new("ps").args(["-o", "rss=", "-p", &self.process.id().to_string()]).output().unwrap();
+            return String::from_utf8_lossy(&ps.stdout).trim().parse::<u64>().unwrap() * 1_024;
+        }
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.id())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1_024
