@@ -12,13 +12,15 @@ concurrency:
   group: gate-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
+env:
+  # The minimum supported version. A newer clippy may add warnings, which the gate rejects.
+  RUSTUP_TOOLCHAIN: 1.95.0
+  CARGO_INCREMENTAL: 0
+
 jobs:
   gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
-    env:
-      # The minimum supported version. A newer clippy may add warnings, which the gate rejects.
-      RUSTUP_TOOLCHAIN: 1.95.0
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
         with:
@@ -27,5 +29,34 @@ jobs:
           persist-credentials: false
       - name: Install Rust
         run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cargo/registry
+            firmware/target
+            target/debug
+            target/platforms
+            target/released
+          key: gate-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.*', '*/Cargo.*', 'testing/checks/released/*/commit') }}
       - name: Run the gate
         run: .ci/run
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Install Rust
+        run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cargo/registry
+            target/debug
+          key: macos-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.*', '*/Cargo.*') }}
+      - name: Run the demo
+        run: cargo run --locked --bin rumormill-net -- demo
+      - name: Run the tests
+        run: cargo test --locked --no-fail-fast

@@ -9,13 +9,15 @@ marks its blocks. Each level includes the previous one:
     build      really installs and builds; also needs qemu-system-arm, cargo-fuzz and a nightly toolchain
 
 At the level `gate`, the pages run in parallel if each can have a network namespace. Otherwise they run one at a time,
-and the ports that they name must be free.
+and the ports that they name must be free, except 6379: a free port replaces it, because a Redis often runs there.
 """
 
 import argparse
 import contextlib
 import os
+import re
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -37,6 +39,13 @@ def has_private_network() -> bool:
         return subprocess.run([*PRIVATE_NETWORK, "true"], capture_output=True).returncode == 0
     except FileNotFoundError:
         return False
+
+
+def avoid_redis_port(commands: str) -> str:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    # A later -p overrides this one.
+    return f'redis-cli() {{ command redis-cli -p {port} "$@"; }}\n' + re.sub(r"\b6379\b", str(port), commands)
 
 
 def make_clone(folder: Path) -> Path:
@@ -112,6 +121,8 @@ def main() -> int:
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwinds, which kills the pages' processes.
     prefix = PRIVATE_NETWORK if options.level == "gate" and has_private_network() else []
+    if options.level == "gate" and not prefix:
+        scripts = {page: avoid_redis_port(commands) for page, commands in scripts.items()}
     results: list[bool] = []
     for batch in [pages] if prefix else [[page] for page in pages]:
         deadline = time.monotonic() + PAGE_TIMEOUT_S[options.level]
