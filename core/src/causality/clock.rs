@@ -10,6 +10,8 @@
 const MAX_PLAUSIBLE_SKEW_US: u64 = 100 * 365 * 86_400 * 1_000_000;
 /// If the wall clock jumps back by more than this, its earlier time is assumed wrong and timestamps jump back too.
 const RESET_THRESHOLD_US: u64 = 60_000_000;
+/// The timestamps that a raised clock can issue before it has to be raised again.
+const RAISED_SLACK_US: u64 = 1_000_000;
 
 /// A timestamp is further ahead of the local wall clock than the limit allows. The clock did not advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +53,19 @@ impl HybridClock {
     /// Resumes from a timestamp that this node issued or saw earlier. All later timestamps are larger.
     pub fn restore(&mut self, last_us: u64) {
         self.last_us = self.last_us.max(last_us.min(Self::STAMP_MAX_US - 1));
+    }
+
+    /// See [`Member::raise_clock`](crate::Member::raise_clock). `max_ahead_us` is the configured limit.
+    pub(crate) fn raise(&mut self, floor_us: Option<u64>, max_ahead_us: u64) -> u64 {
+        self.max_ahead_us = max_ahead_us;
+        if let Some(floor_us) = floor_us.filter(|floor_us| self.wall_us < Some(*floor_us)) {
+            self.restore(floor_us);
+            // A wider limit keeps the lead from counting as a wall clock that was corrected.
+            let lead_us = self.last_us.saturating_sub(self.wall_us.unwrap_or(0));
+            self.max_ahead_us = max_ahead_us.max(lead_us + RAISED_SLACK_US);
+        }
+        self.reset_if_corrected();
+        self.read()
     }
 
     /// Issues a timestamp in microseconds. Returns `None` if it would reach [`HybridClock::STAMP_MAX_US`].

@@ -1,7 +1,7 @@
 //! Support for writes that wait until they are replicated to other members.
 
 use super::{Gossip, Reasons, Want};
-use crate::causality::Rows;
+use crate::causality::{RowId, Rows};
 use crate::id::NodeIndex;
 use crate::replicated::Lane;
 use crate::storage::Storage;
@@ -43,6 +43,12 @@ impl<S: Storage> Gossip<S> {
     /// How many of this node's `own` changes a peer is known to have. `sum` is this node's short digest.
     pub(crate) fn acknowledged_by(&self, peer: NodeIndex, sum: u64, own: u64) -> u64 {
         if self.is_for_digest(sum) && self.agreement().contains(peer) { own } else { self.shared.peers.own_acked(peer) }
+    }
+
+    /// The highest frontier of `row` that a peer has reported. O(peers).
+    pub(crate) fn highest_reported(&self, row: RowId) -> u64 {
+        let reported = |peer| self.shared.peers.vector(peer)?.get(row.at()).copied();
+        self.shared.peers_by_rank().filter_map(reported).max().unwrap_or(0)
     }
 
     /// Records that the transport is still transmitting entries to `peer`. Does nothing if `peer` is not a member.

@@ -62,6 +62,7 @@ impl<S: Storage> Journal<S> {
             // The slots of these keys may have been reused, so recovery must free them first.
             writer.purged(&self.purged);
         }
+        let has_new_entries = self.write_new_entries(&mut writer, replica);
         let max_bytes = writer.written() + self.batch_bytes;
         let complete = self.write_state(&mut writer, replica, max_bytes);
         let is_checked = self.unchecked_until.is_none_or(|until| until <= now);
@@ -87,10 +88,30 @@ impl<S: Storage> Journal<S> {
                 (self.progress.first, self.progress.checkpoint_bytes) = (self.progress.checkpoint, self.progress.bytes);
             }
         }
+        if let Some(demand) = self.demand.as_deref_mut().filter(|_| complete || has_new_entries) {
+            demand.written = self.next;
+            demand.logged.take_if(|_| complete);
+        }
         let batch = Batch { number: self.next, forget_before: self.progress.first };
         self.next += 1;
         self.in_flight = Some(InFlight { batch, session, completes_save, nodes, before });
         Ok(batch)
+    }
+
+    /// During a checkpoint, writes the entries that the older batches are missing too, if the driver saves on demand.
+    /// Returns true if none remain.
+    fn write_new_entries<W: Sink>(&mut self, writer: &mut Writer<'_, W>, replica: &Replica<S>) -> bool
+    where
+        S: Product,
+    {
+        let Some(logged) = self.demand.as_deref_mut().and_then(|demand| demand.logged.take()) else { return false };
+        let checkpointed = core::mem::replace(&mut self.saved, logged);
+        let is_complete = self.write_state(writer, replica, writer.written() + self.batch_bytes);
+        let logged = core::mem::replace(&mut self.saved, checkpointed);
+        if let Some(demand) = self.demand.as_deref_mut() {
+            demand.logged = Some(logged);
+        }
+        is_complete
     }
 
     /// Writes unsaved entries row by row until the batch reaches `max_bytes`. Returns true if none remain.

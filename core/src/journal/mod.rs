@@ -12,6 +12,7 @@
 //! This module does no I/O and is independent of clients and peers.
 
 mod batch;
+mod demand;
 pub(crate) mod holes;
 mod places;
 mod record;
@@ -123,6 +124,8 @@ pub struct Journal<S: Storage> {
     /// part of the batch in flight.
     purged: S::StagedBytes,
     purged_in_flight: usize,
+    /// Present once the driver has called [`Journal::save_now`].
+    demand: Option<S::Chosen<demand::Demand<S>>>,
 }
 
 names_itself!(impl[S: Storage] Journal<S>, "Journal");
@@ -157,6 +160,7 @@ impl<S: Storage> Journal<S> {
             purged_in_flight: 0,
             wants_checkpoint: false,
             wants_restart: false,
+            demand: None,
         }
     }
 
@@ -295,6 +299,9 @@ impl<S: Storage> Journal<S> {
                 *saved = (*saved).min(from);
             }
         }
+        if let Some(logged) = self.demand.as_deref_mut().and_then(|it| it.logged.as_mut()?.get_mut(row.at())) {
+            *logged = (*logged).min(from);
+        }
         self.progress.save_at.get_or_insert(now.plus_ms(WRITE_DELAY_MS));
     }
 
@@ -329,6 +336,9 @@ impl<S: Storage> Journal<S> {
             return false;
         };
         (self.session, self.begun, self.retry_at, self.nodes) = (session, true, None, nodes);
+        if let Some(demand) = self.demand.as_deref_mut() {
+            demand.durable = demand.written;
+        }
         let (taken, len) = (core::mem::take(&mut self.purged_in_flight), self.purged.len());
         self.purged.copy_within(taken..len, 0);
         self.purged.truncate(len - taken);
@@ -371,7 +381,9 @@ impl<S: Storage> Journal<S> {
     /// Starts a checkpoint that was deferred while a batch was in flight.
     fn begin_deferred_checkpoint(&mut self) {
         let is_wanted = core::mem::take(&mut self.wants_checkpoint) && !self.progress.checkpointing;
-        if core::mem::take(&mut self.wants_restart) || is_wanted {
+        if core::mem::take(&mut self.wants_restart) {
+            self.restart();
+        } else if is_wanted {
             self.begin_checkpoint();
         }
     }
@@ -379,6 +391,7 @@ impl<S: Storage> Journal<S> {
     /// Rolls back an unwritten batch. Its contents go into the next batch, and a checkpoint resumes where it was.
     #[cold]
     fn undo(&mut self, before: Progress) {
+        self.reset_demand();
         self.saved.clear();
         self.saved.extend_all(&self.saved_before);
         let save_at = before.save_at.or(self.progress.save_at);
@@ -402,12 +415,18 @@ impl<S: Storage> Journal<S> {
             self.wants_restart = true;
         } else {
             self.begin_checkpoint();
+            self.reset_demand();
         }
     }
 
     /// Treats the log as empty from here on, so that the whole state is rewritten.
     #[cold]
     fn begin_checkpoint(&mut self) {
+        if let Some(demand) = self.demand.as_deref_mut().filter(|_| !self.progress.checkpointing) {
+            let mut logged = S::PerRow::with_limit(self.saved.limit());
+            logged.extend_all(&self.saved);
+            demand.logged = Some(logged);
+        }
         (self.progress.checkpointing, self.progress.checkpoint, self.progress.bytes, self.progress.sealed) =
             (true, self.next, 0, 0);
         self.saved.clear();

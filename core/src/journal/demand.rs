@@ -1,0 +1,44 @@
+//! Saves the peers' changes on demand, for a driver that tells their author when they are durable.
+
+use super::Journal;
+use crate::storage::{Part as _, Storage};
+use crate::time::Instant;
+
+/// A batch is *complete* if the log has the whole state once that batch is durable.
+#[derive(Clone)]
+pub(super) struct Demand<S: Storage> {
+    /// The number of the latest complete batch, and of the latest one that is durable.
+    pub(super) written: u64,
+    pub(super) durable: u64,
+    /// During a checkpoint: for each row, the dot up to which the whole log has the state. Each batch starts with the
+    /// entries beyond it, which would otherwise wait for the end of the checkpoint.
+    pub(super) logged: Option<S::PerRow<u64>>,
+}
+
+impl<S: Storage> Journal<S> {
+    /// See [`Member::save_now`](crate::Member::save_now).
+    pub(crate) fn save_now(&mut self, now: Instant) -> u64 {
+        if self.demand.is_none() {
+            self.demand = S::Chosen::new(Demand { written: 0, durable: 0, logged: None });
+        }
+        match self.demand.as_deref() {
+            _ if self.is_saved() => 0,
+            Some(demand) if self.progress.save_at.is_none() && demand.written > demand.durable => demand.written,
+            _ => {
+                self.expedite(now);
+                self.next
+            }
+        }
+    }
+
+    pub(crate) fn has_saved(&self, ticket: u64) -> bool {
+        self.is_saved() || ticket <= self.demand.as_deref().map_or(0, |demand| demand.durable)
+    }
+
+    /// Until the next checkpoint, only the last batch of the current one is complete.
+    pub(super) fn reset_demand(&mut self) {
+        if let Some(demand) = self.demand.as_deref_mut() {
+            (demand.written, demand.logged) = (demand.durable, None);
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! What a driver needs to confirm another member's writes, and to succeed that member as the only writer.
+
+use super::Member;
+use crate::causality::RowId;
+use crate::service::Application;
+use crate::time::Now;
+
+#[doc(hidden)]
+impl<S: Application> Member<S> {
+    /// Makes the peers' changes due for the disk now. Returns a ticket for [`Member::is_saved`].
+    pub fn save_now(&mut self, now: Now) -> u64 {
+        self.engine.journal.as_deref_mut().map_or(0, |journal| journal.save_now(now.at))
+    }
+
+    /// Whether everything is durable that was visible when [`Member::save_now`] returned this ticket.
+    #[must_use]
+    pub fn is_saved(&self, ticket: u64) -> bool {
+        self.engine.journal.as_deref().is_none_or(|journal| journal.has_saved(ticket))
+    }
+
+    /// The highest frontier of a row that a peer has reported. O(members).
+    #[must_use]
+    pub fn highest_reported(&self, row: RowId) -> u64 {
+        self.engine.gossip.highest_reported(row)
+    }
+
+    /// Keeps timestamps above `floor_us`, however far that is ahead of the wall clock, until a call with `None`.
+    /// Returns the clock's time.
+    pub fn raise_clock(&mut self, now: Now, floor_us: Option<u64>) -> u64 {
+        self.engine.begin_input(now);
+        let max_ahead_us = self.config().max_clock_ahead_ms.saturating_mul(1_000);
+        self.engine.replica.causality.clock.raise(floor_us, max_ahead_us)
+    }
+}
