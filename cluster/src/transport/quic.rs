@@ -15,8 +15,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
-    ClientConfig, Connecting, ConnectionError, Endpoint, EndpointConfig, Incoming, RecvStream, ServerConfig,
-    TokioRuntime, TransportConfig, TransportErrorCode, VarInt,
+    ClientConfig, Connecting, ConnectionError, ConnectionId, Endpoint, EndpointConfig, Incoming, RecvStream,
+    ServerConfig, TokioRuntime, TransportConfig, TransportErrorCode, VarInt,
 };
 use rumormill_core::storage::HUGE_ENTRY_BYTES;
 use rustls::pki_types::CertificateDer;
@@ -54,6 +54,11 @@ const ACCEPTED_MAX: usize = 32;
 const STREAMS_MAX: u32 = 8;
 /// Open streams per tunnel. It exceeds the limit of Redis clients, because closed streams are credited in batches.
 const TUNNEL_STREAMS_MAX: u32 = 12_000;
+/// Starts the first connection id of a tunnel. The listener has to choose its stream window before the handshake, when
+/// it knows nothing else of the dialer.
+const TUNNEL_MARK: [u8; 4] = *b"tunl";
+/// The unacknowledged bytes of all streams of a tunnel.
+const TUNNEL_SEND_BYTES: u64 = 8 << 20;
 /// A stream is abandoned when none of its bytes arrive for this long. On a slow link, the whole stream can take longer.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30);
 /// The datagram buffer per connection.
@@ -83,6 +88,8 @@ struct Common {
     message_bytes: usize,
     /// The number of key rotations.
     keys: Arc<AtomicU64>,
+    /// For incoming tunnels, with the current key.
+    tunnel_server: Arc<RwLock<Arc<ServerConfig>>>,
 }
 
 impl Quic {
@@ -94,7 +101,7 @@ impl Quic {
         counts: Arc<Counts>,
     ) -> io::Result<Self> {
         let tls = Tls::new(secret, PROTOCOL).map_err(io::Error::other)?;
-        let server = server(&tls, message_bytes)?;
+        let (server, tunnel_server) = servers(&tls, message_bytes)?;
         let endpoint = |address: &SocketAddr| {
             let socket = socket(*address)?;
             let at = socket.local_addr()?;
@@ -107,7 +114,8 @@ impl Quic {
         let has_ipv6 = || Socket::new(Domain::IPV6, Type::DGRAM, None).is_ok();
         let usable = listen.iter().filter(|at| !is_optional(at) || has_ipv6());
         let endpoints = usable.map(endpoint).collect::<io::Result<Vec<_>>>()?;
-        let common = Common { counts, message_bytes, keys: Arc::default() };
+        let common =
+            Common { counts, message_bytes, keys: Arc::default(), tunnel_server: Arc::new(tunnel_server.into()) };
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
         let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
         for (_, endpoint) in &endpoints {
@@ -147,13 +155,15 @@ impl Quic {
     }
 }
 
-/// The server configuration.
-fn server(tls: &Tls, message_bytes: usize) -> io::Result<ServerConfig> {
+/// The server configurations for gossip and for tunnels.
+fn servers(tls: &Tls, message_bytes: usize) -> io::Result<(ServerConfig, Arc<ServerConfig>)> {
     let crypto = QuicServerConfig::try_from(tls.server().map_err(io::Error::other)?).map_err(io::Error::other)?;
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
     // Only the dialer sends keep-alives.
     server.transport_config(Arc::new(settings(message_bytes, None)));
-    Ok(server)
+    let mut tunnel = server.clone();
+    tunnel.transport_config(Arc::new(tunnel_settings(message_bytes, None)));
+    Ok((server, Arc::new(tunnel)))
 }
 
 /// The peer's verified public key.
@@ -194,6 +204,13 @@ fn settings(message_bytes: usize, keep_alive: Option<Duration>) -> TransportConf
     settings
 }
 
+/// The connection's receive window stays small until the peer is authenticated.
+fn tunnel_settings(message_bytes: usize, keep_alive: Option<Duration>) -> TransportConfig {
+    let mut settings = settings(message_bytes, keep_alive);
+    settings.send_fairness(true).send_window(TUNNEL_SEND_BYTES).stream_receive_window(STREAM_WINDOW_BYTES.into());
+    settings
+}
+
 /// Performs incoming handshakes, and queues the successful ones.
 async fn accept_all(
     endpoint: Endpoint,
@@ -230,7 +247,9 @@ async fn accept_all(
 
 async fn accept_one(incoming: Incoming, common: &Common) -> Result<QuicConnection, Disconnect> {
     let key_generation = common.keys.load(Relaxed);
-    let connection = handshake(incoming.accept()?).await?;
+    let tunnel = Arc::clone(&common.tunnel_server.read().unwrap_or_else(PoisonError::into_inner));
+    let is_tunnel = incoming.orig_dst_cid().starts_with(&TUNNEL_MARK);
+    let connection = handshake(if is_tunnel { incoming.accept_with(tunnel) } else { incoming.accept() }?).await?;
     QuicConnection::new(connection, key_generation, common)
 }
 
@@ -278,18 +297,18 @@ impl Transport for Quic {
 
     async fn dial_tunnel(&self, key: Key, address: SocketAddr) -> Result<QuicConnection, Disconnect> {
         let (key_generation, mut client) = (self.common.keys.load(Relaxed), self.client(Some(&[key]))?);
-        let mut settings = settings(self.common.message_bytes, Some(KEEP_ALIVE));
-        settings
-            .send_fairness(true)
-            .receive_window(TUNNEL_WINDOW_BYTES.into())
-            .stream_receive_window(STREAM_WINDOW_BYTES.into());
+        let (mut settings, mut random) = (tunnel_settings(self.common.message_bytes, Some(KEEP_ALIVE)), [0; 16]);
+        settings.receive_window(TUNNEL_WINDOW_BYTES.into());
+        getrandom::fill(&mut random).map_err(|error| Disconnect::Failed(error.to_string()))?;
+        client.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&[&TUNNEL_MARK[..], &random].concat())));
         client.transport_config(Arc::new(settings));
         QuicConnection::new(self.reach(client, address).await?, key_generation, &self.common)
     }
 
     fn set_key(&self, secret: &Key) -> io::Result<()> {
         let tls = Tls::new(secret, PROTOCOL).map_err(io::Error::other)?;
-        let server = server(&tls, self.common.message_bytes)?;
+        let (server, tunnel_server) = servers(&tls, self.common.message_bytes)?;
+        *self.common.tunnel_server.write().unwrap_or_else(PoisonError::into_inner) = tunnel_server;
         self.endpoints.iter().for_each(|(_, endpoint)| endpoint.set_server_config(Some(server.clone())));
         *self.tls.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(tls);
         self.common.keys.fetch_add(1, Relaxed);
@@ -541,7 +560,8 @@ mod tests {
         let mut streams = Vec::new();
         for _ in 0..8 {
             let mut opened = tunnel.open_stream().await.unwrap();
-            opened.write_u8(1).await.unwrap();
+            opened.write_all(&vec![1; window]).await.unwrap();
+            assert!(timeout(Duration::from_millis(20), opened.write_u8(1)).await.is_err());
             let mut accepted = tunnel_end.accept_stream().await.unwrap();
             accepted.write_all(&vec![7; window]).await.unwrap();
             assert!(timeout(Duration::from_millis(20), accepted.write_u8(7)).await.is_err());
