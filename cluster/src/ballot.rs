@@ -1,5 +1,6 @@
 //! What members tell each other in the election of the Redis primary. The serialized names are part of the wire format.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ pub enum PrimaryMode {
     /// The node executes its own clients' commands. It still votes, but never becomes the primary.
     #[default]
     Off,
-    /// A primary needs a majority of the members.
+    /// A primary answers a write once a majority of the voters stores it.
     Majority,
     /// Each side of a partition gets a primary.
     Any,
@@ -30,7 +31,7 @@ pub enum Level {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Claim {
     pub level: Level,
-    /// When the claim was made, in microseconds since 1970.
+    /// The term. Unless writes are confirmed, it is at least the time of the claim, in microseconds since 1970.
     pub since: u64,
     pub name: Arc<str>,
 }
@@ -54,10 +55,66 @@ pub struct Endpoint {
     pub host: Option<Arc<str>>,
     pub port: u16,
     pub sentinel_port: Option<u16>,
+    /// The host of the Sentinel port, if it differs from `host`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sentinel_host: Option<Arc<str>>,
 }
 
 /// A version vector: the hash and the frontier of each row.
 pub type Frontiers = Vec<(u64, u64)>;
+
+/// The names of voters, each with the id of its storage. No storage has the id 0.
+pub type VoterSet = BTreeMap<Arc<str>, u64>;
+
+/// Whose answers count. The sets differ during a change, and are empty before founding. The greater value is newer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Voters {
+    /// The term in which the voters were issued, and their version in that term.
+    pub rank: (u64, u64),
+    pub old: VoterSet,
+    pub new: VoterSet,
+}
+
+impl Voters {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.new.keys().chain(self.old.keys().filter(|name| !self.new.contains_key(*name)))
+    }
+
+    pub(crate) fn includes(&self, name: &str, storage: u64) -> bool {
+        [&self.old, &self.new].iter().all(|set| set.get(name) == Some(&storage))
+    }
+
+    /// These voters, or before founding, voters whose only quorum is all members.
+    pub(crate) fn or_founders(self: &Arc<Self>, members: &BTreeSet<Arc<str>>) -> Arc<Self> {
+        let all = || members.iter().map(|name| (Arc::clone(name), 0)).collect();
+        if self.new.is_empty() { Arc::new(Self { rank: self.rank, old: all(), new: all() }) } else { Arc::clone(self) }
+    }
+
+    /// The highest value that a quorum of each set has reached, or 0. A quorum is a majority that has kept its storage,
+    /// or all names. `answer` returns a member's storage, unless that is presumed unchanged, and its value.
+    pub(crate) fn reached(&self, answer: impl Fn(&str) -> Option<(Option<u64>, u64)>) -> u64 {
+        let reached = |set: &VoterSet| {
+            let by_all = set.keys().map(|name| answer(name).map_or(0, |(_, value)| value)).min();
+            let kept = |name: &str, id: u64| answer(name).filter(|(storage, _)| id > 0 && storage.unwrap_or(id) == id);
+            let mut values: Vec<_> = set.iter().filter_map(|(name, id)| Some(kept(name, *id)?.1)).collect();
+            values.sort_unstable();
+            values.into_iter().nth_back(set.len() / 2).max(by_all).unwrap_or(0)
+        };
+        reached(&self.old).min(reached(&self.new))
+    }
+}
+
+/// What a member knows of terms and voters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Standing {
+    pub storage: u64,
+    pub term: u64,
+    pub voters: Arc<Voters>,
+    /// The member may be missing entries that it cannot fetch quickly, so another one should claim.
+    #[serde(rename = "incomplete")]
+    pub is_incomplete: bool,
+}
 
 /// A member's part in the election.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,9 +141,18 @@ pub struct Ballot {
     pub has_received: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<Endpoint>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standing: Option<Standing>,
+    /// As the primary, the node would confirm nothing: its mode is `any`, or a member may run version 0.1.3.
+    #[serde(rename = "unconfirmed", skip_serializing_if = "std::ops::Not::not")]
+    pub is_unconfirmed: bool,
 }
 
 impl Ballot {
+    pub(crate) fn storage(&self) -> Option<u64> {
+        self.standing.as_ref().map(|standing| standing.storage)
+    }
+
     /// The claim of the member `name`, if this is its ballot and it makes one.
     pub(crate) fn claim_of(&self, name: &str) -> Option<&Claim> {
         self.follows.as_ref().filter(|claim| *claim.name == *name)
@@ -99,5 +165,21 @@ impl Ballot {
     /// What a `Hello` carries instead of this ballot.
     pub(crate) fn placeholder(&self) -> Self {
         Self { is_omitted: *self != Self::default(), ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quorum_of_each_set_is_a_majority_with_its_storage_or_all_names() {
+        let set = |names: &str| names.chars().map(|name| (name.to_string().into(), 1)).collect();
+        let voters = Voters { rank: (1, 1), old: set("abc"), new: set("cde") };
+        for (kept, wiped, reached) in [("bcd", "", 1), ("abc", "", 0), ("cde", "", 0), ("cd", "b", 0), ("cd", "ab", 1)]
+        {
+            let storage = |name: &str| kept.contains(name).then_some(1).or(wiped.contains(name).then_some(2));
+            assert_eq!(voters.reached(|name| Some((Some(storage(name)?), 1))), reached, "{kept}, {wiped}");
+        }
     }
 }

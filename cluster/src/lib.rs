@@ -186,6 +186,9 @@ mod status;
 #[cfg_attr(not(feature = "http"), allow(dead_code, unused_imports, reason = "only HTTP uses lists and the changelog"))]
 mod keyspace;
 
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis clients wait for confirmations"))]
+mod quorum;
+
 mod replica;
 
 mod peers;

@@ -33,6 +33,8 @@ pub(crate) enum Topic {
     Publish = 1,
     /// Keys that clients have used, for LRU eviction.
     Touch = 2,
+    /// Votes and confirmations for the Redis primary.
+    Quorum = 3,
 }
 
 /// A change of the sender, by epoch and sequence number.

@@ -88,6 +88,9 @@ pub struct NodeMetadata {
     /// The node's part in the election of the Redis primary. Released versions omit it, and do not vote.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ballot: Option<Arc<Ballot>>,
+    /// The node answers the requests of a term (`quorum`). Version 0.1.3 and earlier do not.
+    #[serde(default, rename = "terms", skip_serializing_if = "is_default")]
+    pub confirms_writes: bool,
     /// The node understands peer messages (`messages.rs`). Version 0.1.2 and earlier would count them as foreign.
     #[serde(default, rename = "messages", skip_serializing_if = "is_default")]
     pub accepts_messages: bool,
@@ -280,6 +283,7 @@ mod tests {
             supplies: (0..SUPPLIED_MAX).map(|at| format!("{at:064}").into()).collect(),
             accepts_messages: true,
             ready: false,
+            confirms_writes: true,
             ballot: Some(Ballot { is_eligible: true, ..Ballot::default() }.placeholder().into()),
         };
         let (addresses, missing) = (vec![address; ADDRESSES_MAX], vec![u32::MAX; MISSING_MAX]);

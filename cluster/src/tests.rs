@@ -4,7 +4,10 @@
 
 mod capacity;
 mod discovery;
+#[cfg(feature = "redis")]
 mod election;
+#[cfg(feature = "redis")]
+mod failover;
 mod joining;
 mod large_entries;
 mod load;
@@ -15,6 +18,8 @@ mod messages;
 #[cfg(feature = "redis-scripts")]
 mod redis;
 mod suspend;
+#[cfg(feature = "redis")]
+mod world;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

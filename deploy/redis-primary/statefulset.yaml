@@ -6,8 +6,8 @@ spec:
   template:
     spec:
       containers:
-        # The readiness probe stays at /ready. With /ready?redis, the first Pod would wait for a majority, and the others
-        # for the first Pod.
+        # The readiness probe stays at /ready, which waits until a new Pod is a voter. With /ready?redis, the first Pod
+        # of a restarted cluster would wait for a majority, and the others for the first Pod.
         - name: rumormill
           env:
             - name: RUMORMILL_REDIS_PRIMARY

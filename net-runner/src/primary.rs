@@ -1,6 +1,6 @@
 //! The options of the Redis primary mode and of the Sentinel port.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
@@ -24,7 +24,8 @@ pub(crate) struct PrimaryOptions {
     redis_sentinel: RedisAddress,
 
     /// The host, and optionally the Redis port, that Sentinel clients are given for this node. The default is the first
-    /// address of --redis or, if that is a wildcard, the node's peer address
+    /// address of --redis or, if that is a wildcard, the node's peer address. A second address, after a comma, does the
+    /// same for the Sentinel port
     #[arg(long, env = "RUMORMILL_REDIS_ADVERTISE", value_name = "HOST[:PORT]")]
     redis_advertise: Option<String>,
 }
@@ -33,7 +34,7 @@ pub(crate) struct PrimaryOptions {
 enum Mode {
     /// Each node executes its own clients' commands
     Off,
-    /// A primary needs a majority of the members
+    /// A write is answered once a majority of the members stores it
     Majority,
     /// Each side of a partition gets a primary. For caches and two nodes, not for locks
     Any,
@@ -51,6 +52,18 @@ fn host_and_port(text: &str, default_port: u16) -> Result<(Arc<str>, u16), Strin
     let address = with_port(text.trim(), default_port)?;
     let (host, port) = address.rsplit_once(':').unwrap_or((&address, ""));
     Ok((host.trim_matches(['[', ']']).into(), port.parse().unwrap_or(default_port)))
+}
+
+/// The addresses to announce for the bound ones.
+fn endpoint(redis: SocketAddr, sentinel: Option<SocketAddr>, advertised: Option<&str>) -> Result<Endpoint, String> {
+    let mut advertised = advertised.into_iter().flat_map(|text| text.splitn(2, ','));
+    let mut announce = |at: SocketAddr, has_own_host: bool| match advertised.next() {
+        Some(text) => host_and_port(text, at.port()).map(|(host, port)| (Some(host), port)),
+        None => Ok(((has_own_host && !at.ip().is_unspecified()).then(|| at.ip().to_string().into()), at.port())),
+    };
+    let (host, port) = announce(redis, true)?;
+    let (sentinel_host, sentinel_port) = sentinel.map(|at| announce(at, at.ip() != redis.ip())).transpose()?.unzip();
+    Ok(Endpoint { host, port, sentinel_port, sentinel_host: sentinel_host.flatten() })
 }
 
 impl PrimaryOptions {
@@ -84,24 +97,23 @@ impl PrimaryOptions {
         Err(Failure::Options(problem))
     }
 
-    /// Adds the Sentinel port to the sockets of `--redis`. Returns what the other members report about this node.
-    pub(crate) async fn bind(&self, sockets: &mut Sockets, has_tls: bool) -> Result<Option<Endpoint>, Failure> {
+    /// Adds the Sentinel port to the sockets of `--redis`. Returns what the other members report about this node,
+    /// and the local Sentinel port.
+    pub(crate) async fn bind(
+        &self,
+        sockets: &mut Sockets,
+        has_tls: bool,
+    ) -> Result<(Option<Endpoint>, Option<u16>), Failure> {
         let Some(redis) = first_tcp_address(sockets).filter(|_| self.redis_primary != Mode::Off) else {
-            return Ok(None);
+            return Ok((None, None));
         };
-        let specific = Some(redis.ip()).filter(|ip: &IpAddr| !ip.is_unspecified());
-        let mut endpoint =
-            Endpoint { host: specific.map(|ip| ip.to_string().into()), port: redis.port(), sentinel_port: None };
-        if let Some(text) = &self.redis_advertise {
-            let advertised = host_and_port(text, redis.port());
-            let (host, port) = advertised.map_err(|why| Failure::Options(format!("--redis-advertise {why}")))?;
-            (endpoint.host, endpoint.port) = (Some(host), port);
-        }
         let sentinel = Sockets::bind("--redis-sentinel", std::slice::from_ref(&self.redis_sentinel), has_tls).await?;
-        endpoint.sentinel_port = first_tcp_address(&sentinel).map(|address| address.port());
+        let address = first_tcp_address(&sentinel);
+        let endpoint = endpoint(redis, address, self.redis_advertise.as_deref());
+        let endpoint = endpoint.map_err(|why| Failure::Options(format!("--redis-advertise {why}")))?;
         sockets.listeners.extend(sentinel.listeners);
         sockets.urls.extend(sentinel.urls.iter().map(|url| format!("{url} (Sentinel)")));
-        Ok(Some(endpoint))
+        Ok((Some(endpoint), address.map(|address| address.port())))
     }
 }
 
@@ -117,6 +129,19 @@ mod tests {
             assert_eq!(host_and_port(text, 6379), Ok((host.into(), port)));
         }
         assert!(host_and_port("redis://n1", 6379).is_err());
+    }
+
+    #[test]
+    fn the_sentinel_port_is_announced_at_its_own_or_its_advertised_address() {
+        for (sentinel, advertised, host, port) in [
+            ("10.0.0.2:2", None, "10.0.0.2", 2),
+            ("0.0.0.0:2", None, "10.0.0.1", 2),
+            ("10.0.0.1:2", Some("a:7"), "a", 2),
+            ("10.0.0.2:2", Some("a:7,b:8"), "b", 8),
+        ] {
+            let it = endpoint("10.0.0.1:1".parse().unwrap(), sentinel.parse().ok(), advertised).unwrap();
+            assert_eq!((it.sentinel_host.or(it.host), it.sentinel_port), (Some(host.into()), Some(port)));
+        }
     }
 
     #[test]

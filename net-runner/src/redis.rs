@@ -73,9 +73,9 @@ impl RedisOptions {
             ));
         }
         let mut sockets = Sockets::bind("--redis", &self.redis, self.redis_tls).await?;
-        let endpoint = self.primary.bind(&mut sockets, self.redis_tls).await?;
+        let (endpoint, sentinel_port) = self.primary.bind(&mut sockets, self.redis_tls).await?;
         let config = RedisConfig {
-            sentinel_port: endpoint.as_ref().and_then(|endpoint| endpoint.sentinel_port),
+            sentinel_port,
             master_name: cluster_name,
             runs_scripts: self.redis_scripts,
             tokens: tokens.cloned(),

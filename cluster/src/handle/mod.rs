@@ -24,6 +24,7 @@ use crate::eviction::{AccessTimes, Policy};
 use crate::keyspace::{Index, Keyspace, Sizes};
 use crate::messages::Messenger;
 use crate::peers::{ConnectionInfo, PeerCommand};
+use crate::quorum::Quorum;
 use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, Queue, WriteResult};
 use crate::status::{Health, NotReady, Phase, Status};
 #[cfg(feature = "redis")]
@@ -319,6 +320,15 @@ impl Handle {
         let result = self.read_keyspace(step).await;
         tokio::task::yield_now().await;
         result
+    }
+
+    /// Like [`Handle::read`], for the election of the Redis primary. Returns `None` if the node has stopped.
+    pub(crate) async fn with_quorum<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(&mut Quorum, &mut Member<Heap>) -> T + Send + 'static,
+    ) -> Option<T> {
+        self.call(Queue::Reads, |reply| Command::Election(Box::new(|it, member| drop(reply.send(step(it, member))))))
+            .await
     }
 
     async fn run<T: Send + 'static>(

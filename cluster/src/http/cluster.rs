@@ -48,6 +48,8 @@ pub(super) async fn members(State(app): State<App>) -> Reply {
     let primary = app.handle.status().primary();
     if primary.is_some() || app.handle.status().role.is_on() {
         reply["redis_primary"] = primary.as_deref().into();
+        let voters = app.handle.status().process().election.voters(app.handle.status().role.mode);
+        reply["redis_voters"] = voters.iter().flat_map(|voters| voters.names()).map(|name| &**name).collect();
     }
     reply["feature_level"] = app.handle.status().replica().feature_level.into();
     Ok(json(&reply))

@@ -73,8 +73,8 @@ pub(super) async fn ready(State(app): State<App>, uri: Uri) -> Response<Body> {
     let asks_for_redis = uri.query().is_some_and(|query| query.split(['&', '=']).any(|word| word == "redis"));
     let (readiness, stale) = (app.handle.readiness().await, app.handle.status().may_be_stale());
     let (is_ok, status, detail) = match readiness {
-        Ok(()) if asks_for_redis && app.handle.status().is_missing_primary() => {
-            (false, "no", "the node cannot reach a Redis primary".to_owned())
+        Ok(()) | Err(NotReady::NotVoting(_)) if asks_for_redis && app.handle.status().is_missing_primary() => {
+            (false, "no", app.handle.status().process().election.describe_vacancy())
         }
         Ok(()) if stale => {
             let detail = "the node has not caught up with any member; it serves its local data, which may be stale";

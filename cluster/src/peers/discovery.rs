@@ -91,8 +91,8 @@ pub(super) struct Survey {
     pub(super) is_pending: bool,
     /// A node has answered without being authenticated. It may have the cluster's data.
     pub(super) is_refused: bool,
-    /// A host or an address has not answered.
-    pub(super) has_gaps: bool,
+    /// The number of hosts and addresses that have not answered.
+    pub(super) gaps: usize,
     /// Since when one of the addresses has been this node's.
     pub(super) listed_since: Option<Instant>,
 }
@@ -144,12 +144,12 @@ impl Discovery {
         let mut survey = Survey { listed_since: self.listed_since, ..Survey::default() };
         for host in self.hosts.values() {
             survey.is_pending |= host.outcome.is_none();
-            survey.has_gaps |= host.addresses.is_empty();
+            survey.gaps += usize::from(host.addresses.is_empty());
         }
         for Address { answer, .. } in self.addresses.values() {
             survey.is_pending |= *answer == Answer::Pending;
             survey.is_refused |= matches!(answer, Answer::Failed(ProbeError::Refused(_)));
-            survey.has_gaps |= matches!(answer, Answer::Pending | Answer::Failed(_));
+            survey.gaps += usize::from(matches!(answer, Answer::Pending | Answer::Failed(_)));
         }
         survey
     }

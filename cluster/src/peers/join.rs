@@ -193,6 +193,11 @@ impl Joiner {
         is_first || breaks_cycle || is_elected
     }
 
+    /// A seed can be listed both by name and as a host, so the two counts are not added.
+    pub(super) fn silent_seeds(&self) -> usize {
+        self.seeds.values().filter(|seed| seed.state == SeedState::Down).count().max(self.survey.gaps)
+    }
+
     pub(super) fn is_candidate(&self) -> bool {
         self.survey.listed_since.is_some()
     }
@@ -209,7 +214,7 @@ impl Joiner {
 
     /// The number of waiting nodes between this node and the nearest seed that is down or serving, and so may have data.
     pub(super) fn hops(&self) -> u8 {
-        if self.survey.has_gaps || self.is_candidate() {
+        if self.survey.gaps > 0 || self.is_candidate() {
             return 0;
         }
         let hops = |seed: &Seed| if let SeedState::Joining(hops) = seed.state { hops.saturating_add(1) } else { 0 };

@@ -177,6 +177,7 @@ impl<T: Transport> PeerManager<T> {
             is_candidate: is_joining && self.joiner.is_candidate(),
             outside_seeds,
             supplies,
+            confirms_writes: true,
             ballot,
             accepts_messages: true,
         };

@@ -294,6 +294,7 @@ impl<T: Transport> PeerManager<T> {
         let outside_seeds = self.joiner.outside_seeds(&replica, |name| self.directory.is_ready(name));
         self.wiring.publisher.send_if_modified(|status| {
             status.outside_seeds = outside_seeds;
+            status.silent_seeds = self.joiner.silent_seeds();
             status.is_seeking_cluster = is_seeking;
             status.awaits_candidates = is_seeking && self.joiner.has_candidates();
             std::mem::replace(&mut status.joining, joining) != status.joining

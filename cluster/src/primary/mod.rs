@@ -1,11 +1,11 @@
 //! The task that elects the Redis primary. It feeds `rules.rs` with the peers' ballots, and publishes the result.
 //!
 //! Every node runs it, because every member's vote counts. It sets no timer until the node has the option or sees a
-//! claim. It knows nothing of Redis connections, and stores nothing on disk.
+//! claim. It knows nothing of Redis connections. `quorum` stores terms and voters, and confirms writes.
 
+mod electorate;
 mod rules;
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -20,7 +20,9 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::counts::Count;
 use crate::handle::Handle;
-use crate::status::{Phase, Primary, ProcessStatus};
+use crate::quorum::{Mandate, Roster, frontiers, push, stores};
+use crate::status::{NotReady, Phase, Primary, ProcessStatus};
+use electorate::{Ballots, Electorate};
 use rules::{Election, Link, View, WAIT_TIMEOUT, Withdrawal};
 
 const TICK: Duration = Duration::from_millis(250);
@@ -36,22 +38,15 @@ const RESUME_DELAY: Duration = Duration::from_secs(1);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node offers at most this many rows: those that have changed last.
 const OFFERED_ROWS_MAX: usize = 256;
+const NO_VOTER: &str = "the Redis primary has not made this node a voter yet";
+const DISK_STALLED: &str = "a write to the data directory has not completed within 4 s; check the disk";
 
 /// The version vector, including this node's changes that are not durable yet. All members store the dormant rows.
 fn stored(member: &Member<Heap>) -> Frontiers {
-    let own = member.replica().own_row();
-    let mut rows: Vec<_> = member.replica().causality.rows.awake(false).collect();
-    rows.sort_unstable_by_key(|(id, row)| std::cmp::Reverse((Some(*id) == own, row.moved)));
-    let frontiers =
-        rows.iter().map(|(id, row)| (row.hash, if Some(*id) == own { member.latest_change() } else { row.frontier }));
-    frontiers.filter(|(_, frontier)| *frontier > 0).take(OFFERED_ROWS_MAX).collect()
-}
-
-/// O(rows).
-fn stores(member: &Member<Heap>, offered: &Frontiers) -> bool {
-    let offered: HashMap<_, _> = offered.iter().copied().collect();
-    let rows = member.replica().causality.rows.iter();
-    rows.filter(|(_, row)| offered.get(&row.hash).is_some_and(|at| row.frontier >= *at)).count() >= offered.len()
+    let own = member.replica().own_row().map(|row| member.replica().causality.rows.get(row).hash);
+    let others = frontiers(member, false).into_iter().filter(|(row, _)| Some(*row) != own);
+    let own = own.zip(Some(member.latest_change()).filter(|latest| *latest > 0));
+    own.into_iter().chain(others).take(OFFERED_ROWS_MAX).collect()
 }
 
 /// See the [module](self).
@@ -60,8 +55,10 @@ pub(crate) struct Elector {
     process: watch::Sender<ProcessStatus>,
     clock: Clock,
     election: Election,
-    /// The latest ballots of the linked members.
-    ballots: BTreeMap<Arc<str>, Arc<Ballot>>,
+    electorate: Electorate,
+    ballots: Ballots,
+    /// The latest warning about the primary.
+    warning: Option<String>,
     /// Ends the current term of this node.
     term: Option<watch::Sender<bool>>,
     next_push: Instant,
@@ -72,8 +69,22 @@ pub(crate) struct Elector {
 impl Elector {
     pub(crate) fn new(config: &Config, handle: Handle, process: watch::Sender<ProcessStatus>) -> Self {
         let election = Election::new(Arc::clone(&config.name), config.primary_mode, config.redis_endpoint.clone());
-        let (ballots, next_push) = (BTreeMap::new(), Instant::now());
-        Self { handle, process, clock: config.clock, election, ballots, term: None, next_push, resumed_us: None }
+        let (ballots, next_push) = (Ballots::new(), Instant::now());
+        if config.primary_mode == PrimaryMode::Majority {
+            process.send_modify(|process| process.election.impediment = Some(NO_VOTER));
+        }
+        Self {
+            electorate: Electorate::new(handle.status()),
+            warning: None,
+            handle,
+            process,
+            clock: config.clock,
+            election,
+            ballots,
+            term: None,
+            next_push,
+            resumed_us: None,
+        }
     }
 
     /// Runs until the node has stopped.
@@ -138,28 +149,34 @@ impl Elector {
             is_received: false,
         };
         let (mut links, targets): (Vec<_>, _) = (self.ballots.iter().map(link).collect(), self.push_targets());
-        let read = self.handle.read(move |member, _| {
-            for name in targets {
-                if let Some(peer) = member.replica().causality.members.find(&name) {
-                    member.copy_now_to(peer);
-                }
-            }
+        let (mut electorate, ballots, status) =
+            (self.electorate.clone(), self.ballots.clone(), self.handle.status().clone());
+        let read = self.handle.with_quorum(move |quorum, member| {
+            targets.iter().for_each(|name| push(member, name));
             for link in &mut links {
                 link.is_received = link.ballot.offered.as_ref().is_some_and(|offered| stores(member, offered));
             }
-            (links, stored(member))
+            electorate.update(&ballots, &status, quorum, member);
+            (links, stored(member), electorate, quorum.mandate(), quorum.is_disk_stalled())
         });
-        let Ok((links, stored)) = read.await else { return };
+        let Some((links, stored, electorate, mandate, is_disk_stalled)) = read.await else { return };
+        self.electorate = electorate;
         let (status, now_us) = (self.handle.status().clone(), self.clock.monotonic().as_micros());
         let claims = self.election.ballot.claim_of(&status.name).is_some();
         if claims && now_us > status.role.lease_us.load(Relaxed) && self.await_resume().await {
             return;
         }
-        let (members, is_seeking_cluster) = (status.replica().members.len(), status.peers().is_seeking_cluster);
+        let members = Arc::clone(&status.replica().members);
+        let is_majority = status.role.mode == PrimaryMode::Majority;
+        let confirms = is_majority && !self.electorate.is_unconfirmed;
         // A node that has given up on its seeds is not a majority of their cluster.
-        let is_ready = status.readiness().is_ok() && !(is_seeking_cluster && status.role.mode == PrimaryMode::Majority);
+        let is_seeking_cluster = status.peers().is_seeking_cluster;
+        let is_unfit = is_seeking_cluster || is_disk_stalled || self.electorate.awaits_seeds(&self.ballots, &status);
+        let is_ready = matches!(status.readiness(), Ok(()) | Err(NotReady::NotVoting(_))) && !(is_majority && is_unfit);
         let view = View {
-            is_linked_to_all: links.len() + 1 >= members && (members > 1 || is_ready),
+            is_linked_to_all: links.len() + 1 >= members.len() && (members.len() > 1 || is_ready),
+            voters: confirms.then(|| self.electorate.standing.voters.or_founders(&members)),
+            mandate: if confirms { mandate } else { Mandate::Serving { holds_replies: false } },
             links,
             stored,
             majority: self.handle.majority(),
@@ -168,9 +185,38 @@ impl Elector {
             uptime: status.started.elapsed(),
             wall_us: self.clock.wall_us(),
         };
+        self.election.ballot.standing = Some(self.electorate.standing.clone());
+        self.election.ballot.is_unconfirmed = self.electorate.is_unconfirmed || status.role.mode == PrimaryMode::Any;
         let withdrawal = self.election.step(&view);
-        self.publish(withdrawal);
+        self.publish(withdrawal, &view);
         status.role.lease_us.store(now_us + LEASE.as_micros() as u64, Relaxed);
+        if is_majority {
+            self.publish_problems(is_disk_stalled, confirms);
+            let (term, claim) = (self.election.chosen_term().filter(|_| confirms), &self.election.ballot.follows);
+            let followers = view.links.into_iter().filter(|link| claim.iter().any(|claim| link.ballot.supports(claim)));
+            let followers = followers.map(|link| link.name).chain([Arc::clone(&status.name)]).collect();
+            let roster = Roster { members, departed: Arc::clone(&status.peers().departed), followers };
+            self.handle.with_quorum(move |quorum, member| quorum.direct(confirms, term, roster, member)).await;
+        }
+    }
+
+    /// Publishes and logs what keeps this node from being ready, or from having a primary that confirms writes.
+    fn publish_problems(&mut self, is_disk_stalled: bool, confirms: bool) {
+        let advice = self.electorate.advice(&self.ballots, self.handle.status()).filter(|_| confirms);
+        let impediment =
+            is_disk_stalled.then_some(DISK_STALLED).or(self.electorate.awaits_admission.and(Some(NO_VOTER)));
+        let mut warning = None;
+        self.process.send_if_modified(|ProcessStatus { election, .. }| {
+            election.advice = advice;
+            if election.primary.is_ok() && !confirms {
+                warning = Some("Redis writes are not confirmed until all members are connected and run 0.1.4".into());
+            } else if election.is_vacant() && election.advice.is_some() {
+                warning = Some(election.describe_vacancy());
+            }
+            std::mem::replace(&mut election.impediment, impediment) != impediment
+        });
+        warning.iter().filter(|_| warning != self.warning).for_each(|warning| tracing::warn!("{warning}"));
+        self.warning = warning;
     }
 
     /// Waits after a suspension. Returns false if that is already done, so that the step can continue.
@@ -193,7 +239,7 @@ impl Elector {
     fn primary(&self) -> Option<Primary> {
         let own = &self.election.ballot;
         let claim = own.follows.as_ref().filter(|claim| claim.is_elected())?;
-        let ballot = match self.election.term() {
+        let ballot = match self.term {
             Some(_) => own,
             None => self.ballots.get(&claim.name).filter(|primary| primary.offered.is_none())?,
         };
@@ -201,9 +247,9 @@ impl Elector {
         Some(Primary { name: Arc::clone(&claim.name), since: claim.since, endpoint })
     }
 
-    fn publish(&mut self, withdrawal: Option<Withdrawal>) {
+    fn publish(&mut self, withdrawal: Option<Withdrawal>, view: &View) {
         let counts = Arc::clone(self.handle.counts());
-        if self.election.term().is_none() {
+        if self.election.term().is_none() || view.mandate == Mandate::Pending {
             self.end_term();
         } else if self.term.is_none() {
             self.term = Some(watch::Sender::new(false));
@@ -216,8 +262,7 @@ impl Elector {
             None => {}
         }
         let has_peers = self.handle.status().replica().members.len() > 1;
-        // A new cluster deposes its first primary when an admission raises the majority, usually before any write.
-        let has_written = counts.get(Count::RedisWrite) > 0;
+        let has_written = view.voters.is_none() && counts.get(Count::RedisWrite) > 0;
         if withdrawal.is_some_and(|how| how != Withdrawal::HandedOver) && has_peers && has_written {
             tracing::warn!(
                 "this node has stopped being the Redis primary without a complete hand-over; the next primary may be \
@@ -236,6 +281,7 @@ impl Elector {
                 }
                 counts.add(Count::PrimaryLost, status.primary.is_ok().into());
                 counts.add(Count::PrimaryFound, primary.is_some().into());
+                status.last_primary = primary.clone().or(status.last_primary.take());
                 status.primary = primary.ok_or_else(Instant::now);
                 status.term_ended = self.term.as_ref().map(watch::Sender::subscribe);
             }

@@ -1,10 +1,11 @@
-//! The rules of the election, without I/O. `docs/reference/redis-primary.md` lists them under the same numbers.
+//! The rules of the election, without I/O. `docs/internals/primary.md` lists them under the same numbers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::ballot::{Ballot, Claim, Endpoint, Frontiers, Level, PrimaryMode};
+use crate::ballot::{Ballot, Claim, Endpoint, Frontiers, Level, PrimaryMode, Voters};
+use crate::quorum::Mandate;
 
 /// How long a candidate or a primary that hands over waits for all linked members.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,6 +29,9 @@ pub(super) struct View {
     pub(super) links: Vec<Link>,
     pub(super) stored: Frontiers,
     pub(super) majority: usize,
+    /// If writes are confirmed, these replace the majority.
+    pub(super) voters: Option<Arc<Voters>>,
+    pub(super) mandate: Mandate,
     pub(super) is_ready: bool,
     pub(super) is_resigning: bool,
     pub(super) is_linked_to_all: bool,
@@ -54,13 +58,15 @@ pub(super) struct Election {
     is_frozen: bool,
     /// The uptime at which the node began to follow its claim, or to hand over.
     pub(super) waits_since: Duration,
-    last_claim_us: u64,
+    highest_term: u64,
+    /// The claim has had enough followers to ask them for their votes.
+    is_chosen: bool,
 }
 
 impl Election {
     pub(super) fn new(name: Arc<str>, mode: PrimaryMode, endpoint: Option<Endpoint>) -> Self {
         let ballot = Ballot { endpoint, ..Ballot::default() };
-        Self { name, mode, ballot, is_frozen: false, waits_since: Duration::ZERO, last_claim_us: 0 }
+        Self { name, mode, ballot, is_frozen: false, waits_since: Duration::ZERO, highest_term: 0, is_chosen: false }
     }
 
     /// The claim under which this node may execute commands.
@@ -68,13 +74,36 @@ impl Election {
         self.ballot.claim_of(&self.name).filter(|claim| claim.is_elected() && !self.is_frozen)
     }
 
+    /// The term for which this node may collect votes and confirmations.
+    pub(super) fn chosen_term(&self) -> Option<u64> {
+        self.ballot.claim_of(&self.name).filter(|_| self.is_chosen).map(|claim| claim.since)
+    }
+
+    /// Whether the ballots that satisfy `counts` are enough. This node's own is passed as received.
+    fn is_majority(&self, view: &View, counts: impl Fn(&Ballot, bool) -> bool) -> bool {
+        let links = view.links.iter().map(|link| (&*link.name, &*link.ballot, link.is_received));
+        let all =
+            links.chain([(&*self.name, &self.ballot, true)]).filter(|(_, it, is_received)| counts(it, *is_received));
+        let storages: HashMap<_, _> = all.map(|(name, ballot, _)| (name, ballot.storage())).collect();
+        let is_quorum = |voters: &Voters| voters.reached(|name| Some((*storages.get(name)?, 1))) > 0;
+        view.voters.as_deref().map_or(storages.len() >= view.majority, is_quorum)
+    }
+
     /// Applies the rules once. A step that ends a term neither follows nor offers, so whatever the node offers later
     /// includes all writes of the term.
     pub(super) fn step(&mut self, view: &View) -> Option<Withdrawal> {
         self.retract_rolled_back(view);
+        for ballot in view.links.iter().map(|link| &*link.ballot).chain([&self.ballot]) {
+            let (claimed, voted) =
+                (ballot.follows.as_ref().map(|it| it.since), ballot.standing.as_ref().map(|it| it.term));
+            self.highest_term = self.highest_term.max(claimed.max(voted).unwrap_or(0));
+        }
         // Rule 1.
-        let has_majority = view.links.len() + 1 >= view.majority;
+        let has_majority = self.is_majority(view, |_, _| true);
+        let is_complete = |ballot: &Ballot| ballot.standing.as_ref().is_none_or(|it| !it.is_incomplete);
+        let has_better = view.links.iter().any(|link| link.ballot.is_eligible && is_complete(&link.ballot));
         self.ballot.is_eligible = view.is_ready
+            && (view.voters.is_none() || self.is_chosen || is_complete(&self.ballot) || !has_better)
             && match self.mode {
                 PrimaryMode::Off => false,
                 PrimaryMode::Majority => has_majority,
@@ -88,7 +117,7 @@ impl Election {
         };
         let was_elected = claim.is_elected();
         let withdrawal = self.lead(claim, view)?;
-        (self.ballot.follows, self.ballot.offered, self.is_frozen) = (None, None, false);
+        (self.ballot.follows, self.ballot.offered, self.is_frozen, self.is_chosen) = (None, None, false, false);
         was_elected.then_some(withdrawal)
     }
 
@@ -104,8 +133,8 @@ impl Election {
     fn claim(&mut self, view: &View) {
         let defers = |link: &Link| link.ballot.follows.is_some() || link.ballot.is_eligible && link.name < self.name;
         if self.ballot.is_eligible && !view.links.iter().any(defers) {
-            self.last_claim_us = view.wall_us.max(self.last_claim_us + 1);
-            let (since, name) = (self.last_claim_us, Arc::clone(&self.name));
+            let earliest = if view.voters.is_some() { 0 } else { view.wall_us };
+            let (since, name) = (earliest.max(self.highest_term.saturating_add(1)), Arc::clone(&self.name));
             (self.ballot.follows, self.waits_since) =
                 (Some(Claim { level: Level::Candidate, since, name }), view.uptime);
         }
@@ -129,18 +158,21 @@ impl Election {
 
     /// Rules 4 and 5.
     fn lead(&mut self, mut claim: Claim, view: &View) -> Option<Withdrawal> {
-        let followers: Vec<_> = view.links.iter().filter(|link| link.ballot.supports(&claim)).collect();
         let is_late = view.uptime >= self.waits_since + WAIT_TIMEOUT;
-        let synced = || followers.iter().filter(|link| link.is_received);
-        let votes = synced().filter(|link| link.ballot.is_settled).count() + usize::from(self.ballot.is_settled);
-        let wins = self.ballot.is_eligible
-            && (is_late || synced().count() == view.links.len())
-            && (self.mode == PrimaryMode::Any || votes >= view.majority);
-        if claim.is_elected() || wins {
-            claim.level = if followers.len() + 1 >= view.majority { Level::Majority } else { Level::Minority };
+        // With voters, the term collects the changes.
+        let is_synced =
+            |ballot: &Ballot, is_received| ballot.supports(&claim) && (is_received || view.voters.is_some());
+        self.is_chosen |= self.ballot.is_eligible
+            && (is_late || view.links.iter().all(|link| is_synced(&link.ballot, link.is_received)))
+            && (self.mode == PrimaryMode::Any
+                || self.is_majority(view, |ballot, is_received| ballot.is_settled && is_synced(ballot, is_received)));
+        if claim.is_elected() || self.is_chosen && matches!(view.mandate, Mandate::Serving { .. }) {
+            let has_majority = self.is_majority(view, |ballot, _| ballot.supports(&claim));
+            claim.level = if has_majority { Level::Majority } else { Level::Minority };
         }
         let mut followed = view.links.iter().filter_map(|link| link.ballot.follows.as_ref());
         let is_deposed = followed.any(|other| *other > claim && other.name != self.name)
+            || view.mandate == Mandate::Lost
             || claim.level == Level::Minority && self.mode == PrimaryMode::Majority
             || claim.level == Level::Candidate && !self.ballot.is_eligible;
         let is_elected = claim.is_elected();
@@ -160,7 +192,9 @@ impl Election {
         }
         self.ballot.offered.get_or_insert_with(|| view.stored.clone());
         let claim = self.ballot.follows.as_ref()?;
-        if view.links.iter().all(|link| link.ballot.supports(claim) && link.ballot.has_received) {
+        if view.mandate != (Mandate::Serving { holds_replies: true })
+            && view.links.iter().all(|link| link.ballot.supports(claim) && link.ballot.has_received)
+        {
             return Some(if view.links.is_empty() { Withdrawal::Unconfirmed } else { Withdrawal::HandedOver });
         }
         is_late.then_some(Withdrawal::Unconfirmed)
@@ -185,7 +219,13 @@ mod tests {
 
     impl Trio {
         fn new() -> Self {
-            let view = View { majority: 2, is_ready: true, uptime: Duration::from_mins(1), ..View::default() };
+            let view = View {
+                majority: 2,
+                mandate: Mandate::Serving { holds_replies: false },
+                is_ready: true,
+                uptime: Duration::from_mins(1),
+                ..View::default()
+            };
             let views = [view.clone(), view.clone(), view];
             Self { nodes: [0, 1, 2].map(node), views, cut: Vec::new(), lags: false }
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use rumormill_core::Member;
 use rumormill_core::storage::Heap;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::budget::CONNECTION_BYTES;
 use super::clients::Profile;
@@ -32,6 +32,10 @@ const OWN_OUTPUT_BYTES: usize = CONNECTION_BYTES / 2;
 pub(super) struct Batch {
     pub(super) requests: Requests,
     pub(super) session: Session,
+    /// What the replies wait for, if the primary's writes are confirmed.
+    pub(super) confirmation: Option<oneshot::Receiver<()>>,
+    /// What a `WAIT` counts in that case.
+    pub(super) copies: Option<watch::Receiver<Vec<u64>>>,
     /// For the replies, and for everything else.
     output: Reservation,
     reservation: Reservation,
@@ -50,7 +54,8 @@ impl Batch {
         let (connection, returns) = mpsc::channel(1);
         let (session, reservation) = (Session::new(shared), profile.reservation(&shared.pool, Direction::Input));
         let output = Reservation::new(&shared.pool, Direction::Output);
-        (Box::new(Self { requests: Requests::default(), session, output, reservation, stops, connection }), returns)
+        let (requests, confirmation, copies) = (Requests::default(), None, None);
+        (Box::new(Self { requests, session, confirmation, copies, output, reservation, stops, connection }), returns)
     }
 
     fn memory(&self) -> usize {
@@ -116,7 +121,7 @@ impl Job for Batch {
     fn run(&mut self, node: &mut JobContext<'_>) {
         // Checked here, because a batch can wait in a queue until after the hand-over has begun.
         if node.status.role.is_on() {
-            self.session.client.is_closing |= *self.stops.borrow();
+            self.session.client.is_closing |= *self.stops.borrow() || node.quorum.is_deposed();
             if self.session.client.is_closing || node.now.at.as_micros() > node.status.role.lease_us.load(Relaxed) {
                 self.session.pause = Some(Pause::FeatureLevel);
                 return;
@@ -128,6 +133,8 @@ impl Job for Batch {
         self.session.replies.limit = (available(Direction::Output) + self.output.bytes()).min(OUTPUT_BYTES_MAX);
         self.session.queue_limit = available(Direction::Input);
         self.session.run_batch(&mut self.requests, node);
+        self.confirmation = node.quorum.end_batch(!self.session.replies.bytes.is_empty(), node.member);
+        self.copies = self.session.pause.and_then(|_| node.quorum.copies());
         let replies = &mut self.session.replies.bytes;
         if replies.capacity() > RETAINED_BYTES_MAX {
             replies.shrink_to_fit();

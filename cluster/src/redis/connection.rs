@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rumormill_core::Receipt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::batch::{Batch, READ_AHEAD_BYTES};
@@ -33,9 +33,12 @@ pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A client that accepts no output for this long may be waiting to send the rest of its pipeline.
 const STALL_TIMEOUT: Duration = Duration::from_millis(100);
+/// A forwarded client whose stream is not read for this long counts as stalled.
+pub(super) const STALL_TIME: Duration = Duration::from_secs(1);
 const LEVEL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Serves a client until it disconnects or is killed, or until `stops` becomes true.
+/// Serves a client until it disconnects or is killed, or until `stops` becomes true. A forwarded client comes with the
+/// tokens of its entry node, and the permits for stalled streams.
 ///
 /// # Errors
 /// The socket failed, or the client stopped reading.
@@ -44,12 +47,13 @@ pub(super) async fn serve(
     addresses: Addresses,
     shared: &Arc<Shared>,
     stops: watch::Receiver<bool>,
-    entry_tokens: Option<Arc<access::Tokens>>,
+    forwarded: Option<(Option<Arc<access::Tokens>>, &Semaphore)>,
 ) -> io::Result<()> {
     let profile = Arc::new(Profile::new(addresses));
     let (mut batch, returns) = Batch::new(shared, &profile, stops.clone());
     batch.session.client.profile = Arc::clone(&profile);
-    batch.session.client.entry_tokens = entry_tokens;
+    let (entry_tokens, stalled) = forwarded.unzip();
+    batch.session.client.entry_tokens = entry_tokens.flatten();
     let _registration = shared.clients.register(batch.session.client.id, &profile);
     let mut connection = Connection {
         stream,
@@ -57,6 +61,7 @@ pub(super) async fn serve(
         outbox: Outbox::new(profile.reservation(&shared.pool, Direction::Output)),
         returns,
         tokens: shared.config.tokens.clone(),
+        stalled,
         has_ended: false,
         is_busy: false,
         request_deadline: None,
@@ -77,6 +82,7 @@ struct Connection<'s, S> {
     outbox: Outbox,
     returns: mpsc::Receiver<Box<Batch>>,
     tokens: Option<access::InForce>,
+    stalled: Option<&'s Semaphore>,
     /// The client has closed its side.
     has_ended: bool,
     /// The last read has filled the input buffer.
@@ -197,6 +203,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Waits until a client whose outbox is full accepts some output. Many clients read only after they have sent a
     /// whole pipeline, so their input is buffered meanwhile, as far as the pool allows.
     async fn await_output(&mut self, batch: &mut Batch) -> io::Result<()> {
+        if self.outbox.is_written() {
+            return self.write().await;
+        }
         let deadline = deadline_after(CLIENT_TIMEOUT - LINGER_TIMEOUT);
         batch.trim();
         if let Ok(result) = timeout(STALL_TIMEOUT, self.write()).await {
@@ -257,7 +266,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         if let Some(messages) = batch.session.client.pubsub.mailbox().map(|mailbox| mailbox.take_sealed()) {
             self.send_messages(batch, messages).await?;
         }
-        poll_fn(|cx| Poll::Ready(self.outbox.send(cx, &mut self.stream, &mut batch.session.replies.bytes))).await?;
+        poll_fn(|cx| {
+            Poll::Ready(self.outbox.send(
+                cx,
+                &mut self.stream,
+                &mut batch.session.replies.bytes,
+                batch.confirmation.take(),
+            ))
+        })
+        .await?;
         batch.account();
         Ok(())
     }
@@ -274,7 +291,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         if client.pubsub.is_subscribed() && client.role < Some(access::Role::Read) {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        poll_fn(|cx| Poll::Ready(self.outbox.send(cx, &mut self.stream, &mut messages))).await
+        poll_fn(|cx| Poll::Ready(self.outbox.send(cx, &mut self.stream, &mut messages, None))).await
     }
 
     /// Waits until some output was written.
@@ -287,7 +304,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let handle = &self.shared.handle;
         let members = others.saturating_add(1).min(handle.status().replica().members.len());
         let deadline = deadline_after(if timeout_ms == 0 { Duration::MAX } else { Duration::from_millis(timeout_ms) });
-        let mut copies = pin!(handle.await_copies(receipt, members, deadline));
+        let confirmed = batch.copies.take();
+        let mut copies = pin!(async {
+            let Some(mut confirmed) = confirmed else { return handle.await_copies(receipt, members, deadline).await };
+            let count = |seqs: &[u64]| 1 + seqs.iter().filter(|seq| **seq >= receipt.seq).count();
+            // After the deadline or the term, the count so far is the answer.
+            let _ = timeout_at(deadline, confirmed.wait_for(|seqs| count(seqs) >= members)).await.is_ok();
+            count(&confirmed.borrow())
+        });
+        let mut permit = None;
         let copies = loop {
             let is_blocked = !self.outbox.is_empty();
             let reads =
@@ -297,6 +322,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 copies = &mut copies => break copies,
                 result = self.transfer(batch, reads) => result?,
                 () = sleep(CLIENT_TIMEOUT), if is_blocked => return Err(io::ErrorKind::TimedOut.into()),
+                () = sleep(STALL_TIME), if !reads && !self.has_ended && permit.is_none() => {
+                    let acquired = self.stalled.map(Semaphore::try_acquire).transpose();
+                    permit = Some(acquired.map_err(|_| io::Error::other("too many stalled clients"))?);
+                }
                 // A client that has only closed its sending side still gets a reply that comes soon.
                 () = sleep(LINGER_TIMEOUT), if self.has_ended => return Err(io::ErrorKind::UnexpectedEof.into()),
             }

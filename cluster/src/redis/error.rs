@@ -41,6 +41,11 @@ pub(super) type Result<T = ()> = std::result::Result<T, Error>;
 
 impl Error {
     pub(super) const SYNTAX: Self = Self::fixed("ERR syntax error");
+    pub(super) const VOTERS_FULL: Self = Self::fixed(
+        "OOM the stores are too full to exchange their data, so no write can be confirmed; delete keys with DEL, or \
+         raise --max-memory",
+    )
+    .caused_by(Cause::StoreFull);
     pub(super) const NOT_AN_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
     pub(super) const WRONG_TYPE: Self =
         Self::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
@@ -126,7 +131,7 @@ impl Error {
             NotReady::Left { .. } | NotReady::Replaced => "MASTERDOWN",
             NotReady::DiskFull => "MISCONF",
             NotReady::MissingEntries => "OOM",
-            NotReady::Stopping | NotReady::Unresponsive | NotReady::Application => "READONLY",
+            NotReady::Stopping | NotReady::Unresponsive | NotReady::Application | NotReady::NotVoting(_) => "READONLY",
         };
         Self::new(format!("{code} {why}")).caused_by(Cause::Unavailable)
     }

@@ -15,19 +15,15 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::budget::CONNECTION_BYTES;
 use super::clients::Addresses;
-use super::connection::{self, CLIENT_TIMEOUT, LINGER_TIMEOUT};
+use super::connection::{self, CLIENT_TIMEOUT, LINGER_TIMEOUT, STALL_TIME};
 use super::context::Shared;
 use crate::counts::Count;
 use crate::http::access::{TOKEN_RECORD_BYTES, Tokens};
 use crate::status::{ElectionStatus, VACANCY_TIMEOUT};
 use crate::transport::Stream;
-use crate::transport::stream::{STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES};
+use crate::transport::stream::STALLED_STREAMS_MAX;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// A client that accepts no output for this long counts as stalled.
-const STALL_TIME: Duration = Duration::from_secs(1);
-/// Further stalled clients are disconnected, so that half of the tunnel's window stays free for the others.
-const STALLED_MAX: usize = (TUNNEL_WINDOW_BYTES / STREAM_WINDOW_BYTES / 2) as usize;
 /// A task lets the others run after it has copied this much.
 const YIELD_AFTER_BYTES: usize = 64 << 10;
 
@@ -61,6 +57,7 @@ pub(super) struct Router {
     pub(super) shared: Arc<Shared>,
     /// One per client of this node, and per client that is forwarded to it.
     pub(super) permits: Arc<Semaphore>,
+    /// One per forwarded client whose stream this node has stopped reading. Further ones are disconnected.
     stalled: Semaphore,
     /// The latest header. Streams with the same tokens share it.
     entry_tokens: Mutex<Option<Arc<Tokens>>>,
@@ -68,7 +65,8 @@ pub(super) struct Router {
 
 impl Router {
     pub(super) fn new(shared: Shared) -> Arc<Self> {
-        let (permits, stalled) = (Arc::new(Semaphore::new(shared.connections_max)), Semaphore::new(STALLED_MAX));
+        let (permits, stalled) =
+            (Arc::new(Semaphore::new(shared.connections_max)), Semaphore::new(STALLED_STREAMS_MAX));
         Arc::new(Self { shared: Arc::new(shared), permits, stalled, entry_tokens: Mutex::default() })
     }
 
@@ -216,7 +214,8 @@ impl Router {
         };
         timeout(CLIENT_TIMEOUT, stream.write_u8(Verdict::ACCEPTED)).await??;
         counts.one(Count::RedisAccepted);
-        let result = connection::serve(stream, None, &self.shared, term_ended, entry_tokens).await;
+        let result =
+            connection::serve(stream, None, &self.shared, term_ended, Some((entry_tokens, &self.stalled))).await;
         counts.one(if result.is_ok() { Count::RedisClosed } else { Count::RedisBroken });
         result
     }

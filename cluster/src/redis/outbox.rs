@@ -1,4 +1,4 @@
-//! Replies that the client has not taken yet.
+//! Replies that the client has not taken yet, or that wait for the confirmation of a write.
 //!
 //! Many clients send a whole pipeline before they read. A connection therefore keeps executing while its socket is
 //! blocked, until [`OUTPUT_BYTES_MAX`] are waiting.
@@ -9,20 +9,25 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::AsyncWrite;
+use tokio::sync::oneshot;
 
 use super::reply::OUTPUT_BYTES_MAX;
 use crate::pool::Reservation;
 
 /// Smaller chunks are joined.
 const CHUNK_BYTES_MIN: usize = 16 << 10;
+/// A connection keeps executing until the replies of this many batches are held.
+const HELD_BATCHES_MAX: usize = 16;
 
 /// See the [module](self).
 #[derive(Debug)]
 pub(super) struct Outbox {
     chunks: VecDeque<Vec<u8>>,
+    /// The output that follows the chunks, each part with the confirmation that it waits for.
+    held: VecDeque<(Option<oneshot::Receiver<()>>, Vec<u8>)>,
     /// The bytes of the first chunk that have been written.
     written: usize,
-    /// The total size of the chunks.
+    /// The total size of the chunks and of the held output.
     reservation: Reservation,
     /// TLS may still buffer what has been written.
     needs_flush: bool,
@@ -30,16 +35,23 @@ pub(super) struct Outbox {
 
 impl Outbox {
     pub(super) fn new(reservation: Reservation) -> Self {
-        Self { chunks: VecDeque::new(), written: 0, reservation, needs_flush: false }
+        Self { chunks: VecDeque::new(), held: VecDeque::new(), written: 0, reservation, needs_flush: false }
     }
 
     pub(super) fn is_empty(&self) -> bool {
+        self.is_written() && self.held.is_empty()
+    }
+
+    /// Whether the client has taken everything that it may receive so far.
+    pub(super) fn is_written(&self) -> bool {
         self.chunks.is_empty() && !self.needs_flush
     }
 
-    /// Whether the connection has to wait for the client before it executes more commands.
+    /// Whether the connection has to wait before it executes more commands.
     pub(super) fn is_full(&self) -> bool {
-        !self.chunks.is_empty() && (self.reservation.bytes() >= OUTPUT_BYTES_MAX || self.reservation.pool().is_tight())
+        self.held.len() >= HELD_BATCHES_MAX
+            || self.reservation.bytes() > 0
+                && (self.reservation.bytes() >= OUTPUT_BYTES_MAX || self.reservation.pool().is_tight())
     }
 
     /// Writes replies as far as that is possible without waiting, and keeps the rest. Leaves `replies` empty.
@@ -48,7 +60,13 @@ impl Outbox {
         cx: &mut Context<'_>,
         stream: &mut (impl AsyncWrite + Unpin),
         replies: &mut Vec<u8>,
+        confirmation: Option<oneshot::Receiver<()>>,
     ) -> io::Result<()> {
+        if !replies.is_empty() && (confirmation.is_some() || !self.held.is_empty()) {
+            self.reservation.set(self.reservation.bytes() + replies.len());
+            replies.shrink_to_fit();
+            self.held.push_back((confirmation, std::mem::take(replies)));
+        }
         if self.chunks.is_empty() && !replies.is_empty() {
             self.needs_flush = true;
             if let Poll::Ready(written) = Pin::new(&mut *stream).poll_write(cx, replies) {
@@ -61,23 +79,45 @@ impl Outbox {
         }
         if !replies.is_empty() {
             self.reservation.set(self.reservation.bytes() + replies.len());
-            let mut chunk = std::mem::take(replies);
-            if let Some(last) = self.chunks.pop_back_if(|last| last.len().max(chunk.len()) < CHUNK_BYTES_MIN) {
-                chunk = [last, chunk].concat();
-            }
-            chunk.shrink_to_fit();
-            self.chunks.push_back(chunk);
+            self.push(std::mem::take(replies));
         }
         while !self.is_empty() && self.poll_write(cx, stream)?.is_ready() {}
         Ok(())
     }
 
-    /// Ready when some output was written. The outbox must not be empty.
+    fn push(&mut self, mut chunk: Vec<u8>) {
+        if let Some(last) = self.chunks.pop_back_if(|last| last.len().max(chunk.len()) < CHUNK_BYTES_MIN) {
+            chunk = [last, chunk].concat();
+        }
+        chunk.shrink_to_fit();
+        self.chunks.push_back(chunk);
+    }
+
+    /// Ready when the first held output has become a chunk. Fails if its write was not confirmed: the write may still
+    /// take effect, so neither its reply nor an error would be true.
+    fn poll_release(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some((Some(confirmation), _)) = self.held.front_mut() {
+            ready!(Pin::new(confirmation).poll(cx)).map_err(|_| io::Error::other("a write was not confirmed"))?;
+        }
+        let Some((_, chunk)) = self.held.pop_front() else { return Poll::Pending };
+        self.push(chunk);
+        self.needs_flush = true;
+        Poll::Ready(Ok(()))
+    }
+
+    /// Ready when some output was written or released. The outbox must not be empty, and is unusable after an error.
     pub(super) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut (impl AsyncWrite + Unpin),
     ) -> Poll<io::Result<()>> {
+        if !self.is_written() && self.poll_chunk(cx, stream)?.is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        self.poll_release(cx)
+    }
+
+    fn poll_chunk(&mut self, cx: &mut Context<'_>, stream: &mut (impl AsyncWrite + Unpin)) -> Poll<io::Result<()>> {
         let Some(chunk) = self.chunks.front() else {
             ready!(Pin::new(stream).poll_flush(cx))?;
             self.needs_flush = false;

@@ -29,6 +29,9 @@ const CHANNEL_BYTES_MAX: usize = 128;
 const INPUT_BYTES_MAX: usize = 4 << 10;
 const OUTPUT_BYTES_MAX: usize = 4 << 20;
 
+/// The name, the host and the port of a replica or a Sentinel.
+type Instance = (Arc<str>, String, u16);
+
 /// The state of one connection.
 struct Sentinel<'s> {
     shared: &'s Shared,
@@ -113,19 +116,72 @@ impl<'s> Sentinel<'s> {
         self.shared.handle.status().process().election.primary.clone().ok()
     }
 
+    /// The primary or, as in Sentinel, the latest one while this node reaches none.
+    fn last_primary(&self) -> Option<Primary> {
+        self.shared.handle.status().process().election.last_primary.clone()
+    }
+
     fn host(&self, name: &str, endpoint: &Endpoint) -> String {
         let seen = || self.shared.handle.status().peers().peers.get(name)?.address.map(|address| address.ip());
         endpoint.host.as_deref().map_or_else(|| seen().unwrap_or(self.local_ip).to_canonical().to_string(), Into::into)
     }
 
-    /// The name, the host and the Sentinel port of each connected member that has one.
-    fn other_sentinels(&self) -> Vec<(Arc<str>, String, u16)> {
-        let peers = Arc::clone(&self.shared.handle.status().peers().peers);
-        let sentinels = peers.iter().filter(|(_, peer)| peer.is_connected).filter_map(|(name, peer)| {
-            let endpoint = peer.metadata.as_ref()?.ballot.as_ref()?.endpoint.as_ref()?;
-            Some((Arc::clone(name), self.host(name, endpoint), endpoint.sentinel_port?))
+    /// This node and the connected nodes that are in primary mode, each with whether it is ready and has a primary.
+    fn endpoints(&self) -> impl Iterator<Item = (Arc<str>, Endpoint, bool)> {
+        let status = self.shared.handle.status();
+        let own = Arc::clone(&status.process().election.ballot);
+        let mut ballots = vec![(Arc::clone(&status.name), own, status.readiness().is_ok())];
+        ballots.extend(status.peers().peers.iter().filter(|(_, peer)| peer.is_connected).filter_map(|(name, peer)| {
+            Some((Arc::clone(name), peer.metadata.as_ref()?.ballot.clone()?, peer.is_ready()))
+        }));
+        ballots
+            .into_iter()
+            .filter_map(|(name, it, is_ready)| Some((name, it.endpoint.clone()?, is_ready && it.follows.is_some())))
+    }
+
+    fn other_sentinels(&self) -> Vec<Instance> {
+        let others = self.endpoints().filter(|(name, ..)| **name != *self.shared.handle.name());
+        let sentinels = others.filter_map(|(name, endpoint, _)| {
+            let host = endpoint.sentinel_host.as_deref().map_or_else(|| self.host(&name, &endpoint), Into::into);
+            Some((name, host, endpoint.sentinel_port?))
         });
         sentinels.collect()
+    }
+
+    /// The nodes that forward their clients to `primary`.
+    fn replicas(&self, primary: &str) -> Vec<Instance> {
+        let followers = self.endpoints().filter(|(name, _, serves)| *serves && **name != *primary);
+        followers.map(|(name, endpoint, _)| (Arc::clone(&name), self.host(&name, &endpoint), endpoint.port)).collect()
+    }
+
+    /// Some clients read the first five fields by their position.
+    fn instances(&mut self, instances: &[Instance], flags: &str, more: &[[&str; 2]]) {
+        self.out.array(instances.len());
+        for (name, host, port) in instances {
+            let port = port.to_string();
+            let fields = [["name", name], ["ip", host], ["port", &port], ["runid", name], ["flags", flags]];
+            self.record(&[&fields, more].concat());
+        }
+    }
+
+    fn info(&mut self) {
+        let master = self.last_primary().map(|Primary { name, endpoint, .. }| {
+            format!(
+                "master0:name={},status={},address={}:{},slaves={},sentinels={}\r\n",
+                self.master_name(),
+                if self.primary().is_some() { "ok" } else { "sdown" },
+                self.host(&name, &endpoint),
+                endpoint.port,
+                self.replicas(&name).len(),
+                self.other_sentinels().len() + 1
+            )
+        });
+        self.out.verbatim(&format!(
+            "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\nrumormill_node:{}\r\n\r\n\
+             # Sentinel\r\nsentinel_masters:1\r\n{}",
+            self.shared.handle.name(),
+            master.unwrap_or_default()
+        ));
     }
 
     fn strings(&mut self, strings: &[&str]) {
@@ -164,11 +220,7 @@ impl<'s> Sentinel<'s> {
                 b"setname" | b"setinfo" => self.out.ok(),
                 _ => return Err(unknown_subcommand(args, "CLIENT SETNAME and SETINFO")),
             },
-            (b"info", _) => self.out.verbatim(&format!(
-                "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\nrumormill_node:{}\r\n\r\n\
-                 # Sentinel\r\nsentinel_masters:1\r\n",
-                self.shared.handle.name()
-            )),
+            (b"info", _) => self.info(),
             (b"role", 1) => {
                 self.out.array(2);
                 self.out.bulk(b"sentinel");
@@ -214,7 +266,7 @@ impl<'s> Sentinel<'s> {
 
     fn sentinel(&mut self, args: Args<'_>) -> Result {
         let is_ours = args.get(2) == self.master_name().as_bytes();
-        match (Keyword::new(args.get(1)).bytes(), args.len(), self.primary()) {
+        match (Keyword::new(args.get(1)).bytes(), args.len(), self.last_primary()) {
             (b"masters", 2, primary) => {
                 self.out.array(primary.iter().len());
                 primary.iter().for_each(|primary| self.master(primary));
@@ -223,30 +275,31 @@ impl<'s> Sentinel<'s> {
                 self.out.array(2);
                 self.strings(&[&self.host(&name, &endpoint), &endpoint.port.to_string()]);
             }
+            // Null would mean that the name is wrong. After this error, clients ask the next Sentinel.
+            (b"get-master-addr-by-name" | b"master", 3, None) if is_ours => {
+                return Err(Error::fixed("IDONTKNOW this node has not reached a primary yet; ask another node"));
+            }
             (b"get-master-addr-by-name", 3, _) if self.out.is_resp3 => self.out.null(),
             (b"get-master-addr-by-name", 3, _) => self.out.line(b'*', b"-1"),
-            (b"master" | b"replicas" | b"slaves" | b"sentinels", 3, _) if !is_ours => {
+            (b"master" | b"replicas" | b"slaves" | b"sentinels" | b"ckquorum", 3, _) if !is_ours => {
                 return Err(Error::new(format!("ERR No such master with that name. Use {}", self.master_name())));
             }
             (b"master", 3, Some(primary)) => self.master(&primary),
-            (b"master", 3, None) => return Err(Error::fixed("ERR this node cannot reach a primary; retry")),
-            (b"replicas" | b"slaves", 3, _) => self.out.array(0),
-            (b"sentinels", 3, _) => {
-                let sentinels = self.other_sentinels();
-                self.out.array(sentinels.len());
-                for (name, host, port) in sentinels {
-                    let port = port.to_string();
-                    self.record(&[
-                        ["name", &name],
-                        ["ip", &host],
-                        ["port", &port],
-                        ["runid", &name],
-                        ["flags", "sentinel"],
-                    ]);
-                }
+            (b"replicas", 3, Some(Primary { name, endpoint, .. })) => {
+                let (host, port) = (self.host(&name, &endpoint), endpoint.port.to_string());
+                let link = [["master-link-status", "ok"], ["master-host", &host], ["master-port", &port]];
+                self.instances(&self.replicas(&name), "slave", &link);
             }
+            // Predis reads from any node that `SLAVES` lists, and fails because `ROLE` is forwarded to the primary.
+            (b"replicas" | b"slaves", 3, _) => self.out.array(0),
+            (b"sentinels", 3, _) => self.instances(&self.other_sentinels(), "sentinel", &[]),
+            (b"ckquorum", 3, _) if self.primary().is_some() => {
+                self.out.status(format!("OK {} usable Sentinels", self.other_sentinels().len() + 1).as_bytes());
+            }
+            (b"ckquorum", 3, _) => return Err(Error::fixed("NOQUORUM this node cannot reach a primary")),
             _ => {
-                let supported = "SENTINEL GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS, REPLICAS, SLAVES and SENTINELS";
+                let supported =
+                    "SENTINEL CKQUORUM, GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS, REPLICAS, SLAVES and SENTINELS";
                 return Err(unknown_subcommand(args, supported));
             }
         }
@@ -259,8 +312,8 @@ impl<'s> Sentinel<'s> {
             ["ip", &self.host(name, endpoint)],
             ["port", &endpoint.port.to_string()],
             ["runid", name],
-            ["flags", "master"],
-            ["num-slaves", "0"],
+            ["flags", if self.primary().is_some() { "master" } else { "s_down,master" }],
+            ["num-slaves", &self.replicas(name).len().to_string()],
             ["num-other-sentinels", &self.other_sentinels().len().to_string()],
             ["quorum", &self.shared.handle.majority().to_string()],
             ["config-epoch", &since.to_string()],

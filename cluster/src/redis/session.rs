@@ -24,6 +24,7 @@ use super::watch::Watched;
 use crate::counts::Count;
 use crate::eviction::Policy;
 use crate::http::access::Role;
+use crate::quorum::Permit;
 use crate::replica::{Capacity, JobContext, may_reach_level, require_level_1, require_level_2};
 
 /// A batch ends when its replies have this size.
@@ -251,6 +252,9 @@ impl Session {
         if class == Class::Connection {
             self.shared.stats.expired.set(node.member.deletion_stats().expired);
         }
+        if node.status.role.is_on() && self.await_permit(command, args, node)? == Step::Yield {
+            return Ok(Step::Yield);
+        }
         match (action, &mut self.queue) {
             (Action::Quit, _) => {
                 self.client.is_closing = true;
@@ -304,6 +308,27 @@ impl Session {
             }
         }
         Ok(Step::Done)
+    }
+
+    /// In primary mode, checks the term before a command that may write. Its reply then waits for a confirmation.
+    fn await_permit(&mut self, command: &Command, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
+        let class = match (command.action, &self.queue) {
+            (Action::Exec, Some(queue)) => queue.class(),
+            (_, Some(_)) => Class::Open,
+            (_, None) => command.class,
+        };
+        if class < Class::Write {
+            return Ok(Step::Done);
+        }
+        let is_deletion = matches!(command.name, "del" | "unlink" | "flushdb" | "flushall");
+        match node.quorum.permit(is_deletion, node.member, node.now) {
+            Permit::Now => Ok(Step::Done),
+            Permit::Later => {
+                self.pause = Some(Pause::FeatureLevel);
+                Ok(Step::Yield)
+            }
+            Permit::Full => Err(self.reject(args, Error::VOTERS_FULL)),
+        }
     }
 
     /// Returns the connection to its initial state.

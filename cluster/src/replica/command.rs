@@ -14,6 +14,7 @@ use super::evictor::Evictor;
 use crate::keyspace::scan::ScanIndex;
 use crate::keyspace::versions::Versions;
 use crate::keyspace::{Keyspace, Stored};
+use crate::quorum::Quorum;
 use crate::status::Status;
 use crate::transport::Bytes;
 
@@ -184,6 +185,9 @@ pub(crate) type WriteResult = Result<Receipt, OpError>;
 /// A short function that runs inside the replica task.
 pub(crate) type Query = Box<dyn FnOnce(&mut Node<Heap>, &mut Keyspace, Now) + Send>;
 
+/// The same for the election of the Redis primary.
+pub(crate) type ElectionStep = Box<dyn FnOnce(&mut Quorum, &mut Member<Heap>) + Send>;
+
 /// Reads and writes of a front end that run inside the replica task, and whose results may have to wait for the disk.
 pub(crate) trait Job: Send {
     /// Does a bounded amount of work.
@@ -203,6 +207,7 @@ pub(crate) struct JobContext<'a> {
     /// Current as of the start of the job.
     pub(crate) versions: &'a mut Versions,
     pub(crate) evictor: &'a mut Evictor,
+    pub(crate) quorum: &'a mut Quorum,
     pub(crate) status: &'a Status,
     pub(crate) now: Now,
     /// If false, the job must return before its first write, and continue in [`Queue::Writes`].
@@ -236,6 +241,7 @@ pub(crate) enum Command {
         reply: oneshot::Sender<usize>,
     },
     Query(Query),
+    Election(ElectionStep),
     #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end has jobs"))]
     Job(Box<dyn Job>),
     /// A request of the line protocol. `id` is the number in its `src`, or `None` if its envelope is malformed.

@@ -37,6 +37,15 @@ impl Jobs {
 }
 
 impl Replica {
+    /// Lets the Redis primary's term proceed. Once it has ended, no client keeps waiting for the disk.
+    pub(super) fn poll_quorum(&mut self, now: Now) {
+        let Some(member) = self.node.member_mut() else { return };
+        self.quorum.poll(member, now, || self.outbox.is_transmitting());
+        if self.quorum.is_deposed() && self.quorum.is_disk_stalled() {
+            self.jobs.waiting.clear();
+        }
+    }
+
     pub(super) fn run_job(&mut self, mut job: Box<dyn Job>, may_write: bool, now: Now) {
         self.rebalance();
         let Some(member) = self.node.member_mut() else { return };
@@ -49,6 +58,7 @@ impl Replica {
             scan_index,
             versions,
             evictor,
+            quorum: &mut self.quorum,
             status: &self.status,
             now,
             may_write,

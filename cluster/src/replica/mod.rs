@@ -43,6 +43,7 @@ use crate::counts::{Count, Counts};
 use crate::keyspace::Keyspace;
 use crate::messages::Messenger;
 use crate::protocol::Form;
+use crate::quorum::Quorum;
 use crate::status::{CatchUp, Phase, ReplicaStatus, Status};
 
 pub(crate) use command::{Command, NetworkEvent, Queue, WriteResult};
@@ -111,6 +112,7 @@ pub(crate) struct Replica {
     /// When a write first waited for the cluster to switch its feature level.
     awaits_level_since: Option<Instant>,
     jobs: jobs::Jobs,
+    quorum: Quorum,
     pending_copies: pending::PendingCopies,
     counter_batches: VecDeque<counters::Batch<WriteResult>>,
     open_batches: Arc<OpenBatches<WriteResult>>,
@@ -134,7 +136,9 @@ pub(crate) struct Replica {
 impl Replica {
     /// Publishes the initial status, so that it is accurate before the task first runs.
     pub(crate) fn new(config: &Config, node: Node<Heap>, disk: Disk, wiring: Wiring) -> Self {
+        let folder = disk.folder().map(|folder| (folder, &wiring.disk_lease));
         let mut replica = Self {
+            quorum: Quorum::new(&wiring.status, config.clock, &wiring.messenger, folder),
             node,
             disk,
             disk_write: None,
@@ -239,6 +243,7 @@ impl Replica {
                         }
                     }
                 }
+                () = self.quorum.input() => {}
                 written = finished(&mut self.disk_write) => self.handle_written(written?)?,
                 () = self.status.pools.clients.recalled.notified(), if self.balance.has_lent => {}
                 () = &mut timer => self.node.handle_timeout(self.clock.now()),
@@ -271,6 +276,11 @@ impl Replica {
                 _ => self.pending_copies.add(receipt, members, reply),
             },
             Command::Query(query) => query(&mut self.node, &mut self.keyspace, now),
+            Command::Election(step) => {
+                if let Some(member) = self.node.member_mut() {
+                    step(&mut self.quorum, member);
+                }
+            }
             Command::Job(job) => self.run_job(job, may_write, now),
             Command::Line { bytes, id, reply } => {
                 if may_write {
@@ -317,6 +327,7 @@ impl Replica {
             });
         }
         self.rebalance();
+        self.poll_quorum(now);
         self.transmit(now);
         self.start_disk_write(now);
         self.apply_events();
@@ -369,6 +380,7 @@ impl Replica {
             && let Some(write) = self.disk.next_write(&mut self.node, now)
         {
             let (counts, lease) = (Arc::clone(&self.counts), self.disk_lease.clone());
+            self.quorum.logging_since = Some(Instant::now());
             self.disk_write = Some(tokio::task::spawn_blocking(move || {
                 let started = Instant::now();
                 let written = write.run();
@@ -379,6 +391,7 @@ impl Replica {
     }
 
     fn handle_written(&mut self, written: Written) -> io::Result<()> {
+        self.quorum.logging_since = None;
         self.disk.handle_written(&mut self.node, self.clock.now(), written)?;
         self.awaits_resync |= self.apply_events();
         Ok(())
@@ -389,6 +402,7 @@ impl Replica {
         [core, self.keyspace.resync_due(), self.pending_copies.next_retry(), self.throttle.paused_until()]
             .into_iter()
             .chain([self.held.next_deadline(), self.evictor.next_deadline(), self.outbox.next_deadline()])
+            .chain([self.node.member().and_then(|member| self.quorum.next_deadline(member))])
             .flatten()
             .fold(self.next_tick, Instant::min)
     }

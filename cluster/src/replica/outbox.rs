@@ -129,6 +129,10 @@ impl Outbox {
         self.connections.contains_key(peer)
     }
 
+    pub(super) fn is_transmitting(&self) -> bool {
+        self.connections.values().any(Link::is_transmitting)
+    }
+
     /// The peers to which a long message was in flight at any time since the last call.
     pub(super) fn take_supplied(&mut self) -> BTreeSet<Arc<str>> {
         let receives = |(name, link): (&Arc<str>, &mut Link)| {

@@ -93,6 +93,9 @@ impl Replica {
         if let Op::Expire { key, .. } | Op::Edit { key, .. } = &op {
             self.evictor.touch(key);
         }
+        if let Op::Expel { name } | Op::RemoveMember { name } = &op {
+            self.quorum.note_removal(name);
+        }
         self.write_now(&op, reply, now);
     }
 

@@ -23,7 +23,7 @@ use crate::memory::{Memory, VALUE_BYTES_MAX};
 use crate::pool::Pools;
 use crate::protocol::{NodeMetadata, OutsideSeeds};
 
-#[cfg(feature = "http")]
+#[cfg(feature = "redis")]
 pub(crate) use election::VACANCY_TIMEOUT;
 pub(crate) use election::{ElectionStatus, Primary, PrimaryRole};
 pub use member::Member;
@@ -78,6 +78,8 @@ pub struct PeerStatus {
     /// Connected nodes are about to join the cluster that this node starts, so it must not be ready on its own.
     pub awaits_candidates: bool,
     pub outside_seeds: OutsideSeeds,
+    /// The number of seed addresses that do not answer.
+    pub silent_seeds: usize,
     /// Seconds by which the local clock is ahead of most members' clocks; 0 within the tolerance.
     pub clock_ahead_s: i64,
     /// A newer process with this node's name has taken over its connections.
@@ -240,7 +242,7 @@ impl Status {
     /// Whether the node refuses Redis clients, because it has not reached a primary for some time.
     #[cfg(feature = "http")]
     pub(crate) fn is_missing_primary(&self) -> bool {
-        self.role.is_on() && self.process().election.primary.as_ref().is_err_and(|at| at.elapsed() >= VACANCY_TIMEOUT)
+        self.role.is_on() && self.process().election.is_vacant()
     }
 
     /// See [`PeerStatus::joining`].

@@ -42,6 +42,8 @@ pub enum NotReady {
     MissingEntries,
     /// The application has called `set_ready(false)`.
     Application,
+    /// The node cannot confirm the writes of the Redis primary, for this reason.
+    NotVoting(&'static str),
 }
 
 impl CatchUp {
@@ -68,7 +70,10 @@ impl Status {
             return Err(NotReady::Stopping);
         }
         self.replica().catch_up.check()?;
-        if self.process().is_application_ready { Ok(()) } else { Err(NotReady::Application) }
+        if !self.process().is_application_ready {
+            return Err(NotReady::Application);
+        }
+        self.process().election.impediment.map_or(Ok(()), |why| Err(NotReady::NotVoting(why)))
     }
 
     /// Whether the node serves without having caught up with the members or seeds that it knows of.
@@ -131,6 +136,7 @@ impl Display for NotReady {
                 "a table is full, so this node is missing entries that other members store; delete keys, wait until \
                  they expire, or raise the capacities on all nodes"
             }
+            Self::NotVoting(why) => why,
             Self::Application => "the application has reported that it is not ready",
         })
     }

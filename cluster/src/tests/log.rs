@@ -19,12 +19,20 @@ impl Write for Buffer {
     }
 }
 
-/// Captures until it is dropped.
+/// Captures until it is dropped, and prints the log of a failed test.
 pub(crate) struct Log {
     buffer: Buffer,
     _guard: DefaultGuard,
     /// With a single subscriber, `tracing` lets another test's thread disable a call site for all threads.
     _second: Dispatch,
+}
+
+impl Drop for Log {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("{}", String::from_utf8_lossy(&self.buffer.0.lock().unwrap()));
+        }
+    }
 }
 
 impl Log {

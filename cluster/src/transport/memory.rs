@@ -31,6 +31,8 @@ struct Shared {
     isolated: HashSet<Key>,
     /// The partition group of each node. Nodes that are not listed are in group 0.
     groups: HashMap<Key, usize>,
+    /// The directions in which nothing arrives.
+    blocked: HashSet<(Key, Key)>,
     latency: Duration,
     /// The bytes per second of each connection of a node, per direction. Unlimited for nodes that are not listed.
     bandwidths: HashMap<Key, u64>,
@@ -44,6 +46,8 @@ impl Shared {
 
     fn can_reach(&self, from: Key, to: Key) -> bool {
         self.group_of(from).is_some_and(|group| self.group_of(to) == Some(group))
+            && !self.blocked.contains(&(from, to))
+            && !self.blocked.contains(&(to, from))
     }
 
     fn close_partitioned(&mut self) {
@@ -104,6 +108,13 @@ impl Network {
             shared.groups = groups;
             shared.close_partitioned();
         });
+    }
+
+    /// Holds back the messages in these directions, and in no others. Neither side notices until the next change of
+    /// the partitions, which closes their connections.
+    pub fn block(&self, directions: impl IntoIterator<Item = (Key, Key)>) {
+        let blocked = directions.into_iter().collect();
+        self.with(|shared| shared.blocked = blocked);
     }
 
     /// Closes a node's connections and prevents new ones.
@@ -275,6 +286,9 @@ impl Connection for MemoryConnection {
     async fn send_reliable(&self, message: Bytes) -> Result<(), Disconnect> {
         self.network.with(|shared| shared.sent_bytes += message.len() as u64);
         let send = async {
+            while self.network.with(|shared| self.keys.iter().any(|own| shared.blocked.contains(&(*own, self.key)))) {
+                sleep(Duration::from_millis(50)).await;
+            }
             match self
                 .network
                 .with(|shared| self.keys.iter().filter_map(|key| shared.bandwidths.get(key)).min().copied())

@@ -110,8 +110,13 @@ fn members(answer: &Value) -> String {
         ]);
     }
     let primary = answer.get("redis_primary").map(|name| name.as_str().unwrap_or("none that this node reaches"));
+    let voters = answer["redis_voters"].as_array().map(|names| match &names[..] {
+        [] => "Redis voters: none, so writes are not confirmed\n".to_owned(),
+        names => format!("Redis voters: {}\n", names.iter().map(plain).collect::<Vec<_>>().join(", ")),
+    });
     lines(table, 3)
         + &primary.map(|name| format!("Redis primary: {name}\n")).unwrap_or_default()
+        + &voters.unwrap_or_default()
         + &feature_level(answer)
 }
 

@@ -169,6 +169,15 @@ def wait_for_switch(nodes: Sequence[RedisService]) -> None:
         time.sleep(0.05)
 
 
+def wait_for_voters(nodes: Sequence[RedisService]) -> None:
+    """Waits until all nodes confirm the primary's writes."""
+    end = time.monotonic() + PATIENCE_S
+    while late := [node for node in nodes if len(node.get("/members")["redis_voters"]) < len(nodes)]:
+        if time.monotonic() > end:
+            raise late[0].failed(f"does not list all members as voters: {late[0].get('/members')}")
+        time.sleep(0.05)
+
+
 class Model:
     """The result of all acknowledged commands, applied in order as one Redis server would."""
 

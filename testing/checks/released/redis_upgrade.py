@@ -10,7 +10,7 @@ from pathlib import Path
 
 from nodes import PATIENCE_S, Failed, free_ports
 from redis_data import BINARY, DAY, fill, fill_numbers, update_numbers
-from redis_nodes import Command, ForwardingService, Model, RedisService, noon, wait_for_switch
+from redis_nodes import Command, ForwardingService, Model, RedisService, noon, wait_for_switch, wait_for_voters
 
 NAMES = ["n1", "n2", "n3"]
 # Transactions that each ready node must acknowledge between two steps of the upgrade.
@@ -141,6 +141,8 @@ def upgrade(new: Path, old: Path, strategy: str, has_disks: bool, has_primary: b
                 replace("n1", new)
                 replace("n3", new)
                 wait_for_switch(list(load.ready.values()))
+                if has_primary:
+                    wait_for_voters(list(load.ready.values()))
                 load.wait_for_progress()
             finally:
                 load.is_over.set()

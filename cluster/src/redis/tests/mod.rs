@@ -85,6 +85,26 @@ pub(crate) async fn expect_replies(handle: Handle, cases: &str) {
     Client::connect(Arc::new(shared), stop.subscribe()).expect(cases).await;
 }
 
+/// The Redis port of a node in primary mode.
+#[derive(Clone)]
+pub(crate) struct Port(Arc<super::forward::Router>);
+
+impl Port {
+    pub(crate) fn open(handle: Handle) -> Self {
+        let router = super::forward::Router::new(Shared::new(handle, RedisConfig::default()));
+        let serving = Arc::clone(&router);
+        tokio::spawn(async move { serving.serve_forwarded().await });
+        Self(router)
+    }
+
+    /// Runs one command on a new connection. The result is empty if there is no reply.
+    pub(crate) async fn ask(self, command: String) -> String {
+        let (ours, theirs) = tokio::io::duplex(SOCKET_BYTES);
+        tokio::spawn(async move { self.0.serve(theirs, None, watch::channel(false).1).await });
+        Client(BufReader::new(ours)).ask(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>()).await
+    }
+}
+
 struct Client(BufReader<DuplexStream>);
 
 fn encode(args: &[&[u8]]) -> Vec<u8> {

@@ -1,5 +1,6 @@
 //! Three nodes in primary mode: forwarding, access control, hand-over, stalled clients and the Sentinel port.
 
+use std::cell::Cell;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,7 +11,7 @@ use tokio::io::{BufReader, duplex};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Client, SOCKET_BYTES};
+use super::{Client, SOCKET_BYTES, Server};
 use crate::address::{Seed, Target};
 use crate::ballot::{Endpoint, PrimaryMode};
 use crate::clock::Clock;
@@ -47,7 +48,12 @@ impl Node {
             seeds: vec![Seed::Node(Target { name: "n1".into(), host: Some("127.0.0.1:1".into()) })],
             expected_members: 3,
             primary_mode: mode,
-            redis_endpoint: Some(Endpoint { host: None, port: 6_000 + port, sentinel_port: Some(26_000 + port) }),
+            redis_endpoint: Some(Endpoint {
+                host: None,
+                port: 6_000 + port,
+                sentinel_port: Some(26_000 + port),
+                sentinel_host: None,
+            }),
             ..Config::new(&name, options)
         };
         let identity = Identity::derived("a secret that only a test uses", &name).unwrap();
@@ -135,7 +141,7 @@ async fn planned_stops_answer_every_command_that_runs_and_lose_no_write() {
                 answered
             })
         });
-        sleep(SECOND / 10).await;
+        sleep(SECOND / 4).await;
         let started = Instant::now();
         nodes[stopping].supervisor.shut_down(Shutdown::Stop);
         let answered: u32 = futures_util::future::try_join_all(clients).await.unwrap().into_iter().sum();
@@ -160,7 +166,47 @@ async fn a_minority_disconnects_its_clients_and_refuses_new_ones() {
     two.connect().expect("SET a 1 NX => +OK").await;
     one.connect().expect("SET a 2 NX => -LOADING this node cannot reach a primary...").await;
     assert!(one.supervisor.handle().status().is_missing_primary());
-    one.sentinel().expect("SENTINEL MASTERS => *0\nSENTINEL GET-MASTER-ADDR-BY-NAME mymaster => *-1").await;
+    let cases = "
+        SENTINEL MASTERS => *1 *18 name mymaster ip 127.0.0.1 port 6001 runid n1 flags s_down,master ...
+        SENTINEL GET-MASTER-ADDR-BY-NAME mymaster => *2 127.0.0.1 6001
+        SENTINEL CKQUORUM mymaster => -NOQUORUM ...";
+    one.sentinel().expect(cases).await;
+    let new = Node::start(&network, 4, PrimaryMode::Majority, None);
+    new.sentinel().expect("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster => -IDONTKNOW ...").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unheard_primary_executes_a_pipeline_but_answers_no_write() {
+    let (network, [one, two, three]) = cluster().await;
+    one.connect().expect("SADD set a => :1\nWAIT 2 0 => :2").await;
+    network.block([(one.key, two.key), (one.key, three.key)]);
+    let mut clients = Vec::new();
+    for request in ["SET lock a NX\r\nWAIT 1 0", "SADD set a", "MULTI\r\nDEL b\r\nEXEC", "INCR n"] {
+        let mut client = one.connect();
+        for _ in 0..20 {
+            client.send(format!("{request}\r\n")).await;
+            sleep(SECOND / 1_000).await;
+        }
+        clients.push(client);
+    }
+    one.connect().expect("GET n => 16").await;
+    for client in &mut clients {
+        assert_eq!(client.reply().await, "");
+    }
+    sleep(SECOND).await;
+    assert_eq!(one.count(Count::PrimaryDeposed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_some_forwarded_clients_may_leave_a_long_pipeline_unread_behind_a_wait() {
+    let (network, [one, two, three]) = cluster().await;
+    network.kill(three.key);
+    let mut waiting: Vec<_> = (0..70).map(|_| two.connect()).collect();
+    for client in &mut waiting {
+        client.send(format!("SET a 1\r\nWAIT 2 0\r\n{}", "PING\r\n".repeat(20_000))).await;
+    }
+    sleep(3 * SECOND).await;
+    assert_eq!(one.supervisor.handle().counts().redis_clients(), 64);
 }
 
 #[tokio::test(start_paused = true)]
@@ -187,6 +233,26 @@ async fn a_primary_that_was_suspended_executes_nothing_before_it_has_checked_its
     assert!(timeout(SECOND / 2, client.reply()).await.is_err());
     network.cut_off(one.key);
     assert_eq!(client.reply().await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pipeline_stops_when_the_lease_ends_within_a_batch() {
+    thread_local!(static READINGS_LEFT: Cell<u64> = const { Cell::new(u64::MAX) });
+    let suspended = || match READINGS_LEFT.replace(READINGS_LEFT.get().saturating_sub(1)) {
+        0 => 3 * SECOND,
+        _ => Duration::ZERO,
+    };
+    let configure = |config: &mut Config| {
+        (config.primary_mode, config.clock) = (PrimaryMode::Majority, config.clock.with_suspends(suspended));
+    };
+    let server = Server::start_in(&Network::default(), 1, RedisConfig::default(), 1 << 24, configure).await;
+    sleep(SECOND).await;
+    let mut client = server.connect();
+    client.expect("INCR n => :1").await;
+    READINGS_LEFT.set(100);
+    client.send("INCR n\r\n".repeat(200)).await;
+    sleep(SECOND / 2).await;
+    assert!((2..=101).contains(&server.node.handle().counts().get(Count::RedisWrite)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -258,13 +324,17 @@ async fn the_sentinel_port_names_the_primary_and_announces_its_successor() {
         SENTINEL GET-MASTER-ADDR-BY-NAME mymaster => *2 127.0.0.1 6001
         SENTINEL GET-MASTER-ADDR-BY-NAME other => *-1
         SENTINEL MASTER other => -ERR No such master ...
-        SENTINEL MASTERS => *1 *18 name mymaster ip 127.0.0.1 port 6001 runid n1 flags master num-slaves 0 num-other-sentinels 2 ...
-        SENTINEL REPLICAS mymaster => *0
+        SENTINEL MASTERS => *1 *18 name mymaster ip 127.0.0.1 port 6001 runid n1 flags master num-slaves 2 num-other-sentinels 2 ...
+        SENTINEL REPLICAS mymaster => *2 *16 name n2 ip 127.0.0.1 port 6002 runid n2 flags slave ...
+        SENTINEL SLAVES mymaster => *0
+        SENTINEL CKQUORUM mymaster => +OK 3 usable Sentinels
         SENTINEL SENTINELS mymaster => *2 *10 name n1 ip 127.0.0.1 port 26001 ...
         SUBSCRIBE +switch-master => *3 subscribe +switch-master :1
         PING => *2 pong ...";
     let (mut old, mut new) = (two.sentinel(), two.sentinel());
     old.expect(cases).await;
+    let master = "master0:name=mymaster,status=ok,address=127.0.0.1:6001,slaves=2,sentinels=3";
+    assert!(old.ask(&[b"INFO"]).await.contains(master));
     new.expect("HELLO 3 AUTH default 0000000000000000 => %5 ...\nPSUBSCRIBE [-+]sdown => >3...").await;
     network.kill(one.key);
     assert_eq!(old.reply().await, "*3 message +switch-master mymaster 127.0.0.1 6001 127.0.0.1 6002");

@@ -1,0 +1,304 @@
+//! The claimant's side of a term: it collects votes, has its writes confirmed in rounds, and changes the voters.
+//!
+//! All times are microseconds on the core's monotonic clock, except for timestamps and their ceiling.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Now, Ticket};
+use tokio::sync::{oneshot, watch};
+
+use super::record::{Record, random_id};
+use super::wire::{Answer, Request, Round, frontiers, push, stores};
+use crate::ballot::{VoterSet, Voters};
+use crate::status::Names;
+
+/// A term ends after this long without progress.
+pub(super) const STALL_TIMEOUT_US: u64 = 4_000_000;
+const HEARTBEAT_INTERVAL_US: u64 = 500_000;
+const RETRY_INTERVAL_US: u64 = 50_000;
+/// While a round is in flight, further writes wait for half of its usual time, and at least this long, to share the
+/// next one.
+const BATCH_INTERVAL_US: u64 = 2_000;
+/// A full member that has been behind for this long is not expected to catch up.
+const FULL_TIMEOUT_US: u64 = 2_000_000;
+/// How long a candidate waits for equal digests after a torn transfer. Other writers can keep them apart.
+const REPAIR_TIMEOUT_US: u64 = 10_000_000;
+/// How far a new ceiling is ahead of the clock. It is renewed halfway.
+const CEILING_MARGIN_US: u64 = 4_000_000;
+/// The timestamps that are reserved for one command or transaction.
+const COMMAND_STAMPS: u64 = 1_000_000;
+/// The ceiling is not renewed after this long without a write, so that idle disks stay idle.
+const IDLE_TIMEOUT_US: u64 = 60_000_000;
+/// Members that have shut down cleanly stay voters unless this many others remain. Two voters tolerate no failure.
+const REMAINING_VOTERS_MIN: usize = 3;
+
+/// The replies of one batch of commands. Each connection has a bounded number.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) change: Ticket,
+    pub(super) only_deletes: bool,
+    pub(super) reply: oneshot::Sender<()>,
+}
+
+/// The membership, as the election sees it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Roster {
+    pub(crate) members: Names,
+    pub(crate) departed: Names,
+    /// The connected members that follow the claim, including this node.
+    pub(crate) followers: BTreeSet<Arc<str>>,
+}
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
+pub(super) struct Leader {
+    pub(super) term: u64,
+    claim: u64,
+    pub(super) roster: Roster,
+    answers: BTreeMap<Arc<str>, Answer>,
+    /// The members that have had this node's digest since they voted.
+    equal: BTreeSet<Arc<str>>,
+    has_taken_over: bool,
+    /// Full stores prevent the take-over, or any confirmation.
+    pub(super) is_blocked: bool,
+    /// The voters in force, and the lowest id of a request that was sent under them.
+    voters: Arc<Voters>,
+    voters_since: u64,
+    /// The ceiling of the earlier terms, and the confirmed one of this term.
+    floor_us: u64,
+    ceiling_us: u64,
+    awaits_ceiling: bool,
+    /// The ids of the latest request, of the latest round that something waits for, and of the latest confirmed one.
+    last: u64,
+    awaited: u64,
+    confirmed: u64,
+    /// The record has changed since the latest request.
+    is_urgent: bool,
+    started_at: u64,
+    sent_at: u64,
+    written_at: u64,
+    progress_at: u64,
+    round_trip_us: u64,
+    /// The batches that no round includes yet, and the others with the id of their round.
+    pub(super) unsent: VecDeque<Waiter>,
+    sent: VecDeque<(u64, Waiter)>,
+    /// For `WAIT`: the sequence number that each other member has confirmed.
+    pub(super) copies: watch::Sender<Vec<u64>>,
+}
+
+impl Leader {
+    pub(super) fn new(term: u64, now: u64) -> Self {
+        Self { term, claim: random_id(), is_urgent: true, started_at: now, written_at: now, ..Self::default() }
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        self.has_taken_over || self.is_blocked
+    }
+
+    pub(super) fn holds_replies(&self) -> bool {
+        !self.unsent.is_empty() || !self.sent.is_empty()
+    }
+
+    /// Whether a command may take its timestamps now.
+    pub(super) fn admit(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> bool {
+        self.written_at = now.at.as_micros();
+        self.awaits_ceiling = !self.renew_ceiling(record, member, now) && !self.is_blocked;
+        !self.awaits_ceiling
+    }
+
+    /// Returns whether the clock is below the confirmed ceiling. A sole voter needs none, because it has no successor.
+    fn renew_ceiling(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> bool {
+        let clock_us = member.raise_clock(now, Some(self.floor_us));
+        if self.voters.names().all(|name| **name == *member.id(member.me())) {
+            return true;
+        }
+        if record.ceiling_us < clock_us.saturating_add(CEILING_MARGIN_US / 2) {
+            (record.ceiling_us, self.is_urgent) = (clock_us.saturating_add(CEILING_MARGIN_US), true);
+        }
+        clock_us.saturating_add(COMMAND_STAMPS) <= self.ceiling_us
+    }
+
+    /// When the next request is due.
+    pub(super) fn due_at(&self, member: &Member<Heap>) -> u64 {
+        let has_writes = self.unsent.front().is_some_and(|waiter| member.is_durable(waiter.change) != Ok(false));
+        let is_waiting = !self.is_blocked && (self.confirmed < self.awaited || self.awaits_ceiling);
+        self.sent_at
+            + match (has_writes, is_waiting) {
+                _ if self.is_urgent => 0,
+                (true, false) => 0,
+                (true, true) => (self.round_trip_us / 2).clamp(BATCH_INTERVAL_US, RETRY_INTERVAL_US),
+                (false, true) => RETRY_INTERVAL_US,
+                (false, false) => HEARTBEAT_INTERVAL_US,
+            }
+    }
+
+    /// Builds the next request, and pushes the changes that it asks about.
+    pub(super) fn request(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> Request {
+        (self.sent_at, self.last) = (now.at.as_micros(), now.at.as_micros().max(self.last + 1));
+        if self.has_taken_over && self.sent_at < self.written_at + IDLE_TIMEOUT_US {
+            self.awaits_ceiling &= !self.renew_ceiling(record, member, now);
+        }
+        if std::mem::take(&mut self.is_urgent) {
+            self.awaited = self.last;
+        }
+        while let Some(waiter) = self.unsent.pop_front_if(|waiter| member.is_durable(waiter.change) != Ok(false)) {
+            self.sent.push_back((self.last, waiter));
+            self.awaited = self.last;
+        }
+        let mut voters = Arc::default();
+        for name in &self.roster.followers {
+            let answer = self.answers.get(name);
+            if answer.is_none_or(|answer| answer.stored.0 < self.awaited) {
+                push(member, name);
+            }
+            if answer.is_none_or(|answer| answer.rank != record.voters.rank) {
+                voters = Arc::clone(&record.voters);
+            }
+        }
+        let replica = member.replica();
+        let round = self.has_taken_over.then(|| Round {
+            epoch: replica.own_row().map_or(0, |row| replica.causality.rows.get(row).epoch),
+            seq: replica.own_seq(),
+            frontiers: frontiers(member, false),
+        });
+        Request { claim: self.claim, id: self.last, record: Record { term: self.term, voters, ..*record }, round }
+    }
+
+    pub(super) fn receive(&mut self, from: Arc<str>, answer: Answer, record: &mut Record) {
+        if answer.claim != self.claim {
+            return;
+        }
+        // A member that has voted for another claim to this term still confirms the rounds of the winner.
+        if let Some(term) = answer.refusal.filter(|term| *term > self.term || !self.has_taken_over) {
+            record.term = record.term.max(term).max(self.term.saturating_add(1));
+        }
+        answer.vote.iter().filter(|_| !self.has_taken_over).for_each(|vote| record.merge(&vote.record));
+        self.answers.insert(from, answer);
+    }
+
+    /// The highest value that a quorum of `voters` has reached in its answers.
+    fn reached(&self, voters: &Voters, value: impl Fn(&str, &Answer) -> u64) -> u64 {
+        voters.reached(|name| self.answers.get(name).map(|answer| (Some(answer.storage), value(name, answer))))
+    }
+
+    /// Acts on the answers. `is_transmitting` means that requests may be queued behind a long transfer.
+    ///
+    /// # Errors
+    /// Why the term has ended.
+    pub(super) fn advance(
+        &mut self,
+        record: &mut Record,
+        member: &Member<Heap>,
+        now: u64,
+        is_transmitting: bool,
+    ) -> Result<(), &'static str> {
+        let has_other_voters = record.voters != self.voters;
+        if record.term > self.term || has_other_voters && record.voters.rank.0 >= self.term {
+            return Err("a member has seen a later term");
+        }
+        if has_other_voters {
+            self.adopt(record);
+        }
+        let (voters, confirmed) = (self.voters.or_founders(&self.roster.members), self.confirmed);
+        if self.has_taken_over {
+            self.confirm(record, member);
+        } else {
+            self.take_over(&voters, record, member, now);
+        }
+        while let Some((id, waiter)) = self.sent.pop_front_if(|(id, _)| *id <= self.confirmed || self.is_blocked) {
+            self.round_trip_us = now.saturating_sub(id);
+            if id <= self.confirmed || waiter.only_deletes {
+                // The connection may have closed.
+                let _ = waiter.reply.send(());
+            }
+        }
+        if is_transmitting || !self.awaits_ceiling && (self.sent.is_empty() || self.confirmed > confirmed) {
+            self.progress_at = now;
+        }
+        let heard_at = if is_transmitting { now } else { self.reached(&voters, |_, answer| answer.heard) };
+        let is_stalled = now >= heard_at.min(self.progress_at).max(self.started_at) + STALL_TIMEOUT_US;
+        if is_stalled { Err("no quorum has confirmed anything for 4 s") } else { Ok(()) }
+    }
+
+    /// An answer to an earlier request does not count from now on. It may come from storage that was replaced since.
+    fn adopt(&mut self, record: &Record) {
+        (self.voters, self.voters_since, self.is_urgent) = (Arc::clone(&record.voters), self.last + 1, true);
+    }
+
+    fn issue(&mut self, record: &mut Record, version: u64, old: VoterSet, new: VoterSet) {
+        record.voters = Arc::new(Voters { rank: (self.term, version), old, new });
+        self.adopt(record);
+    }
+
+    fn take_over(&mut self, voters: &Voters, record: &mut Record, member: &Member<Heap>, now: u64) {
+        let Some(own) = self.answers.get(member.id(member.me())) else { return };
+        let votes = || self.answers.iter().filter_map(|(name, answer)| Some((name, answer.vote.as_ref()?)));
+        let equal = votes().filter(|(_, vote)| vote.digest == member.digest().short());
+        self.equal.extend(equal.map(|(name, _)| Arc::clone(name)));
+        let has_votes = |is_merged: &dyn Fn(&str, &_) -> bool| {
+            self.reached(voters, |name, answer| {
+                answer.vote.as_ref().filter(|vote| is_merged(name, &vote.frontiers)).map_or(0, |_| answer.heard)
+            }) >= self.voters_since.max(1)
+        };
+        // Frontiers prove nothing if they may have come from a torn node other than the voter.
+        let is_intact = |voter: &str| {
+            voter == member.id(member.me())
+                || self.equal.contains(voter)
+                || !votes().any(|(name, vote)| vote.is_torn && **name != *voter)
+        };
+        let is_proven = has_votes(&|name, it| stores(member, it) && (self.voters.new.is_empty() || is_intact(name)));
+        let is_late = now >= self.started_at + REPAIR_TIMEOUT_US && has_votes(&|_, it| stores(member, it));
+        let is_full = own.is_full && now >= self.started_at + FULL_TIMEOUT_US && has_votes(&|_, _| true);
+        (self.has_taken_over, self.floor_us) = (is_proven || is_late, record.ceiling_us);
+        self.is_blocked = (self.is_blocked || is_full) && !self.has_taken_over;
+        if !self.has_taken_over {
+            return;
+        }
+        if !is_proven {
+            tracing::warn!("taking over although the voters' data still differs; acknowledged writes may be missing");
+        }
+        let Voters { mut old, mut new, .. } = voters.clone();
+        if self.voters.new.is_empty() {
+            new.iter_mut().for_each(|(name, id)| *id = self.answers.get(name).map_or(0, |answer| answer.storage));
+            old.clone_from(&new);
+        }
+        // A cluster thus outranks an empty node that has founded alone in the same term.
+        self.issue(record, new.len() as u64, old, new);
+    }
+
+    fn confirm(&mut self, record: &mut Record, member: &Member<Heap>) {
+        let (voters, since) = (Arc::clone(&self.voters), self.voters_since);
+        let is_current = |answer: &Answer| answer.rank == voters.rank && answer.stored.0 >= since;
+        let stored = self.reached(&voters, |_, it| if is_current(it) { it.stored.0 } else { 0 });
+        let ceiling_us = self.reached(&voters, |_, it| if is_current(it) { it.ceiling_us } else { 0 });
+        (self.confirmed, self.ceiling_us) = (self.confirmed.max(stored), self.ceiling_us.max(ceiling_us));
+        let is_recent = |id: u64| self.last.saturating_sub(id) < FULL_TIMEOUT_US;
+        let is_stuck = |answer: &Answer| answer.is_full && !is_recent(answer.stored.0.max(since));
+        self.is_blocked = is_recent(self.reached(&voters, |_, it| it.heard))
+            && !is_recent(self.reached(&voters, |_, it| if is_stuck(it) { 0 } else { it.heard }));
+        self.awaits_ceiling &= !self.is_blocked;
+        let others = self.answers.iter().filter(|(name, it)| ***name != *member.id(member.me()) && it.stored.0 > 0);
+        self.copies.send_replace(others.map(|(_, answer)| answer.stored.1).collect());
+        if stored == 0 {
+            return;
+        }
+        if voters.old != voters.new {
+            tracing::info!("the voters are {}", voters.new.keys().cloned().collect::<Vec<_>>().join(", "));
+            return self.issue(record, voters.rank.1 + 1, voters.new.clone(), voters.new.clone());
+        }
+        let Roster { members, departed, followers } = &self.roster;
+        self.answers.retain(|name, _| members.contains(name));
+        let active = |name: &str| self.answers.get(name).filter(|it| followers.contains(name) && is_current(it));
+        let id = |name: &str| active(name).map(|answer| answer.storage).or_else(|| voters.new.get(name).copied());
+        let mut new: VoterSet = members.iter().filter_map(|name| Some((Arc::clone(name), id(name)?))).collect();
+        if new.keys().filter(|name| !departed.contains(*name)).count() >= REMAINING_VOTERS_MIN {
+            new.retain(|name, _| !departed.contains(name));
+        }
+        if new != voters.new && 2 * new.keys().filter(|name| active(name).is_some()).count() > new.len() {
+            self.issue(record, voters.rank.1 + 1, voters.new.clone(), new);
+        }
+    }
+}

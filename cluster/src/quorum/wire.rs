@@ -1,0 +1,96 @@
+//! The two peer messages of a term, as JSON. The field names are part of the wire format.
+
+use std::collections::HashMap;
+
+use rumormill_core::Member;
+use rumormill_core::storage::Heap;
+use serde::{Deserialize, Serialize};
+
+use super::record::Record;
+use crate::ballot::Frontiers;
+
+/// Keeps a version vector within the size limit of a peer message.
+const ROWS_MAX: usize = 16_384;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Message {
+    Request(Request),
+    Answer(Answer),
+}
+
+/// Asks for a vote or, with a round, for a confirmation. A later request replaces a lost one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    /// A random number that tells two claims to one term apart.
+    pub(super) claim: u64,
+    /// Increases with each request. It is also the time of sending on the leader's monotonic clock, in microseconds.
+    pub(super) id: u64,
+    /// The voters are empty if all receivers have saved them.
+    pub(super) record: Record,
+    pub(super) round: Option<Round>,
+}
+
+/// What the leader stores.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Round {
+    /// With `seq`, the leader's own latest change.
+    pub(super) epoch: u64,
+    pub(super) seq: u64,
+    pub(super) frontiers: Frontiers,
+}
+
+/// A member's whole state in a term. A later answer replaces a lost one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Answer {
+    pub(super) claim: u64,
+    /// The member's term, if it has voted for another claim.
+    pub(super) refusal: Option<u64>,
+    pub(super) storage: u64,
+    /// The id of the latest request.
+    pub(super) heard: u64,
+    /// The id of the latest round that is durable, and its `seq`.
+    pub(super) stored: (u64, u64),
+    /// The ceiling that is durable. So are the voters of `rank`.
+    pub(super) ceiling_us: u64,
+    pub(super) rank: (u64, u64),
+    /// The member has rejected entries for lack of memory.
+    pub(super) is_full: bool,
+    pub(super) vote: Option<Vote>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Vote {
+    pub(super) record: Record,
+    /// What the member stored when it voted.
+    pub(super) frontiers: Frontiers,
+    /// The short digest of its current state.
+    pub(super) digest: u64,
+    /// See [`Follower::is_torn`](super::follower::Follower::is_torn).
+    pub(super) is_torn: bool,
+}
+
+/// The version vector, starting with the rows that have changed last. All members store the dormant rows.
+pub(crate) fn frontiers(member: &Member<Heap>, has_dormant: bool) -> Frontiers {
+    let rows = member.replica().causality.rows.awake(has_dormant);
+    let mut rows: Vec<_> = rows.map(|(_, row)| row).filter(|row| row.frontier > 0).collect();
+    rows.sort_unstable_by_key(|row| std::cmp::Reverse((row.moved, row.epoch)));
+    rows.iter().take(ROWS_MAX).map(|row| (row.hash, row.frontier)).collect()
+}
+
+/// Whether a node has reached these frontiers. O(rows).
+pub(crate) fn stores(member: &Member<Heap>, frontiers: &Frontiers) -> bool {
+    let frontiers: HashMap<_, _> = frontiers.iter().copied().collect();
+    [false, true].into_iter().any(|has_dormant| {
+        let rows = member.replica().causality.rows.awake(has_dormant);
+        rows.filter(|(_, row)| frontiers.get(&row.hash).is_some_and(|at| row.frontier >= *at)).count()
+            >= frontiers.len()
+    })
+}
+
+/// Sends a member its missing changes now. The relay would take up to a second.
+pub(crate) fn push(member: &mut Member<Heap>, name: &str) {
+    if let Some(peer) = member.replica().causality.members.find(name) {
+        member.copy_now_to(peer);
+    }
+}

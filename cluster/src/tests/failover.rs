@@ -1,0 +1,352 @@
+//! `--redis-primary majority` keeps every acknowledged write, and needs an operator only if a majority is gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use rumormill_core::typed::Key;
+use tokio::task::JoinHandle;
+
+use super::log::Log;
+use super::world::{NAMES, STEPS_PER_SECOND, World, seeds};
+use crate::address::Seed;
+use crate::replica::Op;
+use crate::status::NotReady;
+use crate::supervisor::Shutdown;
+
+impl World {
+    /// Starts `size` of five nodes. The first three are the seeds, and unreachable members are evicted.
+    fn start(mut self, size: usize) -> Self {
+        self.configure = |config| {
+            config.seeds.truncate(3);
+            config.evict_after = Some(Duration::from_secs(15));
+        };
+        self.restart(0..size);
+        self
+    }
+
+    /// Starts nodes, and waits until all running nodes are the voters.
+    #[track_caller]
+    fn restart(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        nodes.into_iter().for_each(|at| self.revive(at));
+        self.until(120, Self::is_settled);
+    }
+
+    #[track_caller]
+    fn until(&mut self, seconds: u64, holds: impl Fn(&Self) -> bool) {
+        let deadline = self.step + seconds * STEPS_PER_SECOND;
+        while !holds(self) {
+            assert!(self.step < deadline, "not within {seconds} s");
+            self.advance();
+        }
+    }
+
+    fn run(&mut self, seconds: u64) {
+        (0..seconds * STEPS_PER_SECOND).for_each(|_| self.advance());
+    }
+
+    fn is_ready(&self, at: usize) -> bool {
+        self.node(at).handle.status().readiness().is_ok()
+    }
+
+    /// Whether all running nodes are ready, reach a primary, and know that they are the voters.
+    fn is_settled(&self) -> bool {
+        let nodes = || self.processes.iter().flatten().map(|process| process.node.handle.status());
+        let standings = nodes().map(|it| it.process().election.ballot.standing.clone());
+        let Some(standings) = standings.collect::<Option<Vec<_>>>() else { return false };
+        self.primaries().len() == 1
+            && nodes().zip(&standings).all(|(status, it)| {
+                status.readiness().is_ok()
+                    && status.primary().is_some()
+                    && it.voters == standings[0].voters
+                    && it.voters.includes(&status.name, it.storage)
+                    && it.voters.names().count() == standings.len()
+            })
+    }
+
+    fn send(&self, at: usize, command: &str) -> Option<JoinHandle<String>> {
+        self.processes[at].as_ref().map(|process| process.runtime.spawn(process.port.clone().ask(command.into())))
+    }
+
+    /// Repeats a command while the connection closes without a reply.
+    #[track_caller]
+    fn ask(&mut self, at: usize, command: &str) -> String {
+        for _ in 0..3 {
+            let reply = self.send(at, command).unwrap();
+            self.until(20, |_| reply.is_finished());
+            if let Some(reply) = reply.now_or_never().and_then(Result::ok).filter(|reply| !reply.is_empty()) {
+                return reply;
+            }
+        }
+        panic!("{command} has no reply")
+    }
+
+    /// As after SIGTERM with `--forget-after`.
+    fn terminate(&self, at: usize) {
+        self.node(at).supervisor.shut_down(if self.folder.is_some() { Shutdown::Stop } else { Shutdown::Leave });
+    }
+
+    fn stop(&mut self, at: usize) {
+        self.terminate(at);
+        self.until(30, |world| world.processes[at].is_none());
+    }
+
+    fn wipe(&mut self, at: usize) {
+        self.crash(at);
+        let _ = self.folder.as_ref().map(|folder| std::fs::remove_dir_all(folder.join(NAMES[at])));
+    }
+
+    /// A node loses its storage only while all others are voters, which is the condition of the guarantee.
+    fn disturb(&mut self, size: &mut usize) {
+        let (at, other, links) = (self.below(*size), self.below(*size), self.below(1 << 25));
+        let at = self.primaries().first().copied().filter(|_| self.below(3) > 0).unwrap_or(at);
+        let may_lose = self.is_settled() && self.processes.iter().flatten().count() == *size;
+        let fault = self.below(14);
+        tracing::info!(self.step, fault, at, other, may_lose);
+        match fault {
+            0 | 1 if self.folder.is_some() => self.crash(at),
+            0..=2 if may_lose => self.wipe(at),
+            3 => self.pause(at),
+            4 => self.block(|from, to| [at, other].contains(&from) != [at, other].contains(&to)),
+            5 => self.block(|from, _| from == at),
+            6 => self.block(|_, to| to == at),
+            7 => self.block(|from, to| [at, other].contains(&from) && links >> (5 * from + to) & 1 == 1),
+            8 if may_lose && *size > 3 => {
+                *size -= 1;
+                self.terminate(*size);
+            }
+            8 | 9 if *size < NAMES.len() => {
+                self.revive(*size);
+                *size += 1;
+            }
+            10 => (0..*size).for_each(|at| self.revive(at)),
+            _ => self.heal(*size),
+        }
+    }
+
+    fn heal(&mut self, size: usize) {
+        self.block(|_, _| false);
+        for at in 0..self.processes.len() {
+            if at < size || self.processes[at].is_some() {
+                self.revive(at);
+            }
+        }
+    }
+}
+
+/// One client per node, and what they were told.
+#[derive(Default)]
+struct Clients {
+    pending: [Option<(String, JoinHandle<String>)>; NAMES.len()],
+    /// The first lock that is not known to be taken.
+    next_lock: usize,
+    holders: BTreeMap<String, String>,
+    numbers: BTreeSet<String>,
+    members: BTreeSet<String>,
+}
+
+impl Clients {
+    /// All clients contend for the next lock and add the next member, so they repeat the unanswered commands of others.
+    fn step(&mut self, world: &mut World) {
+        for at in 0..NAMES.len() {
+            if let Some((command, reply)) = self.pending[at].take_if(|(_, reply)| reply.is_finished()) {
+                self.record(&command, reply.now_or_never().unwrap().unwrap_or_default());
+            }
+            let command = match world.below(16) {
+                _ if self.pending[at].is_some() => continue,
+                0 => format!("SET {} {at}-{} NX", self.next_lock, world.step),
+                1 => format!("SET {} {at}-{} NX", self.next_lock.saturating_sub(world.below(3)), world.step),
+                2 => "INCR number".into(),
+                3 => format!("SADD set {}", self.members.len()),
+                _ => continue,
+            };
+            self.pending[at] = world.send(at, &command).map(|reply| (command, reply));
+        }
+    }
+
+    fn record(&mut self, command: &str, reply: String) {
+        match command.split(' ').collect::<Vec<_>>()[..] {
+            ["SET", lock, holder, _] if reply == "+OK" || reply == "$-1" => {
+                self.next_lock = self.next_lock.max(lock.parse::<usize>().unwrap() + 1);
+                let is_double = reply == "+OK" && self.holders.insert(lock.into(), holder.into()).is_some();
+                assert!(!is_double, "lock {lock} was granted twice");
+            }
+            ["INCR", _] if reply.starts_with(':') => assert!(self.numbers.insert(reply), "a number was returned twice"),
+            ["SADD", _, member] if reply.starts_with(':') => drop(self.members.insert(member.into())),
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_in_random_faults() {
+    for seed in seeds(2) {
+        let (_log, mut size) = (Log::capture(), if seed % 2 == 0 { 3 } else { 5 });
+        let (mut world, mut clients) = (World::new(5, seed % 4 < 2, seed), Clients::default());
+        world.clock_offsets_s = [(); 5].map(|()| [0, 0, 20, -20, 50, 3_600, -3_600][world.below(7)]);
+        let mut world = world.start(size);
+        for _ in 0..12 {
+            for _ in 0..20 + world.below(160) {
+                clients.step(&mut world);
+                world.advance();
+            }
+            world.disturb(&mut size);
+        }
+        world.heal(size);
+        world.run(5);
+        world.restart([]);
+        let members: BTreeSet<_> = world.ask(0, "SMEMBERS set").split(' ').map(String::from).collect();
+        assert!(members.is_superset(&clients.members), "an acknowledged member is missing");
+        clients.record("INCR number", world.ask(0, "INCR number"));
+        clients.record("SET 999999 last NX", world.ask(0, "SET 999999 last NX"));
+        let (locks, holders): (Vec<_>, Vec<_>) = clients.holders.into_iter().unzip();
+        assert_eq!(
+            world.ask(0, &format!("MGET {}", locks.join(" "))),
+            format!("*{} {}", locks.len(), holders.join(" "))
+        );
+    }
+}
+
+#[test]
+fn a_late_write_of_a_former_primary_loses_whatever_the_clocks_show() {
+    for offsets_s in [[50, 0, 0, 0, 0], [0, -3_600, 0, 0, 0]] {
+        let mut world = World::new(5, false, 0);
+        world.clock_offsets_s = offsets_s;
+        let mut world = world.start(3);
+        assert_eq!((world.ask(0, "INCR n"), world.primaries()), (":1".into(), vec![0]));
+        world.block(|from, to| from == 0 || to == 0);
+        world.send(0, "SET lock old NX");
+        world.until(5, |world| world.primaries() == [1]);
+        assert_eq!(world.ask(1, "SET lock new NX"), "+OK");
+        world.heal(3);
+        world.restart([]);
+        world.run(3);
+        assert_eq!((world.ask(0, "GET lock"), world.primaries()), ("new".into(), vec![1]));
+    }
+}
+
+#[test]
+fn restarts_and_scaling_need_no_operator() {
+    for has_disks in [false, true] {
+        let (_log, mut world, mut count) = (Log::capture(), World::new(5, has_disks, 0).start(3), 0);
+        let mut count = |world: &mut World, at| {
+            count += 1;
+            assert_eq!(world.ask(at, "INCR n"), format!(":{count}"));
+        };
+        // The next node stops as soon as the previous one is ready.
+        for (at, crashes) in [(0, false), (1, false), (2, false), (2, true), (1, true), (0, true)] {
+            if crashes {
+                world.crash(at)
+            } else {
+                world.stop(at)
+            }
+            count(&mut world, (at + 1) % 3);
+            world.revive(at);
+            world.until(30, |world| world.is_ready(at));
+        }
+        world.restart(3..5);
+        count(&mut world, 4);
+        [4, 3].into_iter().for_each(|at| world.stop(at));
+        world.until(3, World::is_settled);
+        [0, 1].into_iter().for_each(|at| world.crash(at));
+        world.restart(0..2);
+        count(&mut world, 0);
+        (0..3).for_each(|at| world.crash(at));
+        world.restart(0..3);
+        assert_eq!(world.ask(0, "GET n"), if has_disks { "8" } else { "$-1" });
+    }
+}
+
+#[test]
+fn a_single_node_restarts_grows_and_is_left_alone_without_an_operator() {
+    for has_disks in [false, true] {
+        let (_log, mut world) = (Log::capture(), World::new(2, has_disks, 0));
+        world.configure = |config| config.seeds.truncate(1);
+        world.restart([0]);
+        world.crash(0);
+        world.restart([0]);
+        assert_eq!(world.ask(0, "INCR n"), ":1");
+        world.restart([1]);
+        world.node(0).supervisor.shut_down(Shutdown::Leave);
+        world.until(30, |world| world.processes[0].is_none());
+        assert_eq!(world.ask(1, "INCR n"), ":2");
+    }
+}
+
+#[test]
+fn nodes_that_start_in_order_become_ready_before_there_is_a_quorum() {
+    let mut world = World::new(5, true, 0).start(3);
+    assert_eq!(world.ask(0, "INCR n"), ":1");
+    (0..3).for_each(|at| world.crash(at));
+    world.wipe(1);
+    for at in 0..3 {
+        assert_eq!(world.primaries(), [0; 0]);
+        world.revive(at);
+        world.until(45, |world| world.is_ready(at));
+    }
+    world.restart([]);
+    assert_eq!(world.ask(0, "INCR n"), ":2");
+}
+
+#[test]
+fn a_lost_majority_is_replaced_only_when_an_operator_removes_it() {
+    let (log, mut world) = (Log::capture(), World::new(5, true, 0).start(3));
+    assert_eq!(world.ask(0, "INCR n"), ":1");
+    [1, 2].into_iter().for_each(|at| world.stop(at));
+    world.until(60, |world| world.node(0).members() == ["n1"]);
+    world.run(2);
+    assert!(world.ask(0, "INCR n").starts_with("-LOADING"));
+    assert_eq!(log.count("the voters n2, n3. If they are permanently gone, run `rumormill-net ctl remove NAME`"), 1);
+    drop(world.node(0).handle.try_submit(Op::Expel { name: "n2".into() }));
+    world.until(2, World::is_settled);
+    assert_eq!((world.ask(0, "INCR n"), log.count("writes may be missing")), (":2".into(), 1));
+}
+
+#[test]
+fn an_empty_node_does_not_found_while_most_of_its_seeds_are_silent() {
+    let mut world = World::new(3, false, 0);
+    world.configure = |it| it.seeds = (1..=3).map(|port| Seed::Host(format!("127.0.0.1:{port}").into())).collect();
+    world.revive(0);
+    world.until(40, |world| world.is_ready(0));
+    assert!(world.ask(0, "SET lock a NX").starts_with("-LOADING"));
+    world.restart([1]);
+}
+
+#[test]
+fn a_primary_whose_disk_makes_no_progress_is_replaced_and_not_ready() {
+    let mut world = World::new(5, true, 0).start(3);
+    let old = world.primaries()[0];
+    let file = world.folder.as_ref().unwrap().join(NAMES[old]).join("voter.1");
+    std::fs::remove_file(&file).and_then(|()| std::fs::create_dir(&file)).unwrap();
+    world.until(10, |world| world.primaries().iter().any(|at| *at != old));
+    assert!(matches!(world.node(old).handle.status().readiness(), Err(NotReady::NotVoting(_))));
+    assert_eq!(world.ask((old + 1) % 3, "INCR n"), ":1");
+    std::fs::remove_dir(file).unwrap();
+    world.restart([]);
+}
+
+#[test]
+fn stores_that_are_too_full_to_converge_elect_a_primary_that_only_deletes() {
+    let (_log, mut world) = (Log::capture(), World::new(3, false, 0));
+    world.configure = |config| config.core.limits.iter_mut().for_each(|limits| limits.keys = 100);
+    world.restart(0..3);
+    assert_eq!(world.ask(0, "SET a 1"), "+OK");
+    world.block(|_, _| true);
+    world.run(5);
+    for number in 0..240 {
+        let key = Key::new(0, number.to_string().as_bytes()).into_owned();
+        drop(world.node(number % 3).handle.try_submit(Op::SetInteger { key, value: 1, ttl_ms: None }));
+    }
+    world.heal(3);
+    world.until(40, World::is_settled);
+    assert!(world.ask(0, "GETDEL a").starts_with("-OOM"));
+    assert_eq!(world.ask(0, "DEL a"), ":1");
+    for _ in 0..20 {
+        assert_eq!(world.ask(0, "FLUSHDB"), "+OK");
+        world.run(5);
+        if world.ask(0, "SET a 2") == "+OK" {
+            return;
+        }
+    }
+    panic!("writes have not resumed");
+}
