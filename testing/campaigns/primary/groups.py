@@ -3,6 +3,7 @@
 import contextlib
 import os
 import secrets
+import shutil
 import signal
 import subprocess
 import time
@@ -42,7 +43,10 @@ def until(what: str, action: Callable[[], T | None], timeout_s: float = 90) -> T
 
 def isolate(host: str) -> None:
     """Drops the traffic between one server and the others. Clients use 127.0.0.1, and still reach all of them."""
-    pairs = [pair for other in HOSTS if other != host for pair in [(host, other), (other, host)]]
+    block([pair for other in HOSTS if other != host for pair in [(host, other), (other, host)]])
+
+
+def block(pairs: list[tuple[str, str]]) -> None:
     rules = [f"add rule inet cut input ip saddr {source} ip daddr {target} drop" for source, target in pairs]
     table = "add table inet cut; add chain inet cut input { type filter hook input priority 0; }"
     subprocess.run(["nft", "; ".join([table, *rules])], check=True)
@@ -85,12 +89,15 @@ class Group:
     def stop_planned(self, host: str) -> None:
         self.stop(host)
 
+    def wipe(self, host: str) -> None:
+        raise NotImplementedError
+
     def locate(self) -> str | None:
-        """The primary according to the first Sentinel port that names one."""
+        """The primary according to the first Sentinel port that reaches one."""
         for host in HOSTS:
             with contextlib.suppress(*UNAVAILABLE), connect(host, SENTINEL_PORT) as sentinel:
-                if address := sentinel.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"):
-                    return str(address[0])
+                if (master := sentinel.sentinel_masters().get("mymaster")) and not master["is_sdown"]:
+                    return str(master["ip"])
         return None
 
     def primary(self) -> str:
@@ -126,6 +133,9 @@ class Nodes(Group):
         sentinel = [] if self.mode == "off" else ["--redis-sentinel", f"{host}:{SENTINEL_PORT}"]
         return [[str(self.program), *options.split(), *sentinel, *(["--data-dir", "data"] if self.is_durable else [])]]
 
+    def wipe(self, host: str) -> None:
+        shutil.rmtree(self.folder / "data" / host.replace(".", "%2e"))
+
     def ctl(self, host: str, *words: str) -> subprocess.CompletedProcess[str]:
         command = [str(self.program), "ctl", "--node", f"{host}:7118", *words]
         return subprocess.run(command, env={"RUMORMILL_TOKEN": PASSWORD}, capture_output=True, text=True)
@@ -136,6 +146,14 @@ class Nodes(Group):
 
 class Sentinels(Group):
     title = "Redis with Sentinel"
+
+    def __init__(self, folder: Path, *options: str) -> None:
+        super().__init__(folder)
+        self.options = options
+
+    def wipe(self, host: str) -> None:
+        shutil.rmtree(self.folder / host)
+        (self.folder / f"{host}.rdb").unlink(missing_ok=True)
 
     def commands(self, host: str) -> list[list[str]]:
         data, sentinel = self.folder / f"{host}.conf", self.folder / f"{host}-sentinel.conf"
@@ -148,7 +166,7 @@ class Sentinels(Group):
             settings = [f"monitor mymaster {HOSTS[0]} {DATA_PORT} 2", f"auth-pass mymaster {PASSWORD}"]
             settings += [f"down-after-milliseconds mymaster {DOWN_AFTER_MS}", "failover-timeout mymaster 5000"]
             sentinel.write_text(f"{common}port {SENTINEL_PORT}\n" + "".join(f"sentinel {it}\n" for it in settings))
-        return [["redis-server", str(data)], ["redis-server", str(sentinel), "--sentinel"]]
+        return [["redis-server", str(data), *self.options], ["redis-server", str(sentinel), "--sentinel"]]
 
     def is_settled(self) -> bool:
         primary = self.primary()

@@ -1,14 +1,15 @@
 #!/usr/bin/env python3
 """Tests --redis-primary with real processes and clients, and measures it beside Redis with Sentinel.
 
-    testing/campaigns/primary/run.py [--program FILE] [--runs N] [PART ...]
+    testing/campaigns/primary/run.py [--program FILE] [--baseline FILE] [--runs N] [--seed N] [PART ...]
 
     restarts    twenty rolling restarts under a contended lock
     rotation    the primary keeps its role while the secret is rotated
     stalled     300 forwarded clients that read nothing
     clients     four client libraries follow a crash through the Sentinel port
+    faults      locks, INCR and SADD in random faults, beside Redis with Sentinel and min-replicas-to-write 1
     failover    pauses and lost writes, beside Redis with Sentinel
-    throughput  direct and forwarded clients
+    throughput  direct and forwarded clients, beside --baseline and Redis with WAIT 1 after each write
 
 The last two need a release build and a quiet machine. Runs as root in a private network namespace, with:
 
@@ -23,6 +24,7 @@ import itertools
 import os
 import re
 import secrets
+import selectors
 import signal
 import socket
 import statistics
@@ -36,6 +38,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from contention import History, inject
 from groups import DATA_PORT, HOSTS, PASSWORD, UNAVAILABLE, Group, Nodes, Sentinels, connect, heal, isolate, until
 
 HERE = Path(__file__).resolve().parent
@@ -226,27 +229,73 @@ def failover(options: argparse.Namespace) -> None:
                 assert isinstance(group, Sentinels) or sum(lost) == 0, "acknowledged writes were lost"
 
 
+def faults(options: argparse.Namespace) -> None:
+    for group in [Nodes(folder(), options.program), Sentinels(folder(), "--min-replicas-to-write", "1")]:
+        with group:
+            history = History()
+            with running(*map(history.client, HOSTS)):
+                injected = inject(group, options.seed, 7 * options.runs)
+            errors = history.errors(group)
+        counts = ", ".join(f"{wrong} of {total} {kind}" for kind, (wrong, total) in errors.items())
+        print(f"{group.title}, {injected.total()} faults with seed {options.seed}: {counts}")
+        assert isinstance(group, Sentinels) or not any(wrong for wrong, _ in errors.values()), "writes were lost"
+
+
+def waiting_rate(host: str, clients: int, waits: bool) -> float:
+    """Writes per second of clients that can send WAIT along with each SET, which redis-benchmark cannot."""
+    request = b"SET key:%d xxx\r\n" + (b"WAIT 1 0\r\n" if waits else b"")
+    with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
+        for _ in range(clients):
+            client = stack.enter_context(socket.create_connection((host, DATA_PORT)))
+            client.sendall(f"AUTH {PASSWORD}\r\n".encode())
+            client.recv(100)
+            client.sendall(request % 0)
+            selector.register(client, selectors.EVENT_READ, client)
+        count, started = 0, time.monotonic()
+        while time.monotonic() < started + 2:
+            for key, _ in selector.select(1):
+                if (b":" if waits else b"+") in key.data.recv(100):
+                    count += 1
+                    key.data.sendall(request % (count % 10_000))
+        return count / (time.monotonic() - started)
+
+
 def throughput(options: argparse.Namespace) -> None:
     def measure(title: str, host: str) -> None:
-        for test, depth in itertools.product(["set", "get"], [1, 16]):
-            command = f"redis-benchmark -h {host} -a {PASSWORD} -t {test} -P {depth} -n {50_000 * depth} -r 10000 --csv"
-            outputs = (subprocess.check_output(command.split(), text=True) for _ in range(options.runs))
-            rate = statistics.median(float(output.splitlines()[-1].split('"')[3]) for output in outputs)
-            print(f"{title}: {test.upper()}, pipeline {depth}: {rate:,.0f} per second")
+        for test, (clients, depth) in itertools.product(["set", "get"], [(50, 1), (50, 16), (1, 1)]):
+            command = f"redis-benchmark -h {host} -a {PASSWORD} -t {test} -c {clients} -P {depth} -r 10000 --csv"
+            words = [*command.split(), "-n", str(1_000 * clients * min(depth, 4))]
+            rows = [subprocess.check_output(words, text=True).splitlines()[-1].split('"') for _ in range(options.runs)]
+            rate, median_ms = (statistics.median(float(row[at]) for row in rows) for at in (3, 9))
+            print(f"{title}: {test.upper()}, {clients} clients, pipeline {depth}: {rate:,.0f}/s, {median_ms:.2f} ms")
+
+    def compare(title: str, group: Group) -> None:
+        for clients in [50, 1]:
+            rates = [waiting_rate(group.primary(), clients, isinstance(group, Sentinels)) for _ in range(options.runs)]
+            print(f"{title}: replicated SET, {clients} Python clients: {statistics.median(rates):,.0f}/s")
 
     with Nodes(folder(), options.program, "off", is_durable=False):
         measure("local reads", HOSTS[0])
-    with Nodes(folder(), options.program, is_durable=False) as nodes:
-        measure("direct", nodes.primary())
-        measure("forwarded", next(host for host in HOSTS if host != nodes.primary()))
+    for is_durable, storage in [(False, "no disks"), (True, "disks")]:
+        with Nodes(folder(), options.program, is_durable=is_durable) as nodes:
+            measure(f"{storage}, direct", nodes.primary())
+            measure(f"{storage}, forwarded", next(host for host in HOSTS if host != nodes.primary()))
+            compare(f"{storage}, direct", nodes)
+        if options.baseline:
+            with Nodes(folder(), options.baseline.resolve(), is_durable=is_durable) as nodes:
+                measure(f"{storage}, baseline", nodes.primary())
+        with Sentinels(folder(), "--appendonly", "yes" if is_durable else "no") as servers:
+            compare(f"{storage}, Redis with WAIT 1", servers)
 
 
 def main() -> int:
-    parts = {part.__name__: part for part in [restarts, rotation, stalled, clients, failover, throughput]}
+    parts = {part.__name__: part for part in [restarts, rotation, stalled, clients, faults, failover, throughput]}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", default=list(parts), metavar="PART")
     parser.add_argument("--program", type=Path, default=HERE.parents[2] / "target/debug/rumormill-net")
     parser.add_argument("--runs", type=int, default=3, help="of each measurement")
+    parser.add_argument("--baseline", type=Path, help="an earlier release, for the part throughput")
+    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**6))
     options = parser.parse_args()
     options.program = options.program.resolve()
     if unknown := set(options.parts) - set(parts):
