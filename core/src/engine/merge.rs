@@ -100,6 +100,7 @@ impl<S: Product> Engine<S> {
         let (from, before) = (reading.incoming.from(), *self.replica.causality.rows.get(row));
         let bound = self.skip_bound(reading, row, name);
         let outcome = self.replica.skip(row, after, last, bound);
+        self.count_skipped_dots(row, &before);
         let range = DotRange { row, from: after, to: last.min(bound).max(after), source: Some(from) };
         if self.is_level_1() && outcome.is_news() {
             reading.has_new_skip = true;

@@ -1,58 +1,65 @@
-//! Detects stale reads of the key-value store. A read turns out to be stale when a write arrives that was made before
-//! it.
+//! Counts stale reads of the key-value store: those that missed a write which was made before them.
 //!
-//! This module only tracks recent reads. It must never modify the store.
+//! When such a write arrives, its timestamp shows which reads missed it. A write that is superseded on its way never
+//! arrives, as happens to most writes during a partition. The node then learns only its dot, so the reads that missed
+//! it are estimated: if a third of all changes never arrived, neither did the newest write for a third of the reads.
+//! The estimate covers only values that were later replaced, because no other key can have had a superseded write.
+//!
+//! This module must never modify the store.
 
 use super::Engine;
-use crate::causality::Entry;
+use crate::causality::{Entry, Row, RowId, Rows};
 use crate::id::Value;
 use crate::replicated::{LwwMap, Product, Replicated as _};
 use crate::storage::{Buf, Limits, Part as _, Storage};
 
-/// Number of reads tracked per key.
-const READS_PER_KEY: usize = 2;
 /// Number of reads of missing keys that are tracked, over all keys.
 const TRACKED_MISSES: usize = 32;
 
-/// A read that may still turn out to be stale. All zeros means an unused record, because the operating system provides
-/// zeroed memory without touching it.
-type Read = [u64; 2];
-/// Index of the read's time, in microseconds on the hybrid clock.
-const AT_US: usize = 0;
-/// Index of the timestamp of the value that was read; 0 if the key was missing.
-const SAW_US: usize = 1;
+/// The reads of one value: their number, the value's timestamp, and the times of the first and the last read on the
+/// hybrid clock. It is an array, because the operating system provides zeroed arrays without touching their memory.
+type Reads = [u64; 4];
+/// A read of a missing key: the key's hash, and the time. A time of 0 marks an unused record.
+type Miss = [u64; 2];
 
-/// Whether the read should have seen a write with timestamp `stamp_us`. Returns true at most once per read.
-fn detect_stale(read: &mut Read, stamp_us: u64) -> bool {
-    let stale = read[SAW_US] < stamp_us && stamp_us < read[AT_US];
-    if stale {
-        read[AT_US] = 0;
-    }
-    stale
-}
-
-/// Counts reads of the store and how many were stale. Tracks the last 2 reads of each key and the last 32 reads of
-/// missing keys.
+/// Counts reads of the store and how many were stale. Tracks the reads of each key's current value, and the last 32
+/// reads of missing keys.
 #[derive(Clone)]
 pub struct StaleReads<S: Storage> {
-    /// The reads of each slot of the store, latest first.
-    kept: S::PerKey<[Read; READS_PER_KEY]>,
-    /// Reads of missing keys, each with the key's hash.
-    misses: Option<S::Keyed<[(u64, Read); TRACKED_MISSES]>>,
+    by_slot: S::PerKey<Reads>,
+    misses: Option<S::Keyed<[Miss; TRACKED_MISSES]>>,
     missed: usize,
     reads: u64,
+    /// Reads that missed a write which arrived later.
     stale: u64,
+    /// The other reads of values that have been replaced.
+    replaced: u64,
+    /// The dots that this node had seen at the first read.
+    earlier_dots: u64,
+    /// The dots since the first read whose entries never arrived.
+    skipped_dots: u64,
 }
 
 names_itself!(impl[S: Storage] StaleReads<S>, "StaleReads");
 
+/// The number of a row's dots that this node has seen.
+fn dots(row: &Row) -> u64 {
+    row.frontier + row.beyond().count() as u64
+}
+
+fn all_dots<S: Storage>(rows: &Rows<S>) -> u64 {
+    rows.iter().map(|(_, row)| dots(row)).fold(0, u64::saturating_add)
+}
+
 impl<S: Product> Engine<S> {
-    /// Returns a key's slot and tracks the read. The read counts as stale if a write arrives later that was made before
-    /// the read and is newer than the value in the slot.
+    /// Returns a key's slot and tracks the read.
     pub(crate) fn read(&mut self, key: Value<'_>) -> Option<u32> {
         let map = &self.replica.store.map;
         let found = map.find(key);
         if let Some(reads) = self.reads.as_deref_mut() {
+            if reads.reads == 0 {
+                reads.earlier_dots = all_dots(&self.replica.causality.rows);
+            }
             reads.read(map, key, found, self.replica.causality.clock.read());
         }
         found
@@ -65,31 +72,59 @@ impl<S: Product> Engine<S> {
             reads.arrived(&self.replica.store.map, entry);
         }
     }
+
+    /// Counts the dots that a skip has added to a row, given the row `before` it.
+    pub(super) fn count_skipped_dots(&mut self, row: RowId, before: &Row) {
+        if let Some(reads) = self.reads.as_deref_mut().filter(|reads| reads.reads > 0) {
+            let added = dots(self.replica.causality.rows.get(row)).saturating_sub(dots(before));
+            reads.skipped_dots = reads.skipped_dots.saturating_add(added);
+        }
+    }
+
+    /// The number of reads, and an estimate of how many were stale. O(rows).
+    pub(crate) fn read_counts(&self) -> (u64, u64) {
+        let Some(reads) = self.reads.as_deref() else { return (0, 0) };
+        let dots = all_dots(&self.replica.causality.rows).saturating_sub(reads.earlier_dots);
+        let unseen = reads.replaced.saturating_mul(reads.skipped_dots) / dots.max(reads.skipped_dots).max(1);
+        (reads.reads, reads.stale + unseen)
+    }
 }
 
 impl<S: Storage> StaleReads<S> {
     /// Creates an empty tracker. Call [`StaleReads::fill`] next.
     #[inline(always)]
     pub(super) fn unfilled(limits: &Limits) -> Self {
-        const NOTHING: [(u64, Read); TRACKED_MISSES] = [(0, [0; 2]); TRACKED_MISSES];
-        Self { kept: S::PerKey::with_limit(limits.keys), misses: S::Keyed::new(NOTHING), missed: 0, reads: 0, stale: 0 }
+        Self {
+            by_slot: S::PerKey::with_limit(limits.keys),
+            misses: S::Keyed::new([[0; 2]; TRACKED_MISSES]),
+            missed: 0,
+            reads: 0,
+            stale: 0,
+            replaced: 0,
+            earlier_dots: 0,
+            skipped_dots: 0,
+        }
     }
 
     /// Initializes the per-slot table in place.
     pub(super) fn fill(&mut self, limits: &Limits) {
-        self.kept.fill_to(limits.keys, [[0; 2]; READS_PER_KEY]);
+        self.by_slot.fill_to(limits.keys, [0; 4]);
     }
 
     /// Tracks a read of `slot` at `now_us` on the hybrid clock. O(1).
     fn read(&mut self, map: &LwwMap<S>, key: Value<'_>, slot: Option<u32>, now_us: u64) {
         self.reads += 1;
-        let shown = slot.and_then(|at| Some((self.kept.get_mut(at as usize)?, map.outline(at)?)));
-        match shown {
-            // Drop the older of the two reads.
-            Some(([latest, before], (_, _, stamp_us))) => *before = core::mem::replace(latest, [now_us, stamp_us]),
+        match slot.and_then(|at| Some((self.by_slot.get_mut(at as usize)?, map.outline(at)?))) {
+            Some(([count, value_us, first_us, last_us], (_, _, stamp_us))) => {
+                if *count == 0 || *value_us != stamp_us {
+                    self.replaced += core::mem::take(count);
+                    (*value_us, *first_us) = (stamp_us, now_us);
+                }
+                (*count, *last_us) = (*count + 1, now_us);
+            }
             None => {
                 if let Some(misses) = &mut self.misses {
-                    misses[self.missed % TRACKED_MISSES] = (key.hash(), [now_us, 0]);
+                    misses[self.missed % TRACKED_MISSES] = [key.hash(), now_us];
                 }
                 self.missed += 1;
             }
@@ -110,37 +145,42 @@ impl<S: Storage> StaleReads<S> {
         let [key, .., stamp] = entry.args() else { return };
         let Some((key, stamp_us)) = key.as_value().zip(stamp.as_unsigned()) else { return };
         let hash = key.hash();
-        let kept = map.find(key).and_then(|at| self.kept.get_mut(at as usize));
-        let misses = self
-            .misses
-            .iter_mut()
-            .flat_map(|misses| &mut **misses)
-            .filter(|miss| miss.0 == hash)
-            .map(|miss| &mut miss.1);
-        let stale =
-            kept.into_iter().flatten().chain(misses).filter_map(|read| detect_stale(read, stamp_us).then_some(()));
-        self.stale += stale.count() as u64;
+        for [missed, at_us] in self.misses.iter_mut().flat_map(|misses| &mut **misses) {
+            if *missed == hash && stamp_us < *at_us {
+                *at_us = 0;
+                self.stale += 1;
+            }
+        }
+        if let Some(reads) = map.find(key).and_then(|at| self.by_slot.get_mut(at as usize))
+            && let [count, value_us, first_us, last_us] = *reads
+            && count > 0
+            && value_us < stamp_us
+        {
+            let earlier = match stamp_us.checked_sub(first_us) {
+                None => 0,
+                Some(_) if stamp_us >= last_us => count,
+                // The reads between the first and the last are assumed to be evenly spaced.
+                Some(elapsed_us) => 1 + (count - 1).saturating_mul(elapsed_us) / (last_us - first_us),
+            };
+            self.stale += count - earlier;
+            self.replaced += earlier;
+            *reads = [0; 4];
+        }
     }
 
     /// Clears the reads of a freed slot, which another key may reuse.
     pub(super) fn freed(&mut self, slot: u32) {
         // Clearing an unused record would make its page resident.
-        if let Some(reads) = self.kept.get_mut(slot as usize).filter(|reads| reads[0] != [0; 2]) {
-            *reads = [[0; 2]; READS_PER_KEY];
+        if let Some([count, ..]) = self.by_slot.get_mut(slot as usize).filter(|[count, ..]| *count > 0) {
+            *count = 0;
         }
-    }
-
-    /// The number of reads, and how many of them are known to have been stale.
-    #[must_use]
-    pub(crate) fn counts(&self) -> (u64, u64) {
-        (self.reads, self.stale)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::causality::{Dot, RowId};
+    use crate::causality::Dot;
     use crate::replicated::{Outcome, Replica};
     use crate::storage::Tiny;
     use std::vec::Vec;
@@ -163,6 +203,10 @@ mod tests {
             let mut reads = StaleReads::unfilled(&Tiny::LIMITS);
             reads.fill(&Tiny::LIMITS);
             Self { replica, reads, other, seq: 0 }
+        }
+
+        fn counts(&self) -> (u64, u64) {
+            (self.reads.reads, self.reads.stale)
         }
 
         /// Merges a write from the other node.
@@ -189,23 +233,28 @@ mod tests {
         // Reads of missing keys.
         assert!(!reader.read(1, 100) && !reader.read(1, 100) && !reader.read(2, 100));
         assert_eq!(reader.write(1, 100), Outcome::News);
-        assert_eq!(reader.reads.counts(), (3, 0), "a write of the same moment");
+        assert_eq!(reader.counts(), (3, 0), "a write of the same moment");
         assert_eq!(reader.write(1, 40), Outcome::Covered);
-        assert_eq!(reader.reads.counts(), (3, 2));
+        assert_eq!(reader.counts(), (3, 2));
         assert_eq!(reader.write(1, 50), Outcome::Covered);
-        assert_eq!(reader.reads.counts(), (3, 2), "each read counts once");
-        // For an existing key, the last two reads are tracked.
+        assert_eq!(reader.counts(), (3, 2), "each read counts once");
+        // Reads of an existing key.
         assert!([200, 210, 220].map(|now| reader.read(1, now)).iter().all(|found| *found));
         assert_eq!(reader.write(1, 100), Outcome::Covered);
-        assert_eq!(reader.reads.counts(), (6, 2), "a write that is not newer than what was seen");
+        assert_eq!(reader.counts(), (6, 2), "a write that is not newer than what was seen");
         assert_eq!(reader.write(1, 205), Outcome::News);
-        assert_eq!(
-            reader.reads.counts(),
-            (6, 4),
-            "the reads at 210 and 220 are later than the write and did not see it"
-        );
+        assert_eq!(reader.counts(), (6, 4), "the reads at 210 and 220 are later than the write and did not see it");
         assert_eq!(reader.write(1, 220), Outcome::News);
-        assert_eq!(reader.reads.counts(), (6, 4));
+        assert_eq!(reader.counts(), (6, 4));
+    }
+
+    #[test]
+    fn all_reads_of_a_value_after_a_missed_write_are_stale() {
+        let mut reader = Reader::new();
+        reader.write(1, 1);
+        assert!((1..=1_000).all(|step| reader.read(1, 10 * step)));
+        reader.write(1, 2_505);
+        assert_eq!(reader.counts(), (1_000, 750));
     }
 
     #[test]
@@ -216,8 +265,8 @@ mod tests {
             assert!(!reader.read(key, 1_000));
         }
         // The reads of keys 2 and 10 are no longer tracked.
-        let counted: Vec<_> = [2, 10, 11, 12, 41].map(|key| (reader.write(key, 60), reader.reads.counts().1)).into();
+        let counted: Vec<_> = [2, 10, 11, 12, 41].map(|key| (reader.write(key, 60), reader.counts().1)).into();
         assert_eq!(counted, [0, 0, 1, 2, 3].map(|stale| (Outcome::News, stale)));
-        assert_eq!(reader.reads.counts().0, 34);
+        assert_eq!(reader.counts().0, 34);
     }
 }

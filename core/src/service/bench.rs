@@ -2,7 +2,7 @@
 
 use super::answer::{Source, fields};
 use super::{Answered, Application, Context, Service, kv};
-use crate::engine::{Engine, StaleReads};
+use crate::engine::Engine;
 use crate::output::Sink;
 use crate::storage::{Buf, Limits};
 use crate::time::Instant;
@@ -19,7 +19,7 @@ pub enum Answer {
     Stats {
         /// The number of reads.
         reads: u64,
-        /// How many of the reads were stale.
+        /// An estimate of how many of the reads were stale.
         stale_reads: u64,
         /// The median convergence time.
         median_ms: u64,
@@ -165,7 +165,7 @@ impl<S: Application> Service<S> {
 
     #[inline(never)]
     pub(super) fn bench_stats(&self, engine: &Engine<S>) -> Answer {
-        let (reads, stale_reads) = engine.reads.as_deref().map_or((0, 0), StaleReads::counts);
+        let (reads, stale_reads) = engine.read_counts();
         let (median_ms, max_ms) = self.bench.convergence_ms();
         Answer::Stats { reads, stale_reads, median_ms, max_ms }
     }

@@ -29,8 +29,8 @@ macro_rules! assert_sizes {
 #[test]
 fn fixed_storage_node_sizes_are_stable() {
     assert_sizes! {
-        Node<Tiny>: 23_168 + FAST,
-        Node<Small>: 301_232 + FAST,
+        Node<Tiny>: 22_936 + FAST,
+        Node<Small>: 301_000 + FAST,
     }
 }
 
