@@ -7,7 +7,7 @@ use crate::check::{AFTER, BEFORE, Checker, figures, machine};
 use crate::history::History;
 use crate::judgement::{Finding, Judgement, Validity};
 use crate::settings::{Settings, Workload};
-use crate::trace::{Complaint, Trace};
+use crate::trace::{Complaint, Misdeed, Trace};
 
 /// The checkers that depend on timing. Their findings prove nothing if the machine stalled.
 const TIMING_CHECKERS: [&str; 4] = ["availability", "throughput", "storm", "silence"];
@@ -48,7 +48,9 @@ pub fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement
     let softened = |validity: Validity| if trace.is_cut_short { validity.min(Validity::Unknown) } else { validity };
     let nothing_acknowledged = history.ops.iter().all(|op| op.answer().is_none());
     // A protocol violation explains why nothing was acknowledged, and a node failure explains unfinished work.
-    let explains = |complaint: &Complaint| nothing_acknowledged || complaint.what.is_failure();
+    let explains = |complaint: &Complaint| {
+        nothing_acknowledged && complaint.what != Misdeed::TooEarly || complaint.what.is_failure()
+    };
     let has_failed = !is_ignored(PROTOCOL) && trace.complaints.iter().any(explains);
     for checker in settings.workload.checkers() {
         let found = (checker.run)(&view);

@@ -27,7 +27,7 @@ pub enum Misdeed {
     WrongSource,
     /// `dest` does not exist. Maelstrom stops reading the node permanently.
     UnknownDestination,
-    /// A message to a peer before the first message that follows `init`.
+    /// A message to a peer before the first message that follows `init`. It causes only a warning.
     TooEarly,
     /// A reply has a key that it should not have.
     ExtraKey,

@@ -21,6 +21,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         let message = describe(view, what, &complaints);
         if what == Misdeed::NoInit && no_node_started(view, &complaints) {
             found.unknown(format!("No node came up. {message}"));
+        } else if what == Misdeed::TooEarly {
+            found.warn(message);
         } else {
             found.invalid(message);
         }
@@ -71,7 +73,7 @@ fn explanation(what: Misdeed) -> (&'static str, &'static str) {
         Misdeed::UnknownDestination => ("sent a message to an unknown destination", MUTED),
         Misdeed::TooEarly => (
             "sent a message to a peer before the first message that follows `init`",
-            "In Maelstrom the peer may not be registered yet; then it would stop reading the node permanently.",
+            "That is valid. In rare runs Maelstrom has not started the peer yet, and then stops reading the node.",
         ),
         Misdeed::ExtraKey => (
             "sent a reply with an unexpected key",
@@ -112,13 +114,12 @@ mod tests {
     use crate::settings::Workload;
     use crate::trace::Misdeed;
 
-    const ALL: [Misdeed; 16] = [
+    const ALL: [Misdeed; 15] = [
         Misdeed::NoTopology,
         Misdeed::MalformedLine,
         Misdeed::EnvelopeKey,
         Misdeed::WrongSource,
         Misdeed::UnknownDestination,
-        Misdeed::TooEarly,
         Misdeed::ExtraKey,
         Misdeed::BadReply,
         Misdeed::LateReply,
@@ -139,6 +140,14 @@ mod tests {
             let (violation, consequence) = explanation(what);
             run.finds("protocol", Validity::Invalid, &["n1", "2.31 s", "the detail", violation, consequence]);
         }
+    }
+
+    #[test]
+    fn early_gossip_is_a_warning_that_hides_no_other_finding() {
+        let mut run = Run::new(Workload::Broadcast, 3);
+        run.complain(0, 1, Misdeed::TooEarly, "the line");
+        run.finds("protocol", Validity::Valid, &["n1", "the line", "That is valid"]);
+        assert_eq!(run.judge().validity, Validity::Unknown, "nothing was acknowledged");
     }
 
     #[test]

@@ -8,6 +8,7 @@ use super::limits::{Limit, Verdict, limits};
 use super::text::{bytes, count, cut, ms, pack, percent, plural, printable, ratio, wrap};
 use super::{Run, facts};
 use crate::judgement::{Finding, Quantiles, Validity};
+use crate::trace::Misdeed;
 
 /// The maximum number of findings below the verdict.
 const MAX_FINDINGS: usize = 5;
@@ -197,7 +198,7 @@ fn verdict(page: &mut Page, run: &Run<'_>) {
         let names = names.into_iter().collect::<Vec<_>>().join(", ");
         page.entry("later", Paint::Bold, &format!("once that is fixed, these can be judged: {names}"), 2);
     }
-    if run.trace.complaints_total > 0 && after.is_empty() {
+    if run.trace.complaints.iter().any(|complaint| complaint.what != Misdeed::TooEarly) && after.is_empty() {
         let text = format!("nodes violated it {}", plural(run.trace.complaints_total as usize, "time"));
         page.entry("protocol", Paint::Bold, &text, 1);
     }

@@ -86,6 +86,10 @@ fn each_defect_is_detected_by_its_checker() {
                 loop {
                     let Some((defect, workload, checker)) = next.lock().unwrap().next() else { return };
                     let (status, found) = found(defect, workload);
+                    if defect == "early-gossip" {
+                        assert_eq!((status, found), (Some(0), Vec::new()), "it is valid in Maelstrom");
+                        continue;
+                    }
                     let finding = found.iter().find(|(name, _)| name == checker);
                     match finding {
                         Some((_, message)) => println!("{defect}\t{checker}\t{message}"),
