@@ -5,6 +5,9 @@ use super::{Run, Tuning};
 use crate::judgement::Validity;
 use crate::settings::{FaultKind, LatencyDist, SECOND, Workload};
 
+/// Gossip must send fewer messages per operation than this, with or without faults.
+pub(crate) const MESSAGES_PER_OP_LIMIT: f64 = 30.0;
+
 /// Whether a run meets a limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -113,6 +116,7 @@ fn broadcast(run: &Run<'_>) -> Vec<Limit> {
         timed("Gossip Glomers 3d", (30.0, false), 400.0, 600.0),
         timed("Gossip Glomers 3e", (20.0, false), 1000.0, 2000.0),
         glomers_partitions(run, valid),
+        Limit::new("message limit", &[], valid, vec![cost(run, (MESSAGES_PER_OP_LIMIT, false))]),
     ];
     match run.tuning {
         None => return limits,
@@ -169,7 +173,7 @@ fn counter(run: &Run<'_>) -> Limit {
     let mut differs = nodes(run, 5);
     differs.extend(other_faults(run, &[]));
     if run.judgement.converged_ms.is_none() {
-        differs.push("convergence is only seen in simulation".to_owned());
+        differs.push("`sim` and `experiment counter` measure convergence".to_owned());
     }
     let converged = run.judgement.converged_ms.unwrap_or(0.0);
     let is_met = converged < 1000.0;
@@ -288,6 +292,15 @@ mod tests {
         let limit = named(&limits(&sample.run()), "Gossip Glomers 3d");
         assert_eq!(limit.word(), "not comparable");
         assert_eq!(limit.details(), ["settings differ: 24 nodes instead of 25"]);
+    }
+
+    #[test]
+    fn message_limit_applies_to_every_broadcast_run() {
+        let mut sample = testing::quiet_run();
+        (sample.settings.rate, sample.settings.faults.kinds) = (1.0, vec![FaultKind::Partition]);
+        assert_eq!(named(&limits(&sample.run()), "message limit").verdict, Verdict::Passed);
+        sample.judgement.messages_per_op = 49.9;
+        assert_eq!(named(&limits(&sample.run()), "message limit").details(), ["49.9 ≥ 30 msgs/op ✗"]);
     }
 
     #[test]

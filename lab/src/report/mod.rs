@@ -43,6 +43,7 @@ mod uptime;
 pub use challenges::challenges;
 pub use compare::{compare, compare_page};
 pub use folder::{write_folder, write_messages};
+pub(crate) use limits::MESSAGES_PER_OP_LIMIT;
 pub use screen::{headline, screen};
 pub use spacetime::Window;
 

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Cell, Condition};
 use crate::history::{Answer, Call, History, Outcome, Phase};
 use crate::judgement::{Judgement, Quantiles, Validity};
+use crate::report::MESSAGES_PER_OP_LIMIT;
 use crate::sim::Simulated;
 use crate::trace::NEVER;
 
@@ -211,6 +212,11 @@ impl Point {
             front_median: false,
             front_max: false,
         }
+    }
+
+    /// Whether some run reached the limit on messages per operation.
+    pub(crate) fn exceeds_limit(&self) -> bool {
+        self.messages_per_op.max >= MESSAGES_PER_OP_LIMIT
     }
 
     /// The median latency: the true latency or, for workloads without sets, the convergence time.

@@ -75,6 +75,12 @@ pub struct Sweep {
 }
 
 impl Sweep {
+    /// Whether all runs of this point's setting are valid and below the message limit, with and without partitions.
+    pub(crate) fn keeps_limit(&self, point: &Point) -> bool {
+        let has_setting = |other: &&Point| Cell { condition: other.cell.condition, ..point.cell.clone() } == other.cell;
+        self.points.iter().filter(has_setting).all(|point| point.valid == point.runs && !point.exceeds_limit())
+    }
+
     /// The points of one condition, with their indices in [`Sweep::points`].
     pub fn of(&self, condition: Condition) -> impl Iterator<Item = (usize, &Point)> {
         self.points.iter().enumerate().filter(move |(_, point)| point.cell.condition == condition)

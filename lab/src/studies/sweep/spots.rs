@@ -4,7 +4,8 @@ use serde::Serialize;
 
 use super::floors::{GLOMERS, Limits, is_standard};
 use super::{Condition, Point, Sweep};
-use crate::report::text::{ms, percent, ratio};
+use crate::report::MESSAGES_PER_OP_LIMIT;
+use crate::report::text::{ms, ms_or_none, percent, ratio};
 
 /// A question, and the point that answers it.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -55,10 +56,15 @@ pub fn spots(sweep: &Sweep) -> Vec<Spot> {
     for spot in &mut spots {
         if let Some(at) = spot.point.filter(|_| spot.question.starts_with("fewest messages")) {
             let point = &sweep.points[at];
-            let (median, max) = (point.median_ms().map(ms), point.max_ms().map(ms));
-            let or_dash = |text: Option<String>| text.unwrap_or_else(|| "–".to_owned());
-            spot.answer = format!("{}, median {}, max {}", cost(point), or_dash(median), or_dash(max));
+            let is_catch_up = point.cell.condition == Condition::Partition && point.stable_max_ms.is_some();
+            let worst = if is_catch_up { "catch-up after a heal" } else { "max" };
+            let (median, max) = (ms_or_none(point.median_ms()), ms_or_none(point.max_ms()));
+            spot.answer = format!("{}, median {median}, {worst} {max}", cost(point));
         }
+    }
+    if !sweep.points.iter().any(|point| sweep.keeps_limit(point)) {
+        let question = format!("valid and under {MESSAGES_PER_OP_LIMIT} msgs/op in every run");
+        spots.push(Spot { question, point: None, answer: "none of these settings".to_owned() });
     }
     spots
 }
@@ -68,12 +74,12 @@ fn format_missed(values: f64) -> String {
     format!("{} values missing in a read", ratio(values))
 }
 
-/// The point of a condition with the smallest statistic. Ties go to the point with fewer messages. Points with an
-/// invalid run are excluded.
+/// The point of a condition with the smallest statistic. Ties go to the point with fewer messages. Only settings
+/// that keep the message limit qualify.
 fn least(sweep: &Sweep, condition: Condition, get: fn(&Point) -> Option<f64>) -> Option<(usize, f64)> {
     sweep
         .of(condition)
-        .filter(|(_, point)| point.valid == point.runs)
+        .filter(|(_, point)| sweep.keeps_limit(point))
         .filter_map(|(at, point)| Some((at, get(point)?)))
         .min_by(|(a, x), (b, y)| {
             let cost = |at: usize| sweep.points[at].messages_per_op.mean;

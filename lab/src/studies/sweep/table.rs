@@ -4,6 +4,7 @@ use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
 
 use super::floors::{Floors, GLOMERS, is_standard};
 use super::{Condition, Point, Spread, Sweep, spots};
+use crate::report::MESSAGES_PER_OP_LIMIT;
 use crate::report::text::{NONE, grouped, percent, plural, ratio, wrap};
 
 /// Renders the terminal summary of a sweep at this width.
@@ -84,7 +85,8 @@ pub(super) const LEGEND: &str = "Messages and medians are means of the runs, oth
      heal have reached every node. stale reads: fraction of reads that miss a previously acknowledged change; lack: \
      mean number of values missed. silent: after the load and all faults. \u{25cf} no other setting has fewer \
      messages and a smaller maximum (under partition: catch-up), \u{25cb} the same for the median; 3d, 3e: meets \
-     the Gossip Glomers' limits in every run.";
+     the Gossip Glomers' limits in every run; \u{2265}30: some run sent that many messages per operation, so the \
+     setting is not a sweet spot.";
 
 fn mean(spread: Option<Spread>) -> String {
     spread.map_or_else(|| NONE.to_owned(), |spread| grouped(spread.mean))
@@ -109,6 +111,9 @@ pub(super) fn marks(sweep: &Sweep, point: &Point) -> String {
         marks.push(dots);
     }
     marks.extend(limits_kept(sweep, point).map(str::to_owned));
+    if point.exceeds_limit() {
+        marks.push(format!("≥{MESSAGES_PER_OP_LIMIT}"));
+    }
     if point.valid < point.runs {
         marks.push(format!("{} of {} not valid", point.runs - point.valid, point.runs));
     }
@@ -147,7 +152,8 @@ fn sweet(sweep: &Sweep, width: u16) -> String {
                 let floor = floors.any_design(get(point)? / 1e3, share)?;
                 Some(point.messages_per_op.mean / floor)
             };
-            let of_front = sweep.of(Condition::Calm).filter_map(|(_, point)| Some((point, ratio_to_floor(point)?)));
+            let kept = sweep.of(Condition::Calm).filter(|(_, point)| sweep.keeps_limit(point));
+            let of_front = kept.filter_map(|(_, point)| Some((point, ratio_to_floor(point)?)));
             if let Some((point, times)) = of_front.min_by(|a, b| a.1.total_cmp(&b.1)) {
                 let name = name(sweep, point);
                 out.push_str(&format!(

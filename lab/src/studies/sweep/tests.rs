@@ -101,6 +101,25 @@ fn sweet_spots_are_optimal() {
 }
 
 #[test]
+fn a_setting_that_exceeds_the_message_limit_is_no_sweet_spot() {
+    let mut sweep = sweep(2);
+    let is_chosen = |sweep: &Sweep| spots(sweep).iter().any(|spot| matches!(spot.point, Some(2 | 3)));
+    assert!(is_chosen(&sweep));
+    sweep.points[3].messages_per_op.max = 34.0;
+    assert!(!is_chosen(&sweep));
+    assert!(table::marks(&sweep, &sweep.points[3]).contains("≥30"));
+    sweep.points.iter_mut().for_each(|point| point.messages_per_op.max = 50.0);
+    assert_eq!(spots(&sweep).iter().map(|spot| &spot.answer).collect::<Vec<_>>(), ["none of these settings"]);
+}
+
+#[test]
+fn a_catch_up_time_is_not_called_a_maximum() {
+    let spot = spots(&sweep(2)).pop().unwrap();
+    assert_eq!(spot.question, "fewest messages under partition");
+    assert!(spot.answer.contains("catch-up after a heal") && !spot.answer.contains("max"), "{spot:?}");
+}
+
+#[test]
 fn every_plot_renders_and_labels_its_points() {
     let sweep = sweep(2);
     let sheets = sheets(&sweep);
