@@ -33,6 +33,7 @@
 //! | [`judgement`] | the result |
 //! | [`report`] | terminal, file and HTML output |
 //! | [`explore`] | exhaustive search over a few nodes |
+//! | `studies::experiments` | answers four questions about the built-in node |
 //! | [`studies::sweep`] | compares node settings |
 //! | [`studies::coverage`] | compares the spread of a value in a large cluster with theory |
 

@@ -28,6 +28,8 @@ pub(super) enum Purpose {
     Topology,
     /// A request from the lab itself. The reply's type is this type followed by `_ok`.
     Lab(&'static str),
+    /// A request of an experiment, by its index among the probes.
+    Probe(usize),
     /// A membership request.
     Operator(Command),
     /// An operation, by its index in the history.
@@ -248,7 +250,7 @@ impl Clients {
         self.request_of_lab(now, node, (command.kind(), &command.fields()), Purpose::Operator(command), settings)
     }
 
-    fn request_of_lab(
+    pub(super) fn request_of_lab(
         &mut self,
         now: Micros,
         node: usize,

@@ -139,7 +139,7 @@ impl Bench {
         let Some((at, request)) = found.filter(|(_, request)| request.client == client && request.node == node) else {
             return self.complain(node, Misdeed::UnknownRequest, shown(line));
         };
-        let what = request.what;
+        let (what, sent_us) = (request.what, request.sent_us);
         if text.is_some() && request.state == State::Waiting {
             return self.answered_with_text(node, at, what, line);
         }
@@ -172,6 +172,7 @@ impl Bench {
                     self.complain(node, Misdeed::BadReply, format!("expected {kind}_ok: {}", shown(line)));
                 }
             }
+            Purpose::Probe(index) => self.probe_answered(index, sent_us, body),
             Purpose::Operator(command) => self.operator_answered(node, command, &fields, &shown(line)),
             Purpose::Op(op) => self.op_answered(node, op, &fields, line),
         }

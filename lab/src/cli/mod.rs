@@ -4,6 +4,7 @@ mod about;
 mod candidate;
 mod coverage;
 mod executable;
+mod experiment;
 mod explore;
 mod interrupt;
 mod log_node;
@@ -34,6 +35,10 @@ struct Lab {
 
 #[derive(Debug, Subcommand)]
 enum Subcommands {
+    /// Answers a question about the built-in node in a few lines, and writes a report with a plot
+    ///
+    /// Exit status: 0 the node meets the experiment's limit, 1 it does not, 2 could not measure.
+    Experiment(experiment::Options),
     /// Tests real node processes in real time: any program that speaks the Maelstrom protocol on stdin and stdout
     ///
     /// Exit status: 0 valid, 1 invalid, 2 could not judge. The options have the same names as in Maelstrom.
@@ -106,6 +111,7 @@ impl From<crate::judgement::Validity> for End {
 #[must_use]
 pub fn main() -> ExitCode {
     let done = match Lab::parse().command {
+        Subcommands::Experiment(options) => experiment::run(&options),
         Subcommands::Test(options) => test::run(&options),
         Subcommands::Sim(options) => sim::run(&options),
         Subcommands::Sweep(options) => sweep::run(&options),

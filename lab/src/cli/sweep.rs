@@ -1,6 +1,7 @@
 //! `rumormill-lab sweep`.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -63,6 +64,18 @@ pub(super) struct Options {
 }
 
 pub(super) fn run(options: &Options) -> Result<End, String> {
+    let started = Instant::now();
+    let (sweep, folder) = measure(options)?;
+    let (runs, took) = (sweep.points.iter().map(|point| point.runs).sum::<usize>(), started.elapsed().as_secs_f64());
+    print(&sweep::screen(&sweep, width()))?;
+    let page = folder.join("sweep.html");
+    print(&format!("{runs} runs in {took:.1} s, {:.1} runs/s\nReport: {}\n", runs as f64 / took, page.display()))?;
+    let valid = sweep.points.iter().all(|point| point.valid == point.runs);
+    Ok(if valid { End::Valid } else { End::Invalid })
+}
+
+/// Runs the sweep, and returns it with the folder that has its results.
+pub(super) fn measure(options: &Options) -> Result<(Sweep, PathBuf), String> {
     options.run.check_effects()?;
     let mut settings = options.run.settings()?;
     // A sweep measures how long nodes keep sending, so a slow setting is not a failure.
@@ -83,7 +96,6 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     if runs > RUNS_MAX {
         return Err(format!("this sweep needs {runs} runs; the limit is {RUNS_MAX}"));
     }
-    let started = Instant::now();
     let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let bar = progress(runs);
     let interrupts = interrupt::listen()?;
@@ -101,15 +113,10 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         print("Interrupted: settings that were not measured are missing.\n")?;
         None
     };
-    let took = started.elapsed().as_secs_f64();
     let sweep = Sweep { counter, settings, seeds: options.seeds, command: this_command(), points };
     let folder = new_folder(&options.run.results, &sweep.settings)?;
     sweep::write_folder(&folder, &sweep).map_err(|error| format!("{}: {error}", folder.display()))?;
-    print(&sweep::screen(&sweep, width()))?;
-    let page = folder.join("sweep.html");
-    print(&format!("{runs} runs in {took:.1} s, {:.1} runs/s\nReport: {}\n", runs as f64 / took, page.display()))?;
-    let valid = sweep.points.iter().all(|point| point.valid == point.runs);
-    Ok(if valid { End::Valid } else { End::Invalid })
+    Ok((sweep, folder))
 }
 
 /// Returns each combination of fanout, interval, strategy and condition once. A strategy that ignores the fanout uses

@@ -217,20 +217,15 @@ impl Tested {
 }
 
 fn test(options: &Options, bench: Bench, candidate: Candidate, stop: &AtomicUsize) -> Result<Tested, String> {
-    let name = &candidate.name;
     let folder = new_folder(&options.run.results, bench.settings())?;
     let failed = |error: io::Error| format!("{}: {error}", folder.display());
     let mut messages = match options.log_net_send {
         true => Some(BufWriter::new(File::create(folder.join("messages.log")).map_err(failed)?)),
         false => None,
     };
-    let bar = progress_bar(name);
-    let done = run_in(&folder, bench, &candidate.program, options.log_stderr, messages.as_mut(), &mut |progress| {
-        show_progress(&bar, progress);
-        Go::after(stop.load(Ordering::Relaxed))
-    });
-    bar.finish_and_clear();
-    let (settings, history, trace) = done.map_err(|error| format!("{name} could not be run: {error}"))?;
+    let go = || Go::after(stop.load(Ordering::Relaxed));
+    let (settings, history, trace) =
+        run_with_progress(&folder, bench, &candidate, options.log_stderr, messages.as_mut(), &go)?;
     if let Some(messages) = &mut messages {
         messages.flush().map_err(failed)?;
     }
@@ -265,6 +260,24 @@ fn log(folder: &Path, node: usize) -> PathBuf {
     process::log_path(&folder.join(LOGS), node)
 }
 
+/// Like [`run_in`], with a progress bar. `go` decides whether the run continues.
+pub(super) fn run_with_progress(
+    folder: &Path,
+    bench: Bench,
+    Candidate { name, program, .. }: &Candidate,
+    show_stderr: bool,
+    messages: Option<&mut BufWriter<File>>,
+    go: &dyn Fn() -> Go,
+) -> Result<(Settings, History, Trace), String> {
+    let bar = progress_bar(name);
+    let done = run_in(folder, bench, program, show_stderr, messages, &mut |progress| {
+        show_progress(&bar, progress);
+        go()
+    });
+    bar.finish_and_clear();
+    done.map_err(|error| format!("{name} could not be run: {error}"))
+}
+
 /// Runs the processes, with their logs and data in this folder.
 fn run_in(
     folder: &Path,
@@ -275,7 +288,7 @@ fn run_in(
     progress: &mut dyn FnMut(&Progress) -> Go,
 ) -> io::Result<(Settings, History, Trace)> {
     let logs = folder.join(LOGS);
-    fs::create_dir(&logs)?;
+    fs::create_dir_all(&logs)?;
     // An absolute path, because a process may use a different working directory.
     let data = fs::canonicalize(folder)?.join("data");
     let data = bench.settings().has_disks.then_some(&*data);
@@ -359,7 +372,10 @@ fn progress_bar(name: &str) -> ProgressBar {
 
 fn show_progress(bar: &ProgressBar, progress: &Progress) {
     bar.set_position((progress.share * PROGRESS_STEPS as f64) as u64);
-    let per_op = progress.messages as f64 / (progress.invoked.max(1)) as f64;
+    if progress.invoked == 0 {
+        return bar.set_message(progress.stage);
+    }
+    let per_op = progress.messages as f64 / progress.invoked as f64;
     let complaints = match progress.complaints {
         0 => String::new(),
         count => format!(", {count} complaints"),

@@ -1,4 +1,5 @@
-//! Studies that aggregate many simulated runs.
+//! Studies that aggregate several runs.
 
 pub mod coverage;
+pub(crate) mod experiments;
 pub mod sweep;

@@ -25,7 +25,10 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("sim", &["settings", "history", "trace", "recording", "bench", "workload"]),
     ("shrink", &["settings", "judgement", "fault", "recording"]),
     ("report", &["settings", "history", "trace", "judgement"]),
-    ("studies", &["settings", "history", "trace", "judgement", "net", "judge", "sim", "report"]),
+    (
+        "studies",
+        &["settings", "history", "trace", "judgement", "net", "recording", "check", "judge", "bench", "sim", "report"],
+    ),
     (
         "cli",
         &[

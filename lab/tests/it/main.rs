@@ -6,6 +6,7 @@ mod cli;
 mod clocks;
 mod deletion;
 mod disks;
+mod experiments;
 mod explore;
 mod kafka;
 mod layering;

@@ -1,0 +1,83 @@
+//! Requests that an experiment sends beside the workload. They are not operations, so no checker or statistic sees them.
+
+use std::sync::mpsc::{self, Receiver, Sender};
+
+use serde_json::Value;
+
+use super::clients::Purpose;
+use super::{Bench, Stage};
+use crate::settings::Micros;
+
+/// A scheduled request.
+#[derive(Clone, Debug)]
+pub(crate) struct Probe {
+    /// The time since the clients started. Probes that are not due by the end of the run are sent then.
+    pub at_us: Micros,
+    pub node: usize,
+    pub kind: &'static str,
+    /// An object with the other fields of the body, or `null`.
+    pub fields: Value,
+}
+
+/// A probe with its reply. Times are those of the trace.
+#[derive(Clone, Debug)]
+pub(crate) struct Sample {
+    pub probe: Probe,
+    pub sent_us: Micros,
+    pub answered_us: Micros,
+    pub reply: Value,
+}
+
+#[derive(Debug)]
+pub(super) struct Probes {
+    /// In time order.
+    all: Vec<Probe>,
+    sent: usize,
+    samples: Sender<Sample>,
+}
+
+impl Bench {
+    /// Schedules probes. The channel yields one sample for each reply, in the order of the replies.
+    pub(crate) fn probe(&mut self, mut all: Vec<Probe>) -> Receiver<Sample> {
+        all.sort_by_key(|probe| probe.at_us);
+        let (samples, receiver) = mpsc::channel();
+        self.probes = Some(Probes { all, sent: 0, samples });
+        receiver
+    }
+
+    pub(super) fn next_probe_us(&self) -> Option<Micros> {
+        // The other stages wait until no request is in flight.
+        let probes = self.probes.as_ref().filter(|_| matches!(self.stage, Stage::Load | Stage::Quiet))?;
+        Some(probes.all.get(probes.sent)?.at_us.saturating_add(self.trace.main_from_us))
+    }
+
+    pub(super) fn run_probes(&mut self) {
+        while self.next_probe_us().is_some_and(|due| due <= self.now) {
+            self.send_probe();
+        }
+    }
+
+    pub(super) fn run_final_probes(&mut self) {
+        while self.abort.is_none() && self.send_probe().is_some() {}
+    }
+
+    /// Sends the next probe, if one remains.
+    fn send_probe(&mut self) -> Option<()> {
+        let probes = self.probes.as_mut()?;
+        let Probe { node, kind, ref fields, .. } = *probes.all.get(probes.sent)?;
+        let fields = fields.as_object().into_iter().flatten();
+        let fields: String = fields.map(|(key, value)| format!(",\"{key}\":{value}")).collect();
+        let purpose = Purpose::Probe(probes.sent);
+        probes.sent += 1;
+        let line = self.clients.request_of_lab(self.now, node, (kind, &fields), purpose, &self.settings);
+        self.send_request(node, line);
+        Some(())
+    }
+
+    pub(super) fn probe_answered(&self, index: usize, sent_us: Micros, body: &str) {
+        let Some(Probes { all, samples, .. }) = &self.probes else { return };
+        let reply = serde_json::from_str(body).unwrap_or_default();
+        // The run continues if the receiver has been dropped.
+        let _ = samples.send(Sample { probe: all[index].clone(), sent_us, answered_us: self.now, reply });
+    }
+}

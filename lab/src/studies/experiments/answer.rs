@@ -1,0 +1,55 @@
+//! The result of an experiment, for the terminal and as an HTML page.
+
+use std::path::Path;
+use std::{fs, io};
+
+use comfy_table::{CellAlignment, Table, presets};
+
+use crate::report::page::{Page, table};
+use crate::report::plot::Sheet;
+use crate::report::text::{escape, wrap};
+
+#[derive(Debug)]
+pub(crate) struct Answer {
+    /// The table's header, followed by its rows. All columns but the first are numeric.
+    pub table: Vec<Vec<String>>,
+    /// The answer in a few sentences.
+    pub verdict: String,
+    /// Whether the node meets the experiment's limit.
+    pub passed: bool,
+    pub sheets: Vec<Sheet>,
+}
+
+pub(super) fn row(cells: &[&str]) -> Vec<String> {
+    cells.iter().map(|cell| (*cell).to_owned()).collect()
+}
+
+impl Answer {
+    /// The table and the verdict.
+    pub(crate) fn screen(&self, width: u16) -> String {
+        let mut table = Table::new();
+        table.load_style(presets::NOTHING).add_rows(&self.table);
+        table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+        format!("{}\n\n{}\n", table.trim_fmt(), wrap(&self.verdict, usize::from(width)).join("\n"))
+    }
+
+    /// Writes `report.html` and each plot into an existing folder.
+    pub(crate) fn write(&self, folder: &Path, question: &str, setup: &str, command: &str) -> io::Result<()> {
+        let mut page = Page::new(question);
+        let mark = if self.passed { "good" } else { "bad" };
+        let [question, verdict, setup, command] = [question, &self.verdict, setup, command].map(escape);
+        let header = self.table[0].iter().enumerate();
+        let header: Vec<_> = header.map(|(at, name)| if at == 0 { name.clone() } else { format!("#{name}") }).collect();
+        let figures = table(&header.iter().map(String::as_str).collect::<Vec<_>>(), &self.table[1..]);
+        page.html(&format!(
+            "<header class=\"verdict {mark}\">\n<h1>{question}</h1>\n<p>{verdict}</p>\n<p class=\"small\">{setup}</p>\n\
+             </header>\n<h2>Figures</h2>\n<div class=\"card\">\n{figures}</div>\n<h2>Plots</h2>\n"
+        ));
+        page.figures(&self.sheets)?;
+        page.html(&format!("<h2>Reproduce</h2>\n<div class=\"card\">\n<pre><code>{command}</code></pre>\n</div>\n"));
+        for sheet in &self.sheets {
+            fs::write(folder.join(format!("{}.svg", sheet.name)), sheet.standalone()?)?;
+        }
+        fs::write(folder.join("report.html"), page.end())
+    }
+}

@@ -1,0 +1,177 @@
+//! What does a partition do to the key-value store?
+//!
+//! Writes and reads are probes, because `bench_write` does not return the timestamp that the workload's checkers need.
+//! Each write's value is its number, so a higher value is a newer one. The lab polls with `txn`, which `bench_stats`
+//! does not count as a read.
+
+use rand::{RngExt as _, SeedableRng as _};
+use rand_xorshift::XorShiftRng;
+use serde_json::json;
+
+use super::answer::{Answer, row};
+use super::observation::{Driver, Observation, elapsed_ms, final_probes, operation_times, polls};
+use crate::bench::{Bench, Probe, Sample};
+use crate::check::figures::quantiles;
+use crate::report::plot::{Axis, Colour, Layer, Panel, Sheet, fault_lanes, in_seconds};
+use crate::report::text::{ms, percent, ratio, share};
+use crate::settings::{Planned, Scheduled, Settings};
+
+const KEYS: usize = 20;
+
+/// The figures of a run, according to the lab or to the nodes.
+#[derive(Debug)]
+pub(super) struct Figures {
+    /// The median and the longest time from a write until convergence.
+    pub median_ms: f64,
+    pub max_ms: f64,
+    pub messages_per_write: f64,
+    pub stale_share: f64,
+}
+
+pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
+    let runs = [observe(settings, driver)?, observe(&partitioned(settings), driver)?];
+    let columns = runs.each_ref().map(|run| [Figures::observed(run), Figures::reported(run)]);
+    let line = |name: &str, cell: fn(&Figures) -> String| {
+        std::iter::once(name.to_owned()).chain(columns.as_flattened().iter().map(cell)).collect()
+    };
+    let [[calm, _], [split, _]] = &columns;
+    let passed = calm.max_ms.is_finite() && split.max_ms.is_finite();
+    Ok(Answer {
+        table: vec![
+            row(&["", "calm: lab", "nodes", "partitioned: lab", "nodes"]),
+            line("convergence, median (bench_stats)", |figures| ms(figures.median_ms)),
+            line("convergence, max (bench_stats)", |figures| ms(figures.max_ms)),
+            line("messages per write (bench_report)", |figures| ratio(figures.messages_per_write)),
+            line("stale reads (bench_stats)", |figures| percent(figures.stale_share)),
+        ],
+        verdict: format!(
+            "With the partition, {} of the reads were stale instead of {}, and the slowest write took {} instead of \
+             {}. Every write was accepted, {}.",
+            percent(split.stale_share),
+            percent(calm.stale_share),
+            ms(split.max_ms),
+            ms(calm.max_ms),
+            if passed { "and the nodes converged" } else { "but the nodes did not converge" },
+        ),
+        passed,
+        sheets: vec![sheet(&runs)],
+    })
+}
+
+/// Splits the cluster in halves, except for the first and the last tenth of the load.
+pub(super) fn partitioned(settings: &Settings) -> Settings {
+    let at = |tenths: u64, what| Scheduled { at_us: tenths * settings.time_limit_us / 10, what };
+    let mut split = settings.clone();
+    split.faults.schedule = vec![at(1, Planned::Isolate((0..settings.nodes / 2).collect())), at(9, Planned::Heal)];
+    split
+}
+
+pub(super) fn observe(settings: &Settings, driver: Driver<'_>) -> Result<Observation, String> {
+    let mut rng = XorShiftRng::seed_from_u64(settings.seed);
+    let operations = operation_times(settings).enumerate().map(|(index, at_us)| {
+        let (node, key) = (rng.random_range(0..settings.nodes), rng.random_range(0..KEYS));
+        match index % 2 {
+            0 => Probe { at_us, node, kind: "bench_write", fields: json!({"key": key, "value": index}) },
+            _ => Probe { at_us, node, kind: "kv_read", fields: json!({"key": key}) },
+        }
+    });
+    let read_all = json!({"txn": (0..KEYS).map(|key| json!(["r", key, null])).collect::<Vec<_>>()});
+    let reports = ["bench_report", "bench_stats"].into_iter().flat_map(|kind| final_probes(settings, kind));
+    let probes = operations.chain(polls(settings, "txn", read_all)).chain(reports);
+    // The workload gets no keys, because the nodes would count its final reads.
+    Observation::new(Bench::repeating(Settings { keys: 0, ..settings.clone() }, Vec::new()), probes, driver)
+}
+
+impl Figures {
+    pub(super) fn observed(run: &Observation) -> Self {
+        let times = quantiles(convergence(run).into_iter().map(|(_, ms)| ms).collect());
+        Self {
+            median_ms: times.median,
+            max_ms: times.max,
+            messages_per_write: run.trace.net.peer_sent as f64 / times.count as f64,
+            stale_share: stale_share(&reads(run)),
+        }
+    }
+
+    pub(super) fn reported(run: &Observation) -> Self {
+        let total = |kind, field| run.reported(kind, field).sum::<f64>();
+        // A node without writes reports 0.
+        let times = |field| quantiles(run.reported("bench_stats", field).filter(|ms| *ms > 0.0).collect());
+        Self {
+            median_ms: times("convergence_ms_median").median,
+            max_ms: times("convergence_ms_max").max,
+            messages_per_write: total("bench_report", "total_gossip_msgs") / total("bench_report", "total_writes"),
+            stale_share: total("bench_stats", "stale_reads") / total("bench_stats", "reads"),
+        }
+    }
+}
+
+fn key(operation: &Sample) -> usize {
+    operation.probe.fields["key"].as_u64().unwrap_or(0) as usize
+}
+
+/// Each write's time in seconds, and the milliseconds until all nodes returned the same value for its key.
+fn convergence(run: &Observation) -> Vec<(f64, f64)> {
+    let mut polls: Vec<&Sample> = run.samples("txn").collect();
+    polls.sort_by_key(|poll| poll.probe.at_us);
+    // For each key, the rounds of one poll per node that found it equal everywhere.
+    let equal: [Vec<&[&Sample]>; KEYS] = std::array::from_fn(|key| {
+        let is_equal =
+            |round: &&[&Sample]| round.iter().all(|poll| poll.reply["txn"][key] == round[0].reply["txn"][key]);
+        polls.chunks_exact(run.settings.nodes).filter(is_equal).collect()
+    });
+    let converged = |write: &Sample| {
+        let rounds = &equal[key(write)];
+        let round = rounds.get(rounds.partition_point(|round| round[0].sent_us <= write.answered_us));
+        let equal_us = round.and_then(|round| round.iter().map(|poll| poll.answered_us).max());
+        (run.trace.seconds(write.answered_us), elapsed_ms(write.answered_us, equal_us))
+    };
+    run.samples("bench_write").map(converged).collect()
+}
+
+/// Each read's time in seconds, and whether it missed a write that had been acknowledged by then.
+fn reads(run: &Observation) -> Vec<(f64, bool)> {
+    let mut reads: Vec<&Sample> = run.samples("kv_read").collect();
+    reads.sort_by_key(|read| read.sent_us);
+    let (mut writes, mut newest) = (run.samples("bench_write").peekable(), [None; KEYS]);
+    let judge = |read: &Sample| {
+        while let Some(write) = writes.next_if(|write| write.answered_us < read.sent_us) {
+            newest[key(write)] = write.probe.fields["value"].as_u64();
+        }
+        (run.trace.seconds(read.sent_us), read.reply["value"].as_u64() < newest[key(read)])
+    };
+    reads.into_iter().map(judge).collect()
+}
+
+fn stale_share(reads: &[(f64, bool)]) -> f64 {
+    share(reads.iter().filter(|(_, is_stale)| *is_stale).count(), reads.len())
+}
+
+fn sheet([calm, split]: &[Observation; 2]) -> Sheet {
+    let end = in_seconds(split.settings.time_limit_us);
+    let (mut slowest, mut marks) = (1.0, Vec::new());
+    let mut stale = Panel::new(Axis::linear("stale reads, %", 0.0, 100.0)).height(160);
+    for (run, name, colour) in [(calm, "calm", Colour::Blue), (split, "partitioned", Colour::Orange)] {
+        let mut writes = convergence(run);
+        writes.retain(|(_, ms)| ms.is_finite());
+        slowest = writes.iter().map(|(_, ms)| *ms).fold(slowest, f64::max);
+        marks.push(Layer::marks(writes, colour).opacity(0.6).named(name));
+        let reads = reads(run);
+        let seconds = reads.chunk_by(|a, b| a.0 as u64 == b.0 as u64);
+        let mut shares: Vec<_> = seconds.map(|reads| (reads[0].0.floor(), 100.0 * stale_share(reads))).collect();
+        shares.extend(shares.last().map(|(_, share)| (end, *share)));
+        stale = stale.layer(Layer::steps(&shares, colour));
+    }
+    Sheet::new(
+        "kv",
+        "The same operations, calm and partitioned",
+        Axis::linear("seconds since clients started", 0.0, end),
+    )
+    .caption(
+        "Top: one mark per write. A key that is written during the partition converges only after the heal. \
+             Bottom: the reads in each second that missed an acknowledged write.",
+    )
+    .lanes(fault_lanes(&split.trace))
+    .panel(marks.into_iter().fold(Panel::new(Axis::up_to("convergence of a write, ms", slowest)), Panel::layer))
+    .panel(stale)
+}

@@ -1,0 +1,14 @@
+//! Four experiments on the built-in node. Each answers one question, and shows what the lab observed from outside
+//! beside what the nodes report about themselves.
+
+mod answer;
+pub(crate) mod broadcast;
+pub(crate) mod counter;
+pub(crate) mod fanout;
+pub(crate) mod kv;
+mod observation;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use answer::Answer;
+pub(crate) use observation::Driver;

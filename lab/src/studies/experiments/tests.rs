@@ -1,0 +1,82 @@
+//! Compares the nodes' figures with the lab's in virtual time, within the tolerances of `docs/guides/experiments.md`.
+
+use rumormill_core::Config;
+
+use super::{broadcast, counter, kv};
+use crate::bench::Bench;
+use crate::history::History;
+use crate::settings::{FaultKind, SECOND, Settings, Workload};
+use crate::sim::{self, Program};
+use crate::trace::Trace;
+
+/// The lab polls each of five nodes this often.
+const POLL_MS: f64 = 10.0;
+
+fn simulated(config: Config) -> impl Fn(Bench) -> Result<(Settings, History, Trace), String> {
+    move |bench| {
+        let config = Config { workload: Some(bench.settings().workload.of_node()), ..config };
+        let done = sim::simulate(bench, &Program { config, ..Program::default() }).unwrap();
+        Ok((done.settings, done.history, done.trace))
+    }
+}
+
+fn settings(workload: Workload, seed: u64) -> Settings {
+    Settings {
+        workload,
+        nodes: 5,
+        concurrency: 5,
+        rate: 100.0,
+        time_limit_us: 10 * SECOND,
+        seed,
+        ..Settings::default()
+    }
+}
+
+#[test]
+fn broadcast_is_judged_against_the_limit_and_nodes_count_exactly() {
+    let mut settings = Settings { nodes: 25, rate: 5.0, ..settings(Workload::Broadcast, 0) };
+    settings.faults.kinds = vec![FaultKind::Partition];
+    for (fanout, verdict) in [(1, "Yes"), (8, "No")] {
+        let answer = broadcast::run(&settings, &simulated(Config { fanout, ..Config::default() })).unwrap();
+        assert!(answer.verdict.starts_with(verdict) && answer.passed == (verdict == "Yes"), "{}", answer.verdict);
+        assert!(answer.table[1..4].iter().all(|row| row[1] == row[2]), "{:?}", answer.table);
+    }
+}
+
+#[test]
+fn counter_convergence_matches_the_true_time_and_the_reported_one() {
+    for seed in 0..3 {
+        let run = counter::observe(&settings(Workload::PnCounter, seed), &simulated(Config::default())).unwrap();
+        let counter::Figures { increments, observed_ms, reported_ms, .. } = counter::Figures::of(&run);
+        let true_ms = (run.trace.converged_us.unwrap() - run.history.ops[999].completed_us) as f64 / 1e3;
+        println!("seed {seed}: true {true_ms}, observed {observed_ms}, reported {reported_ms}");
+        assert_eq!(increments, 1_000);
+        assert!((0.0..=POLL_MS).contains(&(observed_ms - true_ms)));
+        assert!((-POLL_MS..=700.0).contains(&(reported_ms - observed_ms)));
+    }
+}
+
+#[test]
+fn a_slow_counter_misses_the_limit() {
+    let settings = Settings { latency_us: SECOND, recovery_us: 40 * SECOND, ..settings(Workload::PnCounter, 0) };
+    let answer = counter::run(&settings, &simulated(Config::default())).unwrap();
+    assert!(!answer.passed && answer.verdict.contains("over the limit"), "{}", answer.verdict);
+}
+
+#[test]
+fn key_value_figures_of_the_nodes_match_those_of_the_lab() {
+    for (seed, rate) in [(0, 100.0), (1, 30.0), (2, 60.0)] {
+        let calm = Settings { rate, recovery_us: 2 * SECOND, ..settings(Workload::Kv, seed) };
+        let [split, calm] = [kv::partitioned(&calm), calm].map(|settings| {
+            let run = kv::observe(&settings, &simulated(Config::default())).unwrap();
+            let (lab, nodes) = (kv::Figures::observed(&run), kv::Figures::reported(&run));
+            println!("seed {seed}: {lab:?}, {nodes:?}");
+            assert_eq!(lab.messages_per_write, nodes.messages_per_write);
+            assert!((lab.stale_share - nodes.stale_share).abs() <= 0.15);
+            assert!((nodes.median_ms - lab.median_ms).abs() <= 1_000.0);
+            assert!((nodes.max_ms - lab.max_ms).abs() <= 1_500.0);
+            nodes
+        });
+        assert!(split.stale_share > calm.stale_share && split.max_ms > calm.max_ms);
+    }
+}
