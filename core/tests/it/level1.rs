@@ -33,6 +33,7 @@ struct Watched {
     node: Node<Heap>,
     is_compact: bool,
     mirror: BTreeMap<i64, i64>,
+    has_recovered: bool,
 }
 
 fn int(value: Value<'_>) -> Option<i64> {
@@ -99,7 +100,10 @@ impl Machine for Watched {
 
     fn recover(&mut self, now: Now, batches: &mut dyn Iterator<Item = (u64, &[u8])>) -> Result<(), RecoveryError> {
         Machine::recover(&mut self.node, now, batches)?;
-        self.mirror = self.node.member().map(keys_of).unwrap_or_default();
+        // The simulator calls this after every line.
+        if let Some(member) = self.node.member().filter(|_| !self.has_recovered) {
+            (self.mirror, self.has_recovered) = (keys_of(member), true);
+        }
         Ok(())
     }
 
@@ -202,6 +206,7 @@ impl Sim {
             node: seat.node_with_options(options),
             is_compact,
             mirror: BTreeMap::new(),
+            has_recovered: false,
         });
         if let Some(budget) = self.budget {
             self.with(at, |watched, _| watched.node.member_mut().unwrap().set_store_budget(budget));

@@ -55,7 +55,7 @@ impl Sim {
             options.config = seat.config(options.config);
             let mut node = Node::with_options(options).unwrap();
             node.join(seat.id, [seat.id], seat.now).unwrap();
-            Watched { node, is_compact: true, mirror: BTreeMap::new() }
+            Watched { node, is_compact: true, mirror: BTreeMap::new(), has_recovered: false }
         });
     }
 
@@ -84,7 +84,7 @@ fn daily_turnover_rejects_nothing_with_a_member_down() {
         sim.cluster.start(absent, |seat| {
             let mut node = Node::with_options(options).unwrap();
             node.join(seat.id, [seat.id], seat.now).unwrap();
-            Watched { node, is_compact: true, mirror: BTreeMap::new() }
+            Watched { node, is_compact: true, mirror: BTreeMap::new(), has_recovered: false }
         });
         sim.put(absent, -1, None);
         for at in 0..INSTANCES {
