@@ -77,7 +77,7 @@ impl Deletion {
         let evicts_keys = ConstGauge::new(i64::from(self.evicts_keys));
         registry.register("eviction_enabled", "1 if --eviction deletes keys to make space for writes", evicts_keys);
         let holes = ConstGauge::new(stats.holes.cast_signed());
-        registry.register("holes", "Ranges of changes that were dropped without knowing that they are dead", holes);
+        registry.register("holes", "Records of changes that were dropped without knowing that they are dead", holes);
         for (name, help, count) in [
             ("expired", "Keys that reached their deadline", stats.expired),
             ("tombstones_evicted", "Tombstones freed early because the store was full", stats.evicted),
@@ -85,7 +85,7 @@ impl Deletion {
             ("resyncs", "Completed searches for missed deletions", stats.resyncs),
             ("removed_by_resync", "Keys that those searches removed", stats.removed_by_resync),
             ("restored", "Dropped entries that another member returned", stats.restored),
-            ("hole_overflows", "Holes that were taken for dead because their table was full", stats.hole_overflows),
+            ("hole_overflows", "Times that holes lost precision for lack of space", stats.hole_overflows),
         ] {
             registry.register(name, help, ConstCounter::new(count));
         }

@@ -256,6 +256,12 @@ impl<S: Product> Gossip<S> {
         if incoming.is_old() { 0 } else { self.known(incoming.from, row) }
     }
 
+    /// Whether this node has all dots of a peer whose version vector has this hash. O(rows).
+    #[inline(always)]
+    pub(crate) fn covers_peer(&self, peer: NodeIndex, vector: u64, rows: &Rows<S>) -> bool {
+        vector == rows.vector_hash() || rows.cover(self.shared.peers.vector(peer).unwrap_or(&[]), vector)
+    }
+
     fn known(&self, peer: NodeIndex, row: RowId) -> u64 {
         self.shared.peers.vector(peer).and_then(|known| known.get(row.at())).copied().unwrap_or(0)
     }
@@ -338,7 +344,7 @@ impl<S: Product> Gossip<S> {
         self.shared.note_refusals(incoming.refused, agreed.equal, now);
         if !self.shared.peers.has_caught_up(from)
             && let Some(Sum { vector, .. }) = theirs
-            && (vector == mine.vector || rows.cover(self.shared.peers.vector(from).unwrap_or(&[]), vector))
+            && self.covers_peer(from, vector, rows)
         {
             self.shared.peers.catch_up(from);
         }

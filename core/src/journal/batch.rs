@@ -127,7 +127,10 @@ impl<S: Storage> Journal<S> {
             let saved = self.saved.get(id.at()).copied().unwrap_or(0);
             let (mut last, mut is_complete) = (saved, true);
             // Holes and entries are written in the order of their dots, so that no dot is marked before either.
-            let mut holes = store.map.holes().map(|it| it.within(Range { row: id, after: saved, last: u64::MAX }));
+            let mut holes = store.map.holes().map(|it| {
+                let unsaved = store.map.holes_within(Range { row: id, after: saved, last: u64::MAX });
+                unsaved.flat_map(|hole| it.split_at_anchors(hole))
+            });
             while is_complete {
                 let hole = holes.as_mut().and_then(Iterator::next);
                 let entries = Range { row: id, after: last, last: hole.map_or(u64::MAX, |(hole, _)| hole.last) };

@@ -2,7 +2,7 @@
 
 use super::record::{Entries, NUMBER_MAX};
 use crate::causality::{Arg, Causality, Entry, Range, Tag};
-use crate::replicated::{Anchor, Product, Queue, Replica};
+use crate::replicated::{Anchor, Product, Replica};
 use crate::storage::Storage;
 
 /// Precedes the `OPEN` of an evicted root or head.
@@ -37,7 +37,7 @@ fn range_of<S: Storage>(causality: &mut Causality<S>, entry: &Entry<'_>) -> Opti
     Some(Range { row, after, last }).filter(|_| after < last && last <= NUMBER_MAX)
 }
 
-/// Replays a record of purged entries in order. All holes are open afterwards, whatever their queue was.
+/// Replays a record of purged entries in order. All holes need an inquiry afterwards.
 pub(crate) fn replay<S: Product>(Replica { causality, store, .. }: &mut Replica<S>, entries: Entries<'_>) {
     let mut anchor = None;
     for (_, entry) in entries {
@@ -46,7 +46,7 @@ pub(crate) fn replay<S: Product>(Replica { causality, store, .. }: &mut Replica<
                 anchor = key.as_unsigned().zip(stamp.as_unsigned()).map(|(key, stamp_us)| Anchor { key, stamp_us });
             }
             (Some(holes), OPEN, _) => {
-                range_of(causality, &entry).into_iter().for_each(|range| holes.open(range, anchor.take(), Queue::Open));
+                range_of(causality, &entry).into_iter().for_each(|range| holes.open(range, anchor.take()));
             }
             (Some(holes), CLOSE, _) => range_of(causality, &entry).into_iter().for_each(|range| holes.close(range)),
             _ => store.map.replay_purge(causality, &entry),

@@ -34,6 +34,21 @@ impl<S: Application> Member<S> {
         self.engine.remaining_ms(key, now)
     }
 
+    #[doc(hidden)]
+    /// Whether this node has just resumed from a suspension, and has not yet caught up with its peers. Keys that appear
+    /// to have expired may have been renewed, so a driver should postpone requests. This lasts at most 2 s.
+    #[must_use]
+    pub fn awaits_renewals(&self) -> bool {
+        self.engine.awaits_renewals()
+    }
+
+    #[doc(hidden)]
+    /// Replaces the memory limit for holes, so that a small simulation can reach it. Needs feature level 2.
+    #[cfg(all(feature = "ablation", feature = "alloc"))]
+    pub fn limit_holes(&mut self, max_bytes: usize) {
+        self.engine.replica.store.map.holes_mut().into_iter().for_each(|holes| holes.set_max_bytes(max_bytes));
+    }
+
     /// Counters of expiry, eviction and resynchronization. All are 0 at feature level 0.
     #[must_use]
     pub fn deletion_stats(&self) -> DeletionStats {

@@ -61,7 +61,7 @@ use budget::Accounting;
 pub use budget::StoreBudget;
 use content::Content;
 use holes::Holes;
-pub(crate) use holes::{Anchor, Queue};
+pub(crate) use holes::{Anchor, DotSet};
 use lifetimes::Lifetimes;
 pub use needs::Needs;
 #[cfg(feature = "alloc")]

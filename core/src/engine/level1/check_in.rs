@@ -10,7 +10,7 @@ use super::{Context, NEVER};
 use crate::causality::{Dot, RowId};
 use crate::header::ProbeKind;
 use crate::id::NodeIndex;
-use crate::replicated::{Product, Queue, Stage};
+use crate::replicated::{Product, Stage};
 use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
 use crate::wire::gossip::Lists;
@@ -86,7 +86,12 @@ impl<S: Storage> CheckIn<S> {
 
     /// Whether an unreachable member may store the entry with this dot.
     pub(super) fn is_shared(&self, dot: Dot) -> bool {
-        !self.is_shared_current || self.shared.get(dot.row.at()).is_some_and(|shared| dot.seq <= *shared)
+        dot.seq <= self.last_shared(dot.row)
+    }
+
+    /// The last dot of a row that an unreachable member may store.
+    pub(super) fn last_shared(&self, row: RowId) -> u64 {
+        if self.is_shared_current { self.shared.get(row.at()).copied().unwrap_or(0) } else { u64::MAX }
     }
 }
 
@@ -98,7 +103,7 @@ impl<S: Product> Context<'_, S> {
         (check_in.round, check_in.ended, check_in.is_shared_current) = (None, None, false);
         self.state.inquiry.revoke();
         self.distrust_skips();
-        self.move_holes(Queue::Parked, Queue::Open);
+        self.relist_holes();
     }
 
     pub(super) fn period_ms(&self) -> u64 {
@@ -112,9 +117,7 @@ impl<S: Product> Context<'_, S> {
             return NEVER;
         }
         self.state.check_in.ended.map_or(self.now, |(at, was_blocked)| {
-            let is_blocked = was_blocked
-                && map.hidden() == map.queued(Stage::Parked)
-                && !self.has_holes_in(&[Queue::Open, Queue::Skipped]);
+            let is_blocked = was_blocked && map.hidden() == map.queued(Stage::Parked) && !self.has_unlisted_holes();
             at.plus_ms(self.period_ms() * if is_blocked { BLOCKED_PERIODS } else { 1 })
         })
     }

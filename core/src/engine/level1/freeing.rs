@@ -8,12 +8,14 @@ use crate::journal::holes::opening;
 use crate::rare::{Rare, reached};
 use crate::replicated::typed_entry::{Class, Kind, TypedEntry};
 use crate::replicated::{
-    Anchor, Bound, GcWatermark, LwwMap, Outcome, Product, Queue, Refused, ReservedKey, Stage, WriteError,
+    Anchor, Bound, GcWatermark, LwwMap, Outcome, Product, Refused, ReservedKey, Stage, WriteError,
 };
 use crate::time::Instant;
 
 /// A full store evicts an entry that has waited this long for the rest of its typed key.
 const WAITING_TIMEOUT_US: u64 = 60_000_000;
+/// The same if the eviction leaves a hole, and so loses nothing. The rest may never arrive, because it was evicted.
+const WAITING_WITH_HOLES_TIMEOUT_US: u64 = 1_000_000;
 
 /// Whether an entry that is hidden here can be visible elsewhere. Deletions and counter resets are final.
 fn may_be_renewed(key: Value<'_>, value: Option<Value<'_>>) -> bool {
@@ -111,7 +113,7 @@ impl<S: Product> Context<'_, S> {
         }
         self.replica.store.map.free_dead(&self.replica.causality, at);
         if let Some(((range, anchor), holes)) = hole.zip(self.replica.store.map.holes_mut()) {
-            holes.open(range, anchor, Queue::Open);
+            holes.open(range, anchor);
         }
         true
     }
@@ -195,7 +197,8 @@ impl<S: Product> Context<'_, S> {
             self.gossip.state_changed(self.now);
         }
         let map = &self.replica.store.map;
-        let is_overdue = |(_, since_us): &(u32, u64)| since_us.saturating_add(WAITING_TIMEOUT_US) < map.now_us();
+        let timeout_us = if self.opens_holes() { WAITING_WITH_HOLES_TIMEOUT_US } else { WAITING_TIMEOUT_US };
+        let is_overdue = |(_, since_us): &(u32, u64)| since_us.saturating_add(timeout_us) < map.now_us();
         let hidden = || map.first_queued(Stage::Hidden).or_else(|| map.first_queued(Stage::Waiting).filter(is_overdue));
         let chosen = oldest.or_else(|| hidden().map(|(at, _)| at)).map(|at| self.first_of_generation(at));
         let is_evicted = chosen.is_some_and(|at| self.forget(at));
@@ -290,7 +293,7 @@ impl<S: Product> Engine<S> {
         }
         if let Some(holes) = cx.replica.store.map.holes_mut() {
             holes.close_replaced(key, stamp_us);
-            hole.into_iter().for_each(|dot| holes.open(Range::of(dot), Anchor::of(key, stamp_us), Queue::Open));
+            hole.into_iter().for_each(|dot| holes.open(Range::of(dot), Anchor::of(key, stamp_us)));
         }
         true
     }

@@ -36,7 +36,7 @@ use crate::causality::Sum;
 use crate::gossip::{Gossip, Incoming};
 use crate::id::NodeIndex;
 use crate::journal::Journal;
-use crate::replicated::{Product, Queue, Replica};
+use crate::replicated::{Product, Replica};
 use crate::storage::{Limits, Storage};
 use crate::time::{Instant, Now};
 use check_in::CheckIn;
@@ -58,9 +58,6 @@ const BATCH_SIZE: usize = 512;
 /// A step also ends once its entries have this many bytes of strings, because each string is hashed.
 const BATCH_BYTES: usize = 512 << 10;
 
-/// The holes whose entries a reachable member may still return.
-const UNANSWERED: &[Queue] = &[Queue::Open, Queue::Listed, Queue::Page];
-
 /// Counters of the deletion protocol from feature level 1 on. They start at 0 with each process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -75,11 +72,12 @@ pub struct DeletionStats {
     pub resyncs: u64,
     /// Values that those passes removed.
     pub removed_by_resync: u64,
-    /// The current number of holes: ranges of changes that this node has dropped without knowing that they are dead.
+    /// The current number of records for holes, which are changes that this node has dropped without knowing that they
+    /// are dead: one for each evicted key, and one for each block of up to 64 ranges of changes.
     pub holes: u64,
     /// Entries that members returned for holes.
     pub restored: u64,
-    /// Holes that were taken for dead because their table was full.
+    /// How often holes lost precision for lack of space. That loses no write, but can undo a deletion.
     pub hole_overflows: u64,
 }
 
@@ -186,7 +184,9 @@ impl<S: Product> Context<'_, S> {
         if self.replica.store.map.is_level_1() {
             let before = self.replica.sum();
             self.advance_check_in();
-            self.expire();
+            if !self.wait_for_renewals() {
+                self.expire();
+            }
             self.advance_resync();
             self.advance_inquiry();
             self.close_dead_holes();
@@ -284,9 +284,9 @@ impl<S: Product> Engine<S> {
     /// to remove the difference. Called after the entries of a level 1 gossip message were merged.
     pub(super) fn compare_with_peer(&mut self, incoming: &mut Incoming, theirs: Option<Sum>, now: Instant) {
         let (from, is_behind) = (incoming.from(), incoming.is_behind());
-        if let Some((mut cx, theirs)) = self.context(now).zip(theirs)
-            && !cx.compare(from, theirs, is_behind)
-        {
+        let Some((mut cx, theirs)) = self.context(now).zip(theirs) else { return };
+        cx.check_renewals(from, theirs.vector);
+        if !cx.compare(from, theirs, is_behind) {
             incoming.forbid_repair();
         }
     }
@@ -308,8 +308,8 @@ impl<S: Product> Engine<S> {
 
     /// See [`Member::has_caught_up_with`](crate::Member::has_caught_up_with).
     pub(crate) fn has_caught_up(&self, peer: NodeIndex) -> bool {
-        let has_holes = self.replica.store.map.holes().is_some_and(|holes| holes.has_any(UNANSWERED));
         let is_resynced = |state: &Level1<S>| {
+            let has_holes = state.inquiry.is_pending(&self.replica.store.map);
             let is_restored = |peer: &Peer| !has_holes || state.inquiry.has_completed(peer.required_inquiry);
             state.peers.get(peer).is_some_and(|peer| state.resync.is_synced(peer) && is_restored(peer))
         };

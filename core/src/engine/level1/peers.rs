@@ -73,6 +73,8 @@ pub(super) struct Peer {
     pub(super) debt: Debt,
     /// Whether holes wait for this node to catch up with the peer.
     pub(super) has_skipped: bool,
+    /// Whether this node has caught up with the peer since its last suspension; `None` until the peer is heard.
+    pub(super) has_sent_renewals: Option<bool>,
     /// Whether the current inquiry asks the peer.
     pub(super) is_asked: bool,
     /// The inquiry that has to complete before this node counts as caught up with the peer.
@@ -92,6 +94,7 @@ impl Peer {
             attendance: CheckInState::default(),
             debt: Debt::default(),
             has_skipped: false,
+            has_sent_renewals: None,
             is_asked: false,
             required_inquiry: 0,
             outages: None,

@@ -10,7 +10,7 @@
 
 use super::peers::{Debt, Peer, Stuck};
 use super::ranges::{Cursor, PAGE_RANGES, Target, find_row, ranges};
-use super::{BATCH_SIZE, Context, Engine, NEVER, UNANSWERED};
+use super::{BATCH_SIZE, Context, Engine, NEVER};
 use crate::causality::{Dot, Range, Sum};
 use crate::header::ProbeKind;
 use crate::id::NodeIndex;
@@ -216,7 +216,8 @@ impl<S: Product> Context<'_, S> {
 
     /// Once this node has caught up with a peer, records what has to complete before the node is ready.
     pub(super) fn note_caught_up(&mut self, from: NodeIndex) {
-        let inquiry = if self.has_holes_in(UNANSWERED) { self.state.inquiry.next_number() } else { 0 };
+        let inquiry =
+            if self.state.inquiry.is_pending(&self.replica.store.map) { self.state.inquiry.next_number() } else { 0 };
         let resync = &mut self.state.resync;
         if let Some(peer) = self.state.peers.get_mut(from)
             && peer.debt.required.is_none()

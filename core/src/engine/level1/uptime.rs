@@ -6,7 +6,7 @@
 
 use super::wall_clocks::{CLOCK_TOLERANCE_US, wall_at};
 use super::{Context, Engine, NEVER};
-use crate::id::Value;
+use crate::id::{NodeIndex, Value};
 use crate::journal::{Clock, Clocks};
 use crate::replicated::{Product, Stage};
 use crate::time::{Instant, Now};
@@ -17,6 +17,11 @@ const SUSPENSION_MS: u64 = 500;
 const WATCHDOG_INTERVAL_MS: u64 = 1_000;
 /// Messages that were sent during a suspension can arrive for this long after it.
 const BACKLOG_MS: u64 = 5_000;
+/// A resumed node waits for the renewals that it has missed for as long as it was suspended, but at most this long.
+const RENEWALS_TIMEOUT_MS: u64 = 2_000;
+/// It repeats its request at this interval, because its connections may have ended. Once it has caught up with all peers
+/// that have answered, it stops waiting instead.
+const RENEWALS_RETRY_INTERVAL_MS: u64 = 200;
 /// If the first peer's clock contradicts the downtime, the node waits this long for a second one.
 const SECOND_OPINION_TIMEOUT_MS: u64 = 2_000;
 
@@ -30,6 +35,8 @@ pub(super) struct Uptime {
     /// When the first peer's clock decides, if no other peer is heard.
     disputed_until: Option<Instant>,
     resumed_at: Option<Instant>,
+    /// While a resumed node waits for renewals: when it asks again, and when it gives up.
+    renewals: Option<(Instant, Instant)>,
     /// The time of the last input.
     advanced_at: Instant,
     /// All writes that were accepted before this uptime are committed.
@@ -110,8 +117,47 @@ impl<S: Product> Context<'_, S> {
         true
     }
 
+    /// Asks for the renewals that this node has missed during a suspension, and waits for them if a deadline is due.
+    fn fetch_renewals(&mut self, suspended_ms: u64) {
+        let Some((_, deadline_us)) = self.replica.store.map.first_queued(Stage::Expiring) else { return };
+        self.gossip.ask_all();
+        let (uptime, until) = (&mut self.state.uptime, self.now.plus_ms(suspended_ms.min(RENEWALS_TIMEOUT_MS)));
+        if self.gossip.has_peers() && uptime.instant_of(deadline_us) < until {
+            uptime.renewals.get_or_insert((self.now.plus_ms(RENEWALS_RETRY_INTERVAL_MS), until));
+            self.state.peers.all_mut().iter_mut().for_each(|peer| peer.has_sent_renewals = None);
+        }
+    }
+
+    /// Returns true while expiry is postponed, so that no event reports a renewed key as deleted.
+    pub(super) fn wait_for_renewals(&mut self) -> bool {
+        let renewals = &mut self.state.uptime.renewals;
+        let is_caught_up =
+            || self.state.peers.all().iter().filter_map(|peer| peer.has_sent_renewals).min() == Some(true);
+        renewals.take_if(|(ask_at, until)| *until <= self.now || *ask_at <= self.now && is_caught_up());
+        if let Some((ask_at, _)) = renewals.as_mut().filter(|(ask_at, _)| *ask_at <= self.now) {
+            *ask_at = self.now.plus_ms(RENEWALS_RETRY_INTERVAL_MS);
+            self.gossip.ask_all();
+        }
+        renewals.is_some()
+    }
+
+    /// Ends the wait for renewals once this node has caught up with every peer, because the first to answer may be
+    /// behind too. `vector` is the hash of the sender's version vector.
+    pub(super) fn check_renewals(&mut self, from: NodeIndex, vector: u64) {
+        let Some((_, until)) = &mut self.state.uptime.renewals else { return };
+        if let Some(peer) = self.state.peers.get_mut(from).filter(|peer| peer.has_sent_renewals != Some(true)) {
+            peer.has_sent_renewals = Some(self.gossip.covers_peer(from, vector, &self.replica.causality.rows));
+        }
+        if self.state.peers.all().iter().all(|peer| peer.has_sent_renewals == Some(true)) {
+            (*until, self.state.wake_at) = (self.now, self.now);
+        }
+    }
+
     /// When the expiry timer has to run.
     pub(super) fn next_expiry(&self) -> Instant {
+        if let Some((ask_at, until)) = self.state.uptime.renewals {
+            return ask_at.min(until);
+        }
         let map = &self.replica.store.map;
         let deadline =
             map.first_queued(Stage::Expiring).map(|(_, deadline_us)| self.state.uptime.instant_of(deadline_us));
@@ -125,13 +171,11 @@ impl<S: Product> Engine<S> {
     pub(super) fn advance_uptime(&mut self, now: Now) {
         let max_ahead_us = self.config.max_clock_ahead_ms.saturating_mul(1_000);
         let Some(mut cx) = self.context(now.at) else { return };
-        if now.at.ms_since(cx.state.wake_at) > SUSPENSION_MS {
+        let late_ms = now.at.ms_since(cx.state.wake_at);
+        if late_ms > SUSPENSION_MS {
             // Reset the expected wake-up time, so that the next call does not detect the same suspension again.
             (cx.state.wake_at, cx.state.uptime.resumed_at) = (now.at, Some(now.at));
-            if cx.replica.store.map.queued(Stage::Expiring) > 0 {
-                // Fetch the renewals that this node has missed.
-                cx.gossip.ask_all();
-            }
+            cx.fetch_renewals(late_ms);
         }
         cx.set_map_time();
         now.wall_us.into_iter().for_each(|wall_us| cx.correct_wall_clock(wall_us, max_ahead_us));
@@ -142,6 +186,11 @@ impl<S: Product> Engine<S> {
             uptime.durable_us = if cx.replica.staged() == 0 { now_us } else { uptime.staged.1 };
             uptime.staged = (cx.replica.staged_index(), now_us);
         }
+    }
+
+    /// See [`Member::awaits_renewals`](crate::Member::awaits_renewals).
+    pub(crate) fn awaits_renewals(&self) -> bool {
+        self.level1.as_deref().is_some_and(|state| state.uptime.renewals.is_some() && !state.is_finished)
     }
 
     /// The clock records for the next batch; `None` at level 0.

@@ -294,7 +294,7 @@ impl<P: Page> Writing<'_, P> {
     #[inline(always)]
     fn skip_holes<S: Product>(&mut self, replica: &Replica<S>, row: RowId, covered: &mut u64, last: u64) -> bool {
         let Some(holes) = replica.store.map.holes() else { return true };
-        let ends = holes.within(Range { row, after: *covered, last }).flat_map(|(hole, _)| [hole.after, hole.last]);
+        let ends = holes.within(Range { row, after: *covered, last }).flat_map(|hole| [hole.after, hole.last]);
         for end in ends {
             if end > *covered && !self.page.skip(end - *covered) {
                 return false;

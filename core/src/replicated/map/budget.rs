@@ -141,11 +141,15 @@ impl<S: Storage> LwwMap<S> {
 
     #[doc(hidden)]
     /// An estimate of the map's resident bytes without its indexes, and the size of its largest entry so far. Unlike the
-    /// charges, the estimate includes garbage and free slots. It is 0 without a budget. O(1).
+    /// charges, the estimate includes garbage, holes and free slots. It is 0 without a budget. O(1).
     #[must_use]
     pub fn footprint(&self) -> (usize, usize) {
         let ((garbage, longest), free_slots) = (self.texts.garbage_and_longest(), self.free.len as usize);
-        (self.budget().map_or(0, |(budget, used)| used + garbage + free_slots * budget.entry_bytes), longest)
+        (
+            self.budget()
+                .map_or(0, |(budget, used)| used + garbage + self.hole_bytes() + free_slots * budget.entry_bytes),
+            longest,
+        )
     }
 
     #[doc(hidden)]

@@ -1,287 +1,211 @@
 //! Holes: dots that this node has seen and does not store, although it does not know that they are dead.
 //!
-//! This is the state that the map needs at feature level 2. The engine decides when a hole opens and closes.
+//! This is the state that the map needs at feature level 2. The engine decides when a hole opens and closes. Lack of
+//! space never closes one: it widens holes instead, which can then also span dead dots and stored entries.
+
+mod anchors;
+#[cfg_attr(not(feature = "alloc"), path = "holes/no_dot_set.rs")]
+mod dot_set;
 
 use super::LwwMap;
 use crate::causality::{Dot, Range, RowId};
-use crate::id::{Value, mix2};
-use crate::replicated::chain::{Ends, Link, Linked};
-use crate::replicated::typed_entry::{Class, TypedEntry};
-use crate::storage::{Buf, Index, Limits, Part as _, Storage};
+use crate::id::Value;
+use crate::replicated::Replicated as _;
+use crate::storage::{Limits, Part as _, Storage};
+pub(crate) use anchors::Anchor;
+use anchors::Anchors;
+pub(crate) use dot_set::DotSet;
 
-/// The queue in which a hole waits. Each queue is ordered by arrival.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Queue {
-    /// Skipped by a peer that has more to send. It closes when this node has caught up with that peer.
-    Skipped,
-    /// Waits for the next inquiry.
-    Open,
-    /// Part of the current inquiry.
-    Listed,
-    /// In the current page of the inquiry.
-    Page,
-    /// No reachable member has its entry, but an unreachable one may.
-    Parked,
-    /// Known to be dead. It closes in one of the next steps.
-    Closing,
-    /// Unused slots.
-    Free,
+/// The memory limit of a set of dots grants this much to each entry that the store can hold.
+const BYTES_PER_DOT: usize = 6;
+/// The string space that the smallest member of a collection is charged.
+const MEMBER_BYTES: usize = 24;
+/// See [`Holes::first_step`].
+const ANCHORS_PER_STEP: usize = 8;
+
+const FIRST: Dot = Dot { row: RowId(0), seq: 0 };
+
+/// The parts of `range` outside `others`, which lie within it and ascend.
+fn without(range: Range, others: impl Iterator<Item = Range>) -> impl Iterator<Item = Range> {
+    let gaps = others.chain([Range { after: range.last, ..range }]).scan(range.after, |after, other| {
+        Some(Range { after: core::mem::replace(after, other.last), last: other.after, ..other })
+    });
+    gaps.filter(|gap| gap.after < gap.last)
 }
 
-/// The first slots of the table are the sentinels of the queues.
-const QUEUES: u32 = Queue::Free as u32 + 1;
-
-/// Identifies the generation whose root or head was evicted, so that a later write of its key closes the hole.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Anchor {
-    /// The hash of the key with bit 1 set. Bit 0 is set for a head.
-    pub(crate) key: u64,
-    pub(crate) stamp_us: u64,
-}
-
-impl Anchor {
-    const NONE: Self = Self { key: 0, stamp_us: 0 };
-
-    /// The anchor of the entry under a key of the store; `None` for a part.
-    pub(crate) fn of(key: Value<'_>, stamp_us: u64) -> Option<Self> {
-        let typed = if let Value::Text(text) = key { TypedEntry::of(text) } else { None };
-        match typed {
-            None => Some(Self { key: key.hash() & !1 | 2, stamp_us }),
-            Some(TypedEntry { class: Class::Head, key, id, .. }) => {
-                Some(Self { key: Value::Text(key).hash() | 3, stamp_us: id.stamp_us })
-            }
-            Some(_) => None,
-        }
-    }
-
-    const fn is_head(self) -> bool {
-        self.key & 1 == 1
-    }
-
-    /// Whether this entry ends the generation of `other`, or is its anchor.
-    const fn replaces(self, other: Self) -> bool {
-        if self.is_head() {
-            other.key == self.key && other.stamp_us == self.stamp_us
-        } else {
-            other.key & !1 == self.key && other.stamp_us <= self.stamp_us
-        }
-    }
-
-    const fn index_hash(self, secret: u64) -> u64 {
-        mix2(secret, self.key >> 1)
-    }
-}
-
-#[derive(Clone, Copy)]
-struct Hole {
-    /// `seq` is the last dot and `note` the row.
-    link: Link,
-    after: u64,
-    anchor: Anchor,
-    /// The neighbours in its queue, which is circular.
-    previous: u32,
-    next: u32,
-}
-
-impl Linked for Hole {
-    fn link(&self) -> &Link {
-        &self.link
-    }
-
-    fn link_mut(&mut self) -> &mut Link {
-        &mut self.link
-    }
-}
-
-impl Hole {
-    const fn unused(at: u32) -> Self {
-        Self { link: Link::new(0, 0), after: 0, anchor: Anchor::NONE, previous: at, next: at }
-    }
-
-    const fn range(&self) -> Range {
-        Range { row: RowId(self.link.note), after: self.after, last: self.link.seq }
-    }
-}
-
-/// Disjoint ranges of dots, ordered within each row and indexed by key. There are at most as many as the map has slots.
 #[derive(Clone)]
 pub(crate) struct Holes<S: Storage> {
-    slots: S::PerKey<Hole>,
-    rows: S::PerRow<Ends>,
-    by_key: S::KeyIndex,
-    secret: u64,
-    len: usize,
-    /// How many holes that an inquiry had to settle were closed for lack of space.
+    /// All holes. Only this set decides whether a dot is reported as dead.
+    unknown: DotSet,
+    /// At least the holes that have opened since the last listing. No member has answered for them.
+    unlisted: DotSet,
+    /// At most the unlisted holes that close once this node has caught up with the peers that skipped them.
+    skipped: DotSet,
+    /// Whether this node has caught up with those peers.
+    trusts_skipped: bool,
+    /// Whether any unlisted hole needs an inquiry.
+    has_open: bool,
+    /// Whether the next listing also has the holes that were listed before.
+    relists: bool,
+    anchors: Anchors<S>,
+    /// How often a hole was widened, kept open, or lost its anchor for lack of space.
     overflows: u64,
 }
 
 impl<S: Storage> Holes<S> {
     fn new(limits: &Limits, secret: u64) -> Self {
-        let limit = limits.keys + QUEUES as usize;
-        let mut slots = S::PerKey::with_limit(limit);
-        (0..QUEUES).for_each(|at| _ = slots.push(Hole::unused(at)));
+        let entries = limits.keys.max(limits.store_text_bytes / MEMBER_BYTES);
+        let empty = DotSet::new(entries.saturating_mul(BYTES_PER_DOT));
         Self {
-            slots,
-            rows: S::PerRow::with_limit(limits.rows),
-            by_key: S::KeyIndex::with_limit(limit),
-            secret,
-            len: 0,
+            unknown: empty.clone(),
+            unlisted: empty.clone(),
+            skipped: empty,
+            trusts_skipped: false,
+            has_open: false,
+            relists: false,
+            anchors: Anchors::new(limits, secret),
             overflows: 0,
         }
     }
 
-    fn slot(&self, at: u32) -> &Hole {
-        &self.slots[at as usize]
-    }
-
-    fn first_slot(&self, queue: Queue) -> Option<u32> {
-        Some(self.slot(queue as u32).next).filter(|at| *at >= QUEUES)
-    }
-
-    /// The oldest hole of a queue.
-    pub(crate) fn first(&self, queue: Queue) -> Option<Range> {
-        self.first_slot(queue).map(|at| self.slot(at).range())
-    }
-
-    pub(crate) fn has_any(&self, queues: &[Queue]) -> bool {
-        queues.iter().any(|queue| self.first_slot(*queue).is_some())
-    }
-
-    /// Moves the consecutive slots from `first` to `last` in front of `next`.
-    fn splice(&mut self, first: u32, last: u32, next: u32) {
-        let join = |slots: &mut [Hole], one: u32, other: u32| {
-            slots[one as usize].next = other;
-            slots[other as usize].previous = one;
-        };
-        let (before, after) = (self.slot(first).previous, self.slot(last).next);
-        join(&mut self.slots, before, after);
-        let previous = self.slot(next).previous;
-        join(&mut self.slots, previous, first);
-        join(&mut self.slots, last, next);
-    }
-
-    /// Moves the oldest hole of a queue to the end of another one.
-    pub(crate) fn move_first(&mut self, from: Queue, to: Queue) {
-        if let Some(at) = self.first_slot(from) {
-            self.splice(at, at, to as u32);
+    #[cfg(all(feature = "ablation", feature = "alloc"))]
+    pub(crate) fn set_max_bytes(&mut self, max_bytes: usize) {
+        for set in [&mut self.unknown, &mut self.unlisted, &mut self.skipped] {
+            set.set_max_bytes(max_bytes);
         }
     }
 
-    /// Moves all holes of a queue to the end of another one. O(1).
-    pub(crate) fn move_all(&mut self, from: Queue, to: Queue) {
-        if let Some(first) = self.first_slot(from) {
-            self.splice(first, self.slot(from as u32).previous, to as u32);
-        }
+    /// The holes that overlap `range`, clipped to it and in order. For a range with stored entries, use
+    /// [`LwwMap::holes_within`].
+    pub(crate) fn within(&self, range: Range) -> impl Iterator<Item = Range> {
+        self.unknown.within(range)
     }
 
-    fn seek(&self, row: RowId, after: u64) -> Option<u32> {
-        self.rows.get(row.at())?.seek(&self.slots, after)
+    /// The first hole in `range` that has been open since before the last listing.
+    pub(crate) fn first_listed(&self, range: Range) -> Option<Range> {
+        self.within(range).find_map(|hole| without(hole, self.unlisted.within(hole)).next())
     }
 
-    /// The holes that overlap `range`, clipped to it and in order.
-    pub(crate) fn within(&self, range: Range) -> impl Iterator<Item = (Range, Option<Anchor>)> {
-        let first = self.seek(range.row, range.after).filter(|_| range.after < range.last);
-        let holes = core::iter::successors(first, |at| Ends::next(&self.slots, *at)).map(|at| self.slot(at));
-        holes.take_while(move |hole| hole.after < range.last).map(move |hole| {
-            let clipped = Range { after: hole.after.max(range.after), last: hole.link.seq.min(range.last), ..range };
-            (clipped, Some(hole.anchor).filter(|anchor| *anchor != Anchor::NONE))
+    /// A hole that can close without an inquiry. On a node without peers, all can.
+    pub(crate) fn first_dead(&self, is_alone: bool) -> Option<Range> {
+        let dead = if is_alone { &self.unknown } else { self.trusts_skipped.then_some(&self.skipped)? };
+        dead.after(FIRST).next()
+    }
+
+    /// A start of `range` with few enough anchors to be closed in one step.
+    pub(crate) fn first_step(&self, range: Range) -> Range {
+        Range { last: self.anchors.within(range).nth(ANCHORS_PER_STEP).map_or(range.last, |(seq, _)| seq), ..range }
+    }
+
+    /// Splits a hole so that each anchor has its own range.
+    pub(crate) fn split_at_anchors(&self, mut rest: Range) -> impl Iterator<Item = (Range, Option<Anchor>)> {
+        let mut anchors = self.anchors.within(rest).peekable();
+        core::iter::from_fn(move || {
+            let (last, anchor) = match anchors.next_if(|(seq, _)| *seq == rest.after + 1) {
+                Some((seq, anchor)) => (seq, Some(anchor)),
+                None => (anchors.peek().map_or(rest.last, |(seq, _)| seq - 1), None),
+            };
+            let after = core::mem::replace(&mut rest.after, last);
+            (after < last).then_some((Range { after, last, ..rest }, anchor))
         })
     }
 
-    /// Stores a hole in front of `next`, unless the table is full.
-    fn insert(&mut self, range: Range, anchor: Anchor, next: u32) {
-        let unused = self.slots.len() as u32;
-        let Some(tree) = self.rows.grown_to(range.row.at(), Ends::empty()) else { return };
-        let free = Some(self.slots[Queue::Free as usize].next).filter(|at| *at >= QUEUES);
-        let Some(at) = free.or_else(|| self.slots.push(Hole::unused(unused)).ok().map(|()| unused)) else { return };
-        let hole = &mut self.slots[at as usize];
-        (hole.link, hole.after, hole.anchor) = (Link::new(range.last, range.row.0), range.after, anchor);
-        tree.insert(&mut self.slots, at);
-        if anchor != Anchor::NONE {
-            let Self { slots, by_key, secret, .. } = self;
-            by_key.insert(anchor.index_hash(*secret), at, |at| slots[at as usize].anchor.index_hash(*secret));
-        }
-        self.splice(at, at, next);
-        self.len += 1;
+    fn insert(&mut self, range: Range) {
+        self.overflows += u64::from(!self.unknown.insert(range));
+        self.unlisted.insert(range);
     }
 
-    fn remove(&mut self, at: u32) {
-        let Hole { link, anchor, .. } = *self.slot(at);
-        if let Some(tree) = self.rows.get_mut(link.note as usize) {
-            tree.remove(&mut self.slots, at);
-        }
-        if anchor != Anchor::NONE {
-            let Self { slots, by_key, secret, .. } = self;
-            by_key.remove(anchor.index_hash(*secret), at, |at| slots[at as usize].anchor.index_hash(*secret));
-        }
-        self.splice(at, at, Queue::Free as u32);
-        self.len -= 1;
+    /// Opens a hole for the next inquiry. `anchor` belongs to its last dot.
+    pub(crate) fn open(&mut self, range: Range, anchor: Option<Anchor>) {
+        self.insert(range);
+        self.remove_skipped(range);
+        self.has_open = true;
+        let dot = Dot { row: range.row, seq: range.last };
+        self.overflows += u64::from(anchor.is_some_and(|anchor| !self.anchors.insert(dot, anchor)));
     }
 
-    /// Opens a hole, in place of any that it overlaps, or extends the queue's newest hole. In a full table the oldest
-    /// hole of the least important queue closes. A skipped hole displaces no hole of another kind.
-    pub(crate) fn open(&mut self, range: Range, anchor: Option<Anchor>, queue: Queue) {
-        const BY_IMPORTANCE: [Queue; 5] = [Queue::Closing, Queue::Skipped, Queue::Parked, Queue::Listed, Queue::Open];
-        if range.after >= range.last {
-            return;
+    /// Opens a hole for dots that a peer has skipped, and whose successors have not arrived yet.
+    pub(crate) fn open_skipped(&mut self, range: Range) {
+        self.insert(range);
+        self.trusts_skipped = false;
+        if !self.skipped.insert(range) {
+            self.clear_skipped();
         }
-        self.close(range);
-        let newest = self.slot(queue as u32).previous;
-        let Hole { link, anchor: newest_anchor, .. } = &mut self.slots[newest as usize];
-        let follows = newest >= QUEUES && (link.note, link.seq) == (range.row.0, range.after);
-        if follows && anchor.is_none() && *newest_anchor == Anchor::NONE {
-            link.seq = range.last;
-            return;
-        }
-        if self.slots.room() == 0 && self.first_slot(Queue::Free).is_none() {
-            let mut lesser = BY_IMPORTANCE.iter().take(if queue == Queue::Skipped { 2 } else { usize::MAX });
-            let oldest = lesser.find_map(|queue| self.first_slot(*queue));
-            self.overflows += u64::from(queue != Queue::Skipped && !self.has_any(&[Queue::Closing, Queue::Skipped]));
-            oldest.into_iter().for_each(|at| self.remove(at));
-        }
-        self.insert(range, anchor.unwrap_or(Anchor::NONE), queue as u32);
     }
 
-    /// Removes the dots of `range` from all holes. O(log holes) for each hole that overlaps it.
+    fn remove_skipped(&mut self, range: Range) {
+        if !self.skipped.remove(range) {
+            self.clear_skipped();
+        }
+    }
+
+    fn clear_skipped(&mut self) {
+        self.has_open |= !self.skipped.take().is_empty();
+    }
+
+    /// Lets the skipped holes close.
+    pub(crate) fn trust_skipped(&mut self) {
+        self.trusts_skipped = true;
+    }
+
+    /// Leaves the skipped holes to an inquiry, unless they are already closing.
+    pub(crate) fn distrust_skipped(&mut self) {
+        if !self.trusts_skipped {
+            self.clear_skipped();
+        }
+    }
+
+    /// Includes all holes in the next listing.
+    pub(crate) fn relist(&mut self) {
+        self.relists = !self.unknown.is_empty();
+    }
+
+    /// Whether the next listing would have any holes.
+    pub(crate) fn has_unlisted(&self) -> bool {
+        self.relists || !self.unlisted.is_empty()
+    }
+
+    /// Like [`Holes::has_unlisted`], but ignores the skipped holes.
+    pub(crate) fn needs_inquiry(&self) -> bool {
+        self.relists || self.has_open
+    }
+
+    /// Returns the holes that the members have to be asked about. O(blocks).
+    pub(crate) fn list(&mut self) -> DotSet {
+        self.distrust_skipped();
+        self.has_open = false;
+        let unlisted = self.unlisted.take();
+        if core::mem::take(&mut self.relists) { self.unknown.clone() } else { unlisted }
+    }
+
+    /// Closes the holes in `range`, unless that needs space that the set does not have.
     pub(crate) fn close(&mut self, range: Range) {
-        // Each iteration removes a hole, or moves its start beyond the range.
-        while let Some(at) = self.seek(range.row, range.after).filter(|at| self.slot(*at).after < range.last) {
-            let hole = *self.slot(at);
-            let next = if hole.link.seq > range.last {
-                self.slots[at as usize].after = range.last;
-                at
-            } else {
-                self.remove(at);
-                hole.next
-            };
-            if hole.after < range.after {
-                self.insert(Range { last: range.after, ..hole.range() }, Anchor::NONE, next);
-            }
+        self.anchors.remove(range);
+        self.remove_skipped(range);
+        if self.unknown.remove(range) {
+            self.unlisted.remove(range);
+        } else {
+            self.overflows += 1;
         }
-    }
-
-    fn find(&self, anchor: Anchor, mut is_it: impl FnMut(&Hole) -> bool) -> Option<u32> {
-        self.by_key.find(anchor.index_hash(self.secret), |at| is_it(self.slot(at)))
+        if self.unknown.is_empty() {
+            self.unlisted.take();
+            self.relists = false;
+        }
+        self.has_open &= !self.unlisted.is_empty();
     }
 
     /// Closes the holes of the generations that a write or deletion ends.
     pub(crate) fn close_replaced(&mut self, key: Value<'_>, stamp_us: u64) {
-        let Some(new) = (self.len > 0).then(|| Anchor::of(key, stamp_us)).flatten() else { return };
-        while let Some(at) = self.find(new, |hole| new.replaces(hole.anchor)) {
-            self.remove(at);
+        // Each iteration removes an anchor.
+        while let Some(dot) = self.anchors.replaced_by(key, stamp_us) {
+            self.close(Range::of(dot));
         }
     }
 
     /// Visits the row and the timestamp of each evicted head of a typed key.
     #[cfg(feature = "alloc")]
-    pub(crate) fn for_each_head(&self, key: &str, mut visit: impl FnMut(RowId, u64)) {
-        let Some(root) = (self.len > 0).then(|| Anchor::of(Value::Text(key), 0)).flatten() else { return };
-        self.find(root, |hole| {
-            if hole.anchor.key == root.key | 1 {
-                visit(hole.range().row, hole.anchor.stamp_us);
-            }
-            false
-        });
+    pub(crate) fn for_each_head(&self, key: &str, visit: impl FnMut(RowId, u64)) {
+        self.anchors.for_each_head(key, visit);
     }
 }
 
@@ -303,15 +227,24 @@ impl<S: Storage> LwwMap<S> {
         u8::from(self.is_level_1()) + u8::from(self.is_level_2())
     }
 
-    /// The number of holes, and of those that were closed for lack of space.
+    /// The number of anchors and blocks that record holes, and the number of overflows.
     pub(crate) fn hole_counts(&self) -> (u64, u64) {
-        self.holes.as_deref().map_or((0, 0), |holes| (holes.len as u64, holes.overflows))
+        self.holes
+            .as_deref()
+            .map_or((0, 0), |holes| ((holes.anchors.len() + holes.unknown.blocks()) as u64, holes.overflows))
+    }
+
+    /// An estimate of the memory that holes take.
+    pub(super) fn hole_bytes(&self) -> usize {
+        self.holes
+            .as_deref()
+            .map_or(0, |it| it.unknown.bytes() + it.unlisted.bytes() + it.skipped.bytes() + it.anchors.bytes())
     }
 
     /// `None` if there is no hole.
     #[inline(always)]
     pub(crate) fn holes(&self) -> Option<&Holes<S>> {
-        self.holes.as_deref().filter(|holes| holes.len > 0)
+        self.holes.as_deref().filter(|holes| !holes.unknown.is_empty())
     }
 
     /// `None` below feature level 2.
@@ -323,13 +256,22 @@ impl<S: Storage> LwwMap<S> {
     /// The first hole in `range`, clipped to it.
     #[inline(always)]
     pub(crate) fn first_hole(&self, range: Range) -> Option<Range> {
-        self.holes()?.within(range).next().map(|(hole, _)| hole)
+        self.holes()?.within(range).next()
+    }
+
+    /// The holes in `range`, without the stored entries that they span.
+    pub(crate) fn holes_within(&self, range: Range) -> impl Iterator<Item = Range> {
+        self.holes().into_iter().flat_map(move |holes| holes.within(range)).flat_map(move |hole| {
+            let stored = core::iter::successors(self.seek(hole.row, hole.after), |at| self.next(*at));
+            let dots = stored.map(move |at| Range::of(Dot { row: hole.row, seq: self.seq(at) }));
+            without(hole, dots.take_while(move |dot| dot.last <= hole.last))
+        })
     }
 
     /// Closes the hole of an entry that was merged, and those of the generations that it ends.
     #[inline(always)]
     pub(super) fn close_holes(&mut self, dot: Dot, key: Value<'_>, stamp_us: u64) {
-        if let Some(holes) = self.holes.as_deref_mut().filter(|holes| holes.len > 0) {
+        if let Some(holes) = self.holes.as_deref_mut().filter(|holes| !holes.unknown.is_empty()) {
             holes.close(Range::of(dot));
             holes.close_replaced(key, stamp_us);
         }
@@ -338,10 +280,7 @@ impl<S: Storage> LwwMap<S> {
 
 #[cfg(all(test, feature = "alloc"))]
 mod tests {
-    use std::collections::BTreeSet;
     use std::vec::Vec;
-
-    use proptest::prelude::*;
 
     use super::*;
     use crate::storage::Heap;
@@ -357,60 +296,48 @@ mod tests {
     }
 
     fn dots(holes: &Holes<Heap>) -> Vec<u64> {
-        holes.within(ALL).flat_map(|(hole, _)| hole.after + 1..=hole.last).collect()
+        holes.within(ALL).flat_map(|hole| hole.after + 1..=hole.last).collect()
     }
 
-    proptest! {
-        #[test]
-        fn the_table_is_a_set_of_dots_and_each_hole_is_in_one_queue(
-            steps in prop::collection::vec((0..4_u8, 0..40_u64, 1..8_u64), 0..80),
-        ) {
-            let (mut holes, mut model) = (table(64), BTreeSet::new());
-            for (kind, after, len) in steps {
-                let range = Range { after, last: after + len, ..ALL };
-                match kind {
-                    0 => holes.open(range, None, Queue::Open),
-                    1 => holes.open(range, None, Queue::Skipped),
-                    _ => holes.close(range),
-                }
-                (after + 1..=after + len).for_each(|seq| _ = if kind < 2 { model.insert(seq) } else { model.remove(&seq) });
-                prop_assert!(dots(&holes).iter().eq(&model));
-            }
-            holes.move_all(Queue::Skipped, Queue::Open);
-            while let Some(first) = holes.first(Queue::Open) {
-                holes.close(first);
-            }
-            prop_assert_eq!((holes.len, dots(&holes)), (0, Vec::new()));
-        }
+    fn without_space() -> Holes<Heap> {
+        Holes::new(&Limits { keys: 2, store_text_bytes: 0, ..Heap::LIMITS }, 1)
     }
 
     #[test]
-    fn a_full_table_drops_skipped_holes_before_parked_ones() {
-        let mut holes = table(3);
-        for (seq, queue) in [(1, Queue::Open), (2, Queue::Parked), (3, Queue::Skipped), (4, Queue::Open)] {
-            holes.open(dot(seq), None, queue);
+    fn lack_of_space_closes_no_hole() {
+        let mut holes = without_space();
+        for (seq, key) in [(1, "a"), (3, "b"), (5, "c")] {
+            holes.open(dot(seq), Anchor::of(Value::Text(key), 10));
         }
-        assert_eq!(dots(&holes), [1, 2, 4]);
-        holes.open(dot(5), None, Queue::Skipped);
-        assert_eq!(dots(&holes), [1, 2, 4]);
-        holes.open(dot(6), None, Queue::Open);
-        assert_eq!((dots(&holes), holes.overflows), ([1, 4, 6].into(), 1));
+        assert_eq!((dots(&holes), holes.anchors.len(), holes.overflows), ([1, 2, 3, 4, 5].into(), 2, 3));
+        holes.close(dot(3));
+        assert_eq!((dots(&holes), holes.overflows), ([1, 2, 3, 4, 5].into(), 4), "a split keeps both halves");
     }
 
     #[test]
-    fn consecutive_dots_share_a_slot_unless_one_is_a_root() {
-        let mut holes = table(3);
-        for seq in 1..=9 {
-            holes.open(dot(seq), Anchor::of(Value::Text("a"), 10).filter(|_| seq == 5), Queue::Open);
-        }
-        assert_eq!((dots(&holes), holes.len, holes.overflows), ((1..=9).collect(), 3, 0));
+    fn widened_skips_do_not_close_the_hole_between_them() {
+        let mut holes = without_space();
+        holes.open(dot(2), None);
+        [1, 3].into_iter().for_each(|seq| holes.open_skipped(dot(seq)));
+        holes.trust_skipped();
+        assert_eq!(holes.first_dead(false), None);
+    }
+
+    #[test]
+    fn a_hole_that_reopens_during_an_inquiry_waits_for_the_next_one() {
+        let mut holes = table(8);
+        holes.open(Range { last: 2, ..ALL }, None);
+        holes.list();
+        holes.close(dot(1));
+        holes.open(dot(1), None);
+        assert_eq!((holes.first_listed(ALL), holes.needs_inquiry()), (Some(dot(2)), true));
     }
 
     #[test]
     fn a_write_closes_only_the_older_holes_of_its_key() {
         let mut holes = table(8);
         for (seq, key, stamp_us) in [(1, "a", 10), (2, "a", 30), (3, "b", 10)] {
-            holes.open(dot(seq), Anchor::of(Value::Text(key), stamp_us), Queue::Open);
+            holes.open(dot(seq), Anchor::of(Value::Text(key), stamp_us));
         }
         holes.close_replaced(Value::Text("a"), 20);
         assert_eq!(dots(&holes), [2, 3]);

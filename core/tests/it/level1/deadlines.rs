@@ -104,6 +104,42 @@ fn a_resumed_node_hides_expired_keys_and_fetches_renewals() {
 }
 
 #[test]
+fn a_resumed_node_reports_no_expiry_before_it_has_the_renewals() {
+    for (strategy, seed) in Strategy::ALL.into_iter().flat_map(|strategy| (0..6).map(move |seed| (strategy, seed))) {
+        let mut sim = Sim::start_with(vec![options(strategy, 100); 3], LAN, seed, true);
+        sim.wait_for_switch();
+        let [paused, writer] = [seed, seed + 1].map(|at| at as usize % 3);
+        (1..=2).for_each(|key| sim.put(writer, key, Some(2_000)));
+        sim.run_for_ms(500);
+        sim.pause(paused);
+        for _ in 0..3 + 2 * seed {
+            sim.put(writer, 1, Some(3_000));
+            sim.run_for_ms(900);
+        }
+        sim.resume(paused);
+        assert!(sim.member(paused).awaits_renewals());
+        sim.run_until_true(500, &format!("{strategy:?}, seed {seed}: the wait ends"), |sim| {
+            assert!(sim.node(paused).mirror.contains_key(&1), "{strategy:?}, seed {seed}: {}", sim.summary());
+            !sim.member(paused).awaits_renewals()
+        });
+        sim.assert_keys([1]);
+    }
+}
+
+#[test]
+fn a_resumed_node_without_a_reachable_peer_waits_two_seconds() {
+    let mut sim = Sim::three(Strategy::Relay, 100);
+    sim.put(2, 1, Some(2_000));
+    sim.run_for_ms(500);
+    sim.partition(&[2]);
+    sim.pause(2);
+    sim.run_for_ms(10_000);
+    sim.resume(2);
+    assert_eq!(sim.run_until_true(3_000, "the wait ends", |sim| !sim.member(2).awaits_renewals()), 2_000);
+    sim.assert_keys([]);
+}
+
+#[test]
 fn an_expired_write_does_not_uncover_the_previous_value() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 100);

@@ -16,7 +16,7 @@ use crate::gossip::DotRange;
 use crate::header::ProbeKind;
 use crate::id::NodeIndex;
 use crate::output::Sink;
-use crate::replicated::{LwwMap, Product, Queue, Replica, Replicated as _};
+use crate::replicated::{DotSet, LwwMap, Product, Replica, Replicated as _};
 use crate::storage::{Buf, Limits, Scratch as _, Storage};
 use crate::time::Instant;
 use crate::wire::gossip::{Data, Form, Lists, Note, ReadChunks as _};
@@ -25,7 +25,7 @@ use crate::wire::{Item, SEQ_MAX};
 /// If check-ins do not complete, for example because a member is far behind, an inquiry without a verdict starts after
 /// this many of their periods.
 const OVERDUE_PERIODS: u64 = 5;
-/// Parked holes are listed again after this time, because a reachable member may have got their entries meanwhile.
+/// All holes are listed again after this time, because a reachable member may have received their entries meanwhile.
 const RELIST_INTERVAL_MS: u64 = 10_000;
 /// The interval grows by 1 ms per this many holes.
 const HOLES_PER_MS: u64 = 10;
@@ -53,6 +53,10 @@ enum Phase {
     Closing {
         next: usize,
     },
+    /// All members have answered for the page. Closing its holes, from this index on.
+    Settling {
+        next: usize,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +75,9 @@ struct Run {
 #[derive(Clone)]
 pub(in super::super) struct Inquiry<S: Storage> {
     run: Option<Run>,
-    /// The ranges of the holes in [`Queue::Page`], in order.
+    /// The holes of this lap. Some may have closed since.
+    listed: DotSet,
+    /// The listed ranges that the members are being asked about.
     page: S::PerKey<Range>,
     dead: S::PerKey<Range>,
     target: Target<S>,
@@ -86,6 +92,7 @@ impl<S: Storage> Inquiry<S> {
     pub(in super::super) fn new(limits: &Limits) -> Self {
         Self {
             run: None,
+            listed: DotSet::new(0),
             page: S::PerKey::with_limit(PAGE_RANGES),
             dead: S::PerKey::with_limit(PAGE_RANGES),
             target: Target::new(limits),
@@ -98,6 +105,11 @@ impl<S: Storage> Inquiry<S> {
 
     pub(in super::super) fn is_running(&self) -> bool {
         self.run.is_some()
+    }
+
+    /// Whether there are holes whose entries a reachable member may still return.
+    pub(in super::super) fn is_pending(&self, map: &LwwMap<S>) -> bool {
+        map.holes().is_some_and(|holes| self.is_running() || holes.needs_inquiry())
     }
 
     pub(in super::super) fn wake_at(&self) -> Instant {
@@ -129,6 +141,11 @@ impl<S: Storage> Inquiry<S> {
         self.run.filter(|run| matches!(run.phase, Phase::Asking { id: open, .. } if open == id))
     }
 
+    fn load_page(&mut self, after: Dot) {
+        self.page.clear();
+        self.listed.after(after).all(|range| self.page.push(range).is_ok());
+    }
+
     /// The holes of the page after `cursor`.
     fn remaining<'s>(&'s self, map: &'s LwwMap<S>, cursor: Dot) -> impl Iterator<Item = Range> {
         let start = self.page.partition_point(|range| (range.row.0, range.last) <= (cursor.row.0, cursor.seq));
@@ -136,31 +153,39 @@ impl<S: Storage> Inquiry<S> {
             true => Range { after: range.after.max(cursor.seq), ..*range },
             false => *range,
         };
-        let holes = move |range| map.holes().into_iter().flat_map(move |holes| holes.within(range));
-        self.page.iter().skip(start).map(clip).flat_map(holes).map(|(hole, _)| hole)
+        self.page.iter().skip(start).map(clip).flat_map(|range| map.holes_within(range))
     }
 }
 
 impl<S: Product> Context<'_, S> {
     /// Starts an inquiry with the members that have confirmed. Returns false if there are no holes to list.
     pub(in super::super) fn start_inquiry(&mut self, verdict: Option<Confirmed>) -> bool {
-        let (count, _) = self.replica.store.map.hole_counts();
-        if verdict.is_some_and(|verdict| verdict.by_all) || self.state.inquiry.relist_at <= self.now {
-            self.state.inquiry.relist_at = self.now.plus_ms(RELIST_INTERVAL_MS + count / HOLES_PER_MS);
-            self.move_holes(Queue::Parked, Queue::Listed);
+        let lists_all = verdict.is_some_and(|verdict| verdict.by_all) || self.state.inquiry.relist_at <= self.now;
+        if lists_all {
+            self.relist_holes();
         }
-        self.distrust_skips();
-        self.move_holes(Queue::Open, Queue::Listed);
-        if !self.has_holes_in(&[Queue::Listed]) {
+        self.start_lap();
+        let inquiry = &mut self.state.inquiry;
+        if lists_all {
+            inquiry.relist_at = self.now.plus_ms(RELIST_INTERVAL_MS + inquiry.listed.ranges() as u64 / HOLES_PER_MS);
+        }
+        if inquiry.listed.is_empty() {
             return false;
         }
         self.state.peers.all_mut().iter_mut().for_each(|peer| peer.is_asked = peer.attendance.has_confirmed);
         let inquiry = &mut self.state.inquiry;
-        inquiry.page.clear();
         inquiry.run =
             Some(Run { verdict, member: NodeIndex(0), cursor: FIRST, phase: Phase::Idle, has_restored: false, lap: 1 });
         (inquiry.wake_at, inquiry.overdue_at) = (self.now, NEVER);
         true
+    }
+
+    fn start_lap(&mut self) {
+        self.distrust_skips();
+        if let Some(holes) = self.replica.store.map.holes_mut() {
+            self.state.inquiry.listed = holes.list();
+            self.state.inquiry.load_page(FIRST);
+        }
     }
 
     pub(in super::super) fn advance_inquiry(&mut self) {
@@ -169,7 +194,7 @@ impl<S: Product> Context<'_, S> {
                 self.state.inquiry.wake_at = self.now;
                 self.state.inquiry.run = self.step(run);
             }
-        } else if !self.has_holes_in(&[Queue::Open, Queue::Skipped]) {
+        } else if !self.has_unlisted_holes() {
             self.state.inquiry.overdue_at = NEVER;
         } else if self.state.inquiry.overdue_at == NEVER {
             self.state.inquiry.overdue_at = self.now.plus_ms(OVERDUE_PERIODS * self.period_ms());
@@ -200,6 +225,7 @@ impl<S: Product> Context<'_, S> {
                 run.phase
             }
             Phase::Closing { next } => self.close_dead_ranges(next),
+            Phase::Settling { next } => return self.settle_page(run, next),
         };
         Some(Run { phase, ..run })
     }
@@ -210,15 +236,17 @@ impl<S: Product> Context<'_, S> {
         Phase::Asking { id, attempts: attempts + 1, silent: silent + 1 }
     }
 
-    fn close_dead_ranges(&mut self, start: usize) -> Phase {
-        for next in start..start + BATCH_SIZE {
+    fn close_dead_ranges(&mut self, mut next: usize) -> Phase {
+        for _ in 0..BATCH_SIZE {
             let Some(range) = self.state.inquiry.dead.get(next).copied() else { return Phase::Idle };
-            if !self.close_holes(range) {
+            let Some(closed) = self.close_holes(range) else {
                 self.state.inquiry.wake_at = self.now.plus_ms(POLL_MS);
-                return Phase::Closing { next };
-            }
+                break;
+            };
+            self.state.inquiry.dead[next].after = closed;
+            next += usize::from(closed == range.last);
         }
-        Phase::Closing { next: start + BATCH_SIZE }
+        Phase::Closing { next }
     }
 
     /// Continues with the same member, the next member or the next page.
@@ -230,42 +258,52 @@ impl<S: Product> Context<'_, S> {
             let id = self.state.outbox.next_id(self.gossip.session());
             return Some(Run { member, cursor, phase: self.ask_about_holes(member, id, 0, 0), ..run });
         }
-        if self.turn_page(run.verdict) {
-            return Some(Run { member: NodeIndex(0), cursor: FIRST, ..run });
+        self.settle_page(run, 0)
+    }
+
+    /// Closes a batch of the page's holes that no member has returned and no unreachable member can store.
+    fn settle_page(&mut self, run: Run, mut next: usize) -> Option<Run> {
+        for _ in 0..BATCH_SIZE {
+            let Some(range) = self.state.inquiry.page.get(next).copied() else { return self.turn_page(run) };
+            let is_by_all = run.verdict.is_none_or(|verdict| verdict.by_all);
+            let after = range.after.max(if is_by_all { 0 } else { self.state.check_in.last_shared(range.row) });
+            let hole = self.replica.store.map.holes().and_then(|holes| holes.first_listed(Range { after, ..range }));
+            let Some(hole) = hole else {
+                next += 1;
+                continue;
+            };
+            if run.verdict.is_none() {
+                self.relist_holes();
+                return self.turn_page(run);
+            }
+            let Some(closed) = self.close_holes(hole) else {
+                self.state.inquiry.wake_at = self.now.plus_ms(POLL_MS);
+                break;
+            };
+            self.state.inquiry.page[next].after = closed;
+        }
+        Some(Run { phase: Phase::Settling { next }, ..run })
+    }
+
+    /// Continues with the next page or the next lap. Returns `None` when the inquiry is over.
+    fn turn_page(&mut self, run: Run) -> Option<Run> {
+        let run = Run { member: NodeIndex(0), cursor: FIRST, phase: Phase::Idle, ..run };
+        let inquiry = &mut self.state.inquiry;
+        if let Some(Range { row, last, .. }) = inquiry.page.last().copied() {
+            inquiry.load_page(Dot { row, seq: last });
+        }
+        if !inquiry.page.is_empty() {
+            return Some(run);
         }
         if run.has_restored && run.lap < LAPS_MAX {
             // The returned entries may have displaced other entries of their keys.
-            self.move_holes(Queue::Open, Queue::Listed);
+            self.start_lap();
             return Some(Run { has_restored: false, lap: run.lap + 1, ..run });
         }
-        self.state.inquiry.completed += 1;
+        inquiry.listed.take();
+        inquiry.completed += 1;
         self.state.check_in.confirmed = run.verdict;
         None
-    }
-
-    /// Settles the holes that remain of the current page, and takes the next page. Returns false if that is empty.
-    fn turn_page(&mut self, verdict: Option<Confirmed>) -> bool {
-        let (page, check_in) = (&mut self.state.inquiry.page, &self.state.check_in);
-        let (rows, holes) = (&self.replica.causality.rows, self.replica.store.map.holes_mut());
-        let Some(holes) = holes else { return false };
-        while let Some(Range { row, after, .. }) = holes.first(Queue::Page) {
-            let queue = match verdict {
-                None => Queue::Open,
-                Some(verdict) if verdict.by_all || !check_in.is_shared(Dot { row, seq: after + 1 }) => Queue::Closing,
-                Some(_) => Queue::Parked,
-            };
-            holes.move_first(Queue::Page, queue);
-        }
-        page.clear();
-        while let Some(range) = holes.first(Queue::Listed)
-            && page.push(range).is_ok()
-        {
-            // After a crash the log can have a hole without the marks of its dots. Gossip delivers those again.
-            let is_seen = rows.get(range.row).highest() > range.after;
-            holes.move_first(Queue::Listed, if is_seen { Queue::Page } else { Queue::Closing });
-        }
-        page.sort_unstable_by_key(|range| (range.row.0, range.last));
-        !page.is_empty()
     }
 
     /// Lists the holes of request `id`, unless it is obsolete.
@@ -423,7 +461,9 @@ impl<S: Product> Engine<S> {
 
     /// Stores a returned entry under its old dot. Returns false if its hole remains.
     fn fill_hole(&mut self, dot: Dot, entry: &Entry<'_>, remaining_ms: Option<u64>, now: Instant) -> bool {
-        if self.replica.store.map.first_hole(Range::of(dot)).is_none() {
+        // A hole can span dots that are not marked, after a crash or an overflow. Gossip delivers those.
+        let is_seen = self.replica.causality.rows.get(dot.row).contains(dot.seq);
+        if !is_seen || self.replica.store.map.holes_within(Range::of(dot)).next().is_none() {
             return true;
         }
         if !LwwMap::<S>::owns(entry.tag) || self.evicting(now, |engine| engine.replica.remerge(dot, entry)).is_err() {

@@ -18,7 +18,7 @@ use super::{BATCH_SIZE, Context, Engine, NEVER};
 use crate::causality::{Range, Row};
 use crate::id::NodeIndex;
 use crate::journal::holes::closing;
-use crate::replicated::{Product, Queue};
+use crate::replicated::Product;
 use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
 pub(super) use inquiry::{Inquiry, write_fates};
@@ -34,54 +34,46 @@ impl<S: Storage> Skips<S> {
 }
 
 impl<S: Product> Context<'_, S> {
-    pub(super) fn has_holes_in(&self, queues: &[Queue]) -> bool {
-        self.replica.store.map.holes().is_some_and(|holes| holes.has_any(queues))
+    pub(super) fn has_unlisted_holes(&self) -> bool {
+        self.replica.store.map.holes().is_some_and(|holes| holes.has_unlisted())
     }
 
-    pub(super) fn move_holes(&mut self, from: Queue, to: Queue) {
-        if let Some(holes) = self.replica.store.map.holes_mut() {
-            holes.move_all(from, to);
-        }
+    pub(super) fn relist_holes(&mut self) {
+        self.replica.store.map.holes_mut().into_iter().for_each(|holes| holes.relist());
     }
 
-    /// Closes the holes in a range. Returns false if the next log batch has no space to record that.
-    fn close_holes(&mut self, range: Range) -> bool {
+    /// Closes the holes at the start of a range, and returns the last dot of that part. Returns `None` if the next log
+    /// batch has no space to record that.
+    fn close_holes(&mut self, range: Range) -> Option<u64> {
+        let holes = self.replica.store.map.holes_mut()?;
+        let range = holes.first_step(range);
         if let Some(journal) = &mut self.journal {
             if !journal.log_purge(&closing(&self.replica.causality, range)) {
-                return false;
+                return None;
             }
             journal.touched(range.row, u64::MAX, self.now);
         }
-        self.replica.store.map.holes_mut().into_iter().for_each(|holes| holes.close(range));
-        true
+        holes.close(range);
+        Some(range.last)
+    }
+
+    fn first_dead_hole(&self) -> Option<Range> {
+        self.replica.store.map.holes()?.first_dead(!self.gossip.has_peers())
     }
 
     /// Closes a batch of the holes that are known to be dead.
     pub(super) fn close_dead_holes(&mut self) {
-        if !self.gossip.has_peers() {
-            for queue in [Queue::Skipped, Queue::Open, Queue::Parked] {
-                self.move_holes(queue, Queue::Closing);
-            }
-        }
-        for _ in 0..BATCH_SIZE {
-            let first = self.replica.store.map.holes().and_then(|holes| holes.first(Queue::Closing));
-            if !first.is_some_and(|range| self.close_holes(range)) {
-                return;
-            }
-        }
+        (0..BATCH_SIZE).all(|_| self.first_dead_hole().and_then(|range| self.close_holes(range)).is_some());
     }
 
     pub(super) fn next_closing(&self) -> Instant {
-        let is_alone = !self.gossip.has_peers() && self.replica.store.map.holes().is_some();
-        if (is_alone || self.has_holes_in(&[Queue::Closing])) && !self.is_log_full() { self.now } else { NEVER }
+        if self.first_dead_hole().is_some() && !self.is_log_full() { self.now } else { NEVER }
     }
 
     /// Leaves the skipped holes to an inquiry, because catching up with their senders may not bring the successors.
     pub(super) fn distrust_skips(&mut self) {
-        if self.has_holes_in(&[Queue::Skipped]) {
-            self.move_holes(Queue::Skipped, Queue::Open);
-            self.state.peers.all_mut().iter_mut().for_each(|peer| peer.has_skipped = false);
-        }
+        self.replica.store.map.holes_mut().into_iter().for_each(|holes| holes.distrust_skipped());
+        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.has_skipped = false);
     }
 }
 
@@ -95,11 +87,10 @@ impl<S: Product> Engine<S> {
         // Dots beyond the frontier that were marked earlier are not part of the skip.
         for marked in before.beyond().filter(|seq| *seq > skip.after && *seq <= last).chain([last + 1]) {
             let new = Range { after, last: marked - 1, ..skip };
-            match cx.replica.store.map.holes_mut().filter(|_| new.after < new.last) {
-                Some(holes) if is_hole => holes.open(new, None, Queue::Open),
-                // The table of holes could not take more either.
-                Some(_) => drop(cx.state.skips.0.push(new)),
-                None => {}
+            if let Some(holes) = cx.replica.store.map.holes_mut().filter(|_| new.after < new.last)
+                && (is_hole || cx.state.skips.0.push(new).is_err())
+            {
+                holes.open(new, None);
             }
             after = marked;
         }
@@ -112,12 +103,12 @@ impl<S: Product> Engine<S> {
     /// Called when a message shows that this node has all dots of its sender, and so the successors of its skips.
     #[inline]
     pub(in crate::engine) fn trust_skips(&mut self, from: NodeIndex, now: Instant) {
-        let Some(mut cx) = self.context(now) else { return };
+        let Some(cx) = self.context(now) else { return };
         cx.state.skips.0.clear();
         if cx.state.peers.get_mut(from).is_some_and(|peer| core::mem::take(&mut peer.has_skipped))
             && cx.state.peers.all().iter().all(|peer| !peer.has_skipped)
         {
-            cx.move_holes(Queue::Skipped, Queue::Closing);
+            cx.replica.store.map.holes_mut().into_iter().for_each(|holes| holes.trust_skipped());
         }
     }
 
@@ -125,11 +116,12 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(in crate::engine) fn end_skips(&mut self, from: NodeIndex, now: Instant) {
         let Some(cx) = self.context(now).filter(|cx| !cx.state.skips.0.is_empty()) else { return };
-        let sender = cx.state.peers.get_mut(from);
-        let queue = if sender.is_some() { Queue::Skipped } else { Queue::Open };
-        sender.into_iter().for_each(|peer| peer.has_skipped = true);
         if let Some(holes) = cx.replica.store.map.holes_mut() {
-            cx.state.skips.0.iter().for_each(|skip| holes.open(*skip, None, queue));
+            cx.state.skips.0.iter().for_each(|skip| holes.open_skipped(*skip));
+            match cx.state.peers.get_mut(from) {
+                Some(sender) => sender.has_skipped = true,
+                None => holes.distrust_skipped(),
+            }
         }
         cx.state.skips.0.clear();
     }

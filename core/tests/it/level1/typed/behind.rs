@@ -79,6 +79,56 @@ fn sessions_survive_a_kill_at_any_moment_of_the_catch_up() {
     }
 }
 
+/// Node 2 is partitioned, and has evicted ten sets of 100 members with scattered dots that node 0 has renewed.
+fn after_evicting_sets(max_hole_bytes: Option<usize>) -> Sim {
+    let mut options = options(Strategy::Relay, 100);
+    options.packed_sizes = true;
+    options.limits = options.limits.map(|limits| Limits { store_text_bytes: 1 << 16, ..limits });
+    let mut sim = Sim::start_with(vec![options; 3], LAN, 1, true);
+    sim.wait_for_switch();
+    for member in 0..1_000 {
+        sim.send(0, &format!("sadd u{} m{member}; sadd permanent m{member}", member % 10));
+        sim.run_for_ms(1);
+    }
+    for_each_user(&mut sim, 0, "expire USER 3000");
+    sim.run_for_ms(1_000);
+    sim.partition(&[2]);
+    for_each_user(&mut sim, 0, "expire USER 1000000");
+    if let Some(max_bytes) = max_hole_bytes {
+        sim.with(2, |watched, _| watched.node.member_mut().unwrap().limit_holes(max_bytes));
+    }
+    sim.run_for_ms(10_000);
+    fill(&mut sim, 2, 99, "set PAGE x 2000");
+    assert_eq!(sim.member(2).store().map.hidden(), 0);
+    sim
+}
+
+#[test]
+fn the_members_of_an_evicted_key_take_no_records_of_their_own() {
+    let sim = after_evicting_sets(None);
+    assert!((10..=10 + 1_000 / 32).contains(&holes(&sim, 2)), "{}", sim.summary());
+    assert_eq!(sim.member(2).deletion_stats().hole_overflows, 0);
+}
+
+#[test]
+fn a_node_whose_holes_have_overflowed_repairs_itself_also_after_a_restart() {
+    for (restarts, checkpoints) in [(false, false), (true, false), (true, true)] {
+        let mut sim = after_evicting_sets(Some(0));
+        assert!(sim.member(2).deletion_stats().hole_overflows > 0);
+        let expected = sim.snapshot(0);
+        if checkpoints {
+            sim.with(2, |watched, _| watched.node.member_mut().unwrap().compact_log());
+        }
+        sim.run_for_ms(3_000);
+        if restarts {
+            sim.restart(2);
+        }
+        sim.heal();
+        sim.run_for_ms(60_000);
+        assert!((0..3).all(|at| sim.snapshot(at) == expected && holes(&sim, at) == 0), "{}", sim.summary());
+    }
+}
+
 #[test]
 fn a_logout_on_a_node_that_has_evicted_the_session_outlasts_its_tombstone_and_a_restart() {
     for logs_out in [false, true] {

@@ -1,0 +1,226 @@
+//! A compressed set of dots with a memory limit. At that limit it gains dots that were not inserted, but never loses one.
+
+extern crate alloc;
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::ops::Bound::{Excluded, Unbounded};
+
+use crate::causality::packed::{Unpacker, varint};
+use crate::causality::{Dot, Range, RowId};
+
+/// Maximum number of ranges in a block. An edit rewrites one block.
+const BLOCK_RANGES: usize = 64;
+/// The memory of a block without its ranges: its share of the tree, and its allocation.
+const BLOCK_OVERHEAD_BYTES: usize = 72;
+
+/// The row and the last dot of a block.
+type BlockKey = (u32, u64);
+
+/// Disjoint ranges in blocks. A range is a varint with twice its distance from the previous one. If that is odd, its
+/// length follows; otherwise it has one dot. Sequence numbers are below 2⁶³.
+#[derive(Clone)]
+pub(crate) struct DotSet {
+    blocks: BTreeMap<BlockKey, Box<[u8]>>,
+    ranges: usize,
+    bytes: usize,
+    /// From this size on the number of ranges stops growing, except for the first one of each row.
+    max_bytes: usize,
+}
+
+fn decode(row: u32, block: &[u8]) -> impl Iterator<Item = Range> {
+    let (mut reader, mut last) = (Unpacker::new(block), 0);
+    core::iter::from_fn(move || {
+        let distance = reader.varint()?;
+        let after = last + distance / 2;
+        last = after + if distance % 2 == 1 { reader.varint()? } else { 1 };
+        Some(Range { row: RowId(row), after, last })
+    })
+}
+
+fn encode(ranges: &[Range]) -> Box<[u8]> {
+    let (mut block, mut previous) = (Vec::with_capacity(4 * BLOCK_RANGES), 0);
+    let mut put = |number| {
+        let (bytes, len) = varint(number);
+        block.extend_from_slice(&bytes[..len]);
+    };
+    for Range { after, last, .. } in ranges {
+        put((after - previous) << 1 | u64::from(last - after > 1));
+        if last - after > 1 {
+            put(last - after);
+        }
+        previous = *last;
+    }
+    block.as_slice().into()
+}
+
+impl DotSet {
+    pub(crate) const fn new(max_bytes: usize) -> Self {
+        Self { blocks: BTreeMap::new(), ranges: 0, bytes: 0, max_bytes }
+    }
+
+    #[cfg(feature = "ablation")]
+    pub(super) fn set_max_bytes(&mut self, max_bytes: usize) {
+        self.max_bytes = max_bytes;
+    }
+
+    /// Returns the set, and leaves an empty one with the same limit.
+    pub(crate) fn take(&mut self) -> Self {
+        core::mem::replace(self, Self::new(self.max_bytes))
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ranges == 0
+    }
+
+    pub(crate) fn ranges(&self) -> usize {
+        self.ranges
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn blocks(&self) -> usize {
+        self.blocks.len()
+    }
+
+    /// The ranges that end after `dot`, ordered by row and sequence number.
+    pub(crate) fn after(&self, dot: Dot) -> impl Iterator<Item = Range> {
+        let blocks = self.blocks.range((Excluded((dot.row.0, dot.seq)), Unbounded));
+        let ranges = blocks.flat_map(|((row, _), block)| decode(*row, block));
+        ranges.skip_while(move |range| range.row == dot.row && range.last <= dot.seq)
+    }
+
+    /// The ranges that overlap `range`, clipped to it and in order.
+    pub(super) fn within(&self, Range { row, after, last }: Range) -> impl Iterator<Item = Range> {
+        let clip = move |it: Range| Range { after: it.after.max(after), last: it.last.min(last), ..it };
+        self.after(Dot { row, seq: after }).map(clip).take_while(move |it| it.row == row && it.after < it.last)
+    }
+
+    /// The first block of a row that ends at or after `seq`.
+    fn block_from(&self, row: RowId, seq: u64) -> Option<BlockKey> {
+        self.blocks.range((row.0, seq)..=(row.0, u64::MAX)).next().map(|(key, _)| *key)
+    }
+
+    /// Removes a block, and returns its ranges.
+    fn unpack(&mut self, key: Option<BlockKey>) -> Vec<Range> {
+        let mut ranges = Vec::with_capacity(BLOCK_RANGES + 1);
+        if let Some(((row, _), block)) = key.and_then(|key| self.blocks.remove_entry(&key)) {
+            ranges.extend(decode(row, &block));
+            self.ranges -= ranges.len();
+            self.bytes -= block.len() + BLOCK_OVERHEAD_BYTES;
+        }
+        ranges
+    }
+
+    fn pack(&mut self, ranges: &[Range]) {
+        let Some(last) = ranges.last() else { return };
+        if ranges.len() > BLOCK_RANGES {
+            return ranges.chunks(ranges.len().div_ceil(2)).for_each(|half| self.pack(half));
+        }
+        let block = encode(ranges);
+        self.ranges += ranges.len();
+        self.bytes += block.len() + BLOCK_OVERHEAD_BYTES;
+        self.blocks.insert((last.row.0, last.last), block);
+    }
+
+    /// Adds dots. Returns false if the set is full, and has therefore also added the smallest gap near them.
+    pub(super) fn insert(&mut self, mut new: Range) -> bool {
+        let (row, is_full) = (new.row, self.bytes >= self.max_bytes);
+        if new.after >= new.last {
+            return true;
+        }
+        let last_block = || self.blocks.range((row.0, 0)..(row.0, new.after)).next_back().map(|(key, _)| *key);
+        let mut ranges = self.unpack(self.block_from(row, new.after).or_else(last_block));
+        let (start, count) = (ranges.partition_point(|it| it.last < new.after), ranges.len());
+        // Each iteration absorbs the ranges of one block that touch the new one.
+        loop {
+            let end = ranges.partition_point(|it| it.after <= new.last);
+            for old in ranges.drain(start..end) {
+                (new.after, new.last) = (new.after.min(old.after), new.last.max(old.last));
+            }
+            if ranges.len() > start || self.within(Range { last: new.last + 1, ..new }).next().is_none() {
+                break;
+            }
+            ranges.extend(self.unpack(self.block_from(row, new.after)));
+        }
+        ranges.insert(start, new);
+        let gaps = if is_full && ranges.len() > count { 1..ranges.len() } else { 0..0 };
+        let smallest = gaps.min_by_key(|at| ranges[*at].after - ranges[at - 1].last);
+        if let Some(at) = smallest {
+            ranges[at - 1].last = ranges.remove(at).last;
+        }
+        self.pack(&ranges);
+        smallest.is_none()
+    }
+
+    /// Removes dots. Returns false and keeps them if the set is full and would have to split a range.
+    pub(super) fn remove(&mut self, range: Range) -> bool {
+        // Each iteration removes the dots from one block.
+        loop {
+            let first = self.after(Dot { row: range.row, seq: range.after }).next();
+            let overlaps = |it: &Range| it.row == range.row && it.after.max(range.after) < range.last;
+            let Some(first) = first.filter(overlaps) else { return true };
+            if first.after < range.after && range.last < first.last && self.bytes >= self.max_bytes {
+                return false;
+            }
+            let mut ranges = self.unpack(self.block_from(range.row, first.last));
+            let start = ranges.partition_point(|it| it.last <= range.after);
+            let end = ranges.partition_point(|it| it.after < range.last);
+            let rest = [Range { last: range.after, ..first }, Range { after: range.last, ..ranges[end - 1] }];
+            ranges.splice(start..end, rest.into_iter().filter(|it| it.after < it.last));
+            self.pack(&ranges);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
+        #[test]
+        fn the_set_never_loses_a_dot_and_reports_when_it_gains_one(
+            max_bytes in prop_oneof![Just(0), 150..500_usize, Just(usize::MAX)],
+            steps in prop::collection::vec(
+                (0..4_u8, 0..2_u32, 0..1_500_u64, prop_oneof![200 => 0..4_u64, 1 => 0..900_u64]),
+                0..900,
+            ),
+        ) {
+            let (mut set, mut model, mut is_exact) = (DotSet::new(max_bytes), BTreeSet::new(), true);
+            let dots = |it: Range| (it.after + 1..=it.last).map(move |seq| (it.row.0, seq));
+            for (kind, row, after, len) in steps {
+                let range = Range { row: RowId(row), after, last: after + len };
+                is_exact &= if kind > 0 { set.insert(range) } else { set.remove(range) };
+                dots(range).for_each(|dot| _ = if kind > 0 { model.insert(dot) } else { model.remove(&dot) });
+                prop_assert!(kind == 0 || set.within(range).flat_map(dots).eq(dots(range)));
+                prop_assert!(set.bytes <= max_bytes.saturating_mul(2).saturating_add(3 * BLOCK_OVERHEAD_BYTES));
+            }
+            let ranges: Vec<_> = set.after(Dot { row: RowId(0), seq: 0 }).collect();
+            prop_assert!(ranges.is_sorted_by(|one, next| (one.row.0, one.last) < (next.row.0, next.after)));
+            prop_assert_eq!(ranges.len(), set.ranges());
+            let stored: BTreeSet<_> = ranges.into_iter().flat_map(dots).collect();
+            prop_assert!(stored.is_superset(&model));
+            prop_assert!(!is_exact || stored == model);
+            prop_assert!(is_exact || max_bytes < usize::MAX);
+        }
+    }
+
+    #[test]
+    fn a_scattered_dot_takes_less_than_six_bytes() {
+        for stride in [1, 7_919] {
+            let mut set = DotSet::new(6 * 10_000);
+            let dot = |at: u64| Dot { row: RowId(0), seq: 1 + at * stride % 10_000 * 1_000_000 };
+            assert!((0..10_000).all(|at| set.insert(Range::of(dot(at)))));
+        }
+    }
+}
