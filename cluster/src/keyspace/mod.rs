@@ -25,11 +25,12 @@ mod usage;
 pub(crate) mod versions;
 mod watch;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
+use rumormill_core::typed::Key;
 use rumormill_core::{Applied, Event, Member, Node, Now, Value};
 use serde_json::Value as Json;
 use tokio::sync::broadcast;
@@ -57,6 +58,8 @@ pub(crate) use watch::{MapWatch, Subscription};
 pub(crate) const RESERVED: char = '\u{fdd0}';
 /// The pause between two steps of a resync, during which the replica task serves requests.
 const RESYNC_PAUSE: Duration = Duration::from_millis(1);
+/// Maximum number of keys whose changes wait for renewals. Further ones are reported immediately.
+const POSTPONED_KEYS_MAX: usize = 16_384;
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -73,6 +76,9 @@ pub struct Keyspace {
     clock: Clock,
     /// Reusable copies of an event's key and author. The event borrows the core, which resolving its key needs too.
     buffers: (String, String),
+    /// Keys that appeared to have expired when one of their parts reached a node that [awaits
+    /// renewals](Member::awaits_renewals), with the author of that part.
+    postponed: BTreeMap<Key<'static>, String>,
 }
 
 impl Keyspace {
@@ -85,8 +91,8 @@ impl Keyspace {
     ) -> Self {
         let mut resync = Resync::START;
         while index.stores_values() && !resync.step(&index, member, clock.now()) {}
-        let (lists, scan_index, versions, census, changelog, buffers) = Default::default();
-        Self { index, resync: None, lists, scan_index, versions, census, changelog, events, clock, buffers }
+        let (lists, scan_index, versions, census, changelog, buffers, postponed) = Default::default();
+        Self { index, resync: None, lists, scan_index, versions, census, changelog, events, clock, buffers, postponed }
     }
 
     pub fn changelog(&mut self) -> &mut Changelog {
@@ -117,7 +123,7 @@ impl Keyspace {
 
     /// Passes the core's next timer to the index. Call it after [`Keyspace::apply_events`].
     pub(crate) fn note_next_timer(&self, node: &Node<Heap>) {
-        if self.index.stores_values() && self.resync.is_none() {
+        if self.index.stores_values() && self.resync.is_none() && !node.member().is_some_and(Member::awaits_renewals) {
             self.index.set_next_timer(node.poll_timeout().map(|wakeup| wakeup.at));
         }
     }
@@ -181,11 +187,23 @@ impl Keyspace {
                 self.scan_index.update(member, entry);
                 // The state does not change during this call, so all parts of a subject resolve to the same value.
                 let is_plain = subject.plain_key() == Some(entry);
-                if is_plain || resolved.get_or_insert_with(HashSet::new).insert(subject.list_and_name()) {
+                if let Subject::Key(key) = &subject
+                    && member.awaits_renewals()
+                    && !is_plain
+                    && self.postponed.len() < POSTPONED_KEYS_MAX
+                    && !subject.exists(member, self.clock.now())
+                {
+                    self.postponed.insert(key.clone().into_owned(), author.clone());
+                } else if is_plain || resolved.get_or_insert_with(HashSet::new).insert(subject.list_and_name()) {
                     self.apply_change(&subject, &author, member, *now.get_or_insert_with(|| self.clock.now()));
                 }
             }
             self.buffers = (text, author);
+        }
+        if let Some(member) = node.member().filter(|member| !self.postponed.is_empty() && !member.awaits_renewals()) {
+            for (key, author) in std::mem::take(&mut self.postponed) {
+                self.apply_change(&Subject::Key(key), &author, member, self.clock.now());
+            }
         }
         if let Some((resync, due)) = self.resync.as_mut().filter(|(_, due)| *due <= Instant::now()) {
             let is_complete = node.member().is_none_or(|member| resync.step(&self.index, member, self.clock.now()));

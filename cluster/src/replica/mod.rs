@@ -221,7 +221,7 @@ impl Replica {
                 }
                 command = writes.recv(), if accepts_writes => {
                     let Some(first) = command else { return self.shut_down().await };
-                    self.prepare_for_commands();
+                    self.prepare_for_commands(&mut network).await?;
                     for command in batch(first, &mut writes) {
                         if matches!(command, Command::Stop) {
                             stopping_since.get_or_insert_with(Instant::now);
@@ -233,7 +233,7 @@ impl Replica {
                     }
                 }
                 Some(first) = reads.recv() => {
-                    self.prepare_for_commands();
+                    self.prepare_for_commands(&mut network).await?;
                     for command in batch(first, &mut reads) {
                         // A job that finds no writer waiting saves the trip through the other queue.
                         let may_write = self.accepts_writes() && writes.is_empty();
@@ -251,15 +251,27 @@ impl Replica {
         }
     }
 
-    fn prepare_for_commands(&mut self) {
+    async fn prepare_for_commands(&mut self, network: &mut mpsc::Receiver<NetworkEvent>) -> io::Result<()> {
         // After a pause, a command can be selected before the timer. After a suspend, tokio's timer is not even due.
         // The command must not see values that have expired in the meantime.
         if self.node.poll_timeout().is_some_and(|wakeup| wakeup.at <= self.clock.monotonic()) {
             self.node.handle_timeout(self.clock.now());
             self.apply_events();
         }
+        // Nor may it miss a key that a peer has renewed in the meantime. The core bounds this wait.
+        while self.node.member().is_some_and(rumormill_core::Member::awaits_renewals) {
+            self.flush()?;
+            let deadline = self.node.poll_timeout().map_or(self.next_tick, |wakeup| self.clock.instant_of(wakeup.at));
+            tokio::select! {
+                Some(event) = network.recv() => self.handle_network(event),
+                written = finished(&mut self.disk_write) => self.handle_written(written?)?,
+                () = sleep_until(deadline.min(self.next_tick)) => self.node.handle_timeout(self.clock.now()),
+            }
+            self.apply_events();
+        }
         self.apply_text_limit();
         self.apply_older_limits();
+        Ok(())
     }
 
     /// See [`JobContext::may_write`](command::JobContext::may_write).

@@ -1,6 +1,7 @@
 //! Expiry across a suspend of the machine, during which tokio's clock stands still.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::time::Duration;
 
@@ -55,4 +56,42 @@ async fn the_first_request_after_a_suspend_sees_no_expired_value() {
         (exists("sessions/ada"), exists("sessions/bob"), member.counter("hits"))
     });
     assert_eq!(seen.await, Ok((false, true, Some(1))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_and_watchers_of_a_resumed_node_do_not_miss_a_renewed_key() {
+    let cluster = Cluster::default();
+    let clock = Clock::simulated(in_seconds(0)).with_suspends(|| SUSPENDED.get());
+    let [writer, reader] = [("n1", &[][..]), ("n2", &["n1"])].map(|(name, seeds)| {
+        cluster.start_with(name, seeds, |config| {
+            (config.core.feature_level, config.core.limits, config.is_embedded, config.clock) = (2, None, true, clock);
+        })
+    });
+    cluster.network.set_latency(Duration::from_millis(50));
+    sleep(Duration::from_secs(5)).await;
+    let names = ["sessions/ada", "sessions/bob"];
+    for name in names {
+        writer.handle.execute(Op::Put { key: name.into(), value: Stored::Int(1), ttl_ms: Some(10_000) }).await.unwrap();
+    }
+    sleep(Duration::from_secs(2)).await;
+    let index = reader.handle.index();
+    let watch = index.watch_map(&"sessions/".into(), BTreeMap::new());
+    let changes = || std::iter::from_fn(|| watch.next(index, true)).map(|(key, value, _)| (key, value.is_some()));
+    assert_eq!(changes().count(), 2);
+
+    writer.handle.execute(Op::Expire { key: Key::new(0, names[0].as_bytes()), ttl_ms: Some(60_000) }).await.unwrap();
+    SUSPENDED.set(Duration::from_secs(20));
+    let read = reader
+        .handle
+        .query(move |member, now| names.map(|name| member.keys(now).get(&Key::new(0, name.as_bytes())).is_some()));
+    let watched = async {
+        let mut reported = Vec::new();
+        for _ in 0..300 {
+            sleep(Duration::from_millis(10)).await;
+            assert_eq!(index.get(names[1]), None);
+            reported.extend(changes());
+        }
+        reported
+    };
+    assert_eq!(tokio::join!(read, watched), (Ok([true, false]), vec![(names[1].into(), false)]));
 }
