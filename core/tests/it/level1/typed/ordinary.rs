@@ -1,18 +1,19 @@
-//! Ordinary operation in a store that is 50 to 90 % full: renewed sessions, a cache that turns over, counters of
-//! all types and deletions. Some nodes only read. Up to two faults overlap: maintenance stops that outlast the TTL, partitions,
-//! single broken links, pauses, old disks, and one wrong clock.
+//! Ordinary operation in a store that is 50 to 90 % full: renewed sessions of all types, one large set, keys without a
+//! TTL, a cache of strings, counters and small hashes that turns over, and deletions. Some nodes only read. The faults
+//! are maintenance stops that outlast the TTL, partitions, single broken links, pauses, old disks, and one wrong clock.
 //!
-//! A session that is renewed in time never vanishes, a logout stays, and an expired key never returns. Clients move to
-//! another node only if it has their latest renewal, so no key is written concurrently except by a logout.
+//! A key that is renewed in time or has no TTL never vanishes, a deletion stays, and an expired key never returns.
+//! Clients move to another node only if it has their latest renewal, so only deletions are concurrent with other writes.
 //!
-//! Two limits of `docs/concepts/deletion.md` are excused, each recognized by its cause: see `World::expires_late` and
-//! `World::has_overflowed`.
+//! A lost key is never excused, and with one fault at a time nothing is. Otherwise two limits of
+//! `docs/concepts/deletion.md` apply to single keys: see `World::uncounted` and `Session::may_return`.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+mod faults;
 
 use super::super::schedules::{State, seeds};
 use super::*;
 use crate::support::Rng;
+use faults::Fault;
 
 const SLOTS: usize = 240;
 const SESSIONS: usize = 12;
@@ -21,15 +22,49 @@ const CACHE_TTL_MS: u64 = 3_000;
 const TICK_MS: u64 = 250;
 /// A copy expires late by its transit time, which includes a pause that is too short to be detected.
 const LATENESS_MS: u64 = 2_000;
-/// The slots that the sessions and the counters use at most.
-const OTHER_SLOTS: usize = 3 * SESSIONS + 30;
+/// If members take no slots, the large set grows until it has more of them than the store has slots.
+const MEMBERS_PER_TICK: usize = 10;
+const PERMANENT_KEYS: usize = 4;
+/// The slots that the sessions, the permanent keys and the counters use at most.
+const OTHER_SLOTS: usize = 3 * (SESSIONS + PERMANENT_KEYS) + 40;
+/// The deadline of a key without a TTL.
+const NEVER_MS: u64 = u64::MAX / 2;
 
-/// How many runs have reached each of the two limits.
-static EXCUSED: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scenario {
+    SingleFaults,
+    /// Up to two faults at a time, in addition to the wrong clock.
+    OverlappingFaults,
+    /// Overlapping faults on nodes that have almost no memory for holes.
+    OverflowingHoles,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Login,
+    LargeSet,
+    Permanent,
+}
+
+/// What a run has reached.
+#[derive(Default)]
+struct Coverage {
+    has_large_set: bool,
+    has_restored: bool,
+    has_overflowed: bool,
+    has_excused_lateness: bool,
+    has_excused_return: bool,
+}
 
 type Checked = Result<(), String>;
 
 struct Session {
+    role: Role,
+    /// The number of fields or members that were added, and how many of them were removed.
+    len: usize,
+    removed: usize,
+    /// Whether the holes of a node have overflowed during its life, so that a deletion of it may be undone.
+    may_return: bool,
     /// The node that acknowledged the last renewal.
     home: usize,
     deadline_ms: u64,
@@ -40,14 +75,6 @@ struct Session {
     seen_ms: Vec<Option<u64>>,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Fault {
-    Stopped(usize),
-    Paused(usize),
-    /// The nodes of this bit set are cut off from those of the second.
-    Cut(u64, u64),
-}
-
 struct World {
     sim: Sim,
     rng: Rng,
@@ -55,16 +82,22 @@ struct World {
     /// Whether a node has caught up with a peer since it started.
     is_ready: Vec<bool>,
     writers: usize,
-    backups: Vec<Disk>,
-    /// Each with the time at which it ends.
-    faults: Vec<(Fault, u64)>,
+    scenario: Scenario,
+    /// Each with the time at which it was taken.
+    backups: Vec<(Disk, u64)>,
+    /// Each with the times at which it starts and ends.
+    faults: Vec<(Fault, u64, u64)>,
     /// The node whose clock has jumped, and by how much.
     jump: Option<(usize, i64)>,
-    /// Set when a node restarts whose clock has jumped back, or when a pause ends that a small jump may conceal.
-    expires_late: bool,
-    /// Whether a node's table of holes has overflowed after more than one fault.
-    has_overflowed: bool,
-    fault_count: usize,
+    /// The downtimes of a node whose clock has jumped back, and the pauses that a small jump may conceal. A key whose
+    /// TTL ran during such a period may expire late by its length.
+    uncounted: Vec<std::ops::Range<u64>>,
+    /// The overflows of each node at its last check.
+    overflows: Vec<u64>,
+    coverage: Coverage,
+    flags: usize,
+    /// Whether fields take no slots, as in the service.
+    is_packed: bool,
     sessions: Vec<Session>,
     /// The deadline of each cached page.
     pages: Vec<u64>,
@@ -75,18 +108,26 @@ struct World {
     history: Vec<String>,
 }
 
+fn add_members(id: usize, first: usize) -> String {
+    (first..first + MEMBERS_PER_TICK).fold(format!("sadd s{id}"), |line, member| format!("{line} m{member}"))
+}
+
 impl World {
-    fn new(seed: u64, level: u8) -> Self {
+    fn new(seed: u64, level: u8, scenario: Scenario) -> Self {
         let mut rng = Rng(seed);
         let nodes = [3, 3, 3, 4, 5][rng.below(5) as usize];
         // In the service, the budget runs out long before the slots do.
         let budget = StoreBudget { bytes: SLOTS, headroom: 0, entry_bytes: 1, key_copies: 0, value_copies: 0 };
-        let budget = rng.chance(700).then_some(budget);
+        let budget = rng.chance(500).then_some(budget);
         let mut options = options(Strategy::ALL[seed as usize % 2], if budget.is_some() { 4 * SLOTS } else { SLOTS });
-        options.feature_level = level;
+        let is_packed = level == 2 && rng.chance(600);
+        // The service sets both options.
+        (options.feature_level, options.packed_sizes, options.fast_transfers) = (level, is_packed, is_packed);
         options.limits = options.limits.map(|limits| Limits { store_text_bytes: 1 << 16, ..limits });
         if rng.chance(300) {
-            options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap()) + 1_000;
+            // `rumor` paces its messages, so their size has to grow with the load, or a node never catches up.
+            let bytes = if is_packed { 6_000 } else { 1_000 };
+            options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap()) + bytes;
         }
         let links = Links { loss: if rng.chance(200) { 0.05 } else { 0.0 }, ..LAN };
         let mut sim = Sim::start_with(vec![options; nodes], links, seed, true);
@@ -94,21 +135,26 @@ impl World {
         (0..nodes).for_each(|at| sim.restart(at));
         sim.wait_for_switch();
         let pages_per_tick = 2 + rng.below(4);
-        let used = OTHER_SLOTS + (pages_per_tick * CACHE_TTL_MS / TICK_MS) as usize;
-        for flag in used..SLOTS * (50 + rng.below(41) as usize) / 100 {
+        let pages = (pages_per_tick * CACHE_TTL_MS / TICK_MS) as usize;
+        let used = if is_packed { OTHER_SLOTS / 3 + pages } else { OTHER_SLOTS + pages * 3 / 2 };
+        let flags = (SLOTS * (50 + rng.below(41) as usize) / 100).saturating_sub(used);
+        for flag in 0..flags {
             sim.send(0, &format!("set flag{flag} x"));
         }
         sim.run_for_ms(1_000);
         Self {
-            backups: (0..nodes).map(|at| sim.backup(at)).collect(),
+            backups: (0..nodes).map(|at| (sim.backup(at), sim.now_us() / 1_000)).collect(),
             writers: nodes - rng.below(nodes as u64 - 1) as usize,
             states: vec![State::Running; nodes],
             is_ready: vec![true; nodes],
             faults: Vec::new(),
             jump: None,
-            expires_late: false,
-            has_overflowed: false,
-            fault_count: 0,
+            uncounted: Vec::new(),
+            overflows: vec![0; nodes],
+            coverage: Coverage::default(),
+            scenario,
+            flags,
+            is_packed,
             sessions: Vec::new(),
             pages: Vec::new(),
             total: 0,
@@ -142,7 +188,7 @@ impl World {
     fn send(&mut self, at: usize, lines: &str) -> Option<String> {
         let reply = self.sim.try_run(at, lines).ok().and_then(|mut replies| replies.pop());
         if lines.contains(" s") {
-            self.record(format_args!("n{at}: {lines} -> {reply:?}"));
+            self.record(format_args!("n{at}: {lines:.80} -> {reply:?}"));
         }
         reply
     }
@@ -151,34 +197,61 @@ impl World {
         self.sim.with(at, |watched, now| watched.node.member().unwrap().keys(now).get(&key(name))?.remaining_ms())
     }
 
-    fn log_in(&mut self) {
+    fn len(&self, at: usize, name: &str) -> Option<usize> {
+        self.sim.member(at).keys(Now::monotonic_ms(0)).get(&key(name)).map(|found| found.len())
+    }
+
+    fn create(&mut self, role: Role) {
         let (id, Some(home)) = (self.sessions.len(), self.pick(self.writers)) else { return };
-        let login = match id % 6 {
-            0 | 2 | 4 => format!("set s{id} x"),
-            3 if self.is_level_2 => format!("hset s{id} f x & hincr s{id} g 1"),
-            5 if self.is_level_2 => format!("zadd s{id} f 1 & zincr s{id} g 2"),
-            _ => format!("hset s{id} f x g y"),
+        let (mut lines, len) = match id % 6 {
+            _ if role == Role::LargeSet => (add_members(id, 0), MEMBERS_PER_TICK),
+            0 | 2 => (format!("set s{id} x"), 0),
+            4 => (format!("incr s{id} 1"), 0),
+            3 if self.is_level_2 => (format!("hset s{id} f x & hincr s{id} g 1"), 2),
+            5 if self.is_level_2 => (format!("zadd s{id} f 1 & zincr s{id} g 2"), 2),
+            _ => (format!("hset s{id} f x g y"), 2),
         };
-        if self.send(home, &format!("{login} & expire s{id} {TTL_MS}")).is_some() {
-            let (deadline_ms, seen_ms) = (self.now_ms() + TTL_MS, vec![None; self.sim.len()]);
-            self.sessions.push(Session { home, deadline_ms, is_active: true, logged_out_on: None, seen_ms });
+        let mut deadline_ms = NEVER_MS;
+        if role != Role::Permanent {
+            (lines, deadline_ms) = (format!("{lines} & expire s{id} {TTL_MS}"), self.now_ms() + TTL_MS);
+        }
+        if self.send(home, &lines).is_some() {
+            let seen_ms = vec![None; self.sim.len()];
+            self.sessions.push(Session {
+                role,
+                len,
+                removed: 0,
+                may_return: false,
+                home,
+                deadline_ms,
+                is_active: true,
+                logged_out_on: None,
+                seen_ms,
+            });
         }
     }
 
     fn use_session(&mut self, id: usize) {
         let (name, now_ms) = (format!("s{id}"), self.now_ms());
-        let Session { home, deadline_ms, logged_out_on, .. } = self.sessions[id];
+        let Session { role, len, removed, home, deadline_ms, logged_out_on, .. } = self.sessions[id];
         let Some(other) = self.pick(self.writers) else { return };
-        if self.rng.chance(40) && logged_out_on.is_none() {
+        if role == Role::LargeSet {
+            let removes = removed < len / 2 && self.rng.chance(300);
+            if removes && self.send(other, &format!("srem {name} m{}", 2 * removed)).is_some_and(|it| it == "Ok(1)") {
+                self.sessions[id].removed += 1;
+            }
+        } else if self.rng.chance(40) && logged_out_on.is_none() {
             // The home node keeps renewing the session until the logout reaches it.
             let reply = self.sessions[id].seen_ms[other].and_then(|_| self.send(other, &format!("del {name}")));
-            // A node that has lost the session's hole has nothing to delete.
-            if reply.is_some_and(|was_found| was_found == "true" || !self.has_overflowed) {
-                self.sessions[id].logged_out_on = Some(other);
-            }
+            self.sessions[id].logged_out_on = reply.map(|_| other);
             return;
         }
-        let has_renewal = self.remaining_ms(other, &name).is_some_and(|ms| (now_ms + ms).abs_diff(deadline_ms) < 100);
+        if role == Role::Permanent {
+            return;
+        }
+        // The large set arrives in several messages.
+        let has_renewal = self.remaining_ms(other, &name).is_some_and(|ms| (now_ms + ms).abs_diff(deadline_ms) < 100)
+            && (role != Role::LargeSet || self.has_kept_members(other, id));
         let at = if has_renewal && (!self.serves(home) || self.rng.chance(300)) { other } else { home };
         let is_renewed =
             self.serves(at) && self.send(at, &format!("expire {name} {TTL_MS}")).is_some_and(|it| it == "true");
@@ -186,69 +259,128 @@ impl World {
         if is_renewed {
             (session.home, session.deadline_ms) = (at, now_ms + TTL_MS);
         }
-        session.is_active = !self.rng.chance(20);
+        session.is_active = role == Role::LargeSet || !self.rng.chance(20);
+    }
+
+    fn has_kept_members(&self, at: usize, id: usize) -> bool {
+        let (Session { len, removed, .. }, name) = (&self.sessions[id], format!("s{id}"));
+        self.sim.member(at).keys(Now::monotonic_ms(0)).get(&key(&name)).is_some_and(|found| {
+            let stale = (0..*removed).filter(|nth| found.field(format!("m{}", 2 * nth).as_bytes()).is_some());
+            found.len() - stale.count() == len - removed
+        })
+    }
+
+    /// Writes the fields of the hashes in turn, so that the dots of one key are not consecutive.
+    fn fill_cache(&mut self, at: usize) {
+        let pages = self.pages.len()..self.pages.len() + self.pages_per_tick as usize;
+        let mut lines = Vec::new();
+        for field in 0..if self.is_packed { 5 } else { 1 } {
+            lines.extend(pages.clone().filter(|page| page % 4 < 2).map(|page| format!("hset p{page} f{field} x")));
+        }
+        lines.extend(pages.clone().map(|page| match page % 4 {
+            2 => format!("set p{page} x {CACHE_TTL_MS}"),
+            3 => format!("incr p{page} 1&expire p{page} {CACHE_TTL_MS}"),
+            _ => format!("expire p{page} {CACHE_TTL_MS}"),
+        }));
+        self.send(at, &lines.join("&"));
+        self.pages.resize(pages.end, self.now_ms() + CACHE_TTL_MS);
     }
 
     fn serve_clients(&mut self) {
         let now_ms = self.now_ms();
-        let mut count = 0;
+        let mut counts = [0; 3];
         for id in 0..self.sessions.len() {
             // A renewal in the last moment would race with the expiry of the other copies.
-            let is_live = self.sessions[id].deadline_ms > now_ms + TICK_MS;
-            count += usize::from(is_live);
+            let Session { role, len, home, deadline_ms, logged_out_on, .. } = self.sessions[id];
+            let is_live = deadline_ms > now_ms + TICK_MS && (role != Role::Permanent || logged_out_on.is_none());
+            counts[role as usize] += usize::from(is_live);
+            let grows = is_live && role == Role::LargeSet && self.is_packed && len <= SLOTS && self.serves(home);
+            if grows && self.send(home, &add_members(id, len)).is_some() {
+                self.sessions[id].len += MEMBERS_PER_TICK;
+                self.coverage.has_large_set |= self.sessions[id].len > SLOTS;
+            }
             if is_live && self.sessions[id].is_active && self.rng.chance(200) {
                 self.use_session(id);
             }
         }
-        if count < SESSIONS {
-            self.log_in();
+        for (role, count) in [(Role::Login, SESSIONS), (Role::LargeSet, 1), (Role::Permanent, PERMANENT_KEYS)] {
+            if counts[role as usize] < count {
+                self.create(role);
+            }
         }
         let Some(at) = self.pick(self.writers) else { return };
-        for _ in 0..self.pages_per_tick {
-            let page = self.pages.len();
-            self.send(at, &format!("set p{page} x {CACHE_TTL_MS}"));
-            self.pages.push(now_ms + CACHE_TTL_MS);
-        }
+        self.fill_cache(at);
         let deleted = self.pages.len().saturating_sub(self.rng.below(60) as usize + 1);
         self.send(at, &format!("del p{deleted}"));
         let counts = if self.is_level_2 { "incr total 1 & hincr fields f 1 & zincr ranks m 1" } else { "incr total 1" };
         self.total += i64::from(self.send(at, counts).is_some());
     }
 
-    fn check_node(&mut self, at: usize, is_caught_up: bool) -> Checked {
-        let overflows = |watched: &Watched| watched.node.member().unwrap().deletion_stats().hole_overflows > 0;
-        self.has_overflowed |= self.fault_count > 1 && self.sim.nodes().any(overflows);
-        let (now_ms, view) = (self.now_ms(), self.sim.member(at).keys(Now::monotonic_ms(0)));
-        let is_overdue = |deadline_ms: u64| now_ms > deadline_ms + LATENESS_MS && !self.expires_late;
-        let is_kept = |deadline_ms: u64| deadline_ms > now_ms && !self.has_overflowed;
-        for (id, session) in self.sessions.iter_mut().enumerate() {
-            let len = view.get(&key(&format!("s{id}"))).map(|found| found.len());
-            let is_whole = len.is_some_and(|len| id.is_multiple_of(2) || len == 2);
-            let problem = match session.logged_out_on {
-                Some(node) if len.is_some() && (node == at || is_caught_up) => "is logged in again",
-                _ if len.is_some() && is_overdue(session.deadline_ms) => "has returned after its deadline",
-                None if !is_whole && (session.home == at || is_caught_up) && is_kept(session.deadline_ms) => {
-                    "has vanished"
-                }
-                _ => {
-                    session.seen_ms[at] = session.seen_ms[at].or(len.map(|_| now_ms));
-                    continue;
-                }
-            };
-            return Err(format!("session {id} {problem} on n{at}"));
-        }
-        let page = self.rng.below(self.pages.len().max(1) as u64) as usize;
-        match self.pages.get(page) {
-            Some(deadline_ms) if is_overdue(*deadline_ms) && view.get(&key(&format!("p{page}"))).is_some() => {
-                Err(format!("page {page} has returned on n{at}"))
+    fn note_overflows(&mut self, at: usize) {
+        let (stats, now_ms) = (self.sim.member(at).deletion_stats(), self.now_ms());
+        self.coverage.has_restored |= stats.restored > 0;
+        self.coverage.has_overflowed |= stats.hole_overflows > 0;
+        let has_overflowed = std::mem::replace(&mut self.overflows[at], stats.hole_overflows) < stats.hole_overflows;
+        if has_overflowed && self.scenario != Scenario::SingleFaults {
+            for id in 0..self.sessions.len() {
+                let is_stored = |at| self.states[at] == State::Down || self.len(at, &format!("s{id}")).is_some();
+                let is_live = self.sessions[id].deadline_ms > now_ms && (0..self.sim.len()).any(is_stored);
+                self.sessions[id].may_return |= is_live;
             }
-            _ => Ok(()),
         }
+    }
+
+    /// Whether a key that is still visible should have expired.
+    fn is_overdue(&mut self, deadline_ms: u64, ttl_ms: u64) -> bool {
+        let excused_ms = self.uncounted.iter().fold(deadline_ms + LATENESS_MS, |until_ms, period| {
+            let is_affected = deadline_ms - ttl_ms <= period.end && period.start < until_ms;
+            until_ms + if is_affected { period.end - period.start } else { 0 }
+        });
+        self.coverage.has_excused_lateness |= self.now_ms() > deadline_ms + LATENESS_MS;
+        self.now_ms() > excused_ms
+    }
+
+    fn check_session(&mut self, at: usize, id: usize, is_caught_up: bool) -> Result<(), &'static str> {
+        let Session { len, removed, may_return, home, deadline_ms, logged_out_on, .. } = self.sessions[id];
+        let is_kept = logged_out_on.is_none() && deadline_ms > self.now_ms();
+        if is_kept && (home == at || is_caught_up) && !self.has_kept_members(at, id) {
+            return Err("has vanished");
+        }
+        let (Some(stored), now_ms) = (self.len(at, &format!("s{id}")), self.now_ms()) else { return Ok(()) };
+        if logged_out_on.is_some_and(|node| node == at || is_caught_up) || is_caught_up && stored > len - removed {
+            self.coverage.has_excused_return = true;
+            may_return.then_some(()).ok_or("has returned after a deletion")?;
+        }
+        self.sessions[id].seen_ms[at].get_or_insert(now_ms);
+        if self.is_overdue(deadline_ms, TTL_MS) { Err("has returned after its deadline") } else { Ok(()) }
+    }
+
+    fn check_node(&mut self, at: usize, is_caught_up: bool) -> Checked {
+        for id in 0..self.sessions.len() {
+            self.check_session(at, id, is_caught_up).map_err(|problem| format!("session {id} {problem} on n{at}"))?;
+        }
+        let [page, flag] = [self.pages.len(), self.flags].map(|count| self.rng.below(count.max(1) as u64) as usize);
+        if self.len(at, &format!("p{page}")).is_some() && self.is_overdue(self.pages[page], CACHE_TTL_MS) {
+            return Err(format!("page {page} has returned on n{at}"));
+        }
+        if self.len(at, &format!("flag{flag}")).is_none() && flag < self.flags && (at == 0 || is_caught_up) {
+            return Err(format!("flag {flag} has vanished on n{at}"));
+        }
+        Ok(())
+    }
+
+    fn run_for_ms(&mut self, ms: u64) {
+        let running: Vec<_> = (0..self.sim.len()).filter(|at| self.states[*at] == State::Running).collect();
+        for at in running.iter().filter(|_| self.scenario == Scenario::OverflowingHoles) {
+            self.sim.with(*at, |watched, _| watched.node.member_mut().unwrap().limit_holes(at % 3 * 100));
+        }
+        self.sim.run_for_ms(ms);
+        running.into_iter().for_each(|at| self.note_overflows(at));
     }
 
     fn tick(&mut self) -> Checked {
         self.serve_clients();
-        self.sim.run_for_ms(TICK_MS);
+        self.run_for_ms(TICK_MS);
         for at in 0..self.sim.len() {
             let is_running = self.states[at] == State::Running;
             self.is_ready[at] = self.is_ready[at]
@@ -260,112 +392,14 @@ impl World {
         Ok(())
     }
 
-    fn note_start(&mut self, at: usize) {
-        self.record(format_args!("n{at} starts"));
-        (self.states[at], self.is_ready[at]) = (State::Running, false);
-        self.expires_late |= self.jump.is_some_and(|(node, ahead_us)| node == at && ahead_us < 0);
-    }
-
-    fn kill(&mut self, at: usize) {
-        self.sim.crash(at);
-        self.states[at] = State::Down;
-        // What a node has just received may not be on its disk.
-        let now_ms = self.now_ms();
-        self.sessions.iter_mut().for_each(|session| _ = session.seen_ms[at].take_if(|ms| *ms + 500 > now_ms));
-    }
-
-    fn cut_links(&mut self) {
-        self.sim.heal();
-        let nodes = self.sim.len();
-        for (fault, _) in &self.faults {
-            let Fault::Cut(one, other) = fault else { continue };
-            for (from, to) in (0..nodes * nodes).map(|pair| (pair / nodes, pair % nodes)) {
-                if (one >> from & other >> to | other >> from & one >> to) & 1 == 1 {
-                    self.sim.cuts_mut().add(from, to);
-                }
-            }
-        }
-    }
-
-    /// Starts a node from an old copy of its disk, if the other nodes have all that it stores.
-    fn restore_backup(&mut self, at: usize) {
-        let digest = self.sim.member(at).digest();
-        let mut members = self.sim.nodes().map(|watched| watched.node.member().unwrap());
-        if !self.faults.is_empty() || !members.all(|it| it.digest() == digest && it.deletion_stats().holes == 0) {
-            return;
-        }
-        drop(members);
-        // The others write what they have received within 250 ms.
-        self.sim.run_for_ms(300);
-        self.sim.restore(at, self.backups[at].clone());
-        self.note_start(at);
-        self.sessions.iter_mut().for_each(|session| session.seen_ms[at] = None);
-    }
-
-    fn start_fault(&mut self) {
-        let (nodes, Some(at)) = (self.sim.len(), self.pick(self.sim.len())) else { return };
-        let other = (at + 1 + self.rng.below(nodes as u64 - 1) as usize) % nodes;
-        let fault = match self.rng.below(12) {
-            0..3 => Fault::Stopped(at),
-            3 | 4 => Fault::Paused(at),
-            5 | 6 => Fault::Cut(1 << at, 1 << other),
-            7..10 => {
-                let side = ((self.rng.next() % (1 << nodes)) | (1 << at)) & !(1 << other);
-                Fault::Cut(side, (1 << nodes) - 1 - side)
-            }
-            10 => return self.backups[at] = self.sim.backup(at),
-            _ => return self.restore_backup(at),
-        };
-        match fault {
-            Fault::Stopped(at) => self.kill(at),
-            Fault::Paused(at) => {
-                self.sim.pause(at);
-                self.states[at] = State::Suspended;
-            }
-            Fault::Cut(..) => {}
-        }
-        let lasts_ms = if self.rng.chance(750) { TTL_MS + self.rng.below(7_000) } else { self.rng.below(TTL_MS) };
-        self.record(format_args!("{fault:?} for {lasts_ms} ms"));
-        self.fault_count += 1;
-        self.faults.push((fault, self.now_ms() + lasts_ms));
-        self.cut_links();
-    }
-
-    fn end_faults(&mut self, until_ms: u64) {
-        while let Some(place) = self.faults.iter().position(|(_, end_ms)| *end_ms <= until_ms) {
-            let (fault, _) = self.faults.remove(place);
-            self.cut_links();
-            match fault {
-                Fault::Stopped(at) => {
-                    self.sim.restart(at);
-                    if self.rng.chance(300) {
-                        // Killed in the middle of its catch-up.
-                        let ms = self.rng.below(600);
-                        self.sim.run_for_ms(ms);
-                        self.sim.restart(at);
-                    }
-                    self.note_start(at);
-                }
-                Fault::Paused(at) => {
-                    self.expires_late |= self.jump.is_some_and(|(_, ahead_us)| ahead_us.abs() < DAY_US);
-                    self.sim.resume(at);
-                    self.states[at] = State::Running;
-                }
-                Fault::Cut(..) => {}
-            }
-        }
-    }
-
     fn run(&mut self) -> Checked {
         let (skewed, skewed_at) = (self.rng.below(self.sim.len() as u64) as usize, self.rng.below(300));
         for tick in 0..130 {
-            if tick == skewed_at.saturating_sub(50) {
-                let ahead_us = [DAY_US, 3_000_000, -DAY_US][self.rng.below(3) as usize];
-                self.sim.set_clock(skewed, Some(ahead_us));
-                self.record(format_args!("the clock of n{skewed} is {ahead_us} µs ahead"));
-                self.jump = Some((skewed, ahead_us));
+            let overlaps = self.scenario != Scenario::SingleFaults;
+            if overlaps && tick == skewed_at.saturating_sub(50) {
+                self.jump = Some((skewed, self.skew_clock(skewed)));
             }
-            let chance = [150, 20, 0][self.faults.len()];
+            let chance = [150, if overlaps { 20 } else { 0 }, 0][self.faults.len()];
             if tick > 8 && self.rng.chance(chance) {
                 self.start_fault();
             }
@@ -375,7 +409,7 @@ impl World {
         self.end_faults(u64::MAX);
         self.sim.links_mut().loss = 0.0;
         (0..40).try_for_each(|_| self.tick())?;
-        self.sim.run_for_ms(TTL_MS / 2);
+        self.run_for_ms(TTL_MS / 2);
         (0..self.sim.len()).try_for_each(|at| self.check_node(at, true))?;
         self.finish()
     }
@@ -390,8 +424,14 @@ impl World {
             sim.run_for_ms(500);
             (0..sim.len()).all(|at| is_clean(sim.member(at)))
         });
+        (0..self.sim.len()).try_for_each(|at| self.check_node(at, true))?;
         let mut kept = self.sim.snapshot(0);
-        kept.retain(|name, _| !name.starts_with("0:flag"));
+        for (id, _) in self.sessions.iter().enumerate().filter(|(_, session)| session.role == Role::Permanent) {
+            kept.remove(&format!("0:s{id}"));
+        }
+        if let Some(flag) = (0..self.flags).find(|flag| kept.remove(&format!("0:flag{flag}")).is_none()) {
+            return Err(format!("flag {flag} has vanished"));
+        }
         let total = self.total;
         let mut expected = BTreeMap::from([("0:total".into(), total.to_string())]);
         if self.is_level_2 {
@@ -402,30 +442,63 @@ impl World {
     }
 }
 
-fn run(seed: u64, level: u8) -> Checked {
-    let mut world = World::new(seed, level);
+fn run(seed: u64, level: u8, scenario: Scenario) -> Result<Coverage, String> {
+    let mut world = World::new(seed, level, scenario);
     let problem = world.run().err();
-    for (limit, is_excused) in EXCUSED.iter().zip([world.expires_late, world.has_overflowed]) {
-        limit.fetch_add(is_excused.into(), Ordering::Relaxed);
-    }
     let session = problem.as_deref().and_then(|it| it.strip_prefix("session ")?.split(' ').next());
     let session = format!(" s{} ", session.unwrap_or(""));
     world.history.retain(|event| !event.contains("->") || event.contains(&session));
     let history = world.history.join("\n");
-    problem.map_or(Ok(()), |problem| Err(format!("seed {seed}: {problem} {}\n{history}", world.sim.summary())))
+    problem
+        .map_or(Ok(world.coverage), |problem| Err(format!("seed {seed}: {problem} {}\n{history}", world.sim.summary())))
 }
 
-#[test]
-fn renewed_sessions_stay_logouts_stay_and_expired_keys_do_not_return() {
-    let run =
-        |seed| std::panic::catch_unwind(|| run(seed, 2)).unwrap_or_else(|_| Err(format!("seed {seed}: panicked")));
-    let failures: Vec<String> = seeds(20).filter_map(|seed| run(seed).err()).collect();
-    println!("runs in which keys may expire late, and in which holes overflowed: {EXCUSED:?}");
+fn run_seeds(count: u64, scenario: Scenario) {
+    let (mut failures, mut runs) = (Vec::new(), Vec::new());
+    for seed in seeds(count) {
+        match std::panic::catch_unwind(|| run(seed, 2, scenario)) {
+            Ok(Ok(coverage)) => runs.push(coverage),
+            Ok(Err(failure)) => failures.push(failure),
+            Err(_) => failures.push(format!("seed {seed}: panicked")),
+        }
+    }
+    let count = |is_reached: fn(&Coverage) -> bool| runs.iter().filter(|run| is_reached(run)).count();
+    println!(
+        "{scenario:?}: {} runs pass; {} filled the large set, {} restored entries, {} overflowed, \
+         {} excused a late expiry, {} an undone deletion",
+        runs.len(),
+        count(|run| run.has_large_set),
+        count(|run| run.has_restored),
+        count(|run| run.has_overflowed),
+        count(|run| run.has_excused_lateness),
+        count(|run| run.has_excused_return),
+    );
     assert!(failures.is_empty(), "{} seeds fail:\n{}", failures.len(), failures.join("\n"));
 }
 
 #[test]
+fn single_faults_lose_no_key_and_undo_no_deletion() {
+    run_seeds(10, Scenario::SingleFaults);
+}
+
+#[test]
+fn overlapping_faults_lose_no_key() {
+    run_seeds(10, Scenario::OverlappingFaults);
+}
+
+#[test]
+fn overflowing_holes_lose_no_key() {
+    run_seeds(6, Scenario::OverflowingHoles);
+}
+
+#[test]
+fn the_fields_of_evicted_hashes_do_not_block_a_catch_up() {
+    assert_eq!(run(213, 2, Scenario::OverlappingFaults).err(), None);
+}
+
+#[test]
 fn sessions_vanish_at_level_1() {
-    let vanishes = |seed| run(seed, 1).is_err_and(|problem| problem.contains("has vanished"));
+    let vanishes =
+        |seed| run(seed, 1, Scenario::OverlappingFaults).is_err_and(|problem| problem.contains("has vanished"));
     assert!((0..20).any(vanishes));
 }
