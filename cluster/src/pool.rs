@@ -16,6 +16,8 @@ use tokio::time::sleep;
 /// How long a task waits for others to return memory.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// A task that has waited this long goes first.
+const CLAIM_DELAY: Duration = Duration::from_millis(200);
 /// A smaller reservation is never revoked.
 const REVOCABLE_BYTES_MIN: usize = 256 << 10;
 
@@ -43,8 +45,8 @@ pub(crate) enum Direction {
     Output,
 }
 
-/// Makes the owner of a reservation drop it.
-type Revoke = Arc<dyn Fn() + Send + Sync>;
+/// Makes the owner of a reservation drop it, and returns false if it declines.
+type Revoke = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// See the [module](self).
 #[derive(Default)]
@@ -53,6 +55,8 @@ pub(crate) struct Pool {
     guaranteed: AtomicUsize,
     /// By [`Direction`].
     used: [AtomicUsize; 2],
+    /// What one waiting task needs for input. New reservations leave that much, so that they cannot starve it.
+    claimed: AtomicUsize,
     /// The free bytes that caches occupy.
     lent: AtomicUsize,
     /// Notified when reservations need some of those.
@@ -129,8 +133,7 @@ impl Pool {
         candidates.sort_unstable_by_key(|(bytes, _)| *bytes);
         let (mut excess, mut revoked) = (self.excess(), 0);
         while let Some((bytes, revoke)) = candidates.pop_if(|_| excess > 0) {
-            revoke();
-            (excess, revoked) = (excess.saturating_sub(bytes), revoked + 1);
+            (excess, revoked) = (excess.saturating_sub(bytes), revoked + usize::from(revoke()));
         }
         revoked
     }
@@ -156,7 +159,11 @@ impl Reservation {
     }
 
     /// For memory that a client can keep indefinitely. `revoke` is called when data needs the memory.
-    pub(crate) fn revocable(pool: &Arc<Pool>, direction: Direction, revoke: impl Fn() + Send + Sync + 'static) -> Self {
+    pub(crate) fn revocable(
+        pool: &Arc<Pool>,
+        direction: Direction,
+        revoke: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
         Self { pool: Arc::clone(pool), direction, bytes: 0, revoke: Some(Arc::new(revoke)) }
     }
 
@@ -193,7 +200,13 @@ impl Reservation {
 
     /// Changes the size, unless it grows by more than is free.
     pub(crate) fn try_set(&mut self, bytes: usize) -> bool {
-        let fits = bytes.saturating_sub(self.bytes) <= self.pool.free_for(self.direction);
+        // The owner of a reservation may have to grow it before it can return it.
+        let is_new_input = self.bytes == 0 && matches!(self.direction, Direction::Input);
+        self.try_set_leaving(bytes, if is_new_input { self.pool.claimed.load(Relaxed) } else { 0 })
+    }
+
+    fn try_set_leaving(&mut self, bytes: usize, left: usize) -> bool {
+        let fits = bytes.saturating_sub(self.bytes) <= self.pool.free_for(self.direction).saturating_sub(left);
         if fits {
             self.set(bytes);
         }
@@ -202,10 +215,14 @@ impl Reservation {
 
     /// Like [`Reservation::try_set`], but waits a few seconds for a size that the pool can provide.
     pub(crate) async fn wait_for(&mut self, bytes: usize) -> bool {
-        let mut waited = Duration::ZERO;
-        while !self.try_set(bytes) {
+        let (mut waited, mut claim) = (Duration::ZERO, None);
+        while !(self.try_set(bytes) || claim.is_some() && self.try_set_leaving(bytes, 0)) {
             if waited >= WAIT_TIMEOUT || bytes > self.pool.capacity() {
                 return false;
+            }
+            if claim.is_none() && matches!(self.direction, Direction::Input) && waited >= CLAIM_DELAY {
+                let claimed = self.pool.claimed.compare_exchange(0, bytes - self.bytes, Relaxed, Relaxed);
+                claim = claimed.ok().map(|_| Claim(Arc::clone(&self.pool)));
             }
             sleep(RETRY_INTERVAL).await;
             waited += RETRY_INTERVAL;
@@ -231,6 +248,15 @@ impl Drop for Reservation {
     }
 }
 
+/// Resets [`Pool::claimed`] on drop.
+struct Claim(Arc<Pool>);
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.0.claimed.store(0, Relaxed);
+    }
+}
+
 struct Reserved<B> {
     buffer: B,
     _reservation: Reservation,
@@ -239,5 +265,26 @@ struct Reserved<B> {
 impl<B: AsRef<[u8]>> AsRef<[u8]> for Reserved<B> {
     fn as_ref(&self) -> &[u8] {
         self.buffer.as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn small_requests_do_not_starve_a_large_one() {
+        let pool = Pool::new(10);
+        for mut small in (0..10).map(|_| Reservation::new(&pool, Direction::Input)) {
+            tokio::spawn(async move {
+                while small.wait_for(1).await {
+                    sleep(RETRY_INTERVAL).await;
+                    small.set(0);
+                }
+            });
+        }
+        sleep(RETRY_INTERVAL).await;
+        assert!(Reservation::new(&pool, Direction::Input).wait_for(9).await);
+        assert_eq!(pool.claimed.load(Relaxed), 0);
     }
 }

@@ -102,7 +102,7 @@ pub(super) async fn hold_response(app: &App, response: Response<Body>) -> Respon
     let ((head, body), rest) = (response.into_parts(), Arc::new(Mutex::new(None)));
     // A body of a known size is one buffer, so this neither fails nor copies.
     let (bytes, revoked) = (to_bytes(body, usize::MAX).await.unwrap_or_default(), Arc::downgrade(&rest));
-    let revoke = move || drop(revoked.upgrade().and_then(|rest| lock(&rest).take()));
+    let revoke = move || revoked.upgrade().and_then(|rest| lock(&rest).take()).is_some();
     let (len, pool) = (bytes.len(), &app.handle.status().pools.clients);
     *lock(&rest) = Some(Reservation::revocable(pool, Direction::Output, revoke).attach(bytes));
     Response::from_parts(head, Body::new(Unread { rest, len }))

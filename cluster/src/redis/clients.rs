@@ -48,10 +48,14 @@ impl Profile {
         Self { addresses, connected: Instant::now(), activity: Mutex::default(), killed: Notify::new() }
     }
 
-    /// A reservation that disconnects the client if it is revoked.
+    /// A reservation that disconnects the client if it is revoked. A request outside a transaction keeps its memory,
+    /// because it ends soon, and its client needs the result.
     pub(super) fn reservation(self: &Arc<Self>, pool: &Arc<Pool>, direction: Direction) -> Reservation {
         let profile = Arc::clone(self);
-        Reservation::revocable(pool, direction, move || profile.killed.notify_one())
+        Reservation::revocable(pool, direction, move || {
+            let is_revoked = matches!(direction, Direction::Output) || profile.activity().queued.is_some();
+            is_revoked.then(|| profile.killed.notify_one()).is_some()
+        })
     }
 
     pub(super) fn activity(&self) -> MutexGuard<'_, Activity> {
