@@ -23,11 +23,19 @@ pub(super) fn workspace(node: &JobContext<'_>) -> usize {
     node.workspace.saturating_sub(node.member.store().map.order_bytes())
 }
 
+/// The memory of a script. It does not grow with the free memory, because the allocator keeps what a script has used.
+#[cfg(feature = "redis-scripts")]
+pub(super) fn script_bytes(status: &crate::status::Status) -> usize {
+    status.memory.map_or(usize::MAX, |memory| (memory.bytes / 16).max(8 << 20))
+}
+
 /// The failed attempts of the current command.
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
     count: u32,
     has_dropped_indexes: bool,
+    /// See [`Context::may_scan`](super::context::Context::may_scan).
+    pub(super) may_scan: bool,
     /// What eviction has to free before the next attempt.
     pub(super) needed_space: usize,
 }
@@ -45,6 +53,7 @@ impl Attempts {
     ) -> Option<Duration> {
         self.count += 1;
         match error.cause {
+            _ if *error == Error::NO_INDEX && !std::mem::replace(&mut self.may_scan, true) => Some(Duration::ZERO),
             _ if self.count > ATTEMPTS_MAX => None,
             // Only the commit fails for the size of the writes. A fatal error means that nothing is left to evict.
             Cause::StoreFull if policy != Policy::NoEviction && !error.is_fatal && self.count <= ATTEMPTS_MAX / 2 => {

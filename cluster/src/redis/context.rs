@@ -176,6 +176,8 @@ pub(super) struct Context<'c, 't> {
     pub(super) time_limit: TimeLimit,
     /// The memory for intermediate results, which are freed before the commit.
     pub(super) scratch_bytes: usize,
+    /// An earlier attempt had no memory for the index of a collection.
+    pub(super) may_scan: bool,
 }
 
 impl Context<'_, '_> {

@@ -64,6 +64,8 @@ impl Error {
          --max-memory",
     )
     .caused_by(Cause::WorkspaceFull);
+    /// The session answers this by running the command again without the index.
+    pub(super) const NO_INDEX: Self = Self::fatal("OOM the index does not fit").caused_by(Cause::WorkspaceFull);
 
     pub(super) const fn fixed(text: &'static str) -> Self {
         Self { text: Cow::Borrowed(text), is_fatal: false, cause: Cause::Command }
@@ -153,10 +155,7 @@ impl From<TypeError> for Error {
             TypeError::WrongType => Self::WRONG_TYPE,
             TypeError::NotAnInteger => Self::NOT_AN_INTEGER,
             TypeError::Overflow => Self::fixed("ERR increment or decrement would overflow"),
-            TypeError::OutOfMemory => {
-                let text = format!("OOM {error}, and nothing was changed; split the collection, or raise --max-memory");
-                Self::new(text).caused_by(Cause::BuffersFull).into_fatal()
-            }
+            TypeError::OutOfMemory => Self::NO_INDEX,
             other => Self::new(format!("ERR {other}")),
         }
     }

@@ -428,7 +428,7 @@ impl Session {
         if let Err(why) = require_level_1(node.member, node.status, node.now) {
             return self.await_level_1(node).ok_or_else(|| Error::new(format!("ERR {why}")));
         }
-        if class >= Class::Script && node.may_write {
+        if (class >= Class::Script || self.attempts.needed_space > 0) && node.may_write {
             let uncommitted = self.uncommitted.last().map(|(_, receipt)| receipt);
             let bytes = bytes.max(self.attempts.needed_space);
             let capacity = node.evictor.make_space(node.member, bytes, uncommitted, node.now);
@@ -472,8 +472,9 @@ impl Session {
         let ((result, has_writes), receipt) = node.member.transact(node.now, |tx| {
             tx.limit_memory(workspace, policy != Policy::NoEviction);
             // Until the commit, the writes take at most the other half.
-            let (time_limit, scratch_bytes) = (TimeLimit::default(), workspace / 2);
-            let mut cx = Context { tx, out: replies, client, shared, restrictions, time_limit, scratch_bytes };
+            let (time_limit, scratch_bytes, may_scan) = (TimeLimit::default(), workspace / 2, self.attempts.may_scan);
+            let mut cx =
+                Context { tx, out: replies, client, shared, restrictions, time_limit, scratch_bytes, may_scan };
             let result = body(&mut cx).and_then(|()| cx.out.check_size());
             let result = if tx.is_out_of_memory() { Err(Error::WORKSPACE_FULL) } else { result };
             needed_space = tx.needed_space();

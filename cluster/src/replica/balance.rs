@@ -60,7 +60,7 @@ impl Shares {
             peers: (peers, message),
             workspace: idle.max(workspace_min),
             // Merging and logging a peer's entry cannot wait for indexes to be dropped.
-            indexes: idle.saturating_sub(WRITE_COPIES * entry).max(memory.bytes / 16),
+            indexes: idle.saturating_sub(WRITE_COPIES * entry).max(workspace_min / 4 * 3),
             changelog: (rest / 4).clamp(memory.buffer_bytes() / 4, memory.buffer_bytes()),
         }
     }

@@ -12,6 +12,7 @@ pub(super) mod listing;
 pub(super) mod monitoring;
 pub(super) mod random;
 pub(super) mod ranges;
+mod ranking;
 mod scores;
 pub(super) mod sorted;
 pub(super) mod strings;

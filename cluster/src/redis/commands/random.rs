@@ -6,6 +6,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use rumormill_core::typed::{Key, Kind};
 
 use super::ranges::{Copied, Members};
+use super::ranking::Ranking;
 use super::sorted::pop_count;
 use crate::redis::context::{Context, integer};
 use crate::redis::error::{Error, Result};
@@ -18,7 +19,7 @@ fn below(end: usize) -> usize {
 
 /// Chooses up to `count` different members, or with `repeats` exactly that many. O(`count` · log members).
 fn choose(cx: &mut Context<'_, '_>, key: &Key<'_>, kind: Kind, count: usize, repeats: bool) -> Result<Members> {
-    let ranking = cx.tx.ranking(key, kind)?;
+    let ranking = Ranking::of(cx.tx, key, kind, cx.may_scan)?;
     let (len, mut members, mut copied) = (ranking.len(), Members::new(), Copied::new(cx.scratch_bytes));
     // The first steps of a Fisher-Yates shuffle, which stores only the ranks that it has moved.
     let mut moved = HashMap::new();
@@ -34,7 +35,7 @@ fn choose(cx: &mut Context<'_, '_>, key: &Key<'_>, kind: Kind, count: usize, rep
         };
         ranking.for_each(rank..rank + 1, |name, score| members.push((name.into(), score)));
         copied.add(members.last().map_or(&[], |(name, _)| name))?;
-        cx.time_limit.spend(1)?;
+        cx.time_limit.spend(ranking.cost())?;
     }
     Ok(members)
 }

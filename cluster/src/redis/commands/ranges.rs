@@ -2,8 +2,9 @@
 
 use std::ops::Range;
 
-use rumormill_core::typed::{Key, Kind, Ranking};
+use rumormill_core::typed::{Key, Kind};
 
+use super::ranking::Ranking;
 use super::scores::parse_bound;
 use crate::redis::context::{Context, Keyword, integer};
 use crate::redis::error::{Error, Result};
@@ -205,7 +206,7 @@ pub(in crate::redis) fn zrange(cx: &mut Context<'_, '_>, args: Args<'_>, form: O
     /// A reversed reply is built from pages of this many members.
     const PAGE_MEMBERS: usize = 256;
     let (key, query) = (cx.key(args.get(1)), Query::parse(args.tail(1), form, false)?);
-    let ranking = cx.tx.ranking(&key, Kind::SortedSet)?;
+    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
     let ranks = query.ranks(&ranking);
     cx.out.members(ranks.len(), query.with_scores);
     let mut reply = |name: &[u8], score| cx.out.member(name, query.with_scores.then_some(score));
@@ -222,7 +223,7 @@ pub(in crate::redis) fn zrange(cx: &mut Context<'_, '_>, args: Args<'_>, form: O
 
 pub(in crate::redis) fn zrangestore(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let (key, query) = (cx.key(args.get(2)), Query::parse(args.tail(2), None, true)?);
-    let ranking = cx.tx.ranking(&key, Kind::SortedSet)?;
+    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
     let members = copy_ranks(&ranking, query.ranks(&ranking), cx.scratch_bytes)?;
     store(cx, args.get(1), Kind::SortedSet, &members)
 }
@@ -230,14 +231,14 @@ pub(in crate::redis) fn zrangestore(cx: &mut Context<'_, '_>, args: Args<'_>) ->
 /// `ZCOUNT` and `ZLEXCOUNT`.
 pub(in crate::redis) fn count(cx: &mut Context<'_, '_>, args: Args<'_>, by: By) -> Result {
     let (key, span) = (cx.key(args.get(1)), Span::parse(by, args.get(2), args.get(3))?);
-    cx.out.count(span.ranks(&cx.tx.ranking(&key, Kind::SortedSet)?).len());
+    cx.out.count(span.ranks(&Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?).len());
     Ok(())
 }
 
 /// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`. They remove only the members that this node sees.
 pub(in crate::redis) fn remove(cx: &mut Context<'_, '_>, args: Args<'_>, by: By) -> Result {
     let (key, span) = (cx.key(args.get(1)), Span::parse(by, args.get(2), args.get(3))?);
-    let ranking = cx.tx.ranking(&key, Kind::SortedSet)?;
+    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
     let members = copy_ranks(&ranking, span.ranks(&ranking), cx.scratch_bytes)?;
     let removed = remove_members(cx, &key, &members)?;
     cx.out.count(removed);

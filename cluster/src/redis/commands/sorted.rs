@@ -3,6 +3,7 @@
 use rumormill_core::typed::{Kind, TypeError};
 
 use super::ranges::{Members, copy_ranks, remove_members};
+use super::ranking::Ranking;
 use super::scores::parse_score;
 use crate::redis::context::{Context, Keyword, find, integer};
 use crate::redis::error::{Error, Result};
@@ -108,7 +109,7 @@ pub(in crate::redis) fn zrank(cx: &mut Context<'_, '_>, args: Args<'_>, is_rever
         cx.out.null();
         return Ok(());
     };
-    let ranking = cx.tx.ranking(&key, Kind::SortedSet)?;
+    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
     let rank = ranking.rank(score, name);
     cx.out.count(if is_reverse { ranking.len().saturating_sub(rank + 1) } else { rank });
     Ok(())
@@ -132,7 +133,7 @@ pub(super) fn pop_count(args: Args<'_>) -> Result<Option<usize>> {
 /// Removes the first or last members, and returns them from the outside in.
 fn pop(cx: &mut Context<'_, '_>, name: &[u8], count: usize, is_max: bool) -> Result<Members> {
     let key = cx.key(name);
-    let ranking = cx.tx.ranking(&key, Kind::SortedSet)?;
+    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
     let (len, count) = (ranking.len(), count.min(ranking.len()));
     let mut members = copy_ranks(&ranking, if is_max { len - count..len } else { 0..count }, cx.scratch_bytes)?;
     remove_members(cx, &key, &members)?;

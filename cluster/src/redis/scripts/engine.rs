@@ -8,6 +8,7 @@ use super::cache::{Cache, split_shebang};
 use super::host::{self, SCRIPT_NAME, sha1_hex};
 use super::limits::{CHECK_INTERVAL, Limits, MEMORY_BYTES_MAX, OUT_OF_MEMORY, SCRIPT_BYTES_MAX, SCRIPT_TOO_LARGE};
 use super::values::{Converter, excerpt, from_reply, text_field, to_command};
+use crate::redis::budget::script_bytes;
 use crate::redis::context::{Context, TimeLimit};
 use crate::redis::error::{Cause, Error, Result};
 use crate::redis::observer::record_refusal;
@@ -82,7 +83,8 @@ impl Engine {
             return Err(Error::fixed("ERR Can not execute a script with write flag using *_ro command."));
         }
         let (function, is_read_only) = (script.function.clone(), script.is_read_only.unwrap_or(is_read_only));
-        let memory = self.lua.used_memory().saturating_add(cx.scratch_bytes).min(MEMORY_BYTES_MAX);
+        let free_bytes = cx.scratch_bytes.min(script_bytes(cx.shared.handle.status()));
+        let memory = self.lua.used_memory().saturating_add(free_bytes).min(MEMORY_BYTES_MAX);
         self.limit_memory(memory);
         let (database, mut cause) = (cx.client.database, Cause::Command);
         let outcome = self.call(cx, &function, (args, keys), is_read_only, &mut cause);
@@ -122,10 +124,11 @@ impl Engine {
         let key_names = self.lua.create_sequence_from(args.skip(3).take(keys).map(LuaString::wrap))?;
         let arguments = self.lua.create_sequence_from(args.skip(3 + keys).map(LuaString::wrap))?;
         let (mut replies, mut words) = (Replies::new(cx.out.limit), Commands::default());
-        let scratch_bytes = cx.scratch_bytes;
+        let (scratch_bytes, may_scan) = (cx.scratch_bytes, cx.may_scan);
         let Context { tx, client, shared, restrictions, .. } = cx;
         let time_limit = TimeLimit::until(self.limits.start());
-        let mut inner = Context { tx, out: &mut replies, client, shared, restrictions, time_limit, scratch_bytes };
+        let mut inner =
+            Context { tx, out: &mut replies, client, shared, restrictions, time_limit, scratch_bytes, may_scan };
         self.lua.scope(|scope| {
             let command =
                 scope.create_function_mut(|lua, (arguments, count, protocol): (Table, usize, Option<u8>)| {

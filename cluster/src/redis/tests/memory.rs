@@ -77,14 +77,32 @@ async fn indexes_use_idle_memory_and_give_way_to_buffers_and_data() {
 async fn a_command_that_cannot_fit_is_refused_and_changes_nothing() {
     let (_server, mut client) = start(32, Policy::NoEviction).await;
     write_board(&mut client, "a", 780).await;
-    let cases = "ZCOUNT a 1 1 => -OOM the index of the collection does not fit...
-        ZUNION 1 a => -OOM the command needs more memory...
+    let cases = "ZUNION 1 a => -OOM the command needs more memory...
         COPY a b => -OOM the command needs more memory...
         ZCARD a => :780
         EXISTS b => :0";
     client.expect(cases).await;
     #[cfg(feature = "redis-scripts")]
     client.expect("EVAL \"return #('x'):rep(1e7)\" 0 => -OOM the command needs more memory...").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sorted_set_whose_index_does_not_fit_can_be_read_and_trimmed() {
+    let (server, mut client) = start(32, Policy::NoEviction).await;
+    write_board(&mut client, "a", 780).await;
+    let members: String = (0..300).map(|at| format!(" {} {at:03}", 2 + at / 2)).collect();
+    let reversed: String = (0..300).rev().map(|at| format!(" {at:03}")).collect();
+    let cases = format!(
+        "ZADD a{members} -0 first => :301
+        ZREVRANGE a 0 299 => *300{reversed}
+        ZRANK a 001 => :782
+        ZCOUNT a 0 1 => :781
+        ZPOPMIN a => *2 first ...
+        ZREMRANGEBYRANK a 781 -2 => :298
+        ZRANGEBYSCORE a (1 +inf => *2 000 299"
+    );
+    client.expect(&cases).await;
+    assert_eq!(index_bytes(&server).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,8 +118,8 @@ async fn a_full_cache_evicts_for_what_a_command_writes() {
     write_pages(&mut client, 150).await;
     sleep(Duration::from_secs(1)).await;
     write_board(&mut client, "a", 250).await;
-    client.expect("MULTI => +OK\nCOPY a b => +QUEUED\nSELECT 1 => +QUEUED\nEXEC => *2 :1 +OK").await;
-    client.expect("SELECT 0 => +OK\nZCARD a => :250\nZCARD b => :250").await;
+    client.expect("MULTI => +OK\nRENAME a b => +QUEUED\nSELECT 1 => +QUEUED\nEXEC => *2 +OK +OK").await;
+    client.expect("SELECT 0 => +OK\nZCARD a => :0\nZCARD b => :250").await;
     assert!(server.node.handle().counts().evicted_keys() < 60);
 }
 

@@ -1,0 +1,117 @@
+//! The members of a collection by rank: from its index, or by scanning it if the index does not fit into memory.
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use rumormill_core::storage::Heap;
+use rumormill_core::typed::{self, Found, Key, Kind, Transaction, TypeError};
+
+use crate::redis::error::Result;
+
+/// A scan sorts one of this many windows of ranks at a time, which takes about two bytes per member of the collection.
+const WINDOWS: usize = 16;
+const SAMPLES_PER_WINDOW: usize = 64;
+
+type Member<'a> = (f64, Cow<'a, [u8]>);
+
+fn compare(one: &Member<'_>, other: &Member<'_>) -> Ordering {
+    one.0.total_cmp(&other.0).then_with(|| one.1.cmp(&other.1))
+}
+
+/// Has the methods of [`typed::Ranking`].
+pub(super) enum Ranking<'a> {
+    Indexed(typed::Ranking<'a>),
+    Scanned(Box<Scanned<'a>>),
+}
+
+/// Each operation is O(members), except within the window that was used last.
+pub(super) struct Scanned<'a> {
+    found: Found<'a, 'a, Heap>,
+    /// The first member of each window after the first.
+    bounds: Vec<Member<'a>>,
+    lengths: [usize; WINDOWS],
+    sorted: RefCell<(Option<usize>, Vec<Member<'a>>)>,
+}
+
+impl<'a> Scanned<'a> {
+    fn new(found: Found<'a, 'a, Heap>) -> Self {
+        let mut this = Self { found, bounds: Vec::new(), lengths: [0; WINDOWS], sorted: RefCell::default() };
+        // Members are stored in the order of a hash, so the first ones are a random sample.
+        let mut sample: Vec<_> = this.members().take(WINDOWS * SAMPLES_PER_WINDOW).collect();
+        sample.sort_unstable_by(compare);
+        this.bounds = sample.into_iter().step_by(SAMPLES_PER_WINDOW).skip(1).collect();
+        let mut lengths = [0; WINDOWS];
+        this.members().for_each(|member| lengths[this.window_of(&member)] += 1);
+        Self { lengths, ..this }
+    }
+
+    fn members(&self) -> impl Iterator<Item = Member<'a>> {
+        self.found.iter_scores().map(|(name, score)| (score + 0.0, name.to_bytes()))
+    }
+
+    fn window_of(&self, member: &Member<'_>) -> usize {
+        self.bounds.partition_point(|bound| compare(bound, member).is_le())
+    }
+
+    fn for_each(&self, ranks: Range<usize>, mut visit: impl FnMut(&[u8], f64)) {
+        let ((loaded, members), mut first) = (&mut *self.sorted.borrow_mut(), 0);
+        for (window, len) in self.lengths.into_iter().enumerate() {
+            let wanted = ranks.start.saturating_sub(first)..ranks.end.saturating_sub(first).min(len);
+            if !wanted.is_empty() && loaded.replace(window) != Some(window) {
+                members.clear();
+                members.extend(self.members().filter(|member| self.window_of(member) == window));
+                members.sort_unstable_by(compare);
+            }
+            members.get(wanted).into_iter().flatten().for_each(|(score, name)| visit(name, *score));
+            first += len;
+        }
+    }
+}
+
+impl<'a> Ranking<'a> {
+    /// Without `may_scan`, a missing index is an error, after which the session tries again with it.
+    pub(super) fn of(tx: &'a mut Transaction<'_, Heap>, key: &'a Key<'_>, kind: Kind, may_scan: bool) -> Result<Self> {
+        if may_scan && tx.ranking(key, kind).err() == Some(TypeError::OutOfMemory) {
+            let found = tx.get(key).ok_or(TypeError::OutOfMemory)?;
+            return Ok(Self::Scanned(Box::new(Scanned::new(found))));
+        }
+        Ok(Self::Indexed(tx.ranking(key, kind)?))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::Indexed(index) => index.len(),
+            Self::Scanned(scanned) => scanned.lengths.iter().sum(),
+        }
+    }
+
+    /// The work of finding one rank, in units of about one key lookup.
+    pub(super) fn cost(&self) -> usize {
+        if matches!(self, Self::Indexed(_)) { 1 } else { self.len() }
+    }
+
+    pub(super) fn rank(&self, score: f64, name: &[u8]) -> usize {
+        match self {
+            Self::Indexed(index) => index.rank(score, name),
+            Self::Scanned(scanned) => {
+                scanned.members().filter(|member| compare(member, &(score + 0.0, name.into())).is_lt()).count()
+            }
+        }
+    }
+
+    pub(super) fn count_up_to(&self, score: f64) -> usize {
+        match self {
+            Self::Indexed(index) => index.count_up_to(score),
+            Self::Scanned(scanned) => scanned.members().filter(|member| member.0 <= score).count(),
+        }
+    }
+
+    pub(super) fn for_each(&self, ranks: Range<usize>, visit: impl FnMut(&[u8], f64)) {
+        match self {
+            Self::Indexed(index) => index.for_each(ranks, visit),
+            Self::Scanned(scanned) => scanned.for_each(ranks, visit),
+        }
+    }
+}
