@@ -136,8 +136,7 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
     let mut first = page.from.checked_sub(SLOT_BASE).map_or(0, |slot| u32::try_from(slot).unwrap_or(u32::MAX));
     let (mut skipped, mut entries, mut len) = (if page.from < SLOT_BASE { page.from } else { 0 }, String::new(), 0);
     let mut output = Output::new(&app);
-    // A page can end only before an entry, so all of it is reserved now.
-    output.extend(&app, 0, if page.limit > 0 { app.page_bytes() + STEP_BYTES } else { 0 }).await?;
+    output.extend(&app, 0, STEP_BYTES).await?;
     loop {
         // One entry more than the page needs shows whether there is another page.
         let wanted = if page.limit > 0 { skipped + page.limit + 1 - len } else { 0 };
@@ -159,6 +158,9 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
             }
         }
         let Some(next) = next.filter(|_| page.limit > 0) else { return Ok(response::page(entries, count, None)) };
+        if !output.extend(&app, entries.len(), STEP_BYTES).await? {
+            return Ok(response::page(entries, count, Some((SLOT_BASE + next as usize).into())));
+        }
         first = next;
     }
 }
