@@ -23,7 +23,7 @@ use crate::header::Want;
 use crate::id::NodeIndex;
 use crate::output::{Timer, Wakeup};
 use crate::replicated::Lane;
-use crate::storage::{Buf, Limits, Storage};
+use crate::storage::{Buf, Limits, Storage, move_item, shift_out};
 use crate::time::Instant;
 
 /// The timers of this strategy, in discriminant order.
@@ -311,7 +311,7 @@ impl<S: Storage> Rumor<S> {
     }
 
     fn drop_oldest(&mut self, count: usize) {
-        self.rumors.copy_within(count.., 0);
+        shift_out::<S, _>(&mut self.rumors, count);
         self.rumors.truncate(self.rumors.len() - count);
     }
 
@@ -346,11 +346,10 @@ impl<S: Storage> Rumor<S> {
     fn drop_transferred_rumors(&mut self, from: NodeIndex) {
         let mut kept = self.sealed;
         for at in self.sealed..self.rumors.len() {
-            let Some(range) = self.rumors.get(at).copied().filter(|range| range.source != Some(from)) else { continue };
-            if let Some(place) = self.rumors.get_mut(kept) {
-                *place = range;
+            if self.rumors.get(at).is_some_and(|range| range.source != Some(from)) {
+                move_item(&mut self.rumors, at, kept);
+                kept += 1;
             }
-            kept += 1;
         }
         self.rumors.truncate(kept);
     }

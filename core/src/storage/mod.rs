@@ -16,6 +16,7 @@ mod heap_buf;
 #[cfg(feature = "alloc")]
 mod linear_index;
 mod part;
+mod shift;
 mod table;
 mod text;
 mod with;
@@ -32,6 +33,7 @@ pub use heap_buf::{GrowingBuf, HeapBuf};
 #[cfg(feature = "alloc")]
 pub use linear_index::LinearIndex;
 pub use part::{Part, Parts, Present, Whether};
+pub(crate) use shift::{move_item, shift_in, shift_out};
 pub use table::PeerTable;
 pub(crate) use text::append;
 pub use text::{Owners, Scratch, TEXTS, Text, Texts, longest_text};
