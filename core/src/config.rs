@@ -70,8 +70,12 @@ pub struct Config {
     /// strategy.
     pub gossip_interval_ms: Option<u32>,
     /// Identifies this start of the process; at most 2^53 − 1, and 0 by default. It must be larger than that of every
-    /// earlier start; the wall clock in microseconds is a good choice. If the value is too small, the node finds out
-    /// from its peers and picks a larger one. [`Member::session`](crate::Member::session) returns the value in use.
+    /// earlier start, like a boot counter or the wall clock in microseconds. A node with [`Config::durable`] counts its
+    /// own starts.
+    ///
+    /// **With a reused number, accepted changes can be lost silently**, because peers take them for changes that they
+    /// already have. A node that notices a stale number picks a larger one, which
+    /// [`Member::session`](crate::Member::session) returns, but that does not restore them.
     #[doc(alias = "generation")]
     pub incarnation: u64,
     /// The seed of all randomness; 0 by default. It is mixed with the node's id, so nodes may share a seed. A peer that

@@ -65,15 +65,20 @@
 //!    that it names.
 //! 3. Call [`Member::poll_timeout`] to get the next deadline.
 //! 4. If [`Config::events`] is set, [`Member::poll_event`] reports what changed and who changed it.
-//! 5. With a disk ([`Config::durable`]), write the batches that [`Member::poll_persist`] returns.
-//!    [`Member::is_durable`] reports whether a change is on disk.
+//! 5. With a disk ([`Config::durable`]), store each batch from [`Member::poll_persist`] with a checksum, sync it, and
+//!    call [`Member::handle_persisted`]. [`Member::is_durable`] reports whether a change is on disk. On startup, pass
+//!    all complete batches to [`Node::recover`]. Each batch names the oldest one still needed; reserve enough space for
+//!    [`Member::compact_log`] even after repeated power cuts. `rumormill-store` and `rumormill-device` do all this.
+//! 6. To shut down, run the loop until [`Member::is_handed_over`] or your own timeout. That takes 5 s if only one peer
+//!    answers, and never completes if none does. Storage with fixed members has no handover: wait until
+//!    [`Member::changes_only_here`] is 0. Then call [`Member::finish`] and drain [`Member::poll_transmit`].
 //!
 //! The example `service.rs` in the repository is a complete program: three nodes that gossip over UDP.
 //!
 //! Messages may be lost, duplicated and reordered: the node does not need a reliable transport. A message is one line
 //! of JSON of at most [`Config::max_message_bytes`]. [`Member::poll_compact`] encodes the same message in a sixth of
 //! the bytes, for radio links. Each process start needs a larger [`Config::incarnation`] than all earlier starts;
-//! otherwise the node must first learn from its peers that its incarnation is stale.
+//! otherwise its changes can be lost.
 //!
 //! [`Node`] waits for an `init` message and then becomes a member, as the Maelstrom protocol requires.
 //!
@@ -85,7 +90,7 @@
 //! | term | meaning |
 //! |---|---|
 //! | incarnation | one start of a process, [`Config::incarnation`] |
-//! | epoch | the lifetime of a node's state. Without a disk, each incarnation starts a new epoch |
+//! | epoch | the lifetime of a node's state. Without a disk, an incarnation starts a new epoch; on fixed storage it may continue an earlier one |
 //! | row | a node in one epoch |
 //! | timestamp | microseconds since 1970, from the hybrid logical clock of a node |
 //!

@@ -15,11 +15,11 @@ macro_rules! sizes {
 }
 
 sizes! {
-    Node<Tiny>: 22_648,
-    Node<Small>: 296_872,
-    Replica<Tiny>: 12_192,
+    Node<Tiny>: 22_680,
+    Node<Small>: 296_904,
+    Replica<Tiny>: 12_200,
     Store<Tiny>: 10_152,
-    Gossip<Tiny>: 6_648,
+    Gossip<Tiny>: 6_664,
     Service<Tiny>: 912,
     Reply: 256,
     Config: 48,

@@ -7,7 +7,7 @@
 
 use super::dormant::Dormant;
 use crate::id::{NodeIndex, hash_bytes, mix2};
-use crate::storage::{Buf, Storage};
+use crate::storage::{Buf, Storage, shift_in};
 
 /// How many dots beyond `frontier + 1` a row can mark individually. A dot further ahead is not marked; the peer resends
 /// its entry once the gap has closed.
@@ -70,7 +70,7 @@ impl Row {
     }
 
     /// The row's contribution to the vector hash, given this frontier.
-    fn term(&self, frontier: u64) -> u64 {
+    pub(crate) fn term(&self, frontier: u64) -> u64 {
         if frontier == 0 { 0 } else { mix2(self.hash, frontier) }
     }
 
@@ -122,6 +122,8 @@ pub struct Rows<S: Storage> {
     sorted: S::PerRow<u32>,
     /// Whether the last row is provisional, and therefore not yet in `sorted`. See [`Rows::open`].
     provisional: bool,
+    /// Whether the first row is unknown to the peers. It must not displace one of theirs from the pool.
+    pub(crate) has_private_row: bool,
     members: usize,
     /// The total unused quota of all nodes, in rows.
     reserved: usize,
@@ -147,6 +149,7 @@ impl<S: Storage> Rows<S> {
             rows: S::PerRow::with_limit(rows),
             sorted: S::PerRow::with_limit(rows),
             provisional: false,
+            has_private_row: false,
             members: 0,
             reserved: 0,
             version: 1,
@@ -550,7 +553,8 @@ impl<S: Storage> Rows<S> {
             return room > 0;
         }
         let reserved = if self.members > self.limit() { self.reserved.min(self.limit() / 2) } else { self.reserved };
-        room > reserved
+        let has_spare = self.has_private_row && self.places_of(self.get(RowId(0)).node).len() >= quota;
+        room > reserved.saturating_sub(has_spare.into())
     }
 
     fn keep_provisional(&mut self) {
@@ -572,7 +576,7 @@ impl<S: Storage> Rows<S> {
         // Cannot fail: `sorted` has capacity for every row.
         let _ = self.sorted.push(id.0);
         if let Some(moved) = self.sorted.get_mut(at..) {
-            moved.rotate_right(1);
+            shift_in::<S, _>(moved, id.0);
         }
         let neighbour = |at: Option<usize>| {
             let other = RowId(*self.sorted.get(at?)?);

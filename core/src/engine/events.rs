@@ -109,6 +109,17 @@ impl<S: Storage> Events<S> {
         self.push(Queued::Applied(dot));
     }
 
+    /// Follows the changes of `from`, which have moved behind `last`.
+    pub(super) fn move_row(&mut self, from: RowId, last: Dot) {
+        for event in self.slots.iter_mut() {
+            if let Queued::Applied(dot) = event
+                && dot.row == from
+            {
+                *dot = Dot { seq: last.seq + dot.seq, ..last };
+            }
+        }
+    }
+
     /// Queues the deletion of a value that is about to be freed without a tombstone.
     pub(super) fn push_removed(&mut self, dot: Dot, key: Value<'_>) {
         match self.removed(dot, key) {

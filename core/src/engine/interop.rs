@@ -7,6 +7,7 @@ use super::Engine;
 use super::receive::Stranger;
 use super::send::Draft;
 use crate::causality::{Arg, Entry, Row};
+use crate::gossip::Reached;
 use crate::id::{Id, NodeIndex};
 use crate::output::Sink;
 use crate::replicated::{Lane, Outcome, Product, Replica, Replicated as _, Sign};
@@ -28,6 +29,8 @@ impl<S: Product> Engine<S> {
 
     fn read_foreign(&mut self, now: Now, from: NodeIndex, message: Foreign<'_>) {
         self.gossip.hear(from, now.at);
+        // Another implementation cannot report its rows.
+        self.end_restart(Reached::Nobody, now.at);
         let (p, n) = match message {
             Foreign::Value(value) => {
                 let mut scratch = self.scratch.lend();

@@ -112,6 +112,9 @@ impl<S: Product> Engine<S> {
 
     /// See [`Member::is_handed_over`](crate::Member::is_handed_over).
     pub(crate) fn is_handed_over(&mut self, now: Now, since: Instant) -> bool {
+        if self.gossip.is_restarting() && self.replica.own_seq() > 0 {
+            return false;
+        }
         if !S::MEMBERS_CHANGE || self.replica.staged() > 0 {
             return !S::MEMBERS_CHANGE;
         }

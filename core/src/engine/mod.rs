@@ -39,7 +39,7 @@ use rand_xorshift::XorShiftRng;
 
 use crate::causality::{Entry, HybridClock, Tag};
 use crate::config::{Config, Options};
-use crate::gossip::{DotRange, Gossip};
+use crate::gossip::{DotRange, Gossip, Reached};
 use crate::id::{NodeIndex, Value, hash_bytes, json_len, mix2};
 use crate::journal::Journal;
 use crate::output::{Timer, Wakeup};
@@ -102,6 +102,8 @@ pub struct Engine<S: Product> {
     /// Present if the options allow feature level 1.
     level1: Option<S::Chosen<Level1<S>>>,
     level0: Level0<S>,
+    /// [`Engine::rewrite_named`], once it is needed. A program without named counters and sets does not link it.
+    named_rewriter: Option<fn(&mut Self, u32, Instant) -> bool>,
     /// What transactions read besides the state. The first transaction allocates it.
     #[cfg(feature = "alloc")]
     overlay: Option<S::Chosen<Option<alloc::boxed::Box<crate::typed::Overlay>>>>,
@@ -131,6 +133,7 @@ impl<S: Product> Engine<S> {
             raw_events: false,
             level1: None,
             level0: Level0::UNFILLED,
+            named_rewriter: None,
             #[cfg(feature = "alloc")]
             overlay: S::Chosen::new(None),
             config: Config::default(),
@@ -212,6 +215,7 @@ impl<S: Product> Engine<S> {
         }
         self.configure(Instant::ZERO);
         self.note_expiring(now.at);
+        self.begin_restart();
         self.settled = nodes == 1;
     }
 
@@ -365,7 +369,11 @@ impl<S: Product> Engine<S> {
     /// The only place where gossip and events learn that a local change has been merged.
     #[cfg_attr(feature = "fast", inline(always))]
     fn announce(&mut self, accepted: Accepted, source: Option<NodeIndex>, now: Instant) {
-        self.gossip.news(accepted.lane, DotRange::dot(accepted.dot, source), now);
+        if self.gossip.is_restarting() {
+            self.withhold(accepted.dot, now);
+        } else {
+            self.gossip.news(accepted.lane, DotRange::dot(accepted.dot, source), now);
+        }
         if self.config.events {
             self.events.push(Queued::Applied(accepted.dot));
         }
@@ -389,6 +397,9 @@ impl<S: Product> Engine<S> {
     #[inline(never)]
     fn run_timers(&mut self, now: Now) -> Option<u64> {
         let undone_after = self.take_session(now);
+        if let Some(reached) = self.gossip.poll_restart(now.at) {
+            self.end_restart(reached, now.at);
+        }
         self.gossip.timeout(self.replica.sum().short(), &self.replica.causality.rows, now.at);
         self.advance_departure(now.at);
         self.publish_initial_members(now.at);
@@ -405,6 +416,7 @@ impl<S: Product> Engine<S> {
             return None;
         }
         let epoch = self.gossip.take_session(now.at)?;
+        self.end_restart(Reached::Nobody, now.at);
         let undone_after = self.undo_staged();
         self.stats.sessions_taken += 1;
         self.stop_adopting_parts();
@@ -432,6 +444,7 @@ impl<S: Product> Engine<S> {
 
     /// Shuts down: queues all pending pushes and stops the timers.
     pub(crate) fn finish(&mut self, now: Now) {
+        self.end_restart(self.gossip.reached(), now.at);
         let sum = self.replica.sum().short();
         self.finish_level_1();
         self.gossip.finish(sum, &self.replica.causality.rows, now.at);

@@ -48,11 +48,22 @@ impl<S: Product> Engine<S> {
         {
             return Ok(added);
         }
+        self.add_to_part(name, delta, delta != 0 || self.counter(name).is_none(), now)
+    }
+
+    /// [`Engine::add_to_counter`] for a counter without a window. Changes nothing unless `writes` is set.
+    pub(super) fn add_to_part(
+        &mut self,
+        name: &str,
+        delta: i64,
+        writes: bool,
+        now: Instant,
+    ) -> Result<(Option<Accepted>, i128), WriteError> {
         let key = self.part_key(name, now)?;
         let key = Value::Text(&key);
         let total = self.replica.counted(key).checked_add(delta).ok_or(WriteError::Overflow)?;
         let mut accepted = None;
-        if delta != 0 || self.counter(name).is_none() {
+        if writes {
             accepted = self.change(&Change::Write { key, value: Value::Int(total) }, now)?;
             self.replica.note_counted(key, Some(total));
         }
@@ -194,7 +205,8 @@ impl<S: Product> Engine<S> {
     }
 
     /// The key that this node writes in its present epoch.
-    fn own_key(&self, named: &Named<'_>, generation: u64) -> Result<KeyText, WriteError> {
+    fn own_key(&mut self, named: &Named<'_>, generation: u64) -> Result<KeyText, WriteError> {
+        self.named_rewriter = Some(Self::rewrite_named);
         let (node, epoch) =
             self.replica.causality.name(self.replica.own_row().ok_or(WriteError::Row(RowRefused::Stranger))?);
         named.key(node, epoch, generation).ok_or(WriteError::TooLong)

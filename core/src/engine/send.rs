@@ -5,7 +5,7 @@ use core::marker::PhantomData;
 use super::Engine;
 use super::level1::{Transactions, announcements};
 use crate::causality::{Causality, Dot, Entry, Range, RowId};
-use crate::gossip::{Ended, Named, Outgoing, Page};
+use crate::gossip::{Ended, Named, Outgoing, Page, RESTARTING};
 use crate::header::{Control, Digits, GcRound, Header, Holders, LevelHeader, Refuses};
 use crate::id::NodeIndex;
 use crate::output::{Sink, SinkFull};
@@ -85,7 +85,7 @@ impl<S: Product> Engine<S> {
             ranked,
             form,
         };
-        if F::IS_LINE {
+        if F::IS_LINE && !self.gossip.is_restarting() {
             draft.for_other_implementations(&mut writer);
         }
         let (named, ended) = draft.write(writer, number);
@@ -128,7 +128,8 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         let named = outgoing.sessions(|node, session| list.session(causality.members.id(node), session));
         list.end();
         let mut list = writer.digest();
-        let listed = outgoing.digest(|row, number| list.row(self.name(row), number));
+        let listed =
+            outgoing.digest(|row, number| Some(row) == outgoing.tentative_row() || list.row(self.name(row), number));
         if S::ADJUSTABLE {
             announcements(self.announced).all(|name| list.row(name, 0));
         }
@@ -202,7 +203,7 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
             level: self.level.filter(|_| S::ADJUSTABLE),
             control: self.outgoing.control().map(acknowledged),
             echoed_session: receiver.unwrap_or(0),
-            sum: Some(self.replica.sum()),
+            sum: Some(if self.outgoing.tentative_row().is_some() { RESTARTING } else { self.replica.sum() }),
             // After a crash this node would lose unsaved membership entries, so it advertises a different view and does
             // not count as agreeing yet.
             view: Some(agreement.view() ^ u64::from(self.is_unsaved)),

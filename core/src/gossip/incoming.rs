@@ -5,6 +5,7 @@
 //! rows and members by index only.
 
 use super::outgoing::MAX_UNREQUESTED_CHANGES;
+use super::restart::{RESTARTING, Report};
 use super::{DotRange, Gossip, Observed, Rule, Session, Want};
 use crate::causality::{RowId, Rows, Sum};
 use crate::header::{Header, Holders, Refuses};
@@ -306,7 +307,10 @@ impl<S: Product> Gossip<S> {
             rows.wake(row);
         }
         if replica.own_row() == Some(row) {
-            self.shared.peers.learn_own(incoming.from, known);
+            // Callers track moved changes by the lower sequence numbers that those had in the tentative row.
+            if S::ADJUSTABLE || known >= replica.continued_seq {
+                self.shared.peers.learn_own(incoming.from, known);
+            }
             incoming.lists_own = true;
         }
         self.shared.peers.learn(incoming.from, row, known);
@@ -342,18 +346,15 @@ impl<S: Product> Gossip<S> {
             self.shared.peers.end_pause_if_acknowledged(from);
         }
         self.shared.note_refusals(incoming.refused, agreed.equal, now);
-        if !self.shared.peers.has_caught_up(from)
-            && let Some(Sum { vector, .. }) = theirs
-            && self.covers_peer(from, vector, rows)
-        {
-            self.shared.peers.catch_up(from);
+        if self.is_restarting() || !self.shared.peers.has_caught_up(from) {
+            self.check_caught_up(&incoming, theirs, agreed.same_view, replica);
         }
         let same_vector = theirs.is_some_and(|theirs| theirs.vector == mine.vector) && !agreed.equal;
         let repair_begins = self.shared.peers.note_divergence(from, same_vector && incoming.may_repair, mine.short());
         reached(Rare::EqualVectorsDiffer, repair_begins);
         // The sender assumes that this node's epoch equals its incarnation, which is wrong if an earlier epoch was
-        // loaded from disk.
-        let no_row = no_row && !incoming.lists_own;
+        // continued.
+        let no_row = no_row && !incoming.lists_own && !rows.has_private_row;
         let changed = agreed.newest && self.shared.peers.set_no_row(from, no_row);
         let is_without_row = changed.then(|| self.shared.peers.any_without_row());
         let observed = Observed {
@@ -381,6 +382,25 @@ impl<S: Product> Gossip<S> {
         let floor_us = if self.join_gc_round(from, header, agreed.same_view, replica) { header.floor_us } else { 0 };
         self.received(observed, mine.short(), rows, now);
         Learned { repair_begins, is_without_row, floor_us }
+    }
+
+    /// Records whether this node has everything that the sender has.
+    fn check_caught_up(&mut self, incoming: &Incoming, theirs: Option<Sum>, same_view: bool, replica: &Replica<S>) {
+        let (from, rows) = (incoming.from, &replica.causality.rows);
+        let withheld = replica.own_row().filter(|_| self.is_restarting()).map(|row| rows.get(row));
+        let mine = rows.vector_hash().wrapping_sub(withheld.map_or(0, |row| row.term(row.frontier)));
+        let report = match theirs {
+            Some(RESTARTING) if !incoming.is_behind() => Report::Restarting,
+            Some(Sum { vector, .. }) if vector == mine || self.covers_peer(from, vector, rows) => {
+                self.shared.peers.catch_up(from);
+                Report::Complete
+            }
+            Some(_) | None => Report::Missing,
+        };
+        if self.is_restarting() {
+            // A message from another view may predate the last changes of this node's previous incarnation.
+            self.record_report(from, if same_view { report } else { Report::Missing }, incoming.refused, incoming.now);
+        }
     }
 
     /// Compares the digest and view of a message with this node's. If both are equal, merges the agreement sets.

@@ -186,7 +186,7 @@ impl<S: Product> Gossip<S> {
         let peers = &self.shared.peers;
         let window_is_open = !bounded
             || if assumed.is_some() { peers.window_is_open(peer, now) } else { peers.may_send_entries(peer, now) };
-        let is_withheld = S::ADJUSTABLE && plan.is_withheld;
+        let is_withheld = S::ADJUSTABLE && plan.is_withheld || self.is_restarting();
         let window_is_open = window_is_open && !is_withheld;
         let all = plan.notice.is_some() || self.shared.peers.is_missing_dormant(peer);
         let fits_unrequested = || {
@@ -199,6 +199,10 @@ impl<S: Product> Gossip<S> {
         // has never responded is sent one window at a time.
         let asks_first = if plan.notice.is_some() { !window_is_open } else { vector.is_none() && !fits_unrequested() };
         let digest_first = assumed.is_some() && ((!on_top && asks_first) || !window_is_open);
+        // A continued row is sent from the frontier that the peer has reported. An entry behind a gap would replace an
+        // older one without appearing in the peer's digest, and this node's next incarnation would receive neither.
+        let avoids_gaps = !S::MEMBERS_CHANGE && replica.continued_seq > 0 && peers.own_acked(peer) < replica.own_seq();
+        let is_due = reasons.delta || avoids_gaps && reasons.rumors;
         Selection {
             replica,
             peer,
@@ -207,7 +211,7 @@ impl<S: Product> Gossip<S> {
             all,
             rumors: match &plan.notice {
                 Some(notice) => core::slice::from_ref(notice),
-                None if settled || !reasons.rumors || is_withheld => &[],
+                None if settled || !reasons.rumors || is_withheld || avoids_gaps => &[],
                 None => offer.rumors,
             },
             digest_first: digest_first && reasons.delta && !settled,
@@ -216,8 +220,8 @@ impl<S: Product> Gossip<S> {
                 && !is_lost
                 && !digest_first
                 && window_is_open
-                && (reasons.delta || (assumed.is_none() && fresh && heard && fits_unrequested())),
-            assumed: assumed.filter(|_| plan.notice.is_none()),
+                && (is_due || (assumed.is_none() && fresh && heard && fits_unrequested())),
+            assumed: assumed.filter(|_| plan.notice.is_none() && !avoids_gaps),
             window: if bounded { window } else { usize::MAX },
             repair_from: (!settled && window_is_open && reasons.delta && self.shared.peers.is_diverged(peer))
                 .then_some(resume.repaired_to),
@@ -347,6 +351,11 @@ impl<'e, S: Product> Outgoing<'e, S> {
     #[must_use]
     pub fn gc_round(&self) -> Option<(u32, u64, &'e Agreement<S>)> {
         self.gossip.gc_round(self.selection.replica)
+    }
+
+    /// This node's row while it is tentative. No message may mention it.
+    pub(crate) fn tentative_row(&self) -> Option<RowId> {
+        self.selection.replica.own_row().filter(|_| self.gossip.is_restarting())
     }
 
     /// Whether this node has recently refused entries.

@@ -125,6 +125,32 @@ impl<S: Storage> Counter<S> {
         }
         Some((sign, numbers[sign as usize].checked_add(delta.unsigned_abs())?))
     }
+
+    /// Whether the cells of `from` can be added to those of `to` without an overflow.
+    pub(crate) fn can_move(&self, from: RowId, to: RowId) -> bool {
+        Sign::ALL.iter().all(|sign| self.cell(from, *sign).checked_add(self.cell(to, *sign)).is_some())
+    }
+
+    /// Adds the cells of `from` to those of the row of `last`, under dots behind `last`. The value does not change.
+    pub(super) fn move_row(&mut self, causality: &mut Causality<S>, from: RowId, last: Dot) {
+        let Some(ends) = self.ends.get_mut(from.at()) else { return };
+        *ends = Ends::empty();
+        for &sign in &Sign::ALL {
+            let Some(cell) = self.cells.get_mut(place(from, sign)).filter(|cell| cell.number > 0) else { continue };
+            let (number, dot) = (core::mem::take(&mut cell.number), Dot { seq: last.seq + cell.link.seq, ..last });
+            self.filled -= 1;
+            self.totals[sign as usize] -= u128::from(number);
+            self.fingerprint = self.fingerprint.wrapping_sub(term(causality.rows.get(from).hash, sign, number));
+            // Cannot fail: the entry is valid, and each row has its cells.
+            let _ =
+                self.merge(causality, dot, &Entry::one(sign.tag(), Arg::unsigned(self.cell(last.row, sign) + number)));
+        }
+    }
+}
+
+/// What a cell contributes to the fingerprint.
+fn term(row_hash: u64, sign: Sign, number: u64) -> u64 {
+    if number == 0 { 0 } else { mix2(row_hash ^ (sign as u64), number) }
 }
 
 fn place(row: RowId, sign: Sign) -> usize {
@@ -214,8 +240,8 @@ impl<S: Storage> Replicated<S> for Counter<S> {
         }
         self.filled += u64::from(before == 0);
         self.totals[sign as usize] += u128::from(number - before);
-        let key = causality.rows.get(row).hash ^ (sign as u64);
-        let term = |number| if number == 0 { 0 } else { mix2(key, number) };
+        let hash = causality.rows.get(row).hash;
+        let term = |number| term(hash, sign, number);
         self.fingerprint = self.fingerprint.wrapping_sub(term(before)).wrapping_add(term(number));
         Ok(Merged::Applied)
     }

@@ -78,6 +78,8 @@ pub struct Replica<S: Product> {
     pub store: Store<S>,
     /// This node's row in the current epoch; set when the cluster is known.
     pub(super) own: Option<RowId>,
+    /// If this node has continued an earlier row, the last dot of the changes that it moved there; otherwise 0.
+    pub(crate) continued_seq: u64,
     /// The row for the next change; `None` while changes are rejected.
     open: Option<RowId>,
     /// Whether this node is leaving or was removed, and therefore rejects changes.
@@ -115,6 +117,7 @@ impl<S: Product> Replica<S> {
             causality: Causality::new(limits, 0),
             store: Store::unfilled(limits),
             own: None,
+            continued_seq: 0,
             open: None,
             removed: false,
             staged: None,
@@ -157,8 +160,23 @@ impl<S: Product> Replica<S> {
         }
         let own = rows.find_or_add(me, epoch, members.id(me))?;
         rows.make_immune(own);
-        (self.own, self.open) = (Some(own), Some(own));
+        rows.has_private_row = false;
+        (self.own, self.open, self.continued_seq) = (Some(own), Some(own), 0);
         Ok(own)
+    }
+
+    /// Makes an earlier row of this node its own again, and moves the dots of `from` behind `last`. No peer may know
+    /// `from`. The caller moves the entries of the map.
+    pub(crate) fn continue_row(&mut self, from: RowId, last: Dot) {
+        let rows = &mut self.causality.rows;
+        // This also closes gaps, which the earlier incarnation can no longer fill.
+        rows.mark_range(last.row, 0, last.seq + rows.get(from).frontier);
+        rows.clear(from);
+        rows.make_immune(last.row);
+        self.own = Some(last.row);
+        self.over_bound(false);
+        self.store.set.move_row(from, last);
+        self.store.counter.move_row(&mut self.causality, from, last);
     }
 
     /// Opens the row into which a message's entries will be merged. A new row only uses pool capacity if an entry is
@@ -315,7 +333,9 @@ impl<S: Product> Replica<S> {
                 && Membership::<S>::decode(entry).is_some()
                 && archive_node(&self.causality).is_some()
         };
-        if self.causality.rows.is_immune(dot.row) && !(S::ADJUSTABLE && may_be_dropped()) {
+        // In a continued row, an earlier incarnation may have made changes that this one has not received.
+        let may_be_unknown = || if S::ADJUSTABLE { may_be_dropped() } else { dot.seq < self.continued_seq };
+        if self.causality.rows.is_immune(dot.row) && !may_be_unknown() {
             // For each change that this node made, it stores either that change or one that superseded it. Any other
             // entry in its row was forged.
             let is_own = dot.seq <= row.frontier && self.store.covers(&self.causality, dot, entry);

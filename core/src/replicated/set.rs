@@ -268,6 +268,26 @@ impl<S: Storage> BroadcastSet<S> {
         self.open = Open { row, seq: seq.saturating_add(1), is_text };
     }
 
+    /// Moves the values of `from` behind the dot `last`.
+    pub(super) fn move_row(&mut self, from: RowId, last: Dot) {
+        /// Marks the runs first, because relinking one would break the traversal.
+        const MOVED: u64 = 1 << 63;
+        self.open.row = None;
+        let Some(ends) = self.ends.get_mut(from.at()).filter(|_| Self::IS_THERE) else { return };
+        let mut next = core::mem::replace(ends, Ends::empty()).head();
+        while let Some((slot, run)) = next.and_then(|slot| Some((slot, self.runs.get_mut(slot as usize)?))) {
+            run.link.seq |= MOVED;
+            next = Ends::next(&self.runs, slot);
+        }
+        let Some(ends) = self.ends.grown_to(last.row.at(), Ends::empty()) else { return };
+        for slot in 0..self.runs.len() {
+            if let Some(Run { link }) = self.runs.get_mut(slot).filter(|run| run.link.seq >= MOVED) {
+                *link = Link::new(last.seq + (link.seq - MOVED), link.note);
+                ends.insert(&mut self.runs, slot as u32);
+            }
+        }
+    }
+
     /// The last dot of a run.
     fn last_seq(&self, slot: u32) -> u64 {
         self.first_seq(slot) + (self.run_len(slot as usize) as u64).saturating_sub(1)

@@ -174,15 +174,19 @@ fn an_epoch_beyond_the_row_pool_is_counted_and_offered_again() {
     let ids = ["n1", "n2"];
     let mut net = Net::new(ids);
     net.add::<Tiny>("n1", CONFIG);
+    // A message from another implementation makes the node take a new row instead of continuing one.
+    let restart = |net: &mut Net, incarnation| {
+        net.add::<Tiny>("n2", Config { incarnation, ..CONFIG });
+        let line = json!({"src": "n1", "dest": "n2", "body": {"type": "gossip", "value": incarnation}});
+        net.0.deliver(1, line.to_string().as_bytes()).unwrap();
+    };
     // Of 32 rows, n1 is guaranteed 8.
     for life in 1..=24 {
-        net.add::<Tiny>("n2", Config { incarnation: life, ..CONFIG });
-        net.update("n2", Change::Broadcast(Value::Int(life as i64))).expect("the node has capacity");
+        restart(&mut net, life);
         net.run_until_settled();
     }
     assert_eq!(net.get("n1").stats().refused_rows, 0);
-    net.add::<Tiny>("n2", Config { incarnation: 25, ..CONFIG });
-    net.update("n2", Change::Broadcast(Value::Int(25))).expect("the node has capacity");
+    restart(&mut net, 25);
     net.update("n1", Change::Broadcast(Value::Int(100))).expect("the node has capacity");
     net.run_for(5_000);
     assert_eq!(net.get("n1").values().len(), 25);

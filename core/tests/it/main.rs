@@ -33,6 +33,7 @@ mod parts;
 mod records;
 mod relay;
 mod relay_rules;
+mod restarts;
 mod rules;
 mod same_bytes;
 mod sim;

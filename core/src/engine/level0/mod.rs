@@ -7,6 +7,7 @@
 mod archive;
 mod expiry;
 mod migration;
+mod restart;
 
 use super::Engine;
 use super::events::Queued;
@@ -116,6 +117,9 @@ impl<S: Product> Engine<S> {
         dot: Dot,
         entry: &Entry<'_>,
     ) -> Outcome {
+        if self.gossip.is_restarting() {
+            self.replica.store.map.keep_tentative_write(&mut self.replica.causality, dot, entry);
+        }
         let Replica { causality, store, .. } = &self.replica;
         if reading.is_late && store.map.may_be_deleted(causality, dot, entry) {
             return self.drop_late(reading, dot, entry);

@@ -2,6 +2,7 @@
 
 use super::record::Peer;
 use super::{Peers, Reasons, Want};
+use crate::gossip::restart::Report;
 use crate::id::NodeIndex;
 use crate::replicated::Lane;
 use crate::storage::Storage;
@@ -33,6 +34,17 @@ impl<S: Storage> Peers<S> {
     #[must_use]
     pub(in crate::gossip) fn has_caught_up(&self, peer: NodeIndex) -> bool {
         self.peers.get(peer).caught_up
+    }
+
+    /// Records a response to the polls after a restart. Returns the best one so far.
+    pub(in crate::gossip) fn record_report(&mut self, peer: NodeIndex, report: Report) -> Report {
+        let record = self.peers.get_mut(peer);
+        record.report = record.report.max(report);
+        record.report
+    }
+
+    pub(in crate::gossip) fn report(&self, peer: NodeIndex) -> Report {
+        self.peers.get(peer).report
     }
 
     /// Asks a peer for its digest after `ms` milliseconds without a message in either direction. Backs off

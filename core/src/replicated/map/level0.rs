@@ -95,6 +95,39 @@ impl<S: Storage> LwwMap<S> {
         self.fingerprint = self.fingerprint.wrapping_sub(before).wrapping_add(self.term(at, causality));
     }
 
+    /// Gives a later timestamp to an entry that no peer has seen.
+    pub(crate) fn restamp(&mut self, causality: &mut Causality<S>, at: u32, stamp_us: u64) {
+        let before = self.term(at, causality);
+        if let Some(slot) = self.slots.get_mut(at as usize).filter(|_| causality.clock.is_possible(stamp_us)) {
+            slot.stamp_us = stamp_us;
+            let _ = causality.clock.observe(stamp_us);
+        }
+        self.fingerprint = self.fingerprint.wrapping_sub(before).wrapping_add(self.term(at, causality));
+    }
+
+    /// Frees a value that no peer has seen.
+    pub(crate) fn discard(&mut self, causality: &Causality<S>, at: u32) {
+        self.take_value(causality, at);
+        self.free(at);
+    }
+
+    /// Called before a peer's entry is merged while this node's only immune row is tentative. A write in that row must
+    /// beat those of the node's earlier incarnations, although a node without a wall clock has restarted its timestamps.
+    pub(crate) fn keep_tentative_write(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) {
+        if Self::IS_THERE
+            && <Self as Replicated<S>>::owns(entry.tag)
+            && causality.rows.get(dot.row).node == causality.members.me()
+            && let Some(Decoded { key, stamp_us, .. }) = Decoded::of(entry)
+            && let Some(at) = self.find(key)
+            && self
+                .slots
+                .get(at as usize)
+                .is_some_and(|it| causality.rows.is_immune(it.row()) && it.stamp_us <= stamp_us)
+        {
+            self.restamp(causality, at, stamp_us.saturating_add(1));
+        }
+    }
+
     /// Whether the map stores exactly this key, value and timestamp, under any dot.
     pub(crate) fn holds(&self, entry: &Entry<'_>) -> bool {
         let Some(Decoded { key, value, stamp_us }) = Decoded::of(entry) else { return false };
