@@ -28,12 +28,14 @@ pub(crate) struct Pools {
     pub(crate) peers: Arc<Pool>,
     /// The size of the largest stored entry so far, in base64.
     pub(crate) entry_bytes: AtomicUsize,
+    /// The collection that an import is uploading. It counts as data, so the store limits it instead of this pool.
+    pub(crate) upload: Arc<Pool>,
 }
 
 impl Default for Pools {
     /// The sizes for a node without a budget.
     fn default() -> Self {
-        Self { clients: Pool::new(256 << 20), peers: Pool::new(160 << 20), entry_bytes: 0.into() }
+        Self { clients: Pool::new(256 << 20), peers: Pool::new(160 << 20), entry_bytes: 0.into(), upload: Pool::new(0) }
     }
 }
 

@@ -11,6 +11,7 @@ mod figures;
 mod files;
 mod history;
 mod import;
+mod import_key;
 pub mod in_force;
 mod keys;
 mod legacy;
@@ -96,6 +97,8 @@ pub struct AppState {
     history: tokio::sync::watch::Receiver<History>,
     watch_permits: Arc<Semaphore>,
     scans: usage::Scans,
+    /// Held by the running request to `/import/key`.
+    import_turn: Arc<tokio::sync::Mutex<()>>,
     /// Part of each event id, because a new process numbers its changes from the start.
     session: Arc<str>,
 }
@@ -106,7 +109,7 @@ impl App {
         handle.0.runtime.spawn(history::record(Arc::clone(handle.counts()), samples));
         let watch_permits = Arc::new(Semaphore::new(server::connections_max() / 2));
         let (scans, session) = (usage::Scans::default(), new_secret()[..8].into());
-        Self(Arc::new(AppState { handle, config, history, watch_permits, scans, session }))
+        Self(Arc::new(AppState { handle, config, history, watch_permits, scans, import_turn: Arc::default(), session }))
     }
 
     fn buffer_bytes(&self) -> usize {
@@ -196,9 +199,14 @@ pub async fn serve_request(
             return (AppendHeaders(schemes.map(|scheme| (WWW_AUTHENTICATE, scheme))), problem).into_response();
         }
     }
-    let response = match buffers::buffer_request(app, request, |path| app.body_limit(path)).await {
-        Ok((request, _reservation)) => dispatch(app, rest, request).await,
-        Err(problem) => problem.into_response(),
+    let response = if request.uri().path() == import_key::PATH {
+        // This body is streamed, so the limits of size and time apply to each of its lines.
+        Box::pin(import_key::import_key(app, request)).await.unwrap_or_else(IntoResponse::into_response)
+    } else {
+        match buffers::buffer_request(app, request, |path| app.body_limit(path)).await {
+            Ok((request, _reservation)) => dispatch(app, rest, request).await,
+            Err(problem) => problem.into_response(),
+        }
     };
     app.handle.counts().one(match response.status().as_u16() {
         400..500 => Count::HttpClientError,

@@ -89,7 +89,11 @@ impl Replica {
         let Some((member, memory)) = self.node.member_mut().zip(self.status.memory.as_ref()) else { return };
         let (pools, (store, largest_entry)) = (&self.status.pools, member.store().map.footprint());
         let usage = Usage {
-            data: store + self.balance.measured_bytes + self.keyspace.changelog().bytes() + self.held.bytes(),
+            data: store
+                + self.balance.measured_bytes
+                + self.keyspace.changelog().bytes()
+                + self.held.bytes()
+                + pools.upload.used(),
             largest_entry,
             clients: pools.clients.used(),
             peers: pools.peers.used(),

@@ -22,7 +22,7 @@ use crate::transport::Bytes;
 ///
 /// `Set` writes any bytes within the clients' size limit, and `Restore` up to that of the store. `Expire` replaces the TTL
 /// of a key. If `Expire` or an appending `Restore` finds no key, the timestamp in its receipt is 0. `Edit` applies its
-/// TTL only to a key that has none.
+/// TTL only to a key that has none. `CheckRestore` only validates, and `MakeSpace` only evicts.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Op {
     Put { key: String, value: Stored, ttl_ms: Option<u64> },
@@ -33,6 +33,8 @@ pub enum Op {
     Remove { key: Key<'static> },
     Expire { key: Key<'static>, ttl_ms: Option<u64> },
     Restore { key: Key<'static>, value: Restored, ttl_ms: Option<u64> },
+    CheckRestore { key: Key<'static>, value: Restored },
+    MakeSpace { bytes: usize },
     CounterAdd { name: Arc<str>, delta: i64 },
     CounterAddWithTtl { name: Arc<str>, delta: i64, ttl_ms: u64 },
     CounterDelete { name: Arc<str> },
@@ -59,6 +61,7 @@ impl Op {
             Self::Restore { value: Restored::Collection { entries, .. }, .. } => {
                 Some(entries.lengths().map(|(name, value)| name + value).sum())
             }
+            Self::MakeSpace { bytes } => Some(*bytes),
             Self::Edit { edit: Edit::Remove { .. }, .. } => None,
             Self::Edit { edit, .. } => Some(edit.lengths()).map(|(name, value)| name + value),
             Self::SetInteger { .. }
@@ -68,6 +71,7 @@ impl Op {
             | Self::SetAdd { .. } => Some(0),
             Self::Delete { .. }
             | Self::Remove { .. }
+            | Self::CheckRestore { .. }
             | Self::Write { value: None, .. }
             | Self::CounterDelete { .. }
             | Self::SetRemove { .. }
@@ -102,7 +106,7 @@ pub enum Entries {
 }
 
 impl Entries {
-    pub(super) fn kind(&self) -> Kind {
+    pub(crate) fn kind(&self) -> Kind {
         match self {
             Self::Fields(_) => Kind::Hash,
             Self::Members(_) => Kind::Set,
@@ -111,7 +115,7 @@ impl Entries {
     }
 
     /// The lengths of each name and its value.
-    pub(super) fn lengths(&self) -> Box<dyn Iterator<Item = (usize, usize)> + '_> {
+    pub(crate) fn lengths(&self) -> Box<dyn Iterator<Item = (usize, usize)> + '_> {
         match self {
             Self::Fields(fields) => Box::new(fields.iter().map(|(name, value)| (name.len(), value.len()))),
             Self::Members(members) => Box::new(members.iter().map(|name| (name.len(), 0))),

@@ -49,6 +49,12 @@ impl Executor<'_> {
                 return self.transact(|keys| _ = keys.set_deadline(key, deadline_ms(keys, *ttl_ms)));
             }
             Op::Restore { key, value, ttl_ms } => return self.restore(key, value, *ttl_ms),
+            Op::CheckRestore { key, value } => {
+                // An empty node that is alone would switch after the first write, and then have more space.
+                let _ = require_level_2(self.member, self.status, self.now);
+                return self.check_restore(key, value).and_then(|()| self.transact(|_| ()));
+            }
+            Op::MakeSpace { .. } => return self.transact(|_| ()),
             Op::CounterAdd { name, delta } => Operation::CounterAdd { name, delta: *delta },
             Op::CounterAddWithTtl { name, delta, ttl_ms } => {
                 require_level_1(self.member, self.status, self.now)?;
@@ -135,7 +141,7 @@ impl Executor<'_> {
         Ok(receipt)
     }
 
-    fn restore(&mut self, key: &Key<'_>, value: &Restored, ttl_ms: Option<u64>) -> WriteResult {
+    fn check_restore(&mut self, key: &Key<'_>, value: &Restored) -> Result<(), OpError> {
         let (name_bytes, value_bytes) = match value {
             Restored::String(value) => (0, value.len()),
             Restored::Collection { entries, .. } => {
@@ -153,13 +159,18 @@ impl Executor<'_> {
             // At level 1, the store refuses a value that is too long.
             let _ = require_level_2(self.member, self.status, self.now);
         }
+        if matches!(value, Restored::Collection { entries, .. } if entries.kind() == Kind::SortedSet) {
+            require_level_2(self.member, self.status, self.now)?;
+        }
+        Ok(())
+    }
+
+    fn restore(&mut self, key: &Key<'_>, value: &Restored, ttl_ms: Option<u64>) -> WriteResult {
+        self.check_restore(key, value)?;
         let (kind, entries, appends) = match value {
             Restored::String(value) => return self.set(key, value, ttl_ms, false),
             Restored::Collection { entries, appends } => (entries.kind(), entries, *appends),
         };
-        if kind == Kind::SortedSet {
-            require_level_2(self.member, self.status, self.now)?;
-        }
         self.transact(|keys| {
             if !appends {
                 keys.delete(key);

@@ -45,6 +45,7 @@ async fn the_document_has_exactly_the_routes_methods_and_parameters_of_the_api()
         assert!(!below.is_empty(), "{prefix} is not documented");
         routes.extend(below);
     }
+    routes.extend(literals("import_key.rs", "PATH: &str ="));
     assert_eq!(routes, paths.keys().cloned().collect());
 
     let mut unchecked = BTreeSet::new();

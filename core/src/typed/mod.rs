@@ -22,6 +22,7 @@
 //! 6. Every node frees hidden generations for itself, after a check-in.
 //! 7. A field is a small key without a deadline. Its increments follow rules 1, 2, 3 and 5.
 
+mod charges;
 mod counters;
 mod decimal;
 mod encoding;
