@@ -8,7 +8,8 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::call::Node;
-use super::failure::Done;
+use super::failure::{Done, Failure};
+use super::parts;
 use super::progress::Progress;
 
 /// Limits for one batch of writes: their number, and their bytes excluding the last one.
@@ -22,7 +23,7 @@ pub(super) enum Outcome {
     Expired,
     NotWritten(String),
     Unknown(String),
-    /// The entry takes several requests, and one after the first has failed.
+    /// The node failed after it had written a part of the entry.
     Partial(String),
 }
 
@@ -105,7 +106,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Queues the line of an entry for `/import`. If the entry has several, sends them in turn until one fails.
+    /// Queues the line of an entry for `/import`. If the entry has several, sends them immediately.
     pub(super) async fn import(&mut self, number: usize, lines: impl Iterator<Item = Result<Value, String>>) {
         let mut lines = lines.peekable();
         let first = lines.next();
@@ -116,21 +117,16 @@ impl<'a> Writer<'a> {
             return;
         }
         self.flush().await;
-        for (at, line) in first.into_iter().chain(lines).enumerate() {
-            let outcome = match line {
-                Ok(line) => self.post_import(format!("{line}\n"), 1).await.remove(0),
-                Err(why) => Outcome::NotWritten(why),
-            };
-            match outcome {
-                Outcome::Written => {}
-                Outcome::NotWritten(_) if at == 0 => return self.outcomes.record(number, outcome),
-                Outcome::NotWritten(why) | Outcome::Unknown(why) | Outcome::Partial(why) => {
-                    return self.outcomes.record(number, Outcome::Partial(why));
-                }
-                Outcome::Expired => return self.outcomes.record(number, outcome),
+        let is_counter = matches!(&first, Some(Ok(line)) if line["type"] == "counter");
+        let lines = first.into_iter().chain(lines).map(|line| Ok(format!("{}\n", line?).into_bytes()));
+        let outcome = match &self.failure {
+            Some(why) => Outcome::NotWritten(why.clone()),
+            None if is_counter => {
+                parts::write_each(self.node, lines).await.unwrap_or_else(|failure| self.stop(failure))
             }
-        }
-        self.outcomes.record(number, Outcome::Written);
+            None => parts::write(self.node, lines).await.unwrap_or_else(|failure| self.stop(failure)),
+        };
+        self.outcomes.record(number, outcome);
     }
 
     /// Sends all queued requests, and records their outcomes.
@@ -165,12 +161,14 @@ impl<'a> Writer<'a> {
         }
         match self.node.change(Method::POST, path, lines).await {
             Ok(replies) => (Outcome::Unknown("the node did not answer in time".into()), replies),
-            Err(failure) => {
-                self.failure = Some(failure.why.clone());
-                let outcome = if failure.was_done == Done::Maybe { Outcome::Unknown } else { Outcome::NotWritten };
-                (outcome(failure.why), String::new())
-            }
+            Err(failure) => (self.stop(failure), String::new()),
         }
+    }
+
+    /// Records that a request has failed as a whole, and returns the outcome of its entries.
+    fn stop(&mut self, Failure { why, was_done }: Failure) -> Outcome {
+        self.failure = Some(why.clone());
+        if was_done == Done::Maybe { Outcome::Unknown(why) } else { Outcome::NotWritten(why) }
     }
 }
 
@@ -179,6 +177,7 @@ pub(super) fn import_outcomes(replies: &str) -> impl Iterator<Item = Outcome> {
     let replies = replies.lines().map_while(|line| serde_json::from_str::<Value>(line).ok());
     replies.map(|reply| match reply["error"].as_str() {
         None => Outcome::Written,
+        Some(why) if reply["partial"] == true => Outcome::Partial(why.into()),
         Some(why) if reply["unknown"] == true => Outcome::Unknown(why.into()),
         Some(why) => Outcome::NotWritten(why.into()),
     })

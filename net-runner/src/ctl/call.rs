@@ -2,20 +2,23 @@
 
 use std::borrow::Cow;
 use std::cell::Cell;
+use std::pin::pin;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::{Bytes, Incoming};
+use futures_util::stream;
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use hyper::body::{Body, Bytes, Frame, Incoming};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::failure::{Done, Failure};
-use super::tls;
+use super::tls::{self, Trust};
 use rumormill_cluster::runner::address::with_port;
 
 /// Longer than the node's own timeouts.
@@ -24,6 +27,9 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// A connection that is silent for this long is dead: a node sends a heartbeat on every stream each 15 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// The time limit for each piece of a streamed body. The node may first have to finish another client's request.
+const STREAM_TIMEOUT: Duration = Duration::from_mins(2);
+
 /// The polling interval of commands that wait.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -31,7 +37,10 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PORT: u16 = 7118;
 
 /// The environment variable with the client's token.
-const TOKEN: &str = "RUMORMILL_TOKEN";
+pub(super) const TOKEN: &str = "RUMORMILL_TOKEN";
+
+trait RequestBody: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static {}
+impl<B: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static> RequestBody for B {}
 
 /// A node's HTTP endpoint.
 pub(super) struct Node<'a> {
@@ -63,8 +72,9 @@ impl<'a> Node<'a> {
         &self,
         method: Method,
         path: &str,
-        body: Vec<u8>,
+        body: impl RequestBody,
         known: &str,
+        limit: Duration,
     ) -> Result<Response<Incoming>, Failure> {
         let address = &*self.address;
         // From this point on, the node may execute the request.
@@ -80,11 +90,11 @@ impl<'a> Node<'a> {
             Some(token) => request.header(AUTHORIZATION, format!("Bearer {}", token.trim())),
             None => request,
         };
-        let request = request.body(Full::new(Bytes::from(body))).map_err(|error| error.to_string())?;
+        let request = request.body(body).map_err(|error| error.to_string())?;
         let answered = async {
             let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
             if self.has_tls {
-                let stream = tls::wrap(stream, address).await?;
+                let stream = tls::wrap(stream, address, Trust::System).await?;
                 was_sent.set(true);
                 send(stream, request).await
             } else {
@@ -92,7 +102,7 @@ impl<'a> Node<'a> {
                 send(stream, request).await
             }
         };
-        timeout(TIMEOUT, answered).await.map_err(|_| not_reached("the request timed out".into()))?.map_err(not_reached)
+        timeout(limit, answered).await.map_err(|_| not_reached("the request timed out".into()))?.map_err(not_reached)
     }
 
     /// Sends a request and returns the response.
@@ -102,7 +112,44 @@ impl<'a> Node<'a> {
 
     /// Sends a request that is not idempotent.
     pub(super) async fn change(&self, method: Method, path: &str, body: impl Into<Vec<u8>>) -> Result<String, Failure> {
-        let (status, text) = self.answer(method, path, body.into()).await?;
+        Self::result_of_change(self.answer(method, path, body.into()).await?)
+    }
+
+    /// Posts a body piece by piece. After an error in `pieces` the node sees a broken request, never a shorter one.
+    pub(super) async fn post_stream(
+        &self,
+        path: &str,
+        pieces: impl Iterator<Item = Result<Vec<u8>, String>>,
+    ) -> Result<String, Failure> {
+        let (sender, mut receiver) = mpsc::channel::<Option<Vec<u8>>>(1);
+        let frames = stream::poll_fn(move |cx| {
+            receiver.poll_recv(cx).map(|piece| match piece {
+                Some(piece) => piece.map(|piece| Ok(Frame::data(Bytes::from(piece)))),
+                None => Some(Err("the request was cancelled")),
+            })
+        });
+        let timed_out =
+            |was_done| Failure { why: format!("the node at {} did not answer in time", self.address), was_done };
+        let feed = async {
+            let mut count = 0;
+            for piece in pieces.map(|piece| piece.map(Some)).chain([Ok(None)]) {
+                // If the channel is closed, the response has the reason.
+                if timeout(STREAM_TIMEOUT, sender.send(piece?)).await.map_err(|_| timed_out(Done::Not))?.is_err() {
+                    break;
+                }
+                count += 1;
+            }
+            Ok::<_, Failure>(STREAM_TIMEOUT + Duration::from_secs(count))
+        };
+        let mut response = pin!(self.send(Method::POST, path, StreamBody::new(frames), "", Duration::MAX));
+        let response = tokio::select! {
+            response = &mut response => response,
+            limit = feed => timeout(limit?, response).await.map_err(|_| timed_out(Done::Maybe))?,
+        };
+        Self::result_of_change(self.read_all(response?).await?)
+    }
+
+    fn result_of_change((status, text): (StatusCode, Vec<u8>)) -> Result<String, Failure> {
         let text = String::from_utf8_lossy(&text).into_owned();
         if status.is_success() {
             return Ok(text);
@@ -182,7 +229,10 @@ impl<'a> Node<'a> {
     }
 
     async fn answer(&self, method: Method, path: &str, body: Vec<u8>) -> Result<(StatusCode, Vec<u8>), Failure> {
-        let response = self.send(method, path, body, "").await?;
+        self.read_all(self.send(method, path, Full::<Bytes>::from(body), "", TIMEOUT).await?).await
+    }
+
+    async fn read_all(&self, response: Response<Incoming>) -> Result<(StatusCode, Vec<u8>), Failure> {
         let status = response.status();
         let (mut body, mut bytes) = (response.into_body(), Vec::new());
         while let Some(data) = self.read(&mut body).await.map_err(|why| Failure { why, was_done: Done::Maybe })? {
@@ -202,7 +252,7 @@ impl<'a> Node<'a> {
         known: &str,
         mut take: impl FnMut(Message) -> Result<(), String>,
     ) -> Result<Option<String>, String> {
-        let response = match self.send(Method::GET, path, Vec::new(), known).await {
+        let response = match self.send(Method::GET, path, Full::<Bytes>::default(), known, TIMEOUT).await {
             Ok(response) => response,
             Err(failure) => return Ok(Some(failure.why)),
         };
@@ -244,7 +294,7 @@ impl<'a> Node<'a> {
 /// Sends a request on an open connection.
 async fn send(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<Full<Bytes>>,
+    request: Request<impl RequestBody>,
 ) -> Result<Response<Incoming>, String> {
     let connected = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = connected.map_err(|error| error.to_string())?;

@@ -13,7 +13,9 @@ mod many;
 mod named;
 mod options;
 mod output;
+mod parts;
 mod progress;
+mod redact;
 mod redis;
 mod scanner;
 mod show;
@@ -42,6 +44,7 @@ use entries::Target;
 use failure::{Done, Failure};
 use options::{Counters, Database, KeyKind, Options, What, ttl_parameter};
 pub use output::print;
+use redact::redact;
 
 /// The path for writing a key. Version 0.1.0 lacks the endpoint that takes parameters.
 fn address(key: &str, of: KeyKind, parameters: &[(&str, Option<&str>)]) -> String {
@@ -100,7 +103,25 @@ const MAYBE_COUNTED: u8 = 4;
 /// # Errors
 /// The node's error, or why it is unreachable.
 pub fn main(args: &[OsString]) -> Result<(), String> {
-    run(&Options::parse_from(args)).map_err(|failure| failure.why)
+    run(&parse(args)).map_err(|failure| redact(failure.why, args))
+}
+
+/// Parses the arguments, or exits with the help or a usage error.
+fn parse(args: &[OsString]) -> Options {
+    Options::try_parse_from(args).unwrap_or_else(|error| {
+        // The closest suggestion would be a command that removes a member.
+        let wrong = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
+        if let Some(wrong @ ("rm" | "del")) = wrong.as_deref() {
+            Options::command()
+                .error(ErrorKind::InvalidSubcommand, format!("unknown command {wrong}; use `delete` to delete a key"))
+                .exit()
+        }
+        let redacted = redact(error.to_string(), args);
+        if error.use_stderr() && redacted != error.to_string() {
+            clap::Error::raw(error.kind(), redacted.trim_start_matches("error: ")).exit()
+        }
+        error.exit()
+    })
 }
 
 /// Runs `ctl` and prints any error to stderr. `args` starts with the command name.
@@ -109,19 +130,10 @@ pub fn main(args: &[OsString]) -> Result<(), String> {
 /// `incr` or `counters add` may have been applied. Commands from version 0.1.0, except `get`, exit with 1 on any failure.
 #[must_use]
 pub fn exit_code(args: &[OsString]) -> ExitCode {
-    let options = Options::try_parse_from(args).unwrap_or_else(|error| {
-        // The closest suggestion would be a command that removes a member.
-        let wrong = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
-        if let Some(wrong @ ("rm" | "del")) = wrong.as_deref() {
-            Options::command()
-                .error(ErrorKind::InvalidSubcommand, format!("unknown command {wrong}; use `delete` to delete a key"))
-                .exit()
-        }
-        error.exit()
-    });
+    let options = parse(args);
     let Err(Failure { why, was_done }) = run(&options) else { return ExitCode::SUCCESS };
     // stderr may be closed.
-    let _ = writeln!(io::stderr(), "error: {why}");
+    let _ = writeln!(io::stderr(), "error: {}", redact(why, args));
     let adds = matches!(options.what, What::Incr { .. } | What::Counters { what: Some(Counters::Add { .. }) });
     match was_done {
         Done::Maybe if adds => ExitCode::from(MAYBE_COUNTED),

@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, LazyLock};
 
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -17,16 +18,72 @@ static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     roots.into()
 });
 
-/// Starts TLS and verifies the node's certificate for `address`. `SSL_CERT_FILE` can name another trust store.
+/// The certificates that a connection accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trust {
+    /// Those that the system's trust store or `SSL_CERT_FILE` vouches for.
+    System,
+    /// All, at the user's explicit request.
+    Any,
+}
+
+/// Accepts every server. A signature by an unverified key proves nothing, and checking it would reject the X.509 version 1
+/// certificates that older OpenSSL tools create.
+#[derive(Debug)]
+struct Unverified;
+
+impl ServerCertVerifier for Unverified {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Starts TLS with the server at `address`.
 ///
 /// # Errors
-/// The node's certificate is not trusted.
-pub(super) async fn wrap(stream: TcpStream, address: &str) -> Result<TlsStream<TcpStream>, String> {
+/// The server's certificate is not trusted.
+pub(super) async fn wrap(stream: TcpStream, address: &str, trust: Trust) -> Result<TlsStream<TcpStream>, String> {
     let builder = ClientConfig::builder_with_provider(provider().into()).with_safe_default_protocol_versions();
-    let config =
-        builder.map_err(|error| error.to_string())?.with_root_certificates(Arc::clone(&ROOTS)).with_no_client_auth();
+    let builder = builder.map_err(|error| error.to_string())?;
+    let (builder, hint) = match trust {
+        Trust::System => (
+            builder.with_root_certificates(Arc::clone(&ROOTS)),
+            ". Set SSL_CERT_FILE to a file of trusted certificates",
+        ),
+        Trust::Any => (builder.dangerous().with_custom_certificate_verifier(Arc::new(Unverified)), ""),
+    };
+    let config = builder.with_no_client_auth();
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host} is not a valid host name"))?;
     let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-    connected.map_err(|error| format!("{error}. Set SSL_CERT_FILE to a file of trusted certificates"))
+    connected.map_err(|error| format!("{error}{hint}"))
 }

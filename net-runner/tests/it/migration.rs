@@ -1,12 +1,14 @@
 //! `ctl import --from`, with a node or a scripted server as the source. `testing/checks/redis` has a real Redis.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener};
+use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use crate::secrets::certificate;
-use crate::support::{Folder, Node, binary};
+use crate::support::{Folder, Node, binary, output};
 
 /// Returns the exit code and all output.
 fn import(target: &Node, url: &str, variables: &[(&str, &str)]) -> (i32, String) {
@@ -48,6 +50,9 @@ fn all_databases_are_copied_with_their_types_and_ttls() {
     let url = format!("redis://{}", source.redis.unwrap());
     assert_eq!(import(&target, &format!("{url}/15"), &[]), (0, "ok: 2 keys\n".into()));
     assert_eq!(import(&target, &url, &[]), (0, "ok: 2504 keys\n".into()));
+    assert_eq!(import(&target, &format!("redis://{}/0", target.redis.unwrap()), &[]), (0, "ok: 2503 keys\n".into()));
+    let (code, text) = import(&target, &format!("{url}/99"), &[]);
+    assert!(code == 3 && text.contains("cannot select database 99"), "{text}");
     let mut reader = target.resp();
     for key in ["large", r#""\xff""#] {
         assert!((4_000..=5_000).contains(&reader.ask(&format!("TTL {key}"))[1..].parse::<i64>().unwrap()), "{key}");
@@ -81,6 +86,10 @@ fn a_source_with_tls_and_a_password_is_copied_and_no_error_shows_the_password() 
         (format!("rediss://{at}"), &[trusted], 3, "set REDISCLI_AUTH"),
         (format!("rediss://:x{password}@{at}"), &[trusted], 3, "WRONGPASS"),
         (format!("rediss://:{password}@{at}"), &[], 3, "SSL_CERT_FILE"),
+        (format!("rediss://:{password}@{at}"), &[], 3, "ssl_cert_reqs=none"),
+        (format!("rediss://:{password}@{at}?ssl_cert_reqs=none"), &[], 0, "is not verified"),
+        (format!("redis://:{password}@{at}?ssl=true"), &[trusted], 0, "ok: 0 keys"),
+        (format!("rediss://{at}"), &[trusted, ("REDISCLI_AUTH", password), ("RUMORMILL_TOKEN", password)], 3, "NOAUTH"),
         (format!("redis://:{password}@{at}"), &[], 3, "rediss://"),
         (format!("redis://:{password}@{at}/x"), &[], 3, "must have the form"),
     ] {
@@ -117,6 +126,7 @@ fn each_key_that_cannot_be_copied_is_named_and_leaves_no_part_behind() {
     });
     let (code, text) = import(&target, &url, &[]);
     let expected = [
+        "warning: the source has keys that cannot be copied (lists: 1); job queues and other users of these types will not work",
         r#"not copied: "queue" in database 0: the type list is not supported"#,
         r#"not copied: "denied" in database 0: the source replied: NOPERM not this key"#,
         r#"not copied: "fields" in database 0: TTLs of hash fields are not supported"#,
@@ -137,4 +147,169 @@ fn a_source_that_disconnects_fails_the_import() {
     });
     let (code, text) = import(&target, &url, &[]);
     assert!(code == 3 && text.contains("closed the connection. The copy stopped"), "{text}");
+}
+
+/// A source with one set of two pages. `member` returns the member of a page, given the number of pages served so far.
+fn paged_set(member: fn(usize) -> Option<String>) -> String {
+    let mut pages = 0..;
+    scripted(move |words| {
+        Some(match words {
+            ["SCAN", ..] => page("0", &["set"]),
+            ["TYPE", _] => "+set".into(),
+            ["MEMORY", ..] => ":9000000".into(),
+            ["PTTL", _] => ":-1".into(),
+            ["SSCAN", _, at, ..] => page(if *at == "0" { "1" } else { "0" }, &[&(member(pages.next()?)? + at)]),
+            _ => "-ERR no".into(),
+        })
+    })
+}
+
+#[test]
+fn a_large_collection_is_replaced_only_by_a_complete_and_consistent_copy() {
+    let target = Node::with_redis("n1", &[]);
+    let renamed = paged_set(|page| Some(if page == 0 { "old" } else { "new" }.into()));
+    assert_eq!(import(&target, &renamed, &[]), (0, "ok: 1 keys\n".into()));
+    let dying = paged_set(|page| (page == 0).then(|| "lost".into()));
+    assert_eq!(import(&target, &dying, &[]).0, 3);
+    target.resp().expect(&[("SCARD set", ":2"), ("SMISMEMBER set new0 new1", "[:1 :1]")]);
+    let (code, text) = import(&target, &paged_set(|page| Some(page.to_string())), &[]);
+    assert!(code == 0 && text.contains(r#"warning: "set" in database 0 is being written"#), "{text}");
+}
+
+fn part(name: &str, field: usize, value: &str) -> String {
+    format!(r#"{{"type":"hash","name":"{name}","ttl_ms":5000000,"entries":[{{"field":"{field}","value":"{value}"}}]}}"#)
+        + "\n"
+}
+
+#[test]
+fn an_upload_that_is_interrupted_or_refused_changes_nothing() {
+    let target = Node::with_redis("n1", &["--max-memory", "32MiB"]);
+    let large = |count| (0..count).map(|at| part("key", at, &"v".repeat(500_000))).collect::<String>();
+    // This is too large for one transaction.
+    target.answers(&[("POST", "/import/key", &large(5), 200, "{}")]);
+    let (first, mut stream) = (part("key", 0, "v"), target.connect());
+    let head = "POST /import/key HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked";
+    write!(stream, "{head}\r\n\r\n{:x}\r\n{first}\r\n", first.len()).unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    let _ = stream.read_to_end(&mut Vec::new());
+    for (rest, error) in [
+        (part("other", 1, "v"), "the same hash, set or sorted set"),
+        (r#"{"type":"set","name":"key","entries":[{"value":"v"}]}"#.into(), "the same hash, set or sorted set"),
+        ("{".into(), "error"),
+        ("x".repeat(6 << 20), "a line may have at most"),
+        (part("key", 1, &"v".repeat(2 << 20)), "may have at most"),
+        (large(44), "store full"),
+    ] {
+        let (_, reply) = target.ask("POST", "/import/key", &(first.clone() + &rest));
+        assert!(reply.contains(error), "{error}: {reply}");
+        target.resp().expect(&[("HLEN key", ":5"), ("HSTRLEN key 0", ":500000"), ("DBSIZE", ":1")]);
+    }
+    target.resp().expect(&[("PERSIST key", ":1")]);
+}
+
+#[test]
+fn a_full_cache_evicts_for_an_upload() {
+    let target = Node::with_redis("n1", &["--max-memory", "32MiB", "--eviction", "allkeys-lru"]);
+    for name in ["a", "b", "c", "d"] {
+        let body: String = (0..12).map(|at| part(name, at, &"v".repeat(500_000))).collect();
+        assert_eq!(target.ask("POST", "/import/key", &body).1, "{}\n");
+        target.resp().expect(&[(&format!("HLEN {name}"), ":12")]);
+    }
+}
+
+#[test]
+fn a_source_with_only_part_of_the_data_is_reported() {
+    const DENIED: &str = "-NOPERM";
+    let target = Node::with_redis("n1", &[]);
+    for (replication, hello, keys, code, part) in [
+        ("+master_link_status:down master_link_down_since_seconds:-1", DENIED, 5, 3, "has not synchronized"),
+        ("+master_link_status:down master_link_down_since_seconds:9", DENIED, 5, 0, "miss recent writes"),
+        ("+master_link_status:up", DENIED, 0, 0, "ok"),
+        (DENIED, "*2\r\n+role\r\n+replica", 0, 3, "has not synchronized"),
+        (DENIED, "*2\r\n+role\r\n+replica", 5, 0, "miss recent writes"),
+        (DENIED, "*2\r\n+mode\r\n+cluster", 5, 0, "one shard"),
+    ] {
+        let url = scripted(move |words| match words {
+            ["SCAN", ..] => Some(page("0", &[])),
+            ["INFO", "replication"] => Some(replication.into()),
+            ["HELLO", _] => Some(hello.into()),
+            ["DBSIZE"] => Some(format!(":{keys}")),
+            _ => Some("-ERR no".into()),
+        });
+        let (found, text) = import(&target, &url, &[]);
+        assert!(found == code && text.contains(part), "{replication} {hello}: {found} {text}");
+    }
+}
+
+#[test]
+fn a_source_without_a_password_is_not_sent_the_one_in_the_environment() {
+    let url = scripted(|words| match words {
+        ["SCAN", ..] => Some(page("0", &[])),
+        ["AUTH", ..] => None,
+        _ => Some("-ERR no".into()),
+    });
+    assert_eq!(import(&Node::with_redis("n1", &[]), &url, &[("REDISCLI_AUTH", "secret")]), (0, "ok: 0 keys\n".into()));
+}
+
+#[test]
+fn a_late_reply_or_a_suspended_target_does_not_lengthen_a_ttl() {
+    const DELAY: Duration = Duration::from_secs(2);
+    let check = |suspends_target: bool| {
+        let target = Arc::new(Node::with_redis("n1", &[]));
+        let node = Arc::downgrade(&target);
+        let url = scripted(move |words| {
+            Some(match words {
+                ["SCAN", ..] => page("0", &["key"]),
+                ["TYPE" | "GET", _] => "+string".into(),
+                ["PTTL", _] => {
+                    let node = node.upgrade()?;
+                    node.signal("-STOP");
+                    let resumed = thread::spawn(move || {
+                        thread::sleep(DELAY);
+                        node.signal("-CONT");
+                    });
+                    if !suspends_target {
+                        resumed.join().ok()?;
+                    }
+                    ":5000000".into()
+                }
+                _ => "-ERR no".into(),
+            })
+        });
+        assert_eq!(import(&target, &url, &[]).0, 0);
+        // A slow machine only lowers the TTL.
+        let ttl_ms: u64 = target.resp().ask("PTTL key")[1..].parse().unwrap();
+        assert!(ttl_ms <= 4_999_000, "{suspends_target}: {ttl_ms}");
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| check(false));
+        check(true);
+    });
+}
+
+#[test]
+fn no_usage_error_repeats_a_password() {
+    for url in ["redis://ada:\"Hunter2@127.0.0.1:1/0", "redis://127.0.0.1:1?password=Hunter2", ":Hunter2@127.0.0.1:1"] {
+        for args in ["import URL", "import --wait URL", "import --wait=URL", "import --stale=URL", "URL import"] {
+            let args = format!("ctl {}", args.replace("URL", url));
+            let done = output(&args.split(' ').collect::<Vec<_>>());
+            let text = String::from_utf8(done.stderr).unwrap().to_lowercase();
+            assert!(
+                done.status.code() == Some(2) && text.contains("***") && !text.contains("unter2"),
+                "{args}: {text}"
+            );
+        }
+    }
+    let done = output(&["ctl", "--node", "redis://ada:Hunter2@127.0.0.1:1/0", "get", "key"]);
+    assert!(String::from_utf8(done.stderr).unwrap().contains("at ***@127.0.0.1"));
+}
+
+#[test]
+fn the_image_has_the_root_certificates_of_its_build_system() {
+    const ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+    // The script is written for the Debian image that builds the program.
+    let Ok(roots) = fs::metadata("/etc/debian_version").and_then(|_| fs::read(ROOTS)) else { return };
+    let (folder, script) = (Folder::new("image"), concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/image-files"));
+    assert!(std::process::Command::new(script).args(["/bin/sh", &folder.at("out")]).status().unwrap().success());
+    assert!(fs::read(folder.at(&format!("out/system{ROOTS}"))).unwrap() == roots);
 }

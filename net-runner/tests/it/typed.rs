@@ -78,15 +78,18 @@ fn long_names_at_the_end_of_a_page_do_not_break_an_export() {
 }
 
 #[test]
-fn a_failed_import_reports_a_hash_that_was_written_in_part() {
+fn a_hash_that_does_not_fit_leaves_the_key_as_it_was() {
     let node = Node::start("n1", &["--max-keys", "1500"]);
+    // A replacement may use the space of the old key.
+    for _ in 0..2 {
+        assert_eq!(ctl_with(&node, &["import"], &lines(&[hash("wide", 1_200)])), "ok: 1 lines\n");
+    }
     let bad = json!({"type": "string", "name": "a", "value_base64": "!"});
     let said = ctl_with(&node, &["import"], &lines(&[bad, hash("wide", 2_000), json!({"key": "b", "value": 1})]));
-    for part in
-        ["1 of 3 lines", "line 1: not written: value_base64", "line 2: may have been written in part: store full"]
-    {
+    for part in ["1 of 3 lines", "line 1: not written: value_base64", "line 2: not written: store full"] {
         assert!(said.contains(part), "{said}");
     }
+    assert_eq!(ctl_with(&node, &["get", "wide"], "").lines().count(), 1_200);
 }
 
 #[test]

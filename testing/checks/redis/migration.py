@@ -64,6 +64,8 @@ def check(program: str, redis: Connection, redis_port: int, node: Connection, ht
         command = [program, "ctl", "--node", f"127.0.0.1:{http_port}", "import", "--from", url]
         done = subprocess.run(command, capture_output=True, text=True, timeout=300)
         lines = [
+            "warning: the source has keys that cannot be copied (lists: 1); job queues and other users of these types "
+            "will not work",
             'not copied: "queue" in database 15: the type list is not supported',
             f"error: {len(expected)} keys were copied, but not the 1 listed above",
         ]

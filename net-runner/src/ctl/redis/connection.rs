@@ -53,6 +53,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 pub(super) struct Connection {
     stream: BufReader<Box<dyn Stream>>,
     queued: Vec<u8>,
+    database: u32,
 }
 
 impl Connection {
@@ -64,12 +65,14 @@ impl Connection {
         let open = async {
             io::Result::<Box<dyn Stream>>::Ok(match address {
                 Address::Tcp(at) => Box::new(tcp(at).await?),
-                Address::Tls(at) => Box::new(tls::wrap(tcp(at).await?, at).await.map_err(io::Error::other)?),
+                Address::Tls(at, trust) => {
+                    Box::new(tls::wrap(tcp(at).await?, at, *trust).await.map_err(io::Error::other)?)
+                }
                 Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
             })
         };
         let stream = timeout(CONNECT_TIMEOUT, open).await??;
-        Ok(Self { stream: BufReader::with_capacity(BUFFER_BYTES, stream), queued: Vec::new() })
+        Ok(Self { stream: BufReader::with_capacity(BUFFER_BYTES, stream), queued: Vec::new(), database: 0 })
     }
 
     /// Queues a command. The next [`Self::reply`] sends it.
@@ -84,7 +87,7 @@ impl Connection {
 
     /// The reply to the oldest unanswered command.
     pub(super) async fn reply(&mut self) -> io::Result<Reply> {
-        let Self { stream, queued } = self;
+        let Self { stream, queued, .. } = self;
         let exchange = async {
             if !queued.is_empty() {
                 stream.write_all(&std::mem::take(queued)).await?;
@@ -98,6 +101,14 @@ impl Connection {
     pub(super) async fn call(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
         self.queue(words);
         self.reply().await
+    }
+
+    /// Selects a database unless it is selected already, because some servers refuse even `SELECT 0`.
+    pub(super) async fn select(&mut self, database: u32) -> io::Result<Reply> {
+        if database == self.database {
+            return Ok(Ok(Vec::new()));
+        }
+        Ok(self.call(&[b"SELECT", database.to_string().as_bytes()]).await?.inspect(|_| self.database = database))
     }
 }
 

@@ -1,9 +1,12 @@
 //! Reads the keys of a database, and passes them to the target.
 //!
 //! A page of `SCAN` takes two pipelines: one for the types and sizes, and one for the values and TTLs. The sizes limit the
-//! replies that the source has to buffer. A collection that does not fit one line is then copied page by page.
+//! replies that the source has to buffer. A collection that does not fit one line is then read page by page into a
+//! temporary file, and written only when it is complete.
 
-use std::io;
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use rumormill_cluster::runner::redis::{DATABASES, NAME_BYTES_MAX};
@@ -11,9 +14,10 @@ use tokio::sync::mpsc;
 
 use super::connection::{Connection, Refusal, Reply, integer};
 use super::line::{Key, Kind, Line};
-use super::source::{Database, select};
+use super::source::Database;
 use super::target::{Batch, Target};
 use crate::ctl::batch::{BATCH_BYTES, BATCH_SIZE, Outcome};
+use crate::ctl::spool::Spool;
 
 /// The `COUNT` of a scan.
 const PAGE_SIZE: usize = 1_000;
@@ -28,6 +32,26 @@ const DEFAULT_KEY_BYTES: usize = 32 << 10;
 /// The longest TTL that a node accepts, about 136 years.
 const TTL_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 
+/// A large collection is read until two passes agree, but at most this often.
+const PASSES_MAX: usize = 3;
+
+/// One pass over a large collection.
+#[derive(Default)]
+struct Pass {
+    lines: Spool,
+    entries: usize,
+    /// A hash of the entries that does not depend on their order.
+    checksum: u64,
+    deadline: Option<Instant>,
+}
+
+/// What a scan of the keys is for.
+#[derive(Clone, Copy)]
+enum Purpose {
+    CountUnsupported,
+    Copy,
+}
+
 /// The cursor and the strings of a page.
 type Page = (Vec<u8>, Vec<Vec<u8>>);
 
@@ -39,11 +63,11 @@ fn page(reply: Reply) -> Result<Page, Refusal> {
     Ok((strings.remove(0), strings))
 }
 
-/// Interprets the reply to `PTTL`.
-fn deadline(reply: Reply) -> Result<Option<Instant>, Outcome> {
+/// Interprets the reply to `PTTL`. The TTL counts from the request, because the reply may have waited in a buffer.
+fn deadline(reply: Reply, requested_at: Instant) -> Result<Option<Instant>, Outcome> {
     match integer(&reply?.concat()).ok_or(Refusal::Error("an invalid TTL".into()))? {
         -1 => Ok(None),
-        ms @ 1.. => Ok(Some(Instant::now() + Duration::from_millis(ms.unsigned_abs()).min(TTL_MAX))),
+        ms @ 1.. => Ok(Some(requested_at + Duration::from_millis(ms.unsigned_abs()).min(TTL_MAX))),
         _ => Err(Outcome::Expired),
     }
 }
@@ -69,28 +93,50 @@ pub(super) struct Copier<'a> {
     batch: Batch,
     /// See [`Database::has_field_ttls`].
     has_field_ttls: bool,
+    /// The number of keys of each kind that a node cannot store.
+    unsupported: BTreeMap<&'static str, u64>,
 }
 
 impl<'a> Copier<'a> {
     pub(super) fn new(connection: Connection, target: &'a Target<'a>, batches: mpsc::Sender<Batch>) -> Self {
-        Self { connection, target, batches, batch: Batch::default(), has_field_ttls: false }
+        Self {
+            connection,
+            target,
+            batches,
+            batch: Batch::default(),
+            has_field_ttls: false,
+            unsupported: BTreeMap::new(),
+        }
     }
 
     /// Copies the databases, and then closes the channel.
     pub(super) async fn run(mut self, databases: &[Database]) {
-        for database in databases {
-            let why = match self.copy_database(database).await {
+        self.scan_databases(databases, Purpose::CountUnsupported).await;
+        if !self.unsupported.is_empty() {
+            let counts: Vec<_> = self.unsupported.iter().map(|(kind, count)| format!("{kind}: {count}")).collect();
+            self.target.report.borrow_mut().warn(&format!(
+                "the source has keys that cannot be copied ({}); job queues and other users of these types will not work",
+                counts.join(", ")
+            ));
+        }
+        self.scan_databases(databases, Purpose::Copy).await;
+        self.flush().await;
+    }
+
+    async fn scan_databases(&mut self, databases: &[Database], purpose: Purpose) {
+        let target = self.target;
+        for database in databases.iter().take_while(|_| !target.has_failed()) {
+            let why = match self.scan_database(database, purpose).await {
                 Ok(Ok(())) => continue,
                 Ok(Err(refusal)) => refusal.to_string(),
                 Err(error) => error.to_string(),
             };
-            return self.target.fail(format!("cannot read database {} of the source: {why}", database.number));
+            self.target.fail(format!("cannot read database {} of the source: {why}", database.number));
         }
-        self.flush().await;
     }
 
-    async fn copy_database(&mut self, database: &Database) -> io::Result<Result<(), Refusal>> {
-        if let Err(refusal) = select(&mut self.connection, database.number).await? {
+    async fn scan_database(&mut self, database: &Database, purpose: Purpose) -> io::Result<Result<(), Refusal>> {
+        if let Err(refusal) = self.connection.select(database.number).await? {
             return Ok(Err(refusal));
         }
         self.has_field_ttls = database.has_field_ttls;
@@ -101,7 +147,10 @@ impl<'a> Copier<'a> {
                 Ok(page) => page,
                 Err(refusal) => return Ok(Err(refusal)),
             };
-            self.copy_keys(database, names).await?;
+            match purpose {
+                Purpose::CountUnsupported => self.count_unsupported(&names).await?,
+                Purpose::Copy => self.copy_keys(database, names).await?,
+            }
             if cursor == b"0" {
                 break;
             }
@@ -118,6 +167,23 @@ impl<'a> Copier<'a> {
                 reply => return Ok(page(reply)),
             }
         }
+    }
+
+    async fn count_unsupported(&mut self, names: &[Vec<u8>]) -> io::Result<()> {
+        names.iter().for_each(|name| self.connection.queue(&[b"TYPE", name]));
+        for _ in names {
+            // The copy reports refusals.
+            let Ok(kind) = self.connection.reply().await? else { continue };
+            let kind = match &kind.concat()[..] {
+                b"list" => "lists",
+                b"stream" => "streams",
+                kind if kind == b"none" || Kind::of(kind).is_some() => continue,
+                _ => "module types",
+            };
+            *self.unsupported.entry(kind).or_default() += 1;
+        }
+        self.target.report.borrow_mut().show(", checking their types");
+        Ok(())
     }
 
     async fn copy_keys(&mut self, database: &Database, names: Vec<Vec<u8>>) -> io::Result<()> {
@@ -137,7 +203,12 @@ impl<'a> Copier<'a> {
         large.extend(self.copy_small(pipeline).await?);
         for (key, kind) in large {
             if !self.target.has_failed() {
-                self.copy_large(&key, kind).await?;
+                let result = self.copy_large(&key, kind).await;
+                self.target.record(
+                    &key,
+                    result.as_ref().map_or_else(|error| Outcome::NotWritten(error.to_string()), Outcome::clone),
+                );
+                result?;
             }
         }
         Ok(())
@@ -181,11 +252,11 @@ impl<'a> Copier<'a> {
             self.connection.queue(if *kind == Kind::String { &words[..2] } else { &words });
             self.connection.queue(&[b"PTTL", &key.name]);
         }
-        let (mut large, mut unchecked) = (Vec::new(), Vec::new());
+        let (mut large, mut unchecked, requested_at) = (Vec::new(), Vec::new(), Instant::now());
         for (key, kind) in keys {
             let (value, ttl) = (self.connection.reply().await?, self.connection.reply().await?);
             let value = if kind == Kind::String { value.map(|value| (b"0".to_vec(), value)) } else { page(value) };
-            match (value, deadline(ttl)) {
+            match (value, deadline(ttl, requested_at)) {
                 (Err(Refusal::TooLarge), _) if kind != Kind::String => large.push((key, kind)),
                 (Err(refusal), _) => self.target.record(&key, refusal.into()),
                 (_, Err(outcome)) => self.target.record(&key, outcome),
@@ -231,58 +302,58 @@ impl<'a> Copier<'a> {
         let _ = self.batches.send(std::mem::take(&mut self.batch)).await;
     }
 
-    /// Copies a collection in parts. If that fails, the parts are deleted again, because they would look like a whole key.
-    async fn copy_large(&mut self, key: &Key, kind: Kind) -> io::Result<()> {
-        let mut entries = 0;
-        let result = self.copy_pages(key, kind, &mut entries).await;
-        let mut outcome = result.as_ref().map_or_else(|error| Outcome::NotWritten(error.to_string()), Outcome::clone);
-        if outcome != Outcome::Written && entries > 0 {
-            let why = match outcome.clone() {
-                Outcome::NotWritten(why) | Outcome::Unknown(why) | Outcome::Partial(why) => Some(why),
-                Outcome::Written | Outcome::Expired => None,
+    /// Copies a collection that takes several lines. A scan is not a snapshot, so a second one has to confirm it.
+    async fn copy_large(&mut self, key: &Key, kind: Kind) -> io::Result<Outcome> {
+        let (mut previous, mut passes) = (None, 0);
+        loop {
+            let pass = match self.read_pages(key, kind).await? {
+                Ok(pass) => pass,
+                Err(outcome) => return Ok(outcome),
             };
-            outcome = match (self.target.discard(key).await, why) {
-                (true, why) => why.map_or(Outcome::Expired, Outcome::NotWritten),
-                (false, why) => Outcome::Partial(why.unwrap_or_else(|| "it has left the source meanwhile".into())),
-            };
+            passes += 1;
+            if previous.replace(pass.checksum) != Some(pass.checksum) {
+                if passes < PASSES_MAX {
+                    continue;
+                }
+                let warning = format!("{key} is being written, so its copy may mix older and newer entries");
+                self.target.report.borrow_mut().warn(&warning);
+            }
+            return Ok(self.target.write_parts(&pass.lines, pass.deadline).await);
         }
-        self.target.record(key, outcome);
-        result.map(drop)
     }
 
-    /// `entries` counts what the node may have stored.
-    async fn copy_pages(&mut self, key: &Key, kind: Kind, entries: &mut usize) -> io::Result<Outcome> {
-        let (mut cursor, mut count) = (b"0".to_vec(), FIRST_PAGE_SIZE);
+    async fn read_pages(&mut self, key: &Key, kind: Kind) -> io::Result<Result<Pass, Outcome>> {
+        let (mut pass, mut cursor, mut count) = (Pass::default(), b"0".to_vec(), FIRST_PAGE_SIZE);
         loop {
-            let page = self.scan(&[kind.command(), &key.name], &cursor, count).await?;
+            let (page, requested_at) = (self.scan(&[kind.command(), &key.name], &cursor, count).await?, Instant::now());
             // A scan of a key that was deleted meanwhile ends like a complete one.
-            let (strings, deadline) = match (page, deadline(self.connection.call(&[b"PTTL", &key.name]).await?)) {
-                (Err(refusal), _) => return Ok(refusal.into()),
-                (_, Err(outcome)) => return Ok(outcome),
+            let strings = match (page, deadline(self.connection.call(&[b"PTTL", &key.name]).await?, requested_at)) {
+                (Err(refusal), _) => return Ok(Err(refusal.into())),
+                (_, Err(outcome)) => return Ok(Err(outcome)),
                 (Ok((next, strings)), Ok(deadline)) => {
-                    cursor = next;
-                    (strings, deadline)
+                    (cursor, pass.deadline) = (next, deadline);
+                    strings
                 }
             };
             if kind == Kind::Hash && self.has_field_ttls && !strings.is_empty() {
                 self.queue_field_ttls(key, &strings);
                 if let Err(outcome) = refuse_field_ttls(self.connection.reply().await?) {
-                    return Ok(outcome);
+                    return Ok(Err(outcome));
                 }
             }
+            let hash = |entry| BuildHasherDefault::<DefaultHasher>::new().hash_one(entry);
+            pass.checksum = strings.chunks(kind.columns().len()).map(hash).fold(pass.checksum, u64::wrapping_add);
             let mut rest = &strings[..];
             while rest.len() >= kind.columns().len() {
-                let line = Line::take(key, kind, &mut rest, deadline);
-                let (weight, line) = (line.weight, if *entries > 0 { line.appending() } else { line });
-                let outcome = self.target.write_alone(line).await;
-                *entries += if matches!(outcome, Outcome::Written | Outcome::Unknown(_)) { weight } else { 0 };
-                if outcome != Outcome::Written {
-                    return Ok(outcome);
-                }
-                self.target.report.borrow_mut().show(&format!(", {entries} entries of the next"));
+                let line = Line::take(key, kind, &mut rest, None);
+                let line = if pass.entries > 0 { line.appending() } else { line };
+                pass.entries += line.weight;
+                pass.lines.write_all(&line.json)?;
+                pass.lines.write_all(b"\n")?;
             }
+            self.target.report.borrow_mut().show(&format!(", {} entries of the next", pass.entries));
             if cursor == b"0" {
-                return Ok(if *entries > 0 { Outcome::Written } else { Outcome::Expired });
+                return Ok(if pass.entries > 0 { Ok(pass) } else { Err(Outcome::Expired) });
             }
             let entry_bytes = strings.iter().map(Vec::len).sum::<usize>() * kind.columns().len() / strings.len().max(1);
             count = (PAGE_BYTES / entry_bytes.max(1)).clamp(1, PAGE_SIZE);

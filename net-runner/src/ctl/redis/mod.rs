@@ -13,7 +13,7 @@ mod url;
 use hyper::Method;
 use tokio::sync::mpsc;
 
-use super::call::Node;
+use super::call::{Node, TOKEN};
 use super::catch_up::Wait;
 use super::progress::warn;
 use crate::environment;
@@ -28,7 +28,10 @@ const PASSWORD: &str = "REDISCLI_AUTH";
 /// Copies the server at `url`, and returns the text to print.
 pub(super) async fn import(node: &Node<'_>, wait: Wait, url: &str) -> Result<String, String> {
     let unchanged = |why: String| format!("{}. Nothing was changed", why.trim_end_matches(['.', '?']));
-    let url = Url::parse(url, environment::variable(PASSWORD).as_deref())?;
+    // A shell that is set up for the target has its token in both variables, and the source must not receive that.
+    let token = environment::variable(TOKEN);
+    let password = environment::variable(PASSWORD).filter(|it| token.as_deref().map(str::trim) != Some(it.trim()));
+    let url = Url::parse(url, password.as_deref())?;
     url.ignored.iter().for_each(|name| warn(&format!("ignoring the parameter {name} of the URL")));
     wait.until_caught_up(node).await.map_err(unchanged)?;
     if !node.supports(Method::POST, "/import").await.map_err(unchanged)? {

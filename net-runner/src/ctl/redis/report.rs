@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 
 use super::line::Key;
 use crate::ctl::batch::Outcome;
-use crate::ctl::progress::Progress;
+use crate::ctl::progress::{Progress, warn};
 
 const BAR_COLUMNS: u64 = 30;
 
@@ -31,12 +31,17 @@ impl Report {
             Outcome::Expired => return self.expired += 1,
             Outcome::NotWritten(why) => ("not copied", why),
             Outcome::Unknown(why) => ("may not have been copied", why),
-            Outcome::Partial(why) => ("copied in part", why),
+            Outcome::Partial(why) => ("may have been copied in part", why),
         };
         self.failed += 1;
         self.progress.erase();
         // stderr may be closed.
         let _ = writeln!(io::stderr(), "{fate}: {key}: {why}");
+    }
+
+    pub(super) fn warn(&mut self, text: &str) {
+        self.progress.erase();
+        warn(text);
     }
 
     /// `detail` follows the bar.

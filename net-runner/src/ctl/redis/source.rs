@@ -1,10 +1,11 @@
-//! Logs in to the source, and finds its databases.
+//! Logs in to the source, checks that it has all the data, and finds its databases.
 
 use std::io;
 
-use super::connection::{Connection, Refusal, Reply, integer};
+use super::connection::{Connection, Refusal, integer};
 use super::url::{Address, Url};
 use crate::ctl::progress::warn;
+use crate::ctl::tls::Trust;
 
 /// The number of databases that are tried if the source does not list them.
 const DATABASES_MAX: u32 = 1_024;
@@ -21,33 +22,79 @@ pub(super) struct Database {
 
 /// Connects to the source, and returns the databases to copy.
 pub(super) async fn open(url: &Url) -> Result<(Connection, Vec<Database>), String> {
-    let (Address::Tcp(at) | Address::Tls(at) | Address::Unix(at)) = &url.address;
-    let mut connection =
-        Connection::open(&url.address).await.map_err(|why| format!("cannot connect to {at}: {why}"))?;
+    let (Address::Tcp(at) | Address::Tls(at, _) | Address::Unix(at)) = &url.address;
+    if matches!(url.address, Address::Tls(_, Trust::Any)) {
+        warn(&format!("the certificate of {at} is not verified, so anyone on the network path can read the password"));
+    }
+    let mut connection = Connection::open(&url.address).await.map_err(|why| {
+        let is_untrusted = why.to_string().contains("invalid peer certificate");
+        let hint = if is_untrusted { ", or skip the verification with ?ssl_cert_reqs=none" } else { "" };
+        format!("cannot connect to {at}: {why}{hint}")
+    })?;
     let hint = if matches!(url.address, Address::Tcp(_)) { ". If it requires TLS, use rediss://" } else { "" };
     let broken = |why: io::Error| format!("cannot read from {at}: {why}{hint}");
-    if let Some(refusal) = log_in(&mut connection, &url.logins).await.map_err(broken)? {
+    // The password in the environment may be meant for another server, so it is sent only if this one needs any.
+    let scan: [&[u8]; 4] = [b"SCAN", b"0", b"COUNT", b"1"];
+    if (url.has_credentials || connection.call(&scan).await.map_err(broken)?.is_err_and(|it| needs_password(&it)))
+        && let Some(refusal) = log_in(&mut connection, &url.logins).await.map_err(broken)?
+    {
         return Err(format!("cannot log in to {at}: {refusal}"));
     }
-    if let Err(refusal) = connection.call(&[b"SCAN", b"0", b"COUNT", b"1"]).await.map_err(broken)? {
-        let needs_password = matches!(&refusal, Refusal::Error(text) if text.starts_with("NOAUTH"));
-        let hint = if needs_password { " Use redis://:PASSWORD@HOST, or set REDISCLI_AUTH" } else { "" };
-        return Err(format!("cannot list the keys of {at}: {refusal}{hint}"));
+    if let Err(refusal) = connection.call(&scan).await.map_err(broken)? {
+        let hint = " Use redis://:PASSWORD@HOST, or set REDISCLI_AUTH, which is ignored if it equals RUMORMILL_TOKEN";
+        return Err(format!(
+            "cannot list the keys of {at}: {refusal}{}",
+            if needs_password(&refusal) { hint } else { "" }
+        ));
     }
-    let text = |reply: Reply| reply.ok().map(|strings| String::from_utf8_lossy(&strings.concat()).into_owned());
-    let cluster = text(connection.call(&[b"INFO", b"cluster"]).await.map_err(broken)?);
-    if cluster.is_some_and(|info| info.contains("cluster_enabled:1")) {
-        warn(&format!("{at} is one shard of a Redis Cluster; repeat the import for each of the other primaries"));
-    }
-    let mut databases = match text(connection.call(&[b"INFO", b"keyspace"]).await.map_err(broken)?) {
-        Some(info) => info.lines().filter_map(parse_database).collect(),
-        None => Vec::new(),
-    };
+    let keyspace = info(&mut connection, "keyspace").await.map_err(broken)?;
+    let mut databases: Vec<_> = keyspace.lines().filter_map(parse_database).collect();
     if databases.is_empty() {
         databases = probe_databases(&mut connection, url.database).await.map_err(broken)?;
     }
-    databases.retain(|database| url.database.is_none_or(|only| only == database.number));
+    let is_empty = databases.iter().all(|database| database.keys == 0);
+    check_role(&mut connection, at, is_empty).await.map_err(broken)??;
+    if let Some(only) = url.database {
+        let selected = connection.select(only).await.map_err(broken)?;
+        selected.map_err(|refusal| format!("cannot select database {only} of {at}: {refusal}"))?;
+        databases.retain(|database| database.number == only);
+    }
     Ok((connection, databases))
+}
+
+/// Redis replies with `NOAUTH`, and some proxies with other text about authentication.
+fn needs_password(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::Error(text) if text.to_ascii_lowercase().contains("auth"))
+}
+
+/// A section of `INFO`, which is empty if the source refuses the command.
+async fn info(connection: &mut Connection, section: &str) -> io::Result<String> {
+    let strings = connection.call(&[b"INFO", section.as_bytes()]).await?.unwrap_or_default();
+    Ok(String::from_utf8_lossy(&strings.concat()).into_owned())
+}
+
+/// Warns if the source may have only a part of the data, and refuses a replica that has not received it.
+async fn check_role(connection: &mut Connection, at: &str, is_empty: bool) -> io::Result<Result<(), String>> {
+    let (cluster, replication) = (info(connection, "cluster").await?, info(connection, "replication").await?);
+    // Every user may run `HELLO`, but Redis 5 has only `INFO`.
+    let hello =
+        if replication.is_empty() { connection.call(&[b"HELLO", b"2"]).await?.unwrap_or_default() } else { Vec::new() };
+    let reports = |name: &str, value: &str| hello.windows(2).any(|pair| pair == [name.as_bytes(), value.as_bytes()]);
+    if cluster.contains("cluster_enabled:1") || reports("mode", "cluster") {
+        warn(&format!("{at} is one shard of a Redis Cluster; repeat the import for each of the other primaries"));
+    }
+    if !replication.contains("master_link_status:down") && !reports("role", "replica") {
+        return Ok(Ok(()));
+    }
+    if is_empty
+        || ["master_link_down_since_seconds:-1", "master_sync_in_progress:1"].iter().any(|it| replication.contains(it))
+    {
+        return Ok(Err(format!(
+            "{at} is a replica that is empty or has not synchronized; import from its primary, or promote it with REPLICAOF NO ONE"
+        )));
+    }
+    warn(&format!("{at} is a replica that may be disconnected from its primary, and miss recent writes"));
+    Ok(Ok(()))
 }
 
 /// Returns the first refusal if no login is accepted.
@@ -87,8 +134,8 @@ async fn probe_databases(connection: &mut Connection, only: Option<u32>) -> io::
     let has_field_ttls = connection.call(&[b"HPTTL", b"", b"FIELDS", b"1", b""]).await?.is_ok();
     let mut databases = Vec::new();
     for number in only.map_or(0..=DATABASES_MAX - 1, |only| only..=only) {
-        match select(connection, number).await? {
-            // The copy reports why it cannot select this database.
+        match connection.select(number).await? {
+            // The caller reports why it cannot select this database.
             Err(_) if only.is_some() => {}
             Err(Refusal::Error(text)) if text.starts_with("NOPERM") => {
                 warn("this user may run neither INFO nor SELECT, so only database 0 is copied");
@@ -100,14 +147,7 @@ async fn probe_databases(connection: &mut Connection, only: Option<u32>) -> io::
         let keys = connection.call(&[b"DBSIZE"]).await?.ok().and_then(|reply| integer(reply.first()?));
         databases.push(Database { number, keys: keys.unwrap_or(0).unsigned_abs(), has_field_ttls });
     }
-    // Some servers refuse even `SELECT 0`, but these have never left it.
-    let _ = connection.call(&[b"SELECT", b"0"]).await?;
     Ok(databases)
-}
-
-/// Selects a database. The numbers must ascend, so that database 0 needs no command, which some servers refuse.
-pub(super) async fn select(connection: &mut Connection, number: u32) -> io::Result<Reply> {
-    if number == 0 { Ok(Ok(Vec::new())) } else { connection.call(&[b"SELECT", number.to_string().as_bytes()]).await }
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Writes the lines to the node.
 
 use std::cell::RefCell;
-use std::time::Instant;
+use std::io::{BufRead as _, BufReader};
+use std::time::{Duration, Instant};
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures_util::stream::{self, StreamExt as _};
 use hyper::Method;
 use tokio::sync::mpsc;
@@ -13,10 +13,13 @@ use super::report::Report;
 use crate::ctl::batch::{BATCH_BYTES, Outcome, import_outcomes};
 use crate::ctl::call::Node;
 use crate::ctl::failure::{Done, Failure};
-use crate::ctl::many::key_path;
+use crate::ctl::parts;
+use crate::ctl::spool::Spool;
 
 /// A node commits only a few lines of one request together, so its disk needs several requests to be busy.
 const REQUESTS_IN_FLIGHT: usize = 8;
+/// A node counts a TTL from when it executes the line. After a slower request, the lines with a TTL are written again.
+const TTL_ERROR_MAX: Duration = Duration::from_secs(1);
 
 /// Keys that have one line each.
 #[derive(Default)]
@@ -83,14 +86,26 @@ impl Target<'_> {
         }
     }
 
-    /// Deletes a key of which only a part was written. Returns whether that succeeded.
-    pub(super) async fn discard(&self, key: &Key) -> bool {
-        let Ok(database) = key.database.try_into() else { return false };
-        let path = key_path(&BASE64_STANDARD.encode(&key.name), database) + "&key_base64";
-        !matches!(
-            self.node.find_with(Method::DELETE, &path).await,
-            Err(Failure { was_done: Done::Not | Done::Maybe, .. })
-        )
+    /// Writes a collection. `spool` has the [`Line::json`] of one part per line.
+    pub(super) async fn write_parts(&self, spool: &Spool, deadline: Option<Instant>) -> Outcome {
+        let has_expired = || deadline.is_some_and(|deadline| deadline <= Instant::now());
+        if has_expired() {
+            return Outcome::Expired;
+        }
+        let lines = BufReader::new(spool.reader(0)).split(b'\n').map(|json| {
+            let (json, mut body) =
+                (json.map_err(|error| format!("cannot read a temporary file: {error}"))?, Vec::new());
+            Line { json, weight: 0, deadline }.write_to(&mut body, Instant::now());
+            Ok(body)
+        });
+        match parts::write(self.node, lines).await {
+            Ok(_) if has_expired() => Outcome::Expired,
+            Ok(outcome) => outcome,
+            Err(Failure { why, .. }) => {
+                self.fail(why.clone());
+                Outcome::NotWritten(why)
+            }
+        }
     }
 
     /// Returns an outcome for each line.
@@ -109,6 +124,14 @@ impl Target<'_> {
             }
             _ => Outcome::Expired,
         };
-        Ok(lines.iter().map(outcome).collect())
+        let outcomes: Vec<_> = lines.iter().map(outcome).collect();
+        if now.elapsed() > TTL_ERROR_MAX {
+            let (now, mut body) = (Instant::now(), Vec::new());
+            let late =
+                lines.iter().zip(&outcomes).filter(|(line, it)| line.deadline.is_some() && **it == Outcome::Written);
+            late.for_each(|(line, _)| line.write_to(&mut body, now));
+            self.node.change(Method::POST, "/import", body).await?;
+        }
+        Ok(outcomes)
     }
 }

@@ -3,15 +3,18 @@
 use percent_encoding::percent_decode_str;
 use rumormill_cluster::runner::address::with_port;
 
+use crate::ctl::tls::Trust;
+
 const PORT: u16 = 6379;
 const FORM: &str = "--from must have the form redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], with rediss:// for TLS, \
                     or unix:///PATH";
+const UNCLEAR_TLS: &str = "--from has TLS parameters, but does not select TLS; use rediss://, or remove them";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Address {
     /// `host:port`.
     Tcp(String),
-    Tls(String),
+    Tls(String, Trust),
     Unix(String),
 }
 
@@ -20,6 +23,8 @@ pub(super) struct Url {
     pub(super) address: Address,
     /// The arguments of `AUTH` that the URL can mean, the most likely first. Empty without credentials.
     pub(super) logins: Vec<Vec<Vec<u8>>>,
+    /// Whether the URL itself has a user or a password.
+    pub(super) has_credentials: bool,
     /// `None` stands for all databases.
     pub(super) database: Option<u32>,
     /// The names of query parameters that only other clients know.
@@ -46,12 +51,14 @@ impl Url {
             |(scheme, _): &(&str, &str)| scheme.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'+');
         let (scheme, rest) = text.split_once("://").filter(is_scheme).unwrap_or(("redis", text));
         let (credentials, rest) = split_credentials(rest, scheme.to_ascii_lowercase().ends_with("unix"));
+        // redis-rs has this spelling, redis-py `ssl_cert_reqs`, and go-redis `skip_verify`.
+        let (rest, mut trust) = rest.strip_suffix("#insecure").map_or((rest, Trust::System), |rest| (rest, Trust::Any));
         let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (host, path) = location.split_once('/').unwrap_or((location, ""));
         let host = || with_port(host, PORT).map_err(|_| FORM);
         let (address, mut database) = match &*scheme.to_ascii_lowercase() {
             "redis" | "valkey" => (Address::Tcp(host()?), path.trim_end_matches('/')),
-            "rediss" | "valkeys" => (Address::Tls(host()?), path.trim_end_matches('/')),
+            "rediss" | "valkeys" => (Address::Tls(host()?, trust), path.trim_end_matches('/')),
             "unix" | "redis+unix" if !location.is_empty() => (Address::Unix(location.into()), ""),
             _ => return Err(FORM),
         };
@@ -61,25 +68,35 @@ impl Url {
             // `redis-cli` also takes a single word for the password.
             (None, None) => ("", credentials),
         };
-        let mut ignored = Vec::new();
+        let (mut ignored, mut wants_tls) = (Vec::new(), false);
         for (name, value) in
             query.split('&').filter(|it| !it.is_empty()).map(|it| it.split_once('=').unwrap_or((it, "")))
         {
-            match name {
-                "db" => database = value,
-                "username" => user = value,
-                "password" => password = value,
+            match (&*name.to_ascii_lowercase(), &*value.to_ascii_lowercase()) {
+                ("db", _) => database = value,
+                ("username", _) => user = value,
+                ("password", _) => password = value,
+                ("ssl" | "tls", value) => wants_tls |= !matches!(value, "false" | "0" | "no" | "off"),
+                ("ssl_cert_reqs", "none" | "cert_none") | ("skip_verify", "true" | "1") => trust = Trust::Any,
                 _ => ignored.push(name.to_owned()),
             }
         }
+        let is_about_tls = |name: &String| ["ssl", "tls"].iter().any(|word| name.to_ascii_lowercase().contains(word));
+        let address = match address {
+            Address::Tls(at, _) => Address::Tls(at, trust),
+            Address::Tcp(at) if wants_tls => Address::Tls(at, trust),
+            Address::Tcp(_) if trust == Trust::Any || ignored.iter().any(is_about_tls) => return Err(UNCLEAR_TLS),
+            Address::Tcp(_) | Address::Unix(_) => address,
+        };
+        let has_credentials = !(user.is_empty() && password.is_empty());
         let database = (!database.is_empty()).then(|| database.parse()).transpose().map_err(|_| FORM)?;
         let passwords = match other_password {
             Some(other) if password.is_empty() => vec![other.into()],
-            _ if password.is_empty() && user.is_empty() => Vec::new(),
+            _ if !has_credentials => Vec::new(),
             // A percent sign may also be part of the password.
             _ => vec![decode(password), password.into()],
         };
-        Ok(Self { address, logins: logins(&decode(user), passwords), database, ignored })
+        Ok(Self { address, logins: logins(&decode(user), passwords), has_credentials, database, ignored })
     }
 }
 
@@ -96,11 +113,18 @@ mod tests {
     #[test]
     fn the_address_and_the_database_are_found() {
         let tcp = |address: &str| Address::Tcp(address.into());
+        let tls = |trust| Address::Tls("cache:6379".into(), trust);
         for (text, address, database) in [
             (" redis://cache/ ", tcp("cache:6379"), None),
             ("cache:7", tcp("cache:7"), None),
             ("Valkey://[::1]/2", tcp("[::1]:6379"), Some(2)),
-            ("rediss://u:a/1?b@c@cache:6380/0?timeout=5", Address::Tls("cache:6380".into()), Some(0)),
+            ("rediss://u:a/1?b@c@cache:6380/0?timeout=5", Address::Tls("cache:6380".into(), Trust::System), Some(0)),
+            ("redis://cache?SSL=True", tls(Trust::System), None),
+            ("redis://cache?ssl=false", tcp("cache:6379"), None),
+            ("rediss://cache?ssl=false&ssl_cert_reqs=required&skip_verify=false", tls(Trust::System), None),
+            ("rediss://cache?ssl_cert_reqs=CERT_NONE", tls(Trust::Any), None),
+            ("redis://cache?skip_verify=true&tls", tls(Trust::Any), None),
+            ("rediss://cache/1#insecure", tls(Trust::Any), Some(1)),
             ("redis://cache?db=1&password=p@other", tcp("cache:6379"), Some(1)),
             ("redis:///pw@cache", tcp("cache:6379"), None),
             ("unix:///run/redis@1/redis.sock", Address::Unix("/run/redis@1/redis.sock".into()), None),
@@ -112,6 +136,9 @@ mod tests {
         for text in ["", "redis://", "http://cache", "redis://cache/one", "redis://cache:port", "unix://", "a/dump.rdb"]
         {
             assert_eq!(Url::parse(text, None), Err(FORM), "{text}");
+        }
+        for text in ["redis://cache?useSsl=true", "redis://cache?ssl_cert_reqs=none"] {
+            assert_eq!(Url::parse(text, None), Err(UNCLEAR_TLS), "{text}");
         }
     }
 
