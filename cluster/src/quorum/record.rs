@@ -3,7 +3,7 @@
 //! The files have the same contents. They are overwritten one after the other, so a power cut damages at most one, and
 //! in place, so that a node can still vote when its disk is full.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
+use rumormill_store::sync;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -66,11 +67,10 @@ pub(super) fn save(folder: &Path, record: &Record, storage: u64) -> io::Result<(
     FILES.iter().try_for_each(|name| {
         let mut file = OpenOptions::new().create(true).write(true).truncate(false).open(folder.join(name))?;
         if file.metadata()?.len() == 0 {
-            // Some file systems cannot sync a directory. A node that loses both files gets a new storage id.
-            let _ = File::open(folder)?.sync_all();
+            sync::folder(folder)?;
         }
         file.write_all(format!("{} {json}\n", checksum(&json)).as_bytes())?;
-        file.sync_data()
+        sync::file(&file)
     })
 }
 
