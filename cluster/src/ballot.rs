@@ -111,9 +111,11 @@ pub struct Standing {
     pub storage: u64,
     pub term: u64,
     pub voters: Arc<Voters>,
-    /// The member may be missing entries that it cannot fetch quickly, so another one should claim.
+    /// The member may be missing entries that it cannot fetch quickly.
     #[serde(rename = "incomplete")]
     pub is_incomplete: bool,
+    /// While the member reaches no primary: the term and the id of the latest round that its process has confirmed.
+    pub confirmed: Option<(u64, u64)>,
 }
 
 /// A member's part in the election.

@@ -9,8 +9,8 @@ use rumormill_core::replicated::{Status as Membership, evicted_session};
 use rumormill_core::storage::Heap;
 use tokio::time::Instant;
 
-use crate::ballot::{Ballot, Standing, Voters};
-use crate::quorum::Quorum;
+use crate::ballot::{Ballot, Claim, Standing, Voters};
+use crate::quorum::{Mandate, Quorum};
 use crate::status::{Peer, Status};
 
 /// How long an operator's removal may take to change the membership.
@@ -69,6 +69,9 @@ impl Electorate {
             quorum.adopt(Arc::new(Voters { rank: (term, u64::MAX), ..Voters::default() }));
         }
         self.standing = quorum.standing();
+        // Otherwise each round would change the ballot.
+        let is_served = ballots.iter().any(|(name, it)| it.claim_of(name).is_some_and(Claim::is_elected));
+        self.standing.confirmed.take_if(|_| is_served || matches!(quorum.mandate(), Mandate::Serving { .. }));
 
         let has_primary = ballots.values().any(|ballot| ballot.follows.is_some());
         let since = self.awaits_admission.filter(|_| !has_old && !voters.includes(me, storage));

@@ -89,6 +89,14 @@ impl Election {
         view.voters.as_deref().map_or(storages.len() >= view.majority, is_quorum)
     }
 
+    /// If a member is torn or full, only the one with the latest confirmation is sure to have all acknowledged writes.
+    fn has_better_successor(&self, view: &View) -> bool {
+        let rank = |ballot: &Ballot| ballot.standing.as_ref().map(|it| (it.confirmed, !it.is_incomplete));
+        let ballots = || view.links.iter().map(|link| &*link.ballot);
+        ballots().chain([&self.ballot]).filter_map(rank).any(|(_, is_complete)| !is_complete)
+            && ballots().any(|ballot| ballot.is_eligible && rank(ballot) > rank(&self.ballot))
+    }
+
     /// Applies the rules once. A step that ends a term neither follows nor offers, so whatever the node offers later
     /// includes all writes of the term.
     pub(super) fn step(&mut self, view: &View) -> Option<Withdrawal> {
@@ -100,10 +108,8 @@ impl Election {
         }
         // Rule 1.
         let has_majority = self.is_majority(view, |_, _| true);
-        let is_complete = |ballot: &Ballot| ballot.standing.as_ref().is_none_or(|it| !it.is_incomplete);
-        let has_better = view.links.iter().any(|link| link.ballot.is_eligible && is_complete(&link.ballot));
         self.ballot.is_eligible = view.is_ready
-            && (view.voters.is_none() || self.is_chosen || is_complete(&self.ballot) || !has_better)
+            && (view.voters.is_none() || self.is_chosen || !self.has_better_successor(view))
             && match self.mode {
                 PrimaryMode::Off => false,
                 PrimaryMode::Majority => has_majority,
@@ -204,6 +210,7 @@ impl Election {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ballot::{Standing, VoterSet};
 
     /// Three members that exchange their ballots instantly, and store each other's changes unless `lags` is set.
     struct Trio {
@@ -270,6 +277,23 @@ mod tests {
         assert_eq!(trio.run(20), (vec![1], vec![]));
         (trio.lags, trio.views[1].is_ready) = (true, false);
         assert_eq!(trio.run(6).1, [Withdrawal::Unconfirmed]);
+    }
+
+    #[test]
+    fn after_a_torn_transfer_the_member_with_the_latest_confirmation_succeeds() {
+        for (is_incomplete, successor) in [(false, 1), (true, 2)] {
+            let mut trio = Trio::new();
+            assert_eq!(trio.run(1).0, [0]);
+            let set: VoterSet = trio.nodes.iter().map(|node| (Arc::clone(&node.name), 1)).collect();
+            for at in 0..3 {
+                let confirmed = Some((1, at as u64));
+                trio.nodes[at].ballot.standing =
+                    Some(Standing { storage: 1, is_incomplete, confirmed, ..Standing::default() });
+                trio.views[at].voters = Some(Arc::new(Voters { rank: (1, 1), old: set.clone(), new: set.clone() }));
+            }
+            trio.cut = vec![(0, 1), (0, 2)];
+            assert_eq!(trio.run(1).0, [successor]);
+        }
     }
 
     #[test]

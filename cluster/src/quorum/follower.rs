@@ -38,6 +38,8 @@ pub(super) struct Follower {
     /// The rounds that wait for the disk: a ticket, and the next value of [`Answer::stored`].
     saving: VecDeque<(u64, (u64, u64))>,
     source: Option<Source>,
+    /// The term and the id of the latest durable round. This node has every write that was acknowledged up to it.
+    pub(super) confirmed: Option<(u64, u64)>,
 }
 
 impl Follower {
@@ -63,7 +65,8 @@ impl Follower {
         record.merge(&request.record);
         if is_new {
             let (leader, answer) = (Arc::clone(from), Answer { claim, ..Answer::default() });
-            *self = Self { leader, term, answer, source: self.source.take(), ..Self::default() };
+            *self =
+                Self { leader, term, answer, source: self.source.take(), confirmed: self.confirmed, ..Self::default() };
         }
         // An idle member answers once, with its confirmation. One that is behind shows that it is alive.
         self.is_due |= request.round.is_none() || !self.arriving.is_empty() || !self.saving.is_empty();
@@ -101,7 +104,7 @@ impl Follower {
     /// The answer to send, if any. `saved` is the durable part of `record`.
     pub(super) fn answer(&mut self, record: &Record, saved: &Record, member: &Member<Heap>) -> Option<Answer> {
         while let Some((_, stored)) = self.saving.pop_front_if(|(ticket, _)| member.is_saved(*ticket)) {
-            (self.answer.stored, self.is_due) = (stored, true);
+            (self.answer.stored, self.confirmed, self.is_due) = (stored, Some((self.term, stored.0)), true);
         }
         if self.term == 0 || record.term != self.term || saved.term != self.term || !std::mem::take(&mut self.is_due) {
             return None;
@@ -111,6 +114,7 @@ impl Follower {
             frontiers,
             digest: member.digest().short(),
             is_torn: self.is_torn(),
+            confirmed: self.confirmed,
         });
         Some(Answer { ceiling_us: saved.ceiling_us, rank: saved.voters.rank, vote, ..self.answer })
     }

@@ -243,10 +243,12 @@ impl Leader {
                 answer.vote.as_ref().filter(|vote| is_merged(name, &vote.frontiers)).map_or(0, |_| answer.heard)
             }) >= self.voters_since.max(1)
         };
+        let confirmed = |name: &str| self.answers.get(name)?.vote.as_ref()?.confirmed;
         // Frontiers prove nothing if they may have come from a torn node other than the voter.
         let is_intact = |voter: &str| {
             voter == member.id(member.me())
                 || self.equal.contains(voter)
+                || confirmed(voter).is_some() && confirmed(voter) <= confirmed(member.id(member.me()))
                 || !votes().any(|(name, vote)| vote.is_torn && **name != *voter)
         };
         let is_proven = has_votes(&|name, it| stores(member, it) && (self.voters.new.is_empty() || is_intact(name)));

@@ -129,7 +129,8 @@ impl Quorum {
 
     pub(crate) fn standing(&self) -> Standing {
         let (Record { term, voters, .. }, storage) = (self.record.clone(), self.storage);
-        Standing { storage, term, voters, is_incomplete: self.follower.is_torn() || self.is_full() }
+        let is_incomplete = self.follower.is_torn() || self.is_full();
+        Standing { storage, term, voters, is_incomplete, confirmed: self.follower.confirmed }
     }
 
     pub(crate) fn mandate(&self) -> Mandate {

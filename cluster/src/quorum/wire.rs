@@ -68,6 +68,7 @@ pub(super) struct Vote {
     pub(super) digest: u64,
     /// See [`Follower::is_torn`](super::follower::Follower::is_torn).
     pub(super) is_torn: bool,
+    pub(super) confirmed: Option<(u64, u64)>,
 }
 
 /// The version vector, starting with the rows that have changed last. All members store the dormant rows.

@@ -236,9 +236,9 @@ fn restarts_and_scaling_need_no_operator() {
         // The next node stops as soon as the previous one is ready.
         for (at, crashes) in [(0, false), (1, false), (2, false), (2, true), (1, true), (0, true)] {
             if crashes {
-                world.crash(at)
+                world.crash(at);
             } else {
-                world.stop(at)
+                world.stop(at);
             }
             count(&mut world, (at + 1) % 3);
             world.revive(at);

@@ -11,7 +11,7 @@ use tokio::io::{BufReader, duplex};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Client, SOCKET_BYTES, Server};
+use super::{Client, SOCKET_BYTES, Server, encode};
 use crate::address::{Seed, Target};
 use crate::ballot::{Endpoint, PrimaryMode};
 use crate::clock::Clock;
@@ -195,6 +195,34 @@ async fn an_unheard_primary_executes_a_pipeline_but_answers_no_write() {
     }
     sleep(SECOND).await;
     assert_eq!(one.count(Count::PrimaryDeposed), 1);
+}
+
+/// Gossip sends only the counter's latest value, which comes after all the large values.
+#[tokio::test(start_paused = true)]
+async fn a_crash_during_a_transfer_loses_no_acknowledged_value_that_a_later_write_has_superseded() {
+    // Either both followers are torn, or only the one with the lowest name.
+    for slow in [0, 1] {
+        let (network, nodes) = cluster().await;
+        let [mut counter, mut filler] = [nodes[0].connect(), nodes[0].connect()];
+        counter.expect("INCR n => :1\nWAIT 2 0 => :2").await;
+        network.set_bandwidth(nodes[slow].key, 100_000);
+        for key in 0..8 {
+            filler.send(encode(&[b"SET", &[b'a' + key], &[b'x'; 100_000]])).await;
+            sleep(SECOND / 50).await;
+            if key == 0 {
+                counter.send("INCR n\r\n").await;
+                sleep(SECOND / 50).await;
+            }
+        }
+        network.block((slow == 1).then_some((nodes[0].key, nodes[2].key)));
+        filler.send("INCR n\r\n").await;
+        sleep(3 * SECOND).await;
+        assert_eq!(counter.reply().await, ":2");
+        network.kill(nodes[0].key);
+        network.set_bandwidth(nodes[slow].key, 1 << 30);
+        let next = nodes[2].connect().ask(&[b"INCR", b"n"]).await;
+        assert!(next == ":3" || next == ":4", "{slow}: {next}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
