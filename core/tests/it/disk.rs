@@ -35,6 +35,26 @@ fn nothing_is_acknowledged_or_sent_before_the_disk_confirms() {
 }
 
 #[test]
+fn a_change_of_a_peer_is_saved_on_demand_by_one_batch_even_during_a_checkpoint() {
+    let (mut disk, ids) = (Disk::default(), r#"["n1","n2"]"#);
+    let limits = Limits { staged_bytes: 40, ..limits() };
+    let (mut node, mut checkpoints) = (begun(limits, &mut disk, ids), BTreeSet::new());
+    for seq in 0..60 {
+        hear(&mut node, at(1), "n2", seq, &(1_000_000_007 * seq).to_string());
+        let member = node.member_mut().unwrap();
+        let ticket = member.save_now(at(1));
+        member.compact_log();
+        let number = write(&mut node, &mut disk, at(1)).unwrap();
+        assert!(!node.member().unwrap().is_saved(ticket));
+        node.handle_persisted(at(1), number);
+        assert!(node.member().unwrap().is_saved(ticket), "{seq}");
+        assert_eq!(node_with(limits, &disk, 5, ids, at(2)).member().unwrap().store().set.len() as u64, seq + 1);
+        checkpoints.extend(disk.0.keys().next().copied());
+    }
+    assert!((3..30).contains(&checkpoints.len()), "{checkpoints:?}");
+}
+
+#[test]
 fn a_timed_out_client_gets_no_late_reply() {
     for is_full in [false, true] {
         for (waited_ms, replies) in [(3_999, 1), (4_000, 0)] {
