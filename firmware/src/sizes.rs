@@ -15,8 +15,8 @@ macro_rules! sizes {
 }
 
 sizes! {
-    Node<Tiny>: 22_680,
-    Node<Small>: 296_904,
+    Node<Tiny>: 22_448,
+    Node<Small>: 296_672,
     Replica<Tiny>: 12_200,
     Store<Tiny>: 10_152,
     Gossip<Tiny>: 6_664,

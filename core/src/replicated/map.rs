@@ -60,8 +60,7 @@ mod usage;
 use budget::Accounting;
 pub use budget::StoreBudget;
 use content::Content;
-use holes::Holes;
-pub(crate) use holes::{Anchor, DotSet};
+pub(crate) use holes::{Anchor, DotSet, Holes};
 use lifetimes::Lifetimes;
 pub use needs::Needs;
 #[cfg(feature = "alloc")]

@@ -33,7 +33,7 @@ pub use counter::{Counter, Sign};
 pub(crate) use level0::archive::{archive_node, is_archive, is_archive_node, may_be_archived};
 #[cfg(feature = "alloc")]
 pub(crate) use map::NO_DEADLINE;
-pub(crate) use map::{Anchor, DotSet, Known, Stage};
+pub(crate) use map::{Anchor, DotSet, Holes, Known, Stage};
 pub use map::{GcWatermark, LwwMap, Needs, StoreBudget};
 #[cfg(feature = "alloc")]
 pub use map::{Occupant, PREFETCH_KEYS_MAX};

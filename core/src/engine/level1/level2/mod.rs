@@ -18,7 +18,7 @@ use super::{BATCH_SIZE, Context, Engine, NEVER};
 use crate::causality::{Range, Row};
 use crate::id::NodeIndex;
 use crate::journal::holes::closing;
-use crate::replicated::Product;
+use crate::replicated::{Holes, Product};
 use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
 pub(super) use inquiry::{Inquiry, write_fates};
@@ -35,11 +35,11 @@ impl<S: Storage> Skips<S> {
 
 impl<S: Product> Context<'_, S> {
     pub(super) fn has_unlisted_holes(&self) -> bool {
-        self.replica.store.map.holes().is_some_and(|holes| holes.has_unlisted())
+        self.replica.store.map.holes().is_some_and(Holes::has_unlisted)
     }
 
     pub(super) fn relist_holes(&mut self) {
-        self.replica.store.map.holes_mut().into_iter().for_each(|holes| holes.relist());
+        self.replica.store.map.holes_mut().into_iter().for_each(Holes::relist);
     }
 
     /// Closes the holes at the start of a range, and returns the last dot of that part. Returns `None` if the next log
@@ -72,7 +72,7 @@ impl<S: Product> Context<'_, S> {
 
     /// Leaves the skipped holes to an inquiry, because catching up with their senders may not bring the successors.
     pub(super) fn distrust_skips(&mut self) {
-        self.replica.store.map.holes_mut().into_iter().for_each(|holes| holes.distrust_skipped());
+        self.replica.store.map.holes_mut().into_iter().for_each(Holes::distrust_skipped);
         self.state.peers.all_mut().iter_mut().for_each(|peer| peer.has_skipped = false);
     }
 }
@@ -108,7 +108,7 @@ impl<S: Product> Engine<S> {
         if cx.state.peers.get_mut(from).is_some_and(|peer| core::mem::take(&mut peer.has_skipped))
             && cx.state.peers.all().iter().all(|peer| !peer.has_skipped)
         {
-            cx.replica.store.map.holes_mut().into_iter().for_each(|holes| holes.trust_skipped());
+            cx.replica.store.map.holes_mut().into_iter().for_each(Holes::trust_skipped);
         }
     }
 
