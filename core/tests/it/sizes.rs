@@ -29,8 +29,8 @@ macro_rules! assert_sizes {
 #[test]
 fn fixed_storage_node_sizes_are_stable() {
     assert_sizes! {
-        Node<Tiny>: 22_952 + FAST,
-        Node<Small>: 301_016 + FAST,
+        Node<Tiny>: 22_960 + FAST,
+        Node<Small>: 301_024 + FAST,
     }
 }
 
