@@ -23,12 +23,6 @@ pub(super) fn workspace(node: &JobContext<'_>) -> usize {
     node.workspace.saturating_sub(node.member.store().map.order_bytes())
 }
 
-/// The memory of a script. It does not grow with the free memory, because the allocator keeps what a script has used.
-#[cfg(feature = "redis-scripts")]
-pub(super) fn script_bytes(status: &crate::status::Status) -> usize {
-    status.memory.map_or(usize::MAX, |memory| (memory.bytes / 16).max(8 << 20))
-}
-
 /// The failed attempts of the current command.
 #[derive(Debug, Default)]
 pub(super) struct Attempts {

@@ -8,7 +8,6 @@ use super::cache::{Cache, split_shebang};
 use super::host::{self, SCRIPT_NAME, sha1_hex};
 use super::limits::{CHECK_INTERVAL, Limits, MEMORY_BYTES_MAX, OUT_OF_MEMORY, SCRIPT_BYTES_MAX, SCRIPT_TOO_LARGE};
 use super::values::{Converter, excerpt, from_reply, text_field, to_command};
-use crate::redis::budget::script_bytes;
 use crate::redis::context::{Context, TimeLimit};
 use crate::redis::error::{Cause, Error, Result};
 use crate::redis::observer::record_refusal;
@@ -83,8 +82,7 @@ impl Engine {
             return Err(Error::fixed("ERR Can not execute a script with write flag using *_ro command."));
         }
         let (function, is_read_only) = (script.function.clone(), script.is_read_only.unwrap_or(is_read_only));
-        let free_bytes = cx.scratch_bytes.min(script_bytes(cx.shared.handle.status()));
-        let memory = self.lua.used_memory().saturating_add(free_bytes).min(MEMORY_BYTES_MAX);
+        let memory = self.lua.used_memory().saturating_add(cx.scratch_bytes).min(MEMORY_BYTES_MAX);
         self.limit_memory(memory);
         let (database, mut cause) = (cx.client.database, Cause::Command);
         let outcome = self.call(cx, &function, (args, keys), is_read_only, &mut cause);
