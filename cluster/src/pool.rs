@@ -93,7 +93,7 @@ impl Pool {
         self.size.load(Relaxed)
     }
 
-    /// The most that one direction can reserve.
+    /// The maximum that one direction can reserve.
     pub(crate) fn capacity(&self) -> usize {
         self.size().saturating_sub(self.guaranteed.load(Relaxed))
     }

@@ -45,7 +45,7 @@ pub(crate) enum Permit {
     Full,
 }
 
-/// How far this node has come in the term that it was told to lead.
+/// The progress of this node in the term that it leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Mandate {
     #[default]

@@ -134,7 +134,7 @@ impl World {
     }
 }
 
-/// One client per node, and what they were told.
+/// One client per node, and the replies that they received.
 #[derive(Default)]
 struct Clients {
     pending: [Option<(String, JoinHandle<String>)>; NAMES.len()],

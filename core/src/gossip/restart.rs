@@ -110,7 +110,7 @@ impl<S: Storage> Gossip<S> {
         }
     }
 
-    /// Who has reported so far. O(peers).
+    /// The peers that have reported so far. O(peers).
     pub(crate) fn reached(&self) -> Reached {
         let (mut first, mut is_any_missing) = (None, false);
         for peer in self.shared.peers_by_rank() {

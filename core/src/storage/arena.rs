@@ -35,7 +35,7 @@ pub struct Arena {
     memory: GrowingBuf<u8, RESERVED_BYTES>,
     /// The peak memory use at the end of a pass since the last trim.
     peak: usize,
-    /// The most bytes that one write has added.
+    /// The size of the largest write so far, in bytes.
     longest: usize,
     /// The guaranteed capacity, in bytes of strings.
     limit: usize,

@@ -95,7 +95,7 @@ impl<S: Storage> LwwMap<S> {
         self.fingerprint = self.fingerprint.wrapping_sub(before).wrapping_add(self.term(at, causality));
     }
 
-    /// Gives a later timestamp to an entry that no peer has seen.
+    /// Assigns a later timestamp to an entry that no peer has seen.
     pub(crate) fn restamp(&mut self, causality: &mut Causality<S>, at: u32, stamp_us: u64) {
         let before = self.term(at, causality);
         if let Some(slot) = self.slots.get_mut(at as usize).filter(|_| causality.clock.is_possible(stamp_us)) {

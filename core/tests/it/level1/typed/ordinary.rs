@@ -63,7 +63,7 @@ struct Session {
     /// The number of fields or members that were added, and how many of them were removed.
     len: usize,
     removed: usize,
-    /// Whether the holes of a node have overflowed during its life, so that a deletion of it may be undone.
+    /// Whether the holes of a node have overflowed since it started, so that one of its deletions may be undone.
     may_return: bool,
     /// The node that acknowledged the last renewal.
     home: usize,
