@@ -37,9 +37,13 @@ impl Output {
         self.0.set(bytes.saturating_sub(OWN_BYTES));
     }
 
+    pub(super) fn try_set(&mut self, bytes: usize) -> bool {
+        self.0.try_set(bytes.saturating_sub(OWN_BYTES))
+    }
+
     /// For the replica task, which cannot wait.
     pub(super) fn reserve(mut self, bytes: usize) -> Result<Self, Problem> {
-        if self.0.try_set(bytes.saturating_sub(OWN_BYTES)) { Ok(self) } else { Err(exhausted()) }
+        if self.try_set(bytes) { Ok(self) } else { Err(exhausted()) }
     }
 
     /// Reserves memory for reading `bytes` bytes and one entry of any size, and returns whether there is some. A page

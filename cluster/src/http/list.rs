@@ -7,24 +7,32 @@ use super::buffers::Output;
 use super::problem::Problem;
 use super::request::{PAGE, PAGE_MAX, flag, number};
 use super::response::{page, push_entry};
-use super::scan::{Detail, Scan};
+use super::scan::{CURSOR_BYTES_MAX, Detail, Scan, digest};
 use super::{App, Reply, watch};
 use crate::handle::Access;
 use crate::keyspace::{Filter, List, Name, STEP_BYTES};
 
 /// Starts the cursor of an integer key.
 const INTEGER: char = '.';
+/// Precedes the digest of a name that is too long for a URL.
+const DIGEST: char = '~';
 
 /// A cursor needs no percent-encoding. Clients store cursors, so the format must not change.
 fn encode_cursor(name: &Name) -> String {
     let mut cursor = if name.is_int { INTEGER.to_string() } else { String::new() };
-    BASE64_URL_SAFE_NO_PAD.encode_string(&name.bytes, &mut cursor);
+    BASE64_URL_SAFE_NO_PAD.encode_string(name.bytes.get(..CURSOR_BYTES_MAX).unwrap_or(&name.bytes), &mut cursor);
+    if name.bytes.len() > CURSOR_BYTES_MAX {
+        cursor.push(DIGEST);
+        BASE64_URL_SAFE_NO_PAD.encode_string(digest(&name.bytes), &mut cursor);
+    }
     cursor
 }
 
-fn decode_cursor(cursor: &str) -> Option<Name> {
-    let bytes = BASE64_URL_SAFE_NO_PAD.decode(cursor.trim_start_matches(INTEGER)).ok()?;
-    Some(Name { bytes: bytes.into(), is_int: cursor.starts_with(INTEGER) })
+fn decode_cursor(cursor: &str) -> Option<(Name, Option<[u8; 32]>)> {
+    let mut parts =
+        cursor.trim_start_matches(INTEGER).splitn(2, DIGEST).map(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
+    let name = Name { bytes: parts.next()??.into(), is_int: cursor.starts_with(INTEGER) };
+    Some((name, if let Some(digest) = parts.next() { Some(digest?.try_into().ok()?) } else { None }))
 }
 
 /// Responds with one page of a list, or with a watch of it.
@@ -44,9 +52,10 @@ pub(super) async fn respond(
     }
     let limit = number("limit", limit, PAGE, 1..=PAGE_MAX)?;
     let from = decode_cursor(from.unwrap_or_default());
-    let from = from.ok_or_else(|| Problem::bad("from must be the `next` value of an earlier response"))?;
+    let (from, digest) = from.ok_or_else(|| Problem::bad("from must be the `next` value of an earlier response"))?;
     app.handle.admit(Access::Read)?;
     let (mut scan, mut entries, mut len) = (Scan::new(list, prefix, from, detail), String::new(), 0);
+    scan.digest = digest;
     let mut output = Output::new(app);
     while len < limit
         && entries.len() < app.page_bytes()
@@ -67,7 +76,7 @@ mod tests {
     fn a_cursor_decodes_to_its_name() {
         for (text, is_int) in [("", false), ("5", false), ("5", true), ("-7", true), ("~é/?", false)] {
             let name = Name { is_int, ..text.into() };
-            assert_eq!(decode_cursor(&encode_cursor(&name)), Some(name));
+            assert_eq!(decode_cursor(&encode_cursor(&name)), Some((name, None)));
         }
         assert_eq!(decode_cursor("!"), None);
     }

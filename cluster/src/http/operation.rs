@@ -1,5 +1,6 @@
 //! Operational endpoints: health, metrics, options, the event stream, and the line protocol.
 
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::stream::{self, StreamExt as _};
 use serde_json::json;
+use serde_json::value::RawValue;
 use tokio::sync::broadcast::{self, error::RecvError};
 
 use super::access::tokens_changed;
@@ -25,6 +27,8 @@ use crate::{keyspace, metrics};
 
 /// Maximum number of requests in one call of `/lines`.
 const LINES_MAX: usize = 10_000;
+/// A reply up to this size is never omitted.
+const SMALL_REPLY_BYTES: usize = 512;
 /// Events queued per subscriber of `/changes`.
 const QUEUED_EVENTS_MAX: usize = 1_024;
 
@@ -111,14 +115,26 @@ pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Byte
     }
     let (mut pending, mut replies, mut output) =
         (pin!(app.handle.lines(stream::iter(lines))), Vec::new(), Output::new(&app));
-    while let Some(reply) = pending.next().await {
-        // Not status 503, after which clients repeat a request.
-        let detail = "the replies exceed the buffers for clients, and only some lines were executed; send fewer lines";
-        let reserved = output.reserve(replies.len() + reply.len());
-        output = reserved.map_err(|_| Problem::new(StatusCode::INSUFFICIENT_STORAGE, detail))?;
+    while let Some(mut reply) = pending.next().await {
+        if reply.len() > SMALL_REPLY_BYTES && !output.try_set(replies.len() + reply.len()) {
+            reply = omitted(&reply).unwrap_or(reply);
+        }
+        output.set(replies.len() + reply.len());
         replies.extend(reply);
     }
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], replies).into_response())
+}
+
+/// The error that replaces a reply for which there is no memory. Among large replies, only that of a `txn` can follow a
+/// write, so its error is the indefinite one.
+fn omitted(reply: &[u8]) -> Option<Vec<u8>> {
+    let envelope: HashMap<&str, &RawValue> = serde_json::from_slice(reply).ok()?;
+    let body: HashMap<&str, &RawValue> = serde_json::from_str(envelope.get("body")?.get()).ok()?;
+    let code = if body.get("type")?.get() == "\"txn_ok\"" { 13 } else { 11 };
+    let (src, dest, id) = (envelope.get("src")?, envelope.get("dest")?, body.get("in_reply_to")?);
+    let text = "the request was executed, but its reply exceeds the buffers for clients; send fewer lines";
+    let body = format!(r#"{{"type": "error", "code": {code}, "text": "{text}", "in_reply_to": {id}}}"#);
+    Some(format!("{{\"src\": {src}, \"dest\": {dest}, \"body\": {body}}}\n").into())
 }
 
 /// All future events, as server-sent events. Prefer watches, which can resume.

@@ -5,16 +5,21 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Bytes, Key};
 use rumormill_core::{Member, Now, Value};
 use serde_json::{Value as Json, json};
+use sha2::{Digest as _, Sha256};
 
 use super::App;
 use crate::keyspace::json::{content, field, size, summary, total};
 use crate::keyspace::{Budget, Content, CounterInfo, KeyInfo, Keyspace, List, Name, RESERVED, written_ttl_ms};
 use crate::replica::OpError;
 
-/// A hash or set with up to this many entries is sorted for each page. A larger one needs an index.
-const UNINDEXED_ENTRIES_MAX: usize = 1_024;
 /// A cursor contains the whole name up to this length.
 const CURSOR_NAME_BYTES: usize = 1_024;
+/// A longer name is replaced by this many bytes and its [`digest`], so that a URL also has space for a key.
+pub(super) const CURSOR_BYTES_MAX: usize = 17 << 10;
+
+pub(super) fn digest(name: &[u8]) -> [u8; 32] {
+    Sha256::digest(name).into()
+}
 
 /// What an entry includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +110,7 @@ pub(super) fn read_entry(list: &List, name: &Name, detail: Detail, member: &Memb
 fn resume_point(previous: Option<&Name>, next: Name) -> Name {
     let Some(previous) = previous.filter(|_| next.bytes.len() > CURSOR_NAME_BYTES) else { return next };
     let shared = previous.bytes.iter().zip(&*next.bytes).take_while(|(one, other)| one == other).count();
-    next.bytes.get(..=shared).map(Name::of_bytes).unwrap_or(next)
+    next.bytes.get(..=shared).filter(|start| start.len() <= CURSOR_BYTES_MAX).map(Name::of_bytes).unwrap_or(next)
 }
 
 /// A pass over the names of a list that start with a prefix.
@@ -118,19 +123,22 @@ pub(super) struct Scan {
     pub(super) count: Option<usize>,
     /// The first name that has not been read; `None` at the end.
     pub(super) next: Option<Name>,
+    /// `next` is only the start of the name with this digest. If that name is gone, the scan repeats others.
+    pub(super) digest: Option<[u8; 32]>,
 }
 
 impl Scan {
     pub(super) fn new(list: List, prefix: &str, from: Name, detail: Detail) -> Self {
-        Self { list, prefix: prefix.into(), detail, count: None, next: Some(from) }
+        Self { list, prefix: prefix.into(), detail, count: None, next: Some(from), digest: None }
     }
 
     /// Reads up to `limit` more entries as JSON, possibly none. Returns `None` after the last batch.
     pub(super) async fn read(&mut self, app: &App, limit: usize) -> Result<Option<Vec<String>>, OpError> {
         let Some(from) = self.next.take() else { return Ok(None) };
         let mut scan = Self { list: self.list.clone(), prefix: self.prefix.clone(), next: None, ..*self };
+        let window_bytes = app.page_bytes() / 2;
         let step = move |member: &mut Member<Heap>, keyspace: &mut Keyspace, now| {
-            (scan.step(from, limit, member, keyspace, now), scan)
+            (scan.step(from, (limit, window_bytes), member, keyspace, now), scan)
         };
         let entries: Vec<_>;
         (entries, *self) = app.handle.read_step(step).await?;
@@ -139,8 +147,8 @@ impl Scan {
 
     fn step(
         &mut self,
-        from: Name,
-        limit: usize,
+        mut from: Name,
+        (limit, window_bytes): (usize, usize),
         member: &Member<Heap>,
         keyspace: &mut Keyspace,
         now: Now,
@@ -164,20 +172,37 @@ impl Scan {
         };
         if let List::Fields(key) = list {
             let Some(found) = member.keys(now).get(key) else { return Vec::new() };
-            self.count = self.count.or_else(|| Some(summary(&found)["count"].as_u64()? as usize));
-            if found.len_at_most() <= UNINDEXED_ENTRIES_MAX {
-                let names = found.fields().into_iter().map(|(name, _)| Name::of_bytes(&name.to_bytes()));
-                let mut names: Vec<_> = names.filter(|name| *name >= from).collect();
-                names.sort_unstable();
-                names.into_iter().all(|name| take(name, None));
-                return entries;
+            if self.count.is_none() && from.bytes.is_empty() {
+                keyspace.lists().fields.refresh(key);
             }
+            self.count = self.count.or_else(|| Some(summary(&found)["count"].as_u64()? as usize));
+            if let Some(wanted) = self.digest.take() {
+                let field =
+                    found.iter_fields().find(|[name, _]| name.starts_with(&from.bytes) && digest(name) == wanted);
+                from = field.map_or(from, |[name, _]| Name::of_bytes(&name));
+            }
+            if let Some(next) =
+                keyspace.lists().fields.visit((key, &found), from, window_bytes, |name| take(name, None))
+            {
+                self.next = Some(resume_point(previous.as_ref(), next));
+            }
+            return entries;
         }
         let Some(listing) = keyspace.lists().prepare(list, member, now) else {
             self.next = Some(from);
             return Vec::new();
         };
         self.count.get_or_insert_with(|| listing.count(list, &self.prefix));
+        if let Some(wanted) = self.digest.take() {
+            let start = from.clone();
+            listing.visit(list, &self.prefix, &start, |name| {
+                if digest(&name.bytes) != wanted {
+                    return name.bytes.starts_with(&start.bytes);
+                }
+                from = name;
+                false
+            });
+        }
         listing.visit(list, &self.prefix, &from, |name| {
             let set = name.as_text().filter(|_| *list == List::Sets);
             let set_len = set.map(|set| listing.count(&List::Elements(set.into()), ""));

@@ -11,6 +11,8 @@ use super::subject::{Content, type_name};
 /// A hash or set comes with its contents only up to this size, so that a change of a large one costs O(1).
 const INLINE_ENTRIES_MAX: usize = 64;
 const INLINE_BYTES_MAX: usize = 16 << 10;
+/// Integers do not count towards that size.
+const INTEGER_BYTES_MAX: usize = 20;
 
 pub(crate) fn value(value: Value<'_>) -> Json {
     match value {
@@ -37,8 +39,14 @@ pub(crate) fn content(content: &Content<'_>) -> Json {
         Content::String(Bytes::Base64(text)) => json!({"value_base64": text}),
         Content::Collection(found) => {
             let mut object = summary(found);
-            let mut fields = if found.len_at_most() <= INLINE_ENTRIES_MAX { found.fields() } else { return object };
-            object["count"] = fields.len().into();
+            // Spelling binary values copies them.
+            let bytes = || found.iter_fields().map(|[name, value]| name.len() + value.len()).sum::<usize>();
+            if found.len_at_most() > INLINE_ENTRIES_MAX
+                || bytes() > INLINE_BYTES_MAX + INLINE_ENTRIES_MAX * INTEGER_BYTES_MAX
+            {
+                return object;
+            }
+            let mut fields = found.fields();
             if fields.iter().map(|(name, value)| len(*name) + len(*value)).sum::<usize>() <= INLINE_BYTES_MAX {
                 fields.sort_by_cached_key(|(name, _)| name.to_bytes());
                 object["entries"] = fields.into_iter().map(|(name, value)| field(found.kind(), name, value)).collect();

@@ -1,22 +1,21 @@
 //! The ordered names behind the HTTP API's lists.
 //!
-//! Keys, named counters and sets, and fields have one section each. A section is built in bounded steps when a list
-//! first needs it, follows the core's events, and is released when idle. Values are read from the store.
-//!
-//! No event reports the fields of a hash that is deleted or expires. That section therefore only grows, readers skip
-//! what no longer exists, and it is dropped when it is mostly stale.
+//! Keys have one section, and named counters and sets another. A section is built in bounded steps when a list first
+//! needs it, follows the core's events, and is released when idle. Values are read from the store. The budget does not
+//! cover a second copy of all fields, so those are listed through [`Windows`].
 
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
+use rumormill_core::typed::COUNTER_DATABASE;
 use rumormill_core::typed::NameSet;
-use rumormill_core::typed::{COUNTER_DATABASE, Key};
-use rumormill_core::{Member, Now, Value};
+use rumormill_core::{Member, Now};
 use tokio::time::Instant;
 
 use super::budget::{Budget, release, slot_count};
 use super::entry::{List, Name};
 use super::subject::Subject;
+use super::windows::Windows;
 
 const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 
@@ -61,8 +60,8 @@ fn name_of(path: &[u8]) -> Name {
 
 struct Section {
     names: NameSet,
-    /// The next slot to scan, and the cursor in its fields; `None` once the section is complete.
-    next: Option<(u32, u64)>,
+    /// The next slot to scan; `None` once the section is complete.
+    next: Option<u32>,
     used_at: Instant,
 }
 
@@ -79,21 +78,10 @@ impl Section {
     fn set_path(&mut self, path: &[u8], exists: bool) {
         if exists { self.names.insert(path) } else { _ = self.names.remove(path) }
     }
-
-    fn add_field(&mut self, entry: Value<'_>) {
-        if let Some((field, key)) = Key::field_of_entry(entry).zip(Key::of_entry(entry)) {
-            self.add_name(key, &field.to_bytes());
-        }
-    }
-
-    fn add_name(&mut self, key: Key<'_>, name: &[u8]) {
-        self.names.insert(&path(&List::Fields(key.into_owned()), name, false));
-    }
 }
 
 const KEYS: usize = 0;
 const NAMED: usize = 1;
-const FIELDS: usize = 2;
 
 fn section_of(subject: &Subject<'_>) -> usize {
     if matches!(subject, Subject::IntKey(_) | Subject::Key(_)) { KEYS } else { NAMED }
@@ -101,7 +89,10 @@ fn section_of(subject: &Subject<'_>) -> usize {
 
 /// See the module.
 #[derive(Default)]
-pub struct Lists([Option<Section>; 3]);
+pub struct Lists {
+    sections: [Option<Section>; 2],
+    pub(crate) fields: Windows,
+}
 
 /// Omits the names, which may be confidential.
 impl std::fmt::Debug for Lists {
@@ -131,32 +122,15 @@ impl Listing<'_> {
 impl Lists {
     /// Returns the section of a list if it is complete. Otherwise continues to build it.
     pub(crate) fn prepare(&mut self, list: &List, member: &Member<Heap>, now: Now) -> Option<Listing<'_>> {
-        let which = match list {
-            List::Keys(_) => KEYS,
-            List::Counters | List::Sets | List::Elements(_) => NAMED,
-            List::Fields(_) => FIELDS,
-        };
+        let which = if matches!(list, List::Keys(_)) { KEYS } else { NAMED };
         let used_at = Instant::now();
-        let section = self.0[which].get_or_insert(Section { names: NameSet::default(), next: Some((0, 0)), used_at });
+        let section = self.sections[which].get_or_insert(Section { names: NameSet::default(), next: Some(0), used_at });
         section.used_at = used_at;
-        let Some((first, cursor)) = section.next else { return Some(Listing(&section.names)) };
+        let Some(first) = section.next else { return Some(Listing(&section.names)) };
         let slots = Budget::slots(member, first, false);
-        section.next = Some((slots.end, 0)).filter(|_| slots.end < slot_count(member));
-        let mut budget = Budget::new();
+        section.next = Some(slots.end).filter(|_| slots.end < slot_count(member));
         for slot in slots {
-            if which == FIELDS {
-                // A hidden field can reappear without an event of its own.
-                let rest =
-                    member.keys(now).visit_stored_names(slot, if slot == first { cursor } else { 0 }, |key, name| {
-                        section.add_name(key.clone(), name);
-                        budget.spend(1, key.as_str().len() + name.len());
-                        !budget.is_spent()
-                    });
-                if rest.is_some() || budget.is_spent() {
-                    section.next = Some(rest.map_or((slot + 1, 0), |cursor| (slot, cursor)));
-                    break;
-                }
-            } else if let Some(subject) = Subject::in_slot(member, now, slot).filter(|it| section_of(it) == which) {
+            if let Some(subject) = Subject::in_slot(member, now, slot).filter(|it| section_of(it) == which) {
                 section.set(&subject, which == KEYS || subject.exists(member, now));
             }
         }
@@ -165,39 +139,32 @@ impl Lists {
 
     /// An estimate of the allocated bytes.
     pub(crate) fn memory(&self) -> usize {
-        self.0.iter().flatten().map(|section| section.names.memory()).sum()
+        self.sections.iter().flatten().map(|section| section.names.memory()).sum::<usize>() + self.fields.memory()
     }
 
     pub(super) fn is_active(&self) -> bool {
-        self.0.iter().any(Option::is_some)
-    }
-
-    /// Records that the entry with this key has changed.
-    pub(super) fn update_entry(&mut self, entry: Value<'_>) {
-        if let Some(fields) = &mut self.0[FIELDS] {
-            fields.add_field(entry);
-        }
+        self.sections.iter().any(Option::is_some) || self.fields.is_active()
     }
 
     /// Records that a subject may have appeared or disappeared.
     pub(super) fn update(&mut self, subject: &Subject<'_>, member: &Member<Heap>, now: Now) {
-        if let Some(section) = &mut self.0[section_of(subject)] {
+        if let Some(section) = &mut self.sections[section_of(subject)] {
             section.set(subject, subject.exists(member, now));
         }
     }
 
-    pub(super) fn clear(&mut self) {
+    pub(super) fn note_missed_events(&mut self) {
+        self.fields.note_missed_events();
         self.release_if(|_| true);
     }
 
-    pub(super) fn release_if_idle(&mut self, member: &Member<Heap>) {
-        // An element of a named set can have two names, its own and the set's. Only stale fields exceed that.
-        let names_max = 2 * member.store().map.stored_entries();
-        self.release_if(|section| section.used_at.elapsed() >= IDLE_TIMEOUT || section.names.len() > names_max);
+    pub(super) fn release_if_idle(&mut self) {
+        self.fields.release_if_idle();
+        self.release_if(|section| section.used_at.elapsed() >= IDLE_TIMEOUT);
     }
 
     fn release_if(&mut self, condition: impl Fn(&Section) -> bool) {
-        for section in self.0.iter_mut().filter_map(|section| section.take_if(|section| condition(section))) {
+        for section in self.sections.iter_mut().filter_map(|section| section.take_if(|section| condition(section))) {
             release(section.names.len(), section);
         }
     }

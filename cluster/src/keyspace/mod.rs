@@ -24,6 +24,7 @@ mod usage;
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end has WATCH"))]
 pub(crate) mod versions;
 mod watch;
+mod windows;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -113,9 +114,9 @@ impl Keyspace {
     }
 
     /// Frees what no client has used for a while.
-    pub(crate) fn release_if_idle(&mut self, member: &Member<Heap>) {
+    pub(crate) fn release_if_idle(&mut self) {
         self.changelog.release_if_idle();
-        self.lists.release_if_idle(member);
+        self.lists.release_if_idle();
         self.scan_index.release_if_idle();
         self.versions.release_unwatched();
         self.census.release_if_idle();
@@ -183,7 +184,7 @@ impl Keyspace {
             };
             self.versions.update(entry);
             if let Some((member, subject)) = node.member().zip(Subject::of(entry)) {
-                self.lists.update_entry(entry);
+                self.lists.fields.update(entry);
                 self.scan_index.update(member, entry);
                 // The state does not change during this call, so all parts of a subject resolve to the same value.
                 let is_plain = subject.plain_key() == Some(entry);
@@ -215,7 +216,7 @@ impl Keyspace {
 
     fn missed_events(&mut self) {
         self.changelog.reset();
-        self.lists.clear();
+        self.lists.note_missed_events();
         self.scan_index.clear();
         self.versions.update_all();
         self.index.notify_key_watches();

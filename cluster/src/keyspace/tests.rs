@@ -9,6 +9,7 @@ use rumormill_core::{Config, Operation, Options};
 
 use super::*;
 
+const WINDOW_BYTES: usize = 200_000;
 const NAMES: [&str; 7] = ["a", "a/", "a/1", "a/\0", "5", "é", "\u{fdd0}a/"];
 
 struct Fixture {
@@ -21,7 +22,7 @@ struct Fixture {
 impl Fixture {
     fn new(events: usize, stores_values: bool) -> Self {
         let mut options = Options::new(Config { events: true, ..Config::default() });
-        options.limits = Some(Limits { events, keys: 8_192, values: 16, ..Heap::LIMITS });
+        options.limits = Some(Limits { events, keys: 16_384, values: 16, ..Heap::LIMITS });
         (options.raw_events, options.tells_deletions, options.feature_level) = (true, true, 1);
         let (mut node, clock) = (Node::<Heap>::with_options(options).unwrap(), Clock::simulated(1 << 50));
         node.join("n1", ["n1"], clock.now()).unwrap();
@@ -80,9 +81,22 @@ impl Fixture {
         }
     }
 
+    /// The fields of the key `a`. `between` runs after each step.
+    fn fields(&mut self, mut between: impl FnMut(&mut Self)) -> Vec<Name> {
+        let (key, mut next, mut names) = (Key::new(0, b"a"), Some(Name::default()), Vec::new());
+        while let Some((from, found)) = next.zip(self.node.member().unwrap().keys(self.clock.now()).get(&key)) {
+            next = self.keyspace.lists().fields.visit((&key, &found), from, WINDOW_BYTES, |name| {
+                names.push(name);
+                true
+            });
+            between(self);
+        }
+        names
+    }
+
     fn assert_matches_store(&mut self) {
         let lists = [List::Keys(0), List::Keys(1), List::Counters, List::Sets].map(|list| self.list(&list).0);
-        let fields = self.list(&List::Fields(Key::new(0, b"a"))).0;
+        let fields = self.fields(|_| {});
         let (member, now, index) = (self.node.member().unwrap(), self.clock.now(), &self.index);
         let (mut expected, mut sizes) = (<[BTreeSet<Name>; 4]>::default(), Sizes::default());
         expected[0].extend(member.store().map.get(Value::Int(5)).map(|_| Name::of_int(5)));
@@ -97,7 +111,7 @@ impl Fixture {
             }
             sizes.expiring += found.iter().flatten().filter(|found| found.deadline_ms().is_some()).count();
             if name == "a" && found[0].as_ref().is_some_and(|found| found.kind() == Kind::Hash) {
-                assert_eq!(fields, [Name::from("f"), Name::of_bytes(b"\xff")].into());
+                assert_eq!(fields, [Name::from("f"), Name::of_bytes(b"\xff")]);
             }
             if index.stores_values() {
                 let found = found[0].as_ref().filter(|_| name.starts_with("a/"));
@@ -170,7 +184,7 @@ async fn an_idle_list_is_released_and_events_are_then_discarded() {
     fixture.list(&List::Keys(0));
     for (minutes, is_observed) in [(1, true), (1, false)] {
         tokio::time::advance(Duration::from_mins(minutes)).await;
-        fixture.keyspace.release_if_idle(fixture.node.member().unwrap());
+        fixture.keyspace.release_if_idle();
         assert_eq!(fixture.keyspace.is_observed(), is_observed);
     }
     fixture.write(12, "a");
@@ -193,4 +207,18 @@ async fn a_watch_gets_one_event_per_transaction_and_small_hashes() {
         assert_eq!((&change.value["count"], change.value["entries"].is_array()), (&fields.into(), has_entries));
         assert!(watch.changes.is_empty());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fields_are_listed_in_bounded_memory_while_events_keep_overflowing() {
+    let (mut fixture, mut steps) = (Fixture::new(4, false), 0);
+    let names: Vec<_> = (0..10_000).map(|number| Name::from(&*format!("{number:04}"))).collect();
+    let (members, now) = (names.iter().map(|name| &*name.bytes), fixture.clock.now());
+    fixture.node.member_mut().unwrap().transact(now, |keys| keys.add_members(&Key::new(0, b"a"), members)).1.unwrap();
+    let listed = fixture.fields(|fixture| {
+        (0..8).for_each(|_| fixture.write(10, "b"));
+        steps += 1;
+        assert!(fixture.apply_events() && steps < 10 && fixture.keyspace.lists().memory() <= WINDOW_BYTES);
+    });
+    assert!(listed == names);
 }

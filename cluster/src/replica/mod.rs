@@ -374,9 +374,7 @@ impl Replica {
         self.lines.drop_abandoned();
         self.measure_lag();
         self.reclaim_memory();
-        if let Some(member) = self.node.member() {
-            self.keyspace.release_if_idle(member);
-        }
+        self.keyspace.release_if_idle();
         self.outbox.retain_members(&self.status.replica().members);
     }
 

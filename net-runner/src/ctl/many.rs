@@ -12,7 +12,8 @@ use super::failure::{Done, Failure};
 use super::progress::warn;
 use super::show::plain;
 
-/// Each attempt waits 5 s for memory, so together they outlast a client that has stopped reading.
+/// Each attempt waits 5 s for memory, so together they outlast a client that has stopped reading. An attempt that
+/// times out has continued to sort the list.
 const PAGE_ATTEMPTS: usize = 6;
 /// Entries per page. An entry can be a hash with 64 fields.
 const PAGE_SIZE: usize = 1_000;
@@ -38,7 +39,11 @@ impl<'a> Pages<'a> {
         let (url, mut attempts) = (format!("{path}{sign}limit={PAGE_SIZE}{from}"), 1..PAGE_ATTEMPTS);
         let mut page = loop {
             match node.json(&url).await {
-                Err(why) if why.contains("the buffers for clients are full") && attempts.next().is_some() => {}
+                Err(why)
+                    if ["the buffers for clients are full", "the request timed out"]
+                        .iter()
+                        .any(|it| why.contains(it))
+                        && attempts.next().is_some() => {}
                 page => break page?,
             }
         };

@@ -39,3 +39,19 @@ fn a_large_value_is_replicated_recovered_exported_and_imported() {
         binary(&["ctl", "import"]).env("RUMORMILL_CTL", three.http.to_string()).stdin(backup).output().unwrap();
     assert!(import.status.success() && stores(&three, &value), "{import:?}");
 }
+
+#[test]
+fn names_that_differ_only_beyond_the_length_of_a_url_are_listed_page_by_page() {
+    let (node, start) = (Node::with_redis("n1", &[]), "n".repeat(60_000));
+    let writes = (0..3).flat_map(|end| [format!("SET {start}{end} v"), format!("SADD s {start}{end}")]);
+    assert_eq!(node.resp().pipeline(writes).concat(), "+OK:1".repeat(3));
+    for (path, field) in [("/keys?prefix=n", "key"), ("/keys/s?entries", "value")] {
+        let mut from = String::new();
+        for end in 0..3 {
+            let page = node.json(&format!("{path}&limit=1&from={from}"));
+            assert!(page["entries"][0][field] == format!("{start}{end}"), "{path}: {end}");
+            from = page["next"].as_str().unwrap_or_default().into();
+        }
+        assert_eq!(from, "");
+    }
+}

@@ -122,5 +122,11 @@ fn replies_to_lines_are_bounded_and_their_memory_is_returned() {
     assert_eq!(node.ask("PUT", "/keys/a", &"v".repeat(60_000)).0, 200);
     let read =
         format!("{}\n", json!({"src": "c1", "dest": "n1", "body": {"type": "kv_read", "key": "a", "msg_id": 1}}));
-    assert_eq!([300, 100, 100].map(|lines| node.ask("POST", "/lines", &read.repeat(lines)).0), [507, 200, 200]);
+    let write = json!({"src": "c1", "dest": "n1", "body": {"type": "write", "key": "b", "value": 1, "msg_id": 2}});
+    for (reads, fits) in [(300, false), (100, true), (100, true)] {
+        let (status, replies) = node.ask("POST", "/lines", &format!("{}{write}", read.repeat(reads)));
+        let bodies: Vec<_> =
+            replies.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["body"].take()).collect();
+        assert_eq!((status, &bodies[reads]["type"], bodies[reads - 1]["code"] != 11), (200, &json!("write_ok"), fits));
+    }
 }
