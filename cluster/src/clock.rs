@@ -53,9 +53,33 @@ impl Clock {
         Now { at: self.monotonic(), wall_us: Some(self.wall_us()) }
     }
 
+    pub(crate) fn stopwatch(self) -> Stopwatch {
+        // In this order, the stopwatch is never ahead of the clock.
+        Stopwatch { start: self.now(), started: Instant::now() }
+    }
+
     /// Converts a time of the core to tokio's clock. A later suspend makes the result too late.
     pub(crate) fn instant_of(self, at: rumormill_core::Instant) -> Instant {
         self.started + Duration::from_micros(at.as_micros()).min(FOREVER).saturating_sub((self.suspended)())
+    }
+}
+
+/// Continues both clocks for a short time, with one system clock reading instead of four.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end has jobs"))]
+pub(crate) struct Stopwatch {
+    pub(crate) start: Now,
+    started: Instant,
+}
+
+#[cfg(feature = "redis")]
+impl Stopwatch {
+    /// The current time, and the microseconds since the start.
+    #[inline]
+    pub(crate) fn read(&self) -> (Now, u64) {
+        let elapsed_us = self.started.elapsed().as_micros() as u64;
+        let at = rumormill_core::Instant::from_micros(self.start.at.as_micros() + elapsed_us);
+        (Now { at, wall_us: self.start.wall_us.map(|wall_us| wall_us + elapsed_us) }, elapsed_us)
     }
 }
 

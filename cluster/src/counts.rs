@@ -155,10 +155,10 @@ impl Counts {
         self.get(Count::RedisRead) + self.get(Count::RedisWrite) + self.get(Count::RedisOther)
     }
 
-    /// Counts a refusal of a Redis command, and returns whether it is the first.
-    pub fn refuse(&self, command: &'static str) -> bool {
+    /// Counts a refusal of a Redis command.
+    pub fn refuse(&self, command: &'static str) {
         let mut refusals = self.1.lock().unwrap_or_else(PoisonError::into_inner);
-        *refusals.entry(command).and_modify(|count| *count += 1).or_insert(1) == 1
+        *refusals.entry(command).or_default() += 1;
     }
 
     pub fn refusals(&self) -> BTreeMap<&'static str, u64> {

@@ -5,7 +5,7 @@
 //! Below feature level 2 the store has the share and the charges of version 0.1.2, because it must not accept more than
 //! a member of that version can store.
 
-use rumormill_core::storage::Limits;
+use rumormill_core::storage::{LARGE_TEXT_BYTES, Limits};
 use rumormill_core::{Bound, StoreBudget};
 
 use crate::size::{format_size, parse_size};
@@ -25,6 +25,12 @@ const KEY_COPIES: usize = 2;
 
 /// The size limit of a value from feature level 2 on, if the budget allows it.
 pub(crate) const VALUE_BYTES_MAX: usize = 32 << 20;
+
+/// The size limit of a key, field or member, given that of a value. Escaping can make a name six times as long. Names
+/// that were written at level 1 can use all of that level's limit.
+pub(crate) const fn name_bytes_max(value_bytes_max: usize) -> usize {
+    if value_bytes_max / 8 > LARGE_TEXT_BYTES { value_bytes_max / 8 } else { LARGE_TEXT_BYTES }
+}
 
 /// Parses the value of `--max-memory`.
 ///

@@ -14,17 +14,21 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::mpsc;
 
 use crate::counts::{Count, Counts};
+use crate::pool::Reservation;
 use crate::transport::Bytes;
 
-/// Fits a published message with its channel. With [`FRAME_BYTES`], it is below the size that every transport accepts.
+/// The size limit of a message other than a [`Publication`].
 pub(crate) const BODY_BYTES_MAX: usize = (1 << 20) + (32 << 10);
-/// The messages that may wait for one peer. Peers share the buffer of a broadcast.
+/// Such messages that may wait for one peer. Peers share the buffer of a broadcast.
 pub(crate) const QUEUED_BYTES_MAX: usize = 8 << 20;
 /// What a queued message takes in addition to its bytes.
 pub(crate) const OVERHEAD_BYTES: usize = 96;
-/// No further message is added to a frame of this size.
+/// Messages are joined into frames of up to this size.
 const FRAME_BYTES: usize = 256 << 10;
 const FRAME_MARKER: u8 = b'!';
+/// The marker, the topic and the length.
+const HEADER_BYTES: usize = 6;
+const POSITION_BYTES: usize = 16;
 
 /// What a message is about. The value is its wire code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +46,33 @@ pub(crate) enum Topic {
 pub(crate) struct Position {
     pub(crate) epoch: u64,
     pub(crate) seq: u64,
+}
+
+/// A message of [`Topic::Publish`], as a frame whose position is still missing. It can be as large as a value.
+#[derive(Debug)]
+pub(crate) struct Publication(Vec<u8>);
+
+impl Publication {
+    pub(crate) fn new(parts: &[&[u8]]) -> Self {
+        Self(encode(Topic::Publish, POSITION_BYTES, parts))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
+/// The bytes in one connection's queue. Publications count separately, so that they never displace a vote.
+#[derive(Default)]
+struct Queued {
+    published: AtomicUsize,
+    others: AtomicUsize,
+}
+
+impl Queued {
+    fn of(&self, frame: &[u8]) -> &AtomicUsize {
+        if frame.get(1) == Some(&(Topic::Publish as u8)) { &self.published } else { &self.others }
+    }
 }
 
 /// A received message.
@@ -77,7 +108,7 @@ type Listener = Box<dyn Fn(&Arc<str>, &[u8]) + Send + Sync>;
 struct Link {
     id: u64,
     queue: mpsc::UnboundedSender<Bytes>,
-    queued_bytes: Arc<AtomicUsize>,
+    queued_bytes: Arc<Queued>,
 }
 
 /// Sends and receives the peer messages of a node. Any task may use it.
@@ -119,22 +150,31 @@ impl Messenger {
     /// messages, its queue is full, or the body exceeds [`BODY_BYTES_MAX`].
     pub(crate) fn send(&self, peer: &str, topic: Topic, body: &[u8]) -> bool {
         let links = read(&self.links);
-        links.get(peer).is_some_and(|link| encode(topic, &[body]).is_some_and(|message| self.enqueue(link, message)))
+        let link = links.get(peer).filter(|_| body.len() <= BODY_BYTES_MAX);
+        link.is_some_and(|link| self.enqueue(link, encode(topic, 0, &[body]).into(), QUEUED_BYTES_MAX))
     }
 
     /// Queues the concatenation of `parts` for all connected peers.
     pub(crate) fn broadcast(&self, topic: Topic, parts: &[&[u8]]) {
-        let links = read(&self.links);
-        if let Some(message) = (!links.is_empty()).then(|| encode(topic, parts)).flatten() {
-            links.values().for_each(|link| _ = self.enqueue(link, message.clone()));
-        }
+        let frame = Bytes::from(encode(topic, 0, parts));
+        read(&self.links).values().for_each(|link| _ = self.enqueue(link, frame.clone(), QUEUED_BYTES_MAX));
     }
 
-    /// Broadcasts a message of [`Topic::Publish`], which each receiver holds back until it has applied this node's
-    /// changes up to `after`. Call it in the replica task, which then pushes those changes.
-    pub(crate) fn broadcast_after(&self, after: Position, body: &[u8]) {
-        self.broadcast(Topic::Publish, &[&after.epoch.to_le_bytes(), &after.seq.to_le_bytes(), body]);
+    /// Broadcasts a message that each receiver holds back until it has applied this node's changes up to `after`. Call it
+    /// in the replica task, which then pushes those changes. Returns the body, which shares its memory with the queues.
+    pub(crate) fn broadcast_after(
+        &self,
+        after: Position,
+        Publication(mut frame): Publication,
+        memory: Reservation,
+        queued_bytes_max: usize,
+    ) -> Bytes {
+        frame[HEADER_BYTES..][..POSITION_BYTES]
+            .copy_from_slice([after.epoch, after.seq].map(u64::to_le_bytes).as_flattened());
+        let frame = memory.attach(frame);
+        read(&self.links).values().for_each(|link| _ = self.enqueue(link, frame.clone(), queued_bytes_max));
         self.needs_push.store(true, Relaxed);
+        frame.slice(HEADER_BYTES + POSITION_BYTES..)
     }
 
     /// Whether [`Messenger::broadcast_after`] was called since the last call.
@@ -142,15 +182,15 @@ impl Messenger {
         self.needs_push.load(Relaxed) && self.needs_push.swap(false, Relaxed)
     }
 
-    /// The size of the longest queue. Peers share the buffers of broadcasts. O(peers).
+    /// The size of the longest queue, without publications. Peers share the buffers of broadcasts. O(peers).
     pub(crate) fn queued_bytes(&self) -> usize {
-        read(&self.links).values().map(|link| link.queued_bytes.load(Relaxed)).max().unwrap_or(0)
+        read(&self.links).values().map(|link| link.queued_bytes.others.load(Relaxed)).max().unwrap_or(0)
     }
 
-    fn enqueue(&self, link: &Link, message: Bytes) -> bool {
+    fn enqueue(&self, link: &Link, message: Bytes, limit: usize) -> bool {
         let cost = message.len() + OVERHEAD_BYTES;
-        let add = |queued: usize| Some(queued + cost).filter(|queued| *queued <= QUEUED_BYTES_MAX);
-        if link.queued_bytes.fetch_update(Relaxed, Relaxed, add).is_err() {
+        let add = |queued: usize| Some(queued + cost).filter(|queued| *queued <= limit.max(cost));
+        if link.queued_bytes.of(&message).fetch_update(Relaxed, Relaxed, add).is_err() {
             self.counts.one(Count::PeerMessageDropped);
             return false;
         }
@@ -171,7 +211,10 @@ impl Messenger {
         if accepts {
             write(&self.links).insert(Arc::clone(peer), Link { id, queue, queued_bytes: Arc::clone(&queued_bytes) });
         }
-        (Registration { messenger: Arc::clone(self), peer: Arc::clone(peer), id }, Outgoing { messages, queued_bytes })
+        (
+            Registration { messenger: Arc::clone(self), peer: Arc::clone(peer), id },
+            Outgoing { messages, next: None, queued_bytes },
+        )
     }
 
     /// Whether a connection is the peer's latest. The rest of an earlier one would arrive out of order.
@@ -180,13 +223,14 @@ impl Messenger {
     }
 }
 
-fn encode(topic: Topic, parts: &[&[u8]]) -> Option<Bytes> {
-    let length = Some(parts.iter().map(|part| part.len()).sum::<usize>()).filter(|length| *length <= BODY_BYTES_MAX)?;
-    let mut message = Vec::with_capacity(5 + length);
-    message.push(topic as u8);
-    message.extend_from_slice(&(length as u32).to_le_bytes());
-    parts.iter().for_each(|part| message.extend_from_slice(part));
-    Some(message.into())
+/// A frame with one message, whose body starts with `gap` zeros.
+fn encode(topic: Topic, gap: usize, parts: &[&[u8]]) -> Vec<u8> {
+    let length = gap + parts.iter().map(|part| part.len()).sum::<usize>();
+    let mut frame = Vec::with_capacity(HEADER_BYTES + length);
+    frame.extend([FRAME_MARKER, topic as u8].into_iter().chain((length as u32).to_le_bytes()));
+    frame.resize(HEADER_BYTES + gap, 0);
+    parts.iter().for_each(|part| frame.extend_from_slice(part));
+    frame
 }
 
 /// See [`Messenger::register`].
@@ -208,18 +252,27 @@ impl Drop for Registration {
 /// The receiving end of one connection's queue.
 pub(crate) struct Outgoing {
     messages: mpsc::UnboundedReceiver<Bytes>,
-    queued_bytes: Arc<AtomicUsize>,
+    /// The message that did not fit into the previous frame.
+    next: Option<Bytes>,
+    queued_bytes: Arc<Queued>,
 }
 
 impl Outgoing {
     /// Waits for messages, and joins them into a frame. Returns `None` once the queue is closed and empty. Cancelling
     /// the call loses nothing.
     pub(crate) async fn next_frame(&mut self) -> Option<Bytes> {
-        let (mut next, mut frame) = (Some(self.messages.recv().await?), vec![FRAME_MARKER]);
-        while let Some(message) = next {
-            self.queued_bytes.fetch_sub(message.len() + OVERHEAD_BYTES, Relaxed);
-            frame.extend_from_slice(&message);
-            next = if frame.len() < FRAME_BYTES { self.messages.try_recv().ok() } else { None };
+        if self.next.is_none() {
+            self.next = Some(self.messages.recv().await?);
+        }
+        let mut frame = Vec::new();
+        while let Some(message) = self.next.take_if(|next| frame.is_empty() || frame.len() + next.len() <= FRAME_BYTES)
+        {
+            self.queued_bytes.of(&message).fetch_sub(message.len() + OVERHEAD_BYTES, Relaxed);
+            if message.len() > FRAME_BYTES {
+                return Some(message);
+            }
+            frame.extend_from_slice(&message[usize::from(!frame.is_empty())..]);
+            self.next = self.messages.try_recv().ok();
         }
         Some(frame.into())
     }
@@ -231,6 +284,7 @@ mod tests {
     use rumormill_core::storage::LARGE_ENTRY_BYTES;
 
     use super::*;
+    use crate::pool::{Direction, Pool};
 
     const AFTER: Position = Position { epoch: 2, seq: 3 };
 
@@ -238,8 +292,10 @@ mod tests {
     async fn queued_messages_share_a_frame_in_order() {
         let messenger = Messenger::new(&Arc::default());
         let (registration, mut outgoing) = messenger.register(&"n2".into(), 1, true);
-        messenger.broadcast_after(AFTER, b"a");
-        messenger.broadcast_after(AFTER, b"");
+        for body in [&b"a"[..], b""] {
+            let memory = Reservation::new(&Pool::new(0), Direction::Output);
+            assert_eq!(messenger.broadcast_after(AFTER, Publication::new(&[body]), memory, QUEUED_BYTES_MAX), body);
+        }
         drop(registration);
         let frame = outgoing.next_frame().await.unwrap();
         assert_eq!(&frame[..23], b"!\x01\x11\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0a");

@@ -120,9 +120,15 @@ impl Pool {
     }
 
     /// By how much the reservations exceed a pool that has shrunk.
-    pub(crate) fn excess(&self) -> usize {
+    fn excess(&self) -> usize {
         let of_output = self.used_for(Direction::Output).saturating_sub(self.capacity());
         self.used().saturating_sub(self.size()).max(of_output)
+    }
+
+    /// Whether clients have to return memory. A pool varies a little with the store's garbage, which must not cost a
+    /// connection.
+    pub(crate) fn has_excess(&self) -> bool {
+        self.excess() > self.size() / 16
     }
 
     fn revocable(&self) -> MutexGuard<'_, HashMap<usize, (usize, Revoke)>> {

@@ -11,7 +11,6 @@ use super::budget::CONNECTION_BYTES;
 use super::clients::Profile;
 use super::context::Shared;
 use super::parser::Requests;
-use super::reply::OUTPUT_BYTES_MAX;
 use super::session::{Pause, Session};
 use crate::pool::{Direction, Reservation};
 use crate::replica::{Job, JobContext};
@@ -130,7 +129,7 @@ impl Job for Batch {
         // Batches run one at a time, so two of them never count on the same free memory.
         let reserved = self.session.unfinished_memory().min(self.reservation.bytes());
         let available = |direction| OWN_OUTPUT_BYTES + reserved + self.reservation.pool().free_for(direction);
-        self.session.replies.limit = (available(Direction::Output) + self.output.bytes()).min(OUTPUT_BYTES_MAX);
+        self.session.replies.limit = available(Direction::Output) + self.output.bytes();
         self.session.queue_limit = available(Direction::Input);
         self.session.run_batch(&mut self.requests, node);
         self.confirmation = node.quorum.end_batch(!self.session.replies.bytes.is_empty(), node.member);

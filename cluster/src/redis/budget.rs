@@ -30,28 +30,33 @@ pub(super) struct Attempts {
     has_dropped_indexes: bool,
     /// See [`Context::may_scan`](super::context::Context::may_scan).
     pub(super) may_scan: bool,
+    pub(super) needs_scan_index: bool,
     /// What eviction has to free before the next attempt.
     pub(super) needed_space: usize,
 }
 
 impl Attempts {
-    /// Makes memory for a command that was rolled back with `error`, and whose writes need `needed_space` in the store.
+    /// Makes memory for a command that was rolled back with `error`. If its commit has failed, the writes need
+    /// `needed_space` in the store.
     /// Returns the delay before the next attempt, or `None` if the error is final.
     #[cold]
     pub(super) fn retry(
         &mut self,
         error: &Error,
-        (policy, needed_space): (Policy, usize),
+        (policy, needed_space): (Policy, Option<usize>),
         pool: &Pool,
         node: &mut JobContext<'_>,
     ) -> Option<Duration> {
         self.count += 1;
         match error.cause {
             _ if *error == Error::NO_INDEX && !std::mem::replace(&mut self.may_scan, true) => Some(Duration::ZERO),
+            _ if *error == Error::NO_SCAN_INDEX && !std::mem::replace(&mut self.needs_scan_index, true) => {
+                Some(Duration::ZERO)
+            }
             _ if self.count > ATTEMPTS_MAX => None,
-            // Only the commit fails for the size of the writes. A fatal error means that nothing is left to evict.
-            Cause::StoreFull if policy != Policy::NoEviction && !error.is_fatal && self.count <= ATTEMPTS_MAX / 2 => {
-                self.needed_space = needed_space;
+            // Only the commit fails for the size of the writes. An earlier error means that nothing is left to evict.
+            Cause::StoreFull if policy != Policy::NoEviction && self.count <= ATTEMPTS_MAX / 2 => {
+                self.needed_space = needed_space?;
                 Some(Duration::ZERO)
             }
             Cause::WorkspaceFull if !self.has_dropped_indexes && workspace(node) < node.workspace => {

@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::pool::{Direction, Pool, Reservation};
+
+const SLOW_REQUEST: Duration = Duration::from_secs(5);
 
 /// The remote and the local address of a TCP connection.
 pub(super) type Addresses = Option<(SocketAddr, SocketAddr)>;
@@ -26,6 +29,8 @@ pub(super) struct Activity {
     pub(super) is_blocked: bool,
     pub(super) memory: usize,
     pub(super) at: Option<Instant>,
+    /// Since when a large request has been arriving.
+    pub(super) receiving_since: Option<Instant>,
 }
 
 /// What other connections know of a connection.
@@ -49,11 +54,15 @@ impl Profile {
     }
 
     /// A reservation that disconnects the client if it is revoked. A request outside a transaction keeps its memory,
-    /// because it ends soon, and its client needs the result.
+    /// unless it arrives slowly, because it ends soon and its client needs the result.
     pub(super) fn reservation(self: &Arc<Self>, pool: &Arc<Pool>, direction: Direction) -> Reservation {
         let profile = Arc::clone(self);
         Reservation::revocable(pool, direction, move || {
-            let is_revoked = matches!(direction, Direction::Output) || profile.activity().queued.is_some();
+            let Activity { queued, subscriptions, receiving_since, .. } = *profile.activity();
+            let is_revoked = matches!(direction, Direction::Output)
+                || queued.is_some()
+                || subscriptions != (0, 0)
+                || receiving_since.is_some_and(|since| since.elapsed() > SLOW_REQUEST);
             is_revoked.then(|| profile.killed.notify_one()).is_some()
         })
     }

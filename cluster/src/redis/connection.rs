@@ -15,8 +15,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::batch::{Batch, READ_AHEAD_BYTES};
 use super::clients::{Addresses, Profile};
-use super::context::{Client, Restrictions, Shared};
+use super::context::{Client, Restrictions, Settings, Shared};
 use super::error::{Cause, Error};
+use super::mailbox::Overflow;
+use super::observer::record_limit;
 use super::outbox::Outbox;
 use super::session::Pause;
 use crate::clock::deadline_after;
@@ -26,7 +28,7 @@ use crate::http::access;
 use crate::pool::Direction;
 use crate::replica::Queue;
 
-/// How long a client may take to authenticate, to complete a request, or to accept more output. There is no idle
+/// How long a client may take to authenticate, and how long a request or the output may stall. There is no idle
 /// timeout, because clients keep pools of connections.
 pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a closing connection discards input. Closing with unread input would reset it, and lose the last reply.
@@ -87,7 +89,7 @@ struct Connection<'s, S> {
     has_ended: bool,
     /// The last read has filled the input buffer.
     is_busy: bool,
-    /// When the client must have completed its request, or have authenticated.
+    /// When the client must have continued its request, or have authenticated.
     request_deadline: Option<Instant>,
 }
 
@@ -142,7 +144,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     fn refresh_role(&mut self, client: &mut Client) {
         if let Some(tokens) = self.tokens.as_mut().filter(|tokens| tokens.has_changed().unwrap_or(false)) {
             let tokens = tokens.borrow_and_update();
-            client.role = client.token.and_then(|token| client.role_of(&token, &tokens));
+            let role = client.token.and_then(|token| client.role_of(&token, &tokens));
+            client.configure(Settings { role, ..Settings::clone(client) });
         }
     }
 
@@ -178,6 +181,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             self.shared.handle.counts().one(Count::RedisOutOfMemory);
             return self.disconnect(batch, &Error::BUFFERS_FULL).await;
         }
+        if batch.requests.input().capacity() > READ_AHEAD_BYTES && is_incomplete {
+            batch.session.client.profile.activity().receiving_since.get_or_insert_with(Instant::now);
+        }
         // While output is waiting, only the client's reading is timed.
         let is_blocked = !self.outbox.is_empty();
         let is_timed = !is_authenticated || is_incomplete && !is_blocked;
@@ -195,7 +201,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
         match (is_blocked, is_authenticated) {
             (true, _) => Err(io::ErrorKind::TimedOut.into()),
-            (false, true) => self.refuse(batch, "ERR Protocol error: the request was not complete within 15 s").await,
+            (false, true) => self.refuse(batch, "ERR Protocol error: the request stalled for 15 s").await,
             (false, false) => self.refuse(batch, "NOAUTH the client did not authenticate within 15 s").await,
         }
     }
@@ -231,8 +237,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         });
         timeout(LINGER_TIMEOUT, accepts_output).await??;
         let too_long = "ERR the pipeline exceeds the buffers for Redis clients, and the rest was not executed; read \
-                        replies before 64 MiB of them are waiting";
-        if has_discarded { self.refuse(batch, too_long).await } else { Ok(()) }
+                        replies earlier, or raise --max-memory";
+        if !has_discarded {
+            return Ok(());
+        }
+        record_limit(self.shared, None, &Error::fixed(too_long).caused_by(Cause::Limit));
+        self.refuse(batch, too_long).await
     }
 
     /// Waits until output was written or, if `reads` is set, input has arrived. The input buffer must have free space.
@@ -255,6 +265,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
             };
             self.is_busy = input.len() == input.capacity();
+            self.request_deadline.take_if(|_| batch.session.client.role.is_some());
             Poll::Ready(Ok(()))
         })
         .await
@@ -263,8 +274,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Passes the batch's replies to the socket without waiting.
     async fn send(&mut self, batch: &mut Batch) -> io::Result<()> {
         self.shared.stats.output_bytes.fetch_add(batch.session.replies.len() as u64, Relaxed);
-        if let Some(messages) = batch.session.client.pubsub.mailbox().map(|mailbox| mailbox.take_sealed()) {
+        while let Some(messages) = batch.session.client.pubsub.mailbox().and_then(|mailbox| mailbox.take_sealed()) {
             self.send_messages(batch, messages).await?;
+            while self.outbox.is_full() {
+                self.write().await?;
+            }
         }
         poll_fn(|cx| {
             Poll::Ready(self.outbox.send(
@@ -279,11 +293,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Ok(())
     }
 
-    /// Passes published messages to the socket without waiting. `None` means that the client has missed one.
-    async fn send_messages(&mut self, batch: &mut Batch, messages: Option<Vec<u8>>) -> io::Result<()> {
+    /// Passes published messages to the socket without waiting.
+    async fn send_messages(&mut self, batch: &mut Batch, messages: Result<Vec<u8>, Overflow>) -> io::Result<()> {
         let client = &mut batch.session.client;
-        let Some(mut messages) = messages else {
-            tracing::warn!("disconnecting Redis client {}, which reads its published messages too slowly", client.id);
+        let Ok(mut messages) = messages else {
+            tracing::warn!(
+                "disconnecting Redis client {}, which reads its published messages too slowly; publish less, or raise \
+                 --max-memory",
+                client.id
+            );
             return Err(io::ErrorKind::OutOfMemory.into());
         };
         self.shared.stats.output_bytes.fetch_add(messages.len() as u64, Relaxed);

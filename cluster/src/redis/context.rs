@@ -1,15 +1,18 @@
 //! What a command can use: the server's settings, the state of its connection, and a transaction.
 
+use std::ops::Deref;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
+use rumormill_core::Receipt;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key, Kind, Transaction, parse_integer};
 
 use super::clients::{Activity, Clients, Profile};
 use super::error::{Cause, Error, Result, quoted};
 use super::glob;
+use super::limits::TRANSACTION_TIMEOUT;
 use super::parser::Args;
 use super::pubsub::{Hub, PubSub};
 use super::reply::Replies;
@@ -18,13 +21,12 @@ use super::watch::Watched;
 use crate::eviction::Policy;
 use crate::handle::Handle;
 use crate::http::access::{self, Role, TokenHash};
+use crate::keyspace::scan::ScanIndex;
 use crate::pool::Pool;
 use crate::status::LEVEL_1_VALUE_BYTES_MAX;
 
 /// The number of databases that `SELECT` accepts.
 pub const DATABASES: u8 = 16;
-/// The size limit of a key, field or member.
-pub const NAME_BYTES_MAX: usize = crate::replica::NAME_BYTES_MAX;
 /// Loops read the clock after this much work, in units of about one key lookup.
 const WORK_BETWEEN_CHECKS: usize = 1_024;
 
@@ -56,32 +58,87 @@ pub(super) struct Shared {
     pub(super) pool: Arc<Pool>,
     pub(super) hub: Arc<Hub>,
     pub(super) interpreter: Option<Box<dyn Interpreter>>,
+    #[cfg_attr(not(feature = "redis-scripts"), allow(dead_code, reason = "only scripts use it"))]
+    pub(super) script_timeout: Duration,
     pub(super) clients: Clients,
     pub(super) stats: Stats,
     pub(super) connections_max: usize,
     pub(super) last_client_id: AtomicU64,
 }
 
-/// The state of a connection that commands can change.
+/// The state of a connection that a transaction or script can change, and that is rolled back with it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Settings {
+    pub(super) database: u8,
+    pub(super) name: Vec<u8>,
+    pub(super) is_resp3: bool,
+    /// The token that the client has presented. Its role changes with the tokens file.
+    pub(super) token: Option<TokenHash>,
+    /// `None` until the client is authenticated.
+    pub(super) role: Option<Role>,
+}
+
+/// The state of a connection. Its [`Settings`] can be read directly, but not written.
 #[derive(Debug, Default)]
 pub(super) struct Client {
     pub(super) id: u64,
-    pub(super) database: u8,
-    pub(super) name: Vec<u8>,
+    settings: Settings,
+    /// The settings before a transaction that has changed them and is not durable yet.
+    committed: Option<Box<Settings>>,
     pub(super) profile: Arc<Profile>,
     pub(super) watched: Watched,
-    /// The token that the client has presented. Its role changes with the tokens file.
-    pub(super) token: Option<TokenHash>,
     /// The tokens of the node that has forwarded the client, if that node has any.
     pub(super) entry_tokens: Option<Arc<access::Tokens>>,
-    /// `None` until the client is authenticated.
-    pub(super) role: Option<Role>,
     pub(super) pubsub: PubSub,
     /// The connection closes after the replies so far.
     pub(super) is_closing: bool,
 }
 
+impl Deref for Client {
+    type Target = Settings;
+
+    #[inline]
+    fn deref(&self) -> &Settings {
+        &self.settings
+    }
+}
+
 impl Client {
+    /// The settings, for a change that is part of the current transaction.
+    pub(super) fn change(&mut self) -> &mut Settings {
+        self.committed.get_or_insert_with(|| Box::new(self.settings.clone()));
+        &mut self.settings
+    }
+
+    /// Replaces the settings between transactions.
+    pub(super) fn configure(&mut self, settings: Settings) {
+        self.settings = settings;
+    }
+
+    #[inline]
+    pub(super) fn has_uncommitted_settings(&self) -> bool {
+        self.committed.is_some()
+    }
+
+    /// Makes the latest transaction's changes to the settings final.
+    #[inline]
+    pub(super) fn commit(&mut self) {
+        self.committed = None;
+    }
+
+    /// Undoes what the latest transaction has done to the connection, unless it has a receipt.
+    #[inline]
+    pub(super) fn end_transaction(&mut self, receipt: Option<&Receipt>, replies: &mut Replies) {
+        // A new field does not compile until it is listed here. `EXEC` ends a watch even if it fails, and a killed
+        // connection stays killed.
+        let Self { settings, committed, pubsub, watched: _, is_closing: _, id: _, profile: _, entry_tokens: _ } = self;
+        pubsub.end_transaction(receipt);
+        if let Some(committed) = committed.take_if(|_| receipt.is_none()) {
+            *settings = *committed;
+            replies.is_resp3 = settings.is_resp3;
+        }
+    }
+
     /// Shows the state of the connection and its latest command to other connections.
     pub(super) fn publish_activity(
         &self,
@@ -89,6 +146,7 @@ impl Client {
         command: Option<&'static str>,
     ) -> MutexGuard<'_, Activity> {
         let mut activity = self.profile.activity();
+        activity.receiving_since = None;
         activity.name.clone_from(&self.name);
         (activity.database, activity.is_resp3) = (self.database, replies.is_resp3);
         (activity.command, activity.at) = (command.or(activity.command), Some(tokio::time::Instant::now()));
@@ -138,8 +196,6 @@ pub(super) struct TimeLimit {
 }
 
 impl TimeLimit {
-    const TIMEOUT: Duration = Duration::from_secs(5);
-
     #[cfg(feature = "redis-scripts")]
     pub(super) fn until(deadline: Instant) -> Self {
         Self { deadline: Some(deadline), work: 0 }
@@ -147,10 +203,10 @@ impl TimeLimit {
 
     pub(super) fn check(&mut self) -> Result {
         let now = Instant::now();
-        if now <= *self.deadline.get_or_insert(now + Self::TIMEOUT) {
+        if now <= *self.deadline.get_or_insert(now + TRANSACTION_TIMEOUT) {
             return Ok(());
         }
-        Err(Error::fatal("ERR the time limit is 5 s for a transaction and 1 s for a script; nothing was changed"))
+        Err(Error::TIMED_OUT)
     }
 
     /// Like [`TimeLimit::check`], but only after enough work.
@@ -178,6 +234,12 @@ pub(super) struct Context<'c, 't> {
     pub(super) scratch_bytes: usize,
     /// An earlier attempt had no memory for the index of a collection.
     pub(super) may_scan: bool,
+    /// Microseconds since 1970.
+    pub(super) wall_us: u64,
+    /// `None` if the index is missing earlier writes of this batch.
+    pub(super) scan_index: Option<&'c mut ScanIndex>,
+    /// The uncommitted keys at the start of the latest `SCAN` of a database, by position.
+    pub(super) unindexed_keys: Option<(u8, Vec<(u64, Key<'static>)>)>,
 }
 
 impl Context<'_, '_> {
@@ -195,14 +257,14 @@ impl Context<'_, '_> {
         }
         let limit = self.shared.handle.status().value_bytes_max();
         if bytes > limit {
-            let text = format!(
-                "ERR the value is too large, and nothing was changed: it may have 1/32 of --max-memory, which is \
-                 {limit} bytes on this node"
-            );
-            return Err(Error::new(text).caused_by(Cause::Refused).into_fatal());
+            return Err(Error::value_too_large(limit));
         }
-        let too_early = "ERR a value of more than 1 MiB needs feature level 2, which starts when all members allow it";
-        self.tx.require_level_2().map_err(|_| Error::fatal(too_early).caused_by(Cause::Refused))
+        self.tx.require_level_2().map_err(|_| Error::VALUE_NEEDS_LEVEL_2)
+    }
+
+    /// Checks that an intermediate result of this size fits.
+    pub(super) fn allow_scratch(&self, bytes: usize) -> Result {
+        if bytes <= self.scratch_bytes { Ok(()) } else { Err(Error::WORKSPACE_FULL) }
     }
 
     /// Checks that a command that looks like a lock is allowed for a key.

@@ -16,20 +16,20 @@ const QUOTED_BYTES_MAX: usize = 128;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Error {
     pub(super) text: Cow<'static, str>,
-    /// Whether the error discards the whole transaction or script.
-    pub(super) is_fatal: bool,
     pub(super) cause: Cause,
 }
 
-/// Why a command failed, for the metrics.
+/// Why a command failed. It determines [`Error::is_fatal`] and the metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// The command is invalid, or does not apply to its key.
+    /// Redis fails too: the command is invalid, or does not apply to its key.
     Command,
     /// The command is not supported, or needs an option of the node.
     Refused,
     /// The client has no token, or its role does not suffice.
     Denied,
+    /// One of the errors in `limits.rs`, or a limit of the core.
+    Limit,
     StoreFull,
     BuffersFull,
     WorkspaceFull,
@@ -49,34 +49,18 @@ impl Error {
     pub(super) const NOT_AN_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
     pub(super) const WRONG_TYPE: Self =
         Self::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
-    pub(super) const REPLY_TOO_LARGE: Self =
-        Self::fatal("ERR the reply exceeds 64 MiB, and nothing was changed; request less, or use SCAN");
-    pub(super) const REQUEST_TOO_LARGE: Self = Self::fatal(
-        "ERR the command is too large, and nothing was changed: a value may have 32 MiB, and a command 40 MiB and \
-         65536 arguments",
-    );
-    pub(super) const BUFFERS_FULL: Self = Self::fatal(
-        "OOM the buffers for Redis clients are full, and nothing was changed; retry later, or send and request less",
-    )
-    .caused_by(Cause::BuffersFull);
-    pub(super) const WORKSPACE_FULL: Self = Self::fatal(
-        "OOM the command needs more memory than the data leaves, and nothing was changed; split it, or raise \
-         --max-memory",
-    )
-    .caused_by(Cause::WorkspaceFull);
     /// The session answers this by running the command again without the index.
-    pub(super) const NO_INDEX: Self = Self::fatal("OOM the index does not fit").caused_by(Cause::WorkspaceFull);
+    pub(super) const NO_INDEX: Self = Self::fixed("OOM the index does not fit").caused_by(Cause::WorkspaceFull);
+    /// The session answers this by running the command again once the index of `SCAN` is current.
+    pub(super) const NO_SCAN_INDEX: Self =
+        Self::fixed("TRYAGAIN the keys are being indexed").caused_by(Cause::Unavailable);
 
     pub(super) const fn fixed(text: &'static str) -> Self {
-        Self { text: Cow::Borrowed(text), is_fatal: false, cause: Cause::Command }
-    }
-
-    pub(super) const fn fatal(text: &'static str) -> Self {
-        Self { text: Cow::Borrowed(text), is_fatal: true, cause: Cause::Command }
+        Self { text: Cow::Borrowed(text), cause: Cause::Command }
     }
 
     pub(super) fn new(text: String) -> Self {
-        Self { text: text.into(), is_fatal: false, cause: Cause::Command }
+        Self { text: text.into(), cause: Cause::Command }
     }
 
     pub(super) const fn caused_by(mut self, cause: Cause) -> Self {
@@ -84,8 +68,13 @@ impl Error {
         self
     }
 
-    pub(super) fn into_fatal(self) -> Self {
-        Self { is_fatal: true, ..self }
+    /// Whether the error discards the whole transaction or script. That is so for all that depend on sizes or on the
+    /// node's state, because a program that was written for Redis does not expect them halfway.
+    pub(super) fn is_fatal(&self) -> bool {
+        match self.cause {
+            Cause::Command | Cause::Refused | Cause::Denied => false,
+            Cause::Limit | Cause::StoreFull | Cause::BuffersFull | Cause::WorkspaceFull | Cause::Unavailable => true,
+        }
     }
 
     /// The text without the code.
@@ -122,7 +111,7 @@ impl Error {
             }
             OperationErrorKind::Removed => Self::new(format!("READONLY {error}")).caused_by(Cause::Unavailable),
             OperationErrorKind::RolledBack => Self::new(format!("TRYAGAIN {error}")).caused_by(Cause::Unavailable),
-            _ => Self::new(format!("ERR {error}")),
+            _ => Self::new(format!("ERR {error}")).caused_by(Cause::Limit),
         }
     }
 
@@ -141,7 +130,7 @@ impl Error {
     /// The metric that counts this error.
     pub(super) fn count(&self) -> Count {
         match self.cause {
-            Cause::Command | Cause::Refused => Count::RedisCommandError,
+            Cause::Command | Cause::Refused | Cause::Limit => Count::RedisCommandError,
             Cause::Denied => Count::RedisDenied,
             Cause::StoreFull | Cause::BuffersFull | Cause::WorkspaceFull => Count::RedisOutOfMemory,
             Cause::Unavailable => Count::RedisUnavailable,
@@ -156,7 +145,8 @@ impl From<TypeError> for Error {
             TypeError::NotAnInteger => Self::NOT_AN_INTEGER,
             TypeError::Overflow => Self::fixed("ERR increment or decrement would overflow"),
             TypeError::OutOfMemory => Self::NO_INDEX,
-            other => Self::new(format!("ERR {other}")),
+            TypeError::NotANumber => Self::new(format!("ERR {error}")),
+            other => Self::new(format!("ERR {other}")).caused_by(Cause::Limit),
         }
     }
 }

@@ -1,41 +1,44 @@
 //! Glob patterns with the syntax of Redis: `*`, `?`, `[a-c]`, `[^a]`, and `\` as the escape.
 
 use super::error::{Error, Result};
+use super::limits::MATCH_STEPS_MAX;
 
-const PATTERN_BYTES_MAX: usize = 1_024;
-
-/// A pattern of a bounded size.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pattern<'a>(&'a [u8]);
+pub(super) struct Pattern<'a>(pub(super) &'a [u8]);
 
-impl<'a> Pattern<'a> {
+impl Pattern<'_> {
     pub(super) const ALL: Self = Self(b"*");
 
-    pub(super) fn new(pattern: &'a [u8]) -> Result<Self> {
-        let too_long = Error::fatal("ERR a pattern may have 1024 bytes");
-        if pattern.len() <= PATTERN_BYTES_MAX { Ok(Self(pattern)) } else { Err(too_long) }
-    }
-
-    pub(super) fn matches(self, name: &[u8]) -> bool {
-        matches(self.0, name)
+    pub(super) fn matches(self, name: &[u8]) -> Result<bool> {
+        matches_within(self.0, name, &mut { MATCH_STEPS_MAX }).ok_or(Error::MATCH_TOO_SLOW)
     }
 
     /// An upper bound on the work that a match can take, in units of about one key lookup.
     pub(super) fn cost(self, name: &[u8]) -> usize {
-        1 + self.0.len() * name.len() / 512
+        1 + self.0.len().saturating_mul(name.len()).min(MATCH_STEPS_MAX) / 512
     }
 }
 
+/// For a pattern or a name that is known to be short.
+pub(super) fn matches(pattern: &[u8], name: &[u8]) -> bool {
+    Pattern(pattern).matches(name).unwrap_or(false)
+}
+
+/// Subtracts the compared bytes from `steps`, and returns `None` if they do not suffice.
+///
 /// O(pattern · name): after a mismatch only the last `*` is extended, because that covers extending any earlier one.
-pub(super) fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
+pub(super) fn matches_within(mut pattern: &[u8], mut name: &[u8], steps: &mut usize) -> Option<bool> {
     let mut last_star = None;
     loop {
+        *steps = steps.checked_sub(1)?;
         match (pattern, name) {
-            ([b'*'], _) | ([], []) => return true,
+            ([b'*'], _) | ([], []) => return Some(true),
             ([b'*', rest @ ..], _) => (last_star, pattern) = (Some((rest, name)), rest),
-            (_, [byte, rest @ ..]) if let Some(after) = match_byte(pattern, *byte) => (pattern, name) = (after, rest),
+            (_, [byte, rest @ ..]) if let Some(after) = match_byte(pattern, *byte, steps) => {
+                (pattern, name) = (after, rest)
+            }
             _ => {
-                let Some((after_star, [_, rest @ ..])) = last_star else { return false };
+                let Some((after_star, [_, rest @ ..])) = last_star else { return Some(false) };
                 (last_star, pattern, name) = (Some((after_star, rest)), after_star, rest);
             }
         }
@@ -43,7 +46,7 @@ pub(super) fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
 }
 
 /// The rest of the pattern, if its first item matches the byte.
-fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+fn match_byte<'p>(pattern: &'p [u8], byte: u8, steps: &mut usize) -> Option<&'p [u8]> {
     let (is_negated, mut class) = match pattern {
         [] => return None,
         [b'?', rest @ ..] => return Some(rest),
@@ -61,7 +64,7 @@ fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
             [literal, rest @ ..] => (literal, literal, rest),
         };
         is_member |= (one.min(other)..=one.max(other)).contains(&&byte);
-        class = rest;
+        (class, *steps) = (rest, steps.saturating_sub(1));
     }
 }
 
@@ -75,7 +78,7 @@ mod tests {
         match (pattern, name) {
             ([b'*', rest @ ..], _) => (0..=name.len()).any(|skipped| backtracking(rest, &name[skipped..])),
             (_, []) => pattern.is_empty(),
-            (_, [byte, rest @ ..]) => match_byte(pattern, *byte).is_some_and(|after| backtracking(after, rest)),
+            (_, [byte, rest @ ..]) => match_byte(pattern, *byte, &mut 0).is_some_and(|after| backtracking(after, rest)),
         }
     }
 
@@ -97,7 +100,10 @@ mod tests {
             assert!(matches(matching) && !matches(other), "{pattern}");
         }
         // With backtracking into every star, this would not terminate.
-        assert!(!matches(("a*".repeat(100) + "b").as_bytes(), &[b'a'; 1_000]));
+        assert_eq!(Pattern(("a*".repeat(100) + "b").as_bytes()).matches(&[b'a'; 1_000]), Ok(false));
+        for slow in [format!("*{}b", "a".repeat(100)), format!("*[{}]", "b".repeat(100))] {
+            assert_eq!(matches_within(slow.as_bytes(), &[b'a'; 1_000], &mut 10_000), None);
+        }
     }
 
     proptest! {

@@ -5,7 +5,7 @@
 //! (`commands/`) in a transaction of the core. The buffers return once the replies are durable. A batch thus costs one
 //! channel round trip and one socket write, however many commands it has.
 //!
-//! `docs/reference/limits.md` lists the limits, and `budget.rs` applies the memory budget.
+//! `limits.rs` has the limits, and `budget.rs` retries a command that is short of memory.
 
 mod batch;
 mod budget;
@@ -16,7 +16,9 @@ mod context;
 mod error;
 mod forward;
 mod glob;
+mod limits;
 mod listener;
+mod mailbox;
 mod observer;
 mod outbox;
 mod parser;
@@ -36,6 +38,7 @@ pub(crate) mod tests;
 mod transaction;
 mod watch;
 
-pub use context::{DATABASES, NAME_BYTES_MAX, RedisConfig};
+pub use context::{DATABASES, RedisConfig};
+pub use limits::NAME_BYTES_MAX;
 pub use listener::Listener;
 pub use server::serve;

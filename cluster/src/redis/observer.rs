@@ -1,22 +1,29 @@
 //! Records what commands do: their statistics, and their refusals.
 
-use super::context::{Client, Context, Shared};
+use rumormill_core::typed::{Key, Kind};
+
+use super::context::{Client, Context, DATABASES, Shared};
 use super::error::{Cause, Error, Result, quoted};
+use super::limits::COLLECTION_KEY_BYTES_MAX;
 use super::parser::Args;
 use super::refusals::listed;
 use super::stats::{SLOW_COMMAND, Timer};
 use super::table::{Class, Command, Handler, lookup};
 use crate::counts::{Count, OTHER_COMMAND};
-use crate::status::LEVEL_1_VALUE_BYTES_MAX;
+use crate::memory::name_bytes_max;
+
+/// What a handler may allocate for each argument without a check of its own.
+const ARGUMENT_BYTES: usize = 32;
+const UNCHECKED_ARGUMENTS: usize = 4_096;
 
 /// Runs a handler, and counts its refusal, or its hits and misses.
 #[inline]
 pub(super) fn observe(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args: Args<'_>) -> Result {
     let start = cx.out.len();
     command.touch(cx, args);
-    let is_large = command.class == Class::Grow && args.size() > LEVEL_1_VALUE_BYTES_MAX;
-    let allowed = if is_large { args.skip(1).try_for_each(|argument| cx.allow_value(argument.len())) } else { Ok(()) };
-    allowed.and_then(|()| handler(cx, args)).inspect_err(|error| record_refusal(cx.shared, cx.client, args, error))?;
+    let is_large = args.size() > COLLECTION_KEY_BYTES_MAX || args.len() > UNCHECKED_ARGUMENTS;
+    let result = if is_large { run_large(cx, command, handler, args) } else { handler(cx, args) };
+    result.inspect_err(|error| record_refusal(cx.shared, cx.client, args, error))?;
     if command.class == Class::Read && !command.is_scripting() {
         let counts = cx.shared.handle.counts();
         // A value in the reply saves a second lookup.
@@ -30,6 +37,34 @@ pub(super) fn observe(cx: &mut Context<'_, '_>, command: &Command, handler: Hand
         }
     }
     Ok(())
+}
+
+/// Runs a handler whose arguments may exceed a limit.
+#[inline(never)]
+fn run_large(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args: Args<'_>) -> Result {
+    cx.allow_scratch(args.len() * ARGUMENT_BYTES)?;
+    let name_bytes_max = name_bytes_max(cx.shared.handle.status().value_bytes_max());
+    for (argument, index) in args.skip(1).zip(1..) {
+        if argument.len() > name_bytes_max && command.is_name(index) {
+            return Err(Error::name_too_long(name_bytes_max));
+        } else if command.class == Class::Grow {
+            cx.allow_value(argument.len())?;
+        }
+    }
+    let databases = if command.name == "copy" { 0..DATABASES } else { cx.client.database..cx.client.database + 1 };
+    // An imported collection can have a longer key, and stays usable.
+    let oversized_collections = |cx: &Context<'_, '_>| {
+        let names = command.keys(args).filter(|name| name.len() > COLLECTION_KEY_BYTES_MAX);
+        let keys = names.flat_map(|name| databases.clone().map(move |database| Key::new(database, name)));
+        keys.filter(|key| cx.tx.get(key).is_some_and(|found| found.kind() != Kind::String)).count()
+    };
+    let before = (command.class >= Class::Write).then(|| oversized_collections(cx));
+    handler(cx, args)?;
+    if before.is_some_and(|before| oversized_collections(cx) > before) {
+        Err(Error::COLLECTION_KEY_TOO_LONG)
+    } else {
+        Ok(())
+    }
 }
 
 /// Records a command that has ended.
@@ -57,13 +92,26 @@ pub(super) fn record_refusal(shared: &Shared, client: &Client, args: Args<'_>, e
         return;
     }
     let name = lookup(args.get(0)).map(|command| command.name).or_else(|| Some(listed(args.get(0))?.0));
-    if shared.handle.counts().refuse(name.unwrap_or(OTHER_COMMAND)) {
+    shared.handle.counts().refuse(name.unwrap_or(OTHER_COMMAND));
+    if shared.stats.is_first_refusal(name.unwrap_or(OTHER_COMMAND), "") {
         // The error for an unknown command repeats its arguments, which may be secret.
         let reason = if name.is_some() { error.reason() } else { "Redis 7.0 has no such command" };
-        tracing::warn!(
-            "refused the Redis command {:?}, whose later refusals are only counted: {}",
-            quoted(args.get(0)).to_uppercase(),
-            reason.replace(char::is_control, " ")
-        );
+        log_refusal(&quoted(args.get(0)), reason);
     }
+}
+
+/// Like [`record_refusal`] for an exceeded limit, which is logged once for each command.
+#[cold]
+pub(super) fn record_limit(shared: &Shared, command: Option<&'static str>, error: &Error) {
+    if matches!(error.cause, Cause::Limit | Cause::BuffersFull | Cause::WorkspaceFull) {
+        shared.handle.counts().refuse(command.unwrap_or(OTHER_COMMAND));
+        if shared.stats.is_first_refusal(command.unwrap_or(OTHER_COMMAND), error.reason()) {
+            log_refusal(command.unwrap_or("?"), error.reason());
+        }
+    }
+}
+
+fn log_refusal(command: &str, reason: &str) {
+    let (command, reason) = (command.to_uppercase(), reason.replace(char::is_control, " "));
+    tracing::warn!("refused the Redis command {command:?}, whose later refusals are only counted: {reason}");
 }

@@ -1,7 +1,7 @@
 //! Replies that the client has not taken yet, or that wait for the confirmation of a write.
 //!
 //! Many clients send a whole pipeline before they read. A connection therefore keeps executing while its socket is
-//! blocked, until [`OUTPUT_BYTES_MAX`] are waiting.
+//! blocked, until its replies take a quarter of the pool.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,7 +11,6 @@ use std::task::{Context, Poll, ready};
 use tokio::io::AsyncWrite;
 use tokio::sync::oneshot;
 
-use super::reply::OUTPUT_BYTES_MAX;
 use crate::pool::Reservation;
 
 /// Smaller chunks are joined.
@@ -51,7 +50,8 @@ impl Outbox {
     pub(super) fn is_full(&self) -> bool {
         self.held.len() >= HELD_BATCHES_MAX
             || self.reservation.bytes() > 0
-                && (self.reservation.bytes() >= OUTPUT_BYTES_MAX || self.reservation.pool().is_tight())
+                && (self.reservation.bytes() >= self.reservation.pool().size() / 4
+                    || self.reservation.pool().is_tight())
     }
 
     /// Writes replies as far as that is possible without waiting, and keeps the rest. Leaves `replies` empty.

@@ -5,13 +5,12 @@
 
 /// The size limit of one argument, and therefore of a value.
 pub(super) const ARGUMENT_BYTES_MAX: usize = 32 << 20;
-pub(super) const ARGUMENTS_MAX: usize = 1 << 16;
-/// The size limit of a request or of a transaction.
-pub(super) const REQUEST_BYTES_MAX: usize = 40 << 20;
+/// An argument up to this size is skipped if it is too large, and the connection continues.
+pub(super) const REDIS_ARGUMENT_BYTES_MAX: usize = 512 << 20;
+/// The following limits are those of Redis.
+const REQUEST_BYTES_MAX: usize = 1 << 30;
 pub(super) const INLINE_BYTES_MAX: usize = 64 << 10;
-/// A request that exceeds a limit is skipped, unless Redis would not accept it either.
-const SKIPPED_ARGUMENT_BYTES_MAX: i64 = 512 << 20;
-const SKIPPED_ARGUMENTS_MAX: i64 = i32::MAX as i64;
+const ARGUMENTS_MAX: i64 = i32::MAX as i64;
 const UNAUTHENTICATED_ARGUMENTS_MAX: usize = 10;
 const UNAUTHENTICATED_ARGUMENT_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of commands that are parsed ahead of their execution.
@@ -134,19 +133,19 @@ impl Commands {
         self.ends.clear();
     }
 
-    /// Appends a copy of a command, unless the list would exceed [`REQUEST_BYTES_MAX`].
-    pub(super) fn push(&mut self, args: impl IntoIterator<Item = impl AsRef<[u8]>>) -> bool {
+    /// Appends a copy of a command, unless the list would exceed `bytes_max`.
+    pub(super) fn push(&mut self, args: impl IntoIterator<Item = impl AsRef<[u8]>>, bytes_max: usize) -> bool {
         let (bytes, spans) = (self.bytes.len(), self.spans.len());
         for argument in args {
             let (start, argument) = (self.bytes.len(), argument.as_ref());
-            if start + argument.len() + size_of_val(&self.spans[..]) > REQUEST_BYTES_MAX {
+            if start + argument.len() + 2 * size_of_val(&self.spans[..]) > bytes_max.min(REQUEST_BYTES_MAX) {
                 self.bytes.truncate(bytes);
                 self.spans.truncate(spans);
                 return false;
             }
             if self.bytes.capacity() - start < argument.len() {
-                // The capacity doubles only up to the limit, because it is charged to the buffer pool.
-                self.bytes.reserve_exact(argument.len().max(start.min(REQUEST_BYTES_MAX - start)));
+                // The capacity grows in small steps, because it is charged to the buffer pool.
+                self.bytes.reserve_exact(argument.len().max(start / 16 + 256));
             }
             self.bytes.extend_from_slice(argument);
             self.spans.push(Span { start: start as u32, end: self.bytes.len() as u32 });
@@ -315,7 +314,7 @@ impl Requests {
                 Some(_) => return self.parse_inline(),
             }
             let Some((count, end)) = self.length(ProtocolError::ArgumentCount)? else { return Ok(false) };
-            if count > SKIPPED_ARGUMENTS_MAX {
+            if count > ARGUMENTS_MAX {
                 return Err(ProtocolError::ArgumentCount);
             }
             if !is_authenticated && count > UNAUTHENTICATED_ARGUMENTS_MAX as i64 {
@@ -324,9 +323,6 @@ impl Requests {
             (self.position, self.missing) = (end, count.max(0) as usize);
             if self.missing == 0 {
                 return Ok(true);
-            }
-            if self.missing > ARGUMENTS_MAX {
-                self.start_skipping(Skip::TooLarge);
             }
         }
         while self.missing > 0 {
@@ -350,7 +346,7 @@ impl Requests {
             Some(other) => return Err(ProtocolError::ExpectedBulk(*other)),
         }
         let Some((length, start)) = self.length(ProtocolError::ArgumentLength)? else { return Ok(false) };
-        if !(0..=SKIPPED_ARGUMENT_BYTES_MAX).contains(&length) {
+        if !(0..=REDIS_ARGUMENT_BYTES_MAX as i64).contains(&length) {
             return Err(ProtocolError::ArgumentLength);
         }
         if !is_authenticated && length as usize > UNAUTHENTICATED_ARGUMENT_BYTES_MAX {

@@ -4,8 +4,6 @@ use std::borrow::Cow;
 
 use super::error::{Error, Result};
 
-/// The size limit of one reply, and of the output that waits for a client.
-pub(super) const OUTPUT_BYTES_MAX: usize = 64 << 20;
 const LARGE_VALUE_BYTES: usize = 16 << 10;
 /// An upper bound on the header and the line break of a string.
 const FRAMING_BYTES: usize = 16;
@@ -32,11 +30,7 @@ impl Replies {
     /// # Errors
     /// The current reply has exceeded the limit, and must be replaced.
     pub(super) fn check_size(&self) -> Result {
-        match self.has_dropped || self.len() > self.limit {
-            false => Ok(()),
-            true if self.limit < OUTPUT_BYTES_MAX => Err(Error::BUFFERS_FULL),
-            true => Err(Error::REPLY_TOO_LARGE),
-        }
+        if self.has_dropped || self.len() > self.limit { Err(Error::BUFFERS_FULL) } else { Ok(()) }
     }
 
     /// Discards everything from `start` on.

@@ -16,6 +16,7 @@ use super::clients::Clients;
 use super::connection::CLIENT_TIMEOUT;
 use super::context::{RedisConfig, Shared};
 use super::forward::{Router, TOO_MANY_CLIENTS};
+use super::limits::script_timeout;
 use super::listener::{Listener, Stream, accept};
 use super::pubsub::Hub;
 use super::sentinel;
@@ -24,6 +25,7 @@ use super::table::commands;
 use crate::counts::Count;
 use crate::handle::Handle;
 use crate::http::{server as http, tls};
+use crate::pool::Pool;
 
 /// The connection limit, if the file descriptor limit allows it.
 const CONNECTIONS_MAX: usize = 10_000;
@@ -36,13 +38,18 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 impl Shared {
     pub(super) fn new(handle: Handle, config: RedisConfig) -> Self {
         let pool = Arc::clone(&handle.status().pools.clients);
+        Self::with_pool(handle, config, pool)
+    }
+
+    pub(super) fn with_pool(handle: Handle, config: RedisConfig, pool: Arc<Pool>) -> Self {
         let files = http::open_files_max().saturating_sub(http::connections_max() + RESERVED_FILES);
         Self {
             #[cfg(feature = "redis-scripts")]
             interpreter: config.runs_scripts.then(|| Box::new(super::scripts::Scripts::default()) as _),
             #[cfg(not(feature = "redis-scripts"))]
             interpreter: None,
-            hub: Hub::new(handle.messenger()),
+            hub: Hub::new(handle.messenger(), &pool),
+            script_timeout: script_timeout(handle.status()),
             handle,
             config,
             pool,

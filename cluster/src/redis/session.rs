@@ -11,9 +11,9 @@ use rumormill_core::{Member, Receipt};
 
 use super::budget::{Attempts, workspace};
 use super::commands::client::{allow_watch, parse_wait};
-use super::context::{Client, Context, Restrictions, Shared, TimeLimit};
+use super::context::{Client, Context, Restrictions, Settings, Shared, TimeLimit};
 use super::error::{Cause, Error, Result};
-use super::observer::{observe, record_call, record_refusal};
+use super::observer::{observe, record_call, record_limit, record_refusal};
 use super::parser::{Args, Requests, Skip};
 use super::pubsub::Scope;
 use super::reply::Replies;
@@ -31,6 +31,10 @@ use crate::replica::{Capacity, JobContext, may_reach_level, require_level_1, req
 const BATCH_OUTPUT_BYTES: usize = 256 << 10;
 /// A batch also ends when its writes have this size, because the free memory was computed before it.
 const BATCH_WRITTEN_BYTES: usize = 1 << 20;
+/// A batch also ends after this time, so that other clients and the core's timers get their turn.
+const BATCH_TIME_US: u64 = 1_000;
+/// The same for a batch that will wait for the disk, which would otherwise idle for most of a pipeline's time.
+const LOGGED_BATCH_TIME_US: u64 = 20_000;
 /// A longer argument, such as a script, is not prefetched.
 const PREFETCH_NAME_BYTES_MAX: usize = 256;
 /// How often a connection pauses for a cluster that is about to switch its feature level.
@@ -81,14 +85,22 @@ pub(super) struct Session {
     level_pauses: u8,
     /// Whether no command of this batch has run yet.
     is_batch_start: bool,
+    /// The name of the current or latest command, if it is known.
+    command: Option<&'static str>,
+}
+
+fn initial_settings(shared: &Shared) -> Settings {
+    Settings { role: shared.config.tokens.is_none().then_some(Role::Admin), ..Settings::default() }
 }
 
 impl Session {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
-        let role = shared.config.tokens.is_none().then_some(Role::Admin);
+        let mut client = Client::default();
+        client.id = shared.last_client_id.fetch_add(1, Relaxed) + 1;
+        client.configure(initial_settings(shared));
         Self {
             shared: Arc::clone(shared),
-            client: Client { id: shared.last_client_id.fetch_add(1, Relaxed) + 1, role, ..Client::default() },
+            client,
             restrictions: Restrictions::default(),
             replies: Replies::default(),
             pause: None,
@@ -102,6 +114,7 @@ impl Session {
             last_write: None,
             level_pauses: LEVEL_PAUSES_MAX,
             is_batch_start: true,
+            command: None,
         }
     }
 
@@ -130,7 +143,7 @@ impl Session {
             (node.member.latest_change(), BATCH_OUTPUT_BYTES.min(self.replies.limit / 4));
         let (mut reads, mut writes, mut others) = (0_u64, 0_u64, 0_u64);
         (self.is_batch_start, self.written_bytes) = (true, 0);
-        let mut latest = None;
+        let mut was_timed = false;
         while let Some(args) = requests.peek() {
             let command = match (args.len(), requests.skip) {
                 (0, Skip::TooLarge) => Err(Error::REQUEST_TOO_LARGE),
@@ -146,6 +159,12 @@ impl Session {
             let counted =
                 row.filter(|row| self.queue.is_none() || matches!(row.action, Action::Exec | Action::Discard));
             let timer = counted.and_then(|row| self.shared.stats.start(row.id, args));
+            // Commands without a timer take about a microsecond and see only milliseconds, so a few can share a reading.
+            let follows_timed = std::mem::replace(&mut was_timed, timer.is_some());
+            if (follows_timed || was_timed) && !self.is_batch_start && !self.advance_clock(node) {
+                break;
+            }
+            self.command = row.map(|row| row.name);
             match self.dispatch(command, args, node) {
                 Ok(Step::Done) => {}
                 Ok(Step::Yield) => break,
@@ -154,7 +173,6 @@ impl Session {
             if let Some(row) = counted {
                 record_call(&self.shared, &self.client, row, args, timer, self.replies.bytes.get(start) == Some(&b'-'));
             }
-            latest = row.map(|row| row.name).or(latest);
             requests.advance();
             (self.is_batch_start, self.attempts) = (false, Attempts::default());
             match class {
@@ -168,9 +186,10 @@ impl Session {
                     || self.written_bytes >= BATCH_WRITTEN_BYTES
                     || node.member.is_backlogged());
             if has_written_enough
-                || self.replies.len() + self.client.pubsub.unsent_weight() >= output_bytes
+                || self.replies.len() + self.client.pubsub.unsent_bytes() >= output_bytes
                 || self.pause.is_some()
                 || self.client.is_closing
+                || self.client.has_uncommitted_settings()
             {
                 break;
             }
@@ -180,7 +199,14 @@ impl Session {
         for (count, commands) in counts.into_iter().filter(|(_, commands)| *commands > 0) {
             self.shared.handle.counts().add(count, commands);
         }
-        self.publish_activity(latest);
+        self.publish_activity(self.command);
+    }
+
+    /// Returns whether the batch has time for another command.
+    fn advance_clock(&self, node: &mut JobContext<'_>) -> bool {
+        let elapsed_us;
+        (node.now, elapsed_us) = node.stopwatch.read();
+        elapsed_us < if self.uncommitted.is_empty() { BATCH_TIME_US } else { LOGGED_BATCH_TIME_US }
     }
 
     fn publish_activity(&self, latest_command: Option<&'static str>) {
@@ -209,8 +235,11 @@ impl Session {
             return false;
         }
         if matches!(last, Some(Err(_))) {
+            // A transaction that has changed the settings is the last of its batch.
+            self.client.end_transaction(None, &mut self.replies);
             self.replace_rolled_back(member);
         }
+        self.client.commit();
         self.uncommitted.clear();
         self.barrier = None;
         self.client.pubsub.send(&self.shared.hub, self.shared.handle.messenger(), member);
@@ -239,6 +268,7 @@ impl Session {
         if error.cause == Cause::StoreFull {
             self.shared.handle.counts().one(Count::StoreFull);
         }
+        record_limit(&self.shared, self.command, error);
         self.replies.replace(start, error);
     }
 
@@ -283,9 +313,7 @@ impl Session {
                 return self.exec(class, node);
             }
             (_, Some(queue)) => {
-                let fits =
-                    if queue.memory() + args.size() <= self.queue_limit { Ok(()) } else { Err(Error::BUFFERS_FULL) };
-                fits.and_then(|()| queue.push(class, args)).inspect_err(|_| queue.fail())?;
+                queue.push(class, args, self.queue_limit).inspect_err(|_| queue.fail())?;
                 self.replies.status(b"QUEUED");
             }
             (Action::Run(handler) | Action::Subscribe(handler), None) => {
@@ -334,11 +362,8 @@ impl Session {
     /// Returns the connection to its initial state.
     #[cold]
     fn reset(&mut self) {
-        let client = &mut self.client;
-        client.pubsub.unsubscribe_all();
-        client.name.clear();
-        (client.database, client.token) = (0, None);
-        client.role = self.shared.config.tokens.is_none().then_some(Role::Admin);
+        self.client.pubsub.unsubscribe_all();
+        self.client.configure(initial_settings(&self.shared));
         self.end_transaction();
         self.replies.is_resp3 = false;
         self.replies.status(b"RESET");
@@ -465,31 +490,42 @@ impl Session {
         node: &mut JobContext<'_>,
         body: impl FnOnce(&mut Context<'_, '_>) -> Result,
     ) -> Result<Step> {
+        if self.attempts.needs_scan_index && !node.scan_index.build(node.member.keys(node.now)) {
+            return Ok(Step::Yield);
+        }
         let mut awaits_level = node.member.feature_level() < 2 && self.may_await_level(2, node);
         let Self { shared, client, restrictions, replies, .. } = self;
-        let (start, database, may_write) = (replies.len(), client.database, node.may_write);
+        let (start, may_write) = (replies.len(), node.may_write);
         let (workspace, policy, mut needed_space) = (workspace(node), shared.handle.0.eviction, 0);
-        let ((result, has_writes), receipt) = node.member.transact(node.now, |tx| {
+        let ((result, has_writes, is_discarded), receipt) = node.member.transact(node.now, |tx| {
             tx.limit_memory(workspace, policy != Policy::NoEviction);
-            // Until the commit, the writes take at most the other half.
-            let (time_limit, scratch_bytes, may_scan) = (TimeLimit::default(), workspace / 2, self.attempts.may_scan);
-            let mut cx =
-                Context { tx, out: replies, client, shared, restrictions, time_limit, scratch_bytes, may_scan };
+            let mut cx = Context {
+                tx,
+                out: replies,
+                client,
+                shared,
+                restrictions,
+                time_limit: TimeLimit::default(),
+                // Until the commit, the writes take at most the other half.
+                scratch_bytes: workspace / 2,
+                may_scan: self.attempts.may_scan,
+                wall_us: node.now.wall_us.unwrap_or(0),
+                scan_index: self.is_batch_start.then_some(&mut *node.scan_index),
+                unindexed_keys: None,
+            };
             let result = body(&mut cx).and_then(|()| cx.out.check_size());
             let result = if tx.is_out_of_memory() { Err(Error::WORKSPACE_FULL) } else { result };
             needed_space = tx.needed_space();
-            let is_aborted = matches!(result, Err(Error { is_fatal: true, .. }));
+            let is_aborted = result.as_ref().is_err_and(Error::is_fatal);
             let has_writes = !is_aborted && tx.has_writes();
             awaits_level &= tx.lacks_level_2();
-            if is_aborted || awaits_level || has_writes && !may_write {
-                client.database = database;
+            let is_discarded = is_aborted || awaits_level || has_writes && !may_write;
+            if is_discarded {
                 tx.abort();
             }
-            (result, has_writes)
+            (result, has_writes, is_discarded)
         });
-        let is_discarded =
-            matches!(result, Err(Error { is_fatal: true, .. })) || awaits_level || has_writes && !may_write;
-        self.client.pubsub.end_transaction(receipt.as_ref().ok().filter(|_| !is_discarded));
+        self.client.end_transaction(receipt.as_ref().ok().filter(|_| !is_discarded), &mut self.replies);
         if awaits_level || has_writes && !may_write {
             self.replies.truncate(start);
             if awaits_level && require_level_2(node.member, node.status, node.now).is_err() {
@@ -500,10 +536,11 @@ impl Session {
         }
         let receipt = receipt.map_err(|error| Error::rejected(error, node.status));
         if let Some(error) = receipt.as_ref().err().or(result.as_ref().err().filter(|_| is_discarded))
-            && let Some(delay) = self.attempts.retry(error, (policy, needed_space), &self.shared.pool, node)
+            && let Some(delay) =
+                self.attempts.retry(error, (policy, receipt.is_err().then_some(needed_space)), &self.shared.pool, node)
         {
             self.replies.truncate(start);
-            (self.client.database, self.pause) = (database, Some(Pause::Memory(delay)));
+            self.pause = (!delay.is_zero()).then_some(Pause::Memory(delay));
             return Ok(Step::Yield);
         }
         let receipt = receipt?;
@@ -514,7 +551,9 @@ impl Session {
         if has_writes {
             self.last_write = Some(receipt);
         }
-        if node.member.is_committed(&receipt) != Ok(true) {
+        if node.member.is_committed(&receipt) == Ok(true) {
+            self.client.commit();
+        } else {
             self.uncommitted.push((start..self.replies.len(), receipt));
         }
         Ok(Step::Done)

@@ -6,7 +6,7 @@ use rumormill_core::Receipt;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, View};
 
-use super::commands::listing::{ScanOptions, flushed_databases, parse_cursor};
+use super::commands::listing::{STEP_WORK, ScanOptions, append_if_matching, flushed_databases, scan_page};
 use super::context::Client;
 use super::error::{Error, Result};
 use super::glob::Pattern;
@@ -15,8 +15,6 @@ use super::reply::Replies;
 use super::table::Sliced;
 use crate::replica::JobContext;
 
-/// The work of one step, in units of about one key lookup.
-const STEP_WORK: usize = 4_096;
 /// The number of slots whose keys one step deletes.
 const FLUSH_BATCH_SIZE: u32 = 1_024;
 
@@ -52,11 +50,12 @@ impl Progress {
     }
 
     fn keys(&mut self, args: Args<'_>, client: &Client, out: &mut Replies, view: View<'_, Heap>) -> Result<bool> {
-        let (options, mut work) = (ScanOptions::matching(Pattern::new(args.get(1))?), 0);
+        let (options, mut work) = (ScanOptions::matching(Pattern(args.get(1))), 0);
         self.names.limit = out.limit;
         while self.next_slot < view.slots() && work < STEP_WORK {
             let key = view.key_in(self.next_slot).filter(|key| key.database() == client.database);
-            work += key.map_or(1, |key| append_if_matching(view, &key, &options, &mut self.names, &mut self.count));
+            work +=
+                key.map_or(Ok(1), |key| append_if_matching(view, &key, &options, &mut self.names, &mut self.count))?;
             self.next_slot += 1;
         }
         self.names.check_size()?;
@@ -91,41 +90,11 @@ impl Progress {
     }
 }
 
-/// Appends the name of a key that passes the options, and counts it. Returns the work.
-fn append_if_matching(
-    view: View<'_, Heap>,
-    key: &Key<'_>,
-    options: &ScanOptions<'_>,
-    names: &mut Replies,
-    count: &mut usize,
-) -> usize {
-    let name = key.name().to_bytes();
-    // The timer that hides an expired key may not have fired yet.
-    let is_listed = || view.get(key).is_some_and(|it| options.accepts(it.kind()) && it.remaining_ms() != Some(0));
-    if options.pattern.matches(&name) && is_listed() {
-        names.bulk(&name);
-        *count += 1;
-    }
-    options.pattern.cost(&name)
-}
-
 /// Extends the index by one step until it is complete, and then replies with a page.
 fn scan(args: Args<'_>, client: &Client, out: &mut Replies, node: &mut JobContext<'_>) -> Result<bool> {
-    let (cursor, options) = (parse_cursor(args.get(1))?, ScanOptions::parse(args, 2)?);
     let view = node.member.keys(node.now);
     if !node.scan_index.build(view) {
         return Ok(false);
     }
-    let (mut names, mut count, mut visited, mut work) = (Replies::new(out.limit), 0, 0, 0);
-    let next = node.scan_index.page(view, client.database, cursor, |key| {
-        work += append_if_matching(view, key, &options, &mut names, &mut count);
-        visited += 1;
-        visited < options.count && work < STEP_WORK
-    });
-    names.check_size()?;
-    out.array(2);
-    out.bulk(next.to_string().as_bytes());
-    out.array(count);
-    out.bytes.append(&mut names.bytes);
-    Ok(true)
+    scan_page(view, (node.scan_index, &[]), client.database, args, out).map(|()| true)
 }

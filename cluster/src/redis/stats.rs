@@ -1,6 +1,6 @@
 //! The statistics of commands and keys, and the slow log.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -14,6 +14,8 @@ const SLOW_ARGUMENTS_MAX: usize = 32;
 const SLOW_ARGUMENT_BYTES_MAX: usize = 128;
 /// Reading the clock twice would slow these commands noticeably, so short ones are only timed now and then.
 const SAMPLED_COMMANDS: [&str; 8] = ["get", "set", "setex", "incr", "hget", "hset", "sadd", "ping"];
+/// A script can vary the text of its refusal.
+const REASONS_MAX: usize = 32;
 const SAMPLING_INTERVAL: u32 = 16;
 const SAMPLED_BYTES_MAX: usize = 4 << 10;
 
@@ -69,6 +71,8 @@ pub(super) struct Stats {
     pub(super) run_id: String,
     /// When the rate of commands was last computed, their total at that time, and the rate.
     rate: Mutex<(tokio::time::Instant, u64, u64)>,
+    /// The reasons for which refusals of each command have been logged.
+    refusals: Mutex<HashMap<&'static str, Vec<String>>>,
     slow_count: Tally,
     /// Newest first.
     slow: Mutex<VecDeque<SlowCommand>>,
@@ -87,6 +91,7 @@ impl Stats {
             output_bytes: 0.into(),
             run_id: (0..5).map(|_| format!("{:08x}", getrandom::u32().unwrap_or(0))).collect(),
             rate: Mutex::new((tokio::time::Instant::now(), 0, 0)),
+            refusals: Mutex::default(),
             slow_count: Tally::default(),
             slow: Mutex::default(),
         }
@@ -120,6 +125,14 @@ impl Stats {
             *state = (tokio::time::Instant::now(), total, commands * 1_000 / elapsed_ms);
         }
         state.2
+    }
+
+    pub(super) fn is_first_refusal(&self, command: &'static str, reason: &str) -> bool {
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let reasons = refusals.entry(command).or_default();
+        let is_first = reasons.len() < REASONS_MAX && !reasons.iter().any(|known| known == reason);
+        reasons.extend(is_first.then(|| reason.into()));
+        is_first
     }
 
     pub(super) fn slow(&self) -> MutexGuard<'_, VecDeque<SlowCommand>> {

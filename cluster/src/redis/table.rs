@@ -10,7 +10,7 @@ use super::commands::collections::{self, Contents};
 use super::commands::expiry::{self, Unit};
 use super::commands::ranges::{self, By};
 use super::commands::{channels, client, describe, info, keys, listing, monitoring, random, sorted, strings};
-use super::context::{Client, Context, NAME_BYTES_MAX, Restrictions};
+use super::context::{Client, Context, Restrictions};
 use super::error::{Cause, Error, Result};
 use super::parser::Args;
 use super::pubsub::Scope;
@@ -389,16 +389,12 @@ impl Command {
         Self { subcommands, ..self }
     }
 
-    /// Looks up a command, and checks the number and the sizes of its arguments.
+    /// Looks up a command, and checks the number of its arguments.
     #[inline]
     pub(super) fn find(args: Args<'_>) -> Result<&'static Self> {
         let command = lookup(args.get(0)).ok_or_else(|| unknown_command(args))?;
         if !command.accepts(args.len()) {
             return Err(Error::arity(args.get(0)));
-        }
-        let is_too_long = |index: usize| command.is_name(index) && args.get(index).len() > NAME_BYTES_MAX;
-        if args.size() > NAME_BYTES_MAX && (1..args.len()).any(is_too_long) {
-            return Err(Error::fatal("ERR a key, field or member may have 16 KiB; use a hash of the name"));
         }
         Ok(command)
     }
@@ -410,7 +406,7 @@ impl Command {
         arguments == arity || self.arity < 0 && arguments > arity
     }
 
-    fn is_name(&self, index: usize) -> bool {
+    pub(super) fn is_name(&self, index: usize) -> bool {
         match self.names {
             NoKeys => false,
             First => index == 1,

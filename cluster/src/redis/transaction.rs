@@ -34,13 +34,12 @@ impl Queue {
         self.commands.memory()
     }
 
-    pub(super) fn push(&mut self, class: Class, args: Args<'_>) -> Result {
+    pub(super) fn push(&mut self, class: Class, args: Args<'_>, bytes_max: usize) -> Result {
         if self.has_failed {
             return Ok(());
         }
         self.class = self.class.max(class);
-        let too_large = Error::fixed("ERR the transaction exceeds 40 MiB; split it");
-        if self.commands.push(args.skip(0)) { Ok(()) } else { Err(too_large) }
+        if self.commands.push(args.skip(0), bytes_max) { Ok(()) } else { Err(Error::BUFFERS_FULL) }
     }
 
     /// Makes `EXEC` fail, because a command was rejected.
@@ -62,7 +61,7 @@ impl Queue {
             let start = cx.out.len();
             match Command::find(args).and_then(|command| run_atomically(cx, command, args)) {
                 Ok(()) => {}
-                Err(error) if error.is_fatal => return Err(error),
+                Err(error) if error.is_fatal() => return Err(error),
                 Err(error) => {
                     cx.shared.handle.counts().one(error.count());
                     cx.out.replace(start, &error);
@@ -78,8 +77,7 @@ impl Queue {
 /// Runs a command of a transaction or script. The token may have been revoked since the command was queued.
 pub(super) fn run_atomically(cx: &mut Context<'_, '_>, command: &Command, args: Args<'_>) -> Result {
     command.authorize(args, cx.client, cx.restrictions)?;
-    // Otherwise a script could delete a key, and then fail to write it again.
-    admit(command.class, cx.restrictions).map_err(Error::into_fatal)?;
+    admit(command.class, cx.restrictions)?;
     let timer = cx.shared.stats.start(command.id, args);
     let result = match command.action {
         Action::Run(handler) | Action::Sliced(_, handler) => observe(cx, command, handler, args),

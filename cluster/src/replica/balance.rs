@@ -116,8 +116,7 @@ impl Replica {
         self.balance.measured_bytes =
             self.keyspace.lists().memory() + self.evictor.memory() + self.messenger.queued_bytes();
         let pool = &self.status.pools.clients;
-        // The pool varies a little with the store's garbage, which must not cost a connection.
-        let has_excess = pool.excess() > pool.size() / 16;
+        let has_excess = pool.has_excess();
         if std::mem::replace(&mut self.balance.had_excess, has_excess)
             && has_excess
             && let clients @ 1.. = pool.revoke_excess()

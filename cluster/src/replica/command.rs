@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::counters::Batch;
 use super::edit::Edit;
 use super::evictor::Evictor;
+use crate::clock::Stopwatch;
 use crate::keyspace::scan::ScanIndex;
 use crate::keyspace::versions::Versions;
 use crate::keyspace::{Keyspace, Stored};
@@ -213,7 +214,9 @@ pub(crate) struct JobContext<'a> {
     pub(crate) evictor: &'a mut Evictor,
     pub(crate) quorum: &'a mut Quorum,
     pub(crate) status: &'a Status,
+    /// The job advances this with `stopwatch`.
     pub(crate) now: Now,
+    pub(crate) stopwatch: Stopwatch,
     /// If false, the job must return before its first write, and continue in [`Queue::Writes`].
     pub(crate) may_write: bool,
     /// The job should return once it has made this many changes.

@@ -5,7 +5,7 @@ use rumormill_core::Receipt;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, Kind, Transaction, TypeError};
 
-/// The size limit of a key that a Redis command or an [`Edit`] names, and of a field or member.
+/// The size limit of the key and of the field or member that an [`Edit`] names.
 pub(crate) const NAME_BYTES_MAX: usize = 16 << 10;
 
 /// A change within a key. A missing key is created.

@@ -7,6 +7,7 @@ use rumormill_core::{Member, Now};
 
 use super::Replica;
 use super::command::{Job, JobContext};
+use crate::clock::Stopwatch;
 
 /// A job stops when it has made this many changes, and the task then flushes. With the limit in `backpressure.rs`, this
 /// keeps the core's event queue from overflowing.
@@ -46,7 +47,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn run_job(&mut self, mut job: Box<dyn Job>, may_write: bool, now: Now) {
+    pub(super) fn run_job(&mut self, mut job: Box<dyn Job>, may_write: bool, stopwatch: Stopwatch) {
         self.rebalance();
         let Some(member) = self.node.member_mut() else { return };
         let first_change = member.latest_change();
@@ -60,7 +61,8 @@ impl Replica {
             evictor,
             quorum: &mut self.quorum,
             status: &self.status,
-            now,
+            now: stopwatch.start,
+            stopwatch,
             may_write,
             changes_max,
             workspace: self.balance.workspace,

@@ -276,7 +276,8 @@ impl Replica {
 
     /// See [`JobContext::may_write`](command::JobContext::may_write).
     fn handle_command(&mut self, command: Command, may_write: bool) {
-        let now = self.clock.now();
+        let stopwatch = self.clock.stopwatch();
+        let now = stopwatch.start;
         if !matches!(command, Command::AddToCounter(_)) {
             self.flush_counters(now);
         }
@@ -293,7 +294,7 @@ impl Replica {
                     step(&mut self.quorum, member);
                 }
             }
-            Command::Job(job) => self.run_job(job, may_write, now),
+            Command::Job(job) => self.run_job(job, may_write, stopwatch),
             Command::Line { bytes, id, reply } => {
                 if may_write {
                     self.make_space(bytes.len(), now);

@@ -4,7 +4,7 @@
 //! transaction on typed keys.
 
 use rumormill_core::id::json_len;
-use rumormill_core::storage::{Heap, LARGE_TEXT_BYTES};
+use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, Kind, Transaction};
 use rumormill_core::{Call, Member, Now, Operation, Value};
 
@@ -12,6 +12,7 @@ use super::command::{Entries, Op, OpError, Restored, WriteResult};
 use super::edit::{Edit, NAME_BYTES_MAX};
 use super::level::{require_level_1, require_level_2};
 use crate::keyspace::{RESERVED, plain_name};
+use crate::memory::name_bytes_max;
 use crate::status::{LEVEL_1_VALUE_BYTES_MAX, Status};
 
 /// An upper bound on what a TTL adds to a stored value.
@@ -148,9 +149,9 @@ impl Executor<'_> {
                 entries.lengths().fold((0, 0), |(names, values), (name, value)| (name.max(names), value.max(values)))
             }
         };
-        // Keys that were written at level 1 can use all of the store's limit.
-        if name_bytes.max(key.as_str().len()) > LARGE_TEXT_BYTES {
-            return Err(OpError::TooLong { max_bytes: LARGE_TEXT_BYTES });
+        let max_bytes = name_bytes_max(self.status.value_bytes_max());
+        if name_bytes.max(key.name().to_bytes().len()) > max_bytes {
+            return Err(OpError::TooLong { max_bytes });
         }
         if value_bytes > self.status.value_bytes_max() {
             return Err(OpError::TooLong { max_bytes: self.status.value_bytes_max() });

@@ -8,7 +8,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Cluster, Guest, Node, all_have, key, until};
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::messages::{Position, Topic};
+use crate::messages::{Position, Publication, Topic};
+use crate::pool::{Direction, Reservation};
 use crate::replica::own_position;
 use crate::transport::{Connection as _, Transport as _};
 
@@ -34,7 +35,9 @@ async fn publish(node: &Node, future_changes: u64, body: &'static [u8]) {
     let handle = node.handle.clone();
     let sent = node.handle.read(move |member, _| {
         let latest = own_position(member);
-        handle.messenger().broadcast_after(Position { seq: latest.seq + future_changes, ..latest }, body);
+        let after = Position { seq: latest.seq + future_changes, ..latest };
+        let memory = Reservation::new(&handle.status().pools.clients, Direction::Output);
+        handle.messenger().broadcast_after(after, Publication::new(&[body]), memory, usize::MAX);
     });
     sent.await.unwrap();
 }

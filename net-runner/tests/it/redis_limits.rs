@@ -94,20 +94,29 @@ fn replies_that_depend_on_a_failed_disk_write_become_errors() {
     client.expect(&[("GET a", "1"), ("SET b 2", "-MISCONF ...")]);
     limit_files("unlimited");
     until("the disk accepts writes again", || client.ask("INCR a") == ":2");
+    limit_files("0");
+    client.expect(&[
+        ("MULTI", "+OK"),
+        ("SELECT 1", "+QUEUED"),
+        ("SET c 1", "+QUEUED"),
+        ("EXEC", "-MISCONF ..."),
+        ("GET b", "1"),
+    ]);
 }
 
 #[test]
-fn a_large_set_is_scanned_in_pages_and_too_large_to_rename() {
+fn a_large_set_is_scanned_in_pages_and_renamed() {
     let node = Node::with_redis("n1", &[]);
     let mut client = node.resp();
     let sadd =
         |first: usize| (first..first + 1_000).fold("SADD large".into(), |line: String, at| format!("{line} {at}"));
-    assert!(client.pipeline((0..101).map(|at| sadd(1_000 * at))).iter().all(|reply| reply == ":1000"));
+    assert!(client.pipeline((0..10).map(|at| sadd(1_000 * at))).iter().all(|reply| reply == ":1000"));
     let page = client.ask("SSCAN large 0 COUNT 5");
     assert!(page.len() < 200, "{page}");
     client.expect(&[
-        ("RENAME large other", "-ERR RENAME copies the key, so it takes at most 100000 ..."),
-        ("UNLINK large", ":1"),
+        ("RENAME large other", "+OK"),
+        ("SCARD other", ":10000"),
+        ("UNLINK other", ":1"),
         ("DBSIZE", ":0"),
     ]);
 }

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import migration
 from commands import Command, Generator, covered_commands
+from limits import compare_limits
 from pubsub import COMMANDS as PUBSUB_COMMANDS
 from pubsub import compare_pubsub
 from replies import Connection, Reply, is_equivalent
@@ -29,6 +30,7 @@ ROOT = Path(__file__).resolve().parents[3]
 sys.path.append(str(ROOT / "testing/campaigns/comparison/redis"))
 from servers import REDIS, RUMORMILL, Product, run_server  # type: ignore[import-not-found]  # noqa: E402
 
+GATE_SEEDS = 20
 STEPS_PER_SEED = 300
 COMMANDS_SHOWN = 12
 # Rows of the command table in docs/reference/redis.md whose replies describe the server, or which need a script.
@@ -76,7 +78,7 @@ def compare(seed: int, redis: Connection, node: Connection) -> int:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seeds", type=int, default=20, help="the number of seeds (default: %(default)s)")
+    parser.add_argument("--seeds", type=int, default=GATE_SEEDS, help="the number of seeds (default: %(default)s)")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--program", type=Path, default=ROOT / "target/debug/rumormill-net")
     options = parser.parse_args()
@@ -107,6 +109,8 @@ def main() -> None:
                 sys.exit(f"seed {seed}: {error}")
         with closing(Connection(redis.port)) as source, closing(Connection(durable.port)) as target:
             migration.check(rumormill.program, source, redis.port, target, durable.http_port)
+        if differences := compare_limits(redis.port, diskless.port, is_campaign=options.seeds > GATE_SEEDS):
+            sys.exit("\n".join(differences))
     print(f"{options.seeds} seeds: a node and Redis gave equivalent replies to {commands} commands")
 
 

@@ -12,6 +12,9 @@ use crate::redis::context::{Context, Keyword, integer};
 use crate::redis::error::{Error, Result, quoted};
 use crate::redis::parser::Args;
 
+/// Redis keeps small collections in order, and programs come to rely on that.
+const ORDERED_MEMBERS_MAX: usize = 512;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::redis) enum Operation {
     Union,
@@ -47,8 +50,9 @@ impl<'a> Query<'a> {
         cx: &Context<'_, '_>,
         operation: Operation,
         kind: Kind,
-        names: impl Iterator<Item = &'a [u8]>,
+        names: impl ExactSizeIterator<Item = &'a [u8]>,
     ) -> Result<Self> {
+        cx.allow_scratch(names.len() * 2 * size_of::<Found<'_, '_, Heap>>())?;
         let inputs: Vec<_> = names.map(|name| (name, 1.0)).collect();
         let has_wrong_type = |name| cx.tx.get(&cx.key(name)).is_some_and(|it| ![Kind::Set, kind].contains(&it.kind()));
         if inputs.iter().any(|(name, _)| has_wrong_type(name)) {
@@ -89,8 +93,8 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// The result, ordered by score and name. The members of a set have the score 1.
-    fn run(&self, cx: &mut Context<'_, '_>) -> Result<Members> {
+    /// The size of the result and, unless it is only counted, its members. The members of a set have the score 1.
+    fn run(&self, cx: &mut Context<'_, '_>, output: Output) -> Result<(usize, Members)> {
         let keys: Vec<_> = self.inputs.iter().map(|(name, _)| cx.key(name)).collect();
         let mut inputs: Vec<_> = keys.iter().zip(&self.inputs).map(|(key, input)| (cx.tx.get(key), input.1)).collect();
         if self.operation != Operation::Difference {
@@ -101,7 +105,9 @@ impl<'a> Query<'a> {
             if found.kind() == Kind::Set { weight } else { score * weight }
         };
         let (listed, probed) = inputs.split_at(if self.operation == Operation::Union { inputs.len() } else { 1 });
-        let (mut result, mut copied) = (HashMap::<Vec<u8>, f64>::new(), Copied::new(cx.scratch_bytes));
+        let (mut members, mut len, mut copied) = (Members::new(), 0, Copied::new(cx.scratch_bytes));
+        // Only a union meets a member again.
+        let mut places = HashMap::new();
         for (found, weight) in listed.iter().filter_map(|(found, weight)| Some((found.as_ref()?, *weight))) {
             for (name, score) in found.iter_scores() {
                 cx.time_limit.spend(1 + probed.len())?;
@@ -114,27 +120,34 @@ impl<'a> Query<'a> {
                     _ => others.try_fold(score, |score, other| Some((self.aggregate)(score, other?))),
                 };
                 let Some(score) = score else { continue };
-                if let Some(known) = result.get_mut(&*name) {
-                    *known = (self.aggregate)(*known, score);
-                    continue;
+                if listed.len() > 1 {
+                    let place = *places.entry(name.clone()).or_insert(len);
+                    if let Some((_, known)) = members.get_mut(place) {
+                        *known = (self.aggregate)(*known, score) + 0.0;
+                        continue;
+                    }
                 }
-                copied.add(&name)?;
-                result.insert(name.into_owned(), score);
-                if result.len() == self.limit {
+                if output != Output::Count {
+                    copied.add(&name)?;
+                    members.push((name.into_owned(), score + 0.0));
+                }
+                len += 1;
+                if len == self.limit {
                     break;
                 }
             }
         }
-        let mut members: Members = result.into_iter().map(|(name, score)| (name, score + 0.0)).collect();
-        members.sort_unstable_by(|one, other| one.1.total_cmp(&other.1).then_with(|| one.0.cmp(&other.0)));
-        Ok(members)
+        Ok((len, members))
     }
 
     fn reply(&self, cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, output: Output) -> Result {
-        let members = self.run(cx)?;
+        let (len, mut members) = self.run(cx, output)?;
+        if kind == Kind::SortedSet && output == Output::Reply || len <= ORDERED_MEMBERS_MAX {
+            members.sort_unstable_by(|one, other| one.1.total_cmp(&other.1).then_with(|| one.0.cmp(&other.0)));
+        }
         match output {
             Output::Store => return store(cx, args.get(1), kind, &members),
-            Output::Count => cx.out.count(members.len()),
+            Output::Count => cx.out.count(len),
             Output::Reply if kind == Kind::Set => cx.out.set(members.len()),
             Output::Reply => cx.out.members(members.len(), self.with_scores),
         }

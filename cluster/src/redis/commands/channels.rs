@@ -7,20 +7,14 @@ use crate::http::access::Role;
 use crate::redis::context::{Context, Keyword};
 use crate::redis::error::{Error, Result, quoted};
 use crate::redis::glob::Pattern;
+use crate::redis::limits::{CHANNEL_BYTES_MAX, MATCH_STEPS_MAX};
+use crate::redis::mailbox::ITEM_BYTES;
 use crate::redis::parser::Args;
-use crate::redis::pubsub::{ITEM_BYTES, Scope, matches};
+use crate::redis::pubsub::{Scope, may_match};
 use crate::redis::refusals::KEYSPACE_NOTIFICATIONS;
 
-const CHANNEL_BYTES_MAX: usize = 1_024;
-const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-/// The distinct patterns of a node. Each message is matched with all of them.
-const PATTERN_BYTES_MAX: usize = 64 << 10;
-/// The subscriptions of a connection, and the messages of a transaction or script.
-const TOTAL_BYTES_MAX: usize = 8 << 20;
-
 fn check_name(name: &[u8]) -> Result {
-    let too_long = Error::fixed("ERR a channel or pattern may have 1024 bytes; use a hash of the name");
-    if name.len() <= CHANNEL_BYTES_MAX { Ok(()) } else { Err(too_long) }
+    if name.len() <= CHANNEL_BYTES_MAX { Ok(()) } else { Err(Error::CHANNEL_TOO_LONG) }
 }
 
 /// Appends the confirmation of one name. It is a push in RESP3.
@@ -46,22 +40,12 @@ pub(in crate::redis) fn subscribe(cx: &mut Context<'_, '_>, args: Args<'_>, scop
     }
     let added: usize = args.skip(1).map(|name| name.len() + ITEM_BYTES).sum();
     let total = cx.client.pubsub.subscription_bytes() + added;
-    if total > TOTAL_BYTES_MAX {
-        return Err(Error::fixed("ERR the subscriptions of a connection may have 8 MiB; use a pattern"));
-    }
     // The confirmations must fit too, because an error would not undo the subscriptions.
     if cx.out.len() + total + added > cx.out.limit {
         return Err(Error::BUFFERS_FULL);
     }
-    if scope == Scope::Pattern {
-        let registry = cx.shared.hub.registry();
-        let new = args.skip(1).filter(|pattern| registry.subscribers(scope, pattern) == 0);
-        if registry.pattern_bytes() + new.map(|pattern| pattern.len() + 1).sum::<usize>() > PATTERN_BYTES_MAX {
-            return Err(Error::fixed("ERR the patterns of a node's subscribers may have 64 KiB; use SUBSCRIBE"));
-        }
-    }
     for name in args.skip(1) {
-        cx.client.pubsub.subscribe(&cx.shared.hub, &cx.shared.pool, scope, name);
+        cx.client.pubsub.subscribe(&cx.shared.hub, scope, name);
         confirm(cx, scope, args.get(0), Some(name));
     }
     Ok(())
@@ -86,22 +70,19 @@ pub(in crate::redis) fn publish(cx: &mut Context<'_, '_>, args: Args<'_>, scope:
     let (channel, payload) = (args.get(1), args.get(2));
     cx.client.require(Role::Write, args.get(0))?;
     check_name(channel)?;
-    if payload.len() > PAYLOAD_BYTES_MAX {
-        return Err(Error::fixed("ERR a message may have 1 MiB; store the data in a key, and publish its name"));
+    let limit = cx.shared.handle.status().value_bytes_max();
+    if payload.len() > limit {
+        return Err(Error::value_too_large(limit));
+    } else if cx.out.len() + cx.client.pubsub.unsent_bytes() + channel.len() + payload.len() > cx.out.limit {
+        return Err(Error::BUFFERS_FULL);
     }
-    match cx.client.pubsub.unsent_bytes() + channel.len() + payload.len() {
-        total if total > TOTAL_BYTES_MAX => {
-            return Err(Error::fatal("ERR a transaction or script may publish 8 MiB; nothing was changed"));
-        }
-        total if total > cx.out.limit => return Err(Error::BUFFERS_FULL),
-        _ => {}
+    let mut steps = MATCH_STEPS_MAX;
+    let receivers = cx.shared.hub.registry().receivers(scope, channel, &mut steps);
+    if steps == 0 {
+        return Err(Error::MATCH_TOO_SLOW);
     }
-    let registry = cx.shared.hub.registry();
-    let work = registry.pattern_bytes() * channel.len() / 512;
-    cx.time_limit.spend(work)?;
-    cx.client.pubsub.matching_work += work;
     cx.client.pubsub.publish(scope, channel, payload);
-    cx.out.count(registry.receivers(scope, channel));
+    cx.out.count(receivers);
     Ok(())
 }
 
@@ -112,11 +93,11 @@ pub(in crate::redis) fn pubsub(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
     let scope = if keyword.bytes().starts_with(b"shard") { Scope::Shard } else { Scope::Channel };
     match (keyword.bytes(), args.len()) {
         (b"channels" | b"shardchannels", 2 | 3) => {
-            let pattern = if args.len() == 3 { Pattern::new(args.get(2))? } else { Pattern::ALL };
+            let pattern = if args.len() == 3 { Pattern(args.get(2)) } else { Pattern::ALL };
             let (start, mut count) = (cx.out.len(), 0);
             for name in registry.names(scope) {
                 cx.time_limit.spend(pattern.cost(name))?;
-                if args.len() == 2 || matches(args.get(2), name) {
+                if args.len() == 2 || may_match(pattern.0, name) && pattern.matches(name)? {
                     cx.out.bulk(name);
                     count += 1;
                 }

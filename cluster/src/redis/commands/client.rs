@@ -4,13 +4,13 @@ use super::monitoring::{kill_clients, list_clients};
 use crate::http::access::{Role, hash};
 use crate::redis::context::{Context, DATABASES, Keyword, integer};
 use crate::redis::error::{Cause, Error, Result, quoted};
+use crate::redis::limits::CLIENT_NAME_BYTES_MAX;
 use crate::redis::parser::Args;
 pub(in crate::redis) use crate::redis::refusals::unknown_subcommand;
 use crate::redis::watch::{self, Watched};
 
 /// The version of Redis whose replies this server follows. Clients choose commands by it.
 pub(in crate::redis) const REDIS_VERSION: &str = "7.0.0";
-const CLIENT_NAME_BYTES_MAX: usize = 256;
 
 /// A failed attempt keeps the previous role.
 fn authenticate(cx: &mut Context<'_, '_>, password: &[u8]) -> Result {
@@ -18,9 +18,9 @@ fn authenticate(cx: &mut Context<'_, '_>, password: &[u8]) -> Result {
     let token = hash(password);
     let unknown = "WRONGPASS invalid username-password pair or user is disabled. The password is a token from \
                    --tokens-file";
-    cx.client.role =
+    cx.client.change().role =
         Some(cx.client.role_of(&token, &tokens.borrow()).ok_or(Error::fixed(unknown).caused_by(Cause::Denied))?);
-    cx.client.token = Some(token);
+    cx.client.change().token = Some(token);
     Ok(())
 }
 
@@ -41,9 +41,9 @@ fn set_name(cx: &mut Context<'_, '_>, name: &[u8]) -> Result {
         return Err(Error::fixed("ERR Client names cannot contain spaces, newlines or special characters."));
     }
     if name.len() > CLIENT_NAME_BYTES_MAX {
-        return Err(Error::fixed("ERR a client name may have 256 bytes"));
+        return Err(Error::CLIENT_NAME_TOO_LONG);
     }
-    cx.client.name = name.to_vec();
+    cx.client.change().name = name.to_vec();
     Ok(())
 }
 
@@ -65,6 +65,7 @@ pub(in crate::redis) fn hello(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resul
     password.map_or(Ok(()), |password| authenticate(cx, password))?;
     cx.client.require(Role::Metrics, args.get(0))?;
     name.map_or(Ok(()), |name| set_name(cx, name))?;
+    cx.client.change().is_resp3 = is_resp3;
     let out = &mut *cx.out;
     out.is_resp3 = is_resp3;
     out.map(7);
@@ -100,7 +101,7 @@ pub(in crate::redis) fn client(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
 
 pub(in crate::redis) fn select(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let database = u8::try_from(integer(args.get(1))?).ok().filter(|database| *database < DATABASES);
-    cx.client.database = database.ok_or(Error::fixed("ERR DB index is out of range"))?;
+    cx.client.change().database = database.ok_or(Error::fixed("ERR DB index is out of range"))?;
     cx.out.ok();
     Ok(())
 }

@@ -170,7 +170,7 @@ pub(in crate::redis) fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kin
     let (start, mut items) = (cx.out.len(), 0);
     for [name, value] in page {
         cx.time_limit.spend(pattern.cost(&name))?;
-        if pattern.matches(&name) {
+        if pattern.matches(&name)? {
             cx.out.bulk(&name);
             items += 1;
             if kind == Kind::Hash {

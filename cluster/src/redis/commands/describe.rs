@@ -3,7 +3,7 @@
 use super::client::unknown_subcommand;
 use crate::redis::context::{Context, Keyword};
 use crate::redis::error::{Error, Result};
-use crate::redis::glob::Pattern;
+use crate::redis::glob;
 use crate::redis::parser::Args;
 use crate::redis::reply::Replies;
 use crate::redis::table::{Action, Class, Command, GROUPS, Group, Names, lookup};
@@ -114,10 +114,7 @@ fn list(args: Args<'_>, out: &mut Replies) -> Result {
         (_, _, 2) => {}
         (b"filterby", b"module", 5) => rows.clear(),
         (b"filterby", b"aclcat", 5) => rows.retain(|row| categories(*row).any(|name| name.as_bytes() == value)),
-        (b"filterby", b"pattern", 5) => {
-            let pattern = Pattern::new(&value)?;
-            rows.retain(|(_, command)| pattern.matches(command.name.as_bytes()));
-        }
+        (b"filterby", b"pattern", 5) => rows.retain(|(_, command)| glob::matches(&value, command.name.as_bytes())),
         _ => return Err(Error::SYNTAX),
     }
     out.array(rows.len());

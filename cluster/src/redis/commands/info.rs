@@ -10,7 +10,7 @@ use super::client::{REDIS_VERSION, unknown_subcommand};
 use crate::counts::Count;
 use crate::redis::context::{Context, DATABASES};
 use crate::redis::error::Result;
-use crate::redis::glob::Pattern;
+use crate::redis::glob;
 use crate::redis::parser::Args;
 use crate::redis::pubsub::Scope;
 use crate::redis::refusals::KEYSPACE_NOTIFICATIONS;
@@ -210,7 +210,6 @@ pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
         return Err(unknown_subcommand(args, "CONFIG GET. A node is configured by its options"));
     }
     let lowercase: Vec<_> = args.skip(2).map(<[u8]>::to_ascii_lowercase).collect();
-    let patterns = lowercase.iter().map(|pattern| Pattern::new(pattern)).collect::<Result<Vec<_>>>()?;
     let mut settings = vec![
         ("appendonly", if cx.shared.handle.0.has_disk { "yes" } else { "no" }.to_owned()),
         ("databases", DATABASES.to_string()),
@@ -223,7 +222,7 @@ pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
         ("timeout", "0".into()),
     ];
     settings.extend(cx.tx.view().memory().map(|(_, limit)| ("maxmemory", limit.to_string())));
-    settings.retain(|(name, _)| patterns.iter().any(|pattern| pattern.matches(name.as_bytes())));
+    settings.retain(|(name, _)| lowercase.iter().any(|pattern| glob::matches(pattern, name.as_bytes())));
     cx.out.map(settings.len());
     for (name, value) in settings {
         // As in Redis, a name is repeated as it was spelled.
@@ -235,9 +234,8 @@ pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
 
 /// The clock on which deadlines are kept, which has whole milliseconds.
 pub(in crate::redis) fn time(cx: &mut Context<'_, '_>, _: Args<'_>) -> Result {
-    let now_ms = cx.tx.now_ms();
     cx.out.array(2);
-    cx.out.bulk((now_ms / 1_000).to_string().as_bytes());
-    cx.out.bulk((now_ms % 1_000 * 1_000).to_string().as_bytes());
+    cx.out.bulk(itoa::Buffer::new().format(cx.wall_us / 1_000_000).as_bytes());
+    cx.out.bulk(itoa::Buffer::new().format(cx.wall_us % 1_000_000).as_bytes());
     Ok(())
 }

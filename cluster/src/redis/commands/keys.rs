@@ -4,11 +4,8 @@ use rumormill_core::typed::Key;
 
 use crate::keyspace::type_name;
 use crate::redis::context::{Context, DATABASES, Keyword, integer};
-use crate::redis::error::{Error, Result, quoted};
+use crate::redis::error::{Error, Result};
 use crate::redis::parser::Args;
-
-/// Copying a key blocks the node for a few microseconds per member.
-const COPIED_MEMBERS_MAX: usize = 100_000;
 
 /// `DEL` and `UNLINK`.
 pub(in crate::redis) fn del(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
@@ -30,26 +27,13 @@ pub(in crate::redis) fn kind(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
     Ok(())
 }
 
-/// Checks that a key can be copied, and returns whether it exists.
-fn check_source(cx: &Context<'_, '_>, args: Args<'_>, from: &Key<'_>, to: &Key<'_>) -> Result<bool> {
-    let members = cx.tx.get(from).map(|found| found.len_at_most());
-    if from != to && members > Some(COPIED_MEMBERS_MAX) {
-        return Err(Error::new(format!(
-            "ERR {} copies the key, so it takes at most {COPIED_MEMBERS_MAX} fields or members; build the key under its \
-             final name, or store its name in another key",
-            quoted(args.get(0)).to_uppercase()
-        )));
-    }
-    Ok(members.is_some())
-}
-
 /// `RENAME`, and with `is_nx` `RENAMENX`.
 pub(in crate::redis) fn rename(cx: &mut Context<'_, '_>, args: Args<'_>, is_nx: bool) -> Result {
     let (from, to) = (cx.key(args.get(1)), cx.key(args.get(2)));
     if is_nx {
         cx.allow_local_check(args.get(2))?;
     }
-    if !check_source(cx, args, &from, &to)? {
+    if cx.tx.get(&from).is_none() {
         return Err(Error::fixed("ERR no such key"));
     }
     let is_renamed = !(is_nx && cx.tx.get(&to).is_some()) && cx.tx.rename(&from, &to);
@@ -69,13 +53,13 @@ fn database(argument: &[u8]) -> Result<u8> {
 }
 
 /// Whether `COPY` or `MOVE` takes effect.
-fn may_copy(cx: &Context<'_, '_>, args: Args<'_>, from: &Key<'_>, to: &Key<'_>, replaces: bool) -> Result<bool> {
+fn may_copy(cx: &Context<'_, '_>, from: &Key<'_>, to: &Key<'_>, replaces: bool) -> Result<bool> {
     if from == to {
         return Err(Error::fixed("ERR source and destination objects are the same"));
     } else if !replaces {
         cx.allow_local_check(&to.name().to_bytes())?;
     }
-    Ok((replaces || cx.tx.get(to).is_none()) && check_source(cx, args, from, to)?)
+    Ok(replaces || cx.tx.get(to).is_none())
 }
 
 pub(in crate::redis) fn copy(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
@@ -88,7 +72,7 @@ pub(in crate::redis) fn copy(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
         }
     }
     let (from, to) = (cx.key(args.get(1)), Key::new(target, args.get(2)));
-    let is_copied = may_copy(cx, args, &from, &to, replaces)? && cx.tx.copy(&from, &to);
+    let is_copied = may_copy(cx, &from, &to, replaces)? && cx.tx.copy(&from, &to);
     cx.out.count(is_copied);
     Ok(())
 }
@@ -96,7 +80,7 @@ pub(in crate::redis) fn copy(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
 /// `MOVE`.
 pub(in crate::redis) fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let (from, to) = (cx.key(args.get(1)), Key::new(database(args.get(2))?, args.get(1)));
-    let is_moved = may_copy(cx, args, &from, &to, false)? && cx.tx.rename(&from, &to);
+    let is_moved = may_copy(cx, &from, &to, false)? && cx.tx.rename(&from, &to);
     cx.out.count(is_moved);
     Ok(())
 }

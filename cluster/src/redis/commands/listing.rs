@@ -7,13 +7,18 @@ use std::ops::Range;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, Kind, View};
 
+use super::ranges::Copied;
 use crate::http::access::Role;
-use crate::keyspace::scan::position_of;
+use crate::keyspace::scan::{ScanIndex, position_of};
 use crate::keyspace::type_name;
 use crate::redis::context::{Client, Context, DATABASES, Keyword, integer};
 use crate::redis::error::{Cause, Error, Result};
 use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
+use crate::redis::reply::Replies;
+
+/// The work of one step of `KEYS` or one page of `SCAN`, in units of about one key lookup.
+pub(in crate::redis) const STEP_WORK: usize = 4_096;
 
 pub(in crate::redis) fn parse_cursor(argument: &[u8]) -> Result<u64> {
     let cursor = str::from_utf8(argument).ok().and_then(|digits| digits.parse().ok());
@@ -40,7 +45,7 @@ impl<'a> ScanOptions<'a> {
         let mut options = Self::matching(Pattern::ALL);
         for (option, value) in args.pairs(first) {
             match Keyword::new(option).bytes() {
-                b"match" => options.pattern = Pattern::new(value)?,
+                b"match" => options.pattern = Pattern(value),
                 b"count" if integer(value)? > 0 => options.count = integer(value)? as usize,
                 b"type" if first == 2 => options.kind = Some(value),
                 _ => return Err(Error::SYNTAX),
@@ -79,42 +84,95 @@ fn candidates(view: View<'_, Heap>) -> impl Iterator<Item = Option<Key<'_>>> {
     first.chain((0..view.slots()).map(move |slot| view.key_in(slot).filter(|key| !uncommitted.contains(key))))
 }
 
-/// Replies with all matching keys from a position of `SCAN` on.
-fn list(cx: &mut Context<'_, '_>, options: &ScanOptions<'_>, cursor: u64) -> Result {
-    let (view, start, mut count) = (cx.tx.view(), cx.out.len(), 0);
+/// Appends the name of a key that passes the options, and counts it. Returns the work.
+pub(in crate::redis) fn append_if_matching(
+    view: View<'_, Heap>,
+    key: &Key<'_>,
+    options: &ScanOptions<'_>,
+    names: &mut Replies,
+    count: &mut usize,
+) -> Result<usize> {
+    let name = key.name().to_bytes();
+    // The timer that hides an expired key may not have fired yet.
+    let is_listed = || view.get(key).is_some_and(|it| options.accepts(it.kind()) && it.remaining_ms() != Some(0));
+    if options.pattern.matches(&name)? && is_listed() {
+        names.bulk(&name);
+        *count += 1;
+    }
+    Ok(options.pattern.cost(&name))
+}
+
+pub(in crate::redis) fn keys(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let (options, view, start, mut count) =
+        (ScanOptions::matching(Pattern(args.get(1))), cx.tx.view(), cx.out.len(), 0);
     for key in candidates(view) {
-        cx.time_limit.spend(1)?;
-        let Some(key) = key.filter(|key| key.database() == cx.client.database) else { continue };
-        let name = key.name().to_bytes();
-        cx.time_limit.spend(options.pattern.cost(&name))?;
-        if options.pattern.matches(&name)
-            && (cursor == 0 || u64::from(position_of(&key)) >= cursor)
-            && view.get(&key).is_some_and(|found| options.accepts(found.kind()))
-        {
-            cx.out.bulk(&name);
-            count += 1;
-        }
+        let key = key.filter(|key| key.database() == cx.client.database);
+        cx.time_limit.spend(key.map_or(Ok(1), |key| append_if_matching(view, &key, &options, cx.out, &mut count))?)?;
     }
     cx.out.wrap_in_array(start, count);
     Ok(())
 }
 
-pub(in crate::redis) fn keys(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    list(cx, &ScanOptions::matching(Pattern::new(args.get(1))?), 0)
+/// Replies to a `SCAN` from the keys of a complete index, and from `unindexed` keys, which are ordered by position.
+pub(in crate::redis) fn scan_page(
+    view: View<'_, Heap>,
+    (index, unindexed): (&ScanIndex, &[(u64, Key<'_>)]),
+    database: u8,
+    args: Args<'_>,
+    out: &mut Replies,
+) -> Result {
+    let (cursor, options) = (parse_cursor(args.get(1))?, ScanOptions::parse(args, 2)?);
+    let unindexed = &unindexed[unindexed.partition_point(|(position, _)| *position < cursor)..];
+    let end = unindexed.get(options.count.min(STEP_WORK) - 1).map(|(position, _)| position + 1);
+    let (mut names, mut count, mut visited, mut work, mut failure) = (Replies::new(out.limit / 2), 0, 0, 0, None);
+    let next = index.page(view, database, cursor, |key| {
+        if end.is_some_and(|end| u64::from(position_of(key)) >= end) {
+            return false;
+        }
+        match append_if_matching(view, key, &options, &mut names, &mut count) {
+            Ok(cost) => (visited, work) = (visited + 1, work + cost),
+            Err(error) => failure = Some(error),
+        }
+        visited < options.count && work < STEP_WORK && failure.is_none()
+    });
+    failure.map_or(Ok(()), Err)?;
+    let next = end.into_iter().chain((next > 0).then_some(next)).min();
+    for (_, key) in unindexed.iter().take_while(|(position, _)| next.is_none_or(|next| *position < next)) {
+        append_if_matching(view, key, &options, &mut names, &mut count)?;
+    }
+    names.check_size()?;
+    out.array(2);
+    out.bulk(itoa::Buffer::new().format(next.unwrap_or(0)).as_bytes());
+    out.array(count);
+    out.bytes.append(&mut names.bytes);
+    Ok(())
 }
 
-/// Returns the whole remainder of the scan, because the index lacks the transaction's writes.
 pub(in crate::redis) fn scan(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let (cursor, options) = (parse_cursor(args.get(1))?, ScanOptions::parse(args, 2)?);
-    cx.out.array(2);
-    cx.out.bulk(b"0");
-    list(cx, &options, cursor)
+    let (view, database, cursor) = (cx.tx.view(), cx.client.database, parse_cursor(args.get(1))?);
+    let index = cx
+        .scan_index
+        .as_deref_mut()
+        .and_then(|index| index.build(view).then_some(index))
+        .ok_or(Error::NO_SCAN_INDEX)?;
+    // A scan need not return keys that are created after its start.
+    cx.unindexed_keys.take_if(|(scanned, _)| cursor == 0 || *scanned != database);
+    let (_, unindexed) = cx.unindexed_keys.get_or_insert_with(|| {
+        let keys =
+            view.uncommitted_keys().into_iter().filter(|key| key.database() == database && view.slot_of(key).is_none());
+        let mut keys: Vec<_> = keys.map(|key| (position_of(&key).into(), key.into_owned())).collect();
+        keys.sort_unstable();
+        (database, keys)
+    });
+    scan_page(view, (index, unindexed), database, args, cx.out)
 }
 
 pub(in crate::redis) fn flush(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let databases = flushed_databases(cx.client, args)?;
     let keys = candidates(cx.tx.view()).flatten().filter(|key| databases.contains(&key.database()));
-    for key in keys.map(Key::into_owned).collect::<Vec<_>>() {
+    let mut copied = Copied::new(cx.scratch_bytes);
+    let keys = keys.map(|key| copied.add(key.as_str().as_bytes()).map(|()| key.into_owned()));
+    for key in keys.collect::<Result<Vec<_>>>()? {
         cx.time_limit.spend(1)?;
         cx.tx.discard(&key);
     }

@@ -23,7 +23,11 @@ fn choose(cx: &mut Context<'_, '_>, key: &Key<'_>, kind: Kind, count: usize, rep
     let (len, mut members, mut copied) = (ranking.len(), Members::new(), Copied::new(cx.scratch_bytes));
     // The first steps of a Fisher-Yates shuffle, which stores only the ranks that it has moved.
     let mut moved = HashMap::new();
-    for step in 0..if repeats && len > 0 { count } else { count.min(len) } {
+    let count = if repeats && len > 0 { count } else { count.min(len) };
+    if count > cx.out.limit {
+        return Err(Error::BUFFERS_FULL);
+    }
+    for step in 0..count {
         let rank = match repeats {
             true => below(len),
             // Like Redis, this lists a whole collection in order.

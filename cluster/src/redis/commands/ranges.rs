@@ -9,7 +9,6 @@ use super::scores::parse_bound;
 use crate::redis::context::{Context, Keyword, integer};
 use crate::redis::error::{Error, Result};
 use crate::redis::parser::Args;
-use crate::redis::reply::OUTPUT_BYTES_MAX;
 
 /// Names with their scores.
 pub(super) type Members = Vec<(Vec<u8>, f64)>;
@@ -22,9 +21,8 @@ pub(super) struct Copied {
 }
 
 impl Copied {
-    /// What a member counts against the size limit of a result, and the memory that it takes in a growing hash table.
-    const MEMBER_BYTES: usize = 48;
-    const MEMBER_MEMORY: usize = 112;
+    /// The memory that a member takes in a growing hash table.
+    const MEMBER_MEMORY: usize = 144;
 
     pub(super) fn new(scratch_bytes: usize) -> Self {
         Self { members: 0, name_bytes: 0, scratch_bytes }
@@ -36,10 +34,7 @@ impl Copied {
     }
 
     fn check(&self) -> Result {
-        let too_large = "ERR the result exceeds 64 MiB, and nothing was changed; work on fewer members at a time";
-        if self.name_bytes + self.members * Self::MEMBER_BYTES > OUTPUT_BYTES_MAX {
-            Err(Error::fatal(too_large))
-        } else if self.name_bytes + self.members * Self::MEMBER_MEMORY > self.scratch_bytes {
+        if self.name_bytes + self.members * Self::MEMBER_MEMORY > self.scratch_bytes {
             Err(Error::WORKSPACE_FULL)
         } else {
             Ok(())

@@ -9,7 +9,7 @@ use super::expiry::Unit;
 use super::scores::{NOT_A_FLOAT, parse_score};
 use crate::redis::context::{Context, Keyword, find, integer};
 use crate::redis::error::{Error, Result};
-use crate::redis::parser::{ARGUMENT_BYTES_MAX, Args};
+use crate::redis::parser::{Args, REDIS_ARGUMENT_BYTES_MAX};
 
 #[inline]
 fn string<'a>(tx: &'a Transaction<'_, Heap>, key: &Key<'_>) -> Result<Option<Cow<'a, [u8]>>> {
@@ -174,7 +174,7 @@ fn edit(cx: &mut Context<'_, '_>, name: &[u8], offset: Option<usize>, patch: &[u
         return Ok(());
     }
     let start = offset.unwrap_or(len);
-    let Some(end) = start.checked_add(patch.len()).filter(|end| *end <= ARGUMENT_BYTES_MAX) else {
+    let Some(end) = start.checked_add(patch.len()).filter(|end| *end <= REDIS_ARGUMENT_BYTES_MAX) else {
         return Err(Error::fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     };
     let mut value = found.and_then(|found| found.string_bytes()).unwrap_or_default().into_owned();

@@ -2,30 +2,33 @@
 
 use std::collections::HashMap;
 
-use mlua::Function;
+use mlua::RegistryKey;
 
 use crate::redis::error::{Error, Result, quoted};
 
-const SCRIPTS_MAX: usize = 1_024;
-/// The limit on the total size of the source code.
-const SOURCE_BYTES_MAX: usize = 512 << 10;
+/// The memory of a script outside the interpreter.
+const ENTRY_BYTES: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Script {
-    pub(super) function: Function,
+    /// `mlua` can refer to only 8,000 values directly.
+    pub(super) function: RegistryKey,
     /// What the script declares in a `#!lua` line: whether it has the flag `no-writes`.
     pub(super) is_read_only: Option<bool>,
     /// Clients rely on a script from `SCRIPT LOAD` to stay, because `EVALSHA` cannot be retried in a transaction.
-    pub(super) is_loaded: bool,
-    source_bytes: usize,
+    is_loaded: bool,
+    bytes: usize,
     last_use: u64,
 }
 
-/// Scripts by their hash. Beyond the limits, those from `EVAL` are dropped first, least recently used first.
+/// Scripts by their hash. Beyond the limit, those from `EVAL` are dropped, least recently used first.
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     scripts: HashMap<String, Script>,
     uses: u64,
+    /// The memory of the scripts from `SCRIPT LOAD`, and of the others.
+    loaded_bytes: usize,
+    evaluated_bytes: usize,
 }
 
 impl Cache {
@@ -41,15 +44,47 @@ impl Cache {
         Some(script)
     }
 
-    pub(super) fn insert(&mut self, sha: String, function: Function, is_read_only: Option<bool>, source_bytes: usize) {
-        let mut bytes = source_bytes + self.scripts.values().map(|script| script.source_bytes).sum::<usize>();
-        while (self.scripts.len() >= SCRIPTS_MAX || bytes > SOURCE_BYTES_MAX)
-            && let Some((victim, _)) = self.scripts.iter().min_by_key(|(_, it)| (it.is_loaded, it.last_use))
-        {
-            bytes -= self.scripts.remove(&victim.clone()).map_or(0, |script| script.source_bytes);
+    pub(super) fn insert(
+        &mut self,
+        sha: String,
+        function: RegistryKey,
+        is_read_only: Option<bool>,
+        bytes: usize,
+        limit: usize,
+    ) {
+        let bytes = bytes + ENTRY_BYTES;
+        // Clients that use `EVAL` keep a share, however many scripts others have loaded.
+        let limit = limit.saturating_sub(self.loaded_bytes).max(limit / 8);
+        if self.evaluated_bytes + bytes > limit {
+            self.shrink_to(limit / 2);
         }
-        self.scripts
-            .insert(sha, Script { function, is_read_only, is_loaded: false, source_bytes, last_use: self.uses });
+        (self.evaluated_bytes, self.uses) = (self.evaluated_bytes + bytes, self.uses + 1);
+        self.scripts.insert(sha, Script { function, is_read_only, is_loaded: false, bytes, last_use: self.uses });
+    }
+
+    fn shrink_to(&mut self, limit: usize) {
+        let mut uses: Vec<_> =
+            self.scripts.values().filter(|it| !it.is_loaded).map(|it| (it.last_use, it.bytes)).collect();
+        uses.sort_unstable();
+        let mut last_dropped = 0;
+        for (last_use, bytes) in uses {
+            if self.evaluated_bytes > limit {
+                (self.evaluated_bytes, last_dropped) = (self.evaluated_bytes - bytes, last_use);
+            }
+        }
+        self.scripts.retain(|_, script| script.is_loaded || script.last_use > last_dropped);
+    }
+
+    /// Keeps a cached script until `SCRIPT FLUSH`.
+    pub(super) fn pin(&mut self, sha: &str, limit: usize) -> Result {
+        let Some(script) = self.scripts.get_mut(sha).filter(|script| !script.is_loaded) else { return Ok(()) };
+        if self.loaded_bytes + script.bytes > limit {
+            return Err(Error::SCRIPT_CACHE_FULL);
+        }
+        script.is_loaded = true;
+        self.loaded_bytes += script.bytes;
+        self.evaluated_bytes -= script.bytes;
+        Ok(())
     }
 }
 

@@ -1,15 +1,14 @@
 //! The Lua state: compiles scripts, and runs them in the caller's transaction.
 
-use std::sync::atomic::Ordering::Relaxed;
-
-use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState};
+use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState};
 
 use super::cache::{Cache, split_shebang};
 use super::host::{self, SCRIPT_NAME, sha1_hex};
-use super::limits::{CHECK_INTERVAL, Limits, MEMORY_BYTES_MAX, OUT_OF_MEMORY, SCRIPT_BYTES_MAX, SCRIPT_TOO_LARGE};
+use super::limits::{CHECK_INTERVAL, Limits, OUT_OF_MEMORY};
 use super::values::{Converter, excerpt, from_reply, text_field, to_command};
 use crate::redis::context::{Context, TimeLimit};
 use crate::redis::error::{Cause, Error, Result};
+use crate::redis::limits::{SCRIPT_BYTES_MAX, script_cache_bytes};
 use crate::redis::observer::record_refusal;
 use crate::redis::parser::{Args, Commands};
 use crate::redis::reply::Replies;
@@ -18,6 +17,11 @@ use crate::redis::transaction::run_atomically;
 
 /// The garbage that may stay between scripts, unless the cached scripts take more.
 const GARBAGE_BYTES_MAX: usize = 1 << 20;
+
+/// The most memory that one byte of a reply, or one argument besides its bytes, takes as a Lua value.
+const VALUE_BYTES: usize = 64;
+/// Larger buffers are not kept for the next script.
+const RETAINED_BYTES_MAX: usize = 64 << 10;
 
 /// Whether a script succeeded, its result or error, its protocol version, and the line of the error.
 type Outcome = (bool, Value, u8, Option<usize>);
@@ -33,6 +37,9 @@ pub(super) struct Engine {
     pub(super) cache: Cache,
     /// The memory that the last full collection left.
     live_bytes: usize,
+    /// The buffers of `redis.call`.
+    words: Commands,
+    replies: Replies,
 }
 
 impl Engine {
@@ -46,14 +53,14 @@ impl Engine {
             lua.load(include_str!("sandbox.lua")).set_name("@sandbox").call((host, libraries, reset))?;
         let triggers = HookTriggers::new().every_nth_instruction(CHECK_INTERVAL);
         lua.set_global_hook(triggers, move |_, _| for_hook.check(CHECK_INTERVAL).map(|()| VmState::Continue))?;
-        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-        Ok(Self { lua, limits, environment, runner, cache: Cache::default(), live_bytes: 0 })
+        let (cache, words, replies) = Default::default();
+        Ok(Self { lua, limits, environment, runner, cache, live_bytes: 0, words, replies })
     }
 
     /// Compiles a script unless it is cached, and returns its hash.
-    pub(super) fn load(&mut self, source: &[u8]) -> Result<String> {
+    pub(super) fn load(&mut self, cx: &Context<'_, '_>, source: &[u8]) -> Result<String> {
         if source.len() > SCRIPT_BYTES_MAX {
-            return Err(SCRIPT_TOO_LARGE);
+            return Err(Error::SCRIPT_TOO_LARGE);
         }
         let sha = sha1_hex(source);
         if self.cache.contains(&sha) {
@@ -61,11 +68,17 @@ impl Engine {
         }
         let (is_read_only, code) = split_shebang(source)?;
         self.collect_garbage();
-        let function = host::compile(&self.lua, code, SCRIPT_NAME, self.environment.clone()).map_err(|error| {
+        self.limit_memory(cx);
+        let before = self.lua.used_memory();
+        let function = host::compile(&self.lua, code, SCRIPT_NAME, self.environment.clone());
+        // Now and then, a collection hides the size of the function.
+        let bytes = self.lua.used_memory().saturating_sub(before).max(source.len());
+        let function = function.and_then(|function| self.lua.create_registry_value(function)).map_err(|error| {
             let invalid = |why| Error::new(format!("ERR Error compiling script (new function): {why}"));
             host::message(&error).map_or(OUT_OF_MEMORY, invalid)
         })?;
-        self.cache.insert(sha.clone(), function, is_read_only, source.len());
+        self.cache.insert(sha.clone(), function, is_read_only, bytes, script_cache_bytes(cx.shared.handle.status()));
+        self.lua.expire_registry_values();
         Ok(sha)
     }
 
@@ -81,74 +94,90 @@ impl Engine {
         if is_read_only && script.is_read_only == Some(false) {
             return Err(Error::fixed("ERR Can not execute a script with write flag using *_ro command."));
         }
-        let (function, is_read_only) = (script.function.clone(), script.is_read_only.unwrap_or(is_read_only));
-        let memory = self.lua.used_memory().saturating_add(cx.scratch_bytes).min(MEMORY_BYTES_MAX);
-        self.limit_memory(memory);
+        let (function, is_read_only) =
+            (self.lua.registry_value(&script.function), script.is_read_only.unwrap_or(is_read_only));
+        self.limit_memory(cx);
         let (database, mut cause) = (cx.client.database, Cause::Command);
-        let outcome = self.call(cx, &function, (args, keys), is_read_only, &mut cause);
+        // The script's commands have their own replies and time limit.
+        let time_limit = TimeLimit::until(self.limits.start(cx.shared.script_timeout));
+        let outer = (std::mem::replace(&mut cx.time_limit, time_limit), cx.scratch_bytes);
+        self.replies.limit = cx.out.limit;
+        std::mem::swap(cx.out, &mut self.replies);
+        let outcome = function.and_then(|function| self.call(cx, &function, (args, keys), is_read_only, &mut cause));
+        std::mem::swap(cx.out, &mut self.replies);
+        (cx.time_limit, cx.scratch_bytes) = outer;
+        if self.words.memory() + self.replies.bytes.capacity() > RETAINED_BYTES_MAX {
+            (self.words, self.replies) = Default::default();
+        }
         let outcome = outcome.and_then(|(is_ok, value, protocol, line)| {
             if !is_ok {
                 // `redis.call` raises the error of its command as a table.
-                return Ok(Err(raised(&value, sha, line).caused_by(if value.is_table() {
-                    cause
-                } else {
-                    Cause::Command
-                })));
+                let error = raised(&value, sha, line);
+                return Ok(Err(if value.is_table() { error.caused_by(cause) } else { error }));
             }
             Converter { out: cx.out, limits: &self.limits, has_booleans: protocol == 3 }.value(&value, 1).map(Ok)
         });
-        cx.client.database = database;
+        if cx.client.database != database {
+            cx.client.change().database = database;
+        }
         let result = outcome.unwrap_or_else(|error| Err(raised(&Value::Error(error.into()), sha, None)));
         let result = self.limits.finish(result);
         self.collect_garbage();
-        if memory < MEMORY_BYTES_MAX && result == Err(OUT_OF_MEMORY) { Err(Error::WORKSPACE_FULL) } else { result }
+        result
     }
 
-    fn limit_memory(&self, bytes: usize) {
-        self.limits.memory.store(bytes, Relaxed);
-        // This fails only for a state that `mlua` has not created.
-        let _ = self.lua.set_memory_limit(bytes);
+    fn limit_memory(&self, cx: &Context<'_, '_>) {
+        // The allocator adds about a quarter to Lua's small objects.
+        self.limits.limit_memory(&self.lua, self.lua.used_memory() + cx.scratch_bytes / 5 * 4);
     }
 
     /// Sets `cause` when a command fails.
     fn call(
-        &self,
+        &mut self,
         cx: &mut Context<'_, '_>,
         script: &Function,
         (args, keys): (Args<'_>, usize),
         is_read_only: bool,
         cause: &mut Cause,
     ) -> mlua::Result<Outcome> {
-        let key_names = self.lua.create_sequence_from(args.skip(3).take(keys).map(LuaString::wrap))?;
-        let arguments = self.lua.create_sequence_from(args.skip(3 + keys).map(LuaString::wrap))?;
-        let (mut replies, mut words) = (Replies::new(cx.out.limit), Commands::default());
-        let (scratch_bytes, may_scan) = (cx.scratch_bytes, cx.may_scan);
-        let Context { tx, client, shared, restrictions, .. } = cx;
-        let time_limit = TimeLimit::until(self.limits.start());
-        let mut inner =
-            Context { tx, out: &mut replies, client, shared, restrictions, time_limit, scratch_bytes, may_scan };
-        self.lua.scope(|scope| {
-            let command =
-                scope.create_function_mut(|lua, (arguments, count, protocol): (Table, usize, Option<u8>)| {
-                    self.limits.check(0)?;
-                    inner.out.bytes.clear();
-                    inner.out.is_resp3 = protocol == Some(3);
-                    let result = to_command(&arguments, count, &mut words).and_then(|args| match protocol {
-                        Some(_) => run_command(&mut inner, args, is_read_only),
-                        None => check_permission(&mut inner, args),
-                    });
-                    match result {
-                        Ok(()) => {}
-                        Err(error) if error.is_fatal => return Err(self.limits.abort(error)),
-                        Err(error) => {
-                            // The refusal of this command has been counted, and is not one of `EVAL`.
-                            *cause = if error.cause == Cause::Refused { Cause::Command } else { error.cause };
-                            inner.out.replace(0, &error);
-                        }
-                    }
-                    from_reply(lua, &mut &inner.out.bytes[..])
-                })?;
-            self.runner.call((script, key_names, arguments, command))
+        let Self { lua, limits, runner, words, .. } = self;
+        // See `command` in `sandbox.lua`.
+        let command = |lua: &Lua, (protocol, count, mut values): (Option<u8>, Option<usize>, MultiValue)| {
+            limits.check(0)?;
+            cx.out.truncate(0);
+            (cx.out.is_resp3, cx.scratch_bytes) = (protocol == Some(3), limits.free_memory(lua));
+            let list = count.and_then(|_| values.pop_front());
+            let arguments = (0..count.unwrap_or(values.len())).map(|index| match &list {
+                Some(Value::Table(list)) => list.raw_get(index + 1).unwrap_or(Value::Nil),
+                _ => values.pop_front().unwrap_or(Value::Nil),
+            });
+            let result = to_command(arguments, words, cx.scratch_bytes).and_then(|args| match protocol {
+                Some(_) => run_command(cx, args, is_read_only),
+                None => check_permission(cx, args),
+            });
+            match result {
+                Ok(()) => {}
+                Err(error) if error.is_fatal() => return Err(limits.abort(error)),
+                Err(error) => {
+                    // The refusal of this command has been counted, and is not one of `EVAL`.
+                    *cause = if error.cause == Cause::Refused { Cause::Command } else { error.cause };
+                    cx.out.replace(0, &error);
+                }
+            }
+            match &cx.out.bytes[..] {
+                mut integer @ [b':', ..] => from_reply(lua, &mut integer),
+                mut reply => {
+                    limits.with_memory(lua, reply.len().saturating_mul(VALUE_BYTES), || from_reply(lua, &mut reply))
+                }
+            }
+        };
+        // The function borrows the transaction, so safe code cannot keep it for the next script.
+        lua.scope(|scope| {
+            runner.call(limits.with_memory(lua, args.size() + args.len() * VALUE_BYTES, || {
+                let key_names = lua.create_sequence_from(args.skip(3).take(keys).map(LuaString::wrap))?;
+                let arguments = lua.create_sequence_from(args.skip(3 + keys).map(LuaString::wrap))?;
+                mlua::Result::Ok((script, key_names, arguments, scope.create_function_mut(command)?))
+            })?)
         })
     }
 
@@ -159,14 +188,12 @@ impl Engine {
             let _ = self.lua.set_memory_limit(0).and_then(|_| self.lua.gc_collect());
             self.live_bytes = self.lua.used_memory();
         }
-        self.limit_memory(MEMORY_BYTES_MAX);
     }
 }
 
 /// Runs the command of a `redis.call`.
 fn run_command(cx: &mut Context<'_, '_>, args: Args<'_>, is_read_only: bool) -> Result {
     let command = Command::find(args).map_err(|error| match lookup(args.get(0)) {
-        Some(_) if error.is_fatal => error,
         Some(_) => Error::fixed("ERR Wrong number of args calling Redis command from script"),
         None => {
             record_refusal(cx.shared, cx.client, args, &error);

@@ -6,10 +6,12 @@
 use mlua::chunk::ChunkMode;
 use mlua::{FromLuaMulti, Function, IntoLuaMulti, Lua, LuaString, Table, Value};
 
-use super::limits::{Buffer, Limits, OUT_OF_MEMORY, SCRIPT_BYTES_MAX, SCRIPT_TOO_LARGE};
+use super::limits::{Buffer, Limits, OUT_OF_MEMORY};
 use super::packing::{self, Item, PackError};
 use super::values::excerpt;
 use super::{json, msgpack, strings};
+use crate::redis::error::Error;
+use crate::redis::limits::SCRIPT_BYTES_MAX;
 
 /// The chunk name of scripts.
 pub(super) const SCRIPT_NAME: &str = "@user_script";
@@ -50,7 +52,7 @@ pub(super) fn functions(lua: &Lua, limits: &Limits) -> mlua::Result<Table> {
     host.add("line", |lua, _, ()| Ok(line(lua)))?;
     host.add("compile", |lua, limits, (source, name, environment): (LuaString, LuaString, Table)| {
         if source.as_bytes().len() > SCRIPT_BYTES_MAX {
-            return Err(limits.abort(SCRIPT_TOO_LARGE));
+            return Err(limits.abort(Error::SCRIPT_TOO_LARGE));
         }
         compile(lua, &source.as_bytes(), &excerpt(&name.as_bytes()), environment)
     })?;

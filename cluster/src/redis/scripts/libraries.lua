@@ -62,7 +62,9 @@ function string.gsub(text, pattern, replacement, count_max)
   return concat(parts), count
 end
 
--- The length of a sparse table can exceed its memory by far, so loops over the length must be in Lua.
+-- The length of a sparse table can exceed its memory by far, so long loops over the length must be in Lua. The C
+-- functions would also write to a read-only table, whose length is 0.
+local NATIVE_LENGTH_MAX, insert, remove = 2 ^ 20, table.insert, table.remove
 local tables = { getn = table.getn, maxn = table.maxn }
 
 function tables.concat(...)
@@ -75,6 +77,8 @@ function tables.insert(list, ...)
   local position, value = ...
   if select("#", ...) == 1 then
     position, value = #list + 1, position
+  elseif position + 0 >= 1 and position + 0 <= #list and #list <= NATIVE_LENGTH_MAX then
+    return insert(list, position, value)
   end
   for index = #list, position, -1 do
     list[index + 1] = list[index]
@@ -85,8 +89,10 @@ end
 function tables.remove(list, position)
   local last = #list
   position = (position or last) + 0
-  if position < 1 or position > last then
+  if not (position >= 1 and position <= last) then
     return
+  elseif last <= NATIVE_LENGTH_MAX then
+    return remove(list, position)
   end
   local value = list[position]
   for index = position, last - 1 do

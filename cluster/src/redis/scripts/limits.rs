@@ -6,35 +6,26 @@ use std::time::{Duration, Instant};
 
 use mlua::{Lua, LuaString};
 
-use crate::redis::error::{Error, Result};
+use crate::redis::error::{Cause, Error, Result};
+pub(super) use crate::redis::limits::DEPTH_MAX;
 
-/// The size limit of a script. It also bounds the compiler, which cannot be interrupted.
-pub(super) const SCRIPT_BYTES_MAX: usize = 64 << 10;
-/// The deepest nesting of a result, and of encoded or decoded tables. A table may contain itself.
-pub(super) const DEPTH_MAX: usize = 128;
-/// The memory limit of the interpreter, including the cached scripts.
-pub(super) const MEMORY_BYTES_MAX: usize = 32 << 20;
 /// The instructions between two checks. One instruction can copy a string as large as the memory.
 pub(super) const CHECK_INTERVAL: u32 = 100;
-const INSTRUCTIONS_MAX: u32 = 10_000_000;
-const TIMEOUT: Duration = Duration::from_secs(1);
-
-pub(super) const SCRIPT_TOO_LARGE: Error = Error::fatal("ERR a script may have 64 KiB; pass data as arguments");
-pub(super) const OUT_OF_MEMORY: Error = Error::fatal("ERR the script exceeded 32 MiB of memory; nothing was changed");
-const TOO_LONG: Error = Error::fatal("ERR the script exceeded 10 million instructions or 1 s; nothing was changed");
+pub(super) const OUT_OF_MEMORY: Error = Error::WORKSPACE_FULL;
 
 /// Shared with the interpreter's hook.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Limits {
     state: Arc<Mutex<State>>,
     /// The interpreter's current memory limit.
-    pub(super) memory: Arc<AtomicUsize>,
+    memory: Arc<AtomicUsize>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// `None` between scripts.
     deadline: Option<Instant>,
+    /// Since the clock was read.
     instructions: u32,
     /// Why the script must end. Once set, every check fails.
     failure: Option<Error>,
@@ -47,9 +38,32 @@ impl Limits {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn limit_memory(&self, lua: &Lua, bytes: usize) {
+        self.memory.store(bytes, Relaxed);
+        // This fails only for a state that `mlua` has not created.
+        let _ = lua.set_memory_limit(bytes);
+    }
+
+    /// Runs `allocate`, which creates at most `bytes` bytes of values and runs no script. If they fit, the limit is lifted
+    /// meanwhile, because under a limit `mlua` makes a protected call for every value.
+    #[inline]
+    pub(super) fn with_memory<T>(&self, lua: &Lua, bytes: usize, allocate: impl FnOnce() -> T) -> T {
+        let limit = self.memory.load(Relaxed);
+        if lua.used_memory().saturating_add(bytes) < limit {
+            let _ = lua.set_memory_limit(0);
+        }
+        let result = allocate();
+        let _ = lua.set_memory_limit(limit);
+        result
+    }
+
+    pub(super) fn free_memory(&self, lua: &Lua) -> usize {
+        self.memory.load(Relaxed).saturating_sub(lua.used_memory())
+    }
+
     /// Returns the deadline of the new script.
-    pub(super) fn start(&self) -> Instant {
-        let deadline = Instant::now() + TIMEOUT;
+    pub(super) fn start(&self, timeout: Duration) -> Instant {
+        let deadline = Instant::now() + timeout;
         *self.state() = State { deadline: Some(deadline), ..State::default() };
         deadline
     }
@@ -57,7 +71,9 @@ impl Limits {
     /// Returns the script's own result, unless it has exceeded a limit.
     pub(super) fn finish(&self, result: Result) -> Result {
         let State { failure, was_too_deep, .. } = std::mem::take(&mut *self.state());
-        failure.map_or(result, Err).map_err(|error| if was_too_deep { error.into_fatal() } else { error })
+        failure
+            .map_or(result, Err)
+            .map_err(|error| if was_too_deep && !error.is_fatal() { error.caused_by(Cause::Limit) } else { error })
     }
 
     /// The error for data that is nested too deeply. A script that validates its input has to be able to catch it. If
@@ -72,12 +88,15 @@ impl Limits {
         mlua::Error::runtime(&self.state().failure.get_or_insert(failure).text)
     }
 
-    /// Counts instructions, and fails if the script must end.
+    /// Fails if the script must end. The work since the last call was that of `instructions`, or unknown if that is 0.
     pub(super) fn check(&self, instructions: u32) -> mlua::Result<()> {
         let mut state = self.state();
         state.instructions = state.instructions.saturating_add(instructions);
-        if state.deadline.is_some_and(|deadline| state.instructions > INSTRUCTIONS_MAX || Instant::now() > deadline) {
-            state.failure.get_or_insert(TOO_LONG);
+        if instructions == 0 || state.instructions >= CHECK_INTERVAL {
+            state.instructions = 0;
+            if state.deadline.is_some_and(|deadline| Instant::now() > deadline) {
+                state.failure.get_or_insert(Error::TIMED_OUT);
+            }
         }
         state.failure.as_ref().map_or(Ok(()), |failure| Err(mlua::Error::runtime(&failure.text)))
     }
@@ -93,12 +112,7 @@ pub(super) struct Buffer<'a> {
 
 impl<'a> Buffer<'a> {
     pub(super) fn new(lua: &'a Lua, limits: &'a Limits) -> Self {
-        Self {
-            lua,
-            limits,
-            bytes: Vec::new(),
-            limit: limits.memory.load(Relaxed).saturating_sub(lua.used_memory()) / 2,
-        }
+        Self { lua, limits, bytes: Vec::new(), limit: limits.free_memory(lua) / 2 }
     }
 
     fn fit(&self, more: usize) -> mlua::Result<()> {

@@ -16,11 +16,13 @@ mod pattern;
 mod strings;
 mod values;
 
+use std::borrow::Cow;
 use std::sync::{Mutex, PoisonError};
 
 use crate::redis::commands::client::unknown_subcommand;
 use crate::redis::context::{Context, Interpreter, Keyword, integer};
 use crate::redis::error::{Error, Result, quoted};
+use crate::redis::limits::script_cache_bytes;
 use crate::redis::parser::Args;
 use engine::Engine;
 
@@ -35,18 +37,17 @@ impl Interpreter for Scripts {
             Some(engine) => engine,
             None => place.insert(Engine::new().map_err(|why| Error::new(format!("ERR cannot start Lua: {why}")))?),
         };
-        let sha = |argument| quoted(argument).to_ascii_lowercase();
         match (Keyword::new(args.get(0)).bytes(), Keyword::new(args.get(1)).bytes(), args.len()) {
             (name @ (b"eval" | b"eval_ro"), ..) => {
-                let (keys, sha) = (key_count(args)?, engine.load(args.get(1))?);
+                let (keys, sha) = (key_count(args)?, engine.load(cx, args.get(1))?);
                 engine.run(cx, &sha, (args, keys), name == b"eval_ro")?;
             }
             (name @ (b"evalsha" | b"evalsha_ro"), ..) => {
                 engine.run(cx, &sha(args.get(1)), (args, key_count(args)?), name == b"evalsha_ro")?;
             }
             (_, b"load", 3) => {
-                let sha = engine.load(args.get(2))?;
-                engine.cache.get(&sha).into_iter().for_each(|script| script.is_loaded = true);
+                let sha = engine.load(cx, args.get(2))?;
+                engine.cache.pin(&sha, script_cache_bytes(cx.shared.handle.status()))?;
                 cx.out.bulk(sha.as_bytes());
             }
             (_, b"exists", 3..) => {
@@ -64,6 +65,13 @@ impl Interpreter for Scripts {
             _ => return Err(unknown_subcommand(args, "SCRIPT LOAD, EXISTS, FLUSH and KILL")),
         }
         Ok(())
+    }
+}
+
+fn sha(argument: &[u8]) -> Cow<'_, str> {
+    match str::from_utf8(argument) {
+        Ok(text) if !argument.iter().any(u8::is_ascii_uppercase) => text.into(),
+        _ => quoted(argument).to_ascii_lowercase().into(),
     }
 }
 

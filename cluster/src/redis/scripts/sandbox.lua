@@ -5,10 +5,17 @@
 
 local host, libraries, reset_libraries = ...
 local check_limits = host.check_limits
--- Runs a command for the current script. Returns an error as a table with the field `err`.
+-- Runs a command for the current script. Returns an error as a table with the field `err`. It takes the
+-- protocol, and then either nil and the arguments, or their number and a table of them.
 local command
 -- The version of the protocol in which the current script gets replies.
 local protocol = 2
+local select, type, xpcall = select, type, xpcall
+local DIRECT_ARGUMENTS_MAX = 64
+
+-- The incremental collector falls behind a script that creates large strings. This makes each cycle run to its end, so
+-- that the garbage never exceeds the live data.
+collectgarbage("setstepmul", 0)
 
 local function refuse_write()
   error("Attempt to modify a readonly table", 2)
@@ -33,12 +40,17 @@ local redis = {
   REDIS_VERSION = "7.0.0", REDIS_VERSION_NUM = 0x070000,
 }
 
-function redis.pcall(...)
-  return command({ ... }, select("#", ...), protocol)
+local function protected_call(...)
+  local count = select("#", ...)
+  if count > DIRECT_ARGUMENTS_MAX then
+    return command(protocol, count, { ... })
+  end
+  return command(protocol, nil, ...)
 end
+redis.pcall = protected_call
 
 function redis.call(...)
-  local reply = command({ ... }, select("#", ...), protocol)
+  local reply = protected_call(...)
   if type(reply) == "table" and reply.err then
     error(reply)
   end
@@ -47,7 +59,7 @@ end
 
 -- Without a protocol, `command` only checks the permission.
 function redis.acl_check_cmd(...)
-  local reply = command({ ... }, select("#", ...))
+  local reply = command(nil, select("#", ...), { ... })
   if type(reply) == "table" then
     error(reply)
   end
@@ -146,6 +158,8 @@ function globals.getmetatable(value)
   return type(value) == "string" and string_metatable or nil
 end
 
+local uncounted_kib = 0
+
 -- Filters the results of a protected call. A script cannot catch a limit, and gets other errors of the host as strings.
 local function caught(is_ok, ...)
   if is_ok then
@@ -158,7 +172,11 @@ local function caught(is_ok, ...)
   elseif type(failure) == "userdata" then
     failure = host.message(failure) or failure
     -- Such an error has memory that Lua does not count.
-    collectgarbage("step", 4)
+    uncounted_kib = uncounted_kib + 4
+    if uncounted_kib > collectgarbage("count") then
+      uncounted_kib = 0
+      collectgarbage()
+    end
   end
   return false, failure
 end
@@ -221,11 +239,11 @@ end
 
 -- The collector's settings are shared, so they stay.
 function globals.collectgarbage(option)
-  if option == nil or option == "collect" or option == "step" or option == "count" then
+  if option == nil or option == "collect" or option == "count" then
     check_limits()
     return collectgarbage(option or "collect")
   end
-  return 0
+  return option == "step" or 0
 end
 
 -- The C function overflows an integer for a huge range.
@@ -258,7 +276,7 @@ local function run(script, keys, arguments, run_command)
   reset_libraries()
   local is_ok, result = xpcall(script, locate)
   globals.KEYS, globals.ARGV, command = false, false, nil
-  return is_ok, result, protocol, tonumber(failed_line)
+  return is_ok, result, protocol, failed_line and tonumber(failed_line)
 end
 
 return environment, run

@@ -10,7 +10,6 @@ use crate::redis::error::Error;
 
 /// This many steps of the matcher take about as long as one instruction.
 const STEPS_PER_INSTRUCTION: usize = 4;
-const TOO_DEEP: Error = Error::fatal("ERR a Lua pattern may have about 200 repetitions; nothing was changed");
 
 /// Runs a search of `text` within the limits.
 fn with_matcher<T>(
@@ -23,7 +22,9 @@ fn with_matcher<T>(
         Failure::Lua(error) => error,
         Failure::Pattern(PatternError::Malformed(why)) => mlua::Error::runtime(why),
         // An interruption has recorded its own reason already.
-        Failure::Pattern(PatternError::TooDeep | PatternError::Interrupted) => limits.abort(TOO_DEEP),
+        Failure::Pattern(PatternError::TooDeep | PatternError::Interrupted) => {
+            limits.abort(Error::LUA_PATTERN_TOO_DEEP)
+        }
     })
 }
 

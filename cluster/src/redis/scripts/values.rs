@@ -65,11 +65,15 @@ impl AsRef<[u8]> for Word {
 }
 
 /// The command that a script has passed to `redis.call`. It replaces the contents of `buffer`.
-pub(super) fn to_command<'b>(arguments: &Table, count: usize, buffer: &'b mut Commands) -> Result<Args<'b>> {
-    let mut error =
-        (count == 0).then_some(Error::fixed("ERR Please specify at least one argument for this redis lib call"));
-    let words = (1..=count).map_while(|index| {
-        let word = match arguments.raw_get(index).unwrap_or(Value::Nil) {
+pub(super) fn to_command(
+    arguments: impl ExactSizeIterator<Item = Value>,
+    buffer: &mut Commands,
+    bytes_max: usize,
+) -> Result<Args<'_>> {
+    let mut error = (arguments.len() == 0)
+        .then_some(Error::fixed("ERR Please specify at least one argument for this redis lib call"));
+    let words = arguments.map_while(|argument| {
+        let word = match argument {
             Value::String(text) => match text.as_bytes() {
                 text if text.len() <= ARGUMENT_BYTES_MAX => Ok(Word::Text(text)),
                 _ => Err(Error::REQUEST_TOO_LARGE),
@@ -80,8 +84,8 @@ pub(super) fn to_command<'b>(arguments: &Table, count: usize, buffer: &'b mut Co
         word.map_err(|why| error = Some(why)).ok()
     });
     buffer.clear();
-    buffer.push(words);
-    error.map_or_else(|| buffer.get(0).ok_or(Error::REQUEST_TOO_LARGE), Err)
+    buffer.push(words, bytes_max);
+    error.map_or_else(|| buffer.get(0).ok_or(Error::WORKSPACE_FULL), Err)
 }
 
 /// Takes one reply from the start of `resp`, which this server has encoded.
@@ -102,7 +106,7 @@ pub(super) fn from_reply(lua: &Lua, resp: &mut &[u8]) -> mlua::Result<Value> {
             tagged("verbatim_string", Value::Table(lua.create_table_from(["format", "string"].into_iter().zip(parts))?))
         }
         (b'*', Ok(len)) => {
-            let items = lua.create_table()?;
+            let items = lua.create_table_with_capacity(len, 0)?;
             (1..=len).try_for_each(|index| items.raw_seti(index, from_reply(lua, resp)?))?;
             Ok(Value::Table(items))
         }
@@ -158,8 +162,7 @@ impl Converter<'_> {
             Value::Number(_) => self.out.integer(i64::MIN),
             Value::String(text) => self.out.bulk(&text.as_bytes()),
             Value::Table(_) if depth > DEPTH_MAX => {
-                let too_deep = Error::fatal("ERR the script's result has more than 128 levels; nothing was changed");
-                return Err(self.limits.abort(too_deep));
+                return Err(self.limits.abort(Error::RESULT_TOO_DEEP));
             }
             Value::Table(table) => self.table(table, depth)?,
             _ => self.out.null(),

@@ -8,7 +8,9 @@ use tokio::time::sleep;
 use super::{Server, encode};
 use crate::redis::connection::CLIENT_TIMEOUT;
 use crate::redis::context::RedisConfig;
+use crate::redis::limits::NAME_BYTES_MAX;
 use crate::redis::parser::ARGUMENT_BYTES_MAX;
+use crate::tests::log::Log;
 
 const POOL_BYTES: usize = 2 << 20;
 
@@ -30,24 +32,36 @@ async fn an_invalid_request_disconnects_after_earlier_replies() {
     truncated.0.shutdown().await.unwrap();
     assert_eq!((truncated.reply().await, truncated.reply().await), ("+PONG".into(), String::new()));
 
-    let mut client = server.connect();
-    assert!(client.ask(&[b"HSET", b"h", &[b'f'; 16_385], b"v"]).await.starts_with("-ERR a key, field or member"));
-    assert_eq!(client.ask(&[b"HSET", &[b'h'; 16_384], b"f", &[b'v'; 20_000]]).await, ":1");
-    client.expect("DBSIZE => :1").await;
+    server.connect().expect("DBSIZE => :0").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_request_is_cut_off_but_an_idle_connection_is_not() {
+async fn names_can_be_long_and_the_first_refusal_for_each_limit_is_logged() {
+    let (log, server) = (Log::capture(), Server::with_defaults().await);
+    let (mut client, long) = (server.connect(), vec![b'n'; NAME_BYTES_MAX + 1]);
+    assert_eq!(client.ask(&[b"SET", &long[..500_000], b"v"]).await, "+OK");
+    assert_eq!(client.ask(&[b"HSET", &long[..16_384], &long[..500_000], b"v"]).await, ":1");
+    for _ in 0..2 {
+        assert!(client.ask(&[b"HSET", b"h", &long, b"v"]).await.starts_with("-ERR a key, field or member"));
+        assert!(client.ask(&[b"HSET", &long[..16_385], b"f", b"v"]).await.starts_with("-ERR the key of a hash"));
+    }
+    assert_eq!([log.count("\"HSET\""), log.count("use a hash of the name")], [2, 2]);
+    assert!(client.ask(&[b"RENAME", &long[..16_384], &long[..16_385]]).await.starts_with("-ERR the key of a hash"));
+    client.expect("DBSIZE => :2").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_request_is_cut_off_but_a_slow_one_and_an_idle_connection_are_not() {
     let server = Server::with_defaults().await;
     let (mut idle, mut slow) = (server.connect(), server.connect());
     idle.expect("PING => +PONG").await;
     for piece in ["*2\r\n", "$4\r\n", "EC", "HO"] {
         slow.send(piece).await;
-        sleep(CLIENT_TIMEOUT / 4).await;
+        sleep(CLIENT_TIMEOUT / 2).await;
     }
-    sleep(Duration::from_millis(10)).await;
-    slow.send("\r\n$1\r\nx\r\n").await;
-    assert!(slow.reply().await.contains("not complete within 15 s"));
+    slow.send("\r\n$1\r\nx\r\n*1").await;
+    assert_eq!(slow.reply().await, "x");
+    assert!(slow.reply().await.contains("stalled for 15 s"));
     assert_eq!(slow.reply().await, "");
     idle.expect("PING => +PONG").await;
 }
@@ -104,16 +118,15 @@ async fn an_exhausted_pool_rejects_large_requests_and_replies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transaction_and_a_reply_have_a_size_limit() {
+async fn a_transaction_and_a_reply_are_limited_only_by_the_pool() {
     let server = Server::with_defaults().await;
     let (mut client, value) = (server.connect(), vec![b'v'; 1 << 20]);
     assert_eq!(client.ask(&[b"SET", b"a", &value]).await, "+OK");
-    client.expect(&format!("MGET{} => -ERR the reply exceeds 64 MiB... \n MULTI => +OK", " a".repeat(10_000))).await;
-    for _ in 0..39 {
+    client.expect(&format!("MGET{} => -OOM the buffers... \n MULTI => +OK", " a".repeat(10_000))).await;
+    for _ in 0..70 {
         assert_eq!(client.ask(&[b"ECHO", &value]).await, "+QUEUED");
     }
-    assert_eq!(client.ask(&[b"ECHO", &value]).await, "-ERR the transaction exceeds 40 MiB; split it");
-    client.expect("EXEC => -EXECABORT ...").await;
+    assert!(client.ask(&[b"EXEC"]).await.len() > 70 << 20);
 }
 
 #[tokio::test(start_paused = true)]

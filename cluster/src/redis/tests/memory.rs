@@ -18,7 +18,7 @@ use crate::transport::memory::Network;
 const MIB: usize = 1 << 20;
 
 /// A node whose clients use its own pool.
-async fn start(budget_mib: usize, policy: Policy) -> (Server, Client) {
+pub(super) async fn start(budget_mib: usize, policy: Policy) -> (Server, Client) {
     let configure = |config: &mut Config| {
         let (options, mut limits) =
             (MemoryOptions { max_memory: Some(budget_mib * MIB), ..Default::default() }, Heap::LIMITS);
@@ -170,5 +170,25 @@ async fn a_collection_of_several_pages_is_read_completely() {
         let mut listed: Vec<u32> = client.reply().await.split(' ').skip(1).map(|it| it.parse().unwrap()).collect();
         listed.sort_unstable();
         assert!(listed.into_iter().eq(0..5_000), "{request}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_transaction_leaves_the_connection_as_it_was() {
+    let (_server, mut client) = start(32, Policy::NoEviction).await;
+    write_board(&mut client, "a", 200).await;
+    write_pages(&mut client, 133).await;
+    // The first fails at its commit, and the second before it.
+    for failing in ["COPY a b", "SETRANGE c 2000000 x"] {
+        let cases = format!(
+            "MULTI => +OK
+            HELLO 3 SETNAME other => +QUEUED
+            {failing} => +QUEUED
+            SELECT 1 => +QUEUED
+            EXEC => -...
+            CLIENT GETNAME => $-1
+            EXISTS a b => :1"
+        );
+        client.expect(&cases).await;
     }
 }

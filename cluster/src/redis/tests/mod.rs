@@ -1,5 +1,6 @@
 //! Tests of the front end on in-memory streams, with paused time. `net-runner/tests` has those with real processes.
 
+mod clock;
 mod command_table;
 mod eviction;
 mod large_values;
@@ -65,12 +66,19 @@ impl Server {
         let transport = network.node(identity.key_of(&name).unwrap(), number);
         let node = Supervisor::start(node_config.recover().unwrap(), watch::channel(identity).1, transport).unwrap();
         node.handle().status().clone().wait_until_joined().await.unwrap();
-        let shared = Shared { pool: Pool::new(pool_bytes), ..Shared::new(node.handle().clone(), config) };
+        let shared = Shared::with_pool(node.handle().clone(), config, Pool::new(pool_bytes));
         Self { node, shared: Arc::new(shared), stop: watch::Sender::new(false) }
     }
 
     async fn with_defaults() -> Self {
         Self::start(RedisConfig::default(), 256 << 20).await
+    }
+
+    /// Applies to new connections.
+    #[cfg(feature = "redis-scripts")]
+    fn shorten_script_timeout(&mut self) {
+        let shared = Shared::new(self.node.handle().clone(), self.shared.config.clone());
+        self.shared = Arc::new(Shared { script_timeout: std::time::Duration::from_millis(200), ..shared });
     }
 
     fn connect(&self) -> Client {

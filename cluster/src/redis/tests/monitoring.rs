@@ -86,7 +86,7 @@ async fn the_slow_log_is_bounded_and_has_no_passwords() {
     let (long, started) = ("k".repeat(130), Instant::now().checked_sub(Duration::from_secs(1)).unwrap());
     let mut commands = Commands::default();
     for words in [["GET", &long]; SLOW_ENTRIES_MAX + 1].into_iter().chain([["AUTH", "secret"]]) {
-        commands.push(words);
+        commands.push(words, usize::MAX);
     }
     for args in commands.iter() {
         let (command, client) = (Command::find(args).unwrap(), context::Client::default());

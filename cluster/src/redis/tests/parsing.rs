@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::encode;
-use crate::redis::parser::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, ProtocolError, REQUEST_BYTES_MAX, Requests};
+use crate::redis::parser::{ARGUMENT_BYTES_MAX, ProtocolError, Requests};
 
 type Command = Vec<Vec<u8>>;
 
@@ -78,11 +78,8 @@ fn each_limit_is_enforced_as_early_as_possible() {
 #[test]
 fn a_request_that_exceeds_a_limit_becomes_an_empty_command() {
     let value = vec![b'\n'; ARGUMENT_BYTES_MAX + 1];
-    let long = vec![&value[1..]; REQUEST_BYTES_MAX / ARGUMENT_BYTES_MAX + 1];
-    for request in [&[&b"SET"[..], &value, b"EX"][..], &long, &[&b""[..]].repeat(ARGUMENTS_MAX + 1)] {
-        let input = [&b"A\r\n"[..], &encode(request), &encode(&[b"B"])].concat();
-        for read_bytes in [1_001, usize::MAX] {
-            assert!(parse(&input, read_bytes, true) == (vec![vec![b"A".into()], vec![], vec![b"B".into()]], None));
-        }
+    let input = [&b"A\r\n"[..], &encode(&[b"SET", &value, b"EX"]), &encode(&[b"B"])].concat();
+    for read_bytes in [1_001, usize::MAX] {
+        assert!(parse(&input, read_bytes, true) == (vec![vec![b"A".into()], vec![], vec![b"B".into()]], None));
     }
 }

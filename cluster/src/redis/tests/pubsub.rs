@@ -95,14 +95,14 @@ async fn subscribers_on_all_nodes_receive_messages_in_order_and_after_their_writ
 #[cfg(feature = "redis-scripts")]
 #[tokio::test(start_paused = true)]
 async fn a_discarded_transaction_or_script_publishes_nothing() {
-    let server = Server::start(with_scripts(), 256 << 20).await;
+    let server = Server::start(with_scripts(), 8 << 20).await;
     let mut listener = subscriber(&server, "a").await;
     let cases = r#"
         MULTI => +OK
         PUBLISH a discarded => +QUEUED
         DISCARD => +OK
-        EVAL "redis.call('publish', 'a', 'endless') while true do end" 0 => -ERR ...
-        EVAL "local m = string.rep('x', 1e6) for i = 1, 9 do redis.call('publish', 'a', m) end" 0 => -ERR a transaction...
+        EVAL "redis.call('publish', 'a', 'deep') local t = {} t[1] = t return t" 0 => -ERR ...
+        EVAL "local m = string.rep('x', 1e6) for i = 1, 9 do redis.call('publish', 'a', m) end" 0 => -OOM the buffers...
         EVAL "redis.call('subscribe', 'a')" 0 => -ERR This Redis command is not allowed from script...
         EVAL "return redis.call('publish', 'a', 'kept')" 0 => :1"#;
     server.connect().expect(cases).await;
@@ -130,12 +130,12 @@ async fn a_slow_subscriber_is_disconnected_within_its_limit_and_others_miss_noth
     let server = Server::start(RedisConfig::default(), POOL_BYTES).await;
     let (_slow, mut fast) = (subscriber(&server, "a").await, subscriber(&server, "a").await);
     let (mut publisher, mut receivers) = (server.connect(), Vec::new());
-    for _ in 0..100 {
+    for _ in 0..200 {
         receivers.push(publisher.ask(&[b"PUBLISH", b"a", &[b'x'; 100_000]]).await);
         assert_eq!(fast.reply().await.len(), "*3 message a ".len() + 100_000);
-        assert!(POOL_BYTES - server.shared.pool.free() < POOL_BYTES / 4 + (1 << 20));
+        assert!(POOL_BYTES - server.shared.pool.free() < POOL_BYTES / 8 * 7 + (1 << 20));
     }
-    assert_eq!([&receivers[30], &receivers[50]], [":2", ":1"]);
+    assert_eq!([&receivers[140], &receivers[160]], [":2", ":1"]);
     drop((fast, publisher));
     sleep(Duration::from_secs(1)).await;
     assert_eq!(server.shared.pool.free(), POOL_BYTES);
@@ -144,17 +144,17 @@ async fn a_slow_subscriber_is_disconnected_within_its_limit_and_others_miss_noth
 
 #[tokio::test(start_paused = true)]
 async fn huge_patterns_and_too_many_subscriptions_are_refused_as_a_whole() {
-    let server = Server::with_defaults().await;
+    let server = Server::start(RedisConfig::default(), POOL_BYTES).await;
     let mut client = server.connect();
     let mut ask = async |command: &str, count: usize, bytes: usize| {
-        let names: Vec<_> = (0..count).map(|name| format!("{name:*>bytes$}")).collect();
+        let names: Vec<_> = (0..count).map(|name| format!("{name}{}", "*".repeat(bytes))).collect();
         let words = [command].into_iter().chain(names.iter().map(String::as_str));
         client.ask(&words.map(str::as_bytes).collect::<Vec<_>>()).await
     };
-    assert!(ask("PSUBSCRIBE", 1, 1_025).await.starts_with("-ERR a channel or pattern may have 1024 bytes"));
-    assert!(ask("PUBLISH", 2, 1_025).await.starts_with("-ERR a channel or pattern may have 1024 bytes"));
-    assert!(ask("PSUBSCRIBE", 65, 1_024).await.starts_with("-ERR the patterns of a node's subscribers"));
-    assert!(ask("SUBSCRIBE", 33_000, 8).await.starts_with("-ERR the subscriptions of a connection"));
+    assert!(ask("PSUBSCRIBE", 1, 65_535).await.starts_with("-ERR a channel may have 65535 bytes"));
+    assert!(ask("PUBLISH", 2, 65_535).await.starts_with("-ERR a channel may have 65535 bytes"));
+    assert!(ask("PSUBSCRIBE", 9_000, 1_024).await.starts_with("-OOM the buffers"));
+    assert!(ask("SUBSCRIBE", 33_000, 8).await.starts_with("-OOM the buffers"));
     client.expect("PUBSUB NUMPAT => :0\nPUBSUB CHANNELS => *0").await;
 }
 
@@ -179,4 +179,24 @@ async fn pub_sub_needs_roles_and_a_revoked_subscriber_is_disconnected() {
     file.send_replace(tokens(format!("write {writer}")));
     publisher.expect(&format!("AUTH {writer} => +OK\nPUBLISH a secret => :1")).await;
     assert_eq!(listener.reply().await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscribers_on_all_nodes_share_one_copy_of_a_large_message() {
+    let (network, mut servers, mut subscribers) = (Network::default(), Vec::new(), Vec::new());
+    for number in 1..=2 {
+        servers.push(Server::start_in(&network, number, with_scripts(), POOL_BYTES, |_| {}).await);
+    }
+    sleep(Duration::from_secs(30)).await;
+    for server in servers.iter().cycle().take(16) {
+        subscribers.push(subscriber(server, "a").await);
+    }
+    let payload = "0123456789a".repeat(300_000);
+    assert_eq!(servers[0].connect().ask(&[b"PUBLISH", b"a", payload.as_bytes()]).await, ":8");
+    sleep(Duration::from_secs(2)).await;
+    assert!(servers.iter().all(|server| server.shared.pool.used() < 4 << 20));
+    for subscriber in &mut subscribers {
+        assert!(subscriber.ask(&[b"PING", b"x"]).await == format!("*3 message a {payload}"));
+        assert_eq!(subscriber.reply().await, "*2 pong x");
+    }
 }

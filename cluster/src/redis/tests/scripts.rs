@@ -1,11 +1,12 @@
 //! Scripts: conversions, the cache, the sandbox and the limits.
 
 use super::{Client, Server};
+use crate::eviction::Policy;
 use crate::redis::context::RedisConfig;
 
 async fn start() -> (Server, Client) {
-    let server = Server::start(RedisConfig { runs_scripts: true, ..Default::default() }, 256 << 20).await;
-    let client = server.connect();
+    let (server, mut client) = super::memory::start(64, Policy::NoEviction).await;
+    client.expect("FLUSHDB => +OK").await;
     (server, client)
 }
 
@@ -19,7 +20,8 @@ async fn expect_scripts(client: &mut Client, prefix: &str, cases: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn values_and_errors_convert_as_in_redis() {
-    let (_server, mut client) = start().await;
+    let server = Server::start(RedisConfig { runs_scripts: true, ..Default::default() }, 256 << 20).await;
+    let mut client = server.connect();
     let cases = "return {1, 2.9, 'a', true, false, {KEYS[1], ARGV[1]}, nil, 5} => *6 :1 :2 a :1 $-1 *2 k 7
         return redis.call('SET', KEYS[1], ARGV[1] * 2, 'PX', 1e6) => +OK
         return {redis.call('INCR', 'k') + 1, redis.call('PTTL', 'k'), redis.call('GET', 'no') == false} => *3 :16 :1000000 :1
@@ -60,7 +62,7 @@ async fn the_cache_is_bounded() {
     let (loaded, used) =
         (client.ask(&[b"SCRIPT", b"LOAD", b"return 2"]).await, "09d3822de862f46d784e6a36848b4f0736dda47a");
     client.expect("EVAL 'return 3' 0 => :3").await;
-    for number in 0..9 {
+    for number in 0..40 {
         assert_eq!(
             client.ask(&[b"EVAL", format!("{:60000} return {number} - {number}", "").as_bytes(), b"0"]).await,
             ":0"
@@ -68,7 +70,15 @@ async fn the_cache_is_bounded() {
         client.expect(&format!("EVALSHA {used} 0 => :3")).await;
     }
     client.expect(&format!("SCRIPT EXISTS {sha} {loaded} {used} => *3 :0 :1 :1")).await;
-    assert!(client.ask(&[b"EVAL", &[b' '; 65_537], b"0"]).await.contains("64 KiB"));
+    assert!(client.ask(&[b"EVAL", &vec![b' '; 262_145], b"0"]).await.contains("256 KiB"));
+    let mut replies = Vec::new();
+    for number in 0..40 {
+        replies.push(client.ask(&[b"SCRIPT", b"LOAD", format!("{:60000} return {number}", "").as_bytes()]).await);
+    }
+    assert!(replies[39].starts_with("-OOM loaded scripts"));
+    client
+        .expect(&format!("EVALSHA {} 0 => :0\nEVALSHA {} 0 => :15\nEVAL 'return 4' 0 => :4", replies[0], replies[15]))
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,39 +110,29 @@ async fn a_script_reaches_neither_the_host_nor_other_scripts() {
 #[tokio::test(start_paused = true)]
 async fn a_script_that_exceeds_a_limit_changes_nothing() {
     let (_server, mut client) = start().await;
-    let cases = "while true do pcall(function() while true do end end) end => exceeded 10 million instructions or 1 s
-        table.insert({}, -2 ^ 31, 1) => exceeded 10 million instructions or 1 s
-        local text = 'x' while true do text = text .. text end => exceeded 32 MiB
+    let cases = "local text = 'x' while true do text = text .. text end => needs more memory
         local list = {} list[1] = list return list => more than 128 levels
         local list = {} list.map = {list} return list => more than 128 levels
         local list = {} list[1] = list return cjson.encode(list) => excessive nesting (129)
         local list = {} list.next = list return cjson.encode(list) => excessive nesting (129)
         return cjson.decode(('{\"a\":'):rep(1e5)) => too many nested data structures (129)
         return cmsgpack.unpack(('\\145'):rep(1e5)) => too many nested data structures (129)
-        local list = {('x'):rep(1e6)} list[2], list[3] = list, list return cmsgpack.pack(list) => exceeded 32 MiB
-        local text = ('x'):rep(6e6) return struct.pack('sss', text, text, text) => exceeded 32 MiB
-        return ('x'):rep(1e3):gsub('.', ('y'):rep(1e5)) => the script exceeded
-        return ('a'):rep(99):find(('a*'):rep(50) .. 'b') => exceeded 10 million instructions or 1 s
+        local list = {('x'):rep(1e6)} list[2], list[3] = list, list return cmsgpack.pack(list) => needs more memory
+        local text = ('x'):rep(6e6) return struct.pack('sss', text, text, text) => needs more memory
+        return ('x'):rep(1e3):gsub('.', ('y'):rep(1e5)) => needs more memory
         return ('a'):rep(1e6):find(('a?'):rep(1e6)) => about 200 repetitions
-        xpcall(function() while true do end end, function() while true do end end) => exceeded 10 million
-        while true do coroutine.resume(coroutine.create(function() while true do end end)) end => exceeded 10 million
-        pcall(string.rep, 'x', 2 ^ 26) => exceeded 32 MiB
-        pcall(function() local text = 'x' while true do text = text .. text end end) => exceeded 32 MiB
-        redis.pcall('SET', ('x'):rep(2 ^ 14 + 1), 1) => 16 KiB
-        redis.pcall('KEYS', ('x'):rep(1025)) => 1024 bytes";
+        pcall(string.rep, 'x', 2 ^ 26) => needs more memory
+        pcall(function() local text = 'x' while true do text = text .. text end end) => needs more memory
+        redis.pcall('SET', ('x'):rep(2 ^ 21), 1) => a key, field or member
+        redis.pcall('PUBLISH', 'a', ('x'):rep(2 ^ 21 + 1)) => too large
+        redis.pcall('PUBLISH', ('x'):rep(2 ^ 16), 1) => 65535 bytes";
     expect_scripts(&mut client, "redis.call('INCR', 'k')", cases).await;
-    client
-        .expect(&format!(
-            "MULTI => +OK \n INCR k => +QUEUED \n KEYS {:01025} => +QUEUED \n EXEC => -ERR a pattern...",
-            0
-        ))
-        .await;
     let cases = "MULTI => +OK
         SET other 1 => +QUEUED
         EVAL 'local list = {} list[1] = list return list' 0 => +QUEUED
         EXEC => -ERR the script's result...
         DBSIZE => :0
-        EVAL 'return #string.rep(ARGV[1], 13e5)' 0 0123456789 => :13000000";
+        EVAL 'return #string.rep(ARGV[1], 3e5)' 0 0123456789 => :3000000";
     client.expect(cases).await;
 }
 
@@ -167,4 +167,40 @@ async fn nodes_have_their_own_random_numbers() {
         numbers.push(client.ask(&[b"EVAL", b"return math.random() .. math.random()", b"0"]).await);
     }
     assert_ne!(numbers[0], numbers[1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_endless_script_times_out_and_changes_nothing() {
+    let (mut server, mut client) = start().await;
+    server.shorten_script_timeout();
+    let cases = "while true do pcall(function() while true do end end) end => the time limit
+        table.insert({}, -2 ^ 31, 1) => the time limit
+        return ('a'):rep(99):find(('a*'):rep(50) .. 'b') => the time limit
+        xpcall(function() while true do end end, function() while true do end end) => the time limit
+        while true do coroutine.resume(coroutine.create(function() while true do end end)) end => the time limit";
+    expect_scripts(&mut server.connect(), "redis.call('INCR', 'k')", cases).await;
+    client.expect("DBSIZE => :0").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_garbage_nor_the_number_of_instructions_limits_a_script() {
+    let (_server, mut client) = start().await;
+    let cases = "local text, copy = ('x'):rep(1e6) for i = 1, 200 do copy = text .. i end return #copy => :1000003
+        local t = {} for i = 1, 2500 do t[i] = i end for i = 1, 2499 do table.remove(t, 1) end return t => *1 :2500";
+    expect_scripts(&mut client, "", cases).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn scan_returns_pages_of_stored_keys_and_of_those_that_the_script_has_written() {
+    let (_server, mut client) = start().await;
+    let write = |from, to| format!("for i = {from}, {to} do redis.call('SET', i, 1) end");
+    let clear = "local cursor, seen = '0', 0 repeat local page = redis.call('SCAN', cursor, 'COUNT', 20) \
+        assert(#page[2] < 45) cursor, seen = page[1], seen + #page[2] redis.call('DEL', 'k', unpack(page[2])) \
+        until cursor == '0' return seen";
+    for (stored, first_written) in [(5_000, 4_900), (10, 5)] {
+        let (before, within) = (write(1, stored), write(first_written, stored + 300));
+        let cases =
+            format!("EVAL \"{before}\" 0 => $-1\nEVAL \"{within} {clear}\" 0 => :{}\nDBSIZE => :0", stored + 300);
+        client.expect(&cases).await;
+    }
 }

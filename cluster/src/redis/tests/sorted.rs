@@ -83,5 +83,5 @@ async fn random_choices_are_distinct_reach_every_member_and_are_bounded() {
     let popped = words(&client.ask(&[b"SPOP", b"open", b"15"]).await);
     assert_eq!(words(&client.ask(&[b"SMEMBERS", b"open"]).await), &seen - &popped);
     assert_eq!(client.ask(&[b"SADD", b"long", &[b'x'; 16_000]]).await, ":1");
-    client.expect("SRANDMEMBER long -9000000000000 => -ERR the result exceeds 64 MiB...").await;
+    client.expect("SRANDMEMBER long -9000000000000 => -OOM the buffers...").await;
 }
