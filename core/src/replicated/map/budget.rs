@@ -134,9 +134,16 @@ impl<S: Storage> LwwMap<S> {
     /// The budget, if there is one, and the bytes of it that are in use.
     #[must_use]
     pub fn budget(&self) -> Option<(StoreBudget, usize)> {
+        self.budget_with(&Needs::default())
+    }
+
+    /// The cost of long keys depends on their average length, so new entries are priced together with the stored ones.
+    #[inline]
+    fn budget_with(&self, needs: &Needs) -> Option<(StoreBudget, usize)> {
         let (Accounting { budgets, key_bytes, .. }, (entries, text_bytes)) = (self.accounting.as_deref()?, self.used());
         let budget = budgets[usize::from(self.is_level_2())];
-        Some((budget, budget.cost(entries, key_bytes + self.packed_totals().used.key_bytes, text_bytes)))
+        let key_bytes = key_bytes + self.packed_totals().used.key_bytes + needs.key_bytes;
+        Some((budget, budget.cost(entries + needs.keys, key_bytes, text_bytes + needs.peak_bytes)))
     }
 
     #[doc(hidden)]
@@ -248,7 +255,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn check_budget(&self, needs: &Needs, is_local: bool) -> Result<(), Bound> {
-        let Some((budget, used)) = self.budget() else { return Ok(()) };
+        let Some((budget, used)) = self.budget_with(needs) else { return Ok(()) };
         if let Some((max_entries, max_text_bytes)) = self.local_limits().filter(|_| is_local) {
             let (entries, text_bytes) = self.used();
             if needs.keys > max_entries.saturating_sub(entries) {
@@ -259,7 +266,7 @@ impl<S: Storage> LwwMap<S> {
             }
         }
         let limit = budget.bytes.saturating_add(if is_local { 0 } else { budget.headroom });
-        if used.saturating_add(budget.cost(needs.keys, needs.key_bytes, needs.peak_bytes)) > limit {
+        if used > limit {
             return Err(Bound::StoreText(budget.bytes));
         }
         Ok(())

@@ -497,6 +497,11 @@ fn the_fields_of_evicted_hashes_do_not_block_a_catch_up() {
 }
 
 #[test]
+fn a_store_with_free_space_takes_back_a_field_with_a_long_key() {
+    assert_eq!(run(4_851, 2, Scenario::SingleFaults).err(), None);
+}
+
+#[test]
 fn sessions_vanish_at_level_1() {
     let vanishes =
         |seed| run(seed, 1, Scenario::OverlappingFaults).is_err_and(|problem| problem.contains("has vanished"));
