@@ -3,6 +3,7 @@
 use rumormill_core::causality::Sum;
 use rumormill_core::data_type::Application;
 use rumormill_core::id::NodeIndex;
+use rumormill_core::storage::{HUGE_ENTRY_BYTES, HUGE_TEXT_BYTES, LARGE_ENTRY_BYTES, LARGE_TEXT_BYTES};
 use rumormill_core::{Batch, Instant, Member, Node, Now, RecoveryError, Rejected, Transmit};
 
 use crate::frame::Frame;
@@ -102,10 +103,6 @@ macro_rules! driven {
         fn is_settled(&self) -> bool {
             Self::is_settled(self)
         }
-
-        fn max_message_bytes(&self) -> usize {
-            self.config().max_message_bytes
-        }
     };
 }
 
@@ -125,6 +122,10 @@ impl<S: Application> Machine for Node<S> {
         Machine::peer(self.member()?, peer, seats)
     }
 
+    fn max_message_bytes(&self) -> usize {
+        self.member().map_or(self.config().max_message_bytes, Machine::max_message_bytes)
+    }
+
     fn digest(&self) -> Sum {
         self.member().map_or_else(Sum::default, Member::digest)
     }
@@ -140,6 +141,15 @@ impl<S: Application> Machine for Member<S> {
     fn peer(&self, peer: NodeIndex, seats: usize) -> Option<&str> {
         let members = &self.replica().causality.members;
         (members.listed() != seats || members.known() > seats).then(|| self.id(peer))
+    }
+
+    fn max_message_bytes(&self) -> usize {
+        let entry_bytes = match self.store().map.text_bytes() {
+            HUGE_TEXT_BYTES => HUGE_ENTRY_BYTES,
+            LARGE_TEXT_BYTES => LARGE_ENTRY_BYTES,
+            _ => 0,
+        };
+        self.config().max_message_bytes + entry_bytes
     }
 
     fn digest(&self) -> Sum {

@@ -17,7 +17,7 @@ mod typed;
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
-use rumormill_core::storage::{Heap, LARGE_ENTRY_BYTES, LARGE_TEXT_BYTES, Limits, Storage as _};
+use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{
     Applied, Batch, Config, Event, FEATURE_LEVEL_MAX, Instant, Member, Node, NodeIndex, Now, Operation, OperationError,
     Options, RecoveryError, Rejected, StoreBudget, Strategy, Sum, Transmit, Value,
@@ -120,8 +120,7 @@ impl Machine for Watched {
     }
 
     fn max_message_bytes(&self) -> usize {
-        let is_large = self.node.member().is_some_and(|member| member.store().map.text_bytes() == LARGE_TEXT_BYTES);
-        self.node.config().max_message_bytes + if is_large { LARGE_ENTRY_BYTES } else { 0 }
+        self.node.max_message_bytes()
     }
 
     fn summary(&self) -> String {
