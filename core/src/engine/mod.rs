@@ -242,9 +242,11 @@ impl<S: Product> Engine<S> {
     pub(crate) fn change(&mut self, change: &Change<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         if let Change::Entry(entry) = change
             && Store::<S>::is_own(entry.tag)
-            && !fits_in_message(entry, &self.limits)
         {
-            return Err(WriteError::InvalidEntry);
+            if !fits_in_message(entry, &self.limits) {
+                return Err(WriteError::InvalidEntry);
+            }
+            self.require_new_row()?;
         }
         // Fixed storage has no typed keys, and is smaller with a single path for all changes.
         match *change {

@@ -218,6 +218,26 @@ fn a_custom_table_converges_with_any_storage_and_strategy() {
     }
 }
 
+#[test]
+fn a_restarted_device_refuses_a_change_until_it_has_a_row_that_its_peers_accept() {
+    let make = |seat: Seat<'_>| seat.member(config(Strategy::Rumor));
+    let (mut cluster, mut refusals) = (Cluster::<Member<Own<Tiny>>>::new(3, crate::support::CALM, 0, make), 0);
+    cluster.partition(&[1]);
+    for start in 1..30 {
+        cluster.start(2, make);
+        cluster.run_for_ms(1_000);
+        let update = |node: &mut Member<Own<Tiny>>, now| node.update(now, Scores::<Tiny>::change("ann", start));
+        if cluster.with(2, update).is_err() {
+            refusals += 1;
+            cluster.run_for_ms(3_000);
+            cluster.with(2, update).unwrap();
+        }
+        cluster.run_for_ms(5_000);
+        assert_eq!(cluster.node(0).store().own.best(), [("ann", start)]);
+    }
+    assert!(refusals > 0);
+}
+
 /// A node that a client has initialized.
 struct Alone {
     node: Node<Own<Tiny>>,

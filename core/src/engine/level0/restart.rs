@@ -8,7 +8,7 @@ use crate::causality::{Dot, RowId, WINDOW};
 use crate::engine::Engine;
 use crate::gossip::{DotRange, Reached};
 use crate::id::Value;
-use crate::replicated::{KeyText, Lane, LwwMap, Product, Replicated, ReservedKey};
+use crate::replicated::{Bound, KeyText, Lane, LwwMap, Product, Replicated, ReservedKey, WriteError};
 use crate::time::Instant;
 
 /// The range of the offset that is added to timestamps in a continued row.
@@ -24,6 +24,13 @@ impl<S: Product> Engine<S> {
             rows.has_private_row = true;
             self.gossip.begin_restart();
         }
+    }
+
+    /// Refuses a change that cannot be moved to another row, if the peers are known to have no space for the tentative one.
+    pub(in crate::engine) fn require_new_row(&self) -> Result<(), WriteError> {
+        let rows = &self.replica.causality.rows;
+        let is_full = self.gossip.is_restarting() && !rows.has_capacity_for_epoch(self.me(), u64::MAX);
+        if is_full { Err(WriteError::Full(Bound::Rows(rows.limit()))) } else { Ok(()) }
     }
 
     /// Handles a local change in the tentative row.
