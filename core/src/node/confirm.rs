@@ -2,6 +2,7 @@
 
 use super::Member;
 use crate::causality::RowId;
+use crate::id::NodeIndex;
 use crate::service::Application;
 use crate::time::Now;
 
@@ -22,6 +23,19 @@ impl<S: Application> Member<S> {
     #[must_use]
     pub fn highest_reported(&self, row: RowId) -> u64 {
         self.engine.gossip.highest_reported(row)
+    }
+
+    /// How often a peer has skipped changes that it is missing itself. Their successors may be beyond all reported
+    /// frontiers.
+    #[must_use]
+    pub fn received_holes(&self) -> u64 {
+        self.engine.received_holes()
+    }
+
+    /// Fetches the writes and deletions of a member that this node is missing although its version vector covers them.
+    /// Returns whether that is done for the vector that it had at the last call with `starts`.
+    pub fn repair_from(&mut self, now: Now, member: NodeIndex, starts: bool) -> bool {
+        self.engine.repair_from(member, starts, now.at)
     }
 
     /// Keeps timestamps above `floor_us`, however far that is ahead of the wall clock, until a call with `None`.

@@ -63,6 +63,8 @@ pub(super) struct CheckIn<S: Storage> {
     /// store no later dots. Feature level 1 assumes this, and level 2 establishes it: see `level2/outages.rs`.
     shared: S::PerRow<u64>,
     is_shared_current: bool,
+    /// The snapshot of the last round that all members confirmed, by row.
+    stable: S::PerRow<u64>,
     /// When to poll the round and the deferred confirmations next.
     poll_at: Instant,
     /// What can be purged now.
@@ -79,6 +81,7 @@ impl<S: Storage> CheckIn<S> {
             ended: None,
             shared: S::PerRow::with_limit(limits.rows),
             is_shared_current: false,
+            stable: S::PerRow::with_limit(limits.rows),
             poll_at: NEVER,
             confirmed: None,
         }
@@ -87,6 +90,11 @@ impl<S: Storage> CheckIn<S> {
     /// Whether an unreachable member may store the entry with this dot.
     pub(super) fn is_shared(&self, dot: Dot) -> bool {
         dot.seq <= self.last_shared(dot.row)
+    }
+
+    /// Whether all members are known to have seen this dot.
+    pub(super) fn is_stable(&self, dot: Dot) -> bool {
+        self.stable.get(dot.row.at()).is_some_and(|last| dot.seq <= *last)
     }
 
     /// The last dot of a row that an unreachable member may store.
@@ -117,7 +125,9 @@ impl<S: Product> Context<'_, S> {
             return NEVER;
         }
         self.state.check_in.ended.map_or(self.now, |(at, was_blocked)| {
-            let is_blocked = was_blocked && map.hidden() == map.queued(Stage::Parked) && !self.has_unlisted_holes();
+            let is_blocked = was_blocked
+                && map.queued(Stage::Hidden) + map.queued(Stage::Waiting) == 0
+                && !self.has_unlisted_holes();
             at.plus_ms(self.period_ms() * if is_blocked { BLOCKED_PERIODS } else { 1 })
         })
     }
@@ -194,6 +204,9 @@ impl<S: Product> Context<'_, S> {
 
     fn end_round(&mut self, confirmed: Confirmed) {
         let check_in = &mut self.state.check_in;
+        for (row, frontier) in check_in.snapshot.iter().filter(|_| confirmed.by_all) {
+            check_in.stable.grown_to(row.at(), 0).into_iter().for_each(|last| *last = *frontier);
+        }
         let is_new = !confirmed.by_all && !core::mem::replace(&mut check_in.is_shared_current, true);
         if is_new {
             check_in.shared.clear();

@@ -18,7 +18,7 @@ const WAITING_TIMEOUT_US: u64 = 60_000_000;
 const WAITING_WITH_HOLES_TIMEOUT_US: u64 = 1_000_000;
 
 /// Whether an entry that is hidden here can be visible elsewhere. Deletions and counter resets are final.
-fn may_be_renewed(key: Value<'_>, value: Option<Value<'_>>) -> bool {
+pub(super) fn may_be_renewed(key: Value<'_>, value: Option<Value<'_>>) -> bool {
     let is_head = matches!(key, Value::Text(key) if TypedEntry::of(key).is_some_and(|it| it.class == Class::Head));
     let is_counter =
         matches!(ReservedKey::of(key), Some(ReservedKey::CounterOffset { .. } | ReservedKey::Counter { .. }));
@@ -135,12 +135,13 @@ impl<S: Product> Context<'_, S> {
         let map = &self.replica.store.map;
         let parked = map.first_queued(Stage::Parked).filter(|_| confirmed.by_all);
         let first = |stage| map.first_queued(stage).filter(|(_, since_us)| *since_us < confirmed.before_us);
+        let parked = parked.or_else(|| first(Stage::Unreplicated).filter(|_| confirmed.by_all));
         let Some((at, _)) = parked.or_else(|| first(Stage::Hidden)).or_else(|| first(Stage::Waiting)) else {
             return false;
         };
         let first = self.first_of_generation(at);
         if !confirmed.by_all && map.dot(self.spent_part(first)).is_some_and(|dot| self.state.check_in.is_shared(dot)) {
-            self.replica.store.map.park(at);
+            self.replica.store.map.park(at, Stage::Parked);
             return true;
         }
         self.free(first)
@@ -186,7 +187,17 @@ impl<S: Product> Context<'_, S> {
         if has_work && !self.is_log_full() || map.has_contested() { self.now } else { NEVER }
     }
 
-    /// Frees one dead entry without waiting for a check-in. Returns false if none could be freed.
+    /// Whether a member may have renewed the key of a hidden entry without having all of its parts. No inquiry could
+    /// restore those.
+    fn is_unreplicated(&self, at: u32) -> bool {
+        let (map, check_in, anchor) = (&self.replica.store.map, &self.state.check_in, self.first_of_generation(at));
+        self.opens_holes()
+            && map.is_hidden(at)
+            && map.dot(anchor).is_some_and(|dot| check_in.is_shared(dot))
+            && map.has_part(anchor, |dot| !check_in.is_stable(dot))
+    }
+
+    /// Frees one dead entry without waiting for a check-in, or sets one aside. Returns false if it did neither.
     fn evict(&mut self, needs_string_space: bool) -> bool {
         let map = &self.replica.store.map;
         let tombstone = map.oldest_tombstone().map(|(at, _)| at);
@@ -200,8 +211,13 @@ impl<S: Product> Context<'_, S> {
         let timeout_us = if self.opens_holes() { WAITING_WITH_HOLES_TIMEOUT_US } else { WAITING_TIMEOUT_US };
         let is_overdue = |(_, since_us): &(u32, u64)| since_us.saturating_add(timeout_us) < map.now_us();
         let hidden = || map.first_queued(Stage::Hidden).or_else(|| map.first_queued(Stage::Waiting).filter(is_overdue));
-        let chosen = oldest.or_else(|| hidden().map(|(at, _)| at)).map(|at| self.first_of_generation(at));
-        let is_evicted = chosen.is_some_and(|at| self.forget(at));
+        let chosen = oldest.or_else(|| hidden().map(|(at, _)| at));
+        if let Some(at) = chosen.filter(|at| self.is_unreplicated(*at)) {
+            self.replica.store.map.park(at, Stage::Unreplicated);
+            return true;
+        }
+        let chosen = chosen.or_else(|| map.first_queued(Stage::Unreplicated).map(|(at, _)| at));
+        let is_evicted = chosen.is_some_and(|at| self.forget(self.first_of_generation(at)));
         self.state.stats.evicted += u64::from(is_evicted);
         is_evicted
     }
@@ -229,7 +245,7 @@ impl<S: Product> Engine<S> {
         mut change: impl FnMut(&mut Self) -> Result<T, E>,
     ) -> Result<T, E> {
         let mut attempt = 0;
-        // Terminates because each retry follows the eviction of at least one entry.
+        // Terminates because each retry follows the eviction of an entry, or its one move to the last queue.
         loop {
             match change(self) {
                 Err(error)

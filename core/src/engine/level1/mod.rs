@@ -91,6 +91,8 @@ pub(super) struct Level1<S: Storage> {
     resync: Resync<S>,
     inquiry: Inquiry<S>,
     skips: Skips<S>,
+    /// How often a peer has passed on one of its holes.
+    received_holes: u64,
     wall_clocks: WallClocks<S>,
     transactions: Transactions<S>,
     /// The highest feature level that the options allow.
@@ -119,6 +121,7 @@ impl<S: Storage> Level1<S> {
             resync: Resync::new(tables),
             inquiry: Inquiry::new(tables),
             skips: Skips::new(tables),
+            received_holes: 0,
             wall_clocks: WallClocks::new(tables),
             transactions: Transactions::new(),
             allowed_level: allowed_level.min(FEATURE_LEVEL_MAX),

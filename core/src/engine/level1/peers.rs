@@ -79,6 +79,10 @@ pub(super) struct Peer {
     pub(super) is_asked: bool,
     /// The inquiry that has to complete before this node counts as caught up with the peer.
     pub(super) required_inquiry: u64,
+    /// The last inquiry in which the peer has answered for all holes.
+    pub(super) answered_inquiry: u64,
+    /// The debt and the inquiry that complete the repair which the driver has requested.
+    pub(super) repair: Option<(u64, u64)>,
     /// A hash of the outages in the peer's last confirmation; `None` if they did not include all of this node's.
     pub(super) outages: Option<u64>,
 }
@@ -97,6 +101,8 @@ impl Peer {
             has_sent_renewals: None,
             is_asked: false,
             required_inquiry: 0,
+            answered_inquiry: 0,
+            repair: None,
             outages: None,
         }
     }

@@ -116,7 +116,7 @@ impl<S: Storage> Resync<S> {
         }
     }
 
-    fn owe(&mut self, debt: &mut Debt, now: Instant) {
+    pub(super) fn owe(&mut self, debt: &mut Debt, now: Instant) {
         self.latest += 1;
         debt.due = self.latest;
         self.wake(now);

@@ -243,11 +243,23 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Parks the whole generation of a hidden entry.
-    pub(super) fn park_generation(&mut self, at: u32) {
+    pub(super) fn park_generation(&mut self, at: u32, stage: Stage) {
         let Some(((_, time_us), packed)) = self.stage(at).zip(self.packed_mut()) else { return };
         if let Some(generation) = packed.generation_of(at) {
-            packed.set_stage(generation, Some((Stage::Parked, time_us)));
+            packed.set_stage(generation, Some((stage, time_us)));
         }
+    }
+
+    /// Whether an entry is a root or a live head with a member or an increment whose dot matches. O(parts).
+    pub(crate) fn has_part(&self, anchor: u32, matches: impl Fn(Dot) -> bool) -> bool {
+        let Some(reader) = self.packed() else { return false };
+        let generation = if Self::is_packed(anchor) {
+            reader.packed.generation_of(anchor).filter(|it| reader.generation(*it).is_some_and(|it| it.kind.is_some()))
+        } else {
+            self.root_key(anchor).and_then(|key| reader.listed(key).find(|(_, it)| it.id().is_root())).map(|(at, _)| at)
+        };
+        let mut parts = generation.into_iter().flat_map(|it| reader.entries(it));
+        parts.any(|it| it.value.is_some() && Class::of_name(it.name) > Class::Override && matches(it.dot))
     }
 
     /// The share of [`LwwMap::rewind`] for packed entries.

@@ -171,7 +171,7 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn root_deadline(&self, at: u32, now_us: u64) -> u64 {
         match self.stage(at) {
             Some((Stage::Expiring, deadline_us)) => deadline_us,
-            Some((Stage::Hidden | Stage::Parked | Stage::Waiting, _)) => 0,
+            Some((Stage::Hidden | Stage::Parked | Stage::Waiting | Stage::Unreplicated, _)) => 0,
             None if self.is_level_1() => NO_DEADLINE,
             None => self.ttl_us(at).map_or(NO_DEADLINE, |ttl_us| now_us.saturating_add(ttl_us)),
         }
@@ -203,7 +203,7 @@ impl<S: Storage> LwwMap<S> {
     /// reset, and the parts of typed keys that are gone. They give way when their space is needed. Always 0 at feature level 0.
     #[must_use]
     pub fn hidden(&self) -> usize {
-        self.queued(Stage::Hidden) + self.queued(Stage::Parked) + self.queued(Stage::Waiting)
+        Stage::ALL[Stage::Hidden as usize..].iter().map(|stage| self.queued(*stage)).sum()
     }
 
     #[inline]
@@ -262,11 +262,11 @@ impl<S: Storage> LwwMap<S> {
         self.dot(at)
     }
 
-    /// Moves a hidden slot to the parked queue.
-    pub(crate) fn park(&mut self, at: u32) {
-        if_packed!(at, self.park_generation(at));
+    /// Moves a hidden slot to another queue of hidden entries.
+    pub(crate) fn park(&mut self, at: u32, stage: Stage) {
+        if_packed!(at, self.park_generation(at, stage));
         if let Some(((_, time_us), lifetimes)) = self.stage(at).zip(self.lifetimes.as_deref_mut()) {
-            lifetimes.enqueue(at, Stage::Parked, time_us);
+            lifetimes.enqueue(at, stage, time_us);
         }
     }
 

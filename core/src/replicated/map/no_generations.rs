@@ -5,6 +5,10 @@ use crate::causality::Causality;
 use crate::storage::Storage;
 
 impl<S: Storage> LwwMap<S> {
+    pub(crate) fn has_part(&self, _: u32, _: impl Fn(crate::causality::Dot) -> bool) -> bool {
+        false
+    }
+
     pub(crate) fn anchor_of(&self, _: u32) -> Option<u32> {
         None
     }

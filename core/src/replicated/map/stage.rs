@@ -15,8 +15,10 @@ pub(crate) enum Stage {
     Parked,
     /// Hidden because the rest of its typed key has not arrived yet. A full store does not evict it right away.
     Waiting,
+    /// Hidden, with parts that some member may be missing while it renews the key. A full store evicts it last.
+    Unreplicated,
 }
 
 impl Stage {
-    pub(super) const ALL: [Self; 4] = [Self::Expiring, Self::Hidden, Self::Parked, Self::Waiting];
+    pub(super) const ALL: [Self; 5] = [Self::Expiring, Self::Hidden, Self::Parked, Self::Waiting, Self::Unreplicated];
 }

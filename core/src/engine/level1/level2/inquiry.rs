@@ -1,13 +1,14 @@
 //! The inquiry finds out what has become of the entries behind this node's holes.
 //!
 //! It follows a check-in. Page by page, the node lists its holes to one confirming member after the other. A member
-//! returns the entries that are visible to it, and names the dots that it knows to be dead. Those holes close. The
+//! returns its visible entries and deletions, and names the dots that it knows to be dead. Those holes close. The
 //! others close too, unless an unreachable member may store their entries.
 //!
 //! The result of the check-in, its *verdict*, takes effect only after the inquiry, because a hidden entry may be hidden
 //! only for lack of another entry of its key.
 
 use super::super::check_in::Confirmed;
+use super::super::freeing::may_be_renewed;
 use super::super::ranges::{PAGE_ENTRIES, PAGE_RANGES, RangeWriter, Target, dead_in, find_row, name};
 use super::super::resync::{ATTEMPTS_MAX, CATCH_UP_TIMEOUT_MS, POLL_MS, RETRY_INTERVAL_MS, SILENT_ATTEMPTS};
 use super::{BATCH_SIZE, Context, Engine, NEVER};
@@ -70,6 +71,8 @@ struct Run {
     /// Whether a member has returned an entry in this lap, which is one pass over the holes.
     has_restored: bool,
     lap: u8,
+    /// Whether all holes were listed, and all returned entries stored.
+    is_exhaustive: bool,
 }
 
 #[derive(Clone)]
@@ -84,7 +87,7 @@ pub(in super::super) struct Inquiry<S: Storage> {
     completed: u64,
     /// When an inquiry starts even without a verdict.
     overdue_at: Instant,
-    relist_at: Instant,
+    pub(super) relist_at: Instant,
     wake_at: Instant,
 }
 
@@ -174,8 +177,15 @@ impl<S: Product> Context<'_, S> {
         }
         self.state.peers.all_mut().iter_mut().for_each(|peer| peer.is_asked = peer.attendance.has_confirmed);
         let inquiry = &mut self.state.inquiry;
-        inquiry.run =
-            Some(Run { verdict, member: NodeIndex(0), cursor: FIRST, phase: Phase::Idle, has_restored: false, lap: 1 });
+        inquiry.run = Some(Run {
+            verdict,
+            member: NodeIndex(0),
+            cursor: FIRST,
+            phase: Phase::Idle,
+            has_restored: false,
+            lap: 1,
+            is_exhaustive: lists_all,
+        });
         (inquiry.wake_at, inquiry.overdue_at) = (self.now, NEVER);
         true
     }
@@ -302,6 +312,9 @@ impl<S: Product> Context<'_, S> {
         }
         inquiry.listed.take();
         inquiry.completed += 1;
+        for peer in self.state.peers.all_mut().iter_mut().filter(|peer| peer.is_asked && run.is_exhaustive) {
+            peer.answered_inquiry = inquiry.completed;
+        }
         self.state.check_in.confirmed = run.verdict;
         None
     }
@@ -379,7 +392,9 @@ pub(in super::super) fn write_fates<'n, S: Product, W: Sink, F: Form>(
             let Some(at) = stored else { break };
             let dot = Range::of(Dot { row: rest.row, seq: map.seq(at) });
             budget -= 1;
-            if map.was_visible_since(at.slot, durable_us) {
+            // The requester may still store what a skipped deletion has replaced.
+            let is_deletion = || map.outline(at.slot).is_some_and(|(key, value, _)| !may_be_renewed(key, value));
+            if map.was_visible_since(at.slot, durable_us) || is_deletion() {
                 let entry = map.entry(at, &replica.causality);
                 if !writer.push(dot, &Fate::Live(entry, map.remaining_ms_of(&entry))) || budget == 0 {
                     return;
@@ -429,6 +444,7 @@ impl<S: Product> Engine<S> {
                             let (dot, ms) = (Dot { row, seq }, remaining_ms.take());
                             let entry = raw.resolve(scratch.as_mut());
                             let is_stored = entry.is_some_and(|entry| self.fill_hole(dot, &entry, ms, now));
+                            run.is_exhaustive &= is_stored;
                             // Entries that were hidden for lack of this one may be visible again.
                             let verdict = run.verdict.map(|verdict| Confirmed { frees_hidden: false, ..verdict });
                             (run.verdict, run.has_restored) = (verdict.filter(|_| is_stored), true);

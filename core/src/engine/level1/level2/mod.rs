@@ -97,7 +97,32 @@ impl<S: Product> Engine<S> {
         if is_hole {
             // The hole may be the successor of an earlier skip.
             cx.distrust_skips();
+            cx.state.received_holes += 1;
         }
+    }
+
+    /// See [`Member::received_holes`](crate::Member::received_holes).
+    pub(crate) fn received_holes(&self) -> u64 {
+        self.level1.as_deref().map_or(0, |state| state.received_holes)
+    }
+
+    /// See [`Member::repair_from`](crate::Member::repair_from).
+    pub(crate) fn repair_from(&mut self, member: NodeIndex, starts: bool, now: Instant) -> bool {
+        let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.is_level_1()) else { return true };
+        let (has_holes, has_debts) = (cx.replica.store.map.holes().is_some(), cx.has_debts());
+        let Some(peer) = cx.state.peers.get_mut(member) else { return false };
+        peer.repair.take_if(|_| starts);
+        if let Some((debt, inquiry)) = peer.repair {
+            return peer.debt.paid >= debt && (!has_holes || peer.answered_inquiry >= inquiry);
+        }
+        if !has_holes && !has_debts {
+            return true;
+        }
+        cx.state.resync.owe(&mut peer.debt, now);
+        (peer.repair, cx.state.inquiry.relist_at) = (Some((peer.debt.due, cx.state.inquiry.next_number())), now);
+        cx.relist_holes();
+        cx.schedule();
+        false
     }
 
     /// Called when a message shows that this node has all dots of its sender, and so the successors of its skips.

@@ -153,6 +153,29 @@ fn a_logout_on_a_node_that_has_evicted_the_session_outlasts_its_tombstone_and_a_
 }
 
 #[test]
+fn updates_on_one_side_of_a_partition_survive_the_expiry_of_their_key_there() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::start_with(vec![options(strategy, 200); 4], LAN, 1, true);
+        sim.wait_for_switch();
+        sim.send(0, "hset h f old & expire h 4000; set n 1 4000; set brief x 1");
+        log_in(&mut sim, 0, 5_000);
+        sim.run_for_ms(3_000);
+        sim.partition(&[2, 3]);
+        sim.send(0, "expire h 1000000; expire n 1000000");
+        sim.send(2, "hset h f new g new; incr n 1");
+        sim.run_for_ms(10_000);
+        fill(&mut sim, 3, 180, "set PAGE x 2000");
+        sim.run_for_ms(10_000);
+        assert!(holes(&sim, 3) > 0, "the store was not full: {}", sim.summary());
+        sim.heal();
+        sim.run_for_ms(20_000);
+        sim.assert_shown("h", "{f=new,g=new} expires", "");
+        sim.assert_shown("n", "2 expires", "");
+        assert!((0..4).all(|at| sim.member(at).store().map.hidden() == 0), "{}", sim.summary());
+    }
+}
+
+#[test]
 fn a_renewal_survives_on_a_node_that_got_the_session_through_a_third_one() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 1_000);
@@ -198,6 +221,44 @@ fn a_value_survives_if_its_successor_is_lost_while_another_node_catches_up() {
     (1..3).for_each(|at| sim.restart(at));
     sim.run_for_ms(60_000);
     assert_eq!([1, 2].map(|at| sim.show(at, "name")), ["ada"; 2]);
+}
+
+#[test]
+fn a_repair_fetches_the_writes_and_deletions_that_a_relayed_half_of_a_transfer_has_skipped() {
+    for restarts in [false, true] {
+        let mut options = options(Strategy::Relay, 1_000);
+        options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap());
+        let mut sim = Sim::start_with(vec![options; 4], LAN, 1, true);
+        sim.wait_for_switch();
+        sim.send(0, "set lock first");
+        sim.run_for_ms(3_000);
+        [2, 3].into_iter().for_each(|at| sim.crash(at));
+        sim.send(0, "set name ada; del lock");
+        sim.run_for_ms(8_000);
+        sim.crash(1);
+        fill(&mut sim, 0, 500, "set PAGE x");
+        sim.send(0, "set name bob; set lock second");
+        sim.run_for_ms(100);
+        sim.restart(2);
+        while sim.show(2, "p0") == "-" {
+            sim.step(u64::MAX);
+        }
+        sim.crash(0);
+        sim.restart(3);
+        sim.run_for_ms(20_000);
+        assert!(sim.member(3).received_holes() > 0);
+        sim.crash(2);
+        sim.restart(1);
+        if restarts {
+            sim.restart(3);
+        }
+        let (holder, mut starts) = (sim.member(1).me(), true);
+        sim.run_until_true(30_000, "the repair ends", |sim| {
+            sim.send(1, "incr busy 1");
+            sim.with(3, |it, now| it.node.member_mut().unwrap().repair_from(now, holder, std::mem::take(&mut starts)))
+        });
+        assert_eq!(["name", "lock"].map(|key| sim.show(3, key)), ["ada", "-"]);
+    }
 }
 
 #[test]
