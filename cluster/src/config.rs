@@ -33,6 +33,8 @@ pub struct Config {
     pub core: Options,
     /// Without a budget, only the capacities in `core` limit the node.
     pub memory: Option<Memory>,
+    /// Measures the memory that the process has allocated, if all of it belongs to this node.
+    pub allocated_bytes: fn() -> Option<usize>,
     /// Which keys a write deletes when the store is nearly full.
     pub eviction: Policy,
     pub disk: Disk,
@@ -71,6 +73,7 @@ impl Config {
             name: name.into(),
             core,
             memory: None,
+            allocated_bytes: || None,
             eviction: Policy::NoEviction,
             disk: Disk::new(None),
             cluster_name: None,

@@ -43,6 +43,13 @@ pub fn parse_budget(text: &str) -> Result<usize, String> {
     }
 }
 
+/// The resident memory of this process without its code. `None` on systems other than Linux.
+#[must_use]
+pub fn allocated_bytes() -> Option<usize> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    Some(status.split_once("RssAnon:")?.1.split_whitespace().next()?.parse::<usize>().ok()? << 10)
+}
+
 /// What the user has set.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryOptions {

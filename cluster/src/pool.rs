@@ -59,6 +59,8 @@ pub(crate) struct Pool {
     used: [AtomicUsize; 2],
     /// What one waiting task needs for input. New reservations leave that much, so that they cannot starve it.
     claimed: AtomicUsize,
+    /// The free bytes that other work occupies for a short time. Reservations wait for them.
+    withheld: AtomicUsize,
     /// The free bytes that caches occupy.
     lent: AtomicUsize,
     /// Notified when reservations need some of those.
@@ -89,6 +91,14 @@ impl Pool {
         self.lent.store(bytes, Relaxed);
     }
 
+    pub(crate) fn withhold(&self, bytes: usize) {
+        self.withheld.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn withheld(&self) -> usize {
+        self.withheld.load(Relaxed)
+    }
+
     pub(crate) fn size(&self) -> usize {
         self.size.load(Relaxed)
     }
@@ -111,7 +121,7 @@ impl Pool {
     }
 
     pub(crate) fn free_for(&self, direction: Direction) -> usize {
-        self.free().min(self.capacity().saturating_sub(self.used_for(direction)))
+        self.free().saturating_sub(self.withheld()).min(self.capacity().saturating_sub(self.used_for(direction)))
     }
 
     /// Whether connections should stop using memory that only makes them faster.

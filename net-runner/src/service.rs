@@ -109,6 +109,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
         primary_mode: options.redis.primary.mode(),
         redis_endpoint: redis.as_ref().and_then(|redis| redis.endpoint.clone()),
         counts,
+        allocated_bytes: rumormill_cluster::runner::memory::allocated_bytes,
         ..Config::new(&options.name, core)
     };
     let node = config.recover().and_then(|recovered| Supervisor::start(recovered, identity, quic));

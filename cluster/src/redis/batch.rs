@@ -130,13 +130,20 @@ impl Job for Batch {
         let reserved = self.session.unfinished_memory().min(self.reservation.bytes());
         let available = |direction| OWN_OUTPUT_BYTES + reserved + self.reservation.pool().free_for(direction);
         self.session.replies.limit = available(Direction::Output) + self.output.bytes();
-        self.session.queue_limit = available(Direction::Input);
+        self.session.queue_limit = available(Direction::Input) + self.reservation.pool().withheld();
         self.session.run_batch(&mut self.requests, node);
         self.confirmation = node.quorum.end_batch(!self.session.replies.bytes.is_empty(), node.member);
         self.copies = self.session.pause.and_then(|_| node.quorum.copies());
         let replies = &mut self.session.replies.bytes;
         if replies.capacity() > RETAINED_BYTES_MAX {
             replies.shrink_to_fit();
+        }
+        // A large request must not wait for the disk beside the copies of its value.
+        if self.requests.memory() > RETAINED_BYTES_MAX
+            && self.requests.peek().is_none()
+            && !self.requests.is_incomplete()
+        {
+            self.requests = Requests::default();
         }
         self.account();
     }

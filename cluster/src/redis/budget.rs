@@ -14,13 +14,19 @@ use crate::replica::JobContext;
 /// The buffer memory that a connection may use without the pool.
 pub(super) const CONNECTION_BYTES: usize = 16 << 10;
 const ATTEMPTS_MAX: u32 = 8;
-/// Doubles with each attempt.
-const REPLY_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// For a reply, it doubles with each attempt.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The memory that the next command may use while it runs.
+/// How often a command checks whether messages and the disk have returned its memory, which takes 5 s.
+const WORKSPACE_POLLS_MAX: u32 = 500;
+
+/// The memory that the next command may use while it runs, and the part of it for intermediate results.
 #[inline]
-pub(super) fn workspace(node: &JobContext<'_>) -> usize {
-    node.workspace.saturating_sub(node.member.store().map.order_bytes())
+pub(super) fn workspace(node: &JobContext<'_>) -> (usize, usize) {
+    let indexes = node.member.store().map.order_bytes();
+    let bytes = node.workspace.bytes.saturating_sub(indexes);
+    // Until the commit, the writes take at most the other half.
+    (bytes, (bytes / 2).min(node.workspace.object_bytes.saturating_sub(indexes)))
 }
 
 /// The failed attempts of the current command.
@@ -30,12 +36,27 @@ pub(super) struct Attempts {
     has_dropped_indexes: bool,
     /// See [`Context::may_scan`](super::context::Context::may_scan).
     pub(super) may_scan: bool,
-    pub(super) needs_scan_index: bool,
+    needs_scan_index: bool,
+    awaits_workspace: bool,
+    polls: u32,
     /// What eviction has to free before the next attempt.
     pub(super) needed_space: usize,
 }
 
 impl Attempts {
+    /// Prepares another attempt. Returns the delay until the next call, or `None` if the command can run.
+    #[inline]
+    pub(super) fn prepare(&mut self, node: &mut JobContext<'_>) -> Option<Duration> {
+        if self.count == 0 {
+            return None;
+        }
+        if self.awaits_workspace && node.workspace.is_reduced && self.polls < WORKSPACE_POLLS_MAX {
+            self.polls += 1;
+            return Some(RETRY_INTERVAL);
+        }
+        (self.needs_scan_index && !node.scan_index.build(node.member.keys(node.now))).then_some(Duration::ZERO)
+    }
+
     /// Makes memory for a command that was rolled back with `error`. If its commit has failed, the writes need
     /// `needed_space` in the store.
     /// Returns the delay before the next attempt, or `None` if the error is final.
@@ -59,13 +80,17 @@ impl Attempts {
                 self.needed_space = needed_space?;
                 Some(Duration::ZERO)
             }
-            Cause::WorkspaceFull if !self.has_dropped_indexes && workspace(node) < node.workspace => {
+            Cause::WorkspaceFull if node.workspace.is_reduced && self.polls < WORKSPACE_POLLS_MAX => {
+                self.awaits_workspace = true;
+                Some(RETRY_INTERVAL)
+            }
+            Cause::WorkspaceFull if !self.has_dropped_indexes && node.member.store().map.order_bytes() > 0 => {
                 self.has_dropped_indexes = true;
                 node.member.limit_indexes(0);
                 Some(Duration::ZERO)
             }
-            Cause::BuffersFull if pool.used_for(Direction::Output) > pool.capacity() / 4 => {
-                Some(REPLY_RETRY_INTERVAL * (1 << (self.count - 1)))
+            Cause::BuffersFull if pool.used_for(Direction::Output) + pool.withheld() > pool.capacity() / 4 => {
+                Some(RETRY_INTERVAL * (1 << (self.count - 1)))
             }
             _ => None,
         }

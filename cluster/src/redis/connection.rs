@@ -131,6 +131,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 None => {}
                 Some(Pause::Write) => queue = Queue::Writes,
                 Some(Pause::FeatureLevel) => sleep(LEVEL_RETRY_INTERVAL).await,
+                Some(Pause::Memory(Duration::ZERO)) => tokio::task::yield_now().await,
                 Some(Pause::Memory(delay)) => sleep(delay).await,
                 Some(Pause::Copies { receipt, other_members, timeout_ms }) => {
                     self.wait(&mut batch, receipt, other_members, timeout_ms).await?;

@@ -490,13 +490,14 @@ impl Session {
         node: &mut JobContext<'_>,
         body: impl FnOnce(&mut Context<'_, '_>) -> Result,
     ) -> Result<Step> {
-        if self.attempts.needs_scan_index && !node.scan_index.build(node.member.keys(node.now)) {
+        if let Some(delay) = self.attempts.prepare(node) {
+            self.pause = Some(Pause::Memory(delay));
             return Ok(Step::Yield);
         }
         let mut awaits_level = node.member.feature_level() < 2 && self.may_await_level(2, node);
         let Self { shared, client, restrictions, replies, .. } = self;
         let (start, may_write) = (replies.len(), node.may_write);
-        let (workspace, policy, mut needed_space) = (workspace(node), shared.handle.0.eviction, 0);
+        let ((workspace, scratch_bytes), policy, mut needed_space) = (workspace(node), shared.handle.0.eviction, 0);
         let ((result, has_writes, is_discarded), receipt) = node.member.transact(node.now, |tx| {
             tx.limit_memory(workspace, policy != Policy::NoEviction);
             let mut cx = Context {
@@ -506,8 +507,7 @@ impl Session {
                 shared,
                 restrictions,
                 time_limit: TimeLimit::default(),
-                // Until the commit, the writes take at most the other half.
-                scratch_bytes: workspace / 2,
+                scratch_bytes,
                 may_scan: self.attempts.may_scan,
                 wall_us: node.now.wall_us.unwrap_or(0),
                 scan_index: self.is_batch_start.then_some(&mut *node.scan_index),
@@ -540,7 +540,7 @@ impl Session {
                 self.attempts.retry(error, (policy, receipt.is_err().then_some(needed_space)), &self.shared.pool, node)
         {
             self.replies.truncate(start);
-            self.pause = (!delay.is_zero()).then_some(Pause::Memory(delay));
+            self.pause = Some(Pause::Memory(delay));
             return Ok(Step::Yield);
         }
         let receipt = receipt?;

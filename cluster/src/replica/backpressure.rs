@@ -41,7 +41,7 @@ impl Replica {
         if is_batch_full || self.disk_write.is_some() && self.node.is_backlogged() {
             let staged_bytes = self.node.member().map_or(0, |member| member.replica().staged_bytes().len());
             return self.backlogged_since.get_or_insert_with(Instant::now).elapsed() >= DISK_BACKLOG_TIMEOUT
-                && staged_bytes < self.balance.workspace / 12;
+                && staged_bytes < self.balance.workspace.bytes / 12;
         }
         self.backlogged_since = None;
         true

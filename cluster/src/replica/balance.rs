@@ -3,17 +3,32 @@
 //! Data comes first. Messages between nodes, the running command and the buffers of clients each have a minimum with
 //! which a value of the largest size gets through, and grow into what is left. The indexes of collections use whatever is
 //! idle, and are dropped when it is needed.
+//!
+//! A full store leaves less than the sum of these minimums. Messages and changes on their way to the disk return their
+//! memory soon, so the other uses then take turns with them.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::Replica;
-use crate::memory::Memory;
+use crate::memory::{DEFAULT_BYTES, Memory};
 
 const MIB: usize = 1 << 20;
 /// Code, stacks, and the buffers that the network and the disk always have.
 const FIXED_BYTES: usize = 20 * MIB;
+/// The code alone.
+const CODE_BYTES: usize = 14 * MIB;
+/// The process is measured again after this time, or sooner if the known uses have changed by [`MEASURE_STEP_BYTES`].
+const MEASURE_INTERVAL: Duration = Duration::from_millis(50);
+const MEASURE_STEP_BYTES: usize = 2 * MIB;
+/// The copies of a staged change: in the staging buffer, in the batch, and in the index of uncommitted changes.
+const STAGED_COPIES: usize = 3;
+/// The copies that merging, logging or rendering an entry makes. They cannot be refused.
+const TRANSIENT_COPIES: usize = 2;
 /// The copies that a write with a disk makes of a binary value, rounded up.
-const WRITE_COPIES: usize = 5;
+pub(super) const WRITE_COPIES: usize = 5;
 
 fn base64_len(bytes: usize) -> usize {
     bytes.div_ceil(3) * 4
@@ -24,10 +39,25 @@ fn base64_len(bytes: usize) -> usize {
 struct Usage {
     /// The store, and everything else that cannot be refused or dropped.
     data: usize,
+    /// What the process has allocated beyond the other figures, such as freed memory that the allocator keeps.
+    unexplained: usize,
     largest_entry: usize,
+    staged: usize,
     clients: usize,
     peers: usize,
     has_peers: bool,
+}
+
+/// The memory for the running command and the indexes of collections together, in bytes.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end has jobs"))]
+pub(crate) struct Workspace {
+    pub(crate) bytes: usize,
+    /// How much of it may consist of small objects. The allocator keeps their memory, and the store cannot reuse it, so
+    /// they have to fit beside a full store even while the store is empty.
+    pub(crate) object_bytes: usize,
+    /// Whether messages or the disk currently occupy a part of the minimum.
+    pub(crate) is_reduced: bool,
 }
 
 /// The limits that follow from a [`Usage`], in bytes.
@@ -36,8 +66,9 @@ struct Shares {
     /// The size of each pool, and what it guarantees to each direction.
     clients: (usize, usize),
     peers: (usize, usize),
-    /// For the running command and the indexes together.
-    workspace: usize,
+    /// What is [withheld](crate::pool::Pool::withhold) from the clients and from the peers.
+    withheld: (usize, usize),
+    workspace: Workspace,
     indexes: usize,
     /// For the history from which watches resume.
     changelog: usize,
@@ -47,20 +78,33 @@ impl Shares {
     fn of(memory: &Memory, usage: Usage) -> Self {
         let (value, entry) = (memory.value_bytes_max(), usage.largest_entry.max(MIB));
         let pool_max = (memory.bytes / 4).max(16 * MIB);
-        // The allocator wastes some memory.
-        let spare = memory.ceiling().saturating_sub(FIXED_BYTES + memory.bytes / 64 + usage.data);
+        let overhead = FIXED_BYTES.max(CODE_BYTES + usage.unexplained) + memory.bytes / 64;
+        let spare = memory.ceiling().saturating_sub(overhead + usage.data);
         let (workspace_min, message) = (WRITE_COPIES * value + 4 * MIB, base64_len(entry) + 2 * MIB);
         let peers_min = if usage.has_peers { 2 * message } else { 0 };
         let rest = spare.saturating_sub(workspace_min + peers_min);
         let clients = rest.min(pool_max).max(3 * value + 2 * MIB);
         let peers = 2 * message + (rest.saturating_sub(clients) / 2).min(pool_max);
-        let idle = spare.saturating_sub(usage.clients + usage.peers.max(peers_min));
+        let (transient, in_flight) = (TRANSIENT_COPIES * base64_len(usage.largest_entry), usage.staged + usage.peers);
+        let idle = spare.saturating_sub(transient + usage.clients + usage.staged + usage.peers.max(peers_min));
+        let free = spare.saturating_sub(transient + usage.clients + in_flight);
+        // Ordinary traffic is part of the fixed memory.
+        let excess = |bytes: usize| bytes.saturating_sub(2 * MIB);
+        let floor = workspace_min.saturating_sub(excess(in_flight)).max(2 * MIB);
+        let (workspace, object_bytes) = (idle.max(floor), memory.bytes / 4);
         Self {
             clients: (clients, value + MIB / 4),
             peers: (peers, message),
-            workspace: idle.max(workspace_min),
-            // Merging and logging a peer's entry cannot wait for indexes to be dropped.
-            indexes: idle.saturating_sub(WRITE_COPIES * entry).max(workspace_min / 4 * 3),
+            withheld: (
+                clients.saturating_sub(usage.clients + free.max(MIB)).min(excess(in_flight)),
+                peers.saturating_sub(usage.peers + free.max(2 * MIB)).min(excess(usage.staged)),
+            ),
+            workspace: Workspace { bytes: workspace, object_bytes, is_reduced: workspace < workspace_min },
+            // A write that is not a Redis command cannot wait for indexes to be dropped.
+            indexes: idle
+                .saturating_sub(WRITE_COPIES * entry)
+                .max((floor / 4 * 3).saturating_sub(transient))
+                .min(object_bytes),
             changelog: (rest / 4).clamp(memory.buffer_bytes() / 4, memory.buffer_bytes()),
         }
     }
@@ -68,19 +112,42 @@ impl Shares {
 
 /// See the [module](self).
 pub(super) struct Balance {
-    /// See [`Shares::workspace`].
-    pub(super) workspace: usize,
+    pub(super) workspace: Workspace,
+    /// Since when a write has been waiting for the workspace.
+    pub(super) awaited_since: Option<Instant>,
     /// Whether indexes occupy a part of the clients' pool.
     pub(super) has_lent: bool,
     /// What is measured only once per tick.
     measured_bytes: usize,
     /// Whether the clients exceeded their pool at the last tick.
     had_excess: bool,
+    allocated_bytes: fn() -> Option<usize>,
+    /// When the process was measured, the known uses at that time, and the rest.
+    measurement: (Instant, usize, usize),
 }
 
 impl Balance {
-    pub(super) const UNLIMITED: Self =
-        Self { workspace: usize::MAX, has_lent: false, measured_bytes: 0, had_excess: false };
+    pub(super) fn new(allocated_bytes: fn() -> Option<usize>) -> Self {
+        let workspace = Workspace { bytes: usize::MAX, object_bytes: DEFAULT_BYTES / 4, is_reduced: false };
+        Self {
+            workspace,
+            awaited_since: None,
+            has_lent: false,
+            measured_bytes: 0,
+            had_excess: false,
+            allocated_bytes,
+            measurement: (Instant::now(), 0, 0),
+        }
+    }
+
+    /// See [`Usage::unexplained`].
+    fn unexplained(&mut self, known: usize) -> usize {
+        let (now, (measured_at, known_then, _)) = (Instant::now(), self.measurement);
+        if known.abs_diff(known_then) >= MEASURE_STEP_BYTES || now >= measured_at + MEASURE_INTERVAL {
+            self.measurement = (now, known, (self.allocated_bytes)().unwrap_or(0).saturating_sub(known));
+        }
+        self.measurement.2
+    }
 }
 
 impl Replica {
@@ -88,20 +155,26 @@ impl Replica {
     pub(super) fn rebalance(&mut self) {
         let Some((member, memory)) = self.node.member_mut().zip(self.status.memory.as_ref()) else { return };
         let (pools, (store, largest_entry)) = (&self.status.pools, member.store().map.footprint());
-        let usage = Usage {
+        let mut usage = Usage {
             data: store
                 + self.balance.measured_bytes
                 + self.keyspace.changelog().bytes()
                 + self.held.bytes()
                 + pools.upload.used(),
+            unexplained: 0,
             largest_entry,
+            staged: STAGED_COPIES * member.replica().staged_bytes().len(),
             clients: pools.clients.used(),
             peers: pools.peers.used(),
             has_peers: self.outbox.peers().len() > 0,
         };
-        let Shares { clients, peers, workspace, indexes, changelog } = Shares::of(memory, usage);
+        let known = usage.data + usage.staged + usage.clients + usage.peers + member.store().map.order_bytes();
+        usage.unexplained = self.balance.unexplained(known);
+        let Shares { clients, peers, withheld, workspace, indexes, changelog } = Shares::of(memory, usage);
         pools.clients.resize(clients.0, clients.1);
         pools.peers.resize(peers.0, peers.1);
+        pools.clients.withhold(withheld.0);
+        pools.peers.withhold(withheld.1);
         pools.entry_bytes.store(base64_len(largest_entry), Relaxed);
         self.keyspace.changelog().set_max_bytes(changelog);
         member.limit_indexes(indexes);

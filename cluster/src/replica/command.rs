@@ -8,6 +8,7 @@ use rumormill_core::typed::{Key, Kind, TypeError};
 use rumormill_core::{Member, Node, Now, OperationError, Receipt};
 use tokio::sync::{mpsc, oneshot};
 
+use super::balance::Workspace;
 use super::counters::Batch;
 use super::edit::Edit;
 use super::evictor::Evictor;
@@ -221,8 +222,7 @@ pub(crate) struct JobContext<'a> {
     pub(crate) may_write: bool,
     /// The job should return once it has made this many changes.
     pub(crate) changes_max: u64,
-    /// The memory for one command and the indexes of collections together.
-    pub(crate) workspace: usize,
+    pub(crate) workspace: Workspace,
 }
 
 /// The two queues of the replica task. The commands of one queue run in order.

@@ -161,7 +161,7 @@ impl Replica {
             awaits_resync: false,
             evictor: wiring.evictor,
             deferred: None,
-            balance: balance::Balance::UNLIMITED,
+            balance: balance::Balance::new(config.allocated_bytes),
             awaits_level_since: None,
             jobs: jobs::Jobs::default(),
             pending_copies: pending::PendingCopies::default(),

@@ -8,6 +8,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::Replica;
+use super::balance::{WRITE_COPIES, Workspace};
 use super::command::{Op, OpError, WriteResult};
 use super::counters::{Batch, OPEN_BATCHES_MAX};
 use super::evictor::Capacity;
@@ -19,6 +20,9 @@ use crate::status::Status;
 
 /// How long edits wait for a switch of the feature level, in total over the life of the process.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a large write waits for memory. All later writes wait with it.
+const WORKSPACE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The receiver of a write's result.
 pub(super) enum Waiter {
@@ -82,7 +86,8 @@ impl OpError {
 
 impl Replica {
     pub(super) fn write(&mut self, op: Op, reply: oneshot::Sender<WriteResult>, now: Now) {
-        if matches!(&op, Op::Edit { edit, .. } if self.awaits_level(edit.feature_level())) {
+        if matches!(&op, Op::Edit { edit, .. } if self.awaits_level(edit.feature_level())) || self.awaits_workspace(&op)
+        {
             self.deferred = Some(Deferred { op, reply, awaited: None });
             return;
         }
@@ -97,6 +102,16 @@ impl Replica {
             self.quorum.note_removal(name);
         }
         self.write_now(&op, reply, now);
+    }
+
+    /// Whether a large write should wait for messages and the disk to return their memory.
+    fn awaits_workspace(&mut self, op: &Op) -> bool {
+        let Workspace { bytes, is_reduced, .. } = self.balance.workspace;
+        let awaits = is_reduced
+            && op.added_bytes().is_some_and(|added| WRITE_COPIES * added > bytes)
+            && self.balance.awaited_since.get_or_insert_with(Instant::now).elapsed() < WORKSPACE_TIMEOUT;
+        self.balance.awaited_since.take_if(|_| !awaits);
+        awaits
     }
 
     /// Whether an edit that needs this feature level should wait for the switch.

@@ -84,11 +84,14 @@ impl Arena {
         self.live + HEADER * self.strings
     }
 
+    /// Whether the node is nearly full, and needs the memory for the copies of large values.
+    fn is_tight(&self) -> bool {
+        self.longest > LARGE_BYTES && self.room() < self.limit / 3
+    }
+
     fn is_pass_due(&self) -> bool {
         let needed = self.needed();
-        // A nearly full node needs the memory for the copies of large values.
-        let garbage_max =
-            if self.longest > LARGE_BYTES && self.room() < self.limit / 4 { needed / 24 } else { needed / 10 };
+        let garbage_max = if self.is_tight() { needed / 32 } else { needed / 10 };
         self.memory.len() - needed > garbage_max + GARBAGE_SLACK.min(self.memory.limit() / 24)
     }
 
@@ -171,8 +174,9 @@ impl Texts for Arena {
     }
 
     fn trim(&mut self) {
-        // Steady overwrites vary the length by less than a fifth, so they never cause a trim.
-        if self.peak / 5 * 4 > self.memory.len() + TRIM_BYTES_MIN {
+        // Steady overwrites vary the length by less than a fifth, so they usually cause no trim.
+        let kept = if self.is_tight() { self.peak } else { self.peak / 5 * 4 };
+        if kept > self.memory.len() + TRIM_BYTES_MIN {
             self.memory.shrink();
             self.peak = 0;
         }

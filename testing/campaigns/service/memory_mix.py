@@ -105,6 +105,29 @@ def transact(node: Target) -> None:
     node.redis(("MULTI",), *(("SET", f"multi:{at}", PAGE) for at in range(len(node.value) // 8000)), ("EXEC",))
 
 
+def broadcast(node: Target) -> None:
+    with contextlib.ExitStack() as stack:
+        subscribers = [stack.enter_context(Client(node.redis_port)) for _ in range(10)]
+        for subscriber in subscribers:
+            subscriber.call("SUBSCRIBE", "results")
+        node.redis(("PUBLISH", "results", node.value))
+        for subscriber in subscribers:
+            subscriber.read_reply()
+
+
+def write_long_names(node: Target) -> None:
+    name = node.value[: len(node.value) // 8]
+    node.redis(("SET", name, "1"), ("ZADD", "chord", "1", name), ("ZRANGE", "chord", "0", "-1"), ("ZREM", "chord", name))
+
+
+def load_scripts(node: Target) -> None:
+    node.redis(*(("SCRIPT", "LOAD", f"return '{random.random()}{PAGE * 60}'") for _ in range(len(node.value) >> 21)))
+
+
+def numbers(count: int) -> list[str]:
+    return list(map(str, range(count)))
+
+
 CLIENTS: dict[str, Callable[[Target], None]] = {
     "SET": lambda node: node.redis(("SET", large_key(), node.value)),
     "SET EX": lambda node: node.redis(("SET", large_key(), b"t" * len(node.value), "EX", "600")),
@@ -114,9 +137,15 @@ CLIENTS: dict[str, Callable[[Target], None]] = {
     "ZRANGE": lambda node: node.redis(("ZREVRANGE", board(), "0", "9"), ("ZRANGE", board(), "0", "-1")),
     "ZUNIONSTORE": lambda node: node.redis(("ZUNIONSTORE", "union", "2", board(), board())),
     "KEYS": lambda node: node.redis(("KEYS", "*"), ("SCAN", "0")),
-    "growing script": lambda node: node.redis(("EVAL", GROWING_SCRIPT, "0", random.choice(["2000", "30000"]))),
+    "growing script": lambda node: node.redis(("EVAL", GROWING_SCRIPT, "0", random.choice(["2000", "30000", "9000000"]))),
     "writing script": lambda node: node.redis(("EVAL", WRITING_SCRIPT, "0", str(len(node.value) // 4000), PAGE)),
     "PUBLISH": lambda node: node.redis(*[("PUBLISH", "news", node.value[: 1 << 20])] * 8),
+    "broadcast": broadcast,
+    "subscriptions": lambda node: stall(node.redis_port, [encode("PSUBSCRIBE", *numbers(len(node.value) // 200))]),
+    "long names": write_long_names,
+    "RENAME": lambda node: node.redis(("SADD", "next", *numbers(len(node.value) // 70)), ("RENAME", "next", "set")),
+    "MGET": lambda node: node.redis(("MGET", *(large_key() for _ in range(random.randint(1, 9))))),
+    "SCRIPT LOAD": load_scripts,
     "stalled Redis": lambda node: stall(node.redis_port, [encode("GET", large_key()) * 9, b"SUBSCRIBE news\r\n"] * 8),
     "stalled HTTP": stall_http,
     "HTTP GET": lambda node: node.http("GET", f"/keys/{large_key()}"),
