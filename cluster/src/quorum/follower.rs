@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now};
 
-use super::record::Record;
+use super::record::{Record, random_id};
 use super::wire::{Answer, Request, Round, Vote, frontiers, push, stores};
 use crate::ballot::Frontiers;
 
@@ -38,6 +38,8 @@ pub(super) struct Follower {
     /// The rounds that wait for the disk: a ticket, and the next value of [`Answer::stored`].
     saving: VecDeque<(u64, (u64, u64))>,
     source: Option<Source>,
+    /// The latest value of [`Member::received_holes`].
+    received_holes: u64,
     /// The term and the id of the latest durable round. This node has every write that was acknowledged up to it.
     pub(super) confirmed: Option<(u64, u64)>,
 }
@@ -80,6 +82,11 @@ impl Follower {
             self.source = Some(Source { name: Arc::clone(from), epoch: round.epoch, frontier: 0, reported: 0 });
         }
         self.voted = None;
+        self.answer.challenge.take_if(|challenge| round.challenges.contains(challenge));
+        if self.answer.challenge.is_some() {
+            self.is_due = true;
+            return None;
+        }
         self.arriving.truncate(QUEUED_ROUNDS_MAX - 1);
         self.arriving.push_back((id, round));
         None
@@ -87,6 +94,11 @@ impl Follower {
 
     /// Asks the disk to save the rounds that have arrived. Call it after each message of gossip.
     pub(super) fn observe(&mut self, member: &mut Member<Heap>, now: Now, has_caught_up: impl Fn() -> bool) {
+        // A torn member has relayed its gaps. Only a round that starts later is sure to include what has superseded them.
+        if std::mem::replace(&mut self.received_holes, member.received_holes()) != self.received_holes {
+            (self.answer.challenge, self.is_due) = (Some(random_id()), true);
+            self.arriving.clear();
+        }
         let (Some(source), causality) = (&mut self.source, &member.replica().causality) else { return };
         if let Some(row) = causality.members.find(&source.name).and_then(|at| causality.rows.find(at, source.epoch)) {
             source.frontier = causality.rows.get(row).frontier;
@@ -113,7 +125,6 @@ impl Follower {
             record: record.clone(),
             frontiers,
             digest: member.digest().short(),
-            is_torn: self.is_torn(),
             confirmed: self.confirmed,
         });
         Some(Answer { ceiling_us: saved.ceiling_us, rank: saved.voters.rank, vote, ..self.answer })
@@ -124,6 +135,24 @@ impl Follower {
 mod tests {
     use super::*;
     use crate::clock::Clock;
+
+    #[test]
+    fn after_a_relayed_gap_a_member_confirms_only_a_round_that_has_started_later() {
+        let now = Clock::system().now();
+        let mut member = Member::<Heap>::join(rumormill_core::Config::default(), "n1", ["n1"], now).unwrap();
+        let (mut follower, mut record, mut answer) = (Follower::default(), Record::default(), Answer::default());
+        for (id, has_gap, is_later, confirmed) in
+            [(1, false, false, 1), (2, true, false, 1), (3, false, false, 1), (4, false, true, 4)]
+        {
+            let round = Round { challenges: Vec::from_iter(answer.challenge.filter(|_| is_later)), ..Round::default() };
+            let request = Request { claim: 1, id, record: Record { term: 1, ..Record::default() }, round: Some(round) };
+            follower.receive(&"n2".into(), request, &mut record, &mut member);
+            follower.received_holes += u64::from(has_gap);
+            follower.observe(&mut member, now, || true);
+            answer = follower.answer(&record, &record, &member).unwrap();
+            assert_eq!(answer.stored.0, confirmed);
+        }
+    }
 
     #[test]
     fn a_member_votes_once_per_term_answers_only_what_is_saved_and_confirms_no_earlier_term() {
@@ -138,7 +167,7 @@ mod tests {
             (3, 3, false, None),
             (2, 2, true, Some(3)),
         ] {
-            let round = is_round.then(|| Round { epoch: 0, seq: 0, frontiers: Vec::new() });
+            let round = is_round.then(Round::default);
             let request = Request { claim, id: 1, record: Record { term, ..Record::default() }, round };
             let refused = follower.receive(&"n2".into(), request, &mut record, &mut member);
             follower.observe(&mut member, now, || true);

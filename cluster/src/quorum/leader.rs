@@ -23,8 +23,8 @@ const RETRY_INTERVAL_US: u64 = 50_000;
 const BATCH_INTERVAL_US: u64 = 2_000;
 /// A full member that has been behind for this long is not expected to catch up.
 const FULL_TIMEOUT_US: u64 = 2_000_000;
-/// How long a candidate waits for equal digests after a torn transfer. Other writers can keep them apart.
-const REPAIR_TIMEOUT_US: u64 = 10_000_000;
+/// All writers pause while an answering quorum is this far behind, because a member confirms only once it has caught up.
+const LAG_MAX_US: u64 = 1_000_000;
 /// How far a new ceiling is ahead of the clock. It is renewed halfway.
 const CEILING_MARGIN_US: u64 = 4_000_000;
 /// The timestamps that are reserved for one command or transaction.
@@ -59,8 +59,10 @@ pub(super) struct Leader {
     claim: u64,
     pub(super) roster: Roster,
     answers: BTreeMap<Arc<str>, Answer>,
-    /// The members that have had this node's digest since they voted.
-    equal: BTreeSet<Arc<str>>,
+    /// The voters whose frontiers this node has reached, by storage, and whether it also has the entries behind them.
+    merged: BTreeMap<u64, bool>,
+    /// See [`LAG_MAX_US`].
+    pub(super) is_lagging: bool,
     has_taken_over: bool,
     /// Full stores prevent the take-over, or any confirmation.
     pub(super) is_blocked: bool,
@@ -81,6 +83,7 @@ pub(super) struct Leader {
     sent_at: u64,
     written_at: u64,
     progress_at: u64,
+    transmitted_at: u64,
     round_trip_us: u64,
     /// The batches that no round includes yet, and the others with the id of their round.
     pub(super) unsent: VecDeque<Waiter>,
@@ -162,6 +165,7 @@ impl Leader {
         let round = self.has_taken_over.then(|| Round {
             epoch: replica.own_row().map_or(0, |row| replica.causality.rows.get(row).epoch),
             seq: replica.own_seq(),
+            challenges: self.answers.values().filter_map(|answer| answer.challenge).collect(),
             frontiers: frontiers(member, false),
         });
         Request { claim: self.claim, id: self.last, record: Record { term: self.term, voters, ..*record }, round }
@@ -191,8 +195,8 @@ impl Leader {
     pub(super) fn advance(
         &mut self,
         record: &mut Record,
-        member: &Member<Heap>,
-        now: u64,
+        member: &mut Member<Heap>,
+        now: Now,
         is_transmitting: bool,
     ) -> Result<(), &'static str> {
         let has_other_voters = record.voters != self.voters;
@@ -208,6 +212,7 @@ impl Leader {
         } else {
             self.take_over(&voters, record, member, now);
         }
+        let now = now.at.as_micros();
         while let Some((id, waiter)) = self.sent.pop_front_if(|(id, _)| *id <= self.confirmed || self.is_blocked) {
             self.round_trip_us = now.saturating_sub(id);
             if id <= self.confirmed || waiter.only_deletes {
@@ -215,11 +220,18 @@ impl Leader {
                 let _ = waiter.reply.send(());
             }
         }
-        if is_transmitting || !self.awaits_ceiling && (self.sent.is_empty() || self.confirmed > confirmed) {
+        if is_transmitting {
+            self.transmitted_at = now;
+        }
+        if !self.awaits_ceiling && (self.sent.is_empty() || self.confirmed > confirmed) {
             self.progress_at = now;
         }
-        let heard_at = if is_transmitting { now } else { self.reached(&voters, |_, answer| answer.heard) };
-        let is_stalled = now >= heard_at.min(self.progress_at).max(self.started_at) + STALL_TIMEOUT_US;
+        let heard_at = self.reached(&voters, |_, answer| answer.heard).max(self.transmitted_at);
+        let is_waiting = self.has_taken_over && self.confirmed < self.awaited && !self.is_blocked;
+        self.is_lagging =
+            is_waiting && (self.confirmed.max(self.started_at)..heard_at).contains(&now.saturating_sub(LAG_MAX_US));
+        let is_stalled =
+            now >= heard_at.min(self.progress_at).max(self.started_at).max(self.transmitted_at) + STALL_TIMEOUT_US;
         if is_stalled { Err("no quorum has confirmed anything for 4 s") } else { Ok(()) }
     }
 
@@ -233,34 +245,31 @@ impl Leader {
         self.adopt(record);
     }
 
-    fn take_over(&mut self, voters: &Voters, record: &mut Record, member: &Member<Heap>, now: u64) {
+    fn take_over(&mut self, voters: &Voters, record: &mut Record, member: &mut Member<Heap>, now: Now) {
         let Some(own) = self.answers.get(member.id(member.me())) else { return };
-        let votes = || self.answers.iter().filter_map(|(name, answer)| Some((name, answer.vote.as_ref()?)));
-        let equal = votes().filter(|(_, vote)| vote.digest == member.digest().short());
-        self.equal.extend(equal.map(|(name, _)| Arc::clone(name)));
-        let has_votes = |is_merged: &dyn Fn(&str, &_) -> bool| {
-            self.reached(voters, |name, answer| {
-                answer.vote.as_ref().filter(|vote| is_merged(name, &vote.frontiers)).map_or(0, |_| answer.heard)
-            }) >= self.voters_since.max(1)
+        let confirmed = own.vote.as_ref().and_then(|vote| vote.confirmed);
+        for (name, answer) in &self.answers {
+            let vote = answer.vote.as_ref().filter(|vote| stores(member, &vote.frontiers));
+            let Some((vote, voter)) = vote.zip(member.replica().causality.members.find(name)) else { continue };
+            // Frontiers alone prove nothing after a torn transfer.
+            let was_merged = self.merged.get(&answer.storage).copied();
+            let is_merged = was_merged == Some(true)
+                || voter == member.me()
+                || vote.digest == member.digest().short()
+                || vote.confirmed.is_some() && vote.confirmed <= confirmed
+                || member.repair_from(now, voter, was_merged.is_none());
+            self.merged.insert(answer.storage, is_merged);
+        }
+        let has_votes = |counts: &dyn Fn(&Answer) -> bool| {
+            self.reached(voters, |_, it| if counts(it) { it.heard } else { 0 }) >= self.voters_since.max(1)
         };
-        let confirmed = |name: &str| self.answers.get(name)?.vote.as_ref()?.confirmed;
-        // Frontiers prove nothing if they may have come from a torn node other than the voter.
-        let is_intact = |voter: &str| {
-            voter == member.id(member.me())
-                || self.equal.contains(voter)
-                || confirmed(voter).is_some() && confirmed(voter) <= confirmed(member.id(member.me()))
-                || !votes().any(|(name, vote)| vote.is_torn && **name != *voter)
-        };
-        let is_proven = has_votes(&|name, it| stores(member, it) && (self.voters.new.is_empty() || is_intact(name)));
-        let is_late = now >= self.started_at + REPAIR_TIMEOUT_US && has_votes(&|_, it| stores(member, it));
-        let is_full = own.is_full && now >= self.started_at + FULL_TIMEOUT_US && has_votes(&|_, _| true);
-        (self.has_taken_over, self.floor_us) = (is_proven || is_late, record.ceiling_us);
-        self.is_blocked = (self.is_blocked || is_full) && !self.has_taken_over;
+        let is_full = own.is_full
+            && now.at.as_micros() >= self.started_at + FULL_TIMEOUT_US
+            && has_votes(&|it| it.vote.is_some());
+        self.has_taken_over = has_votes(&|it| self.merged.get(&it.storage) == Some(&true));
+        (self.is_blocked, self.floor_us) = ((self.is_blocked || is_full) && !self.has_taken_over, record.ceiling_us);
         if !self.has_taken_over {
             return;
-        }
-        if !is_proven {
-            tracing::warn!("taking over although the voters' data still differs; acknowledged writes may be missing");
         }
         let Voters { mut old, mut new, .. } = voters.clone();
         if self.voters.new.is_empty() {

@@ -170,6 +170,11 @@ impl Quorum {
         self.is_required && !self.leader.as_ref().is_some_and(Leader::serves)
     }
 
+    /// Whether all writers have to pause, so that the voters catch up.
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.is_lagging)
+    }
+
     /// Called in primary mode before each command that may write.
     pub(crate) fn permit(&mut self, is_deletion: bool, member: &mut Member<Heap>, now: Now) -> Permit {
         // `now` is the start of the batch, and the process may have been suspended since.
@@ -247,7 +252,7 @@ impl Quorum {
             }
             let is_disk_stalled = has_news && self.is_disk_stalled();
             let Some(leader) = self.leader.as_mut().filter(|_| std::mem::take(&mut has_news)) else { return };
-            let result = leader.advance(&mut self.record, member, now.at.as_micros(), is_transmitting());
+            let result = leader.advance(&mut self.record, member, now, is_transmitting());
             if let Some(why) = is_disk_stalled.then_some("its disk has not answered for 4 s").or(result.err()) {
                 tracing::warn!("this node gives up term {} as the Redis primary: {why}", leader.term);
                 self.leader = None;

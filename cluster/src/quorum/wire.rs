@@ -32,11 +32,13 @@ pub(super) struct Request {
 }
 
 /// What the leader stores.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Round {
     /// With `seq`, the leader's own latest change.
     pub(super) epoch: u64,
     pub(super) seq: u64,
+    /// Each [`Answer::challenge`] that the leader had received.
+    pub(super) challenges: Vec<u64>,
     pub(super) frontiers: Frontiers,
 }
 
@@ -56,6 +58,8 @@ pub(super) struct Answer {
     pub(super) rank: (u64, u64),
     /// The member has rejected entries for lack of memory.
     pub(super) is_full: bool,
+    /// A random number. The member confirms no further round until one repeats it.
+    pub(super) challenge: Option<u64>,
     pub(super) vote: Option<Vote>,
 }
 
@@ -66,8 +70,6 @@ pub(super) struct Vote {
     pub(super) frontiers: Frontiers,
     /// The short digest of its current state.
     pub(super) digest: u64,
-    /// See [`Follower::is_torn`](super::follower::Follower::is_torn).
-    pub(super) is_torn: bool,
     pub(super) confirmed: Option<(u64, u64)>,
 }
 

@@ -31,7 +31,7 @@ impl Replica {
         let latest = self.node.member().map_or(0, rumormill_core::Member::latest_change);
         // Both checks keep state, so neither may be skipped.
         let (is_paced, has_space) = (self.throttle.admits(latest), self.disk_admits());
-        is_paced && has_space && self.deferred.is_none()
+        is_paced && has_space && self.deferred.is_none() && !self.quorum.is_lagging()
     }
 
     fn disk_admits(&mut self) -> bool {

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use super::log::Log;
 use super::world::{NAMES, STEPS_PER_SECOND, World, seeds};
 use crate::address::Seed;
-use crate::replica::Op;
+use crate::replica::{Op, Restored};
 use crate::status::NotReady;
 use crate::supervisor::Shutdown;
 
@@ -79,6 +79,16 @@ impl World {
             }
         }
         panic!("{command} has no reply")
+    }
+
+    /// Writes as HTTP clients do, which wait only for their node.
+    fn write_pages(&mut self, at: usize, count: usize) {
+        let commands = self.node(at).handle.0.commands.clone();
+        for _ in commands.max_capacity() - commands.capacity()..count {
+            let key = Key::new(0, self.below(1_000).to_string().as_bytes()).into_owned();
+            let value = Restored::String(vec![b'x'; 4_000]);
+            drop(self.node(at).handle.try_submit(Op::Restore { key, value, ttl_ms: None }));
+        }
     }
 
     /// As after SIGTERM with `--forget-after`.
@@ -223,6 +233,61 @@ fn a_late_write_of_a_former_primary_loses_whatever_the_clocks_show() {
         world.run(3);
         assert_eq!((world.ask(0, "GET lock"), world.primaries()), ("new".into(), vec![1]));
     }
+}
+
+#[test]
+fn other_writers_that_saturate_the_network_do_not_starve_confirmations() {
+    let mut world = World::new(5, false, 0).start(3);
+    assert_eq!((world.ask(0, "INCR n"), world.primaries()), (":1".into(), vec![0]));
+    NAMES.iter().for_each(|name| world.cluster.network.set_bandwidth(super::key(name), 200_000));
+    // The term can end while gossip waits to repeat a message that a full queue has dropped.
+    let (mut pending, start) = (None::<JoinHandle<String>>, world.step);
+    while pending.take_if(|it| it.is_finished()).is_none_or(|it| it.now_or_never().unwrap().unwrap() != "+OK") {
+        assert!(world.step < start + 30 * STEPS_PER_SECOND, "no write is confirmed");
+        if pending.is_none() && world.step > start + 2 * STEPS_PER_SECOND {
+            pending = world.send(0, "SET n 2");
+        }
+        world.write_pages(0, 5);
+        world.advance();
+    }
+}
+
+#[test]
+fn a_torn_candidate_fetches_an_acknowledged_write_from_a_holder_that_has_restarted() {
+    let (_log, mut world) = (Log::capture(), World::new(5, true, 0).start(3));
+    assert_eq!((world.ask(0, "SET lock first"), world.primaries()), ("+OK".into(), vec![0]));
+    world.run(1);
+    world.block(|from, to| from == 1 || to == 1);
+    world.run(5);
+    // These values make the repair slow.
+    let keys = || 'a'..='h';
+    keys().for_each(|key| drop(world.ask(0, &format!("SETRANGE {key} 200000 x"))));
+    assert_eq!([world.ask(0, "SET name ada"), world.ask(0, "DEL lock")], ["+OK", ":1"]);
+    world.cluster.network.set_bandwidth(super::key("n3"), 0);
+    world.write_pages(0, 200);
+    world.advance();
+    world.send(0, &keys().fold("MSET name bob lock second".into(), |line: String, key| format!("{line} {key} 1")));
+    world.run(1);
+    world.crash(2);
+    NAMES.iter().for_each(|name| world.cluster.network.set_bandwidth(super::key(name), 50_000));
+    let sent = world.cluster.network.sent_bytes();
+    world.block(|_, _| false);
+    world.until(30, |world| world.cluster.network.sent_bytes() > sent + 100_000);
+    world.crash(0);
+    world.revive(2);
+    world.node(2).supervisor.drain();
+    for step in 0..120 * STEPS_PER_SECOND {
+        if step == 25 * STEPS_PER_SECOND {
+            NAMES.iter().for_each(|name| world.cluster.network.set_bandwidth(super::key(name), u64::MAX));
+        }
+        if let [primary] = world.primaries()[..] {
+            return assert_eq!((primary, world.ask(primary, "MGET name lock")), (1, "*2 ada $-1".into()));
+        }
+        // This keeps the digests apart.
+        (1..3).for_each(|at| drop(world.node(at).handle.try_submit(Op::Add { delta: 1 })));
+        world.advance();
+    }
+    panic!("no primary");
 }
 
 #[test]
