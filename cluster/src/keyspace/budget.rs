@@ -1,6 +1,7 @@
 //! Bounds the steps of long operations, so that the replica task can do its other work in between.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::{Instant, Member, Now, Value};
@@ -44,6 +45,12 @@ impl Budget {
         }
         first..end
     }
+}
+
+/// How many steps an operation may take at once after it has waited for its turn. On a node that is busy with slow
+/// commands, it would otherwise get almost no time, and start over after each large transaction.
+pub(super) fn steps_after(waited: Duration) -> usize {
+    (waited.as_millis() / 2).clamp(1, 64) as usize
 }
 
 /// The number of slots that a scan of the store has to visit.

@@ -12,7 +12,7 @@ use rumormill_core::typed::NameSet;
 use rumormill_core::{Member, Now};
 use tokio::time::Instant;
 
-use super::budget::{Budget, release, slot_count};
+use super::budget::{Budget, release, slot_count, steps_after};
 use super::entry::{List, Name};
 use super::subject::Subject;
 use super::windows::Windows;
@@ -125,9 +125,9 @@ impl Lists {
         let which = if matches!(list, List::Keys(_)) { KEYS } else { NAMED };
         let used_at = Instant::now();
         let section = self.sections[which].get_or_insert(Section { names: NameSet::default(), next: Some(0), used_at });
-        section.used_at = used_at;
+        let steps = steps_after(used_at - std::mem::replace(&mut section.used_at, used_at));
         let Some(first) = section.next else { return Some(Listing(&section.names)) };
-        let slots = Budget::slots(member, first, false);
+        let slots = first..(0..steps).fold(first, |next, _| Budget::slots(member, next, false).end);
         section.next = Some(slots.end).filter(|_| slots.end < slot_count(member));
         for slot in slots {
             if let Some(subject) = Subject::in_slot(member, now, slot).filter(|it| section_of(it) == which) {

@@ -218,7 +218,7 @@ async fn fields_are_listed_in_bounded_memory_while_events_keep_overflowing() {
     let listed = fixture.fields(|fixture| {
         (0..8).for_each(|_| fixture.write(10, "b"));
         steps += 1;
-        assert!(fixture.apply_events() && steps < 10 && fixture.keyspace.lists().memory() <= WINDOW_BYTES);
+        assert!(fixture.apply_events() && steps < 13 && fixture.keyspace.lists().memory() <= WINDOW_BYTES);
     });
     assert!(listed == names);
 }

@@ -13,15 +13,15 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Key};
 use tokio::time::Instant;
 
-use super::budget::release;
+use super::budget::{release, steps_after};
 use super::entry::Name;
 
 const WINDOWS_MAX: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The memory of a name besides its bytes.
 const NAME_BYTES: usize = 48;
-/// The pages of a scan that one step reads.
-const STEP_PAGES: usize = 2;
+/// The work of one page of a scan.
+const STEPS_PER_PAGE: usize = 4;
 
 struct Window {
     key: Key<'static>,
@@ -97,8 +97,9 @@ impl Windows {
             is_stale: false,
             used_at: Instant::now(),
         });
+        let pages = steps_after(window.used_at.elapsed()).div_ceil(STEPS_PER_PAGE);
         (self.limit, window.used_at) = (bytes_max / (self.all.len() + 1), Instant::now());
-        for _ in 0..STEP_PAGES {
+        for _ in 0..pages {
             let Some(cursor) = window.cursor else { break };
             let (page, next) = found.scan_bytes(cursor, usize::MAX);
             page.iter().for_each(|[name, _]| window.insert(name, self.limit));

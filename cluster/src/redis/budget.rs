@@ -23,10 +23,10 @@ const WORKSPACE_POLLS_MAX: u32 = 500;
 /// The memory that the next command may use while it runs, and the part of it for intermediate results.
 #[inline]
 pub(super) fn workspace(node: &JobContext<'_>) -> (usize, usize) {
-    let indexes = node.member.store().map.order_bytes();
+    let (indexes, objects) = (node.member.store().map.order_bytes(), node.workspace.object_bytes);
     let bytes = node.workspace.bytes.saturating_sub(indexes);
     // Until the commit, the writes take at most the other half.
-    (bytes, (bytes / 2).min(node.workspace.object_bytes.saturating_sub(indexes)))
+    (bytes, (bytes / 2).min(objects.saturating_sub(indexes).max(objects / 8)))
 }
 
 /// The failed attempts of the current command.

@@ -26,8 +26,8 @@ pub(super) fn observe(cx: &mut Context<'_, '_>, command: &Command, handler: Hand
     result.inspect_err(|error| record_refusal(cx.shared, cx.client, args, error))?;
     if command.class == Class::Read && !command.is_scripting() {
         let counts = cx.shared.handle.counts();
-        // A value in the reply saves a second lookup.
-        if matches!(cx.out.bytes.get(start..), Some([b'$', b'1'..=b'9', ..])) && command.has_one_key() {
+        // A value or a positive number in the reply saves a second lookup.
+        if matches!(cx.out.bytes.get(start..), Some([b'$' | b':', b'1'..=b'9', ..])) && command.has_one_key() {
             counts.one_in_replica_task(Count::RedisHit);
             return Ok(());
         }

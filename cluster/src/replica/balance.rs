@@ -18,6 +18,8 @@ use crate::memory::{DEFAULT_BYTES, Memory};
 const MIB: usize = 1 << 20;
 /// Code, stacks, and the buffers that the network and the disk always have.
 const FIXED_BYTES: usize = 20 * MIB;
+/// Enough small objects for a script of 32 MiB.
+const OBJECT_BYTES: usize = 40 * MIB;
 /// The code alone.
 const CODE_BYTES: usize = 14 * MIB;
 /// The process is measured again after this time, or sooner if the known uses have changed by [`MEASURE_STEP_BYTES`].
@@ -91,7 +93,7 @@ impl Shares {
         // Ordinary traffic is part of the fixed memory.
         let excess = |bytes: usize| bytes.saturating_sub(2 * MIB);
         let floor = workspace_min.saturating_sub(excess(in_flight)).max(2 * MIB);
-        let (workspace, object_bytes) = (idle.max(floor), memory.bytes / 4);
+        let (workspace, object_bytes) = (idle.max(floor), (memory.bytes / 4).min(OBJECT_BYTES).max(memory.bytes / 8));
         Self {
             clients: (clients, value + MIB / 4),
             peers: (peers, message),
@@ -104,7 +106,7 @@ impl Shares {
             indexes: idle
                 .saturating_sub(WRITE_COPIES * entry)
                 .max((floor / 4 * 3).saturating_sub(transient))
-                .min(object_bytes),
+                .min(memory.bytes / 4),
             changelog: (rest / 4).clamp(memory.buffer_bytes() / 4, memory.buffer_bytes()),
         }
     }
@@ -128,7 +130,7 @@ pub(super) struct Balance {
 
 impl Balance {
     pub(super) fn new(allocated_bytes: fn() -> Option<usize>) -> Self {
-        let workspace = Workspace { bytes: usize::MAX, object_bytes: DEFAULT_BYTES / 4, is_reduced: false };
+        let workspace = Workspace { bytes: usize::MAX, object_bytes: DEFAULT_BYTES / 8, is_reduced: false };
         Self {
             workspace,
             awaited_since: None,
@@ -199,5 +201,32 @@ impl Replica {
                  memory; raise --max-memory"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rumormill_core::storage::{Heap, Storage as _};
+
+    use super::*;
+    use crate::memory::MemoryOptions;
+
+    #[test]
+    fn a_full_node_hands_out_no_memory_that_is_in_flight_or_kept_by_the_allocator() {
+        let memory = Memory::derive(MemoryOptions::default(), &mut { Heap::LIMITS });
+        let full = Usage { data: 900 * MIB, largest_entry: 32 * MIB, has_peers: true, ..Usage::default() };
+        let shares = |usage| Shares::of(&memory, usage);
+        assert!(!shares(full).workspace.is_reduced && shares(full).withheld == (0, 0));
+
+        let busy = shares(Usage { staged: 129 * MIB, peers: 86 * MIB, ..full });
+        assert!(busy.workspace.is_reduced && busy.indexes == 0);
+        for granted in [busy.workspace.bytes, busy.clients.0 - busy.withheld.0] {
+            assert!(FIXED_BYTES + (900 + 129 + 86 + 85) * MIB + granted <= memory.ceiling());
+        }
+
+        let mut balance = Balance::new(|| Some(900 * MIB));
+        let half = Usage { data: 500 * MIB, ..full };
+        let fragmented = shares(Usage { unexplained: balance.unexplained(half.data), ..half });
+        assert!(fragmented.workspace.bytes + 390 * MIB < shares(half).workspace.bytes);
     }
 }

@@ -44,6 +44,8 @@ const RETRY_INTERVAL_MS: u64 = 1_000;
 /// Maximum bytes of state per batch, excluding local changes. It bounds their latency, because they wait for the whole
 /// batch.
 const BATCH_BYTES: usize = 256 << 10;
+/// Freeing waits for the log beyond this size. The buffer is much larger, because it has to fit the longest key.
+const PURGED_BYTES_MAX: usize = 1 << 20;
 /// A checkpoint starts when the log exceeds this multiple of its size after the last checkpoint, plus
 /// [`SLACK_BATCHES`].
 const GROWTH_FACTOR: u64 = 3;
@@ -274,7 +276,7 @@ impl<S: Storage> Journal<S> {
 
     /// Whether so many freed entries wait to be logged that a batch has to be written first.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.purged.len() > self.purged.limit() / 2
+        self.purged.len() > (self.purged.limit() / 2).min(PURGED_BYTES_MAX)
     }
 
     fn is_due_now(&self, changes: bool, session: u64, now: Instant) -> bool {
@@ -342,6 +344,9 @@ impl<S: Storage> Journal<S> {
         let (taken, len) = (core::mem::take(&mut self.purged_in_flight), self.purged.len());
         self.purged.copy_within(taken..len, 0);
         self.purged.truncate(len - taken);
+        if S::ADJUSTABLE && len > 2 * PURGED_BYTES_MAX {
+            self.purged.shrink_to(len - taken);
+        }
         let spare = SLACK_BATCHES * self.batch_bytes as u64;
         self.wants_checkpoint |= self.progress.bytes > GROWTH_FACTOR * self.progress.checkpoint_bytes + spare;
         self.begin_deferred_checkpoint();

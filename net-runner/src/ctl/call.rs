@@ -23,6 +23,9 @@ use rumormill_cluster::runner::address::with_port;
 
 /// Longer than the node's own timeouts.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// Each request for a page of a list waits 5 s for memory, or continues to sort the list. Together they outlast several
+/// clients that have stopped reading.
+const PAGE_ATTEMPTS: usize = 12;
 
 /// A connection that is silent for this long is dead: a node sends a heartbeat on every stream each 15 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -229,7 +232,18 @@ impl<'a> Node<'a> {
     }
 
     async fn answer(&self, method: Method, path: &str, body: Vec<u8>) -> Result<(StatusCode, Vec<u8>), Failure> {
-        self.read_all(self.send(method, path, Full::<Bytes>::from(body), "", TIMEOUT).await?).await
+        let is_page = method == Method::GET && path.split(['?', '&']).any(|parameter| parameter.starts_with("limit="));
+        let (body, mut retries) = (Full::<Bytes>::from(body), 1..if is_page { PAGE_ATTEMPTS } else { 1 });
+        loop {
+            let (status, reply) =
+                self.read_all(self.send(method.clone(), path, body.clone(), "", TIMEOUT).await?).await?;
+            let is_busy = status == StatusCode::REQUEST_TIMEOUT
+                || status == StatusCode::SERVICE_UNAVAILABLE
+                    && String::from_utf8_lossy(&reply).contains("buffers for clients are full");
+            if !is_busy || retries.next().is_none() {
+                return Ok((status, reply));
+            }
+        }
     }
 
     async fn read_all(&self, response: Response<Incoming>) -> Result<(StatusCode, Vec<u8>), Failure> {

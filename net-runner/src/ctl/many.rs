@@ -12,9 +12,6 @@ use super::failure::{Done, Failure};
 use super::progress::warn;
 use super::show::plain;
 
-/// Each attempt waits 5 s for memory, so together they outlast a client that has stopped reading. An attempt that
-/// times out has continued to sort the list.
-const PAGE_ATTEMPTS: usize = 6;
 /// Entries per page. An entry can be a hash with 64 fields.
 const PAGE_SIZE: usize = 1_000;
 
@@ -36,17 +33,7 @@ impl<'a> Pages<'a> {
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Value>>, String> {
         let Self { node, path, name, from: Some(from) } = self else { return Ok(None) };
         let sign = if path.contains('?') { '&' } else { '?' };
-        let (url, mut attempts) = (format!("{path}{sign}limit={PAGE_SIZE}{from}"), 1..PAGE_ATTEMPTS);
-        let mut page = loop {
-            match node.json(&url).await {
-                Err(why)
-                    if ["the buffers for clients are full", "the request timed out"]
-                        .iter()
-                        .any(|it| why.contains(it))
-                        && attempts.next().is_some() => {}
-                page => break page?,
-            }
-        };
+        let mut page = node.json(&format!("{path}{sign}limit={PAGE_SIZE}{from}")).await?;
         let items = page.get_mut(*name).and_then(Value::as_array_mut);
         let items = std::mem::take(items.ok_or_else(|| format!("the response of {path} has no list {name:?}"))?);
         self.from = (!page["next"].is_null()).then(|| format!("&from={}", plain(&page["next"])));

@@ -94,11 +94,20 @@ impl<'a> NameBound<'a> {
         }
     }
 
-    /// A binary search, which like Redis assumes that the order of the names is that of the ranks.
+    /// Like Redis, this assumes that the order of the names is that of the ranks.
     fn rank(self, ranking: &Ranking<'_>, is_end: bool) -> usize {
         let Self::At(bound, is_excluded) = self else {
             return if matches!(self, Self::Last) { ranking.len() } else { 0 };
         };
+        let mut score = 0.0;
+        ranking.for_each(0..ranking.len().min(1), |_, first| score = first);
+        if ranking.count_up_to(score) == ranking.len() {
+            return if is_excluded == is_end {
+                ranking.rank(score, bound)
+            } else {
+                ranking.rank(score, &[bound, &[0]].concat())
+            };
+        }
         let (mut low, mut high) = (0, ranking.len());
         while low < high {
             let (middle, mut is_before) = (low.midpoint(high), false);

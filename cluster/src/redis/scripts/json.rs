@@ -2,7 +2,7 @@
 
 use mlua::{Lua, LuaString, Table, Value};
 
-use super::limits::{Buffer, DEPTH_MAX, Limits};
+use super::limits::{Buffer, DEPTH_MAX, Limits, OUT_OF_MEMORY};
 use super::values::{format_number, number, type_name};
 
 /// A number from the table of settings in `libraries.lua`, which is absent until a script changes one.
@@ -16,7 +16,7 @@ fn unserializable(value: &Value, why: &str) -> mlua::Error {
 
 pub(super) fn encode(lua: &Lua, limits: &Limits, (value, settings): (Value, Option<Table>)) -> mlua::Result<LuaString> {
     let mut encoder = Encoder { out: Buffer::new(lua, limits), limits, settings: settings.as_ref() };
-    encoder.value(&value, 1)?;
+    limits.with_memory(lua, 0, || encoder.value(&value, 1))?;
     encoder.out.finish()
 }
 
@@ -99,12 +99,12 @@ impl Encoder<'_> {
             return self.out.push(b"]");
         }
         self.out.push(b"{")?;
-        for (index, pair) in table.pairs::<Value, Value>().enumerate() {
-            let (key, value) = pair?;
-            self.out.push(if index == 0 { b"" } else { b"," })?;
+        let mut separator: &[u8] = b"";
+        table.for_each(|key: Value, value: Value| {
+            self.out.push(std::mem::replace(&mut separator, b","))?;
             self.key(&key)?;
-            self.value(&value, depth + 1)?;
-        }
+            self.value(&value, depth + 1)
+        })?;
         self.out.push(b"}")
     }
 
@@ -131,7 +131,8 @@ pub(super) fn decode(lua: &Lua, limits: &Limits, (text, settings): (LuaString, O
     }
     let mut decoder = Decoder { lua, limits, settings: settings.as_ref(), text: &text, start: 0, at: 0 };
     let first = decoder.token()?;
-    let value = decoder.value(first, 1)?;
+    // Scalars fit into this size, and each table checks the memory.
+    let value = limits.with_memory(lua, text.len().saturating_mul(24), || decoder.value(first, 1))?;
     match decoder.token()? {
         Token::End => Ok(value),
         other => Err(decoder.unexpected("the end", &other)),
@@ -159,6 +160,11 @@ struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     fn rest(&self) -> &'a [u8] {
         self.text.get(self.at..).unwrap_or_default()
+    }
+
+    /// The rest of a string up to its next escape.
+    fn plain_text(&self) -> &'a [u8] {
+        self.rest().split(|byte| matches!(byte, 0 | b'"' | b'\\')).next().unwrap_or_default()
     }
 
     fn unexpected(&self, expected: &str, token: &Token) -> mlua::Error {
@@ -203,10 +209,15 @@ impl<'a> Decoder<'a> {
     }
 
     fn string(&mut self) -> mlua::Result<Token> {
-        let mut out = Buffer::new(self.lua, self.limits);
         self.at += 1;
+        let plain = self.plain_text();
+        if self.rest().get(plain.len()) == Some(&b'"') {
+            self.at += plain.len() + 1;
+            return Ok(Token::Scalar(Value::String(self.lua.create_string(plain)?)));
+        }
+        let mut out = Buffer::new(self.lua, self.limits);
         let why = loop {
-            let plain = self.rest().split(|byte| matches!(byte, 0 | b'"' | b'\\')).next().unwrap_or_default();
+            let plain = self.plain_text();
             out.push(plain)?;
             self.at += plain.len();
             self.at += match self.rest() {
@@ -243,6 +254,9 @@ impl<'a> Decoder<'a> {
         if depth > setting(self.settings, "decode_max_depth", DEPTH_MAX).min(DEPTH_MAX) {
             let why = format!("Found too many nested data structures ({depth}) at character {}", self.at);
             return Err(self.limits.too_deep(depth, why));
+        }
+        if self.limits.free_memory(self.lua) == 0 {
+            return Err(self.limits.abort(OUT_OF_MEMORY));
         }
         let (table, mut token) = (self.lua.create_table()?, self.token()?);
         if matches!(token, Token::Mark(mark) if mark == closing) {

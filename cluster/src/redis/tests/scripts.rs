@@ -121,6 +121,7 @@ async fn a_script_that_exceeds_a_limit_changes_nothing() {
         local text = ('x'):rep(6e6) return struct.pack('sss', text, text, text) => needs more memory
         return ('x'):rep(1e3):gsub('.', ('y'):rep(1e5)) => needs more memory
         return ('a'):rep(1e6):find(('a?'):rep(1e6)) => about 200 repetitions
+        return #cjson.decode('[' .. ('[[[[]]]],'):rep(5e4) .. '1]') => needs more memory
         pcall(string.rep, 'x', 2 ^ 26) => needs more memory
         pcall(function() local text = 'x' while true do text = text .. text end end) => needs more memory
         redis.pcall('SET', ('x'):rep(2 ^ 21), 1) => a key, field or member

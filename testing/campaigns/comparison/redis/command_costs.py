@@ -10,6 +10,7 @@ restores it. Needs Linux and redis-server. Exits with 1 if a ratio exceeds three
 
 import argparse
 import sys
+import time
 from pathlib import Path
 
 from client import Client, Failure, encode
@@ -18,6 +19,7 @@ from servers import REDIS, RUMORMILL, Product, Server, run_server
 ROOT = Path(__file__).resolve().parents[4]
 RATIO_MAX = 3
 MEASURED_NS = 20_000_000
+IDLE_NS = 1_000_000
 DEPTH_MAX = 1024
 SHA = "63143b6f8007b98c53ca2149822777b3566f9241"
 # The keys h, s, t, y and z are collections, of which s and t, and y and z, share half of their members.
@@ -74,7 +76,12 @@ def cost_us(server: Server, case: str) -> float:
                     raise Failure(f"{case}: {replies[:100]!r}")
 
         run(range(-1, 0))
-        start, calls = cpu_ns(server), 0
+        # Earlier cases may have left work in the background.
+        start, calls = 0, 0
+        while (now := cpu_ns(server)) - start > IDLE_NS:
+            start = now
+            time.sleep(0.02)
+        start = now
         while (spent := cpu_ns(server) - start) < MEASURED_NS:
             run(range(calls, calls := calls + min(calls + 1, DEPTH_MAX)))
         return spent / calls / 1000
