@@ -12,7 +12,7 @@ use rumormill_core::{Batch, Node, Now, RecoveryError};
 use crate::{AppendError, Directory, ReadError};
 
 /// The buffer for a batch returns its memory beyond this size, which only a huge value needs.
-const KEPT_BYTES: usize = 4 << 20;
+const KEPT_BYTES: usize = 2 << 20;
 
 /// A data directory whose data the node has refused.
 #[derive(Debug)]
@@ -51,6 +51,8 @@ pub struct Disk {
     directory: DirectoryState,
     /// The previous batch's buffer, kept for reuse.
     bytes: Vec<u8>,
+    /// The size of the latest batch.
+    batch_bytes: usize,
     /// The last write found the disk full.
     full: bool,
 }
@@ -59,7 +61,7 @@ impl Disk {
     /// Creates a disk under `parent`. With `None`, nothing is persisted.
     #[must_use]
     pub fn new(parent: Option<PathBuf>) -> Self {
-        Self { parent, directory: DirectoryState::Unknown, bytes: Vec::new(), full: false }
+        Self { parent, directory: DirectoryState::Unknown, bytes: Vec::new(), batch_bytes: 0, full: false }
     }
 
     /// Returns whether persistence is enabled.
@@ -81,6 +83,13 @@ impl Disk {
     #[must_use]
     pub fn is_busy(&self) -> bool {
         matches!(self.directory, DirectoryState::Lent)
+    }
+
+    #[doc(hidden)]
+    /// Returns the size of the batch in flight.
+    #[must_use]
+    pub fn bytes_in_flight(&self) -> usize {
+        if self.is_busy() { self.batch_bytes } else { 0 }
     }
 
     /// Returns whether the last write found the disk full.
@@ -132,6 +141,7 @@ impl Disk {
         let DirectoryState::Idle(directory) = std::mem::replace(&mut self.directory, DirectoryState::Lent) else {
             return None;
         };
+        self.batch_bytes = self.bytes.len();
         Some(Write { directory, batch, bytes: std::mem::take(&mut self.bytes) })
     }
 

@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, Response};
 use axum::response::IntoResponse as _;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::stream;
+use rumormill_core::typed::Key;
 use tokio::time::sleep;
 
 use super::App;
@@ -19,7 +20,7 @@ use super::queue::{Sender, channel};
 use super::response::UNBUFFERED;
 use super::scan::{Detail, Scan, read_entry, render};
 use crate::handle::Access;
-use crate::keyspace::{Change, Filter, Name, STEP_BYTES};
+use crate::keyspace::{Change, Filter, List, Name, STEP_BYTES};
 use crate::replica::OpError;
 
 /// Events, and bytes of them, queued for the connection.
@@ -61,6 +62,11 @@ async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64
     // Returns the number of the change, unless the changelog has dropped it while it waited, or there is no memory.
     let send = |change: Weak<Change>| async move {
         let (number, bytes) = change.upgrade().map(|change| (change.number, change.bytes()))?;
+        if let Some((of, stamp_us)) =
+            change.upgrade().and_then(|it| it.stored_us.map(|stamp_us| (it.of.clone(), stamp_us)))
+        {
+            return send_stored(app, of, Some(stamp_us), id(number), to).await.map(|()| number);
+        }
         let event = || {
             let change = change.upgrade()?;
             let data = render(&change.of.0, &change.of.1, Some(change.value.clone())).to_string();
@@ -129,17 +135,32 @@ async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64
     }
 }
 
+/// Sends the current value of a name, if it exists. With a timestamp, a key must not have been written again.
+async fn send_stored(
+    app: &App,
+    (list, name): (List, Name),
+    stamp_us: Option<u64>,
+    event: Event,
+    to: &Sender<Event>,
+) -> Option<()> {
+    let mut output = Output::new(app);
+    output.extend(app, 0, 0).await.ok()?;
+    let entry = app.handle.read(move |member, now| {
+        if let (List::Keys(database), Some(stamp_us)) = (&list, stamp_us) {
+            member.keys(now).get(&Key::new(*database, &name.bytes)).filter(|found| found.stamp_us() == stamp_us)?;
+        }
+        read_entry(&list, &name, Detail::Change, member, now)
+    });
+    let Some(entry) = entry.await.ok()?.map(|entry| entry.to_string()) else { return Some(()) };
+    let bytes = entry.len();
+    to.send(event.data(entry), bytes).await
+}
+
 async fn send_snapshot(app: &App, filter: &Filter, to: &Sender<Event>) -> Option<()> {
     let send = |entry: String| to.send(Event::default().data(&entry), entry.len());
     let mut output = Output::new(app);
     match filter.clone() {
-        Filter::One((list, name)) => {
-            output.extend(app, 0, 0).await.ok()?;
-            let entry = app.handle.read(move |member, now| read_entry(&list, &name, Detail::Change, member, now));
-            if let Some(entry) = entry.await.ok()?.map(|entry| entry.to_string()) {
-                send(entry).await?;
-            }
-        }
+        Filter::One(of) => send_stored(app, of, None, Event::default(), to).await?,
         Filter::Prefix(list, prefix) => {
             let mut scan = Scan::new(list, &prefix, Name::default(), Detail::Change);
             while scan.next.is_some() {

@@ -28,6 +28,8 @@ pub struct Change {
     pub of: (List, Name),
     /// The new value as [`json::content`] renders it, or null after a deletion. For a set element: whether it is in the set.
     pub value: Json,
+    /// For a large string, its timestamp instead of `value`. A subscriber reads it from the store, unless it is superseded.
+    pub stored_us: Option<u64>,
 }
 
 impl Change {
@@ -121,12 +123,12 @@ impl Changelog {
         }
     }
 
-    pub(super) fn record(&mut self, of: (List, Name), value: Json) {
+    pub(super) fn record(&mut self, of: (List, Name), value: Json, stored_us: Option<u64>) {
         if !self.records_keys() {
             return;
         }
         self.last += 1;
-        let change = Arc::new(Change { number: self.last, of, value });
+        let change = Arc::new(Change { number: self.last, of, value, stored_us });
         let deliver = |queue: &Queue| queue.try_send(Arc::downgrade(&change)).is_ok();
         if let Some(queues) = self.by_name.get_mut(&change.of) {
             queues.retain(deliver);
@@ -180,7 +182,7 @@ mod tests {
     use super::*;
 
     fn write(log: &mut Changelog, key: &str, value: i64) {
-        log.record((List::Keys(0), key.into()), value.into());
+        log.record((List::Keys(0), key.into()), value.into(), None);
     }
 
     fn key(name: &str) -> Filter {
@@ -218,7 +220,7 @@ mod tests {
         log.set_max_bytes(10);
         let mut stalled = log.subscribe(key("a"), None).unwrap();
         for value in ["first", "longer than the buffer"] {
-            log.record((List::Keys(0), "a".into()), value.into());
+            log.record((List::Keys(0), "a".into()), value.into(), None);
         }
         assert_eq!([(); 2].map(|()| stalled.changes.try_recv().unwrap().upgrade().is_some()), [false, true]);
     }

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::typed::Key;
+use rumormill_core::typed::{Found, Key};
 use rumormill_core::{Applied, Event, Member, Node, Now, Value};
 use serde_json::Value as Json;
 use tokio::sync::broadcast;
@@ -231,7 +231,13 @@ impl Keyspace {
             self.index.update(subject, member, now);
         }
         self.lists.update(subject, member, now);
+        let found = match subject {
+            Subject::Key(key) if self.is_watched() => member.keys(now).get(key),
+            _ => None,
+        };
+        let large = found.filter(|found| found.string_len() > STEP_BYTES);
         let recorded = match subject {
+            _ if large.is_some() => Some(Json::Null),
             Subject::IntKey(_) | Subject::Key(_) if self.changelog.records_keys() => {
                 Some(subject.key_info(member, now).map_or(Json::Null, |info| json::content(&info.content)))
             }
@@ -242,9 +248,12 @@ impl Keyspace {
             _ => None,
         };
         if let Some(value) = recorded {
-            self.changelog.record(subject.list_and_name(), value);
+            self.changelog.record(subject.list_and_name(), value, large.as_ref().map(Found::stamp_us));
         }
-        if let Some(key) = subject.plain_key().filter(|_| self.events.receiver_count() > 0) {
+        // Binary values are not published, and reading them as text would copy them.
+        let is_binary =
+            || large.and_then(|found| found.string_bytes()).is_some_and(|bytes| str::from_utf8(&bytes).is_err());
+        if let Some(key) = subject.plain_key().filter(|_| self.events.receiver_count() > 0 && !is_binary()) {
             match subject.key_info(member, now).map(|info| info.content.plain()) {
                 None => self.publish(&Event::Changed { by, change: Applied::Deleted { key } }),
                 Some(Some(value)) => self.publish(&Event::Changed { by, change: Applied::Written { key, value } }),

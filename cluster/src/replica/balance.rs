@@ -18,15 +18,15 @@ use crate::memory::{DEFAULT_BYTES, Memory};
 const MIB: usize = 1 << 20;
 /// Code, stacks, and the buffers that the network and the disk always have.
 const FIXED_BYTES: usize = 20 * MIB;
-/// Enough small objects for a script of 32 MiB.
-const OBJECT_BYTES: usize = 40 * MIB;
+/// Small objects may take an eighth of the budget, or a quarter up to this size.
+const OBJECT_BYTES: usize = 32 * MIB;
 /// The code alone.
 const CODE_BYTES: usize = 14 * MIB;
 /// The process is measured again after this time, or sooner if the known uses have changed by [`MEASURE_STEP_BYTES`].
 const MEASURE_INTERVAL: Duration = Duration::from_millis(50);
 const MEASURE_STEP_BYTES: usize = 2 * MIB;
-/// The copies of a staged change: in the staging buffer, in the batch, and in the index of uncommitted changes.
-const STAGED_COPIES: usize = 3;
+/// The copies of a staged change besides that in the batch: in the staging buffer, and in the index of uncommitted changes.
+const STAGED_COPIES: usize = 2;
 /// The copies that merging, logging or rendering an entry makes. They cannot be refused.
 const TRANSIENT_COPIES: usize = 2;
 /// The copies that a write with a disk makes of a binary value, rounded up.
@@ -80,12 +80,13 @@ impl Shares {
     fn of(memory: &Memory, usage: Usage) -> Self {
         let (value, entry) = (memory.value_bytes_max(), usage.largest_entry.max(MIB));
         let pool_max = (memory.bytes / 4).max(16 * MIB);
-        let overhead = FIXED_BYTES.max(CODE_BYTES + usage.unexplained) + memory.bytes / 64;
+        let kept = (CODE_BYTES + usage.unexplained).saturating_sub(FIXED_BYTES);
+        let overhead = FIXED_BYTES + kept + memory.bytes / 64;
         let spare = memory.ceiling().saturating_sub(overhead + usage.data);
         let (workspace_min, message) = (WRITE_COPIES * value + 4 * MIB, base64_len(entry) + 2 * MIB);
         let peers_min = if usage.has_peers { 2 * message } else { 0 };
         let rest = spare.saturating_sub(workspace_min + peers_min);
-        let clients = rest.min(pool_max).max(3 * value + 2 * MIB);
+        let clients = rest.min(pool_max).max(3 * value + 2 * MIB - kept.min(value));
         let peers = 2 * message + (rest.saturating_sub(clients) / 2).min(pool_max);
         let (transient, in_flight) = (TRANSIENT_COPIES * base64_len(usage.largest_entry), usage.staged + usage.peers);
         let idle = spare.saturating_sub(transient + usage.clients + usage.staged + usage.peers.max(peers_min));
@@ -165,7 +166,8 @@ impl Replica {
                 + pools.upload.used(),
             unexplained: 0,
             largest_entry,
-            staged: STAGED_COPIES * member.replica().staged_bytes().len(),
+            staged: STAGED_COPIES * member.replica().staged_bytes().len()
+                + self.disk.bytes_in_flight().max(member.replica().staged_bytes().len()),
             clients: pools.clients.used(),
             peers: pools.peers.used(),
             has_peers: self.outbox.peers().len() > 0,

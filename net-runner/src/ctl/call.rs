@@ -235,8 +235,12 @@ impl<'a> Node<'a> {
         let is_page = method == Method::GET && path.split(['?', '&']).any(|parameter| parameter.starts_with("limit="));
         let (body, mut retries) = (Full::<Bytes>::from(body), 1..if is_page { PAGE_ATTEMPTS } else { 1 });
         loop {
-            let (status, reply) =
-                self.read_all(self.send(method.clone(), path, body.clone(), "", TIMEOUT).await?).await?;
+            let (status, reply) = self
+                .read_all(
+                    self.send(method.clone(), path, body.clone(), "", if is_page { 3 * TIMEOUT } else { TIMEOUT })
+                        .await?,
+                )
+                .await?;
             let is_busy = status == StatusCode::REQUEST_TIMEOUT
                 || status == StatusCode::SERVICE_UNAVAILABLE
                     && String::from_utf8_lossy(&reply).contains("buffers for clients are full");

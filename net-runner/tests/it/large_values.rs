@@ -1,7 +1,7 @@
 //! A value that exceeds the sizes of ordinary messages and requests. A campaign repeats this with 32 MiB.
 
 use std::fs::{self, File};
-use std::io::Read as _;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 
 use crate::support::{Folder, Node, binary, until};
 
@@ -54,4 +54,16 @@ fn names_that_differ_only_beyond_the_length_of_a_url_are_listed_page_by_page() {
         }
         assert_eq!(from, "");
     }
+}
+
+#[test]
+fn a_watch_receives_a_large_value_in_order() {
+    let node = Node::with_redis("n1", &["--redis-local-nx=*"]);
+    let mut watch = node.connect();
+    watch.write_all(b"GET /keys?watch HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+    let mut lines = BufReader::new(watch).lines().map(Result::unwrap);
+    lines.find(|line| line.contains("current")).unwrap();
+    node.resp().expect(&[("SETRANGE a 1100000 x", ":1100001"), ("SET b 1", "+OK")]);
+    let sizes: Vec<_> = lines.filter(|line| line.contains("\"key\"")).take(2).map(|line| line.len()).collect();
+    assert!(sizes[0] > 1_100_000 && sizes[1] < 100, "{sizes:?}");
 }

@@ -21,7 +21,7 @@ from client import Client, ErrorReply, Failure, encode  # type: ignore[import-no
 
 BOARDS, PAGE = 4, "p" * 4000
 STALL_S = 4
-GROWING_SCRIPT = "local t = {} for i = 1, ARGV[1] do t[i] = ('x'):rep(1000) .. i end return #t"
+GROWING_SCRIPT = "local t = {} for i = 1, ARGV[1] do t[i] = tostring(i):rep(250) end return #t"
 WRITING_SCRIPT = "for i = 1, ARGV[1] do redis.call('set', 'script:' .. i, ARGV[2]) end return 1"
 
 

@@ -62,6 +62,8 @@ async fn indexes_use_idle_memory_and_give_way_to_buffers_and_data() {
     client.expect(reads).await;
     assert!(index_bytes(&server).await > 14_000_000, "both indexes fit");
 
+    // Nothing else may wake the replica task.
+    sleep(Duration::from_millis(30_100)).await;
     let mut buffers = Reservation::new(&server.shared.pool, Direction::Input);
     buffers.set(server.shared.pool.size());
     sleep(Duration::from_millis(1)).await;
