@@ -117,7 +117,9 @@ def broadcast(node: Target) -> None:
 
 def write_long_names(node: Target) -> None:
     name = node.value[: len(node.value) // 8]
-    node.redis(("SET", name, "1"), ("ZADD", "chord", "1", name), ("ZRANGE", "chord", "0", "-1"), ("ZREM", "chord", name))
+    node.redis(
+        ("SET", name, "1"), ("ZADD", "chord", "1", name), ("ZRANGE", "chord", "0", "-1"), ("ZREM", "chord", name)
+    )
 
 
 def load_scripts(node: Target) -> None:
@@ -137,7 +139,9 @@ CLIENTS: dict[str, Callable[[Target], None]] = {
     "ZRANGE": lambda node: node.redis(("ZREVRANGE", board(), "0", "9"), ("ZRANGE", board(), "0", "-1")),
     "ZUNIONSTORE": lambda node: node.redis(("ZUNIONSTORE", "union", "2", board(), board())),
     "KEYS": lambda node: node.redis(("KEYS", "*"), ("SCAN", "0")),
-    "growing script": lambda node: node.redis(("EVAL", GROWING_SCRIPT, "0", random.choice(["2000", "30000", "9000000"]))),
+    "growing script": lambda node: node.redis(
+        ("EVAL", GROWING_SCRIPT, "0", random.choice(["2000", "30000", "9000000"]))
+    ),
     "writing script": lambda node: node.redis(("EVAL", WRITING_SCRIPT, "0", str(len(node.value) // 4000), PAGE)),
     "PUBLISH": lambda node: node.redis(*[("PUBLISH", "news", node.value[: 1 << 20])] * 8),
     "broadcast": broadcast,

@@ -29,7 +29,7 @@ def call(server: Server, *words: str | bytes) -> Any:
 def await_data(server: Server) -> None:
     server.wait_for(("SCARD", "renamed"), lambda count: count == MEMBERS)
     server.wait_for(("ZRANGE", "z", "0", "-1"), lambda members: members == NAMES)
-    server.wait_for(("KEYS", "*"), lambda keys: set(keys) == {b"z", b"renamed", *NAMES})
+    server.wait_for(("KEYS", "*"), lambda keys: isinstance(keys, list) and set(keys) == {b"z", b"renamed", *NAMES})
 
 
 def check_messages(new: Server, old: Server) -> None:
