@@ -43,6 +43,8 @@ struct Usage {
     data: usize,
     /// What the process has allocated beyond the other figures, such as freed memory that the allocator keeps.
     unexplained: usize,
+    /// The part of `data` that is the history of watches, which consists of small objects.
+    changelog: usize,
     largest_entry: usize,
     staged: usize,
     clients: usize,
@@ -96,13 +98,18 @@ impl Shares {
         let floor = workspace_min.saturating_sub(excess(in_flight)).max(2 * MIB);
         let (workspace, object_bytes) = (idle.max(floor), (memory.bytes / 4).min(OBJECT_BYTES).max(memory.bytes / 8));
         Self {
-            clients: (clients, value + MIB / 4),
+            // An import has its value in base64.
+            clients: (clients, (clients / 5).clamp(value, base64_len(value)) + MIB / 4),
             peers: (peers, message),
             withheld: (
                 clients.saturating_sub(usage.clients + free.max(MIB)).min(excess(in_flight)),
                 peers.saturating_sub(usage.peers + free.max(2 * MIB)).min(excess(usage.staged)),
             ),
-            workspace: Workspace { bytes: workspace, object_bytes, is_reduced: workspace < workspace_min },
+            workspace: Workspace {
+                bytes: workspace,
+                object_bytes: object_bytes.saturating_sub(usage.changelog),
+                is_reduced: workspace < workspace_min,
+            },
             // A write that is not a Redis command cannot wait for indexes to be dropped.
             indexes: idle
                 .saturating_sub(WRITE_COPIES * entry)
@@ -165,6 +172,7 @@ impl Replica {
                 + self.held.bytes()
                 + pools.upload.used(),
             unexplained: 0,
+            changelog: self.keyspace.changelog().bytes(),
             largest_entry,
             staged: STAGED_COPIES * member.replica().staged_bytes().len()
                 + self.disk.bytes_in_flight().max(member.replica().staged_bytes().len()),

@@ -60,6 +60,8 @@ pub(crate) use {edit::NAME_BYTES_MAX, evictor::Capacity, held::own_position};
 
 /// After merging a message of this size, the task lets the other tasks of its thread run.
 const YIELD_AFTER_BYTES: usize = 32 << 10;
+/// The same after a slow step of the core's timers. The runtime would allow 128 in a row before it polls any socket.
+const YIELD_AFTER: Duration = Duration::from_micros(500);
 /// Commands handled between two flushes.
 const COMMAND_BATCH_SIZE: usize = 64;
 /// The period of housekeeping.
@@ -246,7 +248,11 @@ impl Replica {
                 () = self.quorum.input() => {}
                 written = finished(&mut self.disk_write) => self.handle_written(written?)?,
                 () = self.status.pools.clients.recalled.notified(), if self.balance.has_lent => {}
-                () = &mut timer => self.node.handle_timeout(self.clock.now()),
+                () = &mut timer => {
+                    let started = Instant::now();
+                    self.node.handle_timeout(self.clock.now());
+                    is_yield_due = started.elapsed() >= YIELD_AFTER;
+                }
             }
         }
     }
