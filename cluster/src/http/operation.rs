@@ -22,6 +22,7 @@ use super::problem::Problem;
 use super::response::{UNBUFFERED, json};
 use super::{App, Reply, in_force, queue};
 use crate::handle::is_data_request;
+use crate::keyspace::STEP_BYTES;
 use crate::status::NotReady;
 use crate::{keyspace, metrics};
 
@@ -116,7 +117,10 @@ pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Byte
     let (mut pending, mut replies, mut output) =
         (pin!(app.handle.lines(stream::iter(lines))), Vec::new(), Output::new(&app));
     while let Some(mut reply) = pending.next().await {
-        if reply.len() > SMALL_REPLY_BYTES && !output.try_set(replies.len() + reply.len()) {
+        // The reply to a `txn` repeats its writes, which unread replies of other clients must not block.
+        let is_small =
+            reply.len() <= SMALL_REPLY_BYTES || replies.len() + reply.len() <= 2 * body.len().min(STEP_BYTES);
+        if !is_small && !output.try_set(replies.len() + reply.len()) {
             reply = omitted(&reply).unwrap_or(reply);
         }
         output.set(replies.len() + reply.len());

@@ -35,7 +35,7 @@ pub(super) fn matches_within(mut pattern: &[u8], mut name: &[u8], steps: &mut us
             ([b'*'], _) | ([], []) => return Some(true),
             ([b'*', rest @ ..], _) => (last_star, pattern) = (Some((rest, name)), rest),
             (_, [byte, rest @ ..]) if let Some(after) = match_byte(pattern, *byte, steps) => {
-                (pattern, name) = (after, rest)
+                (pattern, name) = (after, rest);
             }
             _ => {
                 let Some((after_star, [_, rest @ ..])) = last_star else { return Some(false) };

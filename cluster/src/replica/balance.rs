@@ -88,7 +88,9 @@ impl Shares {
         let (workspace_min, message) = (WRITE_COPIES * value + 4 * MIB, base64_len(entry) + 2 * MIB);
         let peers_min = if usage.has_peers { 2 * message } else { 0 };
         let rest = spare.saturating_sub(workspace_min + peers_min);
-        let clients = rest.min(pool_max).max(3 * value + 2 * MIB - kept.min(value));
+        // A request and a reply still fit if the allocator keeps a lot.
+        let clients_min = 3 * value + 2 * MIB - kept.saturating_sub(memory.bytes / 12).min(value);
+        let clients = rest.min(pool_max).max(clients_min);
         let peers = 2 * message + (rest.saturating_sub(clients) / 2).min(pool_max);
         let (transient, in_flight) = (TRANSIENT_COPIES * base64_len(usage.largest_entry), usage.staged + usage.peers);
         let idle = spare.saturating_sub(transient + usage.clients + usage.staged + usage.peers.max(peers_min));
