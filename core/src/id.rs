@@ -75,6 +75,13 @@ impl Value<'_> {
     }
 }
 
+/// [`Value::index_hash`] for the bytes of a string.
+#[cfg(feature = "alloc")]
+#[inline]
+pub(crate) fn index_hash_bytes(key: u64, bytes: &[u8]) -> u64 {
+    if cfg!(target_pointer_width = "64") { fast_hash_bytes(key, bytes) } else { hash_bytes_from(key, bytes) }
+}
+
 /// The length of `text` in JSON, in bytes and without the quotes. Limits on strings and ids use this length, so they
 /// also bound the space that a string takes in a message.
 #[must_use]

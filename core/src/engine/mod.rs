@@ -289,7 +289,7 @@ impl<S: Product> Engine<S> {
         Ok(self.write_key(key, value, None, now)?.1)
     }
 
-    /// Writes or deletes one entry of the map, for [`Engine::write_key`] and for transactions.
+    /// Writes or deletes one entry of the map, and leaves the heads of its key alone.
     #[inline(always)]
     fn write_entry(
         &mut self,
@@ -304,8 +304,7 @@ impl<S: Product> Engine<S> {
                 None => replica.delete(key),
             });
         };
-        let write = |value| LwwMap::<S>::write(key, value, stamp_us);
-        let entry = value.map_or_else(|| LwwMap::<S>::delete(key, stamp_us), write);
+        let entry = LwwMap::<S>::entry_of(key, value, stamp_us);
         self.write_with(now, |replica| Ok((replica.apply(&entry)?, stamp_us)))
     }
 

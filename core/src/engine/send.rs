@@ -241,11 +241,11 @@ struct EntryWriter<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
 
 impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
     /// Writes a skip and an entry with the notes of feature level 1.
-    fn annotated(&mut self, superseded: u64, entry: Option<&Entry<'_>>) -> bool {
+    fn annotated(&mut self, superseded: u64, entry: Option<&Entry<'_>>, deadline_us: Option<u64>) -> bool {
         let map = &self.draft.replica.store.map;
         let horizon = (superseded > 0 && self.seq < self.horizon).then_some(Note::Horizon(self.horizon));
         let note = match entry {
-            Some(entry) => map.remaining_ms_of(entry).map(Note::Remaining),
+            Some(_) => deadline_us.map(|deadline_us| Note::Remaining(map.remaining_ms(deadline_us))),
             None => map.first_hole(Range::of(Dot { row: self.row, seq: self.seq + 1 })).map(|_| Note::Hole),
         };
         if horizon.is_some() {
@@ -258,17 +258,18 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
     /// Whether the entry with this dot may be written. A transaction that does not fit waits for the next message,
     /// unless it starts this one.
     fn may_start(&mut self, seq: u64) -> bool {
-        let (row, Replica { store, causality, .. }) = (self.row, self.draft.replica);
+        let row = self.row;
         let Some(transactions) = self.draft.transactions.filter(|_| seq > self.reserved_to) else { return true };
         self.reserved_to = transactions.end_of(Dot { row, seq }, MESSAGE_ENTRIES_MAX);
         if self.reserved_to == seq {
             return true;
         }
-        let (last, mut cursor) = (self.reserved_to, store.seek(row, seq - 1));
-        let entries = core::iter::from_fn(|| store.next(&mut cursor, causality)).take_while(|(seq, _)| *seq <= last);
+        let last = self.reserved_to;
+        let mut entries = self.draft.replica.entries(Range { row, after: seq - 1, last });
+        let lengths = core::iter::from_fn(|| entries.next().map(|(_, entry, _)| F::entry_len(&entry)));
         let has_count = self.entries_left.as_deref().is_none_or(|left| last - seq < *left as u64);
         let huge_bytes = self.draft.large_entry.as_deref().copied().unwrap_or(0);
-        has_count && self.data.reserve(entries.map(|(_, entry)| entry), huge_bytes) || !self.data.has_data()
+        has_count && self.data.reserve(lengths, huge_bytes) || !self.data.has_data()
     }
 }
 
@@ -283,8 +284,12 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
         self.data.begin(self.draft.name(row), from);
     }
 
-    #[inline]
     fn entry(&mut self, superseded: u64, entry: &Entry<'_>) -> bool {
+        self.entry_until(superseded, entry, None)
+    }
+
+    #[inline]
+    fn entry_until(&mut self, superseded: u64, entry: &Entry<'_>, deadline_us: Option<u64>) -> bool {
         if self.draft.replica.store.map.is_level_1() && !self.may_start(self.seq + superseded + 1) {
             return false;
         }
@@ -294,7 +299,7 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
             None => {}
         }
         if self.draft.replica.store.map.is_level_1() {
-            self.annotated(superseded, Some(entry))
+            self.annotated(superseded, Some(entry), deadline_us)
         } else {
             self.data.entry(superseded, entry)
         }
@@ -302,7 +307,7 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
 
     fn skip(&mut self, superseded: u64) -> bool {
         if self.draft.replica.store.map.is_level_1() {
-            self.annotated(superseded, None)
+            self.annotated(superseded, None, None)
         } else {
             self.data.skip(superseded)
         }

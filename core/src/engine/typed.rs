@@ -5,14 +5,13 @@ extern crate alloc;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt::Write as _;
 
 use super::Engine;
 use crate::causality::Dot;
 use crate::id::Value;
 use crate::replicated::raw::Raw;
-use crate::replicated::typed_entry::{BASE64_PREFIX, Class, TypedEntry, database_of};
-use crate::replicated::{Accepted, Bound, Expiring, NO_DEADLINE, Needs, Product, Upkeep, WriteError};
+use crate::replicated::typed_entry::{BASE64_PREFIX, Class, database_of};
+use crate::replicated::{Accepted, Bound, Edit, Lane, NO_DEADLINE, Needs, Product, Upkeep, WriteError};
 use crate::time::{Instant, Now};
 use crate::typed::{Clock, Overlay, Pending, Transaction, View, counter_key, spelled};
 
@@ -31,40 +30,21 @@ pub(crate) struct Transacted {
 }
 
 /// Whether an entry deletes something, and so must succeed in a full store.
-fn is_deletion(entry: &Pending<'_>) -> bool {
-    entry.value.is_none_or(|value| value == Raw::Text(&[]) && is_head(entry))
+#[inline]
+fn is_deletion(edit: &Edit<'_>) -> bool {
+    edit.value.is_none_or(|value| edit.id.is_head() && matches!(value, Raw::Text([])))
 }
 
-fn is_head(entry: &Pending<'_>) -> bool {
-    TypedEntry::of(entry.key).is_some_and(|typed| typed.class == Class::Head)
+fn is_full(error: WriteError) -> bool {
+    matches!(error, WriteError::Full(Bound::Keys(_) | Bound::StoreText(_)))
 }
 
 /// An upper bound on the bytes that the open transaction needs in the staging buffer.
 fn staged_bytes(overlay: &Overlay) -> usize {
     /// Lengths, the timestamp, and an integer or a TTL.
     const ENTRY_BYTES: usize = 40;
-    let value_bytes = |entry: &Pending<'_>| entry.value.map_or(0, Raw::spelled_len);
-    let entries = (0..overlay.pending_len()).filter_map(|place| overlay.pending(place));
-    entries.map(|entry| ENTRY_BYTES + entry.key.len() + value_bytes(&entry)).sum()
-}
-
-/// The value of an entry as it is stored. `room` takes a value with a TTL.
-#[inline]
-fn stored_value<'a>(entry: &Pending<'a>, now_us: u64, room: &'a mut Vec<u8>) -> Option<Raw<'a>> {
-    let value = entry.value?;
-    if entry.deadline_us == NO_DEADLINE {
-        return Some(value);
-    }
-    let (ttl_ms, mut start) = (entry.deadline_us.saturating_sub(now_us) / 1_000, heapless::String::<64>::new());
-    let int = if let Raw::Int(int) = value { Value::Int(int) } else { Value::Text("") };
-    // Cannot fail: the longest TTL and the longest integer fit.
-    let _ = write!(start, "{}", Expiring::new(int, ttl_ms).stored());
-    room.clear();
-    room.extend_from_slice(start.as_bytes());
-    if let Raw::Text(bytes) = value {
-        room.extend_from_slice(bytes);
-    }
-    Some(if let Raw::Binary { bytes, .. } = value { Raw::Binary { prefix: room, bytes } } else { Raw::Text(room) })
+    let bytes = |Pending { edit, .. }| ENTRY_BYTES + edit.id.spelled_len() + edit.value.map_or(0, Raw::spelled_len);
+    overlay.all_pending().map(bytes).sum()
 }
 
 impl<S: Product> Engine<S> {
@@ -112,12 +92,18 @@ impl<S: Product> Engine<S> {
         let done = self.check_transaction(overlay, now_us, &mut room, now).and_then(|()| {
             let mut done = Transacted { accepted: None, stamp_us: 0, awaits_disk: true };
             for place in 0..overlay.pending_len() {
-                let Some(entry) = overlay.pending(place) else { break };
-                let Pending { stamp_us, deadline_us, .. } = entry;
-                let expires = deadline_us != NO_DEADLINE && !is_deletion(&entry);
-                let is_staged_head = self.replica.is_staging() && is_head(&entry);
+                let mut entry = overlay.pending(place);
+                let (stamp_us, deadline_us, deletes) =
+                    (entry.edit.stamp_us, entry.deadline_us, is_deletion(&entry.edit));
+                let expires = deadline_us != NO_DEADLINE && !deletes;
+                let is_staged_head = self.replica.is_staging() && entry.edit.id.is_head();
                 done.stamp_us = done.stamp_us.max(stamp_us);
-                let Some(accepted) = self.apply_typed(&entry, now_us, &mut room, now)? else { continue };
+                entry.add_ttl(now_us, &mut room);
+                let accepted = match self.put(&mut entry.edit, now) {
+                    Err(error) if deletes && is_full(error) => self.delete_without_space(entry.edit, now),
+                    accepted => accepted,
+                };
+                let Some(accepted) = accepted? else { continue };
                 done.accepted = Some(accepted);
                 if is_staged_head {
                     overlay.last_head_index = self.replica.staged_index();
@@ -164,41 +150,38 @@ impl<S: Product> Engine<S> {
         }
         self.evicting(now, |engine| {
             let (map, mut needs) = (&engine.replica.store.map, Needs::default());
-            for entry in (0..overlay.pending_len()).filter_map(|place| overlay.pending(place)) {
-                let value = stored_value(&entry, now_us, room).filter(|_| !is_deletion(&entry));
-                if !map.fits(Value::Text(entry.key)) || value.is_some_and(|value| !map.fits(value)) {
+            for place in 0..overlay.pending_len() {
+                let mut entry = overlay.pending(place);
+                entry.edit.value = entry.edit.value.filter(|_| !is_deletion(&entry.edit));
+                entry.add_ttl(now_us, room);
+                let edit = &mut entry.edit;
+                if !map.fits_edit(&edit.id, edit.value) {
                     return Err(WriteError::TooLong);
                 }
-                if let Some(value) = value {
-                    map.count_raw(&mut needs, Value::Text(entry.key), value);
+                if edit.value.is_some() {
+                    map.refresh(&edit.id, &mut edit.cursor);
+                    map.count_edit(&mut needs, edit);
                 }
             }
             map.admit_group(&needs).and_then(|()| map.check_capacity(&needs)).map_err(WriteError::Full)
         })
     }
 
-    #[inline]
-    fn apply_typed(
-        &mut self,
-        entry: &Pending<'_>,
-        now_us: u64,
-        room: &mut Vec<u8>,
-        now: Instant,
-    ) -> Result<Option<Accepted>, WriteError> {
-        let key = Value::Text(entry.key);
-        let is_full = |done: &Result<_, _>| matches!(done, Err(WriteError::Full(Bound::Keys(_) | Bound::StoreText(_))));
-        if let Some(value) = stored_value(entry, now_us, room) {
-            let done = self
-                .write_with(now, |replica| Ok((replica.write_raw(key, value, entry.stamp_us)?, 0)))
-                .map(|(accepted, _)| accepted);
-            if !(is_full(&done) && is_deletion(entry)) {
-                return done;
-            }
-        }
-        let done = self.write_entry(key, None, Some(entry.stamp_us), now).map(|(accepted, _)| accepted);
-        // The tombstone of a missing key would be the first entry that a full store evicts.
-        let is_missing = || self.replica.latest_with_staged(key).is_none_or(|(value, _)| value.is_none());
-        if is_full(&done) && is_missing() && self.drop_dead(key, entry.stamp_us, None, now) { Ok(None) } else { done }
+    fn put(&mut self, edit: &mut Edit<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
+        let accept = |dot| Accepted { dot, lane: Lane::Push };
+        Ok(self.write_with(now, |replica| Ok((replica.put(edit)?.map(accept), 0)))?.0)
+    }
+
+    /// Applies a deletion that a full store has refused. A head gets a tombstone, which needs no space.
+    #[cold]
+    fn delete_without_space(&mut self, edit: Edit<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
+        let done = self.put(&mut Edit { value: None, ..edit }, now);
+        edit.id.with_text(|key| {
+            // The tombstone of a missing key would be the first entry that a full store evicts.
+            let is_missing = || self.replica.latest_with_staged(key).is_none_or(|(value, _)| value.is_none());
+            let is_dropped = done.is_err_and(is_full) && is_missing() && self.drop_dead(key, edit.stamp_us, None, now);
+            if is_dropped { Ok(None) } else { done }
+        })
     }
 
     /// Restores the deadline that a transaction chose for a change that has just become durable.
@@ -226,7 +209,7 @@ impl<S: Product> Engine<S> {
             let Some(at) = self.replica.store.map.pop_contested() else { return };
             if let Some(key) = self.replica.store.map.typed_key(at).map(String::from) {
                 // If this node cannot write, another node deletes the loser.
-                let _ = self.transact(now, |transaction| transaction.end_losers(&key));
+                let _ = self.transact(now, |transaction| transaction.end_losers(&transaction.view().open(&key)));
             }
         }
     }
@@ -237,7 +220,8 @@ impl<S: Product> Engine<S> {
         if !self.is_level_1() {
             return false;
         }
-        self.replica.store.map.heads(key, Class::EmptyHead).next().is_some()
+        let map = &self.replica.store.map;
+        map.has_generations() && map.has_heads(&map.open(key), Class::EmptyHead)
             || self.overlay().is_some_and(|overlay| overlay.last_head_index > self.replica.commit_index())
                 && database_of(key).is_some()
     }
@@ -275,7 +259,10 @@ impl<S: Product> Engine<S> {
         match key {
             Value::Text(key) if self.may_have_heads(key) => {
                 let now = Now { at: now, wall_us: None };
-                Ok(self.transact(now, |transaction| transaction.end_generations(key, false)).1?.accepted)
+                Ok(self
+                    .transact(now, |transaction| transaction.end_generations(&transaction.view().open(key), false))
+                    .1?
+                    .accepted)
             }
             Value::Text(_) | Value::Int(_) => Ok(None),
         }

@@ -160,16 +160,16 @@ impl<S: Storage> Journal<S> {
     fn write_entries<W: Sink>(
         &self,
         writer: &mut Writer<'_, W>,
-        Replica { causality, store, .. }: &Replica<S>,
+        replica: &Replica<S>,
         range: Range,
         max_bytes: usize,
     ) -> (u64, bool)
     where
         S: Product,
     {
-        let (name, mut cursor) = (self.places.name(causality, range.row), store.seek(range.row, range.after));
+        let (name, mut entries) = (self.places.name(&replica.causality, range.row), replica.entries(range));
         let (mut last, mut is_open, mut is_complete) = (range.after, false, true);
-        while let Some((seq, entry)) = store.next(&mut cursor, causality).filter(|(seq, _)| *seq <= range.last) {
+        while let Some((seq, entry, deadline_us)) = entries.next() {
             if writer.written() >= max_bytes {
                 is_complete = false;
                 break;
@@ -184,7 +184,7 @@ impl<S: Storage> Journal<S> {
             } else {
                 writer.skip(seq - last - 1);
             }
-            if let Some(deadline_us) = store.map.deadline_of(&entry) {
+            if let Some(deadline_us) = deadline_us {
                 writer.deadline(deadline_us);
             }
             writer.entry(&entry);

@@ -25,15 +25,37 @@ impl<S: Application> Member<S> {
         now: Now,
         body: impl FnOnce(&mut Transaction<'_, S>) -> T,
     ) -> (T, Result<Receipt, OperationError>) {
-        self.begin_request(now);
+        self.engine.begin_input(now);
+        let result = self.transact_in_batch(now, body);
+        self.end_batch(now);
+        result
+    }
+
+    #[doc(hidden)]
+    /// Like [`Member::transact`], but reads the wall clock only if the time has advanced, and leaves the timers to
+    /// [`Member::end_batch`], which must precede the next poll.
+    #[inline]
+    pub fn transact_in_batch<T>(
+        &mut self,
+        now: Now,
+        body: impl FnOnce(&mut Transaction<'_, S>) -> T,
+    ) -> (T, Result<Receipt, OperationError>) {
+        self.engine.stats.lines += 1;
+        self.engine.continue_input(now);
+        self.engine.start_if_first(now);
         self.engine.close_if_full(|| None);
         let (result, done) = self.engine.transact(now, body);
         let receipt = match done {
             Ok(done) => Ok(self.receipt(Executed { stamp_us: done.stamp_us, counter: 0 }, done.awaits_disk)),
             Err(refused) => Err(self.count_error(OperationError::refused_typed(refused, &self.engine))),
         };
-        self.run_due(now);
         (result, receipt)
+    }
+
+    #[doc(hidden)]
+    /// Runs and schedules the timers after [`Member::transact_in_batch`].
+    pub fn end_batch(&mut self, now: Now) {
+        self.run_due(now);
     }
 
     /// Switches a node that is alone to feature level 1, even if it is empty or holds its level. Nodes of earlier

@@ -30,6 +30,8 @@ macro_rules! if_packed {
 
 mod budget;
 mod content;
+#[cfg(feature = "alloc")]
+mod cursor;
 mod edits;
 mod fingerprint;
 #[cfg_attr(not(feature = "alloc"), path = "map/no_generations.rs")]
@@ -50,6 +52,8 @@ mod packing;
 #[cfg(feature = "alloc")]
 mod prefetch;
 #[cfg(feature = "alloc")]
+mod put;
+#[cfg(feature = "alloc")]
 mod records;
 mod reserved;
 mod slot;
@@ -57,6 +61,14 @@ mod stage;
 mod tombstones;
 mod totals;
 mod usage;
+#[cfg(feature = "alloc")]
+mod walk;
+#[cfg(feature = "alloc")]
+pub(crate) use self::{
+    cursor::{EntryCursor, Location, OpenKey, Position},
+    put::Edit,
+    walk::Walk,
+};
 use budget::Accounting;
 pub use budget::StoreBudget;
 use content::Content;
@@ -222,16 +234,19 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     pub fn find(&self, key: Value<'_>) -> Option<u32> {
         #[cfg(feature = "alloc")]
-        if self.packed_key(key).is_some() {
+        if self.is_level_1() && is_reserved(key) {
             return self.record_of(key).map(|record| record.at);
         }
         self.find_slot(key)
     }
 
     fn find_slot(&self, key: Value<'_>) -> Option<u32> {
-        self.index.find(key.index_hash(self.key), |at| {
-            self.slots.get(at as usize).is_some_and(|slot| slot.key.is(key, &self.texts))
-        })
+        self.find_hashed(key, key.index_hash(self.key))
+    }
+
+    #[inline(always)]
+    fn find_hashed(&self, key: Value<'_>, hash: u64) -> Option<u32> {
+        self.index.find(hash, |at| self.slots.get(at as usize).is_some_and(|slot| slot.key.is(key, &self.texts)))
     }
 
     #[doc(hidden)]
@@ -322,6 +337,12 @@ impl<S: Storage> LwwMap<S> {
         Entry::two(DELETE, [key.into(), Arg::unsigned(stamp_us)])
     }
 
+    /// An entry that writes `value` under `key`, or deletes `key`.
+    #[inline(always)]
+    pub(crate) fn entry_of<'a>(key: Value<'a>, value: Option<Value<'a>>, stamp_us: u64) -> Entry<'a> {
+        value.map_or_else(|| Self::delete(key, stamp_us), |value| Self::write(key, value, stamp_us))
+    }
+
     /// Whether a value is within the string limit.
     pub(crate) fn fits(&self, value: impl Content) -> bool {
         value.is_within::<S>(self.text_bytes)
@@ -367,14 +388,18 @@ impl<S: Storage> LwwMap<S> {
         Self::is_older(causality, dot, decoded, (slot.stamp_us, slot.is_tombstone()), slot.row())
     }
 
+    #[cfg(feature = "alloc")]
+    #[inline(always)]
+    fn is_older_than<V>(causality: &Causality<S>, dot: Dot, decoded: &Decoded<'_, V>, stored: &Record<'_>) -> bool {
+        Self::is_older(causality, dot, decoded, (stored.stamp_us, stored.value.is_none()), stored.dot.row)
+    }
+
     /// Whether the map has an entry that is at least as new as `decoded`.
     #[inline(always)]
     fn includes<V>(&self, causality: &Causality<S>, dot: Dot, decoded: &Decoded<'_, V>) -> bool {
         #[cfg(feature = "alloc")]
         if self.is_level_1() && is_reserved(decoded.key) {
-            let is_newer =
-                |it: Record<'_>| Self::is_older(causality, dot, decoded, (it.stamp_us, it.value.is_none()), it.dot.row);
-            return self.record_of(decoded.key).is_some_and(is_newer);
+            return self.record_of(decoded.key).is_some_and(|it| Self::is_older_than(causality, dot, decoded, &it));
         }
         let slot = self.find_slot(decoded.key).and_then(|at| self.slots.get(at as usize));
         slot.is_some_and(|slot| Self::is_superseded(causality, dot, decoded, slot))
@@ -427,10 +452,11 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
     fn merge(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
         let decoded = Decoded::of(entry).ok_or(Refused::Unreadable)?;
         #[cfg(feature = "alloc")]
-        if self.needs_decoding(&decoded) {
-            return self.merge_spelled(causality, dot, decoded);
+        if S::ADJUSTABLE {
+            return self.put(causality, dot, &self.edit_of(decoded, &mut Default::default()));
         }
-        self.merge_slot(causality, dot, decoded)
+        let written = self.put_slot(causality, dot, decoded, self.find_slot(decoded.key))?;
+        Ok(if written.is_some() { Merged::Applied } else { Merged::Superseded })
     }
 
     fn covers(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>) -> bool {
@@ -457,15 +483,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
         let mut needs = Needs::default();
         // An integer stands in for a tombstone, since neither uses string space.
         self.count(&mut needs, key, value.unwrap_or(Value::Int(0)), true);
-        // The deletion of a stored key only frees space, so it never competes with the staged changes.
-        if value.is_some() || needs.keys > 0 || S::ADJUSTABLE && needs.peak_bytes > 0 {
-            needs.peak_bytes += self.measure().staged(waiting.bytes);
-        }
-        if needs.keys > 0 {
-            needs.keys += waiting.entries;
-        }
-        self.check_capacity(&needs).map_err(Refused::Full)?;
-        Ok(Merged::Applied)
+        self.check_staged(needs, value.is_some(), waiting)
     }
 
     fn seek(&self, row: RowId, after: u64) -> Option<At> {

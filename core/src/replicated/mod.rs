@@ -7,6 +7,7 @@
 mod chain;
 mod change;
 mod counter;
+mod entries;
 mod level0;
 mod map;
 mod membership;
@@ -34,11 +35,11 @@ pub(crate) use level0::archive::{archive_node, is_archive, is_archive_node, may_
 #[cfg(feature = "alloc")]
 pub(crate) use map::NO_DEADLINE;
 pub(crate) use map::{Anchor, DotSet, Holes, Known, Stage};
+#[cfg(feature = "alloc")]
+pub(crate) use map::{Edit, EntryCursor, Location, OpenKey, Order, Position, Record, Upkeep};
 pub use map::{GcWatermark, LwwMap, Needs, StoreBudget};
 #[cfg(feature = "alloc")]
 pub use map::{Occupant, PREFETCH_KEYS_MAX};
-#[cfg(feature = "alloc")]
-pub(crate) use map::{Order, Record, Upkeep};
 pub use membership::{Membership, Status, evicted_session, eviction_number};
 #[cfg(feature = "alloc")]
 pub use name_set::NameSet;

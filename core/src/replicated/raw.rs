@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::reserved::{TtlPrefix, has_mark, plain, start_of};
 use super::typed_entry::{
-    BASE64_PREFIX, GenerationId, HEAD_PREFIX, HEADER_BYTES, LENGTH_DIGITS, STAMP_DIGITS, WRITER_DIGITS, digits,
+    BASE64_PREFIX, EntryId, GenerationId, HEAD_PREFIX, HEADER_BYTES, STAMP_DIGITS, WRITER_DIGITS, put_digits,
 };
 use crate::id::{Value, begin_hash, continue_hash, hash_bytes};
 
@@ -89,6 +89,20 @@ impl<'a> Raw<'a> {
         }
     }
 
+    /// Copies the [pieces](Raw::pieces) to a place of their [length](Raw::len).
+    #[inline]
+    pub(crate) fn copy_to(self, place: &mut [u8]) {
+        match self {
+            Self::Int(_) => {}
+            Self::Text(bytes) => place.copy_from_slice(bytes),
+            Self::Binary { prefix, bytes } => {
+                place[..prefix.len()].copy_from_slice(prefix);
+                place[prefix.len()] = MARKER;
+                place[prefix.len() + 1..].copy_from_slice(bytes);
+            }
+        }
+    }
+
     /// The number of bytes to store.
     #[inline]
     pub(crate) fn len(self) -> usize {
@@ -125,6 +139,27 @@ impl<'a> Raw<'a> {
         text.push_str(BASE64_PREFIX);
         BASE64.encode_string(bytes, &mut text);
         text
+    }
+
+    /// The spelled value. `text` takes that of a binary one. O(length).
+    #[inline]
+    pub(crate) fn spell_into(self, text: &'a mut String) -> Option<Value<'a>> {
+        let Self::Binary { .. } = self else { return self.as_value() };
+        *text = self.spell();
+        Some(Value::Text(text))
+    }
+
+    /// Adds a TTL to a value that has none. `buffer` takes the bytes that change.
+    pub(crate) fn with_ttl(self, ttl_ms: u64, buffer: &'a mut Vec<u8>) -> Self {
+        let int = if let Self::Int(int) = self { Some(int) } else { None };
+        buffer.clear();
+        buffer.extend_from_slice(TtlPrefix::spell(ttl_ms, int, &mut [0; TtlPrefix::BYTES_MAX]));
+        match self {
+            Self::Binary { bytes, .. } => return Self::Binary { prefix: buffer, bytes },
+            Self::Text(bytes) => buffer.extend_from_slice(bytes),
+            Self::Int(_) => {}
+        }
+        Self::Text(buffer)
     }
 
     /// [`Value::hash`] of the spelled value.
@@ -195,24 +230,34 @@ pub(crate) fn push_utf8(text: &mut String, bytes: &[u8]) {
     text.push_str(core::str::from_utf8(bytes).unwrap_or(""));
 }
 
-/// Replaces `text` by the key of a generation's head, with which the keys of its parts start.
-pub(crate) fn spell_head(text: &mut String, key: &str, id: GenerationId) {
+/// Replaces `text` by the key of a head or a part. `name` is what follows the key of the head.
+pub(crate) fn spell_key_into(text: &mut Vec<u8>, key: &[u8], id: GenerationId, name: &[u8]) {
     text.clear();
-    text.push_str(HEAD_PREFIX);
-    let mut header = [0; STAMP_DIGITS + WRITER_DIGITS + LENGTH_DIGITS];
-    header[..STAMP_DIGITS].copy_from_slice(&digits::<STAMP_DIGITS>(id.stamp_us));
-    header[STAMP_DIGITS..][..WRITER_DIGITS].copy_from_slice(&digits::<WRITER_DIGITS>(id.writer));
-    header[STAMP_DIGITS + WRITER_DIGITS..].copy_from_slice(&digits::<LENGTH_DIGITS>(key.len() as u64));
-    push_utf8(text, &header);
-    text.push_str(key);
+    text.reserve(HEADER_BYTES + key.len() + name.len());
+    text.extend_from_slice(&[0; HEADER_BYTES]);
+    let (prefix, numbers) = text[..HEADER_BYTES].split_at_mut(HEAD_PREFIX.len());
+    prefix.copy_from_slice(HEAD_PREFIX.as_bytes());
+    put_digits(&mut numbers[..STAMP_DIGITS], id.stamp_us);
+    put_digits(&mut numbers[STAMP_DIGITS..][..WRITER_DIGITS], id.writer);
+    put_digits(&mut numbers[STAMP_DIGITS + WRITER_DIGITS..], key.len() as u64);
+    text.extend_from_slice(key);
+    text.extend_from_slice(name);
 }
 
-/// The key of a head or a part. `name` is what follows the key of the head.
+/// [`spell_key_into`] a new string.
 pub(crate) fn spell_key(key: &str, id: GenerationId, name: &[u8]) -> String {
-    let mut text = String::with_capacity(HEADER_BYTES + key.len() + name.len());
-    spell_head(&mut text, key, id);
-    push_utf8(&mut text, name);
-    text
+    let mut text = Vec::new();
+    spell_key_into(&mut text, key.as_bytes(), id, name);
+    String::from_utf8(text).unwrap_or_default()
+}
+
+impl EntryId<'_> {
+    /// Lends `body` the key as entries spell it.
+    #[inline(never)]
+    pub(crate) fn with_text<T>(&self, body: impl FnOnce(Value<'_>) -> T) -> T {
+        let part = (!self.is_root()).then(|| spell_key(self.typed_key(), self.generation, self.name));
+        body(part.as_deref().map_or(self.key, Value::Text))
+    }
 }
 
 #[cfg(test)]

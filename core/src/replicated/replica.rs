@@ -2,13 +2,11 @@
 //! marked.
 
 #[cfg(feature = "alloc")]
-use super::raw::Raw;
+use super::Edit;
 use super::staged::Staged;
 use super::{Bound, GcWatermark, Lane, LwwMap, Membership, Merged, Product, Refused, Store, WriteError, archive_node};
 use crate::causality::{Causality, Dot, Entry, HybridClock, Mark, RowId, RowRefused, Sum};
 use crate::id::NodeIndex;
-#[cfg(feature = "alloc")]
-use crate::id::Value;
 use crate::storage::Limits;
 
 /// The result of merging a peer's entry, or a skip: a range of dots for which the peer sends no entries.
@@ -229,7 +227,7 @@ impl<S: Product> Replica<S> {
         self.apply_inline(entry)
     }
 
-    /// Applies a local change under this node's next dot. Only this and `write_raw` assign dots. Returns
+    /// Applies a local change under this node's next dot. Only this and `put` assign dots. Returns
     /// `None`, and uses no dot, if the state already includes the change. With a disk, the change is only staged, and
     /// merged once it is durable: see [`Replica::merge_staged`].
     ///
@@ -256,29 +254,22 @@ impl<S: Product> Replica<S> {
         }
     }
 
-    /// [`Replica::update`] for a write of the store whose value is raw. Without a disk, a binary value is never spelled.
+    /// [`Replica::update`] for an edit of the map. Only the log needs it as text.
     #[cfg(feature = "alloc")]
     #[inline]
-    pub(crate) fn write_raw(
-        &mut self,
-        key: Value<'_>,
-        value: Raw<'_>,
-        stamp_us: u64,
-    ) -> Result<Option<Accepted>, WriteError> {
-        let (Some(row), false) = (self.open, self.is_staging()) else {
-            let spelled = matches!(value, Raw::Binary { .. }).then(|| value.spell());
-            let value =
-                spelled.as_deref().map(Value::Text).or_else(|| value.as_value()).ok_or(WriteError::InvalidEntry)?;
-            return self.apply(&LwwMap::<S>::write(key, value, stamp_us));
-        };
+    pub(crate) fn put(&mut self, edit: &mut Edit<'_>) -> Result<Option<Dot>, WriteError> {
+        let row = self.open.ok_or_else(|| self.closed_reason())?;
+        self.store.map.refresh(&edit.id, &mut edit.cursor);
+        if self.is_staging() {
+            return Ok(self.put_staged(row, edit)?);
+        }
         let dot = Dot { row, seq: self.causality.rows.get(row).frontier + 1 };
-        let decoded = super::map::Decoded { key, value: Some(value), stamp_us };
-        self.store.map.admit_raw(&self.causality, dot, decoded).map_err(WriteError::Full)?;
-        let is_applied = self.store.map.merge_raw(&mut self.causality, dot, decoded)? == Merged::Applied;
-        Ok(is_applied.then(|| {
-            self.causality.rows.mark(dot);
-            Accepted { dot, lane: Lane::Push }
-        }))
+        self.store.map.admit_edit(&self.causality, dot, edit)?;
+        if self.store.map.put(&mut self.causality, dot, edit)? == Merged::Superseded {
+            return Ok(None);
+        }
+        self.causality.rows.mark(dot);
+        Ok(Some(dot))
     }
 
     /// Records whether some peer has no capacity for this node's row. If so, local changes are rejected, because they

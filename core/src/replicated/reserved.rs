@@ -202,23 +202,12 @@ impl<'a> Expiring<'a> {
 
     /// Encodes the value as it is stored. Returns false if it does not fit.
     pub(crate) fn write(&self, text: &mut impl Text) -> bool {
-        append(text, format_args!("{}", self.stored()))
-    }
-
-    /// The value as it is stored.
-    pub(crate) fn stored(self) -> impl core::fmt::Display {
-        let is_whole = self.ttl_ms == u64::from(self.ttl_s) * 1_000;
-        let (ttl, unit) = if is_whole { (self.ttl_s.into(), "") } else { (self.ttl_ms, "m") };
-        // Piece by piece, which is faster than a format string.
-        core::fmt::from_fn(move |f| {
-            [MARK, "x"].into_iter().try_for_each(|piece| f.write_str(piece))?;
-            core::fmt::Display::fmt(&ttl, f)?;
-            f.write_str(unit)?;
-            match self.value {
-                Value::Text(text) => f.write_str("s").and_then(|()| f.write_str(text)),
-                Value::Int(int) => f.write_str("i").and_then(|()| core::fmt::Display::fmt(&int, f)),
-            }
-        })
+        let (int, rest) = match self.value {
+            Value::Int(int) => (Some(int), ""),
+            Value::Text(text) => (None, text),
+        };
+        core::str::from_utf8(TtlPrefix::spell(self.ttl_ms, int, &mut [0; TtlPrefix::BYTES_MAX]))
+            .is_ok_and(|prefix| append(text, format_args!("{prefix}{rest}")))
     }
 }
 
@@ -232,6 +221,40 @@ pub(super) struct TtlPrefix {
 }
 
 impl TtlPrefix {
+    /// A power of two above the length of any prefix with its integer.
+    pub(super) const BYTES_MAX: usize = 64;
+
+    /// Spells the prefix of a text, or a whole integer with its prefix, into the end of `buffer`.
+    pub(super) fn spell(ttl_ms: u64, int: Option<i64>, buffer: &mut [u8; Self::BYTES_MAX]) -> &[u8] {
+        fn prepend_number(mut number: u64, prepend: &mut impl FnMut(u8)) {
+            while number >= 10 {
+                prepend(b'0' + (number % 10) as u8);
+                number /= 10;
+            }
+            prepend(b'0' + number as u8);
+        }
+        let (mut start, ttl_ms) = (Self::BYTES_MAX, ttl_ms.min(Expiring::TTL_MS_MAX));
+        let mut prepend = |byte| {
+            start = (start - 1) % Self::BYTES_MAX;
+            buffer[start] = byte;
+        };
+        if let Some(int) = int {
+            prepend_number(int.unsigned_abs(), &mut prepend);
+            if int < 0 {
+                prepend(b'-');
+            }
+        }
+        prepend(if int.is_some() { b'i' } else { b's' });
+        let is_whole = ttl_ms.is_multiple_of(1_000);
+        if !is_whole {
+            prepend(b'm');
+        }
+        prepend_number(if is_whole { ttl_ms / 1_000 } else { ttl_ms }, &mut prepend);
+        prepend(b'x');
+        MARK.bytes().rev().for_each(prepend);
+        &buffer[start..]
+    }
+
     /// Does not read a text value, so the caller need not validate it as UTF-8.
     #[cfg_attr(feature = "fast", inline)]
     pub(super) fn of(stored: &[u8]) -> Option<Self> {
@@ -247,6 +270,8 @@ impl TtlPrefix {
         };
         let (int, value) = match rest {
             [b's', text @ ..] => (None, text),
+            // Deadline overrides and most heads of counters have a single digit.
+            [b'i', digit @ b'0'..=b'9'] if cfg!(feature = "alloc") => (Some((digit - b'0').into()), &rest[1..]),
             [b'i', digits @ ..] => (Some(core::str::from_utf8(digits).ok()?.parse().ok()?), digits),
             _ => return None,
         };

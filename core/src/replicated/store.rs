@@ -16,6 +16,12 @@ impl Cursor {
     pub fn is_at_end(&self) -> bool {
         self.0.iter().all(Option::is_none)
     }
+
+    #[cfg(feature = "alloc")]
+    pub(super) fn without_map(self) -> Self {
+        let [set, counter, _, members, own] = self.0;
+        Self([set, counter, None, members, own])
+    }
 }
 
 /// The error for a data type that the storage does not include. Peers see it as a full table.
@@ -119,6 +125,16 @@ macro_rules! product {
             #[must_use]
             pub fn seek(&self, row: RowId, after: u64) -> Cursor {
                 Cursor([$(if <$type as Replicated<S>>::IS_THERE { self.$name.seek(row, after) } else { None }),+])
+            }
+
+            /// The sequence number of the entry at the cursor.
+            #[cfg(feature = "alloc")]
+            #[inline]
+            pub(super) fn peek(&self, cursor: &Cursor) -> Option<u64> {
+                if cursor.is_at_end() {
+                    return None;
+                }
+                [$(cursor.0[$at].map(|at| self.$name.seq(at))),+].into_iter().flatten().min()
             }
 
             #[doc(hidden)]

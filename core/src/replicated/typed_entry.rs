@@ -30,10 +30,10 @@ pub(crate) const KEY_PREFIX: &str = "\u{fdd0}k";
 pub(crate) const BASE64_PREFIX: &str = "\u{fdd0}b";
 pub(crate) const STAMP_DIGITS: usize = 13;
 pub(crate) const WRITER_DIGITS: usize = 7;
-pub(crate) const LENGTH_DIGITS: usize = 5;
+const LENGTH_DIGITS: usize = 5;
 /// The length of a head's key without its typed key.
 pub(crate) const HEADER_BYTES: usize = HEAD_PREFIX.len() + STAMP_DIGITS + WRITER_DIGITS + LENGTH_DIGITS;
-const DIGITS: &[u8; 32] = b"0123456789abcdefghijklmnopqrstuv";
+pub(crate) const DIGITS: &[u8; 32] = b"0123456789abcdefghijklmnopqrstuv";
 
 /// The data type of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +82,8 @@ pub(crate) struct GenerationId {
 }
 
 impl GenerationId {
+    pub(crate) const NONE: Self = Self::root(0);
+
     pub(crate) const fn root(stamp_us: u64) -> Self {
         Self { stamp_us, writer: 0 }
     }
@@ -125,10 +127,13 @@ impl Class {
     }
 }
 
-/// Whether the entry with this after the key of its head makes a field or member exist.
+/// Whether the valid entry with this after the key of its head makes a field or member exist.
 #[inline]
 pub(crate) fn is_member(suffix: &[u8]) -> bool {
-    Class::of_name(suffix) == Class::Member || FieldTag::of(suffix).is_some_and(FieldTag::is_head)
+    match suffix {
+        [b'f', ..] => suffix.get(..FieldTag::BYTES).is_some_and(|tag| tag.ends_with(&[b'0'; WRITER_DIGITS])),
+        _ => Class::of_name(suffix) == Class::Member,
+    }
 }
 
 /// What the key of a [`Class::Field`] part has between the key of its generation's head and its name.
@@ -154,6 +159,15 @@ impl FieldTag {
     pub(crate) const fn is_head(self) -> bool {
         self.writer == 0
     }
+
+    #[cfg(feature = "alloc")]
+    pub(crate) fn spell(self) -> [u8; Self::BYTES] {
+        let mut tag = [b'f'; Self::BYTES];
+        put_digits(&mut tag[1..][..STAMP_DIGITS], self.anchor.stamp_us);
+        put_digits(&mut tag[1 + STAMP_DIGITS..][..WRITER_DIGITS], self.anchor.writer);
+        put_digits(&mut tag[Self::BYTES - WRITER_DIGITS..], self.writer);
+        tag
+    }
 }
 
 /// The spelled name in what the key of a member or of a field's part has after the key of its generation's head.
@@ -162,46 +176,68 @@ pub(crate) fn name_in(suffix: &[u8]) -> &[u8] {
     if suffix.starts_with(b"f") { suffix.get(FieldTag::BYTES..).unwrap_or(&[]) } else { suffix }
 }
 
-/// The decoded key of a head or a part.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct TypedEntry<'a> {
-    /// The typed key, spelled as its root.
-    pub(crate) key: &'a str,
-    pub(crate) id: GenerationId,
-    /// [`Class::Head`] for every head.
-    pub(crate) class: Class,
-    /// The key of the head.
-    pub(crate) head: &'a str,
-    /// The spelled name of a field or member; empty for other entries.
-    pub(crate) name: &'a str,
-    /// Whether the entry makes its field or member exist.
-    pub(crate) is_member: bool,
+/// Identifies an entry of the map. Only the wire, the log and the text API spell it as one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct EntryId<'a> {
+    /// The key of a root. For a head or a part, the typed key, spelled as its root.
+    pub(crate) key: Value<'a>,
+    /// [`GenerationId::NONE`] for a root.
+    pub(crate) generation: GenerationId,
+    /// What the spelled key has after the key of the head. Empty for a root or a head.
+    pub(crate) name: &'a [u8],
 }
 
-impl<'a> TypedEntry<'a> {
+impl<'a> EntryId<'a> {
+    /// The entry in the slot of a key.
     #[inline]
-    pub(crate) fn of(text: &'a str) -> Option<Self> {
-        let (id, key_bytes) = header_of(text.as_bytes())?;
-        let (key, suffix) = text.get(HEADER_BYTES..)?.split_at_checked(key_bytes)?;
-        let tag = FieldTag::of(suffix.as_bytes());
-        let class = match suffix.as_bytes() {
-            [] if !id.is_root() => Class::Head,
-            [b't'] => Class::Override,
-            [b'n', ..] => Class::Count,
-            [b's' | b'b', ..] => Class::Member,
-            _ if tag.is_some() => Class::Field,
-            _ => return None,
+    pub(crate) const fn root(key: Value<'a>) -> Self {
+        Self { key, generation: GenerationId::NONE, name: &[] }
+    }
+
+    /// Decodes the key of a head or a part.
+    pub(crate) fn of_part(text: &'a str) -> Option<Self> {
+        let (generation, key_bytes) = header_of(text.as_bytes())?;
+        let (key, name) = text.get(HEADER_BYTES..)?.split_at_checked(key_bytes)?;
+        let is_valid = match name.as_bytes() {
+            [] => !generation.is_root(),
+            [b't'] | [b'n' | b's' | b'b', ..] => true,
+            name => FieldTag::of(name).is_some(),
         };
-        database_of(key)?;
-        let name = if class < Class::Member { "" } else { suffix.get(tag.map_or(0, |_| FieldTag::BYTES)..)? };
-        let is_member = is_member(suffix.as_bytes());
-        Some(Self { key, id, class, head: text.get(..text.len() - suffix.len())?, name, is_member })
+        database_of(key).filter(|_| is_valid).map(|_| Self { key: Value::Text(key), generation, name: name.as_bytes() })
+    }
+
+    #[inline]
+    pub(crate) const fn is_root(&self) -> bool {
+        self.name.is_empty() && self.generation.is_root()
+    }
+
+    #[inline]
+    pub(crate) const fn is_head(&self) -> bool {
+        self.name.is_empty() && !self.generation.is_root()
+    }
+
+    /// The key; empty if it is an integer.
+    #[inline]
+    pub(crate) const fn typed_key(&self) -> &'a str {
+        if let Value::Text(text) = self.key { text } else { "" }
+    }
+
+    /// The spelled name of the field or member to which the entry belongs.
+    #[inline]
+    pub(crate) fn member(&self) -> Option<&'a [u8]> {
+        (Class::of_name(self.name) >= Class::Member).then(|| name_in(self.name))
+    }
+
+    /// The length of the spelled key.
+    #[inline]
+    pub(crate) const fn spelled_len(&self) -> usize {
+        self.typed_key().len() + if self.is_root() { 0 } else { HEADER_BYTES + self.name.len() }
     }
 }
 
 /// The generation that the key of a head or a part names, and the length of its typed key.
 #[inline]
-pub(crate) fn header_of(entry_key: &[u8]) -> Option<(GenerationId, usize)> {
+fn header_of(entry_key: &[u8]) -> Option<(GenerationId, usize)> {
     let (stamp_us, rest) = number::<STAMP_DIGITS>(entry_key.strip_prefix(HEAD_PREFIX.as_bytes())?)?;
     let (writer, rest) = number::<WRITER_DIGITS>(rest)?;
     Some((GenerationId { stamp_us, writer }, usize::try_from(number::<LENGTH_DIGITS>(rest)?.0).ok()?))
@@ -252,9 +288,21 @@ fn number<const N: usize>(text: &[u8]) -> Option<(u64, &[u8])> {
     (all < 32 && !overflows).then_some((number, rest))
 }
 
-/// The lowest `N` base 32 digits of a number.
+/// Fills `text` with the lowest base 32 digits of a number.
 #[cfg(feature = "alloc")]
-#[inline]
-pub(crate) fn digits<const N: usize>(number: u64) -> [u8; N] {
-    core::array::from_fn(|place| DIGITS[(number >> (5 * (N - 1 - place))) as usize & 31])
+#[inline(always)]
+pub(crate) fn put_digits(text: &mut [u8], mut number: u64) {
+    static PAIRS: [[u8; 2]; 1_024] = {
+        let (mut pairs, mut number) = ([[0; 2]; 1_024], 0);
+        while number < pairs.len() {
+            pairs[number] = [DIGITS[number / 32], DIGITS[number % 32]];
+            number += 1;
+        }
+        pairs
+    };
+    let (first, pairs) = text.as_rchunks_mut();
+    for pair in pairs.iter_mut().rev() {
+        (*pair, number) = (PAIRS[number as usize % PAIRS.len()], number >> 10);
+    }
+    first.fill(DIGITS[number as usize % 32]);
 }

@@ -5,6 +5,8 @@ use super::{Buf, Index};
 
 /// The end of a chain.
 const NONE: u32 = u32::MAX;
+/// A smaller table stays in the first-level cache, and needs no prefetch.
+const CACHED_SLOTS: usize = 512;
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
@@ -39,10 +41,22 @@ impl LinearIndex {
         core::iter::successors(first, move |(_, previous)| entry(previous.next))
     }
 
-    /// The slots that may have this hash.
-    #[inline]
-    pub(crate) fn matches(&self, hash: u64) -> impl Iterator<Item = u32> {
-        self.chain(hash as u32).filter(move |(_, entry)| entry.hash == hash as u32).map(|(slot, _)| slot)
+    #[inline(always)]
+    fn find_from(&self, mut slot: u32, hash: u32, mut is_it: impl FnMut(u32) -> bool) -> Option<u32> {
+        loop {
+            let entry = self.entries.get(slot as usize)?;
+            if entry.hash == hash && is_it(slot) {
+                return Some(slot);
+            }
+            slot = entry.next;
+        }
+    }
+
+    /// Continues a search that has found `slot`.
+    #[inline(always)]
+    pub(crate) fn find_after(&self, slot: u32, is_it: impl FnMut(u32) -> bool) -> Option<u32> {
+        let Entry { hash, next } = *self.entries.get(slot as usize)?;
+        self.find_from(next, hash, is_it)
     }
 
     fn link(&mut self, hash: u32, slot: u32) {
@@ -75,13 +89,16 @@ impl Index for LinearIndex {
         Self { buckets: HeapBuf::with_limit(limit), entries: HeapBuf::with_limit(2 * limit), len: 0 }
     }
 
-    fn find(&self, hash: u64, mut is_it: impl FnMut(u32) -> bool) -> Option<u32> {
-        let hash = hash as u32;
-        self.chain(hash).find(|(slot, entry)| entry.hash == hash && is_it(*slot)).map(|(slot, _)| slot)
+    #[inline(always)]
+    fn find(&self, hash: u64, is_it: impl FnMut(u32) -> bool) -> Option<u32> {
+        self.find_from(*self.buckets.get(self.bucket(hash as u32))?, hash as u32, is_it)
     }
 
     #[inline]
     fn prefetch(&self, hashes: &[u64]) {
+        if self.len < CACHED_SLOTS {
+            return;
+        }
         let first = |hash: &u64| self.buckets.get(self.bucket(*hash as u32)).copied().unwrap_or(NONE);
         // An index that is out of range is clamped, because a mispredicted branch would end the overlap of the loads.
         let last = self.entries.len().saturating_sub(1);

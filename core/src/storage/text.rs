@@ -95,9 +95,10 @@ pub trait Texts: Clone {
     }
     #[doc(hidden)]
     /// Like [`Texts::append`], for the concatenation of `pieces`. They need not be UTF-8, and are not
-    /// [charged](Texts::charge). Only the heap supports this and the four methods below.
-    fn append_bytes(&mut self, _pieces: &[&[u8]], _owner: u32) -> Option<Self::Handle> {
-        None
+    /// [charged](Texts::charge). Only the heap supports that and the four methods below.
+    fn append_bytes(&mut self, pieces: &[&[u8]], owner: u32) -> Option<Self::Handle> {
+        let [text] = pieces else { return None };
+        self.append(core::str::from_utf8(text).ok()?, owner)
     }
     #[doc(hidden)]
     /// Like [`Texts::release`], but leaves the charge.

@@ -1,14 +1,10 @@
 //! Predicts what the store will charge for a collection, so that a caller can check its space before the first write.
 
-extern crate alloc;
-
-use alloc::string::String;
-
-use super::encoding::{Key, encode_value, push_name, spell_head};
+use super::encoding::{Key, Name, encode_value};
 use super::score::spell_score;
 use super::view::View;
 use crate::id::Value;
-use crate::replicated::typed_entry::GenerationId;
+use crate::replicated::typed_entry::{EntryId, GenerationId};
 use crate::storage::Storage;
 
 impl<S: Storage> View<'_, S> {
@@ -20,15 +16,14 @@ impl<S: Storage> View<'_, S> {
         key: &Key<'_>,
         fields: impl Iterator<Item = (&'f [u8], impl AsRef<[u8]>)>,
     ) -> Option<[usize; 3]> {
-        let (mut text, mut sum) = (String::new(), [0; 3]);
+        let mut sum = [0; 3];
         for (name, value) in fields {
-            spell_head(&mut text, key.as_str(), GenerationId::head(1, 1));
-            push_name(&mut text, name);
-            let value = encode_value(value.as_ref());
-            if !self.map.fits(Value::Text(&text)) || !self.map.fits(value) {
+            let (name, value) = (Name::of(name), encode_value(value.as_ref()));
+            let id = EntryId { key: Value::Text(key.as_str()), generation: GenerationId::head(1, 1), name: &name };
+            if !self.map.fits_edit(&id, Some(value)) {
                 return None;
             }
-            let charge = self.map.charge_of(&text, value);
+            let charge = self.map.charge_of(&id, value);
             sum = core::array::from_fn(|at| sum[at] + charge[at]);
         }
         let [entries, key_bytes, bytes] = sum;

@@ -1,13 +1,13 @@
 //! Increments of strings. Each writer keeps its total in a part of the generation.
 
 use super::decimal::Decimal;
-use super::encoding::{Key, push_digits};
+use super::encoding::{Key, Name};
 use super::error::TypeError;
 use super::transaction::Transaction;
 use super::view::{Live, Resolved, Source};
 use crate::id::Value;
-use crate::replicated::typed_entry::{Kind, STAMP_DIGITS, digits};
-use crate::replicated::{NO_DEADLINE, Product};
+use crate::replicated::typed_entry::{Kind, STAMP_DIGITS, put_digits};
+use crate::replicated::{NO_DEADLINE, OpenKey, Product};
 
 impl<S: Product> Transaction<'_, S> {
     /// Adds to a counter or to a string that is an integer, and returns the sum. A missing key counts as 0.
@@ -15,7 +15,7 @@ impl<S: Product> Transaction<'_, S> {
     /// # Errors
     /// The key is not an integer, or the sum would overflow.
     pub fn increment(&mut self, key: &Key<'_>, delta: i64) -> Result<i64, TypeError> {
-        self.add(key.as_str(), Decimal::integer(delta)).map(|sum| sum.whole as i64)
+        self.add(&self.open(key), Decimal::integer(delta)).map(|sum| sum.whole as i64)
     }
 
     /// Like [`Transaction::increment`], for any number. Needs feature level 2.
@@ -24,11 +24,11 @@ impl<S: Product> Transaction<'_, S> {
     /// The key is not a number, or the sum would exceed ±10²¹.
     pub fn increment_decimal(&mut self, key: &Key<'_>, delta: Decimal) -> Result<Decimal, TypeError> {
         self.require_level_2()?;
-        self.add(key.as_str(), delta)
+        self.add(&self.open(key), delta)
     }
 
     #[inline]
-    fn add(&mut self, key: &str, delta: Decimal) -> Result<Decimal, TypeError> {
+    fn add(&mut self, key: &OpenKey<'_>, delta: Decimal) -> Result<Decimal, TypeError> {
         if let Some(resolved) = self.resolve(key, Kind::String)? {
             return self.add_to_part(key, &resolved, delta);
         }
@@ -44,22 +44,21 @@ impl<S: Product> Transaction<'_, S> {
     }
 
     #[inline]
-    fn add_to_part(&mut self, key: &str, resolved: &Resolved, delta: Decimal) -> Result<Decimal, TypeError> {
+    fn add_to_part(&mut self, key: &OpenKey<'_>, resolved: &Resolved, delta: Decimal) -> Result<Decimal, TypeError> {
         let (id, mut name) = (resolved.newest.id, [b'n'; 1 + STAMP_DIGITS]);
-        name[1..].copy_from_slice(&digits::<STAMP_DIGITS>(self.writer()));
-        self.with_head(key, id, |this, part| {
-            let mut own = None;
-            let current = this.view().sum_visiting(key, resolved, |live| {
-                if live.id == id && (live.name == name || own.is_none() && this.may_continue(&live)) {
-                    own = Some(live);
-                }
-            });
-            let sum = delta.added_to(current)?;
-            push_digits(part, own.map_or(&name, |own| own.name));
-            let total = own.map_or(Decimal::ZERO, |own| Decimal::of_part(own.text())).plus(delta);
-            total.with_stored(|total| this.write(part, Some(total), NO_DEADLINE));
-            Ok(sum)
-        })
+        put_digits(&mut name[1..], self.writer());
+        let mut own = None;
+        let current = self.view().sum_visiting(key, resolved, |live, total| {
+            if live.id == id && (live.name == name || own.is_none() && self.may_continue(live)) {
+                own = Some((live.name, total));
+            }
+        });
+        let sum = delta.added_to(current)?;
+        let (own, total) = own.unwrap_or((&name, Decimal::ZERO));
+        let adopted = (own != name).then(|| Name::concat(&[], own));
+        let part = (id, adopted.as_deref().unwrap_or(&name));
+        total.plus(delta).with_stored(|total| self.write(key, part, total.into(), NO_DEADLINE));
+        Ok(sum)
     }
 
     /// Whether this node is the only one that can update a part: it wrote the part last, either in this epoch or in an

@@ -4,14 +4,16 @@ extern crate alloc;
 
 use alloc::borrow::Cow;
 use alloc::string::{String, ToString as _};
+use alloc::vec::Vec;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::id::{Value, json_len};
-use crate::replicated::raw::{Raw, decode_base64};
-pub(super) use crate::replicated::raw::{push_utf8 as push_digits, spell_head};
-use crate::replicated::typed_entry::{BASE64_PREFIX, Class, DATABASES, KEY_PREFIX, TypedEntry, database_of, digits};
+use crate::replicated::raw::{Raw, decode_base64, push_utf8};
+use crate::replicated::typed_entry::{
+    BASE64_PREFIX, DATABASES, DIGITS, EntryId, GenerationId, KEY_PREFIX, database_of,
+};
 use crate::replicated::{KeyText, is_reserved};
 
 /// The database of named counters that have a TTL. Clients use the databases below it.
@@ -31,13 +33,18 @@ impl<'a> Key<'a> {
     pub fn new(database: u8, name: &'a [u8]) -> Self {
         match core::str::from_utf8(name) {
             Ok(text) if database == 0 && !is_reserved(Value::Text(text)) => Self(Cow::Borrowed(text)),
-            Ok(_) | Err(_) => {
-                let mut text = String::from(KEY_PREFIX);
-                push_digits(&mut text, &digits::<1>(database.min(COUNTER_DATABASE).into()));
-                push_name(&mut text, name);
-                Self(Cow::Owned(text))
-            }
+            Ok(_) | Err(_) => Self::with_prefix(database, name),
         }
+    }
+
+    #[inline(never)]
+    fn with_prefix(database: u8, name: &[u8]) -> Self {
+        let name = Name::of(name);
+        let mut text = String::with_capacity(KEY_PREFIX.len() + 1 + name.len());
+        text.push_str(KEY_PREFIX);
+        text.push(DIGITS[usize::from(database.min(COUNTER_DATABASE))].into());
+        push_utf8(&mut text, &name);
+        Self(Cow::Owned(text))
     }
 
     /// The key to which an entry of the store belongs, as reported by a [raw event](crate::Options::raw_events). `None`
@@ -45,7 +52,7 @@ impl<'a> Key<'a> {
     #[must_use]
     pub fn of_entry(key: Value<'a>) -> Option<Self> {
         let Value::Text(text) = key else { return None };
-        let text = TypedEntry::of(text).map_or(text, |entry| entry.key);
+        let text = EntryId::of_part(text).map_or(text, |id| id.typed_key());
         database_of(text).map(|_| Self(Cow::Borrowed(text)))
     }
 
@@ -53,7 +60,7 @@ impl<'a> Key<'a> {
     #[must_use]
     pub fn field_of_entry(key: Value<'a>) -> Option<Bytes<'a>> {
         let Value::Text(text) = key else { return None };
-        TypedEntry::of(text).filter(|entry| entry.class >= Class::Member).map(|entry| Bytes::of_name(entry.name))
+        text.get(text.len() - EntryId::of_part(text)?.member()?.len()..).map(Bytes::of_name)
     }
 
     /// The key's database.
@@ -92,12 +99,7 @@ pub(crate) const fn spelled(text: &str) -> Key<'_> {
 /// The spelling of a named counter's key. `None` if the name is too long for a counter.
 pub(crate) fn counter_key(name: &str) -> Option<KeyText> {
     let mut text = KeyText::try_from(KEY_PREFIX).ok()?;
-    digits::<1>(COUNTER_DATABASE.into())
-        .into_iter()
-        .map(char::from)
-        .chain(['s'])
-        .try_for_each(|char| text.push(char))
-        .ok()?;
+    text.push(DIGITS[usize::from(COUNTER_DATABASE)].into()).and_then(|()| text.push('s')).ok()?;
     text.push_str(name).ok()?;
     Some(text)
 }
@@ -124,7 +126,7 @@ impl<'a> Bytes<'a> {
         }
     }
 
-    /// Decodes what [`push_name`] has written.
+    /// Decodes a [`Name`].
     pub(super) fn of_name(text: &'a str) -> Self {
         text.strip_prefix('b').map_or_else(|| Self::Text(text.get(1..).unwrap_or("")), Self::Base64)
     }
@@ -156,6 +158,10 @@ impl<'a> Bytes<'a> {
 pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
     match bytes {
         [b'0'] => Some(0),
+        // So few digits cannot overflow.
+        [b'1'..=b'9', ..] if bytes.len() <= 18 => {
+            bytes.iter().try_fold(0, |int, digit| digit.is_ascii_digit().then(|| int * 10 + i64::from(digit - b'0')))
+        }
         [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] if bytes.len() <= 20 => {
             core::str::from_utf8(bytes).ok()?.parse().ok()
         }
@@ -166,6 +172,9 @@ pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
 /// The stored form of a value.
 #[inline]
 pub(super) fn encode_value(bytes: &[u8]) -> Raw<'_> {
+    if bytes.len() <= ALWAYS_PLAIN_BYTES && bytes.is_ascii() {
+        return Raw::Text(bytes);
+    }
     let is_compact = |text: &str| text.len() <= ALWAYS_PLAIN_BYTES || json_len(text) <= text.len() / 3 * 4;
     match core::str::from_utf8(bytes) {
         Ok(text) if !is_reserved(Value::Text(text)) && is_compact(text) => Raw::Text(bytes),
@@ -173,20 +182,57 @@ pub(super) fn encode_value(bytes: &[u8]) -> Raw<'_> {
     }
 }
 
-/// Decodes what [`push_name`] has written.
+/// Decodes a [`Name`].
 #[inline]
 pub(super) fn decode_name(spelled: &[u8]) -> Cow<'_, [u8]> {
     spelled.strip_prefix(b"b").map_or_else(|| spelled.get(1..).unwrap_or(&[]).into(), decode_base64)
 }
 
-/// Appends the only spelling of the name of a key, field or member.
-pub(super) fn push_name(text: &mut String, name: &[u8]) {
-    if let Ok(name) = core::str::from_utf8(name) {
-        text.push('s');
-        text.push_str(name);
-    } else {
-        text.push('b');
-        BASE64.encode_string(name, text);
+/// Identifies an entry within its key: the generation and the name of an [`EntryId`].
+pub(super) type Part<'a> = (GenerationId, &'a [u8]);
+
+pub(super) const ROOT: Part<'static> = (GenerationId::NONE, &[]);
+/// The names of a head and of a deadline override.
+pub(super) const HEAD: &[u8] = b"";
+pub(super) const OVERRIDE: &[u8] = b"t";
+
+/// A spelled name. A short one needs no allocation.
+pub(super) struct Name {
+    short: [u8; 96],
+    long: Vec<u8>,
+    len: usize,
+}
+
+impl Name {
+    /// The only spelling of the name of a key, field or member.
+    #[inline(always)]
+    pub(super) fn of(name: &[u8]) -> Self {
+        if name.is_ascii() || core::str::from_utf8(name).is_ok() {
+            Self::concat(b"s", name)
+        } else {
+            Self::concat(b"b", BASE64.encode(name).as_bytes())
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn concat(start: &[u8], rest: &[u8]) -> Self {
+        let mut name = Self { short: [0; _], long: Vec::new(), len: start.len() + rest.len() };
+        if let Some(short) = name.short.get_mut(..name.len) {
+            short[..start.len()].copy_from_slice(start);
+            short[start.len()..].copy_from_slice(rest);
+        } else {
+            name.long = [start, rest].concat();
+        }
+        name
+    }
+}
+
+impl core::ops::Deref for Name {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        self.short.get(..self.len).unwrap_or(&self.long)
     }
 }
 
@@ -211,12 +257,11 @@ mod tests {
             prop_assert_eq!((key.database(), &*key.name().to_bytes()), (database, &name[..]));
             let (raw, spelled) = (encode_value(&name), encode_value(&name).spell());
             prop_assert_eq!(&*Bytes::of_value(raw.as_value().unwrap_or(Value::Text(&spelled))).to_bytes(), &name[..]);
-            let (id, mut text) = (GenerationId { stamp_us, writer: 7 }, String::new());
-            spell_head(&mut text, key.as_str(), id);
-            push_name(&mut text, &member);
-            let entry = TypedEntry::of(&text).unwrap();
-            prop_assert_eq!((entry.id, entry.class), (id, Class::Member));
-            prop_assert_eq!(&*Bytes::of_name(&text[entry.head.len()..]).to_bytes(), &member[..]);
+            let (generation, spelled) = (GenerationId { stamp_us, writer: 7 }, Name::of(&member));
+            let text = crate::replicated::raw::spell_key(key.as_str(), generation, &spelled);
+            let id = EntryId { key: Value::Text(key.as_str()), generation, name: &spelled };
+            prop_assert_eq!(EntryId::of_part(&text), Some(id));
+            prop_assert_eq!(&*Key::field_of_entry(Value::Text(&text)).unwrap().to_bytes(), &member[..]);
             prop_assert_eq!(Key::of_entry(Value::Text(&text)), Some(key));
         }
     }

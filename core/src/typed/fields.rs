@@ -7,22 +7,18 @@
 
 extern crate alloc;
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::decimal::Decimal;
-use super::encoding::{Key, push_digits, push_name, spell_head};
+use super::encoding::{Key, Name};
 use super::error::TypeError;
-use super::overlay::Pending;
 use super::score::{score_in, spell_score};
 use super::transaction::Transaction;
 use super::view::{Live, Resolved, View};
 use crate::id::Value;
 use crate::replicated::raw::Raw;
-use crate::replicated::typed_entry::{
-    Class, FieldTag, GenerationId, HEADER_BYTES, Kind, STAMP_DIGITS, TypedEntry, WRITER_DIGITS, digits,
-};
-use crate::replicated::{NO_DEADLINE, Product};
+use crate::replicated::typed_entry::{EntryId, FieldTag, GenerationId, Kind, name_in};
+use crate::replicated::{NO_DEADLINE, OpenKey, Product};
 use crate::storage::Storage;
 
 /// A head or an increment of a field.
@@ -51,35 +47,29 @@ pub(super) struct Field<'a, S: Storage> {
     parts: Vec<Part<'a>>,
 }
 
-fn spelled(name: &[u8]) -> String {
-    let mut text = String::with_capacity(name.len() + 1);
-    push_name(&mut text, name);
-    text
-}
-
 impl<'a, S: Storage> View<'a, S> {
     /// Appends the heads and increments that a field has in one generation.
-    fn collect_parts(&self, key: &str, generation: GenerationId, name: &str, parts: &mut Vec<Part<'a>>) {
-        self.for_each_field_part(key, generation, name, |live| {
+    fn collect_parts(&self, key: &OpenKey<'_>, generation: GenerationId, name: &[u8], parts: &mut Vec<Part<'a>>) {
+        self.for_each_field_part(key, (generation, name), |live| {
             parts.extend(FieldTag::of(live.name).map(|tag| Part { generation, tag, live }));
         });
     }
 
-    /// Looks up a field or member. O(log keys), plus its writers.
-    pub(super) fn field(&self, key: &str, resolved: &Resolved, name: &[u8]) -> Option<Field<'a, S>> {
-        let (mut text, mut parts) = (String::with_capacity(HEADER_BYTES + key.len() + name.len() + 1), Vec::new());
+    /// Looks up a field or member by its spelled name. O(log keys), plus its writers.
+    pub(super) fn field(&self, key: &OpenKey<'_>, resolved: &Resolved, name: &[u8]) -> Option<Field<'a, S>> {
+        let mut parts = Vec::new();
         let (mut newest, mut older) = (None::<Anchor<'a>>, Vec::new());
         let mut add = |anchor: Anchor<'a>| {
             let is_older = newest.is_some_and(|newest| anchor.id <= newest.id);
-            older.extend(if is_older { Some(anchor) } else { newest.replace(anchor) });
+            if let Some(anchor) = if is_older { Some(anchor) } else { newest.replace(anchor) } {
+                older.push(anchor);
+            }
         };
         for generation in resolved.merged().map(|generation| generation.id) {
-            spell_head(&mut text, key, generation);
-            push_name(&mut text, name);
-            if let Some(root) = self.live(&text) {
+            if let Some(root) = self.live(key, (generation, name)) {
                 add(Anchor { generation, id: GenerationId::root(root.stamp_us), live: root });
             }
-            self.collect_parts(key, generation, text.get(HEADER_BYTES + key.len()..).unwrap_or(""), &mut parts);
+            self.collect_parts(key, generation, name, &mut parts);
         }
         for Part { generation, tag, live } in parts.iter().filter(|part| part.tag.is_head()) {
             add(Anchor { generation: *generation, id: tag.anchor, live: *live });
@@ -174,7 +164,8 @@ impl<S: Product> Transaction<'_, S> {
         delta: Decimal,
     ) -> Result<Decimal, TypeError> {
         self.require_level_2()?;
-        let (key, resolved) = (key.as_str(), self.resolve(key.as_str(), Kind::Hash)?);
+        let (key, name) = (&self.open(key), &Name::of(name));
+        let resolved = self.resolve(key, Kind::Hash)?;
         let Some(field) = resolved.as_ref().and_then(|resolved| self.view().field(key, resolved, name)) else {
             let sum = delta.added_to(Some((Decimal::ZERO, true)))?;
             delta.with_stored(|value| self.create_field(key, Kind::Hash, resolved.as_ref(), name, value));
@@ -194,7 +185,8 @@ impl<S: Product> Transaction<'_, S> {
     /// The key is not a sorted set, or the sum would be NaN.
     pub fn increment_score(&mut self, key: &Key<'_>, name: &[u8], delta: f64) -> Result<f64, TypeError> {
         self.require_level_2()?;
-        let (key, resolved) = (key.as_str(), self.resolve(key.as_str(), Kind::SortedSet)?);
+        let (key, name) = (&self.open(key), &Name::of(name));
+        let resolved = self.resolve(key, Kind::SortedSet)?;
         let field = resolved.as_ref().and_then(|resolved| self.view().field(key, resolved, name));
         let sum = field.as_ref().map_or(0.0, Field::score) + delta;
         if sum.is_nan() {
@@ -221,63 +213,59 @@ impl<S: Product> Transaction<'_, S> {
         (Target { generation, tag }, own.map(|part| part.live.text()))
     }
 
-    fn create_field(&mut self, key: &str, kind: Kind, resolved: Option<&Resolved>, name: &[u8], value: Value<'_>) {
+    fn create_field(
+        &mut self,
+        key: &OpenKey<'_>,
+        kind: Kind,
+        resolved: Option<&Resolved>,
+        name: &[u8],
+        value: Value<'_>,
+    ) {
         let generation = resolved.map_or_else(|| self.create(key, kind.head(), None), |resolved| resolved.newest.id);
         let anchor = self.new_head(key);
         self.write_part(key, Target { generation, tag: FieldTag { anchor, writer: 0 } }, name, value);
     }
 
-    fn write_part(&mut self, key: &str, Target { generation, tag }: Target, name: &[u8], value: Value<'_>) {
-        self.with_head(key, generation, |this, part| {
-            push_tag(part, tag);
-            push_name(part, name);
-            this.write(part, Some(value), NO_DEADLINE);
-        });
+    fn write_part(&mut self, key: &OpenKey<'_>, Target { generation, tag }: Target, name: &[u8], value: Value<'_>) {
+        self.write(key, (generation, &Name::concat(&tag.spell(), name)), value.into(), NO_DEADLINE);
     }
 
     /// Deletes the heads and increments of a field as seen. Returns whether it had a head.
     #[inline]
-    pub(super) fn end_field_counters(&mut self, key: &str, resolved: &Resolved, name: &[u8]) -> bool {
+    pub(super) fn end_field_counters(&mut self, key: &OpenKey<'_>, resolved: &Resolved, name: &[u8]) -> bool {
         if !self.view().may_have_field_parts() {
             return false;
         }
-        let name = spelled(name);
-        resolved.merged().filter(|generation| self.delete_parts(key, generation.id, &name, |_| true)).count() > 0
+        resolved.merged().filter(|generation| self.delete_parts(key, generation.id, name, |_| true)).count() > 0
     }
 
     /// Deletes the increments of a root or head that has ended. They were concurrent to its end, and no longer count.
     /// `entry` is the key of that root or head in the store.
     pub(crate) fn end_orphaned_increments(&mut self, entry: &str, stamp_us: u64) {
-        let Some(typed) = TypedEntry::of(entry).filter(|typed| self.view().resolve(typed.key).is_some()) else {
-            return;
-        };
-        let head =
-            entry.as_bytes().get(typed.head.len()..).filter(|_| typed.class == Class::Field).and_then(FieldTag::of);
-        let anchor = head.map_or(GenerationId::root(stamp_us), |head| head.anchor);
-        self.delete_parts(typed.key, typed.id, typed.name, |tag| tag.anchor == anchor && !tag.is_head());
+        let Some(id) = EntryId::of_part(entry) else { return };
+        let key = &self.view().open(id.typed_key());
+        let anchor = FieldTag::of(id.name).map_or(GenerationId::root(stamp_us), |head| head.anchor);
+        if self.view().resolve(key).is_some() {
+            self.delete_parts(key, id.generation, name_in(id.name), |tag| tag.anchor == anchor && !tag.is_head());
+        }
     }
 
     /// Returns whether a head was among the deleted parts.
-    fn delete_parts(&mut self, key: &str, id: GenerationId, name: &str, filter: impl Fn(FieldTag) -> bool) -> bool {
+    fn delete_parts(
+        &mut self,
+        key: &OpenKey<'_>,
+        id: GenerationId,
+        name: &[u8],
+        filter: impl Fn(FieldTag) -> bool,
+    ) -> bool {
         let mut parts = Vec::new();
         self.view().collect_parts(key, id, name, &mut parts);
         let mut parts: Vec<_> = parts.iter().filter(|it| filter(it.tag)).map(|it| (it.tag, it.live.stamp_us)).collect();
         // Increments go first, so that no node takes them for orphans.
         parts.sort_unstable_by_key(|(tag, _)| tag.is_head());
         for (tag, stamp_us) in parts.iter().copied() {
-            self.with_head(key, id, |this, key| {
-                push_tag(key, tag);
-                key.push_str(name);
-                this.push(Pending { key, value: None, stamp_us, deadline_us: NO_DEADLINE });
-            });
+            self.push(key, (id, &Name::concat(&tag.spell(), name)), None, stamp_us, NO_DEADLINE);
         }
         parts.last().is_some_and(|(tag, _)| tag.is_head())
     }
-}
-
-fn push_tag(text: &mut String, FieldTag { anchor, writer }: FieldTag) {
-    text.push('f');
-    push_digits(text, &digits::<STAMP_DIGITS>(anchor.stamp_us));
-    push_digits(text, &digits::<WRITER_DIGITS>(anchor.writer));
-    push_digits(text, &digits::<WRITER_DIGITS>(writer));
 }

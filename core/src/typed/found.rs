@@ -4,16 +4,15 @@ extern crate alloc;
 
 use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::decimal::Decimal;
-use super::encoding::{Bytes, Key, decode_name, push_name, spell_head};
+use super::encoding::{Bytes, Key, Name, ROOT, decode_name};
 use super::score::score_in;
 use super::view::{Live, Resolved, Source, View};
-use crate::replicated::NO_DEADLINE;
 use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::{Class, Kind, is_member, name_in, scan_position};
+use crate::replicated::{NO_DEADLINE, OpenKey};
 use crate::storage::Storage;
 
 /// A collection up to this size is listed in the order in which its members arrived, and scanned in one page unless its
@@ -36,18 +35,15 @@ impl<'a, S: Storage> View<'a, S> {
 
     #[inline]
     pub(crate) fn found<'k>(&self, key: &'k str) -> Option<Found<'a, 'k, S>> {
-        let root = self.live(key);
-        let resolved = self.resolve_with(key, root)?;
-        Some(Found { view: *self, key, root: root.map(|root| root.value), resolved })
+        let key = self.open(key);
+        Some(Found { view: *self, key, resolved: self.resolve(&key)? })
     }
 }
 
 /// A key that exists.
 pub struct Found<'a, 'k, S: Storage> {
     view: View<'a, S>,
-    key: &'k str,
-    /// The value of the root.
-    root: Option<Raw<'a>>,
+    key: OpenKey<'k>,
     resolved: Resolved,
 }
 
@@ -75,7 +71,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         self.resolved.merged().try_fold(0, |latest_ms, generation| {
             let deadline_ms = if generation.deadline_us == NO_DEADLINE {
                 let mut distant_ms = 0;
-                self.view.for_each(self.key, Some(generation.id), Class::Override, |it| {
+                self.view.for_each(&self.key, generation.id, Class::Override, |it| {
                     distant_ms = Decimal::of_part(it.text()).whole;
                 });
                 u64::try_from(distant_ms).ok().filter(|distant_ms| *distant_ms > 0)?
@@ -111,10 +107,13 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         if self.kind() != Kind::String {
             return None;
         }
-        match self.view.sum(self.key, &self.resolved) {
-            Some((sum, true)) => Some(sum.to_raw(self.view.map)),
-            Some((_, false)) | None => self.root,
+        let (Self { view, key, resolved }, id) = (self, self.resolved.newest.id);
+        if (!id.is_root() || view.has_parts(key, id, Class::Count))
+            && let Some((sum, true)) = view.sum(key, resolved)
+        {
+            return Some(sum.to_raw(view.map));
         }
+        view.live(key, ROOT).map(|root| root.value)
     }
 
     /// The length in bytes of [`Found::string`], or 0 for other types. Does not read a long value.
@@ -127,18 +126,18 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// What the key's committed entries count in each of [`LwwMap::live_use`](crate::LwwMap::live_use). O(1).
     #[must_use]
     pub fn charges(&self) -> [usize; 3] {
-        let all = self.resolved.merged().flat_map(|generation| self.view.map.charges_of(self.key, generation.id));
+        let all = self.resolved.merged().flat_map(|generation| self.view.map.charges_of(&self.key, generation.id));
         all.fold([0; 3], |sum, charges| core::array::from_fn(|at| sum[at] + charges[at]))
     }
 
     /// The exact value of a counter.
     pub(crate) fn sum(&self) -> Option<i128> {
-        self.view.sum(self.key, &self.resolved).map(|(sum, _)| sum.whole)
+        self.view.sum(&self.key, &self.resolved).map(|(sum, _)| sum.whole)
     }
 
     /// Whether [`Found::string`] is a sum, and not the value of the root.
     pub(crate) fn is_counter(&self) -> bool {
-        self.view.sum(self.key, &self.resolved).is_some_and(|(_, is_counter)| is_counter)
+        self.view.sum(&self.key, &self.resolved).is_some_and(|(_, is_counter)| is_counter)
     }
 
     /// The number of fields or members. O(1), or O(members) if the key was created concurrently on several nodes or
@@ -154,7 +153,8 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     }
 
     fn has_counters(&self) -> bool {
-        self.resolved.merged().any(|generation| self.view.has_field_parts(self.key, generation.id))
+        self.view.may_have_field_parts()
+            && self.resolved.merged().any(|it| self.view.has_parts(&self.key, it.id, Class::Field))
     }
 
     /// An upper bound on [`Found::len`], which is exact unless the key or a field was created concurrently. O(1).
@@ -176,13 +176,13 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     }
 
     fn raw_field(&self, name: &[u8]) -> Option<Raw<'a>> {
-        self.view.field(self.key, &self.resolved, name).map(|field| field.value(self.kind()))
+        self.view.field(&self.key, &self.resolved, &Name::of(name)).map(|field| field.value(self.kind()))
     }
 
     /// The score of a member of a sorted set, or 0 for a field or member of another type. It is never NaN.
     #[must_use]
     pub fn score(&self, name: &[u8]) -> Option<f64> {
-        let field = self.view.field(self.key, &self.resolved, name)?;
+        let field = self.view.field(&self.key, &self.resolved, &Name::of(name))?;
         Some(if self.kind() == Kind::SortedSet { field.score() } else { 0.0 })
     }
 
@@ -211,13 +211,9 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// Whether a field or member exists. Does not read its value.
     #[must_use]
     pub fn contains(&self, name: &[u8]) -> bool {
-        let mut text = String::with_capacity(self.key.len() + name.len() + 32);
-        let has_root = self.resolved.merged().any(|generation| {
-            spell_head(&mut text, self.key, generation.id);
-            push_name(&mut text, name);
-            self.view.live(&text).is_some()
-        });
-        has_root || self.view.may_have_field_parts() && self.view.field(self.key, &self.resolved, name).is_some()
+        let name = Name::of(name);
+        let has_root = self.resolved.merged().any(|it| self.view.live(&self.key, (it.id, &name)).is_some());
+        has_root || self.view.may_have_field_parts() && self.view.field(&self.key, &self.resolved, &name).is_some()
     }
 
     /// The names and values of all fields or members, in no particular order.
@@ -277,7 +273,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         let classes = self.resolved.merged().flat_map(|it| [(it, Class::Member), (it, Class::Field)]);
         let ends = classes.filter_map(|(generation, class)| {
             let (mut members, mut bytes, mut last) = (0, 0, None);
-            map.parts_from(self.key, generation.id, class, from).find_map(|(position, part)| {
+            map.parts_from(&self.key, generation.id, class, from).find_map(|(position, part)| {
                 let has_count = members >= count.min(PAGE_MEMBERS_MAX) && (!is_small || bytes >= SMALL_BYTES);
                 let is_end = (has_count || bytes >= PAGE_BYTES) && last.is_some_and(|last| last < position);
                 (members, bytes, last) =
@@ -308,17 +304,14 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         for generation in self.resolved.merged() {
             for class in core::iter::once(Class::Member).chain(has_counters.then_some(Class::Field)) {
                 if (from, end) == (0, END) && self.len_at_most() <= SMALL_MEMBERS {
-                    members.extend(
-                        view.map.parts(self.key, generation.id, class).filter_map(|it| view.stored(self.key, it)),
-                    );
-                } else {
-                    let stored = view.map.parts_from(self.key, generation.id, class, from);
-                    let stored = stored.take_while(|(position, _)| u64::from(*position) < end);
-                    members.extend(stored.filter_map(|(_, part)| view.stored(self.key, part)));
+                    view.for_each(&self.key, generation.id, class, |live| members.push(live));
+                    continue;
                 }
-                view.for_each_uncommitted(self.key, Some(generation.id), class, |live| {
-                    members.extend((from.into()..end).contains(&u64::from(scan_position(name(&live)))).then_some(live));
-                });
+                let stored = view.map.parts_from(&self.key, generation.id, class, from);
+                let stored = stored.take_while(|(position, _)| u64::from(*position) < end);
+                members.extend(stored.filter_map(|(_, part)| view.stored(&self.key, part)));
+                let is_within = |live: &Live<'a>| (from.into()..end).contains(&u64::from(scan_position(name(live))));
+                members.extend(view.uncommitted_parts(&self.key, generation.id, class).filter(is_within));
             }
         }
         if has_counters {

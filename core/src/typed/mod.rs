@@ -29,6 +29,7 @@ mod encoding;
 mod error;
 mod fields;
 mod found;
+mod hashed_list;
 mod overlay;
 mod score;
 mod sorted;

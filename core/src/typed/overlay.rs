@@ -10,20 +10,19 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use hashbrown::HashTable;
-
+use super::encoding::{HEAD, Part};
+use super::hashed_list::{HashedList, KEPT_ITEMS};
 use crate::causality::Sum;
-use crate::id::{Value, mix2};
+use crate::id::{Value, fast_hash_bytes, mix};
 use crate::replicated::raw::Raw;
-use crate::replicated::typed_entry::{Class, GenerationId, Kind, TypedEntry};
-use crate::replicated::{Expiring, LwwMap, NO_DEADLINE, Product, Record, Replica};
+use crate::replicated::typed_entry::{Class, EntryId, GenerationId, Kind, is_member, name_in};
+use crate::replicated::{
+    Edit, EntryCursor, Expiring, Location, LwwMap, NO_DEADLINE, OpenKey, Position, Product, Record, Replica,
+};
 use crate::storage::Storage;
 
-/// Buffers that are emptied keep this much capacity: bytes of text, and items.
+/// Buffers that are emptied keep this capacity.
 const KEPT_BYTES: usize = 1 << 20;
-const KEPT_ITEMS: usize = 4_096;
-/// The step by which the keys of a large transaction grow.
-const LARGE_TEXT_BYTES: usize = 64 << 20;
 
 #[derive(Clone, Debug)]
 enum Held {
@@ -33,11 +32,14 @@ enum Held {
     Binary(Range<usize>),
 }
 
-/// The latest entry of one key.
+/// The latest edit of one entry.
 #[derive(Clone, Debug)]
 struct Item {
-    hash: u64,
-    key: Range<usize>,
+    /// An index into [`Overlay::keys`].
+    key: u32,
+    generation: GenerationId,
+    name: Range<usize>,
+    position: Position,
     value: Held,
     stamp_us: u64,
     deadline_us: u64,
@@ -50,7 +52,6 @@ struct Item {
 /// The heads of a key in one class, or the parts of a generation in one class, in the order of their first write.
 #[derive(Clone, Debug)]
 struct Group {
-    hash: u64,
     first: Option<u32>,
     last: Option<u32>,
     /// By how much the items change the number of members in the state.
@@ -60,21 +61,30 @@ struct Group {
 /// An entry of the overlay.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pending<'a> {
-    pub(crate) key: &'a str,
-    /// Without a TTL prefix. `None` is a deletion.
-    pub(crate) value: Option<Raw<'a>>,
-    pub(crate) stamp_us: u64,
+    /// The value has no TTL prefix, and the cursor may be outdated.
+    pub(crate) edit: Edit<'a>,
     pub(crate) deadline_us: u64,
 }
 
-impl Pending<'_> {
-    /// Whether the entry will replace what the map stores under its key.
-    pub(super) fn wins<S: Storage>(&self, map: &LwwMap<S>) -> bool {
-        self.replaces(map.record_of(Value::Text(self.key)))
+impl<'a> Pending<'a> {
+    /// Gives the value its TTL prefix, which the map expects. `buffer` takes the bytes that change.
+    #[inline(always)]
+    pub(crate) fn add_ttl(&mut self, now_us: u64, buffer: &'a mut Vec<u8>) {
+        if let Some(value) = self.edit.value.as_mut().filter(|_| self.deadline_us != NO_DEADLINE) {
+            *value = value.with_ttl(self.deadline_us.saturating_sub(now_us) / 1_000, buffer);
+        }
     }
 
+    /// Whether the entry will replace what the map stores under its id.
+    pub(super) fn wins<S: Storage>(&self, map: &LwwMap<S>) -> bool {
+        let Edit { id, mut cursor, .. } = self.edit;
+        map.refresh(&id, &mut cursor);
+        self.replaces(map.record_at(&id, &cursor))
+    }
+
+    #[inline(always)]
     fn replaces(&self, stored: Option<Record<'_>>) -> bool {
-        stored.is_none_or(|stored| (self.stamp_us, self.value.is_none()) >= (stored.stamp_us, stored.value.is_none()))
+        stored.is_none_or(|it| (self.edit.stamp_us, self.edit.value.is_none()) >= (it.stamp_us, it.value.is_none()))
     }
 }
 
@@ -89,14 +99,17 @@ struct StagedDeadline {
 /// See the [module](self).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overlay {
-    /// The keys and the values of all items.
+    /// The keys of the items, as ranges of `text`. Consecutive items share theirs.
+    keys: Vec<(Range<usize>, Location)>,
     text: String,
-    values: Vec<u8>,
-    items: Vec<Item>,
-    by_key: HashTable<u32>,
-    groups: HashTable<Group>,
-    /// The heads and increments of fields, with a hash of their generation and name.
-    field_parts: HashTable<(u64, u32)>,
+    /// The names and the values of the items.
+    bytes: Vec<u8>,
+    /// See [`Overlay::bytes`].
+    written_bytes: usize,
+    items: HashedList<Item>,
+    groups: HashedList<Group>,
+    /// The heads and increments of fields, by generation and name.
+    field_parts: HashedList<u32>,
     /// How often items were discarded.
     pub(super) clears: u64,
     /// How often an item has added a member that did not exist.
@@ -113,18 +126,24 @@ pub(crate) struct Overlay {
     pub(crate) last_head_index: u64,
     /// Unix time minus uptime, in microseconds.
     pub(crate) wall_offset_us: i64,
-    /// Space for building keys, and for building values.
-    pub(crate) scratch: String,
+    /// Space for adding a TTL to a value.
     pub(crate) buffer: Vec<u8>,
 }
 
-fn group_hash<S: Storage>(map: &LwwMap<S>, key: &str, id: Option<GenerationId>, class: Class) -> u64 {
-    let generation = id.map_or(0, |id| mix2(id.stamp_us, id.writer));
-    mix2(map.secret_hash(Value::Text(key)), generation ^ class as u64)
+/// Heads are grouped under [`GenerationId::NONE`]. Like all hashes here, it is derived from the secret hash of the key.
+#[inline(always)]
+fn group_hash(key: &Location, id: GenerationId, class: Class) -> u64 {
+    mix(mix(key.hash ^ id.stamp_us) ^ id.writer << 8 ^ class as u64)
 }
 
-fn field_hash<S: Storage>(map: &LwwMap<S>, key: &str, id: GenerationId, name: &str) -> u64 {
-    mix2(group_hash(map, key, Some(id), Class::Field), map.secret_hash(Value::Text(name)))
+#[inline(always)]
+fn item_hash(key: &Location, (id, name): Part<'_>) -> u64 {
+    let generation = || mix(key.hash ^ id.stamp_us) ^ id.writer << 8;
+    match name {
+        [] if id.is_root() => key.hash,
+        [byte] => mix(generation() ^ u64::from(*byte)),
+        _ => fast_hash_bytes(generation(), name),
+    }
 }
 
 impl Overlay {
@@ -133,23 +152,25 @@ impl Overlay {
         self.items.is_empty()
     }
 
-    /// The bytes of all keys and values that were written since the overlay was last emptied.
+    /// The bytes of all spelled keys and values that were written since the overlay was last emptied.
     pub(super) fn bytes(&self) -> usize {
-        self.text.len() + self.values.len()
+        self.written_bytes
     }
 
     /// [`Overlay::bytes`], and the memory of the items with their share of the tables.
     #[inline]
     pub(super) fn memory(&self) -> usize {
-        self.bytes() + self.items.len() * (size_of::<Item>() + 32)
+        self.written_bytes + size_of_val(&self.keys[..]) + self.items.len() * (size_of::<Item>() + 24)
     }
 
     /// Indexes the changes that were staged since the last call. Amortized O(1) per change.
     #[inline]
     pub(crate) fn catch_up<S: Product>(&mut self, replica: &Replica<S>, now_us: u64) {
-        if replica.staged() == 0 {
-            return self.clear();
-        }
+        if replica.staged() == 0 { self.clear() } else { self.index_staged(replica, now_us) }
+    }
+
+    #[inline(never)]
+    fn index_staged<S: Product>(&mut self, replica: &Replica<S>, now_us: u64) {
         let (mut cursor, basis) = (replica.staged_cursor(), (replica.commit_index(), replica.sum()));
         // Member counts are relative to the state, so they become wrong when that changes.
         if self.basis.is_some_and(|(index, sum)| index == basis.0 && (sum == basis.1 || !self.has_members)) {
@@ -160,7 +181,7 @@ impl Overlay {
         // The deadlines are in the order of the staged changes, which is not that of their timestamps.
         let mut next = self.deadlines.partition_point(|known| known.index <= basis.0);
         while let Some((key, value, stamp_us)) = replica.next_staged_key(&mut cursor) {
-            let Value::Text(key) = key else { continue };
+            let Value::Text(_) = key else { continue };
             let expiring = value.and_then(Expiring::of);
             let deadline_us = expiring.map_or(NO_DEADLINE, |expiring| {
                 // A deleted head has the TTL 0, and may share its timestamp with another entry.
@@ -169,39 +190,39 @@ impl Overlay {
                 known.map_or(now_us.saturating_add(expiring.ttl_ms * 1_000), |known| known.deadline_us)
             });
             let value = expiring.map(|expiring| expiring.value).or(value).map(Raw::from);
-            self.insert(&replica.store.map, Pending { key, value, stamp_us, deadline_us });
+            let (map, id) = (&replica.store.map, replica.store.map.entry_id(key));
+            self.insert(map, &Pending { edit: Edit { id, cursor: map.locate(&id), value, stamp_us }, deadline_us });
         }
         (self.basis, self.indexed_bytes) = (Some(basis), cursor.end);
     }
 
     /// Discards all items. The next [`Overlay::catch_up`] indexes the staged changes again.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn clear(&mut self) {
         self.basis = None;
-        if self.items.is_empty() {
-            return;
+        if !self.items.is_empty() {
+            self.clear_items();
         }
-        // Clearing a table costs as much as its capacity, so one large transaction must not slow down all later ones.
-        if self.by_key.capacity() > 8 * self.items.len().max(16) || self.items.len() > 16 * KEPT_ITEMS {
-            (self.by_key, self.groups) = (HashTable::new(), HashTable::new());
-        }
-        self.clears += 1;
-        if !self.field_parts.is_empty() {
-            self.field_parts = HashTable::new();
-        }
-        self.by_key.clear();
-        self.groups.clear();
-        self.text.clear();
-        self.text.shrink_to(KEPT_BYTES);
-        self.values.clear();
-        self.values.shrink_to(KEPT_BYTES);
-        self.buffer.clear();
-        self.buffer.shrink_to(KEPT_BYTES);
+    }
+
+    fn clear_items(&mut self) {
+        let is_large = self.written_bytes > KEPT_BYTES / 2 || self.items.len() > KEPT_ITEMS;
+        (self.clears, self.written_bytes, self.has_members) = (self.clears + 1, 0, false);
         self.items.clear();
-        self.items.shrink_to(KEPT_ITEMS);
+        self.groups.clear();
+        self.field_parts.clear();
+        self.keys.clear();
+        self.text.clear();
+        self.bytes.clear();
+        self.buffer.clear();
         self.pending.clear();
-        self.pending.shrink_to(KEPT_ITEMS);
-        self.has_members = false;
+        if is_large {
+            self.keys.shrink_to(KEPT_ITEMS);
+            self.text.shrink_to(KEPT_BYTES);
+            self.bytes.shrink_to(KEPT_BYTES);
+            self.buffer.shrink_to(KEPT_BYTES);
+            self.pending.shrink_to(KEPT_ITEMS);
+        }
     }
 
     /// Ends a transaction whose entries the replica has accepted.
@@ -211,9 +232,7 @@ impl Overlay {
             return self.clear();
         }
         for at in self.pending.drain(..) {
-            if let Some(item) = self.items.get_mut(at as usize) {
-                item.is_pending = false;
-            }
+            self.items[at].is_pending = false;
         }
         (self.basis, self.indexed_bytes) = (Some((replica.commit_index(), replica.sum())), replica.staged_cursor().end);
     }
@@ -234,69 +253,73 @@ impl Overlay {
         due.last().filter(|known| known.index == index).map(|known| known.deadline_us)
     }
 
-    fn key(&self, item: &Item) -> &str {
-        self.text.get(item.key.clone()).unwrap_or("")
+    #[inline(always)]
+    fn id(&self, item: &Item) -> EntryId<'_> {
+        let key = Value::Text(&self.text[self.keys[item.key as usize].0.clone()]);
+        EntryId { key, generation: item.generation, name: &self.bytes[item.name.clone()] }
     }
 
-    #[inline]
-    fn entry(&self, at: u32) -> Option<Pending<'_>> {
-        let item = self.items.get(at as usize)?;
+    #[inline(always)]
+    fn entry(&self, at: u32) -> Pending<'_> {
+        let item = &self.items[at];
         let value = match &item.value {
             Held::Deleted => None,
             Held::Int(int) => Some(Raw::Int(*int)),
-            Held::Text(bytes) => Some(Raw::Text(self.values.get(bytes.clone())?)),
-            Held::Binary(bytes) => Some(Raw::Binary { prefix: &[], bytes: self.values.get(bytes.clone())? }),
+            Held::Text(bytes) => Some(Raw::Text(&self.bytes[bytes.clone()])),
+            Held::Binary(bytes) => Some(Raw::Binary { prefix: &[], bytes: &self.bytes[bytes.clone()] }),
         };
-        Some(Pending { key: self.key(item), value, stamp_us: item.stamp_us, deadline_us: item.deadline_us })
-    }
-
-    fn find(&self, hash: u64, key: &str) -> Option<u32> {
-        self.by_key.find(hash, |at| self.items.get(*at as usize).is_some_and(|item| self.key(item) == key)).copied()
-    }
-
-    #[inline]
-    pub(super) fn get<S: Storage>(&self, map: &LwwMap<S>, key: &str) -> Option<Pending<'_>> {
-        if self.is_empty() {
-            return None;
+        let cursor = EntryCursor { key: self.keys[item.key as usize].1, position: item.position };
+        Pending {
+            edit: Edit { id: self.id(item), cursor, value, stamp_us: item.stamp_us },
+            deadline_us: item.deadline_us,
         }
-        self.entry(self.find(map.secret_hash(Value::Text(key)), key)?)
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = Pending<'_>> {
-        (0..self.items.len() as u32).filter_map(|at| self.entry(at))
+    #[inline(never)]
+    fn find(&self, key: &Location, id: &EntryId<'_>) -> Option<u32> {
+        self.items.find(item_hash(key, (id.generation, id.name)), |item| self.id(item) == *id)
+    }
+
+    pub(super) fn get(&self, key: &OpenKey<'_>, part: Part<'_>) -> Option<Pending<'_>> {
+        self.find(&key.location, &key.entry(part)).map(|at| self.entry(at))
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = EntryId<'_>> {
+        (0..self.items.len() as u32).map(|at| self.id(&self.items[at]))
     }
 
     /// The number of entries that the open transaction has written.
+    #[inline]
     pub(crate) fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
-    /// The entry that the open transaction wrote in this place.
-    #[inline]
-    pub(crate) fn pending(&self, place: usize) -> Option<Pending<'_>> {
-        self.entry(*self.pending.get(place)?)
+    /// The entry that the open transaction wrote in a place below [`Overlay::pending_len`].
+    #[inline(always)]
+    pub(crate) fn pending(&self, place: usize) -> Pending<'_> {
+        self.entry(self.pending[place])
     }
 
-    #[inline]
-    fn group<S: Storage>(&self, map: &LwwMap<S>, key: &str, id: Option<GenerationId>, class: Class) -> Option<&Group> {
-        if self.groups.is_empty() {
-            return None;
-        }
-        let hash = group_hash(map, key, id, class);
-        self.groups.find(hash, |group| group.hash == hash)
+    /// The entries that the open transaction has written, in order.
+    pub(crate) fn all_pending(&self) -> impl Iterator<Item = Pending<'_>> {
+        self.pending.iter().map(|at| self.entry(*at))
     }
 
-    /// The heads of a key if `id` is `None`, otherwise the parts of a generation, including deleted parts.
+    fn group(&self, key: &OpenKey<'_>, id: GenerationId, class: Class) -> Option<&Group> {
+        self.groups.find(group_hash(&key.location, id, class), |_| true).map(|at| &self.groups[at])
+    }
+
+    /// The parts of a generation including deleted ones, or with [`GenerationId::NONE`] the heads of a key.
     #[inline]
-    pub(super) fn related<S: Storage>(
+    pub(super) fn related(
         &self,
-        map: &LwwMap<S>,
-        key: &str,
-        id: Option<GenerationId>,
+        key: &OpenKey<'_>,
+        id: GenerationId,
         class: Class,
-    ) -> impl Iterator<Item = Pending<'_>> + use<'_, S> {
-        let first = self.group(map, key, id, class).and_then(|group| group.first);
-        core::iter::successors(first, |at| self.items.get(*at as usize)?.next).filter_map(|at| self.entry(at))
+    ) -> impl Iterator<Item = Pending<'_>> + use<'_> {
+        let first =
+            if self.groups.is_empty() { None } else { self.group(key, id, class).and_then(|group| group.first) };
+        core::iter::successors(first, |at| self.items[*at].next).map(|at| self.entry(at))
     }
 
     #[inline]
@@ -304,139 +327,158 @@ impl Overlay {
         !self.field_parts.is_empty()
     }
 
-    /// The heads and increments of a field in a generation, including deleted ones.
-    pub(super) fn field_parts<S: Storage>(
-        &self,
-        map: &LwwMap<S>,
-        key: &str,
-        id: GenerationId,
-        name: &str,
-    ) -> impl Iterator<Item = Pending<'_>> + use<'_, S> {
-        let hash = field_hash(map, key, id, name);
-        self.field_parts.iter_hash(hash).filter(move |part| part.0 == hash).filter_map(|part| self.entry(part.1))
+    /// Visits the heads and increments of a field in a generation, including deleted ones.
+    pub(super) fn for_each_field_part<'s>(
+        &'s self,
+        key: &OpenKey<'_>,
+        field: Part<'_>,
+        mut visit: impl FnMut(Pending<'s>),
+    ) {
+        self.field_parts.find(item_hash(&key.location, field), |at| {
+            visit(self.entry(*at));
+            false
+        });
     }
 
     /// By how much the overlay changes the number of a generation's members. `None` if it has none of them.
-    pub(super) fn added_members<S: Storage>(&self, map: &LwwMap<S>, key: &str, id: GenerationId) -> Option<isize> {
-        self.group(map, key, Some(id), Class::Member).map(|group| group.members)
+    pub(super) fn added_members(&self, key: &OpenKey<'_>, id: GenerationId) -> Option<isize> {
+        self.group(key, id, Class::Member).map(|group| group.members)
     }
 
     /// Changes the deadline of an entry of the open transaction. Returns false if there is none with this timestamp.
-    pub(super) fn amend_deadline<S: Storage>(&mut self, map: &LwwMap<S>, key: &str, stamp_us: u64, to_us: u64) -> bool {
-        let item = self.find(map.secret_hash(Value::Text(key)), key).and_then(|at| self.items.get_mut(at as usize));
+    pub(super) fn amend_deadline(&mut self, key: &OpenKey<'_>, part: Part<'_>, stamp_us: u64, to_us: u64) -> bool {
+        let item = self.find(&key.location, &key.entry(part)).map(|at| &mut self.items[at]);
         item.filter(|item| item.is_pending && item.stamp_us == stamp_us).map(|item| item.deadline_us = to_us).is_some()
     }
 
-    /// Adds an entry to the open transaction.
-    #[inline]
-    pub(super) fn write<S: Storage>(&mut self, map: &LwwMap<S>, entry: Pending<'_>) {
+    /// Adds an entry with a current cursor to the open transaction.
+    #[inline(always)]
+    pub(super) fn write<S: Storage>(&mut self, map: &LwwMap<S>, entry: &Pending<'_>) {
         let at = self.insert(map, entry);
-        if self.items.get_mut(at as usize).is_some_and(|item| !core::mem::replace(&mut item.is_pending, true)) {
+        if !core::mem::replace(&mut self.items[at].is_pending, true) {
             self.pending.push(at);
         }
     }
 
+    #[inline(always)]
     fn keep(&mut self, bytes: &[u8]) -> Range<usize> {
-        self.values.extend_from_slice(bytes);
-        self.values.len() - bytes.len()..self.values.len()
+        self.bytes.extend_from_slice(bytes);
+        self.bytes.len() - bytes.len()..self.bytes.len()
     }
 
-    fn insert<S: Storage>(&mut self, map: &LwwMap<S>, entry: Pending<'_>) -> u32 {
-        let Pending { key, value, stamp_us, deadline_us } = entry;
-        let (hash, typed) = (map.secret_hash(Value::Text(key)), TypedEntry::of(key));
-        let found = self.find(hash, key);
-        let added = typed.filter(|typed| typed.is_member).map(|_| {
-            let stored = map.record_of(Value::Text(key));
-            let is_member = |entry: Option<Pending<'_>>| match entry.filter(|entry| entry.replaces(stored)) {
-                Some(entry) => entry.value.is_some(),
-                None => stored.is_some_and(|stored| stored.value.is_some()),
-            };
-            isize::from(is_member(Some(entry))) - isize::from(is_member(found.and_then(|at| self.entry(at))))
-        });
-        let held = match value {
+    #[inline(always)]
+    fn keep_key(&mut self, key: &str, location: Location) -> u32 {
+        if self.keys.last().is_none_or(|(text, last)| *last != location || self.text[text.clone()] != *key) {
+            self.keys.push((self.text.len()..self.text.len() + key.len(), location));
+            self.text.push_str(key);
+        }
+        self.keys.len() as u32 - 1
+    }
+
+    #[inline(always)]
+    fn insert<S: Storage>(&mut self, map: &LwwMap<S>, entry: &Pending<'_>) -> u32 {
+        let Pending { edit: Edit { ref id, ref cursor, value, stamp_us }, deadline_us } = *entry;
+        let hash = item_hash(&cursor.key, (id.generation, id.name));
+        let found = self.items.find(hash, |item| self.id(item) == *id);
+        let added = is_member(id.name).then(|| self.member_change(map, entry, found));
+        self.written_bytes += value.map_or(0, Raw::len);
+        let value = match value {
             None => Held::Deleted,
             Some(Raw::Int(int)) => Held::Int(int),
             Some(Raw::Text(bytes)) => Held::Text(self.keep(bytes)),
             Some(Raw::Binary { bytes, .. }) => Held::Binary(self.keep(bytes)),
         };
-        let at = found.unwrap_or(self.items.len() as u32);
-        if let Some(item) = self.items.get_mut(at as usize) {
-            (item.value, item.stamp_us, item.deadline_us) = (held, stamp_us, deadline_us);
+        let at = if let Some(at) = found {
+            let item = &mut self.items[at];
+            (item.value, item.stamp_us, item.deadline_us) = (value, stamp_us, deadline_us);
+            at
         } else {
-            if self.text.len() + key.len() > self.text.capacity().max(KEPT_BYTES) {
-                // Doubling would leave several copies resident. Pages that stay unused cost nothing.
-                let _ = self.text.try_reserve(LARGE_TEXT_BYTES);
-            }
-            self.text.push_str(key);
-            let key = self.text.len() - key.len()..self.text.len();
-            self.items.push(Item { hash, key, value: held, stamp_us, deadline_us, is_pending: false, next: None });
-            let items = &self.items;
-            self.by_key.insert_unique(hash, at, |at| items.get(*at as usize).map_or(0, |item| item.hash));
-        }
-        let Some(typed) = typed else { return at };
-        let heads = |class| group_hash(map, typed.key, None, class);
-        if typed.class == Class::Head {
-            // Deleted and empty heads leave the group that every command walks.
-            if value.and_then(|value| Kind::of_head(value.start())).is_none() {
-                let _ = self.unlink(heads(Class::Head), at) || self.unlink(heads(Class::EmptyHead), at);
-            } else if found.is_none() {
-                self.link(heads(Class::Head), at);
-            }
-            return at;
-        }
-        let group = group_hash(map, typed.key, Some(typed.id), typed.class);
-        if found.is_none() {
-            self.link(group, at);
-            if typed.class == Class::Field {
-                let hash = field_hash(map, typed.key, typed.id, typed.name);
-                self.field_parts.insert_unique(hash, (hash, at), |part| part.0);
-            }
+            self.written_bytes += id.spelled_len();
+            let (key, name) = (self.keep_key(id.typed_key(), cursor.key), self.keep(id.name));
+            let (generation, position, is_pending) = (id.generation, cursor.position, false);
+            self.items.push(
+                hash,
+                Item { key, generation, name, position, value, stamp_us, deadline_us, is_pending, next: None },
+            )
+        };
+        if !id.is_root() {
+            self.regroup(&entry.edit, at, found.is_none());
         }
         if let Some(added) = added {
-            self.has_members = true;
-            self.new_members += u64::from(added > 0);
-            let group = self.group_mut(group_hash(map, typed.key, Some(typed.id), Class::Member));
-            group.members += added;
-            // A transaction may stage the removal of the last member before the addition of another.
-            let moves = match (group.members, added) {
-                (0, -1) => Some((Class::Head, Class::EmptyHead)),
-                (1, 1) => Some((Class::EmptyHead, Class::Head)),
-                _ => None,
-            };
-            if let Some((from, to)) = moves
-                && let Some(head) = self.find(map.secret_hash(Value::Text(typed.head)), typed.head)
-                && self.unlink(heads(from), head)
-            {
-                self.link(heads(to), head);
-            }
+            self.count_member(&entry.edit, added);
         }
         at
     }
 
-    fn group_mut(&mut self, hash: u64) -> &mut Group {
-        let entry = self.groups.entry(hash, |group| group.hash == hash, |group| group.hash);
-        entry.or_insert(Group { hash, first: None, last: None, members: 0 }).into_mut()
+    /// Whether an entry adds its member (1), removes it (-1) or does neither, if it replaces the item `found`.
+    #[inline(never)]
+    fn member_change<S: Storage>(&self, map: &LwwMap<S>, entry: &Pending<'_>, found: Option<u32>) -> isize {
+        let stored = map.record_at(&entry.edit.id, &entry.edit.cursor);
+        let is_stored = stored.is_some_and(|stored| stored.value.is_some());
+        let exists = |entry: &Pending<'_>| if entry.replaces(stored) { entry.edit.value.is_some() } else { is_stored };
+        isize::from(exists(entry)) - isize::from(found.map_or(is_stored, |at| exists(&self.entry(at))))
     }
 
+    /// Puts the item of a head or a part into its group.
+    fn regroup(&mut self, Edit { id, cursor, value, .. }: &Edit<'_>, at: u32, is_new: bool) {
+        let (class, heads) = (Class::of_name(id.name), |class| group_hash(&cursor.key, GenerationId::NONE, class));
+        if class == Class::Head && value.and_then(|value| Kind::of_head(value.start())).is_none() {
+            // Deleted and empty heads leave the group that every command walks.
+            let _ = self.unlink(heads(Class::Head), at) || self.unlink(heads(Class::EmptyHead), at);
+        } else if is_new {
+            let generation = if class == Class::Head { GenerationId::NONE } else { id.generation };
+            self.link(group_hash(&cursor.key, generation, class), at);
+            if class == Class::Field {
+                self.field_parts.push(item_hash(&cursor.key, (generation, name_in(id.name))), at);
+            }
+        }
+    }
+
+    fn count_member(&mut self, Edit { id, cursor, .. }: &Edit<'_>, added: isize) {
+        self.has_members = true;
+        self.new_members += u64::from(added > 0);
+        let group = self.group_mut(group_hash(&cursor.key, id.generation, Class::Member));
+        group.members += added;
+        // A transaction may stage the removal of the last member before the addition of another.
+        let classes = match (group.members, added) {
+            (0, -1) => [Class::Head, Class::EmptyHead],
+            (1, 1) => [Class::EmptyHead, Class::Head],
+            _ => return,
+        };
+        let [from, to] = classes.map(|class| group_hash(&cursor.key, GenerationId::NONE, class));
+        if let Some(head) = self.find(&cursor.key, &EntryId { name: HEAD, ..*id })
+            && self.unlink(from, head)
+        {
+            self.link(to, head);
+        }
+    }
+
+    #[inline(always)]
+    fn group_mut(&mut self, hash: u64) -> &mut Group {
+        let found = self.groups.find(hash, |_| true);
+        let at = found.unwrap_or_else(|| self.groups.push(hash, Group { first: None, last: None, members: 0 }));
+        &mut self.groups[at]
+    }
+
+    #[inline]
     fn link(&mut self, hash: u64, at: u32) {
         let group = self.group_mut(hash);
         group.first.get_or_insert(at);
-        if let Some(last) = group.last.replace(at).and_then(|last| self.items.get_mut(last as usize)) {
-            last.next = Some(at);
+        if let Some(last) = group.last.replace(at) {
+            self.items[last].next = Some(at);
         }
     }
 
     /// Returns false if the item is not in the group.
     fn unlink(&mut self, hash: u64, at: u32) -> bool {
-        let Some(group) = self.groups.find_mut(hash, |group| group.hash == hash) else { return false };
+        let Some(group) = self.groups.find(hash, |_| true).map(|group| &mut self.groups[group]) else { return false };
         let (mut before, mut current) = (None, group.first);
         while let Some(other) = current.filter(|other| *other != at) {
-            (before, current) = (Some(other), self.items.get(other as usize).and_then(|item| item.next));
+            (before, current) = (Some(other), self.items[other].next);
         }
-        let Some(item) = current.and_then(|at| self.items.get_mut(at as usize)) else { return false };
-        let next = item.next.take();
-        match before.and_then(|before: u32| self.items.get_mut(before as usize)) {
-            Some(before) => before.next = next,
+        let Some(next) = current.map(|at| self.items[at].next.take()) else { return false };
+        match before {
+            Some(before) => self.items[before].next = next,
             None => group.first = next,
         }
         if next.is_none() {

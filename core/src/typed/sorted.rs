@@ -7,17 +7,16 @@ extern crate alloc;
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use core::ops::Range;
 
-use super::encoding::{Bytes, Key, push_name};
+use super::encoding::{Key, Name, decode_name};
 use super::error::TypeError;
 use super::score::spell_score;
 use super::transaction::Transaction;
 use super::view::{Resolved, View};
-use crate::replicated::typed_entry::{Kind, TypedEntry};
+use crate::replicated::typed_entry::Kind;
 use crate::replicated::{Order, Product};
 
 /// A collection up to this size gets no index.
@@ -106,7 +105,7 @@ impl<S: Product> Transaction<'_, S> {
     ) -> Result<usize, TypeError> {
         self.require_level_2()?;
         let members = members.into_iter().map(|(name, score)| (name, spell_score(score)));
-        self.insert(key.as_str(), Kind::SortedSet, members, None)
+        self.insert(&self.open(key), Kind::SortedSet, members, None)
     }
 
     /// Like [`Found::len`](super::Found::len), but uses an index where that is O(members). 0 for a missing key.
@@ -132,7 +131,9 @@ impl<S: Product> Transaction<'_, S> {
     /// # Errors
     /// The key is not of this type, or the driver's memory limit does not allow the index.
     pub fn ranking(&mut self, key: &Key<'_>, kind: Kind) -> Result<Ranking<'_>, TypeError> {
-        let Some(resolved) = self.resolve(key.as_str(), kind)? else { return Ok(Ranking(Ranked::Sorted(Vec::new()))) };
+        let Some(resolved) = self.resolve(&self.open(key), kind)? else {
+            return Ok(Ranking(Ranked::Sorted(Vec::new())));
+        };
         let members: usize = resolved.merged().map(|generation| generation.members).sum();
         if members > UNINDEXED_MEMBERS_MAX || self.replica.store.map.order(key.as_str()).is_some() {
             if !self.is_indexed(key.as_str(), &resolved) {
@@ -149,7 +150,9 @@ impl<S: Product> Transaction<'_, S> {
 
     /// Does one step of the work that the next read of a ranking would otherwise have to do.
     pub(crate) fn catch_up_order(&mut self, key: &str) {
-        let Some(resolved) = self.view().resolve(key) else { return self.replica.store.map.drop_order(key) };
+        let Some(resolved) = self.view().resolve(&self.view().open(key)) else {
+            return self.replica.store.map.drop_order(key);
+        };
         if !self.is_indexed(key, &resolved) {
             self.replica.store.map.drop_order(key);
             let members = resolved.merged().map(|generation| generation.members).sum();
@@ -181,8 +184,8 @@ impl<S: Product> Transaction<'_, S> {
         } else if !self.fill_order(key, &mut order) {
             return;
         }
-        let uncommitted = self.overlay.entries().filter_map(|entry| TypedEntry::of(entry.key));
-        order.changed.extend(uncommitted.filter(|it| it.key == key && !it.name.is_empty()).map(|it| it.name.into()));
+        let uncommitted = self.overlay.ids().filter(|id| id.typed_key() == key);
+        order.changed.extend(uncommitted.filter_map(|id| id.member()).map(Box::from));
         self.replica.store.map.store_order(key.into(), Box::new(order));
     }
 
@@ -209,21 +212,18 @@ impl<S: Product> Transaction<'_, S> {
         let Some((key, mut order)) = self.replica.store.map.take_order(key) else { return true };
         if let Some((cursor, found)) = order.cursor.take().and_then(|cursor| Some((cursor, self.view().found(&key)?))) {
             let (page, next) = found.scan_bytes(cursor, PAGE_MEMBERS);
-            for [name, _] in page {
-                let mut spelled = String::new();
-                push_name(&mut spelled, &name);
-                order.changed.insert(spelled.into());
-            }
+            order.changed.extend(page.iter().map(|[name, _]| Box::from(&*Name::of(name))));
             order.cursor = Some(next).filter(|next| *next > 0);
         }
         // Whatever the overlay contributed has since been committed or discarded.
         if core::mem::replace(&mut order.overlay_clears, self.overlay.clears) != self.overlay.clears {
             order.changed.append(&mut order.uncommitted);
         }
-        let map = &self.replica.store.map;
+        let (map, open) = (&self.replica.store.map, self.view().open(&key));
         while let Some(spelled) = order.changed.pop_first() {
-            let (name, is_uncommitted) = (Bytes::of_name(&spelled).to_bytes(), Cell::new(false));
-            let field = View::new(map, Some((self.overlay, &is_uncommitted)), self.clock).field(&key, resolved, &name);
+            let (name, is_uncommitted) = (decode_name(&spelled), Cell::new(false));
+            let field =
+                View::new(map, Some((self.overlay, &is_uncommitted)), self.clock).field(&open, resolved, &spelled);
             let score = field.map(|field| if resolved.newest.kind == Kind::SortedSet { field.score() } else { 0.0 });
             order.set(map.name_hash(&name), &name, score.map(sortable));
             if is_uncommitted.get() {

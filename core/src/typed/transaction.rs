@@ -3,11 +3,10 @@
 extern crate alloc;
 
 use alloc::borrow::Cow;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::Cell;
 
-use super::encoding::{Key, encode_value, push_name, spell_head};
+use super::encoding::{HEAD, Key, Name, OVERRIDE, Part, ROOT, encode_value};
 use super::error::TypeError;
 use super::found::Found;
 use super::overlay::{Overlay, Pending};
@@ -15,7 +14,7 @@ use super::view::{Clock, Resolved, View};
 use crate::id::Value;
 use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::{Class, GenerationId, Kind};
-use crate::replicated::{Bound, NO_DEADLINE, Product, Replica, WriteError};
+use crate::replicated::{Bound, Edit, Location, NO_DEADLINE, OpenKey, Product, Replica, WriteError};
 
 /// Size limit of the keys and values that one transaction can write.
 pub const TRANSACTION_BYTES_MAX: usize = 64 << 20;
@@ -48,6 +47,7 @@ pub struct Transaction<'a, S: Product> {
     /// The bytes of their strings in the log.
     logged_bytes: usize,
     pub(super) has_read_overlay: Cell<bool>,
+    last_key: Cell<Option<Location>>,
     is_aborted: bool,
     failure: Option<WriteError>,
 }
@@ -73,6 +73,7 @@ impl<'a, S: Product> Transaction<'a, S> {
             added: [0; 3],
             logged_bytes: 0,
             has_read_overlay: Cell::new(false),
+            last_key: Cell::new(None),
             is_aborted: false,
             failure: None,
         }
@@ -80,7 +81,7 @@ impl<'a, S: Product> Transaction<'a, S> {
 
     /// Leaves the entries to commit in the overlay. Returns whether a result depends on changes that are not durable.
     #[inline]
-    pub(crate) fn end(self) -> Result<bool, WriteError> {
+    pub(crate) fn end(&mut self) -> Result<bool, WriteError> {
         if self.is_aborted || self.failure.is_some() {
             self.overlay.clear();
         }
@@ -119,7 +120,7 @@ impl<'a, S: Product> Transaction<'a, S> {
     #[must_use]
     #[inline]
     pub fn needed_space(&self) -> usize {
-        let memory = self.overlay.memory() - self.start_memory;
+        let memory = self.memory();
         if memory > UNCHECKED_BYTES { self.count_needed_space() } else { memory }
     }
 
@@ -127,14 +128,14 @@ impl<'a, S: Product> Transaction<'a, S> {
     fn count_needed_space(&self) -> usize {
         let map = &self.replica.store.map;
         let Some((budget, _)) = map.budget() else { return 0 };
-        let cost = |entry: Pending<'_>| {
+        let cost = |Pending { edit, .. }| {
             // A staged change counts as a whole entry, all of whose bytes may be in its key.
-            let logged = entry.key.len() + entry.value.map_or(0, Raw::spelled_len);
+            let logged = edit.id.spelled_len() + edit.value.map_or(0, Raw::spelled_len);
             let [entries, key_bytes, bytes] =
-                if self.replica.is_staging() { [1, logged, logged] } else { map.charge_of(entry.key, entry.value?) };
+                if self.replica.is_staging() { [1, logged, logged] } else { map.charge_of(&edit.id, edit.value?) };
             Some(budget.cost(entries, key_bytes, bytes))
         };
-        (0..self.overlay.pending_len()).filter_map(|place| cost(self.overlay.pending(place)?)).sum()
+        self.overlay.all_pending().filter_map(cost).sum()
     }
 
     /// Whether a write has failed with [`TypeError::FeatureLevel`].
@@ -156,7 +157,14 @@ impl<'a, S: Product> Transaction<'a, S> {
     #[must_use]
     #[inline]
     pub fn view(&self) -> View<'_, S> {
-        View::new(&self.replica.store.map, Some((self.overlay, &self.has_read_overlay)), self.clock)
+        let mut view = View::new(&self.replica.store.map, Some((self.overlay, &self.has_read_overlay)), self.clock);
+        view.last_key = Some(&self.last_key);
+        view
+    }
+
+    #[inline(always)]
+    pub(super) fn open<'k>(&self, key: &'k Key<'_>) -> OpenKey<'k> {
+        self.view().open(key.as_str())
     }
 
     /// See [`View::get`].
@@ -175,29 +183,30 @@ impl<'a, S: Product> Transaction<'a, S> {
     /// Replaces a key of any type by a string.
     #[inline]
     pub fn set(&mut self, key: &Key<'_>, value: &[u8], deadline_ms: Option<u64>) {
-        self.replace(key.as_str(), Some(encode_value(value)), deadline_ms);
+        self.replace(&self.open(key), Some(encode_value(value)), deadline_ms);
     }
 
     /// Replaces a key of any type by an integer.
     pub fn set_integer(&mut self, key: &Key<'_>, value: i64, deadline_ms: Option<u64>) {
-        self.replace(key.as_str(), Some(Raw::Int(value)), deadline_ms);
+        self.replace(&self.open(key), Some(Raw::Int(value)), deadline_ms);
     }
 
     /// Deletes a key, and returns whether it existed. The deletion also beats an older write that is still in flight.
     pub fn delete(&mut self, key: &Key<'_>) -> bool {
-        let existed = self.view().resolve(key.as_str()).is_some();
-        self.replace(key.as_str(), None, None);
+        let key = &self.open(key);
+        let existed = self.view().resolve(key).is_some();
+        self.replace(key, None, None);
         existed
     }
 
     /// Deletes only the generations of a key that this node has seen. Needs no space.
     pub fn discard(&mut self, key: &Key<'_>) {
-        self.end_generations(key.as_str(), true);
+        self.end_generations(&self.open(key), true);
     }
 
     /// Creates a counter under a key that must not exist. Counters that nodes create concurrently are added up.
     pub fn create_counter(&mut self, key: &Key<'_>, value: i64, deadline_ms: Option<u64>) {
-        self.create(key.as_str(), Value::Int(value), deadline_ms);
+        self.create(&self.open(key), Value::Int(value), deadline_ms);
     }
 
     /// Sets fields of a hash, and returns how many are new.
@@ -209,7 +218,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         key: &Key<'_>,
         fields: impl IntoIterator<Item = (&'f [u8], &'f [u8])>,
     ) -> Result<usize, TypeError> {
-        self.insert(key.as_str(), Kind::Hash, fields.into_iter(), None)
+        self.insert(&self.open(key), Kind::Hash, fields.into_iter(), None)
     }
 
     /// Adds members to a set, and returns how many are new.
@@ -221,7 +230,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         key: &Key<'_>,
         members: impl IntoIterator<Item = &'f [u8]>,
     ) -> Result<usize, TypeError> {
-        self.insert(key.as_str(), Kind::Set, members.into_iter().map(|member| (member, &[][..])), None)
+        self.insert(&self.open(key), Kind::Set, members.into_iter().map(|member| (member, &[][..])), None)
     }
 
     /// Removes fields of a hash or members of a set or sorted set, and returns how many existed.
@@ -234,13 +243,14 @@ impl<'a, S: Product> Transaction<'a, S> {
         kind: Kind,
         names: impl IntoIterator<Item = &'f [u8]>,
     ) -> Result<usize, TypeError> {
-        let Some(resolved) = self.resolve(key.as_str(), kind)? else { return Ok(0) };
-        Ok(names.into_iter().filter(|name| self.remove_member(key.as_str(), &resolved, 0, name)).count())
+        let key = &self.open(key);
+        let Some(resolved) = self.resolve(key, kind)? else { return Ok(0) };
+        Ok(names.into_iter().filter(|name| self.remove_member(key, &resolved, 0, &Name::of(name))).count())
     }
 
     /// Sets or removes the deadline of a key without writing its value again. Returns false if the key does not exist.
     pub fn set_deadline(&mut self, key: &Key<'_>, deadline_ms: Option<u64>) -> bool {
-        let key = key.as_str();
+        let key = &self.open(key);
         let Some(resolved) = self.view().resolve(key) else { return false };
         if self.clock.deadline_us(deadline_ms) <= self.clock.now_us {
             self.replace(key, None, None);
@@ -277,7 +287,7 @@ impl<'a, S: Product> Transaction<'a, S> {
                     let page: Vec<_> = page.into_iter().map(|field| field.map(Cow::into_owned)).collect();
                     let fields = page.iter().map(|[name, value]| (&name[..], &value[..]));
                     // Cannot fail: the key was just deleted.
-                    let _ = self.insert(to.as_str(), kind, fields, deadline_ms);
+                    let _ = self.insert(&self.open(to), kind, fields, deadline_ms);
                     next = Some(cursor).filter(|cursor| *cursor > 0);
                 }
             }
@@ -286,52 +296,50 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     /// Deletes the generations of a key that have lost against a newer one, so that they cannot reappear.
-    pub(crate) fn end_losers(&mut self, key: &str) {
+    pub(crate) fn end_losers(&mut self, key: &OpenKey<'_>) {
         let Some(resolved) = self.view().resolve(key) else { return };
         resolved.losers().for_each(|loser| self.end_generation(key, loser.id));
     }
 
     /// Deletes all heads of a key, and its root as seen if `with_root` is set.
     #[inline]
-    pub(crate) fn end_generations(&mut self, key: &str, with_root: bool) {
+    pub(crate) fn end_generations(&mut self, key: &OpenKey<'_>, with_root: bool) {
+        self.generations(key, with_root).into_iter().for_each(|id| self.end_generation(key, id));
+    }
+
+    #[inline(always)]
+    fn generations(&self, key: &OpenKey<'_>, with_root: bool) -> Vec<GenerationId> {
         let mut ids = self.view().select(key, with_root, Class::EmptyHead, |_| true);
         // Another member may have renewed a head that this node has evicted.
         if let Some(holes) = self.replica.store.map.holes() {
             let rows = &self.replica.causality.rows;
-            holes.for_each_head(key, |row, stamp_us| ids.push(GenerationId::head(stamp_us, rows.get(row).hash)));
+            holes.for_each_head(key.text, |row, stamp_us| ids.push(GenerationId::head(stamp_us, rows.get(row).hash)));
         }
-        for id in ids {
-            self.end_generation(key, id);
-        }
+        ids
     }
 
     /// A head is replaced by a value that has already expired. Unlike a tombstone, that is freed while a member is down.
     /// No tombstone is needed, because no older write of a head exists.
-    fn end_generation(&mut self, key: &str, id: GenerationId) {
-        let (stamp_us, deadline_us) = (id.stamp_us, self.clock.now_us);
+    fn end_generation(&mut self, key: &OpenKey<'_>, id: GenerationId) {
         if id.is_root() {
-            return self.push(Pending { key, value: None, stamp_us, deadline_us: NO_DEADLINE });
+            self.push(key, ROOT, None, id.stamp_us, NO_DEADLINE);
+        } else {
+            self.push(key, (id, HEAD), Some(Raw::Text(&[])), id.stamp_us.saturating_add(1), self.clock.now_us);
         }
-        self.with_head(key, id, |this, key| {
-            this.push(Pending { key, value: Some(Raw::Text(&[])), stamp_us: stamp_us.saturating_add(1), deadline_us });
-        });
     }
 
-    fn renew(&mut self, key: &str, id: GenerationId, deadline_ms: Option<u64>) {
+    fn renew(&mut self, key: &OpenKey<'_>, id: GenerationId, deadline_ms: Option<u64>) {
         let (deadline_us, distant_ms) = (self.clock.deadline_us(deadline_ms), self.clock.distant(deadline_ms));
-        self.with_head(key, id, |this, text| {
-            let (map, head_bytes) = (&this.replica.store.map, text.len());
-            text.push('t');
-            let anchor = if id.is_root() { key } else { text.get(..head_bytes).unwrap_or("") };
-            // A generation of this transaction gets the deadline itself, so that no peer sees it without one.
-            let may_amend = distant_ms.is_none() && this.overlay.get(map, text).is_none();
-            if !(may_amend && this.overlay.amend_deadline(map, anchor, id.stamp_us, deadline_us)) {
-                this.write(text, Some(Value::Int(distant_ms.unwrap_or(0))), deadline_us);
-            }
-        });
+        let anchor = if id.is_root() { ROOT } else { (id, HEAD) };
+        // A generation of this transaction gets the deadline itself, so that no peer sees it without one.
+        let may_amend = self.has_writes() && distant_ms.is_none() && self.overlay.get(key, (id, OVERRIDE)).is_none();
+        if !(may_amend && self.overlay.amend_deadline(key, anchor, id.stamp_us, deadline_us)) {
+            self.write(key, (id, OVERRIDE), Raw::Int(distant_ms.unwrap_or(0)), deadline_us);
+        }
     }
 
-    pub(super) fn resolve(&self, key: &str, kind: Kind) -> Result<Option<Resolved>, TypeError> {
+    #[inline(always)]
+    pub(super) fn resolve(&self, key: &OpenKey<'_>, kind: Kind) -> Result<Option<Resolved>, TypeError> {
         match self.view().resolve(key) {
             Some(resolved) if resolved.newest.kind != kind => Err(TypeError::WrongType),
             resolved => Ok(resolved),
@@ -339,18 +347,18 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     #[inline]
-    fn replace(&mut self, key: &str, value: Option<Raw<'_>>, deadline_ms: Option<u64>) {
+    fn replace(&mut self, key: &OpenKey<'_>, value: Option<Raw<'_>>, deadline_ms: Option<u64>) {
         let deadline_us = self.clock.deadline_us(deadline_ms);
         let value = value.filter(|_| deadline_us > self.clock.now_us);
-        let stamp_us = self.stamp(key);
-        self.push(Pending { key, value, stamp_us, deadline_us: value.map_or(NO_DEADLINE, |_| deadline_us) });
+        let (heads, stamp_us) = (self.generations(key, false), self.stamp(key, ROOT));
+        self.push(key, ROOT, value, stamp_us, value.map_or(NO_DEADLINE, |_| deadline_us));
         if self.clock.distant(deadline_ms).is_some() {
             self.renew(key, GenerationId::root(stamp_us), deadline_ms);
         }
-        self.end_generations(key, false);
+        heads.into_iter().for_each(|id| self.end_generation(key, id));
     }
 
-    pub(super) fn create(&mut self, key: &str, value: Value<'_>, deadline_ms: Option<u64>) -> GenerationId {
+    pub(super) fn create(&mut self, key: &OpenKey<'_>, value: Value<'_>, deadline_ms: Option<u64>) -> GenerationId {
         let view = self.view();
         let is_kept = |kind: Kind| kind == Kind::SortedSet && value == kind.head();
         for id in view.select(key, true, Class::ExpiredHead, |it| view.is_expired(it) && !is_kept(it.kind)) {
@@ -358,9 +366,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         }
         let id = self.new_head(key);
         let deadline_us = self.clock.deadline_us(deadline_ms);
-        self.with_head(key, id, |this, key| {
-            this.push(Pending { key, value: Some(value.into()), stamp_us: id.stamp_us, deadline_us });
-        });
+        self.push(key, (id, HEAD), Some(value.into()), id.stamp_us, deadline_us);
         if self.clock.distant(deadline_ms).is_some() {
             self.renew(key, id, deadline_ms);
         }
@@ -368,8 +374,8 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     /// A unique id for a head of a key or of one of its fields.
-    pub(super) fn new_head(&mut self, key: &str) -> GenerationId {
-        let id = GenerationId::head(self.stamp(key), self.writer());
+    pub(super) fn new_head(&mut self, key: &OpenKey<'_>) -> GenerationId {
+        let id = GenerationId::head(self.stamp(key, ROOT), self.writer());
         self.replica.store.map.note_head(id.stamp_us);
         id
     }
@@ -377,7 +383,7 @@ impl<'a, S: Product> Transaction<'a, S> {
     /// `deadline_ms` applies only if the key is created.
     pub(super) fn insert<'f>(
         &mut self,
-        key: &str,
+        key: &OpenKey<'_>,
         kind: Kind,
         fields: impl Iterator<Item = (&'f [u8], impl AsRef<[u8]>)>,
         deadline_ms: Option<u64>,
@@ -389,45 +395,26 @@ impl<'a, S: Product> Transaction<'a, S> {
                 break;
             }
             let id = *id.get_or_insert_with(|| self.create(key, kind.head(), deadline_ms));
-            let was_older = resolved.as_ref().is_some_and(|resolved| self.remove_member(key, resolved, 1, name));
-            self.with_head(key, id, |this, part| {
-                push_name(part, name);
-                let before = this.overlay.new_members;
-                // An existing member is written again, so that it survives a concurrent removal.
-                this.write(part, Some(encode_value(value.as_ref())), NO_DEADLINE);
-                added += usize::from(!was_older && this.overlay.new_members != before);
-            });
+            let name = Name::of(name);
+            let was_older = resolved.as_ref().is_some_and(|resolved| self.remove_member(key, resolved, 1, &name));
+            let before = self.overlay.new_members;
+            // An existing member is written again, so that it survives a concurrent removal.
+            self.write(key, (id, &name), encode_value(value.as_ref()), NO_DEADLINE);
+            added += usize::from(!was_older && self.overlay.new_members != before);
         }
         Ok(added)
     }
 
     /// Deletes a member as seen, except its roots in the `skipped` newest generations. Returns whether it existed.
-    fn remove_member(&mut self, key: &str, resolved: &Resolved, skipped: usize, name: &[u8]) -> bool {
+    fn remove_member(&mut self, key: &OpenKey<'_>, resolved: &Resolved, skipped: usize, name: &Name) -> bool {
         let mut existed = self.end_field_counters(key, resolved, name);
         for generation in resolved.merged().skip(skipped) {
-            self.with_head(key, generation.id, |this, key| {
-                push_name(key, name);
-                if let Some(stamp_us) = this.view().live(key).map(|live| live.stamp_us) {
-                    this.push(Pending { key, value: None, stamp_us, deadline_us: NO_DEADLINE });
-                    existed = true;
-                }
-            });
+            if let Some(stamp_us) = self.view().live(key, (generation.id, name)).map(|live| live.stamp_us) {
+                self.push(key, (generation.id, name), None, stamp_us, NO_DEADLINE);
+                existed = true;
+            }
         }
         existed
-    }
-
-    /// Lends `body` a buffer with the key of a generation's head.
-    pub(super) fn with_head<T>(
-        &mut self,
-        key: &str,
-        id: GenerationId,
-        body: impl FnOnce(&mut Self, &mut String) -> T,
-    ) -> T {
-        let mut text = core::mem::take(&mut self.overlay.scratch);
-        spell_head(&mut text, key, id);
-        let result = body(self, &mut text);
-        self.overlay.scratch = text;
-        result
     }
 
     /// A hash of this node's row. Each start of a node is another writer: see [`Transaction::may_continue`].
@@ -435,11 +422,15 @@ impl<'a, S: Product> Transaction<'a, S> {
         self.replica.own_row().map_or(0, |row| self.replica.causality.rows.get(row).hash)
     }
 
-    /// A timestamp that is later than the entry under a key of the store, and than every head.
+    /// A timestamp that is later than an entry of a key, and than every head.
     #[inline]
-    fn stamp(&mut self, key: &str) -> u64 {
+    fn stamp(&mut self, key: &OpenKey<'_>, part: Part<'_>) -> u64 {
         let (map, overlay) = (&self.replica.store.map, &*self.overlay);
-        let replaced_us = || map.before_us(Value::Text(key)).max(overlay.get(map, key).map_or(0, |it| it.stamp_us));
+        let replaced_us = || {
+            let id = key.entry(part);
+            let stored_us = map.record_at(&id, &map.cursor(key.location, &id)).map(|it| it.stamp_us);
+            map.replaced_us(stored_us).max(overlay.get(key, part).map_or(0, |it| it.edit.stamp_us))
+        };
         self.replica.causality.clock.tick_after(replaced_us).unwrap_or_else(|| {
             self.failure = Some(WriteError::EndOfTime);
             0
@@ -447,26 +438,41 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     #[inline]
-    pub(super) fn write<'v>(&mut self, key: &str, value: Option<impl Into<Raw<'v>>>, deadline_us: u64) {
-        let stamp_us = self.stamp(key);
-        self.push(Pending { key, value: value.map(Into::into), stamp_us, deadline_us });
+    pub(super) fn write(&mut self, key: &OpenKey<'_>, part: Part<'_>, value: Raw<'_>, deadline_us: u64) {
+        let stamp_us = self.stamp(key, part);
+        self.push(key, part, Some(value), stamp_us, deadline_us);
     }
 
-    #[inline]
-    pub(super) fn push(&mut self, entry: Pending<'_>) {
-        let memory = self.overlay.memory() - self.start_memory + entry.value.map_or(0, Raw::len);
-        if memory > UNCHECKED_BYTES && self.failure.is_none() {
-            self.failure = self.check_size(&entry, memory).err();
+    /// Adds a write or a deletion to the transaction.
+    pub(super) fn push(
+        &mut self,
+        key: &OpenKey<'_>,
+        part: Part<'_>,
+        value: Option<Raw<'_>>,
+        stamp_us: u64,
+        deadline_us: u64,
+    ) {
+        let id = key.entry(part);
+        let cursor = self.replica.store.map.cursor(key.location, &id);
+        let entry = Pending { edit: Edit { id, cursor, value, stamp_us }, deadline_us };
+        if self.memory() + value.map_or(0, Raw::len) > UNCHECKED_BYTES && self.failure.is_none() {
+            self.failure = self.check_size(key, &entry.edit).err();
         }
         if self.failure.is_none() {
-            self.replica.store.map.note_member(entry.key);
-            self.overlay.write(&self.replica.store.map, entry);
+            self.replica.store.map.note_member(&entry.edit.id);
+            self.overlay.write(&self.replica.store.map, &entry);
         }
+    }
+
+    /// See [`Overlay::memory`].
+    #[inline]
+    fn memory(&self) -> usize {
+        self.overlay.memory() - self.start_memory
     }
 
     /// Fails as soon as it is certain that the commit would, so that a refused transaction uses little memory.
     #[cold]
-    fn check_size(&mut self, entry: &Pending<'_>, memory: usize) -> Result<(), WriteError> {
+    fn check_size(&mut self, key: &OpenKey<'_>, entry: &Edit<'_>) -> Result<(), WriteError> {
         let map = &self.replica.store.map;
         if self.overlay.bytes() - self.start_bytes > TRANSACTION_BYTES_MAX {
             return Err(WriteError::TransactionTooLarge);
@@ -474,15 +480,16 @@ impl<'a, S: Product> Transaction<'a, S> {
         // The store has one copy. With a disk, the staging buffer and the batch each have another.
         let (stored, logged) = entry.value.map_or((0, 0), |value| (value.len(), value.spelled_len()));
         let log_copies = if self.replica.is_staging() { 2 } else { 0 };
-        self.commit_bytes += entry.key.len() + stored + log_copies * (entry.key.len() + logged);
-        if memory + self.commit_bytes > self.memory_max {
+        self.commit_bytes += entry.id.spelled_len() + stored + log_copies * (entry.id.spelled_len() + logged);
+        if self.memory() + stored + self.commit_bytes > self.memory_max {
             return Err(OUT_OF_MEMORY);
         }
-        let is_known = self.overlay.get(map, entry.key).is_some() || map.find(Value::Text(entry.key)).is_some();
+        let is_known = self.overlay.get(key, (entry.id.generation, entry.id.name)).is_some()
+            || map.record_at(&entry.id, &entry.cursor).is_some();
         let Some(value) = entry.value.filter(|_| !is_known) else { return Ok(()) };
-        let charge = map.charge_of(entry.key, value);
+        let charge = map.charge_of(&entry.id, value);
         self.added = core::array::from_fn(|at| self.added[at] + charge[at]);
-        self.logged_bytes += entry.key.len() + value.spelled_len();
+        self.logged_bytes += entry.id.spelled_len() + value.spelled_len();
         let [entries, key_bytes, bytes] = self.added;
         if let Some(((budget, _), (live, _))) = map.budget().zip(self.view().memory())
             && budget.cost(entries, key_bytes, bytes) + if self.is_evicting { 0 } else { live } > budget.bytes

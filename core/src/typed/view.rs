@@ -8,13 +8,13 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 
 use super::decimal::Decimal;
-use super::encoding::{Bytes, Key, decode_name};
+use super::encoding::{Bytes, HEAD, Key, Part, ROOT, decode_name};
 use super::overlay::{Overlay, Pending};
 use crate::causality::RowId;
 use crate::id::Value;
-use crate::replicated::raw::{Raw, spell_key};
-use crate::replicated::typed_entry::{BASE64_PREFIX, Class, GenerationId, HEADER_BYTES, Kind, header_of, name_in};
-use crate::replicated::{Expiring, LwwMap, NO_DEADLINE, PREFETCH_KEYS_MAX, Record};
+use crate::replicated::raw::Raw;
+use crate::replicated::typed_entry::{BASE64_PREFIX, Class, GenerationId, Kind, name_in};
+use crate::replicated::{Expiring, Location, LwwMap, NO_DEADLINE, OpenKey, PREFETCH_KEYS_MAX, Record};
 use crate::storage::Storage;
 
 /// [`View::len`] may count expired keys beyond this many until the expiry timer has run.
@@ -81,26 +81,27 @@ pub(super) struct Live<'a> {
 pub(super) enum Source {
     /// `arrival` grows with the time at which a member was added on this node.
     Stored {
-        at: u32,
         row: RowId,
         arrival: u64,
     },
-    Overlay {
-        deadline_us: u64,
-    },
+    Overlay,
 }
 
 impl<'a> Live<'a> {
-    #[inline]
-    fn stored(Record { at, id, name, value, stamp_us, dot, number, .. }: Record<'a>) -> Option<Self> {
-        let source = Source::Stored { at, row: dot.row, arrival: number };
-        Some(Self { stamp_us, id, name, value: value?.plain(), source })
+    #[inline(always)]
+    fn stored(Record { id, name, value, stamp_us, dot, number, .. }: Record<'a>) -> Option<Self> {
+        Some(Self {
+            stamp_us,
+            id,
+            name,
+            value: value?.plain(),
+            source: Source::Stored { row: dot.row, arrival: number },
+        })
     }
 
-    fn pending(Pending { key, value, stamp_us, deadline_us }: Pending<'a>) -> Option<Self> {
-        let (id, key_len) = header_of(key.as_bytes()).unwrap_or((GenerationId::root(stamp_us), key.len()));
-        let name = key.as_bytes().get(HEADER_BYTES + key_len..).unwrap_or(&[]);
-        Some(Self { stamp_us, id, name, value: value?, source: Source::Overlay { deadline_us } })
+    fn pending(Pending { edit, .. }: Pending<'a>) -> Option<Self> {
+        let (stamp_us, value) = (edit.stamp_us, edit.value?);
+        Some(Self { stamp_us, id: edit.id.generation, name: edit.id.name, value, source: Source::Overlay })
     }
 
     /// The value, for reading a number or a type from it. A binary value has neither. O(length).
@@ -115,10 +116,19 @@ impl<'a> Live<'a> {
 pub(super) struct Generation {
     pub(super) id: GenerationId,
     pub(super) kind: Kind,
-    /// The number in the root or head.
-    base: Option<Decimal>,
     pub(super) deadline_us: u64,
     pub(super) members: usize,
+}
+
+impl Generation {
+    /// The generation that a root or head of the overlay starts.
+    fn pending(Pending { edit, deadline_us }: Pending<'_>) -> Option<Self> {
+        let (id, kind) = match edit.value? {
+            _ if edit.id.is_root() => (GenerationId::root(edit.stamp_us), Kind::String),
+            value => (edit.id.generation, Kind::of_head(value.start())?),
+        };
+        Some(Self { id, kind, deadline_us, members: 0 })
+    }
 }
 
 /// The visible generations of a key. Allocates only if there are several.
@@ -133,7 +143,7 @@ pub(super) struct Resolved {
 impl Resolved {
     /// The generations that make up the value, newest first.
     pub(super) fn merged(&self) -> impl Iterator<Item = &Generation> {
-        core::iter::once(&self.newest).chain(self.older.iter().take(self.merged))
+        (0..self.merged + 1).map(|at| at.checked_sub(1).map_or(&self.newest, |at| &self.older[at]))
     }
 
     pub(super) fn losers(&self) -> impl Iterator<Item = &Generation> {
@@ -146,6 +156,8 @@ pub struct View<'a, S: Storage> {
     pub(super) map: &'a LwwMap<S>,
     /// The overlay, and a flag that is set when it has affected a result.
     overlay: Option<(&'a Overlay, &'a Cell<bool>)>,
+    /// The key that the transaction has opened last.
+    pub(super) last_key: Option<&'a Cell<Option<Location>>>,
     pub(super) clock: Clock,
 }
 
@@ -162,7 +174,22 @@ impl<S: Storage> Copy for View<'_, S> {}
 impl<'a, S: Storage> View<'a, S> {
     #[inline]
     pub(crate) fn new(map: &'a LwwMap<S>, overlay: Option<(&'a Overlay, &'a Cell<bool>)>, clock: Clock) -> Self {
-        Self { map, overlay: overlay.filter(|(overlay, _)| !overlay.is_empty()), clock }
+        Self { map, overlay: overlay.filter(|(overlay, _)| !overlay.is_empty()), last_key: None, clock }
+    }
+
+    /// Looks up a key, unless the transaction has just done so. The map does not change during a transaction.
+    #[inline(always)]
+    pub(crate) fn open<'k>(&self, text: &'k str) -> OpenKey<'k> {
+        OpenKey { text, location: Self::locate(self.map, self.last_key, text) }
+    }
+
+    fn locate(map: &LwwMap<S>, last_key: Option<&Cell<Option<Location>>>, text: &str) -> Location {
+        let hash = map.secret_hash(Value::Text(text));
+        last_key.and_then(Cell::get).filter(|last| last.hash == hash).unwrap_or_else(|| {
+            let location = map.location(Value::Text(text), hash);
+            last_key.into_iter().for_each(|last| last.set(Some(location)));
+            location
+        })
     }
 
     /// The current time. It does not advance during a transaction.
@@ -179,6 +206,17 @@ impl<'a, S: Storage> View<'a, S> {
         self.map.prefetch(&hashes.collect::<heapless::Vec<_, PREFETCH_KEYS_MAX>>(), writes);
     }
 
+    #[doc(hidden)]
+    /// [`View::prefetch`] for names in one database. ASCII names in database 0 need no conversion.
+    pub fn prefetch_names<'k>(&self, database: u8, names: impl Iterator<Item = &'k [u8]>, writes: bool) {
+        let hash = |name: &[u8]| match database == 0 && name.is_ascii() {
+            true => self.map.secret_hash_bytes(name),
+            false => self.map.secret_hash(Value::Text(Key::new(database, name).as_str())),
+        };
+        let hashes: heapless::Vec<_, PREFETCH_KEYS_MAX> = names.take(PREFETCH_KEYS_MAX).map(hash).collect();
+        self.map.prefetch(&hashes, writes);
+    }
+
     /// The number of keys in a database. O(1), plus O(uncommitted entries) in a transaction.
     #[must_use]
     pub fn len(&self, database: u8) -> usize {
@@ -187,7 +225,7 @@ impl<'a, S: Storage> View<'a, S> {
         let mut keys = self.uncommitted_keys();
         keys.extend(overdue);
         keys.iter().filter(|key| key.database() == database).fold(self.map.typed_keys(database.into()), |len, key| {
-            (len + usize::from(self.resolve(key.as_str()).is_some()))
+            (len + usize::from(self.resolve(&self.open(key.as_str())).is_some()))
                 .saturating_sub(self.map.counts_key(key.as_str()).into())
         })
     }
@@ -218,9 +256,13 @@ impl<'a, S: Storage> View<'a, S> {
     /// See [`View::key_in`].
     #[must_use]
     pub fn slot_of(&self, key: &Key<'_>) -> Option<u32> {
-        let root = self.map.find(Value::Text(key.as_str())).filter(|at| self.map.is_shown(*at));
-        let heads = || self.map.heads(key.as_str(), Class::Head).filter(|head| self.map.is_shown(head.at));
-        self.map.place_of(root.or_else(|| Some(heads().min_by_key(|head| head.id)?.at))?)
+        let (key, mut oldest) = (self.open(key.as_str()), None);
+        self.map.for_each_head(&key, Class::Head, |head| {
+            if self.map.is_shown(head.at) && oldest.is_none_or(|(id, _)| head.id < id) {
+                oldest = Some((head.id, head.at));
+            }
+        });
+        self.map.place_of(key.location.root.filter(|at| self.map.is_shown(*at)).or(oldest.map(|(_, at)| at))?)
     }
 
     #[doc(hidden)]
@@ -236,7 +278,7 @@ impl<'a, S: Storage> View<'a, S> {
         let (typed_key, mut stop) = (Key(Cow::Borrowed(key)), None);
         for (class, base) in [(Class::Member, 0), (Class::Field, 1 << 32)] {
             let Ok(from) = u32::try_from(cursor.saturating_sub(base)) else { continue };
-            for (position, record) in self.map.parts_from(key, id, class, from) {
+            for (position, record) in self.map.parts_from(&self.open(key), id, class, from) {
                 let position = base + u64::from(position);
                 if stop.is_some_and(|stop| stop < position) {
                     return Some(position);
@@ -253,7 +295,7 @@ impl<'a, S: Storage> View<'a, S> {
     pub fn uncommitted_keys(&self) -> BTreeSet<Key<'a>> {
         let Some((overlay, was_read)) = self.overlay else { return BTreeSet::new() };
         was_read.set(true);
-        overlay.entries().filter_map(|entry| Key::of_entry(Value::Text(entry.key))).collect()
+        overlay.ids().filter_map(|id| Key::of_entry(id.key)).collect()
     }
 
     /// The committed keys that have a deadline, earliest first. A key with several generations appears once for each.
@@ -271,9 +313,9 @@ impl<'a, S: Storage> View<'a, S> {
         wins
     }
 
-    #[inline]
-    fn overlaid(&self, key: &str) -> Option<Pending<'a>> {
-        self.overlay?.0.get(self.map, key).filter(|entry| self.uses(entry))
+    #[inline(always)]
+    fn overlaid(&self, key: &OpenKey<'_>, part: Part<'_>) -> Option<Pending<'a>> {
+        self.overlay?.0.get(key, part).filter(|entry| self.uses(entry))
     }
 
     /// A value without a TTL, as the text API spells it. O(length).
@@ -282,52 +324,52 @@ impl<'a, S: Storage> View<'a, S> {
         Bytes::of_value(self.map.spelled(value))
     }
 
-    /// A head or a part of `key` in the state, unless the overlay replaces it.
-    #[inline]
-    pub(super) fn stored(&self, key: &str, record: Record<'a>) -> Option<Live<'a>> {
-        let is_replaced = self.overlay.is_some() && self.overlaid(&spell_key(key, record.id, record.name)).is_some();
-        Live::stored(record).filter(|_| !is_replaced)
+    /// A part of `key` in the state, unless the overlay replaces it.
+    #[inline(always)]
+    pub(super) fn stored(&self, key: &OpenKey<'_>, record: Record<'a>) -> Option<Live<'a>> {
+        if self.overlaid(key, (record.id, record.name)).is_some() { None } else { Live::stored(record) }
     }
 
-    /// The entry under a key of the store, even if it is hidden.
-    #[inline]
-    pub(super) fn live(&self, key: &str) -> Option<Live<'a>> {
-        match self.overlaid(key) {
-            Some(entry) => Live::pending(entry),
-            None => Live::stored(self.map.record_of(Value::Text(key))?),
+    /// An entry of a key, even if it is hidden.
+    #[inline(always)]
+    pub(super) fn live(&self, key: &OpenKey<'_>, part: Part<'_>) -> Option<Live<'a>> {
+        if let Some(entry) = self.overlaid(key, part) {
+            return Live::pending(entry);
         }
+        let id = key.entry(part);
+        Live::stored(self.map.record_at(&id, &self.map.cursor(key.location, &id))?)
     }
 
-    /// The heads of a key in the classes up to `class` if `id` is `None`, otherwise a generation's parts of that class.
-    #[inline]
-    pub(super) fn for_each(&self, key: &str, id: Option<GenerationId>, class: Class, mut visit: impl FnMut(Live<'a>)) {
-        let stored = |record| self.stored(key, record);
-        match id {
-            None => self.map.heads(key, class).filter_map(stored).for_each(&mut visit),
-            Some(id) => self.map.parts(key, id, class).filter_map(stored).for_each(&mut visit),
+    /// Visits a generation's parts of one class.
+    #[inline(always)]
+    pub(super) fn for_each(&self, key: &OpenKey<'_>, id: GenerationId, class: Class, mut visit: impl FnMut(Live<'a>)) {
+        if let Some(parts) = self.map.parts(key, id, class) {
+            for part in parts {
+                if let Some(live) = self.stored(key, part) {
+                    visit(live);
+                }
+            }
         }
-        self.for_each_uncommitted(key, id, class, visit);
+        if self.overlay.is_some() {
+            self.uncommitted_parts(key, id, class).for_each(visit);
+        }
     }
 
     /// The share of [`View::for_each`] that is in the overlay.
-    #[inline]
-    pub(super) fn for_each_uncommitted(
+    pub(super) fn uncommitted_parts(
         &self,
-        key: &str,
-        id: Option<GenerationId>,
+        key: &OpenKey<'_>,
+        id: GenerationId,
         class: Class,
-        mut visit: impl FnMut(Live<'a>),
-    ) {
-        let first = if id.is_some() { class } else { Class::Head };
-        let Some((overlay, was_read)) = self.overlay else { return };
-        // A key whose only head is empty is missing because of the overlay.
-        was_read.set(
-            was_read.get() || id.is_none() && overlay.related(self.map, key, id, Class::EmptyHead).next().is_some(),
-        );
-        for class in core::iter::once(first).chain((class == Class::EmptyHead).then_some(class)) {
-            let entries = overlay.related(self.map, key, id, class).filter(|entry| self.uses(entry));
-            entries.filter_map(Live::pending).for_each(&mut visit);
-        }
+    ) -> impl Iterator<Item = Live<'a>> {
+        self.uncommitted(key, id, class).filter_map(Live::pending)
+    }
+
+    /// The entries of [`Overlay::related`] that take effect.
+    #[inline]
+    fn uncommitted(&self, key: &OpenKey<'_>, id: GenerationId, class: Class) -> impl Iterator<Item = Pending<'a>> {
+        let mut related = self.overlay.map(|(overlay, _)| overlay.related(key, id, class));
+        core::iter::from_fn(move || related.as_mut()?.find(|entry| self.uses(entry)))
     }
 
     /// Whether any field has a head or an increment.
@@ -336,57 +378,79 @@ impl<'a, S: Storage> View<'a, S> {
         self.map.has_field_parts() || self.overlay.is_some_and(|(overlay, _)| overlay.has_field_parts())
     }
 
-    /// Visits the heads and increments that the field with this spelled name has in a generation.
+    /// Visits the heads and increments of a field, which is given by its generation and its spelled name.
     #[inline]
-    pub(super) fn for_each_field_part(&self, key: &str, id: GenerationId, name: &str, mut visit: impl FnMut(Live<'a>)) {
-        if self.map.has_field_parts() {
-            self.map.field_parts(key, id, name).filter_map(|part| self.stored(key, part)).for_each(&mut visit);
+    pub(super) fn for_each_field_part(&self, key: &OpenKey<'_>, field: Part<'_>, mut visit: impl FnMut(Live<'a>)) {
+        if self.map.has_field_parts()
+            && let Some(parts) = self.map.generation_of(key, field.0).and_then(|it| self.map.field_parts(it, field.1))
+        {
+            parts.filter_map(|part| self.stored(key, part)).for_each(&mut visit);
         }
         if let Some((overlay, _)) = self.overlay.filter(|(overlay, _)| overlay.has_field_parts()) {
-            let entries = overlay.field_parts(self.map, key, id, name).filter(|entry| self.uses(entry));
-            entries.filter_map(Live::pending).for_each(visit);
+            overlay.for_each_field_part(key, field, |entry| {
+                Some(entry).filter(|entry| self.uses(entry)).and_then(Live::pending).into_iter().for_each(&mut visit);
+            });
         }
     }
 
-    /// Whether a generation has heads or increments of fields. It may also have had them before this transaction.
-    pub(super) fn has_field_parts(&self, key: &str, id: GenerationId) -> bool {
-        let is_uncommitted =
-            |(overlay, _): (&Overlay, _)| overlay.related(self.map, key, Some(id), Class::Field).next().is_some();
-        self.may_have_field_parts()
-            && (self.map.parts(key, id, Class::Field).next().is_some() || self.overlay.is_some_and(is_uncommitted))
+    /// Whether a generation has parts of a class. It may also have had them before this transaction.
+    #[inline]
+    pub(super) fn has_parts(&self, key: &OpenKey<'_>, id: GenerationId, class: Class) -> bool {
+        self.map.has_parts(key, id, class)
+            || self.overlay.is_some_and(|(overlay, _)| overlay.related(key, id, class).next().is_some())
     }
 
-    #[inline]
-    fn generation(&self, key: &str, anchor: Live<'a>, id: GenerationId) -> Option<Generation> {
-        let kind = if id.is_root() { Kind::String } else { Kind::of_head(anchor.value.start())? };
-        let is_numeric = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
-        let base = match anchor.value {
-            Raw::Int(int) => Some(Decimal::integer(int)),
-            Raw::Text(text) if text.iter().take(NUMBER_CHECK_BYTES).all(is_numeric) => Decimal::of_root(anchor.text()),
-            Raw::Text(_) | Raw::Binary { .. } => None,
-        };
-        let (mut deadline_us, mut members) = match anchor.source {
-            Source::Overlay { deadline_us } => (deadline_us, 0),
-            Source::Stored { at, .. } if id.is_root() => (self.map.root_deadline(at, self.clock.now_us), 0),
-            Source::Stored { at, .. } => self.map.deadline_and_members(at)?,
-        };
-        if let Some((overlay, was_read)) = self.overlay {
-            let renewal = overlay.related(self.map, key, Some(id), Class::Override).find(|entry| self.uses(entry));
-            deadline_us = renewal.map_or(deadline_us, |entry| entry.deadline_us);
-            if let Some(added) = overlay.added_members(self.map, key, id) {
+    /// Visits a key's stored root if `has_root` is set, and its stored heads in the classes up to `class`.
+    #[inline(always)]
+    fn for_each_stored(&self, key: &OpenKey<'_>, has_root: bool, class: Class, mut visit: impl FnMut(Generation)) {
+        if let Some(at) = key.location.root.filter(|_| has_root)
+            && let Some(stamp_us) = self.map.value_stamp_us(at)
+        {
+            let deadline_us = self.map.root_deadline(at, self.clock.now_us);
+            visit(Generation { id: GenerationId::root(stamp_us), kind: Kind::String, deadline_us, members: 0 });
+        }
+        self.map.for_each_head(key, class, |it| {
+            visit(Generation { id: it.id, kind: it.kind, deadline_us: it.deadline_us, members: it.members });
+        });
+    }
+
+    /// Like [`View::for_each_stored`], with the changes of the overlay.
+    #[inline(never)]
+    fn for_each_overlaid(&self, key: &OpenKey<'_>, has_root: bool, class: Class, visit: &mut dyn FnMut(Generation)) {
+        let Some((overlay, was_read)) = self.overlay else { return };
+        let mut visit = |mut it: Generation| {
+            let renewal = self.uncommitted(key, it.id, Class::Override).next();
+            it.deadline_us = renewal.map_or(it.deadline_us, |entry| entry.deadline_us);
+            if let Some(added) = overlay.added_members(key, it.id) {
                 was_read.set(true);
-                members = members.saturating_add_signed(added);
+                it.members = it.members.saturating_add_signed(added);
+            }
+            visit(it);
+        };
+        let root = has_root.then(|| self.overlaid(key, ROOT)).flatten();
+        root.and_then(Generation::pending).into_iter().for_each(&mut visit);
+        self.for_each_stored(key, has_root && root.is_none(), class, |it| {
+            if it.id.is_root() || self.overlaid(key, (it.id, HEAD)).is_none() {
+                visit(it);
+            }
+        });
+        self.uncommitted(key, GenerationId::NONE, Class::Head).filter_map(Generation::pending).for_each(&mut visit);
+        if overlay.related(key, GenerationId::NONE, Class::EmptyHead).next().is_some() {
+            // A key whose only head is empty is missing because of the overlay.
+            was_read.set(true);
+            if class == Class::EmptyHead {
+                self.uncommitted(key, GenerationId::NONE, class).filter_map(Generation::pending).for_each(visit);
             }
         }
-        Some(Generation { id, kind, base, deadline_us, members })
     }
 
-    /// Visits a key's root, and its heads in the classes up to `class`.
-    #[inline]
-    fn for_each_generation(&self, key: &str, root: Option<Live<'a>>, class: Class, mut visit: impl FnMut(Generation)) {
-        let root = root.and_then(|root| self.generation(key, root, GenerationId::root(root.stamp_us)));
-        root.into_iter().for_each(&mut visit);
-        self.for_each(key, None, class, |head| self.generation(key, head, head.id).into_iter().for_each(&mut visit));
+    #[inline(always)]
+    fn for_each_generation(&self, key: &OpenKey<'_>, has_root: bool, class: Class, mut visit: impl FnMut(Generation)) {
+        if self.overlay.is_some() {
+            self.for_each_overlaid(key, has_root, class, &mut visit);
+        } else {
+            self.for_each_stored(key, has_root, class, visit);
+        }
     }
 
     pub(super) fn is_expired(&self, generation: &Generation) -> bool {
@@ -397,63 +461,77 @@ impl<'a, S: Storage> View<'a, S> {
     #[inline]
     pub(super) fn select(
         &self,
-        key: &str,
+        key: &OpenKey<'_>,
         has_root: bool,
         class: Class,
         filter: impl Fn(&Generation) -> bool,
     ) -> Vec<GenerationId> {
-        let (mut ids, root) = (Vec::new(), has_root.then(|| self.live(key)).flatten());
-        self.for_each_generation(key, root, class, |it| ids.extend(filter(&it).then_some(it.id)));
+        let mut ids = Vec::new();
+        self.for_each_generation(key, has_root, class, |it| ids.extend(filter(&it).then_some(it.id)));
         ids
     }
 
-    #[inline]
-    pub(super) fn resolve(&self, key: &str) -> Option<Resolved> {
-        self.resolve_with(key, self.live(key))
-    }
-
-    #[inline]
-    pub(super) fn resolve_with(&self, key: &str, root: Option<Live<'a>>) -> Option<Resolved> {
-        let (mut newest, mut older) = (None::<Generation>, Vec::new());
+    pub(super) fn resolve(&self, key: &OpenKey<'_>) -> Option<Resolved> {
+        let (mut first, mut older) = (None, Vec::new());
         // A renewal in the overlay can bring back a head that has expired in the state.
-        self.for_each_generation(key, root, Class::ExpiredHead, |generation| {
+        self.for_each_generation(key, true, Class::ExpiredHead, |generation| {
             if !self.is_expired(&generation) && (generation.kind == Kind::String || generation.members > 0) {
-                let is_older = newest.is_some_and(|newest| generation.id < newest.id);
-                older.extend(if is_older { Some(generation) } else { newest.replace(generation) });
+                if first.is_none() { first = Some(generation) } else { older.push(generation) }
             }
         });
-        let newest = newest?;
+        let newest = first?;
+        Some(if older.is_empty() { Resolved { newest, older, merged: 0 } } else { self.merge(key, newest, older) })
+    }
+
+    /// Applies rule 2 to several visible generations.
+    #[cold]
+    fn merge(&self, key: &OpenKey<'_>, first: Generation, mut older: Vec<Generation>) -> Resolved {
+        older.push(first);
         older.sort_unstable_by_key(|generation| core::cmp::Reverse(generation.id));
+        let newest = older.remove(0);
         let pairs = core::iter::once(&newest).chain(&older).zip(&older);
         let is_summand = |base: Decimal| base.is_integer || self.map.is_level_2();
         let joins = |(newer, older): &(&Generation, &Generation)| {
             !newer.id.is_root()
                 && older.kind == newest.kind
-                && (!older.id.is_root() || older.base.is_some_and(is_summand))
+                && (!older.id.is_root() || self.base(key, older.id).is_some_and(is_summand))
         };
         let merged = pairs.take_while(joins).count();
-        Some(Resolved { newest, older, merged })
+        Resolved { newest, older, merged }
+    }
+
+    /// The number in a root or head.
+    #[inline]
+    fn base(&self, key: &OpenKey<'_>, id: GenerationId) -> Option<Decimal> {
+        let anchor = self.live(key, if id.is_root() { ROOT } else { (id, HEAD) })?;
+        let is_numeric = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
+        match anchor.value {
+            Raw::Int(int) => Some(Decimal::integer(int)),
+            Raw::Text(text) if text.iter().take(NUMBER_CHECK_BYTES).all(is_numeric) => Decimal::of_root(anchor.text()),
+            Raw::Text(_) | Raw::Binary { .. } => None,
+        }
     }
 
     /// The exact sum of a counter, and whether anything was added to a root. `None` if the string is not a number.
-    pub(super) fn sum(&self, key: &str, resolved: &Resolved) -> Option<(Decimal, bool)> {
-        self.sum_visiting(key, resolved, |_| ())
+    pub(super) fn sum(&self, key: &OpenKey<'_>, resolved: &Resolved) -> Option<(Decimal, bool)> {
+        self.sum_visiting(key, resolved, |_, _| ())
     }
 
-    /// [`View::sum`], which also visits each writer's part.
-    #[inline]
+    /// [`View::sum`], which also visits each writer's part and its total.
+    #[inline(always)]
     pub(super) fn sum_visiting(
         &self,
-        key: &str,
+        key: &OpenKey<'_>,
         resolved: &Resolved,
-        mut visit: impl FnMut(Live<'a>),
+        mut visit: impl FnMut(&Live<'a>, Decimal),
     ) -> Option<(Decimal, bool)> {
         let (mut sum, mut is_counter) = (Decimal::ZERO, !resolved.newest.id.is_root());
         for generation in resolved.merged() {
-            sum = sum.plus(generation.base?);
-            self.for_each(key, Some(generation.id), Class::Count, |part| {
-                (sum, is_counter) = (sum.plus(Decimal::of_part(part.text())), true);
-                visit(part);
+            sum = sum.plus(self.base(key, generation.id)?);
+            self.for_each(key, generation.id, Class::Count, |part| {
+                let total = Decimal::of_part(part.text());
+                (sum, is_counter) = (sum.plus(total), true);
+                visit(&part, total);
             });
         }
         Some((sum, is_counter))

@@ -6,7 +6,7 @@ use crate::causality::{Dot, Entry, Range};
 use crate::id::Value;
 use crate::journal::holes::opening;
 use crate::rare::{Rare, reached};
-use crate::replicated::typed_entry::{Class, Kind, TypedEntry};
+use crate::replicated::typed_entry::{EntryId, Kind};
 use crate::replicated::{
     Anchor, Bound, GcWatermark, LwwMap, Outcome, Product, Refused, ReservedKey, Stage, WriteError,
 };
@@ -19,7 +19,7 @@ const WAITING_WITH_HOLES_TIMEOUT_US: u64 = 1_000_000;
 
 /// Whether an entry that is hidden here can be visible elsewhere. Deletions and counter resets are final.
 pub(super) fn may_be_renewed(key: Value<'_>, value: Option<Value<'_>>) -> bool {
-    let is_head = matches!(key, Value::Text(key) if TypedEntry::of(key).is_some_and(|it| it.class == Class::Head));
+    let is_head = matches!(key, Value::Text(key) if EntryId::of_part(key).is_some_and(|id| id.is_head()));
     let is_counter =
         matches!(ReservedKey::of(key), Some(ReservedKey::CounterOffset { .. } | ReservedKey::Counter { .. }));
     value.is_some_and(|value| !is_counter && (!is_head || Kind::of_head(value).is_some()))

@@ -188,6 +188,17 @@ impl<S: Product> Engine<S> {
         }
     }
 
+    /// [`Engine::begin_input`] for one of several inputs that mostly have the same time.
+    #[cfg(feature = "alloc")]
+    #[inline]
+    pub(crate) fn continue_input(&mut self, now: Now) {
+        if self.is_level_1() && self.level1.as_deref().is_some_and(|state| state.uptime.advanced_at == now.at) {
+            self.replica.store.map.drop_lent();
+        } else {
+            self.begin_input(now);
+        }
+    }
+
     /// See [`Member::awaits_renewals`](crate::Member::awaits_renewals).
     pub(crate) fn awaits_renewals(&self) -> bool {
         self.level1.as_deref().is_some_and(|state| state.uptime.renewals.is_some() && !state.is_finished)

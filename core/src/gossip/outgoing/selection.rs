@@ -18,6 +18,10 @@ pub trait Page {
     /// Writes an entry that is preceded by `superseded` dots without an entry. Returns false and writes nothing if it
     /// does not fit.
     fn entry(&mut self, superseded: u64, entry: &Entry<'_>) -> bool;
+    /// Like [`Page::entry`], for an entry that may have a deadline.
+    fn entry_until(&mut self, superseded: u64, entry: &Entry<'_>, _deadline_us: Option<u64>) -> bool {
+        self.entry(superseded, entry)
+    }
     /// Writes `superseded` dots without an entry at the end of the chunk. Returns false if they do not fit.
     fn skip(&mut self, superseded: u64) -> bool;
     /// Ends the chunk. Returns true if any part of it was written.
@@ -319,9 +323,11 @@ impl<S: Product, P: Page> Visitor<S> for Writing<'_, P> {
         };
         self.page.begin(row, from);
         let (mut covered, mut truncated, mut written) = (from, false, false);
-        for (seq, entry) in
-            entries_between(&replica.store, &replica.causality, row, from, to).filter(|(seq, _)| *seq > from)
-        {
+        let mut entries = replica.entries(Range { row, after: from, last: to });
+        while let Some((seq, entry, deadline_us)) = entries.next() {
+            if seq <= from {
+                continue;
+            }
             if !self.skip_holes(replica, row, &mut covered, seq - 1) {
                 truncated = true;
                 break;
@@ -333,7 +339,7 @@ impl<S: Product, P: Page> Visitor<S> for Writing<'_, P> {
                 self.page.begin(row, seq - 1);
                 0
             });
-            if !self.page.entry(superseded, &entry) {
+            if !self.page.entry_until(superseded, &entry, deadline_us) {
                 truncated = true;
                 break;
             }

@@ -3,7 +3,6 @@
 //! The budget decides which new entries are admitted. Staged changes and the log were admitted before, so they are
 //! merged without this check. An entry that needs no additional memory, such as a deletion, is always admitted.
 
-use super::content::Content;
 use super::slot::text_len;
 use super::usage::Usage;
 use super::{Decoded, LwwMap, Needs};
@@ -215,28 +214,12 @@ impl<S: Storage> LwwMap<S> {
 
     #[inline(never)]
     fn admit_own(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>, waiting: Waiting) -> Result<(), Bound> {
-        Decoded::of(entry).map_or(Ok(()), |decoded| self.admit_decoded(causality, dot, decoded, waiting))
-    }
-
-    #[inline]
-    pub(super) fn admit_decoded(
-        &self,
-        causality: &Causality<S>,
-        dot: Dot,
-        decoded: Decoded<'_, impl Content>,
-        waiting: Waiting,
-    ) -> Result<(), Bound> {
-        let (Decoded { key, value, .. }, size) = (decoded, self.size_of(decoded.value));
-        let is_local = causality.rows.is_immune(dot.row);
-        let check = |keys: usize, key_bytes: usize, bytes: usize| {
-            // Any staged byte may belong to a key.
-            let (key_bytes, peak_bytes) = (key_bytes + waiting.bytes, bytes + waiting.bytes);
-            let needs = Needs { keys: keys + waiting.entries, key_bytes, peak_bytes, ..Needs::default() };
-            self.check_budget(&needs, is_local)
-        };
+        let Some(decoded @ Decoded { key, value, .. }) = Decoded::of(entry) else { return Ok(()) };
+        let (size, is_local) = (self.size_of(value), causality.rows.is_immune(dot.row));
         // Assuming a new key saves a lookup unless the store is nearly full.
         let key_bytes = text_len(Some(key));
-        if check(1, key_bytes, key_bytes + size).is_ok() || self.includes(causality, dot, &decoded) {
+        let new_key = Needs { keys: 1, key_bytes, peak_bytes: key_bytes + size, ..Needs::default() };
+        if self.admit_needs(&new_key, waiting, is_local).is_ok() || self.includes(causality, dot, &decoded) {
             return Ok(());
         }
         // The merge reports a string that is too long, which is the more useful error.
@@ -245,7 +228,18 @@ impl<S: Storage> LwwMap<S> {
         }
         let mut needs = Needs::default();
         self.count_sized(&mut needs, key, size, true);
-        if needs.keys + needs.peak_bytes == 0 { Ok(()) } else { check(needs.keys, needs.key_bytes, needs.peak_bytes) }
+        self.admit_needs(&needs, waiting, is_local)
+    }
+
+    /// Checks that one entry fits into the budget, in addition to the staged changes.
+    #[inline(always)]
+    pub(super) fn admit_needs(&self, needs: &Needs, waiting: Waiting, is_local: bool) -> Result<(), Bound> {
+        if needs.keys + needs.peak_bytes == 0 {
+            return Ok(());
+        }
+        // Any staged byte may belong to a key.
+        let (key_bytes, peak_bytes) = (needs.key_bytes + waiting.bytes, needs.peak_bytes + waiting.bytes);
+        self.check_budget(&Needs { keys: needs.keys + waiting.entries, key_bytes, peak_bytes, ..*needs }, is_local)
     }
 
     /// Whether only strings can free the space that a change was refused for. The budget is reported as a limit on

@@ -81,10 +81,10 @@ impl Content for Raw<'_> {
             }
             _ => return false,
         };
-        let mut place = texts.bytes_mut(handle);
+        let place = texts.bytes_mut(handle);
         let fits = place.len() == self.len();
-        for piece in self.pieces().into_iter().filter(|_| fits) {
-            place.split_off_mut(..piece.len()).into_iter().for_each(|place| place.copy_from_slice(piece));
+        if fits {
+            self.copy_to(place);
         }
         fits
     }
@@ -94,7 +94,11 @@ impl Content for Raw<'_> {
         if let Raw::Int(int) = self {
             return Some(Stored::Int(int));
         }
-        let (handle, size) = (texts.append_bytes(&self.pieces(), owner)?, self.size(measure));
+        let handle = match self {
+            Raw::Text(bytes) => texts.append_bytes(&[bytes], owner)?,
+            _ => texts.append_bytes(&self.pieces(), owner)?,
+        };
+        let size = self.size(measure);
         texts.charge(0, size);
         Some(if matches!(self, Raw::Text(_)) { Stored::Text(handle) } else { Stored::Binary(handle, size as u32) })
     }

@@ -7,39 +7,41 @@ use super::{Decoded, Handle, LwwMap};
 use crate::causality::{Causality, Dot};
 use crate::id::Value;
 use crate::replicated::chain::{Ends, Link};
-use crate::replicated::{Bound, Merged, Refused};
+use crate::replicated::{Bound, Refused};
 use crate::storage::{Buf as _, Index as _, Storage, Texts as _};
 
 /// See [`LwwMap::before`].
 #[derive(Clone, Copy)]
 struct Replaced {
+    /// See [`LwwMap::key_term`].
+    key_term: Option<u64>,
     term: u64,
     visible: Shape,
     has_value: bool,
 }
 
 impl Replaced {
-    const NOTHING: Self = Self { term: 0, visible: Shape::NOTHING, has_value: false };
+    const NOTHING: Self = Self { key_term: None, term: 0, visible: Shape::NOTHING, has_value: false };
 }
 
 impl<S: Storage> LwwMap<S> {
-    /// Merges an entry that has a slot of its own.
+    /// Stores an entry whose key has the slot `found`, or needs one. Returns the slot, unless that has a newer entry.
     #[inline(always)]
-    pub(super) fn merge_slot(
+    pub(super) fn put_slot(
         &mut self,
         causality: &mut Causality<S>,
         dot: Dot,
         decoded: Decoded<'_, impl Content>,
-    ) -> Result<Merged, Refused> {
+        found: Option<u32>,
+    ) -> Result<Option<u32>, Refused> {
         self.validate(causality, &decoded)?;
         let Decoded { key, value, stamp_us } = decoded;
-        let found = self.find_slot(key);
         let (at, before) = match found.and_then(|at| Some((at, self.slots.get(at as usize)?))) {
             Some((at, slot)) => {
                 if Self::is_superseded(causality, dot, &decoded, slot) {
                     let _ = causality.clock.observe(stamp_us);
                     self.close_holes(dot, key, stamp_us);
-                    return Ok(Merged::Superseded);
+                    return Ok(None);
                 }
                 let before = self.before(causality, at);
                 self.overwrite(at, dot, value, stamp_us)?;
@@ -56,7 +58,7 @@ impl<S: Storage> LwwMap<S> {
         self.close_holes(dot, key, stamp_us);
         // The clock ignores a timestamp that is far ahead.
         let _ = causality.clock.observe(stamp_us);
-        Ok(Merged::Applied)
+        Ok(Some(at))
     }
 
     fn overwrite(&mut self, at: u32, dot: Dot, value: Option<impl Content>, stamp_us: u64) -> Result<(), Refused> {
@@ -107,6 +109,7 @@ impl<S: Storage> LwwMap<S> {
             }
         }
         self.link(at, dot);
+        self.index_changed();
         Ok(at)
     }
 
@@ -139,6 +142,7 @@ impl<S: Storage> LwwMap<S> {
             slot.value.release(&mut self.texts);
         }
         self.after(causality, at, before);
+        self.root_removed(causality, at);
     }
 
     /// Frees a slot, whether it stores a value or a tombstone.
@@ -156,15 +160,21 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     fn before(&self, causality: &Causality<S>, at: u32) -> Replaced {
         let Some(slot) = self.slots.get(at as usize) else { return Replaced::NOTHING };
-        let visible = if self.is_hidden(at) { Shape::NOTHING } else { Shape::of(&slot.value, &self.texts) };
-        Replaced { term: self.term(at, causality), visible, has_value: !slot.is_tombstone() }
+        let (key_term, has_value) = (self.key_term(slot), !slot.is_tombstone());
+        if self.is_hidden(at) {
+            return Replaced { key_term, has_value, ..Replaced::NOTHING };
+        }
+        let (term, visible) = (self.term_with(at, causality, key_term), Shape::of(&slot.value, &self.texts));
+        Replaced { key_term, term, visible, has_value }
     }
 
     /// Updates the fingerprint, the deadline, the counter totals and the name index after a slot's value has changed.
     #[inline]
     fn after(&mut self, causality: &Causality<S>, at: u32, before: Replaced) {
         self.restart_lifetime(at);
-        self.fingerprint = self.fingerprint.wrapping_sub(before.term).wrapping_add(self.term(at, causality));
+        // A new value is never hidden at first.
+        let term = self.term_with(at, causality, before.key_term);
+        self.fingerprint = self.fingerprint.wrapping_sub(before.term).wrapping_add(term);
         if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize)) {
             let shape = Shape::of(&slot.value, &self.texts);
             if let Some(key) = reserved.note(&slot.key, &self.texts, self.key, [before.visible, shape]) {
@@ -174,7 +184,6 @@ impl<S: Storage> LwwMap<S> {
                 self.apply_offset(causality, at);
             }
         }
-        self.root_written(causality, at);
     }
 
     /// Frees the slot of a tombstone that has already been removed from the queue.
@@ -194,6 +203,7 @@ impl<S: Storage> LwwMap<S> {
             slot.key.release(&mut self.texts);
         }
         self.free.add(&mut self.slots, at, 0);
+        self.index_changed();
     }
 
     fn make_room(&mut self, bytes: usize, freed: usize) -> Result<(), Refused> {

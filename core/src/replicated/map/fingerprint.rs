@@ -4,8 +4,8 @@
 //! key, the timestamp and the row already identify a write. All members must compute the same terms, so they are part
 //! of the wire format.
 
-use super::LwwMap;
-use super::slot::Stored;
+use super::slot::{Slot, Stored};
+use super::{Handle, LwwMap};
 use crate::causality::{Causality, RowId};
 use crate::id::{fast_hash_bytes, mix2};
 use crate::storage::{Storage, Texts as _};
@@ -23,16 +23,33 @@ impl<S: Storage> LwwMap<S> {
         if self.is_hidden(at) { 0 } else { self.visible_term(at, causality) }
     }
 
+    /// The hash of a slot's key, if the term omits the value. An overwrite computes it once for both of its terms.
+    #[inline(always)]
+    pub(super) fn key_term(&self, slot: &Slot<Handle<S>>) -> Option<u64> {
+        match &slot.key {
+            Stored::Text(key) if self.is_level_2() => Some(fast_hash_bytes(0, self.texts.bytes(key))),
+            _ => None,
+        }
+    }
+
+    /// [`LwwMap::visible_term`], which is faster if the [`LwwMap::key_term`] is known.
+    #[inline(always)]
+    pub(super) fn term_with(&self, at: u32, causality: &Causality<S>, key_term: Option<u64>) -> u64 {
+        match key_term.zip(self.slots.get(at as usize)) {
+            Some((_, slot)) if slot.is_tombstone() => 0,
+            Some((key_term, slot)) => term_of(causality, key_term, slot.stamp_us, slot.row()),
+            None => self.visible_term(at, causality),
+        }
+    }
+
     /// The term that a slot has while it is not hidden.
     pub(super) fn visible_term(&self, at: u32, causality: &Causality<S>) -> u64 {
         let Some(slot) = self.slots.get(at as usize) else { return 0 };
-        let contents = match (&slot.key, &slot.value) {
-            (Stored::Text(key), _) if self.is_level_2() && !slot.is_tombstone() => {
-                fast_hash_bytes(0, self.texts.bytes(key))
-            }
-            (key, value) => {
-                let Some(value) = value.hash(&self.texts) else { return 0 };
-                let Some(key) = key.hash(&self.texts) else { return 0 };
+        let contents = match self.key_term(slot).filter(|_| !slot.is_tombstone()) {
+            Some(key_term) => key_term,
+            None => {
+                let Some(value) = slot.value.hash(&self.texts) else { return 0 };
+                let Some(key) = slot.key.hash(&self.texts) else { return 0 };
                 mix2(key, value)
             }
         };

@@ -10,14 +10,14 @@ extern crate alloc;
 use alloc::vec::Vec;
 
 use super::LwwMap;
-use super::packed::{Flag, Generation, Listing, first_page};
-use super::slot::Stored;
+use super::cursor::Location;
+use super::packed::{Flag, Generation, Listing, Record, first_page};
+use super::slot::{Slot, Stored};
 use super::stage::{NO_DEADLINE, Stage};
 use crate::causality::{Causality, Dot};
-use crate::id::Value;
 use crate::replicated::raw::Raw;
-use crate::replicated::typed_entry::{Class, GenerationId, Kind, TypedEntry, database_in};
-use crate::storage::{Buf as _, Storage, Texts as _};
+use crate::replicated::typed_entry::{Class, EntryId, GenerationId, Kind, database_in};
+use crate::storage::{Buf as _, Index as _, Storage, Texts as _};
 
 /// What has happened to a generation. It decides whether a hidden one restarts its wait for a check-in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,8 @@ impl<S: Storage> LwwMap<S> {
 
     /// The slot of a typed key's root, or of its tombstone.
     fn root_of(&self, key: &[u8]) -> Option<u32> {
-        self.find_slot(Value::Text(core::str::from_utf8(key).ok()?))
+        let is_it = |slot: &Slot<_>| matches!(&slot.key, Stored::Text(it) if self.texts.bytes(it) == key);
+        self.index.find(self.secret_hash_bytes(key), |at| self.slots.get(at as usize).is_some_and(is_it))
     }
 
     /// The anchor of a part, if it is stored.
@@ -58,7 +59,8 @@ impl<S: Storage> LwwMap<S> {
     /// Whether the TTL in a slot's value does not decide its queue. That is so for a root with an override.
     pub(super) fn is_queued_by_generation(&self, at: u32) -> bool {
         let Some((key, stamp_us)) = self.key_text(at).zip(self.value_stamp_us(at)) else { return false };
-        TypedEntry::of(key).is_some() || self.parts(key, GenerationId::root(stamp_us), Class::Override).next().is_some()
+        EntryId::of_part(key).is_some()
+            || self.has_parts(&self.open(key), GenerationId::root(stamp_us), Class::Override)
     }
 
     /// The number of typed keys in a database. Integer keys count for database 0.
@@ -70,8 +72,8 @@ impl<S: Storage> LwwMap<S> {
 
     /// Whether [`LwwMap::typed_keys`] counts this key.
     pub(crate) fn counts_key(&self, key: &str) -> bool {
-        self.find_slot(Value::Text(key)).is_some_and(|at| self.is_visible(at))
-            || self.heads(key, Class::Head).next().is_some()
+        let key = self.open(key);
+        key.location.root.is_some_and(|at| self.is_visible(at)) || self.has_heads(&key, Class::Head)
     }
 
     fn is_visible(&self, at: u32) -> bool {
@@ -95,37 +97,48 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    /// Updates the generations of the key in a slot, after the slot got a value or lost it.
+    /// Outdates all cursors, because a key got a slot or lost it.
     #[inline]
-    pub(super) fn root_written(&mut self, causality: &Causality<S>, at: u32) {
-        if self.root_key(at).is_some() {
-            self.settle_root(causality, at, if self.has_value(at) { Cause::Anchor } else { Cause::LostAnchor });
+    pub(super) fn index_changed(&mut self) {
+        self.packed_mut().into_iter().for_each(|packed| packed.index_version += 1);
+    }
+
+    /// Updates the generations of a key, after its slot got a value or a tombstone.
+    #[inline]
+    pub(super) fn root_written(&mut self, causality: &Causality<S>, at: u32, key: &Location) {
+        if key.listed.is_some() || self.packed().is_some_and(|reader| reader.packed.has_unlisted()) {
+            let cause = if self.has_value(at) { Cause::Anchor } else { Cause::LostAnchor };
+            self.settle_root(causality, at, Some(key), cause);
         }
+    }
+
+    /// Updates the generations of the key in a slot, after its value was freed.
+    pub(super) fn root_removed(&mut self, causality: &Causality<S>, at: u32) {
+        self.settle_root(causality, at, None, Cause::LostAnchor);
     }
 
     /// Updates the generations of the key in a slot, after the slot was moved to another queue.
-    #[inline]
     pub(super) fn root_restaged(&mut self, causality: &Causality<S>, at: u32) {
-        if self.root_key(at).is_some() {
-            self.settle_root(causality, at, Cause::Other);
-        }
+        self.settle_root(causality, at, None, Cause::Other);
     }
 
-    fn settle_root(&mut self, causality: &Causality<S>, at: u32, cause: Cause) {
+    fn settle_root(&mut self, causality: &Causality<S>, at: u32, known: Option<&Location>, cause: Cause) {
         let Some((reader, key)) = self.packed().zip(self.root_key(at)) else { return };
+        let hash = known.map_or_else(|| self.secret_hash_bytes(key), |known| known.hash);
+        let first = known.map_or_else(|| reader.first_listed(key, hash), |known| known.listed);
         let (mut attached, mut head) = (None, None);
-        for (generation, it) in reader.listed(key) {
+        for (generation, it) in reader.listed(first) {
             *(if it.id().is_root() { &mut attached } else { &mut head }) = Some(generation);
         }
         // Parts can arrive before their root.
         let stamp_us = self.value_stamp_us(at).filter(|_| cause == Cause::Anchor);
-        let early = stamp_us.and_then(|stamp_us| reader.unlisted(key, GenerationId::root(stamp_us)));
-        attached.into_iter().chain(early).for_each(|generation| self.settle(causality, generation, cause));
+        let early = stamp_us.and_then(|stamp_us| reader.unlisted(key, hash, GenerationId::root(stamp_us)));
+        attached.into_iter().chain(early).for_each(|generation| self.settle(causality, generation, Some(at), cause));
         head.into_iter().for_each(|head| self.recount(head));
     }
 
-    /// Derives a generation's queue and listing, and the queue of its root. O(log keys).
-    pub(super) fn settle(&mut self, causality: &Causality<S>, generation: u32, cause: Cause) {
+    /// Derives a generation's queue and listing, and the queue of its root, whose slot the caller may know. O(log keys).
+    pub(super) fn settle(&mut self, causality: &Causality<S>, generation: u32, root: Option<u32>, cause: Cause) {
         let Some((reader, it)) = self.packed().and_then(|reader| Some((reader, reader.generation(generation)?))) else {
             return;
         };
@@ -157,7 +170,7 @@ impl<S: Storage> LwwMap<S> {
         } else if !id.is_root() {
             orphaned((cause == Cause::Part).then(|| reader.entry(generation, &[])).flatten().map(|head| head.stamp_us))
         } else {
-            let root = self.root_of(reader.key(it));
+            let root = root.or_else(|| self.root_of(reader.key(it)));
             match root.filter(|root| self.value_stamp_us(*root) == Some(id.stamp_us)) {
                 None => orphaned(root.and_then(|root| self.written(root)).map(|(_, stamp_us)| stamp_us)),
                 Some(root) => {
@@ -199,7 +212,8 @@ impl<S: Storage> LwwMap<S> {
         else {
             return;
         };
-        let mut heads = reader.listed(key).filter(|(_, it)| it.kind.is_some() && !it.is_hidden()).map(|(at, _)| at);
+        let listed = reader.listed(reader.first_listed(key, self.secret_hash_bytes(key)));
+        let mut heads = listed.filter(|(_, it)| it.kind.is_some() && !it.is_hidden()).map(|(at, _)| at);
         let Some(first) = heads.next() else { return };
         let (others, has_root) = (Vec::from_iter(heads), self.root_of(key).is_some_and(|root| self.is_visible(root)));
         self.set_counted(first, !has_root);
@@ -212,10 +226,9 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// The deadline of a head or an override that has a TTL.
-    pub(super) fn packed_deadline(&self, at: u32) -> Option<u64> {
-        let reader = self.packed()?;
-        let (record, it) = (reader.record(at)?, reader.generation_at(at)?);
+    pub(super) fn packed_deadline(&self, record: &Record<'_>) -> Option<u64> {
         let ttl_us = record.value.filter(|_| Class::of_name(record.name) <= Class::Override)?.ttl_us()?;
+        let it = self.packed()?.generation_at(record.at)?;
         // An override does not apply to a deleted head.
         let is_deleted = record.name.is_empty() && it.kind.is_none();
         let latest_us = if is_deleted { self.now_us().saturating_add(ttl_us) } else { NO_DEADLINE };
@@ -231,14 +244,14 @@ impl<S: Storage> LwwMap<S> {
         let Some(ttl_us) = record.value.filter(|_| decides).and_then(Raw::ttl_us) else { return false };
         let (deadline_us, was_hidden) = (deadline_us.min(self.now_us().saturating_add(ttl_us)), self.is_hidden(at));
         self.packed_mut().and_then(|packed| packed.edit(generation, |it| it.deadline_us = deadline_us));
-        self.settle(causality, generation, Cause::Other);
+        self.settle(causality, generation, None, Cause::Other);
         was_hidden != self.is_hidden(at)
     }
 
     /// Hides the generation of a head whose deadline has passed.
     pub(super) fn expire_head(&mut self, causality: &Causality<S>, head: u32) {
         if let Some(generation) = self.packed().and_then(|reader| reader.packed.generation_of(head)) {
-            self.settle(causality, generation, Cause::Other);
+            self.settle(causality, generation, None, Cause::Other);
         }
     }
 
@@ -256,7 +269,13 @@ impl<S: Storage> LwwMap<S> {
         let generation = if Self::is_packed(anchor) {
             reader.packed.generation_of(anchor).filter(|it| reader.generation(*it).is_some_and(|it| it.kind.is_some()))
         } else {
-            self.root_key(anchor).and_then(|key| reader.listed(key).find(|(_, it)| it.id().is_root())).map(|(at, _)| at)
+            self.root_key(anchor)
+                .and_then(|key| {
+                    reader
+                        .listed(reader.first_listed(key, self.secret_hash_bytes(key)))
+                        .find(|(_, it)| it.id().is_root())
+                })
+                .map(|(at, _)| at)
         };
         let mut parts = generation.into_iter().flat_map(|it| reader.entries(it));
         parts.any(|it| it.value.is_some() && Class::of_name(it.name) > Class::Override && matches(it.dot))

@@ -152,7 +152,7 @@ impl<S: Storage> LwwMap<S> {
         self.lifetimes.as_deref().map_or(0, |lifetimes| lifetimes.expired_us)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn stage(&self, at: u32) -> Option<(Stage, u64)> {
         if_packed!(at, self.packed_stage(at));
         self.lifetimes.as_deref()?.stage(at)
@@ -272,7 +272,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The deadline of the value in a slot.
     pub(crate) fn deadline(&self, at: u32) -> Option<u64> {
-        if_packed!(at, self.packed_deadline(at));
+        if_packed!(at, self.packed_deadline(&self.record(at)?));
         self.ttl_us(at)?;
         self.stage(at).map(|(_, time_us)| time_us)
     }
@@ -290,7 +290,12 @@ impl<S: Storage> LwwMap<S> {
     /// The milliseconds until the deadline of a stored entry.
     #[inline]
     pub(crate) fn remaining_ms_of(&self, entry: &Entry<'_>) -> Option<u64> {
-        Some(self.deadline_of(entry)?.saturating_sub(self.now_us()).div_ceil(1_000))
+        self.deadline_of(entry).map(|deadline_us| self.remaining_ms(deadline_us))
+    }
+
+    #[inline]
+    pub(crate) fn remaining_ms(&self, deadline_us: u64) -> u64 {
+        deadline_us.saturating_sub(self.now_us()).div_ceil(1_000)
     }
 
     /// Sets the deadline of the entry with this dot from its remaining time, if it has one.

@@ -4,7 +4,7 @@ use super::LwwMap;
 use super::content::Content as _;
 use super::slot::text_len;
 use crate::id::Value;
-use crate::replicated::Bound;
+use crate::replicated::{Bound, Merged, Refused, Waiting};
 use crate::storage::{Buf as _, Storage, Texts};
 
 /// The space that a group of writes needs, computed before any of them is applied.
@@ -45,10 +45,16 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     pub(super) fn count_sized(&self, needs: &mut Needs, key: Value<'_>, size: usize, frees: bool) {
         #[cfg(feature = "alloc")]
-        if let Some(key) = self.packed_key(key) {
-            return self.count_packed(needs, key, self.locate(key), size, frees);
+        if let Some(id) = Some(self.entry_id(key)).filter(|id| !id.is_root()) {
+            return self.count_part(needs, &id, &self.locate(&id), size, frees);
         }
-        let found = self.find_slot(key).and_then(|at| self.slots.get(at as usize));
+        self.count_slot(needs, key, self.find_slot(key), size, frees);
+    }
+
+    /// [`LwwMap::count_sized`] for a key that has the slot `at`, or needs one.
+    #[inline(always)]
+    pub(super) fn count_slot(&self, needs: &mut Needs, key: Value<'_>, at: Option<u32>, size: usize, frees: bool) {
+        let found = at.and_then(|at| self.slots.get(at as usize));
         needs.keys += usize::from(found.is_none());
         needs.latest_us = needs.latest_us.max(self.replaced_us(found.map(|slot| slot.stamp_us)));
         if !S::Texts::SHARED {
@@ -61,15 +67,23 @@ impl<S: Storage> LwwMap<S> {
         needs.peak_bytes = needs.peak_bytes.max(needs.added.saturating_sub(needs.freed));
     }
 
-    /// Like [`LwwMap::count`], and credits the overwritten value.
-    #[cfg(feature = "alloc")]
-    pub(crate) fn count_raw(&self, needs: &mut Needs, key: Value<'_>, value: crate::replicated::raw::Raw<'_>) {
-        self.count_sized(needs, key, value.size(self.measure()), true);
+    /// Checks that one write or deletion fits in addition to the staged changes.
+    #[inline(always)]
+    pub(super) fn check_staged(&self, mut needs: Needs, has_value: bool, waiting: Waiting) -> Result<Merged, Refused> {
+        // The deletion of a stored key only frees space, so it never competes with the staged changes.
+        if has_value || needs.keys > 0 || S::ADJUSTABLE && needs.peak_bytes > 0 {
+            needs.peak_bytes += self.measure().staged(waiting.bytes);
+        }
+        if needs.keys > 0 {
+            needs.keys += waiting.entries;
+        }
+        self.check_capacity(&needs).map_err(Refused::Full)?;
+        Ok(Merged::Applied)
     }
 
     /// The timestamp that a write must exceed. For a missing key this is the GC watermark, because its tombstone may
     /// have been purged.
-    pub(super) fn replaced_us(&self, stored_us: Option<u64>) -> u64 {
+    pub(crate) fn replaced_us(&self, stored_us: Option<u64>) -> u64 {
         let floor_us = self.watermark.stamp_us;
         let stamp_us = stored_us.unwrap_or(floor_us);
         // At level 1 a node that missed a deletion still stores the old value, while others store the tombstone.

@@ -21,7 +21,9 @@ impl<S: Storage> LwwMap<S> {
         false
     }
 
-    pub(super) fn root_written(&mut self, _: &Causality<S>, _: u32) {}
+    pub(super) fn index_changed(&mut self) {}
+
+    pub(super) fn root_removed(&mut self, _: &Causality<S>, _: u32) {}
 
     pub(super) fn root_restaged(&mut self, _: &Causality<S>, _: u32) {}
 }

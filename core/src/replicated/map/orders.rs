@@ -14,7 +14,8 @@ use core::ops::{Bound, Range};
 use super::LwwMap;
 use crate::id::fast_hash_bytes;
 use crate::replicated::name_set::NameSet;
-use crate::replicated::typed_entry::{Class, GenerationId, TypedEntry, scan_position};
+use crate::replicated::raw::spell_key;
+use crate::replicated::typed_entry::{EntryId, GenerationId, is_member, name_in, scan_position};
 use crate::storage::Storage;
 
 /// The memory of an index, and of each of its members in addition to the name.
@@ -49,9 +50,9 @@ pub(crate) struct Order {
     /// The cursor of the first page of members that is not indexed yet.
     pub(crate) cursor: Option<u64>,
     /// The spelled names of the members that have changed since they were indexed.
-    pub(crate) changed: BTreeSet<Box<str>>,
+    pub(crate) changed: BTreeSet<Box<[u8]>>,
     /// Those of the members that were indexed from the overlay, and how often the overlay had been cleared by then.
-    pub(crate) uncommitted: BTreeSet<Box<str>>,
+    pub(crate) uncommitted: BTreeSet<Box<[u8]>>,
     pub(crate) overlay_clears: u64,
 }
 
@@ -220,8 +221,8 @@ impl<S: Storage> LwwMap<S> {
     /// Whether the change of an entry should make the engine check if its collection has become large. Sampling by name
     /// finds those collections without counting anything.
     #[inline]
-    fn is_sampled(&self, entry: &TypedEntry<'_>) -> bool {
-        entry.is_member && scan_position(entry.name.as_bytes()).is_multiple_of(SAMPLED_NAMES) && self.is_level_2()
+    fn is_sampled(&self, id: &EntryId<'_>) -> bool {
+        is_member(id.name) && scan_position(name_in(id.name)).is_multiple_of(SAMPLED_NAMES) && self.is_level_2()
     }
 
     #[cold]
@@ -233,9 +234,9 @@ impl<S: Storage> LwwMap<S> {
 
     /// Records that an entry has changed, or is about to, if it is a member of an indexed collection.
     #[inline]
-    pub(crate) fn note_member(&mut self, entry: &str) {
+    pub(crate) fn note_member(&mut self, id: &EntryId<'_>) {
         let Some(orders) = self.orders_mut().filter(|orders| !orders.by_key.is_empty()) else { return };
-        let Some(TypedEntry { key, name, .. }) = TypedEntry::of(entry).filter(|it| !it.name.is_empty()) else { return };
+        let (key, Some(name)) = (id.typed_key(), id.member()) else { return };
         let Some(order) = orders.by_key.get_mut(key) else { return };
         order.changed.insert(name.into());
         if order.changed.len() > order.len() + EXTRA_CHANGES_MAX {
@@ -245,26 +246,28 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    /// Called when a head or a part has changed. `entry` is its key, `has_head` whether its generation still has a
-    /// head, and `ended_us` the timestamp of a visible value that it no longer has.
+    /// Called when a head or a part has changed. `has_head` is whether its generation still has a head, and `ended_us`
+    /// the timestamp of a visible value that the entry no longer has.
     #[inline]
-    pub(super) fn follow_change(&mut self, entry: &str, typed: TypedEntry<'_>, has_head: bool, ended_us: Option<u64>) {
-        if self.is_sampled(&typed) {
-            self.suggest_order(typed.key.into());
+    pub(super) fn follow_change(&mut self, generation: u32, id: &EntryId<'_>, has_head: bool, ended_us: Option<u64>) {
+        let key = id.typed_key();
+        if self.is_sampled(id) {
+            self.suggest_order(key.into());
         }
-        let ended_us = ended_us.filter(|_| self.has_field_parts());
+        let ended_us = ended_us.filter(|_| self.has_field_parts() && is_member(id.name));
         if ended_us.is_none() && self.orders().is_none_or(|orders| orders.by_key.is_empty()) {
             return;
         }
-        let is_indexed = self.order(typed.key).is_some_and(|order| order.generations.contains(&typed.id));
-        let has_increments = || self.field_parts(typed.key, typed.id, typed.name).next().is_some();
-        let ended_us = ended_us.filter(|_| typed.is_member && has_increments());
-        if typed.class == Class::Head && is_indexed && !has_head {
-            self.drop_order(typed.key);
+        let is_indexed = self.order(key).is_some_and(|order| order.generations.contains(&id.generation));
+        let has_increments =
+            || self.field_parts(generation, name_in(id.name)).is_some_and(|mut it| it.next().is_some());
+        let ended_us = ended_us.filter(|_| has_increments());
+        if id.is_head() && is_indexed && !has_head {
+            self.drop_order(key);
         } else if is_indexed || ended_us.is_some() {
-            self.note_member(entry);
+            self.note_member(id);
             if let Some(orders) = self.orders_mut().filter(|orders| orders.ended_fields.len() < ENDED_FIELDS_MAX) {
-                orders.ended_fields.extend(ended_us.map(|ended_us| (entry.into(), ended_us)));
+                orders.ended_fields.extend(ended_us.map(|us| (spell_key(key, id.generation, id.name).into(), us)));
             }
         }
     }

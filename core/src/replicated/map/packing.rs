@@ -1,23 +1,25 @@
-//! Merges raw values, and the heads and parts of [typed keys](crate::typed) into their generations.
+//! Stores the heads and parts of [typed keys](crate::typed) in their generations.
 
 extern crate alloc;
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::content::Content as _;
+use super::cursor::EntryCursor;
 use super::fingerprint::term_of;
 use super::generations::Cause;
 use super::packed::{Editor, Flag, Generation, Packed, Place, Reader, Record, Share};
+use super::put::Edit;
 use super::slot::Stored;
 use super::stage::NO_DEADLINE;
 use super::usage::{Measure, Usage};
-use super::{Decoded, Handle, LwwMap, Needs};
+use super::{Handle, LwwMap, Needs};
 use crate::causality::{Causality, Dot};
 use crate::id::{Value, fast_hash_bytes, hash_bytes, mix2};
-use crate::replicated::raw::{Raw, spell_key};
-use crate::replicated::reserved::is_reserved;
-use crate::replicated::typed_entry::{Class, HEAD_PREFIX, HEADER_BYTES, Kind, TypedEntry, is_member};
-use crate::replicated::{Bound, Merged, Refused};
+use crate::replicated::raw::{Raw, spell_key_into};
+use crate::replicated::typed_entry::{Class, EntryId, Kind, is_member};
+use crate::replicated::{Merged, Refused};
 use crate::storage::{Storage, Texts as _};
 
 /// What an entry contributes to its generation and to the totals.
@@ -38,21 +40,9 @@ struct Old {
     value: Option<(u64, u64)>,
 }
 
-/// The key of a head or a part.
-#[derive(Clone, Copy)]
-pub(super) struct PackedKey<'a> {
-    text: &'a str,
-    pub(super) typed: TypedEntry<'a>,
-    /// What follows the key of the head.
-    name: &'a [u8],
-}
-
-impl<'a> PackedKey<'a> {
-    #[inline]
-    fn of(text: &'a str) -> Option<Self> {
-        let typed = TypedEntry::of(text)?;
-        Some(Self { text, typed, name: text.as_bytes().get(typed.head.len()..)? })
-    }
+fn term_hash(id: &EntryId<'_>, is_level_2: bool, text: &mut Vec<u8>) -> u64 {
+    spell_key_into(text, id.typed_key().as_bytes(), id.generation, id.name);
+    if is_level_2 { fast_hash_bytes(0, text) } else { hash_bytes(text) }
 }
 
 impl<S: Storage> LwwMap<S> {
@@ -73,118 +63,69 @@ impl<S: Storage> LwwMap<S> {
         lifetimes.as_deref_mut().map(|lifetimes| Editor { packed: &mut lifetimes.packed, texts, slots })
     }
 
-    /// Decodes a key whose entry is packed.
-    #[inline(always)]
-    pub(super) fn packed_key<'k>(&self, key: Value<'k>) -> Option<PackedKey<'k>> {
-        match key {
-            Value::Text(text) if self.is_level_1() && text.starts_with(HEAD_PREFIX) => PackedKey::of(text),
-            Value::Text(_) | Value::Int(_) => None,
-        }
-    }
-
-    /// The generation that a key names, and the entry in it.
-    #[inline]
-    pub(super) fn locate(&self, key: PackedKey<'_>) -> (Option<u32>, Option<Record<'_>>) {
-        let Some(reader) = self.packed() else { return (None, None) };
-        let generation = reader.find(key.typed.key.as_bytes(), key.typed.id);
-        (generation, generation.and_then(|generation| reader.entry(generation, key.name)))
-    }
-
-    /// The slot of a head or a part that was stored as an opaque key at feature level 0.
-    #[inline]
-    pub(super) fn unpacked(&self, key: PackedKey<'_>) -> Option<u32> {
-        self.reserved.as_deref().filter(|it| it.has_unpacked).and_then(|_| self.find_slot(Value::Text(key.text)))
-    }
-
-    /// Whether an entry may have a packed key or a binary value.
-    #[inline(always)]
-    pub(super) fn needs_decoding(&self, decoded: &Decoded<'_>) -> bool {
-        self.is_level_1() && (is_reserved(decoded.key) || decoded.value.is_some_and(is_reserved))
-    }
-
+    /// The share of [`LwwMap::put`] for a head or a part.
     #[inline(never)]
-    pub(super) fn merge_spelled(
+    pub(super) fn put_part(
         &mut self,
         causality: &mut Causality<S>,
         dot: Dot,
-        Decoded { key, value, stamp_us }: Decoded<'_>,
+        edit: &Edit<'_>,
     ) -> Result<Merged, Refused> {
-        let mut buffer = Vec::new();
-        let value = value.map(|value| Raw::decode(value, &mut buffer));
-        self.merge_raw(causality, dot, Decoded { key, value, stamp_us })
-    }
-
-    /// Like [`Replicated::merge`](crate::replicated::Replicated::merge). Needs feature level 1.
-    #[inline]
-    pub(crate) fn merge_raw(
-        &mut self,
-        causality: &mut Causality<S>,
-        dot: Dot,
-        decoded: Decoded<'_, Raw<'_>>,
-    ) -> Result<Merged, Refused> {
-        let Some(key) = self.packed_key(decoded.key) else { return self.merge_slot(causality, dot, decoded) };
-        self.validate(causality, &decoded)?;
-        let unpacked = self.unpacked(key);
-        let merged = if unpacked.is_some() && self.includes(causality, dot, &decoded) {
-            Merged::Superseded
-        } else {
-            self.merge_packed(causality, dot, key, &decoded)?
-        };
-        unpacked.filter(|_| merged == Merged::Applied).into_iter().for_each(|at| self.remove(causality, at));
-        self.close_holes(dot, decoded.key, decoded.stamp_us);
-        let _ = causality.clock.observe(decoded.stamp_us);
+        self.validate(causality, &edit.decoded())?;
+        let merged = self.replace_if_newer(causality, dot, edit)?;
+        if self.holes().is_some() {
+            edit.id.with_text(|key| self.close_holes(dot, key, edit.stamp_us));
+        }
+        let _ = causality.clock.observe(edit.stamp_us);
         Ok(merged)
     }
 
-    fn merge_packed(
-        &mut self,
-        causality: &Causality<S>,
-        dot: Dot,
-        key: PackedKey<'_>,
-        decoded: &Decoded<'_, Raw<'_>>,
-    ) -> Result<Merged, Refused> {
-        let ((generation, old), Decoded { value, stamp_us, .. }) = (self.locate(key), *decoded);
-        match old {
-            Some(old) if Self::is_older(causality, dot, decoded, (old.stamp_us, old.value.is_none()), old.dot.row) => {
-                return Ok(Merged::Superseded);
-            }
-            None if !self.fits(decoded.key) => return Err(Refused::Unreadable),
-            Some(_) | None => {}
+    #[inline(always)]
+    fn replace_if_newer(&mut self, causality: &Causality<S>, dot: Dot, edit: &Edit<'_>) -> Result<Merged, Refused> {
+        let (Edit { id, cursor, .. }, hash) = (edit, self.term_hash(&edit.id));
+        let old = match self.record_at(id, cursor) {
+            Some(old) if Self::is_older_than(causality, dot, &edit.decoded(), &old) => return Ok(Merged::Superseded),
+            Some(old) if Self::is_packed(old.at) => Some(self.old(causality, id, hash, &old)),
+            None if !self.fits_edit(id, None) => return Err(Refused::Unreadable),
+            Some(_) | None => None,
+        };
+        let new = Record::new(id.generation, id.name, edit.value, edit.stamp_us, dot);
+        let contribution = self.contribution(causality, id.typed_key().len(), hash, &new);
+        if old.is_none_or(|old| old.contribution.usage.bytes < contribution.usage.bytes) {
+            let mut needs = Needs::default();
+            self.count_part(&mut needs, id, cursor, self.size_of(edit.value), true);
+            self.check_capacity(&needs).map_err(Refused::Full)?;
         }
-        let (mut needs, size) = (Needs::default(), value.map_or(0, |value| value.size(self.measure())));
-        self.count_packed(&mut needs, key, (generation, old), size, true);
-        self.check_capacity(&needs).map_err(Refused::Full)?;
-        let (full, hash) = (Refused::Full(self.texts_full()), self.term_hash(key.text));
-        let old = old.map(|old| self.old(causality, key, hash, &old));
-        let generation = generation.or_else(|| self.add_generation(key)).ok_or(full)?;
-        let new = Record { at: 0, id: key.typed.id, name: key.name, value, stamp_us, dot, number: 0, era: 0 };
-        let is_stored = self.store(causality, generation, (key, hash), old, new);
-        if is_stored {
-            self.follow(causality, generation, key, old, Some(&new));
-        } else {
+        let full = Refused::Full(self.texts_full());
+        let generation = cursor.position.generation.or_else(|| self.add_generation(id)).ok_or(full)?;
+        if !self.store(generation, old, new, contribution) {
             self.release_if_unused(generation);
+            return Err(full);
         }
-        if is_stored { Ok(Merged::Applied) } else { Err(full) }
+        self.follow(causality, (generation, cursor.key.root), id, old, Some(&new));
+        if let Some(unpacked) = cursor.position.at.filter(|at| !Self::is_packed(*at)) {
+            self.remove(causality, unpacked);
+        }
+        Ok(Merged::Applied)
     }
 
     /// [`LwwMap::count`] for a head or a part, whose value is charged `size` bytes.
-    #[inline]
-    pub(super) fn count_packed(
+    pub(super) fn count_part(
         &self,
         needs: &mut Needs,
-        key: PackedKey<'_>,
-        (generation, old): (Option<u32>, Option<Record<'_>>),
+        id: &EntryId<'_>,
+        cursor: &EntryCursor,
         size: usize,
         frees: bool,
     ) {
-        let (measure, TypedEntry { id, key: typed_key, .. }) = (self.measure(), key.typed);
-        let mut added = measure.part(typed_key.len(), key.name.len(), size);
+        let (measure, key_len) = (self.measure(), id.typed_key().len());
+        let part = |size| measure.part(key_len, id.name.len(), size);
+        let (mut added, old) = (part(size), self.record_at(id, cursor).filter(|old| Self::is_packed(old.at)));
         // The writes to a new generation mostly follow each other.
-        if generation.is_none() && needs.new_generation.replace(id) != Some(id) {
-            added = added.plus(measure.generation(typed_key.len()));
+        if cursor.position.generation.is_none() && needs.new_generation.replace(id.generation) != Some(id.generation) {
+            added = added.plus(measure.generation(key_len));
         }
         if let Some(old) = old {
-            let part = |size| measure.part(typed_key.len(), key.name.len(), size);
             let kept = part(0);
             added = added.minus(kept);
             needs.freed += part(old.value.filter(|_| frees).map_or(0, |old| old.size(measure))).minus(kept).bytes;
@@ -196,12 +137,14 @@ impl<S: Storage> LwwMap<S> {
         needs.latest_us = needs.latest_us.max(self.replaced_us(old.map(|old| old.stamp_us)));
     }
 
-    /// The hash of an entry's key in its term of the fingerprint.
-    fn term_hash(&self, key: &str) -> u64 {
-        if self.is_level_2() { fast_hash_bytes(0, key.as_bytes()) } else { hash_bytes(key.as_bytes()) }
+    /// The hash of an entry's spelled key in its term of the fingerprint.
+    #[inline]
+    fn term_hash(&mut self, id: &EntryId<'_>) -> u64 {
+        let is_level_2 = self.is_level_2();
+        self.packed_mut().map_or(0, |packed| term_hash(id, is_level_2, &mut packed.scratch))
     }
 
-    #[inline]
+    #[inline(always)]
     fn contribution(&self, causality: &Causality<S>, key_len: usize, hash: u64, record: &Record<'_>) -> Contribution {
         let measure = self.measure();
         let usage = measure.part(key_len, record.name.len(), record.value.map_or(0, |value| value.size(measure)));
@@ -217,9 +160,9 @@ impl<S: Storage> LwwMap<S> {
         Contribution { share, usage, is_tombstone: false, is_field_part: Class::of_name(record.name) == Class::Field }
     }
 
-    #[inline]
-    fn old(&self, causality: &Causality<S>, key: PackedKey<'_>, hash: u64, record: &Record<'_>) -> Old {
-        let contribution = self.contribution(causality, key.typed.key.len(), hash, record);
+    #[inline(always)]
+    fn old(&self, causality: &Causality<S>, id: &EntryId<'_>, hash: u64, record: &Record<'_>) -> Old {
+        let contribution = self.contribution(causality, id.typed_key().len(), hash, record);
         Old { place: Place::of(record), contribution, value: record.value.map(|_| (record.number, record.stamp_us)) }
     }
 
@@ -246,9 +189,10 @@ impl<S: Storage> LwwMap<S> {
         totals.field_parts = totals.field_parts + usize::from(new.is_field_part) - usize::from(old.is_field_part);
     }
 
-    fn add_generation(&mut self, key: PackedKey<'_>) -> Option<u32> {
-        let generation = self.editor()?.add_generation(key.typed.key.as_bytes(), key.typed.id)?;
-        self.recharge(Usage::NONE, self.measure().generation(key.typed.key.len()));
+    #[inline(never)]
+    fn add_generation(&mut self, id: &EntryId<'_>) -> Option<u32> {
+        let generation = self.editor()?.add_generation(id.typed_key().as_bytes(), id.generation)?;
+        self.recharge(Usage::NONE, self.measure().generation(id.typed_key().len()));
         Some(generation)
     }
 
@@ -260,42 +204,41 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Numbers an entry and stores it in place of `old`. Returns false if the arena is full.
-    #[inline]
-    fn store(
-        &mut self,
-        causality: &Causality<S>,
-        generation: u32,
-        (key, hash): (PackedKey<'_>, u64),
-        old: Option<Old>,
-        mut new: Record<'_>,
-    ) -> bool {
-        let (contribution, era) = (self.contribution(causality, key.typed.key.len(), hash, &new), self.era);
+    #[inline(always)]
+    fn store(&mut self, generation: u32, old: Option<Old>, mut new: Record<'_>, contribution: Contribution) -> bool {
+        let era = self.era;
         let Some(mut editor) = self.editor() else { return false };
         if new.value.is_none() {
             editor.packed.burials += 1;
             (new.number, new.era) = (editor.packed.burials, era);
-        } else if key.typed.class >= Class::Member {
+        } else if Class::of_name(new.name) >= Class::Member {
             let arrival = old.and_then(|old| old.value).map(|(number, _)| number);
             new.number = arrival.or_else(|| editor.packed.edit(generation, Generation::next_arrival)).unwrap_or(0);
         }
-        let is_stored = editor.write(generation, old.map(|old| old.place), &new);
-        if is_stored {
-            self.replace_contribution(generation, old.map(|old| old.contribution).unwrap_or_default(), contribution);
+        if !editor.write(generation, old.map(|old| old.place), &new) {
+            return false;
         }
-        is_stored
+        let old = old.map(|old| old.contribution).unwrap_or_default();
+        if (old.usage, old.is_tombstone) == (contribution.usage, contribution.is_tombstone) {
+            editor.packed.add_term(generation, contribution.share.term.wrapping_sub(old.share.term));
+        } else {
+            self.replace_contribution(generation, old, contribution);
+        }
+        true
     }
 
-    /// Updates what follows from an entry, after `old` was replaced by `new` or removed.
-    #[inline]
+    /// Updates what follows from an entry, after `old` was replaced by `new` or removed. The caller may know the slot of
+    /// the key's root.
+    #[inline(always)]
     fn follow(
         &mut self,
         causality: &Causality<S>,
-        generation: u32,
-        key: PackedKey<'_>,
+        (generation, root): (u32, Option<u32>),
+        id: &EntryId<'_>,
         old: Option<Old>,
         new: Option<&Record<'_>>,
     ) {
-        let (class, value, now_us) = (key.typed.class, new.and_then(|new| new.value), self.now_us());
+        let (class, value, now_us) = (Class::of_name(id.name), new.and_then(|new| new.value), self.now_us());
         let Some(packed) = self.packed_mut() else { return };
         let was_visible = packed.generation(generation).is_some_and(|it| !it.is_hidden());
         let visible_us = old.and_then(|old| old.value).filter(|_| was_visible).map(|(_, stamp_us)| stamp_us);
@@ -323,34 +266,35 @@ impl<S: Storage> LwwMap<S> {
         }
         // A new value for a visible field or counter part changes nothing else.
         if class <= Class::Override || value.is_none() || visible_us.is_none() {
-            self.settle(causality, generation, cause);
+            self.settle(causality, generation, root, cause);
         }
         let ended_us = visible_us.filter(|old_us| new.is_none_or(|new| new.value.is_none() || new.stamp_us != *old_us));
-        self.follow_change(key.text, key.typed, is_live_head, ended_us);
+        self.follow_change(generation, id, is_live_head, ended_us);
     }
 
-    /// Calls `body` with the generation and the key of a packed entry, the hash of that key, and the entry.
+    /// Calls `body` with the generation and the id of a packed entry, the hash of its key, and the entry.
     fn with_entry(
         &mut self,
         causality: &Causality<S>,
         at: u32,
-        body: impl FnOnce(&mut Self, u32, (PackedKey<'_>, u64), Old),
+        body: impl FnOnce(&mut Self, u32, (&EntryId<'_>, u64), Old),
     ) {
         let Some(reader) = self.packed() else { return };
         let Some((record, generation)) = reader.record(at).zip(reader.packed.generation_of(at)) else { return };
-        let text = spell_key(self.typed_key(at).unwrap_or(""), record.id, record.name);
-        let Some(key) = PackedKey::of(&text) else { return };
-        let hash = self.term_hash(&text);
-        let old = self.old(causality, key, hash, &record);
-        body(self, generation, (key, hash), old);
+        let (key, mut text) = (String::from(self.typed_key(at).unwrap_or("")), Vec::new());
+        let (key, name_len) = (Value::Text(&key), record.name.len());
+        let hash = term_hash(&EntryId { key, generation: record.id, name: record.name }, self.is_level_2(), &mut text);
+        let id = EntryId { key, generation: record.id, name: &text[text.len() - name_len..] };
+        let old = self.old(causality, &id, hash, &record);
+        body(self, generation, (&id, hash), old);
     }
 
     /// Frees a head or a part, or its tombstone.
     pub(super) fn remove_packed(&mut self, causality: &Causality<S>, at: u32) {
-        self.with_entry(causality, at, |map, generation, (key, _), old| {
+        self.with_entry(causality, at, |map, generation, (id, _), old| {
             map.editor().into_iter().for_each(|mut editor| editor.remove(old.place));
             map.replace_contribution(generation, old.contribution, Contribution::default());
-            map.follow(causality, generation, key, Some(old), None);
+            map.follow(causality, (generation, None), id, Some(old), None);
             map.release_if_unused(generation);
         });
     }
@@ -364,10 +308,11 @@ impl<S: Storage> LwwMap<S> {
             Raw::Text(_) => Raw::Text(&bytes),
             Raw::Binary { .. } => Raw::binary(&bytes),
         });
-        self.with_entry(causality, at, |map, generation, (key, hash), old| {
-            let new = Record { at, id: key.typed.id, name: key.name, value, stamp_us, dot, number: 0, era: 0 };
+        self.with_entry(causality, at, |map, generation, (id, hash), old| {
+            let new = Record::new(id.generation, id.name, value, stamp_us, dot);
+            let contribution = map.contribution(causality, id.typed_key().len(), hash, &new);
             // The old entry must leave its row in any case.
-            if !map.store(causality, generation, (key, hash), Some(old), new) {
+            if !map.store(generation, Some(old), new, contribution) {
                 map.remove_packed(causality, at);
             }
         });
@@ -394,12 +339,8 @@ impl<S: Storage> LwwMap<S> {
                 continue;
             };
             let contribution = |record: Record<'_>| {
-                self.contribution(
-                    causality,
-                    key.len(),
-                    self.term_hash(&spell_key(key, record.id, record.name)),
-                    &record,
-                )
+                let id = EntryId { key: Value::Text(key), generation: record.id, name: record.name };
+                self.contribution(causality, key.len(), term_hash(&id, self.is_level_2(), &mut Vec::new()), &record)
             };
             let contributions: Vec<_> = reader.entries(generation).map(contribution).collect();
             self.recharge(Usage::NONE, measure.generation(key.len()));
@@ -417,26 +358,12 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    /// What a new entry with this key and value would add, if its generation exists.
-    pub(crate) fn charge_of(&self, key: &str, value: Raw<'_>) -> [usize; 3] {
-        let (measure, size) = (self.measure(), value.size(self.measure()));
-        let Usage { entries, key_bytes, bytes } = match self.packed_key(Value::Text(key)) {
-            None => Usage::entry(key.len(), size),
-            Some(PackedKey { typed, name, .. }) => {
-                let own = if name.is_empty() { measure.generation(key.len() - HEADER_BYTES) } else { Usage::NONE };
-                own.plus(measure.part(typed.key.len(), name.len(), size))
-            }
-        };
+    /// What a new entry would add, if the generation of a part exists.
+    pub(crate) fn charge_of(&self, id: &EntryId<'_>, value: Raw<'_>) -> [usize; 3] {
+        let (measure, key_len, size) = (self.measure(), id.typed_key().len(), value.size(self.measure()));
+        let own = if id.is_root() { Usage::entry(key_len, size) } else { measure.part(key_len, id.name.len(), size) };
+        let Usage { entries, key_bytes, bytes } =
+            if id.is_head() { own.plus(measure.generation(key_len)) } else { own };
         [entries, key_bytes, bytes]
-    }
-
-    /// Checks that a local write fits into the budget. The merge checks the capacities.
-    pub(crate) fn admit_raw(
-        &self,
-        causality: &Causality<S>,
-        dot: Dot,
-        decoded: Decoded<'_, Raw<'_>>,
-    ) -> Result<(), Bound> {
-        if self.accounting.is_none() { Ok(()) } else { self.admit_decoded(causality, dot, decoded, Default::default()) }
     }
 }

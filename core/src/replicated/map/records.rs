@@ -1,16 +1,17 @@
 //! Reads packed entries and raw values, and spells them for the wire, the log and the text API.
 
 use super::LwwMap;
-use super::packed::{Record, first_page};
+use super::cursor::OpenKey;
+use super::packed::{Generation, Parts, Record, first_page};
 use super::slot::Stored;
 use super::stage::Stage;
 use super::usage::Usage;
-use crate::causality::RowId;
+use crate::causality::{Dot, RowId};
 use crate::id::Value;
 use crate::replicated::At;
 use crate::replicated::chain::Ends;
 use crate::replicated::raw::{Raw, spell_key};
-use crate::replicated::typed_entry::{Class, GenerationId, database_of, name_in, scan_position};
+use crate::replicated::typed_entry::{Class, GenerationId, Kind, database_of, name_in, scan_position};
 use crate::storage::Storage;
 
 /// A slot or a generation, with what it is charged.
@@ -30,6 +31,18 @@ pub struct Occupant<'a> {
     pub charges: [usize; 3],
 }
 
+/// What a generation has recorded about its head.
+#[derive(Clone, Copy)]
+pub(crate) struct Head {
+    pub(crate) at: u32,
+    pub(crate) id: GenerationId,
+    pub(crate) kind: Kind,
+    /// Including the override.
+    pub(crate) deadline_us: u64,
+    /// A field counts once for its root and for each of its heads.
+    pub(crate) members: usize,
+}
+
 impl<S: Storage> LwwMap<S> {
     /// The entry in a slot, or a packed one.
     #[inline]
@@ -37,18 +50,14 @@ impl<S: Storage> LwwMap<S> {
         if Self::is_packed(at) {
             return self.packed()?.record(at);
         }
-        let slot = self.slots.get(at as usize).filter(|slot| !slot.is_free())?;
-        let (stamp_us, dot, value) = (slot.stamp_us, self.dot(at)?, slot.value.raw(&self.texts));
-        Some(Record { at, id: GenerationId::root(stamp_us), name: &[], value, stamp_us, dot, number: 0, era: 0 })
+        self.slot_record(at)
     }
 
-    /// The entry under a key of the store, even if it is hidden.
-    #[inline]
-    pub(crate) fn record_of(&self, key: Value<'_>) -> Option<Record<'_>> {
-        match self.packed_key(key) {
-            Some(key) => self.locate(key).1.or_else(|| self.record(self.unpacked(key)?)),
-            None => self.record(self.find_slot(key)?),
-        }
+    #[inline(always)]
+    pub(super) fn slot_record(&self, at: u32) -> Option<Record<'_>> {
+        let slot = self.slots.get(at as usize).filter(|slot| !slot.is_free())?;
+        let (id, dot) = (GenerationId::root(slot.stamp_us), Dot { row: slot.row(), seq: slot.link.seq });
+        Some(Record { at, ..Record::new(id, &[], slot.value.raw(&self.texts), slot.stamp_us, dot) })
     }
 
     /// The typed key to which a root, a head or a part belongs.
@@ -60,38 +69,54 @@ impl<S: Storage> LwwMap<S> {
         core::str::from_utf8(reader.key(reader.generation_at(at)?)).ok()
     }
 
-    /// The heads of a key in the classes up to `class`. O(1) for each.
+    /// Visits the heads of a key in the classes up to `class`. O(1) for each.
     #[inline]
-    pub(crate) fn heads<'s>(&'s self, key: &str, class: Class) -> impl Iterator<Item = Record<'s>> {
-        self.packed().into_iter().flat_map(move |reader| {
-            let listed = reader.listed(key.as_bytes()).filter(move |(_, it)| class > Class::Head || !it.is_hidden());
-            let empty = (class >= Class::EmptyHead).then(|| reader.empty(key.as_bytes())).into_iter().flatten();
-            let heads = listed.chain(empty).filter(|(_, it)| it.kind.is_some());
-            heads.filter_map(move |(generation, _)| reader.record(first_page(generation)))
-        })
+    pub(crate) fn for_each_head(&self, key: &OpenKey<'_>, class: Class, mut visit: impl FnMut(Head)) {
+        let Some(reader) = self.packed() else { return };
+        let mut visit = |generation, it: &Generation<_>| {
+            if let Some(kind) = it.kind.filter(|_| class > Class::Head || !it.is_hidden()) {
+                let (deadline_us, members) = (it.deadline_us, it.share.members as usize);
+                visit(Head { at: first_page(generation), id: it.id(), kind, deadline_us, members });
+            }
+        };
+        reader.listed(key.location.listed).for_each(|(generation, it)| visit(generation, it));
+        if class >= Class::EmptyHead && reader.packed.has_unlisted() {
+            reader.for_each_empty(key.text.as_bytes(), key.location.hash, &mut visit);
+        }
+    }
+
+    pub(crate) fn has_heads(&self, key: &OpenKey<'_>, class: Class) -> bool {
+        let mut has_heads = false;
+        self.for_each_head(key, class, |_| has_heads = true);
+        has_heads
+    }
+
+    /// Whether any key has a head or a part.
+    #[inline]
+    pub(crate) fn has_generations(&self) -> bool {
+        self.packed().is_some_and(|reader| !reader.packed.is_empty())
     }
 
     /// The parts of a generation in one class that have a value, even if they are hidden.
+    #[inline(always)]
+    pub(crate) fn parts(&self, key: &OpenKey<'_>, id: GenerationId, class: Class) -> Option<Parts<'_, S::Texts>> {
+        Some(self.packed()?.parts(self.generation_of(key, id)?, class, || 0..=u32::MAX))
+    }
+
     #[inline]
-    pub(crate) fn parts<'s>(
-        &'s self,
-        key: &str,
-        id: GenerationId,
-        class: Class,
-    ) -> impl Iterator<Item = Record<'s>> + use<'s, S> {
-        let found = self.packed().and_then(|reader| Some((reader, reader.find(key.as_bytes(), id)?)));
-        found.into_iter().flat_map(move |(reader, generation)| reader.parts(generation, class, 0..=u32::MAX))
+    pub(crate) fn has_parts(&self, key: &OpenKey<'_>, id: GenerationId, class: Class) -> bool {
+        self.parts(key, id, class).is_some_and(|mut parts| parts.next().is_some())
     }
 
     /// Like [`LwwMap::parts`], but with their scan positions, and in that order from `from` on.
     pub(crate) fn parts_from<'s>(
         &'s self,
-        key: &str,
+        key: &OpenKey<'_>,
         id: GenerationId,
         class: Class,
         from: u32,
     ) -> impl Iterator<Item = (u32, Record<'s>)> + use<'s, S> {
-        let found = self.packed().and_then(|reader| Some((reader, reader.find(key.as_bytes(), id)?)));
+        let found = self.packed().zip(self.generation_of(key, id));
         found.into_iter().flat_map(move |(reader, generation)| reader.parts_from(generation, class, from))
     }
 
@@ -102,26 +127,14 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// The heads and increments that the field with this spelled name has in a generation.
-    pub(crate) fn field_parts<'s>(
-        &'s self,
-        key: &str,
-        id: GenerationId,
-        name: &str,
-    ) -> impl Iterator<Item = Record<'s>> {
-        let found = self.packed().and_then(|reader| Some((reader, reader.find(key.as_bytes(), id)?)));
-        let position = scan_position(name.as_bytes());
-        let parts = found.into_iter().flat_map(move |(reader, it)| reader.parts(it, Class::Field, position..=position));
-        parts.filter(move |part| name_in(part.name) == name.as_bytes())
-    }
-
-    /// The deadline of a head, including its override, and the number of its members. A field counts once for its root
-    /// and for each of its heads.
     #[inline]
-    pub(crate) fn deadline_and_members(&self, head: u32) -> Option<(u64, usize)> {
-        self.packed()?.generation_at(head).map(|it| (it.deadline_us, it.share.members as usize))
+    pub(crate) fn field_parts<'s>(&'s self, generation: u32, name: &[u8]) -> Option<impl Iterator<Item = Record<'s>>> {
+        let parts = self.packed()?.parts(generation, Class::Field, || scan_position(name)..=scan_position(name));
+        Some(parts.filter(move |part| name_in(part.name) == name))
     }
 
     /// The queue of a packed entry. Of a visible generation, only the head is queued.
+    #[inline(never)]
     pub(super) fn packed_stage(&self, at: u32) -> Option<(Stage, u64)> {
         let reader = self.packed()?;
         let (it, is_head) = (reader.generation_at(at)?, Some(at) == reader.packed.generation_of(at).map(first_page));
@@ -250,9 +263,9 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// The charges of a generation, including its root. O(1).
-    pub(crate) fn charges_of(&self, key: &str, id: GenerationId) -> impl Iterator<Item = [usize; 3]> {
-        let root = id.is_root().then(|| self.find_slot(Value::Text(key))).flatten();
-        let packed = self.packed().and_then(|reader| reader.find(key.as_bytes(), id)).map(first_page);
+    pub(crate) fn charges_of(&self, key: &OpenKey<'_>, id: GenerationId) -> impl Iterator<Item = [usize; 3]> {
+        let root = key.location.root.filter(|_| id.is_root());
+        let packed = self.generation_of(key, id).map(first_page);
         root.into_iter().chain(packed).filter_map(|at| Some(self.occupant(self.place_of(at)?)?.charges))
     }
 

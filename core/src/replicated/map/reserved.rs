@@ -157,7 +157,7 @@ impl<S: Storage> LwwMap<S> {
     /// The timestamp in a slot, unless it is a tombstone or free.
     #[cfg(feature = "alloc")]
     #[inline]
-    pub(super) fn value_stamp_us(&self, at: u32) -> Option<u64> {
+    pub(crate) fn value_stamp_us(&self, at: u32) -> Option<u64> {
         self.slots.get(at as usize).filter(|slot| !slot.is_tombstone()).map(|slot| slot.stamp_us)
     }
 
@@ -200,6 +200,13 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     pub fn secret_hash(&self, key: Value<'_>) -> u64 {
         key.index_hash(self.key)
+    }
+
+    /// [`LwwMap::secret_hash`] for the bytes of a string.
+    #[cfg(feature = "alloc")]
+    #[inline]
+    pub(crate) fn secret_hash_bytes(&self, key: &[u8]) -> u64 {
+        crate::id::index_hash_bytes(self.key, key)
     }
 
     /// The cached total of a counter.

@@ -10,7 +10,7 @@ mod tests;
 use super::form::{Form, Name, Part};
 use super::size::{Framing, LevelBytes, SESSION, Sizes};
 use super::{Digits, Header, Holders, Kind, Refuses, RowName, Want};
-use crate::causality::{Arg, Entry, Tag};
+use crate::causality::{Arg, Entry, Tag, packed};
 use crate::output::Sink;
 use crate::storage::Limits;
 use crate::wire::encode::{Count, Out, length};
@@ -186,7 +186,7 @@ impl Form for Compact {
         match bare(entry) {
             Some(int) => varint(out, int << 1),
             None => {
-                let len = length(|out: &mut Out<'_, Count>| body(out, entry)) as u64;
+                let len = body_len(entry) as u64;
                 varint(out, (item::ENTRY - 1 + len) << 1 | 1);
                 body(out, entry);
             }
@@ -197,7 +197,7 @@ impl Form for Compact {
         match bare(entry) {
             Some(int) => varint_len(int << 1),
             None => {
-                let len = length(|out: &mut Out<'_, Count>| body(out, entry));
+                let len = body_len(entry);
                 varint_len((item::ENTRY + len as u64) << 1) + len
             }
         }
@@ -317,17 +317,16 @@ fn digits<W: Sink>(out: &mut Out<'_, W>, digits: &Digits<'_>) {
 }
 
 /// Writes a varint (LEB128): seven bits per byte, least significant first.
-fn varint<W: Sink>(out: &mut Out<'_, W>, mut int: u64) {
-    let mut bytes = [0; VARINT_MAX];
-    let len = varint_len(int);
-    for byte in bytes.iter_mut().take(len) {
-        *byte = int as u8 | 0x80;
-        int >>= 7;
+#[cfg_attr(feature = "fast", inline(always))]
+fn varint<W: Sink>(out: &mut Out<'_, W>, int: u64) {
+    match int {
+        ..0x80 if cfg!(feature = "fast") => out.raw(&[int as u8]),
+        ..0x4000 if cfg!(feature = "fast") => out.raw(&[int as u8 | 0x80, (int >> 7) as u8]),
+        _ => {
+            let (bytes, len) = packed::varint(int);
+            out.short(bytes.get(..len).unwrap_or(&bytes));
+        }
     }
-    if let Some(last) = bytes.get_mut(len - 1) {
-        *last &= 0x7f;
-    }
-    out.short(bytes.get(..len).unwrap_or(&bytes));
 }
 
 const fn varint_len(int: u64) -> usize {
@@ -345,6 +344,18 @@ fn bare(entry: &Entry<'_>) -> Option<u64> {
         [Arg::Int(int)] if entry.tag == Tag::BARE => Some(zigzag(*int)).filter(|int| int >> 62 == 0),
         _ => None,
     }
+}
+
+/// The length of what [`body`] writes.
+#[inline(always)]
+fn body_len(entry: &Entry<'_>) -> usize {
+    let counted = || length(|out: &mut Out<'_, Count>| body(out, entry));
+    let add = |len: usize, argument: &Arg<'_>| match *argument {
+        Arg::Int(int) if zigzag(int) >> 62 == 0 => Some(len + varint_len(zigzag(int) << 2)),
+        Arg::Text(text) => Some(len + varint_len((text.len() as u64) << 2) + text.len()),
+        Arg::Int(_) | Arg::Big(_) | Arg::Row { .. } => None,
+    };
+    if cfg!(feature = "fast") { entry.args().iter().try_fold(1, add).unwrap_or_else(counted) } else { counted() }
 }
 
 /// Writes a length-prefixed string.

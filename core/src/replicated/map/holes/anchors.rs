@@ -3,7 +3,7 @@
 use crate::causality::{Dot, Range, RowId};
 use crate::id::{Value, mix2};
 use crate::replicated::chain::{Ends, Link, Linked};
-use crate::replicated::typed_entry::{Class, TypedEntry};
+use crate::replicated::typed_entry::EntryId;
 use crate::storage::{Buf, Index, Limits, Storage};
 
 /// The memory of an anchor in the index.
@@ -22,11 +22,11 @@ pub(crate) struct Anchor {
 impl Anchor {
     /// The anchor of the entry under a key of the store; `None` for a part.
     pub(crate) fn of(key: Value<'_>, stamp_us: u64) -> Option<Self> {
-        let typed = if let Value::Text(text) = key { TypedEntry::of(text) } else { None };
+        let typed = if let Value::Text(text) = key { EntryId::of_part(text) } else { None };
         match typed {
             None => Some(Self { key: key.hash() & !1 | 2, stamp_us }),
-            Some(TypedEntry { class: Class::Head, key, id, .. }) => {
-                Some(Self { key: Value::Text(key).hash() | 3, stamp_us: id.stamp_us })
+            Some(EntryId { key, generation, name: [] }) => {
+                Some(Self { key: key.hash() | 3, stamp_us: generation.stamp_us })
             }
             Some(_) => None,
         }

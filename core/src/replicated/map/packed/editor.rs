@@ -35,6 +35,7 @@ fn step(len: usize) -> usize {
 #[derive(Clone, Copy)]
 pub(crate) struct Place {
     at: u32,
+    span: (u32, u32),
     dot: Dot,
     /// The number of a tombstone.
     burial: Option<u64>,
@@ -43,7 +44,12 @@ pub(crate) struct Place {
 impl Place {
     #[inline]
     pub(crate) fn of(record: &Record<'_>) -> Self {
-        Self { at: record.at, dot: record.dot, burial: record.value.is_none().then_some(record.number) }
+        Self {
+            at: record.at,
+            span: record.span,
+            dot: record.dot,
+            burial: record.value.is_none().then_some(record.number),
+        }
     }
 }
 
@@ -69,6 +75,7 @@ impl<T: Texts> Editor<'_, T> {
 
     /// Replaces the contents of a page. The caller must have made room unless they fit into its capacity.
     fn store(&mut self, page: u32, contents: &[u8]) {
+        self.packed.page_version += 1;
         let (step, Some(place)) = (step(contents.len()), self.packed.handle_mut(page)) else { return };
         let wanted = contents.len().next_multiple_of(step);
         if let Some(handle) = place {
@@ -122,6 +129,7 @@ impl<T: Texts> Editor<'_, T> {
         let Some(it) = self.reader().generation(generation) else { return };
         let (listing, key_hash) = (it.listing(), self.packed.key_hash(self.reader().key(it)));
         let hash = if listing == Listing::ByKey { key_hash } else { Packed::<T::Handle>::id_hash(key_hash, it.id()) };
+        self.packed.index_version += 1;
         let Packed { index, empty, unlisted, .. } = self.packed;
         if adds {
             let is_listed = index.insert(hash, generation, |_| 0);
@@ -147,13 +155,13 @@ impl<T: Texts> Editor<'_, T> {
     }
 
     #[inline]
-    fn link(&mut self, Place { at, dot, burial }: Place) {
+    fn link(&mut self, Place { at, dot, burial, .. }: Place) {
         self.packed.lists.insert(dot.row.0, dot.seq, at);
         burial.into_iter().for_each(|number| self.packed.lists.insert(TOMBSTONES, number, at));
     }
 
     #[inline]
-    fn unlink(&mut self, Place { at, dot, burial }: Place) {
+    fn unlink(&mut self, Place { at, dot, burial, .. }: Place) {
         self.packed.lists.remove(dot.row.0, dot.seq, at);
         burial.into_iter().for_each(|number| self.packed.lists.remove(TOMBSTONES, number, at));
     }
@@ -165,6 +173,7 @@ impl<T: Texts> Editor<'_, T> {
 
     fn with_scratch<R>(&mut self, body: impl FnOnce(&mut Self, &mut Vec<u8>) -> R) -> R {
         let mut scratch = core::mem::take(&mut self.packed.scratch);
+        scratch.clear();
         let result = body(self, &mut scratch);
         scratch.clear();
         scratch.shrink_to(KEPT_BYTES);
@@ -173,12 +182,31 @@ impl<T: Texts> Editor<'_, T> {
     }
 
     /// Stores an entry in place of `old`, which has the same name. Ignores `record.at`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn write(&mut self, generation: u32, old: Option<Place>, record: &Record<'_>) -> bool {
+        old.is_some_and(|old| self.overwrite(old, record)) || self.rebuild_page(generation, old, *record)
+    }
+
+    /// Replaces a record in place if the new one has the same length and belongs to the same page.
+    #[inline(always)]
+    fn overwrite(&mut self, old: Place, record: &Record<'_>) -> bool {
+        let (record, span) = (Record { at: old.at, ..*record }, old.span.0 as usize..old.span.1 as usize);
+        let page = self.packed.handle(page_of(old.at)).filter(|_| old.burial.is_none() == record.value.is_some());
+        let place = page.and_then(|page| self.texts.bytes_mut(page).get_mut(span));
+        let fits = record.encode_into(|len| place.filter(|place| place.len() == len));
+        if fits {
+            self.link(Place::of(&record));
+            self.unlink(old);
+        }
+        fits
+    }
+
+    #[inline(never)]
+    fn rebuild_page(&mut self, generation: u32, old: Option<Place>, record: Record<'_>) -> bool {
         let reader = self.reader();
         let page = reader.route(generation, || reader.order(record.name, record.value.is_some()));
         let replaced = old.filter(|old| page_of(old.at) == page);
-        let is_written = self.with_scratch(|this, contents| this.write_into(page, replaced, record, contents));
+        let is_written = self.with_scratch(|this, contents| this.write_into(page, replaced, &record, contents));
         if let Some(old) = old.filter(|_| is_written && replaced.is_none()) {
             self.remove(old);
         }

@@ -28,14 +28,15 @@ use alloc::vec::Vec;
 use super::slot::{PACKED, Slot};
 use super::stage::Stage;
 use super::usage::{Measure, PackedTotals, Usage};
-use crate::id::{fast_hash_bytes, mix2};
+use crate::id::{index_hash_bytes, mix2};
 use crate::replicated::chain::Ends;
 use crate::replicated::typed_entry::{DATABASES, GenerationId};
 use crate::storage::{Index as _, LinearIndex, Owners};
 pub(super) use editor::{Editor, Place};
 pub(super) use generation::{Flag, Generation, Listing, Share};
+pub(super) use ordered::ListItems;
 use ordered::Ordered;
-pub(super) use reader::Reader;
+pub(super) use reader::{Parts, Reader};
 pub(crate) use record::Record;
 use record::{TAG_BITS, TAG_MASK};
 use table::Table;
@@ -85,8 +86,12 @@ pub(super) struct Packed<H> {
     lists: Ordered,
     queues: [Ends; Stage::ALL.len()],
     secret: u64,
-    /// Space for building a page.
-    scratch: Vec<u8>,
+    /// Changes when a slot or a generation enters or leaves its index. Never 0.
+    pub(super) index_version: u64,
+    /// Changes when records move, or are added or removed.
+    pub(super) page_version: u64,
+    /// Space for building a page or a key.
+    pub(super) scratch: Vec<u8>,
     pub(super) measure: Measure,
     pub(super) totals: PackedTotals,
     /// The number of tombstones that were ever stored.
@@ -110,6 +115,8 @@ impl<H> Packed<H> {
             lists: Ordered::default(),
             queues: [const { Ends::empty() }; Stage::ALL.len()],
             secret,
+            index_version: 1,
+            page_version: 0,
             scratch: Vec::new(),
             measure: Measure::Spelled,
             totals: PackedTotals::NONE,
@@ -122,6 +129,12 @@ impl<H> Packed<H> {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.generations.used() == 0
+    }
+
+    /// Whether any generation is not listed by key.
+    #[inline]
+    pub(super) fn has_unlisted(&self) -> bool {
+        self.unlisted > 0
     }
 
     /// An upper bound on the numbers of the generations.
@@ -143,7 +156,7 @@ impl<H> Packed<H> {
 
     #[inline]
     fn key_hash(&self, key: &[u8]) -> u64 {
-        fast_hash_bytes(self.secret, key)
+        index_hash_bytes(self.secret, key)
     }
 
     fn id_hash(key_hash: u64, id: GenerationId) -> u64 {
@@ -204,6 +217,16 @@ impl<H> Packed<H> {
         result
     }
 
+    /// Like [`Packed::update`], for a change of the term alone.
+    #[inline]
+    pub(super) fn add_term(&mut self, generation: u32, term: u64) {
+        let Some(it) = self.generations.items.get_mut(generation as usize) else { return };
+        it.share.term = it.share.term.wrapping_add(term);
+        if !it.is_hidden() {
+            self.totals.term = self.totals.term.wrapping_add(term);
+        }
+    }
+
     /// Like [`Packed::update`], for a change that leaves the share alone.
     #[inline]
     pub(super) fn edit<T>(&mut self, generation: u32, change: impl FnOnce(&mut Generation<H>) -> T) -> Option<T> {
@@ -236,11 +259,16 @@ impl<H> Packed<H> {
     /// The sequence number and the number of a row's first entry that are not below the given ones.
     #[inline]
     pub(super) fn first_in_row(&self, row: u32, seq: u64, at: u32) -> Option<(u64, u32)> {
-        self.lists.first_from(row, seq, at)
+        self.lists.items_from(row, seq, at).next()
+    }
+
+    /// The sequence numbers and the numbers of a row's entries after `seq`.
+    pub(super) fn row_after(&self, row: u32, seq: u64) -> ListItems<'_> {
+        self.lists.items_from(row, seq, u32::MAX)
     }
 
     pub(super) fn oldest_tombstone(&self) -> Option<u32> {
-        self.lists.first_from(TOMBSTONES, 0, 0).map(|(_, at)| at)
+        self.lists.items_from(TOMBSTONES, 0, 0).next().map(|(_, at)| at)
     }
 
     /// Returns some of the memory that a much larger store has left behind.

@@ -3,13 +3,13 @@
 extern crate alloc;
 
 use alloc::vec::Vec;
-use core::ops::Bound::{Excluded, Included};
+use core::ops::Bound::{Excluded, Unbounded};
 use core::ops::RangeInclusive;
 
 use super::generation::{Flag, Generation, Listing};
-use super::record::{Frame, Record, TAG_MASK, frames};
-use super::{FURTHER, Packed, first_page, page_of};
-use crate::replicated::map::prefetch::{CACHE_LINE_BYTES, load};
+use super::record::{Frame, Frames, Record, TAG_MASK, frames};
+use super::{FURTHER, Packed, first_page, index_of, page_of};
+use crate::replicated::map::prefetch::{CACHE_LINE_BYTES, PREFETCH_KEYS_MAX, load};
 use crate::replicated::typed_entry::{Class, GenerationId, name_in, scan_position};
 use crate::storage::{Index as _, Texts};
 
@@ -22,6 +22,42 @@ const SECRET_BITS: u32 = 27;
 /// The lowest order of the values with this class and scan position.
 const fn order_from(class: Class, position: u32) -> u64 {
     ((class as u64) << 32 | position as u64) << SECRET_BITS
+}
+
+/// The highest order of the values with this class and scan position.
+const fn order_to(class: Class, position: u32) -> u64 {
+    order_from(class, position) | ((1 << SECRET_BITS) - 1)
+}
+
+/// See [`Reader::parts`].
+pub(crate) struct Parts<'a, T: Texts> {
+    reader: Reader<'a, T>,
+    id: GenerationId,
+    class: Class,
+    page: u32,
+    frames: Frames<'a>,
+    /// The highest order; `None` if the generation has only one page.
+    to: Option<u64>,
+}
+
+impl<'a, T: Texts> Iterator for Parts<'a, T> {
+    type Item = Record<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Record<'a>> {
+        loop {
+            match self.frames.next() {
+                Some(frame) if Class::of_name(frame.name) == self.class && frame.has_value() => {
+                    return Some(frame.decode(self.page, self.id));
+                }
+                Some(_) => {}
+                None => {
+                    self.page = self.reader.page_after(self.page, self.to?)?;
+                    self.frames = self.reader.frames(self.page);
+                }
+            }
+        }
+    }
 }
 
 /// Read access to the packed entries.
@@ -58,14 +94,14 @@ impl<'a, T: Texts> Reader<'a, T> {
     }
 
     /// The bytes of a page, and the offset of its first record.
-    #[inline]
+    #[inline(always)]
     pub(super) fn page(self, page: u32) -> (&'a [u8], usize) {
-        let first = self.generation_at(page).filter(|_| page & FURTHER == 0);
+        let first = self.packed.generations.items.get(index_of(page)).filter(|_| page & FURTHER == 0);
         (self.packed.handle(page).map_or(&[], |it| self.texts.bytes(it)), first.map_or(0, |it| it.key_len as usize))
     }
 
     #[inline]
-    pub(super) fn frames(self, page: u32) -> impl Iterator<Item = Frame<'a>> {
+    pub(super) fn frames(self, page: u32) -> Frames<'a> {
         let (bytes, start) = self.page(page);
         frames(bytes, start)
     }
@@ -77,41 +113,56 @@ impl<'a, T: Texts> Reader<'a, T> {
         Some(frame.decode(page_of(at), self.generation_at(at)?.id()))
     }
 
-    /// The generations of a key that are listed by key.
-    #[inline]
-    pub(crate) fn listed(self, key: &[u8]) -> impl Iterator<Item = (u32, &'a Generation<T::Handle>)> {
-        let hash = if self.packed.is_empty() { 0 } else { self.packed.key_hash(key) };
-        self.matching(key, self.packed.index.matches(hash)).filter(|(_, it)| it.listing() == Listing::ByKey)
+    /// The entry with this number, whose offset in its page is known.
+    #[inline(always)]
+    pub(crate) fn record_at(self, at: u32, offset: u32, id: GenerationId) -> Option<Record<'a>> {
+        let frame = frames(self.texts.bytes(self.packed.handle(page_of(at))?), offset as usize).next()?;
+        debug_assert_eq!(frame.tag(), at & TAG_MASK, "the cursor is current");
+        Some(frame.decode(page_of(at), id))
     }
 
-    /// The generations of a key that are empty hashes or sets.
-    #[inline]
-    pub(crate) fn empty(self, key: &[u8]) -> impl Iterator<Item = (u32, &'a Generation<T::Handle>)> {
-        let hash = (!self.packed.empty.is_empty()).then(|| self.packed.key_hash(key));
-        let listed = hash.into_iter().flat_map(move |hash| self.packed.empty.range((hash, 0)..=(hash, u32::MAX)));
-        self.matching(key, listed.map(|(_, generation)| *generation))
+    #[inline(always)]
+    fn is_listed(self, generation: u32, key: &[u8]) -> bool {
+        self.generation(generation).is_some_and(|it| it.listing() == Listing::ByKey && self.key(it) == key)
     }
 
-    #[inline]
-    fn matching(
-        self,
-        key: &[u8],
-        generations: impl Iterator<Item = u32>,
-    ) -> impl Iterator<Item = (u32, &'a Generation<T::Handle>)> {
-        generations.filter_map(move |at| Some((at, self.generation(at).filter(|it| self.key(it) == key)?)))
+    /// The first generation that is listed under a key with this hash.
+    #[inline(always)]
+    pub(crate) fn first_listed(self, key: &[u8], hash: u64) -> Option<u32> {
+        self.packed.index.find(hash, |generation| self.is_listed(generation, key))
+    }
+
+    /// The generations of a key that are listed by key, given the [first](Reader::first_listed).
+    #[inline(always)]
+    pub(crate) fn listed(self, first: Option<u32>) -> impl Iterator<Item = (u32, &'a Generation<T::Handle>)> {
+        let mut previous = None;
+        core::iter::from_fn(move || {
+            let generation = match previous {
+                None => first?,
+                Some((at, it)) => self.packed.index.find_after(at, |other| self.is_listed(other, self.key(it)))?,
+            };
+            previous = Some((generation, self.generation(generation)?));
+            previous
+        })
+    }
+
+    /// Visits the generations of a key that are empty hashes or sets.
+    #[inline(never)]
+    pub(crate) fn for_each_empty(self, key: &[u8], hash: u64, visit: &mut dyn FnMut(u32, &Generation<T::Handle>)) {
+        for &(_, generation) in self.packed.empty.range((hash, 0)..=(hash, u32::MAX)) {
+            self.generation(generation)
+                .into_iter()
+                .filter(|it| self.key(it) == key)
+                .for_each(|it| visit(generation, it));
+        }
     }
 
     /// Finds a generation that is not listed by key.
     #[inline]
-    pub(crate) fn unlisted(self, key: &[u8], id: GenerationId) -> Option<u32> {
-        let hash = (self.packed.unlisted > 0).then(|| Packed::<T::Handle>::id_hash(self.packed.key_hash(key), id))?;
-        let is_it = |it: &Generation<_>| it.id() == id && it.listing() != Listing::ByKey;
-        self.matching(key, self.packed.index.matches(hash)).find(|(_, it)| is_it(it)).map(|(at, _)| at)
-    }
-
-    #[inline]
-    pub(crate) fn find(self, key: &[u8], id: GenerationId) -> Option<u32> {
-        self.listed(key).find(|(_, it)| it.id() == id).map(|(at, _)| at).or_else(|| self.unlisted(key, id))
+    pub(crate) fn unlisted(self, key: &[u8], key_hash: u64, id: GenerationId) -> Option<u32> {
+        let hash = self.packed.has_unlisted().then(|| Packed::<T::Handle>::id_hash(key_hash, id))?;
+        let is_it = |it: &'a Generation<_>| it.id() == id && it.listing() != Listing::ByKey && self.key(it) == key;
+        self.packed.index.find(hash, |generation| self.generation(generation).is_some_and(is_it))
     }
 
     pub(super) fn order(self, name: &[u8], has_value: bool) -> u64 {
@@ -119,32 +170,62 @@ impl<'a, T: Texts> Reader<'a, T> {
         order | self.packed.key_hash(name) >> (64 - SECRET_BITS) | if has_value { 0 } else { TOMBSTONE }
     }
 
+    #[inline(always)]
+    fn is_paged(self, generation: u32) -> bool {
+        self.generation(generation).is_some_and(|it| it.is(Flag::Paged))
+    }
+
     /// The page for the records with an order, which is computed only if there is a choice.
-    #[inline]
+    #[inline(always)]
     pub(super) fn route(self, generation: u32, order: impl FnOnce() -> u64) -> u32 {
-        let is_paged = self.generation(generation).is_some_and(|it| it.is(Flag::Paged));
-        let further =
-            is_paged.then(|| self.packed.directory.range((generation, 0)..=(generation, order())).next_back());
-        further.flatten().map_or(first_page(generation), |(_, page)| *page)
+        if self.is_paged(generation) { self.page_for(generation, order()) } else { first_page(generation) }
+    }
+
+    #[inline(never)]
+    fn page_for(self, generation: u32, order: u64) -> u32 {
+        let further = self.packed.directory.range(..=(generation, order)).next_back();
+        further.filter(|(from, _)| from.0 == generation).map_or(first_page(generation), |(_, page)| *page)
+    }
+
+    /// The page after another one, if it is for records with orders up to `to`.
+    #[inline(never)]
+    fn page_after(self, page: u32, to: u64) -> Option<u32> {
+        let generation = self.packed.generation_of(page).filter(|generation| self.is_paged(*generation))?;
+        let from = if page & FURTHER == 0 { 0 } else { self.packed.pages.items.get(index_of(page))?.from };
+        let (from, next) = self.packed.directory.range((Excluded((generation, from)), Unbounded)).next()?;
+        (*from <= (generation, to)).then_some(*next)
     }
 
     /// The pages for the records with orders in `from..=to`.
-    #[inline]
     fn pages(self, generation: u32, from: u64, to: u64) -> impl Iterator<Item = u32> {
-        let is_paged = self.generation(generation).is_some_and(|it| it.is(Flag::Paged));
-        let bounds = (Excluded((generation, from)), Included((generation, to)));
-        let further = is_paged.then(|| self.packed.directory.range(bounds).map(|(_, page)| *page));
-        core::iter::once(self.route(generation, || from)).chain(further.into_iter().flatten())
+        core::iter::successors(Some(self.route(generation, || from)), move |page| self.page_after(*page, to))
+    }
+
+    /// The number of a generation's entry with this name, and its offset in its page.
+    #[inline]
+    pub(crate) fn search(self, generation: u32, name: &[u8]) -> Option<(u32, u32)> {
+        let within = |page: u32| {
+            // Names often differ only in their ends.
+            let is_it = |it: &[u8]| it.len() == name.len() && it.last() == name.last() && (it.len() < 2 || it == name);
+            self.frames(page)
+                .find(|frame| is_it(frame.name))
+                .map(|frame| (page | frame.tag(), frame.range.start as u32))
+        };
+        if !self.is_paged(generation) {
+            return within(first_page(generation));
+        }
+        let order = self.order(name, true);
+        let page = self.page_for(generation, order);
+        within(page).or_else(|| {
+            let tombstones = (self.packed.totals.tombstones > 0).then(|| self.page_for(generation, order | TOMBSTONE));
+            within(tombstones.filter(|it| *it != page)?)
+        })
     }
 
     /// The entry of a generation with this name.
-    #[inline]
     pub(crate) fn entry(self, generation: u32, name: &[u8]) -> Option<Record<'a>> {
-        let id = self.generation(generation)?.id();
-        let within = |page| self.frames(page).find(|frame| frame.name == name).map(|frame| frame.decode(page, id));
-        let page = self.route(generation, || self.order(name, true));
-        within(page)
-            .or_else(|| within(Some(self.route(generation, || self.order(name, false))).filter(|it| *it != page)?))
+        let (at, offset) = self.search(generation, name)?;
+        self.record_at(at, offset, self.generation(generation)?.id())
     }
 
     /// The entries of a page that pass a filter.
@@ -159,28 +240,22 @@ impl<'a, T: Texts> Reader<'a, T> {
         self.pages(generation, 0, u64::MAX).flat_map(move |page| self.select(page, |_| true))
     }
 
-    /// The entries of a class that have a value, in each of the pages for these scan positions.
-    #[inline]
-    fn parts_by_page(
-        self,
-        generation: u32,
-        class: Class,
-        positions: RangeInclusive<u32>,
-    ) -> impl Iterator<Item = impl Iterator<Item = Record<'a>>> {
-        let last = order_from(class, *positions.end()) | ((1 << SECRET_BITS) - 1);
-        self.pages(generation, order_from(class, *positions.start()), last)
-            .map(move |page| self.select(page, move |frame| frame.has_value() && Class::of_name(frame.name) == class))
-    }
-
-    /// The entries of a class that have a value, in no particular order: at least those with these scan positions.
-    #[inline]
+    /// The entries of a class that have a value, in no particular order: at least those with the scan positions, which
+    /// are computed only if there is a choice of pages.
+    #[inline(always)]
     pub(crate) fn parts(
         self,
         generation: u32,
         class: Class,
-        positions: RangeInclusive<u32>,
-    ) -> impl Iterator<Item = Record<'a>> {
-        self.parts_by_page(generation, class, positions).flatten()
+        positions: impl FnOnce() -> RangeInclusive<u32>,
+    ) -> Parts<'a, T> {
+        let (mut page, mut to) = (first_page(generation), None);
+        if self.is_paged(generation) {
+            let (first, last) = positions().into_inner();
+            (page, to) = (self.page_for(generation, order_from(class, first)), Some(order_to(class, last)));
+        }
+        let id = self.generation(generation).map_or(GenerationId::NONE, Generation::id);
+        Parts { reader: self, id, class, page, frames: self.frames(page), to }
     }
 
     /// The entries of a class that have a value, with their scan positions, in that order from `from` on.
@@ -190,7 +265,8 @@ impl<'a, T: Texts> Reader<'a, T> {
         class: Class,
         from: u32,
     ) -> impl Iterator<Item = (u32, Record<'a>)> {
-        self.parts_by_page(generation, class, from..=u32::MAX).flat_map(move |page| {
+        self.pages(generation, order_from(class, from), order_to(class, u32::MAX)).flat_map(move |page| {
+            let page = self.select(page, move |frame| frame.has_value() && Class::of_name(frame.name) == class);
             let mut parts: Vec<_> =
                 page.map(|it| (scan_position(name_in(it.name)), it)).filter(|it| it.0 >= from).collect();
             parts.sort_unstable_by_key(|(position, _)| *position);
@@ -214,8 +290,10 @@ impl<'a, T: Texts> Reader<'a, T> {
             return;
         }
         self.packed.index.prefetch(hashes);
-        let found = || hashes.iter().filter_map(|hash| self.packed.index.matches(*hash).next());
-        let found = || found().filter_map(|at| self.packed.generations.items.get(at as usize));
+        let found = hashes.iter().take(PREFETCH_KEYS_MAX).filter_map(|hash| self.packed.index.find(*hash, |_| true));
+        let found = found.filter_map(|at| self.packed.generations.items.get(at as usize));
+        let found: heapless::Vec<_, PREFETCH_KEYS_MAX> = found.collect();
+        let found = || found.iter();
         load(found().map(|it| it.key_len ^ it.link.note ^ it.share.values));
         let pages = found().filter_map(|it| it.page.as_ref()).map(|page| self.texts.bytes(page));
         load(pages.flat_map(|page| page.iter().step_by(CACHE_LINE_BYTES).take(lines)).map(|byte| u32::from(*byte)));

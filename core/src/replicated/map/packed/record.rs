@@ -29,6 +29,8 @@ const BINARY: u8 = 3;
 pub(crate) struct Record<'a> {
     /// Refers to the entry until the map changes.
     pub(crate) at: u32,
+    /// Where a packed entry starts and ends in its page.
+    pub(crate) span: (u32, u32),
     pub(crate) id: GenerationId,
     /// What the entry's key has after the key of the head. Empty for a head or a root.
     pub(crate) name: &'a [u8],
@@ -42,29 +44,34 @@ pub(crate) struct Record<'a> {
     pub(crate) era: u32,
 }
 
-#[inline]
-fn put(bytes: &mut Vec<u8>, mut number: u64) {
+/// Writes a varint at an offset, and returns its end.
+#[inline(always)]
+fn put(bytes: &mut [u8], mut at: usize, mut number: u64) -> usize {
     while number >= 0x80 {
-        bytes.push(number as u8 | 0x80);
-        number >>= 7;
+        bytes[at] = number as u8 | 0x80;
+        (at, number) = (at + 1, number >> 7);
     }
-    bytes.push(number as u8);
+    bytes[at] = number as u8;
+    at + 1
 }
 
-#[inline]
+#[inline(always)]
 fn take(bytes: &mut &[u8]) -> u64 {
-    let (mut number, mut shift) = (0, 0);
-    while let [byte, rest @ ..] = *bytes {
-        (number, shift, *bytes) = (number | u64::from(byte & 0x7f).wrapping_shl(shift), shift + 7, rest);
-        if *byte < 0x80 {
-            break;
-        }
+    let Some(&first) = bytes.split_off_first() else { return 0 };
+    let (mut number, mut shift, mut last) = (u64::from(first), 0, first);
+    while last >= 0x80
+        && let Some(&byte) = bytes.split_off_first()
+    {
+        // Subtracting 1 clears the continuation bit of the previous byte.
+        (shift, last) = (shift + 7, byte);
+        number = number.wrapping_add(u64::from(byte).wrapping_sub(1).wrapping_shl(shift));
     }
     number
 }
 
 const fn varint_len(number: u64) -> usize {
-    (number | 1).ilog2() as usize / 7 + 1
+    // The same as `ilog2 / 7 + 1`, without the division.
+    ((number | 1).ilog2() as usize * 9 + 73) / 64
 }
 
 const fn zigzag(int: i64) -> u64 {
@@ -75,10 +82,25 @@ const fn unzigzag(number: u64) -> i64 {
     (number >> 1).cast_signed() ^ -(number & 1).cast_signed()
 }
 
-impl Record<'_> {
+impl<'a> Record<'a> {
+    /// A record that is not stored yet.
+    #[inline(always)]
+    pub(crate) fn new(id: GenerationId, name: &'a [u8], value: Option<Raw<'a>>, stamp_us: u64, dot: Dot) -> Self {
+        Self { at: 0, span: (0, 0), id, name, value, stamp_us, dot, number: 0, era: 0 }
+    }
+
     /// Appends the record. Its tag is the lowest bits of `at`.
-    #[inline]
     pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
+        self.encode_into(|len| {
+            let start = bytes.len();
+            bytes.resize(start + len, 0);
+            bytes.get_mut(start..)
+        });
+    }
+
+    /// Writes the record to the bytes that `place` returns for its length. Returns whether there were any.
+    #[inline(always)]
+    pub(super) fn encode_into<'p>(&self, place: impl FnOnce(usize) -> Option<&'p mut [u8]>) -> bool {
         let (form, last) = match self.value {
             None => (TOMBSTONE, Some(self.era.into())),
             Some(Raw::Int(int)) => (INT, Some(zigzag(int))),
@@ -86,13 +108,22 @@ impl Record<'_> {
             Some(Raw::Binary { .. }) => (BINARY, None),
         };
         let delta = zigzag(self.stamp_us.wrapping_sub(self.id.stamp_us).cast_signed());
-        let numbers = || [self.dot.row.0.into(), self.dot.seq, delta, self.number].into_iter().chain(last);
-        bytes.push(form << TAG_BITS | (self.at & TAG_MASK) as u8);
-        put(bytes, self.name.len() as u64 + 1);
-        put(bytes, (numbers().map(varint_len).sum::<usize>() + self.value.map_or(0, Raw::len)) as u64);
-        bytes.extend_from_slice(self.name);
-        numbers().for_each(|number| put(bytes, number));
-        self.value.into_iter().flat_map(Raw::pieces).for_each(|piece| bytes.extend_from_slice(piece));
+        let (numbers, name_len) = ([self.dot.row.0.into(), self.dot.seq, delta, self.number], self.name.len());
+        let value_len = last.map_or_else(|| self.value.map_or(0, Raw::len), varint_len);
+        let rest_len = numbers.into_iter().map(varint_len).sum::<usize>() + value_len;
+        let lengths = [name_len as u64 + 1, rest_len as u64];
+        let Some(bytes) = place(1 + varint_len(lengths[0]) + varint_len(lengths[1]) + name_len + rest_len) else {
+            return false;
+        };
+        bytes[0] = form << TAG_BITS | (self.at & TAG_MASK) as u8;
+        let at = lengths.into_iter().fold(1, |at, len| put(bytes, at, len));
+        bytes[at..at + name_len].copy_from_slice(self.name);
+        let at = numbers.into_iter().fold(at + name_len, |at, number| put(bytes, at, number));
+        match (last, self.value) {
+            (Some(last), _) => _ = put(bytes, at, last),
+            (None, value) => value.into_iter().for_each(|value| value.copy_to(&mut bytes[at..])),
+        }
+        true
     }
 }
 
@@ -107,16 +138,37 @@ pub(super) struct Frame<'a> {
 }
 
 /// The records of a page, of which the first is at `start`.
-#[inline]
-pub(super) fn frames(page: &[u8], mut start: usize) -> impl Iterator<Item = Frame<'_>> {
-    core::iter::from_fn(move || {
-        let (&header, mut bytes) = page.get(start..)?.split_first()?;
-        let (name_len, rest_len) = (take(&mut bytes).checked_sub(1)?, take(&mut bytes));
-        let (name, bytes) = bytes.split_at_checked(name_len as usize)?;
-        let (rest, bytes) = bytes.split_at_checked(rest_len as usize)?;
-        let end = page.len() - bytes.len();
-        Some(Frame { range: core::mem::replace(&mut start, end)..end, header, name, rest })
-    })
+#[inline(always)]
+pub(super) fn frames(page: &[u8], start: usize) -> Frames<'_> {
+    Frames { page_len: page.len(), rest: page.get(start..).unwrap_or(&[]) }
+}
+
+pub(super) struct Frames<'a> {
+    page_len: usize,
+    rest: &'a [u8],
+}
+
+impl<'a> Iterator for Frames<'a> {
+    type Item = Frame<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Frame<'a>> {
+        let (header, name_len, rest_len, bytes) = match *self.rest {
+            [header, name @ 1..0x80, rest @ ..0x80, ref bytes @ ..] => {
+                (header, u32::from(name) - 1, rest.into(), bytes)
+            }
+            [] | [_, 0, ..] => return None,
+            [header, ref bytes @ ..] => {
+                let mut bytes = bytes;
+                (header, take(&mut bytes).checked_sub(1)? as u32, take(&mut bytes) as u32, bytes)
+            }
+        };
+        let (record, later) = bytes.split_at_checked(name_len as usize + rest_len as usize)?;
+        let (name, rest) = record.split_at_checked(name_len as usize)?;
+        let range = self.page_len - self.rest.len()..self.page_len - later.len();
+        self.rest = later;
+        Some(Frame { range, header, name, rest })
+    }
 }
 
 impl<'a> Frame<'a> {
@@ -131,7 +183,7 @@ impl<'a> Frame<'a> {
         self.header >> TAG_BITS != TOMBSTONE
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn decode(&self, page: u32, id: GenerationId) -> Record<'a> {
         let mut rest = self.rest;
         let dot = Dot { row: RowId(take(&mut rest) as u32), seq: take(&mut rest) };
@@ -142,6 +194,7 @@ impl<'a> Frame<'a> {
             TEXT => (Some(Raw::Text(rest)), 0),
             _ => (Some(Raw::binary(rest)), 0),
         };
-        Record { at: page | self.tag(), id, name: self.name, value, stamp_us, dot, number, era }
+        let span = (self.range.start as u32, self.range.end as u32);
+        Record { at: page | self.tag(), span, id, name: self.name, value, stamp_us, dot, number, era }
     }
 }

@@ -1,0 +1,51 @@
+//! Reads the entries of all data types in a range of dots, for messages and for the log.
+
+#[cfg(feature = "alloc")]
+use super::map::Walk;
+use super::{Cursor, Product, Replica};
+use crate::causality::{Entry, Range};
+
+/// The entries of a range in ascending order. It is not an iterator, because an entry can borrow its text from it.
+pub(crate) struct Entries<'a, S: Product> {
+    replica: &'a Replica<S>,
+    cursor: Cursor,
+    last: u64,
+    /// If present, it has the entries of the map, and `cursor` has all others.
+    #[cfg(feature = "alloc")]
+    map: Option<Walk<'a, S>>,
+}
+
+impl<S: Product> Replica<S> {
+    #[inline(always)]
+    pub(crate) fn entries(&self, Range { row, after, last }: Range) -> Entries<'_, S> {
+        let cursor = self.store.seek(row, after);
+        #[cfg(feature = "alloc")]
+        let map = self.store.map.walk(row, after);
+        #[cfg(feature = "alloc")]
+        let cursor = if map.is_some() { cursor.without_map() } else { cursor };
+        Entries {
+            replica: self,
+            cursor,
+            last,
+            #[cfg(feature = "alloc")]
+            map,
+        }
+    }
+}
+
+impl<S: Product> Entries<'_, S> {
+    /// The next sequence number with its entry, and the entry's deadline if it has one.
+    #[inline(always)]
+    pub(crate) fn next(&mut self) -> Option<(u64, Entry<'_>, Option<u64>)> {
+        let Replica { store, causality, .. } = self.replica;
+        #[cfg(feature = "alloc")]
+        if let Some(map) = &mut self.map
+            && let Some((seq, at)) = map.peek().filter(|(seq, _)| *seq <= self.last)
+            && store.peek(&self.cursor).is_none_or(|other| seq < other)
+        {
+            return map.take(at).map(|(entry, deadline_us)| (seq, entry, deadline_us));
+        }
+        let (seq, entry) = store.next(&mut self.cursor, causality).filter(|(seq, _)| *seq <= self.last)?;
+        Some((seq, entry, if cfg!(feature = "alloc") { None } else { store.map.deadline_of(&entry) }))
+    }
+}
