@@ -371,8 +371,19 @@ impl Requests {
     }
 
     /// The number after the type byte at the current position, and the end of its line. `None` if that is incomplete.
-    #[inline]
+    #[inline(always)]
     fn length(&self, invalid: ProtocolError) -> Result<Option<(i64, usize)>, ProtocolError> {
+        // Most lengths have one or two digits.
+        match self.commands.bytes.get(self.position..).and_then(<[u8]>::first_chunk) {
+            Some([_, ones @ b'0'..=b'9', b'\r', b'\n', _]) => Ok(Some(((ones - b'0').into(), self.position + 4))),
+            Some([_, tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n']) => {
+                Ok(Some((((tens - b'0') * 10 + (ones - b'0')).into(), self.position + 5)))
+            }
+            _ => self.any_length(invalid),
+        }
+    }
+
+    fn any_length(&self, invalid: ProtocolError) -> Result<Option<(i64, usize)>, ProtocolError> {
         let bytes = &self.commands.bytes;
         let is_negative = bytes.get(self.position + 1) == Some(&b'-');
         let first = self.position + 1 + usize::from(is_negative);

@@ -75,6 +75,8 @@ pub(super) struct Session {
     attempts: Attempts,
     /// The size of this batch's writes.
     written_bytes: usize,
+    /// Up to this size they need no check for eviction. The second write of a batch determines it.
+    allowance: Option<usize>,
     progress: Progress,
     /// The replies that depend on changes that are not durable yet.
     uncommitted: Vec<(Range<usize>, Receipt)>,
@@ -108,6 +110,7 @@ impl Session {
             queue_limit: 0,
             attempts: Attempts::default(),
             written_bytes: 0,
+            allowance: None,
             progress: Progress::default(),
             uncommitted: Vec::new(),
             barrier: None,
@@ -142,7 +145,7 @@ impl Session {
         let (first_change, output_bytes) =
             (node.member.latest_change(), BATCH_OUTPUT_BYTES.min(self.replies.limit / 4));
         let (mut reads, mut writes, mut others) = (0_u64, 0_u64, 0_u64);
-        (self.is_batch_start, self.written_bytes) = (true, 0);
+        (self.is_batch_start, self.written_bytes, self.allowance) = (true, 0, None);
         let mut was_timed = false;
         while let Some(args) = requests.peek() {
             let command = match (args.len(), requests.skip) {
@@ -194,6 +197,7 @@ impl Session {
                 break;
             }
         }
+        node.member.end_batch(node.now);
         self.client.pubsub.end_batch(self.replies.is_resp3);
         let counts = [(Count::RedisRead, reads), (Count::RedisWrite, writes), (Count::RedisOther, others)];
         for (count, commands) in counts.into_iter().filter(|(_, commands)| *commands > 0) {
@@ -221,9 +225,8 @@ impl Session {
     fn prefetch(&self, requests: &Requests, class: Class, node: &JobContext<'_>) {
         if requests.ahead().nth(1).is_some() {
             let names = requests.ahead().take(PREFETCH_KEYS_MAX).map(|args| args.get(1));
-            let keys = names.filter(|name| name.len() <= PREFETCH_NAME_BYTES_MAX);
-            let keys = keys.map(|name| Key::new(self.client.database, name));
-            node.member.keys(node.now).prefetch(keys, class >= Class::Write);
+            let names = names.filter(|name| name.len() <= PREFETCH_NAME_BYTES_MAX);
+            node.member.keys(node.now).prefetch_names(self.client.database, names, class >= Class::Write);
         }
     }
 
@@ -456,7 +459,14 @@ impl Session {
         if (class >= Class::Script || self.attempts.needed_space > 0) && node.may_write {
             let uncommitted = self.uncommitted.last().map(|(_, receipt)| receipt);
             let bytes = bytes.max(self.attempts.needed_space);
-            let capacity = node.evictor.make_space(node.member, bytes, uncommitted, node.now);
+            let (written, allowance) = (self.written_bytes, &mut self.allowance);
+            let is_allowed = written > 0
+                && written + bytes < *allowance.get_or_insert_with(|| written + node.evictor.allowance(node.member));
+            let capacity = if is_allowed {
+                Capacity::Available
+            } else {
+                node.evictor.make_space(node.member, bytes, uncommitted, node.now)
+            };
             self.restrictions.full = matches!(capacity, Capacity::Full).then_some(self.shared.handle.0.eviction);
             if let Capacity::After(receipt) = capacity {
                 self.barrier = Some(receipt);
@@ -498,7 +508,7 @@ impl Session {
         let Self { shared, client, restrictions, replies, .. } = self;
         let (start, may_write) = (replies.len(), node.may_write);
         let ((workspace, scratch_bytes), policy, mut needed_space) = (workspace(node), shared.handle.0.eviction, 0);
-        let ((result, has_writes, is_discarded), receipt) = node.member.transact(node.now, |tx| {
+        let ((result, has_writes, is_discarded), receipt) = node.member.transact_in_batch(node.now, |tx| {
             tx.limit_memory(workspace, policy != Policy::NoEviction);
             let mut cx = Context {
                 tx,

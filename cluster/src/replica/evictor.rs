@@ -175,6 +175,17 @@ impl Evictor {
         }
     }
 
+    /// The bytes, as [`Transaction::needed_space`] counts them, that can be written without [`Evictor::make_space`].
+    #[cfg(feature = "redis")]
+    pub(crate) fn allowance(&self, member: &Member<Heap>) -> usize {
+        const BYTES: usize = 64 << 10;
+        // Each entry counts at least 128 bytes, and a byte of a key is charged at most three times.
+        let mut size = staged(member, 3 * BYTES);
+        size.entries += BYTES / 128;
+        let limit = if self.policy == Policy::NoEviction { FULL } else { EVICTING };
+        if usage_with(&member.store().map)(size, Size::default()) < limit { BYTES } else { 0 }
+    }
+
     /// Evicts one batch of keys, or fewer if the usage with `write` falls below `target`. Returns the receipt of an
     /// eviction that frees space, if there is one.
     #[cold]
