@@ -264,8 +264,7 @@ impl<S: Product> Replica<S> {
             return Ok(self.put_staged(row, edit)?);
         }
         let dot = Dot { row, seq: self.causality.rows.get(row).frontier + 1 };
-        self.store.map.admit_edit(&self.causality, dot, edit)?;
-        if self.store.map.put(&mut self.causality, dot, edit)? == Merged::Superseded {
+        if self.store.map.put(&mut self.causality, dot, edit, false)? == Merged::Superseded {
             return Ok(None);
         }
         self.causality.rows.mark(dot);

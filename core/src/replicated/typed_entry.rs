@@ -125,6 +125,16 @@ impl Class {
             _ => Self::Member,
         }
     }
+
+    /// Whether [`Class::of_name`] returns this class. For a constant class it is a single comparison.
+    #[inline(always)]
+    pub(crate) fn has_name(self, name: &[u8]) -> bool {
+        match self {
+            Self::Count => matches!(name, [b'n', ..]),
+            Self::Field => matches!(name, [b'f', ..]),
+            _ => Self::of_name(name) == self,
+        }
+    }
 }
 
 /// Whether the valid entry with this after the key of its head makes a field or member exist.

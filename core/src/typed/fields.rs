@@ -51,7 +51,9 @@ impl<'a, S: Storage> View<'a, S> {
     /// Appends the heads and increments that a field has in one generation.
     fn collect_parts(&self, key: &OpenKey<'_>, generation: GenerationId, name: &[u8], parts: &mut Vec<Part<'a>>) {
         self.for_each_field_part(key, (generation, name), |live| {
-            parts.extend(FieldTag::of(live.name).map(|tag| Part { generation, tag, live }));
+            if let Some(tag) = FieldTag::of(live.name) {
+                parts.push(Part { generation, tag, live });
+            }
         });
     }
 

@@ -206,9 +206,11 @@ pub(in crate::redis) fn getex(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resul
     let (key, options) = (cx.key(args.get(1)), Options::parse(args.skip(2), false)?);
     let found = find(cx.tx, &key, Kind::String)?;
     cx.out.value(found.as_ref().and_then(Found::string_bytes));
-    let Some(expires) = found.map(|found| found.deadline_ms().is_some()) else { return Ok(()) };
+    let Some(persists) = found.map(|found| options.has_ttl_flag && found.deadline_ms().is_some()) else {
+        return Ok(());
+    };
     let deadline_ms = options.deadline_ms(cx, args)?;
-    if deadline_ms.is_some() || options.has_ttl_flag && expires {
+    if deadline_ms.is_some() || persists {
         cx.tx.set_deadline(&key, deadline_ms);
     }
     Ok(())

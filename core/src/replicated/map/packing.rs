@@ -19,7 +19,7 @@ use crate::causality::{Causality, Dot};
 use crate::id::{Value, fast_hash_bytes, hash_bytes, mix2};
 use crate::replicated::raw::{Raw, spell_key_into};
 use crate::replicated::typed_entry::{Class, EntryId, Kind, is_member};
-use crate::replicated::{Merged, Refused};
+use crate::replicated::{Merged, Refused, Waiting};
 use crate::storage::{Storage, Texts as _};
 
 /// What an entry contributes to its generation and to the totals.
@@ -70,9 +70,10 @@ impl<S: Storage> LwwMap<S> {
         causality: &mut Causality<S>,
         dot: Dot,
         edit: &Edit<'_>,
+        is_admitted: bool,
     ) -> Result<Merged, Refused> {
         self.validate(causality, &edit.decoded())?;
-        let merged = self.replace_if_newer(causality, dot, edit)?;
+        let merged = self.replace_if_newer(causality, dot, edit, is_admitted)?;
         if self.holes().is_some() {
             edit.id.with_text(|key| self.close_holes(dot, key, edit.stamp_us));
         }
@@ -81,7 +82,13 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[inline(always)]
-    fn replace_if_newer(&mut self, causality: &Causality<S>, dot: Dot, edit: &Edit<'_>) -> Result<Merged, Refused> {
+    fn replace_if_newer(
+        &mut self,
+        causality: &Causality<S>,
+        dot: Dot,
+        edit: &Edit<'_>,
+        is_admitted: bool,
+    ) -> Result<Merged, Refused> {
         let (Edit { id, cursor, .. }, hash) = (edit, self.term_hash(&edit.id));
         let old = match self.record_at(id, cursor) {
             Some(old) if Self::is_older_than(causality, dot, &edit.decoded(), &old) => return Ok(Merged::Superseded),
@@ -94,6 +101,9 @@ impl<S: Storage> LwwMap<S> {
         if old.is_none_or(|old| old.contribution.usage.bytes < contribution.usage.bytes) {
             let mut needs = Needs::default();
             self.count_part(&mut needs, id, cursor, self.size_of(edit.value), true);
+            if !is_admitted {
+                self.admit_needs(&needs, Waiting::default(), true).map_err(Refused::Full)?;
+            }
             self.check_capacity(&needs).map_err(Refused::Full)?;
         }
         let full = Refused::Full(self.texts_full());

@@ -31,11 +31,20 @@ impl<'a> Edit<'a> {
 
 impl<S: Storage> LwwMap<S> {
     /// Stores an edit under a dot, unless the map has a newer entry. The cursor must be current. Clients, peers and the
-    /// log all change the map through this function.
+    /// log all change the map through this function. A local edit that is not `is_admitted` yet must fit into the budget.
     #[inline(always)]
-    pub(crate) fn put(&mut self, causality: &mut Causality<S>, dot: Dot, edit: &Edit<'_>) -> Result<Merged, Refused> {
+    pub(crate) fn put(
+        &mut self,
+        causality: &mut Causality<S>,
+        dot: Dot,
+        edit: &Edit<'_>,
+        is_admitted: bool,
+    ) -> Result<Merged, Refused> {
         if !edit.id.is_root() {
-            return self.put_part(causality, dot, edit);
+            return self.put_part(causality, dot, edit, is_admitted);
+        }
+        if !is_admitted {
+            self.admit_root(causality, dot, edit)?;
         }
         let Some(at) = self.put_slot(causality, dot, edit.decoded(), edit.cursor.key.root)? else {
             return Ok(Merged::Superseded);
@@ -76,9 +85,9 @@ impl<S: Storage> LwwMap<S> {
         stored.is_some_and(|stored| Self::is_older_than(causality, dot, &edit.decoded(), &stored))
     }
 
-    /// Checks that a local edit fits into the budget. [`LwwMap::put`] checks everything else.
+    /// Checks that a local edit of a slot fits into the budget. [`LwwMap::put_slot`] checks everything else.
     #[inline]
-    pub(crate) fn admit_edit(&self, causality: &Causality<S>, dot: Dot, edit: &Edit<'_>) -> Result<(), Refused> {
+    fn admit_root(&self, causality: &Causality<S>, dot: Dot, edit: &Edit<'_>) -> Result<(), Refused> {
         let mut needs = Needs::default();
         self.count_edit(&mut needs, edit);
         match self.admit_needs(&needs, Waiting::default(), true) {
@@ -89,7 +98,7 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    /// Predicts what [`LwwMap::admit_edit`] and [`LwwMap::put`] would return after the staged changes.
+    /// Predicts what [`LwwMap::put`] would return for a local edit after the staged changes.
     pub(crate) fn check_edit(
         &self,
         causality: &Causality<S>,

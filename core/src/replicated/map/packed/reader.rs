@@ -47,7 +47,7 @@ impl<'a, T: Texts> Iterator for Parts<'a, T> {
     fn next(&mut self) -> Option<Record<'a>> {
         loop {
             match self.frames.next() {
-                Some(frame) if Class::of_name(frame.name) == self.class && frame.has_value() => {
+                Some(frame) if self.class.has_name(frame.name) && frame.has_value() => {
                     return Some(frame.decode(self.page, self.id));
                 }
                 Some(_) => {}
@@ -100,7 +100,7 @@ impl<'a, T: Texts> Reader<'a, T> {
         (self.packed.handle(page).map_or(&[], |it| self.texts.bytes(it)), first.map_or(0, |it| it.key_len as usize))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn frames(self, page: u32) -> Frames<'a> {
         let (bytes, start) = self.page(page);
         frames(bytes, start)
@@ -204,16 +204,30 @@ impl<'a, T: Texts> Reader<'a, T> {
     /// The number of a generation's entry with this name, and its offset in its page.
     #[inline]
     pub(crate) fn search(self, generation: u32, name: &[u8]) -> Option<(u32, u32)> {
-        let within = |page: u32| {
-            // Names often differ only in their ends.
-            let is_it = |it: &[u8]| it.len() == name.len() && it.last() == name.last() && (it.len() < 2 || it == name);
-            self.frames(page)
-                .find(|frame| is_it(frame.name))
-                .map(|frame| (page | frame.tag(), frame.range.start as u32))
-        };
-        if !self.is_paged(generation) {
-            return within(first_page(generation));
+        if self.is_paged(generation) {
+            self.search_pages(generation, name)
+        } else {
+            self.search_page(first_page(generation), name)
         }
+    }
+
+    #[inline(always)]
+    fn search_page(self, page: u32, name: &[u8]) -> Option<(u32, u32)> {
+        for frame in self.frames(page) {
+            // Names often differ only in their ends.
+            if frame.name.len() == name.len()
+                && frame.name.last() == name.last()
+                && (name.len() < 2 || frame.name == name)
+            {
+                return Some((page | frame.tag(), frame.range.start as u32));
+            }
+        }
+        None
+    }
+
+    #[inline(never)]
+    fn search_pages(self, generation: u32, name: &[u8]) -> Option<(u32, u32)> {
+        let within = |page| self.search_page(page, name);
         let order = self.order(name, true);
         let page = self.page_for(generation, order);
         within(page).or_else(|| {

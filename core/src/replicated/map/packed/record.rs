@@ -143,6 +143,12 @@ pub(super) fn frames(page: &[u8], start: usize) -> Frames<'_> {
     Frames { page_len: page.len(), rest: page.get(start..).unwrap_or(&[]) }
 }
 
+/// Splits off the lengths of a record's name and rest.
+#[inline(never)]
+fn long_lengths(mut bytes: &[u8]) -> Option<(u32, u32, &[u8])> {
+    Some((take(&mut bytes).checked_sub(1)? as u32, take(&mut bytes) as u32, bytes))
+}
+
 pub(super) struct Frames<'a> {
     page_len: usize,
     rest: &'a [u8],
@@ -153,15 +159,11 @@ impl<'a> Iterator for Frames<'a> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Frame<'a>> {
-        let (header, name_len, rest_len, bytes) = match *self.rest {
-            [header, name @ 1..0x80, rest @ ..0x80, ref bytes @ ..] => {
-                (header, u32::from(name) - 1, rest.into(), bytes)
-            }
-            [] | [_, 0, ..] => return None,
-            [header, ref bytes @ ..] => {
-                let mut bytes = bytes;
-                (header, take(&mut bytes).checked_sub(1)? as u32, take(&mut bytes) as u32, bytes)
-            }
+        let (&[header, name, rest], bytes) = self.rest.split_first_chunk()?;
+        let (name_len, rest_len, bytes) = if name | rest < 0x80 {
+            (u32::from(name).checked_sub(1)?, rest.into(), bytes)
+        } else {
+            long_lengths(&self.rest[1..])?
         };
         let (record, later) = bytes.split_at_checked(name_len as usize + rest_len as usize)?;
         let (name, rest) = record.split_at_checked(name_len as usize)?;
