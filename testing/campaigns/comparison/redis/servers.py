@@ -24,6 +24,8 @@ class Product:
     name: str
     program: str
     options: tuple[str, ...] = ()
+    # A tool that runs the program in its own process, with the tool's options.
+    launcher: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -104,7 +106,7 @@ def run_server(
             options = rumormill_options(name, ports, directory if is_durable else None, primary)
         else:
             options = redis_options(ports[0], is_durable, primary)
-        command = [product.program, *options, *product.options]
+        command = [*product.launcher, product.program, *options, *product.options]
         with subprocess.Popen(command, cwd=directory, env=environment, stdout=subprocess.DEVNULL) as process:
             try:
                 server = Server(process, name, *ports)

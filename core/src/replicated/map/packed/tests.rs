@@ -4,7 +4,7 @@ use std::format;
 use std::string::String;
 use std::vec::Vec;
 
-use crate::causality::{Dot, RowId};
+use crate::causality::{Dot, Range, RowId};
 use crate::id::{NodeIndex, Value, mix2};
 use crate::replicated::raw::{Raw, spell_key};
 use crate::replicated::typed_entry::GenerationId;
@@ -39,12 +39,20 @@ fn merge(replica: &mut Replica<Heap>, dot: Dot, key: &str, value: Option<Value<'
 }
 
 /// All entries as they are sent. Entries with the same dot can come in any order.
-fn sent(Replica { store, causality, .. }: &Replica<Heap>) -> Vec<(u32, u64, String)> {
+fn sent(replica @ Replica { store, causality, .. }: &Replica<Heap>) -> Vec<(u32, u64, String)> {
     let mut all = Vec::new();
     for row in ROWS {
         let positions = core::iter::successors(store.map.seek(row, 0), |at| store.map.next(*at));
         all.extend(positions.map(|at| (row.0, store.map.seq(at), format!("{:?}", store.map.entry(at, causality)))));
     }
+    let mut walked = Vec::new();
+    for row in ROWS {
+        let mut entries = replica.entries(Range { row, after: 0, last: u64::MAX });
+        while let Some((seq, entry, _)) = entries.next() {
+            walked.push((row.0, seq, format!("{entry:?}")));
+        }
+    }
+    assert_eq!(walked, all, "messages have the same entries as the text API");
     assert!(all.is_sorted_by_key(|(row, seq, _)| (*row, *seq)));
     all.sort();
     all
@@ -142,4 +150,28 @@ fn a_hidden_generation_is_freed_head_first_and_keeps_its_tombstones() {
 #[test]
 fn a_generation_takes_at_most_88_bytes() {
     assert!(size_of::<super::Generation<crate::storage::Span>>() <= 88);
+}
+
+#[test]
+fn a_refreshed_cursor_finds_its_entry_after_any_change() {
+    let mut replica = replica(2);
+    let parts = (0..12).map(|at| spell_key(["a", "b"][at % 6 / 5], ID, format!("s{at}").as_bytes()));
+    let keys: Vec<_> = parts.chain(["a".into(), "b".into()]).collect();
+    let ids = keys.iter().map(|key| replica.store.map.entry_id(Value::Text(key)));
+    let mut cursors: Vec<_> = ids.map(|id| (id, replica.store.map.locate(&id))).collect();
+    for step in 1..600 {
+        let key = &keys[mix2(step, 0) as usize % keys.len()];
+        if let Some(at) = replica.store.map.find(Value::Text(key)).filter(|_| step % 2 == 0) {
+            replica.store.map.free_dead(&replica.causality, at);
+        } else {
+            let dot = Dot { row: ROWS[0], seq: step };
+            merge(&mut replica, dot, key, Some(Value::Text(&value(mix2(step, 1)))), ID.stamp_us + step);
+        }
+        let map = &replica.store.map;
+        for (id, cursor) in &mut cursors {
+            map.refresh(id, cursor);
+            let [found, expected] = [*cursor, map.locate(id)].map(|it| map.record_at(id, &it).map(|it| it.dot));
+            assert_eq!(found, expected, "step {step}");
+        }
+    }
 }
