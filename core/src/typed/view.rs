@@ -177,16 +177,15 @@ impl<'a, S: Storage> View<'a, S> {
         Self { map, overlay: overlay.filter(|(overlay, _)| !overlay.is_empty()), last_key: None, clock }
     }
 
-    /// Looks up a key, unless the transaction has just done so. The map does not change during a transaction.
+    /// Looks up a key, unless the transaction has just found it. The map does not change during a transaction.
     #[inline(always)]
     pub(crate) fn open<'k>(&self, text: &'k str) -> OpenKey<'k> {
         OpenKey { text, location: Self::locate(self.map, self.last_key, text) }
     }
 
     fn locate(map: &LwwMap<S>, last_key: Option<&Cell<Option<Location>>>, text: &str) -> Location {
-        let hash = map.secret_hash(Value::Text(text));
-        last_key.and_then(Cell::get).filter(|last| last.hash == hash).unwrap_or_else(|| {
-            let location = map.location(Value::Text(text), hash);
+        last_key.and_then(Cell::get).filter(|last| map.is_at(last, text)).unwrap_or_else(|| {
+            let location = map.open(text).location;
             last_key.into_iter().for_each(|last| last.set(Some(location)));
             location
         })

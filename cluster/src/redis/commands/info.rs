@@ -232,7 +232,6 @@ pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
     Ok(())
 }
 
-/// The clock on which deadlines are kept, which has whole milliseconds.
 pub(in crate::redis) fn time(cx: &mut Context<'_, '_>, _: Args<'_>) -> Result {
     cx.out.array(2);
     cx.out.bulk(itoa::Buffer::new().format(cx.wall_us / 1_000_000).as_bytes());

@@ -63,14 +63,14 @@ impl<S: Storage> LwwMap<S> {
         part.unwrap_or(EntryId::root(key))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn open<'k>(&self, text: &'k str) -> OpenKey<'k> {
         OpenKey { text, location: self.location(Value::Text(text), self.secret_hash(Value::Text(text))) }
     }
 
     /// Searches the indexes for a key with this [hash](LwwMap::secret_hash).
     #[inline(always)]
-    pub(crate) fn location(&self, key: Value<'_>, hash: u64) -> Location {
+    fn location(&self, key: Value<'_>, hash: u64) -> Location {
         let (listed, version) = match (self.packed(), key) {
             (Some(reader), Value::Text(key)) => {
                 (reader.first_listed(key.as_bytes(), hash), reader.packed.index_version)
@@ -78,6 +78,15 @@ impl<S: Storage> LwwMap<S> {
             _ => (None, 0),
         };
         Location { hash, root: self.find_hashed(key, hash), listed, version }
+    }
+
+    /// Whether a current location has a slot or a generation of this key.
+    #[inline]
+    pub(crate) fn is_at(&self, location: &Location, key: &str) -> bool {
+        match location.root.and_then(|at| self.slots.get(at as usize)) {
+            Some(slot) => slot.key.is(Value::Text(key), &self.texts),
+            None => self.packed().zip(location.listed).is_some_and(|(reader, it)| reader.is_listed(it, key.as_bytes())),
+        }
     }
 
     /// The number of one of a key's generations.

@@ -122,7 +122,7 @@ impl<'a, T: Texts> Reader<'a, T> {
     }
 
     #[inline(always)]
-    fn is_listed(self, generation: u32, key: &[u8]) -> bool {
+    pub(crate) fn is_listed(self, generation: u32, key: &[u8]) -> bool {
         self.generation(generation).is_some_and(|it| it.listing() == Listing::ByKey && self.key(it) == key)
     }
 
